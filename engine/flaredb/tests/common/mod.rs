@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use engine::{
-    ApplyBatch, ConnectionInfo, Door, Entry, GroupId, LogId, NodeId, NodeSpec, NodeView, Op,
-    Outcome, Protocol, Replies, RequestError, StateMachine, Ticket,
+    ApplyBatch, ConnectionInfo, Entry, GroupId, LogId, NodeId, NodeSpec, NodeView, Op, Outcome,
+    Protocol, ProtocolContext, Replies, RequestError, StateMachine, Ticket,
 };
 use flaredb::kv::{COMMAND_VERSION, Kv};
 use flaredb::resp::reply::{Reply, put_command};
@@ -94,6 +94,15 @@ impl Host {
             connections: 0,
             completed: BTreeMap::new(),
         }
+    }
+
+    /// Like [`Self::with`], but the groups can run scripts, with no time limit.
+    pub fn with_scripts(settings: Settings) -> Self {
+        let (groups, mut host) = (1..=settings.groups as u64, Self::with(settings));
+        let machine = |id| host.server.state_machine_with_scripts(GroupId(id), 7);
+        host.groups = groups.map(machine).collect();
+        host.server.disable_script_time_limits();
+        host
     }
 
     pub fn connect(&mut self) -> Client {
@@ -249,8 +258,9 @@ impl Client {
         self.input.extend_from_slice(bytes);
         let mut requests = Vec::new();
         let (output, closed) = (&mut self.output, &mut self.closed);
-        let mut door = Door::new(output, &mut requests, closed, &host.view, host.unix_ms);
-        self.protocol.on_bytes(&mut self.input, &mut door);
+        let mut context =
+            ProtocolContext::new(output, &mut requests, closed, &host.view, host.unix_ms);
+        self.protocol.on_bytes(&mut self.input, &mut context);
         self.requests.extend(requests);
     }
 
@@ -258,9 +268,10 @@ impl Client {
     pub fn settle(&mut self, host: &Host, ticket: Ticket, outcome: Outcome) {
         let mut requests = Vec::new();
         let (output, closed) = (&mut self.output, &mut self.closed);
-        let mut door = Door::new(output, &mut requests, closed, &host.view, host.unix_ms);
-        self.protocol.on_outcome(ticket, outcome, &mut door);
-        self.forwarded = !door.forwarded().is_empty();
+        let mut context =
+            ProtocolContext::new(output, &mut requests, closed, &host.view, host.unix_ms);
+        self.protocol.on_outcome(ticket, outcome, &mut context);
+        self.forwarded = !context.forwarded().is_empty();
         self.requests.extend(requests);
     }
 
@@ -325,6 +336,17 @@ impl Client {
     pub fn text(&mut self, host: &mut Host, words: &str) -> String {
         show(&self.ask(host, words))
     }
+}
+
+/// Parses consecutive replies, which must be complete.
+pub fn parse_all(mut bytes: &[u8]) -> Vec<Reply> {
+    let mut replies = Vec::new();
+    while !bytes.is_empty() {
+        let (reply, length) = Reply::parse(bytes).unwrap().expect("a complete reply");
+        replies.push(reply);
+        bytes = &bytes[length..];
+    }
+    replies
 }
 
 /// A reply as redis-cli would show it, on one line.

@@ -11,11 +11,10 @@ use flaredb::Settings;
 use flaredb::resp::reply::{self, put_command};
 use serde_json::Value;
 use test_support::release::{FOURTH, Release, SECOND, THIRD};
-use test_support::wait::TIMEOUT;
+use test_support::resp::connect;
 
 use crate::common::{Client, Host, OTHER, settings, show};
 use crate::support::released::to_json;
-use crate::support::resp::Connection;
 
 /// Queries whose reply has changed on purpose since the second release.
 const CHANGED_SINCE_SECOND: &[&str] = &[
@@ -58,7 +57,7 @@ pub(crate) fn assert_descriptions_are_kept(node: SocketAddr) {
 }
 
 fn assert_descriptions(node: SocketAddr, release: Release, changed: &[&str]) {
-    let mut connection = Connection::open(node, TIMEOUT).unwrap();
+    let mut connection = connect(node);
     for line in release.lines("command-replies.jsonl") {
         let (query, mut expected): (String, Value) = serde_json::from_str(&line).unwrap();
         let mut reply = to_json(&connection.call(&Vec::from_iter(query.split(' '))).unwrap());

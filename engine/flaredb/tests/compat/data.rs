@@ -3,16 +3,15 @@
 use std::fs;
 
 use test_support::release::{self, FIRST, FOURTH, Release, SECOND, THIRD};
+use test_support::resp::{Reply, ask};
 use test_support::temp_dir;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::ask;
 use crate::support::released::{
     SESSIONS, assert_membership, assert_restores, assert_usable, assert_users, released_nodes,
 };
-use crate::support::resp::Reply;
 
 fn assert_opens(release: Release) -> Cluster {
     let mut cluster = released_nodes(release);
@@ -22,7 +21,7 @@ fn assert_opens(release: Release) -> Cluster {
     // A retry returns the stored reply instead of incrementing again.
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for (session, key) in [(SESSIONS + 1, "once-snapshot"), (SESSIONS + 2, "once-tail")] {
-        let reply = client.once(&session.to_string(), 1, &["INCRBY", key, "5"], TIMEOUT);
+        let reply = client.once(&session.to_string(), 1, &["INCRBY", key, "5"]);
         assert_eq!(reply, Some(Reply::Integer(5)), "{key}");
     }
     assert_usable(release, &mut cluster);

@@ -9,12 +9,12 @@ use serde_json::Value;
 use test_support::ports::address;
 use test_support::process::run;
 use test_support::release::{self, assert_supported, http};
+use test_support::resp::{Reply, ask};
 use test_support::temp_dir;
 use test_support::wait::wait_for;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{PROGRAM, ask};
-use crate::support::resp::Reply;
+use crate::support::node::PROGRAM;
 
 #[test]
 fn released_command_lines_parse() {

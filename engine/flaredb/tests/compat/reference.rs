@@ -8,10 +8,10 @@ use std::fs;
 
 use test_support::ports::address;
 use test_support::release::http;
+use test_support::resp::ask;
 use test_support::wait::wait_for;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::ask;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/REFERENCE.md");
 

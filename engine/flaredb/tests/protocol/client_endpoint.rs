@@ -1,16 +1,14 @@
 //! With one client port per core, clients see each core as a node.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 
 use flaredb::config::{Config, Partial};
 use flaredb::node::Node;
-use flaredb::resp::reply::Reply;
 use flaredb::slots::slot_of;
-use test_support::connect;
 use test_support::ports::port_with;
+use test_support::resp::{Connection, Reply, Value, connect};
 
-use crate::common::one_node;
-use crate::common::one_node::{ask, wait_until_ready};
+use crate::common::one_node::{self, wait_until_ready};
 
 /// The first of two free ports in a row.
 fn two_ports() -> SocketAddr {
@@ -22,24 +20,15 @@ fn config(folder: &std::path::Path, clients: &[SocketAddr]) -> Result<Config, St
     one_node::config(folder, clients, more).map_err(|error| error.to_string())
 }
 
-/// The ranges of slots with their ports and names, as CLUSTER SLOTS tells them.
-fn owners(stream: &mut TcpStream) -> Vec<(i64, i64, i64, Vec<u8>)> {
-    let Reply::Array(ranges) = ask(stream, "CLUSTER SLOTS") else { panic!("no ranges") };
-    let owner = |range: &Reply| match range {
-        Reply::Array(parts) => match &parts[..] {
-            [Reply::Integer(first), Reply::Integer(last), Reply::Array(owner)] => {
-                match &owner[..] {
-                    [_, Reply::Integer(port), Reply::Bulk(name), _] => {
-                        (*first, *last, *port, name.clone())
-                    }
-                    _ => panic!("{owner:?}"),
-                }
-            }
-            _ => panic!("{parts:?}"),
-        },
-        _ => panic!("{range:?}"),
+/// Returns the first slot, last slot, port and node ID of each range in CLUSTER SLOTS.
+fn owners(client: &mut Connection) -> Vec<(i64, i64, i64, Value)> {
+    let integer = |value: &Value| Reply::try_from(value.clone()).unwrap().integer();
+    let owner = |range: &Value| {
+        let [first, last, owner] = range.items() else { panic!("{range:?}") };
+        let [_, port, id @ Value::Scalar(b'$', _), _] = owner.items() else { panic!("{owner:?}") };
+        (integer(first), integer(last), integer(port), id.clone())
     };
-    ranges.iter().map(owner).collect()
+    client.run_exact("CLUSTER SLOTS").items().iter().map(owner).collect()
 }
 
 #[test]
@@ -52,9 +41,11 @@ fn clients_that_know_the_cluster_reach_the_right_core() {
     wait_until_ready(&mut streams[0]);
     let owners = owners(&mut streams[1]);
     assert_eq!(owners.len(), 4, "neighbouring groups are of different cores: {owners:?}");
-    let names = streams.each_mut().map(|stream| ask(stream, "CLUSTER MYID"));
+    let names = streams.each_mut().map(|stream| stream.run_exact("CLUSTER MYID"));
     assert_ne!(names[0], names[1]);
-    let Reply::Bulk(lines) = ask(&mut streams[1], "CLUSTER NODES") else { panic!("no nodes") };
+    let Value::Scalar(b'$', lines) = streams[1].run_exact("CLUSTER NODES") else {
+        panic!("no nodes")
+    };
     let lines = String::from_utf8(lines).unwrap();
     let own = lines.lines().find(|line| line.contains("myself")).unwrap();
     assert!(own.contains(&format!(":{}@", port(1).port())), "{lines}");
@@ -64,13 +55,13 @@ fn clients_that_know_the_cluster_reach_the_right_core() {
         let slot = i64::from(slot_of(key.as_bytes()));
         let owner = owners.iter().find(|(from, to, ..)| (*from..=*to).contains(&slot)).unwrap();
         let core = usize::try_from(owner.2 - i64::from(first.port())).unwrap();
-        assert_eq!(Reply::Bulk(owner.3.clone()), names[core]);
-        assert_eq!(ask(&mut streams[core], &format!("SET {key} {n}")), Reply::Status(b"OK".into()));
+        assert_eq!(owner.3, names[core]);
+        assert_eq!(streams[core].run_exact(&format!("SET {key} {n}")), "+OK");
     }
     assert_eq!(node.metrics().total("mesh_requests"), Some(0), "each core had its own");
     // The other one serves it as well.
     for stream in &mut streams {
-        assert_eq!(ask(stream, "GET key7"), Reply::Bulk(b"7".into()));
+        assert_eq!(stream.run_exact("GET key7"), "$7");
     }
     assert_eq!(node.metrics().total("mesh_requests"), Some(1));
     node.shutdown();

@@ -5,11 +5,11 @@ use std::net::{Shutdown, SocketAddr};
 use std::thread;
 
 use flaredb::config::{LimitsEntry, Partial};
-use flaredb::resp::reply::{Reply, put_command};
-use test_support::connect;
+use flaredb::resp::reply::put_command;
+use test_support::resp::{Reply, connect};
 use test_support::wait::wait_for;
 
-use crate::common::one_node::{address, ask, start, wait_until_ready};
+use crate::common::one_node::{address, start, wait_until_ready};
 
 /// A core saves up to four seconds of this rate.
 const RATE: u64 = 1 << 20;
@@ -31,11 +31,11 @@ fn flood(addr: SocketAddr, counter: &[u8], seconds: u64) {
     commands.extend(b"\r\n".repeat(5000));
     put_command(&mut commands, &[b"PING"]);
     expected.push_str("+PONG\r\n");
-    let (mut stream, mut answers) = (connect(addr), String::new());
+    let (mut stream, mut replies) = (test_support::connect(addr), String::new());
     stream.write_all(&commands).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
-    stream.read_to_string(&mut answers).unwrap();
-    assert!(answers == expected, "answers are missing or out of order");
+    stream.read_to_string(&mut replies).unwrap();
+    assert!(replies == expected, "replies are missing or out of order");
 }
 
 #[test]
@@ -46,8 +46,8 @@ fn a_flood_is_paced_only_while_others_ask() {
     let node = start(folder.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
     let pauses = |core: usize| node.view().shards()[core].flood_pauses.read();
     // The cores take turns: this one comes to the first.
-    let mut modest = connect(addr);
-    wait_until_ready(&mut modest);
+    let mut interactive = connect(addr);
+    wait_until_ready(&mut interactive);
     flood(addr, b"a", 8);
     assert_eq!(pauses(0) + pauses(1), 0);
 
@@ -55,7 +55,7 @@ fn a_flood_is_paced_only_while_others_ask() {
     wait_for("both cores pace a flood", || {
         let floods = [b"a", b"b"].map(|counter| thread::spawn(move || flood(addr, counter, 2)));
         while !floods.iter().all(thread::JoinHandle::is_finished) {
-            assert_eq!(ask(&mut modest, "EXISTS none"), Reply::Integer(0));
+            assert_eq!(interactive.run("EXISTS none"), Reply::Integer(0));
         }
         floods.into_iter().for_each(|flood| flood.join().unwrap());
         pauses(0) > 0 && pauses(1) > 0

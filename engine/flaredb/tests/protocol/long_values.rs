@@ -16,24 +16,24 @@ const LENGTHS: [usize; 7] = [5, 16_300, 16_384, 65_536, 65_537, 262_144, 1 << 20
 
 /// What is sent, and what must come back.
 #[derive(Default)]
-struct Talk {
+struct Transcript {
     sent: Vec<u8>,
     expected: Vec<u8>,
 }
 
-impl Talk {
-    fn say(&mut self, words: &[&[u8]], reply: &[u8]) {
+impl Transcript {
+    fn push(&mut self, words: &[&[u8]], reply: &[u8]) {
         put_command(&mut self.sent, words);
         self.expected.extend_from_slice(reply);
     }
 
     /// Sends all while another thread takes what comes, and compares it.
-    fn hold(self, mut stream: TcpStream, pause: Duration) {
-        let mut there = stream.try_clone().unwrap();
+    fn verify(self, mut stream: TcpStream, pause: Duration) {
+        let mut writer = stream.try_clone().unwrap();
         let sent = self.sent;
         let sender = std::thread::spawn(move || {
-            there.write_all(&sent).unwrap();
-            there.shutdown(Shutdown::Write).unwrap();
+            writer.write_all(&sent).unwrap();
+            writer.shutdown(Shutdown::Write).unwrap();
         });
         let (mut got, mut chunk) = (Vec::new(), vec![0; 100_000]);
         loop {
@@ -65,12 +65,12 @@ fn bulk(value: &[u8]) -> Vec<u8> {
 fn node(folder: &tempfile::TempDir) -> (flaredb::node::Node, SocketAddr) {
     let client = address();
     let node = start(folder.path(), client, Partial::default());
-    let mut talk = Talk::default();
+    let mut transcript = Transcript::default();
     for length in LENGTHS {
-        talk.say(&[b"SET", format!("{{x}}{length}").as_bytes(), value(length)], b"+OK\r\n");
+        transcript.push(&[b"SET", format!("{{x}}{length}").as_bytes(), value(length)], b"+OK\r\n");
     }
-    wait_until_ready(&mut connect(client));
-    talk.hold(connect(client), Duration::ZERO);
+    wait_until_ready(&mut test_support::resp::connect(client));
+    transcript.verify(connect(client), Duration::ZERO);
     (node, client)
 }
 
@@ -80,23 +80,23 @@ fn long_values_come_whole_and_in_order() {
     let (_node, client) = node(&folder);
     // Who takes them at once, and who takes his time; both say that they have no more to ask.
     for pause in [Duration::ZERO, Duration::from_millis(2)] {
-        let mut talk = Talk::default();
+        let mut transcript = Transcript::default();
         for round in 0..3 {
             for length in LENGTHS {
                 let key = format!("{{x}}{length}");
                 let long = bulk(value(length));
-                talk.say(&[b"GET", key.as_bytes()], &long);
-                talk.say(&[b"PING"], b"+PONG\r\n");
+                transcript.push(&[b"GET", key.as_bytes()], &long);
+                transcript.push(&[b"PING"], b"+PONG\r\n");
                 let note = format!("{round}-{length}");
-                talk.say(&[b"SET", b"{x}note", note.as_bytes()], b"+OK\r\n");
-                talk.say(&[b"GET", b"{x}note"], &bulk(note.as_bytes()));
-                talk.say(&[b"MULTI"], b"+OK\r\n");
-                talk.say(&[b"GET", key.as_bytes()], b"+QUEUED\r\n");
-                talk.say(&[b"EXEC"], &[b"*1\r\n", &long[..]].concat());
+                transcript.push(&[b"SET", b"{x}note", note.as_bytes()], b"+OK\r\n");
+                transcript.push(&[b"GET", b"{x}note"], &bulk(note.as_bytes()));
+                transcript.push(&[b"MULTI"], b"+OK\r\n");
+                transcript.push(&[b"GET", key.as_bytes()], b"+QUEUED\r\n");
+                transcript.push(&[b"EXEC"], &[b"*1\r\n", &long[..]].concat());
             }
         }
-        talk.say(&[b"QUIT"], b"+OK\r\n");
-        talk.hold(connect(client), pause);
+        transcript.push(&[b"QUIT"], b"+OK\r\n");
+        transcript.verify(connect(client), pause);
     }
 }
 
@@ -104,14 +104,14 @@ fn long_values_come_whole_and_in_order() {
 fn many_long_values_are_not_too_many_for_who_takes_them() {
     let folder = tempfile::tempdir().unwrap();
     let (_node, client) = node(&folder);
-    let mut talk = Talk::default();
+    let mut transcript = Transcript::default();
     // Short answers before do not promise short ones after.
     for _ in 0..300 {
-        talk.say(&[b"GET", b"{x}5"], &bulk(value(5)));
+        transcript.push(&[b"GET", b"{x}5"], &bulk(value(5)));
     }
     let long = bulk(value(1 << 20));
     for _ in 0..128 {
-        talk.say(&[b"GET", b"{x}1048576"], &long);
+        transcript.push(&[b"GET", b"{x}1048576"], &long);
     }
-    talk.hold(connect(client), Duration::ZERO);
+    transcript.verify(connect(client), Duration::ZERO);
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use engine::{GroupId, Index, LogId, Protocol, RequestError, Term};
 use flaredb::resp::reply::Reply;
 
-use crate::common::{Client, Host, NODE, OTHER, show};
+use crate::common::{Client, Host, NODE, OTHER, parse_all, show};
 
 const FOO: GroupId = GroupId(2);
 const MOVED: RequestError = RequestError::NotLeader { leader: OTHER };
@@ -30,13 +30,8 @@ fn fail(client: &mut Client, host: &Host, place: usize, error: RequestError) {
 
 /// Finishes all commands, and returns the first word of each reply.
 fn replies(client: &mut Client, host: &mut Host) -> String {
-    let output = client.send(host, b"");
-    let (mut rest, mut words) = (&output[..], Vec::new());
-    while let Some((reply, length)) = Reply::parse(rest).unwrap() {
-        words.push(show(&reply).split(' ').next().unwrap().to_owned());
-        rest = &rest[length..];
-    }
-    words.join(" ")
+    let first_word = |reply: &Reply| show(reply).split(' ').next().unwrap().to_owned();
+    Vec::from_iter(parse_all(&client.send(host, b"")).iter().map(first_word)).join(" ")
 }
 
 #[test]

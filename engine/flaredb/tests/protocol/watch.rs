@@ -1,8 +1,8 @@
 //! EXEC aborts after any write to a watched key, and after nothing else.
 
-use engine::{GroupId, RequestError};
+use engine::RequestError;
 
-use crate::common::{Client, Host, OTHER};
+use crate::common::{Client, Host, OTHER, settings};
 
 /// The commands before `WATCH k`, and those of another client that leave `k` as it was.
 const WRITES: &[(&str, &str)] = &[
@@ -53,13 +53,6 @@ const TRANSACTIONS: &[(&str, &str)] = &[
     ("k", "EVAL redis.call('mset','x',1,'y',1) 2 x y"),
 ];
 
-fn host() -> Host {
-    let mut host = Host::new(4);
-    host.groups =
-        (1..=4).map(|id| host.server.state_machine_with_scripts(GroupId(id), 7)).collect();
-    host
-}
-
 /// Returns the last reply.
 fn run(client: &mut Client, host: &mut Host, commands: &str) -> String {
     let mut reply = String::new();
@@ -73,7 +66,7 @@ fn run(client: &mut Client, host: &mut Host, commands: &str) -> String {
 fn assert_outcomes(cases: &[(&str, &str)], aborts: bool) {
     for (before, between) in cases {
         for (keys, commands) in TRANSACTIONS {
-            let host = &mut host();
+            let host = &mut Host::with_scripts(settings(4));
             let (mut client, mut other) = (host.connect_standalone(), host.connect_standalone());
             // A script reads a group without entries only after a delay, and time stands still.
             run(&mut other, host, "FLUSHALL");
@@ -99,7 +92,7 @@ fn a_command_that_does_not_write_the_key_aborts_nothing() {
 #[test]
 fn watch_logs_one_entry_per_group_once_every_node_has_the_version() {
     for (version, entries) in [(13, 0), (14, 1)] {
-        let host = &mut host();
+        let host = &mut Host::with_scripts(settings(4));
         host.view.note_command_version(OTHER, version);
         let mut client = host.connect_standalone();
         run(&mut client, host, "FLUSHALL; WATCH a b c d e f k");
@@ -113,7 +106,7 @@ fn a_refused_watch_aborts_only_the_transaction_that_was_sent_with_it() {
     const TRANSACTION: &[u8] = b"MULTI\r\nINCR a\r\nEXEC\r\n";
     for connect in [Host::connect, Host::connect_standalone] {
         for pipelined in [TRANSACTION, b""] {
-            let host = &mut host();
+            let host = &mut Host::with_scripts(settings(4));
             let mut client = connect(host);
             client.feed(host, &[b"WATCH k\r\n", pipelined].concat());
             let (.., ticket) = client.requests.pop_front().unwrap();
@@ -127,7 +120,7 @@ fn a_refused_watch_aborts_only_the_transaction_that_was_sent_with_it() {
 
 #[test]
 fn a_refused_watch_aborts_a_transaction_that_arrives_before_its_reply_is_written() {
-    let host = &mut host();
+    let host = &mut Host::with_scripts(settings(4));
     let (mut client, key) = (host.connect(), "k".repeat(1 << 20));
     let key = format!("${}\r\n{key}\r\n", key.len());
     // The refusal of the oversized WATCH waits behind the reply to SET.

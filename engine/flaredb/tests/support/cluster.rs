@@ -1,23 +1,28 @@
 //! Three nodes of one cluster, each a process of its own on a directory of its own.
 
-use std::collections::{BTreeMap, BTreeSet};
+pub(crate) mod groups;
+
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use engine::{GroupReport, shard_of};
+use engine::Engine;
+use flaredb::config::{Config, Partial};
 use tempfile::TempDir;
-use test_support::disks::Disks;
+use test_support::disks::{Disk, Disks};
 use test_support::hosts::{Hosts, PASSWORD};
 use test_support::ports::addresses;
 use test_support::process::Process;
+use test_support::resp::{Reply, ask};
 use test_support::temp_dir;
 use test_support::wait::wait_for;
 
-use super::node::{PROGRAM, ask, info};
-use super::resp::{Reply, slot};
+use self::groups::check_leaders;
+use super::node::{PROGRAM, info_number, wait_until_up};
+use super::tools::{admin, without_settings};
 
 /// The number of nodes that a cluster usually begins with.
 const FOUNDERS: usize = 3;
@@ -118,15 +123,6 @@ impl Layout {
     }
 }
 
-/// What a node says about a group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct GroupInfo {
-    pub(crate) first_slot: u16,
-    pub(crate) last_slot: u16,
-    pub(crate) leader: u64,
-    pub(crate) keys: u64,
-}
-
 /// A cluster of three processes.
 pub(crate) struct Cluster {
     pub(crate) layout: Layout,
@@ -136,6 +132,8 @@ pub(crate) struct Cluster {
     nodes: Vec<Option<Process>>,
     pub(crate) hosts: Option<Hosts>,
     pub(crate) disks: Option<Disks>,
+    /// The mount point of a shared disk, and the first node on it.
+    shared_disk: Option<(PathBuf, usize)>,
     directory: TempDir,
     starts: usize,
     /// The nodes that were killed and have not been started since.
@@ -145,17 +143,32 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts three nodes and waits until the cluster is [settled](Self::wait_until_settled).
     pub(crate) fn start(cluster_id: &str) -> Self {
-        let mut cluster = Self::prepare(cluster_id);
-        cluster.start_all();
-        cluster
+        Self::prepare(cluster_id).started()
     }
 
     /// Like [`Self::start`], with smaller WAL segments to zero.
     pub(crate) fn start_small(cluster_id: &str) -> Self {
-        let mut cluster = Self::prepare(cluster_id);
-        cluster.layout.segment_bytes = Some(4 << 20);
-        cluster.start_all();
+        Self::prepare_small(cluster_id).started()
+    }
+
+    /// Like [`Self::start`], with standalone ports.
+    pub(crate) fn start_standalone(cluster_id: &str) -> Self {
+        Self::prepare(cluster_id).with_standalone().started()
+    }
+
+    /// Starts a cluster of one node with two groups, whose cluster port redirects nothing.
+    pub(crate) fn start_single(cluster_id: &str) -> Self {
+        let mut cluster =
+            Self::prepare(cluster_id).with_standalone().with_groups(2).with_one_node();
+        cluster.start_node(1);
+        wait_for("the node is ready", || is_ready(cluster.client(1)));
         cluster
+    }
+
+    /// Returns the cluster after [`Self::start_all`].
+    pub(crate) fn started(mut self) -> Self {
+        self.start_all();
+        self
     }
 
     /// Starts every node and waits until the cluster is [settled](Self::wait_until_settled).
@@ -180,6 +193,7 @@ impl Cluster {
             program: PROGRAM.into(),
             hosts: None,
             disks: None,
+            shared_disk: None,
             directory: temp_dir(),
             nodes: vec![None, None, None],
             starts: 0,
@@ -187,17 +201,43 @@ impl Cluster {
         }
     }
 
-    /// The same, on hosts of their own if this process runs among such, and on small disks if such
-    /// can be made.
-    pub(crate) fn prepare_on_hosts(cluster_id: &str) -> Self {
+    /// Like [`Self::prepare`], with smaller WAL segments to zero.
+    pub(crate) fn prepare_small(cluster_id: &str) -> Self {
         let mut cluster = Self::prepare(cluster_id);
-        cluster.hosts = Hosts::of_this_process();
-        if cluster.hosts.is_some() {
-            cluster.layout.peers = Hosts::peers();
-            cluster.layout.clients = Hosts::clients();
-        }
-        cluster.disks = Disks::mount(cluster.directory.path());
+        cluster.layout.segment_bytes = Some(4 << 20);
         cluster
+    }
+
+    pub(crate) fn with_groups(mut self, groups: usize) -> Self {
+        self.layout.groups = groups;
+        self
+    }
+
+    pub(crate) fn with_one_node(mut self) -> Self {
+        self.layout.peers.truncate(1);
+        self.layout.replicas = 1;
+        self
+    }
+
+    /// Puts each node in its own network namespace, if the test runs under [`Hosts::rerun`].
+    pub(crate) fn with_hosts(mut self) -> Self {
+        self.hosts = Hosts::of_this_process();
+        if self.hosts.is_some() {
+            (self.layout.peers, self.layout.clients) = (Hosts::peers(), Hosts::clients());
+        }
+        self
+    }
+
+    /// Gives each node a small disk, if one can be mounted.
+    pub(crate) fn with_disks(mut self) -> Self {
+        self.disks = Disks::mount(self.directory.path());
+        self
+    }
+
+    /// Puts the data of the nodes from `first` on onto one disk.
+    pub(crate) fn with_shared_disk(mut self, disk: &Disk, first: usize) -> Self {
+        self.shared_disk = Some((disk.path().to_owned(), first));
+        self
     }
 
     /// Gives every node, including later joiners, a standalone port. Call it before they start.
@@ -213,7 +253,7 @@ impl Cluster {
     pub(crate) fn start_joiner(&mut self) -> usize {
         let node = self.prepare_joiner();
         self.start_node(node);
-        wait_for("the new node answers", || ask(self.client(node), &["PING"]).is_ok());
+        wait_until_up(self.client(node));
         node
     }
 
@@ -240,11 +280,35 @@ impl Cluster {
         wait_for(&format!("`{words}` succeeds"), || self.admin(by, words))
     }
 
+    /// Returns the `admin` command that adds a node.
+    pub(crate) fn add_command(&self, node: usize) -> String {
+        format!("node add {node} --peer {} --client {}", self.peer(node), self.client(node))
+    }
+
+    /// Starts another node and adds it to the cluster. Returns its number.
+    pub(crate) fn add_node(&mut self) -> usize {
+        let node = self.start_joiner();
+        self.admin(1, &self.add_command(node)).unwrap();
+        node
+    }
+
+    /// Returns the sum of an INFO field over the first three nodes.
+    pub(crate) fn total(&self, field: &str) -> u64 {
+        (1..=3).map(|node| info_number(self.client(node), field)).sum()
+    }
+
+    /// Runs a CONFIG SET, which must succeed.
+    pub(crate) fn configure(&self, node: usize, name: &str, value: impl ToString) {
+        let reply = ask(self.client(node), &["CONFIG", "SET", name, &value.to_string()]);
+        assert_eq!(reply.unwrap().text(), "OK");
+    }
+
     /// The data directory of a node.
     pub(crate) fn data(&self, node: usize) -> PathBuf {
-        match &self.disks {
-            Some(disks) => disks.data(node),
-            None => self.directory.path().join(format!("node-{node}")),
+        match (&self.disks, &self.shared_disk) {
+            (Some(disks), _) => disks.data(node),
+            (_, Some((disk, first))) if node >= *first => disk.join(format!("node-{node}")),
+            _ => self.directory.path().join(format!("node-{node}")),
         }
     }
 
@@ -272,17 +336,29 @@ impl Cluster {
             None => Command::new(&self.program),
         };
         command.arg("start").arg("--config").arg(path);
-        // What is meant for a test is no setting of the program.
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("FLAREDB_")) {
-            command.env_remove(name);
-        }
-        command
+        without_settings(command)
     }
 
     /// Starts a node, or starts it again on the data it had.
     pub(crate) fn start_node(&mut self, node: usize) {
-        let command = self.command(node);
-        self.run(node, command);
+        self.start_with(node, &[]);
+    }
+
+    /// Like [`Self::start_node`], with further flags.
+    pub(crate) fn start_with(&mut self, node: usize, flags: &[&str]) {
+        let mut start = self.command(node);
+        start.args(flags);
+        self.run(node, start);
+    }
+
+    /// Starts a node in this process that announces command version 1.
+    pub(crate) fn start_old_version(&self, node: usize) -> Engine {
+        let settings: Partial = toml::from_str(&self.layout.toml(node, &self.data(node))).unwrap();
+        let config = Config::merge(&settings, &Partial::default(), &Partial::default()).unwrap();
+        let (server, mut older) = (flaredb::Server::new(config.settings()), config.engine());
+        older.command_version = 1;
+        let machine = move |group| Box::new(server.state_machine(group, config.cluster_id())) as _;
+        Engine::builder(older).state_machine(machine).start().unwrap()
     }
 
     /// Runs a command as a node.
@@ -305,20 +381,25 @@ impl Cluster {
         self.nodes[node - 1].as_mut().unwrap()
     }
 
-    /// The id of the process of a node, as text.
-    pub(crate) fn pid(&self, node: usize) -> String {
-        self.nodes[node - 1].as_ref().unwrap().pid().to_string()
-    }
-
-    /// Forgets a process that has ended.
-    pub(crate) fn forget_process(&mut self, node: usize) {
-        drop(self.nodes[node - 1].take());
+    pub(crate) fn pid(&self, node: usize) -> u32 {
+        self.nodes[node - 1].as_ref().unwrap().pid()
     }
 
     /// `kill -9`.
     pub(crate) fn kill(&mut self, node: usize) {
         self.nodes[node - 1].take().unwrap().kill();
         self.killed.insert(node);
+    }
+
+    /// Kills the first three nodes.
+    pub(crate) fn kill_all(&mut self) {
+        (1..=3).for_each(|node| self.kill(node));
+    }
+
+    /// Kills a node and deletes its data.
+    pub(crate) fn wipe(&mut self, node: usize) {
+        self.kill(node);
+        fs::remove_dir_all(self.data(node)).unwrap();
     }
 
     /// Waits until all three nodes say that every slot has a leader that can be reached.
@@ -338,7 +419,7 @@ impl Cluster {
     pub(crate) fn wait_until_connected(&mut self) {
         self.wait_until_ready();
         for node in 1..=3 {
-            wait_for(&format!("node {node} is connected"), || check_connected(self.client(node)));
+            wait_for(&format!("node {node} is connected"), || check_connected(self, node));
         }
     }
 
@@ -349,61 +430,15 @@ impl Cluster {
         wait_for("the leaders are balanced", || {
             let mut all = Vec::new();
             for node in 1..=3 {
-                all.extend(replicas(self.client(node))?);
+                all.extend(self.replicas(node)?);
             }
             check_leaders(&all, self.layout.cores)
         });
     }
-
-    /// What a node says about every group; nothing if it does not answer.
-    pub(crate) fn groups(&self, node: usize) -> Option<BTreeMap<u64, GroupInfo>> {
-        let fields = info(self.client(node)).ok()?;
-        Some(fields.iter().filter_map(|(n, v)| group_info(n, v)).collect())
-    }
-
-    /// Waits until each of the three nodes leads a group, so that the balancer of a cluster with
-    /// three groups has no more work.
-    pub(crate) fn wait_until_each_node_leads(&self) {
-        wait_for("each node leads a group", || {
-            let groups = self.groups(1).unwrap();
-            (1..=3).all(|node| groups.values().any(|group| group.leader == node))
-        });
-    }
-
-    /// Waits until a node leads a group, and returns the keys with this prefix that it leads.
-    pub(crate) fn keys_led_by(
-        &self,
-        node: usize,
-        prefix: &str,
-    ) -> impl Iterator<Item = String> + use<> {
-        let mut led = Vec::new();
-        wait_for(&format!("node {node} leads a group"), || {
-            let groups = self.groups(node).unwrap().into_values();
-            let own = groups.filter(|group| group.leader == node as u64);
-            led.extend(own.map(|group| group.first_slot..=group.last_slot));
-            !led.is_empty()
-        });
-        let prefix = prefix.to_owned();
-        let keys = (0..).map(move |number| format!("{prefix}-{number}"));
-        keys.filter(move |key| led.iter().any(|slots| slots.contains(&slot(key))))
-    }
-
-    /// The node that leads most groups, and those groups.
-    pub(crate) fn busiest_leader(&self) -> (usize, BTreeMap<u64, GroupInfo>) {
-        let groups = self.groups(1).unwrap();
-        let led = |node: usize| groups.values().filter(|g| g.leader == node as u64).count();
-        let busiest = (1..=3).max_by_key(|&node| led(node)).unwrap();
-        let groups = groups.into_iter();
-        (busiest, groups.filter(|(_, g)| g.leader == busiest as u64).collect())
-    }
 }
 
-fn replicas(at: SocketAddr) -> Result<Vec<GroupReport>, String> {
-    let groups = ask(at, &["FLARE.ADMIN", "GROUPS"]).map_err(|error| format!("{at}: {error}"))?;
-    Ok(groups.text().lines().filter_map(GroupReport::parse).collect())
-}
-
-fn check_connected(at: SocketAddr) -> Result<(), String> {
+fn check_connected(cluster: &Cluster, node: usize) -> Result<(), String> {
+    let at = cluster.client(node);
     let call = |words: &[&str]| ask(at, words).map_err(|error| format!("{at}: {error}"));
     // The handshake carries the peer's command version.
     let nodes = call(&["CLUSTER", "NODES"])?;
@@ -415,70 +450,12 @@ fn check_connected(at: SocketAddr) -> Result<(), String> {
         Reply::Error(text) if text.starts_with("CLUSTERDOWN") => return Err(text),
         _ => {}
     }
-    let empty = replicas(at)?.into_iter().find(|replica| replica.last.0 == 0);
+    let empty = cluster.replicas(node)?.into_iter().find(|replica| replica.last.0 == 0);
     empty.map_or(Ok(()), |replica| Err(format!("no entry: {replica:?}")))
-}
-
-/// Checks that the replicas follow established leaders, which the balancer will not move. It
-/// compares the same core of each node, and acts on a difference of two groups.
-fn check_leaders(replicas: &[GroupReport], cores: usize) -> Result<(), String> {
-    let leaders = || replicas.iter().filter(|it| it.leads && it.established);
-    for replica in replicas {
-        let is_led = leaders().any(|it| (it.group, it.leader) == (replica.group, replica.leader));
-        if !is_led {
-            return Err(format!("no leader: {replica:?}"));
-        }
-    }
-    // A group with fewer voters may be unable to move to the least loaded node.
-    for leader in leaders().filter(|it| it.conf.voters.len() == FOUNDERS) {
-        let core = shard_of(leader.group, cores);
-        let on_core = || leaders().filter(move |it| shard_of(it.group, cores) == core);
-        let led = |node| on_core().filter(|it| it.leader == node).count();
-        if leader.conf.voters.iter().any(|voter| led(leader.leader) >= led(Some(*voter)) + 2) {
-            return Err(format!("the leader has too many groups: {leader:?}"));
-        }
-    }
-    Ok(())
-}
-
-/// Runs `flaredb admin` by way of the node at this address.
-pub(crate) fn admin(at: SocketAddr, words: &str) -> Result<String, String> {
-    let mut all = vec!["admin", "--at"];
-    let at = at.to_string();
-    all.push(&at);
-    all.extend(words.split(' '));
-    flaredb(&all)
-}
-
-/// Runs the program to its end. What it printed, if it went well or if it did not.
-pub(crate) fn flaredb(words: &[&str]) -> Result<String, String> {
-    let output = Command::new(PROGRAM).args(words).env_remove("FLAREDB_PASSWORD").output().unwrap();
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
-    if output.status.success() { Ok(out) } else { Err(format!("{out}{err}")) }
 }
 
 /// Whether a node says that every slot has a leader that can be reached.
 pub(crate) fn is_ready(client: SocketAddr) -> bool {
     let reply = ask(client, &["CLUSTER", "INFO"]);
     matches!(reply, Ok(Reply::Text(text)) if text.contains("cluster_state:ok"))
-}
-
-/// `group3` and `slots=0-99,leader=2,core=0,keys=7` as a number and what it says.
-fn group_info(name: &str, value: &str) -> Option<(u64, GroupInfo)> {
-    let number = name.strip_prefix("group")?.parse().ok()?;
-    let field = |wanted: &str| {
-        let pairs = value.split(',').filter_map(|pair| pair.split_once('='));
-        pairs.clone().find(|(n, _)| *n == wanted).map(|(_, v)| v)
-    };
-    let (first, last) = field("slots")?.split_once('-')?;
-    Some((
-        number,
-        GroupInfo {
-            first_slot: first.parse().ok()?,
-            last_slot: last.parse().ok()?,
-            leader: field("leader")?.parse().ok()?,
-            keys: field("keys")?.parse().ok()?,
-        },
-    ))
 }

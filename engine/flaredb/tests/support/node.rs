@@ -1,9 +1,10 @@
 //! The server's binary, and single requests to a node.
 
-use std::net::SocketAddr;
-use std::time::Duration;
+use std::io::{self, Write as _};
+use std::net::{SocketAddr, TcpStream};
 
-use super::resp::{Connection, Reply};
+use test_support::resp::{Reply, ask};
+use test_support::wait::{TIMEOUT, wait_for};
 
 /// The server under test. Set `FLAREDB_BIN` to an absolute path to test another build.
 pub(crate) const PROGRAM: &str = match option_env!("FLAREDB_BIN") {
@@ -11,30 +12,75 @@ pub(crate) const PROGRAM: &str = match option_env!("FLAREDB_BIN") {
     None => env!("CARGO_BIN_EXE_flaredb"),
 };
 
-/// Asks a node one question over a connection of its own.
-pub(crate) fn ask(address: SocketAddr, words: &[&str]) -> std::io::Result<Reply> {
-    Connection::open(address, Duration::from_secs(5))?.call(words)
+/// Waits until a node replies.
+#[track_caller]
+pub(crate) fn wait_until_up(address: SocketAddr) {
+    wait_for(&format!("{address} replies"), || ask(address, &["PING"]));
 }
 
-/// The fields of all INFO sections of a node.
-pub(crate) fn info(address: SocketAddr) -> std::io::Result<Vec<(String, String)>> {
+/// Repeats an idempotent command on new connections until it succeeds.
+#[track_caller]
+pub(crate) fn retry_at(address: SocketAddr, line: &str) -> Reply {
+    wait_for(line, || match ask(address, &Vec::from_iter(line.split(' '))) {
+        failure @ (Ok(Reply::Error(_)) | Err(_)) => Err(failure),
+        Ok(reply) => Ok(reply),
+    })
+}
+
+/// Returns the fields of all INFO sections.
+pub(crate) fn info(address: SocketAddr) -> io::Result<Vec<(String, String)>> {
     let reply = ask(address, &["INFO"])?;
     let fields = reply.text().lines().filter_map(|line| line.split_once(':'));
     Ok(fields.map(|(name, value)| (name.to_owned(), value.trim().to_owned())).collect())
 }
 
-/// One number of INFO; panics if the node does not answer or has no such field.
+/// Returns one field of INFO. Panics if the node does not reply.
+pub(crate) fn info_field(address: SocketAddr, name: &str) -> Option<String> {
+    let fields = info(address).unwrap_or_else(|error| panic!("INFO at {address}: {error}"));
+    fields.into_iter().find(|(field, _)| field == name).map(|(_, value)| value)
+}
+
+/// Returns a numeric field of INFO, which must exist.
 pub(crate) fn info_number(address: SocketAddr, name: &str) -> u64 {
-    let fields = info(address).unwrap_or_else(|error| panic!("{address}, asked for INFO: {error}"));
-    let field = fields.iter().find(|(field, _)| field == name);
-    let (_, value) = field.unwrap_or_else(|| panic!("INFO has no {name}"));
+    let value = info_field(address, name).unwrap_or_else(|| panic!("INFO has no {name}"));
     value.parse().unwrap_or_else(|_| panic!("{name} is {value}"))
 }
 
-/// One number in INFO's line for core 0.
+/// Returns the number `name` from INFO's line for each `core` or each `group`.
+pub(crate) fn info_column(address: SocketAddr, kind: &str, name: &str) -> Vec<u64> {
+    let lines = info(address).unwrap().into_iter().filter(|(field, _)| field.starts_with(kind));
+    lines.filter_map(|(_, line)| Some(attribute(&line, ',', name)?.parse().unwrap())).collect()
+}
+
+/// Returns a counter of core 0.
 pub(crate) fn core_number(address: SocketAddr, name: &str) -> u64 {
-    let fields = info(address).unwrap();
-    let (_, core) = fields.iter().find(|(field, _)| field == "core0").unwrap();
-    let value = core.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
-    value.unwrap().parse().unwrap()
+    info_column(address, "core", name)[0]
+}
+
+/// Looks up a name in a list of `name=value` pairs.
+pub(crate) fn attribute<'a>(pairs: &'a str, separator: char, name: &str) -> Option<&'a str> {
+    pairs.trim().split(separator).find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// Sends an HTTP GET with these header lines, and returns the status and the body.
+pub(crate) fn http_get(
+    address: SocketAddr,
+    path: &str,
+    headers: &str,
+) -> io::Result<(u16, String)> {
+    // HTTP/1.1 requires a host.
+    let version = if headers.contains("Host:") { "1.1\r\nConnection: close" } else { "1.0" };
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.write_all(format!("GET {path} HTTP/{version}\r\n{headers}\r\n").as_bytes())?;
+    let response = io::read_to_string(stream)?;
+    let (head, body) = response.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok((head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned()))
+}
+
+/// Returns the sample `flaredb_NAME` of `/metrics`, if the node replies and has it.
+pub(crate) fn metric(address: SocketAddr, name: &str) -> Option<u64> {
+    let (_, page) = http_get(address, "/metrics", "").ok()?;
+    let prefix = format!("flaredb_{name} ");
+    page.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
 }

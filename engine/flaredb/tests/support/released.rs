@@ -13,12 +13,12 @@ use std::process::Command;
 use serde_json::{Value, json};
 use test_support::process::run;
 use test_support::release::{Release, THIRD};
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::{Connection, Reply, ask, connect};
+use test_support::wait::wait_for;
 
 use super::client::ClusterClient;
 use super::cluster::Cluster;
-use super::node::{PROGRAM, ask};
-use super::resp::{Connection, Reply};
+use super::node::{PROGRAM, wait_until_up};
 
 /// The base of the recorded session IDs. Their timestamp is in 2100, so they do not time out.
 pub(crate) const SESSIONS: u64 = 4_102_444_800_000 << 22;
@@ -46,7 +46,7 @@ fn released_content(release: Release) -> Content {
 }
 
 fn read_key(client: &mut ClusterClient, key: &str) -> (i64, Value) {
-    let mut read = |args: &[&str]| client.read(args, TIMEOUT);
+    let mut read = |args: &[&str]| client.retry(args);
     let value = match read(&["TYPE", key]).text() {
         "string" => json!(read(&["GET", key]).text()),
         "hash" => {
@@ -71,7 +71,7 @@ fn read_key(client: &mut ClusterClient, key: &str) -> (i64, Value) {
 
 /// Repeats the reads in `replies.jsonl`, which cover the state that [`Content`] omits.
 fn assert_replies(release: Release, cluster: &Cluster) {
-    let mut connection = Connection::open(cluster.standalone_addr(1), TIMEOUT).unwrap();
+    let mut connection = connect(cluster.standalone_addr(1));
     for line in release.lines("replies.jsonl") {
         let (database, query, expected): (u8, String, Value) = serde_json::from_str(&line).unwrap();
         read(&mut connection, &format!("SELECT {database}"));
@@ -91,8 +91,8 @@ fn read(connection: &mut Connection, query: &str) -> Reply {
 /// Asserts that a node has the recorded users, with their passwords and restrictions.
 pub(crate) fn assert_users(cluster: &Cluster, node: usize) {
     let at = cluster.client(node);
-    wait_for("the node listens", || ask(at, &["PING"]).is_ok());
-    let mut connection = Connection::open(at, TIMEOUT).unwrap();
+    wait_until_up(at);
+    let mut connection = connect(at);
     for user in ["snapshot", "tail"] {
         read(&mut connection, &format!("AUTH {user} {user}-password"));
         let refused = connection.call(&["CLIENT", "LIST"]).unwrap();
@@ -131,7 +131,7 @@ fn assert_transaction_ended(cluster: &Cluster) {
     let keys = ["{a}open", "{c}open"];
     let [a, c] = [1, 2].map(|n| {
         let session = (SESSIONS + 3).to_string();
-        client.once(&session, n, &["GETDEL", keys[n as usize - 1]], TIMEOUT).unwrap()
+        client.once(&session, n, &["GETDEL", keys[n as usize - 1]]).unwrap()
     });
     assert!(a == c && !matches!(a, Reply::Error(_)), "{a:?} and {c:?}");
 }
@@ -144,19 +144,17 @@ pub(crate) fn assert_usable(release: Release, cluster: &mut Cluster) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 1..=16 {
         let key = format!("new-{n}");
-        let reply = client.once(&SESSIONS.to_string(), n, &["APPEND", &key, "new"], TIMEOUT);
+        let reply = client.once(&SESSIONS.to_string(), n, &["APPEND", &key, "new"]);
         assert_eq!(reply, Some(Reply::Integer(3)), "{key}");
         content.insert(key, (-1, json!("new")));
     }
-    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     cluster.restart_all();
     assert_content(release, cluster, &content);
 }
 
 pub(crate) fn assert_restores(release: Release, file: &Path) {
-    let mut cluster = Cluster::prepare("restored").with_standalone();
-    cluster.layout.segment_bytes = Some(4 << 20);
-    cluster.start_all();
+    let mut cluster = Cluster::prepare_small("restored").with_standalone().started();
     let at = cluster.client(1).to_string();
     run(Command::new(PROGRAM).args(["restore", "--at", &at]).arg(file));
     assert_usable(release, &mut cluster);

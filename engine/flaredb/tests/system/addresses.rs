@@ -2,7 +2,7 @@
 
 use test_support::moving_hosts::Site;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_flaredb");
+use crate::support::node::PROGRAM;
 
 /// Starts a node whose file lists these peer hosts, and `client` or the same hosts for clients.
 fn start(site: &mut Site, node: usize, hosts: &[String], client: Option<&str>, more: &str) {

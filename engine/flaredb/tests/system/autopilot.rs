@@ -5,28 +5,23 @@ mod home;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
 
-use engine::{Engine, GroupReport};
+use engine::GroupReport;
 use flaredb::autopilot::Record;
-use flaredb::config::{Config, Partial};
 use test_support::certs::Authority;
+use test_support::resp::{Reply, ask, slot};
 use test_support::settings::seed;
 use test_support::temp_dir;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
-use crate::support;
-use crate::support::chaos::StopOnDrop;
-use crate::support::chaos::explain::assert_linearizable;
-use crate::support::chaos::worker::{self, Log, Shared};
+use crate::support::chaos::worker::Load;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::{Cluster, is_ready};
-use crate::support::node::{PROGRAM, ask};
-use crate::support::resp::{Reply, slot};
+use crate::support::files::{flip_bit, offset_of, paths_below};
+use crate::support::node::{PROGRAM, info_number};
+use crate::support::tools::{self, command_at};
 
 fn require(holds: bool, state: impl std::fmt::Debug) -> Result<(), String> {
     holds.then_some(()).ok_or_else(|| format!("{state:?}"))
@@ -50,7 +45,7 @@ fn fill(cluster: &Cluster, ranges: usize, keys_each: usize) -> Vec<String> {
         let count = &mut counts[usize::from(slot(&key)) * ranges / 16384];
         if *count < keys_each {
             *count += 1;
-            client.read(&["SET", &key, &value(&key)], TIMEOUT);
+            client.retry(&["SET", &key, &value(&key)]);
             keys.push(key);
         }
         if keys.len() == ranges * keys_each {
@@ -63,12 +58,8 @@ fn fill(cluster: &Cluster, ranges: usize, keys_each: usize) -> Vec<String> {
 fn assert_values(cluster: &Cluster, keys: &[String]) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for key in keys {
-        assert!(client.read(&["GET", key], TIMEOUT) == Reply::Text(value(key)), "{key} differs");
+        assert!(client.retry(&["GET", key]) == Reply::Text(value(key)), "{key} differs");
     }
-}
-
-fn add_command(cluster: &Cluster, node: usize) -> String {
-    format!("node add {node} --peer {} --client {}", cluster.peer(node), cluster.client(node))
 }
 
 /// Returns the number of groups if each has exactly three replicas on `nodes`, which are its voters
@@ -76,10 +67,7 @@ fn add_command(cluster: &Cluster, node: usize) -> String {
 fn healthy_groups(cluster: &Cluster, nodes: &[usize]) -> Result<usize, String> {
     let mut groups: BTreeMap<u64, BTreeMap<u64, GroupReport>> = BTreeMap::new();
     for node in nodes {
-        let reply = ask(cluster.client(*node), &["FLARE.ADMIN", "GROUPS"]);
-        for report in
-            reply.map_err(|e| e.to_string())?.text().lines().filter_map(GroupReport::parse)
-        {
+        for report in cluster.replicas(*node)? {
             groups.entry(report.group.0).or_default().insert(*node as u64, report);
         }
     }
@@ -97,37 +85,26 @@ fn healthy_groups(cluster: &Cluster, nodes: &[usize]) -> Result<usize, String> {
 
 /// The memory that a node's keys use, by its own account.
 fn bytes_on(cluster: &Cluster, node: usize) -> u64 {
-    let reply = ask(cluster.client(node), &["INFO", "memory"]).unwrap();
-    let mut lines = reply.text().lines();
-    lines.find_map(|line| line.strip_prefix("used_memory_dataset:")).unwrap().parse().unwrap()
+    info_number(cluster.client(node), "used_memory_dataset")
 }
 
 #[test]
 fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
-    let mut cluster = Cluster::prepare("autopilot-replace");
-    (cluster.layout.groups, cluster.layout.segment_bytes) = (8, Some(4 << 20));
-    cluster.start_all();
+    let mut cluster = Cluster::prepare_small("autopilot-replace").with_groups(8).started();
     let keys = fill(&cluster, 8, 12);
     let joiners = [cluster.prepare_joiner(), cluster.prepare_joiner()];
-    let shared = Arc::new(Shared {
-        seed: seed(27),
-        began: Instant::now(),
-        end: AtomicBool::new(false),
-        nodes: cluster.layout.clients.clone(),
-        answered: (0..3).map(|_| AtomicU64::new(0)).collect(),
-    });
-    let (clients, stop) = (worker::start(&shared), StopOnDrop(&shared.end));
+    let load = Load::start(&cluster, seed(27), 3);
     cluster.retry_admin(1, "autopilot on --grace 3s");
     for node in joiners {
         cluster.start_node(node);
-        cluster.retry_admin(1, &add_command(&cluster, node));
+        cluster.retry_admin(1, &cluster.add_command(node));
     }
     wait_for("the new nodes have replicas", || {
         let bytes = joiners.map(|node| bytes_on(&cluster, node));
         require(!bytes.contains(&0), (bytes, record(&cluster, 2)))
     });
 
-    println!("nodes 4 and 5 have replicas after {:.0?}", shared.began.elapsed());
+    println!("nodes 4 and 5 have replicas after {:.0?}", load.shared().began.elapsed());
 
     // Node 1 is the first leader of group 1, so it has probably been running the coordinator.
     cluster.kill(1);
@@ -140,24 +117,12 @@ fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
         require(most * 100 <= least * 120, (bytes, &record))?;
         Ok((bytes, record))
     });
-    println!("node 1 is replaced after {:.0?}", shared.began.elapsed());
-    let repaired = shared.now();
-    let is_served = |at: &AtomicU64| at.load(Ordering::Relaxed) > repaired;
-    wait_for("every client is served", || {
-        require(shared.answered.iter().all(is_served), "a client gets no reply")
-    });
-    drop(stop);
-    let mut log = Log::default();
-    clients.into_iter().for_each(|client| log.merge(client.join().unwrap()));
-    assert_linearizable(&log.histories);
+    println!("node 1 is replaced after {:.0?}", load.shared().began.elapsed());
+    load.verify();
     assert_values(&cluster, &keys);
     let status = cluster.retry_admin(4, "autopilot status");
     assert!(status.lines().any(|line| line.starts_with("1 ") && line.contains("dead")), "{status}");
-    println!(
-        "8 groups have 3 healthy replicas after {} moves; bytes on nodes 2-5: {bytes:?}; {} \
-         operations are linearizable",
-        record.moves_done, log.known
-    );
+    println!("{} moves; bytes on nodes 2-5: {bytes:?}", record.moves_done);
 
     // If the node returns after all, it drops its old replicas and redirects to the new leaders.
     cluster.retry_admin(2, "autopilot off");
@@ -171,9 +136,7 @@ fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
 
 #[test]
 fn groups_are_split_and_merged_across_a_restart() {
-    let mut cluster = Cluster::prepare("autopilot-reshard");
-    (cluster.layout.groups, cluster.layout.segment_bytes) = (2, Some(4 << 20));
-    cluster.start_all();
+    let mut cluster = Cluster::prepare_small("autopilot-reshard").with_groups(2).started();
     let keys = fill(&cluster, 4, 20);
     let nodes = [1, 2, 3];
     let settle = |cluster: &Cluster, groups: usize, splits: u64, merges: u64| {
@@ -197,12 +160,7 @@ fn groups_are_split_and_merged_across_a_restart() {
 
     // The record must come back from a snapshot as well as from the log.
     cluster.admin(1, "autopilot on --split-bytes 0 --merge-bytes 1000000 --min-groups 4").unwrap();
-    let status = ask(cluster.client(1), &["FLARE.ADMIN", "STATUS", "1"]).unwrap();
-    let applied = GroupReport::parse(status.text().trim()).unwrap().applied.0;
-    wait_for("a snapshot has the record", || {
-        let reply = ask(cluster.client(1), &["FLARE.ADMIN", "SNAPSHOT", "1", &applied.to_string()]);
-        require(reply.as_ref().unwrap().text().parse::<u64>().unwrap() >= applied, reply)
-    });
+    cluster.take_snapshot(1, 1);
     nodes.iter().for_each(|node| cluster.kill(*node));
     cluster.restart_all();
     settle(&cluster, 4, 2, 0);
@@ -213,11 +171,8 @@ fn groups_are_split_and_merged_across_a_restart() {
     assert_values(&cluster, &keys);
 
     // Group 1 stays. Only one group was merged away, so one of these two exists.
-    let exists = |id: &&str| {
-        matches!(ask(cluster.client(1), &["FLARE.ADMIN", "STATUS", id]), Ok(Reply::Text(_)))
-    };
-    let other = ["2", "3"].into_iter().find(exists).unwrap();
-    let merge = ["FLARE.ADMIN", "HANDOFF", "1", "0", "16383", other, "RETIRE"];
+    let other = (2..=3).find(|group| cluster.replica(1, *group).is_some()).unwrap().to_string();
+    let merge = ["FLARE.ADMIN", "HANDOFF", "1", "0", "16383", &other, "RETIRE"];
     wait_for("the merge is refused", || {
         let reply = ask(cluster.client(1), &merge).unwrap();
         require(format!("{reply:?}").contains("holds the autopilot's record"), reply)
@@ -257,12 +212,9 @@ impl Secured {
     }
 
     fn admin(&self, words: &str) -> Result<String, String> {
-        let mut command = Command::new(PROGRAM);
-        command.args(["admin", "--sni", "localhost", "--at", &self.cluster.client(3).to_string()]);
+        let mut command = command_at(self.cluster.client(3), "admin", &["--sni", "localhost"]);
         command.arg("--cacert").arg(self.directory.path().join("ca")).args(words.split(' '));
-        let output = command.env("FLAREDB_PASSWORD", "secret").output().unwrap();
-        let text = support::tools::text(&output);
-        if output.status.success() { Ok(text) } else { Err(text) }
+        tools::try_run(command.env("FLAREDB_PASSWORD", "secret"), "")
     }
 }
 
@@ -280,7 +232,7 @@ fn voters_are_spread_over_zones_with_a_password_and_tls() {
     });
     let node = secured.cluster.prepare_joiner();
     secured.start_node(node, "c");
-    wait_for("the node is added", || secured.admin(&add_command(&secured.cluster, node)));
+    wait_for("the node is added", || secured.admin(&secured.cluster.add_command(node)));
     wait_for("the voters are spread", || {
         let status = secured.admin("autopilot status")?;
         let rows = status.lines().map(|line| Vec::from_iter(line.split_whitespace()));
@@ -291,25 +243,9 @@ fn voters_are_spread_over_zones_with_a_password_and_tls() {
     });
 }
 
-/// Flips a bit in each file under `directory` that contains `text`. Returns the number of files.
-fn corrupt(directory: &Path, text: &[u8]) -> usize {
-    let one = |path: PathBuf| {
-        if path.is_dir() {
-            return corrupt(&path, text);
-        }
-        let mut bytes = fs::read(&path).unwrap();
-        let Some(at) = bytes.windows(text.len()).position(|part| part == text) else { return 0 };
-        bytes[at] ^= 1;
-        fs::write(path, bytes).unwrap();
-        1
-    };
-    fs::read_dir(directory).unwrap().map(|entry| one(entry.unwrap().path())).sum()
-}
-
 #[test]
 fn a_stopped_replica_of_group_1_is_rebuilt() {
-    let mut cluster = Cluster::prepare("autopilot-stopped");
-    (cluster.layout.groups, cluster.layout.segment_bytes) = (1, Some(4 << 20));
+    let mut cluster = Cluster::prepare_small("autopilot-stopped").with_groups(1);
     cluster.layout.snapshot_log_bytes = 1 << 20;
     cluster.start_all();
     let keys = fill(&cluster, 1, 4);
@@ -321,10 +257,10 @@ fn a_stopped_replica_of_group_1_is_rebuilt() {
         require(record(&cluster, 3).policy.tolerance_percent == 30, "node 3 lags")
     });
     cluster.kill(3);
-    assert_eq!(corrupt(&cluster.data(3), b"key-0...."), 1);
-    let mut command = cluster.command(3);
-    command.args(["--on-wal-corruption", "isolate"]);
-    cluster.run(3, command);
+    let files = paths_below(&cluster.data(3));
+    let corrupt = |file: &PathBuf| offset_of(file, "key-0....").map(|at| flip_bit(file, at));
+    assert_eq!(files.iter().filter_map(corrupt).count(), 1);
+    cluster.start_with(3, &["--on-wal-corruption", "isolate"]);
     wait_for("the replica is rebuilt", || {
         let record = record(&cluster, 1);
         require(record.moves_done == 1 && healthy_groups(&cluster, &[1, 2, 3])? == 1, record)
@@ -333,26 +269,29 @@ fn a_stopped_replica_of_group_1_is_rebuilt() {
     assert_values(&cluster, &keys);
 }
 
+/// Deletes the replica of group 2 on node 3, and waits until the autopilot has rebuilt it.
+fn assert_rebuilds_a_replica(cluster: &Cluster, groups: usize) {
+    let dropped = ask(cluster.client(3), &["FLARE.ADMIN", "DROP", "2", &i64::MAX.to_string()]);
+    assert_eq!(dropped.unwrap().text(), "ok");
+    wait_for("the replica is rebuilt", || {
+        let record = record(cluster, 1);
+        require(record.moves_done == 1 && healthy_groups(cluster, &[1, 2, 3])? == groups, record)
+    });
+}
+
 #[test]
 fn a_missing_replica_is_rebuilt_and_no_quorum_is_forced() {
-    let mut cluster = Cluster::prepare("autopilot-rebuild");
-    (cluster.layout.groups, cluster.layout.segment_bytes) = (2, Some(4 << 20));
-    cluster.start_all();
+    let mut cluster = Cluster::prepare_small("autopilot-rebuild").with_groups(2).started();
     let keys = fill(&cluster, 2, 4);
     cluster.retry_admin(1, "autopilot on --grace 3s");
     cluster.retry_admin(1, "group transfer 2 2");
     assert!(record(&cluster, 2).holds == 0, "a leader transfer needs no hold");
-    let dropped = ask(cluster.client(3), &["FLARE.ADMIN", "DROP", "2", &i64::MAX.to_string()]);
-    assert_eq!(dropped.unwrap().text(), "ok");
-    wait_for("the replica is rebuilt", || {
-        let record = record(&cluster, 1);
-        require(record.moves_done == 1 && healthy_groups(&cluster, &[1, 2, 3])? == 2, record)
-    });
+    assert_rebuilds_a_replica(&cluster, 2);
 
     // Group 3 has two voters, so it loses its quorum with node 4.
     let node = cluster.start_joiner();
     cluster.retry_admin(1, "autopilot on --tolerance 1000");
-    cluster.retry_admin(1, &add_command(&cluster, node));
+    cluster.retry_admin(1, &cluster.add_command(node));
     cluster.retry_admin(1, "group create 3 --on 3,4");
     assert!(record(&cluster, 1).holds > 0, "the command has paused the autopilot");
     cluster.kill(node);
@@ -369,8 +308,7 @@ fn a_missing_replica_is_rebuilt_and_no_quorum_is_forced() {
 
 #[test]
 fn it_is_refused_while_a_node_is_unknown_or_runs_an_older_version() {
-    let mut cluster = Cluster::prepare("autopilot-old");
-    cluster.layout.groups = 1;
+    let mut cluster = Cluster::prepare("autopilot-old").with_groups(1);
     (1..=2).for_each(|node| cluster.start_node(node));
     let is_refused = |why: &str| {
         wait_for("the autopilot is refused", || {
@@ -380,12 +318,7 @@ fn it_is_refused_while_a_node_is_unknown_or_runs_an_older_version() {
     };
     is_refused("node 3 is down and its version is unknown");
 
-    let settings: Partial = toml::from_str(&cluster.layout.toml(3, &cluster.data(3))).unwrap();
-    let config = Config::merge(&settings, &Partial::default(), &Partial::default()).unwrap();
-    let (server, mut older) = (flaredb::Server::new(config.settings()), config.engine());
-    older.command_version = 1;
-    let machine = move |group| Box::new(server.state_machine(group, config.cluster_id())) as _;
-    let _node = Engine::builder(older).state_machine(machine).start().unwrap();
+    let _node = cluster.start_old_version(3);
     is_refused("node 3 runs an older version that does not support the autopilot");
     assert_eq!(record(&cluster, 1), Record::default());
 }

@@ -1,47 +1,39 @@
 //! Bad input gets a clear error, and the node either keeps running or refuses to start.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use test_support::process::Process;
+use test_support::resp::{Reply, connect};
 use test_support::temp_dir;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
-use crate::support;
-use crate::support::client::{ClusterClient, Fate};
+use crate::support::chaos::Rng;
+use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::info_number;
-use crate::support::resp::{Connection, Reply};
+use crate::support::files::{files_of_type, flip_bit};
+use crate::support::node::{core_number, info_number};
 
 /// Bytes without any meaning, the same at every run.
 fn garbage(bytes: usize) -> Vec<u8> {
-    let mut x = 0x2545_f491_4f6c_dd1d_u64;
-    let next = || {
-        x ^= x << 13;
-        x ^= x >> 7;
-        x ^= x << 17;
-        x as u8
-    };
-    std::iter::repeat_with(next).take(bytes).collect()
+    let mut rng = Rng::new(0, 0);
+    (0..bytes).map(|_| rng.below(256) as u8).collect()
 }
 
 /// The cluster takes a write and gives it back.
 fn assert_works(cluster: &Cluster, key: &str) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    let fate = client.call(&["SET", key, "here"], TIMEOUT);
-    assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
-    let reply = client.read(&["GET", key], TIMEOUT);
-    assert_eq!(reply, Reply::Text("here".to_owned()));
+    assert_eq!(client.run(&["SET", key, "here"]).text(), "OK");
+    assert_eq!(client.retry(&["GET", key]).text(), "here");
 }
 
 /// Sends bytes that are no command and expects one error reply, then the end of the connection.
 fn assert_refused(address: SocketAddr, what: &str, bytes: &[u8]) {
-    let mut connection = Connection::open(address, TIMEOUT).unwrap();
+    let mut connection = connect(address);
     connection.send(bytes).unwrap();
     let reply = connection.receive().unwrap();
     let Reply::Error(text) = &reply else {
@@ -57,7 +49,7 @@ fn clients_that_talk_nonsense_are_told_so_and_bother_nobody() {
     let address = cluster.client(1);
     let memory = info_number(address, "used_memory_rss");
     // Half a command, held open while everything else goes on.
-    let mut half = Connection::open(address, TIMEOUT).unwrap();
+    let mut half = connect(address);
     half.send(b"*2\r\n$4\r\nPI").unwrap();
 
     assert_refused(address, "a huge array", b"*2147483647\r\n");
@@ -67,7 +59,7 @@ fn clients_that_talk_nonsense_are_told_so_and_bother_nobody() {
     assert_refused(address, "another type for a word", b"*1\r\n:5\r\n");
     assert_refused(address, "an endless line", &vec![b'x'; 256 << 10]);
     for round in 0..20 {
-        let mut connection = Connection::open(address, TIMEOUT).unwrap();
+        let mut connection = connect(address);
         // The node may close before it has read everything.
         let _ = connection.send(&garbage(1000 << (round % 8)));
     }
@@ -84,7 +76,7 @@ fn clients_that_talk_nonsense_are_told_so_and_bother_nobody() {
 /// Connects again and again; every connection finds only its own bytes.
 fn assert_own_bytes_only(address: SocketAddr) {
     for _ in 0..20 {
-        let mut connection = Connection::open(address, TIMEOUT).unwrap();
+        let mut connection = connect(address);
         let reply = connection.call(&["ECHO", "mine"]).unwrap();
         assert_eq!(reply, Reply::Text("mine".to_owned()));
     }
@@ -96,19 +88,19 @@ fn half_commands_of_the_gone_are_forgotten() {
     let address = cluster.client(1);
     let whole: &[u8] = b"*3\r\n$3\r\nSET\r\n$4\r\nhalf\r\n$4\r\ndone\r\n";
     for cut in 1..whole.len() {
-        let mut connection = Connection::open(address, TIMEOUT).unwrap();
+        let mut connection = connect(address);
         connection.send(&whole[..cut]).unwrap();
     }
     assert_own_bytes_only(address);
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    assert_eq!(client.read(&["GET", "half"], TIMEOUT), Reply::Nil);
+    assert_eq!(client.retry(&["GET", "half"]), Reply::Nil);
     println!("{} half commands, none of which anybody saw again", whole.len() - 1);
 }
 
 #[test]
 fn strangers_on_the_peer_port_are_refused() {
     let mut cluster = Cluster::start_small("home");
-    let before = info_refused(&cluster, 1);
+    let before = peers_refused(&cluster, 1);
     let peer = cluster.peer(1);
     for bytes in [garbage(64), garbage(100_000), vec![0; 4096], vec![0xff; 4096]] {
         let mut stream = TcpStream::connect(peer).unwrap();
@@ -117,21 +109,21 @@ fn strangers_on_the_peer_port_are_refused() {
         drop(stream);
     }
     assert_own_bytes_only(cluster.client(1));
-    wait_for("garbage is counted as refused", || info_refused(&cluster, 1) > before);
+    wait_for("garbage is counted as refused", || peers_refused(&cluster, 1) > before);
     let output = cluster.process(1).output();
     let named = output.lines().filter(|line| line.contains("peer handshake rejected")).count();
     assert_eq!(named, 1, "the same is said once: {output}");
 
     // A node of another cluster that takes ours for its peers; the lower of two nodes dials.
-    let before = info_refused(&cluster, 2);
-    let mut stranger = Cluster::prepare("elsewhere");
+    let before = peers_refused(&cluster, 2);
+    let mut foreign = Cluster::prepare("elsewhere");
     for node in 1..3 {
-        stranger.layout.peers[node] = cluster.layout.peers[node];
-        stranger.layout.clients[node] = cluster.layout.clients[node];
+        foreign.layout.peers[node] = cluster.layout.peers[node];
+        foreign.layout.clients[node] = cluster.layout.clients[node];
     }
-    stranger.start_node(1);
-    wait_for("the stranger is counted as refused", || info_refused(&cluster, 2) > before);
-    println!("peers refused: {}", info_refused(&cluster, 2));
+    foreign.start_node(1);
+    wait_for("the stranger is counted as refused", || peers_refused(&cluster, 2) > before);
+    println!("peers refused: {}", peers_refused(&cluster, 2));
     assert_works(&cluster, "after-strangers");
     for node in 1..=3 {
         assert!(cluster.process(node).is_running());
@@ -139,11 +131,8 @@ fn strangers_on_the_peer_port_are_refused() {
 }
 
 /// Connections and frames that a node has refused on its peer port.
-fn info_refused(cluster: &Cluster, node: usize) -> u64 {
-    let fields = support::node::info(cluster.client(node)).unwrap();
-    let cores = fields.iter().filter(|(name, _)| name.starts_with("core"));
-    let pairs = cores.flat_map(|(_, value)| value.split(','));
-    pairs.filter_map(|pair| pair.strip_prefix("peers_refused=")?.parse::<u64>().ok()).sum()
+fn peers_refused(cluster: &Cluster, node: usize) -> u64 {
+    core_number(cluster.client(node), "peers_refused")
 }
 
 /// Starts a command that must end by itself, having said one sentence with this in it.
@@ -164,22 +153,14 @@ fn assert_does_not_start(command: Command, folder: &Path, expected: &[&str]) {
     );
 }
 
-/// The segments of a node that hold data, oldest first, and how many bytes of each are used.
-fn segments(data: &Path) -> Vec<(PathBuf, u64)> {
-    let mut found = Vec::new();
-    for core in fs::read_dir(data).unwrap() {
-        let wal = core.unwrap().path().join("wal");
-        for entry in fs::read_dir(wal).into_iter().flatten() {
-            let path = entry.unwrap().path();
-            let bytes = fs::read(&path).unwrap();
-            let used = bytes.iter().rposition(|&b| b != 0).map_or(0, |last| last + 1);
-            if used > 8192 {
-                found.push((path, used as u64));
-            }
-        }
-    }
-    found.sort();
-    found
+/// Returns the newest segment of a node that holds data, and its bytes up to the last nonzero one.
+fn newest_segment(data: &Path) -> (PathBuf, Vec<u8>) {
+    let used = |path: PathBuf| {
+        let mut bytes = fs::read(&path).unwrap();
+        bytes.truncate(bytes.iter().rposition(|&byte| byte != 0)? + 1);
+        (bytes.len() > 8192).then_some((path, bytes))
+    };
+    files_of_type(data, "seg").into_iter().rev().find_map(used).unwrap()
 }
 
 /// A cluster whose nodes have written something and are all dead now.
@@ -187,12 +168,9 @@ fn dead_cluster(cluster_id: &str) -> Cluster {
     let mut cluster = Cluster::start(cluster_id);
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 0..500 {
-        let fate = client.call(&["SET", &format!("damaged-{n}"), &"v".repeat(200)], TIMEOUT);
-        assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
+        assert_eq!(client.run(&["SET", &format!("damaged-{n}"), &"v".repeat(200)]).text(), "OK");
     }
-    for node in 1..=3 {
-        cluster.kill(node);
-    }
+    cluster.kill_all();
     cluster
 }
 
@@ -201,25 +179,14 @@ fn a_damaged_log_is_refused() {
     let cluster = dead_cluster("damage");
     let folder = temp_dir();
 
-    let (path, used) = segments(&cluster.data(1)).pop().unwrap();
-    OpenOptions::new().write(true).open(path).unwrap().set_len(used / 2).unwrap();
+    let (path, used) = newest_segment(&cluster.data(1));
+    OpenOptions::new().write(true).open(path).unwrap().set_len(used.len() as u64 / 2).unwrap();
     assert_does_not_start(cluster.command(1), folder.path(), &["segment"]);
 
-    let (path, used) = segments(&cluster.data(2)).pop().unwrap();
-    flip_bit(&path, used / 2);
+    // A zero byte could be padding.
+    let (path, used) = newest_segment(&cluster.data(2));
+    flip_bit(&path, (used.len() / 2..).find(|at| used[*at] != 0).unwrap() as u64);
     assert_does_not_start(cluster.command(2), folder.path(), &["is corrupt"]);
-}
-
-/// Flips a bit of the first byte from there on that is not zero, so that it is not one of padding.
-fn flip_bit(path: &Path, from: u64) {
-    let file = File::options().read(true).write(true).open(path).unwrap();
-    let mut byte = [0];
-    let mut at = from;
-    while byte == [0] {
-        at += 1;
-        file.read_exact_at(&mut byte, at).unwrap();
-    }
-    file.write_all_at(&[byte[0] ^ 0x10], at).unwrap();
 }
 
 #[test]

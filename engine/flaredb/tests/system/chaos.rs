@@ -5,24 +5,18 @@
 //! file systems. Where such cannot be made nodes are only killed and paused, and the test says so.
 //! `TEST_SCALE` adds random faults, and `TEST_SEED` selects them and the commands.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::JoinHandle;
-use std::time::Instant;
-
 use test_support::hosts::Hosts;
+use test_support::resp::{Reply, ask, text};
 use test_support::settings::{scaled, seed};
 use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::chaos::explain::assert_linearizable;
-use crate::support::chaos::history::{Action, Operation, Outcome};
+use crate::support::chaos::history::{Action, Completion, Operation};
 use crate::support::chaos::nemesis::Fault::{self, *};
 use crate::support::chaos::nemesis::Nemesis;
-use crate::support::chaos::probe::{Answer, Probe};
-use crate::support::chaos::worker::{self, Log, Shared};
+use crate::support::chaos::worker::{Load, Log, Shared};
+use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::ask;
-use crate::support::resp::Reply;
 
 const CLIENTS: usize = 10;
 /// What a node of this size may have in memory at any time, in bytes: a quarter of it for what it
@@ -45,56 +39,30 @@ fn run(read_leases: bool, plan: &'static [Fault]) {
         return;
     }
     let seed = seed(1);
-    let mut cluster = Cluster::prepare_on_hosts("chaos");
+    let mut cluster = Cluster::prepare("chaos").with_hosts().with_disks();
     // So small that a full disk is felt soon.
     cluster.layout.segment_bytes = Some(1 << 20);
     cluster.layout.read_leases = read_leases;
     cluster.start_all();
-    let shared = Arc::new(Shared {
-        seed,
-        began: Instant::now(),
-        end: AtomicBool::new(false),
-        nodes: cluster.layout.clients.clone(),
-        answered: (0..CLIENTS).map(|_| AtomicU64::new(0)).collect(),
-    });
-    let clients = worker::start(&shared);
-    let mut nemesis = Nemesis::new(seed, shared.began, plan);
+    let mut load = Load::start(&cluster, seed, CLIENTS);
+    let mut nemesis = Nemesis::new(seed, load.shared().began, plan);
     for _ in 0..scaled(plan.len()) {
         nemesis.strike(&mut cluster);
-        assert_nobody_gave_up(&clients);
+        load.assert_running();
     }
-    assert_everyone_is_answered(&shared, &clients);
+    load.wait_until_served();
     cluster.wait_until_ready();
-    shared.end.store(true, Ordering::Relaxed);
-    let mut log = Log::default();
-    for client in clients {
-        log.merge(client.join().unwrap());
-    }
-    println!("{} answered, {} unknown, refused {:?}", log.known, log.unknown, log.refused);
+    let mut log = load.stop();
     println!("faults: {}", nemesis.summary());
     let resident = nemesis.resident();
     println!("no node had more than {} MiB of memory", resident >> 20);
     assert!(resident <= RESIDENT_MAX, "a node had {resident} bytes of memory");
-    read_from_everyone(&mut cluster, &shared, &mut log);
+    read_through_each_node(&mut cluster, load.shared(), &mut log);
     assert_linearizable(&log.histories);
 }
 
-/// Every client gets an answer after the last fault was undone.
-fn assert_everyone_is_answered(shared: &Shared, clients: &[JoinHandle<Log>]) {
-    let healed = shared.now();
-    wait_for("every client is answered again", || {
-        assert_nobody_gave_up(clients);
-        shared.answered.iter().all(|at| at.load(Ordering::Relaxed) > healed)
-    });
-}
-
-/// A client ends early only by panicking.
-fn assert_nobody_gave_up(clients: &[JoinHandle<Log>]) {
-    assert!(clients.iter().all(|client| !client.is_finished()), "a client gave up");
-}
-
 /// Reads every key, by way of each node in turn and once more without it, as a part of history.
-fn read_from_everyone(cluster: &mut Cluster, shared: &Shared, log: &mut Log) {
+fn read_through_each_node(cluster: &mut Cluster, shared: &Shared, log: &mut Log) {
     let keys: Vec<String> = log.histories.keys().cloned().collect();
     let values = read_all(&keys, 0, shared, log);
     let held = values.iter().filter(|value| **value != Reply::Nil).count() as u64;
@@ -115,20 +83,18 @@ fn read_from_everyone(cluster: &mut Cluster, shared: &Shared, log: &mut Log) {
 
 /// The value of each key; every attempt starts at this node and follows where it is sent.
 fn read_all(keys: &[String], node: usize, shared: &Shared, log: &mut Log) -> Vec<Reply> {
-    let mut probe = Probe::new(&shared.nodes);
+    let mut client = ClusterClient::new(&shared.nodes);
     let mut values = Vec::new();
     for key in keys {
-        let mut asked = node;
-        let mut attempt = || {
-            let (started, action) = (shared.now(), Action::Get);
-            let answer = probe.call(asked, &["GET", key], TIMEOUT);
-            let Answer::Known(reply) = answer.clone() else {
-                asked = probe.leader(key).unwrap_or((asked + 1) % 3);
-                return Err(answer);
-            };
-            let outcome = Outcome::Unknown(String::new());
-            let read = Operation { client: CLIENTS, started, action, outcome };
-            log.record(key, read, answer, shared.now());
+        let mut nodes = shared.nodes.iter().copied().cycle().skip(node);
+        let mut redirect = None;
+        let mut attempt = || -> Result<Reply, String> {
+            let read = Operation::new(CLIENTS, shared.now(), Action::Get);
+            let node = redirect.or_else(|| nodes.next()).unwrap();
+            let outcome = client.attempt(node, key, &["GET", key], TIMEOUT);
+            redirect = outcome.redirect();
+            let reply = outcome.clone().known()?;
+            log.record(key, read, outcome, shared.now());
             Ok(reply)
         };
         // The second attempt follows a redirect without a delay.
@@ -139,9 +105,6 @@ fn read_all(keys: &[String], node: usize, shared: &Shared, log: &mut Log) -> Vec
 
 /// Every replica holds as many keys as were read, and the leaders lead each of them once.
 fn assert_counts(cluster: &mut Cluster, held: u64) {
-    let replica = |cluster: &Cluster, node| {
-        cluster.groups(node).map(|groups| groups.values().map(|g| g.keys).sum::<u64>())
-    };
     let led = |cluster: &Cluster| {
         let sizes = (1..=3).map(|node| ask(cluster.client(node), &["DBSIZE"]));
         let numbers = sizes.map(|size| match size {
@@ -155,7 +118,7 @@ fn assert_counts(cluster: &mut Cluster, held: u64) {
             let process = cluster.process(node);
             assert!(process.is_running(), "node {node} ended by itself: {}", process.output());
         }
-        (1..=3).all(|node| replica(cluster, node) == Some(held)) && led(cluster) == Some(held)
+        (1..=3).all(|node| cluster.key_count(node) == Some(held)) && led(cluster) == Some(held)
     });
 }
 
@@ -169,11 +132,11 @@ mod planted {
     use crate::support::chaos::history::Condition;
 
     fn known(client: usize, started: u64, ended: u64, action: Action, reply: Reply) -> Operation {
-        Operation { client, started, action, outcome: Outcome::Known { ended, reply } }
+        Operation { client, started, action, completion: Completion::Known { ended, reply } }
     }
 
     fn lost(started: u64, action: Action) -> Operation {
-        Operation { client: 9, started, action, outcome: Outcome::Unknown("lost".to_owned()) }
+        Operation { client: 9, started, action, completion: Completion::Unknown("lost".to_owned()) }
     }
 
     fn set(started: u64, ended: u64, value: &str) -> Operation {
@@ -188,11 +151,7 @@ mod planted {
         known(1, started, ended, Action::Increment, Reply::Integer(number))
     }
 
-    fn text(value: &str) -> Reply {
-        Reply::Text(value.to_owned())
-    }
-
-    fn judge(history: &[Operation]) -> Verdict {
+    fn verdict(history: &[Operation]) -> Verdict {
         check(history, None, 100_000)
     }
 
@@ -213,7 +172,7 @@ mod planted {
         history.extend([set(1000, 1010, "old"), set(1020, 1030, "new")]);
         history.push(get(1040, 1050, text("old")));
         noise(&mut history, 2000);
-        assert_eq!(judge(&history), Verdict::Violation);
+        assert_eq!(verdict(&history), Verdict::Violation);
         let piece = smallest(&history);
         assert!(piece.answers.len() <= 3, "{}", explain("stale", &history));
         let said = explain("stale", &history);
@@ -221,55 +180,55 @@ mod planted {
         // Overlapping the newer write it would have been fine.
         let mut history = vec![set(1000, 1010, "old"), set(1020, 1045, "new")];
         history.push(get(1040, 1050, text("old")));
-        assert_eq!(judge(&history), Verdict::Linearizable);
+        assert_eq!(verdict(&history), Verdict::Linearizable);
     }
 
     #[test]
     fn a_read_may_not_go_back_behind_another() {
         let mut history = vec![set(0, 5, "a"), lost(10, Action::set("b"))];
         history.push(get(20, 30, text("b")));
-        assert_eq!(judge(&history), Verdict::Linearizable);
+        assert_eq!(verdict(&history), Verdict::Linearizable);
         history.push(get(40, 50, text("a")));
-        assert_eq!(judge(&history), Verdict::Violation);
+        assert_eq!(verdict(&history), Verdict::Violation);
     }
 
     #[test]
     fn a_lost_acknowledged_write_is_found() {
         let mut history = vec![set(0, 10, "a"), get(20, 30, Reply::Nil)];
-        assert_eq!(judge(&history), Verdict::Violation);
+        assert_eq!(verdict(&history), Verdict::Violation);
         history[0] = lost(0, Action::set("a"));
-        assert_eq!(judge(&history), Verdict::Linearizable);
+        assert_eq!(verdict(&history), Verdict::Linearizable);
         let append = |n: u64, token: &str, length| {
             let action = Action::Append(token.to_owned());
             known(1, n * 10, n * 10 + 5, action, Reply::Integer(length))
         };
         let mut history = vec![append(0, "a,", 2), append(1, "b,", 4), append(2, "c,", 6)];
         history.push(get(40, 50, text("a,b,c,")));
-        assert_eq!(judge(&history), Verdict::Linearizable);
+        assert_eq!(verdict(&history), Verdict::Linearizable);
         history[3] = get(40, 50, text("a,c,"));
-        assert_eq!(judge(&history), Verdict::Violation);
+        assert_eq!(verdict(&history), Verdict::Violation);
     }
 
     #[test]
     fn a_double_increment_is_found() {
         let history = [increment(0, 10, 1), increment(20, 30, 3)];
-        assert_eq!(judge(&history), Verdict::Violation);
+        assert_eq!(verdict(&history), Verdict::Violation);
         let history = [increment(0, 10, 1), lost(5, Action::Increment), increment(20, 30, 3)];
-        assert_eq!(judge(&history), Verdict::Linearizable);
+        assert_eq!(verdict(&history), Verdict::Linearizable);
         let twice = [lost(0, Action::Increment), get(20, 30, text("2"))];
-        assert_eq!(judge(&twice), Verdict::Violation);
+        assert_eq!(verdict(&twice), Verdict::Violation);
         let same = [increment(0, 10, 1), increment(0, 10, 1)];
-        assert_eq!(judge(&same), Verdict::Violation);
+        assert_eq!(verdict(&same), Verdict::Violation);
     }
 
     #[test]
     fn the_unknown_may_come_late_but_only_once_and_not_early() {
         let append = lost(100, Action::Append("x".to_owned()));
         let late = [append.clone(), get(200, 210, Reply::Nil), get(300, 310, text("x"))];
-        assert_eq!(judge(&late), Verdict::Linearizable);
+        assert_eq!(verdict(&late), Verdict::Linearizable);
         let early = [get(10, 20, text("x")), append.clone()];
-        assert_eq!(judge(&early), Verdict::Violation);
-        assert_eq!(judge(&[append, get(200, 210, text("xx"))]), Verdict::Violation);
+        assert_eq!(verdict(&early), Verdict::Violation);
+        assert_eq!(verdict(&[append, get(200, 210, text("xx"))]), Verdict::Violation);
     }
 
     #[test]
@@ -280,13 +239,13 @@ mod planted {
         };
         let both = |second: Reply| {
             let first = only(0, "a", Condition::Absent, false, text("OK"));
-            judge(&[first, only(1, "b", Condition::Absent, false, second)])
+            verdict(&[first, only(1, "b", Condition::Absent, false, second)])
         };
         assert_eq!(both(Reply::Nil), Verdict::Linearizable);
         assert_eq!(both(text("OK")), Verdict::Violation);
         let swap = |old: Reply, after: Reply| {
             let swap = only(1, "b", Condition::Present, true, old);
-            judge(&[set(0, 5, "a"), swap, get(20, 30, after)])
+            verdict(&[set(0, 5, "a"), swap, get(20, 30, after)])
         };
         assert_eq!(swap(text("a"), text("b")), Verdict::Linearizable);
         assert_eq!(swap(text("a"), text("a")), Verdict::Violation);
@@ -300,8 +259,8 @@ mod planted {
             history.push(lost(n, Action::Increment));
             history.push(increment(100 + n * 10, 105 + n * 10, n as i64 * 2 + 1));
         }
-        assert_eq!(judge(&history), Verdict::Linearizable);
+        assert_eq!(verdict(&history), Verdict::Linearizable);
         history.push(get(1000, 1010, text("60")));
-        assert_eq!(judge(&history), Verdict::Violation);
+        assert_eq!(verdict(&history), Verdict::Violation);
     }
 }

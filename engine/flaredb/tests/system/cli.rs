@@ -6,20 +6,12 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use test_support::listing::Listing;
-use test_support::ports;
-use test_support::temp_dir;
+use test_support::{ports, temp_dir};
+
+use crate::support::tools::flaredb_command;
 
 fn flaredb(args: &[&str]) -> Output {
-    command(args).output().unwrap()
-}
-
-fn command(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("FLAREDB_")) {
-        command.env_remove(name);
-    }
-    command.args(args);
-    command
+    flaredb_command(args).output().unwrap()
 }
 
 fn refused(output: &Output) -> String {
@@ -64,7 +56,7 @@ fn check_tells_each_value_and_its_origin() {
 fn only_its_own_part_of_the_environment_must_be_text() {
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
     let with = |name: &str| {
-        let mut command = command(&["start", "--config", example, "--check"]);
+        let mut command = flaredb_command(&["start", "--config", example, "--check"]);
         command.env(name, OsStr::from_bytes(b"caf\xe9")).output().unwrap()
     };
     assert!(with("PLACE").status.success());
@@ -109,7 +101,7 @@ fn check(dir: &Path, extra: &str) -> Command {
     let nodes = [1, 2, 3].map(node).join(", ");
     let text = format!("node = 1\ncluster = 'c'\ndata = 'data'\nnodes = [{nodes}]\n{extra}");
     std::fs::write(dir.join("node.toml"), text).unwrap();
-    let mut command = command(&["start", "--check", "--config", "node.toml"]);
+    let mut command = flaredb_command(&["start", "--check", "--config", "node.toml"]);
     command.current_dir(dir);
     command
 }
@@ -197,7 +189,8 @@ fn patience_is_an_alias_of_timeout() {
     for words in [&["admin"][..], &["admin", "node", "list"], &["backup"], &["restore"]] {
         for flag in ["--timeout", "--patience"] {
             // clap parses the value, then exits at --help without connecting.
-            let parse = |value| command(words).args([flag, value, "--help"]).output().unwrap();
+            let parse =
+                |value| flaredb_command(words).args([flag, value, "--help"]).output().unwrap();
             assert!(parse("5s").status.success(), "{words:?} {flag}");
             let error = String::from_utf8(parse("soon").stderr).unwrap();
             assert!(error.contains("invalid value 'soon' for '--timeout"), "{error}");
@@ -224,7 +217,8 @@ fn a_chainfire_directory_is_named_and_left_unchanged() {
     std::fs::write(dir.path().join("node.toml"), config).unwrap();
     let before = Listing::of(&root);
     let run = |line: &str| {
-        let output = command(&Vec::from_iter(line.split(' '))).current_dir(&dir).output().unwrap();
+        let args = Vec::from_iter(line.split(' '));
+        let output = flaredb_command(&args).current_dir(&dir).output().unwrap();
         assert!(Listing::of(&root) == before, "`{line}` modified the directory");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };

@@ -7,21 +7,12 @@ use std::process::Command;
 
 use flaredb::config::{ClientTlsEntry, Partial};
 use flaredb::node::Node;
-use test_support::certs::Authority;
-use test_support::connect;
 use test_support::ports::address;
-use test_support::temp_dir;
+use test_support::{connect, temp_dir};
 
 use crate::common::one_node;
-
-/// An authority and a certificate that it signed, as files: `ca.pem`, `own.pem`, `own.key`.
-fn write_certificates(folder: &Path) {
-    let authority = Authority::new();
-    let [cert, key] = authority.sign(&["localhost", "127.0.0.1"]);
-    std::fs::write(folder.join("ca.pem"), authority.pem()).unwrap();
-    std::fs::write(folder.join("own.pem"), cert).unwrap();
-    std::fs::write(folder.join("own.key"), key).unwrap();
-}
+use crate::support::files::write_certificates;
+use crate::support::tools::{self, flaredb_command};
 
 /// A node whose clients speak TLS, and where they reach it.
 fn start(folder: &Path, ca: Option<PathBuf>) -> (Node, SocketAddr) {
@@ -34,8 +25,7 @@ fn start(folder: &Path, ca: Option<PathBuf>) -> (Node, SocketAddr) {
 /// What redis-cli prints; none if it is not there or has no TLS.
 fn redis_cli(folder: &Path, addr: SocketAddr, certificate: bool, words: &[&str]) -> Option<String> {
     let help = Command::new("redis-cli").arg("--help").output().ok()?;
-    let knows = [help.stdout, help.stderr].concat().windows(5).any(|word| word == b"--tls");
-    if !knows {
+    if !tools::text(&help).contains("--tls") {
         return None;
     }
     let mut command = Command::new("redis-cli");
@@ -46,7 +36,7 @@ fn redis_cli(folder: &Path, addr: SocketAddr, certificate: bool, words: &[&str])
         command.arg("--key").arg(folder.join("own.key"));
     }
     let output = command.args(words).output().unwrap();
-    Some(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim().to_owned())
+    Some(tools::text(&output).trim().to_owned())
 }
 
 #[test]
@@ -130,41 +120,31 @@ fn a_client_that_says_goodbye_is_answered() {
     node.shutdown();
 }
 
-/// What a program of the operator's says of this node, and whether all went well.
-fn flaredb(words: &[&str], folder: &Path, options: &[(&str, &str)]) -> (bool, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
-    command.args(words).env_remove("FLAREDB_PASSWORD");
-    for (name, file) in options {
-        command.arg(name).arg(folder.join(file));
-    }
-    let output = command.output().unwrap();
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.success(), String::from_utf8_lossy(&said).into_owned())
-}
-
 #[test]
 fn an_operators_programs_speak_tls_as_well() {
     let folder = temp_dir();
     write_certificates(folder.path());
-    let ca = ("--cacert", "ca.pem");
+    let run = |args: &[&str], flags: &str| {
+        let mut command = flaredb_command(args);
+        tools::try_run(command.args(flags.split_whitespace()).current_dir(&folder), "")
+    };
+    let ca = "--cacert ca.pem";
     let (open, addr) = start(folder.path(), None);
     let at = addr.to_string();
     let status = ["admin", "--at", &at, "status"];
-    let (well, said) = flaredb(&status, folder.path(), &[ca]);
-    assert!(well && said.contains(&at), "{said}");
-    let (well, said) = flaredb(&["selftest", "net", &at], folder.path(), &[ca]);
-    assert!(well && said.contains("round trip") && !said.contains(" 0 us"), "{said}");
-    let (well, said) = flaredb(&status, folder.path(), &[]);
-    assert!(!well && said.contains("requires TLS") && said.contains("--cacert"), "{said}");
+    let said = run(&status, ca).unwrap();
+    assert!(said.contains(&at), "{said}");
+    let said = run(&["selftest", "net", &at], ca).unwrap();
+    assert!(said.contains("round trip") && !said.contains(" 0 us"), "{said}");
+    let said = run(&status, "").unwrap_err();
+    assert!(said.contains("requires TLS") && said.contains("--cacert"), "{said}");
     open.shutdown();
 
     let (closed, addr) = start(folder.path(), Some(folder.path().join("ca.pem")));
     let status = ["admin", "--at", &addr.to_string(), "status"];
-    let (well, said) = flaredb(&status, folder.path(), &[ca]);
-    assert!(!well && said.contains("CertificateRequired"), "{said}");
-    let own = [ca, ("--cert", "own.pem"), ("--key", "own.key")];
-    let (well, said) = flaredb(&status, folder.path(), &own);
-    assert!(well, "{said}");
+    let said = run(&status, ca).unwrap_err();
+    assert!(said.contains("CertificateRequired"), "{said}");
+    run(&status, "--cacert ca.pem --cert own.pem --key own.key").unwrap();
     closed.shutdown();
 
     let plain = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -175,7 +155,7 @@ fn an_operators_programs_speak_tls_as_well() {
         // Until the other side has read it and left.
         let _ = stream.read_to_end(&mut Vec::new());
     });
-    let (well, said) = flaredb(&["admin", "--at", &at, "status"], folder.path(), &[ca]);
-    assert!(!well && said.contains("no TLS") && said.contains("--cacert"), "{said}");
+    let said = run(&["admin", "--at", &at, "status"], ca).unwrap_err();
+    assert!(said.contains("no TLS") && said.contains("--cacert"), "{said}");
     node.join().unwrap();
 }

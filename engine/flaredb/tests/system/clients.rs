@@ -7,28 +7,15 @@ use std::process::Command;
 use redis::Commands as _;
 use redis::cluster::ClusterClient;
 use test_support::settings::scaled;
-use test_support::wait::TIMEOUT;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::info_number;
 use crate::support::tools;
 
-fn total(cluster: &Cluster, field: &str) -> u64 {
-    (1..=3).map(|n| info_number(cluster.client(n), field)).sum()
-}
-
-/// redis-py checks every reply against a model of its own.
-fn redis_py(address: SocketAddr) {
-    let Some(python) = tools::python_with_redis() else {
-        return;
-    };
-    let mut command = Command::new(python);
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/mixed_operations.py");
-    command.arg(script).arg(address.port().to_string()).arg(scaled(4000_u32).to_string());
-    let output = tools::run(&mut command, "", TIMEOUT);
-    let text = tools::text(&output);
-    assert!(output.status.success(), "redis-py: {text}");
-    print!("redis-py: {text}");
+/// Runs a script that checks every reply against its own model.
+fn run_mixed_operations(mut script: Command, operations: u32) {
+    let cluster = Cluster::start_small("mixed-operations");
+    script.arg(cluster.client(1).port().to_string()).arg(scaled(operations).to_string());
+    print!("{}", tools::try_run(&mut script, "").unwrap());
 }
 
 /// redis-cli follows redirects to keys all over the slots.
@@ -44,9 +31,7 @@ fn redis_cli(address: SocketAddr) {
     }
     let mut command = Command::new(cli);
     command.args(["-c", "-h", "127.0.0.1", "-p", &address.port().to_string()]);
-    let output = tools::run(&mut command, &input, TIMEOUT);
-    let text = tools::text(&output);
-    assert!(output.status.success(), "redis-cli: {text}");
+    let text = tools::try_run(&mut command, &input).unwrap();
     let answers = text.lines().filter(|l| !l.is_empty() && !l.starts_with("->"));
     let expected = (0..KEYS).flat_map(|n| ["OK".to_owned(), format!("value-{n}")]);
     assert!(answers.eq(expected), "redis-cli: {text}");
@@ -59,10 +44,8 @@ fn redis_cli_check(address: SocketAddr) {
         return;
     };
     let mut command = Command::new(cli);
-    let output =
-        tools::run(command.args(["--cluster", "check", &address.to_string()]), "", TIMEOUT);
-    let text = tools::text(&output);
-    assert!(output.status.success(), "redis-cli --cluster check: {text}");
+    command.args(["--cluster", "check", &address.to_string()]);
+    let text = tools::try_run(&mut command, "").unwrap();
     for content in ["All nodes agree about slots configuration", "All 16384 slots covered"] {
         assert!(text.contains(content), "redis-cli --cluster check: {text}");
     }
@@ -74,22 +57,19 @@ fn redis_benchmark(cluster: &Cluster) {
     let Some(benchmark) = tools::find("redis-benchmark") else {
         return;
     };
-    let before =
-        (total(cluster, "total_commands_processed"), total(cluster, "total_error_replies"));
+    let before = (cluster.total("total_commands_processed"), cluster.total("total_error_replies"));
     let port = cluster.client(1).port().to_string();
     let mut command = Command::new(benchmark);
     command
         .args(["-h", "127.0.0.1", "-p", &port, "--cluster", "-t", "set,get,incr", "-q"])
         .args(["-n", "10000", "-c", "50", "-P", "16", "-d", "128"]);
-    let output = tools::run(&mut command, "", TIMEOUT);
-    let text = tools::text(&output).replace('\r', "\n");
-    assert!(output.status.success(), "redis-benchmark: {text}");
+    let text = tools::try_run(&mut command, "").unwrap().replace('\r', "\n");
     let rates: Vec<&str> = text.lines().filter(|l| l.contains("requests per second")).collect();
     assert_eq!(rates.len(), 3, "redis-benchmark: {text}");
     let refused = text.to_lowercase();
     assert!(!refused.contains("error") && !refused.contains("err "), "redis-benchmark: {text}");
-    let commands = total(cluster, "total_commands_processed") - before.0;
-    let errors = total(cluster, "total_error_replies") - before.1;
+    let commands = cluster.total("total_commands_processed") - before.0;
+    let errors = cluster.total("total_error_replies") - before.1;
     println!("redis-benchmark: {commands} commands, {errors} error replies\n{}", rates.join("\n"));
     assert!(commands >= 30_000, "only {commands} commands came in");
     assert_eq!(errors, 0, "redis-benchmark was given error replies");
@@ -105,25 +85,14 @@ fn tools_of_redis_work_unchanged() {
 
 #[test]
 fn redis_py_sees_what_its_model_says() {
-    let cluster = Cluster::start_small("redis-py");
-    redis_py(cluster.client(1));
+    let Some(script) = tools::redis_py("support/mixed_operations.py") else { return };
+    run_mixed_operations(script, 4000);
 }
 
 #[test]
 fn ioredis_sees_what_its_model_says() {
-    let Some((node, modules)) = tools::node_with_ioredis() else {
-        return;
-    };
-    let cluster = Cluster::start_small("ioredis");
-    let mut command = Command::new(node);
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/mixed_operations.js");
-    command
-        .arg(script)
-        .args([&cluster.client(1).port().to_string(), &scaled(2000_u32).to_string()]);
-    let output = tools::run(command.env("NODE_PATH", modules), "", TIMEOUT);
-    let text = tools::text(&output);
-    assert!(output.status.success(), "ioredis: {text}");
-    print!("ioredis: {text}");
+    let Some(script) = tools::ioredis("support/mixed_operations.js") else { return };
+    run_mixed_operations(script, 2000);
 }
 
 #[test]

@@ -5,32 +5,23 @@ mod rewrite;
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::process::Command;
 use std::time::Duration;
 
 use test_support::ports::port_with;
+use test_support::resp::{Reply, ask};
 use test_support::temp_dir;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
-use crate::support::client::{ClusterClient, Fate};
+use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::{PROGRAM, ask, info, info_number};
-use crate::support::resp::Reply;
-use crate::support::tools;
+use crate::support::node::{info_column, wait_until_up};
+use crate::support::tools::{self, flaredb_command};
 
 const KEYS: usize = 60;
 
-fn prepare(name: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(name);
-    cluster.layout.segment_bytes = Some(4 << 20);
-    cluster
-}
-
 fn start(cluster: &mut Cluster, node: usize, cores: usize, args: &[&str]) {
     cluster.layout.cores = cores;
-    let mut command = cluster.command(node);
-    command.args(args);
-    cluster.run(node, command);
+    cluster.start_with(node, args);
 }
 
 fn start_all(cluster: &mut Cluster, cores: [usize; 3], args: &[&str]) {
@@ -46,36 +37,25 @@ fn value(key: usize) -> String {
 fn fill(cluster: &Cluster) {
     let mut client = ClusterClient::new(&cluster.layout.clients[..3]);
     for key in (0..KEYS).cycle().take(5 * KEYS) {
-        let set = ["SET", &format!("key-{key}"), &value(key)];
-        wait_for("a write", || matches!(client.call(&set, TIMEOUT), Fate::Done(_)));
+        client.set(&format!("key-{key}"), &value(key));
     }
 }
 
 fn assert_filled(nodes: &[SocketAddr]) {
     let mut client = ClusterClient::new(nodes);
     for key in 0..KEYS {
-        assert_eq!(client.read(&["GET", &format!("key-{key}")], TIMEOUT).text(), value(key));
+        assert_eq!(client.retry(&["GET", &format!("key-{key}")]).text(), value(key));
     }
-}
-
-/// Returns one counter of each core of a node.
-fn per_core(cluster: &Cluster, node: usize, name: &str) -> Vec<u64> {
-    let lines = info(cluster.client(node)).unwrap();
-    let fields = lines.iter().filter(|(line, _)| line.starts_with("core"));
-    let fields = fields.flat_map(|(_, fields)| fields.split(',').filter_map(|f| f.split_once('=')));
-    fields.filter(|(field, _)| *field == name).map(|(_, value)| value.parse().unwrap()).collect()
 }
 
 /// Runs a tool, which must succeed, and returns both of its output streams.
 fn run(args: &[&str]) -> String {
-    let output = tools::run(Command::new(PROGRAM).args(args), "", TIMEOUT);
-    assert!(output.status.success(), "{}", tools::text(&output));
-    tools::text(&output)
+    tools::try_run(&mut flaredb_command(args), "").unwrap()
 }
 
 #[test]
 fn unequal_nodes_forward_balance_quiesce_back_up_and_grow() {
-    let mut cluster = prepare("unequal").with_standalone();
+    let mut cluster = Cluster::prepare_small("unequal").with_standalone();
     cluster.layout.groups = 12;
     start_all(&mut cluster, [2, 3, 1], &[]);
     fill(&cluster);
@@ -89,15 +69,16 @@ fn unequal_nodes_forward_balance_quiesce_back_up_and_grow() {
         let mset = Vec::from_iter(["MSET"].into_iter().chain(pairs));
         wait_for("MSET", || ask(addr, &mset).is_ok_and(|r| !matches!(r, Reply::Error(_))));
         let mut client = ClusterClient::new(&cluster.layout.clients);
-        keys.iter().for_each(|key| assert_eq!(client.read(&["GET", key], TIMEOUT).text(), value));
+        keys.iter().for_each(|key| assert_eq!(client.retry(&["GET", key]).text(), value));
     }
 
     wait_for("every core leads a group, and none more than three", || {
-        let mut led = (1..=3).flat_map(|node| per_core(&cluster, node, "groups_led"));
+        let mut led =
+            (1..=3).flat_map(|node| info_column(cluster.client(node), "core", "groups_led"));
         led.all(|groups| (1..=3).contains(&groups))
     });
     wait_for("only coalesced heartbeats are sent", || {
-        let sent = || (1..=3).map(|n| info_number(cluster.client(n), "messages_sent")).sum::<u64>();
+        let sent = || cluster.total("messages_sent");
         let before = sent();
         std::thread::sleep(Duration::from_millis(600));
         sent() == before
@@ -105,13 +86,11 @@ fn unequal_nodes_forward_balance_quiesce_back_up_and_grow() {
 
     // The new node gets its replicas as snapshots, and then coordinates a cut.
     cluster.layout.cores = 4;
-    let node = cluster.start_joiner();
-    let (peer, client) = (cluster.peer(node), cluster.client(node));
-    cluster.admin(1, &format!("node add 4 --peer {peer} --client {client}")).unwrap();
+    let node = cluster.add_node();
     cluster.admin(2, "group add-replica all 4").unwrap();
     cluster.admin(3, "check").unwrap();
     wait_for("node 1 is safe to stop", || cluster.admin(4, "node safe-to-stop 1").is_ok());
-    assert_eq!(per_core(&cluster, node, "groups"), [3, 3, 3, 3]);
+    assert_eq!(info_column(cluster.client(node), "core", "groups"), [3, 3, 3, 3]);
 
     let directory = temp_dir();
     for via in [3, 4] {
@@ -123,7 +102,7 @@ fn unequal_nodes_forward_balance_quiesce_back_up_and_grow() {
 
 #[test]
 fn each_node_advertises_its_own_cores() {
-    let mut cluster = prepare("endpoints");
+    let mut cluster = Cluster::prepare_small("endpoints");
     for client in &mut cluster.layout.clients {
         *client = SocketAddr::from((Ipv4Addr::LOCALHOST, port_with(&[1, 2])));
     }
@@ -153,9 +132,9 @@ fn each_node_advertises_its_own_cores() {
 
 #[test]
 fn a_released_peer_with_another_count_is_refused() {
-    let mut cluster = prepare("released");
+    let mut cluster = Cluster::prepare_small("released");
     start(&mut cluster, 2, 2, &[]);
-    wait_for("the node starts", || ask(cluster.client(2), &["PING"]).is_ok());
+    wait_until_up(cluster.client(2));
     let identity = std::fs::read_to_string(cluster.data(2).join("NODE")).unwrap();
     let cluster_id = identity.split_whitespace().nth(1).unwrap();
     // Node 1, incarnation 1, shard 0 of 3, the release's features and command version, 6 groups.
@@ -174,7 +153,7 @@ fn a_released_peer_with_another_count_is_refused() {
 
 #[test]
 fn founders_that_disagree_about_the_voters_do_not_connect() {
-    let mut cluster = prepare("disagree");
+    let mut cluster = Cluster::prepare_small("disagree");
     let args = ["--replicas", "2"];
     start(&mut cluster, 1, 1, &args);
     start(&mut cluster, 2, 2, &args);
@@ -193,7 +172,7 @@ fn founders_that_disagree_about_the_voters_do_not_connect() {
 
 #[test]
 fn founders_that_disagreed_form_a_cluster_once_their_settings_are_equal() {
-    let mut cluster = prepare("corrected");
+    let mut cluster = Cluster::prepare_small("corrected");
     let args = ["--replicas", "2"];
     start(&mut cluster, 1, 1, &args);
     start(&mut cluster, 2, 2, &args);

@@ -2,21 +2,21 @@
 
 use std::fs;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::{Reply, ask};
+use test_support::wait::wait_for;
 
-use crate::support::client::{ClusterClient, Fate};
-use crate::support::cluster::{Cluster, flaredb};
-use crate::support::node::{PROGRAM, ask, core_number};
-use crate::support::resp::Reply;
+use crate::support::client::ClusterClient;
+use crate::support::cluster::Cluster;
+use crate::support::files::{files_of_type, flip_bit, offset_of};
+use crate::support::node::{PROGRAM, core_number};
+use crate::support::tools::flaredb;
 
 /// Three nodes with one group.
 fn prepare(name: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(name);
-    cluster.layout.groups = 1;
+    let mut cluster = Cluster::prepare(name).with_groups(1);
     cluster.layout.segment_bytes = Some(2 << 20);
     cluster
 }
@@ -27,65 +27,39 @@ fn value(key: u64, bytes: usize) -> String {
 
 fn set(cluster: &Cluster, keys: Range<u64>, bytes: usize) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    for key in keys {
-        let words = ["SET", &key.to_string(), &value(key, bytes)];
-        let mut fate = client.call(&words, TIMEOUT);
-        while fate == Fate::Maybe {
-            fate = client.call(&words, TIMEOUT);
-        }
-        assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
-    }
+    keys.for_each(|key| client.set(&key.to_string(), &value(key, bytes)));
 }
 
 fn check(cluster: &Cluster, keys: Range<u64>, bytes: usize) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for key in keys {
-        let found = client.read(&["GET", &key.to_string()], TIMEOUT);
+        let found = client.retry(&["GET", &key.to_string()]);
         assert!(found == Reply::Text(value(key, bytes)), "key {key}");
     }
 }
 
 /// Waits until a node has applied the writes of `keys` keys.
 fn wait_for_keys(cluster: &Cluster, node: usize, keys: u64) {
-    wait_for("the node has every key", || {
-        cluster.groups(node).is_some_and(|groups| groups.get(&1).is_some_and(|g| g.keys == keys))
-    });
+    wait_for("the node has every key", || cluster.key_count(node) == Some(keys));
 }
 
 /// Makes a node take a snapshot of `keys` keys, and returns its file.
 fn snapshot(cluster: &Cluster, node: usize, keys: u64) -> PathBuf {
     wait_for_keys(cluster, node, keys);
-    let admin = |words: &[&str]| ask(cluster.client(node), &[&["FLARE.ADMIN"], words].concat());
-    let status = admin(&["STATUS", "1"]).unwrap();
-    let applied = status.text().split_whitespace().find_map(|word| word.strip_prefix("applied="));
-    let applied = applied.unwrap();
-    wait_for("a snapshot is taken", || {
-        let newest = admin(&["SNAPSHOT", "1", applied]).unwrap();
-        newest.text().parse::<u64>().unwrap() >= applied.parse().unwrap()
-    });
-    files(&cluster.data(node).join("core-000/snapshots"), "snap").pop().unwrap()
-}
-
-fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let mut paths = Vec::from_iter(paths.filter(|p| p.extension().is_some_and(|e| e == extension)));
-    paths.sort();
-    paths
+    cluster.take_snapshot(node, 1);
+    files_of_type(&cluster.data(node).join("core-000/snapshots"), "snap").pop().unwrap()
 }
 
 /// The segments of a node that have a header.
 fn segments(cluster: &Cluster, node: usize) -> Vec<PathBuf> {
-    let mut paths = files(&cluster.data(node).join("core-000/wal"), "seg");
+    let mut paths = files_of_type(&cluster.data(node).join("core-000/wal"), "seg");
     paths.retain(|path| fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"FLAREWAL")));
     paths
 }
 
 /// Flips one bit in the stored value of `key`.
 fn corrupt(path: &Path, key: u64) {
-    let (bytes, pattern) = (fs::read(path).unwrap(), value(key, 16));
-    let offset = bytes.windows(16).position(|window| window == pattern.as_bytes()).unwrap();
-    let file = fs::OpenOptions::new().write(true).open(path).unwrap();
-    file.write_all_at(&[bytes[offset] ^ 1], offset as u64).unwrap();
+    flip_bit(path, offset_of(path, &value(key, 16)).unwrap());
 }
 
 fn verify_wal(cluster: &Cluster, node: usize) -> Result<String, String> {
@@ -108,8 +82,7 @@ fn assert_does_not_start(cluster: &mut Cluster, node: usize, cause: &str) {
 
 #[test]
 fn a_node_without_its_newest_segment_does_not_vote() {
-    let mut cluster = prepare("newest-segment");
-    cluster.start_all();
+    let mut cluster = prepare("newest-segment").started();
     // After a restart, node 3 writes to a second segment.
     cluster.kill(3);
     cluster.start_node(3);
@@ -210,7 +183,7 @@ fn the_scrub_replaces_corrupt_files_before_a_restart_needs_them() {
     let output = cluster.process(3).output();
     assert!(output.contains("corrupt WAL segment; freeing") && output.contains("purging the log"));
 
-    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     verify_wal(&cluster, 3).unwrap();
     cluster.start_node(3);
     wait_for_keys(&cluster, 3, 30);
@@ -236,7 +209,7 @@ fn a_follower_with_small_segments_stores_a_large_entry() {
             let _ = ask(cluster.client(3), &["FLARE.ADMIN", "TRANSFER", "1", "1"]);
             cluster.groups(1).is_some_and(|groups| (1..=2).contains(&groups[&1].leader))
         });
-        client.read(&["SET", &key.to_string(), &value(key, LARGE)], TIMEOUT);
+        client.retry(&["SET", &key.to_string(), &value(key, LARGE)]);
     };
     set_large(&cluster, 0);
     wait_for_keys(&cluster, 3, 1);

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,19 +15,20 @@ use std::time::Duration;
 use redis::AsyncCommands as _;
 use redis::cluster::ClusterClientBuilder;
 use redis::cluster_async::ClusterConnection;
+use test_support::process::die_with_thread;
+use test_support::resp::Reply;
 use test_support::settings::scaled;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 use tokio::task::JoinSet;
 
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::resp::Reply;
 use crate::support::tools;
 
 const KILLS: usize = 3;
 
 /// What a client says of its counters: its commands that succeeded, may have, and did not.
-type Said = BTreeMap<String, BTreeMap<String, u64>>;
+type Report = BTreeMap<String, BTreeMap<String, u64>>;
 
 /// A program that counts until its input ends.
 struct Counting {
@@ -37,13 +37,13 @@ struct Counting {
 }
 
 impl Counting {
-    fn start(name: &'static str, mut command: Command, script: &str, ports: &str) -> Self {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/support");
-        command.arg(folder.join(script)).arg(ports).stdin(Stdio::piped()).stdout(Stdio::piped());
+    fn start(name: &'static str, mut command: Command, ports: &str) -> Self {
+        command.arg(ports).stdin(Stdio::piped()).stdout(Stdio::piped());
+        die_with_thread(&mut command);
         Self { name, child: command.spawn().unwrap() }
     }
 
-    fn end(mut self) -> Said {
+    fn end(mut self) -> Report {
         drop(self.child.stdin.take());
         let mut text = String::new();
         self.child.stdout.take().unwrap().read_to_string(&mut text).unwrap();
@@ -52,16 +52,8 @@ impl Counting {
     }
 }
 
-impl Drop for Counting {
-    fn drop(&mut self) {
-        // It has ended by now, unless the test has failed.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// Counts through the redis crate until told to stop.
-fn count_here(nodes: Vec<String>, stop: &Arc<AtomicBool>) -> Said {
+fn count_with_redis_crate(nodes: Vec<String>, stop: &Arc<AtomicBool>) -> Report {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         // A command whose connection was lost is not sent again: it may have been applied.
@@ -101,10 +93,10 @@ async fn count(
 }
 
 /// The counters are what was said of them.
-fn check(name: &str, said: &Said, client: &mut ClusterClient) {
+fn check(name: &str, report: &Report, client: &mut ClusterClient) {
     let (mut sure, mut maybe, mut refused) = (0, 0, 0);
-    for (counter, commands) in said {
-        let counted: u64 = match client.read(&["GET", counter], TIMEOUT) {
+    for (counter, commands) in report {
+        let counted: u64 = match client.retry(&["GET", counter]) {
             Reply::Nil => 0,
             digits => digits.text().parse().unwrap(),
         };
@@ -126,26 +118,23 @@ fn counters_count_what_succeeded_while_leaders_are_killed() {
     let mut cluster = Cluster::start_small("counting");
     let ports: Vec<String> = (1..=3).map(|node| cluster.client(node).port().to_string()).collect();
     let ports = ports.join(",");
-    let mut clients = Vec::new();
-    if let Some(python) = tools::python_with_redis() {
-        clients.push(Counting::start("redis-py", Command::new(python), "counting.py", &ports));
-    }
-    if let Some((node, modules)) = tools::node_with_ioredis() {
-        let mut command = Command::new(node);
-        command.env("NODE_PATH", modules);
-        clients.push(Counting::start("ioredis", command, "counting.js", &ports));
-    }
+    let scripts = [
+        ("redis-py", tools::redis_py("support/counting.py")),
+        ("ioredis", tools::ioredis("support/counting.js")),
+    ];
+    let start = |(name, script): (_, Option<_>)| Some(Counting::start(name, script?, &ports));
+    let clients = Vec::from_iter(scripts.into_iter().filter_map(start));
     let nodes = cluster.layout.clients.iter().map(|address| format!("redis://{address}")).collect();
     let stop = Arc::new(AtomicBool::new(false));
     let here = thread::spawn({
         let stop = Arc::clone(&stop);
-        move || count_here(nodes, &stop)
+        move || count_with_redis_crate(nodes, &stop)
     });
     // On a busy machine, an interpreter can take longer to start than the kills last.
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for name in clients.iter().map(|client| client.name).chain(["redis-rs"]) {
         let counter = format!("{name}:0");
-        wait_for(&counter, || client.read(&["GET", &counter], TIMEOUT) != Reply::Nil);
+        wait_for(&counter, || client.retry(&["GET", &counter]) != Reply::Nil);
     }
     for _ in 0..scaled(KILLS) {
         thread::sleep(Duration::from_millis(700));
@@ -157,7 +146,8 @@ fn counters_count_what_succeeded_while_leaders_are_killed() {
     }
     thread::sleep(Duration::from_millis(500));
     stop.store(true, Ordering::Relaxed);
-    let mut said: Vec<_> = clients.into_iter().map(|client| (client.name, client.end())).collect();
-    said.push(("the redis crate", here.join().unwrap()));
-    said.iter().for_each(|(name, said)| check(name, said, &mut client));
+    let mut reports: Vec<_> =
+        clients.into_iter().map(|client| (client.name, client.end())).collect();
+    reports.push(("the redis crate", here.join().unwrap()));
+    reports.iter().for_each(|(name, report)| check(name, report, &mut client));
 }

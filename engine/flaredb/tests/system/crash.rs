@@ -1,17 +1,17 @@
 //! Nodes die by `kill -9` under load; nothing acknowledged is lost, nothing happens twice.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::{Reply, slot};
+use test_support::wait::wait_for;
 
-use crate::support::client::{ClusterClient, Fate};
-use crate::support::cluster::{Cluster, GroupInfo};
+use crate::support::background::Background;
+use crate::support::client::{ClusterClient, Outcome};
+use crate::support::cluster::Cluster;
+use crate::support::cluster::groups::GroupInfo;
 use crate::support::node::info_number;
-use crate::support::resp::{Reply, slot};
 
 const WRITERS: usize = 6;
 /// What the product promises, printed beside what was measured.
@@ -41,63 +41,46 @@ fn value(writer: usize, number: u64) -> String {
     format!("value of {writer} and {number}")
 }
 
-/// Writes unique keys, counts and appends until told to end.
-fn write(
-    writer: usize,
-    mut client: ClusterClient,
-    end: &AtomicBool,
-    seen: &Acknowledgements,
-) -> Written {
-    let mut written = Written::default();
+/// Starts a client that writes unique keys, increments counters and appends tokens.
+fn start_writer(writer: usize, cluster: &Cluster, seen: Acknowledgements) -> Background<Written> {
+    let mut client = ClusterClient::new(&cluster.layout.clients);
     let (counter, list) = (format!("counter-{writer}"), format!("list-{writer}"));
     let counter_once = format!("once-{writer}");
-    let Fate::Done(Reply::Integer(session)) = client.call(&["FLARE.SESSION", "OPEN"], TIMEOUT)
-    else {
-        panic!("no session could be opened");
-    };
-    let session = session.to_string();
-    for number in 0.. {
-        if end.load(Ordering::Relaxed) {
-            break;
-        }
+    let session = client.run(&["FLARE.SESSION", "OPEN"]).integer().to_string();
+    Background::start(move |written: &mut Written, number| {
         let (key, value) = (key(writer, number), value(writer, number));
-        match client.call(&["SET", &key, &value], TIMEOUT) {
-            Fate::Done(reply) => {
+        match client.call(&["SET", &key, &value]) {
+            Outcome::Known(reply) => {
                 assert_eq!(reply, Reply::Text("OK".to_owned()));
                 written.acknowledged.push(number);
                 seen.lock().unwrap().push((Instant::now(), slot(&key)));
             }
-            Fate::Maybe => written.uncertain.push(number),
-            Fate::Refused(why) => assert!(end.load(Ordering::Relaxed), "{key}: {why}"),
+            Outcome::Unknown(_) => written.uncertain.push(number),
+            Outcome::Refused(why) => panic!("{key}: {why}"),
         }
-        match client.call(&["INCR", &counter], TIMEOUT) {
-            Fate::Done(_) => written.increments += 1,
-            Fate::Maybe => written.increments_uncertain += 1,
-            Fate::Refused(why) => assert!(end.load(Ordering::Relaxed), "{counter}: {why}"),
+        match client.call(&["INCR", &counter]) {
+            Outcome::Known(_) => written.increments += 1,
+            Outcome::Unknown(_) => written.increments_uncertain += 1,
+            Outcome::Refused(why) => panic!("{counter}: {why}"),
         }
-        match client.once(&session, number, &["INCR", &counter_once], TIMEOUT) {
-            Some(reply) => {
-                written.once += 1;
-                assert_eq!(reply, Reply::Integer(written.once as i64), "it took effect once");
-            }
-            None => assert!(end.load(Ordering::Relaxed), "{counter_once}: no answer"),
-        }
+        written.once += 1;
+        let reply = client.once(&session, number, &["INCR", &counter_once]);
+        assert_eq!(reply, Some(Reply::Integer(written.once as i64)), "it took effect once");
         if number % 16 != 0 {
-            continue;
+            return;
         }
-        match client.call(&["APPEND", &list, &format!("{number},")], TIMEOUT) {
-            Fate::Done(_) => written.tokens.push(number),
-            Fate::Maybe => written.tokens_uncertain.push(number),
-            Fate::Refused(why) => assert!(end.load(Ordering::Relaxed), "{list}: {why}"),
+        match client.call(&["APPEND", &list, &format!("{number},")]) {
+            Outcome::Known(_) => written.tokens.push(number),
+            Outcome::Unknown(_) => written.tokens_uncertain.push(number),
+            Outcome::Refused(why) => panic!("{list}: {why}"),
         }
-    }
-    written
+    })
 }
 
 /// Looks at everything a writer wrote: all that was acknowledged is there, nothing is there twice.
 fn verify(writer: usize, written: &Written, client: &mut ClusterClient) {
     for &number in &written.acknowledged {
-        let reply = client.read(&["GET", &key(writer, number)], TIMEOUT);
+        let reply = client.retry(&["GET", &key(writer, number)]);
         assert_eq!(
             reply,
             Reply::Text(value(writer, number)),
@@ -105,7 +88,7 @@ fn verify(writer: usize, written: &Written, client: &mut ClusterClient) {
             key(writer, number)
         );
     }
-    let counter = client.read(&["GET", &format!("counter-{writer}")], TIMEOUT);
+    let counter = client.retry(&["GET", &format!("counter-{writer}")]);
     let counted: u64 = counter.text().parse().unwrap();
     let most = written.increments + written.increments_uncertain;
     assert!(
@@ -114,9 +97,9 @@ fn verify(writer: usize, written: &Written, client: &mut ClusterClient) {
         written.increments,
         written.increments_uncertain
     );
-    let once = client.read(&["GET", &format!("once-{writer}")], TIMEOUT);
+    let once = client.retry(&["GET", &format!("once-{writer}")]);
     assert_eq!(once.text(), written.once.to_string(), "each increment of a session counts once");
-    let list = client.read(&["GET", &format!("list-{writer}")], TIMEOUT);
+    let list = client.retry(&["GET", &format!("list-{writer}")]);
     let mut times: BTreeMap<u64, u32> = BTreeMap::new();
     for token in list.text().split_terminator(',') {
         *times.entry(token.parse().unwrap()).or_default() += 1;
@@ -134,9 +117,8 @@ fn verify(writer: usize, written: &Written, client: &mut ClusterClient) {
 /// The longest time from the death of their leader until one of these groups took a write again.
 fn gap(died: Instant, groups: &BTreeMap<u64, GroupInfo>, seen: &Acknowledgements) -> Duration {
     let first_after = |group: &GroupInfo| {
-        let slots = group.first_slot..=group.last_slot;
         let seen = seen.lock().unwrap();
-        let mut after = seen.iter().filter(|(at, slot)| *at > died && slots.contains(slot));
+        let mut after = seen.iter().filter(|(at, slot)| *at > died && group.slots.contains(slot));
         after.next().map(|(at, _)| *at - died)
     };
     let wait = |group| wait_for("a dead leader's groups take writes again", || first_after(group));
@@ -154,26 +136,11 @@ fn wait_until_caught_up(cluster: &Cluster, node: usize) {
     });
 }
 
-fn start_writers(
-    cluster: &Cluster,
-    end: &Arc<AtomicBool>,
-    seen: &Acknowledgements,
-) -> Vec<JoinHandle<Written>> {
-    (0..WRITERS)
-        .map(|writer| {
-            let client = ClusterClient::new(&cluster.layout.clients);
-            let (end, seen) = (Arc::clone(end), Arc::clone(seen));
-            thread::spawn(move || write(writer, client, &end, &seen))
-        })
-        .collect()
-}
-
 #[test]
 fn nothing_acknowledged_is_lost_and_nothing_happens_twice() {
     let mut cluster = Cluster::start_small("crash");
-    let end = Arc::new(AtomicBool::new(false));
     let seen = Acknowledgements::default();
-    let writers = start_writers(&cluster, &end, &seen);
+    let writers = Vec::from_iter((0..WRITERS).map(|id| start_writer(id, &cluster, seen.clone())));
     let written = |n| wait_for("writes", || seen.lock().unwrap().len() > n);
     written(2000);
 
@@ -202,12 +169,9 @@ fn nothing_acknowledged_is_lost_and_nothing_happens_twice() {
     println!("{taken} snapshots were taken by the node that was killed first");
 
     // All at once, in the middle of everything.
-    for node in 1..=3 {
-        cluster.kill(node);
-    }
-    end.store(true, Ordering::Relaxed);
+    cluster.kill_all();
     cluster.restart_all();
-    let written: Vec<Written> = writers.into_iter().map(|w| w.join().unwrap()).collect();
+    let written: Vec<Written> = writers.into_iter().map(Background::stop).collect();
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for (writer, written) in written.iter().enumerate() {
         verify(writer, written, &mut client);

@@ -12,7 +12,7 @@ mod security;
 mod settings;
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,11 +20,11 @@ use std::process::Command;
 use tempfile::TempDir;
 use test_support::ports;
 use test_support::process::Process;
+use test_support::resp::{Connection, Reply, ask, connect};
 use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support;
-use crate::support::node::{PROGRAM, ask};
-use crate::support::resp::{Connection, Reply};
+use crate::support::node::PROGRAM;
+use crate::support::tools;
 
 /// The files and addresses of a one-node cluster.
 struct Site {
@@ -71,11 +71,11 @@ impl Site {
     }
 
     fn connect(&self) -> Connection {
-        Connection::open(self.client, TIMEOUT).unwrap()
+        connect(self.client)
     }
 
     fn call(&self, line: &str) -> Reply {
-        self.connect().call(&Vec::from_iter(line.split(' '))).unwrap()
+        self.connect().run(line)
     }
 }
 
@@ -89,21 +89,10 @@ fn flaredb_in(dir: &Path) -> Command {
     command
 }
 
-fn text(value: &str) -> Reply {
-    Reply::Text(value.to_owned())
-}
-
 /// Runs a command to its end. Returns its exit code and output.
 fn run(command: &mut Command) -> (i32, String) {
     let output = command.output().unwrap();
-    (output.status.code().unwrap(), support::tools::text(&output))
-}
-
-/// Returns the whole response to a plaintext HTTP request with these header lines.
-fn get(http: SocketAddr, path: &str, headers: &str) -> String {
-    let mut stream = test_support::connect(http);
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n{headers}\r\n").as_bytes()).unwrap();
-    io::read_to_string(stream).unwrap()
+    (output.status.code().unwrap(), tools::text(&output))
 }
 
 /// Asserts that `output` has `expected`, and prints the line.

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use test_support::ports::dev_port;
 use test_support::process::{Process, cpu_seconds};
+use test_support::resp::{Reply, command, connect};
 use test_support::temp_dir;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
-use crate::support::client::{ClusterClient, Fate};
+use crate::support::client::ClusterClient;
 use crate::support::cluster::{Cluster, is_ready};
-use crate::support::node::{PROGRAM, info, info_number};
-use crate::support::resp::{Connection, Reply, command};
+use crate::support::node::{PROGRAM, info_field, info_number};
 use crate::support::tools;
 
 /// The lines of a trace that open a WAL segment for writing.
@@ -27,10 +27,8 @@ fn segments_are_opened_past_the_cache_and_written_through_the_ring() {
     let Some(strace) = tools::find("strace") else {
         return;
     };
-    let probe = tools::run(Command::new(&strace).arg("true"), "", TIMEOUT);
-    if !probe.status.success() {
-        test_support::skip(format!("strace is not permitted: {}", tools::text(&probe)));
-        return;
+    if let Err(output) = tools::try_run(Command::new(&strace).arg("true"), "") {
+        return test_support::skip(format!("strace is not permitted: {output}"));
     }
     let mut cluster = Cluster::prepare("strace");
     let trace = cluster.data(1).with_extension("strace");
@@ -54,8 +52,7 @@ fn segments_are_opened_past_the_cache_and_written_through_the_ring() {
     cluster.wait_until_ready();
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 0..200 {
-        let fate = client.call(&["SET", &format!("traced-{n}"), "x"], TIMEOUT);
-        assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
+        assert_eq!(client.run(&["SET", &format!("traced-{n}"), "x"]).text(), "OK");
     }
     let text = std::fs::read_to_string(&trace).unwrap();
     let rings = text.lines().filter(|l| l.contains("io_uring_setup(") && !l.contains("= -1"));
@@ -78,20 +75,17 @@ fn writes_survive_a_kill_with_every_other_sync_method() {
             cluster.start_node(node);
         }
         cluster.wait_until_connected();
-        [1, 2, 3].map(|node| {
-            let mut fields = info(cluster.client(node)).unwrap().into_iter();
-            fields.find(|(name, _)| name == "wal_sync").unwrap().1
-        })
+        [1, 2, 3].map(|node| info_field(cluster.client(node), "wal_sync").unwrap())
     };
     let methods = start(&mut cluster);
     assert!(["dsync", "flush"].contains(&methods[0].as_str()), "{methods:?}");
     assert_eq!(methods[1..], ["flush", "blocking"]);
     let keys = Vec::from_iter((0..30).map(|n| format!("key-{n}")));
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    keys.iter().for_each(|key| drop(client.read(&["SET", key, key], TIMEOUT)));
-    (1..=3).for_each(|node| cluster.kill(node));
+    keys.iter().for_each(|key| drop(client.retry(&["SET", key, key])));
+    cluster.kill_all();
     assert_eq!(start(&mut cluster), methods);
-    keys.iter().for_each(|key| assert_eq!(client.read(&["GET", key], TIMEOUT).text(), key));
+    keys.iter().for_each(|key| assert_eq!(client.retry(&["GET", key]).text(), key));
 }
 
 #[test]
@@ -103,7 +97,7 @@ fn many_commands_share_one_durable_write() {
     let address = cluster.client(node);
     let keys = Vec::from_iter(cluster.keys_led_by(node, "grouped").take(BATCH));
     let before = info_number(address, "wal_writes");
-    let mut connection = Connection::open(address, TIMEOUT).unwrap();
+    let mut connection = connect(address);
     for batch in 0..BATCHES {
         let value = format!("batch {batch}");
         let sets = keys.iter().flat_map(|key| command(&["SET", key, &value]));
@@ -121,7 +115,7 @@ fn many_commands_share_one_durable_write() {
 
 #[test]
 fn an_idle_cluster_costs_next_to_nothing() {
-    const LOOK: Duration = Duration::from_secs(10);
+    const OBSERVATION: Duration = Duration::from_secs(10);
     let folder = temp_dir();
     let port = dev_port();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -132,8 +126,8 @@ fn an_idle_cluster_costs_next_to_nothing() {
     wait_for("the dev cluster is ready", || is_ready(address));
     thread::sleep(Duration::from_secs(1));
     let before = cpu_seconds(dev.pid());
-    thread::sleep(LOOK);
-    let share = (cpu_seconds(dev.pid()) - before) / LOOK.as_secs_f64();
+    thread::sleep(OBSERVATION);
+    let share = (cpu_seconds(dev.pid()) - before) / OBSERVATION.as_secs_f64();
     println!("an idle 3-node dev cluster uses {:.2} % of one processor", share * 100.0);
     assert!(share < 0.5, "idle, it uses {:.0} % of a processor", share * 100.0);
 }

@@ -11,22 +11,21 @@ mod memory;
 mod readiness;
 mod replay;
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use test_support::disks::Disk;
 use test_support::ports::addresses;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::{Reply, ask};
+use test_support::wait::wait_for;
 
-use crate::support::chaos::StopOnDrop;
-use crate::support::client::{ClusterClient, Fate};
-use crate::support::cluster::{Cluster, flaredb};
-use crate::support::node::ask;
-use crate::support::resp::{Reply, slot};
+use crate::support::background::repeating;
+use crate::support::client::{ClusterClient, Outcome};
+use crate::support::cluster::Cluster;
+use crate::support::node::{http_get, metric};
+use crate::support::tools::flaredb;
 
 /// A cluster whose nodes have HTTP ports and log only warnings.
 struct Monitored {
@@ -44,26 +43,18 @@ impl Monitored {
         };
         let mut nodes = Self { cluster, http, environment: environment.to_vec() };
         (1..=3).for_each(|node| nodes.start_node(node));
-        nodes.settled()
+        nodes.cluster.wait_until_settled();
+        (1..=3).for_each(|node| nodes.wait_until_ready(node));
+        nodes
     }
 
-    /// Starts three nodes, of which those from `first` on keep their data on `disk`.
-    fn start_on_disk(cluster: Cluster, disk: &Disk, first: usize) -> Self {
-        let mut nodes = Self { cluster, http: addresses(3), environment: Vec::new() };
-        for node in 1..=3 {
-            let mut command = nodes.command(node);
-            if node >= first {
-                command.env("FLAREDB_DATA", disk.path().join(format!("node-{node}")));
-            }
-            nodes.cluster.run(node, command);
-        }
-        nodes.settled()
-    }
-
-    fn settled(mut self) -> Self {
-        self.cluster.wait_until_settled();
-        (1..=3).for_each(|node| self.wait_until_ready(node));
-        self
+    /// Starts a cluster of one node and waits until it is ready.
+    fn start_single(cluster: Cluster) -> Self {
+        let cluster = cluster.with_one_node();
+        let mut node = Self { cluster, http: addresses(1), environment: Vec::new() };
+        node.start_node(1);
+        node.wait_until_ready(1);
+        node
     }
 
     fn command(&self, node: usize) -> Command {
@@ -79,16 +70,7 @@ impl Monitored {
 
     /// Returns the status and body, or status 0 if the node does not reply.
     fn get(&self, node: usize, path: &str) -> (u16, String) {
-        let fetch = || {
-            let mut stream = TcpStream::connect(self.http[node - 1]).ok()?;
-            stream.set_read_timeout(Some(TIMEOUT)).ok()?;
-            write!(stream, "GET {path} HTTP/1.0\r\n\r\n").ok()?;
-            let mut response = String::new();
-            stream.read_to_string(&mut response).ok()?;
-            let (head, body) = response.split_once("\r\n\r\n")?;
-            Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
-        };
-        fetch().unwrap_or_default()
+        http_get(self.http[node - 1], path, "").unwrap_or_default()
     }
 
     fn wait_until_ready(&self, node: usize) {
@@ -96,8 +78,7 @@ impl Monitored {
     }
 
     fn metric(&self, node: usize, name: &str) -> Option<u64> {
-        let (text, prefix) = (self.get(node, "/metrics").1, format!("flaredb_{name} "));
-        text.lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok())
+        metric(self.http[node - 1], name)
     }
 
     /// Waits until node 1 sends no Raft messages, so all groups have quiesced.
@@ -121,16 +102,9 @@ impl Monitored {
         flaredb(&["status", "--at", &self.http[node - 1].to_string()])
     }
 
-    /// Returns a key of `group`.
-    fn key_of(&self, group: u64) -> String {
-        let info = &self.cluster.groups(1).unwrap()[&group];
-        let slots = info.first_slot..=info.last_slot;
-        (0..).map(|number| format!("key{number}")).find(|key| slots.contains(&slot(key))).unwrap()
-    }
-
     /// Runs an idempotent write until it is acknowledged.
     fn write(&self, words: &[&str]) -> Reply {
-        ClusterClient::new(&self.cluster.layout.clients).read(words, TIMEOUT)
+        ClusterClient::new(&self.cluster.layout.clients).retry(words)
     }
 
     /// Runs `work` while a client writes to all groups.
@@ -139,28 +113,13 @@ impl Monitored {
         let mut acknowledged = 0;
         let write = || {
             let key = format!("load{}", acknowledged % 500);
-            let fate = client.call(&["SET", &key, &"v".repeat(500), "PX", "2000"], TIMEOUT);
-            acknowledged += u64::from(matches!(fate, Fate::Done(_)));
+            let outcome = client.call(&["SET", &key, &"v".repeat(500), "PX", "2000"]);
+            acknowledged += u64::from(matches!(outcome, Outcome::Known(_)));
         };
         let result = repeating(write, work);
         assert!(acknowledged > 0, "there was no load");
         result
     }
-}
-
-/// Calls `step` on another thread, at least once and until `work` returns.
-fn repeating<R>(mut step: impl FnMut() + Send, work: impl FnOnce() -> R) -> R {
-    let stop = &AtomicBool::new(false);
-    thread::scope(|scope| {
-        let _stop = StopOnDrop(stop);
-        scope.spawn(move || {
-            step();
-            while !stop.load(Ordering::Relaxed) {
-                step();
-            }
-        });
-        work()
-    })
 }
 
 /// Repeats `observe` until its text contains all of `parts`, and prints that text.
@@ -184,7 +143,7 @@ fn error_of(client: SocketAddr, words: &[&str]) -> String {
 #[test]
 fn status_shows_the_work_across_groups() {
     let nodes = Monitored::start(Cluster::prepare("crossing").with_standalone(), &[]);
-    let mset = ["MSET", &nodes.key_of(1), "1", &nodes.key_of(2), "2"];
+    let mset = ["MSET", &nodes.cluster.key_of(1), "1", &nodes.cluster.key_of(2), "2"];
     assert_eq!(ask(nodes.cluster.standalone_addr(2), &mset).unwrap(), Reply::Text("OK".into()));
     let status = nodes.console(&["status"]).unwrap_or_else(|output| output);
     let (_, work) = status.split_once("work across groups").expect(&status);

@@ -16,20 +16,20 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use test_support::process::{peak_bytes, resident_bytes};
+use test_support::resp::{Reply, command};
 use test_support::settings::scaled;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
-use crate::support::chaos::StopOnDrop;
+use crate::support::background::StopOnDrop;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::{Cluster, is_ready};
 use crate::support::node::info_number;
-use crate::support::resp::{Reply, command};
 
 /// What the hostile may cost a node, in bytes, beside some for each connection.
 const COST_BYTES_MAX: u64 = 512 << 20;
 const CONNECTION_BYTES_MAX: u64 = 64 << 10;
 /// Who comes before everybody else and sleeps for a millisecond is back sooner than this.
-const STANDSTILL_MIN: Duration = Duration::from_millis(3);
+const STALL_MIN: Duration = Duration::from_millis(3);
 
 /// What tells how much the hostile got done, with the one that behaves.
 const COUNTED: [&str; 4] = [
@@ -40,13 +40,13 @@ const COUNTED: [&str; 4] = [
 ];
 
 /// Whether this kind of the hostile takes part.
-fn is_wanted(kind: &str) -> bool {
+fn is_selected(kind: &str) -> bool {
     std::env::var("KINDS").map_or(true, |kinds| kinds.split(',').any(|wanted| wanted == kind))
 }
 
 /// A cluster as people run it: with the small logs of other tests each node would make a snapshot
 /// several times a second.
-fn started(name: &str, connections: u64) -> Cluster {
+fn start(name: &str, connections: u64) -> Cluster {
     let mut cluster = Cluster::prepare(name);
     cluster.layout.snapshot_log_bytes = 64 << 20;
     // The slow ones must not keep the other hostile out.
@@ -67,28 +67,31 @@ fn own_key(cluster: &Cluster) -> String {
 }
 
 /// Writes and reads one key for so long; prints how long the answers took.
-fn behave(name: &str, cluster: &Cluster, key: &str, time: Duration) {
+fn measure_latency(name: &str, cluster: &Cluster, key: &str, time: Duration) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let (until, mut took) = (Instant::now() + time, Vec::new());
-    let witness = thread::spawn(move || standstills(until));
+    let monitor = thread::spawn(move || machine_stalls(until));
     while Instant::now() < until {
         let value = took.len().to_string();
         let asked = Instant::now();
         // To set it once more does no harm, should its leader change in between.
-        assert_eq!(client.read(&["SET", key, &value], TIMEOUT).text(), "OK");
-        assert_eq!(client.read(&["GET", key], TIMEOUT), Reply::Text(value));
+        assert_eq!(client.retry(&["SET", key, &value]).text(), "OK");
+        assert_eq!(client.retry(&["GET", key]), Reply::Text(value));
         took.push(asked..Instant::now());
     }
-    tell(name, &took);
-    let Some(stills) = witness.join().unwrap() else {
+    print_percentiles(name, &took);
+    let Some(stalls) = monitor.join().unwrap() else {
         return println!("  whether the machine stood still only root can tell");
     };
-    took.retain(|pair| stills.iter().all(|still| still.end < pair.start || pair.end < still.start));
-    let lost: Duration = stills.iter().map(|still| still.end - still.start).sum();
-    tell(&format!("  but for {} standstills of {lost:.0?} in all", stills.len()), &took);
+    took.retain(|pair| stalls.iter().all(|stall| stall.end < pair.start || pair.end < stall.start));
+    let lost: Duration = stalls.iter().map(|stall| stall.end - stall.start).sum();
+    print_percentiles(
+        &format!("  but for {} standstills of {lost:.0?} in all", stalls.len()),
+        &took,
+    );
 }
 
-fn tell(name: &str, pairs: &[Range<Instant>]) {
+fn print_percentiles(name: &str, pairs: &[Range<Instant>]) {
     let mut took: Vec<_> = pairs.iter().map(|pair| (pair.end - pair.start) / 2).collect();
     took.sort_unstable();
     let at = |percent: usize| took.get(took.len() * percent / 100).copied().unwrap_or_default();
@@ -101,19 +104,19 @@ fn tell(name: &str, pairs: &[Range<Instant>]) {
 }
 
 /// When not even a thread of real-time priority could run; none if there may be no such thread.
-fn standstills(until: Instant) -> Option<Vec<Range<Instant>>> {
-    let naps = std::iter::repeat_with(|| {
+fn machine_stalls(until: Instant) -> Option<Vec<Range<Instant>>> {
+    let sleeps = std::iter::repeat_with(|| {
         let begun = Instant::now();
         thread::sleep(Duration::from_millis(1));
         begun..Instant::now()
     });
-    let naps = naps.take_while(|nap| nap.start < until);
-    let long = naps.filter(|nap| nap.end - nap.start > STANDSTILL_MIN);
-    schedule(libc::SCHED_FIFO, 1).then(|| long.collect())
+    let sleeps = sleeps.take_while(|sleep| sleep.start < until);
+    let long = sleeps.filter(|sleep| sleep.end - sleep.start > STALL_MIN);
+    set_scheduler(libc::SCHED_FIFO, 1).then(|| long.collect())
 }
 
 /// Says how the calling thread is scheduled; whether it may be so.
-fn schedule(policy: i32, sched_priority: i32) -> bool {
+fn set_scheduler(policy: i32, sched_priority: i32) -> bool {
     let parameter = libc::sched_param { sched_priority };
     // SAFETY: a plain system call about the calling thread; it reads the parameter and keeps
     // nothing.
@@ -122,8 +125,8 @@ fn schedule(policy: i32, sched_priority: i32) -> bool {
 
 /// The hostile have machines of their own; here they share the processors of the nodes, and so they
 /// run when those leave time.
-fn give_way() {
-    assert!(schedule(libc::SCHED_IDLE, 0));
+fn set_idle_priority() {
+    assert!(set_scheduler(libc::SCHED_IDLE, 0));
 }
 
 /// The kernel's own threads, which finish the writes of the nodes, are in another group of the
@@ -137,8 +140,8 @@ fn send(stream: &mut TcpStream, bytes: &[u8]) -> std::io::Result<()> {
 
 /// Sends something again and again over connections of its own until told to stop, whatever is
 /// said to it.
-fn pester(address: SocketAddr, bytes: &[u8], reads: bool, stop: &AtomicBool) {
-    give_way();
+fn send_repeatedly(address: SocketAddr, bytes: &[u8], reads: bool, stop: &AtomicBool) {
+    set_idle_priority();
     let mut answer = vec![0; 1 << 20];
     while !stop.load(Ordering::Relaxed) {
         let Ok(mut stream) = TcpStream::connect(address) else { continue };
@@ -154,8 +157,8 @@ fn pester(address: SocketAddr, bytes: &[u8], reads: bool, stop: &AtomicBool) {
 }
 
 /// Holds connections that each say a byte of a command now and then.
-fn dawdle(address: SocketAddr, connections: u64, stop: &AtomicBool) -> usize {
-    give_way();
+fn send_slowly(address: SocketAddr, connections: u64, stop: &AtomicBool) -> usize {
+    set_idle_priority();
     let mut open: Vec<TcpStream> = Vec::new();
     for _ in 0..connections {
         open.extend(TcpStream::connect(address).ok());
@@ -177,18 +180,18 @@ fn dawdle(address: SocketAddr, connections: u64, stop: &AtomicBool) -> usize {
 fn the_hostile_do_not_keep_others_from_their_answers() {
     let connections = scaled(300_u64);
     let time = Duration::from_secs(scaled(3));
-    let cluster = started("hostile", connections);
-    let other = std::env::var_os("APART").map(|_| started("apart", connections));
-    let bothered = other.as_ref().unwrap_or(&cluster);
-    let (address, key) = (bothered.client(1), own_key(&cluster));
-    let pid: u32 = bothered.pid(1).parse().unwrap();
-    behave("alone", &cluster, &key, time / 2);
+    let cluster = start("hostile", connections);
+    let other = std::env::var_os("APART").map(|_| start("apart", connections));
+    let target = other.as_ref().unwrap_or(&cluster);
+    let (address, key) = (target.client(1), own_key(&cluster));
+    let pid = target.pid(1);
+    measure_latency("alone", &cluster, &key, time / 2);
     let before = resident_bytes(pid);
 
     let noise: Vec<u8> =
         (0..60_000u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     // Keys of their own, of the same group.
-    let tag = own_key(bothered);
+    let tag = own_key(target);
     let (counter, long) = (format!("{{{tag}}}counter"), format!("{{{tag}}}long"));
     let pipeline = command(&["INCR", &counter]).repeat(20_000);
     let flood = command(&["SET", &long, &"f".repeat(50_000)]).repeat(20);
@@ -204,10 +207,10 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
         greedy.extend(command(&["EXEC"]));
     }
     let stop = AtomicBool::new(false);
-    let connections = if is_wanted("slow") { connections } else { 0 };
+    let connections = if is_selected("slow") { connections } else { 0 };
     let left = thread::scope(|scope| {
-        let dawdlers = scope.spawn(|| dawdle(address, connections, &stop));
-        let pests = [
+        let slow_clients = scope.spawn(|| send_slowly(address, connections, &stop));
+        let kinds = [
             ("noise", &noise, true),
             ("pipeline", &pipeline, true),
             ("flood", &flood, false),
@@ -215,19 +218,19 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
             ("deaf", &greedy, false),
             ("greedy", &greedy, true),
         ];
-        for (_, bytes, reads) in pests.into_iter().filter(|(kind, ..)| is_wanted(kind)) {
+        for (_, bytes, reads) in kinds.into_iter().filter(|(kind, ..)| is_selected(kind)) {
             let stop = &stop;
-            scope.spawn(move || pester(address, bytes, reads, stop));
+            scope.spawn(move || send_repeatedly(address, bytes, reads, stop));
         }
         let stops = StopOnDrop(&stop);
         let counted = || COUNTED.map(|name| info_number(address, name));
         let before = counted();
-        behave("among the hostile", &cluster, &key, time);
+        measure_latency("among the hostile", &cluster, &key, time);
         for ((name, after), before) in COUNTED.iter().zip(counted()).zip(before) {
             println!("  {name}: {} a second", (after - before) / time.as_secs());
         }
         drop(stops);
-        dawdlers.join().unwrap()
+        slow_clients.join().unwrap()
     });
     let grown = peak_bytes(pid).saturating_sub(before);
     println!(
@@ -236,6 +239,6 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
     );
     assert!(grown < COST_BYTES_MAX + connections * CONNECTION_BYTES_MAX, "{grown} bytes");
     wait_for("every slot is served afterwards", || is_ready(address));
-    let told = info_number(address, "protocol_errors") > 0;
-    assert!(told || !is_wanted("noise"), "nobody was told of the noise");
+    let has_errors = info_number(address, "protocol_errors") > 0;
+    assert!(has_errors || !is_selected("noise"), "nobody was told of the noise");
 }

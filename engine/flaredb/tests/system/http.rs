@@ -1,29 +1,27 @@
 //! The http port of a running node: what programs read, and the page in a real browser.
 
-use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 
-use flaredb::config::{Config, NodeEntry, NumberOrWord, Partial};
+use flaredb::config::{Config, NumberOrWord, Partial};
 use flaredb::node::Node;
 use serde_json::json;
 use test_support::ports::address;
+use test_support::resp::connect;
 use test_support::wait::wait_for;
+
+use crate::common::one_node;
+use crate::support::node::{http_get, retry_at};
+use crate::support::tools::{flaredb, flaredb_command};
 
 fn config(folder: &std::path::Path, http: SocketAddr) -> Config {
     let flags = Partial {
-        node: Some(1),
-        cluster: Some("http".into()),
-        nodes: Some(vec![NodeEntry { id: 1, peer: address(), client: address() }]),
-        data: Some(folder.to_owned()),
         cores: Some(NumberOrWord::Number(1)),
-        pin: Some(false),
-        log_sync: Some("dsync".into()),
-        segment_bytes: Some(16 << 20),
+        groups: Some(2),
         http: Some(http),
         ..Partial::default()
     };
-    Config::merge(&Partial::default(), &Partial::default(), &flags).unwrap()
+    one_node::config(folder, &[address()], flags).unwrap()
 }
 
 /// The status and the body.
@@ -33,12 +31,7 @@ fn get(addr: SocketAddr, path: &str) -> (u16, String) {
 
 /// The same, asked for under this name.
 fn get_as(host: &str, addr: SocketAddr, path: &str) -> (u16, String) {
-    let mut stream = test_support::connect(addr);
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
+    http_get(addr, path, &format!("Host: {host}\r\n")).unwrap()
 }
 
 /// What the browser makes of the page after some seconds of its own time.
@@ -75,9 +68,8 @@ fn rendered(addr: SocketAddr) -> Option<String> {
 
 /// Every metric that the dashboard asks for is there, and is drawn as what it is.
 fn check_dashboard(metrics: &str) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
-    let dashboard = command.args(["generate", "grafana"]).output().unwrap().stdout;
-    let dashboard: serde_json::Value = serde_json::from_slice(&dashboard).unwrap();
+    let dashboard = flaredb(&["generate", "grafana"]).unwrap();
+    let dashboard: serde_json::Value = serde_json::from_str(&dashboard).unwrap();
     let rows = dashboard["panels"].as_array().unwrap();
     let folded = rows.iter().filter_map(|row| row["panels"].as_array()).flatten();
     let targets = rows.iter().chain(folded).filter_map(|panel| panel["targets"].as_array());
@@ -98,9 +90,7 @@ fn check_dashboard(metrics: &str) {
 
 /// Every metric that an alert is about is there.
 fn check_alerts(metrics: &str) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
-    let alerts = command.args(["generate", "alerts"]).output().unwrap().stdout;
-    let alerts = String::from_utf8(alerts).unwrap();
+    let alerts = flaredb(&["generate", "alerts"]).unwrap();
     let words = alerts.split(|c: char| !c.is_alphanumeric() && c != '_');
     let names: Vec<&str> = words.filter(|word| word.starts_with("flaredb_")).collect();
     // A node that is alone has no lanes.
@@ -108,6 +98,12 @@ fn check_alerts(metrics: &str) {
         assert!(metrics.contains(&format!("# TYPE {name} ")), "there is no {name}");
     }
     assert!(names.len() > 6 && metrics.contains("flaredb_slots_served 16384"));
+}
+
+/// Runs `status` or `top` against an HTTP port. Returns the exit code and the standard output.
+fn console(addr: SocketAddr, args: &[&str]) -> (Option<i32>, String) {
+    let output = flaredb_command(args).args(["--at", &addr.to_string()]).output().unwrap();
+    (output.status.code(), String::from_utf8(output.stdout).unwrap())
 }
 
 #[test]
@@ -141,26 +137,21 @@ fn a_node_shows_how_it_is() {
     assert_eq!((&groups[1]["last_slot"], &groups[1]["leader"]), (&16_383.into(), &1.into()));
     assert!(groups[0]["lag"].is_object(), "it is led here");
 
-    let say = |words: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
-        let output = command.args(words).args(["--at", &addr.to_string()]).output().unwrap();
-        (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
-    };
-    let (code, status) = say(&["status"]);
+    let (code, status) = console(addr, &["status"]);
     assert!(status.starts_with("1 of 1 nodes reachable, 2 of 2 groups have a leader"), "{status}");
     assert_eq!(code, Some(0));
     let client = config.nodes[0].client.to_string();
-    let mixed_up =
-        Command::new(env!("CARGO_BIN_EXE_flaredb")).args(["status", "--at", &client]).output();
+    let mixed_up = flaredb_command(&["status", "--at", &client]).output();
     let said = String::from_utf8(mixed_up.unwrap().stderr).unwrap();
     assert!(said.contains("the client port is for `flaredb admin`"), "{said}");
-    let (_, top) = say(&["top", "--once", "--every", "50ms"]);
+    let (_, top) = console(addr, &["top", "--once", "--every", "50ms"]);
     assert!(top.contains("8192-16383") && top.contains("WAL writes/s"), "{top}");
-    let (_, json) = say(&["top", "--once", "--json", "--every", "50ms"]);
+    let (_, json) = console(addr, &["top", "--once", "--json", "--every", "50ms"]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["nodes"][0]["cores"][0]["groups_led"], 2);
-    let (code, status) = say(&["status", "--at", "127.0.0.1:1"]);
-    assert!(code == Some(1) && status.contains("no reply from 127.0.0.1:1"), "{status}");
+    let unused = address().to_string();
+    let (code, status) = console(addr, &["status", "--at", &unused]);
+    assert!(code == Some(1) && status.contains(&format!("no reply from {unused}")), "{status}");
 
     match rendered(addr) {
         None => test_support::skip("chromium is not installed"),
@@ -175,24 +166,13 @@ fn a_node_shows_how_it_is() {
     wait_for("the port is closed", || TcpStream::connect(addr).is_err());
 }
 
-/// Sends an inline command and returns everything that the node replies.
-fn call(addr: SocketAddr, line: &str) -> String {
-    let mut stream = test_support::connect(addr);
-    write!(stream, "{line}\r\nQUIT\r\n").unwrap();
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).unwrap();
-    reply
-}
-
 #[test]
 fn every_view_follows_slot_ownership() {
     let folder = test_support::temp_dir();
     let config = config(folder.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
     let node = Node::start(&config).unwrap();
     let (addr, client) = (node.http_addr().unwrap(), config.nodes[0].client);
-    let admin = |words: &str| {
-        wait_for(words, || !call(client, &format!("FLARE.ADMIN {words}")).starts_with('-'));
-    };
+    let admin = |words: &str| retry_at(client, &format!("FLARE.ADMIN {words}"));
     let state = || serde_json::from_str::<serde_json::Value>(&get(addr, "/v1/state").1).unwrap();
     admin("CREATE 3 1");
     admin("CREATE 4 1");
@@ -215,11 +195,7 @@ fn every_view_follows_slot_ownership() {
     assert_eq!(json!(slots(3)), json!([[], 1, 0]));
     assert_eq!(state["ok"], true, "a group without slots needs no leader");
 
-    let run = |words: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_flaredb"));
-        let output = command.args(words).args(["--at", &addr.to_string()]).output().unwrap();
-        String::from_utf8(output.stdout).unwrap()
-    };
+    let run = |args: &[&str]| console(addr, args).1;
     let assert_has = |text: String, expected: &[&str]| {
         expected.iter().for_each(|part| assert!(text.contains(part), "no {part} in\n{text}"));
     };
@@ -230,7 +206,7 @@ fn every_view_follows_slot_ownership() {
         "group4:slots=none,",
         "handoff2:to=5,ranges=16000-16383,percent=",
     ];
-    assert_has(call(client, "INFO groups handoffs"), &info);
+    assert_has(connect(client).run("INFO groups handoffs").to_string(), &info);
     assert_has(run(&["status"]), &["group 2 -> 5: copying", "group 5 (slots none) has no leader"]);
     let top = ["handoff group 2 -> 5", "slots 16000-16383", "0-99,200-8191"];
     assert_has(run(&["top", "--once", "--every", "50ms"]), &top);

@@ -1,29 +1,26 @@
 //! Nodes of another cluster with the same name, and new nodes whose configuration would found one.
 
-use std::fs;
-
 use test_support::process::run;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::ask;
+use test_support::wait::wait_for;
 
-use crate::support::client::{ClusterClient, Fate};
-use crate::support::cluster::{Cluster, flaredb};
-use crate::support::node::ask;
+use crate::support::client::ClusterClient;
+use crate::support::cluster::Cluster;
+use crate::support::node::attribute;
+use crate::support::tools::flaredb;
 
 /// Enough keys to reach every group.
 const KEYS: usize = 40;
 
 fn write_keys(cluster: &Cluster, value: &str) {
     let mut client = ClusterClient::new(&cluster.layout.clients[..2]);
-    for key in 0..KEYS {
-        let set = ["SET", &format!("key-{key}"), value];
-        wait_for("the write succeeds", || matches!(client.call(&set, TIMEOUT), Fate::Done(_)));
-    }
+    (0..KEYS).for_each(|key| client.set(&format!("key-{key}"), value));
 }
 
 fn assert_keys(cluster: &Cluster, value: &str) {
     let mut client = ClusterClient::new(&cluster.layout.clients[..2]);
     for key in 0..KEYS {
-        assert_eq!(client.read(&["GET", &format!("key-{key}")], TIMEOUT).text(), value);
+        assert_eq!(client.retry(&["GET", &format!("key-{key}")]).text(), value);
     }
 }
 
@@ -45,8 +42,7 @@ fn assert_no_replica_stopped(cluster: &mut Cluster, nodes: impl IntoIterator<Ite
 
 fn about(cluster: &Cluster, node: usize, field: &str) -> Option<String> {
     let about = ask(cluster.client(node), &["FLARE.ADMIN", "ME"]).ok()?;
-    let value = |word: &str| Some(word.strip_prefix(field)?.strip_prefix('=')?.to_owned());
-    about.text().split_whitespace().find_map(value)
+    attribute(about.text(), ' ', field).map(str::to_owned)
 }
 
 /// Waits until all of `nodes` have a cluster UUID, and asserts that it is the same.
@@ -58,7 +54,7 @@ pub(crate) fn assert_one_uuid(cluster: &Cluster, nodes: std::ops::RangeInclusive
 
 /// Stops `other`, and starts its node 3 at the addresses of the dead node 3 of `cluster`.
 fn reuse_addresses(cluster: &mut Cluster, other: &mut Cluster) {
-    (1..=3).for_each(|node| other.kill(node));
+    other.kill_all();
     cluster.kill(3);
     (other.layout.peers[2], other.layout.clients[2]) = (cluster.peer(3), cluster.client(3));
     wait_for("the peer port is free", || std::net::TcpStream::connect(cluster.peer(3)).is_err());
@@ -82,8 +78,7 @@ fn a_node_of_another_cluster_is_refused_by_peers_and_tools() {
     assert_keys(&cluster, "ours");
     write_keys(&cluster, "later");
 
-    let (peer, client) = (cluster.peer(3), cluster.client(3));
-    let add = format!("node add 3 --peer {peer} --client {client}");
+    let add = cluster.add_command(3);
     for command in [&add, "node drain 3 --leaders-only"] {
         let error = cluster.admin(1, command).unwrap_err();
         assert!(error.contains("a node of another cluster has this address"), "{error}");
@@ -126,8 +121,7 @@ fn a_node_of_a_copy_of_the_cluster_stops_no_replica() {
 
 /// Returns a cluster of three nodes with data, whose configuration now lists five founders.
 fn with_five_node_list(groups: usize, setting: &str) -> Cluster {
-    let mut cluster = Cluster::prepare("example");
-    (cluster.layout.groups, cluster.layout.segment_bytes) = (groups, Some(4 << 20));
+    let mut cluster = Cluster::prepare_small("example").with_groups(groups);
     cluster.layout.settings = vec![format!("on_wal_corruption = \"{setting}\"\n"); 5];
     cluster.start_all();
     write_keys(&cluster, "old");
@@ -135,15 +129,8 @@ fn with_five_node_list(groups: usize, setting: &str) -> Cluster {
     cluster
 }
 
-fn add(cluster: &Cluster, node: usize) {
-    let (peer, client) = (cluster.peer(node), cluster.client(node));
-    cluster.retry_admin(2, &format!("node add {node} --peer {peer} --client {client}"));
-}
-
 fn replicas(cluster: &Cluster, node: usize) -> usize {
-    let groups =
-        wait_for("the node replies", || ask(cluster.client(node), &["FLARE.ADMIN", "GROUPS"]));
-    groups.text().lines().filter_map(engine::GroupReport::parse).count()
+    wait_for("the node replies", || cluster.replicas(node)).len()
 }
 
 #[test]
@@ -164,7 +151,7 @@ fn new_nodes_that_find_a_running_cluster_found_nothing() {
     cluster.start_node(5);
     assert_eq!(replicas(&cluster, 5), 0);
 
-    (4..=5).for_each(|node| add(&cluster, node));
+    (4..=5).for_each(|node| _ = cluster.retry_admin(2, &cluster.add_command(node)));
     cluster.retry_admin(1, "group add-replica 1 4");
     cluster.retry_admin(1, "group add-replica 2 5");
     assert_keys(&cluster, "old");
@@ -178,30 +165,24 @@ fn a_node_that_lost_its_disk_learns_the_group_count_and_records_no_other() {
     cluster.layout.founders = 3;
     for node in 4..=5 {
         cluster.start_node(node);
-        add(&cluster, node);
+        cluster.retry_admin(2, &cluster.add_command(node));
     }
     cluster.layout.founders = 5;
     let count = |cluster: &Cluster| wait_for("the node replies", || about(cluster, 1, "groups"));
-    let lose_disk = |cluster: &mut Cluster| {
-        cluster.kill(1);
-        fs::remove_dir_all(cluster.data(1)).unwrap();
-    };
-    lose_disk(&mut cluster);
+    cluster.wipe(1);
     cluster.start_node(1);
     assert_eq!(count(&cluster), "6");
     wait_for("the replicas are rebuilt", || replicas(&cluster, 1) == 6);
 
     // Without its peers, it can only derive a count.
-    lose_disk(&mut cluster);
+    cluster.wipe(1);
     (2..=5).for_each(|node| cluster.kill(node));
     cluster.start_node(1);
     assert_eq!(count(&cluster), "10");
     assert_eq!(engine::key_groups_of(&cluster.data(1)), None);
     cluster.kill(1);
     (2..=5).for_each(|node| cluster.start_node(node));
-    let mut join = cluster.command(1);
-    join.arg("--join");
-    cluster.run(1, join);
+    cluster.start_with(1, &["--join"]);
     assert_eq!(count(&cluster), "6");
     wait_for("the replicas are rebuilt", || replicas(&cluster, 1) == 6);
     assert_keys(&cluster, "old");
@@ -210,8 +191,7 @@ fn a_node_that_lost_its_disk_learns_the_group_count_and_records_no_other() {
 
 #[test]
 fn a_founder_that_starts_late_creates_its_replicas() {
-    let mut cluster = Cluster::prepare("late");
-    cluster.layout.segment_bytes = Some(4 << 20);
+    let mut cluster = Cluster::prepare_small("late");
     (1..=2).for_each(|node| cluster.start_node(node));
     write_keys(&cluster, "early");
     cluster.start_node(3);

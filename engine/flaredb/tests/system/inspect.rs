@@ -1,7 +1,7 @@
 //! Tests `flaredb inspect wal` on a real node's WAL: intact, in use, corrupt and quarantined.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -10,6 +10,7 @@ use test_support::ports::dev_port;
 use test_support::temp_dir;
 use test_support::wait::wait_for;
 
+use crate::support::files::flip_bit;
 use crate::support::node::PROGRAM;
 
 /// Exit code, standard output and standard error of `flaredb inspect wal`.
@@ -21,8 +22,8 @@ fn inspect(verb: &str, dir: &Path, rest: &[&str]) -> (i32, String, String) {
 }
 
 fn json(verb: &str, dir: &Path) -> (i32, Value) {
-    let (code, said, _) = inspect(verb, dir, &["--json"]);
-    (code, serde_json::from_str(&said).unwrap())
+    let (code, out, _) = inspect(verb, dir, &["--json"]);
+    (code, serde_json::from_str(&out).unwrap())
 }
 
 /// A node of one core and two groups over `data`, driven for so long.
@@ -40,42 +41,30 @@ fn written(data: &Path) -> PathBuf {
     data.join("node-1/core-000/wal")
 }
 
-/// Flips a bit of the first segment.
-fn flip(dir: &Path, offset: u64) {
-    let path = dir.join("0000000000000001.seg");
-    let mut file = std::fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
-    let mut byte = [0];
-    file.seek(SeekFrom::Start(offset)).unwrap();
-    file.read_exact(&mut byte).unwrap();
-    file.seek(SeekFrom::Start(offset)).unwrap();
-    file.write_all(&[byte[0] ^ 1]).unwrap();
-    file.sync_all().unwrap();
-}
-
 #[test]
 fn a_whole_log_is_shown_counted_and_exported() {
     let folder = temp_dir();
     let dir = written(folder.path());
-    let (code, said, _) = inspect("verify", &dir, &[]);
-    assert!(code == 0 && said.starts_with("sound: 1 segments, "), "{said}");
+    let (code, out, _) = inspect("verify", &dir, &[]);
+    assert!(code == 0 && out.starts_with("sound: 1 segments, "), "{out}");
     let (code, report) = json("verify", &dir);
     // Two groups, and the catalogue of the node's replicas under the number zero.
     assert_eq!((code, &report["verdict"], &report["groups"]), (0, &"sound".into(), &3.into()));
     let (_, stat) = json("stat", &dir);
     assert_eq!((&stat["bytes"], &stat["batches"]["close"]), (&report["bytes"], &1.into()));
     assert_eq!(stat["kinds"][0]["name"], "ENTRY");
-    let (_, said, _) = inspect("stat", &dir, &["--groups", "1"]);
-    assert!(said.contains("3 groups, the 1 largest:"), "{said}");
-    let (_, said, _) = inspect("tail", &dir, &["-n", "2"]);
-    assert!(said.lines().count() == 3 && said.trim_end().ends_with("CLOSE"), "{said}");
+    let (_, out, _) = inspect("stat", &dir, &["--groups", "1"]);
+    assert!(out.contains("3 groups, the 1 largest:"), "{out}");
+    let (_, out, _) = inspect("tail", &dir, &["-n", "2"]);
+    assert!(out.lines().count() == 3 && out.trim_end().ends_with("CLOSE"), "{out}");
 
     for group in stat["groups"].as_array().unwrap() {
         let (number, last) = (group["group"].to_string(), group["last_index"].as_u64().unwrap());
         if number == "0" {
             continue;
         }
-        let (code, said, _) = inspect("export", &dir, &["--group", &number]);
-        let mut lines = said.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let (code, out, _) = inspect("export", &dir, &["--group", &number]);
+        let mut lines = out.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let state = lines.next().unwrap();
         assert_eq!(
             (code, state["last_index"].as_u64(), &state["vote"]),
@@ -88,8 +77,8 @@ fn a_whole_log_is_shown_counted_and_exported() {
         assert_eq!((&entries[&1]["kind"], &entries[&1]["data"]), (&"no-op".into(), &"".into()));
         assert!(entries[&2]["data"].as_str().unwrap().len() > 10);
         let range = ["--group", &number, "--from", "3", "--to", "12"];
-        let (_, said, _) = inspect("dump", &dir, &range);
-        assert!(said.lines().count() == 11 && said.matches(" ENTRY ").count() == 10, "{said}");
+        let (_, out, _) = inspect("dump", &dir, &range);
+        assert!(out.lines().count() == 11 && out.matches(" ENTRY ").count() == 10, "{out}");
     }
 }
 
@@ -99,15 +88,15 @@ fn a_log_in_use_is_only_looked_at_live() {
     let mut node = dev(folder.path(), "30s").spawn().unwrap();
     let dir = folder.path().join("node-1/core-000/wal");
     wait_for("writes", || {
-        let (code, said, _) = inspect("tail", &dir, &["--live", "-n", "30"]);
-        code == 0 && said.matches(" NORMAL").count() >= 20
+        let (code, out, _) = inspect("tail", &dir, &["--live", "-n", "30"]);
+        code == 0 && out.matches(" NORMAL").count() >= 20
     });
-    let (code, said, why) = inspect("verify", &dir, &[]);
-    assert!(code == 2 && said.is_empty() && why.contains("in use by another process"), "{why}");
-    let (code, said, why) = inspect("dump", &dir, &["--live"]);
-    assert!(code == 0 && said.lines().count() > 30 && why.contains("may be in use"), "{why}");
-    let (code, _, why) = inspect("quarantine", &dir, &["--yes"]);
-    assert!(code == 2 && why.contains("in use by another process"), "{why}");
+    let (code, out, err) = inspect("verify", &dir, &[]);
+    assert!(code == 2 && out.is_empty() && err.contains("in use by another process"), "{err}");
+    let (code, out, err) = inspect("dump", &dir, &["--live"]);
+    assert!(code == 0 && out.lines().count() > 30 && err.contains("may be in use"), "{err}");
+    let (code, _, err) = inspect("quarantine", &dir, &["--yes"]);
+    assert!(code == 2 && err.contains("in use by another process"), "{err}");
     let mut follow = Command::new(PROGRAM);
     follow.args(["inspect", "wal", "tail"]).arg(&dir).args(["--live", "-n", "1", "--follow"]);
     let mut follow = follow.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
@@ -128,15 +117,15 @@ fn damage_is_named_and_taken_away_only_when_asked() {
     let folder = temp_dir();
     let dir = written(folder.path());
     let (_, before) = json("verify", &dir);
-    let (_, said, _) = inspect("dump", &dir, &["--group", "1", "--from", "9", "--to", "9"]);
+    let (_, out, _) = inspect("dump", &dir, &["--group", "1", "--from", "9", "--to", "9"]);
     let offset: u64 =
-        said.lines().nth(1).unwrap().split_whitespace().nth(1).unwrap().parse().unwrap();
-    flip(&dir, offset + 40);
-    let (code, said, _) = inspect("verify", &dir, &[]);
+        out.lines().nth(1).unwrap().split_whitespace().nth(1).unwrap().parse().unwrap();
+    flip_bit(&dir.join("0000000000000001.seg"), offset + 40);
+    let (code, out, _) = inspect("verify", &dir, &[]);
     let sentence = format!(
         "corruption: segment 0000000000000001.seg is corrupt at offset {offset} (group 1 index 9)"
     );
-    assert!(code == 1 && said.starts_with(&sentence), "{said}");
+    assert!(code == 1 && out.starts_with(&sentence), "{out}");
     let (code, report) = json("verify", &dir);
     let found = &report["damage"];
     assert_eq!((code, &report["verdict"]), (1, &"corruption".into()));
@@ -146,26 +135,23 @@ fn damage_is_named_and_taken_away_only_when_asked() {
     );
     assert_eq!((&found["group"], &found["index"]), (&1.into(), &9.into()));
     assert_eq!(report["gaps"].as_array().unwrap().len(), 1);
-    let (code, _, why) = inspect("export", &dir, &["--group", "1"]);
-    assert!(code == 2 && why.contains("is corrupt at offset"), "{why}");
-    let (code, said, _) = inspect("dump", &dir, &[]);
-    assert!(
-        code == 0 && said.contains("\n-- segment ") && said.contains("(after a gap)"),
-        "{said}"
-    );
+    let (code, _, err) = inspect("export", &dir, &["--group", "1"]);
+    assert!(code == 2 && err.contains("is corrupt at offset"), "{err}");
+    let (code, out, _) = inspect("dump", &dir, &[]);
+    assert!(code == 0 && out.contains("\n-- segment ") && out.contains("(after a gap)"), "{out}");
 
-    let (code, said, _) = inspect("quarantine", &dir, &[]);
-    assert!(code == 2 && said.contains("Nothing was changed. Repeat with --yes"), "{said}");
-    assert!(said.contains("Warning: the node") && !dir.join("quarantine").exists(), "{said}");
+    let (code, out, _) = inspect("quarantine", &dir, &[]);
+    assert!(code == 2 && out.contains("Nothing was changed. Repeat with --yes"), "{out}");
+    assert!(out.contains("Warning: the node") && !dir.join("quarantine").exists(), "{out}");
     assert_eq!(json("verify", &dir).1, report);
-    let (code, said, _) = inspect("quarantine", &dir, &["--yes"]);
-    assert!(code == 0 && said.contains("Done. Remaining WAL:\nsound: "), "{said}");
+    let (code, out, _) = inspect("quarantine", &dir, &["--yes"]);
+    assert!(code == 0 && out.contains("Done. Remaining WAL:\nsound: "), "{out}");
     assert!(dir.join("quarantine/0000000000000001.seg").exists());
     let (code, left) = json("verify", &dir);
     assert_eq!((code, &left["verdict"]), (0, &"sound".into()));
     assert!(left["batches"].as_u64() < before["batches"].as_u64(), "{left}");
-    let (code, said, _) = inspect("quarantine", &dir, &["--yes"]);
-    assert!(code == 0 && said.starts_with("nothing to move"), "{said}");
+    let (code, out, _) = inspect("quarantine", &dir, &["--yes"]);
+    assert!(code == 0 && out.starts_with("nothing to move"), "{out}");
     // The node starts on what is left and goes on.
     written(folder.path());
     let (code, after) = json("verify", &dir);
@@ -176,11 +162,11 @@ fn damage_is_named_and_taken_away_only_when_asked() {
 fn mistakes_get_one_sentence() {
     let folder = temp_dir();
     for verb in ["dump", "verify", "stat", "tail", "quarantine"] {
-        let (code, said, why) = inspect(verb, folder.path(), &[]);
-        assert!(code == 2 && said.is_empty() && why.lines().count() == 1, "{why}");
-        assert!(why.starts_with("flaredb: ") && why.contains("contains no WAL segments"), "{why}");
-        let (code, said, _) = inspect(verb, Path::new("--help"), &[]);
-        assert!(code == 0 && said.contains("Examples:\n  flaredb inspect wal "), "{said}");
+        let (code, out, err) = inspect(verb, folder.path(), &[]);
+        assert!(code == 2 && out.is_empty() && err.lines().count() == 1, "{err}");
+        assert!(err.starts_with("flaredb: ") && err.contains("contains no WAL segments"), "{err}");
+        let (code, out, _) = inspect(verb, Path::new("--help"), &[]);
+        assert!(code == 0 && out.contains("Examples:\n  flaredb inspect wal "), "{out}");
     }
     assert_eq!(inspect("export", folder.path(), &[]).0, 2, "the group is missing");
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);

@@ -9,12 +9,12 @@ mod table;
 use std::ops::Range;
 
 use test_support::process::peak_bytes;
+use test_support::resp::{Connection, Reply, commands, connect};
 use test_support::settings::scaled;
 use test_support::wait::TIMEOUT;
 
 use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
-use crate::support::resp::{Connection, Reply, command, slot};
 
 /// Elements per command when a value is filled.
 const CHUNK: usize = 10_000;
@@ -32,26 +32,19 @@ impl Servers {
         let mut cluster = Cluster::prepare(name).with_standalone();
         cluster.layout.snapshot_log_bytes = 64 << 20;
         for node in 1..=3 {
-            let mut command = cluster.command(node);
-            command.env("FLAREDB_MEMORY_BYTES_MAX", memory_bytes_max.to_string());
-            cluster.run(node, command);
+            cluster.start_with(node, &["--memory-bytes-max", &memory_bytes_max.to_string()]);
         }
         cluster.wait_until_settled();
-        let client = Connection::open(cluster.standalone_addr(1), TIMEOUT).unwrap();
+        let client = connect(cluster.standalone_addr(1));
         Self { cluster, client, memory_bytes_max, elections: None }
     }
 
     fn connect(&self, node: usize) -> Connection {
-        Connection::open(self.cluster.standalone_addr(node), TIMEOUT).unwrap()
+        connect(self.cluster.standalone_addr(node))
     }
 
     fn call(&mut self, line: &str) -> Reply {
-        self.pipeline(&[line.to_owned()]).remove(0)
-    }
-
-    fn pipeline(&mut self, lines: &[String]) -> Vec<Reply> {
-        send(&mut self.client, lines);
-        lines.iter().map(|_| self.client.receive().unwrap()).collect()
+        self.client.run(line)
     }
 
     /// Adds the elements with these numbers. The type is the first word of the key after its tag.
@@ -72,7 +65,7 @@ impl Servers {
                 "stream" => elements.map(|entry| format!("{name} {key}{entry}")).collect(),
                 _ => vec![format!("{name} {key}{}", String::from_iter(elements))],
             };
-            let replies = self.pipeline(&lines);
+            let replies = self.client.pipeline(&lines);
             assert_eq!(replies.iter().find(|reply| matches!(reply, Reply::Error(_))), None);
         }
     }
@@ -80,7 +73,7 @@ impl Servers {
     fn elections_won(&self) -> u64 {
         // A follower may still be applying a slow command, so this needs the long timeout.
         let of_node = |node| {
-            let mut connection = Connection::open(self.cluster.client(node), TIMEOUT).unwrap();
+            let mut connection = connect(self.cluster.client(node));
             let info = connection.call(&["INFO", "raft"]).unwrap();
             let count = info.text().lines().find_map(|line| line.strip_prefix("elections_won:"));
             count.unwrap().trim().parse::<u64>().unwrap()
@@ -105,30 +98,11 @@ impl Servers {
             assert!(peak < 2 * self.memory_bytes_max, "node {node} took {peak} bytes for {what}");
         }
     }
-
-    /// Returns a key in another group than `key`, and the node that leads the group of `key`.
-    fn neighbour_and_leader(&self, key: &str) -> (String, usize) {
-        let groups = self.cluster.groups(1).unwrap();
-        let group_of = |key: &str| {
-            groups
-                .iter()
-                .find(|(_, it)| (it.first_slot..=it.last_slot).contains(&slot(key)))
-                .unwrap()
-        };
-        let mut keys = (0..).map(|n| format!("other:{n}"));
-        let other = keys.find(|other| group_of(other).0 != group_of(key).0).unwrap();
-        (other, group_of(key).1.leader as usize)
-    }
 }
 
 /// The default is enough for reads to take several steps.
 fn elements() -> usize {
     scaled(5000)
-}
-
-fn send(connection: &mut Connection, lines: &[String]) {
-    let encode = |line: &String| command(&Vec::from_iter(line.split(' ')));
-    connection.send(&Vec::from_iter(lines.iter().flat_map(encode))).unwrap();
 }
 
 fn multi(lines: impl IntoIterator<Item = String>) -> Vec<String> {
@@ -141,16 +115,17 @@ fn other_groups_are_served_between_slow_commands() {
     let mut servers = Servers::start("slow-commands", 512 << 20);
     let length = elements().max(100_000);
     servers.fill("{t}list", 0..length);
-    let (other, leader) = servers.neighbour_and_leader("t");
+    let (group, leader) = servers.cluster.owner("t");
+    let other = servers.cluster.key_of(if group == 1 { 2 } else { 1 });
     let ports = [servers.cluster.standalone_addr(leader), servers.cluster.client(leader)];
     // Each command removes the last element, after it has passed all the others.
     for (round, port) in ports.into_iter().enumerate() {
         let last = length - 1 - round * SLOW;
         let lines = Vec::from_iter((0..SLOW).map(|n| format!("LREM {{t}}list 0 m{:07}", last - n)));
         servers.assert_stable("LREM", |servers| {
-            let mut slow = Connection::open(port, TIMEOUT).unwrap();
+            let mut slow = connect(port);
             let before = info_number(port, "entries_applied");
-            send(&mut slow, &lines);
+            slow.send(&commands(&lines)).unwrap();
             assert_eq!(slow.receive().unwrap(), Reply::Integer(1));
             servers.call(&format!("INCR {other}")).integer();
             assert!(info_number(port, "entries_applied") < before + SLOW as u64, "port {port}");
@@ -160,12 +135,12 @@ fn other_groups_are_served_between_slow_commands() {
 
     servers.assert_stable("stale reads", |servers| {
         let port = servers.cluster.client(leader % 3 + 1);
-        let mut slow = Connection::open(port, TIMEOUT).unwrap();
+        let mut slow = connect(port);
         slow.call(&["READONLY"]).unwrap();
         let staleness = TIMEOUT.as_millis().to_string();
         slow.call(&["CONFIG", "SET", "readonly-staleness-max", &staleness]).unwrap().text();
         let before = info_number(port, "keyspace_hits");
-        send(&mut slow, &vec!["LPOS {t}list missing".to_owned(); SLOW]);
+        slow.send(&commands(["LPOS {t}list missing"; SLOW])).unwrap();
         assert_eq!(slow.receive().unwrap(), Reply::Nil);
         assert!(info_number(port, "keyspace_hits") < before + SLOW as u64);
         (1..SLOW).for_each(|_| assert_eq!(slow.receive().unwrap(), Reply::Nil));
@@ -175,7 +150,7 @@ fn other_groups_are_served_between_slow_commands() {
         // With 1,000,000 elements, this is a hundred times the work limit.
         let count = length.pow(2) / 100_000_000;
         let lines = (0..count).map(|n| format!("LREM {{t}}list 0 m{n:07}"));
-        let removed = match servers.pipeline(&multi(lines)).pop().unwrap() {
+        let removed = match servers.client.pipeline(&multi(lines)).pop().unwrap() {
             Reply::Error(text) if text.contains("limit on work") => 0,
             reply => reply.list().len(),
         };

@@ -2,18 +2,18 @@
 //!
 //! `TEST_SCALE` multiplies the numbers of jobs and concurrent writers, and the rounds of faults.
 
-use std::net::SocketAddr;
 use std::{fs, thread};
 
-use test_support::disks::Disk;
+use test_support::disks::{Disk, Format};
 use test_support::process::peak_bytes;
+use test_support::resp::{Connection, Reply, command, connect, text};
 use test_support::settings::scaled;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
 use crate::repair::{wait_until_redundant, wait_until_witnessed};
-use crate::support::cluster::{Cluster, admin, flaredb};
+use crate::support::cluster::Cluster;
 use crate::support::node::{core_number, info_number};
-use crate::support::resp::{Connection, Reply, command};
+use crate::support::tools::{admin, flaredb};
 
 const MIB: usize = 1 << 20;
 const VALUE_BYTES: usize = 16 * MIB;
@@ -24,14 +24,6 @@ fn prepare(name: &str, groups: usize, segment_bytes: usize) -> Cluster {
     cluster.layout.snapshot_log_bytes = 40 << 20;
     cluster.layout.settings = vec!["on_wal_corruption = 'repair'\n".into(); 3];
     cluster
-}
-
-fn connect(addr: SocketAddr) -> Connection {
-    Connection::open(addr, TIMEOUT).unwrap()
-}
-
-fn elections(cluster: &Cluster) -> u64 {
-    (1..=3).map(|node| info_number(cluster.client(node), "elections_won")).sum()
 }
 
 fn memory(cluster: &Cluster, node: usize) -> usize {
@@ -63,25 +55,24 @@ fn wait_until_no_parts(cluster: &Cluster, values: usize) {
 
 #[test]
 fn production_data_fits_the_default_limits_even_with_small_segments() {
-    let mut cluster = prepare("large-defaults", 2, MIB);
-    cluster.start_all();
-    let (mut client, before) = (connect(cluster.standalone_addr(3)), elections(&cluster));
+    let cluster = prepare("large-defaults", 2, MIB).started();
+    let (mut client, before) =
+        (connect(cluster.standalone_addr(3)), cluster.total("elections_won"));
     let (long, element) = ("v".repeat(5_000_000), "e".repeat(2_000_000));
-    let (ok, text) = (|| Reply::Text("OK".into()), |text: &str| Reply::Text(text.into()));
     let delete_all = "for id in function() return redis.call('lpop', KEYS[1]) or nil end do \
                       redis.call('del', '{q}' .. id) end return redis.call('exists', '{q}9999')";
     let ids = Vec::from_iter((0..scaled(10_000usize)).map(|id| format!("{{q}}{id}")));
     let jobs = Vec::from_iter(["MSET"].into_iter().chain(ids.iter().flat_map(|id| [id, "1"])));
     let queue = Vec::from_iter(["RPUSH", "{q}"].into_iter().chain(ids.iter().map(|id| &id[3..])));
     for (words, expected) in [
-        (&["SET", "a", &long][..], ok()),
-        (&["RENAME", "a", "b"], ok()),
+        (&["SET", "a", &long][..], text("OK")),
+        (&["RENAME", "a", "b"], text("OK")),
         (&["GET", "b"], text(&long)),
         (&["RPUSH", "c", &element], Reply::Integer(1)),
         (&["LMOVE", "c", "d", "LEFT", "LEFT"], text(&element)),
         (&["SETBIT", "seen", "50000000", "1"], Reply::Integer(0)),
         (&["EVAL", "return string.rep('x', 5 * 2^20)", "0"], text(&"x".repeat(5 * MIB))),
-        (&jobs, ok()),
+        (&jobs, text("OK")),
         (&queue, Reply::Integer(ids.len() as i64)),
         (&["EVAL", delete_all, "1", "{q}"], Reply::Integer(0)),
     ] {
@@ -95,14 +86,13 @@ fn production_data_fits_the_default_limits_even_with_small_segments() {
         [&["DEL", "b"][..], &["APPEND", "b", &element[..300_000]], &["APPEND", "b", "x"]];
     client.send(&pipeline.map(command).concat()).unwrap();
     assert_eq!([(); 3].map(|()| client.receive().unwrap().integer()), [1, 300_000, 300_001]);
-    assert_eq!(elections(&cluster), before);
+    assert_eq!(cluster.total("elections_won"), before);
 }
 
 #[test]
 fn many_writers_wait_their_turn_in_bounded_memory() {
-    let mut cluster = prepare("large-writers", 1, 16 * MIB);
-    cluster.start_all();
-    let (before, request) = (elections(&cluster), command(&["SET", "a", &value(1)]));
+    let mut cluster = prepare("large-writers", 1, 16 * MIB).started();
+    let (before, request) = (cluster.total("elections_won"), command(&["SET", "a", &value(1)]));
     let node = cluster.groups(1).unwrap()[&1].leader as usize % 3 + 1;
     let addr = cluster.standalone_addr(node);
     // These two take all reservations, and never finish their commands.
@@ -129,13 +119,12 @@ fn many_writers_wait_their_turn_in_bounded_memory() {
     let mut reader = connect(addr);
     reader.send(&command(&["GET", "a"]).repeat(6)).unwrap();
     (0..6).for_each(|_| assert_eq!(reader.receive().unwrap().text().len(), VALUE_BYTES));
-    assert_eq!(elections(&cluster), before);
+    assert_eq!(cluster.total("elections_won"), before);
 }
 
 #[test]
 fn values_stay_whole_through_kills_a_split_a_repair_and_a_backup() {
-    let mut cluster = prepare("large-faults", 1, 16 * MIB);
-    cluster.start_all();
+    let mut cluster = prepare("large-faults", 1, 16 * MIB).started();
     let mut last = 1;
     assert_eq!(connect(cluster.standalone_addr(1)).retry(&["SET", "a", &value(1)]).text(), "OK");
     for _ in 0..scaled(1usize) {
@@ -143,7 +132,7 @@ fn values_stay_whole_through_kills_a_split_a_repair_and_a_backup() {
         wait_for("a leader is killed between two parts", || {
             cluster.wait_until_connected();
             wait_until_no_parts(&cluster, 1);
-            let leader = cluster.groups(1).unwrap()[&1].leader.max(1) as usize;
+            let leader = cluster.leader(1);
             let (follower, mut writer) = (leader % 3 + 1, connect(cluster.standalone_addr(leader)));
             let request = command(&["SET", "a", &value(last + 1)]);
             let writer =
@@ -177,15 +166,14 @@ fn values_stay_whole_through_kills_a_split_a_repair_and_a_backup() {
         first..=last
     };
     let first_node = cluster.client(1);
-    let before = elections(&cluster);
+    let before = cluster.total("elections_won");
     beside_writes(&mut || _ = admin(first_node, "group split 1 --slot 8192").unwrap());
     beside_writes(&mut || _ = flaredb(&["backup", file, "--at", &at]).unwrap());
-    assert_eq!(elections(&cluster), before + 1, "only the new group holds an election");
+    assert_eq!(cluster.total("elections_won"), before + 1, "only the new group holds an election");
     fs::remove_file(file).unwrap();
     // A repair transfers each group's leadership, which counts as an election.
     wait_until_witnessed(&cluster, 3);
-    cluster.kill(3);
-    fs::remove_dir_all(cluster.data(3)).unwrap();
+    cluster.wipe(3);
     cluster.start_node(3);
     let saved = beside_writes(&mut || _ = flaredb(&["backup", file, "--at", &at]).unwrap());
     cluster.layout.groups = 2;
@@ -199,28 +187,19 @@ fn values_stay_whole_through_kills_a_split_a_repair_and_a_backup() {
 #[test]
 fn a_full_disk_refuses_a_write_between_its_parts() {
     let folder = test_support::temp_dir();
-    let disk = match Disk::mount(folder.path(), "disk", 256 << 20) {
-        Ok(disk) => disk,
-        Err(why) => return test_support::skip(format!("cannot mount a small disk: {why}")),
-    };
-    let mut cluster = prepare("large-full", 1, MIB);
-    for node in 1..=3 {
-        let mut command = cluster.command(node);
-        command.env("FLAREDB_DATA", disk.path().join(format!("node-{node}")));
-        cluster.run(node, command);
-    }
-    cluster.wait_until_settled();
+    let Some(disk) = Disk::formatted(Format::Ext4, folder.path(), 256 << 20) else { return };
+    let cluster = prepare("large-full", 1, MIB).with_shared_disk(&disk, 1).started();
     let leader = cluster.groups(1).unwrap()[&1].leader as usize;
     let mut client = connect(cluster.client(leader));
     assert_eq!(client.call(&["SET", "a", "small"]).unwrap().text(), "OK");
-    let before = elections(&cluster);
+    let before = cluster.total("elections_won");
     disk.fill();
     let refusal = client.call(&["SET", "a", &value(1)]).unwrap();
     assert!(matches!(&refusal, Reply::Error(text) if !text.contains("UNCERTAIN")), "{refusal:?}");
     let mut client = connect(cluster.standalone_addr(leader));
     assert_eq!(client.retry(&["GET", "a"]).text(), "small");
     assert!(memory(&cluster, leader) > 200 << 10, "no part was applied");
-    assert_eq!(elections(&cluster), before);
+    assert_eq!(cluster.total("elections_won"), before);
     disk.empty();
     wait_until_no_parts(&cluster, 0);
     assert_eq!(client.retry(&["GET", "a"]).text(), "small");

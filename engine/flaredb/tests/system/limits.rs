@@ -3,42 +3,25 @@
 
 use std::io::{ErrorKind, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use test_support::disks::Disk;
+use test_support::disks::{Disk, Format};
+use test_support::resp::{Connection, Reply, command, connect, slot};
 use test_support::temp_dir;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
-use crate::support::client::{ClusterClient, Fate};
+use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::{info, info_number};
-use crate::support::resp::{Connection, Reply, command, slot};
+use crate::support::node::{core_number, info_number};
 
 fn resident(address: SocketAddr) -> u64 {
     info_number(address, "used_memory_rss")
 }
 
-/// The sum of a counter over the cores of a node.
-fn counted(address: SocketAddr, name: &str) -> u64 {
-    let fields = info(address).unwrap();
-    let cores = fields.iter().filter(|(field, _)| field.starts_with("core"));
-    let pairs = cores.flat_map(|(_, value)| value.split(','));
-    pairs.filter_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')?.parse::<u64>().ok()).sum()
-}
-
 /// A key that a node leads, different for every `number`.
 fn key_led_by(cluster: &Cluster, node: usize, number: usize) -> String {
     cluster.keys_led_by(node, &format!("key-{number}")).next().unwrap()
-}
-
-fn set(client: &mut ClusterClient, key: &str, value: &str) {
-    let mut fate = client.call(&["SET", key, value], TIMEOUT);
-    while fate == Fate::Maybe {
-        fate = client.call(&["SET", key, value], TIMEOUT);
-    }
-    assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
 }
 
 /// Sends the same bytes again and again and reads nothing, until the other side has taken nothing
@@ -69,7 +52,7 @@ fn clients_that_flood_cost_bounded_memory_and_bother_nobody() {
     let address = cluster.client(1);
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let large = key_led_by(&cluster, 1, 0);
-    set(&mut client, &large, &"v".repeat(20_000));
+    client.set(&large, &"v".repeat(20_000));
     let before = resident(address);
 
     let get = command(&["GET", &large]).repeat(2000);
@@ -86,7 +69,7 @@ fn clients_that_flood_cost_bounded_memory_and_bother_nobody() {
         // Meanwhile a client that asks one thing at a time gets its answers.
         let mut asked = 0;
         while floods.iter().any(|flood| !flood.is_finished()) {
-            set(&mut client, &small[asked % 20], "x");
+            client.set(&small[asked % 20], "x");
             peak = peak.max(resident(address));
             asked += 1;
         }
@@ -97,7 +80,7 @@ fn clients_that_flood_cost_bounded_memory_and_bother_nobody() {
     println!("resident memory grew by {} KiB at most", (peak - before) >> 10);
     // Who floods with questions has 128 answers of 20 KB under way at most, and there are four.
     assert!(peak - before < 300 << 20, "floods cost {} bytes", peak - before);
-    assert_eq!(client.read(&["GET", &small[1]], TIMEOUT).text(), "x");
+    assert_eq!(client.retry(&["GET", &small[1]]).text(), "x");
 }
 
 #[test]
@@ -109,21 +92,21 @@ fn half_commands_cost_bounded_memory() {
     let half = &whole[..900_000];
     let mut open = Vec::new();
     for _ in 0..400 {
-        let mut connection = Connection::open(address, TIMEOUT).unwrap();
+        let mut connection = connect(address);
         // Some are cut off before they have said it all.
         let _ = connection.send(half);
         open.push(connection);
     }
-    wait_for("some are cut off", || counted(address, "clients_cut_off") > 0);
+    wait_for("some are cut off", || core_number(address, "clients_cut_off") > 0);
     let grown = resident(address).saturating_sub(before);
     println!("400 commands of 900 KB in part cost {} KiB", grown >> 10);
     // 64 MiB are allowed; a buffer that grows has up to twice the room that it needs.
     assert!(grown < 240 << 20, "{grown} bytes for commands in part");
     // Small ones are taken at any time, and large ones when those have ended.
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    set(&mut client, &key_led_by(&cluster, 1, 0), "small");
+    client.set(&key_led_by(&cluster, 1, 0), "small");
     drop(open);
-    set(&mut client, &key_led_by(&cluster, 1, 1), &"v".repeat(1_000_000));
+    client.set(&key_led_by(&cluster, 1, 1), &"v".repeat(1_000_000));
 }
 
 #[test]
@@ -131,12 +114,12 @@ fn a_byte_does_not_keep_the_room_of_what_came_before() {
     let cluster = Cluster::start("rests");
     let address = cluster.client(1);
     let before = resident(address);
-    let mut said = command(&["NOTHING", &"v".repeat(1_000_000)]);
-    said.push(b'*');
+    let mut request = command(&["NOTHING", &"v".repeat(1_000_000)]);
+    request.push(b'*');
     let mut open = Vec::new();
     for _ in 0..300 {
-        let mut connection = Connection::open(address, TIMEOUT).unwrap();
-        connection.send(&said).unwrap();
+        let mut connection = connect(address);
+        connection.send(&request).unwrap();
         connection.receive().unwrap();
         open.push(connection);
     }
@@ -149,14 +132,14 @@ fn a_follower_that_stands_still_costs_bounded_memory_and_catches_up() {
     let mut cluster = Cluster::start("still");
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let keys: Vec<String> = (0..10).map(|n| format!("key-{n}")).collect();
-    keys.iter().for_each(|key| set(&mut client, key, "first"));
+    keys.iter().for_each(|key| client.set(key, "first"));
     let before = [1, 2].map(|node| resident(cluster.client(node)));
     cluster.process(3).pause();
     // Its groups get other leaders, and every log grows by much more than any buffer holds.
     let mut peak = before;
     for round in 0..120 {
         let value = format!("{round}-").repeat(100_000);
-        set(&mut client, &keys[round % 10], &value[..200_000.min(value.len())]);
+        client.set(&keys[round % 10], &value[..200_000.min(value.len())]);
         if round % 10 == 0 {
             let now = [1, 2].map(|node| resident(cluster.client(node)));
             peak = [0, 1].map(|place| peak[place].max(now[place]));
@@ -167,43 +150,28 @@ fn a_follower_that_stands_still_costs_bounded_memory_and_catches_up() {
     assert!(grown.iter().all(|bytes| *bytes < 300 << 20), "{grown:?}");
     cluster.process(3).resume();
     wait_for("node 3 has all keys again", || {
-        let of = |node| cluster.groups(node).map(|g| g.values().map(|g| g.keys).sum::<u64>());
-        of(3) == Some(10) && of(1) == Some(10)
+        cluster.key_count(3) == Some(10) && cluster.key_count(1) == Some(10)
     });
     // It is of use again: without node 1 nothing is decided without it.
     cluster.kill(1);
-    keys.iter().for_each(|key| set(&mut client, key, "last"));
-}
-
-/// Mounts a small disk, which needs root.
-fn small_disk(folder: &Path, bytes: u64) -> Option<Disk> {
-    let skip = |why| test_support::skip(format!("cannot mount a small disk: {why}"));
-    Disk::mount(folder, "disk", bytes).map_err(skip).ok()
+    keys.iter().for_each(|key| client.set(key, "last"));
 }
 
 /// A cluster whose nodes from this one on have their data on a small disk.
 fn started_on(disk: &Disk, first: usize, name: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(name);
-    for node in 1..=3 {
-        let mut command = cluster.command(node);
-        command.env("FLAREDB_SEGMENT_BYTES", (1 << 20).to_string());
-        if node >= first {
-            command.env("FLAREDB_DATA", disk.path().join(format!("node-{node}")));
-        }
-        cluster.run(node, command);
-    }
-    cluster.wait_until_settled();
-    cluster
+    let mut cluster = Cluster::prepare(name).with_shared_disk(disk, first);
+    cluster.layout.segment_bytes = Some(1 << 20);
+    cluster.started()
 }
 
 #[test]
 fn full_disks_refuse_writes_answer_reads_and_recover() {
     let folder = temp_dir();
-    let Some(disk) = small_disk(folder.path(), 160 << 20) else { return };
+    let Some(disk) = Disk::formatted(Format::Ext4, folder.path(), 160 << 20) else { return };
     let mut cluster = started_on(&disk, 2, "full");
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let (address, key) = (cluster.client(1), key_led_by(&cluster, 1, 0));
-    set(&mut client, &key, "before");
+    client.set(&key, "before");
     let before = [1, 2, 3].map(|node| resident(cluster.client(node)));
 
     // Nodes 2 and 3 take nothing more, so node 1 can commit nothing.
@@ -229,13 +197,13 @@ fn full_disks_refuse_writes_answer_reads_and_recover() {
         println!("resident memory of node {node} grew by {} KiB", grown >> 10);
         assert!(grown < 100 << 20, "{grown} bytes");
     }
-    let mut reader = Connection::open(address, TIMEOUT).unwrap();
+    let mut reader = connect(address);
     assert_eq!(reader.call(&["GET", &key]).unwrap().text(), "before", "reads go on");
 
     // Everything goes on by itself when there is room again.
     disk.empty();
-    set(&mut client, &key, "after");
-    assert_eq!(client.read(&["GET", &key], TIMEOUT).text(), "after");
+    client.set(&key, "after");
+    assert_eq!(client.retry(&["GET", &key]).text(), "after");
     drop(waiting);
     drop(cluster);
     drop(disk);
@@ -244,7 +212,7 @@ fn full_disks_refuse_writes_answer_reads_and_recover() {
 #[test]
 fn a_node_with_a_full_disk_leads_nothing_until_replicas_leave_it() {
     let folder = temp_dir();
-    let Some(disk) = small_disk(folder.path(), 80 << 20) else { return };
+    let Some(disk) = Disk::formatted(Format::Ext4, folder.path(), 80 << 20) else { return };
     let cluster = started_on(&disk, 3, "one-full");
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let led: Vec<_> = (0..4).map(|number| key_led_by(&cluster, 3, number)).collect();
@@ -254,11 +222,11 @@ fn a_node_with_a_full_disk_leads_nothing_until_replicas_leave_it() {
     disk.fill();
     // These take what room the log of node 3 had left.
     let value = "v".repeat(100_000);
-    others.iter().for_each(|key| set(&mut client, key, &value));
+    others.iter().for_each(|key| client.set(key, &value));
     wait_for("node 3 leads nothing", || {
         cluster.groups(1).is_some_and(|groups| groups.values().all(|g| g.leader != 3))
     });
-    led.iter().for_each(|key| set(&mut client, key, "written"));
+    led.iter().for_each(|key| client.set(key, "written"));
     // An operator makes room by taking replicas away.
     for group in 1..=5 {
         cluster.admin(1, &format!("group remove-replica {group} 3")).unwrap();

@@ -2,21 +2,21 @@
 //! killed in turn. With `OLD_BIN_DIR`, node 3 runs that release.
 //! `TEST_SCALE` multiplies the groups.
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::thread;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
+use std::{io, thread};
 
 use test_support::release;
+use test_support::resp::{Connection, Reply, command};
 use test_support::settings::scaled;
 use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support::chaos::StopOnDrop;
+use crate::support::background::StopOnDrop;
 use crate::support::cluster::Cluster;
 use crate::support::node::PROGRAM;
-use crate::support::resp::{Connection, Reply, command};
 
 const GROUPS: usize = 900;
 const CLIENTS: usize = 8;
@@ -97,8 +97,7 @@ fn count(mut counters: Vec<Counter>, nodes: &[SocketAddr], writes: &AtomicU64, s
 fn no_increment_is_lost_or_repeated_in_crowded_shards() {
     let groups = scaled(GROUPS);
     let programs = [PROGRAM.into(), PROGRAM.into(), release::old_program(Path::new(PROGRAM))];
-    let mut cluster = Cluster::prepare("many-groups");
-    cluster.layout.groups = groups;
+    let mut cluster = Cluster::prepare("many-groups").with_groups(groups);
     let start = |cluster: &mut Cluster, node: usize| {
         cluster.program.clone_from(&programs[node - 1]);
         cluster.start_node(node);

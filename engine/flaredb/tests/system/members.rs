@@ -1,104 +1,37 @@
 //! Nodes and replicas come and go under load, through the commands an operator has.
 
-use std::process::{Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::process::Stdio;
+use std::thread;
+use std::time::Duration;
 
-use linearizability::{Verdict, check};
+use test_support::resp::{Reply, ask};
 use test_support::settings::{scaled, seed};
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
-use crate::support;
-use crate::support::chaos::explain::explain;
+use crate::support::background::Background;
 use crate::support::chaos::nemesis::{Fault, Nemesis};
-use crate::support::chaos::worker::{self, Log, Shared};
-use crate::support::client::{ClusterClient, Fate};
-use crate::support::cluster::{Cluster, admin};
-use crate::support::node::ask;
-use crate::support::resp::Reply;
+use crate::support::chaos::worker::Load;
+use crate::support::client::ClusterClient;
+use crate::support::cluster::Cluster;
+use crate::support::node::{attribute, wait_until_up};
+use crate::support::tools::{admin, command_at};
 
-/// How far the search may go for a single key.
-const PLACES: usize = 2_000_000;
-
-/// Clients whose every word is written down.
-struct Load {
-    shared: Arc<Shared>,
-    clients: Vec<JoinHandle<Log>>,
-}
-
-impl Load {
-    fn start(cluster: &Cluster, seed: u64, clients: usize) -> Self {
-        let shared = Arc::new(Shared {
-            seed,
-            began: Instant::now(),
-            end: AtomicBool::new(false),
-            nodes: cluster.layout.clients.clone(),
-            answered: (0..clients).map(|_| AtomicU64::new(0)).collect(),
-        });
-        let clients = worker::start(&shared);
-        Self { shared, clients }
-    }
-
-    /// Every client is answered once more, then all that was said is judged.
-    fn end(self) {
-        let healed = self.shared.now();
-        wait_for("every client is answered again", || {
-            assert!(self.clients.iter().all(|client| !client.is_finished()), "a client gave up");
-            self.shared.answered.iter().all(|at| at.load(Ordering::Relaxed) > healed)
-        });
-        self.shared.end.store(true, Ordering::Relaxed);
-        let mut log = Log::default();
-        self.clients.into_iter().for_each(|client| log.merge(client.join().unwrap()));
-        println!("{} answered, {} unknown, refused {:?}", log.known, log.unknown, log.refused);
-        for (key, history) in &log.histories {
-            let verdict = check(history, None, PLACES);
-            assert_eq!(verdict, Verdict::Linearizable, "{}", explain(key, history));
-        }
-    }
-}
-
-/// A client that repeats what was refused, and takes note of anything else.
-struct Steady {
-    end: Arc<AtomicBool>,
-    thread: JoinHandle<u64>,
-}
-
-impl Steady {
-    fn start(cluster: &Cluster) -> Self {
-        let end = Arc::new(AtomicBool::new(false));
-        let (stop, nodes) = (Arc::clone(&end), cluster.layout.clients.clone());
-        let thread = thread::spawn(move || {
-            let mut client = ClusterClient::new(&nodes);
-            let mut count = 0;
-            while !stop.load(Ordering::Relaxed) {
-                let key = format!("steady-{}", count % 97);
-                let fate = client.call(&["INCR", &key], TIMEOUT);
-                let expected = Reply::Integer(count / 97 + 1);
-                assert_eq!(fate, Fate::Done(expected), "{key}");
-                count += 1;
-                thread::sleep(Duration::from_millis(2));
-            }
-            count as u64
-        });
-        Self { end, thread }
-    }
-
-    fn end(self) {
-        self.end.store(true, Ordering::Relaxed);
-        let count = self.thread.join().unwrap();
-        assert!(count > 0, "there was no load");
-        println!("{count} increments, each done once");
-    }
+/// Starts a client whose increments must each be acknowledged and applied once. It counts them.
+fn start_increments(cluster: &Cluster) -> Background<i64> {
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    Background::start(move |count: &mut i64, _| {
+        let key = format!("steady-{}", *count % 97);
+        assert_eq!(client.run(&["INCR", &key]).integer(), *count / 97 + 1, "{key}");
+        *count += 1;
+        thread::sleep(Duration::from_millis(2));
+    })
 }
 
 /// The voters of a group as a node reports them.
 fn voters(cluster: &Cluster, node: usize, group: u64) -> Option<String> {
     let reply = ask(cluster.client(node), &["FLARE.ADMIN", "STATUS", &group.to_string()]).ok()?;
     let Reply::Text(text) = reply else { return None };
-    let voters = text.split(' ').find_map(|word| word.strip_prefix("voters="))?;
-    Some(voters.to_owned())
+    attribute(&text, ' ', "voters").map(str::to_owned)
 }
 
 fn wait_for_voters(cluster: &Cluster, nodes: &[usize], expected: &str) {
@@ -130,10 +63,10 @@ fn wait_for_map(cluster: &Cluster, nodes: &[usize]) {
 fn three_nodes_become_four_and_three_again_under_load() {
     let mut cluster = Cluster::start_small("three-four-three");
     assert_eq!(cluster.start_joiner(), 4);
-    let steady = Steady::start(&cluster);
+    let increments = start_increments(&cluster);
     let load = Load::start(&cluster, 3431, 6);
     let (peer, client) = (cluster.peer(4), cluster.client(4));
-    let add = format!("node add 4 --peer {peer} --client {client}");
+    let add = cluster.add_command(4);
     let wrong = cluster.admin(1, &format!("node add 4 --peer {client} --client {client}"));
     assert!(wrong.unwrap_err().contains(&format!("use --peer {peer}")));
     cluster.admin(1, &add).unwrap();
@@ -158,9 +91,9 @@ fn three_nodes_become_four_and_three_again_under_load() {
     println!("{}", cluster.admin(1, "node remove 3").unwrap());
     wait_for_map(&cluster, &[1, 2, 4]);
     // A client that still asks node 3 is sent elsewhere, as long as there is a node 3.
-    steady.end();
+    assert!(increments.stop() > 0, "there was no load");
     cluster.kill(3);
-    load.end();
+    load.verify();
     // All of it outlives the processes.
     for node in [1, 2, 4] {
         cluster.kill(node);
@@ -171,7 +104,7 @@ fn three_nodes_become_four_and_three_again_under_load() {
 }
 
 /// Runs a command by way of any of these nodes until it goes well: what was stopped goes on.
-fn insist(cluster: &Cluster, by: &[usize], words: &str) -> String {
+fn retry_admin(cluster: &Cluster, by: &[usize], words: &str) -> String {
     let mut errors = Vec::new();
     for by in by.iter().cycle().take(20) {
         match cluster.admin(*by, words) {
@@ -183,18 +116,19 @@ fn insist(cluster: &Cluster, by: &[usize], words: &str) -> String {
     panic!("`{words}` keeps failing: {errors:#?}");
 }
 
-fn add_node(cluster: &Cluster, node: usize) {
-    let (peer, client) = (cluster.peer(node), cluster.client(node));
-    insist(cluster, &[1], &format!("node add {node} --peer {peer} --client {client}"));
-}
-
 /// Enough that a newcomer needs snapshots.
 fn fill(cluster: &Cluster) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let value = "x".repeat(4096);
     for n in 0..300 {
-        let fate = client.call(&["SET", &format!("fill-{n}"), &value], TIMEOUT);
-        assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
+        assert_eq!(client.run(&["SET", &format!("fill-{n}"), &value]).text(), "OK");
+    }
+}
+
+fn assert_filled(cluster: &Cluster) {
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for n in 0..300 {
+        assert_eq!(client.retry(&["GET", &format!("fill-{n}")]).text(), "x".repeat(4096), "{n}");
     }
 }
 
@@ -202,37 +136,30 @@ fn fill(cluster: &Cluster) {
 fn a_replacement_is_finished_whoever_is_killed_in_the_midst_of_it() {
     let mut cluster = Cluster::start_small("killed-midway");
     cluster.start_joiner();
-    add_node(&cluster, 4);
+    retry_admin(&cluster, &[1], &cluster.add_command(4));
     fill(&cluster);
     let load = Load::start(&cluster, 77, 4);
     // The joiner and leaders, at different moments, and who conducts at every one.
     for (round, killed) in [4usize, 1, 2, 4].into_iter().enumerate() {
         let (old, new) = if round % 2 == 0 { (3, 4) } else { (4, 3) };
         let words = format!("node replace {old} {new} --timeout 3s");
-        let mut command = Command::new(support::node::PROGRAM);
-        command.args(["admin", "--at", &cluster.client(1).to_string()]).args(words.split(' '));
-        let mut conducting = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        let mut command = command_at(cluster.client(1), "admin", &Vec::from_iter(words.split(' ')));
+        let mut tool = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         thread::sleep(Duration::from_millis(60 + 140 * round as u64));
         println!("round {round}: node {killed} is killed, and so is who conducts");
         cluster.kill(killed);
-        conducting.kill().unwrap();
+        tool.kill().unwrap();
         // It may have been done before.
-        let _ = conducting.wait();
+        let _ = tool.wait();
         cluster.start_node(killed);
-        println!("{}", insist(&cluster, &[1, 2], &words));
+        println!("{}", retry_admin(&cluster, &[1, 2], &words));
         let expected = if new == 4 { "1,2,4" } else { "1,2,3" };
         wait_for_voters(&cluster, &[1, 2, new], expected);
         let gone = |group| voters(&cluster, old, group).is_none();
         wait_for("the old replicas are gone", || (1..=6).all(gone));
     }
-    load.end();
-    let mut client = ClusterClient::new(&cluster.layout.clients);
-    for n in 0..300 {
-        let Reply::Text(value) = client.read(&["GET", &format!("fill-{n}")], TIMEOUT) else {
-            panic!("fill-{n} is lost");
-        };
-        assert_eq!(value.len(), 4096);
-    }
+    load.verify();
+    assert_filled(&cluster);
 }
 
 #[test]
@@ -244,16 +171,15 @@ fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
     fill(&cluster);
     cluster.kill(3);
     cluster.prepare_joiner();
-    let (peer, client) = (cluster.peer(4), cluster.client(4));
-    let add = format!("node add 4 --peer {peer} --client {client}");
+    let add = cluster.add_command(4);
     let down = cluster.admin(1, &add).unwrap_err();
     assert!(down.contains("is unreachable"), "{down}");
     cluster.start_node(4);
-    insist(&cluster, &[1], &add);
+    retry_admin(&cluster, &[1], &add);
     // Two want different replicas gone at the same time.
     let both = thread::scope(|scope| {
-        let one = scope.spawn(|| insist(&cluster, &[1], "group remove-replica all 3"));
-        let other = scope.spawn(|| insist(&cluster, &[2], "group add-replica all 4"));
+        let one = scope.spawn(|| retry_admin(&cluster, &[1], "group remove-replica all 3"));
+        let other = scope.spawn(|| retry_admin(&cluster, &[2], "group add-replica all 4"));
         [one.join().unwrap(), other.join().unwrap()]
     });
     println!("{both:?}");
@@ -264,26 +190,22 @@ fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
             && ask(cluster.client(3), &["PING"]).is_ok()
     });
     // It comes back to a group it was removed from.
-    println!("{}", insist(&cluster, &[1], "group add-replica all 3"));
+    println!("{}", retry_admin(&cluster, &[1], "group add-replica all 3"));
     wait_for_voters(&cluster, &[1, 2, 3, 4], "1,2,3,4");
     let removed = thread::scope(|scope| {
-        let one = scope.spawn(|| insist(&cluster, &[1], "group remove-replica all 2"));
-        let other = scope.spawn(|| insist(&cluster, &[4], "group remove-replica all 1"));
+        let one = scope.spawn(|| retry_admin(&cluster, &[1], "group remove-replica all 2"));
+        let other = scope.spawn(|| retry_admin(&cluster, &[4], "group remove-replica all 1"));
         [one.join().unwrap(), other.join().unwrap()]
     });
     println!("{removed:?}");
     wait_for_voters(&cluster, &[3, 4], "3,4");
     // A node is emptied and leaves; what it held is elsewhere.
-    println!("{}", insist(&cluster, &[2], "node drain 4"));
+    println!("{}", retry_admin(&cluster, &[2], "node drain 4"));
     wait_for("node 4 holds nothing", || (1..=6).all(|group| voters(&cluster, 4, group).is_none()));
-    println!("{}", insist(&cluster, &[1], "node remove 4"));
+    println!("{}", retry_admin(&cluster, &[1], "node remove 4"));
     wait_for_map(&cluster, &[1, 2, 3]);
     cluster.kill(4);
-    let mut client = ClusterClient::new(&cluster.layout.clients);
-    for n in 0..300 {
-        let reply = client.read(&["STRLEN", &format!("fill-{n}")], TIMEOUT);
-        assert_eq!(reply, Reply::Integer(4096));
-    }
+    assert_filled(&cluster);
 }
 
 /// What a lost disk had promised nobody knows: with an empty memory it must not vote.
@@ -291,39 +213,27 @@ fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
 fn a_node_that_lost_its_disk_holds_nothing_until_it_is_added_again() {
     let mut cluster = Cluster::start_small("lost-disk");
     fill(&cluster);
-    cluster.kill(3);
-    std::fs::remove_dir_all(cluster.data(3)).unwrap();
-    let mut command = cluster.command(3);
-    command.arg("--join");
-    cluster.run(3, command);
-    wait_for("it answers", || ask(cluster.client(3), &["PING"]).is_ok());
+    cluster.wipe(3);
+    cluster.start_with(3, &["--join"]);
+    wait_until_up(cluster.client(3));
     let load = Load::start(&cluster, 3, 4);
     // Its leaders speak to it all the while.
     thread::sleep(Duration::from_secs(3));
     assert!((1..=6).all(|group| voters(&cluster, 3, group).is_none()));
-    println!("{}", insist(&cluster, &[1, 2], "group add-replica all 3"));
+    println!("{}", retry_admin(&cluster, &[1, 2], "group add-replica all 3"));
     wait_for_voters(&cluster, &[1, 2, 3], "1,2,3");
-    load.end();
+    load.verify();
     cluster.kill(1);
-    let mut client = ClusterClient::new(&cluster.layout.clients);
-    for n in 0..300 {
-        let reply = client.read(&["STRLEN", &format!("fill-{n}")], TIMEOUT);
-        assert_eq!(reply, Reply::Integer(4096));
-    }
+    assert_filled(&cluster);
 }
 
 #[test]
 fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
     let mut cluster = Cluster::start_small("made-anew");
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    let groups = cluster.groups(1).unwrap();
-    let last = &groups[&6];
-    let key = (0..)
-        .map(|n| format!("k{n}"))
-        .find(|key| (last.first_slot..=last.last_slot).contains(&support::resp::slot(key)));
-    let key = key.unwrap();
+    let key = cluster.key_of(6);
     for n in 1..=50 {
-        assert_eq!(client.call(&["INCR", &key], TIMEOUT), Fate::Done(Reply::Integer(n)));
+        assert_eq!(client.run(&["INCR", &key]), Reply::Integer(n));
     }
     let sure = cluster.admin(1, "group destroy 6").unwrap_err();
     assert!(sure.contains("--yes"), "{sure}");
@@ -339,18 +249,13 @@ fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
         cluster.start_node(node);
     }
     cluster.start_node(3);
-    wait_for("node 3 has heard", || {
-        let there = |node| voters(&cluster, node, 6).is_some();
-        ask(cluster.client(1), &["PING"]).is_ok()
-            && ask(cluster.client(2), &["PING"]).is_ok()
-            && ask(cluster.client(3), &["PING"]).is_ok()
-            && !(1..=3).any(there)
-    });
-    println!("{}", insist(&cluster, &[2], "group create 6 --on 1,2,3"));
+    (1..=3).for_each(|node| wait_until_up(cluster.client(node)));
+    wait_for("no node has the group", || (1..=3).all(|node| voters(&cluster, node, 6).is_none()));
+    println!("{}", retry_admin(&cluster, &[2], "group create 6 --on 1,2,3"));
     cluster.wait_until_ready();
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    assert_eq!(client.read(&["GET", &key], TIMEOUT), Reply::Nil);
-    assert_eq!(client.call(&["INCR", &key], TIMEOUT), Fate::Done(Reply::Integer(1)));
+    assert_eq!(client.retry(&["GET", &key]), Reply::Nil);
+    assert_eq!(client.run(&["INCR", &key]), Reply::Integer(1));
     let there = cluster.admin(1, "group create 6 --on 1,2").unwrap_err();
     assert!(there.contains("already exists"), "{there}");
     let status = cluster.admin(3, "status").unwrap();
@@ -361,47 +266,36 @@ fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
     }
     cluster.wait_until_ready();
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    assert_eq!(client.call(&["INCR", &key], TIMEOUT), Fate::Done(Reply::Integer(2)));
-}
-
-/// How many groups each of these nodes leads, as the first one says.
-fn led(cluster: &Cluster, nodes: &[usize]) -> Vec<usize> {
-    let groups = cluster.groups(nodes[0]).unwrap_or_default();
-    let count = |node: &usize| groups.values().filter(|g| g.leader == *node as u64).count();
-    nodes.iter().map(count).collect()
+    assert_eq!(client.run(&["INCR", &key]), Reply::Integer(2));
 }
 
 #[test]
 fn leaders_spread_again_and_are_handed_over_before_a_node_ends() {
     let mut cluster = Cluster::start_small("spread");
     cluster.kill(1);
-    wait_for("the others lead all", || led(&cluster, &[2, 3]).iter().sum::<usize>() == 6);
+    wait_for("the others lead all", || cluster.leader_counts(&[2, 3]).iter().sum::<usize>() == 6);
     cluster.start_node(1);
-    wait_for("leaders are spread", || led(&cluster, &[2, 1, 3]) == [2, 2, 2]);
-    let elections = |cluster: &Cluster| {
-        let won = |node| support::node::info_number(cluster.client(node), "elections_won");
-        (1..=3).map(won).sum::<u64>()
-    };
-    let before = elections(&cluster);
+    wait_for("leaders are spread", || cluster.leader_counts(&[2, 1, 3]) == [2, 2, 2]);
+    let before = cluster.total("elections_won");
     thread::sleep(Duration::from_secs(3));
-    assert_eq!(elections(&cluster), before, "what is even stays");
+    assert_eq!(cluster.total("elections_won"), before, "what is even stays");
     // A node that ends hands over: nobody has to find out that it is gone.
     let load = Load::start(&cluster, 5, 2);
     cluster.process(1).terminate();
-    assert_eq!(led(&cluster, &[2, 3]).iter().sum::<usize>(), 6, "all is led when it has ended");
-    cluster.forget_process(1);
+    let led: usize = cluster.leader_counts(&[2, 3]).iter().sum();
+    assert_eq!(led, 6, "all is led when it has ended");
     cluster.start_node(1);
     cluster.wait_until_ready();
-    load.end();
+    load.verify();
     // A leader goes where it is told to, and a node that drains leads nothing.
     println!("{}", cluster.admin(2, "node drain 2 --leaders-only").unwrap());
-    assert_eq!(led(&cluster, &[2])[0], 0);
+    assert_eq!(cluster.leader_counts(&[2])[0], 0);
     cluster.admin(2, "node drain 2 --undo").unwrap();
     println!("{}", cluster.admin(3, "group transfer 4 2").unwrap());
     let room = cluster.admin(3, "node drain 2").unwrap_err();
     assert!(room.contains("no node is available to take"), "{room}");
     assert!(!room.contains("draining is on"), "it was refused only when it was half done: {room}");
-    assert!(led(&cluster, &[2])[0] > 0);
+    assert!(cluster.leader_counts(&[2])[0] > 0);
 }
 
 #[test]
@@ -409,38 +303,25 @@ fn members_change_while_nodes_are_killed_and_paused() {
     let seed = seed(1);
     let mut cluster = Cluster::start_small("restless");
     cluster.start_joiner();
-    add_node(&cluster, 4);
+    retry_admin(&cluster, &[1], &cluster.add_command(4));
     let load = Load::start(&cluster, seed, 6);
-    let end = Arc::new(AtomicBool::new(false));
-    let (stop, clients) = (Arc::clone(&end), cluster.layout.clients.clone());
-    let changing = thread::spawn(move || {
-        let (mut well, mut badly) = (0, 0);
-        for turn in 0.. {
-            if stop.load(Ordering::Relaxed) {
-                break;
-            }
-            let words = ["node replace 3 4", "node replace 4 3", "node drain 1 --leaders-only"];
-            let words = format!("{} --patience 3s", words[turn % 3]);
-            match admin(clients[turn % 4], &words) {
-                Ok(_) => well += 1,
-                Err(_) => badly += 1,
-            }
-            // What was given up is not finished by the next command: another is wanted by then.
-            let _ = admin(clients[3], "node drain 1 --undo");
-        }
-        (well, badly)
+    let clients = cluster.layout.clients.clone();
+    let changes = Background::start(move |results: &mut Vec<bool>, turn| {
+        let lines = ["node replace 3 4", "node replace 4 3", "node drain 1 --leaders-only"];
+        let line = format!("{} --patience 3s", lines[turn as usize % 3]);
+        results.push(admin(clients[turn as usize % 4], &line).is_ok());
+        // A failed command is not repeated, so the next one finds its change half done.
+        let _ = admin(clients[3], "node drain 1 --undo");
     });
     let plan = &[Fault::Kill, Fault::PauseTwo, Fault::KillPaused, Fault::KillDuringPause];
-    let mut nemesis = Nemesis::new(seed, load.shared.began, plan);
+    let mut nemesis = Nemesis::new(seed, load.shared().began, plan);
     for _ in 0..scaled(plan.len()) {
         nemesis.strike(&mut cluster);
     }
-    end.store(true, Ordering::Relaxed);
-    let (well, badly) = changing.join().unwrap();
-    println!("{well} commands went well, {badly} did not; faults: {}", nemesis.summary());
-    insist(&cluster, &[1, 2, 4], "node replace 4 3");
-    insist(&cluster, &[1, 2, 4], "group remove-replica all 4");
+    println!("commands that succeeded: {:?}; faults: {}", changes.stop(), nemesis.summary());
+    retry_admin(&cluster, &[1, 2, 4], "node replace 4 3");
+    retry_admin(&cluster, &[1, 2, 4], "group remove-replica all 4");
     wait_for_voters(&cluster, &[1, 2, 3], "1,2,3");
     cluster.wait_until_ready();
-    load.end();
+    load.verify();
 }

@@ -4,36 +4,32 @@ mod clocks;
 mod split_groups;
 mod versions;
 
-use std::fs;
-use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use engine::{GroupId, GroupReport};
+use test_support::resp::ask;
 use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::ask;
+use crate::support::files::{files_of_type, flip_bit, offset_of, paths_below};
+use crate::support::tools::flaredb;
 
 const GROUPS: usize = 3;
 /// Longer than an election takes, including a redial.
 const OBSERVATION: Duration = Duration::from_secs(3);
 
 fn prepare(name: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(name);
-    cluster.layout.groups = GROUPS;
+    let mut cluster = Cluster::prepare(name).with_groups(GROUPS);
     cluster.layout.segment_bytes = Some(1 << 20);
     cluster
 }
 
 fn start_with(cluster: &mut Cluster, node: usize, flags: &[&str]) {
-    let mut command = cluster.command(node);
-    command.args(flags);
-    cluster.run(node, command);
+    cluster.start_with(node, flags);
     wait_for("the node answers", || {
         let process = cluster.process(node);
         assert!(process.is_running(), "node {node}: {}", process.output());
@@ -64,8 +60,7 @@ pub(crate) fn wait_until_witnessed(cluster: &Cluster, node: usize) {
 }
 
 fn reports(cluster: &Cluster, node: usize) -> Vec<GroupReport> {
-    let reply = ask(cluster.client(node), &["FLARE.ADMIN", "GROUPS"]).unwrap();
-    reply.text().lines().filter_map(GroupReport::parse).collect()
+    cluster.replicas(node).unwrap()
 }
 
 /// Waits until every group has three running voters that hold all of its leader's entries.
@@ -88,16 +83,14 @@ fn value(prefix: &str, n: usize, bytes: usize) -> String {
 fn write_keys(cluster: &Cluster, prefix: &str, count: usize, bytes: usize) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 0..count {
-        // Repeating this write is harmless.
-        let words = ["SET", &format!("{prefix}-{n}"), &value(prefix, n, bytes)];
-        assert_eq!(client.read(&words, TIMEOUT).text(), "OK");
+        client.set(&format!("{prefix}-{n}"), &value(prefix, n, bytes));
     }
 }
 
 fn assert_keys(cluster: &Cluster, prefix: &str, count: usize, bytes: usize) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 0..count {
-        let reply = client.read(&["GET", &format!("{prefix}-{n}")], TIMEOUT);
+        let reply = client.retry(&["GET", &format!("{prefix}-{n}")]);
         assert_eq!(reply.text(), value(prefix, n, bytes));
     }
     println!("all {count} keys `{prefix}` are present");
@@ -118,42 +111,26 @@ fn wait_until_stopped(cluster: &Cluster, node: usize) {
     wait_for("all replicas stop", || reports(cluster, node).iter().all(|r| r.stopped));
 }
 
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut all: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()).collect();
-    all.sort();
-    all
-}
-
 /// Flips one bit in the WAL segment of a stopped node that holds `value`. `place` maps the offset
 /// of the value to that of the bit. Returns the corrupt segment's contents.
-fn flip_bit(cluster: &Cluster, node: usize, value: &str, place: fn(usize) -> usize) -> Vec<u8> {
-    for path in files(&cluster.data(node).join("core-000/wal")) {
-        let mut bytes = fs::read(&path).unwrap_or_default();
-        let Some(found) = bytes.windows(value.len()).position(|w| w == value.as_bytes()) else {
-            continue;
-        };
-        let at = place(found);
-        bytes[at] ^= 4;
-        let file = fs::OpenOptions::new().write(true).open(path).unwrap();
-        file.write_all_at(&bytes[at..=at], at as u64).unwrap();
-        return bytes;
-    }
-    panic!("the WAL of node {node} does not contain {value}");
+fn corrupt(cluster: &Cluster, node: usize, value: &str, place: fn(u64) -> u64) -> Vec<u8> {
+    let segments = files_of_type(&cluster.data(node).join("core-000/wal"), "seg");
+    let found = segments.iter().find_map(|path| Some((path, offset_of(path, value)?)));
+    let (path, offset) = found.expect("the WAL contains the value");
+    flip_bit(path, place(offset));
+    fs::read(path).unwrap()
 }
 
 fn corrupt_payload(cluster: &Cluster, node: usize, value: &str) -> Vec<u8> {
-    flip_bit(cluster, node, value, |offset| offset)
+    corrupt(cluster, node, value, |offset| offset)
 }
 
 fn corrupt_header(cluster: &Cluster, node: usize, value: &str) -> Vec<u8> {
-    flip_bit(cluster, node, value, |_| 40)
+    corrupt(cluster, node, value, |_| 40)
 }
 
 fn is_in_tree(dir: &Path, contents: &[u8]) -> bool {
-    files(dir).iter().any(|path| match path.is_dir() {
-        true => is_in_tree(path, contents),
-        false => fs::read(path).unwrap() == contents,
-    })
+    paths_below(dir).iter().flat_map(fs::read).any(|bytes| bytes == contents)
 }
 
 #[test]
@@ -203,7 +180,7 @@ fn a_flipped_bit_is_quarantined_and_repaired() {
     assert!(is_in_tree(&cluster.data(2).join("quarantine"), &segment));
 
     // The rebuilt replicas survive a restart, and are a quorum by themselves.
-    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     [2, 3].into_iter().for_each(|node| start(&mut cluster, node, "repair"));
     assert_keys(&cluster, "small", 30, 40);
     assert_keys(&cluster, "large", 60, 10_000);
@@ -219,8 +196,7 @@ fn an_emptied_directory_is_repaired() {
     let next_id = |c: &Cluster| ask(c.client(3), &["FLARE.ADMIN", "LIFE", "9"]).unwrap();
     let expected = next_id(&cluster);
     assert_eq!(expected.text(), GroupId(9).next_generation().unwrap().to_string());
-    cluster.kill(3);
-    fs::remove_dir_all(cluster.data(3)).unwrap();
+    cluster.wipe(3);
     // The replacement has more cores than its peers.
     cluster.layout.cores = 2;
     start(&mut cluster, 3, "repair");
@@ -239,9 +215,8 @@ fn a_node_without_its_newest_segment_is_repaired() {
     wait_until_redundant(&cluster);
     cluster.kill(3);
     // Preallocated segments follow the newest one, so delete them all but keep the other files.
-    let wal = files(&cluster.data(3).join("core-000/wal"));
-    let segments = wal.iter().filter(|path| path.extension().is_some_and(|end| end == "seg"));
-    segments.for_each(|path| fs::remove_file(path).unwrap());
+    let segments = files_of_type(&cluster.data(3).join("core-000/wal"), "seg");
+    segments.iter().for_each(|path| fs::remove_file(path).unwrap());
     start(&mut cluster, 3, "repair");
     wait_until_redundant(&cluster);
     assert!(cluster.data(3).join("quarantine").exists());
@@ -255,7 +230,7 @@ fn two_corrupt_nodes_of_three_elect_no_leader() {
     start_all(&mut cluster, "repair");
     write_keys(&cluster, "key", 30, 40);
     wait_until_redundant(&cluster);
-    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     for node in [2, 3] {
         corrupt_header(&cluster, node, "value-key-1.");
         start(&mut cluster, node, "repair");
@@ -268,7 +243,7 @@ fn two_corrupt_nodes_of_three_elect_no_leader() {
     let data = cluster.data(1);
     let file = data.with_file_name("rest.rdb");
     let words = ["salvage", file.to_str().unwrap(), data.to_str().unwrap()];
-    support::cluster::flaredb(&words).unwrap();
+    flaredb(&words).unwrap();
     let saved = String::from_utf8_lossy(&fs::read(file).unwrap()).into_owned();
     assert!((0..30).all(|n| saved.contains(&format!("key-{n}"))));
 }
@@ -277,7 +252,7 @@ fn two_corrupt_nodes_of_three_elect_no_leader() {
 fn two_emptied_nodes_of_three_elect_no_leader() {
     let mut cluster = prepare("emptied-majority");
     start_all(&mut cluster, "repair");
-    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     for node in [2, 3] {
         fs::remove_dir_all(cluster.data(node)).unwrap();
         start(&mut cluster, node, "repair");
@@ -297,9 +272,7 @@ fn a_group_with_one_replica_does_not_restart_empty() {
     [2, 3].into_iter().for_each(|node| cluster.kill(node));
     corrupt_header(&cluster, 2, "value-key-");
     fs::remove_dir_all(cluster.data(3)).unwrap();
-    let mut command = cluster.command(2);
-    command.args(flags);
-    cluster.run(2, command);
+    cluster.start_with(2, &flags);
     assert!(!cluster.process(2).wait().success());
     assert!(!cluster.data(2).join("quarantine").exists());
     start_with(&mut cluster, 3, &flags);
@@ -328,7 +301,7 @@ fn an_operator_can_accept_the_rollback_of_a_whole_cluster() {
     start_all(&mut cluster, "fail");
     write_keys(&cluster, "key", 30, 40);
     (1..=3).for_each(|node| back_up(&mut cluster, node, "fail"));
-    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     (1..=3).for_each(|node| put_back(&cluster, node));
     (1..=3).for_each(|node| start(&mut cluster, node, "fail"));
     for node in [1, 2] {

@@ -12,29 +12,28 @@ mod clients;
 mod dataset;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use test_support::hosts::Hosts;
+use test_support::resp::Reply;
 use test_support::settings::{scaled, seed};
 
+use self::checks::{Memory, assert_keys};
+use self::clients::{Client, Driver};
+use self::dataset::{Dataset, pipeline};
+use crate::support::background::StopOnDrop;
+use crate::support::chaos::Rng;
 use crate::support::chaos::explain::assert_linearizable;
-use crate::support::chaos::history::{Action, Operation, Outcome};
+use crate::support::chaos::history::{Action, Operation};
 use crate::support::chaos::nemesis::{Fault, Nemesis};
 use crate::support::chaos::operator::{Operator, Progress, assert_groups};
-use crate::support::chaos::probe::Answer;
-use crate::support::chaos::worker::{self, Log, Shared};
-use crate::support::chaos::{Rng, StopOnDrop};
+use crate::support::chaos::worker::{Load, Log};
+use crate::support::client::Outcome;
 use crate::support::cluster::Cluster;
-use crate::support::resp::Reply;
-use checks::{Memory, assert_keys};
-use clients::{Client, Libraries};
-use dataset::{Dataset, pipeline};
 
 const INITIAL_GROUPS: usize = 3;
-const CLIENTS_PER_LIBRARY: usize = 2;
 /// Clients of the chaos test that join in under faults. They also ask nodes that do not lead, or
 /// no longer own a slot, which the libraries avoid.
 const RAW_CLIENTS: usize = 3;
@@ -42,8 +41,8 @@ const FAULTS: &[Fault] = &[Fault::KillTwo, Fault::Pause, Fault::Bridge, Fault::I
 
 #[test]
 fn clients_see_no_error_while_groups_split_and_merge() {
-    let Some(libraries) = Libraries::get() else { return };
-    let mut run = Run::start(Cluster::prepare("reshard"), libraries, false);
+    let Some(drivers) = clients::drivers() else { return };
+    let mut run = Run::start(Cluster::prepare("reshard"), drivers, false);
     run.split_and_merge();
     for client in &run.clients {
         assert!(client.errors().is_empty(), "{}", client.summary());
@@ -53,17 +52,12 @@ fn clients_see_no_error_while_groups_split_and_merge() {
 #[test]
 fn groups_split_and_merge_under_faults() {
     // Installed first, because the namespaces have no route to a package registry.
-    let Some(libraries) = Libraries::get() else { return };
+    let Some(drivers) = clients::drivers() else { return };
     if let Some(status) = Hosts::rerun() {
         assert!(status.success(), "in network namespaces: {status}");
         return;
     }
-    let mut cluster = Cluster::prepare("reshard-faults");
-    cluster.hosts = Hosts::of_this_process();
-    if cluster.hosts.is_some() {
-        (cluster.layout.peers, cluster.layout.clients) = (Hosts::peers(), Hosts::clients());
-    }
-    Run::start(cluster, libraries, true).split_and_merge();
+    Run::start(Cluster::prepare("reshard-faults").with_hosts(), drivers, true).split_and_merge();
 }
 
 struct Run {
@@ -83,7 +77,7 @@ struct Run {
 }
 
 impl Run {
-    fn start(mut cluster: Cluster, libraries: &Libraries, faults: bool) -> Self {
+    fn start(mut cluster: Cluster, drivers: Vec<Driver>, faults: bool) -> Self {
         let seed = seed(if faults { 2 } else { 1 });
         let (groups_max, mib) = (INITIAL_GROUPS + scaled(2_usize), scaled(2_u64));
         cluster.layout.groups = INITIAL_GROUPS;
@@ -99,7 +93,7 @@ impl Run {
             groups_max,
             began,
             dataset: Dataset::load(&nodes, (mib << 20) as usize),
-            clients: libraries.start(CLIENTS_PER_LIBRARY, &nodes, faults),
+            clients: clients::start(drivers, &nodes, faults),
             nodes,
             cluster,
             nemesis: faults.then(|| Nemesis::new(seed, began, FAULTS)),
@@ -139,21 +133,13 @@ impl Run {
     /// Changes the number of groups while clients run and records are replaced.
     fn reshard_under_load(&mut self, groups: usize) {
         let (faults, seed) = (self.nemesis.is_some(), self.seed + groups as u64);
-        let shared = Arc::new(Shared {
-            seed,
-            began: self.began,
-            end: AtomicBool::new(false),
-            nodes: self.nodes.clone(),
-            answered: (0..if faults { RAW_CLIENTS } else { 0 })
-                .map(|_| AtomicU64::new(0))
-                .collect(),
-        });
+        let raw_clients = if faults { RAW_CLIENTS } else { 0 };
+        let mut load = Load::resume(&self.cluster, seed, raw_clients, self.began);
         let steps = 2 * (self.groups_max - INITIAL_GROUPS);
         let Self { nodes, clients, cluster, dataset, nemesis, progress, log, .. } = self;
         let (nodes, progress) = (&*nodes, &*progress);
         let mut struck = progress.started();
-        let raw_clients = worker::start(&shared);
-        let shared = &*shared;
+        let shared = load.shared();
         thread::scope(|scope| {
             let stop = StopOnDrop(&shared.end);
             let clients = clients.iter_mut().zip(RAW_CLIENTS..);
@@ -188,7 +174,7 @@ impl Run {
             drop(stop);
             clients.into_iter().for_each(|client| log.merge(client.join().unwrap()));
         });
-        raw_clients.into_iter().for_each(|client| log.merge(client.join().unwrap()));
+        log.merge(load.stop());
     }
 
     /// Checks the groups, the data set and the set of all keys.
@@ -205,9 +191,8 @@ impl Run {
             if value != Reply::Nil {
                 expected.insert(key.clone());
             }
-            let outcome = Outcome::Unknown(String::new());
-            let read = Operation { client: 0, started, action: Action::Get, outcome };
-            self.log.record(&key, read, Answer::Known(value), ended);
+            let read = Operation::new(0, started, Action::Get);
+            self.log.record(&key, read, Outcome::Known(value), ended);
         }
         assert_keys(&self.nodes, &expected);
         self.dataset.verify();
@@ -218,7 +203,7 @@ impl Run {
     /// Runs a command on every key that a client has used. Returns the keys with their replies.
     fn on_client_keys(&self, name: &str) -> Vec<(String, Reply)> {
         let keys = self.log.histories.keys();
-        let commands: Vec<_> = keys.clone().map(|key| vec![name.to_owned(), key.clone()]).collect();
+        let commands: Vec<_> = keys.clone().map(|key| format!("{name} {key}")).collect();
         keys.cloned().zip(pipeline(&self.nodes, &commands)).collect()
     }
 }

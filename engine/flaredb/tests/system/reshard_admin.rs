@@ -2,16 +2,18 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{self, TryRecvError};
+use std::process::{Child, Stdio};
 
 use serde_json::Value;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::{Connection, Reply, ask, connect};
+use test_support::wait::wait_for;
 
-use crate::support::client::{ClusterClient, Fate};
+use crate::support::background::Background;
+use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::{PROGRAM, ask, info_number};
-use crate::support::resp::{Connection, Reply, slot};
+use crate::support::cluster::groups::key_in;
+use crate::support::node::{info_number, retry_at, wait_until_up};
+use crate::support::tools::command_at;
 
 const KEYS: usize = 120;
 /// An expiry time in the year 2096, in Unix milliseconds.
@@ -19,25 +21,18 @@ const EXPIRY: i64 = 4_000_000_000_000;
 
 /// Starts groups 1 (slots 0-5461), 2 (5462-10922) and 3 (10923-16383), and writes the test keys.
 fn start(name: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(name);
-    (cluster.layout.groups, cluster.layout.segment_bytes) = (3, Some(4 << 20));
-    cluster.start_all();
+    let cluster = Cluster::prepare_small(name).with_groups(3).started();
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 0..KEYS {
         let (key, expiry) = (format!("key-{n}"), EXPIRY.to_string());
         if n % 4 == 0 {
-            write(&mut client, &["HSET", &key, "lasting", &key, "expiring", "1"]);
-            write(&mut client, &["HPEXPIREAT", &key, &expiry, "FIELDS", "1", "expiring"]);
+            client.retry(&["HSET", &key, "lasting", &key, "expiring", "1"]);
+            client.retry(&["HPEXPIREAT", &key, &expiry, "FIELDS", "1", "expiring"]);
         } else {
-            write(&mut client, &["SET", &key, &key, "PXAT", &expiry]);
+            client.retry(&["SET", &key, &key, "PXAT", &expiry]);
         }
     }
     cluster
-}
-
-fn write(client: &mut ClusterClient, words: &[&str]) {
-    // The commands of these tests are idempotent.
-    wait_for(words[0], || matches!(client.call(words, TIMEOUT), Fate::Done(_)));
 }
 
 /// Asserts the value and the expiry time of every test key.
@@ -45,7 +40,7 @@ fn assert_keys(cluster: &Cluster) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for n in 0..KEYS {
         let key = format!("key-{n}");
-        let mut read = |words: &[&str]| client.read(words, TIMEOUT);
+        let mut read = |words: &[&str]| client.retry(words);
         if n % 4 == 0 {
             assert_eq!(read(&["HGET", &key, "lasting"]).text(), key);
             let expiries = read(&["HPEXPIRETIME", &key, "FIELDS", "2", "lasting", "expiring"]);
@@ -55,11 +50,6 @@ fn assert_keys(cluster: &Cluster) {
             assert_eq!(read(&["PEXPIRETIME", &key]), Reply::Integer(EXPIRY), "{key}");
         }
     }
-}
-
-/// Returns a key with this prefix whose slot is in `first..=last`.
-fn key_in(prefix: &str, first: u16, last: u16) -> String {
-    (0..).map(|n| format!("{prefix}-{n}")).find(|key| (first..=last).contains(&slot(key))).unwrap()
 }
 
 /// Runs an admin command that must succeed, and returns its last line.
@@ -76,9 +66,8 @@ fn assert_refused(cluster: &Cluster, words: &str, expected: &str) {
 }
 
 fn spawn_admin(cluster: &Cluster, words: &str) -> Child {
-    let mut command = Command::new(PROGRAM);
-    command.args(["admin", "--at", &cluster.client(1).to_string()]).args(words.split(' '));
-    command.env_remove("FLAREDB_PASSWORD").stdout(Stdio::piped()).spawn().unwrap()
+    let mut command = command_at(cluster.client(1), "admin", &Vec::from_iter(words.split(' ')));
+    command.stdout(Stdio::piped()).spawn().unwrap()
 }
 
 fn output_of(command: Child) -> String {
@@ -97,8 +86,7 @@ fn owners(cluster: &Cluster) -> String {
 
 /// Returns the number of replicas on a node.
 fn replicas(cluster: &Cluster, node: usize) -> usize {
-    let groups = ask(cluster.client(node), &["FLARE.ADMIN", "GROUPS"]);
-    groups.map_or(usize::MAX, |reply| reply.text().matches(" voters=").count())
+    cluster.replicas(node).map_or(usize::MAX, |replicas| replicas.len())
 }
 
 fn wait_for_replicas(cluster: &Cluster, count: usize) {
@@ -109,11 +97,7 @@ fn wait_for_replicas(cluster: &Cluster, count: usize) {
 
 /// Repeats a `FLARE.ADMIN` request to node 1 until it succeeds.
 fn request(cluster: &Cluster, words: &str) -> String {
-    let all: Vec<&str> = ["FLARE.ADMIN"].into_iter().chain(words.split(' ')).collect();
-    wait_for(words, || match ask(cluster.client(1), &all) {
-        Ok(Reply::Text(text)) => Ok(text),
-        other => Err(other),
-    })
+    retry_at(cluster.client(1), &format!("FLARE.ADMIN {words}")).text().to_owned()
 }
 
 fn ownership(cluster: &Cluster, group: u64) -> Value {
@@ -124,7 +108,7 @@ fn ownership(cluster: &Cluster, group: u64) -> Value {
 fn watch(cluster: &Cluster, key: &str) -> (usize, Connection) {
     wait_for("the key is watched", || {
         (1..=3).find_map(|node| {
-            let mut connection = Connection::open(cluster.client(node), TIMEOUT).unwrap();
+            let mut connection = connect(cluster.client(node));
             let reply = connection.call(&["WATCH", key]).unwrap();
             matches!(reply, Reply::Text(_)).then_some((node, connection))
         })
@@ -140,7 +124,7 @@ fn split_move_and_merge_keep_keys_expiries_sessions_and_watches() {
     admin(&cluster, "group transfer all 1");
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let session = ask(cluster.client(1), &["FLARE.SESSION", "OPEN"]).unwrap().integer().to_string();
-    let [counter, changed, unchanged] = ["counter", "a", "b"].map(|key| key_in(key, 5000, 5461));
+    let [counter, changed, unchanged] = ["counter", "a", "b"].map(|key| key_in(key, 5000..=5461));
     let steps = [
         ("group split 1 --slot 3000", "group 1 split: slots 3000-5461 moved to group 4"),
         ("slots move 5000-6000 3", "slots 5000-6000 moved to group 3"),
@@ -148,11 +132,11 @@ fn split_move_and_merge_keep_keys_expiries_sessions_and_watches() {
     ];
     for (number, (command, expected)) in (1..).zip(steps) {
         let count = Some(Reply::Integer(number as i64));
-        assert_eq!(client.once(&session, number, &["INCR", &counter], TIMEOUT), count);
-        write(&mut client, &["SET", &changed, "before"]);
-        write(&mut client, &["SET", &unchanged, "before"]);
+        assert_eq!(client.once(&session, number, &["INCR", &counter]), count);
+        client.retry(&["SET", &changed, "before"]);
+        client.retry(&["SET", &unchanged, "before"]);
         let watchers = [&changed, &unchanged].map(|key| (key, watch(&cluster, key)));
-        write(&mut client, &["SET", &changed, "after"]);
+        client.retry(&["SET", &changed, "after"]);
 
         assert_eq!(admin(&cluster, command), expected);
 
@@ -164,7 +148,7 @@ fn split_move_and_merge_keep_keys_expiries_sessions_and_watches() {
             let expected = if *key == changed { Reply::Nil } else { committed };
             assert_eq!(connection.call(&["EXEC"]).unwrap(), expected, "{command}: {key}");
         }
-        assert_eq!(client.once(&session, number, &["INCR", &counter], TIMEOUT), count, "{command}");
+        assert_eq!(client.once(&session, number, &["INCR", &counter]), count, "{command}");
         assert_keys(&cluster);
         if !command.contains("split") {
             assert!(admin(&cluster, command).starts_with("nothing to do"), "a repeat of {command}");
@@ -221,8 +205,7 @@ fn dry_runs_and_refusals_change_nothing() {
         assert_refused(&cluster, command, error);
     }
     let limit = info_number(cluster.client(3), "used_memory_dataset") + 100;
-    let reply = ask(cluster.client(3), &["CONFIG", "SET", "maxmemory", &limit.to_string()]);
-    assert_eq!(reply.unwrap().text(), "OK");
+    cluster.configure(3, "maxmemory", limit);
     for command in changes {
         assert_refused(&cluster, command, "not enough memory on node 3");
     }
@@ -273,14 +256,10 @@ fn a_merge_finishes_without_the_command_and_one_node() {
     let mut cluster = start("interrupted");
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let value = "x".repeat(256 << 10);
-    let large: Vec<String> = (0..8).map(|n| key_in(&format!("large-{n}"), 0, 5461)).collect();
-    large.iter().for_each(|key| write(&mut client, &["SET", key, &value]));
+    let large: Vec<String> = (0..8).map(|n| key_in(&format!("large-{n}-"), 0..=5461)).collect();
+    large.iter().for_each(|key| client.set(key, &value));
     admin(&cluster, "group transfer 1 3");
-    let mut merge = spawn_admin(&cluster, "group merge 1 2");
-    let mut lines = BufReader::new(merge.stdout.take().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().contains("`flaredb admin slots cancel 1`")));
-    merge.kill().unwrap();
-    merge.wait().unwrap();
+    interrupt(&cluster, "group merge 1 2", "`flaredb admin slots cancel 1`");
     cluster.kill(3);
     wait_for("group 1 is destroyed", || (1..=2).all(|node| replicas(&cluster, node) == 2));
     assert_eq!(owners(&cluster), "0-5461:2 5462-10922:2 10923-16383:3");
@@ -290,18 +269,14 @@ fn a_merge_finishes_without_the_command_and_one_node() {
     cluster.start_node(3);
     wait_for_replicas(&cluster, 1);
     assert_keys(&cluster);
-    large.iter().for_each(|key| assert!(client.read(&["GET", key], TIMEOUT).text() == value));
+    large.iter().for_each(|key| assert!(client.retry(&["GET", key]).text() == value));
 }
 
 /// Starts a joining node whose configuration has no `groups`.
 fn start_without_groups(cluster: &mut Cluster, node: usize) {
-    let command = cluster.command(node);
-    let path = command.get_args().last().unwrap();
-    let config = fs::read_to_string(path).unwrap();
-    assert!(config.contains("groups = 3\n"));
-    fs::write(path, config.replace("groups = 3\n", "")).unwrap();
-    cluster.run(node, command);
-    wait_for("the node answers", || ask(cluster.client(node), &["PING"]).is_ok());
+    cluster.layout.groups = 0;
+    cluster.start_node(node);
+    wait_until_up(cluster.client(node));
 }
 
 #[test]
@@ -312,8 +287,7 @@ fn a_node_joins_after_resharding_without_the_group_count() {
     let node = cluster.prepare_joiner();
     start_without_groups(&mut cluster, node);
     assert_eq!(fs::read_to_string(cluster.data(node).join("GROUPS")).unwrap(), "3\n");
-    let (peer, client) = (cluster.peer(node), cluster.client(node));
-    admin(&cluster, &format!("node add 4 --peer {peer} --client {client}"));
+    admin(&cluster, &cluster.add_command(node));
 
     let wait_for_slots = |cluster: &Cluster| {
         wait_for("the new node reports the same slots as node 1", || {
@@ -325,7 +299,7 @@ fn a_node_joins_after_resharding_without_the_group_count() {
     admin(&cluster, "slots move 100-199 3");
     // Both nodes may still have the old table, so equal replies alone prove nothing.
     wait_for("the new node reports the moved slots", || {
-        let slots = ask(client, &["CLUSTER", "SLOTS"]).unwrap();
+        let slots = ask(cluster.client(node), &["CLUSTER", "SLOTS"]).unwrap();
         slots.list().iter().any(|range| range.list()[..2] == [100, 199].map(Reply::Integer))
     });
     wait_for_slots(&cluster);
@@ -344,8 +318,8 @@ fn a_node_joins_after_resharding_without_the_group_count() {
 fn slots_of_a_destroyed_group_can_be_assigned() {
     let cluster = start("assign");
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    let key = key_in("lost", 3000, 5461);
-    write(&mut client, &["SET", &key, "old"]);
+    let key = key_in("lost", 3000..=5461);
+    client.retry(&["SET", &key, "old"]);
     admin(&cluster, "group split 1 --slot 3000");
     admin(&cluster, "group destroy 4 --yes");
     let list = cluster.admin(2, "slots list").unwrap();
@@ -357,9 +331,9 @@ fn slots_of_a_destroyed_group_can_be_assigned() {
     assert_eq!(admin(&cluster, assign), "slots 3000-5461 assigned to group 1");
     assert!(admin(&cluster, assign).starts_with("nothing to do"));
     assert_eq!(owners(&cluster), "0-2999:1 3000-5461:1 5462-10922:2 10923-16383:3");
-    assert_eq!(client.read(&["GET", &key], TIMEOUT), Reply::Nil, "the old copy must not return");
-    write(&mut client, &["SET", &key, "new"]);
-    assert_eq!(client.read(&["GET", &key], TIMEOUT).text(), "new");
+    assert_eq!(client.retry(&["GET", &key]), Reply::Nil, "the old copy must not return");
+    client.retry(&["SET", &key, "new"]);
+    assert_eq!(client.retry(&["GET", &key]).text(), "new");
 }
 
 #[test]
@@ -374,17 +348,17 @@ fn a_merge_after_many_moves_takes_one_handoff() {
     wait_for("node 1 has applied the moves", || finished(&mut cluster) == 20);
     admin(&cluster, "group merge 3 2");
     assert!(finished(&mut cluster) <= 21);
-    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     cluster.restart_all();
     assert_eq!(ownership(&cluster, 2)["partitions"].as_array().unwrap().len(), 22);
     assert_keys(&cluster);
 }
 
-/// Kills an admin command once it has started a handoff.
-fn interrupt(cluster: &Cluster, words: &str) {
+/// Kills an admin command once it has printed `text`.
+fn interrupt(cluster: &Cluster, words: &str, text: &str) {
     let mut command = spawn_admin(cluster, words);
     let mut lines = BufReader::new(command.stdout.take().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().contains("handoff running")));
+    assert!(lines.any(|line| line.unwrap().contains(text)));
     command.kill().unwrap();
     command.wait().unwrap();
 }
@@ -394,12 +368,11 @@ fn an_interrupted_resize_under_load_keeps_keys_users_and_settings() {
     let cluster = start("resize");
     admin(&cluster, "autopilot on --tolerance 900");
     assert_eq!(ask(cluster.client(1), &["ACL", "SETUSER", "alice"]).unwrap().text(), "OK");
-    let (stop, stopped) = mpsc::channel::<()>();
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    let writer = std::thread::spawn(move || {
-        let running = (0..).take_while(|_| stopped.try_recv() == Err(TryRecvError::Empty));
-        let keys = running.map(|n| format!("load-{n}"));
-        keys.inspect(|key| write(&mut client, &["SET", key, key])).collect::<Vec<_>>()
+    let writer = Background::start(move |written: &mut Vec<String>, n| {
+        let key = format!("load-{n}");
+        client.set(&key, &key);
+        written.push(key);
     });
     for count in [1, 5, 2, 3] {
         let command = format!("group resize {count}");
@@ -407,7 +380,7 @@ fn an_interrupted_resize_under_load_keeps_keys_users_and_settings() {
             // An interrupted resize may have created a group on only one node.
             request(&cluster, "CREATE 9 1 2 3");
         }
-        interrupt(&cluster, &command);
+        interrupt(&cluster, &command, "handoff running");
         admin(&cluster, &command);
         wait_for_replicas(&cluster, count);
         let status = cluster.admin(2, "status").unwrap();
@@ -418,11 +391,9 @@ fn an_interrupted_resize_under_load_keeps_keys_users_and_settings() {
         assert!(admin(&cluster, &command).starts_with("nothing to do"));
         assert_keys(&cluster);
     }
-    drop(stop);
-    let (written, mut client) =
-        (writer.join().unwrap(), ClusterClient::new(&cluster.layout.clients));
+    let (written, mut client) = (writer.stop(), ClusterClient::new(&cluster.layout.clients));
     assert!(!written.is_empty());
-    written.iter().for_each(|key| assert_eq!(client.read(&["GET", key], TIMEOUT).text(), *key));
+    written.iter().for_each(|key| assert_eq!(client.retry(&["GET", key]).text(), *key));
     assert!(cluster.admin(3, "autopilot status").unwrap().contains("--tolerance 900"));
     assert_eq!(ask(cluster.client(2), &["ACL", "DELUSER", "alice"]).unwrap(), Reply::Integer(1));
 }

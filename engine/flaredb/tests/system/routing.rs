@@ -4,26 +4,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::thread;
 
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::{Reply, ask, command, connect};
+use test_support::wait::wait_for;
 
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::ask;
-use crate::support::resp::{Connection, Reply, command};
-
-fn start(name: &str, groups: usize) -> Cluster {
-    let mut cluster = Cluster::prepare(name);
-    (cluster.layout.groups, cluster.layout.segment_bytes) = (groups, Some(4 << 20));
-    cluster.start_all();
-    cluster
-}
 
 /// Offers each key to the nodes in turn, until one accepts it.
 fn fill(cluster: &Cluster, keys: usize) {
     let mut left: Vec<String> = (0..keys).map(|n| format!("key{n}")).collect();
     wait_for("all keys are written", || {
         for node in 1..=3 {
-            let mut connection = Connection::open(cluster.client(node), TIMEOUT).unwrap();
+            let mut connection = connect(cluster.client(node));
             for batch in std::mem::take(&mut left).chunks(1000) {
                 let writes = batch.iter().flat_map(|key| command(&["SET", key, "v"]));
                 connection.send(&writes.collect::<Vec<u8>>()).unwrap();
@@ -50,8 +42,8 @@ fn transfer(cluster: &Cluster, group: u64, to: u64) {
 /// Reads a page on a new connection. Returns the cursor as a JavaScript number would hold it.
 fn page(cluster: &Cluster, node: usize, cursor: u64, seen: &mut BTreeSet<String>) -> u64 {
     let mut client = ClusterClient::new(&[cluster.client(node)]);
-    let reply = client.read(&["SCAN", &cursor.to_string(), "COUNT", "20"], TIMEOUT);
-    seen.extend(reply.list()[1].list().iter().map(|key| key.text().to_owned()));
+    let reply = client.retry(&["SCAN", &cursor.to_string(), "COUNT", "20"]);
+    seen.extend(reply.list()[1].texts());
     reply.list()[0].text().parse::<f64>().unwrap() as u64
 }
 
@@ -76,7 +68,7 @@ fn finish_scan(cluster: &Cluster, node: usize, mut cursor: u64, seen: &mut BTree
 
 #[test]
 fn a_scan_finishes_a_group_that_moves_to_a_scanned_node() {
-    let cluster = start("scan-moves", 6);
+    let cluster = Cluster::prepare_small("scan-moves").with_groups(6).started();
     fill(&cluster, 6000);
     let place = || (1..=6).for_each(|group| transfer(&cluster, group, (group - 1) % 3 + 1));
     let (cursors, mut seen) = begin_scans(&cluster, place);
@@ -89,7 +81,7 @@ fn a_scan_finishes_a_group_that_moves_to_a_scanned_node() {
 
 #[test]
 fn a_client_that_holds_cursors_in_doubles_scans_48_groups() {
-    let cluster = start("scan-doubles", 48);
+    let cluster = Cluster::prepare_small("scan-doubles").with_groups(48).started();
     fill(&cluster, 20_000);
     let (cursors, mut seen) = begin_scans(&cluster, || ());
     (1..=3).for_each(|node| finish_scan(&cluster, node, cursors[node - 1], &mut seen));
@@ -100,7 +92,7 @@ fn a_client_that_holds_cursors_in_doubles_scans_48_groups() {
 /// of those were followed by a write with another reply. Such a write was either applied, or is
 /// resent first by a client that handles each kind of error separately, as redis-py does.
 fn read_then_write(cluster: &Cluster, key: &str, done: impl Fn() -> bool) -> (u64, u64) {
-    let mut nodes = [1, 2, 3].map(|node| Connection::open(cluster.client(node), TIMEOUT).unwrap());
+    let mut nodes = [1, 2, 3].map(|node| connect(cluster.client(node)));
     let is_refusal =
         |reply: &Reply| matches!(reply, Reply::Error(text) if !text.starts_with("UNCERTAIN"));
     let (mut refused, mut overtaken) = (0, 0);
@@ -117,7 +109,7 @@ fn read_then_write(cluster: &Cluster, key: &str, done: impl Fn() -> bool) -> (u6
 
 #[test]
 fn a_write_does_not_overtake_a_redirected_read() {
-    let cluster = &start("pipeline-order", 1);
+    let cluster = &Cluster::prepare_small("pipeline-order").with_groups(1).started();
     let running = Arc::new(());
     let (refused, overtaken) = thread::scope(|scope| {
         let spawn = |n| {

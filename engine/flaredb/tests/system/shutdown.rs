@@ -1,14 +1,15 @@
 //! Process exit after a WAL failure, on request, and at the end of a load run.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use test_support::ports::dev_port;
 use test_support::process::Process;
+use test_support::resp::connect;
 use test_support::temp_dir;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_flaredb");
+use crate::support::node::PROGRAM;
 
 /// Reads the child's output up to a line that contains this.
 fn read_until(child: &mut Child, wanted: &str) -> BufReader<std::process::ChildStdout> {
@@ -36,21 +37,16 @@ fn a_failed_log_ends_the_node_in_one_sentence() {
     command.args(["-c", &script]).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let _output = read_until(&mut child, "is up");
-    let mut client = test_support::connect(([127, 0, 0, 1], port).into());
-    let mut reply = [0; 64];
-    client.write_all(b"SET k v\r\n").unwrap();
-    assert!(client.read(&mut reply).unwrap() > 0);
-    assert!(reply.starts_with(b"+OK"));
+    let mut client = connect(([127, 0, 0, 1], port).into());
+    assert_eq!(client.run_exact("SET k v"), "+OK");
     // A log that falls idle writes once more; let that pass, so that the next write is the
     // client's.
     std::thread::sleep(Duration::from_millis(300));
     let pid = child.id().to_string();
     let limited = Command::new("prlimit").args(["--pid", &pid, "--fsize=4096"]).status().unwrap();
     assert!(limited.success());
-    client.write_all(b"SET k w\r\n").unwrap();
-    let length = client.read(&mut reply).unwrap();
-    // It is in a log that nobody can trust: nothing better can be said.
-    assert!(reply[..length].starts_with(b"-UNCERTAIN "), "{}", reply[..length].escape_ascii());
+    // The failed write may have reached the disk.
+    assert_eq!(client.run("SET k w").error_code(), Some("UNCERTAIN"));
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     let said = String::from_utf8(output.stderr).unwrap();

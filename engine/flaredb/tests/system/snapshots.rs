@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::Reply;
+use test_support::wait::wait_for;
 
-use crate::support::client::{ClusterClient, Fate};
+use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
-use crate::support::resp::Reply;
 
 const KEYS: u64 = 100;
 
@@ -22,13 +22,7 @@ fn set_all(client: &mut ClusterClient, round: u64) -> BTreeMap<u64, String> {
     let value = |number| format!("{round}/{number:02} ").repeat(1400);
     let set = |number| {
         let value = value(number);
-        // Done twice it is the same: what is uncertain is asked for again.
-        let words = ["SET", &key(number), &value];
-        let mut fate = client.call(&words, TIMEOUT);
-        while fate == Fate::Maybe {
-            fate = client.call(&words, TIMEOUT);
-        }
-        assert_eq!(fate, Fate::Done(Reply::Text("OK".to_owned())));
+        client.set(&key(number), &value);
         (number, value)
     };
     (0..KEYS).map(set).collect()
@@ -58,8 +52,7 @@ fn a_node_that_was_away_too_long_gets_snapshots_and_leads_with_them() {
     cluster.wait_until_ready();
     let client_of_3 = cluster.client(3);
     wait_for("node 3 has all keys of all groups", || {
-        let of = |node| cluster.groups(node).map(|g| g.values().map(|g| g.keys).sum::<u64>());
-        of(3) == Some(KEYS) && of(1) == Some(KEYS)
+        cluster.key_count(3) == Some(KEYS) && cluster.key_count(1) == Some(KEYS)
     });
     let installed = info_number(client_of_3, "snapshots_installed");
     println!("node 3 installed {installed} snapshots in its last life");
@@ -67,13 +60,13 @@ fn a_node_that_was_away_too_long_gets_snapshots_and_leads_with_them() {
     // Without node 1 there is no majority without node 3, and some groups are led by it.
     cluster.kill(1);
     for (number, value) in &expected {
-        let found = client.read(&["GET", &key(*number)], TIMEOUT);
+        let found = client.retry(&["GET", &key(*number)]);
         assert_eq!(found, Reply::Text(value.clone()), "key {number}");
     }
     // Everybody dies, and comes back from snapshots and what follows them.
     cluster.start_node(1);
     cluster.wait_until_ready();
-    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     // WAL segments and snapshots, written or received, are readable only by their owner.
     for node in 1..=3 {
         let files = test_support::modes::count_private_files(&cluster.data(node), 32 << 10);
@@ -81,7 +74,7 @@ fn a_node_that_was_away_too_long_gets_snapshots_and_leads_with_them() {
     }
     cluster.restart_all();
     for (number, value) in &expected {
-        let found = client.read(&["GET", &key(*number)], TIMEOUT);
+        let found = client.retry(&["GET", &key(*number)]);
         assert_eq!(found, Reply::Text(value.clone()), "key {number} after all died");
     }
 }

@@ -17,78 +17,37 @@ use std::process::Command;
 
 use test_support::ports::dev_port;
 use test_support::process::Process;
+use test_support::resp::{Reply, connect, text};
 use test_support::temp_dir;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
-use crate::support::cluster::{Cluster, GroupInfo, is_ready};
-use crate::support::node::{PROGRAM, core_number, info};
-use crate::support::resp::{Connection, Reply, slot};
-
-fn start(name: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(name).with_standalone();
-    cluster.start_all();
-    cluster
-}
-
-/// Starts a cluster of one node, so that the cluster port redirects nothing.
-pub(crate) fn start_single(name: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(name).with_standalone();
-    (cluster.layout.replicas, cluster.layout.groups) = (1, 2);
-    cluster.layout.peers.truncate(1);
-    cluster.start_node(1);
-    wait_for("the node is ready", || is_ready(cluster.client(1)));
-    cluster
-}
-
-fn connect(addr: SocketAddr) -> Connection {
-    Connection::open(addr, TIMEOUT).unwrap()
-}
-
-/// Sends a command whose words are separated by spaces.
-fn call(connection: &mut Connection, line: &str) -> Reply {
-    connection.call(&line.split(' ').collect::<Vec<_>>()).unwrap()
-}
-
-fn text(text: &str) -> Reply {
-    Reply::Text(text.to_owned())
-}
-
-fn key_of_each_group(cluster: &Cluster) -> Vec<String> {
-    let key_in = |group: GroupInfo| {
-        let mut keys = (0..).map(|n| format!("key:{n}"));
-        keys.find(|key| (group.first_slot..=group.last_slot).contains(&slot(key))).unwrap()
-    };
-    cluster.groups(1).unwrap().into_values().map(key_in).collect()
-}
-
-fn info_field(addr: SocketAddr, name: &str) -> Option<String> {
-    info(addr).unwrap().into_iter().find(|(field, _)| field == name).map(|(_, value)| value)
-}
+use crate::support::cluster::Cluster;
+use crate::support::node::{PROGRAM, core_number, info_field};
 
 #[test]
 fn the_node_describes_itself_as_a_redis_server() {
     const DISABLED: &str = "ERR This instance has cluster support disabled";
     const NO_SUCH_DB: &str = "ERR DB index is out of range";
-    let cluster = start("identity");
+    let cluster = Cluster::start_standalone("identity");
     let ports = [
         (cluster.standalone_addr(2), "standalone", "0", "no"),
         (cluster.client(2), "cluster", "1", "yes"),
     ];
     for (addr, mode, flag, enabled) in ports {
         let (mut client, port) = (connect(addr), addr.port().to_string());
-        assert_eq!(call(&mut client, "HELLO 2").list()[8..10], [text("mode"), text(mode)]);
+        assert_eq!(client.run("HELLO 2").list()[8..10], [text("mode"), text(mode)]);
         assert_eq!(info_field(addr, "redis_mode").unwrap(), mode);
         assert_eq!(info_field(addr, "cluster_enabled").unwrap(), flag);
         assert_eq!(info_field(addr, "tcp_port").unwrap(), port);
-        assert_eq!(call(&mut client, "CONFIG GET cluster-enabled").list()[1], text(enabled));
-        assert_eq!(call(&mut client, "CONFIG GET port").list()[1], text(&port));
-        assert_eq!(call(&mut client, "ROLE").list()[0], text("master"));
-        assert_eq!(call(&mut client, "WAIT 1 0"), Reply::Integer(1));
-        assert_eq!(call(&mut client, "SELECT 0"), text("OK"));
+        assert_eq!(client.run("CONFIG GET cluster-enabled").list()[1], text(enabled));
+        assert_eq!(client.run("CONFIG GET port").list()[1], text(&port));
+        assert_eq!(client.run("ROLE").list()[0], text("master"));
+        assert_eq!(client.run("WAIT 1 0"), Reply::Integer(1));
+        assert_eq!(client.run("SELECT 0"), text("OK"));
     }
 
     let mut client = connect(cluster.standalone_addr(2));
-    assert_eq!(call(&mut client, "RESET"), text("RESET"));
+    assert_eq!(client.run("RESET"), text("RESET"));
     for (line, error) in [
         ("CLUSTER SLOTS", DISABLED),
         ("CLUSTER KEYSLOT a", DISABLED),
@@ -100,14 +59,14 @@ fn the_node_describes_itself_as_a_redis_server() {
         ("SELECT 16", NO_SUCH_DB),
         ("SELECT -1", NO_SUCH_DB),
     ] {
-        assert_eq!(call(&mut client, line), Reply::Error(error.to_owned()), "{line}");
+        assert_eq!(client.run(line), Reply::Error(error.to_owned()), "{line}");
     }
 
     let mut others = [cluster.standalone_addr(2), cluster.client(2)].map(connect);
-    others.iter_mut().for_each(|other| assert_eq!(call(other, "PING"), text("PONG")));
-    call(&mut client, &format!("CLIENT KILL LADDR {}", cluster.standalone_addr(2)));
+    others.iter_mut().for_each(|other| assert_eq!(other.run("PING"), text("PONG")));
+    client.run(&format!("CLIENT KILL LADDR {}", cluster.standalone_addr(2)));
     assert!(others[0].is_closed_soon());
-    assert_eq!(call(&mut others[1], "PING"), text("PONG"));
+    assert_eq!(others[1].run("PING"), text("PONG"));
 }
 
 #[test]
@@ -123,21 +82,21 @@ fn dev_prints_a_standalone_port() {
     let addr = SocketAddr::from(([127, 0, 0, 1], port.parse().unwrap()));
     assert_eq!(info_field(addr, "redis_mode").unwrap(), "standalone");
     let mut client = connect(addr);
-    assert_eq!(call(&mut client, "DBSIZE"), Reply::Integer(0));
+    assert_eq!(client.run("DBSIZE"), Reply::Integer(0));
     dev.terminate();
     assert!(client.is_closed_soon());
 }
 
 #[test]
 fn a_local_read_takes_one_turn_including_its_reply() {
-    let cluster = start_single("turns");
+    let cluster = Cluster::start_single("turns");
     let (addr, reads) = (cluster.standalone_addr(1), 200);
     let mut client = connect(addr);
     // Timers add turns to a slow round.
     wait_for("a round has no idle turns", || {
         let before = core_number(addr, "turns");
         for _ in 0..reads {
-            call(&mut client, "GET key");
+            client.run("GET key");
             // Otherwise the next request could share the turn of the completed send.
             std::thread::sleep(std::time::Duration::from_micros(200));
         }

@@ -28,13 +28,6 @@ use crate::support::node::info_number;
 /// String keys and their values at one instant.
 type Snapshot = BTreeMap<String, String>;
 
-/// Starts the nodes with standalone ports.
-fn start(cluster: Cluster) -> Cluster {
-    let mut cluster = cluster.with_standalone();
-    cluster.start_all();
-    cluster
-}
-
 /// Waits until no replica has an open transaction or a lock.
 fn assert_no_locks(cluster: &Cluster) {
     for node in 1..=3 {

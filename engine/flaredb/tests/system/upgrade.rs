@@ -6,19 +6,20 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread::{self, JoinHandle};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
 use std::time::Duration;
 
 use flaredb::kv::COMMAND_VERSION;
 use test_support::process::run;
 use test_support::release;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::{Reply, ask, connect};
+use test_support::wait::wait_for;
 
-use crate::support::client::{ClusterClient, Fate};
+use crate::support::background::Background;
+use crate::support::client::{ClusterClient, Outcome};
 use crate::support::cluster::Cluster;
-use crate::support::node::{PROGRAM, ask, info_number};
-use crate::support::resp::{Connection, Reply};
+use crate::support::node::{PROGRAM, info_number, wait_until_up};
 
 /// Keys per writer: enough to reach every group.
 const KEYS: u64 = 16;
@@ -26,61 +27,51 @@ const KEYS: u64 = 16;
 /// The sequence numbers that were acknowledged for each key.
 type Acknowledged = BTreeMap<String, BTreeSet<u64>>;
 
-#[derive(Default)]
-struct Progress {
-    stop: AtomicBool,
-    writes: AtomicU64,
-}
-
 /// A client that appends increasing sequence numbers to its own keys.
 struct Writer {
-    progress: Arc<Progress>,
-    thread: JoinHandle<Acknowledged>,
+    writes: Arc<AtomicU64>,
+    thread: Background<Acknowledged>,
 }
 
 impl Writer {
     /// With a session, a write with an unknown outcome is retried through FLARE.ONCE.
     fn start(cluster: &Cluster, id: usize, session: Option<String>) -> Self {
-        let progress = Arc::new(Progress::default());
-        let shared = Arc::clone(&progress);
+        let writes = Arc::new(AtomicU64::new(0));
+        let counter = Arc::clone(&writes);
         let mut client = ClusterClient::new(&cluster.layout.clients);
-        let thread = thread::spawn(move || {
-            let mut acknowledged = Acknowledged::new();
-            for n in (1..).take_while(|_| !shared.stop.load(Ordering::Relaxed)) {
-                let key = format!("writer-{id}-{}", n % KEYS);
-                // The padding fills the WAL, so that a stopped node needs a snapshot to catch up.
-                let append = ["APPEND", &key, &format!("{n:<200}")];
-                let outcome = match &session {
-                    Some(session) => Fate::Done(client.once(session, n, &append, TIMEOUT).unwrap()),
-                    None => client.call(&append, TIMEOUT),
-                };
-                match outcome {
-                    Fate::Done(_) => {
-                        acknowledged.entry(key).or_default().insert(n);
-                        shared.writes.fetch_add(1, Ordering::Relaxed);
-                    }
-                    Fate::Maybe => {}
-                    Fate::Refused(reason) => panic!("{key} stayed unavailable: {reason}"),
+        let thread = Background::start(move |acknowledged: &mut Acknowledged, step| {
+            let n = step + 1;
+            let key = format!("writer-{id}-{}", n % KEYS);
+            // The padding fills the WAL, so that a stopped node needs a snapshot to catch up.
+            let append = ["APPEND", &key, &format!("{n:<200}")];
+            let outcome = match &session {
+                Some(session) => Outcome::Known(client.once(session, n, &append).unwrap()),
+                None => client.call(&append),
+            };
+            match outcome {
+                Outcome::Known(_) => {
+                    acknowledged.entry(key).or_default().insert(n);
+                    counter.fetch_add(1, Ordering::Relaxed);
                 }
-                thread::sleep(Duration::from_millis(2));
+                Outcome::Unknown(_) => {}
+                Outcome::Refused(reason) => panic!("{key} stayed unavailable: {reason}"),
             }
-            acknowledged
+            thread::sleep(Duration::from_millis(2));
         });
-        Self { progress, thread }
+        Self { writes, thread }
     }
 
     fn stop(self) -> Acknowledged {
-        self.progress.stop.store(true, Ordering::Relaxed);
-        self.thread.join().unwrap()
+        self.thread.stop()
     }
 }
 
 /// Waits until every writer has `count` more acknowledged writes.
 fn wait_for_writes(writers: &[Writer], count: u64) {
-    let writes = |writer: &Writer| writer.progress.writes.load(Ordering::Relaxed);
+    let writes = |writer: &Writer| writer.writes.load(Ordering::Relaxed);
     let targets: Vec<_> = writers.iter().map(|writer| writes(writer) + count).collect();
     wait_for("writes are acknowledged", || {
-        assert!(!writers.iter().any(|writer| writer.thread.is_finished()), "a writer failed");
+        assert!(!writers.iter().any(|writer| writer.thread.has_panicked()), "a writer failed");
         writers.iter().zip(&targets).all(|(writer, target)| writes(writer) >= *target)
     });
 }
@@ -122,8 +113,7 @@ fn assert_split_is_refused(cluster: &Cluster) {
         print!("split with an old node: {error}");
         assert!(error.contains("until every node is upgraded") && error.contains("node 3 "));
     }
-    let groups = ask(cluster.client(1), &["FLARE.ADMIN", "GROUPS"]).unwrap();
-    assert_eq!(groups.text().lines().count(), 3, "the refused split created a group");
+    assert_eq!(cluster.replicas(1).unwrap().len(), 3, "the refused split created a group");
 }
 
 fn set_across_slots(cluster: &Cluster) -> String {
@@ -159,8 +149,7 @@ fn assert_version_5_works(cluster: &Cluster) {
 fn assert_old_node_needs_the_version(cluster: &mut Cluster, old: &Path, has_version: bool) {
     cluster.program = old.to_owned();
     let node = cluster.start_joiner();
-    let (peer, client) = (cluster.peer(node), cluster.client(node));
-    let added = cluster.admin(1, &format!("node add {node} --peer {peer} --client {client}"));
+    let added = cluster.admin(1, &cluster.add_command(node));
     println!("adding an old node: {added:?}");
     match added {
         Ok(_) => assert!(has_version),
@@ -170,7 +159,7 @@ fn assert_old_node_needs_the_version(cluster: &mut Cluster, old: &Path, has_vers
 
 /// Reads a key from the replica on this node, whether or not it leads.
 fn read_replica(node: SocketAddr, key: &str) -> Reply {
-    let mut connection = Connection::open(node, TIMEOUT).unwrap();
+    let mut connection = connect(node);
     // The clock of an idle group stops, and by default followers then redirect to the leader.
     let reply = connection.call(&["CONFIG", "SET", "readonly-staleness-max", "600000"]).unwrap();
     assert_eq!(reply.text(), "OK");
@@ -235,9 +224,9 @@ fn acknowledged_writes_are_applied_exactly_once() {
     wait_for_writes(&writers, KEYS);
 
     let acknowledged: Acknowledged = writers.into_iter().flat_map(Writer::stop).collect();
-    assert_eq!(client.read(&["SCARD", "queue"], TIMEOUT), Reply::Integer(1));
+    assert_eq!(client.retry(&["SCARD", "queue"]), Reply::Integer(1));
     for (key, numbers) in &acknowledged {
-        let value = client.read(&["GET", key], TIMEOUT);
+        let value = client.retry(&["GET", key]);
         let mut applied = BTreeSet::new();
         for n in value.text().split_whitespace() {
             assert!(applied.insert(n.parse().unwrap()), "{key}: write {n} was applied twice");
@@ -279,7 +268,7 @@ fn an_upgrade_under_kills_ends_with_one_cluster_uuid() {
             cluster.kill(victim);
             cluster.program = programs[victim - 1].to_owned();
             cluster.start_node(victim);
-            wait_for("the node is up", || ask(cluster.client(victim), &["PING"]).is_ok());
+            wait_until_up(cluster.client(victim));
         }
         cluster.wait_until_connected();
         wait_for_writes(&writers, KEYS);
@@ -287,7 +276,7 @@ fn an_upgrade_under_kills_ends_with_one_cluster_uuid() {
     crate::identity::assert_one_uuid(&cluster, 1..=3);
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for (key, numbers) in writers.into_iter().flat_map(Writer::stop) {
-        let value = client.read(&["GET", &key], TIMEOUT);
+        let value = client.retry(&["GET", &key]);
         let applied =
             BTreeSet::from_iter(value.text().split_whitespace().map(|n| n.parse().unwrap()));
         assert!(numbers.is_subset(&applied), "{key} lost an acknowledged write");

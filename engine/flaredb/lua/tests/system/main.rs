@@ -6,17 +6,12 @@
 
 mod generator;
 
-use std::io::{BufRead, BufReader, Write};
-use std::os::unix::net::UnixStream;
-use std::path::Path;
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
 use flaredb_lua::{Host, Limits, Outcome, Script, run};
-use test_support::process::Process;
+use test_support::resp::{Redis, Value, connect};
 use test_support::settings::seeds;
-use test_support::wait::wait_for;
 
 use self::generator::Generator;
 
@@ -34,30 +29,10 @@ impl Host for Echo {
     }
 }
 
-/// Starts a Redis that listens only on a socket in `directory`, and connects to it.
-fn start_redis(directory: &Path) -> Option<(Process, BufReader<UnixStream>)> {
-    let mut command = Command::new(test_support::find("redis-server")?);
-    command.args(["--port", "0", "--unixsocket", "socket", "--save", ""]).current_dir(directory);
-    let process = Process::spawn(command, &directory.join("log"));
-    let stream = wait_for("Redis listens", || UnixStream::connect(directory.join("socket")));
-    Some((process, BufReader::new(stream)))
-}
-
-/// Returns the reply of Redis to a script that returns one line of text.
-fn expected_reply(redis: &mut BufReader<UnixStream>, source: &str) -> String {
-    let words = ["EVAL", source, "0"].map(|word| format!("${}\r\n{word}\r\n", word.len()));
-    redis.get_mut().write_all(format!("*3\r\n{}", words.concat()).as_bytes()).unwrap();
-    let mut reply = String::new();
-    redis.read_line(&mut reply).unwrap();
-    assert!(reply.starts_with('$'), "{source}\nRedis refuses this script: {reply}");
-    redis.read_line(&mut reply).unwrap();
-    reply
-}
-
 #[test]
 fn generated_scripts_return_what_redis_returns() {
-    let directory = tempfile::tempdir().unwrap();
-    let Some((_process, mut redis)) = start_redis(directory.path()) else { return };
+    let Some(redis) = Redis::start("") else { return };
+    let mut connection = connect(redis.address());
     let (mut compared, mut aborted) = (0, 0);
     for seed in seeds(100) {
         let mut generator = Generator::new(seed);
@@ -65,7 +40,8 @@ fn generated_scripts_return_what_redis_returns() {
         let limits = Limits { memory, time, ..Limits::default() };
         let room = (100 + generator.below(400)) << 10;
         let source = generator.script(limits.memory - room);
-        let expected = expected_reply(&mut redis, &source);
+        let expected = connection.call_exact(&[b"EVAL", source.as_bytes(), b"0"]);
+        assert_eq!(expected.kind(), b'$', "{source}\nRedis refuses this script: {expected:?}");
         // A failed assertion of Lua ends the process, so the seed is printed first.
         println!("seed {seed}");
         // A new thread has a new interpreter, which makes the seed reproducible.
@@ -76,7 +52,9 @@ fn generated_scripts_return_what_redis_returns() {
         if outcome == Outcome::Aborted && reply.contains("memory limit") {
             aborted += 1;
         } else {
-            assert_eq!(reply, expected, "{source}\nseed {seed}");
+            let mut rest = reply.as_bytes();
+            assert_eq!(Value::read(&mut rest).unwrap(), expected, "{source}\nseed {seed}");
+            assert!(rest.is_empty(), "more than one reply: {reply}");
             compared += 1;
         }
     }

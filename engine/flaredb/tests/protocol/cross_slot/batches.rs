@@ -8,16 +8,12 @@ use engine::{
 };
 use flaredb::Sequencer;
 
-use super::blocking::replies;
+use super::blocking::{entries, replies};
 use super::resend::{LOST, send};
 use super::two_groups;
 use crate::common::{Client, Host, NODE, OTHER};
 
 const TRANSFER: &str = "MULTI\r\nINCR foo\r\nINCR bar\r\nEXEC";
-
-fn entries(host: &Host) -> usize {
-    host.logs.iter().map(Vec::len).sum()
-}
 
 fn transferred(count: usize) -> String {
     format!("+OK +QUEUED +QUEUED *2 :{count} :{count} ")

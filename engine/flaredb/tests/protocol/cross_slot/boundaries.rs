@@ -5,7 +5,6 @@ mod data;
 mod scripts;
 mod upgrade;
 
-use engine::GroupId;
 use flaredb::Settings;
 use flaredb::resp::reply::Reply;
 
@@ -32,10 +31,8 @@ impl Session {
 
     /// With two groups, `b` and `c` are in the first, and `a` and `d` in the second.
     fn with_scripts(groups: u64, value_bytes_max: usize) -> Self {
-        let mut host = Host::with(Settings { value_bytes_max, ..settings(groups as usize) });
-        let machine = |id| host.server.state_machine_with_scripts(GroupId(id), 7);
-        host.groups = (1..=groups).map(machine).collect();
-        host.server.disable_script_time_limits();
+        let mut host =
+            Host::with_scripts(Settings { value_bytes_max, ..settings(groups as usize) });
         let mut client = host.connect_standalone();
         client.text(&mut host, "FLUSHALL");
         Self(host, client)

@@ -4,12 +4,10 @@
 use engine::{GroupId, Op};
 
 use super::work::{exec, fill};
-use crate::common::{Client, Host, OTHER};
+use crate::common::{Client, Host, OTHER, settings};
 
 fn standalone() -> (Host, Client) {
-    let mut host = Host::new(2);
-    host.groups = [1, 2].map(|id| host.server.state_machine_with_scripts(GroupId(id), 7)).into();
-    host.server.disable_script_time_limits();
+    let mut host = Host::with_scripts(settings(2));
     let client = host.connect_standalone();
     (host, client)
 }

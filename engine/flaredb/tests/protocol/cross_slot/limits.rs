@@ -7,7 +7,7 @@ use flaredb::resp::reply::Reply;
 use flaredb::slots::slot_of;
 
 use super::begin;
-use crate::common::{Client, Host};
+use crate::common::{Client, Host, parse_all};
 
 const MIB: usize = 1 << 20;
 const REPLY_BYTES_MAX: usize = 32 * MIB;
@@ -32,11 +32,7 @@ fn measure(host: &mut Host, client: &mut Client, commands: &str) -> (Reply, usiz
         bytes += outcome.as_ref().unwrap().len();
         client.settle(host, ticket, outcome);
     }
-    let mut output = client.send(host, b"");
-    let replies = std::iter::from_fn(|| {
-        Reply::parse(&output).unwrap().map(|(reply, length)| (output.drain(..length), reply).1)
-    });
-    (replies.last().unwrap(), bytes + logged(host) - before)
+    (parse_all(&client.send(host, b"")).pop().unwrap(), bytes + logged(host) - before)
 }
 
 fn assert_refused((reply, bytes): (Reply, usize), limit: &str, bytes_max: usize) {

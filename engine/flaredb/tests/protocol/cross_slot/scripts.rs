@@ -5,9 +5,9 @@ mod turns;
 
 use bytes::Bytes;
 use engine::{GroupId, Op, StateMachine};
-use flaredb::resp::reply::{Reply, put_command};
+use flaredb::resp::reply::put_command;
 
-use crate::common::{Client, Host, OTHER, show};
+use crate::common::{Client, Host, OTHER, parse_all, settings, show};
 
 /// A host with a client, and the cost of its last command.
 struct Session {
@@ -20,10 +20,7 @@ struct Session {
 
 impl Session {
     fn new(groups: usize) -> Self {
-        let mut host = Host::new(groups);
-        let machine = |id| host.server.state_machine_with_scripts(GroupId(id), 7);
-        host.groups = (1..=groups as u64).map(machine).collect();
-        host.server.disable_script_time_limits();
+        let mut host = Host::with_scripts(settings(groups));
         let client = host.connect_standalone();
         // A group answers reads without locks once it has applied an entry.
         let mut session = Self { host, client, queries: 0, read_bytes: 0, writes: 0 };
@@ -87,13 +84,8 @@ impl Session {
             assert!(self.queries + self.writes < 1000, "the script makes no progress");
             self.step();
         }
-        let (bytes, mut at, mut replies) = (self.client.send(&mut self.host, b""), 0, Vec::new());
-        while at < bytes.len() {
-            let (reply, used) = Reply::parse(&bytes[at..]).unwrap().unwrap();
-            replies.push(show(&reply));
-            at += used;
-        }
-        replies.join(" ")
+        let replies = parse_all(&self.client.send(&mut self.host, b""));
+        Vec::from_iter(replies.iter().map(show)).join(" ")
     }
 
     fn eval(&mut self, script: &str, keys: &str) -> String {

@@ -1,14 +1,10 @@
 //! Bits, HyperLogLog, geo, SORT, LCS, MSETEX and the order of hashes: limits and
 //! formats. The differential test compares their replies with Redis.
 
-use engine::GroupId;
-
-use crate::common::{Client, Host, OTHER};
+use crate::common::{Client, Host, OTHER, settings};
 
 pub(super) fn standalone() -> (Host, Client) {
-    let mut host = Host::new(2);
-    host.groups = [1, 2].map(|id| host.server.state_machine_with_scripts(GroupId(id), 7)).into();
-    host.server.disable_script_time_limits();
+    let mut host = Host::with_scripts(settings(2));
     host.view.note_command_version(OTHER, 13);
     let client = host.connect_standalone();
     (host, client)

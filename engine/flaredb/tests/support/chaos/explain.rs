@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use linearizability::{Verdict, check, check_from};
 
-use super::history::{Action, Operation, Outcome};
+use super::history::{Action, Completion, Operation};
 use super::worker::Histories;
 
 /// The search limit for the whole history of one key.
@@ -81,7 +81,7 @@ fn forget(history: &[Operation], which: impl Fn(usize, &Operation) -> bool) -> V
         } else if operation.action != Action::Get {
             let mut operation = operation.clone();
             if operation.is_known() {
-                operation.outcome = Outcome::Unknown(SET_ASIDE.to_owned());
+                operation.completion = Completion::Unknown(SET_ASIDE.to_owned());
             }
             kept.push(operation);
         }

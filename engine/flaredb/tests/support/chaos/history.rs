@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::support::resp::Reply;
+use test_support::resp::Reply;
 
 /// When a SET takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Action {
 
 /// How an operation ended, for all that its client knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum Completion {
     /// It took effect before this time and was answered so.
     Known { ended: u64, reply: Reply },
     /// It takes effect at any time after its start, or never.
@@ -98,20 +98,25 @@ pub(crate) struct Operation {
     pub(crate) client: usize,
     pub(crate) started: u64,
     pub(crate) action: Action,
-    pub(crate) outcome: Outcome,
+    pub(crate) completion: Completion,
 }
 
 impl Operation {
+    /// Returns an operation that has no reply yet.
+    pub(crate) fn new(client: usize, started: u64, action: Action) -> Self {
+        Self { client, started, action, completion: Completion::Unknown(String::new()) }
+    }
+
     /// When it was answered; never, if its fate is unknown.
     pub(crate) fn ended(&self) -> u64 {
-        match self.outcome {
-            Outcome::Known { ended, .. } => ended,
-            Outcome::Unknown(_) => u64::MAX,
+        match self.completion {
+            Completion::Known { ended, .. } => ended,
+            Completion::Unknown(_) => u64::MAX,
         }
     }
 
     pub(crate) fn is_known(&self) -> bool {
-        matches!(self.outcome, Outcome::Known { .. })
+        matches!(self.completion, Completion::Known { .. })
     }
 }
 
@@ -128,14 +133,14 @@ impl linearizability::Operation for Operation {
 
     fn outcomes(&self, state: &Self::State, next: &mut Vec<Self::State>) {
         let (after, would_reply) = self.action.apply(state);
-        match &self.outcome {
-            Outcome::Known { reply, .. } if *reply != would_reply => {}
-            Outcome::Known { .. } | Outcome::Unknown(_) => next.push(after),
+        match &self.completion {
+            Completion::Known { reply, .. } if *reply != would_reply => {}
+            Completion::Known { .. } | Completion::Unknown(_) => next.push(after),
         }
     }
 
     fn changes_nothing(&self) -> bool {
-        let Outcome::Known { reply, .. } = &self.outcome else { return false };
+        let Completion::Known { reply, .. } = &self.completion else { return false };
         match &self.action {
             Action::Get => true,
             Action::Delete => *reply == Reply::Integer(0),
@@ -155,10 +160,10 @@ impl fmt::Display for Operation {
         let ended = if self.is_known() { seconds(self.ended()) } else { "          ?".to_owned() };
         let words = self.action.words("_").join(" ");
         write!(f, "{} ..{ended}  client {}: {words}", seconds(self.started), self.client)?;
-        match &self.outcome {
-            Outcome::Known { reply: Reply::Text(text), .. } => write!(f, " -> {text:?}"),
-            Outcome::Known { reply, .. } => write!(f, " -> {reply:?}"),
-            Outcome::Unknown(why) => write!(f, " -> ? ({why})"),
+        match &self.completion {
+            Completion::Known { reply: Reply::Text(text), .. } => write!(f, " -> {text:?}"),
+            Completion::Known { reply, .. } => write!(f, " -> {reply:?}"),
+            Completion::Unknown(why) => write!(f, " -> ? ({why})"),
         }
     }
 }

@@ -4,19 +4,7 @@ pub(crate) mod explain;
 pub(crate) mod history;
 pub(crate) mod nemesis;
 pub(crate) mod operator;
-pub(crate) mod probe;
 pub(crate) mod worker;
-
-use std::sync::atomic::{AtomicBool, Ordering};
-
-/// Sets a stop flag when dropped, so that a panic does not wait for other threads forever.
-pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
-}
 
 /// Random numbers that only depend on the seed (SplitMix64).
 #[derive(Clone, Debug)]

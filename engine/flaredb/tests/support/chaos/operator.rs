@@ -2,19 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::process::Command;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use test_support::hosts::PASSWORD;
+use test_support::resp::{Reply, ask};
 use test_support::wait::wait_for;
 
 use super::Rng;
-use crate::support::node::{PROGRAM, ask, info};
-use crate::support::resp::Reply;
-use crate::support::tools;
+use crate::support::node::info;
+use crate::support::tools::{self, command_at};
 
 /// How long one split or merge may take, including repetitions.
 const STEP_TIMEOUT: Duration = Duration::from_secs(240);
@@ -144,13 +142,7 @@ impl<'a> Operator<'a> {
 /// Runs a `flaredb` subcommand against a node, which may be on another host. The error is the
 /// command's output.
 pub(crate) fn run_at(node: SocketAddr, subcommand: &str, words: &[&str]) -> Result<(), String> {
-    let mut command = Command::new(PROGRAM);
-    command.args([subcommand, "--at", &node.to_string()]).args(words);
-    command.env_remove("FLAREDB_PASSWORD");
-    if !node.ip().is_loopback() {
-        command.env("FLAREDB_PASSWORD", PASSWORD);
-    }
-    let output = tools::run(&mut command, "", STEP_TIMEOUT);
+    let output = tools::run(&mut command_at(node, subcommand, words), "", STEP_TIMEOUT);
     if output.status.success() { Ok(()) } else { Err(tools::text(&output)) }
 }
 

@@ -11,17 +11,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use test_support::resp::{Connection, command};
+use test_support::wait::wait_for;
+
 use super::Rng;
-use super::history::{Action, Condition, Operation, Outcome};
-use super::probe::{Answer, Probe, understand};
-use crate::support::resp::{Connection, command};
+use super::explain::assert_linearizable;
+use super::history::{Action, Completion, Condition, Operation};
+use crate::support::client::{ClusterClient, Outcome};
+use crate::support::cluster::Cluster;
 
 /// How many keys of each kind of life are in use at any time.
 const BRIEF: u64 = 6;
 const LONG: u64 = 24;
 /// Every third client sends without waiting.
-const LURKERS: usize = 3;
-const LURKER_TIMEOUT: Duration = Duration::from_secs(10);
+const PIPELINING_EVERY: usize = 3;
+const PIPELINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All operations on each key.
 pub(crate) type Histories = BTreeMap<String, Vec<Operation>>;
@@ -32,8 +36,8 @@ pub(crate) struct Shared {
     pub(crate) began: Instant,
     pub(crate) end: AtomicBool,
     pub(crate) nodes: Vec<SocketAddr>,
-    /// When each client was last answered.
-    pub(crate) answered: Vec<AtomicU64>,
+    /// The time of each client's last successful command.
+    served_at: Vec<AtomicU64>,
 }
 
 impl Shared {
@@ -55,26 +59,26 @@ pub(crate) struct Log {
 
 impl Log {
     /// Writes an attempt down; a read without an answer and a refused write are no part of history.
-    pub(crate) fn record(&mut self, key: &str, attempt: Operation, answer: Answer, ended: u64) {
-        let outcome = match answer {
-            Answer::Known(reply) => {
+    pub(crate) fn record(&mut self, key: &str, attempt: Operation, outcome: Outcome, ended: u64) {
+        let completion = match outcome {
+            Outcome::Known(reply) => {
                 self.known += 1;
-                Outcome::Known { ended, reply }
+                Completion::Known { ended, reply }
             }
-            Answer::Unknown(why) => {
+            Outcome::Unknown(why) => {
                 self.unknown += 1;
                 if attempt.action == Action::Get {
                     return;
                 }
-                Outcome::Unknown(why)
+                Completion::Unknown(why)
             }
-            Answer::Refused(why) => {
+            Outcome::Refused(why) => {
                 let word = why.split([' ', ':']).next().unwrap_or_default();
                 *self.refused.entry(word.to_owned()).or_default() += 1;
                 return;
             }
         };
-        let operation = Operation { outcome, ..attempt };
+        let operation = Operation { completion, ..attempt };
         self.histories.entry(key.to_owned()).or_default().push(operation);
     }
 
@@ -125,47 +129,41 @@ pub(crate) fn action(rng: &mut Rng, kind: u64, unique: &str) -> Action {
 }
 
 /// Does one thing after another.
-fn work(client: usize, shared: &Shared) -> Log {
+fn run_sequential(client: usize, shared: &Shared) -> Log {
     let mut rng = Rng::new(shared.seed, 1 + client as u64);
-    let mut probe = Probe::new(&shared.nodes);
+    let mut cluster = ClusterClient::new(&shared.nodes);
     let mut log = Log::default();
-    for number in 0u64.. {
-        if shared.end.load(Ordering::Relaxed) {
-            break;
-        }
+    for number in (0u64..).take_while(|_| !shared.end.load(Ordering::Relaxed)) {
         let (kind, key) = key(&mut rng, shared.now());
         let action = action(&mut rng, kind, &format!("{client}.{number}"));
-        let any = rng.below(shared.nodes.len() as u64) as usize;
+        let any = *rng.pick(&shared.nodes);
         // Now and then a node that need not lead: it may believe that it does.
-        let node = if rng.below(24) == 0 { any } else { probe.leader(&key).unwrap_or(any) };
+        let node = if rng.below(24) == 0 { any } else { cluster.leader(&key).unwrap_or(any) };
         // Some must go on elsewhere while a node is paused.
         let timeout = if client % 2 == 0 { 250 } else { *rng.pick(&[500, 1000, 5000]) };
         let timeout = Duration::from_millis(timeout);
         let words = action.words(&key);
         let started = shared.now();
-        let answer = probe.call(node, &words, timeout);
+        let outcome = cluster.attempt(node, &key, &words, timeout);
         let ended = shared.now();
-        match answer {
-            Answer::Known(_) => shared.answered[client].store(ended, Ordering::Relaxed),
-            Answer::Refused(_) => thread::sleep(Duration::from_millis(2 + rng.below(10))),
-            Answer::Unknown(_) => {}
+        match outcome {
+            Outcome::Known(_) => shared.served_at[client].store(ended, Ordering::Relaxed),
+            Outcome::Refused(_) => thread::sleep(Duration::from_millis(2 + rng.below(10))),
+            Outcome::Unknown(_) => {}
         }
-        let outcome = Outcome::Unknown(String::new());
-        log.record(&key, Operation { client, started, action, outcome }, answer, ended);
+        log.record(&key, Operation::new(client, started, action), outcome, ended);
         thread::sleep(Duration::from_micros(rng.below(2000)));
     }
     log
 }
 
 /// Sends a row of commands to one node and reads the answers to all of them afterwards.
-fn lurk(client: usize, shared: &Shared) -> Log {
+fn run_pipelined(client: usize, shared: &Shared) -> Log {
     let mut rng = Rng::new(shared.seed, 1 + client as u64);
     let mut log = Log::default();
-    for number in 0u64.. {
-        if shared.end.load(Ordering::Relaxed) {
-            break;
-        }
-        let Ok(mut connection) = Connection::open(*rng.pick(&shared.nodes), LURKER_TIMEOUT) else {
+    for number in (0u64..).take_while(|_| !shared.end.load(Ordering::Relaxed)) {
+        let Ok(mut connection) = Connection::open(*rng.pick(&shared.nodes), PIPELINE_TIMEOUT)
+        else {
             thread::sleep(Duration::from_millis(50));
             continue;
         };
@@ -173,10 +171,9 @@ fn lurk(client: usize, shared: &Shared) -> Log {
         for place in 0..5 + rng.below(20) {
             let (kind, key) = key(&mut rng, shared.now());
             let action = action(&mut rng, kind, &format!("{client}.{number}.{place}"));
-            let outcome = Outcome::Unknown(String::new());
             let started = shared.now();
             let result = connection.send(&command(&action.words(&key)));
-            sent.push((key, Operation { client, started, action, outcome }));
+            sent.push((key, Operation::new(client, started, action)));
             if result.is_err() {
                 break;
             }
@@ -185,26 +182,79 @@ fn lurk(client: usize, shared: &Shared) -> Log {
         let mut lost: Option<io::ErrorKind> = None;
         for (key, attempt) in sent {
             let reply = lost.map_or_else(|| connection.receive(), |kind| Err(kind.into()));
-            let answer = match reply {
-                Ok(reply) => understand(reply, &attempt.action.words(&key)),
-                Err(error) => Answer::Unknown(lost.insert(error.kind()).to_string()),
+            let outcome = match reply {
+                Ok(reply) => Outcome::of(reply, &attempt.action.words(&key)),
+                Err(error) => Outcome::Unknown(lost.insert(error.kind()).to_string()),
             };
             let ended = shared.now();
-            if matches!(answer, Answer::Known(_)) {
-                shared.answered[client].store(ended, Ordering::Relaxed);
+            if matches!(outcome, Outcome::Known(_)) {
+                shared.served_at[client].store(ended, Ordering::Relaxed);
             }
-            log.record(&key, attempt, answer, ended);
+            log.record(&key, attempt, outcome, ended);
         }
     }
     log
 }
 
-/// Starts all clients.
-pub(crate) fn start(shared: &Arc<Shared>) -> Vec<JoinHandle<Log>> {
-    let start = |client| {
-        let shared = Arc::clone(shared);
-        let client_of = if client % LURKERS == 0 { lurk } else { work };
-        thread::spawn(move || client_of(client, &shared))
-    };
-    (0..shared.answered.len()).map(start).collect()
+/// The running clients. They stop when this is dropped.
+pub(crate) struct Load {
+    shared: Arc<Shared>,
+    clients: Vec<JoinHandle<Log>>,
+}
+
+impl Load {
+    pub(crate) fn start(cluster: &Cluster, seed: u64, clients: usize) -> Self {
+        Self::resume(cluster, seed, clients, Instant::now())
+    }
+
+    /// Like [`Self::start`], for a history that started at `began`.
+    pub(crate) fn resume(cluster: &Cluster, seed: u64, clients: usize, began: Instant) -> Self {
+        let (nodes, end) = (cluster.layout.clients.clone(), AtomicBool::new(false));
+        let served_at = (0..clients).map(|_| AtomicU64::new(0)).collect();
+        let shared = Arc::new(Shared { seed, began, end, nodes, served_at });
+        let spawn = |client| {
+            let shared = Arc::clone(&shared);
+            let run = if client % PIPELINING_EVERY == 0 { run_pipelined } else { run_sequential };
+            thread::spawn(move || run(client, &shared))
+        };
+        Self { clients: (0..clients).map(spawn).collect(), shared }
+    }
+
+    pub(crate) fn shared(&self) -> &Shared {
+        &self.shared
+    }
+
+    pub(crate) fn assert_running(&self) {
+        assert!(!self.clients.iter().any(JoinHandle::is_finished), "a client panicked");
+    }
+
+    /// Waits until every client completes another command.
+    pub(crate) fn wait_until_served(&self) {
+        let now = self.shared.now();
+        wait_for("every client is served again", || {
+            self.assert_running();
+            self.shared.served_at.iter().all(|at| at.load(Ordering::Relaxed) > now)
+        });
+    }
+
+    /// Stops the clients, and returns their operations.
+    pub(crate) fn stop(&mut self) -> Log {
+        self.shared.end.store(true, Ordering::Relaxed);
+        let mut log = Log::default();
+        self.clients.drain(..).for_each(|client| log.merge(client.join().unwrap()));
+        println!("{} known, {} unknown, refused {:?}", log.known, log.unknown, log.refused);
+        log
+    }
+
+    /// Checks that every client is still served, stops them, and checks their history.
+    pub(crate) fn verify(mut self) {
+        self.wait_until_served();
+        assert_linearizable(&self.stop().histories);
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        self.shared.end.store(true, Ordering::Relaxed);
+    }
 }

@@ -1,23 +1,23 @@
 //! Backup, restore and salvage after and during slot handoffs.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use flaredb::kv::handoff::Ownership;
-use flaredb::rdb::{Reader, Value, Writer};
+use flaredb::rdb::Writer;
+use test_support::resp::{Reply, ask, slot};
 use test_support::settings::scaled;
 use test_support::temp_dir;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
 use crate::support::client::ClusterClient;
-use crate::support::cluster::{Cluster, flaredb};
-use crate::support::node::ask;
-use crate::support::resp::{Reply, slot};
+use crate::support::cluster::Cluster;
+use crate::support::files::read_strings;
+use crate::support::node::retry_at;
+use crate::support::tools::flaredb;
 
 type Contents = BTreeMap<String, String>;
 
@@ -40,24 +40,12 @@ fn restore(cluster: &Cluster, contents: &Contents, flags: &[&str]) -> Result<Str
     flaredb(&[&["restore", "--timeout=60s", "--at", &at, file.to_str().unwrap()], flags].concat())
 }
 
-/// Reads an RDB file, which must not contain a key twice.
-fn read(file: &Path) -> Contents {
-    let mut contents = Contents::new();
-    for entry in Reader::new(File::open(file).unwrap()).unwrap() {
-        let entry = entry.unwrap();
-        let Value::String(value) = entry.value else { panic!("not a string") };
-        let [key, value] = [entry.key, value].map(|bytes| String::from_utf8(bytes).unwrap());
-        assert_eq!(contents.insert(key.clone(), value), None, "{key} is duplicated");
-    }
-    contents
-}
-
 /// Runs a command that ends with a file name and `rest`. Returns the file and the command's error.
 fn export(command: &str, rest: &[&str]) -> (Option<Contents>, Option<String>) {
     let directory = temp_dir();
     let file = directory.path().join("output.rdb");
     let error = flaredb(&[&[command, file.to_str().unwrap()], rest].concat()).err();
-    (file.exists().then(|| read(&file)), error)
+    (file.exists().then(|| read_strings(&file)), error)
 }
 
 fn backup(cluster: &Cluster, timeout: &str) -> (Option<Contents>, Option<String>) {
@@ -78,11 +66,7 @@ fn assert_complete((file, error): (Option<Contents>, Option<String>), expected: 
 
 /// Repeats a FLARE.ADMIN command until it succeeds.
 fn admin(at: SocketAddr, line: &str) -> Reply {
-    let words: Vec<_> = ["FLARE.ADMIN"].into_iter().chain(line.split(' ')).collect();
-    wait_for(line, || match ask(at, &words) {
-        failure @ (Ok(Reply::Error(_)) | Err(_)) => Err(failure),
-        Ok(reply) => Ok(reply),
-    })
+    retry_at(at, &format!("FLARE.ADMIN {line}"))
 }
 
 fn ownership(at: SocketAddr, group: u64) -> Ownership {
@@ -112,17 +96,14 @@ fn backup_and_salvage_follow_a_split_and_a_merge() {
     create(&cluster, 8, &[1, 2, 3]);
     hand_off(at, 1, 1000, 1999, 7);
     admin(at, "HANDOFF 2 0 16383 7 RETIRE");
-    wait_for("group 2 is destroyed", || {
-        (1..=3).all(|node| {
-            let groups = admin(cluster.client(node), "GROUPS");
-            !groups.text().lines().any(|line| line.starts_with("group=2 "))
-        })
-    });
+    let is_dropped =
+        |node| cluster.replicas(node).is_ok_and(|all| all.iter().all(|it| it.group.0 != 2));
+    wait_for("group 2 is destroyed", || (1..=3).all(is_dropped));
     let latest = contents(2000, 1);
     assert!(restore(&cluster, &latest, &[]).unwrap_err().contains("not empty (2000 keys)"));
     restore(&cluster, &latest, &["--replace"]).unwrap();
     assert_complete(backup(&cluster, "60s"), &latest);
-    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     assert_complete(salvage(&cluster, &[1, 3]), &latest);
 }
 
@@ -151,7 +132,7 @@ fn backup_and_restore_are_complete_while_slots_keep_moving() {
     });
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for (key, value) in latest.iter().step_by(50) {
-        assert_eq!(client.read(&["GET", key], TIMEOUT).text(), value);
+        assert_eq!(client.retry(&["GET", key]).text(), value);
     }
 }
 
@@ -206,7 +187,7 @@ fn salvage_is_complete_after_a_crash_during_handoffs() {
             admin(at, &format!("HANDOFF {from} 0 {last} {to}"));
         }
         thread::sleep(Duration::from_millis(round * 7 % 60));
-        (1..=3).for_each(|node| cluster.kill(node));
+        cluster.kill_all();
         assert_complete(salvage(&cluster, &[1, 2, 3]), &all);
     }
 }
@@ -234,7 +215,7 @@ fn a_backup_holds_a_state_that_existed_while_leaders_and_slots_move() {
         let mut owners = [2, 1];
         for n in (1..).take_while(|_| !checker.is_finished()) {
             for key in ["b", "a"] {
-                super::done(&mut client, &["SET", key, &n.to_string()]);
+                client.run(&["SET", key, &n.to_string()]);
             }
             acknowledged.store(n, Ordering::SeqCst);
             if n % 50 == 0 {

@@ -4,12 +4,11 @@ use std::fs::File;
 use std::ops::Range;
 
 use flaredb::rdb::Writer;
+use test_support::resp::connect;
 use test_support::temp_dir;
-use test_support::wait::TIMEOUT;
 
-use crate::support::cluster::{Cluster, flaredb};
-use crate::support::node::ask;
-use crate::support::resp::Connection;
+use crate::support::cluster::Cluster;
+use crate::support::tools::flaredb;
 
 #[test]
 fn a_restore_counts_the_replicas_and_keys_of_each_node() {
@@ -34,7 +33,7 @@ fn a_restore_counts_the_replicas_and_keys_of_each_node() {
         }
         writer.finish().unwrap();
     };
-    let keys = || Connection::open(cluster.standalone_addr(1), TIMEOUT).unwrap().retry(&["DBSIZE"]);
+    let keys = || connect(cluster.standalone_addr(1)).retry(&["DBSIZE"]);
     let assert_refused = |flags: &str, node: usize| {
         let before = keys();
         for dry_run in ["--dry-run", ""] {
@@ -43,18 +42,14 @@ fn a_restore_counts_the_replicas_and_keys_of_each_node() {
             assert_eq!(keys(), before);
         }
     };
-    let set_limit = |node, bytes| {
-        let reply = ask(cluster.client(node), &["CONFIG", "SET", "maxmemory", bytes]);
-        assert_eq!(reply.unwrap().text(), "OK");
-    };
 
     write(0..4400, 0);
     assert_refused("", 1);
     // The file is larger than the limit, but the share of a node is not.
     write(0..1300, 0);
-    set_limit(3, "700000");
+    cluster.configure(3, "maxmemory", "700000");
     assert_refused("", 3);
-    set_limit(3, "1000000");
+    cluster.configure(3, "maxmemory", "1000000");
     restore("").unwrap();
     assert_eq!(keys().integer(), 1300);
 
@@ -65,10 +60,10 @@ fn a_restore_counts_the_replicas_and_keys_of_each_node() {
     assert_refused("--replace", 2);
 
     // A large key is built beside its old value.
-    (1..=3).for_each(|node| set_limit(node, "4000000"));
+    (1..=3).for_each(|node| cluster.configure(node, "maxmemory", "4000000"));
     write(0..0, 250);
     restore("--replace").unwrap();
     assert!(restore("--replace --dry-run").unwrap_err().contains("needs at least"));
-    (1..=3).for_each(|node| set_limit(node, "6500000"));
+    (1..=3).for_each(|node| cluster.configure(node, "maxmemory", "6500000"));
     restore("--replace --dry-run").unwrap();
 }

@@ -1,23 +1,21 @@
 //! The rewrite of the WALs for a new core count: crashes and refusals.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
-use test_support::disks::Disks;
-use test_support::ports;
-use test_support::temp_dir;
 use test_support::wait::{TIMEOUT, wait_for};
+use test_support::{ports, temp_dir};
 
-use super::{KEYS, assert_filled, fill, prepare, run, start, start_all};
-use crate::support::chaos::StopOnDrop;
-use crate::support::client::{ClusterClient, Fate};
+use super::{KEYS, assert_filled, fill, run, start, start_all};
+use crate::support::background::repeating;
+use crate::support::client::{ClusterClient, Outcome};
 use crate::support::cluster::Cluster;
-use crate::support::node::{ask, info_number};
+use crate::support::files::flip_bit;
+use crate::support::node::{info_number, wait_until_up};
 use crate::support::tools;
 
 fn shard_dirs(data: &Path) -> Vec<String> {
@@ -54,26 +52,24 @@ fn kill_during_rewrite(cluster: &mut Cluster, node: usize, delay: Option<Duratio
 
 #[test]
 fn a_rolling_change_under_load_survives_kills_during_the_rewrite() {
-    let mut cluster = prepare("rolling");
+    let mut cluster = Cluster::prepare_small("rolling");
     start_all(&mut cluster, [2, 2, 2], &[]);
     fill(&cluster);
-    let (stop, writes) = (AtomicBool::new(false), AtomicU64::new(0));
+    let writes = AtomicU64::new(0);
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let mut interrupted = 0;
     // For each counter: the acknowledged increments, and those with an unknown outcome.
     let mut counters = BTreeMap::<String, (i64, i64)>::new();
-    thread::scope(|scope| {
-        let _stop = StopOnDrop(&stop);
-        scope.spawn(|| {
-            for n in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
-                let key = format!("counter-{}", n % 24);
-                let fate = client.call(&["INCR", &key], TIMEOUT);
-                let (done, unknown) = counters.entry(key).or_default();
-                *done += i64::from(matches!(fate, Fate::Done(_)));
-                *unknown += i64::from(fate == Fate::Maybe);
-                writes.fetch_add(matches!(fate, Fate::Done(_)).into(), Ordering::Relaxed);
-            }
-        });
+    let mut keys = (0..24).cycle().map(|n| format!("counter-{n}"));
+    let increment = || {
+        let key = keys.next().unwrap();
+        let outcome = client.call(&["INCR", &key]);
+        let (done, unknown) = counters.entry(key).or_default();
+        *done += i64::from(matches!(outcome, Outcome::Known(_)));
+        *unknown += i64::from(matches!(outcome, Outcome::Unknown(_)));
+        writes.fetch_add(outcome.known().is_ok().into(), Ordering::Relaxed);
+    };
+    repeating(increment, || {
         for (node, cores) in [(1, 3), (2, 1), (3, 4)] {
             cluster.kill(node);
             for millis in [Some(0), Some(20), None, Some(60)] {
@@ -88,7 +84,7 @@ fn a_rolling_change_under_load_survives_kills_during_the_rewrite() {
     assert!(interrupted > 0, "no kill hit a rewrite");
     assert_filled(&cluster.layout.clients);
     for (key, (done, unknown)) in counters {
-        let value: i64 = client.read(&["GET", &key], TIMEOUT).text().parse().unwrap();
+        let value: i64 = client.retry(&["GET", &key]).text().parse().unwrap();
         assert!((done..=done + unknown).contains(&value), "{key}: {value}, {done} acknowledged");
     }
     println!("{interrupted} of 12 kills hit a rewrite; {} writes kept", writes.into_inner());
@@ -100,7 +96,7 @@ fn filled_and_stopped(cluster: &mut Cluster) {
     fill(cluster);
     cluster.admin(1, "group remove-replica all 3").unwrap();
     cluster.admin(1, "group remove-replica all 2").unwrap();
-    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.kill_all();
 }
 
 fn assert_serves_alone(cluster: &mut Cluster, cores: usize) {
@@ -129,7 +125,7 @@ fn assert_refused(cluster: &mut Cluster, cores: usize, cause: &str) {
 
 #[test]
 fn a_crash_after_the_commit_is_completed_and_can_be_salvaged() {
-    let mut cluster = prepare("committed");
+    let mut cluster = Cluster::prepare_small("committed");
     filled_and_stopped(&mut cluster);
     let (data, former) = (cluster.data(1), cluster.data(1).with_extension("former"));
     assert!(Command::new("cp").arg("-a").args([&data, &former]).status().unwrap().success());
@@ -157,23 +153,16 @@ fn a_crash_after_the_commit_is_completed_and_can_be_salvaged() {
 
 #[test]
 fn a_change_that_could_lose_data_is_refused() {
-    let mut cluster = prepare("refused");
-    let disks = temp_dir();
-    cluster.disks = Disks::mount(disks.path());
+    let mut cluster = Cluster::prepare_small("refused").with_disks();
     filled_and_stopped(&mut cluster);
     let wal = cluster.data(1).join("core-001/wal");
 
     // Corrupt the first batch of the oldest segment.
     let files = fs::read_dir(&wal).unwrap().map(|entry| entry.unwrap().path());
     let segment = files.filter(|path| path.metadata().unwrap().len() > 1 << 20).min().unwrap();
-    let flip = || {
-        let mut bytes = fs::read(&segment).unwrap();
-        bytes[4096 + 100] ^= 1;
-        fs::write(&segment, bytes).unwrap();
-    };
-    flip();
+    flip_bit(&segment, 4096 + 100);
     assert_refused(&mut cluster, 3, "failed to change from 2 to 3 cores: core 1");
-    flip();
+    flip_bit(&segment, 4096 + 100);
 
     fs::rename(&wal, wal.with_extension("away")).unwrap();
     assert_refused(&mut cluster, 1, "while a core has no data");
@@ -193,7 +182,7 @@ fn a_change_that_could_lose_data_is_refused() {
 
     // A second process must not rewrite the WALs of a running node.
     start(&mut cluster, 1, 2, &[]);
-    wait_for("the node starts", || ask(cluster.client(1), &["PING"]).is_ok());
+    wait_until_up(cluster.client(1));
     let own = (cluster.layout.peers[0], cluster.layout.clients[0]);
     let other = ports::addresses(2);
     (cluster.layout.peers[0], cluster.layout.clients[0], cluster.layout.cores) =
@@ -207,13 +196,10 @@ fn a_change_that_could_lose_data_is_refused() {
     // An entry that exceeds the new segment size is copied too.
     let large = "x".repeat(300_000);
     let mut client = ClusterClient::new(&[cluster.client(1)]);
-    assert!(matches!(client.call(&["SET", "large", &large], TIMEOUT), Fate::Done(_)));
+    client.run(&["SET", "large", &large]);
     cluster.kill(1);
     cluster.layout.segment_bytes = Some(256 << 10);
     start(&mut cluster, 1, 3, &[]);
-    assert_eq!(
-        ClusterClient::new(&[cluster.client(1)]).read(&["GET", "large"], TIMEOUT).text(),
-        large
-    );
+    assert_eq!(ClusterClient::new(&[cluster.client(1)]).retry(&["GET", "large"]).text(), large);
     assert_filled(&[cluster.client(1)]);
 }

@@ -3,35 +3,19 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::{Connection, Reply, connect};
+use test_support::wait::wait_for;
 
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
-use crate::support::resp::{Connection, Reply, slot};
 
 fn start(name: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(name).with_standalone();
-    cluster.layout.groups = 3;
-    cluster.start_all();
-    cluster
-}
-
-fn connect(addr: SocketAddr) -> Connection {
-    Connection::open(addr, TIMEOUT).unwrap()
-}
-
-fn show(reply: &Reply) -> String {
-    match reply {
-        Reply::Text(text) | Reply::Error(text) => text.clone(),
-        Reply::Integer(number) => number.to_string(),
-        Reply::List(items) => Vec::from_iter(items.iter().map(show)).join(" "),
-        Reply::Nil => "nil".to_owned(),
-    }
+    Cluster::prepare(name).with_standalone().with_groups(3).started()
 }
 
 fn receive(connection: &mut Connection) -> String {
-    show(&connection.receive().unwrap())
+    connection.receive().unwrap().flattened()
 }
 
 fn call(connection: &mut Connection, line: &str) -> String {
@@ -52,17 +36,10 @@ fn block(addr: SocketAddr, lines: &str) -> Connection {
     connection
 }
 
-/// The group of a key, and the node that leads it.
-fn owner(cluster: &Cluster, key: &str) -> (u64, usize) {
-    let mut groups = cluster.groups(1).unwrap().into_iter();
-    let found = groups.find(|(_, group)| (group.first_slot..=group.last_slot).contains(&slot(key)));
-    found.map(|(number, group)| (number, group.leader as usize)).unwrap()
-}
-
 /// Pushes exactly once, whatever happens to the leader.
 fn push(nodes: &[SocketAddr], key: &str, element: &str) {
     let session = call(&mut connect(nodes[0]), "FLARE.SESSION OPEN");
-    let reply = ClusterClient::new(nodes).once(&session, 1, &["RPUSH", key, element], TIMEOUT);
+    let reply = ClusterClient::new(nodes).once(&session, 1, &["RPUSH", key, element]);
     assert!(matches!(reply, Some(Reply::Integer(_))), "{reply:?}");
 }
 
@@ -131,7 +108,7 @@ fn a_blocked_client_is_served_after_a_split_and_a_failover() {
     let mut cluster = start("blocking-failover");
     let mut at_leader = None;
     wait_for("the leader blocks the client, and another node redirects it", || {
-        let leader = owner(&cluster, "foo").1.max(1);
+        let leader = cluster.owner("foo").1;
         let redirect = call(&mut connect(cluster.client(leader % 3 + 1)), "BLPOP foo 0.001");
         let mut connection = connect(cluster.client(leader));
         // The replies show whether the leader has changed before BLPOP was parsed.
@@ -140,15 +117,14 @@ fn a_blocked_client_is_served_after_a_split_and_a_failover() {
         is_served && redirect.starts_with("MOVED 12182 ")
     });
     let (mut waiter, addr) = at_leader.unwrap();
-    let group = owner(&cluster, "foo").0;
+    let group = cluster.owner("foo").0;
     cluster.admin(1, &format!("group split {group} --slot 12000")).unwrap();
     push(&cluster.layout.clients, "foo", "a");
     let reply = receive(&mut waiter);
     println!("after the split, the client of {addr} got: {reply}");
     assert!(reply == "foo a" || reply.starts_with("MOVED "), "{reply}");
 
-    wait_for("the new group has a leader", || owner(&cluster, "foo").1 > 0);
-    let leader = owner(&cluster, "foo").1.max(1);
+    let leader = cluster.owner("foo").1;
     let survivors = [leader % 3 + 1, (leader + 1) % 3 + 1];
     let mut waiter = block(cluster.standalone_addr(survivors[0]), "BRPOP bar {foo}2 0");
     let _lost = block(cluster.standalone_addr(leader), "BLPOP {foo}2 0");

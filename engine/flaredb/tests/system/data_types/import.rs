@@ -9,30 +9,27 @@ mod omissions;
 mod permissions;
 mod workload;
 
-use std::fs;
-
-use test_support::certs::Authority;
+use test_support::resp::{Redis, Reply, connect, slot};
 use test_support::settings::scaled;
 use test_support::wait::wait_for;
 use test_support::{ports, temp_dir};
 
-use self::harness::{Source, Target, call, connect, expect_exit};
-use self::workload::{Writer, fill};
-use crate::support::resp::{Reply, slot};
+use self::harness::{Target, expect_exit, has_field_ttls, start_source, start_source_cluster};
+use self::workload::{fill, start_writer};
+use crate::support::files::write_certificates;
+use crate::support::node::info_number;
 
 const CHECKPOINT: &str = "__flaredb_import__";
 
 #[test]
 fn an_import_under_writes_and_kills_ends_equal() {
     let keys = scaled(3000);
-    let Some(source) = Source::start("--repl-backlog-size 64mb") else { return };
-    let writer = Writer::start(source.address, fill(&source, keys));
+    let Some(source) = start_source("--repl-backlog-size 64mb") else { return };
+    let writer = start_writer(source.address(), fill(&source, keys));
     let mut target = Target::start("import-kills", &source);
     let checkpoint = |target: &Target| format!("{:?}", target.ask(&format!("GET {CHECKPOINT}")));
     let kill_leader = |target: &mut Target| {
-        let mut groups = target.cluster.groups(1).unwrap().into_values();
-        let group = groups.find(|it| (it.first_slot..=it.last_slot).contains(&slot(CHECKPOINT)));
-        let leader = group.unwrap().leader.max(1) as usize;
+        let (_, leader) = target.cluster.owner(CHECKPOINT);
         target.cluster.kill(leader);
         target.cluster.start_node(leader);
     };
@@ -69,7 +66,7 @@ fn an_import_under_writes_and_kills_ends_equal() {
 
 #[test]
 fn expiry_restarts_and_limits_lose_nothing() {
-    let Some(mut source) = Source::start("--repl-diskless-sync no") else { return };
+    let Some(mut source) = start_source("--repl-diskless-sync no") else { return };
     let mut target = Target::start("import-restarts", &source);
     source.run("SET gone 1,SET kept 1");
     let mut import = target.import("");
@@ -83,14 +80,14 @@ fn expiry_restarts_and_limits_lose_nothing() {
     import.wait_for_output("resuming from");
 
     // TTLs end while the import is down, after the source has changed them.
-    let fields = if source.has_field_ttls() { ",HPEXPIRE h 3000 FIELDS 2 a b" } else { "" };
+    let fields = if has_field_ttls(&source) { ",HPEXPIRE h 3000 FIELDS 2 a b" } else { "" };
     source.run(&format!("SET a v PX 3000,RPUSH b v,PEXPIRE b 3000,HSET h a 1 b 1 c 1{fields}"));
     target.catch_up(&source, "marker", &mut import);
     import.kill();
     let fields = if fields.is_empty() { "" } else { ",HPERSIST h FIELDS 1 a,HINCRBY h a 1" };
     source
         .run(&format!("PERSIST a,APPEND a w,EXPIRE b 9000,RPUSH b w,SET timer v PX 3000{fields}"));
-    wait_for("the TTLs end", || !source.call::<bool>("EXISTS timer"));
+    wait_for("the TTLs end", || source.run("EXISTS timer").integer() == 0);
     import = target.import("");
     target.catch_up(&source, "marker", &mut import);
     assert_eq!(target.ask("GET a"), Reply::Text("vw".into()));
@@ -115,9 +112,9 @@ fn expiry_restarts_and_limits_lose_nothing() {
     let value = "v".repeat(900_000);
     let sets = format!("MSET{},", " x 1 y 1".repeat(25_001)).repeat(2);
     source.run(&format!("MULTI,{}{sets}EXEC", format!("RPUSH big {value},").repeat(5)));
-    let payload: Vec<u8> = source.call("DUMP new");
-    let mut client = connect(source.address);
-    redis::cmd("RESTORE").arg("restored").arg(900_000).arg(payload).exec(&mut client).unwrap();
+    let mut client = connect(source.address());
+    let payload = client.run_exact("DUMP new");
+    assert_eq!(client.call_exact(&[b"RESTORE", b"restored", b"900000", payload.bytes()]), "+OK");
     target.catch_up(&source, "after-restart", &mut import);
     assert_eq!(target.ask("LLEN big"), Reply::Integer(5));
     source.run(&format!("RENAME big wide,DEL{},RPUSH x e", " x y".repeat(50_001)));
@@ -130,7 +127,7 @@ fn expiry_restarts_and_limits_lose_nothing() {
 /// The cut-over compares every key, and nothing is skipped or repaired.
 #[test]
 fn all_databases_are_imported_with_bits_sketches_and_places() {
-    let Some(source) = Source::start("") else { return };
+    let Some(source) = start_source("") else { return };
     let mut target = Target::start("import-databases", &source);
     source.run("SET a 0,SELECT 1,SET a 1 EX 9000,PFADD seen x y,SELECT 4,SET gone 1,SELECT 0");
     let mut import = target.import("");
@@ -145,21 +142,18 @@ fn all_databases_are_imported_with_bits_sketches_and_places() {
     import.kill();
     target.expect("--cut-over", 0, "13 keys are equal, 0 differ");
     let mut ours = connect(target.cluster.standalone_addr(1));
-    call::<()>(&mut ours, "SELECT 3");
-    assert_eq!(call::<Vec<String>>(&mut ours, "LRANGE copy 0 -1"), ["q", "p"]);
-    call::<()>(&mut ours, "SELECT 2");
-    assert!((8000..=9000).contains(&call::<i64>(&mut ours, "TTL a")));
+    ours.run_ok("SELECT 3");
+    assert_eq!(ours.run_ok("LRANGE copy 0 -1").texts(), ["q", "p"]);
+    ours.run_ok("SELECT 2");
+    assert!((8000..=9000).contains(&ours.run_ok("TTL a").integer()));
 }
 
 #[test]
 fn unsafe_imports_stop_with_a_remedy() {
-    let (dir, authority, port) = (temp_dir(), Authority::new(), ports::address().port());
-    let ([cert, key], path) = (authority.sign(&["127.0.0.1"]), dir.path().display());
-    for (name, pem) in [("ca", authority.pem()), ("cert", &cert), ("key", &key)] {
-        fs::write(dir.path().join(name), pem).unwrap();
-    }
-    let tls = format!("--tls-port {port} --tls-cert-file {path}/cert --tls-key-file {path}/key");
-    let Some(source) = Source::start(&format!("{tls} --tls-auth-clients no --databases 17")) else {
+    let (dir, port) = (temp_dir(), ports::address().port());
+    let [ca, cert, key] = write_certificates(dir.path());
+    let tls = format!("--tls-port {port} --tls-cert-file {cert} --tls-key-file {key}");
+    let Some(source) = start_source(&format!("{tls} --tls-auth-clients no --databases 17")) else {
         return;
     };
     let mut target = Target::start("import-errors", &source);
@@ -171,7 +165,7 @@ fn unsafe_imports_stop_with_a_remedy() {
     target.ask("SET old 1");
     target.expect("", 1, "not empty (1 keys); pass --flush-target");
 
-    let (url, ca) = (target.url.clone(), format!("--source-cacert {path}/ca"));
+    let (url, ca) = (target.url.clone(), format!("--source-cacert {ca}"));
     target.url = format!("rediss://importer:s3cret@127.0.0.1:{port}");
     assert!(!target.expect(&ca, 1, "WRONGPASS").contains("s3cret"));
     target.url = format!("rediss://importer:s3cret%40@127.0.0.1:{port}");
@@ -201,10 +195,10 @@ fn unsafe_imports_stop_with_a_remedy() {
 
 #[test]
 fn a_cluster_is_followed_through_a_failover_and_a_migration() {
-    let nodes = Source::start_cluster(&["0 8191", "8192 16383", ""]);
-    let Ok([mut first, second, replica]) = <[Source; 3]>::try_from(nodes) else { return };
+    let nodes = start_source_cluster(&["0 8191", "8192 16383", ""]);
+    let Ok([mut first, second, replica]) = <[Redis; 3]>::try_from(nodes) else { return };
     let [first_id, second_id, replica_id] =
-        [&first, &second, &replica].map(|node| node.call::<String>("CLUSTER MYID"));
+        [&first, &second, &replica].map(|node| node.run("CLUSTER MYID"));
     let mut target = Target::start("import-cluster", &first);
     replica.run(&format!("CLUSTER REPLICATE {first_id}"));
     // The tags `b` and `c` belong to the first primary, and `a` to the second.
@@ -219,18 +213,16 @@ fn a_cluster_is_followed_through_a_failover_and_a_migration() {
 
     // The replica must have every byte that the import has.
     first.run("CONFIG SET repl-ping-replica-period 3600");
-    let offset = |node: &Source| {
-        node.call::<redis::InfoDict>("INFO replication").get::<u64>("master_repl_offset").unwrap()
-    };
+    let offset = |node: &Redis| info_number(node.address(), "master_repl_offset");
     wait_for("the replica has caught up", || offset(&replica) == offset(&first));
     first.kill();
     replica.run("CLUSTER FAILOVER TAKEOVER,RPUSH {b}list 2");
     target.catch_up(&replica, "{b}marker", &mut import);
-    target.url = format!("redis://{}", second.address);
+    target.url = format!("redis://{}", second.address());
 
-    let (slot, port) = (slot("c"), second.address.port());
+    let (slot, port) = (slot("c"), second.address().port());
     let move_slot =
-        |node: &Source, state: &str| node.run(&format!("CLUSTER SETSLOT {slot} {state}"));
+        |node: &Redis, state: &str| node.run(&format!("CLUSTER SETSLOT {slot} {state}"));
     move_slot(&second, &format!("IMPORTING {replica_id}"));
     move_slot(&replica, &format!("MIGRATING {second_id}"));
     let migrate = |key| replica.run(&format!("MIGRATE 127.0.0.1 {port} {key} 0 60000"));
@@ -240,7 +232,7 @@ fn a_cluster_is_followed_through_a_failover_and_a_migration() {
     import = target.import("");
     import.wait_for_output("resuming from");
     migrate("{c}set");
-    [&second, &replica].iter().for_each(|node| move_slot(node, &format!("NODE {second_id}")));
+    [&second, &replica].iter().for_each(|node| _ = move_slot(node, &format!("NODE {second_id}")));
     target.catch_up(&second, "{c}marker", &mut import);
     import.kill();
     let output = target.expect("--cut-over --pause-source 10m", 0, "stays paused");

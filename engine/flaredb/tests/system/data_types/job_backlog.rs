@@ -6,12 +6,12 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use test_support::resp::{Connection, Reply};
 use test_support::settings::scaled;
 use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
-use crate::support::resp::{Connection, Reply, slot};
 
 const LISTS: usize = 20;
 /// The clients that pop without blocking. They all queue for the locks at once.
@@ -24,13 +24,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 fn start(name: &str) -> Cluster {
     let mut cluster = Cluster::prepare(name).with_standalone();
     (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (3, 64 << 20);
-    cluster.start_all();
-    cluster
-}
-
-fn leader_of(cluster: &Cluster, key: &str) -> usize {
-    let mut groups = cluster.groups(1).unwrap().into_values();
-    groups.find(|it| (it.first_slot..=it.last_slot).contains(&slot(key))).unwrap().leader as usize
+    cluster.started()
 }
 
 /// Blocks the workers on `lists`, pushes a job for each client to the last list, and lets the
@@ -96,7 +90,7 @@ fn every_job_reaches_one_worker_on_lists_in_several_groups() {
     let mut cluster = start("backlog-groups");
     let lists = Vec::from_iter((0..LISTS).map(|list| format!("list{list}")));
     // Pauses of a participant make the queue slow on a machine of any speed.
-    let coordinator = leader_of(&cluster, &lists[0]);
+    let coordinator = cluster.owner(&lists[0]).1;
     let (other, slow) = (coordinator % 3 + 1, (coordinator + 1) % 3 + 1);
     let ports = [coordinator, other].map(|node| cluster.standalone_addr(node));
     run_burst(&ports, &lists, |count, elapsed| {
@@ -112,6 +106,6 @@ fn every_job_reaches_one_worker_on_lists_in_several_groups() {
 fn every_job_reaches_one_worker_on_lists_with_one_tag() {
     let cluster = start("backlog-tag");
     let lists = Vec::from_iter((0..LISTS).map(|list| format!("{{jobs}}{list}")));
-    run_burst(&[cluster.client(leader_of(&cluster, &lists[0]))], &lists, |_, _| {});
+    run_burst(&[cluster.client(cluster.owner(&lists[0]).1)], &lists, |_, _| {});
     run_burst(&cluster.layout.standalone, &lists, |_, _| {});
 }

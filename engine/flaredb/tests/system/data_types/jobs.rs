@@ -5,19 +5,20 @@
 //! groups.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
 use std::time::Duration;
 
+use test_support::resp::{Reply, slot};
 use test_support::settings::{scaled, seed};
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
-use crate::support::chaos::{Rng, StopOnDrop};
-use crate::support::cluster::{Cluster, GroupInfo};
-use crate::support::resp::{Connection, Reply, slot};
+use crate::support::background::StopOnDrop;
+use crate::support::chaos::Rng;
+use crate::support::client::{Outcome, StandaloneClient};
+use crate::support::cluster::Cluster;
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -33,78 +34,33 @@ const COMPLETE: &str = "
     if redis.call('LREM', KEYS[1], 1, ARGV[1]) == 0 then return 0 end
     return redis.call('INCR', KEYS[2])";
 
-/// The outcome of a command.
-enum Outcome {
-    Replied(Reply),
-    /// It had no effect.
-    Refused,
-    /// It may take effect, now or later.
-    Uncertain,
+/// Repeats a command until it has a reply. Also returns whether an earlier attempt may have
+/// taken effect.
+fn repeat(client: &mut StandaloneClient, words: &[&str]) -> (Reply, bool) {
+    let mut is_repeated = false;
+    let reply = wait_for(&format!("{words:?} has a reply"), || {
+        let outcome = client.call(words);
+        is_repeated |= matches!(outcome, Outcome::Unknown(_));
+        outcome.known()
+    });
+    (reply, is_repeated)
 }
 
-/// A client of the standalone ports. It goes to the next node when its connection fails.
-struct Client {
-    nodes: Vec<SocketAddr>,
-    node: usize,
-    connection: Option<Connection>,
+fn complete(client: &mut StandaloneClient, processing: &str, job: &str) -> (Reply, bool) {
+    repeat(client, &["EVAL", COMPLETE, "2", processing, job, job])
 }
 
-impl Client {
-    fn new(nodes: &[SocketAddr], node: usize) -> Self {
-        Self { nodes: nodes.to_vec(), node, connection: None }
+/// Returns how often each job was completed.
+fn completions(client: &mut StandaloneClient) -> BTreeMap<String, String> {
+    let (keys, _) = repeat(client, &["KEYS", "*:job:*"]);
+    let jobs: Vec<&str> = keys.list().iter().map(Reply::text).collect();
+    let mut all = BTreeMap::new();
+    for jobs in jobs.chunks(500) {
+        let (counts, _) = repeat(client, &[&["MGET"], jobs].concat());
+        let pairs = jobs.iter().zip(counts.list());
+        all.extend(pairs.map(|(job, count)| ((*job).to_owned(), count.text().to_owned())));
     }
-
-    fn call(&mut self, words: &[&str]) -> Outcome {
-        if self.connection.is_none() {
-            self.node = (self.node + 1) % self.nodes.len();
-            self.connection = Connection::open(self.nodes[self.node], TIMEOUT).ok();
-        }
-        let outcome = match self.connection.as_mut().map(|connection| connection.call(words)) {
-            None => Outcome::Refused,
-            Some(Ok(Reply::Error(error))) => match error.split(' ').next() {
-                Some("CLUSTERDOWN" | "LOADING" | "OVERLOADED") => Outcome::Refused,
-                Some("UNCERTAIN") => Outcome::Uncertain,
-                _ => panic!("{words:?} failed: {error}"),
-            },
-            Some(Ok(reply)) => return Outcome::Replied(reply),
-            Some(Err(error)) => {
-                assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "{words:?} got no reply");
-                self.connection = None;
-                Outcome::Uncertain
-            }
-        };
-        thread::sleep(RETRY_DELAY);
-        outcome
-    }
-
-    /// Repeats a command until it has a reply. Also returns whether an earlier attempt may have
-    /// taken effect.
-    fn repeat(&mut self, words: &[&str]) -> (Reply, bool) {
-        let mut is_repeated = false;
-        let reply = wait_for(&format!("{words:?} has a reply"), || {
-            let outcome = self.call(words);
-            is_repeated |= matches!(outcome, Outcome::Uncertain);
-            if let Outcome::Replied(reply) = outcome { Some(reply) } else { None }
-        });
-        (reply, is_repeated)
-    }
-
-    fn complete(&mut self, processing: &str, job: &str) -> (Reply, bool) {
-        self.repeat(&["EVAL", COMPLETE, "2", processing, job, job])
-    }
-
-    /// Returns how often each job was completed.
-    fn completions(&mut self) -> BTreeMap<String, String> {
-        let (keys, _) = self.repeat(&["KEYS", "*:job:*"]);
-        let jobs: Vec<&str> = keys.list().iter().map(Reply::text).collect();
-        let mut all = BTreeMap::new();
-        for jobs in jobs.chunks(500) {
-            let (counts, _) = self.repeat(&[&["MGET"], jobs].concat());
-            let pairs = jobs.iter().zip(counts.list());
-            all.extend(pairs.map(|(job, count)| ((*job).to_owned(), count.text().to_owned())));
-        }
-        all
-    }
+    all
 }
 
 /// What the clients share with the test.
@@ -127,7 +83,7 @@ impl Soak {
     }
 
     /// Pushes jobs. A push is never repeated: each attempt has a new ID.
-    fn produce(&self, mut client: Client, queue: &str, producer: usize) {
+    fn produce(&self, mut client: StandaloneClient, queue: &str, producer: usize) {
         let ready = format!("{queue}:ready");
         for number in (0..).take_while(|_| !self.is_stopped.load(SeqCst)) {
             if self.acknowledged() >= self.quota.load(SeqCst) {
@@ -136,26 +92,26 @@ impl Soak {
             }
             let job = format!("{queue}:job:{producer}:{number}");
             match client.call(&["LPUSH", &ready, &job]) {
-                Outcome::Replied(_) => self.acknowledged.lock().unwrap().insert(job),
-                Outcome::Uncertain => self.uncertain.lock().unwrap().insert(job),
-                Outcome::Refused => continue,
+                Outcome::Known(_) => self.acknowledged.lock().unwrap().insert(job),
+                Outcome::Unknown(_) => self.uncertain.lock().unwrap().insert(job),
+                Outcome::Refused(_) => continue,
             };
         }
     }
 
-    fn work(&self, mut client: Client, queue: &str, worker: usize) {
+    fn work(&self, mut client: StandaloneClient, queue: &str, worker: usize) {
         let (ready, processing) = (format!("{queue}:ready"), format!("{queue}:worker{worker}"));
         while !self.is_stopped.load(SeqCst) {
             match client.call(&["BLMOVE", &ready, &processing, "RIGHT", "LEFT", "0.5"]) {
-                Outcome::Replied(Reply::Text(job)) => {
-                    let (count, is_repeated) = client.complete(&processing, &job);
+                Outcome::Known(Reply::Text(job)) => {
+                    let (count, is_repeated) = complete(&mut client, &processing, &job);
                     let is_valid = count.integer() == 1 || is_repeated && count.integer() == 0;
                     assert!(is_valid, "{job} was moved to {processing}, but completed {count:?}");
                     self.handled.fetch_add(1, SeqCst);
                 }
                 _ => {
-                    for job in client.repeat(&["LRANGE", &processing, "0", "-1"]).0.list() {
-                        client.complete(&processing, job.text());
+                    for job in repeat(&mut client, &["LRANGE", &processing, "0", "-1"]).0.list() {
+                        complete(&mut client, &processing, job.text());
                         self.handled.fetch_add(1, SeqCst);
                         self.recovered.fetch_add(1, SeqCst);
                     }
@@ -165,61 +121,52 @@ impl Soak {
     }
 }
 
-/// Returns the group that owns a slot, once node 1 knows its leader.
-fn owner(cluster: &Cluster, slot: u16) -> (u64, GroupInfo) {
-    wait_for("the slot has a leader", || {
-        let mut groups = cluster.groups(1).into_iter().flatten();
-        groups.find(|(_, g)| (g.first_slot..=g.last_slot).contains(&slot) && g.leader > 0)
-    })
-}
-
 #[test]
 fn acknowledged_jobs_survive_leader_kills_and_a_split() {
     let (jobs, kills): (usize, usize) = (scaled(200), scaled(2));
-    let mut cluster = Cluster::prepare("job-soak").with_standalone();
-    cluster.layout.groups = 3;
-    cluster.start_all();
-    let group_of = |key: &str| owner(&cluster, slot(key)).0;
+    let mut cluster = Cluster::prepare("job-soak").with_standalone().with_groups(3).started();
+    let group_of = |key: &str| cluster.owner(key).0;
     assert!((0..CLIENTS).any(|n| group_of(&format!("jobs:worker{n}")) != group_of("jobs:ready")));
 
     let (soak, nodes) = (&Soak::default(), &cluster.layout.standalone.clone());
+    let client = |node| StandaloneClient::new(nodes, node, &["OVERLOADED"]);
     thread::scope(|scope| {
         let _stop = StopOnDrop(&soak.is_stopped);
         for (queue, n) in QUEUES.into_iter().flat_map(|q| (0..CLIENTS).map(move |n| (q, n))) {
-            scope.spawn(move || soak.produce(Client::new(nodes, n), queue, n));
-            scope.spawn(move || soak.work(Client::new(nodes, n), queue, n));
+            scope.spawn(move || soak.produce(client(n), queue, n));
+            scope.spawn(move || soak.work(client(n), queue, n));
         }
 
         // Each fault has its share of the jobs, and strikes while they are being pushed.
         let (share, mut rng) = (jobs.div_ceil(kills + 1), Rng::new(seed(0), 0));
         for fault in 0..=kills {
             let key = if fault % 2 == 0 || fault == kills / 2 { TAG } else { "jobs:ready" };
-            let (group, GroupInfo { leader, .. }) = owner(&cluster, slot(key));
+            let (group, leader) = cluster.owner(key);
             soak.quota.store(share * (fault + 1), SeqCst);
             let strike_at = share * fault + 1 + rng.below(share as u64 / 2) as usize;
             wait_for("jobs are acknowledged", || soak.acknowledged() >= strike_at);
             if fault == kills / 2 {
                 cluster.admin(1, &format!("group split {group} --slot {}", slot(TAG))).unwrap();
-                wait_for("the queue has moved", || owner(&cluster, slot(TAG)).0 != group);
+                wait_for("the queue has moved", || cluster.owner(TAG).0 != group);
                 continue;
             }
-            cluster.kill(leader as usize);
+            cluster.kill(leader);
             wait_for("two nodes accept jobs", || soak.acknowledged() >= soak.quota.load(SeqCst));
-            cluster.start_node(leader as usize);
+            cluster.start_node(leader);
             cluster.wait_until_ready();
         }
 
-        let mut client = Client::new(nodes, 0);
+        let mut client = client(0);
         for count in 1..=jobs {
             wait_for("another job is completed", || soak.handled.load(SeqCst) >= count);
         }
         wait_for("every acknowledged job is completed", || {
-            let done = client.completions();
+            let done = completions(&mut client);
             soak.acknowledged.lock().unwrap().iter().all(|job| done.contains_key(job))
         });
     });
 
-    let done = Client::new(nodes, 0).completions();
+    let done = completions(&mut client(0));
     let acknowledged = soak.acknowledged.lock().unwrap();
     let uncertain = soak.uncertain.lock().unwrap();
     let lost = acknowledged.iter().filter(|job| !done.contains_key(*job)).count();

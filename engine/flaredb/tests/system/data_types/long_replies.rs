@@ -1,12 +1,10 @@
 //! No limit on the size of replies discards what a command has removed.
 
-use std::net::SocketAddr;
-
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::{Connection, Reply, commands, connect};
+use test_support::wait::wait_for;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::info;
-use crate::support::resp::{Connection, Reply, command};
+use crate::support::node::core_number;
 
 const VALUE_BYTES: usize = 1_000_000;
 
@@ -16,12 +14,7 @@ fn start(name: &str, groups: usize) -> Cluster {
     (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (groups, 1 << 30);
     // With one replica, a group keeps its leader while an unoptimised build makes a long reply.
     cluster.layout.replicas = 1;
-    cluster.start_all();
-    cluster
-}
-
-fn connect(addr: SocketAddr) -> Connection {
-    Connection::open(addr, TIMEOUT).unwrap()
+    cluster.started()
 }
 
 /// Sends the commands between semicolons, and returns the last reply. A `_` is a long value.
@@ -172,7 +165,7 @@ fn a_client_is_evicted_with_replies_to_writes_only_if_it_does_not_read() {
     call(&mut connect(addr), "HSET hash f _");
     // A write that can be repeated, and that returns as much as a large pop.
     let write = format!("HGETEX hash PERSIST FIELDS {VALUES}{}", " f".repeat(VALUES));
-    let writes = command(&Vec::from_iter(write.split(' '))).repeat(4);
+    let writes = commands([write]).repeat(4);
     let mut client = connect(addr);
     client.send(&writes).unwrap();
     (0..4).for_each(|_| assert_eq!(summary(&client.receive().unwrap()), (VALUES, None)));
@@ -180,6 +173,6 @@ fn a_client_is_evicted_with_replies_to_writes_only_if_it_does_not_read() {
     let mut client = connect(addr);
     client.send(&writes).unwrap();
     wait_for("the client that reads nothing is evicted", || {
-        info(addr).unwrap().iter().any(|(_, core)| core.contains("clients_cut_off=1"))
+        core_number(addr, "clients_cut_off") == 1
     });
 }

@@ -3,11 +3,11 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
 
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::{Connection, ask, commands, connect};
+use test_support::wait::wait_for;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{ask, info_number};
-use crate::support::resp::{Connection, Reply, command};
+use crate::support::node::info_number;
 
 /// Starts three nodes, and waits until they exchange messages.
 fn start(name: &str) -> Cluster {
@@ -27,31 +27,13 @@ fn start(name: &str) -> Cluster {
     cluster
 }
 
-fn connect(addr: SocketAddr) -> Connection {
-    Connection::open(addr, TIMEOUT).unwrap()
-}
-
-/// Encodes commands that are separated by semicolons.
-fn pipeline(lines: &str) -> Vec<u8> {
-    lines.split("; ").flat_map(|line| command(&Vec::from_iter(line.split(' ')))).collect()
-}
-
-/// Sends a pipeline and returns its last reply.
+/// Sends commands that are separated by semicolons, and returns the last reply.
 fn call(connection: &mut Connection, lines: &str) -> String {
-    connection.send(&pipeline(lines)).unwrap();
-    lines.split("; ").map(|_| next(connection)).reduce(|_, last| last).unwrap()
+    connection.pipeline(&Vec::from_iter(lines.split("; "))).pop().unwrap().flattened()
 }
 
 fn next(connection: &mut Connection) -> String {
-    fn show(reply: &Reply) -> String {
-        match reply {
-            Reply::Text(text) | Reply::Error(text) => text.clone(),
-            Reply::Integer(number) => number.to_string(),
-            Reply::List(items) => Vec::from_iter(items.iter().map(show)).join(" "),
-            Reply::Nil => "nil".to_owned(),
-        }
-    }
-    show(&connection.receive().unwrap())
+    connection.receive().unwrap().flattened()
 }
 
 fn subscribe(addr: SocketAddr, line: &str) -> Connection {
@@ -94,7 +76,7 @@ const TRANSCRIPT: &[(&str, &str)] = &[
 fn assert_transcript(addr: SocketAddr) {
     let mut stream = test_support::connect(addr);
     for (lines, expected) in TRANSCRIPT {
-        stream.write_all(&pipeline(lines)).unwrap();
+        stream.write_all(&commands(lines.split("; "))).unwrap();
         let (mut received, mut shown) = (String::new(), String::new());
         while shown != *expected && !(*lines == "HELLO 3" && shown.ends_with(expected)) {
             let mut byte = [0];
@@ -114,7 +96,7 @@ fn assert_transcript(addr: SocketAddr) {
 /// A client that has sent everything still gets the replies that wait for other nodes.
 fn assert_half_close(addr: SocketAddr) {
     let (mut stream, mut replies) = (test_support::connect(addr), String::new());
-    stream.write_all(&pipeline("PUBLISH none m; SET k v; PUBLISH none m")).unwrap();
+    stream.write_all(&commands(["PUBLISH none m", "SET k v", "PUBLISH none m"])).unwrap();
     stream.shutdown(Shutdown::Write).unwrap();
     stream.read_to_string(&mut replies).unwrap();
     assert_eq!(replies, ":0\r\n+OK\r\n:0\r\n");
@@ -134,7 +116,7 @@ fn replies_are_those_of_redis_and_messages_follow_their_commit() {
             1 => format!("MULTI; SETEX {job} 100 v; PUBLISH done {job}; EXEC"),
             _ => format!("MULTI; PUBLISH done {job}; SET {job} v; SET other v; EXEC"),
         };
-        worker.send(&pipeline(&lines)).unwrap();
+        worker.send(&commands(lines.split("; "))).unwrap();
         assert_eq!(next(&mut subscriber), format!("message done {job}"));
         assert_eq!(call(&mut reader, &format!("GET {job}")), "v");
         lines.split("; ").for_each(|_| drop(next(&mut worker)));
@@ -154,7 +136,7 @@ fn replies_are_those_of_redis_and_messages_follow_their_commit() {
     // Only the leader takes the write; the other nodes redirect it.
     let is_redirected = |node| {
         let mut client = connect(cluster.client(node));
-        client.send(&pipeline("SET k v; PUBLISH none m")).unwrap();
+        client.send(&commands(["SET k v", "PUBLISH none m"])).unwrap();
         let (write, publish) = (next(&mut client), next(&mut client));
         assert_eq!(write != "OK", publish.starts_with("TRYAGAIN"), "{write}, {publish}");
         write.starts_with("MOVED")

@@ -4,66 +4,44 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
 use flaredb::rdb::{Object, Reader, StreamId, StreamMetadata, Writer, payload};
-use redis::{Connection, FromRedisValue, RedisResult, Value};
-use test_support::process::Process;
+use test_support::resp::{Connection, Redis, Reply, Value, ask, connect};
 use test_support::settings::scaled;
+use test_support::temp_dir;
 use test_support::wait::wait_for;
-use test_support::{ports, temp_dir};
 
-use crate::redis_server;
-use crate::support::cluster::{Cluster, flaredb};
-use crate::support::node::{PROGRAM, ask};
-use crate::support::resp::Reply;
-use crate::support::tools;
+use crate::support::cluster::Cluster;
+use crate::support::tools::{self, flaredb, flaredb_command};
 
 const EXPIRY: u64 = 33_000_000_000_000;
 
-fn connect(address: SocketAddr) -> Connection {
-    redis::Client::open(format!("redis://{address}")).unwrap().get_connection().unwrap()
+fn restore_payload(server: &mut Connection, key: &str, payload: &[u8]) -> Value {
+    let expiry = EXPIRY.to_string();
+    server.call_exact(&[b"RESTORE", key.as_bytes(), expiry.as_bytes(), payload, b"ABSTTL"])
 }
 
-fn command(words: &str) -> redis::Cmd {
-    let mut command = redis::Cmd::new();
-    command.arg(Vec::from_iter(words.split(' ')));
-    command
-}
-
-fn call<T: FromRedisValue>(connection: &mut Connection, words: &str) -> T {
-    command(words).query(connection).unwrap_or_else(|error| panic!("{words}: {error}"))
-}
-
-fn restore_payload(connection: &mut Connection, key: &str, payload: &[u8]) -> RedisResult<()> {
-    command("RESTORE").arg(key).arg(EXPIRY).arg(payload).arg("ABSTTL").query(connection)
+fn dump(server: &mut Connection, key: &str) -> Vec<u8> {
+    server.run_exact(&format!("DUMP {key}")).bytes().to_vec()
 }
 
 fn start_cluster(name: &str) -> Cluster {
     let mut cluster = Cluster::prepare(name).with_standalone();
     (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (2, 4 << 20);
-    cluster.start_all();
-    cluster
-}
-
-/// Starts Redis or Valkey on the `dump.rdb` in `dir`, if there is one.
-fn start_server(program: &Path, dir: &Path) -> (Process, Connection) {
-    let address = ports::address();
-    let options = ["--enable-debug-command", "yes", "--sanitize-dump-payload", "yes"];
-    (redis_server::spawn(program, dir, address, &options), connect(address))
+    cluster.started()
 }
 
 /// Returns whether the server has the old listpack encoding of a string of 16,378 bytes. No stream
 /// with such a value loads both there and in current servers.
 fn pads_back_length(server: &mut Connection) -> bool {
-    call::<()>(server, "CONFIG SET rdbcompression no");
-    call::<()>(server, &format!("XADD probe 1 f {}", "y".repeat(16_378)));
-    let payload: Vec<u8> = call(server, "DUMP probe");
-    call::<()>(server, "CONFIG SET rdbcompression yes");
-    call::<()>(server, "DEL probe");
+    server.run_ok("CONFIG SET rdbcompression no");
+    server.run_ok(&format!("XADD probe 1 f {}", "y".repeat(16_378)));
+    let payload = dump(server, "probe");
+    server.run_ok("CONFIG SET rdbcompression yes");
+    server.run_ok("DEL probe");
     payload.windows(4).any(|part| part == b"y\0\xff\xff")
 }
 
@@ -103,7 +81,7 @@ fn fill(server: &mut Connection) {
     commands.push("XGROUP CREATE stream:empty idle $".to_owned());
     commands.push("XGROUP CREATE stream:nodes readers 0".to_owned());
     // Redis 7.0 cannot load the consumers in a backup.
-    if !call::<String>(server, "INFO server").contains("redis_version:7.0") {
+    if !server.run_ok("INFO server").text().contains("redis_version:7.0") {
         for (name, count) in [("ann", 600), ("bob", 30), ("ann", 5)] {
             commands.push(format!(
                 "XREADGROUP GROUP readers {name} COUNT {count} STREAMS stream:nodes >"
@@ -117,7 +95,7 @@ fn fill(server: &mut Connection) {
     for key in ["list", "list:nodes", "set:table", "zset", "stream:nodes", "stream:empty"] {
         commands.push(format!("PEXPIREAT {key} {EXPIRY}"));
     }
-    commands.iter().for_each(|words| drop(call::<Value>(server, words)));
+    commands.iter().for_each(|words| drop(server.run_ok(words)));
 }
 
 /// Creates bitmaps, HyperLogLogs and places in two further databases.
@@ -127,52 +105,64 @@ fn fill_databases(server: &mut Connection) {
         "SELECT 1,SETBIT string 99 1,PFADD sparse a b c,PFADD dense {many},SELECT 15,\
          GEOADD string 13.3 38.1 p 15 37.5 q,HSET hash z 1 a 2 m 3,SELECT 0"
     );
-    lines.split(',').for_each(|line| drop(call::<Value>(server, line)));
+    lines.split(',').for_each(|line| drop(server.run_ok(line)));
 }
 
 fn read_databases(server: &mut Connection) -> Vec<Value> {
     let lines = "SELECT 1,DBSIZE,BITPOS string 1,PFCOUNT sparse,PFCOUNT dense sparse,SELECT 15,\
                  DBSIZE,GEODIST string p q,HKEYS hash,SELECT 0";
-    lines.split(',').map(|line| call(server, line)).collect()
+    lines.split(',').map(|line| read(server, line)).collect()
+}
+
+/// Runs a command that must succeed.
+fn read(server: &mut Connection, line: &str) -> Value {
+    let reply = server.run_exact(line);
+    assert_ne!(reply.kind(), b'-', "{line}: {reply:?}");
+    reply
+}
+
+/// Returns the values of these names in a map.
+fn fields<'a, const N: usize>(map: &'a Value, names: [&str; N]) -> [&'a Value; N] {
+    names.map(|name| &map.items().chunks(2).find(|it| it[0].bytes() == name.as_bytes()).unwrap()[1])
 }
 
 /// Reads a value in a form that is equal on all servers.
 fn value_of(server: &mut Connection, key: &str) -> String {
-    match &call::<String>(server, &format!("TYPE {key}"))[..] {
-        "string" => call(server, &format!("GET {key}")),
-        "hash" => call::<Vec<String>>(server, &format!("HGETALL {key}")).join(" "),
-        "list" => call::<Vec<String>>(server, &format!("LRANGE {key} 0 -1")).join(" "),
+    match server.run(&format!("TYPE {key}")).text() {
+        "string" => server.run(&format!("GET {key}")).text().to_owned(),
+        "hash" => server.run(&format!("HGETALL {key}")).texts().join(" "),
+        "list" => server.run(&format!("LRANGE {key} 0 -1")).texts().join(" "),
         "set" => {
-            let mut members: Vec<String> = call(server, &format!("SMEMBERS {key}"));
+            let mut members = server.run(&format!("SMEMBERS {key}")).texts();
             members.sort();
             format!("{members:?}")
         }
         "zset" => {
-            let members: Vec<(String, f64)> =
-                call(server, &format!("ZRANGE {key} 0 -1 WITHSCORES"));
-            format!("{members:?}")
+            let pairs = server.run(&format!("ZRANGE {key} 0 -1 WITHSCORES")).texts();
+            let members = pairs.chunks(2).map(|pair| (&pair[0], pair[1].parse::<f64>().unwrap()));
+            format!("{:?}", Vec::from_iter(members))
         }
         _ => {
-            let info: BTreeMap<String, Value> = call(server, &format!("XINFO STREAM {key}"));
+            let info = read(server, &format!("XINFO STREAM {key}"));
             let state = ["length", "last-generated-id", "max-deleted-entry-id", "entries-added"];
-            let entries: Value = call(server, &format!("XRANGE {key} - +"));
-            format!("{:?} {entries:?} {}", state.map(|name| &info[name]), groups_of(server, key))
+            let entries = read(server, &format!("XRANGE {key} - +"));
+            format!("{:?} {entries:?} {}", fields(&info, state), groups_of(server, key))
         }
     }
 }
 
 fn groups_of(server: &mut Connection, key: &str) -> String {
-    type Map = BTreeMap<String, Value>;
-    let mut info: Map = call(server, &format!("XINFO STREAM {key} FULL COUNT 0"));
-    let groups: Vec<Map> = redis::from_redis_value(info.remove("groups").unwrap()).unwrap();
+    let info = read(server, &format!("XINFO STREAM {key} FULL COUNT 0"));
+    let [groups] = fields(&info, ["groups"]);
     let state = ["name", "last-delivered-id", "entries-read", "pending", "consumers"];
-    format!("{:?}", Vec::from_iter(groups.iter().map(|group| state.map(|name| &group[name]))))
+    format!("{:?}", Vec::from_iter(groups.items().iter().map(|group| fields(group, state))))
 }
 
 /// Returns the expiry and the value of every key.
 fn contents(server: &mut Connection) -> BTreeMap<String, (i64, String)> {
-    let keys: Vec<String> = call(server, "KEYS *");
-    let mut read = |key: &str| (call(server, &format!("PEXPIRETIME {key}")), value_of(server, key));
+    let keys = server.run("KEYS *").texts();
+    let mut read =
+        |key: &str| (server.run(&format!("PEXPIRETIME {key}")).integer(), value_of(server, key));
     keys.iter().map(|key| (key.clone(), read(key))).collect()
 }
 
@@ -182,51 +172,44 @@ fn assert_contents(server: &mut Connection, expected: &BTreeMap<String, (i64, St
     expected.iter().for_each(|(key, value)| assert_eq!(found[key], *value, "{key}"));
 }
 
-/// `RDB_SERVERS` lists Redis and Valkey programs, separated by colons. Default: `redis-server`.
 #[test]
 fn all_types_move_between_flaredb_and_other_servers() {
-    let programs: Vec<PathBuf> = match std::env::var_os("RDB_SERVERS") {
-        Some(list) => std::env::split_paths(&list).collect(),
-        None => tools::find("redis-server").into_iter().collect(),
-    };
-    for program in programs {
-        let (cluster, dir) = (start_cluster("rdb-exchange"), temp_dir());
+    for program in tools::rdb_servers() {
+        let cluster = start_cluster("rdb-exchange");
         let (at, mut ours) = (cluster.client(1).to_string(), connect(cluster.standalone_addr(2)));
-        let file = dir.path().join("dump.rdb").display().to_string();
-        let (source, mut theirs) = start_server(&program, dir.path());
+        let options = "--enable-debug-command yes --sanitize-dump-payload yes";
+        let mut redis = Redis::start_program(&program, options);
+        let (file, mut theirs) =
+            (redis.dump_file().display().to_string(), connect(redis.address()));
         fill(&mut theirs);
         fill_databases(&mut theirs);
         let databases = read_databases(&mut theirs);
-        let (expected, digest) =
-            (contents(&mut theirs), call::<String>(&mut theirs, "DEBUG DIGEST"));
-        call::<()>(&mut theirs, "SAVE");
-        drop(source);
+        let (expected, digest) = (contents(&mut theirs), theirs.run_ok("DEBUG DIGEST"));
+        theirs.run_ok("SAVE");
 
         flaredb(&["restore", "--at", &at, &file]).unwrap();
         assert_contents(&mut ours, &expected);
         assert_eq!(read_databases(&mut ours), databases);
 
         fs::remove_file(&file).unwrap();
-        let backup = Command::new(PROGRAM).args(["backup", "--at", &at, &file]).output().unwrap();
-        let printed = tools::text(&backup);
+        let printed =
+            tools::try_run(&mut flaredb_command(&["backup", "--at", &at, &file]), "").unwrap();
         let version = if expected["stream:nodes"].1.contains("bob") { "7.2" } else { "7" };
         assert!(printed.contains(&format!("Redis {version} or later, and Valkey")), "{printed}");
-        let (_target, mut theirs) = start_server(&program, dir.path());
+        redis.restart();
+        let mut theirs = connect(redis.address());
         assert_contents(&mut theirs, &expected);
-        assert_eq!(call::<String>(&mut theirs, "DEBUG DIGEST"), digest);
+        assert_eq!(theirs.run("DEBUG DIGEST"), digest);
 
         for (key, (_, value)) in &expected {
-            let payloads = [&mut ours, &mut theirs].map(|s| call(s, &format!("DUMP {key}")));
-            let [from_ours, from_theirs]: [Vec<u8>; 2] = payloads;
+            let [from_ours, from_theirs] = [&mut ours, &mut theirs].map(|it| dump(it, key));
             for (server, payload) in [(&mut theirs, from_ours), (&mut ours, from_theirs)] {
-                restore_payload(server, "copy", &payload).unwrap();
+                assert_eq!(restore_payload(server, "copy", &payload), "+OK");
                 assert_eq!(value_of(server, "copy"), *value, "{key}");
-                assert_eq!(call::<u64>(server, "PEXPIRETIME copy"), EXPIRY);
-                assert_eq!(
-                    restore_payload(server, "copy", &payload).unwrap_err().code(),
-                    Some("BUSYKEY")
-                );
-                call::<()>(server, "DEL copy");
+                assert_eq!(server.run("PEXPIRETIME copy").integer(), EXPIRY as i64);
+                let busy = "-BUSYKEY Target key name already exists.";
+                assert_eq!(restore_payload(server, "copy", &payload), busy);
+                server.run_ok("DEL copy");
             }
         }
         let banner = tools::text(&Command::new(&program).arg("--version").output().unwrap());
@@ -234,22 +217,22 @@ fn all_types_move_between_flaredb_and_other_servers() {
         println!("{name}: {} keys are equal after restore, backup and DUMP", expected.len());
 
         for server in [&mut theirs, &mut ours] {
-            call::<Value>(server, "XREADGROUP GROUP readers last COUNT 2 STREAMS stream:nodes >");
-            call::<Value>(server, "XTRIM stream:nodes MAXLEN 0");
-            let (count, ..): (u64, Value, Value, Value) =
-                call(server, "XPENDING stream:nodes readers");
-            let dumped: Vec<u8> = call(server, "DUMP stream:nodes");
+            server.run_ok("XREADGROUP GROUP readers last COUNT 2 STREAMS stream:nodes >");
+            server.run_ok("XTRIM stream:nodes MAXLEN 0");
+            let summary = server.run("XPENDING stream:nodes readers");
+            let [Reply::Integer(count), _, _, _] = *summary.list() else { panic!("{summary}") };
+            let dumped = dump(server, "stream:nodes");
             let mut target = connect(cluster.standalone_addr(1));
-            restore_payload(&mut target, "copy", &dumped).unwrap();
-            let restored: Vec<Value> = call(&mut target, "XPENDING copy readers - + 999");
-            call::<()>(&mut target, "DEL copy");
-            assert!(count >= 2 && restored.len() as u64 == count, "deleted entries stay pending");
+            assert_eq!(restore_payload(&mut target, "copy", &dumped), "+OK");
+            let restored = target.run_ok("XPENDING copy readers - + 999").list().len();
+            target.run_ok("DEL copy");
+            assert!(count >= 2 && restored as i64 == count, "deleted entries stay pending");
         }
         let duplicates = payload(|w| w.set(b"", 3, ["a", "b", "a"], None)).unwrap();
-        restore_payload(&mut ours, "copy", &duplicates).unwrap();
-        assert_eq!(call::<u64>(&mut ours, "SCARD copy"), 2);
+        assert_eq!(restore_payload(&mut ours, "copy", &duplicates), "+OK");
+        assert_eq!(ours.run_ok("SCARD copy").integer(), 2);
         let duplicates = payload(|w| w.sorted_set(b"", 2, [("a", 1.0), ("a", 2.0)], None)).unwrap();
-        restore_payload(&mut ours, "scores", &duplicates).unwrap();
+        assert_eq!(restore_payload(&mut ours, "scores", &duplicates), "+OK");
         assert_eq!(value_of(&mut ours, "scores"), r#"[("a", 2.0)]"#);
     }
 }
@@ -316,7 +299,7 @@ fn a_collection_with_a_rejected_chunk_is_removed_and_reported() {
     let (at, _faults) = start_relay(cluster.standalone_addr(1), Fault::Reject);
     let error = flaredb(&["restore", "--at", &at, &file]).unwrap_err();
     assert!(error.contains("1 keys were not restored; the first was `large`"), "{error}");
-    assert_eq!(call::<Vec<String>>(&mut connect(cluster.standalone_addr(2)), "KEYS *"), ["small"]);
+    assert_eq!(connect(cluster.standalone_addr(2)).run_ok("KEYS *").texts(), ["small"]);
 }
 
 #[derive(PartialEq)]

@@ -4,10 +4,10 @@ use test_support::hosts::{Hosts, PASSWORD};
 
 use super::*;
 use crate::support::cluster::Cluster;
+use crate::support::node::retry_at;
 
 fn acl(node: SocketAddr, line: &str) {
-    let words = Vec::from_iter(["ACL"].into_iter().chain(line.split(' ')));
-    wait_for(line, || ask(node, &words).is_ok_and(|it| !matches!(it, Reply::Error(_))));
+    retry_at(node, &format!("ACL {line}"));
 }
 
 fn users_in(file: &Path) -> Vec<&'static str> {
@@ -17,14 +17,9 @@ fn users_in(file: &Path) -> Vec<&'static str> {
 
 #[test]
 fn a_node_that_is_cut_off_does_not_supply_the_users() {
-    if let Some(status) = Hosts::rerun() {
-        assert!(status.success(), "{status}");
-    }
-    let Some(hosts) = Hosts::of_this_process() else { return };
-    let (mut cluster, site) = (Cluster::prepare("cut-off-users"), Site::new());
-    (cluster.layout.peers, cluster.layout.clients) = (Hosts::peers(), Hosts::clients());
-    (cluster.hosts, cluster.layout.groups) = (Some(hosts.clone()), 2);
-    cluster.start_all();
+    let Some(hosts) = Hosts::enter() else { return };
+    let cluster = Cluster::prepare("cut-off-users").with_hosts().with_groups(2).started();
+    let site = Site::new();
     let tool = |line: &str| {
         let mut command = flaredb_in(site.dir.path());
         command.args(line.split(' ')).arg(format!("--at={}", cluster.client(2)));

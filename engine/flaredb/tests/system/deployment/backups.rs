@@ -6,11 +6,13 @@ use std::process::Stdio;
 use std::time::{Instant, UNIX_EPOCH};
 
 use test_support::ports;
+use test_support::resp::text;
 
 use super::*;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::info_number;
+use crate::support::files::files_of_type;
+use crate::support::node::{info_number, metric};
 
 fn now() -> u64 {
     UNIX_EPOCH.elapsed().unwrap().as_secs()
@@ -18,14 +20,11 @@ fn now() -> u64 {
 
 /// Returns the finished backups, oldest first.
 fn backups(dir: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    let mut paths = Vec::from_iter(paths.filter(|path| path.extension().unwrap() == "rdb"));
-    paths.sort();
-    paths
+    files_of_type(dir, "rdb")
 }
 
 fn add_user(node: SocketAddr) {
-    let mut client = Connection::open(node, TIMEOUT).unwrap();
+    let mut client = connect(node);
     assert_eq!(client.retry(&["ACL", "SETUSER", "app", "on"]), text("OK"));
 }
 
@@ -44,14 +43,14 @@ fn a_node_backs_up_the_cluster_through_a_split_and_a_failure() {
     cluster.wait_until_ready();
     let mut client = ClusterClient::new(&cluster.layout.clients);
     for key in 0..50 {
-        assert_eq!(client.read(&["SET", &key.to_string(), "v"], TIMEOUT), text("OK"));
+        assert_eq!(client.retry(&["SET", &key.to_string(), "v"]), text("OK"));
     }
     await_backup_after(cluster.client(1), 0);
     let first = backups(&site.path("backups")).remove(0);
     add_user(cluster.client(2));
     cluster.admin(2, "group split 1").unwrap();
     cluster.kill(3);
-    assert_eq!(client.read(&["SET", "last", "v"], TIMEOUT), text("OK"));
+    assert_eq!(client.retry(&["SET", "last", "v"]), text("OK"));
     await_backup_after(cluster.client(1), now());
     wait_for("the first backup is deleted", || !first.exists());
     cluster.process(1).terminate();
@@ -73,8 +72,8 @@ fn failures_are_reported_and_a_restart_keeps_the_schedule() {
     node.wait_for_output("scheduled backup failed");
     shows(site.call("INFO persistence").text(), "rdb_last_bgsave_status:err");
     shows(site.call("INFO persistence").text(), "rdb_last_save_time:0");
-    assert!(!get(http, "/metrics", "").contains("flaredb_backup_failures_total 0"));
-    shows(&get(http, "/metrics", ""), "flaredb_backup_interval_seconds 86400");
+    assert!(metric(http, "backup_failures_total") > Some(0));
+    assert_eq!(metric(http, "backup_interval_seconds"), Some(86400));
 
     fs::remove_file(site.path("backups")).unwrap();
     await_backup_after(site.client, 0);
@@ -166,7 +165,7 @@ fn the_schedule_saves_the_keys_while_the_home_of_the_users_has_no_quorum() {
     cluster.admin(1, "group merge 1 2").unwrap();
     cluster.admin(1, "group remove-replica 1 2").unwrap();
     let mut client = ClusterClient::new(&cluster.layout.clients);
-    assert_eq!(client.read(&["SET", "key", "saved"], TIMEOUT), text("OK"));
+    assert_eq!(client.retry(&["SET", "key", "saved"]), text("OK"));
     cluster.process(1).terminate();
     let mut command = cluster.command(1);
     command.args(["--backup-interval", "2s", "--backup-keep", "1", "--backup-dir"]).arg(&dir);

@@ -3,12 +3,10 @@
 use std::io::Write as _;
 use std::process::Stdio;
 
-use test_support::ports;
+use test_support::resp::{Redis, command, text};
 
 use super::*;
-use crate::support;
 use crate::support::node::info_number;
-use crate::support::resp::command;
 
 /// Has every type, a consumer group, another database, a function library and a module's value.
 const MIXED: &[u8] = include_bytes!("../../rdb/redis-8.8.rdb");
@@ -23,7 +21,7 @@ fn restore(site: &Site, source: &str, dump: &[u8], flags: &[&str]) -> (i32, Stri
     // It need not read all of its input.
     let _ = child.stdin.take().unwrap().write_all(dump);
     let output = child.wait_with_output().unwrap();
-    (output.status.code().unwrap(), support::tools::text(&output))
+    (output.status.code().unwrap(), tools::text(&output))
 }
 
 #[test]
@@ -125,12 +123,10 @@ fn restore_predicts_the_memory_of_every_type_to_within_five_percent() {
             };
             for (name, rest) in commands.split(';').filter_map(|line| line.split_once(' ')) {
                 let words = Vec::from_iter(rest.split(' ').map(expand));
-                let words = [name].into_iter().chain(words.iter().map(String::as_str));
-                lines.push(command(&Vec::from_iter(words)));
+                lines.push(format!("{name} {}", words.join(" ")));
             }
         }
-        connection.send(&lines.concat()).unwrap();
-        lines.iter().for_each(|_| drop(connection.receive().unwrap()));
+        connection.pipeline(&lines);
         let (code, output) =
             run(flaredb_in(site.dir.path()).args(["backup", "--at", &at, "b.rdb"]));
         assert_eq!(code, 0, "{output}");
@@ -184,25 +180,16 @@ fn restore_reads_old_versions_and_one_database_on_request() {
 
 /// Starts `server` on the site's `dump.rdb`. Returns the replies to `commands` if the file loads.
 fn load(site: &Site, server: &Path, commands: &[&[&str]]) -> Option<Vec<Reply>> {
-    let (address, mut command) = (ports::address(), Command::new(server));
-    command.args(["--bind", "127.0.0.1", "--save", "", "--port", &address.port().to_string()]);
-    command.current_dir(site.dir.path());
-    let mut process = Process::spawn(command, &site.path("server.log"));
-    wait_for("the server loads the file or exits", || {
-        !process.is_running() || ask(address, &["PING"]).is_ok_and(|reply| reply == text("PONG"))
-    });
-    process.is_running().then(|| commands.iter().map(|c| ask(address, c).unwrap()).collect())
+    let mut redis = Redis::start_program(server, "");
+    fs::copy(site.path("dump.rdb"), redis.dump_file()).unwrap();
+    redis.try_restart().then(|| commands.iter().map(|c| ask(redis.address(), c).unwrap()).collect())
 }
 
-/// `RDB_SERVERS` lists Redis and Valkey programs, separated by colons. Default: `redis-server`.
 #[test]
 fn backups_load_in_the_servers_that_they_name() {
     let site = Site::new();
     let _node = site.start(flaredb(), "");
-    let servers: Vec<PathBuf> = match std::env::var_os("RDB_SERVERS") {
-        Some(list) => std::env::split_paths(&list).collect(),
-        None => support::tools::find("redis-server").into_iter().collect(),
-    };
+    let servers = tools::rdb_servers();
     let expiry: &[&str] = &["HPEXPIRETIME", "h", "FIELDS", "2", "a", "b"];
     let expected = Reply::List(vec![Reply::Integer(33_000_000_000_000), Reply::Integer(-1)]);
     site.call("HSET h a 1 b 2");

@@ -1,6 +1,7 @@
 //! Disks with large sectors, and restarts on full disks.
 
 use test_support::disks::{Disk, Format};
+use test_support::resp::text;
 
 use super::*;
 

@@ -5,9 +5,11 @@ use std::os::unix::net::UnixDatagram;
 
 use test_support::ports;
 use test_support::process::memory_bytes;
+use test_support::resp::text;
 use test_support::restrictions::{IO_URING_CALLS, check_unit, deny, on_ext4, with_file_limit};
 
 use super::*;
+use crate::support::node::metric;
 
 fn allowed_cpus(task: &Path) -> String {
     let status = fs::read_to_string(task.join("status")).unwrap();
@@ -216,7 +218,5 @@ fn the_limit_of_the_cgroup_is_reported_and_refuses_no_write() {
     let (code, status) = run(flaredb().args(["status", "--at", &http.to_string()]));
     assert_eq!(code, 1, "{status}");
     shows(&status, "(the cgroup's limit)");
-    let metrics = get(http, "/metrics", "");
-    let percent = metrics.lines().find_map(|it| it.strip_prefix("flaredb_memory_used_percent "));
-    assert!(percent.unwrap().parse::<u64>().unwrap() > 100, "{percent:?}");
+    assert!(metric(http, "memory_used_percent") > Some(100));
 }

@@ -1,10 +1,10 @@
 //! Freed memory returns to the system.
 
 use test_support::process::memory_bytes;
+use test_support::resp::command;
 use test_support::settings::scaled;
 
 use super::*;
-use crate::support::resp::command;
 
 #[test]
 fn the_memory_of_scattered_deletions_returns_to_the_system() {

@@ -4,6 +4,7 @@
 //! case with values of megabytes.
 
 use test_support::ports;
+use test_support::resp::text;
 use test_support::settings::{scaled, seed};
 
 use super::*;
@@ -76,7 +77,7 @@ impl Generator {
     fn write(&mut self, client: &mut Connection, line: &str) {
         for round in 0..if line.contains("MANY") { 7 } else { 1 } {
             let words = Vec::from_iter(line.split(' ').flat_map(|it| self.expand(it, round)));
-            let reply = call(client, &words);
+            let reply = client.call(&words).unwrap();
             assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
         }
     }
@@ -102,8 +103,7 @@ impl Generator {
     /// Adds users with the longest name, the most rules and the longest rules.
     fn users(&mut self, client: &mut Connection) {
         let set = |client: &mut Connection, line: String| {
-            let words = Vec::from_iter(["ACL", "SETUSER"].into_iter().chain(line.split(' ')));
-            assert_eq!(client.call(&words).unwrap(), text("OK"), "{line:.20}");
+            assert_eq!(client.run(&format!("ACL SETUSER {line}")), text("OK"), "{line:.20}");
         };
         let pattern = |length: usize| "p".repeat(length.min(self.value_max - 1));
         set(client, format!("{} on >secret ( +get ~{} )", "n".repeat(1024), pattern(2000)));
@@ -114,10 +114,6 @@ impl Generator {
             set(client, format!("many on{}", " (&* +@all)".repeat(2046)));
         }
     }
-}
-
-fn call(client: &mut Connection, words: &[String]) -> Reply {
-    client.call(&Vec::from_iter(words.iter().map(String::as_str))).unwrap()
 }
 
 fn round_trip(value_max: usize, entry_max: usize, cases: impl Iterator<Item = usize>) {
@@ -131,7 +127,7 @@ fn round_trip(value_max: usize, entry_max: usize, cases: impl Iterator<Item = us
              tuning.databases = 16383",
             4 * entry_max
         );
-        (site.start(flaredb(), &settings), Connection::open(standalone, TIMEOUT).unwrap())
+        (site.start(flaredb(), &settings), connect(standalone))
     });
     let keys = Vec::from_iter(cases.map(|case| (case, generator.key(&mut from, case))));
     generator.users(&mut from);
@@ -143,7 +139,7 @@ fn round_trip(value_max: usize, entry_max: usize, cases: impl Iterator<Item = us
     }
     for (case, reads) in keys {
         for words in reads {
-            let [saved, restored] = [&mut from, &mut to].map(|client| call(client, &words));
+            let [saved, restored] = [&mut from, &mut to].map(|client| client.call(&words).unwrap());
             assert!(!matches!(saved, Reply::Error(_) | Reply::Nil), "{}: {saved:?}", words[0]);
             assert!(saved == restored, "seed {seed}: {} differs after {}", words[0], CASES[case].0);
         }

@@ -4,11 +4,12 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use test_support::certs::Authority;
 use test_support::ports;
+use test_support::resp::text;
 
 use super::*;
-use crate::support;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
+use crate::support::node::http_get;
 
 /// Runs `generate certs` for `node.toml` in `dir`.
 fn generate(dir: &Path, flags: &[&str]) -> (i32, String) {
@@ -38,14 +39,14 @@ fn a_running_cluster_turns_tls_on_node_by_node() {
             start(&mut cluster, node, optional);
             // Every replica must be current, so all pairs of nodes are connected.
             let key = format!("{round}-{node}");
-            assert_eq!(client.read(&["SET", &key, "v"], TIMEOUT), text("OK"));
+            assert_eq!(client.retry(&["SET", &key, "v"]), text("OK"));
             for other in 1..=3 {
                 let words = format!("node safe-to-stop {other}");
                 wait_for(&words, || cluster.admin(node, &words).is_ok());
             }
         }
     }
-    assert_eq!(client.read(&["GET", "0-1"], TIMEOUT), text("v"));
+    assert_eq!(client.retry(&["GET", "0-1"]), text("v"));
 
     // A node with a member's ID but without its certificate is now refused.
     cluster.process(1).terminate();
@@ -113,9 +114,9 @@ fn a_peer_port_without_tls_is_reported_unless_it_is_local() {
     let (site, mut command) = (Site::new(), Command::new("unshare"));
     command.args(["--net", "sh", "-c", script, PROGRAM]);
     let settings = format!("http = '127.0.0.1:9700'\nlisten_peer = '0.0.0.0:{}'", site.peer.port());
-    let output = support::tools::run(&mut site.command(command, &settings), "", TIMEOUT);
-    shows(&support::tools::text(&output), "does not require TLS: anyone who can reach it");
-    shows(&support::tools::text(&output), "nodes whose peer port does not require TLS: 1");
+    let output = tools::run(&mut site.command(command, &settings), "", TIMEOUT);
+    shows(&tools::text(&output), "does not require TLS: anyone who can reach it");
+    shows(&tools::text(&output), "nodes whose peer port does not require TLS: 1");
 }
 
 #[test]
@@ -127,20 +128,19 @@ fn the_http_port_needs_its_password_and_tls_except_for_probes() {
         command.args(["status", "--at", &http.to_string()]).args(flags);
         run(command.env("FLAREDB_HTTP_PASSWORD", password)).1
     };
-    let assert_codes = |headers: &str, code: &str| {
-        for path in ["/", "/metrics", "/v1/state"] {
-            shows(&get(http, path, headers), code);
-        }
-        shows(&get(http, "/livez", headers), "200 OK");
-        wait_for("readiness", || get(http, "/readyz", headers).contains("200 OK"));
+    let assert_codes = |headers: &str, code: u16| {
+        let status = |path| http_get(http, path, headers).unwrap().0;
+        assert_eq!(["/", "/metrics", "/v1/state"].map(status), [code; 3]);
+        assert_eq!(status("/livez"), 200);
+        wait_for("readiness", || status("/readyz") == 200);
     };
     let bearer = "Authorization: Bearer pass:word\r\nHost: db.example\r\n";
 
     let mut node = site.start(flaredb(), &settings);
     for wrong in ["", "Authorization: Bearer pass\r\n", "Authorization: Basic ?\r\n"] {
-        assert_codes(wrong, "401 Unauthorized");
+        assert_codes(wrong, 401);
     }
-    assert_codes(bearer, "200 OK");
+    assert_codes(bearer, 200);
     shows(&status("wrong", &[]), "FLAREDB_HTTP_PASSWORD");
     shows(&status("pass:word", &[]), "1 of 1 nodes reachable");
     node.terminate();
@@ -148,7 +148,7 @@ fn the_http_port_needs_its_password_and_tls_except_for_probes() {
     assert_eq!(generate(site.dir.path(), &[]).0, 0);
     let tls = "http_tls = { cert = 'certs/node-1.pem', key = 'certs/node-1.key' }";
     let _node = site.start(flaredb_in(site.dir.path()), &(settings + tls));
-    assert_codes(bearer, "403 Forbidden");
+    assert_codes(bearer, 403);
     shows(&status("pass:word", &[]), "--cacert");
     shows(&status("wrong", &["--cacert", "certs/ca.pem"]), "FLAREDB_HTTP_PASSWORD");
     shows(&status("pass:word", &["--cacert", "certs/ca.pem"]), "1 of 1 nodes reachable");

@@ -1,6 +1,7 @@
 //! Settings as other tools and habits write them.
 
 use test_support::ports;
+use test_support::resp::text;
 
 use super::*;
 

@@ -1,12 +1,14 @@
 //! The log and the clients learn why a cluster does not serve.
 
+use test_support::disks::Format;
+use test_support::resp::{Connection, command};
+
 use super::*;
-use crate::support::resp::{Connection, command};
 
 #[test]
 fn dead_nodes_and_lost_quorums_are_named() {
     let mut nodes = Monitored::start(Cluster::prepare("dead"), &[]);
-    let key = nodes.key_of(4);
+    let key = nodes.cluster.key_of(4);
     nodes.wait_until_quiesced();
     // A frozen process keeps its connections open for a while.
     nodes.cluster.process(3).pause();
@@ -28,21 +30,18 @@ fn dead_nodes_and_lost_quorums_are_named() {
 /// Fills the disk of the nodes from `first` on, and writes to a group that node 1 leads.
 fn fill_disks(name: &str, first: usize, warning: &str) {
     let folder = test_support::temp_dir();
-    let disk = match Disk::mount(folder.path(), "disk", 160 << 20) {
-        Ok(disk) => disk,
-        Err(why) => return test_support::skip(format!("cannot mount a small disk: {why}")),
-    };
+    let Some(disk) = Disk::formatted(Format::Ext4, folder.path(), 160 << 20) else { return };
     let mut cluster = Cluster::prepare(name);
     // One group stays with its leader.
     (cluster.layout.groups, cluster.layout.segment_bytes) = (1, Some(1 << 20));
     cluster.layout.snapshot_log_bytes = 1 << 30;
-    let mut nodes = Monitored::start_on_disk(cluster, &disk, first);
+    let mut nodes = Monitored::start(cluster.with_shared_disk(&disk, first), &[]);
     nodes.cluster.admin(1, "group transfer 1 1").unwrap();
     disk.fill();
     let (write, mut waiting) = (command(&["SET", "key", &"v".repeat(100_000)]), Vec::new());
     let mut refusal = |nodes: &Monitored| {
         // A write that is in the log when the disks fill up waits for space.
-        let leader = nodes.cluster.groups(1).unwrap()[&1].leader.max(1) as usize;
+        let leader = nodes.cluster.leader(1);
         let client = nodes.cluster.client(leader);
         let mut connection = Connection::open(client, Duration::from_millis(300)).unwrap();
         let reply = connection.send(&write).and_then(|()| connection.receive());

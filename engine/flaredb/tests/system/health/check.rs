@@ -10,6 +10,7 @@ use flaredb::slots::SlotMap;
 use wal::snapshot::{FileReader, FileWriter};
 
 use super::*;
+use crate::support::node::attribute;
 
 /// Changes a value in the newest snapshot of a group. All checksums of the file remain valid.
 fn falsify_snapshot(core: &Path, group: GroupId, mut kv: Kv, key: &str) {
@@ -44,7 +45,7 @@ fn falsify_snapshot(core: &Path, group: GroupId, mut kv: Kv, key: &str) {
 #[test]
 fn check_names_the_replica_that_differs() {
     let mut nodes = Monitored::start(Cluster::prepare("check"), &[]);
-    let key = nodes.key_of(4);
+    let key = nodes.cluster.key_of(4);
     nodes.write(&["SET", &key, "right"]);
     nodes.write(&["HSET", "hash", "field", "value"]);
     nodes.write(&["MSET", "a", "1", "b", "2"]);
@@ -54,7 +55,7 @@ fn check_names_the_replica_that_differs() {
     nodes.cluster.admin(2, "check").unwrap();
 
     let me = ask(nodes.cluster.client(3), &["FLARE.ADMIN", "ME"]).unwrap();
-    let id = me.text().split(' ').find_map(|word| word.strip_prefix("cluster=")).unwrap();
+    let id = attribute(me.text(), ' ', "cluster").unwrap();
     let kv = Kv::for_group(GroupId(4), SlotMap::new(6), u128::from_str_radix(id, 16).unwrap());
     nodes.cluster.kill(3);
     let unreachable = "group 4: node 3 was not checked: it is unreachable";

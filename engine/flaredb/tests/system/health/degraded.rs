@@ -1,48 +1,43 @@
 //! Nodes that are slow or half reachable lose their leaders, and are reported.
 
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
 use test_support::certs::peer_settings;
 use test_support::hanging_disk::HangingDisk;
-use test_support::hosts::{Hosts, PASSWORD};
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::hosts::Hosts;
+use test_support::resp::{Connection, Reply, connect};
+use test_support::wait::wait_for;
 
-use super::{Monitored, repeating, wait_for_text};
+use super::{Monitored, wait_for_text};
+use crate::support::background::repeating;
 use crate::support::cluster::Cluster;
-use crate::support::resp::{Connection, Reply};
 
 /// Longer than the balancer waits before it gives leaders to a node.
 const BALANCER_DELAY: Duration = Duration::from_secs(5);
 const MSET: [&str; 13] = ["MSET", "a", "1", "b", "1", "c", "1", "d", "1", "e", "1", "f", "1"];
 
-fn prepare(hosts: Option<&Hosts>) -> Cluster {
-    let mut cluster = Cluster::prepare("degraded");
-    (cluster.layout.segment_bytes, cluster.layout.snapshot_log_bytes) = (Some(4 << 20), 1 << 20);
-    if hosts.is_some() {
-        cluster.hosts = hosts.cloned();
-        (cluster.layout.peers, cluster.layout.clients) = (Hosts::peers(), Hosts::clients());
-    }
-    cluster.with_standalone()
+fn prepare() -> Cluster {
+    let mut cluster = Cluster::prepare_small("degraded").with_hosts().with_standalone();
+    cluster.layout.snapshot_log_bytes = 1 << 20;
+    cluster
 }
 
 /// Node 3 has the disk. Bind it after the nodes, so that it is dropped first.
 fn start_with_disk() -> Option<(Monitored, HangingDisk)> {
-    let cluster = prepare(None);
+    let cluster = prepare();
     let disk = HangingDisk::mount(&cluster.data(3))?;
     Some((Monitored::start(cluster, &[]), disk))
 }
 
 impl Monitored {
     fn connect(&self, node: usize) -> Connection {
-        Connection::open(self.cluster.standalone_addr(node), TIMEOUT).unwrap()
+        connect(self.cluster.standalone_addr(node))
     }
 
     /// The number of groups that each node leads, as node 1 sees it.
-    fn leaders(&self) -> [usize; 3] {
-        let groups = self.cluster.groups(1).unwrap_or_default();
-        [1, 2, 3].map(|node| groups.values().filter(|group| group.leader == node).count())
+    fn leaders(&self) -> Vec<usize> {
+        self.cluster.leader_counts(&[1, 2, 3])
     }
 
     /// Runs `work` while clients of nodes 1 and 2 write across groups. None may get an error.
@@ -71,7 +66,7 @@ impl Monitored {
 #[test]
 fn every_node_serves_every_key_while_one_link_is_cut() {
     let Some(hosts) = Hosts::enter() else { return };
-    let (mut cluster, directory) = (prepare(Some(&hosts)), test_support::temp_dir());
+    let (mut cluster, directory) = (prepare(), test_support::temp_dir());
     (cluster.layout.cores, cluster.layout.settings) = (2, peer_settings(directory.path()).into());
     let mut nodes = Monitored::start(cluster, &[]);
     hosts.cut(1, 2);
@@ -94,11 +89,8 @@ fn every_node_serves_every_key_while_one_link_is_cut() {
     nodes.cluster.layout.cores = 3;
     nodes.start_node(2);
     wait_for_text(&relayed, || nodes.status(3).err().unwrap_or_default());
-    let at = nodes.cluster.client(1).to_string();
-    let mut split = Command::new(&nodes.cluster.program);
-    split.args(["admin", "--at", &at, "group", "split", "1"]).env("FLAREDB_PASSWORD", PASSWORD);
     nodes.wait_until_ready(2);
-    test_support::process::run(&mut split);
+    nodes.cluster.admin(1, "group split 1").unwrap();
     assert_eq!(nodes.connect(2).retry(&["DBSIZE"]), Reply::Integer(6));
     nodes.without_errors(|| {
         hosts.heal();
@@ -109,7 +101,7 @@ fn every_node_serves_every_key_while_one_link_is_cut() {
 #[test]
 fn leaders_leave_a_node_that_loses_packets() {
     let Some(hosts) = Hosts::enter() else { return };
-    let nodes = Monitored::start(prepare(Some(&hosts)), &[]);
+    let nodes = Monitored::start(prepare(), &[]);
     hosts.lose_packets(3);
     nodes.assert_leaders_leave_node_3("packet loss");
     nodes.without_errors(|| wait_for("balancers drop it", || nodes.get(3, "/servingz").0 == 503));

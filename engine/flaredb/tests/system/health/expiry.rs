@@ -1,7 +1,8 @@
 //! Leaders remove expired data from groups that get no requests.
 
+use test_support::resp::connect;
+
 use super::*;
-use crate::support::resp::Connection;
 
 /// Waits, without a request to any group, until these nodes hold almost no data.
 fn wait_until_freed(nodes: &Monitored, which: &[usize]) {
@@ -14,9 +15,10 @@ fn wait_until_freed(nodes: &Monitored, which: &[usize]) {
 fn expired_keys_of_one_group_do_not_keep_the_memory_full() {
     let limit = [("FLAREDB_MEMORY_BYTES_MAX", "500000")];
     let nodes = Monitored::start(Cluster::prepare("expiry"), &limit);
-    let (tag, other, value) = (nodes.key_of(1), nodes.key_of(2), "v".repeat(100_000));
+    let (tag, other, value) =
+        (nodes.cluster.key_of(1), nodes.cluster.key_of(2), "v".repeat(100_000));
     let at_leader = |group: u64, words: &[&str]| {
-        let leader = nodes.cluster.groups(1).unwrap()[&group].leader.max(1) as usize;
+        let leader = nodes.cluster.leader(group);
         ask(nodes.cluster.client(leader), words).unwrap_or(Reply::Nil)
     };
     let mut number = 0;
@@ -33,20 +35,20 @@ fn expired_keys_of_one_group_do_not_keep_the_memory_full() {
 #[test]
 fn keys_and_fields_expire_after_a_restart_and_under_a_new_leader() {
     let mut nodes = Monitored::start(Cluster::prepare("expiry-failover"), &[]);
-    let (key, hash, value) = (nodes.key_of(1), nodes.key_of(2), "v".repeat(50_000));
+    let (key, hash, value) = (nodes.cluster.key_of(1), nodes.cluster.key_of(2), "v".repeat(50_000));
     let write = |nodes: &Monitored| {
         nodes.write(&["HSET", &hash, "kept", "v"]);
         nodes.write(&["HSETEX", &hash, "PX", "1500", "FIELDS", "1", "field", &value]);
         nodes.write(&["SET", &key, &value, "PX", "1500"]);
     };
     write(&nodes);
-    (1..=3).for_each(|node| nodes.cluster.kill(node));
+    nodes.cluster.kill_all();
     (1..=3).for_each(|node| nodes.start_node(node));
     (1..=3).for_each(|node| nodes.wait_until_ready(node));
     wait_until_freed(&nodes, &[1, 2, 3]);
 
     write(&nodes);
-    let leader = nodes.cluster.groups(1).unwrap()[&1].leader.max(1) as usize;
+    let leader = nodes.cluster.leader(1);
     nodes.cluster.kill(leader);
     wait_until_freed(&nodes, &Vec::from_iter((1..=3).filter(|node| *node != leader)));
     assert_eq!(nodes.write(&["HLEN", &hash]).integer(), 1);
@@ -55,14 +57,8 @@ fn keys_and_fields_expire_after_a_restart_and_under_a_new_leader() {
 /// One entry does not free a large hash.
 #[test]
 fn a_node_without_peers_frees_a_large_expired_hash() {
-    let mut cluster = Cluster::prepare("expiry-alone");
-    cluster.layout.peers.truncate(1);
-    cluster.layout.clients.truncate(1);
-    let environment = vec![("FLAREDB_REPLICAS", "1")];
-    let mut nodes = Monitored { cluster, http: addresses(1), environment };
-    nodes.start_node(1);
-    nodes.wait_until_ready(1);
-    let mut client = Connection::open(nodes.cluster.client(1), TIMEOUT).unwrap();
+    let nodes = Monitored::start_single(Cluster::prepare("expiry-alone"));
+    let mut client = connect(nodes.cluster.client(1));
     let fields: Vec<_> = (0..6000).map(|number| number.to_string()).collect();
     let words: Vec<_> =
         ["HSET", "hash"].into_iter().chain(fields.iter().map(String::as_str)).collect();

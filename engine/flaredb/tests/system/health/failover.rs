@@ -8,18 +8,16 @@ use std::thread;
 use serde_json::Value;
 use test_support::ports::addresses;
 use test_support::process::Process;
+use test_support::resp::{Connection, Reply, ask, command, connect};
 use test_support::wait::{TIMEOUT, wait_for};
 
-use super::{Monitored, repeating, wait_for_text};
+use super::{Monitored, wait_for_text};
+use crate::support::background::repeating;
 use crate::support::cluster::Cluster;
-use crate::support::node::ask;
-use crate::support::resp::{Connection, Reply, command};
 use crate::support::tools;
 
 fn prepare() -> Cluster {
-    let mut cluster = Cluster::prepare("failover").with_standalone();
-    cluster.layout.segment_bytes = Some(4 << 20);
-    cluster
+    Cluster::prepare_small("failover").with_standalone()
 }
 
 /// Nodes 1 and 2 are in zone `a`.
@@ -36,7 +34,7 @@ fn start_five() -> Monitored {
 
 /// Increments two keys until the connection closes, and returns the number of replies.
 fn count_until_closed(addr: SocketAddr, client: usize) -> i64 {
-    let mut connection = Connection::open(addr, TIMEOUT).unwrap();
+    let mut connection = connect(addr);
     let (key, other) = (format!("count{client}"), format!("other{client}"));
     let script = "redis.call('INCR', KEYS[2]) return redis.call('INCR', KEYS[1])";
     let words: &[&str] = match client % 2 {
@@ -73,33 +71,28 @@ fn after_sigterm_each_command_is_served_or_not_taken() {
 }
 
 /// Runs a client that kills the node that it has been given, and must then write again.
-fn survives_with_sentinel(mut client: Command, script: &str) {
-    let mut cluster = prepare();
-    cluster.start_all();
+fn survives_with_sentinel(mut client: Command) {
+    let mut cluster = prepare().started();
     let sentinel = |words: &[&str]| ask(cluster.standalone_addr(1), words).unwrap();
     wait_for("it knows the others", || {
         sentinel(&["SENTINEL", "SENTINELS", "mymaster"]).list().len() == 2
     });
     assert_eq!(sentinel(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "other"]), Reply::Nil);
-    client.arg(format!("{}/tests/libraries/sentinel/{script}", env!("CARGO_MANIFEST_DIR")));
     client.args(cluster.layout.standalone.iter().map(|addr| addr.port().to_string()));
-    let output = tools::run(&mut client, "", TIMEOUT);
-    assert!(output.status.success(), "{}", tools::text(&output));
+    tools::try_run(&mut client, "").unwrap();
     assert_eq!((1..=3).filter(|node| cluster.process(*node).is_running()).count(), 2);
 }
 
 #[test]
 fn redis_py_with_sentinel_survives_the_loss_of_its_node() {
-    let Some(python) = tools::python_with_redis() else { return };
-    survives_with_sentinel(Command::new(python), "client.py");
+    let Some(client) = tools::redis_py("libraries/sentinel/client.py") else { return };
+    survives_with_sentinel(client);
 }
 
 #[test]
 fn ioredis_with_sentinel_survives_the_loss_of_its_node() {
-    let Some((node, modules)) = tools::node_with_ioredis() else { return };
-    let mut client = Command::new(node);
-    client.env("NODE_PATH", modules);
-    survives_with_sentinel(client, "client.js");
+    let Some(client) = tools::ioredis("libraries/sentinel/client.js") else { return };
+    survives_with_sentinel(client);
 }
 
 #[test]
@@ -122,7 +115,7 @@ fn haproxy_keeps_three_of_five_nodes_although_a_group_has_no_quorum() {
     let state: Value = serde_json::from_str(&nodes.get(1, "/v1/state").1).unwrap();
     let mut groups = state["groups"].as_array().unwrap().iter();
     let spared = groups.find(|group| !group["voters"].as_array().unwrap().contains(&5.into()));
-    let key = nodes.key_of(spared.unwrap()["id"].as_u64().unwrap());
+    let key = nodes.cluster.key_of(spared.unwrap()["id"].as_u64().unwrap());
     for node in [4, 5] {
         nodes.cluster.kill(node);
     }
@@ -132,7 +125,7 @@ fn haproxy_keeps_three_of_five_nodes_although_a_group_has_no_quorum() {
     wait_for("no node is ready", || (1..=3).all(|node| nodes.get(node, "/readyz").0 == 503));
     for node in 1..=3 {
         assert_eq!(nodes.get(node, "/servingz").0, 200);
-        let mut client = Connection::open(front, TIMEOUT).unwrap();
+        let mut client = connect(front);
         assert_eq!(client.call(&["INCR", &key]).unwrap().integer(), node as i64);
     }
     (2..=3).for_each(|node| nodes.cluster.kill(node));
@@ -164,10 +157,9 @@ fn one_node_shows_all_nodes_and_their_busiest_keys() {
 
 #[test]
 fn client_list_shows_unread_replies_and_an_open_transaction() {
-    let mut cluster = prepare();
-    cluster.start_all();
+    let cluster = prepare().started();
     let addr = cluster.standalone_addr(1);
-    let [mut reader, mut writer] = [(); 2].map(|()| Connection::open(addr, TIMEOUT).unwrap());
+    let [mut reader, mut writer] = [(); 2].map(|()| connect(addr));
     for words in
         [&["SET", "k", &"v".repeat(500_000)][..], &["WATCH", "k"], &["MULTI"], &["DEL", "k"]]
     {
@@ -183,7 +175,7 @@ fn client_list_shows_unread_replies_and_an_open_transaction() {
         line.split_once(" omem=")?.1.split(' ').next()?.parse::<u64>().ok()
     };
     wait_for("the replies count", || omem("get") > Some(250_000));
-    let mut subscriber = Connection::open(addr, TIMEOUT).unwrap();
+    let mut subscriber = connect(addr);
     subscriber.call(&["SUBSCRIBE", "news"]).unwrap();
     (0..50).for_each(|_| drop(ask(addr, &["PUBLISH", "news", &"m".repeat(500_000)]).unwrap()));
     wait_for("the messages count", || omem("subscribe") > Some(10_000_000));

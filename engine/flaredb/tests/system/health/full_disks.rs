@@ -1,25 +1,20 @@
 //! With full disks, every request gets a reply and backups work.
 
+use test_support::disks::Format;
+use test_support::resp::{Connection, command};
+
 use super::*;
-use crate::support::resp::{Connection, command};
 
 /// Longer than any deadline of a request.
 const REPLY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-fn leader_of(nodes: &Monitored, group: u64) -> usize {
-    nodes.cluster.groups(1).unwrap()[&group].leader.max(1) as usize
-}
-
 /// Fills the disk of the nodes from `first` on.
 fn fill_and_back_up(name: &str, first: usize, is_standalone: bool) {
     let folder = test_support::temp_dir();
-    let disk = match Disk::mount(folder.path(), "disk", 160 << 20) {
-        Ok(disk) => disk,
-        Err(why) => return test_support::skip(format!("cannot mount a small disk: {why}")),
-    };
+    let Some(disk) = Disk::formatted(Format::Ext4, folder.path(), 160 << 20) else { return };
     let mut cluster = Cluster::prepare(name).with_standalone();
     (cluster.layout.groups, cluster.layout.segment_bytes) = (1, Some(1 << 20));
-    let nodes = Monitored::start_on_disk(cluster, &disk, first);
+    let nodes = Monitored::start(cluster.with_shared_disk(&disk, first), &[]);
     nodes.cluster.admin(1, "group transfer 1 1").unwrap();
     // The first value causes a snapshot, so that a backup needs both that and the log.
     let value = "v".repeat(100_000);
@@ -36,7 +31,7 @@ fn fill_and_back_up(name: &str, first: usize, is_standalone: bool) {
     let mut acknowledged = 0;
     let uncertain = wait_for("a write is stalled", || {
         let port = if is_standalone { Cluster::standalone_addr } else { Cluster::client };
-        let addr = port(&nodes.cluster, leader_of(&nodes, 1));
+        let addr = port(&nodes.cluster, nodes.cluster.leader(1));
         let mut connection = Connection::open(addr, REPLY_TIMEOUT).unwrap();
         connection.send(&pipeline).unwrap();
         let replies = [(); 3].map(|()| connection.receive().expect("a reply to each request"));
@@ -48,18 +43,16 @@ fn fill_and_back_up(name: &str, first: usize, is_standalone: bool) {
     });
     println!("{uncertain}");
 
-    let mut target = Cluster::prepare(&format!("{name}-restored"));
-    target.layout.groups = 1;
-    target.start_all();
+    let target = Cluster::prepare(&format!("{name}-restored")).with_groups(1).started();
     let mut restored = ClusterClient::new(&target.layout.clients);
     let (file, at) = (folder.path().join("backup.rdb"), nodes.cluster.client(1).to_string());
     let file = file.to_str().unwrap();
     for mode in [&[][..], &["--per-group"]] {
         flaredb(&[&["backup", file, "--at", &at, "--timeout", "20s"], mode].concat()).unwrap();
         flaredb(&["restore", file, "--at", &target.client(1).to_string()]).unwrap();
-        assert_eq!(restored.read(&["GETDEL", "large"], TIMEOUT).text(), value);
-        assert!(restored.read(&["STRLEN", "{a}log"], TIMEOUT).integer() >= acknowledged);
-        restored.read(&["DEL", "{a}log", "{a}large"], TIMEOUT);
+        assert_eq!(restored.retry(&["GETDEL", "large"]).text(), value);
+        assert!(restored.retry(&["STRLEN", "{a}log"]).integer() >= acknowledged);
+        restored.retry(&["DEL", "{a}log", "{a}large"]);
     }
     disk.empty();
     assert_eq!(nodes.write(&["SET", "key", "after"]).text(), "OK");

@@ -1,28 +1,20 @@
 //! The HTTP port names keys only to readers who could list them on a client port.
 
-use std::fs;
 use std::process::Command;
 
 use serde_json::Value;
-use test_support::certs::Authority;
-use test_support::ports::addresses;
 use test_support::process::Process;
+use test_support::resp::{connect, slot};
 use test_support::temp_dir;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::wait::wait_for;
 
-use super::{Monitored, repeating};
+use super::Monitored;
+use crate::support::background::repeating;
 use crate::support::cluster::Cluster;
-use crate::support::resp::{Connection, slot};
+use crate::support::files::write_certificates;
 use crate::support::tools;
 
 const KEY: &str = "popular";
-
-fn prepare_single(name: &str) -> Monitored {
-    let mut cluster = Cluster::prepare(name);
-    cluster.layout.peers.truncate(1);
-    (cluster.layout.groups, cluster.layout.replicas) = (1, 1);
-    Monitored { cluster, http: addresses(1), environment: Vec::new() }
-}
 
 /// Waits until the key's slot is reported as busy, and returns whether any route names the key.
 fn names_key(node: &Monitored) -> bool {
@@ -39,11 +31,9 @@ fn names_key(node: &Monitored) -> bool {
 
 #[test]
 fn keys_are_named_only_while_the_default_user_can_list_them() {
-    let mut node = prepare_single("key-names");
-    node.start_node(1);
-    node.wait_until_ready(1);
+    let node = Monitored::start_single(Cluster::prepare("key-names").with_groups(1));
     let [mut admin, mut reader] = [(); 2].map(|()| {
-        let mut client = Connection::open(node.cluster.client(1), TIMEOUT).unwrap();
+        let mut client = connect(node.cluster.client(1));
         client.retry(&["ACL", "SETUSER", "admin", "on", ">secret", "~*", "+@all"]).text();
         assert_eq!(client.retry(&["AUTH", "admin", "secret"]).text(), "OK");
         client
@@ -70,14 +60,11 @@ fn keys_are_named_only_while_the_default_user_can_list_them() {
 #[test]
 fn keys_are_not_named_if_clients_need_a_certificate() {
     let Some(cli) = tools::find("redis-cli") else { return };
-    let (mut node, dir, authority) = (prepare_single("key-tls"), temp_dir(), Authority::new());
-    let [cert, key, ca] = ["cert", "key", "ca"].map(|name| dir.path().join(name));
-    let texts = authority.sign(&["127.0.0.1"]).into_iter().chain([authority.pem().to_owned()]);
-    [&cert, &key, &ca].iter().zip(texts).for_each(|(file, text)| fs::write(file, text).unwrap());
-    node.cluster.layout.settings =
+    let (mut cluster, dir) = (Cluster::prepare("key-tls").with_groups(1), temp_dir());
+    let [ca, cert, key] = write_certificates(dir.path());
+    cluster.layout.settings =
         vec![format!("client_tls = {{ cert = {cert:?}, key = {key:?}, ca = {ca:?} }}\n")];
-    node.start_node(1);
-    node.wait_until_ready(1);
+    let node = Monitored::start_single(cluster);
     let mut reader = Command::new(cli);
     reader.args(["-p", &node.cluster.client(1).port().to_string(), "--tls"]);
     reader.arg("--cert").arg(cert).arg("--key").arg(key).arg("--cacert").arg(ca);

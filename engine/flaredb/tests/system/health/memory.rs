@@ -1,39 +1,28 @@
 //! The memory limit holds for every write through every node, and is reported.
 
 use test_support::process::resident_bytes;
+use test_support::resp::{Connection, connect};
 
 use super::*;
-use crate::support;
-use crate::support::resp::{Connection, command};
+use crate::support::node::{info_field, info_number, wait_until_up};
 
 const SET_BOTH: &str = "redis.call('set', KEYS[1], 1) return redis.call('set', KEYS[2], 1)";
 
 fn call(client: &mut Connection, words: &str) -> String {
-    format!("{:?}", client.call(&Vec::from_iter(words.split(' '))).unwrap())
+    format!("{:?}", client.run(words))
 }
 
 /// Sends the commands at once, and returns their replies.
 fn pipeline(client: &mut Connection, commands: &[&str]) -> Vec<String> {
-    let encode = |words: &&str| command(&Vec::from_iter(words.split(' ')));
-    client.send(&commands.iter().flat_map(encode).collect::<Vec<_>>()).unwrap();
-    commands.iter().map(|_| format!("{:?}", client.receive().unwrap())).collect()
-}
-
-fn set_limit(nodes: &Monitored, node: usize, bytes: u64) {
-    let words = ["CONFIG", "SET", "maxmemory", &bytes.to_string()];
-    assert_eq!(ask(nodes.cluster.client(node), &words).unwrap().text(), "OK");
-}
-
-fn info_field(nodes: &Monitored, node: usize, name: &str) -> Option<String> {
-    let fields = support::node::info(nodes.cluster.client(node)).unwrap();
-    fields.into_iter().find(|field| field.0 == name).map(|field| field.1)
+    client.pipeline(commands).iter().map(|reply| format!("{reply:?}")).collect()
 }
 
 /// Waits until every node knows that exactly these nodes are full.
 fn wait_for_full_nodes(nodes: &Monitored, count: usize, full: &str) {
     for node in 1..=count {
         wait_for("the full nodes are known", || {
-            info_field(nodes, node, "maxmemory_full_nodes").is_some_and(|nodes| nodes == full)
+            info_field(nodes.cluster.client(node), "maxmemory_full_nodes")
+                .is_some_and(|nodes| nodes == full)
         });
     }
 }
@@ -43,11 +32,10 @@ fn with_empty_node(name: &str, environment: &[(&'static str, &'static str)]) -> 
     let mut nodes = Monitored::start(Cluster::prepare(name).with_standalone(), environment);
     let joiner = nodes.cluster.prepare_joiner();
     nodes.start_node(joiner);
-    wait_for("node 4 replies", || ask(nodes.cluster.client(4), &["PING"]).is_ok());
-    let (peer, client) = (nodes.cluster.peer(4), nodes.cluster.client(4));
-    nodes.cluster.admin(1, &format!("node add 4 --peer {peer} --client {client}")).unwrap();
+    wait_until_up(nodes.cluster.client(4));
+    nodes.cluster.admin(1, &nodes.cluster.add_command(4)).unwrap();
     wait_for("node 4 forwards", || {
-        let words = ["MSET", &nodes.key_of(1), "1", &nodes.key_of(2), "1"];
+        let words = ["MSET", &nodes.cluster.key_of(1), "1", &nodes.cluster.key_of(2), "1"];
         matches!(ask(nodes.cluster.standalone_addr(4), &words), Ok(Reply::Text(_)))
     });
     nodes
@@ -56,7 +44,7 @@ fn with_empty_node(name: &str, environment: &[(&'static str, &'static str)]) -> 
 #[test]
 fn a_node_without_replicas_cannot_exceed_the_limit_of_the_others() {
     let nodes = with_empty_node("memory-forwarded", &[("FLAREDB_MEMORY_BYTES_MAX", "1000000")]);
-    let client = &mut Connection::open(nodes.cluster.standalone_addr(4), TIMEOUT).unwrap();
+    let client = &mut connect(nodes.cluster.standalone_addr(4));
     let value = "v".repeat(50_000);
     let accepted = (0..100).filter(|n| !call(client, &format!("SET k{n} {value}")).contains("OOM"));
     let accepted = accepted.count();
@@ -97,10 +85,10 @@ fn a_node_without_replicas_cannot_exceed_the_limit_of_the_others() {
 
     // One full replica is enough, whichever node leads.
     assert_eq!(call(client, "RPUSH list 1"), "Integer(1)");
-    set_limit(&nodes, 3, 1);
+    nodes.cluster.configure(3, "maxmemory", 1);
     wait_for_full_nodes(&nodes, 4, "3");
     for group in 1..=6 {
-        assert!(call(client, &format!("SET {} 2", nodes.key_of(group))).contains("OOM"));
+        assert!(call(client, &format!("SET {} 2", nodes.cluster.key_of(group))).contains("OOM"));
     }
     assert!(call(client, "BLMOVE list other LEFT LEFT 0").contains("OOM"));
     assert!(call(client, "BLPOP list 0").contains("\"1\""));
@@ -112,7 +100,7 @@ fn a_node_without_replicas_cannot_exceed_the_limit_of_the_others() {
 #[test]
 fn a_retry_gets_the_original_reply_when_memory_is_full() {
     let nodes = Monitored::start(Cluster::prepare("memory-once").with_standalone(), &[]);
-    let client = &mut Connection::open(nodes.cluster.standalone_addr(1), TIMEOUT).unwrap();
+    let client = &mut connect(nodes.cluster.standalone_addr(1));
     let session = client.call(&["FLARE.SESSION", "OPEN"]).unwrap().integer();
     assert!(call(client, "MSET a 0 b 0").contains("OK"));
     call(client, "RPUSH list x y");
@@ -133,13 +121,13 @@ fn a_retry_gets_the_original_reply_when_memory_is_full() {
     };
     let original = run(client);
     assert!(!original.concat().contains("Error"), "{original:?}");
-    (1..=3).for_each(|node| set_limit(&nodes, node, 1));
+    (1..=3).for_each(|node| nodes.cluster.configure(node, "maxmemory", 1));
     assert_eq!(run(client), original);
 
     // A refusal is not cached.
     let new = format!("FLARE.ONCE {session} 6 1 INCR a");
     assert!(call(client, &new).contains("OOM"));
-    (1..=3).for_each(|node| set_limit(&nodes, node, 0));
+    (1..=3).for_each(|node| nodes.cluster.configure(node, "maxmemory", 0));
     wait_for_text(&["Integer(4)"], || call(client, &new));
 }
 
@@ -153,12 +141,12 @@ fn the_memory_limit_is_reported_before_and_when_it_is_reached() {
         (used + used / 20, "nearly_full", "memory above 90% of its limit"),
         (used - used / 20, "full", "memory limit reached"),
     ] {
-        set_limit(&nodes, 2, limit);
+        nodes.cluster.configure(2, "maxmemory", limit);
         let (line, json) = (format!("node 2: {text}"), format!("\"memory_state\":\"{state}\""));
         assert!(nodes.console(&["status"]).unwrap_err().contains(&line));
         assert!(nodes.cluster.admin(1, "check").unwrap().contains(&line));
         assert!(nodes.get(2, "/v1/state").1.contains(&json));
-        assert_eq!(info_field(&nodes, 2, "maxmemory_state").unwrap(), state);
+        assert_eq!(info_field(nodes.cluster.client(2), "maxmemory_state").unwrap(), state);
         assert_eq!(nodes.metric(2, "memory_limit_bytes"), Some(limit));
         assert_eq!(nodes.metric(2, "memory_full"), Some(u64::from(state == "full")));
         wait_for_text(&[&format!("{text} on node 2")], || nodes.cluster.process(2).output());
@@ -179,12 +167,12 @@ fn every_replica_frees_flushed_keys_without_further_writes() {
     let mut cluster = Cluster::prepare("memory-flush").with_standalone();
     cluster.layout.snapshot_log_bytes = 64 << 20;
     let nodes = Monitored::start(cluster, &[]);
-    let client = &mut Connection::open(nodes.cluster.standalone_addr(1), TIMEOUT).unwrap();
-    let resident = |node| resident_bytes(nodes.cluster.pid(node).parse().unwrap());
+    let client = &mut connect(nodes.cluster.standalone_addr(1));
+    let resident = |node| resident_bytes(nodes.cluster.pid(node));
     let mut after_first_round = None;
     for group in 1..=6 {
         // Short entries with long values stay out of the log and its cache.
-        let tag = nodes.key_of(group);
+        let tag = nodes.cluster.key_of(group);
         let set = |n| format!("SETRANGE {{{tag}}}{n} {} v", ROUND_BYTES / 2048);
         let writes = Vec::from_iter((0..2048).map(set));
         for writes in writes.chunks(64) {
@@ -194,9 +182,7 @@ fn every_replica_frees_flushed_keys_without_further_writes() {
         }
         assert!(call(client, "FLUSHALL").contains("OK"));
         wait_for("the memory is no longer counted", || {
-            let used = |node| {
-                support::node::info_number(nodes.cluster.client(node), "used_memory_dataset")
-            };
+            let used = |node| info_number(nodes.cluster.client(node), "used_memory_dataset");
             (1..=3).all(|node| used(node) < 1 << 20)
         });
         after_first_round.get_or_insert([1, 2, 3].map(resident));

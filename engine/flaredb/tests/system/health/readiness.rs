@@ -14,8 +14,7 @@ fn wiped(name: &str, flags: &[&str]) -> Monitored {
         nodes.cluster.admin(1, "node safe-to-stop 1").unwrap_or_default()
     });
     nodes.wait_until_quiesced();
-    nodes.cluster.kill(3);
-    std::fs::remove_dir_all(nodes.cluster.data(3)).unwrap();
+    nodes.cluster.wipe(3);
     let mut command = nodes.command(3);
     command.args(flags);
     nodes.cluster.run(3, command);
@@ -42,7 +41,7 @@ fn a_wiped_node_is_ready_only_when_its_replicas_work() {
         });
     let line = status.lines().find(|line| line.ends_with(": node 3 missing")).unwrap();
     let group: u64 = line.split([' ', ':']).find_map(|word| word.parse().ok()).unwrap();
-    let key = nodes.key_of(group);
+    let key = nodes.cluster.key_of(group);
 
     nodes.cluster.kill(1);
     wait_for_text(&["CLUSTERDOWN", "node 1 unreachable"], || {
@@ -98,8 +97,7 @@ fn readiness_is_steady_while_replicas_move_under_load() {
     let new = nodes.cluster.prepare_joiner();
     nodes.start_node(new);
     wait_for("the new node listens", || nodes.get(new, "/readyz").0 == 503);
-    let (peer, client) = (nodes.cluster.peer(new), nodes.cluster.client(new));
-    nodes.cluster.admin(1, &format!("node add 4 --peer {peer} --client {client}")).unwrap();
+    nodes.cluster.admin(1, &nodes.cluster.add_command(new)).unwrap();
     (1..=4).for_each(|node| nodes.wait_until_ready(node));
     let mut probes = 0;
     let probe = || {

@@ -1,23 +1,20 @@
 //! Readiness after a restart with a log of few entries that take long to apply.
 
+use test_support::resp::connect;
 use test_support::settings::scaled;
 
 use super::*;
-use crate::support::resp::Connection;
 
 #[test]
 fn a_node_is_not_ready_before_it_has_replayed_large_entries() {
     let entries = scaled(400);
     let mut cluster = Cluster::prepare("replay");
     (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (1, 1 << 30);
-    cluster.layout.peers.truncate(1);
-    let mut nodes = Monitored { cluster, http: addresses(1), environment: Vec::new() };
-    nodes.start_node(1);
-    nodes.wait_until_ready(1);
+    let mut nodes = Monitored::start_single(cluster);
     let keys = Vec::from_iter((0..1000).map(|number| format!("{{tag}}{number:020}")));
     let pairs = keys.iter().flat_map(|key| [key.as_str(), "value"]);
     let mset = Vec::from_iter(["MSET"].into_iter().chain(pairs));
-    let mut connection = Connection::open(nodes.cluster.client(1), TIMEOUT).unwrap();
+    let mut connection = connect(nodes.cluster.client(1));
     (0..entries).for_each(|_| assert_eq!(connection.call(&mset).unwrap().text(), "OK"));
 
     nodes.cluster.kill(1);

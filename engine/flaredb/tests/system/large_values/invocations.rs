@@ -1,15 +1,10 @@
 //! Derives costly invocations of a command from its syntax in `COMMAND DOCS`.
 
-use crate::support::resp::Reply;
+use test_support::resp::Reply;
 
 /// Each syntax is filled this many times: with the whole and the half of a numeric range, and with
 /// those of a range of names or IDs. The server rejects the fillings that do not suit the command.
 const FILLINGS: usize = 4;
-
-/// Returns a field of a map.
-pub(crate) fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
-    map.list().chunks(2).find(|pair| pair[0].text() == name).map(|pair| &pair[1])
-}
 
 /// The values of the arguments.
 pub(crate) struct Values<'a> {
@@ -21,7 +16,7 @@ pub(crate) struct Values<'a> {
 impl Values<'_> {
     /// Returns the distinct argument lists: the required arguments with each option in turn.
     pub(crate) fn invocations(&self, docs: &Reply) -> Vec<String> {
-        let arguments = field(docs, "arguments").map_or(&[][..], Reply::list);
+        let arguments = docs.field("arguments").map_or(&[][..], Reply::list);
         let all = (0..FILLINGS).flat_map(|filling| self.sequence(arguments, filling));
         let mut all = Vec::from_iter(all);
         all.sort();
@@ -47,11 +42,11 @@ impl Values<'_> {
 
     /// The ways to write an argument, each with a leading space unless it is empty.
     fn forms(&self, argument: &Reply, filling: usize) -> Vec<String> {
-        let text = |name| field(argument, name).map(Reply::text);
+        let text = |name| argument.field(name).map(Reply::text);
         let has = |flag| {
-            field(argument, "flags").is_some_and(|it| it.list().iter().any(|f| f.text() == flag))
+            argument.field("flags").is_some_and(|it| it.list().iter().any(|f| f.text() == flag))
         };
-        let inner = field(argument, "arguments").map_or(&[][..], Reply::list);
+        let inner = argument.field("arguments").map_or(&[][..], Reply::list);
         let forms = match (text("type").unwrap(), text("name").unwrap()) {
             ("pure-token", _) => vec![String::new()],
             ("oneof", _) => inner.iter().flat_map(|choice| self.forms(choice, filling)).collect(),

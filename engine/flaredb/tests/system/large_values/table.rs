@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::invocations::{Values, field};
+use test_support::resp::{Connection, Reply};
+
+use super::invocations::Values;
 use super::{Servers, multi};
-use crate::support::resp::{Connection, Reply};
 
 /// The copies of a command in a pipeline or a transaction.
 const DEPTH: usize = 4;
@@ -24,7 +25,7 @@ const NEVER_SERVED: [&str; 4] = ["move", "object freq", "object idletime", "rest
 
 /// Returns the name and the description of each command and subcommand.
 fn commands(docs: &Reply) -> Vec<(String, &Reply)> {
-    let all = docs.list().chunks(2).flat_map(|pair| match field(&pair[1], "subcommands") {
+    let all = docs.list().chunks(2).flat_map(|pair| match pair[1].field("subcommands") {
         Some(subcommands) => commands(subcommands),
         None => vec![(pair[0].text().replace('|', " "), &pair[1])],
     });
@@ -98,7 +99,7 @@ impl Run {
         let target = if what.contains(" target") { "target" } else { "{t}target" };
         self.watcher.call(&["WATCH", keys[0], keys[1], target]).unwrap();
         let begun = Instant::now();
-        let mut replies = self.servers.pipeline(lines);
+        let mut replies = self.servers.client.pipeline(lines);
         let time = begun.elapsed();
         if lines[0] == "MULTI" {
             replies.drain(..lines.len() - 1);
@@ -117,8 +118,7 @@ impl Run {
                 self.servers.call(&format!("DEL {target}"));
             }
         } else {
-            super::send(&mut self.watcher, &multi([format!("EXISTS {}", keys[0])]));
-            let exec = [(); 3].map(|()| self.watcher.receive().unwrap());
+            let exec = self.watcher.pipeline(&multi([format!("EXISTS {}", keys[0])]));
             assert!(exec[2] != Reply::Nil, "{what} was refused, but has changed a key");
         }
         self.is_restored = !(is_served && self.writes);
@@ -168,7 +168,7 @@ fn every_command_is_served_or_refused_without_an_election() {
         |name: &str| selected.as_ref().is_none_or(|all| all.split(',').any(|it| it == name));
     let (mut tried, mut never_served) = (0, Vec::new());
     for (name, docs) in commands(&docs) {
-        let group = field(docs, "group").unwrap().text();
+        let group = docs.field("group").unwrap().text();
         if OTHER_GROUPS.contains(&group) || !is_selected(&name) {
             continue;
         }

@@ -27,8 +27,7 @@ fn wait_until_rollback_is_detected(cluster: &mut Cluster) {
 #[test]
 fn an_emptied_node_is_repaired_while_its_peers_keep_running() {
     let mut cluster = after_a_run_in_the_future("clock-emptied", "repair");
-    cluster.kill(3);
-    fs::remove_dir_all(cluster.data(3)).unwrap();
+    cluster.wipe(3);
     start(&mut cluster, 3, "repair");
     wait_until_redundant(&cluster);
     cluster.kill(1);
@@ -39,7 +38,7 @@ fn an_emptied_node_is_repaired_while_its_peers_keep_running() {
 fn an_old_copy_does_not_repeat_the_incarnation_that_it_lacks() {
     let mut cluster = after_a_run_in_the_future("clock-copy", "fail");
     back_up(&mut cluster, 3, "fail");
-    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     put_back(&cluster, 3);
     [3, 1].into_iter().for_each(|node| start(&mut cluster, node, "fail"));
     wait_until_rollback_is_detected(&mut cluster);
@@ -55,7 +54,7 @@ fn a_copy_from_the_future_is_detected_after_a_repair() {
         start(&mut cluster, node, "repair");
         wait_until_witnessed(&cluster, node);
     }
-    (1..=3).for_each(|node| cluster.kill(node));
+    cluster.kill_all();
     fs::rename(cluster.data(3), cluster.data(3).with_extension("old")).unwrap();
     // No peer runs that could tell node 3 its last incarnation.
     [3, 1, 2].into_iter().for_each(|node| start(&mut cluster, node, "repair"));

@@ -1,14 +1,12 @@
 //! The loss of a replica whose group a split created, so that no configuration file lists it.
 
-use std::fs;
 use std::net::SocketAddr;
 
+use test_support::resp::{Reply, ask, slot};
 use test_support::wait::wait_for;
 
 use super::{corrupt_payload, prepare, reports, start_with, wait_until_witnessed};
 use crate::support::cluster::{Cluster, is_ready};
-use crate::support::node::ask;
-use crate::support::resp::{Reply, slot};
 
 const KEYS: usize = 100;
 
@@ -43,8 +41,7 @@ fn lead(cluster: &Cluster, group: u64, node: usize) {
 
 fn wipe(cluster: &mut Cluster, node: usize) {
     wait_until_witnessed(cluster, node);
-    cluster.kill(node);
-    fs::remove_dir_all(cluster.data(node)).unwrap();
+    cluster.wipe(node);
 }
 
 #[test]
@@ -89,8 +86,8 @@ fn keyspace_commands_fail_on_a_stopped_replica() {
     let node = (1..=3).find(|node| reports(&cluster, *node).iter().any(|r| r.group.0 == 2));
     let node = node.unwrap();
     // Later writes prove this one durable, so that its corruption is not taken for a torn write.
-    let first = cluster.groups(node).unwrap()[&2].first_slot;
-    let key = (0..KEYS).find(|n| slot(&format!("key-{n}")) >= first).unwrap();
+    let slots = cluster.groups(node).unwrap()[&2].slots.clone();
+    let key = (0..KEYS).find(|n| slots.contains(&slot(&format!("key-{n}")))).unwrap();
     cluster.kill(node);
     corrupt_payload(&cluster, node, &format!("value-key-{key}."));
     start_with(&mut cluster, node, &flags);

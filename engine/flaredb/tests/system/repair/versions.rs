@@ -1,10 +1,8 @@
 //! A node knows the command versions of peers that are down, also right after it has started.
 
-use engine::Engine;
-use flaredb::config::{Config, Partial};
+use test_support::resp::{Connection, Reply};
 
 use super::*;
-use crate::support::resp::{Connection, Reply};
 
 const MSET: [&str; 5] = ["MSET", "a", "1", "b", "1"];
 const RPUSH: [&str; 3] = ["RPUSH", "list", "item"];
@@ -53,12 +51,10 @@ fn a_new_node_learns_the_version_of_one_that_is_down() {
     let mut cluster = prepare("versions-join");
     start_all(&mut cluster, "fail");
     cluster.kill(3);
-    let node = cluster.start_joiner();
-    let (peer, client) = (cluster.peer(node), cluster.client(node));
-    cluster.admin(1, &format!("node add {node} --peer {peer} --client {client}")).unwrap();
+    let node = cluster.add_node();
     assert_not_refused_by_version(&cluster, node, &[&MSET, &RPUSH]);
     wait_for("the new node runs a transaction", || {
-        ask(client, &MSET).is_ok_and(|reply| reply == Reply::Text("OK".into()))
+        ask(cluster.client(node), &MSET).is_ok_and(|reply| reply == Reply::Text("OK".into()))
     });
 }
 
@@ -67,12 +63,7 @@ fn a_downgrade_is_learned_by_a_node_that_missed_it() {
     let mut cluster = prepare("versions-downgrade");
     start_all(&mut cluster, "fail");
     [1, 3].into_iter().for_each(|node| cluster.kill(node));
-    let settings: Partial = toml::from_str(&cluster.layout.toml(3, &cluster.data(3))).unwrap();
-    let config = Config::merge(&settings, &Partial::default(), &Partial::default()).unwrap();
-    let (server, mut older) = (flaredb::Server::new(config.settings()), config.engine());
-    older.command_version = 1;
-    let machine = move |group| Box::new(server.state_machine(group, config.cluster_id())) as _;
-    let older = Engine::builder(older).state_machine(machine).start().unwrap();
+    let older = cluster.start_old_version(3);
     let is_refused = |cluster: &Cluster, node| {
         first_reply(cluster, node, &["EXISTS", "a", "b"]).contains("node 3 runs an older version")
     };

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use test_support::process::resident_bytes;
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::{Reply, connect};
+use test_support::wait::wait_for;
 
 use crate::support::cluster::Cluster;
-use crate::support::node::{info, info_number};
-use crate::support::resp::{Connection, Reply};
+use crate::support::node::{info_column, info_number};
 
 /// How much the memory of the keys may differ from its starting level, in percent.
 const DATASET_PERCENT: u64 = 5;
@@ -46,7 +46,7 @@ pub(crate) fn assert_keys(nodes: &[SocketAddr], expected: &BTreeSet<String>) {
 
 /// Returns a node's keys according to SCAN, and their number according to DBSIZE.
 fn scan(node: SocketAddr) -> Result<(BTreeSet<String>, usize), String> {
-    let mut connection = Connection::open(node, TIMEOUT).unwrap();
+    let mut connection = connect(node);
     let mut call = |words: &[&str]| match connection.call(words).unwrap() {
         Reply::Error(error) => Err(format!("{words:?} at {node}: {error}")),
         reply => Ok(reply),
@@ -54,7 +54,7 @@ fn scan(node: SocketAddr) -> Result<(BTreeSet<String>, usize), String> {
     let (mut keys, mut cursor) = (BTreeSet::new(), "0".to_owned());
     loop {
         let page = call(&["SCAN", &cursor, "COUNT", "1000"])?;
-        keys.extend(page.list()[1].list().iter().map(|key| key.text().to_owned()));
+        keys.extend(page.list()[1].texts());
         page.list()[0].text().clone_into(&mut cursor);
         if cursor == "0" {
             return Ok((keys, call(&["DBSIZE"])?.integer().try_into().unwrap()));
@@ -64,11 +64,7 @@ fn scan(node: SocketAddr) -> Result<(BTreeSet<String>, usize), String> {
 
 /// Returns the number of keys in all replicas of a node, followers included.
 fn replica_keys(node: SocketAddr) -> usize {
-    let fields = info(node).unwrap();
-    let groups = fields.iter().filter(|(name, _)| name.starts_with("group"));
-    let counts =
-        groups.flat_map(|(_, value)| value.split(',').find_map(|f| f.strip_prefix("keys=")));
-    counts.map(|count| count.parse::<usize>().unwrap()).sum()
+    info_column(node, "group", "keys").iter().sum::<u64>() as usize
 }
 
 /// The memory of each node, in bytes.
@@ -82,7 +78,7 @@ impl Memory {
     pub(crate) fn of(cluster: &Cluster) -> Self {
         Self {
             dataset: [1, 2, 3].map(|n| info_number(cluster.client(n), "used_memory_dataset")),
-            resident: [1, 2, 3].map(|n| resident_bytes(cluster.pid(n).parse().unwrap())),
+            resident: [1, 2, 3].map(|n| resident_bytes(cluster.pid(n))),
         }
     }
 

@@ -4,9 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
@@ -15,13 +13,13 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::Value;
 use test_support::hosts::PASSWORD;
+use test_support::resp::{Reply, text};
 use test_support::wait::TIMEOUT;
 
 use crate::support::chaos::Rng;
-use crate::support::chaos::history::{Action, Operation, Outcome};
-use crate::support::chaos::probe::Answer;
+use crate::support::chaos::history::{Action, Operation};
 use crate::support::chaos::worker::{self, Log, Shared};
-use crate::support::resp::Reply;
+use crate::support::client::Outcome;
 use crate::support::tools;
 
 /// Parts of errors after which a command was not applied.
@@ -54,50 +52,32 @@ const UNCERTAINTIES: [&str; 7] = [
     "ECONN",
 ];
 
-/// The installed client libraries.
-pub(crate) struct Libraries {
-    python: PathBuf,
-    node: PathBuf,
-    node_modules: PathBuf,
+/// A library, and the command that runs its script.
+pub(crate) struct Driver(Library, Command);
+
+/// Installs the libraries, and returns two drivers for each. Skips if that fails.
+pub(crate) fn drivers() -> Option<Vec<Driver>> {
+    let python = || Some(Driver(Library::RedisPy, tools::redis_py("system/reshard/driver.py")?));
+    let node = || Some(Driver(Library::Ioredis, tools::ioredis("system/reshard/driver.js")?));
+    Some(vec![python()?, node()?, python()?, node()?])
 }
 
-impl Libraries {
-    /// Installs the libraries on first use. Returns `None`, after printing why, if that fails.
-    pub(crate) fn get() -> Option<&'static Self> {
-        static INSTALLED: OnceLock<Option<Libraries>> = OnceLock::new();
-        let install = || {
-            let python = tools::python_with_redis()?;
-            let (node, node_modules) = tools::node_with_ioredis()?;
-            Some(Self { python, node, node_modules })
-        };
-        INSTALLED.get_or_init(install).as_ref()
-    }
-
-    /// Starts `each` clients of each library and waits until they are connected.
-    pub(crate) fn start(&self, each: usize, nodes: &[SocketAddr], faults: bool) -> Vec<Client> {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/reshard");
-        let addresses: Vec<String> = nodes.iter().map(SocketAddr::to_string).collect();
-        let start = |library| {
-            let (program, script) = match library {
-                Library::RedisPy => (&self.python, "driver.py"),
-                Library::Ioredis => (&self.node, "driver.js"),
-            };
-            let mut command = Command::new(program);
-            command.arg(directory.join(script)).arg(addresses.join(","));
-            command.arg(if faults { "faults" } else { "defaults" });
-            command.env("NODE_PATH", &self.node_modules).env_remove("PASSWORD");
-            if !nodes[0].ip().is_loopback() {
-                command.env("PASSWORD", PASSWORD);
-            }
-            Client::spawn(library, command)
-        };
-        let libraries = [Library::RedisPy, Library::Ioredis].repeat(each);
-        let clients: Vec<Client> = libraries.into_iter().map(start).collect();
-        for client in &clients {
-            assert_eq!(client.read_line(), "ready");
+/// Starts the drivers and waits until they are connected.
+pub(crate) fn start(drivers: Vec<Driver>, nodes: &[SocketAddr], faults: bool) -> Vec<Client> {
+    let addresses = Vec::from_iter(nodes.iter().map(SocketAddr::to_string)).join(",");
+    let start = |Driver(library, mut command)| {
+        let mode = if faults { "faults" } else { "defaults" };
+        command.arg(&addresses).arg(mode).env_remove("PASSWORD");
+        if !nodes[0].ip().is_loopback() {
+            command.env("PASSWORD", PASSWORD);
         }
-        clients
+        Client::spawn(library, command)
+    };
+    let clients = Vec::from_iter(drivers.into_iter().map(start));
+    for client in &clients {
+        assert_eq!(client.read_line(), "ready");
     }
+    clients
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,7 +186,6 @@ impl Client {
         let actions = [Action::Get, Action::set("a"), Action::Get, append, Action::Get];
         let batch: Vec<_> = actions.into_iter().map(|action| (key.clone(), action)).collect();
         let Some((replies, detached)) = self.execute(id, shared, &batch, log) else { return false };
-        let text = |text: &str| Reply::Text(text.to_owned());
         let expected = [Reply::Nil, text("OK"), text("a"), Reply::Integer(2), text("ab")];
         // After the first redirect, the node must redirect the rest of the pipeline too.
         let intact = expected.len() - detached.len();
@@ -241,36 +220,35 @@ impl Client {
         self.pipelines += u64::from(batch.len() > 1);
         let mut replies = Vec::new();
         for ((key, action), result) in batch.iter().zip(&output.results) {
-            let outcome = Outcome::Unknown(String::new());
-            let attempt = Operation { client: id, started, action: action.clone(), outcome };
+            let attempt = Operation::new(id, started, action.clone());
             for _ in 0..output.broken {
-                log.record(key, attempt.clone(), Answer::Unknown("resent".to_owned()), ended);
+                log.record(key, attempt.clone(), Outcome::Unknown("resent".to_owned()), ended);
             }
-            let answer = self.classify(result, output.aborted);
-            if let Answer::Known(reply) = &answer {
+            let outcome = self.classify(result, output.aborted);
+            if let Outcome::Known(reply) = &outcome {
                 self.succeeded += 1;
                 replies.push(reply.clone());
             }
-            log.record(key, attempt, answer, ended);
+            log.record(key, attempt, outcome, ended);
         }
         (replies.len() == batch.len() && output.broken == 0).then_some((replies, output.detached))
     }
 
     /// Panics on an error that no fault explains.
-    fn classify(&mut self, result: &Value, aborted: bool) -> Answer {
+    fn classify(&mut self, result: &Value, aborted: bool) -> Outcome {
         let error = match result {
-            Value::Null => return Answer::Known(Reply::Nil),
-            Value::String(text) => return Answer::Known(Reply::Text(text.clone())),
-            Value::Number(n) => return Answer::Known(Reply::Integer(n.as_i64().unwrap())),
+            Value::Null => return Outcome::Known(Reply::Nil),
+            Value::String(text) => return Outcome::Known(Reply::Text(text.clone())),
+            Value::Number(n) => return Outcome::Known(Reply::Integer(n.as_i64().unwrap())),
             other => other["error"].as_str().unwrap().to_owned(),
         };
         let kind: String = error.chars().filter(|c| !c.is_ascii_digit()).take(60).collect();
         *self.errors.entry(kind).or_default() += 1;
         let is_any = |parts: &[&str]| parts.iter().any(|part| error.contains(part));
         match (is_any(&REFUSALS), is_any(&UNCERTAINTIES)) {
-            (true, _) if !aborted => Answer::Refused(error),
+            (true, _) if !aborted => Outcome::Refused(error),
             (false, false) => panic!("{:?} got an unexpected error: {error}", self.library),
-            _ => Answer::Unknown(error),
+            _ => Outcome::Unknown(error),
         }
     }
 

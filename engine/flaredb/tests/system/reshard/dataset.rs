@@ -6,10 +6,10 @@ use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use test_support::resp::{Connection, Reply, command, slot};
 use test_support::wait::TIMEOUT;
 
-use crate::support::chaos::probe::{Answer, understand};
-use crate::support::resp::{Connection, Reply, command, slot};
+use crate::support::client::Outcome;
 
 /// Commands per pipeline.
 const PIPELINE: usize = 100;
@@ -19,12 +19,6 @@ const STRING_BYTES: usize = 1000;
 const FIELD_BYTES: usize = 200;
 /// Approximate size of one record.
 const RECORD_BYTES: usize = 4 * STRING_BYTES;
-
-type Words = Vec<String>;
-
-fn words(line: &str) -> Words {
-    line.split(' ').map(str::to_owned).collect()
-}
 
 /// Returns a value that is specific to its name.
 fn value(name: &str, bytes: usize) -> String {
@@ -72,7 +66,7 @@ impl Dataset {
                 format!("HSETEX {hash} PXAT {deadline} FIELDS 1 {}", pair("ttl")),
                 format!("HSET large {n} {}", field("large", &n.to_string())),
             ];
-            commands.extend(lines.iter().map(|line| words(line)));
+            commands.extend(lines);
         }
         pipeline(nodes, &commands);
         Self { nodes: nodes.to_vec(), records, replaced: 0 }
@@ -84,7 +78,7 @@ impl Dataset {
 
     /// Writes the keys that expire within the next two seconds.
     pub(crate) fn write_brief_keys(&self) {
-        let set = |n| words(&format!("SET brief:{n} x PX {}", 500 + n * 1500 / self.records));
+        let set = |n| format!("SET brief:{n} x PX {}", 500 + n * 1500 / self.records);
         pipeline(&self.nodes, &self.brief().map(set).collect::<Vec<_>>());
     }
 
@@ -99,10 +93,10 @@ impl Dataset {
         let commands = next.clone().flat_map(|n| {
             let (key, hash) = (format!("new:{n}"), format!("hash:{n}"));
             [
-                words(&format!("DEL old:{n}")),
-                words(&format!("HDEL {hash} old")),
-                words(&format!("SET {key} {}", string(&key))),
-                words(&format!("HSET {hash} new {}", field(&hash, "new"))),
+                format!("DEL old:{n}"),
+                format!("HDEL {hash} old"),
+                format!("SET {key} {}", string(&key)),
+                format!("HSET {hash} new {}", field(&hash, "new")),
             ]
         });
         pipeline(&self.nodes, &commands.collect::<Vec<_>>());
@@ -147,7 +141,7 @@ impl Dataset {
             ]);
         }
         checks.extend(self.brief().map(|n| (format!("GET brief:{n}"), Reply::Nil)));
-        let commands: Vec<Words> = checks.iter().map(|(line, _)| words(line)).collect();
+        let commands: Vec<_> = checks.iter().map(|(line, _)| line.clone()).collect();
         for ((line, expected), reply) in checks.iter().zip(pipeline(&self.nodes, &commands)) {
             assert_eq!(&reply, expected, "{line}");
         }
@@ -155,7 +149,8 @@ impl Dataset {
 }
 
 /// Runs idempotent commands in any order, repeating each until it succeeds. Returns their replies.
-pub(crate) fn pipeline(nodes: &[SocketAddr], commands: &[Words]) -> Vec<Reply> {
+pub(crate) fn pipeline(nodes: &[SocketAddr], lines: &[String]) -> Vec<Reply> {
+    let commands = Vec::from_iter(lines.iter().map(|line| Vec::from_iter(line.split(' '))));
     let mut replies = vec![None; commands.len()];
     let mut progressed = Instant::now();
     let mut queues = BTreeMap::from([(nodes[0], (0..commands.len()).collect::<Vec<_>>())]);
@@ -168,24 +163,23 @@ pub(crate) fn pipeline(nodes: &[SocketAddr], commands: &[Words]) -> Vec<Reply> {
         for chunk in queue.chunks(PIPELINE) {
             let mut sent = Vec::new();
             for &n in chunk {
-                match leaders.get(&slot(&commands[n][1])).filter(|leader| **leader != node) {
+                match leaders.get(&slot(commands[n][1])).filter(|leader| **leader != node) {
                     Some(leader) => queues.entry(*leader).or_default().push(n),
                     None => sent.push(n),
                 }
             }
-            let batch: Vec<Vec<&str>> =
-                sent.iter().map(|&n| commands[n].iter().map(String::as_str).collect()).collect();
-            for (n, answer) in sent.into_iter().zip(exchange(&mut connection, &batch)) {
-                let why = match answer {
-                    Answer::Known(reply) => {
+            let batch = Vec::from_iter(sent.iter().map(|&n| commands[n].clone()));
+            for (n, outcome) in sent.into_iter().zip(exchange(&mut connection, &batch)) {
+                let moved = outcome.redirect();
+                let why = match outcome.known() {
+                    Ok(reply) => {
                         (replies[n], progressed) = (Some(reply), Instant::now());
                         continue;
                     }
-                    Answer::Refused(why) | Answer::Unknown(why) => why,
+                    Err(why) => why,
                 };
-                let moved = why.strip_prefix("MOVED ").and_then(|rest| rest.split_once(' '));
-                let to = moved.map_or(next, |(_, address)| address.parse().unwrap());
-                leaders.insert(slot(&commands[n][1]), to);
+                let to = moved.unwrap_or(next);
+                leaders.insert(slot(commands[n][1]), to);
                 queues.entry(to).or_default().push(n);
                 assert!(progressed.elapsed() < TIMEOUT, "{:?}: {why}", &commands[n][..2]);
                 failure = failure.or(moved.is_none().then_some(Duration::from_millis(50)));
@@ -197,15 +191,15 @@ pub(crate) fn pipeline(nodes: &[SocketAddr], commands: &[Words]) -> Vec<Reply> {
 }
 
 /// Sends one pipeline. Drops the connection if it fails.
-fn exchange(connection: &mut Option<Connection>, batch: &[Vec<&str>]) -> Vec<Answer> {
+fn exchange(connection: &mut Option<Connection>, batch: &[Vec<&str>]) -> Vec<Outcome> {
     let bytes: Vec<u8> = batch.iter().flat_map(|words| command(words)).collect();
     connection.take_if(|open| open.send(&bytes).is_err());
     let receive = |words: &Vec<&str>| {
         if let Some(Ok(reply)) = connection.as_mut().map(Connection::receive) {
-            return understand(reply, words);
+            return Outcome::of(reply, words);
         }
         *connection = None;
-        Answer::Unknown("connection failed".to_owned())
+        Outcome::Unknown("connection failed".to_owned())
     };
     batch.iter().map(receive).collect()
 }

@@ -7,17 +7,16 @@ use std::path::Path;
 use std::process::Command;
 
 use tempfile::TempDir;
-use test_support::certs::Authority;
 use test_support::hosts::Hosts;
 use test_support::ports::{address, port_with};
 use test_support::process::Process;
+use test_support::resp::{Reply, connect, text};
 use test_support::temp_dir;
-use test_support::wait::wait_for;
+use test_support::wait::{TIMEOUT, wait_for};
 
-use super::{TIMEOUT, call, connect, text};
+use crate::support::files::write_certificates;
 use crate::support::node::PROGRAM;
-use crate::support::resp::Reply;
-use crate::support::tools;
+use crate::support::tools::{self, without_settings};
 
 /// A cluster of one node with two cores, configured by flags and some lines of TOML.
 struct Node {
@@ -36,10 +35,7 @@ impl Node {
         command.arg(format!("--nodes=1={}/{client}", address()));
         command.arg(format!("--standalone={standalone}")).arg("--config").arg(config);
         command.arg("--data").arg(directory.path().join("data"));
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("FLAREDB_")) {
-            command.env_remove(name);
-        }
-        let process = Process::spawn(command, &directory.path().join("log"));
+        let process = Process::spawn(without_settings(command), &directory.path().join("log"));
         Self { process, client, _directory: directory }
     }
 
@@ -75,28 +71,25 @@ fn the_password_is_required() {
     let (_node, addr) = Node::start("password = 'secret'");
     let mut client = connect(addr);
     for (line, code) in [("GET a", "NOAUTH"), ("FLUSHALL", "NOAUTH"), ("AUTH x", "WRONGPASS")] {
-        let reply = call(&mut client, line);
+        let reply = client.run(line);
         assert!(matches!(&reply, Reply::Error(e) if e.starts_with(code)), "{line}: {reply:?}");
     }
-    assert_eq!(call(&mut client, "AUTH secret"), text("OK"));
-    assert_eq!(call(&mut client, "GET a"), Reply::Nil);
+    assert_eq!(client.run("AUTH secret"), text("OK"));
+    assert_eq!(client.run("GET a"), Reply::Nil);
 }
 
 #[test]
 fn an_unauthenticated_client_is_disconnected() {
     let (node, _) = Node::start("password = 'secret'");
     let mut known = connect(node.client);
-    assert_eq!(call(&mut known, "AUTH secret"), text("OK"));
+    assert_eq!(known.run("AUTH secret"), text("OK"));
     assert_eq!(read_until_closed(node.client, b""), "");
-    assert_eq!(call(&mut known, "PING"), text("PONG"));
+    assert_eq!(known.run("PING"), text("PONG"));
 }
 
 #[test]
 fn without_a_password_other_hosts_are_denied() {
-    if let Some(status) = Hosts::rerun() {
-        return assert!(status.success());
-    }
-    let Some(hosts) = Hosts::of_this_process() else { return };
+    let Some(hosts) = Hosts::enter() else { return };
     let node = Node::spawn(hosts.at(1, Path::new(PROGRAM)), Hosts::clients()[0], "");
     let reply = read_until_closed(node.standalone_addr(), b"PING\r\n");
     assert!(reply.starts_with("-DENIED ") && reply.lines().count() == 1, "{reply}");
@@ -104,14 +97,8 @@ fn without_a_password_other_hosts_are_denied() {
 
 #[test]
 fn tls_is_required() {
-    let (directory, authority) = (temp_dir(), Authority::new());
-    let [cert, key] = authority.sign(&["127.0.0.1"]);
-    let files = [("ca", authority.pem()), ("cert", &cert), ("key", &key)];
-    let [ca, cert, key] = files.map(|(name, pem)| {
-        let path = directory.path().join(name);
-        fs::write(&path, pem).unwrap();
-        path.display().to_string()
-    });
+    let directory = temp_dir();
+    let [ca, cert, key] = write_certificates(directory.path());
     let (_node, addr) = Node::start(&format!("[client_tls]\ncert = '{cert}'\nkey = '{key}'"));
     assert!(!read_until_closed(addr, b"PING\r\n").contains("PONG"));
     let Some(cli) = tools::find("redis-cli") else { return };
@@ -130,12 +117,12 @@ fn both_ports_share_the_client_limit_and_the_idle_timeout() {
     let mut clients = [node.client, addr].map(connect);
     for client in &mut clients {
         // The count of connections is published after the first reply.
-        (0..2).for_each(|_| assert_eq!(call(client, "PING"), text("PONG")));
+        (0..2).for_each(|_| assert_eq!(client.run("PING"), text("PONG")));
     }
     for port in [node.client, addr] {
         assert_eq!(read_until_closed(port, b""), "-ERR max number of clients reached\r\n");
     }
-    assert_eq!(call(&mut clients[0], "CONFIG SET timeout 1"), text("OK"));
+    assert_eq!(clients[0].run("CONFIG SET timeout 1"), text("OK"));
     assert!(clients[1].is_closed_soon());
 }
 
@@ -143,8 +130,8 @@ fn both_ports_share_the_client_limit_and_the_idle_timeout() {
 fn clients_are_spread_over_the_cores_even_if_each_core_has_a_port() {
     let (_node, addr) = Node::start("client_endpoint = 'core'");
     let mut clients = [addr; 4].map(connect);
-    clients.iter_mut().for_each(|client| assert_eq!(call(client, "PING"), text("PONG")));
-    let info = call(&mut clients[0], "INFO cores");
+    clients.iter_mut().for_each(|client| assert_eq!(client.run("PING"), text("PONG")));
+    let info = clients[0].run("INFO cores");
     assert_eq!(info.text().matches(",connections_accepted=2,").count(), 2, "{info:?}");
 }
 

@@ -3,16 +3,12 @@
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr};
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
 
-use super::routing::pipeline;
-use super::{call, connect, key_of_each_group, start, text};
-use crate::support::chaos::StopOnDrop;
+use test_support::resp::{Reply, connect, text};
+
+use crate::support::background::repeating;
 use crate::support::cluster::Cluster;
-use crate::support::node::info_number;
-use crate::support::resp::Reply;
 
 const CLIENTS: usize = 8;
 const ROUNDS: usize = 60;
@@ -26,7 +22,7 @@ fn transfer(a: &str, b: &str) -> Vec<String> {
 fn contend(addr: SocketAddr, lines: &[String], result: fn(&[Reply]) -> i64) -> BTreeSet<i64> {
     let run = || {
         let mut client = connect(addr);
-        let all = Vec::from_iter((0..ROUNDS).map(|_| result(&pipeline(&mut client, lines))));
+        let all = Vec::from_iter((0..ROUNDS).map(|_| result(&client.pipeline(lines))));
         assert!(all.is_sorted(), "{all:?}");
         all
     };
@@ -44,29 +40,15 @@ fn transferred(replies: &[Reply]) -> i64 {
     a.integer()
 }
 
-/// Repeats `disturb` on another thread while `run` runs.
-fn beside<T>(disturb: impl Fn() + Sync, run: impl FnOnce() -> T) -> T {
-    let stop = AtomicBool::new(false);
-    thread::scope(|scope| {
-        scope.spawn(|| {
-            while !stop.load(SeqCst) {
-                disturb()
-            }
-        });
-        let _stop = StopOnDrop(&stop);
-        run()
-    })
-}
-
 /// Counts on all nodes, because contended requests are delegated.
 fn shared_batches(cluster: &Cluster) -> u64 {
-    (1..=3).map(|node| info_number(cluster.standalone_addr(node), "shared_batches")).sum()
+    cluster.total("shared_batches")
 }
 
 #[test]
 fn contending_transactions_and_scripts_share_batches() {
-    let cluster = start("shared");
-    let (addr, keys) = (cluster.standalone_addr(1), key_of_each_group(&cluster));
+    let cluster = Cluster::start_standalone("shared");
+    let (addr, keys) = (cluster.standalone_addr(1), cluster.key_of_each_group());
     let all = BTreeSet::from_iter(1..=(CLIENTS * ROUNDS) as i64);
     assert_eq!(contend(addr, &transfer(&keys[0], &keys[1]), transferred), all);
     let batches = shared_batches(&cluster);
@@ -78,8 +60,8 @@ fn contending_transactions_and_scripts_share_batches() {
 /// dramatiq declares only a prefix, from which its script derives the keys.
 #[test]
 fn contending_scripts_with_undeclared_keys_share_batches() {
-    let cluster = start("undeclared");
-    let (addr, keys) = (cluster.standalone_addr(1), key_of_each_group(&cluster));
+    let cluster = Cluster::start_standalone("undeclared");
+    let (addr, keys) = (cluster.standalone_addr(1), cluster.key_of_each_group());
     let (script, all) = (SCRIPT.replace("KEYS", "ARGV"), 1..=(CLIENTS * ROUNDS) as i64);
     for (declared, keys) in ["1 prefix", "0"].into_iter().zip(keys.chunks(2)) {
         let before = shared_batches(&cluster);
@@ -91,8 +73,8 @@ fn contending_scripts_with_undeclared_keys_share_batches() {
 
 #[test]
 fn clients_that_close_or_ask_for_too_much_do_not_fail_the_others() {
-    let cluster = start("disturbed");
-    let (addr, keys) = (cluster.standalone_addr(1), key_of_each_group(&cluster));
+    let cluster = Cluster::start_standalone("disturbed");
+    let (addr, keys) = (cluster.standalone_addr(1), cluster.key_of_each_group());
     let lines = transfer(&keys[0], &keys[1]);
     let request = lines.join("\r\n") + "\r\n";
     connect(addr).call(&["SET", &keys[2], &"x".repeat(1 << 20)]).unwrap();
@@ -111,10 +93,10 @@ fn clients_that_close_or_ask_for_too_much_do_not_fail_the_others() {
         stream.shutdown(Shutdown::Write).unwrap();
         stream.read_to_string(&mut replies).unwrap();
         assert!(replies.contains("*2\r\n:"), "{replies}");
-        let refusal = pipeline(&mut connect(addr), &greedy).pop();
+        let refusal = connect(addr).pipeline(&greedy).pop();
         assert!(matches!(refusal, Some(Reply::Error(it)) if it.contains("nothing was changed")));
     };
-    beside(disturb, || contend(addr, &lines, transferred));
+    repeating(disturb, || contend(addr, &lines, transferred));
 }
 
 #[test]
@@ -125,12 +107,12 @@ fn a_group_without_a_quorum_does_not_fail_commands_on_other_groups() {
     let addr = cluster.standalone_addr(1);
     let [here, there, lost] = [1, 2, 3].map(|node| cluster.keys_led_by(node, "k").next().unwrap());
     let doomed = format!("MSET {lost} 1 {{{here}}}other 1");
-    assert_eq!(call(&mut connect(addr), &doomed), text("OK"));
+    assert_eq!(connect(addr).run(&doomed), text("OK"));
     let lines = transfer(&here, &there);
-    let disturb = || drop(call(&mut connect(addr), &doomed));
-    beside(disturb, || {
-        beside(
-            || assert!(transferred(&pipeline(&mut connect(addr), &lines)) > 0),
+    let disturb = || drop(connect(addr).run(&doomed));
+    repeating(disturb, || {
+        repeating(
+            || assert!(transferred(&connect(addr).pipeline(&lines)) > 0),
             || {
                 cluster.kill(3);
                 contend(addr, &lines, transferred);

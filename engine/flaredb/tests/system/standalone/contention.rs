@@ -6,28 +6,26 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
 
+use test_support::resp::{Reply, connect, text};
 use test_support::settings::scaled;
 use test_support::wait::wait_for;
 
-use super::routing::pipeline;
-use super::{call, connect, key_of_each_group, start, text};
-use crate::support::chaos::StopOnDrop;
+use crate::support::background::StopOnDrop;
 use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
-use crate::support::resp::Reply;
 
 const SCRIPT: &str = "redis.call('INCR',KEYS[1]);return(redis.call('INCR',KEYS[2]))";
 
 /// Returns two keys of different groups that `node` leads.
 fn keys_on(cluster: &Cluster, node: u64) -> Option<[String; 2]> {
-    let all = key_of_each_group(cluster).into_iter().zip(cluster.groups(1)?.into_values());
+    let all = cluster.key_of_each_group().into_iter().zip(cluster.groups(1)?.into_values());
     let mut led = all.filter(|(_, group)| group.leader == node).map(|(key, _)| key);
     Some([led.next()?, led.next()?])
 }
 
 #[test]
 fn delegated_writes_apply_once_although_their_sequencer_is_killed() {
-    let mut cluster = start("delegated");
+    let mut cluster = Cluster::start_standalone("delegated");
     let addrs = [1, 2].map(|node| cluster.standalone_addr(node));
     let total = |field| addrs.iter().map(|addr| info_number(*addr, field)).sum::<u64>();
     for round in 0..scaled(2_u32) {
@@ -42,7 +40,7 @@ fn delegated_writes_apply_once_although_their_sequencer_is_killed() {
             };
             let mut connection = connect(addrs[client % 2]);
             while !stop.load(SeqCst) {
-                let result = match pipeline(&mut connection, &lines).pop().unwrap() {
+                let result = match connection.pipeline(&lines).pop().unwrap() {
                     Reply::Integer(result) => result,
                     Reply::Error(error) => {
                         assert!(error.starts_with("CLUSTERDOWN"), "{error}");
@@ -70,7 +68,7 @@ fn delegated_writes_apply_once_although_their_sequencer_is_killed() {
             cluster.wait_until_settled();
         });
         let count = text(&results.lock().unwrap().len().to_string());
-        let stored = call(&mut connect(addrs[0]), &format!("MGET {a} {b}"));
+        let stored = connect(addrs[0]).run(&format!("MGET {a} {b}"));
         assert_eq!(stored.list(), [count.clone(), count]);
     }
     assert!(total("write_fences") > 0 && total("cross_group_commands") > 0);
@@ -79,19 +77,20 @@ fn delegated_writes_apply_once_although_their_sequencer_is_killed() {
 #[test]
 fn each_message_of_contending_scripts_is_published_once_and_in_order() {
     const ROUNDS: usize = 100;
-    let cluster = start("publishing");
-    let keys = key_of_each_group(&cluster)[..2].join(" ");
+    let cluster = Cluster::start_standalone("publishing");
+    let keys = cluster.key_of_each_group()[..2].join(" ");
     let addrs = [1, 2, 3].map(|node| cluster.standalone_addr(node));
     let run = |client: usize| {
         let (mut publisher, mut subscriber) = (connect(addrs[client % 3]), connect(addrs[0]));
-        call(&mut subscriber, &format!("SUBSCRIBE {client}"));
+        subscriber.run(&format!("SUBSCRIBE {client}"));
         let script =
             format!("EVAL redis.call('PUBLISH',ARGV[1],ARGV[2]);{SCRIPT} 2 {keys} {client}");
         for _ in 0..ROUNDS {
-            pipeline(
-                &mut publisher,
-                &[format!("{script} a"), format!("{script} b"), format!("PUBLISH {client} c")],
-            );
+            publisher.pipeline(&[
+                format!("{script} a"),
+                format!("{script} b"),
+                format!("PUBLISH {client} c"),
+            ]);
             let received = [(); 3].map(|()| subscriber.receive().unwrap().list()[2].clone());
             assert_eq!(received, ["a", "b", "c"].map(text));
         }
@@ -103,14 +102,11 @@ fn each_message_of_contending_scripts_is_published_once_and_in_order() {
 #[test]
 fn a_script_that_fails_at_each_missing_key_needs_few_runs() {
     const IDS: i64 = 2000;
-    let cluster = start("prices");
+    let cluster = Cluster::start_standalone("prices");
     let addr = cluster.standalone_addr(1);
     let mut client = connect(addr);
-    call(
-        &mut client,
-        &(1..=IDS).fold("MSET".to_owned(), |all, id| format!("{all} price:{id} {id}")),
-    );
-    call(&mut client, &(1..=IDS).fold("RPUSH ids".to_owned(), |all, id| format!("{all} {id}")));
+    client.run(&(1..=IDS).fold("MSET".to_owned(), |all, id| format!("{all} price:{id} {id}")));
+    client.run(&(1..=IDS).fold("RPUSH ids".to_owned(), |all, id| format!("{all} {id}")));
     let script = "local sum = 0 for _, id in ipairs(redis.call('LRANGE', KEYS[1], 0, -1)) do \
                   sum = sum + redis.call('GET', 'price:' .. id) end return sum";
     let sum = client.call(&["EVAL", script, "1", "ids"]).unwrap();
@@ -121,8 +117,8 @@ fn a_script_that_fails_at_each_missing_key_needs_few_runs() {
 
 #[test]
 fn a_script_that_has_computed_for_long_runs_on_a_thread() {
-    let cluster = start("slow-script");
-    let (addr, keys) = (cluster.standalone_addr(1), key_of_each_group(&cluster));
+    let cluster = Cluster::start_standalone("slow-script");
+    let (addr, keys) = (cluster.standalone_addr(1), cluster.key_of_each_group());
     let mut client = connect(addr);
     let script = format!("while ARGV[1] == 'forever' do string.rep('x', 9999) end {SCRIPT}");
     let mut run = |mode| client.call(&["EVAL", &script, "2", &keys[0], &keys[1], mode]).unwrap();

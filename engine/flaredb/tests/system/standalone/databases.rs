@@ -6,14 +6,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::thread;
 
+use test_support::resp::{Reply, connect, text};
 use test_support::settings::scaled;
 use test_support::temp_dir;
 use test_support::wait::wait_for;
 
-use super::groups::Client;
-use super::{call, connect, start, text};
-use crate::support::cluster::flaredb;
-use crate::support::resp::Reply;
+use crate::support::client::StandaloneClient;
+use crate::support::cluster::Cluster;
+use crate::support::tools::flaredb;
 
 const CLIENTS: u64 = 8;
 const DATABASES: u64 = 3;
@@ -38,7 +38,7 @@ fn writes(database: u64, first: u64) -> Vec<String> {
 /// Checks that a database has `items` items, and returns the replies that should never change.
 fn check(addr: SocketAddr, database: u64, items: u64) -> Vec<Reply> {
     let mut connection = connect(addr);
-    let mut ask = |line: &str| call(&mut connection, line);
+    let mut ask = |line: &str| connection.run(line);
     ask(&format!("SELECT {database}"));
     let (count, last) = (Reply::Integer(items as i64), items - 1);
     assert_eq!(ask("DBSIZE"), Reply::Integer(3 * items as i64 + 3));
@@ -58,15 +58,16 @@ fn check(addr: SocketAddr, database: u64, items: u64) -> Vec<Reply> {
 #[test]
 fn databases_stay_apart_through_faults_a_flush_and_a_restore() {
     let rounds = scaled(2);
-    let mut cluster = start("databases");
+    let mut cluster = Cluster::start_standalone("databases");
     let (nodes, done) = (cluster.layout.standalone.clone(), &AtomicU64::new(0));
+    let client = |node| StandaloneClient::new(&nodes, node, &["TRYAGAIN"]);
     let (items, total) = (CLIENTS * rounds * BATCH, CLIENTS * rounds);
     thread::scope(|scope| {
         for me in 0..CLIENTS {
-            let mut client = Client::new(&nodes, me as usize);
+            let mut client = client(me as usize);
             scope.spawn(move || {
                 for first in (0..rounds).map(|round| (round * CLIENTS + me) * BATCH) {
-                    (0..DATABASES).for_each(|database| _ = client.repeat(&writes(database, first)));
+                    (0..DATABASES).for_each(|database| _ = client.retry(&writes(database, first)));
                     done.fetch_add(1, SeqCst);
                 }
             });
@@ -79,19 +80,16 @@ fn databases_stay_apart_through_faults_a_flush_and_a_restore() {
         reach(total / 2);
     });
     cluster.wait_until_ready();
-    cluster.kill(2);
-    std::fs::remove_dir_all(cluster.data(2)).unwrap();
-    let mut command = cluster.command(2);
-    command.args(["--on-wal-corruption", "repair"]);
-    cluster.run(2, command);
+    cluster.wipe(2);
+    cluster.start_with(2, &["--on-wal-corruption", "repair"]);
     wait_for("node 2 is repaired", || cluster.admin(1, "check").is_ok());
 
     let replies = [0, 2].map(|database| check(nodes[1], database, items));
     thread::scope(|scope| {
-        scope.spawn(|| Client::new(&nodes, 2).repeat(&["SELECT 1".into(), "FLUSHDB".into()]));
+        scope.spawn(|| client(2).retry(&["SELECT 1".into(), "FLUSHDB".into()]));
         cluster.admin(1, "group split 3").unwrap();
     });
-    let size = Client::new(&nodes, 0).repeat(&["SELECT 1".into(), "DBSIZE".into()]).remove(1);
+    let size = client(0).retry(&["SELECT 1".into(), "DBSIZE".into()]).remove(1);
     assert_eq!(size, Reply::Integer(0));
     let verdict = cluster.admin(1, "check").unwrap();
     assert!(verdict.contains("no differences"), "{verdict}");
@@ -100,10 +98,10 @@ fn databases_stay_apart_through_faults_a_flush_and_a_restore() {
     let file = directory.path().join("all.rdb");
     let (file, at) = (file.to_str().unwrap(), cluster.client(1).to_string());
     flaredb(&["backup", file, "--at", &at]).unwrap();
-    assert_eq!(call(&mut connect(cluster.standalone_addr(1)), "FLUSHDB"), text("OK"));
+    assert_eq!(connect(cluster.standalone_addr(1)).run("FLUSHDB"), text("OK"));
     let refusal = flaredb(&["restore", file, "--at", &at]).unwrap_err();
     assert!(refusal.contains("--replace"), "database 2 has keys: {refusal}");
-    assert_eq!(call(&mut connect(nodes[0]), "FLUSHALL"), text("OK"));
+    assert_eq!(connect(nodes[0]).run("FLUSHALL"), text("OK"));
     flaredb(&["restore", file, "--at", &at]).unwrap();
     assert_eq!([0, 2].map(|database| check(nodes[2], database, items)), replies);
     println!("{items} items in each of {DATABASES} databases; {}", verdict.lines().last().unwrap());

@@ -5,13 +5,12 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread;
 
+use test_support::resp::{Reply, connect};
 use test_support::wait::wait_for;
 
-use super::routing::pipeline;
-use super::{call, connect, start};
-use crate::support::chaos::StopOnDrop;
+use crate::support::background::StopOnDrop;
+use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
-use crate::support::resp::Reply;
 
 const WORKERS: usize = 8;
 /// Kills go on until this many writes had a lost outcome.
@@ -20,7 +19,7 @@ const SCRIPT: &str = "redis.call('INCR',KEYS[1]);return(redis.call('INCR',KEYS[2
 
 #[test]
 fn no_job_is_lost_and_no_write_is_repeated_when_leaders_are_killed() {
-    let mut cluster = start("failover");
+    let mut cluster = Cluster::start_standalone("failover");
     let addr = cluster.standalone_addr(1);
     let keys = |node, name| Vec::from_iter(cluster.keys_led_by(node, name).take(4));
     let (near, far) = (keys(2, "near"), keys(3, "far"));
@@ -30,7 +29,7 @@ fn no_job_is_lost_and_no_write_is_repeated_when_leaders_are_killed() {
     let work = |queue: &str| {
         let (_stop, mut client, mut jobs) = (StopOnDrop(&stop), connect(addr), Vec::new());
         loop {
-            match call(&mut client, &format!("BRPOP {queue} 0")).list()[1].text() {
+            match client.run(&format!("BRPOP {queue} 0")).list()[1].text() {
                 "end" => return jobs,
                 job => jobs.push(job.parse::<u64>().unwrap()),
             }
@@ -38,7 +37,7 @@ fn no_job_is_lost_and_no_write_is_repeated_when_leaders_are_killed() {
     };
     let produce = |queue: &str| {
         let mut client = connect(addr);
-        let mut push = |job: &str| call(&mut client, &format!("LPUSH {queue} {job}"));
+        let mut push = |job: &str| client.run(&format!("LPUSH {queue} {job}"));
         let mut reply = Reply::Integer(0);
         while !stop.load(SeqCst) && matches!(reply, Reply::Integer(_)) {
             reply = push(&pushed.fetch_add(1, SeqCst).to_string());
@@ -50,7 +49,7 @@ fn no_job_is_lost_and_no_write_is_repeated_when_leaders_are_killed() {
     let count = |lines: Vec<String>| {
         let (_stop, mut client) = (StopOnDrop(&stop), connect(addr));
         for n in (1..).take_while(|_| !stop.load(SeqCst)) {
-            let replies = pipeline(&mut client, &lines);
+            let replies = client.pipeline(&lines);
             let last = replies.last().unwrap();
             assert!(
                 [Reply::Integer(n), Reply::List(vec![Reply::Integer(n); 2])].contains(last),

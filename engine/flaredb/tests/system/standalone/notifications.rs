@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::thread;
 
+use test_support::resp::{Connection, Reply, connect, text};
 use test_support::settings::scaled;
 use test_support::wait::wait_for;
 
-use super::groups::Client;
-use super::{call, connect, start, text};
-use crate::support::resp::{Connection, Reply};
+use crate::support::client::StandaloneClient;
+use crate::support::cluster::Cluster;
 
 const CLIENTS: usize = 8;
 
 fn subscribe(addr: SocketAddr) -> Connection {
     let mut connection = connect(addr);
-    call(&mut connection, "PSUBSCRIBE __keyevent@1__:*");
+    connection.run("PSUBSCRIBE __keyevent@1__:*");
     connection
 }
 
@@ -29,7 +29,7 @@ fn write_and_check(nodes: &[SocketAddr], subscribers: &mut [Connection], meanwhi
             let lines = Vec::from_iter(["SELECT 1".to_owned()].into_iter().chain(sets));
             scope.spawn(move || {
                 let mut connection = connect(nodes[me % 3]);
-                lines.iter().for_each(|line| assert_eq!(call(&mut connection, line), text("OK")));
+                lines.iter().for_each(|line| assert_eq!(connection.run(line), text("OK")));
             });
         }
         meanwhile();
@@ -50,13 +50,14 @@ fn write_and_check(nodes: &[SocketAddr], subscribers: &mut [Connection], meanwhi
 
 #[test]
 fn each_event_reaches_every_node_once_through_a_split_and_a_restart() {
-    let mut cluster = start("notifications");
+    let mut cluster = Cluster::start_standalone("notifications");
     let nodes = cluster.layout.standalone.clone();
     let has_parameter = |node: usize| {
-        let reply = Client::new(&nodes, node).repeat(&["CONFIG GET notify-keyspace-events".into()]);
+        let reply = StandaloneClient::new(&nodes, node, &["TRYAGAIN"])
+            .retry(&["CONFIG GET notify-keyspace-events".into()]);
         reply[0].list()[1] == text("$xE")
     };
-    assert_eq!(call(&mut connect(nodes[0]), "CONFIG SET notify-keyspace-events Ex$"), text("OK"));
+    assert_eq!(connect(nodes[0]).run("CONFIG SET notify-keyspace-events Ex$"), text("OK"));
     assert!((0..3).all(has_parameter));
     let mut subscribers = Vec::from_iter(nodes.iter().copied().map(subscribe));
     write_and_check(&nodes, &mut subscribers, || _ = cluster.admin(1, "group split 2").unwrap());
@@ -71,9 +72,9 @@ fn each_event_reaches_every_node_once_through_a_split_and_a_restart() {
     write_and_check(&nodes, &mut subscribers, || ());
 
     let (mut monitor, mut client) = (connect(nodes[1]), connect(nodes[1]));
-    assert_eq!(call(&mut monitor, "MONITOR"), text("OK"));
+    assert_eq!(monitor.run("MONITOR"), text("OK"));
     for line in ["SELECT 2", "CONFIG GET port", "AUTH ann secret", "SET \"k\" \x01"] {
-        call(&mut client, line);
+        client.run(line);
     }
     for expected in [r#""SELECT" "2""#, r#""AUTH" "(redacted)" "(redacted)""#, r#""\"k\"" "\x01""#]
     {
@@ -84,7 +85,7 @@ fn each_event_reaches_every_node_once_through_a_split_and_a_restart() {
     let add_user = ["ACL", "SETUSER", "ann", "on", ">secret", "+get", "~own"];
     assert_eq!(client.retry(&add_user), text("OK"));
     for line in ["AUTH ann secret", "SET own 1", "GET other", "GET own"] {
-        call(&mut client, line);
+        client.run(line);
     }
     for expected in [r#""AUTH" "(redacted)" "(redacted)""#, r#""GET" "own""#] {
         let line = monitor.receive().unwrap();

@@ -3,27 +3,18 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use super::{call, connect, key_of_each_group, start, text};
+use test_support::resp::{Reply, connect, text};
+
 use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
-use crate::support::resp::{Connection, Reply, command};
-
-/// Sends all commands before reading any reply.
-pub(crate) fn pipeline(client: &mut Connection, lines: &[String]) -> Vec<Reply> {
-    let encode = |line: &String| command(&line.split(' ').collect::<Vec<_>>());
-    client.send(&lines.iter().flat_map(encode).collect::<Vec<_>>()).unwrap();
-    lines.iter().map(|_| client.receive().unwrap()).collect()
-}
 
 #[test]
 fn no_command_is_redirected() {
     let mut cluster = Cluster::prepare("forwarding").with_standalone();
     cluster.layout.cores = 2;
     cluster.start_all();
-    let joiner = cluster.start_joiner();
-    let (peer, port) = (cluster.peer(joiner), cluster.client(joiner));
-    cluster.admin(1, &format!("node add {joiner} --peer {peer} --client {port}")).unwrap();
-    let keys = key_of_each_group(&cluster);
+    let joiner = cluster.add_node();
+    let keys = cluster.key_of_each_group();
     let error = |text: &str| Reply::Error(text.to_owned());
     for node in 1..=joiner {
         let mut steps = vec![("FLUSHALL".to_owned(), text("OK"))];
@@ -47,7 +38,7 @@ fn no_command_is_redirected() {
             ("RANDOMKEY".to_owned(), Reply::Nil),
         ]);
         let lines: Vec<_> = steps.iter().map(|(line, _)| line.clone()).collect();
-        let replies = pipeline(&mut connect(cluster.standalone_addr(node)), &lines);
+        let replies = connect(cluster.standalone_addr(node)).pipeline(&lines);
         for ((line, expected), reply) in steps.iter().zip(&replies) {
             assert_eq!(reply, expected, "node {node}: {line}");
         }
@@ -59,8 +50,8 @@ fn no_command_is_redirected() {
 #[test]
 pub(crate) fn pipelined_commands_take_effect_in_send_order_across_groups() {
     const ROUNDS: usize = 60;
-    let cluster = start("order");
-    let keys = key_of_each_group(&cluster);
+    let cluster = Cluster::start_standalone("order");
+    let keys = cluster.key_of_each_group();
     let writes: Vec<_> = keys.iter().map(|key| format!("INCR {key}")).collect();
     let writes: Vec<_> = writes.iter().cycle().take(ROUNDS * keys.len()).cloned().collect();
     let reads: Vec<_> = keys.iter().rev().map(|key| format!("GET {key}")).collect();
@@ -74,8 +65,8 @@ pub(crate) fn pipelined_commands_take_effect_in_send_order_across_groups() {
         loop {
             let is_last = done.load(Ordering::Acquire);
             let replies = match is_pipelined {
-                true => pipeline(&mut client, &reads),
-                false => reads.iter().map(|line| call(&mut client, line)).collect(),
+                true => client.pipeline(&reads),
+                false => reads.iter().map(|line| client.run(line)).collect(),
             };
             let counts: Vec<usize> = replies.iter().map(count).collect();
             assert!(counts.is_sorted(), "node {node}, pipelined: {is_pipelined}: {counts:?}");
@@ -90,7 +81,7 @@ pub(crate) fn pipelined_commands_take_effect_in_send_order_across_groups() {
         let writer = scope.spawn(|| -> Vec<Reply> {
             // A pipeline may be applied in one step, so short ones expose more states.
             let mut client = connect(cluster.standalone_addr(1));
-            writes.chunks(9).flat_map(|lines| pipeline(&mut client, lines)).collect()
+            writes.chunks(9).flat_map(|lines| client.pipeline(lines)).collect()
         });
         let replies = writer.join();
         done.store(true, Ordering::Release);
@@ -102,22 +93,21 @@ pub(crate) fn pipelined_commands_take_effect_in_send_order_across_groups() {
 
 #[test]
 fn watch_sees_the_copy_of_an_equal_value_while_an_added_node_has_not_started() {
-    let mut cluster = start("unstarted");
-    let (mut client, keys) = (connect(cluster.standalone_addr(1)), key_of_each_group(&cluster));
+    let mut cluster = Cluster::start_standalone("unstarted");
+    let (mut client, keys) = (connect(cluster.standalone_addr(1)), cluster.key_of_each_group());
     let [from, to] = [&keys[0], &keys[1]];
-    assert_eq!(call(&mut client, &format!("MSET {from} 1 {to} 1")), text("OK"));
+    assert_eq!(client.run(&format!("MSET {from} 1 {to} 1")), text("OK"));
     let joiner = cluster.prepare_joiner();
     let (peer, addr) = (cluster.peer(joiner), cluster.client(joiner));
-    call(&mut connect(cluster.client(1)), &format!("FLARE.ADMIN NODE {joiner} 1 {peer} {addr}"))
-        .text();
-    assert_eq!(call(&mut client, &format!("WATCH {from}")), text("OK"));
+    connect(cluster.client(1)).run(&format!("FLARE.ADMIN NODE {joiner} 1 {peer} {addr}")).text();
+    assert_eq!(client.run(&format!("WATCH {from}")), text("OK"));
     let lines = [
         "MULTI".into(),
         format!("RENAME {from} {to}"),
         format!("RENAME {to} {from}"),
         "EXEC".into(),
     ];
-    let replies = pipeline(&mut connect(cluster.standalone_addr(1)), &lines);
+    let replies = connect(cluster.standalone_addr(1)).pipeline(&lines);
     assert_eq!(replies[3].list(), [text("OK"), text("OK")]);
-    assert_eq!(pipeline(&mut client, &["MULTI".into(), "EXEC".into()]), [text("OK"), Reply::Nil]);
+    assert_eq!(client.pipeline(&["MULTI", "EXEC"]), [text("OK"), Reply::Nil]);
 }

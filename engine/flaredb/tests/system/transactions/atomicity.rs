@@ -1,9 +1,10 @@
 //! Clients of the multi-key commands, with two invariants: a token that is renamed among keys is
 //! in exactly one of them, and a set of copies is either absent or complete and equal.
 
+use test_support::resp::Reply;
+
 use super::Snapshot;
 use super::client::{self, Client, Request, ok, snapshot};
-use crate::support::resp::Reply;
 
 const HOLDERS: u64 = 6;
 const COPIES: u64 = 4;

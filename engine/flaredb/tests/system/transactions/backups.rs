@@ -1,18 +1,16 @@
 //! Takes backups, and restores them into a spare one-node server.
 
-use std::fs::File;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use flaredb::rdb::{Reader, Value};
 use tempfile::TempDir;
 use test_support::temp_dir;
 
 use super::Snapshot;
 use super::client::{Client, Request, ok, snapshot};
-use crate::standalone::start_single;
 use crate::support::chaos::operator::run_at;
 use crate::support::cluster::Cluster;
+use crate::support::files::read_strings;
 
 /// Keys per MGET, well below the limit of a transaction.
 const KEYS_PER_READ: usize = 1000;
@@ -26,21 +24,14 @@ pub(crate) struct Backups {
 impl Backups {
     /// Starts the spare server, which ends with the calling thread.
     pub(crate) fn start() -> Self {
-        let spare = start_single("spare");
+        let spare = Cluster::start_single("spare");
         Self { client: Client::cluster(&[spare.client(1)], 0), spare, directory: temp_dir() }
     }
 
     /// Runs `flaredb backup` against a node. Returns the file's contents or the command's output.
     pub(crate) fn take(&self, node: SocketAddr) -> Result<Snapshot, String> {
         run_at(node, "backup", &["--timeout=30s", self.file().to_str().unwrap()])?;
-        let mut contents = Snapshot::new();
-        for entry in Reader::new(File::open(self.file()).unwrap()).unwrap() {
-            let entry = entry.unwrap();
-            let Value::String(value) = entry.value else { panic!("not a string: {entry:?}") };
-            let [key, value] = [entry.key, value].map(|bytes| String::from_utf8(bytes).unwrap());
-            assert_eq!(contents.insert(key.clone(), value), None, "the backup repeats {key}");
-        }
-        Ok(contents)
+        Ok(read_strings(&self.file()))
     }
 
     /// Restores the latest backup, and checks that the spare server then holds exactly `expected`.

@@ -1,8 +1,9 @@
 //! Bank clients: transfers between accounts must preserve the total.
 
+use test_support::resp::Reply;
+
 use super::Snapshot;
 use super::client::{self, Client, Request, ok, snapshot};
-use crate::support::resp::Reply;
 
 const ACCOUNTS: u64 = 10;
 const OPENING_BALANCE: i64 = 1_000_000_000_000;

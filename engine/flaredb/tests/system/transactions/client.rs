@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use std::{fmt, io, thread};
 
+use test_support::resp::{Connection, Reply, command};
 use test_support::wait::wait_for;
 
 use super::Snapshot;
 use crate::support::chaos::Rng;
-use crate::support::chaos::probe::Answer;
-use crate::support::resp::{Connection, Reply, command};
+use crate::support::client::Outcome;
 
 /// Longer than any injected fault.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -53,8 +53,7 @@ impl Request {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let encode = |words: &Vec<String>| command(&Vec::from_iter(words.iter().map(|w| &**w)));
-        self.0.iter().map(encode).collect::<Vec<_>>().concat()
+        Vec::from_iter(self.0.iter().map(|words| command(words))).concat()
     }
 }
 
@@ -119,33 +118,30 @@ impl Client {
         (0..count).map(|_| rest.swap_remove(self.rng.below(rest.len() as u64) as usize)).collect()
     }
 
-    /// Sends a request once. Errors that start with ERR are [`Answer::Known`].
-    pub(crate) fn call(&mut self, request: &Request) -> Answer {
+    /// Sends a request once. Errors that start with ERR are [`Outcome::Known`].
+    pub(crate) fn call(&mut self, request: &Request) -> Outcome {
         let mut result = None;
-        self.pipeline(std::slice::from_ref(request), |answer| result = Some(answer));
+        self.pipeline(std::slice::from_ref(request), |outcome| result = Some(outcome));
         result.unwrap()
     }
 
     /// Sends a request once, and returns its reply if the outcome is known.
     pub(crate) fn reply(&mut self, request: &Request) -> Option<Reply> {
-        if let Answer::Known(reply) = self.call(request) { Some(reply) } else { None }
+        self.call(request).known().ok()
     }
 
     /// Repeats an idempotent request until its outcome is known.
     pub(crate) fn retry(&mut self, request: &Request) -> Reply {
-        wait_for(&format!("{} has a known outcome", request.name()), || match self.call(request) {
-            Answer::Known(reply) => Ok(reply),
-            other => Err(other),
-        })
+        wait_for(&format!("{} has a known outcome", request.name()), || self.call(request).known())
     }
 
-    /// Sends requests in one write, and passes each outcome to `on_answer` as it arrives.
-    pub(crate) fn pipeline(&mut self, requests: &[Request], mut on_answer: impl FnMut(Answer)) {
+    /// Sends requests in one write, and passes each outcome to `on_outcome` as it arrives.
+    pub(crate) fn pipeline(&mut self, requests: &[Request], mut on_outcome: impl FnMut(Outcome)) {
         if self.connection.is_none() {
             self.connection = Connection::open(*self.rng.pick(&self.nodes), REPLY_TIMEOUT).ok();
         }
         let Some(connection) = &mut self.connection else {
-            requests.iter().for_each(|_| on_answer(Answer::Refused("no connection".to_owned())));
+            requests.iter().for_each(|_| on_outcome(Outcome::Refused("no connection".to_owned())));
             return thread::sleep(FAILURE_BACKOFF);
         };
         let bytes = requests.iter().map(Request::encode).collect::<Vec<_>>().concat();
@@ -154,18 +150,18 @@ impl Client {
         for request in requests {
             let reply = alive.and_then(|()| receive(connection, request).map_err(|e| e.kind()));
             alive = reply.as_ref().map(drop).map_err(|kind| *kind);
-            let answer = match reply {
+            let outcome = match reply {
                 Ok(reply) => classify(reply),
-                Err(io::ErrorKind::WouldBlock) => Answer::Unknown("timeout".to_owned()),
-                Err(_) => Answer::Unknown("disconnected".to_owned()),
+                Err(io::ErrorKind::WouldBlock) => Outcome::Unknown("timeout".to_owned()),
+                Err(_) => Outcome::Unknown("disconnected".to_owned()),
             };
-            if let Answer::Refused(text) | Answer::Unknown(text) = &answer {
+            if let Outcome::Refused(text) | Outcome::Unknown(text) = &outcome {
                 self.counts.add(&format!("error: {}", text.split(' ').next().unwrap()));
                 failed = true;
                 moved |= text.starts_with("MOVED");
             }
-            assert!(!(moved && self.standalone), "{request:?} on a standalone port: {answer:?}");
-            on_answer(answer);
+            assert!(!(moved && self.standalone), "{request:?} on a standalone port: {outcome:?}");
+            on_outcome(outcome);
         }
         if alive.is_err() || moved {
             self.disconnect();
@@ -193,15 +189,15 @@ fn receive(connection: &mut Connection, request: &Request) -> io::Result<Reply> 
     })
 }
 
-fn classify(reply: Reply) -> Answer {
-    let Reply::Error(text) = &reply else { return Answer::Known(reply) };
+fn classify(reply: Reply) -> Outcome {
+    let Reply::Error(text) = &reply else { return Outcome::Known(reply) };
     match text.split(' ').next().unwrap() {
         // A node replies CROSSSLOT until it has seen the version of every other node.
         "MOVED" | "CLUSTERDOWN" | "LOADING" | "OVERLOADED" | "CROSSSLOT" => {
-            Answer::Refused(text.clone())
+            Outcome::Refused(text.clone())
         }
-        "UNCERTAIN" => Answer::Unknown(text.clone()),
-        _ => Answer::Known(reply),
+        "UNCERTAIN" => Outcome::Unknown(text.clone()),
+        _ => Outcome::Known(reply),
     }
 }
 

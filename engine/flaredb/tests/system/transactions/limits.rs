@@ -1,9 +1,10 @@
 //! Large transactions, within and past the limits.
 
+use test_support::resp::Reply;
+
+use super::assert_no_locks;
 use super::client::{Client, Request, keys, ok};
-use super::{assert_no_locks, start};
 use crate::support::cluster::Cluster;
-use crate::support::resp::Reply;
 
 const KEYS_MAX: u64 = 100_000;
 /// Five values of this size exceed a log entry.
@@ -11,7 +12,7 @@ const VALUE_BYTES: usize = 900 << 10;
 
 #[test]
 fn mset_and_mget_of_1000_keys_work_on_every_port() {
-    let cluster = start(Cluster::prepare("many-keys"));
+    let cluster = Cluster::start_standalone("many-keys");
     let keys = keys("key", 1000);
     let ports = [&cluster.layout.standalone[..], &cluster.layout.clients].concat();
     for (at, &port) in ports.iter().enumerate() {
@@ -31,7 +32,7 @@ fn mset_and_mget_of_1000_keys_work_on_every_port() {
 fn a_transaction_past_a_limit_is_refused_and_changes_nothing() {
     let mut cluster = Cluster::prepare("transaction-limits");
     cluster.layout.snapshot_log_bytes = 64 << 20;
-    let cluster = start(cluster);
+    let cluster = cluster.with_standalone().started();
     let mut client = Client::standalone(&cluster.layout.standalone, 0);
     let (many, long) = (keys("key", KEYS_MAX + 1), "v".repeat(VALUE_BYTES));
     let few = &many[..5];

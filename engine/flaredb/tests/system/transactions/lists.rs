@@ -5,12 +5,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
-use linearizability::list_append::{Element, History, Key, Outcome, Summary, Transaction};
+use linearizability::list_append::{self, Element, History, Key, Summary, Transaction};
+use test_support::resp::Reply;
 
 use super::Snapshot;
 use super::client::{Client, Request, keys};
-use crate::support::chaos::probe::Answer;
-use crate::support::resp::Reply;
+use crate::support::client::Outcome;
 
 /// Keys in use at one time. The window advances, so that lists stay short.
 const WINDOW: u64 = 12;
@@ -60,16 +60,16 @@ impl Lists {
         let plans: Vec<_> = (0..count).map(|_| self.plan(client)).collect();
         let requests: Vec<_> = plans.iter().map(|plan| plan.request.clone()).collect();
         let (started, mut answers) = (self.now(), Vec::new());
-        client.pipeline(&requests, |answer| answers.push((answer, self.now())));
+        client.pipeline(&requests, |outcome| answers.push((outcome, self.now())));
 
         let pipeline = self.next_pipeline.fetch_add(1, Ordering::Relaxed);
         let port = if client.is_standalone() { "standalone" } else { "cluster" };
-        for (plan, (answer, ended)) in plans.iter().zip(answers) {
+        for (plan, (outcome, ended)) in plans.iter().zip(answers) {
             let label = format!("{} on a {port} port", plan.request.name());
-            if matches!(answer, Answer::Known(_)) {
+            if matches!(outcome, Outcome::Known(_)) {
                 client.counts.add(&format!("lists: {label}"));
             }
-            let mut transaction = plan.transaction(started, ended, &answer).labelled(label);
+            let mut transaction = plan.transaction(started, ended, &outcome).labelled(label);
             // A cluster port keeps the send order only within a group.
             if client.is_standalone() {
                 transaction = transaction.on_connection(pipeline);
@@ -88,19 +88,19 @@ impl Lists {
         let request = plan.request.clone().once(session.id, session.next_sequence, first);
         session.next_sequence += 1;
         let (started, mut uncertain) = (self.now(), false);
-        let answer = loop {
+        let outcome = loop {
             match client.call(&request) {
-                known @ Answer::Known(_) => break known,
-                Answer::Unknown(_) => uncertain = true,
-                Answer::Refused(_) => {}
+                known @ Outcome::Known(_) => break known,
+                Outcome::Unknown(_) => uncertain = true,
+                Outcome::Refused(_) => {}
             }
             if stop.load(Ordering::Relaxed) {
-                break Answer::Unknown("stopped".to_owned());
+                break Outcome::Unknown("stopped".to_owned());
             }
         };
-        let transaction = plan.transaction(started, self.now(), &answer).labelled("FLARE.ONCE");
+        let transaction = plan.transaction(started, self.now(), &outcome).labelled("FLARE.ONCE");
         self.history.lock().unwrap().record(transaction);
-        let Answer::Known(reply) = answer else { return };
+        let Outcome::Known(reply) = outcome else { return };
         client.counts.add("lists: FLARE.ONCE");
         if uncertain {
             client.counts.add("lists: FLARE.ONCE retried after an unknown outcome");
@@ -114,7 +114,8 @@ impl Lists {
 
     /// Records a read of all keys that began at `started` and has just ended.
     pub(crate) fn record_snapshot(&self, label: &str, started: u64, snapshot: &Snapshot) {
-        let mut read = Transaction::new(started, Outcome::Ok { ended: self.now() }).labelled(label);
+        let mut read = Transaction::new(started, list_append::Outcome::Ok { ended: self.now() })
+            .labelled(label);
         for (key, name) in (0..).zip(self.keys()) {
             read = read.read(key, snapshot.get(&name).map_or(Vec::new(), |text| parse(text)));
         }
@@ -194,16 +195,20 @@ impl Step {
 }
 
 impl Plan {
-    fn transaction(&self, started: u64, ended: u64, answer: &Answer) -> Transaction {
-        let (outcome, replies) = match answer {
-            Answer::Known(Reply::List(replies)) => (Outcome::Ok { ended }, &replies[..]),
-            Answer::Known(reply) => (Outcome::Ok { ended }, std::slice::from_ref(reply)),
-            Answer::Refused(_) => (Outcome::Failed, &[][..]),
-            Answer::Unknown(_) => (Outcome::Unknown, &[][..]),
+    fn transaction(&self, started: u64, ended: u64, outcome: &Outcome) -> Transaction {
+        let (status, replies) = match outcome {
+            Outcome::Known(Reply::List(replies)) => {
+                (list_append::Outcome::Ok { ended }, &replies[..])
+            }
+            Outcome::Known(reply) => {
+                (list_append::Outcome::Ok { ended }, std::slice::from_ref(reply))
+            }
+            Outcome::Refused(_) => (list_append::Outcome::Failed, &[][..]),
+            Outcome::Unknown(_) => (list_append::Outcome::Unknown, &[][..]),
         };
-        let known = matches!(outcome, Outcome::Ok { .. });
-        assert!(!known || replies.len() == self.steps.len(), "{:?}: {answer:?}", self.request);
-        let mut transaction = Transaction::new(started, outcome);
+        let known = matches!(status, list_append::Outcome::Ok { .. });
+        assert!(!known || replies.len() == self.steps.len(), "{:?}: {outcome:?}", self.request);
+        let mut transaction = Transaction::new(started, status);
         for (at, &step) in self.steps.iter().enumerate() {
             transaction = match (step, replies.get(at)) {
                 (Step::Append(key, n), None | Some(Reply::Integer(_))) => {
@@ -211,7 +216,7 @@ impl Plan {
                 }
                 (Step::Read(key), None | Some(Reply::Nil)) => transaction.read(key, []),
                 (Step::Read(key), Some(Reply::Text(text))) => transaction.read(key, parse(text)),
-                _ => panic!("{:?}: {answer:?}", self.request),
+                _ => panic!("{:?}: {outcome:?}", self.request),
             };
         }
         transaction

@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use super::client::{Client, Request, keys, ok};
-use super::{assert_no_locks, start};
-use crate::support::chaos::StopOnDrop;
-use crate::support::chaos::probe::Answer;
+use test_support::resp::{Reply, slot};
+
+use super::assert_no_locks;
+use super::client::{Client, Request, ok};
+use crate::support::background::StopOnDrop;
+use crate::support::client::Outcome;
 use crate::support::cluster::Cluster;
-use crate::support::resp::{Reply, slot};
 
 const CONTENDERS: u64 = 64;
 /// Every client must complete this many requests while all the others keep sending.
@@ -17,15 +18,6 @@ const COMPLETED_MIN: u64 = 3;
 const COMPLETED_MAX: u64 = 100 * COMPLETED_MIN;
 /// A client is also starved if this many of its requests fail.
 const FAILURES_MAX: u64 = 10;
-
-/// Returns four keys in four different groups.
-fn keys_in_four_groups(cluster: &Cluster) -> Vec<String> {
-    let groups = cluster.groups(1).unwrap();
-    let key_in = |slots: std::ops::RangeInclusive<u16>| {
-        keys("key", 100).into_iter().find(|key| slots.contains(&slot(key))).unwrap()
-    };
-    groups.values().take(4).map(|group| key_in(group.first_slot..=group.last_slot)).collect()
-}
 
 #[derive(Debug, Default)]
 struct Tally {
@@ -37,8 +29,8 @@ struct Tally {
 
 #[test]
 fn no_client_starves_when_64_contend_for_4_keys() {
-    let cluster = start(Cluster::prepare("contention"));
-    let (nodes, keys) = (&cluster.layout.standalone, keys_in_four_groups(&cluster));
+    let cluster = Cluster::start_standalone("contention");
+    let (nodes, keys) = (&cluster.layout.standalone, cluster.key_of_each_group()[..4].to_vec());
     assert_eq!(Client::standalone(nodes, 0).retry(&Request::set_all("MSET", &keys, "0")), ok());
     let (satisfied, stop) = (AtomicU64::new(0), AtomicBool::new(false));
 
@@ -60,15 +52,15 @@ fn no_client_starves_when_64_contend_for_4_keys() {
                 _ => Request::multi(keys[..writes as usize].iter().map(increment)),
             };
             match client.call(&request) {
-                Answer::Known(Reply::Error(text)) => panic!("{request:?}: {text}"),
-                Answer::Known(_) => {
+                Outcome::Known(Reply::Error(text)) => panic!("{request:?}: {text}"),
+                Outcome::Known(_) => {
                     tally.completed += 1;
                     tally.increments += writes;
                     satisfied
                         .fetch_add((tally.completed == COMPLETED_MIN).into(), Ordering::Relaxed);
                 }
-                Answer::Refused(_) => tally.failed += 1,
-                Answer::Unknown(_) => {
+                Outcome::Refused(_) => tally.failed += 1,
+                Outcome::Unknown(_) => {
                     tally.failed += 1;
                     tally.uncertain_increments += writes;
                 }
@@ -99,8 +91,8 @@ fn no_client_starves_when_64_contend_for_4_keys() {
 
 #[test]
 fn a_group_without_quorum_blocks_only_transactions_that_touch_it() {
-    let mut cluster = start(Cluster::prepare("lost-quorum"));
-    let keys = keys_in_four_groups(&cluster);
+    let mut cluster = Cluster::start_standalone("lost-quorum");
+    let keys = cluster.key_of_each_group()[..4].to_vec();
     let (healthy, lost) = (&keys[..3], slot(&keys[3]));
     cluster.admin(1, "group create 7 --on 3").unwrap();
     cluster.admin(1, &format!("slots move {lost}-{lost} 7")).unwrap();
@@ -114,7 +106,7 @@ fn a_group_without_quorum_blocks_only_transactions_that_touch_it() {
 
     // The blocked transaction shares its coordinator and one key with the later ones.
     let blocked = Request::set_all("MSET", &[keys[0].clone(), keys[3].clone()], "blocked");
-    let answer = thread::scope(|scope| {
+    let outcome = thread::scope(|scope| {
         let blocked = scope.spawn(|| Client::standalone(&nodes, 1).call(&blocked));
         loop {
             assert_eq!(client.retry(&Request::set_all("MSET", &healthy[1..], "new")), ok());
@@ -123,15 +115,14 @@ fn a_group_without_quorum_blocks_only_transactions_that_touch_it() {
             }
         }
     });
-    assert!(matches!(&answer, Answer::Refused(e) if e.starts_with("CLUSTERDOWN")), "{answer:?}");
-    let texts = |texts: &[&str]| Vec::from_iter(texts.iter().map(|&t| Reply::Text(t.to_owned())));
+    assert!(matches!(&outcome, Outcome::Refused(e) if e.starts_with("CLUSTERDOWN")), "{outcome:?}");
     let values = client.retry(&Request::on_keys("MGET", healthy));
-    assert_eq!(values.list(), texts(&["old", "new", "new"]));
+    assert_eq!(values.texts(), ["old", "new", "new"]);
     assert_eq!(client.retry(&Request::set_all("MSET", healthy, "newer")), ok());
 
     cluster.start_node(3);
     cluster.wait_until_ready();
     assert_no_locks(&cluster);
     let values = client.retry(&Request::on_keys("MGET", &keys));
-    assert_eq!(values.list(), texts(&["newer", "newer", "newer", "old"]));
+    assert_eq!(values.texts(), ["newer", "newer", "newer", "old"]);
 }

@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use test_support::resp::Reply;
+
 use super::client::{Client, Request};
-use super::start;
-use crate::support::chaos::StopOnDrop;
+use crate::support::background::StopOnDrop;
 use crate::support::cluster::Cluster;
-use crate::support::resp::{Reply, slot};
+use crate::support::cluster::groups::key_in;
 
 /// The slots of each of the two groups form this many ranges.
 const RANGES: u16 = 4;
@@ -15,15 +16,12 @@ const RANGE_SLOTS: u16 = 8192 / RANGES;
 const CLIENTS_PER_RANGE: u16 = 4;
 
 fn key_in_range(range: u16, client: u16) -> String {
-    let mut keys = (0..).map(|n| format!("counter:{client}:{n}"));
-    keys.find(|key| slot(key) / RANGE_SLOTS == range).unwrap()
+    key_in(&format!("counter:{client}:"), range * RANGE_SLOTS..=(range + 1) * RANGE_SLOTS - 1)
 }
 
 #[test]
 fn a_reply_cached_during_a_handoff_moves_with_its_slot() {
-    let mut cluster = Cluster::prepare("once-handoff");
-    cluster.layout.groups = 2;
-    let cluster = start(cluster);
+    let cluster = Cluster::prepare("once-handoff").with_groups(2).with_standalone().started();
     let (nodes, stop) = (&cluster.layout.standalone, &AtomicBool::new(false));
     thread::scope(|scope| {
         let _stop = StopOnDrop(stop);

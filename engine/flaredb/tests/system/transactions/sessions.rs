@@ -1,49 +1,41 @@
 //! A handoff takes the cached replies of its own slots, and no others.
 
-use test_support::wait::{TIMEOUT, wait_for};
+use test_support::resp::{Reply, connect, slot};
+use test_support::wait::wait_for;
 
 use super::client::{Client, Request};
-use super::start;
 use crate::support::cluster::Cluster;
 use crate::support::node::info_number;
-use crate::support::resp::{Connection, Reply, command, slot};
 
 const SESSIONS: usize = 2000;
 const REPLY_BYTES: usize = 1000;
-
-/// Sends commands in one pipeline.
-fn pipeline(cluster: &Cluster, commands: &[Vec<String>]) -> Vec<Reply> {
-    let mut client = Connection::open(cluster.standalone_addr(1), TIMEOUT).unwrap();
-    let encode = |words: &Vec<String>| command(&Vec::from_iter(words.iter().map(String::as_str)));
-    client.send(&Vec::from_iter(commands.iter().flat_map(encode))).unwrap();
-    commands.iter().map(|_| client.receive().unwrap()).collect()
-}
 
 #[test]
 fn a_move_copies_only_the_replies_of_its_slots() {
     let mut cluster = Cluster::prepare("session-slots");
     (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (2, 1 << 20);
-    let mut cluster = start(cluster);
+    let mut cluster = cluster.with_standalone().started();
     let mut client = Client::standalone(&cluster.layout.standalone, 0);
-    let words = |line: String| Vec::from_iter(line.split(' ').map(str::to_owned));
     let keys = (0..).map(|n| format!("key{n}")).filter(|key| (100..8192).contains(&slot(key)));
     let keys = Vec::from_iter(keys.take(20));
     let value = "v".repeat(REPLY_BYTES);
     client.retry(&Request::set_all("MSET", &keys, &value));
-    let sessions = pipeline(&cluster, &vec![words("FLARE.SESSION OPEN".into()); SESSIONS]);
-    let writes = sessions.iter().zip(keys.iter().cycle()).map(|(session, key)| {
-        words(format!("FLARE.ONCE {} 0 0 GETEX {key} PERSIST", session.integer()))
-    });
+    let sessions = connect(cluster.standalone_addr(1)).pipeline(&["FLARE.SESSION OPEN"; SESSIONS]);
+    let writes = sessions
+        .iter()
+        .zip(keys.iter().cycle())
+        .map(|(session, key)| format!("FLARE.ONCE {} 0 0 GETEX {key} PERSIST", session.integer()));
     let writes = Vec::from_iter(writes);
     // Each connection's writes are forwarded one at a time.
     let send_all = |cluster: &Cluster| {
         std::thread::scope(|scope| {
             for part in writes.chunks(SESSIONS / 40) {
                 scope.spawn(|| {
-                    for (write, reply) in part.iter().zip(pipeline(cluster, part)) {
+                    let replies = connect(cluster.standalone_addr(1)).pipeline(part);
+                    for (write, reply) in part.iter().zip(replies) {
                         let reply = match reply {
                             Reply::Error(_) => Client::standalone(&cluster.layout.standalone, 0)
-                                .retry(&Request::command(write.clone())),
+                                .retry(&Request::command(write.split(' '))),
                             reply => reply,
                         };
                         assert!(reply == Reply::Text(value.clone()), "{write:?}: {reply:?}");

@@ -13,10 +13,11 @@ use test_support::wait::wait_for;
 use super::backups::{Backups, read_all};
 use super::client::{Client, Counts, Request, ok};
 use super::lists::{Lists, Session};
-use super::{Snapshot, assert_no_locks, atomicity, bank, start};
+use super::{Snapshot, assert_no_locks, atomicity, bank};
+use crate::support::background::StopOnDrop;
+use crate::support::chaos::Rng;
 use crate::support::chaos::nemesis::{Fault, Nemesis};
 use crate::support::chaos::operator::{Operator, Progress};
-use crate::support::chaos::{Rng, StopOnDrop};
 use crate::support::cluster::Cluster;
 
 /// The number of groups after each split or merge. The cycle starts from its last value.
@@ -73,15 +74,10 @@ fn soak(read_leases: bool, plan: &'static [Fault]) {
         return;
     }
     let seed = seed(1);
-    let mut cluster = Cluster::prepare("transactions");
-    cluster.hosts = Hosts::of_this_process();
-    if cluster.hosts.is_some() {
-        (cluster.layout.peers, cluster.layout.clients) = (Hosts::peers(), Hosts::clients());
-    }
+    let mut cluster = Cluster::prepare_small("transactions").with_hosts();
     cluster.layout.groups = GROUP_COUNTS[GROUP_COUNTS.len() - 1];
-    cluster.layout.segment_bytes = Some(4 << 20);
     cluster.layout.read_leases = read_leases;
-    let mut cluster = start(cluster);
+    let mut cluster = cluster.with_standalone().started();
     let mut client = Client::standalone(&cluster.layout.standalone, seed);
     bank::set_up(&mut client);
     atomicity::set_up(&mut client);

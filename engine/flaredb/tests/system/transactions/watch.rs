@@ -1,14 +1,13 @@
 //! WATCH sees exactly the writes to its keys, across a split and the loss of leaders.
 
+use test_support::resp::Reply;
+
 use super::client::{Client, Request, keys, ok};
 use crate::support::cluster::Cluster;
-use crate::support::resp::Reply;
 
 #[test]
 fn a_released_lock_aborts_its_watcher_after_a_split_and_restarts() {
-    let mut cluster = Cluster::prepare("watch");
-    cluster.layout.groups = 2;
-    let mut cluster = super::start(cluster);
+    let mut cluster = Cluster::prepare("watch").with_groups(2).with_standalone().started();
     let (node, locks) = ([cluster.standalone_addr(1)], keys("lock", 24));
     let watchers = Vec::from_iter(locks.iter().map(|lock| {
         let mut watcher = Client::standalone(&node, 0);

@@ -1,6 +1,8 @@
-//! Removes from a reply what may differ between two correct servers.
+//! The differences that are tolerated in replies about collections.
 
-use super::wire::Value;
+use test_support::resp::Value;
+
+use crate::differential::Tester;
 
 /// Commands whose elements come in any order.
 const UNORDERED: [&str; 5] = ["KEYS", "SMEMBERS", "SINTER", "SUNION", "SDIFF"];
@@ -10,11 +12,29 @@ const FOREIGN_FIELDS: [&str; 5] = ["radix-tree-", "idmp-", "pids-", "iids-", "na
 /// Unix times in milliseconds are higher than this, and all counts are lower.
 const TIME_MIN: i64 = 1 << 40;
 
+pub(super) fn is_tolerated(
+    tester: &mut Tester,
+    command: &[String],
+    ours: &Value,
+    theirs: &Value,
+) -> bool {
+    let [ours, theirs] = [ours, theirs].map(|it| normalize(&command[0], it, tester.is_newer()));
+    ours == theirs || shape(&ours) == shape(&theirs) && lists_a_set_unsorted(tester, command)
+}
+
+/// Such a reply has no defined order. Any key may have become a set.
+fn lists_a_set_unsorted(tester: &mut Tester, command: &[String]) -> bool {
+    let [_, redis] = tester.servers();
+    command[0].starts_with("SORT")
+        && command.iter().any(|word| word == "nosort")
+        && redis.call(&["TYPE", &command[1]]) == "+set"
+}
+
 /// Returns the reply to the command `name` in a form that can be compared.
 ///
 /// FlareDB follows Redis 8. Unless the control `is_newer` than Redis 7, which formats scores and
 /// words some errors differently, scores are compared as numbers and errors only as errors.
-pub(super) fn normalize(name: &str, reply: &Value, is_newer: bool) -> Value {
+fn normalize(name: &str, reply: &Value, is_newer: bool) -> Value {
     match reply {
         Value::Aggregate(kind, items) => {
             let mut items: Vec<_> = items.iter().map(|i| normalize(name, i, is_newer)).collect();
@@ -77,19 +97,5 @@ pub(super) fn shape(reply: &Value) -> Value {
         Value::Aggregate(kind, items) => Value::Aggregate(*kind, items.iter().map(shape).collect()),
         Value::Scalar(kind @ (b'$' | b','), _) => Value::Scalar(*kind, Vec::new()),
         Value::Scalar(..) => reply.clone(),
-    }
-}
-
-/// Describes where two unequal replies first differ.
-pub(super) fn difference(ours: &Value, theirs: &Value) -> String {
-    let is_alike = ours.kind() == theirs.kind() && ours.items().len() == theirs.items().len();
-    let mut pairs = ours.items().iter().zip(theirs.items()).enumerate();
-    match pairs.find(|(_, (a, b))| a != b) {
-        Some((at, (a, b))) if is_alike => format!("[{at}]{}", difference(a, b)),
-        _ => format!(
-            "\n  FlareDB {:.300}\n  Redis   {:.300}",
-            format!("{ours:?}"),
-            format!("{theirs:?}")
-        ),
     }
 }

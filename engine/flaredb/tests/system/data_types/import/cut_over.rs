@@ -2,19 +2,19 @@
 
 use std::time::Instant;
 
-use redis::Value;
+use test_support::resp::{Redis, Reply, ask, connect};
 use test_support::settings::scaled;
 use test_support::wait::wait_for;
 
 use super::CHECKPOINT;
-use super::harness::{Source, Target, connect, expect_exit, send};
+use super::harness::{Target, expect_exit, has_field_ttls, start_source};
 use super::omissions::cut_over_until_users;
-use super::workload::{Writer, fill};
+use super::workload::{fill, start_writer};
 
 const PAUSED: &str = "--cut-over --pause-source 60m";
 
 /// Creates strings, of which those with an even number have a TTL.
-fn fill_strings(source: &Source, keys: usize) {
+fn fill_strings(source: &Redis, keys: usize) {
     let set = |n: &usize| format!("SET k{n} value-{n}{},", [" EX 90000", ""][n % 2]);
     for numbers in Vec::from_iter(0..keys).chunks(10_000) {
         source.run(&String::from_iter(numbers.iter().map(set)));
@@ -23,10 +23,10 @@ fn fill_strings(source: &Source, keys: usize) {
 
 #[test]
 fn the_pause_does_not_grow_with_the_keys() {
-    let Some(source) = Source::start("--repl-backlog-size 256mb") else { return };
+    let Some(source) = start_source("--repl-backlog-size 256mb") else { return };
     let mut target = Target::start("import-size", &source);
     fill_strings(&source, scaled(10_000));
-    let (writer, started) = (Writer::start(source.address, fill(&source, 800)), Instant::now());
+    let (writer, started) = (start_writer(source.address(), fill(&source, 800)), Instant::now());
     let output = target.command(PAUSED).output().unwrap();
     let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
     println!("{text}the import took {:?}", started.elapsed());
@@ -41,19 +41,19 @@ fn the_pause_does_not_grow_with_the_keys() {
 
 #[test]
 fn distant_times_are_restored_before_the_pause_and_postponed_after_a_kill() {
-    let Some(source) = Source::start("--slowlog-max-len 100000") else { return };
+    let Some(source) = start_source("--slowlog-max-len 100000") else { return };
     let mut target = Target::start_single("import-early", &source);
     let count_postponed = |target: &Target| {
-        let commands = String::from_iter((0..100).map(|n| format!("TTL k{n},")));
-        let ttls = send(&mut connect(target.cluster.standalone_addr(1)), &commands);
-        ttls.iter().filter(|ttl| matches!(ttl, Value::Int(90_001..))).count()
+        let lines = Vec::from_iter((0..100).map(|n| format!("TTL k{n}")));
+        let ttls = connect(target.cluster.standalone_addr(1)).pipeline(&lines);
+        ttls.iter().filter(|ttl| matches!(ttl, Reply::Integer(90_001..))).count()
     };
     fill_strings(&source, 100);
     source.run("ACL SETUSER deleted on >old,CONFIG SET slowlog-log-slower-than 0");
     let (mut import, _output) = cut_over_until_users(&source, &target, PAUSED);
     let postponed = count_postponed(&target);
     import.kill().and_then(|()| import.wait()).unwrap();
-    let log = format!("{:?}", source.call::<Value>("SLOWLOG GET -1"));
+    let log = source.run("SLOWLOG GET -1").to_string();
     let (after, before) = log.rsplit_once("PAUSE").unwrap();
     let snapshots = [before, after].map(|part| part.matches("PSYNC").count());
     assert_eq!((snapshots, postponed), ([2, 0], 0));
@@ -66,9 +66,9 @@ fn distant_times_are_restored_before_the_pause_and_postponed_after_a_kill() {
 
 #[test]
 fn writes_after_the_comparison_keep_their_times_or_are_compared() {
-    let Some(source) = Source::start("") else { return };
+    let Some(source) = start_source("") else { return };
     let mut target = Target::start_single("import-late", &source);
-    let fields = if source.has_field_ttls() { "HEXPIRE h 9000 FIELDS 1 f," } else { "" };
+    let fields = if has_field_ttls(&source) { "HEXPIRE h 9000 FIELDS 1 f," } else { "" };
     let writes = format!("PERSIST k0,EXPIRE k1 9000,RENAME k1 new,HSET h f 1,{fields}COPY h copy");
     for (writes, rules, comparisons) in [
         (&*writes, "+@all", 1),
@@ -97,13 +97,13 @@ fn writes_after_the_comparison_keep_their_times_or_are_compared() {
 
 #[test]
 fn a_source_without_psync_is_scanned() {
-    let Some(mut source) = Source::start("--rename-command PSYNC hidden") else { return };
+    let Some(mut source) = start_source("--rename-command PSYNC hidden") else { return };
     let mut target = Target::start_single("import-scan", &source);
     fill(&source, 600);
     target.expect("", 1, "stop its writes and pass --scan");
     source.run("SET brief 1 PX 500,SELECT 2,SET other 1");
     target.expect("--scan", 0, "its writes must be stopped");
-    wait_for("the TTL ends", || !source.call::<bool>("EXISTS brief"));
+    wait_for("the TTL ends", || source.run("EXISTS brief").integer() == 0);
     source.run("INCR n1,DEL n2,SAVE");
     target.expect("--scan --cut-over", 1, " 2 keys differ; stop the source's writes");
     source.restart();
@@ -116,10 +116,10 @@ fn a_source_without_psync_is_scanned() {
 
 #[test]
 fn a_skipped_key_makes_the_pause_compare() {
-    let Some(source) = Source::start("") else { return };
+    let Some(source) = start_source("") else { return };
     let mut target = Target::start_single("import-fragment", &source);
     target.cluster.kill(1);
-    target.run_single(&[("FLAREDB_VALUE_BYTES_MAX", "1024")]);
+    target.run_single(&["--value-bytes-max", "1024"]);
     source.run("SETRANGE skipped 2000 x");
     let flags = format!("{PAUSED} --skip-unsupported");
     target.expect(&flags, 0, "repeating it during the pause");
@@ -127,7 +127,7 @@ fn a_skipped_key_makes_the_pause_compare() {
 
 #[test]
 fn expired_keys_are_deleted_before_the_pause() {
-    let Some(source) = Source::start("--enable-debug-command local") else { return };
+    let Some(source) = start_source("--enable-debug-command local") else { return };
     let mut target = Target::start_single("import-expired", &source);
     source.run("DEBUG SET-ACTIVE-EXPIRE 0,SET a 1 PX 1,SET kept 1,SELECT 2,SET b 1 PX 1");
     let output = target.expect(PAUSED, 0, "restored 0 expiry times");
@@ -137,7 +137,7 @@ fn expired_keys_are_deleted_before_the_pause() {
 
 #[test]
 fn no_time_is_restored_early_if_the_clock_is_unknown() {
-    let Some(source) = Source::start("") else { return };
+    let Some(source) = start_source("") else { return };
     let mut target = Target::start_single("import-clock", &source);
     fill_strings(&source, 4);
     target.ask("ACL SETUSER default -time");
@@ -146,7 +146,7 @@ fn no_time_is_restored_early_if_the_clock_is_unknown() {
 
 #[test]
 fn large_values_are_imported_from_a_snapshot_a_stream_and_a_scan() {
-    let Some(source) = Source::start("") else { return };
+    let Some(source) = start_source("") else { return };
     let mut target = Target::start_single("import-large", &source);
     source.run(&format!("SETRANGE old {} x", (16 << 20) - 1));
     let mut import = target.import("");
@@ -159,8 +159,8 @@ fn large_values_are_imported_from_a_snapshot_a_stream_and_a_scan() {
     target.ask("FLUSHALL");
     source.run("CONFIG SET rdbcompression no");
     let limit = |bytes| {
-        let limit = ["SET", "client-output-buffer-limit", &format!("normal {bytes} 0 0")];
-        redis::cmd("CONFIG").arg(&limit).exec(&mut connect(source.address)).unwrap();
+        let set = ["CONFIG", "SET", "client-output-buffer-limit", &format!("normal {bytes} 0 0")];
+        assert_eq!(ask(source.address(), &set).unwrap().text(), "OK");
     };
     limit("12mb");
     target.expect("--scan --cut-over", 1, "cannot scan the source");

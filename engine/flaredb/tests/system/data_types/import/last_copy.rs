@@ -2,33 +2,27 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
 
+use test_support::resp::{Redis, Reply};
 use test_support::temp_dir;
 use test_support::wait::wait_for;
 
 use super::CHECKPOINT;
-use super::harness::{Source, Target, expect_exit};
-use crate::support::cluster::flaredb;
-use crate::support::resp::Reply;
-
-fn paths_in(dir: &Path) -> Vec<PathBuf> {
-    let entries = dir.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path());
-    entries.flat_map(|path| [paths_in(&path), vec![path]].concat()).collect()
-}
+use super::harness::{Target, expect_exit, start_source, start_source_cluster};
+use crate::support::files::{files_of_type, offset_of, paths_below};
+use crate::support::tools::flaredb;
 
 /// Increments `n`, and waits until those writes are in the spool.
-fn spool_increments(source: &Source, target: &Target, count: usize) {
+fn spool_increments(source: &Redis, target: &Target, count: usize) {
     source.run(&format!("{}PUBLISH last increment", "INCR n,".repeat(count)));
     wait_for("the writes are spooled", || {
-        let mut files = paths_in(target.dir.path()).into_iter().flat_map(fs::read);
-        files.any(|bytes| String::from_utf8_lossy(&bytes).contains("increment"))
+        paths_below(target.dir.path()).iter().any(|file| offset_of(file, "increment").is_some())
     });
 }
 
 #[test]
 fn detach_applies_the_spool() {
-    let Some(mut source) = Source::start("") else { return };
+    let Some(mut source) = start_source("") else { return };
     let mut target = Target::start_single("import-detach", &source);
     let mut import = target.import("");
     target.catch_up(&source, "marker", &mut import);
@@ -41,16 +35,16 @@ fn detach_applies_the_spool() {
     target.expect("--detach", 0, "can serve applications");
     assert_eq!(target.ask("GET n").text(), "5000");
     assert!((1..=9000).contains(&target.ask("TTL timed").integer()));
-    assert!(paths_in(target.dir.path()).is_empty());
+    assert!(paths_below(target.dir.path()).is_empty());
 }
 
 /// Leaves an unapplied spool: a snapshot after `commands`, and five increments.
-fn spool_snapshot(name: &str, commands: &str) -> Option<(Source, Target)> {
-    let source = Source::start("--databases 17")?;
+fn spool_snapshot(name: &str, commands: &str) -> Option<(Redis, Target)> {
+    let source = start_source("--databases 17")?;
     let mut target = Target::start_single(name, &source);
     source.run(&format!("CONFIG SET repl-diskless-sync-delay 9000,{commands}"));
     let mut import = target.import("--skip-unsupported");
-    source.wait_for_info("connected_slaves:1");
+    source.wait_for_reply("INFO", "connected_slaves:1");
     target.signal(libc::SIGSTOP);
     source.run("CONFIG SET repl-diskless-sync-delay 0");
     import.wait_for_output("received a snapshot");
@@ -77,7 +71,7 @@ fn a_refused_snapshot_stays_until_it_is_replaced() {
     let Some((source, mut target)) = started else { return };
     source.run("SELECT 16,DEL jobs,ACL SETUSER default -psync");
     target.expect("", 1, "NOPERM");
-    assert!(paths_in(target.dir.path()).iter().any(|it| it.extension() == Some("rdb".as_ref())));
+    assert!(!files_of_type(target.dir.path(), "rdb").is_empty());
     source.run("ACL SETUSER default +psync");
     target.expect("--cut-over", 0, "1 keys are equal, 0 differ");
 }
@@ -85,23 +79,23 @@ fn a_refused_snapshot_stays_until_it_is_replaced() {
 #[test]
 fn the_spool_is_applied_before_the_shards_change() {
     let Some((_source, mut target)) = spool_snapshot("import-moved", "SET n 100") else { return };
-    let nodes = Source::start_cluster(&["0 9", "10 16383"]);
-    nodes.iter().for_each(|node| node.run("ACL SETUSER default -psync"));
-    target.url = format!("redis://{}", nodes[0].address);
+    let nodes = start_source_cluster(&["0 9", "10 16383"]);
+    nodes.iter().for_each(|node| _ = node.run("ACL SETUSER default -psync"));
+    target.url = format!("redis://{}", nodes[0].address());
     target.expect("--resync", 1, "NOPERM");
     assert_eq!(target.ask("GET n"), Reply::Text("105".into()));
 }
 
 #[test]
 fn resync_outlasts_a_transient_error() {
-    let Some(mut source) = Source::start("--replica-serve-stale-data no") else { return };
+    let Some(mut source) = start_source("--replica-serve-stale-data no") else { return };
     let mut target = Target::start_single("import-transient", &source);
     let mut import = target.import("");
     target.catch_up(&source, "old", &mut import);
     import.kill();
     source.restart();
     // As a replica of itself, it refuses PING.
-    source.run(&format!("REPLICAOF 127.0.0.1 {}", source.address.port()));
+    source.run(&format!("REPLICAOF 127.0.0.1 {}", source.address().port()));
     import = target.import("--resync");
     import.wait_for_output("retrying");
     source.run("REPLICAOF NO ONE");
@@ -127,7 +121,7 @@ fn detach_loads_a_spooled_snapshot_from_its_own_directory_only() {
 #[test]
 fn detach_reports_and_keeps_a_half_received_snapshot() {
     let options = "--rdb-key-save-delay 100000 --rdbcompression no";
-    let Some(mut source) = Source::start(options) else { return };
+    let Some(mut source) = start_source(options) else { return };
     let mut target = Target::start_single("import-partial", &source);
     source.run(&String::from_iter((0..1000).map(|n| format!("SETRANGE {n} 20000 v,"))));
     let mut import = target.import("");
@@ -145,8 +139,7 @@ fn a_repeated_detach_keeps_a_corrupt_spool() {
     let started = spool_snapshot("import-corrupt", "SET timed 1 EX 9000");
     let Some((mut source, mut target)) = started else { return };
     source.kill();
-    let mut paths = paths_in(target.dir.path()).into_iter();
-    let segment = paths.find(|it| it.extension() == Some("stream".as_ref())).unwrap();
+    let segment = files_of_type(target.dir.path(), "stream").remove(0);
     fs::write(&segment, [fs::read(&segment).unwrap(), b"*corrupt\r\n".into()].concat()).unwrap();
     target.expect("--detach", 1, "--allow-incomplete");
     // The import waits for this permission, so it is killed before it ends.
@@ -161,7 +154,7 @@ fn a_repeated_detach_keeps_a_corrupt_spool() {
 
 #[test]
 fn a_source_that_restarts_empty_deletes_nothing() {
-    let Some(mut source) = Source::start("--repl-backlog-size 16kb") else { return };
+    let Some(mut source) = start_source("--repl-backlog-size 16kb") else { return };
     let mut target = Target::start_single("import-empty", &source);
     let mut import = target.import("");
     target.catch_up(&source, "marker", &mut import);
@@ -175,7 +168,7 @@ fn a_source_that_restarts_empty_deletes_nothing() {
     target.signal(libc::SIGSTOP);
     spool_increments(&source, &target, 5);
     source.restart();
-    source.wait_for_info("sync_full:1");
+    source.wait_for_reply("INFO", "sync_full:1");
     target.signal(libc::SIGCONT);
     wait_for("the import stops", || {
         assert_eq!(target.ask("EXISTS marker"), Reply::Integer(1));
@@ -186,8 +179,8 @@ fn a_source_that_restarts_empty_deletes_nothing() {
     target.expect("--cut-over --repair", 1, "the source may lack writes");
 
     // A cluster has other shards, and none of the writes either.
-    let nodes = Source::start_cluster(&["0 9", "10 16383"]);
-    target.url = format!("redis://{}", nodes[0].address);
+    let nodes = start_source_cluster(&["0 9", "10 16383"]);
+    target.url = format!("redis://{}", nodes[0].address());
     target.expect("", 1, "the source may lack writes");
     target.expect("--detach", 0, "can serve applications");
     assert_eq!(target.ask("GET n").text(), "5");
@@ -195,7 +188,7 @@ fn a_source_that_restarts_empty_deletes_nothing() {
 
 #[test]
 fn flush_target_waits_for_a_snapshot_saves_the_keys_and_runs_once() {
-    let Some(source) = Source::start("") else { return };
+    let Some(source) = start_source("") else { return };
     let mut target = Target::start_single("import-flush", &source);
     target.ask("SET old 1");
     source.run("ACL SETUSER default -psync");
@@ -220,14 +213,14 @@ fn flush_target_waits_for_a_snapshot_saves_the_keys_and_runs_once() {
 
 #[test]
 fn only_the_owner_can_read_the_files() {
-    let Some(source) = Source::start("") else { return };
+    let Some(source) = start_source("") else { return };
     let mut target = Target::start_single("import-modes", &source);
     let mut import = target.import("--flush-target");
     target.catch_up(&source, "marker", &mut import);
     import.kill();
     target.ask("SET extra 1");
     target.expect("--cut-over", 1, ", 1 differ");
-    let paths = paths_in(target.dir.path());
+    let paths = paths_below(target.dir.path());
     assert!(paths.iter().any(|path| path.ends_with("target.rdb")));
     for path in paths {
         let mode = path.metadata().unwrap().permissions().mode() & 0o777;

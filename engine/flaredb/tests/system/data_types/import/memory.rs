@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use super::harness::{Source, Target};
-use crate::support::resp::Reply;
+use test_support::resp::Reply;
+
+use super::harness::{Target, start_source, start_source_cluster};
 
 const REFUSAL: &str = "node 1 needs at least";
 
@@ -13,7 +14,7 @@ fn limit_memory(target: &Target) {
 
 #[test]
 fn a_snapshot_above_the_memory_limit_deletes_no_keys() {
-    let Some(source) = Source::start("--enable-debug-command yes") else { return };
+    let Some(source) = start_source("--enable-debug-command yes") else { return };
     let mut target = Target::start_single("import-memory", &source);
     limit_memory(&target);
     source.run("SETRANGE a 700000 x,SETRANGE b 700000 x,SETRANGE c 700000 x,SET kept 1");
@@ -40,7 +41,7 @@ fn a_snapshot_above_the_memory_limit_deletes_no_keys() {
 
 #[test]
 fn the_snapshots_of_a_cluster_must_fit_together() {
-    let [first, second] = &Source::start_cluster(&["0 8191", "8192 16383"])[..] else { return };
+    let [first, second] = &start_source_cluster(&["0 8191", "8192 16383"])[..] else { return };
     let mut target = Target::start_single("import-memory-shards", first);
     limit_memory(&target);
     first.run("SETRANGE b 700000 x");

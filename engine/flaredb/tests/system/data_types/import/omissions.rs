@@ -3,19 +3,20 @@
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, Stdio};
 
-use super::harness::{Source, Target, call, connect};
-use crate::support::resp::Reply;
+use test_support::resp::{Redis, Reply, connect, text};
+
+use super::harness::{Target, start_source};
 
 #[test]
 fn skipped_keys_are_named_and_counted() {
-    let Some(source) = Source::start("") else { return };
+    let Some(source) = start_source("") else { return };
     let mut target = Target::start_single("import-skipped", &source);
     let value = "v".repeat(2000);
     let write =
         |name| source.run(&String::from_iter((0..38).map(|n| format!("SET {name}{n} {value},"))));
     let names_all = |output: &str, name| (0..38).all(|n| output.contains(&format!("`{name}{n}`")));
     target.cluster.kill(1);
-    target.run_single(&[("FLAREDB_VALUE_BYTES_MAX", "1024")]);
+    target.run_single(&["--value-bytes-max", "1024"]);
     write("old");
     for (end, last) in [("--cut-over", "skipped 76 keys\n"), ("--detach", "76 keys or commands\n")]
     {
@@ -39,7 +40,7 @@ fn skipped_keys_are_named_and_counted() {
 
 #[test]
 fn users_are_imported_or_named() {
-    let Some(source) = Source::start("") else { return };
+    let Some(source) = start_source("") else { return };
     let mut target = Target::start_single("import-users", &source);
     source.run(
         "ACL SETUSER shop on >secret ~shop:* +get +pfselftest (~log:* +append),\
@@ -61,15 +62,11 @@ fn users_are_imported_or_named() {
     }
     assert!(output.ends_with("skipped 3 users\n") && import.output().contains("user `shop`"));
     assert_eq!(own(&target), before);
-    let names = target.ask("ACL USERS");
-    assert_eq!(
-        Vec::from_iter(names.list().iter().map(Reply::text)),
-        ["default", "disabled", "shop"]
-    );
+    assert_eq!(target.ask("ACL USERS").texts(), ["default", "disabled", "shop"]);
     let mut client = connect(target.cluster.standalone_addr(1));
-    call::<()>(&mut client, "AUTH shop secret");
-    assert_eq!(["GET shop:n", "APPEND log:a x"].map(|it| call::<i64>(&mut client, it)), [1, 1]);
-    redis::cmd("GET").arg("log:a").exec(&mut client).unwrap_err();
+    client.run_ok("AUTH shop secret");
+    assert_eq!(client.pipeline(&["GET shop:n", "APPEND log:a x"]), [text("1"), Reply::Integer(1)]);
+    assert_eq!(client.run("GET log:a").error_code(), Some("NOPERM"));
 
     target.ask("DEL shop:n log:a");
     source.run("ACL SETUSER default -acl");
@@ -78,7 +75,7 @@ fn users_are_imported_or_named() {
 
 /// Starts a cut-over that stalls after creating the user `deleted`, until its output is read.
 pub(super) fn cut_over_until_users(
-    source: &Source,
+    source: &Redis,
     target: &Target,
     flags: &str,
 ) -> (Child, Lines<impl BufRead + use<>>) {
@@ -93,7 +90,7 @@ pub(super) fn cut_over_until_users(
 
 #[test]
 fn an_unverified_cut_over_deletes_its_users() {
-    let Some(mut source) = Source::start("") else { return };
+    let Some(mut source) = start_source("") else { return };
     let target = Target::start_single("import-unverified", &source);
     source.run("SET a 1,ACL SETUSER deleted on >old");
     let (mut import, output) =
@@ -107,7 +104,7 @@ fn an_unverified_cut_over_deletes_its_users() {
 
 #[test]
 fn a_failed_cut_over_leaves_no_revoked_user() {
-    let Some(source) = Source::start("") else { return };
+    let Some(source) = start_source("") else { return };
     let mut target = Target::start_single("import-revoked", &source);
     target.ask("ACL SETUSER admin off");
     source.run("ACL SETUSER admin,ACL SETUSER changed on >old,ACL SETUSER deleted on >old");
@@ -117,12 +114,8 @@ fn a_failed_cut_over_leaves_no_revoked_user() {
 
     source.run("ACL DELUSER admin deleted,ACL SETUSER changed resetpass >new");
     target.expect("--cut-over", 0, "cut-over complete");
-    let names = target.ask("ACL USERS");
-    assert_eq!(
-        Vec::from_iter(names.list().iter().map(Reply::text)),
-        ["admin", "changed", "default"]
-    );
+    assert_eq!(target.ask("ACL USERS").texts(), ["admin", "changed", "default"]);
     let mut client = connect(target.cluster.standalone_addr(1));
-    redis::cmd("AUTH").arg("changed").arg("old").exec(&mut client).unwrap_err();
-    call::<()>(&mut client, "AUTH changed new");
+    assert_eq!(client.run("AUTH changed old").error_code(), Some("WRONGPASS"));
+    client.run_ok("AUTH changed new");
 }

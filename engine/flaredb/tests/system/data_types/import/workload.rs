@@ -1,11 +1,12 @@
 //! Keys of all types, and writes that are not idempotent or that the source rewrites.
 
 use std::net::SocketAddr;
-use std::sync::mpsc::{RecvTimeoutError::Timeout, Sender, channel};
-use std::thread::{self, JoinHandle};
+use std::thread;
 use std::time::Duration;
 
-use super::harness::{Source, connect, send};
+use test_support::resp::{Connection, Redis};
+
+use crate::support::background::Background;
 
 /// `#` stands for the number of a key. Each line creates one key.
 const KEYS: [&str; 8] = [
@@ -46,7 +47,7 @@ const WRITES: &[&str] = &[
 ];
 
 /// Creates at least `keys` keys, and returns the count of their numbers.
-pub(super) fn fill(source: &Source, keys: usize) -> usize {
+pub(super) fn fill(source: &Redis, keys: usize) -> usize {
     let (numbers, template) = (keys.div_ceil(KEYS.len()), KEYS.join(",") + ",");
     for numbers in Vec::from_iter(0..numbers).chunks(500) {
         source
@@ -55,32 +56,16 @@ pub(super) fn fill(source: &Source, keys: usize) -> usize {
     numbers
 }
 
-/// A client that writes until it is stopped.
-pub(super) struct Writer(Sender<()>, JoinHandle<usize>);
-
-impl Writer {
-    pub(super) fn start(address: SocketAddr, numbers: usize) -> Self {
-        let (stop, stopped) = channel();
-        let write = move || {
-            let (mut connection, mut count) = (connect(address), 0);
-            // A small import runs on a debug build, and must keep up on a loaded machine.
-            let lines = if numbers > 10_000 { WRITES.len() } else { 1 };
-            for (round, lines) in WRITES.chunks(lines).cycle().enumerate() {
-                if stopped.recv_timeout(Duration::from_millis(20)) != Err(Timeout) {
-                    break;
-                }
-                let [one, other] = [7919, 104_729].map(|it| (round * it % numbers).to_string());
-                let commands = lines.join(",").replace('#', &one).replace('%', &other);
-                count += send(&mut connection, &commands).len();
-            }
-            count
-        };
-        Self(stop, thread::spawn(write))
-    }
-
-    /// Returns the number of commands sent.
-    pub(super) fn stop(self) -> usize {
-        drop(self.0);
-        self.1.join().unwrap()
-    }
+/// Starts a client that writes to the source and counts its commands.
+pub(super) fn start_writer(address: SocketAddr, numbers: usize) -> Background<usize> {
+    // A cut-over may pause the source for this long.
+    let mut connection = Connection::open(address, Duration::from_secs(3600)).unwrap();
+    // A small import runs on a debug build, and must keep up on a loaded machine.
+    let mut batches = WRITES.chunks(if numbers > 10_000 { WRITES.len() } else { 1 }).cycle();
+    Background::start(move |count, round| {
+        let [one, other] = [7919, 104_729].map(|it| (round * it % numbers as u64).to_string());
+        let lines = batches.next().unwrap().join(",").replace('#', &one).replace('%', &other);
+        *count += connection.pipeline(&Vec::from_iter(lines.split(','))).len();
+        thread::sleep(Duration::from_millis(20));
+    })
 }

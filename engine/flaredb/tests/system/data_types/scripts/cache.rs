@@ -1,10 +1,11 @@
 //! The nodes share their script caches.
 
+use test_support::resp::{Connection, Reply, connect};
 use test_support::wait::wait_for;
 
-use super::{Cluster, Connection, assert_has, call, connect, run, show, start};
-use crate::support::node::{ask, info_number};
-use crate::support::resp::command;
+use super::{assert_has, call, run, start};
+use crate::support::cluster::Cluster;
+use crate::support::node::{info_number, wait_until_up};
 
 const UNKNOWN: &str = "0123456789012345678901234567890123456789";
 const APPEND: &str = "return redis.call('append', KEYS[1], ARGV[1])";
@@ -22,9 +23,7 @@ fn cached(cluster: &Cluster) -> [u64; 3] {
 
 /// Sends the commands in one write, and returns their replies.
 fn pipeline(connection: &mut Connection, lines: &[&str]) -> String {
-    let commands = lines.iter().flat_map(|line| command(&Vec::from_iter(line.split(' '))));
-    connection.send(&Vec::from_iter(commands)).unwrap();
-    Vec::from_iter(lines.iter().map(|_| show(&connection.receive().unwrap()))).join(", ")
+    Vec::from_iter(connection.pipeline(lines).iter().map(Reply::to_string)).join(", ")
 }
 
 #[test]
@@ -64,16 +63,14 @@ fn restarted_and_new_nodes_fetch_scripts_whose_origin_is_down() {
     let [a, b, c, d, e] =
         [1, 2, 3, 4, 5].map(|n| run(&mut first, "SCRIPT LOAD _", &format!("{APPEND} -- {n}")));
     let seven = run(&mut first, "SCRIPT LOAD _", "return 7");
-    let joiner = cluster.start_joiner();
-    let (peer, client) = (cluster.peer(joiner), cluster.client(joiner));
-    cluster.admin(1, &format!("node add {joiner} --peer {peer} --client {client}")).unwrap();
+    let joiner = cluster.add_node();
     cluster.kill(1);
     cluster.kill(2);
     cluster.start_node(2);
-    wait_for("node 2 listens", || ask(cluster.standalone_addr(2), &["PING"]).is_ok());
+    wait_until_up(cluster.standalone_addr(2));
     let mut second = standalone(&cluster, 2);
     assert_eq!(call(&mut second, &format!("EVALSHA_RO {seven} 0")), "7");
-    assert_eq!(call(&mut connect(client), &format!("EVALSHA {seven} 0")), "7");
+    assert_eq!(call(&mut connect(cluster.client(joiner)), &format!("EVALSHA {seven} 0")), "7");
     wait_for("the key has a leader", || call(&mut second, "DEL log") == "0");
 
     // Each script is missing when its command is parsed.

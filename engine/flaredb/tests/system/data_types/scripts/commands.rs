@@ -1,10 +1,11 @@
 //! The behaviour of the script commands on a healthy cluster. The keys `a`, `b` and `c` are in
 //! three groups.
 
+use test_support::resp::{Connection, command, connect};
 use test_support::wait::wait_for;
 
-use super::{Cluster, Connection, assert_has, call, connect, run, show, start};
-use crate::support::resp::command;
+use super::{assert_has, call, run, start};
+use crate::support::cluster::Cluster;
 
 const INCREMENT: &str = "local n = (redis.call('get', KEYS[1]) or 0) + 1
     redis.call('set', KEYS[1], n) return n";
@@ -136,7 +137,7 @@ fn pipelines(client: &mut Connection) {
     client.send(&[increment.repeat(30), others, increment.repeat(30)].concat()).unwrap();
     for number in 1..=61 {
         if number == 31 {
-            assert_has(&show(&client.receive().unwrap()), "memory limit");
+            assert_has(&client.receive().unwrap().to_string(), "memory limit");
         }
         assert_eq!(client.receive().unwrap().integer(), number);
     }
@@ -158,7 +159,7 @@ fn sessions_and_messages(cluster: &Cluster, client: &mut Connection) {
     }
     assert_eq!(run(client, "EVAL _ 0", "redis.call('publish', 'news', 'end')"), "nil");
     for payload in ["1", "2", "end"] {
-        assert_eq!(show(&subscriber.receive().unwrap()), format!("[message news {payload}]"));
+        assert_eq!(subscriber.receive().unwrap().to_string(), format!("[message news {payload}]"));
     }
     assert_eq!(call(client, "GETDEL a"), "2");
     let random = "local key = 'r' .. math.random(1e9) redis.call('set', key, 1) return key";
@@ -172,18 +173,13 @@ fn sessions_and_messages(cluster: &Cluster, client: &mut Connection) {
 }
 
 fn memory_limit(cluster: &Cluster, client: &mut Connection) {
-    let limit = |bytes: u64| {
-        for node in 1..=3 {
-            let words = format!("CONFIG SET maxmemory {bytes}");
-            assert_eq!(call(&mut connect(cluster.client(node)), &words), "OK");
-        }
-    };
+    let limit = |bytes: u64| (1..=3).for_each(|node| cluster.configure(node, "maxmemory", bytes));
     limit(1);
     assert_has(&run(client, "EVAL _ 1 a", INCREMENT), "OOM command not allowed");
     let scripts = ["return redis.call('del', 'a')", INCREMENT];
     client.send(&scripts.map(|script| command(&["EVAL", script, "1", "a"])).concat()).unwrap();
-    assert_eq!(show(&client.receive().unwrap()), "0");
-    assert_has(&show(&client.receive().unwrap()), "OOM command not allowed");
+    assert_eq!(client.receive().unwrap().to_string(), "0");
+    assert_has(&client.receive().unwrap().to_string(), "OOM command not allowed");
     assert_eq!(run(client, "EVAL _ 1 a", &format!("#!lua flags=allow-oom\n{INCREMENT}")), "1");
     limit(0);
     wait_for("no peer is full", || {

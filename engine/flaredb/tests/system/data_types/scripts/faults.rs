@@ -1,14 +1,16 @@
 //! Scripts under contention, at their limits, and during failovers and splits.
 
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread;
 
+use test_support::resp::connect;
 use test_support::wait::wait_for;
 
-use super::{Cluster, Connection, TIMEOUT, assert_has, call, connect, run, show, start};
-use crate::support::chaos::StopOnDrop;
-use crate::support::node::ask;
+use super::{assert_has, call, run, start};
+use crate::support::background::StopOnDrop;
+use crate::support::client::StandaloneClient;
+use crate::support::cluster::Cluster;
 
 /// Its writes depend on table order, addresses, floats, the time and random numbers.
 const COUNT: &str = "local n = (redis.call('get', KEYS[1]) or 0) + 1
@@ -26,37 +28,25 @@ const TRANSFER: &str = "local v = redis.call('mget', unpack(KEYS))
 
 /// Sends a script under `FLARE.ONCE` to any node, until it has a result.
 struct RetryingClient {
-    nodes: Vec<SocketAddr>,
-    connection: Option<Connection>,
+    client: StandaloneClient,
     session: String,
     writes: u64,
 }
 
 impl RetryingClient {
     fn new(cluster: &Cluster, number: usize) -> Self {
-        let nodes = Vec::from_iter((0..3).map(|n| cluster.standalone_addr((n + number) % 3 + 1)));
-        let session = call(&mut connect(nodes[0]), "FLARE.SESSION OPEN");
-        Self { nodes, connection: None, session, writes: 0 }
+        let refusals = ["TRYAGAIN", "OVERLOADED"];
+        let mut client = StandaloneClient::new(&cluster.layout.standalone, number, &refusals);
+        let session = client.call(&["FLARE.SESSION", "OPEN"]).known().unwrap().to_string();
+        Self { client, session, writes: 0 }
     }
 
     fn eval(&mut self, script: &str, keys: &[&str]) -> i64 {
         self.writes += 1;
         let (write, count) = (self.writes.to_string(), keys.len().to_string());
         let head = ["FLARE.ONCE", &self.session, &write, &write, "EVAL", script, &count];
-        wait_for("the script has a result", || {
-            let connection = self.connection.take();
-            self.connection = connection.or_else(|| Connection::open(self.nodes[0], TIMEOUT).ok());
-            let reply = self.connection.as_mut().map(|c| c.call(&[&head, keys].concat()));
-            let text = reply.and_then(Result::ok).map_or("-UNCERTAIN".into(), |r| show(&r));
-            if let Ok(number) = text.parse::<i64>() {
-                return Ok(number);
-            }
-            let codes = ["-UNCERTAIN", "-CLUSTERDOWN", "-LOADING", "-TRYAGAIN", "-OVERLOADED"];
-            assert!(codes.iter().any(|code| text.starts_with(code)), "{text}");
-            self.connection = None;
-            self.nodes.rotate_left(1);
-            Err(text)
-        })
+        let words = [&head, keys].concat();
+        wait_for("the script has a result", || self.client.call(&words).known()).integer()
     }
 }
 
@@ -90,7 +80,7 @@ fn contended_scripts_stay_atomic_and_replicas_equal_through_a_failover_and_a_spl
         let threads = Vec::from_iter(clients.into_iter().enumerate().map(spawn));
         progress();
         // Slot 6093 of the counter is in group 2.
-        let leader = cluster.groups(1).unwrap()[&2].leader.max(1) as usize;
+        let leader = cluster.leader(2);
         cluster.kill(leader);
         progress();
         cluster.start_node(leader);
@@ -111,17 +101,10 @@ fn contended_scripts_stay_atomic_and_replicas_equal_through_a_failover_and_a_spl
 #[test]
 fn scripts_past_a_limit_have_no_effect_and_cause_no_election() {
     let cluster = start("script-limits");
-    let terms = || {
-        let groups = ask(cluster.client(1), &["FLARE.ADMIN", "GROUPS"]).unwrap();
-        let terms = groups.text().split_whitespace().filter(|word| word.starts_with("term="));
-        Vec::from_iter(terms.map(str::to_owned))
-    };
+    let terms = || Vec::from_iter(cluster.replicas(1).unwrap().iter().map(|replica| replica.term));
     let before = terms();
     assert_eq!(before.len(), 3);
-    for node in 1..=3 {
-        let reply = ask(cluster.client(node), &["CONFIG", "SET", "script-time-limit", "200"]);
-        assert_eq!(reply.unwrap().text(), "OK");
-    }
+    (1..=3).for_each(|node| cluster.configure(node, "script-time-limit", 200));
     let endless = "while true do end";
     let hungry = "local t = {} while true do t[#t + 1] = ('x'):rep(1e3):rep(1e3) .. #t end";
     let wordy = "for i = 1, 101 do redis.call('set', 'a', ('x'):rep(1e3):rep(1e3)) end";
@@ -137,9 +120,7 @@ fn scripts_past_a_limit_have_no_effect_and_cause_no_election() {
             });
         }
     });
-    for node in 1..=3 {
-        ask(cluster.client(node), &["CONFIG", "SET", "script-time-limit", "3000"]).unwrap();
-    }
+    (1..=3).for_each(|node| cluster.configure(node, "script-time-limit", 3000));
     let reply = run(&mut connect(cluster.standalone_addr(1)), "EVAL _ 1 a", endless);
     assert_has(&reply, "time limit of 3000 ms");
     assert_eq!(call(&mut connect(cluster.standalone_addr(2)), "EXISTS a"), "0");

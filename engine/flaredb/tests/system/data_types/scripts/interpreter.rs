@@ -1,10 +1,10 @@
 //! Scripts that use much memory or many strings, and the commands that scripts may call.
 
+use test_support::resp::{Connection, Reply, connect};
 use test_support::wait::wait_for;
 
-use super::{Connection, assert_has, call, connect, run, start};
-use crate::standalone::start_single;
-use crate::support::resp::Reply;
+use super::{assert_has, call, run, start};
+use crate::support::cluster::Cluster;
 
 /// Runs a script again while a busy machine makes it exceed the time limit.
 fn eval(client: &mut Connection, words: &str, script: &str) -> String {
@@ -15,7 +15,7 @@ fn eval(client: &mut Connection, words: &str, script: &str) -> String {
 
 #[test]
 fn collections_near_the_memory_limit_change_no_value() {
-    let cluster = start_single("script-memory");
+    let cluster = Cluster::start_single("script-memory");
     let client = &mut connect(cluster.standalone_addr(1));
     let value = "stored".repeat(100);
     for key in 0..100 {
@@ -37,7 +37,7 @@ fn collections_near_the_memory_limit_change_no_value() {
 
 #[test]
 fn a_script_reads_many_similar_strings() {
-    let cluster = start_single("script-strings");
+    let cluster = Cluster::start_single("script-strings");
     let client = &mut connect(cluster.standalone_addr(1));
     // Stock Lua hashes every ninth byte of these, and none of the digits.
     let element = |n| format!("{}{n:05}{}", "x".repeat(258), "x".repeat(3));

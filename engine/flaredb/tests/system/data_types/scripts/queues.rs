@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::thread;
 
-use super::{call, connect, run, start};
+use test_support::resp::connect;
+
+use super::{call, run, start};
 
 const JOBS: usize = 50_001;
 const TAKEN_PER_WORKER: usize = 10;

@@ -1,15 +1,17 @@
 //! The log lines of destructive commands.
 
-use super::{is_error, log_in, pipeline, set_user, start_single};
-use crate::standalone::{call, connect};
+use test_support::resp::connect;
+
+use super::{is_error, log_in, set_user};
+use crate::support::cluster::Cluster;
 
 #[test]
 fn a_destructive_command_leaves_one_line_with_its_user_and_client() {
-    let mut cluster = start_single("users-audit");
+    let mut cluster = Cluster::start_single("users-audit");
     set_user(&mut connect(cluster.client(1)), "u on >u-secret ~* &* +@all");
     for addr in [cluster.client(1), cluster.standalone_addr(1)] {
         let mut client = log_in(addr, "u");
-        let info = call(&mut client, "CLIENT INFO");
+        let info = client.run("CLIENT INFO");
         let own = info.text().split(' ').find_map(|it| it.strip_prefix("addr=")).unwrap();
         let direct = [
             "FLUSHALL",
@@ -22,13 +24,13 @@ fn a_destructive_command_leaves_one_line_with_its_user_and_client() {
             "FLARE.ADMIN DESTROY 77",
         ];
         // The write makes a flush wait, and run its handler twice.
-        direct.iter().for_each(|line| drop(pipeline(&mut client, &["SET k v", line])));
-        call(&mut client, "ACL SETUSER v >v-secret");
-        call(&mut client, "SET k v");
-        assert!(is_error(&call(&mut client, "FLARE.ONCE 1 1 1 FLUSHDB"), "can only wrap"));
-        assert_eq!(call(&mut client, "FLARE.ONCE 1 1 1 KEYS *").list().len(), 1);
+        direct.iter().for_each(|line| drop(client.pipeline(&["SET k v", line])));
+        client.run("ACL SETUSER v >v-secret");
+        client.run("SET k v");
+        assert!(is_error(&client.run("FLARE.ONCE 1 1 1 FLUSHDB"), "can only wrap"));
+        assert_eq!(client.run("FLARE.ONCE 1 1 1 KEYS *").list().len(), 1);
         for end in ["EXEC", "DISCARD"] {
-            pipeline(&mut client, &["MULTI", "SCRIPT FLUSH SYNC", "FLUSHALL SYNC", end]);
+            client.pipeline(&["MULTI", "SCRIPT FLUSH SYNC", "FLUSHALL SYNC", end]);
         }
         for refused in [
             &["FLUSHALL NOW"][..],
@@ -36,10 +38,10 @@ fn a_destructive_command_leaves_one_line_with_its_user_and_client() {
             &["FLARE.ONCE 1 2 2 FLUSHALL"],
             &["MULTI", "FLUSHALL", "GET", "EXEC"],
         ] {
-            assert!(is_error(pipeline(&mut client, refused).last().unwrap(), ""), "{refused:?}");
+            assert!(is_error(client.pipeline(refused).last().unwrap(), ""), "{refused:?}");
         }
         for line in direct {
-            let reply = call(&mut client, &format!("EVAL redis.call(unpack(ARGV)) 0 {line}"));
+            let reply = client.run(&format!("EVAL redis.call(unpack(ARGV)) 0 {line}"));
             assert!(is_error(&reply, "not allowed"), "{line}: {reply:?}");
         }
 

@@ -9,11 +9,11 @@ mod tools;
 
 use std::net::SocketAddr;
 
-use test_support::wait::wait_for;
+use test_support::resp::{Connection, Reply, text};
+use test_support::wait::{TIMEOUT, wait_for};
 
-use super::{TIMEOUT, start_single, text};
 use crate::support::cluster::Cluster;
-use crate::support::resp::{Connection, Reply, command};
+use crate::support::files::offset_of;
 
 fn is_error(reply: &Reply, part: &str) -> bool {
     matches!(reply, Reply::Error(text) if text.contains(part))
@@ -26,10 +26,7 @@ fn set_user(admin: &mut Connection, rules: &str) {
 
 /// Waits until a node's file has a user. The reply to a change does not wait for one slow disk.
 fn wait_until_stored(cluster: &Cluster, node: usize, user: &str) {
-    wait_for("the user is stored", || {
-        let file = std::fs::read(cluster.data(node).join("USERS"));
-        file.is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(user))
-    });
+    wait_for("the user is stored", || offset_of(&cluster.data(node).join("USERS"), user));
 }
 
 /// Connects as a user whose password is its name followed by `-secret`.
@@ -37,15 +34,4 @@ fn log_in(addr: SocketAddr, user: &str) -> Connection {
     let mut client = wait_for("the node listens", || Connection::open(addr, TIMEOUT));
     assert_eq!(client.retry(&["AUTH", user, &format!("{user}-secret")]), text("OK"), "{user}");
     client
-}
-
-fn pipeline(client: &mut Connection, lines: &[impl AsRef<str>]) -> Vec<Reply> {
-    let encode = |line: &str| command(&Vec::from_iter(line.split(' ')));
-    client.send(&Vec::from_iter(lines.iter().flat_map(|line| encode(line.as_ref())))).unwrap();
-    lines.iter().map(|_| client.receive().unwrap()).collect()
-}
-
-/// Returns a field of a map.
-fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
-    map.list().chunks(2).find(|pair| pair[0].text() == name).map(|pair| &pair[1])
 }

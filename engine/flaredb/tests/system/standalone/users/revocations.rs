@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use test_support::hanging_disk::HangingDisk;
+use test_support::resp::{Reply, ask, commands, connect, text};
 use test_support::wait::wait_for;
 
-use super::{is_error, log_in, pipeline, set_user, start_single, wait_until_stored};
-use crate::standalone::{call, connect, start, text};
+use super::{is_error, log_in, set_user, wait_until_stored};
 use crate::support::cluster::Cluster;
-use crate::support::node::ask;
-use crate::support::resp::{Reply, command};
 
 fn with_all_rights(user: &str) -> String {
     format!("{user} reset on >{user}-secret ~* &* +@all")
@@ -17,7 +15,7 @@ fn with_all_rights(user: &str) -> String {
 
 #[test]
 fn a_starting_node_closes_the_logins_whose_revocation_it_missed() {
-    let mut cluster = start("users-missed");
+    let mut cluster = Cluster::start_standalone("users-missed");
     let mut admin = connect(cluster.client(1));
     for user in ["deleted", "off", "rotated", "limited"] {
         set_user(&mut admin, &with_all_rights(user));
@@ -35,7 +33,7 @@ fn a_starting_node_closes_the_logins_whose_revocation_it_missed() {
     let [mut limited, mut revoked @ ..] = ["limited", "deleted", "off", "rotated"].map(|user| {
         uses.map(|line| {
             let mut client = log_in(cluster.standalone_addr(3), user);
-            client.send(&command(&Vec::from_iter(line.split(' ')))).unwrap();
+            client.send(&commands([line])).unwrap();
             client
         })
     });
@@ -52,47 +50,47 @@ fn a_starting_node_closes_the_logins_whose_revocation_it_missed() {
 
 #[test]
 fn a_node_that_was_cut_off_checks_its_logins_again() {
-    let mut cluster = start("users-cut-off");
+    let mut cluster = Cluster::start_standalone("users-cut-off");
     let [mut off, mut kept] = ["off", "kept"].map(|user| {
         set_user(&mut connect(cluster.client(3)), &with_all_rights(user));
         log_in(cluster.client(3), user)
     });
     (1..=2).for_each(|node| cluster.kill(node));
     // The node has noticed that it is alone by the time this fails.
-    assert!(is_error(&call(&mut kept, "ACL DELUSER nobody"), "CLUSTERDOWN"));
+    assert!(is_error(&kept.run("ACL DELUSER nobody"), "CLUSTERDOWN"));
     cluster.process(3).pause();
     (1..=2).for_each(|node| cluster.start_node(node));
     set_user(&mut log_in(cluster.client(1), "kept"), "off off");
     cluster.process(3).resume();
     assert!(off.is_closed_soon());
-    assert_eq!(call(&mut kept, "ACL WHOAMI"), text("kept"));
+    assert_eq!(kept.run("ACL WHOAMI"), text("kept"));
 }
 
 #[test]
 fn monitor_ends_with_any_revocation_even_if_its_output_is_unread() {
-    let cluster = start_single("users-monitor");
+    let cluster = Cluster::start_single("users-monitor");
     let (addr, mut admin) = (cluster.standalone_addr(1), connect(cluster.client(1)));
     set_user(&mut admin, "other on >other-secret +monitor");
     let mut kept = log_in(addr, "other");
-    assert_eq!(call(&mut kept, "MONITOR"), text("OK"));
+    assert_eq!(kept.run("MONITOR"), text("OK"));
     for rule in ["-monitor", "off", "resetpass", "resetkeys", "resetchannels"] {
         set_user(&mut admin, &with_all_rights("u"));
         let [mut plain, mut switched] = [(); 2].map(|()| log_in(addr, "u"));
-        pipeline(&mut switched, &["MONITOR", "AUTH other other-secret"]);
-        assert_eq!(call(&mut plain, "MONITOR"), text("OK"));
+        switched.pipeline(&["MONITOR", "AUTH other other-secret"]);
+        assert_eq!(plain.run("MONITOR"), text("OK"));
         set_user(&mut admin, &format!("u {rule}"));
         assert!(plain.is_closed_soon() && switched.is_closed_soon(), "{rule}");
     }
-    call(&mut admin, "ECHO last");
+    admin.run("ECHO last");
     while !kept.receive().unwrap().text().contains("last") {}
     drop(kept);
 
     set_user(&mut admin, &with_all_rights("u"));
     let mut unread = log_in(addr, "u");
-    assert_eq!(call(&mut unread, "MONITOR"), text("OK"));
+    assert_eq!(unread.run("MONITOR"), text("OK"));
     // Each byte is shown as four, which fills the socket's buffers.
     let line = format!("ECHO {}", "\x01".repeat(256 << 10));
-    (0..6).for_each(|_| drop(call(&mut admin, &line)));
+    (0..6).for_each(|_| drop(admin.run(&line)));
     set_user(&mut admin, "u -monitor");
     wait_for("the socket is closed", || unread.send(b"\r\n").is_err());
 }
@@ -114,11 +112,11 @@ fn a_follower_whose_disk_hangs_enforces_every_change() {
     set_user(&mut admin, "first on");
     admin.retry(&["ACL", "DELUSER", "u"]).integer();
     let mut local = connect(cluster.standalone_addr(3));
-    let reply = call(&mut local, "AUTH u u-secret");
+    let reply = local.run("AUTH u u-secret");
     assert!(is_error(&reply, "WRONGPASS"), "{reply:?}");
     assert!(client.is_closed_soon());
     local.retry(&["ACL", "DELUSER", "first"]).integer();
-    assert_eq!(call(&mut admin, "ACL GETUSER first"), Reply::Nil);
+    assert_eq!(admin.run("ACL GETUSER first"), Reply::Nil);
 }
 
 /// Returns false if core 2 has written to the disk too, so that no core could serve the user.
@@ -128,9 +126,7 @@ fn delete_user_while_core_0_blocks() -> bool {
     cluster.layout.cores = 3;
     let Some(mut disk) = HangingDisk::mount(&cluster.data(3)) else { return true };
     (1..=2).for_each(|node| cluster.start_node(node));
-    let mut start = cluster.command(3);
-    start.env("FLAREDB_LOG_SYNC", "blocking");
-    cluster.run(3, start);
+    cluster.start_with(3, &["--log-sync", "blocking"]);
     cluster.wait_until_ready();
     let mut admin = connect(cluster.standalone_addr(1));
     set_user(&mut admin, &with_all_rights("u"));

@@ -1,14 +1,10 @@
 //! Sends every command of the server's table by every path, as a user who may not run it.
 
-use test_support::ports::address;
-use test_support::temp_dir;
+use test_support::resp::{Connection, Redis, Reply, connect, text};
 use test_support::wait::wait_for;
 
-use super::{field, is_error, log_in, pipeline, set_user, start_single};
-use crate::redis_server;
-use crate::standalone::{call, connect, text};
-use crate::support::resp::{Connection, Reply};
-use crate::support::tools;
+use super::{is_error, log_in, set_user};
+use crate::support::cluster::Cluster;
 
 /// The first two share a slot, and the third is in the other group.
 const TAGS: [&str; 3] = ["{a}0", "{a}1", "{b}1"];
@@ -47,16 +43,16 @@ struct Command {
 
 impl Command {
     fn all(admin: &mut Connection) -> Vec<Self> {
-        let names = call(admin, "COMMAND LIST");
+        let names = admin.run("COMMAND LIST");
         let all = names.list().iter().map(|name| Self::describe(admin, name.text()));
         // A command with subcommands cannot run by itself.
         all.filter(|it| it.info.list()[9].list().is_empty() || it.name == "command").collect()
     }
 
     fn describe(admin: &mut Connection, name: &str) -> Self {
-        let [info, docs] = ["INFO", "DOCS"].map(|it| call(admin, &format!("COMMAND {it} {name}")));
+        let [info, docs] = ["INFO", "DOCS"].map(|it| admin.run(&format!("COMMAND {it} {name}")));
         let (info, docs) = (info.list()[0].clone(), &docs.list()[1]);
-        let group = field(docs, "group").unwrap().text().to_owned();
+        let group = docs.field("group").unwrap().text().to_owned();
         let mut words = Vec::from_iter(name.split('|').map(String::from));
         let has_channels = group == "pubsub" && !name.contains("unsub") && !name.contains('|');
         add_arguments(docs, has_channels, &mut words);
@@ -93,19 +89,19 @@ impl Command {
 
 /// Appends the required arguments and all keys. A repeatable argument appears twice.
 fn add_arguments(docs: &Reply, has_channels: bool, words: &mut Vec<String>) {
-    let mut arguments = field(docs, "arguments").map_or(&[][..], Reply::list);
-    if field(docs, "type") == Some(&text("oneof")) {
+    let mut arguments = docs.field("arguments").map_or(&[][..], Reply::list);
+    if docs.field("type") == Some(&text("oneof")) {
         arguments = &arguments[..1];
     }
     for argument in arguments {
-        let has = |flag| field(argument, "flags").is_some_and(|it| it.list().contains(&text(flag)));
-        let name = field(argument, "name").unwrap().text();
+        let has = |flag| argument.field("flags").is_some_and(|it| it.list().contains(&text(flag)));
+        let name = argument.field("name").unwrap().text();
         if has("optional") && name != "key" {
             continue;
         }
-        words.extend(field(argument, "token").map(|token| token.text().to_owned()));
+        words.extend(argument.field("token").map(|token| token.text().to_owned()));
         for _ in 0..1 + usize::from(has("multiple")) {
-            match (field(argument, "type").unwrap().text(), name) {
+            match (argument.field("type").unwrap().text(), name) {
                 ("pure-token", _) => {}
                 ("oneof" | "block", _) => add_arguments(argument, has_channels, words),
                 ("key", _) | (_, "source" | "destination") => words.push("#".into()),
@@ -130,17 +126,14 @@ fn assert_refused(client: &mut Connection, all: &[Forbidden]) {
     };
     let lines = Vec::from_iter(all.iter().map(|(line, _)| line.as_str()));
     let forbids = |name: &str| all.iter().any(|(_, reason)| *reason == format!("'{name}'"));
-    check(&pipeline(client, &lines));
-    check(&pipeline(
-        client,
-        &Vec::from_iter(lines.iter().map(|it| format!("FLARE.ONCE 1 1 1 {it}"))),
-    ));
+    check(&client.pipeline(&lines));
+    let in_session = Vec::from_iter(lines.iter().map(|it| format!("FLARE.ONCE 1 1 1 {it}")));
+    check(&client.pipeline(&in_session));
     // The allowed commands around them form a batch.
     let reads = ["EXISTS ok{a} ok{b}"; 2];
-    check(&pipeline(client, &[&reads, &lines[..], &reads].concat())[2..]);
+    check(&client.pipeline(&[&reads, &lines[..], &reads].concat())[2..]);
     if !forbids("multi") && !forbids("exec") {
-        let replies =
-            pipeline(client, &[&["MULTI", "SET ok{a} 1"], &lines[..], &["EXEC"]].concat());
+        let replies = client.pipeline(&[&["MULTI", "SET ok{a} 1"], &lines[..], &["EXEC"]].concat());
         check(&replies[2..]);
         assert!(is_error(&replies[all.len() + 2], "EXECABORT"), "{replies:?}");
     }
@@ -169,7 +162,7 @@ fn forbidden_lines(admin: &mut Connection, command: &Command) -> Vec<Forbidden> 
     if !has_keys || command.group == "pubsub" || command.name == "flare.once" {
         return lines;
     }
-    let keys = call(admin, &format!("COMMAND GETKEYSANDFLAGS {}", command.line(0, "ok", false)));
+    let keys = admin.run(&format!("COMMAND GETKEYSANDFLAGS {}", command.line(0, "ok", false)));
     assert_eq!(keys.list().len(), command.count("#"), "{}", command.name);
     let mut is_written = false;
     for (at, key) in keys.list().iter().enumerate() {
@@ -193,21 +186,21 @@ fn forbidden_lines(admin: &mut Connection, command: &Command) -> Vec<Forbidden> 
 
 #[test]
 fn every_forbidden_command_key_and_channel_is_refused_by_every_path() {
-    let cluster = start_single("users-table");
+    let cluster = Cluster::start_single("users-table");
     let (mut admin, mut subscriber) =
         (connect(cluster.standalone_addr(1)), connect(cluster.client(1)));
     let mut state = vec!["DBSIZE".to_owned(), "ACL USERS".into(), "CONFIG GET *".into()];
     for (prefix, tag) in PREFIXES.iter().flat_map(|prefix| TAGS.map(|tag| (prefix, tag))) {
         let keys = VALUES.map(|(kind, fill)| (format!("{prefix}{tag}{kind}"), fill));
-        pipeline(&mut admin, &keys.each_ref().map(|(key, fill)| fill.replace('#', key)));
+        admin.pipeline(&keys.each_ref().map(|(key, fill)| fill.replace('#', key)));
         state.extend(
             keys.iter()
                 .flat_map(|(key, _)| ["DUMP", "PEXPIRETIME"].map(|it| format!("{it} {key}"))),
         );
     }
-    call(&mut subscriber, "PSUBSCRIBE *");
+    subscriber.run("PSUBSCRIBE *");
     set_user(&mut admin, &format!("u {RULES}"));
-    let (commands, before) = (Command::all(&mut admin), pipeline(&mut admin, &state));
+    let (commands, before) = (Command::all(&mut admin), admin.pipeline(&state));
     let mut clients = [cluster.client(1), cluster.standalone_addr(1)].map(|addr| log_in(addr, "u"));
 
     let variants = Vec::from_iter(commands.iter().flat_map(|it| forbidden_lines(&mut admin, it)));
@@ -227,30 +220,28 @@ fn every_forbidden_command_key_and_channel_is_refused_by_every_path() {
     }
     println!("{} commands, {} forbidden keys and channels", commands.len(), variants.len());
     assert!(commands.len() > 250 && variants.len() > 500);
-    assert_eq!(pipeline(&mut admin, &state), before);
-    call(&mut admin, "PUBLISH first 1");
+    assert_eq!(admin.pipeline(&state), before);
+    admin.run("PUBLISH first 1");
     assert_eq!(subscriber.receive().unwrap().list()[2], text("first"));
 
     set_user(&mut admin, "u +@all");
     for command in commands.iter().filter(|it| it.count("#") > 0) {
         let line = command.line(0, "ok", true);
-        assert_eq!(call(&mut admin, &format!("ACL DRYRUN u {line}")), text("OK"), "{line}");
+        assert_eq!(admin.run(&format!("ACL DRYRUN u {line}")), text("OK"), "{line}");
     }
 }
 
 #[test]
 fn categories_and_decisions_equal_those_of_redis() {
-    let Some(program) = tools::find("redis-server") else { return };
-    let (directory, addr) = (temp_dir(), address());
-    let _redis = redis_server::spawn(program, directory.path(), addr, &[]);
-    let cluster = start_single("users-redis");
-    let mut servers = [addr, cluster.client(1)].map(connect);
+    let Some(redis) = Redis::start("") else { return };
+    let cluster = Cluster::start_single("users-redis");
+    let mut servers = [redis.address(), cluster.client(1)].map(connect);
     servers.iter_mut().for_each(|server| set_user(server, &format!("u {RULES}")));
     let [redis, own] = &mut servers;
     let mut compared = 0;
     for command in Command::all(own) {
         let name = command.name.as_str();
-        let Reply::List(info) = &call(redis, &format!("COMMAND INFO {name}")).list()[0].clone()
+        let Reply::List(info) = &redis.run(&format!("COMMAND INFO {name}")).list()[0].clone()
         else {
             continue;
         };
@@ -261,13 +252,13 @@ fn categories_and_decisions_equal_those_of_redis() {
         let places = 0..command.count("#") + command.count("&");
         for (at, prefix) in places.flat_map(|at| PREFIXES.map(|prefix| (at, prefix))) {
             let line = format!("ACL DRYRUN u {}", command.line(at, prefix, false));
-            assert_eq!(call(own, &line) == text("OK"), call(redis, &line) == text("OK"), "{line}");
+            assert_eq!(own.run(&line) == text("OK"), redis.run(&line) == text("OK"), "{line}");
         }
         compared += 1;
     }
     assert!(compared > 230, "{compared}");
     for (listing, prefix) in [("COMMAND LIST", ""), ("ACL CAT", "@")] {
-        let names = call(redis, listing);
+        let names = redis.run(listing);
         let rules = names.list().iter().map(|it| format!(" +{prefix}{0} -{prefix}{0}", it.text()));
         set_user(own, &format!("all{}", String::from_iter(rules)));
     }
@@ -275,21 +266,21 @@ fn categories_and_decisions_equal_those_of_redis() {
 
 #[test]
 fn rules_may_name_what_only_redis_has() {
-    let cluster = start_single("users-absent");
+    let cluster = Cluster::start_single("users-absent");
     let mut admin = connect(cluster.client(1));
     let rules =
         "+@all -debug -shutdown -client|pause -function|flush -@json -ft.search +debug|sleep";
     set_user(&mut admin, &format!("u {rules} (+SAVE)"));
-    assert_eq!(super::field(&call(&mut admin, "ACL GETUSER u"), "commands"), Some(&text(rules)));
-    assert_eq!(call(&mut admin, "ACL DRYRUN u CLIENT ID"), text("OK"));
+    assert_eq!(admin.run("ACL GETUSER u").field("commands"), Some(&text(rules)));
+    assert_eq!(admin.run("ACL DRYRUN u CLIENT ID"), text("OK"));
     for typo in ["-flushal", "-client|kil", "-@dangerus", "-flare.admn", "+debug|a|b"] {
-        assert!(is_error(&call(&mut admin, &format!("ACL SETUSER u {typo}")), "Unknown"), "{typo}");
+        assert!(is_error(&admin.run(&format!("ACL SETUSER u {typo}")), "Unknown"), "{typo}");
     }
 }
 
 #[test]
 fn options_that_write_or_read_further_keys_need_their_permissions() {
-    let cluster = super::start_single("user-options");
+    let cluster = Cluster::start_single("user-options");
     let mut admin = connect(cluster.client(1));
     for (rules, line, is_allowed) in [
         ("~list", "SORT list ALPHA GET #", true),
@@ -303,11 +294,11 @@ fn options_that_write_or_read_further_keys_need_their_permissions() {
         ("~places", "GEORADIUSBYMEMBER places store 1 km", true),
     ] {
         set_user(&mut admin, &format!("u reset +@all {rules}"));
-        let verdict = call(&mut admin, &format!("ACL DRYRUN u {line}"));
+        let verdict = admin.run(&format!("ACL DRYRUN u {line}"));
         assert_eq!(verdict == text("OK"), is_allowed, "{line}: {verdict:?}");
     }
     set_user(&mut admin, "u reset on nopass +@all ~list");
-    assert_eq!(call(&mut admin, "AUTH u any"), text("OK"));
-    let denied = call(&mut admin, "SORT list BY nosort get w:*");
+    assert_eq!(admin.run("AUTH u any"), text("OK"));
+    let denied = admin.run("SORT list BY nosort get w:*");
     assert!(format!("{denied:?}").contains("ERR GET option of SORT denied"), "{denied:?}");
 }

@@ -2,14 +2,13 @@
 
 use std::process::Command;
 
+use test_support::resp::{Reply, connect, text};
 use test_support::temp_dir;
 
-use super::{is_error, log_in, set_user, start_single};
-use crate::standalone::{call, connect, start, text};
-use crate::support::cluster::flaredb;
+use super::{is_error, log_in, set_user};
+use crate::support::cluster::Cluster;
 use crate::support::node::PROGRAM;
-use crate::support::resp::Reply;
-use crate::support::tools::find;
+use crate::support::tools::{self, find, flaredb};
 
 /// Returns the arguments of the ACL SETUSER for this user in the manual.
 fn documented(user: &str) -> String {
@@ -20,14 +19,12 @@ fn documented(user: &str) -> String {
 
 #[test]
 fn the_tools_work_with_their_documented_users_and_no_others() {
-    let (mut cluster, folder) = (start("users-tools"), temp_dir());
+    let (mut cluster, folder) = (Cluster::start_standalone("users-tools"), temp_dir());
     let (at, file) = (cluster.client(1), folder.path().join("backup.rdb"));
     let run = |user: &str, line: &str| {
         let mut command = Command::new(PROGRAM);
         command.env("FLAREDB_USER", user).env("FLAREDB_PASSWORD", format!("{user}-secret"));
-        let output = command.args(line.split(' ')).arg(format!("--at={at}")).output().unwrap();
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() { Ok(text) } else { Err(text) }
+        tools::try_run(command.args(line.split(' ')).arg(format!("--at={at}")), "")
     };
     let mut admin = connect(cluster.standalone_addr(1));
     assert_eq!(admin.retry(&["SET", "k", "v"]), text("OK"));
@@ -40,7 +37,7 @@ fn the_tools_work_with_their_documented_users_and_no_others() {
         run("backup", &format!("backup {}{options}", file.display())).unwrap();
     }
     assert!(run("monitor", "admin status").unwrap().contains("0-"));
-    assert_eq!(call(&mut admin, "ACL LOG"), Reply::List(Vec::new()));
+    assert_eq!(admin.run("ACL LOG"), Reply::List(Vec::new()));
     assert!(run("monitor", &format!("backup {} --timeout 1s", file.display())).is_err());
     for user in ["backup", "monitor"] {
         assert!(run(user, "admin group destroy 2 --yes").unwrap_err().contains("NOPERM"));
@@ -49,14 +46,14 @@ fn the_tools_work_with_their_documented_users_and_no_others() {
     let mut backup = log_in(at, "backup");
     let step = ["\0", "\x0b", "\0"].map(|word| format!("{word}\0\0\0\0\0\0\0")).concat();
     let reply = backup.call(&["FLARE.ADMIN", "CUT", &(1u64 << 39).to_string(), &step]).unwrap();
-    assert!(is_error(&reply, "NOPERM") && is_error(&call(&mut backup, "GET k"), "NOPERM"));
+    assert!(is_error(&reply, "NOPERM") && is_error(&backup.run("GET k"), "NOPERM"));
 
     let node = cluster.start_joiner();
     let (peer, client) = (cluster.peer(node), cluster.client(node));
     let mut guest = log_in(client, "anybody");
-    assert!(is_error(&call(&mut guest, "FLARE.ADMIN NODES"), "NOPERM"));
+    assert!(is_error(&guest.run("FLARE.ADMIN NODES"), "NOPERM"));
     run("operator", &format!("admin node add {node} --peer {peer} --client {client}")).unwrap();
-    let users = call(&mut backup, "ACL LIST");
+    let users = backup.run("ACL LIST");
     assert_eq!(log_in(client, "operator").retry(&["ACL", "LIST"]), users);
     assert!(guest.is_closed_soon());
 
@@ -65,21 +62,21 @@ fn the_tools_work_with_their_documented_users_and_no_others() {
     cluster.kill(2);
     flaredb(&["salvage", &salvaged, &cluster.data(2).display().to_string()]).unwrap();
     for file in [file.display().to_string(), salvaged] {
-        let other = start_single("users-restored");
+        let other = Cluster::start_single("users-restored");
         let restore = |flags: &[&str]| {
             flaredb(&[&["restore", &file, "--at", &other.client(1).to_string()], flags].concat())
         };
         let mut admin = connect(other.client(1));
         set_user(&mut admin, "monitor on >kept");
         restore(&["--skip-users"]).unwrap();
-        assert_eq!(call(&mut admin, "ACL USERS").list().len(), 2);
+        assert_eq!(admin.run("ACL USERS").list().len(), 2);
         assert_eq!(admin.retry(&["FLUSHALL"]), text("OK"));
         restore(&[]).unwrap();
-        let restored = call(&mut log_in(other.client(1), "backup"), "ACL LIST");
+        let restored = log_in(other.client(1), "backup").run("ACL LIST");
         let differs = |line: &&Reply| !restored.list().contains(line);
         let different = Vec::from_iter(users.list().iter().filter(differs));
         assert!(matches!(different[..], [line] if line.text().starts_with("user monitor ")));
-        assert!(is_error(&call(&mut connect(other.client(1)), "GET k"), "NOAUTH"));
+        assert!(is_error(&connect(other.client(1)).run("GET k"), "NOAUTH"));
     }
     if let Some(check) = find("redis-check-rdb") {
         assert!(Command::new(check).arg(&file).output().unwrap().status.success());

@@ -1,12 +1,12 @@
-//! Generates random commands from `grammar.txt`, which describes its own notation.
+//! Generates random commands. `data_types/differential/grammar.txt` describes the notation.
 
 use std::collections::BTreeMap;
 
 use crate::support::chaos::Rng;
 
-pub(super) type Command = Vec<String>;
+pub(crate) type Command = Vec<String>;
 
-pub(super) struct Grammar {
+pub(crate) struct Grammar {
     rules: BTreeMap<&'static str, Vec<&'static str>>,
     rng: Rng,
     /// The hash tag of all keys; empty for keys in many slots.
@@ -18,25 +18,26 @@ pub(super) struct Grammar {
 }
 
 impl Grammar {
-    /// Includes the rules marked with `+` if Redis `is_newer` than version 7.
-    pub(super) fn new(rng: Rng, tag: &'static str, scale: u64, is_newer: bool) -> Self {
-        let mut rules: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        let lines = include_str!("grammar.txt").lines();
-        for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-            let (name, text) = line.split_once(": ").unwrap();
-            if is_newer || !name.starts_with('+') {
-                rules.entry(name.trim_start_matches('+')).or_default().push(text);
-            }
-        }
-        Self { rules, rng, tag, scale, time: 0 }
+    pub(crate) fn new(seed: u64, tag: &'static str, scale: u64) -> Self {
+        Self { rules: BTreeMap::new(), rng: Rng::new(seed, 0), tag, scale, time: 0 }
     }
 
-    pub(super) fn below(&mut self, end: u64) -> u64 {
+    /// Includes the rules marked with `+` if Redis `is_newer` than version 7.
+    pub(crate) fn add_rules(&mut self, text: &'static str, is_newer: bool) {
+        for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+            let (name, text) = line.split_once(": ").unwrap();
+            if is_newer || !name.starts_with('+') {
+                self.rules.entry(name.trim_start_matches('+')).or_default().push(text);
+            }
+        }
+    }
+
+    pub(crate) fn below(&mut self, end: u64) -> u64 {
         self.rng.below(end)
     }
 
     /// Expands a pattern to the words of a command.
-    pub(super) fn command(&mut self, pattern: &str) -> Command {
+    pub(crate) fn command(&mut self, pattern: &str) -> Command {
         let mut text = String::new();
         self.expand(pattern, &mut text);
         let mut words: Command = text.split_whitespace().map(unescape).collect();
@@ -49,8 +50,18 @@ impl Grammar {
         words
     }
 
+    /// Picks a template, and expands each word that is the name of a rule. Other words are literal.
+    pub(crate) fn fill(&mut self, templates: &[&str]) -> Command {
+        let words = self.rng.pick(templates).split(' ');
+        let expand = |word: &str| match self.rules.contains_key(word) {
+            true => self.command(&format!("<{word}>")).remove(0),
+            false => word.to_owned(),
+        };
+        words.map(expand).collect()
+    }
+
     /// Removes, repeats, replaces or adds one argument, or changes the case of all options.
-    pub(super) fn mutate(&mut self, words: &mut Command) {
+    pub(crate) fn mutate(&mut self, words: &mut Command) {
         let at = 1 + self.below(words.len() as u64 - 1) as usize;
         let junk = self.command("<junk>").remove(0);
         match self.below(6) {
@@ -62,7 +73,7 @@ impl Grammar {
         }
     }
 
-    pub(super) fn is_key(&self, word: &str) -> bool {
+    pub(crate) fn is_key(&self, word: &str) -> bool {
         word.strip_prefix(self.tag).is_some_and(|name| name.starts_with("key:"))
     }
 
@@ -96,6 +107,7 @@ impl Grammar {
     fn expand_name(&mut self, name: &str, out: &mut String) {
         let text = match name {
             "tag" => self.tag.to_owned(),
+            "empty-tag" => "{}".to_owned(),
             "n" => self.below(self.scale).to_string(),
             "past" => self.below(self.time + 2).to_string(),
             "now" => {
