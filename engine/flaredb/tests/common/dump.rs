@@ -2,7 +2,7 @@
 
 use flaredb::rdb::{Entry, RdbError, Reader, Value};
 
-/// What the commands leave behind: databases, keys, values, and deadlines after an `@`.
+/// The data after the commands: databases, keys, values, and deadlines after an `@`.
 const CONTENTS: &str = "\
 0 array: array
 0 digits: 007
@@ -57,7 +57,7 @@ pub fn line(entry: &Entry) -> String {
     format!("{} {}{}: {value}", entry.db, text(&entry.key), until(entry.deadline))
 }
 
-/// Checks what a server saved that does not have these commands.
+/// Checks the dump of a server that lacks the `missing` commands.
 pub fn check(dump: &[u8], missing: &[&str]) {
     let mut reader = Reader::new(dump).unwrap();
     let mut found: Vec<_> = reader.by_ref().map(|entry| line(&entry.unwrap())).collect();

@@ -134,7 +134,7 @@ impl Host {
         }
     }
 
-    /// What the group makes of a request.
+    /// Runs a request in its group, and returns the outcome.
     pub fn perform(&mut self, group: GroupId, op: &Op) -> Outcome {
         let place = group.0 as usize - 1;
         let machine = self.groups.get_mut(place).ok_or(RequestError::UnknownGroup(group))?;
@@ -241,7 +241,7 @@ impl Host {
     }
 }
 
-/// A client's connection and what is under way on it.
+/// A client's connection, with its requests in flight.
 pub struct Client {
     pub protocol: Connection,
     pub input: BytesMut,
@@ -253,7 +253,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Bytes from the client; requests are left under way.
+    /// Passes input to the connection. The resulting requests stay in flight.
     pub fn feed(&mut self, host: &Host, bytes: &[u8]) {
         self.input.extend_from_slice(bytes);
         let mut requests = Vec::new();
@@ -264,7 +264,7 @@ impl Client {
         self.requests.extend(requests);
     }
 
-    /// The outcome of one request.
+    /// Delivers the outcome of one request.
     pub fn settle(&mut self, host: &Host, ticket: Ticket, outcome: Outcome) {
         let mut requests = Vec::new();
         let (output, closed) = (&mut self.output, &mut self.closed);
@@ -275,7 +275,7 @@ impl Client {
         self.requests.extend(requests);
     }
 
-    /// Performs the request that was made first.
+    /// Performs the oldest request. Returns whether there was one.
     pub fn step(&mut self, host: &mut Host) -> bool {
         let Some((group, op, ticket)) = self.requests.pop_front() else {
             return false;
@@ -285,15 +285,14 @@ impl Client {
         true
     }
 
-    /// Takes what was written, and lets the protocol write what it has kept until then.
+    /// Takes the output, and lets the connection write the replies that it has held back.
     pub fn take(&mut self, host: &Host) -> Vec<u8> {
         let taken = std::mem::take(&mut self.output);
         self.feed(host, b"");
         taken
     }
 
-    /// Performs all requests, and all commands that did not fit before, while the client takes what
-    /// is written.
+    /// Runs until all input is parsed, all requests are complete and all replies are in `output`.
     pub fn run(&mut self, host: &mut Host) {
         let mut taken = Vec::new();
         loop {

@@ -9,9 +9,9 @@ pub(crate) use test_support::ports::address;
 use test_support::resp::Connection;
 use test_support::wait::wait_for;
 
-/// The settings of node 1 among those whose clients connect here, with these over the usual ones.
+/// Returns the configuration of node 1 of the nodes at `clients`. `more` overrides the defaults.
 pub(crate) fn config(
-    folder: &Path,
+    dir: &Path,
     clients: &[SocketAddr],
     more: Partial,
 ) -> Result<Config, ConfigError> {
@@ -21,7 +21,7 @@ pub(crate) fn config(
         node: Some(1),
         cluster: Some("alone".into()),
         nodes: Some(clients.iter().zip(1..).map(entry).collect()),
-        data: Some(folder.to_owned()),
+        data: Some(dir.to_owned()),
         cores: Some(NumberOrWord::Number(2)),
         groups: Some(4),
         pin: Some(false),
@@ -32,9 +32,9 @@ pub(crate) fn config(
     Config::merge(&usual, &Partial::default(), &more)
 }
 
-/// Starts a node whose clients connect here.
-pub(crate) fn start(folder: &Path, client: SocketAddr, more: Partial) -> Node {
-    Node::start(&config(folder, &[client], more).unwrap()).unwrap()
+/// Starts a node with this client address.
+pub(crate) fn start(dir: &Path, client: SocketAddr, more: Partial) -> Node {
+    Node::start(&config(dir, &[client], more).unwrap()).unwrap()
 }
 
 /// Waits until every slot has a leader.

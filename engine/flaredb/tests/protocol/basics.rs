@@ -138,8 +138,8 @@ fn failures_say_what_may_have_happened() {
         client.feed(&host, b"SET foo 1\r\n");
         let (_, _, ticket) = client.requests.pop_front().unwrap();
         client.settle(&host, ticket, Err(error));
-        let said = String::from_utf8(std::mem::take(&mut client.output)).unwrap();
-        assert_eq!(said, format!("-{reply}\r\n"));
+        let output = String::from_utf8(std::mem::take(&mut client.output)).unwrap();
+        assert_eq!(output, format!("-{reply}\r\n"));
     }
     host.view.note_leader(GroupId(2), None);
     for error in
@@ -148,8 +148,8 @@ fn failures_say_what_may_have_happened() {
         client.feed(&host, b"SET foo 1\r\n");
         let (_, _, ticket) = client.requests.pop_front().unwrap();
         client.settle(&host, ticket, Err(error));
-        let said = std::mem::take(&mut client.output);
-        assert!(said.starts_with(b"-CLUSTERDOWN Hash slot not served"), "{error}");
+        let reply = std::mem::take(&mut client.output);
+        assert!(reply.starts_with(b"-CLUSTERDOWN Hash slot not served"), "{error}");
     }
 }
 
@@ -176,7 +176,7 @@ fn a_read_past_a_deadline_advances_the_group_clock_first() {
     client.run(&mut host);
     assert_eq!(client.output, b"$-1\r\n:-2\r\n");
     assert_eq!(host.logs[0].len(), 2);
-    // A clock that is set back revives nothing.
+    // Setting the clock back does not revive expired keys.
     host.unix_ms -= 50;
     client.output.clear();
     assert_eq!(client.text(&mut host, "GET k"), "nil");
@@ -257,7 +257,7 @@ fn slots_shards_and_nodes_agree_and_leave_no_slot_out() {
     let other = slots[1].split('\'').nth(3).unwrap().to_owned();
     assert_eq!(slots[0], format!("[:0 :4095 ['127.0.0.1' :7001 '{me}' []]]"));
     assert_eq!(slots[1], format!("[:4096 :8191 ['127.0.0.1' :7002 '{other}' []]]"));
-    // Group 4 has no leader: whoever is asked lets requests wait for one.
+    // Group 4 has no leader, so the node holds its requests until there is one.
     assert_eq!(slots[2], format!("[:8192 :16383 ['127.0.0.1' :7001 '{me}' []]]"));
     assert_eq!(slots.len(), 3);
     let nodes = client.text(&mut host, "CLUSTER NODES");
@@ -335,8 +335,8 @@ fn bad_input_is_answered_in_its_turn_and_ends_the_connection() {
     assert!(client.closed && client.input.is_empty());
 
     let mut client = host.connect();
-    let said = client.send(&mut host, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2000000000\r\n");
-    assert_eq!(said, b"-ERR Protocol error: invalid bulk length\r\n");
+    let reply = client.send(&mut host, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2000000000\r\n");
+    assert_eq!(reply, b"-ERR Protocol error: invalid bulk length\r\n");
     assert!(client.closed);
 
     let mut client = host.connect();
@@ -371,11 +371,11 @@ fn clients_are_listed_until_they_leave() {
     let list = first.text(&mut host, "CLIENT LIST");
     assert!(list.contains("name=one") && list.contains("lib-name=lib"), "{list}");
     assert_eq!(list.matches("id=").count(), 2);
-    // Clients fail if a number is missing that they want to read.
-    let told = first.text(&mut host, "CLIENT INFO");
+    // Clients fail if a field that they parse is missing.
+    let info = first.text(&mut host, "CLIENT INFO");
     for number in ["db", "sub", "multi", "qbuf", "qbuf-free", "argv-mem", "obl", "oll", "tot-mem"] {
-        let value = told.split_once(&format!(" {number}=")).map(|(_, rest)| rest.split_once(' '));
-        assert!(value.flatten().is_some_and(|(n, _)| n.parse::<i64>().is_ok()), "{number}: {told}");
+        let value = info.split_once(&format!(" {number}=")).map(|(_, rest)| rest.split_once(' '));
+        assert!(value.flatten().is_some_and(|(n, _)| n.parse::<i64>().is_ok()), "{number}: {info}");
     }
     let bad = first.text(&mut host, "CLIENT SETINFO LIB-VER \u{1}");
     assert_eq!(bad, "-ERR LIB-VER cannot contain spaces, newlines or special characters.");

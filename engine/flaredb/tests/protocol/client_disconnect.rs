@@ -11,9 +11,9 @@ use crate::common::one_node::{address, start};
 
 #[test]
 fn only_killed_and_idle_clients_are_disconnected() {
-    let folder = test_support::temp_dir();
+    let dir = test_support::temp_dir();
     let addr = address();
-    let node = start(folder.path(), addr, Partial::default());
+    let node = start(dir.path(), addr, Partial::default());
     // On both cores.
     let mut clients = [0; 4].map(|_| connect(addr));
     let ids = clients.each_mut().map(|client| client.run("CLIENT ID").integer());
@@ -38,10 +38,10 @@ fn only_killed_and_idle_clients_are_disconnected() {
 
 #[test]
 fn a_client_over_the_limit_gets_an_error() {
-    let folder = test_support::temp_dir();
+    let dir = test_support::temp_dir();
     let addr = address();
     let limits = LimitsEntry { connections_max: Some(2), ..LimitsEntry::default() };
-    let node = start(folder.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
+    let node = start(dir.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
     let mut clients = [0; 2].map(|_| connect(addr));
     for client in &mut clients {
         assert_eq!(client.run_exact("PING"), "+PONG");
@@ -60,9 +60,9 @@ fn a_client_over_the_limit_gets_an_error() {
 
 #[test]
 fn a_protocol_error_is_delivered_before_the_connection_closes() {
-    let folder = test_support::temp_dir();
+    let dir = test_support::temp_dir();
     let addr = address();
-    let node = start(folder.path(), addr, Partial::default());
+    let node = start(dir.path(), addr, Partial::default());
     let (mut client, mut replies) = (test_support::connect(addr), String::new());
     client.write_all(b"PING\r\n*x\r\nPING\r\n").unwrap();
     client.read_to_string(&mut replies).unwrap();
@@ -72,9 +72,9 @@ fn a_protocol_error_is_delivered_before_the_connection_closes() {
 
 #[test]
 fn a_command_sent_byte_by_byte_gets_a_reply() {
-    let folder = test_support::temp_dir();
+    let dir = test_support::temp_dir();
     let addr = address();
-    let node = start(folder.path(), addr, Partial::default());
+    let node = start(dir.path(), addr, Partial::default());
     let mut client = connect(addr);
     for byte in b"*2\r\n$4\r\nECHO\r\n$5\r\nhello\r\n" {
         client.send(&[*byte]).unwrap();

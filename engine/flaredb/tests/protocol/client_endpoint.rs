@@ -15,9 +15,9 @@ fn two_ports() -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port_with(&[1])))
 }
 
-fn config(folder: &std::path::Path, clients: &[SocketAddr]) -> Result<Config, String> {
+fn config(dir: &std::path::Path, clients: &[SocketAddr]) -> Result<Config, String> {
     let more = Partial { client_endpoint: Some("core".into()), ..Partial::default() };
-    one_node::config(folder, clients, more).map_err(|error| error.to_string())
+    one_node::config(dir, clients, more).map_err(|error| error.to_string())
 }
 
 /// Returns the first slot, last slot, port and node ID of each range in CLUSTER SLOTS.
@@ -33,9 +33,9 @@ fn owners(client: &mut Connection) -> Vec<(i64, i64, i64, Value)> {
 
 #[test]
 fn clients_that_know_the_cluster_reach_the_right_core() {
-    let folder = test_support::temp_dir();
+    let dir = test_support::temp_dir();
     let first = two_ports();
-    let node = Node::start(&config(folder.path(), &[first]).unwrap()).unwrap();
+    let node = Node::start(&config(dir.path(), &[first]).unwrap()).unwrap();
     let port = |core: u16| SocketAddr::new(first.ip(), first.port() + core);
     let mut streams = [0, 1].map(|core| connect(port(core)));
     wait_until_ready(&mut streams[0]);
@@ -58,8 +58,8 @@ fn clients_that_know_the_cluster_reach_the_right_core() {
         assert_eq!(owner.3, names[core]);
         assert_eq!(streams[core].run_exact(&format!("SET {key} {n}")), "+OK");
     }
-    assert_eq!(node.metrics().total("mesh_requests"), Some(0), "each core had its own");
-    // The other one serves it as well.
+    assert_eq!(node.metrics().total("mesh_requests"), Some(0), "no request crossed cores");
+    // Either core serves any key.
     for stream in &mut streams {
         assert_eq!(stream.run_exact("GET key7"), "$7");
     }
@@ -70,8 +70,8 @@ fn clients_that_know_the_cluster_reach_the_right_core() {
 #[test]
 fn ports_of_cores_must_not_be_those_of_other_nodes() {
     let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
-    let folder = std::path::Path::new("/nowhere");
-    assert!(config(folder, &[at(7001), at(7003)]).is_ok());
-    let error = config(folder, &[at(7002), at(7001)]).unwrap_err();
+    let dir = std::path::Path::new("/nowhere");
+    assert!(config(dir, &[at(7001), at(7003)]).is_ok());
+    let error = config(dir, &[at(7002), at(7001)]).unwrap_err();
     assert!(error.contains("shares a client port"), "{error}");
 }

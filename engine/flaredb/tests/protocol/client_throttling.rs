@@ -14,8 +14,8 @@ use crate::common::one_node::{address, start, wait_until_ready};
 /// A core saves up to four seconds of this rate.
 const RATE: u64 = 1 << 20;
 
-/// Sends in one write what takes `seconds` at that rate, closes its half of the connection, and
-/// expects every reply in order. It is little work, or a slow disk or CPU would set the pace.
+/// Sends `seconds` times the rate in one write, half-closes the connection, and expects every reply
+/// in order. The commands are cheap, or a slow disk or CPU would set the pace.
 fn flood(addr: SocketAddr, counter: &[u8], seconds: u64) {
     let (mut commands, mut expected) = (Vec::new(), String::from("+OK\r\n"));
     put_command(&mut commands, &[b"SET", counter, b"0"]);
@@ -27,7 +27,7 @@ fn flood(addr: SocketAddr, counter: &[u8], seconds: u64) {
         put_command(&mut commands, &[b"INCR", counter]);
         expected.push_str(&format!(":{count}\r\n"));
     }
-    // More than is taken in one go, and nothing comes of it.
+    // More empty lines than the server parses at once. They get no reply.
     commands.extend(b"\r\n".repeat(5000));
     put_command(&mut commands, &[b"PING"]);
     expected.push_str("+PONG\r\n");
@@ -40,12 +40,12 @@ fn flood(addr: SocketAddr, counter: &[u8], seconds: u64) {
 
 #[test]
 fn a_flood_is_paced_only_while_others_ask() {
-    let folder = test_support::temp_dir();
+    let dir = test_support::temp_dir();
     let addr = address();
     let limits = LimitsEntry { flood_bytes_per_second: Some(RATE), ..LimitsEntry::default() };
-    let node = start(folder.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
+    let node = start(dir.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
     let pauses = |core: usize| node.view().shards()[core].flood_pauses.read();
-    // The cores take turns: this one comes to the first.
+    // Connections are assigned round-robin, so this one goes to core 0.
     let mut interactive = connect(addr);
     wait_until_ready(&mut interactive);
     flood(addr, b"a", 8);

@@ -8,7 +8,7 @@ use flaredb::resp::reply::{Reply, put_command};
 
 use crate::common::{Client, Host, NODE, OTHER, settings, show};
 
-/// Performs what is under way, in order, until nothing is, and gives the output.
+/// Completes all requests in order, and returns the output.
 fn finish(client: &mut Client, host: &mut Host) -> String {
     client.run(host);
     String::from_utf8(std::mem::take(&mut client.output)).unwrap()
@@ -74,9 +74,12 @@ fn a_partly_done_write_is_never_told_to_be_sent_again() {
         client.feed(&host, b"FLUSHALL\r\n");
         let (_, _, ticket) = take(&mut client);
         client.settle(&host, ticket, Err(failure));
-        let said = finish(&mut client, &mut host);
-        assert!(said.starts_with("-UNCERTAIN only 2 of 3 groups confirmed the write: "), "{said}");
-        // Nothing was done: it may be sent again.
+        let reply = finish(&mut client, &mut host);
+        assert!(
+            reply.starts_with("-UNCERTAIN only 2 of 3 groups confirmed the write: "),
+            "{reply}"
+        );
+        // The command was not applied, so it can be retried.
         client.feed(&host, b"FLUSHALL\r\n");
         while let Some((_, _, ticket)) = client.requests.pop_front() {
             client.settle(&host, ticket, Err(failure));
@@ -134,10 +137,10 @@ fn a_scan_whose_group_moves_is_not_quietly_cut_short() {
             client.settle(&host, ticket, Err(RequestError::NotLeader { leader: OTHER }));
             assert_eq!((group, client.forwarded), (GroupId(1), forwards));
         }
-        let told = finish(&mut client, &mut host);
+        let reply = finish(&mut client, &mut host);
         assert!(
-            told.starts_with("-ERR SCAN cursor refers to slots that another node now leads"),
-            "{told}"
+            reply.starts_with("-ERR SCAN cursor refers to slots that another node now leads"),
+            "{reply}"
         );
     }
 }
@@ -178,7 +181,7 @@ fn long_answers_leave_as_the_client_takes_them() {
     assert_eq!(client.raw(&mut host, &[b"SET", b"k", &old]), b"+OK\r\n");
     client.feed(&host, b"GET k\r\nECHO between\r\nGET k\r\nSET k new\r\nGET k\r\n");
     while client.step(&mut host) {}
-    // What was read is what was there, whatever is written before it leaves.
+    // A write does not change a reply that is still waiting to be sent.
     let (mut taken, mut pieces) = (Vec::new(), 0);
     while client.protocol.kept_bytes() > 0 {
         assert!(client.output.len() < 300_000, "{} bytes at once", client.output.len());
@@ -199,20 +202,20 @@ fn long_answers_under_way_cost_bounded_memory() {
     let value = vec![b'x'; 1 << 20];
     assert_eq!(client.raw(&mut host, &[b"SET", b"k", &value]), b"+OK\r\n");
     client.feed(&host, "GET k\r\n".repeat(1024).as_bytes());
-    // Until answers are known they are taken to be of a middling size.
+    // Before the first reply, the server assumes replies of medium size.
     assert!(client.requests.len() <= 300, "{} at first", client.requests.len());
-    let (mut answered, mut under_way_max) = (0, 0);
+    let (mut completed, mut in_flight_max) = (0, 0);
     while !client.requests.is_empty() || client.protocol.kept_bytes() > 0 {
         while client.step(&mut host) {
-            answered += 1;
+            completed += 1;
         }
         assert!(client.output.len() < 300_000, "{} bytes at once", client.output.len());
         client.take(&host);
-        under_way_max = under_way_max.max(client.requests.len());
+        in_flight_max = in_flight_max.max(client.requests.len());
     }
-    assert!((1..40).contains(&under_way_max), "{under_way_max} later");
-    assert!(answered == 1024 && client.input.is_empty());
-    // Short answers open the door wide again.
+    assert!((1..40).contains(&in_flight_max), "{in_flight_max} later");
+    assert!(completed == 1024 && client.input.is_empty());
+    // After short replies, the limit on requests in flight rises again.
     for _ in 0..4 {
         client.send(&mut host, "GET nosuch\r\n".repeat(300).as_bytes());
     }
@@ -228,11 +231,11 @@ fn an_answer_that_would_be_huge_is_refused() {
     client.raw(&mut host, &[b"SET", b"k", &value]);
     let mut words: Vec<&[u8]> = vec![b"k"; 1000];
     words[0] = b"MGET";
-    let said = client.raw(&mut host, &words);
-    assert!(said.starts_with(b"-ERR the reply would be longer than 32 MiB"));
-    let said = client.raw(&mut host, &words[..20]);
-    assert!(said.starts_with(b"*19\r\n") && said.len() > 19 << 20);
-    // So is one whose answer needs the clock to be advanced.
+    let reply = client.raw(&mut host, &words);
+    assert!(reply.starts_with(b"-ERR the reply would be longer than 32 MiB"));
+    let reply = client.raw(&mut host, &words[..20]);
+    assert!(reply.starts_with(b"*19\r\n") && reply.len() > 19 << 20);
+    // The limit also applies to a read that must first advance the clock.
     client.text(&mut host, "SET {k}gone 1 PX 1");
     host.unix_ms += 10;
     words[1] = b"{k}gone";
@@ -250,9 +253,9 @@ fn a_command_longer_than_anybody_waits_for_is_refused_in_words() {
         words.extend([&b"k"[..], &value]);
     }
     put_command(&mut bytes, &words);
-    let said = client.send(&mut host, &bytes);
+    let reply = client.send(&mut host, &bytes);
     assert_eq!(
-        show(&Reply::parse(&said).unwrap().unwrap().0),
+        show(&Reply::parse(&reply).unwrap().unwrap().0),
         "-ERR command exceeds the limit of 100663296 bytes; split it"
     );
     assert_eq!(client.send(&mut host, b"PING\r\n"), b"+PONG\r\n");
@@ -316,7 +319,7 @@ fn a_node_full_of_dead_keys_has_room_again_though_nobody_asks_for_them() {
         host.propose_deadline_commands();
         set(&mut host, written + n) == "OK"
     });
-    assert!(taken, "all keys are dead, and nothing is taken");
+    assert!(taken, "writes are refused although all keys have expired");
 }
 
 #[test]
@@ -331,7 +334,7 @@ fn no_single_read_holds_up_the_others() {
     let pattern = format!("*{}b", &long[..50_000]);
     let found = client.raw(&mut host, &[b"KEYS", pattern.as_bytes()]);
     assert!(found.starts_with(b"-ERR the pattern takes too long"), "{}", found.escape_ascii());
-    // What is long, and no work, is done.
+    // A long pattern that is cheap to match is served.
     let pattern = "*?".repeat(50_000);
     let found = client.raw(&mut host, &[b"KEYS", pattern.as_bytes()]);
     assert!(found.starts_with(b"*1\r\n$100000\r\naaa"));
@@ -361,7 +364,7 @@ fn a_long_class_is_parsed_once_and_patterns_share_the_budget_of_their_command() 
     }
 }
 
-/// Who does not ask for a second page has missed nothing of a small hash.
+/// The first page has all fields of a small hash.
 #[test]
 fn a_small_hash_is_scanned_at_once() {
     let mut host = Host::new(1);
@@ -388,7 +391,7 @@ fn a_page_of_fields_may_come_without_values() {
     assert_eq!(client.text(&mut host, "HSCAN nosuch 0 NOVALUES"), "['0' []]");
     client.text(&mut host, "SET s v");
     assert!(client.text(&mut host, "HSCAN s 0 NOVALUES").starts_with("-WRONGTYPE"));
-    // Past the deadline of the key the group is asked a second time.
+    // After the key's deadline, the group gets a second request.
     client.text(&mut host, "PEXPIRE h 5");
     host.unix_ms += 10;
     assert_eq!(client.text(&mut host, "HSCAN h 0 NOVALUES"), "['0' []]");
@@ -417,8 +420,8 @@ fn encodings_are_those_that_redis_would_have() {
         ("{k}r", "raw"),
         ("{k}i", "int"),
     ] {
-        let told = client.text(&mut host, &format!("OBJECT ENCODING {key}"));
-        assert_eq!(told, format!("'{encoding}'"), "{key}");
+        let reply = client.text(&mut host, &format!("OBJECT ENCODING {key}"));
+        assert_eq!(reply, format!("'{encoding}'"), "{key}");
     }
 }
 
@@ -426,7 +429,7 @@ fn encodings_are_those_that_redis_would_have() {
 fn a_lock_is_given_up_by_who_holds_it() {
     let mut host = Host::new(1);
     let mut client = host.connect();
-    for (command, answer) in [
+    for (command, expected) in [
         ("SET lock mine NX PX 1000", "OK"),
         ("DELEX lock IFEQ yours", ":0"),
         ("SET lock mine IFEQ mine PX 5000", "OK"),
@@ -445,11 +448,11 @@ fn a_lock_is_given_up_by_who_holds_it() {
         ("HSET h f v", ":1"),
         ("DELEX h IFEQ v", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
     ] {
-        assert_eq!(client.text(&mut host, command), answer, "{command}");
+        assert_eq!(client.text(&mut host, command), expected, "{command}");
     }
 }
 
-/// What RESTORE takes for a value: the version behind it, and no checksum.
+/// Returns a RESTORE payload: the value, the RDB version and an empty checksum.
 fn payload(value: &[u8]) -> Vec<u8> {
     [value, &[12, 0], &[0; 8]].concat()
 }
@@ -477,8 +480,8 @@ fn a_restore_that_is_refused_leaves_the_key() {
     let empty = vec![4, 0];
     let many_deadlines = [&[24][..], &[1; 5], &[0; 3], &[0x40, 97], &[1, 0, 0].repeat(97)].concat();
     for (hash, why) in [(empty, "payload"), (many_deadlines, "exceeds 96 MiB")] {
-        let told = client.raw(&mut host, &[b"RESTORE", &key, b"0", &payload(&hash), b"REPLACE"]);
-        assert!(String::from_utf8_lossy(&told).contains(why), "{}", told.escape_ascii());
+        let reply = client.raw(&mut host, &[b"RESTORE", &key, b"0", &payload(&hash), b"REPLACE"]);
+        assert!(String::from_utf8_lossy(&reply).contains(why), "{}", reply.escape_ascii());
         assert_eq!(client.raw(&mut host, &[b"GET", &key]), b"$1\r\nv\r\n");
     }
 }

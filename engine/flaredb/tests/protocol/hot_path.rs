@@ -4,7 +4,9 @@
 use std::time::Instant;
 
 use bytes::BytesMut;
-use engine::{ApplyBatch, Door, Entry, Index, LogId, Op, Protocol, Replies, StateMachine, Term};
+use engine::{
+    ApplyBatch, Entry, Index, LogId, Op, Protocol, ProtocolContext, Replies, StateMachine, Term,
+};
 use flaredb::resp::reply::put_command;
 
 use crate::common::Host;
@@ -31,9 +33,14 @@ fn drive(name: &str, make: impl Fn(usize) -> Vec<Vec<u8>>) {
     let started = Instant::now();
     for round in 0..ROUNDS {
         input.extend_from_slice(&bursts[round % bursts.len()]);
-        let mut door =
-            Door::new(&mut output, &mut requests, &mut closing, &host.view, host.unix_ms);
-        client.protocol.on_bytes(&mut input, &mut door);
+        let mut context = ProtocolContext::new(
+            &mut output,
+            &mut requests,
+            &mut closing,
+            &host.view,
+            host.unix_ms,
+        );
+        client.protocol.on_bytes(&mut input, &mut context);
         let burst: Vec<_> = std::mem::take(&mut requests);
         entries.clear();
         for (_, op, _) in &burst {
@@ -45,7 +52,7 @@ fn drive(name: &str, make: impl Fn(usize) -> Vec<Vec<u8>>) {
         machine.apply(&mut ApplyBatch::new(&entries, &mut replies));
         let (mut written, mut read) = (0, Vec::new());
         for (_, op, ticket) in burst {
-            let answer = match op {
+            let result = match op {
                 Op::Write(_) => {
                     written += 1;
                     bytes::Bytes::copy_from_slice(replies.reply(written - 1))
@@ -55,11 +62,16 @@ fn drive(name: &str, make: impl Fn(usize) -> Vec<Vec<u8>>) {
                     machine.read(&query, &mut read);
                     bytes::Bytes::copy_from_slice(&read)
                 }
-                Op::Admin(_) => unreachable!("nobody asks for a step"),
+                Op::Admin(_) => unreachable!("no admin command is sent"),
             };
-            let mut door =
-                Door::new(&mut output, &mut requests, &mut closing, &host.view, host.unix_ms);
-            client.protocol.on_outcome(ticket, Ok(answer), &mut door);
+            let mut context = ProtocolContext::new(
+                &mut output,
+                &mut requests,
+                &mut closing,
+                &host.view,
+                host.unix_ms,
+            );
+            client.protocol.on_outcome(ticket, Ok(result), &mut context);
         }
         replied += output.len();
         output.clear();

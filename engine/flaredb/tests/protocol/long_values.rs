@@ -11,10 +11,10 @@ use test_support::connect;
 
 use crate::common::one_node::{address, start, wait_until_ready};
 
-/// Around the lengths from which on values are shared, and leave in pieces.
+/// Lengths around the thresholds at which replies share a value and are sent in chunks.
 const LENGTHS: [usize; 7] = [5, 16_300, 16_384, 65_536, 65_537, 262_144, 1 << 20];
 
-/// What is sent, and what must come back.
+/// Commands and their expected replies.
 #[derive(Default)]
 struct Transcript {
     sent: Vec<u8>,
@@ -27,7 +27,7 @@ impl Transcript {
         self.expected.extend_from_slice(reply);
     }
 
-    /// Sends all while another thread takes what comes, and compares it.
+    /// Sends the commands from another thread, and compares the replies.
     fn verify(self, mut stream: TcpStream, pause: Duration) {
         let mut writer = stream.try_clone().unwrap();
         let sent = self.sent;
@@ -62,9 +62,9 @@ fn bulk(value: &[u8]) -> Vec<u8> {
 }
 
 /// A node that has a value of each length.
-fn node(folder: &tempfile::TempDir) -> (flaredb::node::Node, SocketAddr) {
+fn node(dir: &tempfile::TempDir) -> (flaredb::node::Node, SocketAddr) {
     let client = address();
-    let node = start(folder.path(), client, Partial::default());
+    let node = start(dir.path(), client, Partial::default());
     let mut transcript = Transcript::default();
     for length in LENGTHS {
         transcript.push(&[b"SET", format!("{{x}}{length}").as_bytes(), value(length)], b"+OK\r\n");
@@ -76,9 +76,9 @@ fn node(folder: &tempfile::TempDir) -> (flaredb::node::Node, SocketAddr) {
 
 #[test]
 fn long_values_come_whole_and_in_order() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_node, client) = node(&folder);
-    // Who takes them at once, and who takes his time; both say that they have no more to ask.
+    let dir = tempfile::tempdir().unwrap();
+    let (_node, client) = node(&dir);
+    // A fast reader and a slow one. Both half-close after their last command.
     for pause in [Duration::ZERO, Duration::from_millis(2)] {
         let mut transcript = Transcript::default();
         for round in 0..3 {
@@ -102,10 +102,10 @@ fn long_values_come_whole_and_in_order() {
 
 #[test]
 fn many_long_values_are_not_too_many_for_who_takes_them() {
-    let folder = tempfile::tempdir().unwrap();
-    let (_node, client) = node(&folder);
+    let dir = tempfile::tempdir().unwrap();
+    let (_node, client) = node(&dir);
     let mut transcript = Transcript::default();
-    // Short answers before do not promise short ones after.
+    // Short replies make the server underestimate the long ones that follow.
     for _ in 0..300 {
         transcript.push(&[b"GET", b"{x}5"], &bulk(value(5)));
     }

@@ -18,9 +18,9 @@ fn a_replica_answers_reads_while_it_is_up_to_date() {
     host.unix_ms += 1000;
     assert_eq!(client.text(&mut host, "GET a"), "'1'");
     assert_eq!(client.text(&mut host, "TYPE a"), "string");
-    assert_eq!(client.text(&mut host, "SET a 2"), MOVED, "writes are the leader's");
+    assert_eq!(client.text(&mut host, "SET a 2"), MOVED, "writes go to the leader");
     host.unix_ms += 1;
-    assert_eq!(client.text(&mut host, "GET a"), MOVED, "it may have missed something");
+    assert_eq!(client.text(&mut host, "GET a"), MOVED, "the replica may be stale");
     assert_eq!(client.text(&mut host, "CONFIG SET readonly-staleness-max 5000"), "OK");
     assert_eq!(client.text(&mut host, "GET a"), "'1'");
     assert_eq!(client.text(&mut host, "READWRITE"), "OK");
@@ -45,15 +45,15 @@ fn the_leader_moves_the_clock_on_for_them() {
     client.text(&mut host, "SET a 1");
     host.unix_ms += 600;
     assert_eq!(client.text(&mut host, "GET a"), "'1'");
-    assert_eq!(host.logs[0].len(), 1, "nobody needs it");
+    assert_eq!(host.logs[0].len(), 1, "no entry is needed");
     client.text(&mut host, "READONLY");
     assert_eq!(client.text(&mut host, "GET a"), "'1'");
     assert_eq!((host.logs[0].len(), host.groups[0].clock()), (2, host.unix_ms));
     assert_eq!(client.text(&mut host, "GET a"), "'1'");
-    assert_eq!(host.logs[0].len(), 2, "once is enough");
+    assert_eq!(host.logs[0].len(), 2, "one entry is enough");
     host.unix_ms += 600;
     client.send(&mut host, &b"GET a\r\n".repeat(50));
-    assert_eq!(host.logs[0].len(), 3, "once is enough for all that come together");
+    assert_eq!(host.logs[0].len(), 3, "concurrent reads share one entry");
 }
 
 #[test]
@@ -63,13 +63,13 @@ fn keys_come_page_by_page_and_each_once() {
     for n in 0..9000 {
         client.text(&mut host, &format!("SET key{n} {n}"));
     }
-    // What comes after sees all groups as they are then, and not before.
+    // Later commands wait, so that they see the groups' later state.
     client.feed(&host, b"KEYS key*\r\nFLUSHALL\r\nDBSIZE\r\n");
     let asked = client.requests.len();
     assert_eq!(asked, 2, "a page of each group, and nothing else yet");
     client.run(&mut host);
-    let said = String::from_utf8(std::mem::take(&mut client.output)).unwrap();
-    let (keys, rest) = said.split_at(said.find("+OK").unwrap());
+    let reply = String::from_utf8(std::mem::take(&mut client.output)).unwrap();
+    let (keys, rest) = reply.split_at(reply.find("+OK").unwrap());
     assert_eq!(rest, "+OK\r\n:0\r\n");
     let mut keys: Vec<&str> = keys.lines().filter(|line| line.starts_with("key")).collect();
     keys.sort_unstable();
@@ -86,9 +86,9 @@ fn keys_of_a_slot_are_as_many_as_wanted() {
         client.text(&mut host, &format!("SET {n} {n}"));
     }
     for (count, given) in [(0, 0), (7, 7), (4000, 4000), (9000, 5000)] {
-        let said = client.text(&mut host, &format!("CLUSTER GETKEYSINSLOT 15495 {count}"));
-        assert_eq!(said.matches("{a}").count(), given);
-        assert_eq!(said.matches('\'').count(), 2 * given);
+        let reply = client.text(&mut host, &format!("CLUSTER GETKEYSINSLOT 15495 {count}"));
+        assert_eq!(reply.matches("{a}").count(), given);
+        assert_eq!(reply.matches('\'').count(), 2 * given);
     }
 }
 

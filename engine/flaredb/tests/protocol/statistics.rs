@@ -5,7 +5,7 @@ use flaredb::Settings;
 use crate::common;
 use crate::common::{Client, Host, settings};
 
-/// The reply to a command whose group needs this long.
+/// Returns the reply to a command whose request takes this long.
 fn after(client: &mut Client, host: &mut Host, words: &str, millis: u64) -> String {
     let mut bytes = Vec::new();
     let args: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
@@ -131,7 +131,7 @@ fn the_memory_limit_changes_at_once_and_reaches_transactions() {
     assert_eq!(two.text(&mut host, "SET a 1"), format!("-{full}"));
     let refused = format!("-EXECABORT Transaction discarded because of: {full}");
     assert_eq!(one.text(&mut host, "EXEC"), refused);
-    // What takes no more memory goes on.
+    // Commands that need no more memory are served.
     assert_eq!(one.text(&mut host, "MULTI"), "OK");
     assert_eq!(one.text(&mut host, "GET a"), "QUEUED");
     assert_eq!(one.text(&mut host, "EXEC"), "[nil]");
@@ -199,8 +199,8 @@ fn what_a_transaction_tells_of_the_server_has_an_end() {
     let mut host = Host::new(1);
     let mut client = host.connect();
     client.text(&mut host, "MULTI");
-    let told = (0..5000).map(|_| client.text(&mut host, "INFO all")).filter(|r| r == "QUEUED");
-    assert!(told.count() < 4200);
+    let queued = (0..5000).map(|_| client.text(&mut host, "INFO all")).filter(|r| r == "QUEUED");
+    assert!(queued.count() < 4200);
     assert!(client.text(&mut host, "EXEC").starts_with("-EXECABORT"));
     client.text(&mut host, "MULTI");
     (0..1000).for_each(|_| drop(client.text(&mut host, "COMMAND")));

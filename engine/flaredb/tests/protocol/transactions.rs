@@ -19,7 +19,7 @@ fn a_transaction_is_one_entry_of_the_log() {
         &pipeline(&["MULTI", "SET a 1", "INCR a", "GET a", "PING", "SET a", "EXEC"]),
     );
     assert!(replies.ends_with(b"-EXECABORT Transaction discarded because of previous errors.\r\n"));
-    assert!(host.logs[0].is_empty(), "one command was none");
+    assert!(host.logs[0].is_empty(), "an invalid command aborts the transaction");
     let commands = ["MULTI", "SET a 1", "INCR a", "GET a", "PING", "SET a 1 FOO", "EXEC"];
     let replies = client.send(&mut host, &pipeline(&commands));
     let expected = b"*5\r\n+OK\r\n:2\r\n$1\r\n2\r\n+PONG\r\n-ERR syntax error\r\n";
@@ -32,7 +32,7 @@ fn what_was_watched_in_a_pipeline_is_known_before_the_transaction_is_sent() {
     let mut host = Host::new(1);
     let (mut client, mut other) = (host.connect(), host.connect());
     client.feed(&host, &pipeline(&["WATCH a", "MULTI", "SET a mine", "EXEC"]));
-    assert_eq!(client.requests.len(), 1, "nothing is taken before the versions are there");
+    assert_eq!(client.requests.len(), 1, "later commands wait for WATCH");
     assert!(client.step(&mut host));
     other.text(&mut host, "SET a theirs");
     client.run(&mut host);
@@ -96,11 +96,11 @@ fn what_is_for_the_server_happens_only_where_the_transaction_does() {
     let mut client = host.connect();
     let alone = pipeline(&["MULTI", "CLIENT SETNAME one", "CLIENT GETNAME", "EXEC"]);
     assert!(client.send(&mut host, &alone).ends_with(b"*2\r\n+OK\r\n$3\r\none\r\n"));
-    assert!(host.logs[0].is_empty(), "nothing of it is for a group");
+    assert!(host.logs[0].is_empty(), "no command needs a group");
     client.send(&mut host, &pipeline(&["MULTI", "CLIENT SETNAME two", "SET a 1"]));
     host.view.note_leader(GroupId(1), Some(OTHER));
     assert!(client.text(&mut host, "EXEC").contains("MOVED"));
-    assert_eq!(client.text(&mut host, "CLIENT GETNAME"), "'one'", "and it is over");
+    assert_eq!(client.text(&mut host, "CLIENT GETNAME"), "'one'", "the transaction has ended");
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_transaction_never_grows_beyond_its_limit() {
         let reply = client.raw(&mut host, &[b"SET", b"a", &value]);
         refused += usize::from(reply.starts_with(b"-ERR transaction exceeds 96 MiB"));
     }
-    assert_eq!(refused, 1, "it is told when it happens");
+    assert_eq!(refused, 1, "exactly one command is refused");
     assert!(client.text(&mut host, "EXEC").starts_with("-EXECABORT"));
     assert!(host.logs[0].is_empty());
 }
@@ -140,7 +140,7 @@ fn a_random_key_is_one_that_is_there() {
     assert!(client.requests.iter().all(|(_, op, _)| reads(op)));
     client.run(&mut host);
     client.output.clear();
-    // One that was set just before, alone among many that are dead.
+    // The only live key among many expired ones was set just before.
     let all = client.send(&mut host, &pipeline(&["FLUSHALL", "SET alive 1", "RANDOMKEY"]));
     assert_eq!(all, b"+OK\r\n+OK\r\n$5\r\nalive\r\n");
     (0..50).for_each(|i| drop(client.text(&mut host, &format!("SET k{i} v PX 5"))));
@@ -159,13 +159,13 @@ fn a_command_in_a_session_takes_effect_once() {
     assert_ne!(client.text(&mut host, "FLARE.SESSION OPEN")[1..], session);
     let incr = format!("FLARE.ONCE {session} 0 0 INCR n");
     assert_eq!(client.text(&mut host, &incr), ":1");
-    // From another connection, as after a lost one.
+    // A retry from another connection, as after a disconnect.
     let mut again = host.connect();
     assert_eq!(again.text(&mut host, &incr), ":1");
     assert_eq!(again.text(&mut host, "GET n"), "'1'");
     assert_eq!(again.text(&mut host, &format!("FLARE.ONCE {session} 1 1 GET n")), "'1'");
 
-    // A transaction as well: the number goes with EXEC.
+    // For a transaction, FLARE.ONCE wraps the EXEC.
     for _ in 0..2 {
         client.text(&mut host, "MULTI");
         assert!(client.text(&mut host, &incr).starts_with("-ERR FLARE.ONCE can only wrap"));

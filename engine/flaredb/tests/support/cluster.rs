@@ -1,4 +1,4 @@
-//! Three nodes of one cluster, each a process of its own on a directory of its own.
+//! A cluster of `flaredb` processes, three by default, each with its own data directory.
 
 pub(crate) mod groups;
 
@@ -35,7 +35,7 @@ pub(crate) struct Layout {
     /// Zero leaves the setting out.
     pub(crate) groups: usize,
     pub(crate) replicas: usize,
-    /// Small, so that what happens around snapshots happens in tests.
+    /// Small by default, so that tests take and transfer snapshots.
     pub(crate) snapshot_log_bytes: u64,
     /// The size of a WAL segment; `None` for the default.
     pub(crate) segment_bytes: Option<u64>,
@@ -49,7 +49,7 @@ pub(crate) struct Layout {
     pub(crate) standalone: Vec<SocketAddr>,
     /// The number of nodes that the cluster begins with.
     pub(crate) founders: usize,
-    /// Further lines for the first nodes.
+    /// Extra lines of TOML for each node.
     pub(crate) settings: Vec<String>,
 }
 
@@ -77,8 +77,8 @@ impl Layout {
         }
     }
 
-    /// The text of `node.toml` for a node, numbered from 1. All are on one machine: pinned, their
-    /// first cores would share one of its processors.
+    /// Returns `node.toml` for a node, numbered from 1. Pinning is off, or the first cores of all
+    /// nodes would share one CPU.
     pub(crate) fn toml(&self, node: usize, data: &Path) -> String {
         let Self { cluster_id, cores, groups, replicas, snapshot_log_bytes, log_sync, .. } = self;
         let mut text = format!(
@@ -111,7 +111,7 @@ impl Layout {
         }
         for (place, (peer, client)) in self.peers.iter().zip(&self.clients).enumerate() {
             let id = place + 1;
-            // Who was there from the start has not heard of the others.
+            // A node's file lists only the initial nodes and the node itself.
             if id > self.founders && id != node {
                 continue;
             }
@@ -249,7 +249,7 @@ impl Cluster {
         self
     }
 
-    /// Starts one node more, which waits to be told to take part. Returns its number.
+    /// Starts another node, which waits to be added. Returns its number.
     pub(crate) fn start_joiner(&mut self) -> usize {
         let node = self.prepare_joiner();
         self.start_node(node);
@@ -257,7 +257,7 @@ impl Cluster {
         node
     }
 
-    /// Gives one node more its addresses. Returns its number.
+    /// Reserves the addresses of another node. Returns its number.
     pub(crate) fn prepare_joiner(&mut self) -> usize {
         let addresses = addresses(3);
         self.layout.peers.push(addresses[0]);
@@ -269,7 +269,7 @@ impl Cluster {
         self.nodes.len()
     }
 
-    /// Runs `flaredb admin` by way of a node. What it printed, if it went well or if it did not.
+    /// Runs [`admin`] through a node.
     pub(crate) fn admin(&self, by: usize, words: &str) -> Result<String, String> {
         admin(self.client(by), words)
     }
@@ -312,7 +312,7 @@ impl Cluster {
         }
     }
 
-    /// Where clients reach a node.
+    /// The cluster port of a node.
     pub(crate) fn client(&self, node: usize) -> SocketAddr {
         self.layout.clients[node - 1]
     }
@@ -322,12 +322,12 @@ impl Cluster {
         self.layout.standalone[node - 1]
     }
 
-    /// Where peers reach a node.
+    /// The peer address of a node.
     pub(crate) fn peer(&self, node: usize) -> SocketAddr {
         self.layout.peers[node - 1]
     }
 
-    /// The command that starts a node, with its settings written.
+    /// Writes a node's configuration, and returns the command that starts it.
     pub(crate) fn command(&self, node: usize) -> Command {
         let path = self.directory.path().join(format!("node-{node}.toml"));
         fs::write(&path, self.layout.toml(node, &self.data(node))).unwrap();
@@ -402,7 +402,7 @@ impl Cluster {
         fs::remove_dir_all(self.data(node)).unwrap();
     }
 
-    /// Waits until all three nodes say that every slot has a leader that can be reached.
+    /// Waits until all three nodes report a reachable leader for every slot.
     pub(crate) fn wait_until_ready(&mut self) {
         wait_for("every slot is led", || {
             (1..=3).all(|node| {
@@ -454,7 +454,7 @@ fn check_connected(cluster: &Cluster, node: usize) -> Result<(), String> {
     empty.map_or(Ok(()), |replica| Err(format!("no entry: {replica:?}")))
 }
 
-/// Whether a node says that every slot has a leader that can be reached.
+/// Returns whether a node reports a reachable leader for every slot.
 pub(crate) fn is_ready(client: SocketAddr) -> bool {
     let reply = ask(client, &["CLUSTER", "INFO"]);
     matches!(reply, Ok(Reply::Text(text)) if text.contains("cluster_state:ok"))

@@ -24,7 +24,7 @@ const IOREDIS: &str = "ioredis@6.2.0";
 pub(crate) const NODE_REDIS: &str = "redis@6.4.0";
 pub(crate) const KEYV: [&str; 2] = ["keyv@5.6.0", "@keyv/redis@5.1.6"];
 
-/// Runs a command to its end with this input; panics if it takes longer than the timeout.
+/// Runs a command with this input until it exits. Panics after the timeout.
 pub(crate) fn run(command: &mut Command, input: &str, timeout: Duration) -> Output {
     let mut child = command
         .stdin(Stdio::piped())
@@ -52,7 +52,7 @@ pub(crate) fn run(command: &mut Command, input: &str, timeout: Duration) -> Outp
     waiter.join().unwrap()
 }
 
-/// What a program printed, both streams, as text.
+/// Returns the standard output followed by the standard error.
 pub(crate) fn text(output: &Output) -> String {
     let mut all = output.stdout.clone();
     all.extend_from_slice(&output.stderr);

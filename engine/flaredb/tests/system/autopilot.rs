@@ -83,7 +83,7 @@ fn healthy_groups(cluster: &Cluster, nodes: &[usize]) -> Result<usize, String> {
     Ok(groups.len())
 }
 
-/// The memory that a node's keys use, by its own account.
+/// Returns the memory that a node reports for its keys.
 fn bytes_on(cluster: &Cluster, node: usize) -> u64 {
     info_number(cluster.client(node), "used_memory_dataset")
 }

@@ -1,4 +1,4 @@
-//! A cluster is saved while it works and a node of it dies, and restored into another one.
+//! Backs up a cluster under load and through a node failure, and restores it into another.
 
 mod handoffs;
 mod memory;
@@ -21,7 +21,7 @@ const STRINGS: usize = 500;
 const FIELDS: usize = 4000;
 
 fn fill(client: &mut ClusterClient) {
-    // These bytes say something else where answers of a group begin with them.
+    // These bytes are markers at the start of a group's reply.
     let long = "!?".repeat(50_000);
     for n in 0..STRINGS {
         let key = format!("string-{n}");
@@ -42,7 +42,7 @@ fn fill(client: &mut ClusterClient) {
     client.run(&["HPEXPIREAT", "hash", "4102444800007", "FIELDS", "2", "f1", "f3000"]);
 }
 
-/// All that one key is.
+/// Returns the value and the expiry times of a key.
 fn read_key(client: &mut ClusterClient, key: &str) -> Vec<Reply> {
     let value = if key == "hash" { "HGETALL" } else { "GET" };
     let mut value = client.retry(&[value, key]);
@@ -61,8 +61,8 @@ fn read_key(client: &mut ClusterClient, key: &str) -> Vec<Reply> {
 
 #[test]
 fn what_was_acknowledged_is_in_the_backup_and_comes_back_elsewhere() {
-    let folder = temp_dir();
-    let file = folder.path().join("backup.rdb");
+    let dir = temp_dir();
+    let file = dir.path().join("backup.rdb");
     let file = file.to_str().unwrap();
     let mut from = Cluster::start_small("saved");
     let mut client = ClusterClient::new(&from.layout.clients);
@@ -95,7 +95,7 @@ fn what_was_acknowledged_is_in_the_backup_and_comes_back_elsewhere() {
         assert_eq!(read_key(&mut client, &key), read_key(&mut other, &key), "{key}");
     }
     let [a, b] = ["{two}a", "{two}b"].map(|key| other.retry(&["GET", key]));
-    assert_eq!(a, b, "one write was divided");
+    assert_eq!(a, b, "the backup has half of an MSET");
     assert!(a.text().parse::<u64>().unwrap() >= known, "{a:?} is older than {known}");
 
     let refused = flaredb(&["restore", "--at", &at, file]).unwrap_err();
@@ -106,7 +106,7 @@ fn what_was_acknowledged_is_in_the_backup_and_comes_back_elsewhere() {
     assert_eq!(read_key(&mut client, "hash"), read_key(&mut other, "hash"));
     assert_eq!(other.retry(&["GET", "kept"]), Reply::Text("yes".into()));
 
-    // Redis takes longer values than the nodes do: what comes after one is restored all the same.
+    // Redis allows longer values than FlareDB. Skipping one must not lose the keys after it.
     let mut dump = Writer::new(Vec::new(), 0).unwrap();
     dump.string(b"longest", &vec![b'v'; 17 << 20], None).unwrap();
     dump.string(b"after it", b"v", None).unwrap();
@@ -120,8 +120,8 @@ fn what_was_acknowledged_is_in_the_backup_and_comes_back_elsewhere() {
 
 #[test]
 fn keys_are_in_the_way_also_while_nobody_leads_them() {
-    let folder = temp_dir();
-    let file = folder.path().join("backup.rdb");
+    let dir = temp_dir();
+    let file = dir.path().join("backup.rdb");
     let mut dump = Writer::new(Vec::new(), 0).unwrap();
     dump.string(b"kept", b"no", None).unwrap();
     fs::write(&file, dump.finish().unwrap()).unwrap();
@@ -138,8 +138,8 @@ fn keys_are_in_the_way_also_while_nobody_leads_them() {
 
 #[test]
 fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
-    let folder = temp_dir();
-    let file = folder.path().join("rest.rdb");
+    let dir = temp_dir();
+    let file = dir.path().join("rest.rdb");
     let file = file.to_str().unwrap();
     let mut lost = Cluster::start_small("lost");
     let mut client = ClusterClient::new(&lost.layout.clients);
@@ -152,7 +152,7 @@ fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
     let running = flaredb(&["salvage", file, &data[0]]).unwrap_err();
     assert!(running.contains("in use"), "{running}");
     lost.kill_all();
-    let error = flaredb(&["salvage", file, folder.path().to_str().unwrap()]).unwrap_err();
+    let error = flaredb(&["salvage", file, dir.path().to_str().unwrap()]).unwrap_err();
     assert!(error.contains("not a data directory"), "{error}");
     flaredb(&["salvage", file, &data[0], &data[1]]).unwrap();
 
@@ -162,7 +162,7 @@ fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
     for (key, before) in keys.iter().zip(before) {
         assert_eq!(read_key(&mut other, key), before, "{key}");
     }
-    // The folders are as they were: their nodes start again.
+    // The salvage leaves the directories unchanged, so the nodes start again.
     lost.restart_all();
     assert_eq!(client.retry(&["GET", "string-2"]), Reply::Nil);
 }

@@ -18,26 +18,26 @@ use crate::support::cluster::Cluster;
 use crate::support::files::{files_of_type, flip_bit};
 use crate::support::node::{core_number, info_number};
 
-/// Bytes without any meaning, the same at every run.
+/// Returns reproducible random bytes.
 fn garbage(bytes: usize) -> Vec<u8> {
     let mut rng = Rng::new(0, 0);
     (0..bytes).map(|_| rng.below(256) as u8).collect()
 }
 
-/// The cluster takes a write and gives it back.
+/// Asserts that the cluster serves a write and a read.
 fn assert_works(cluster: &Cluster, key: &str) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     assert_eq!(client.run(&["SET", key, "here"]).text(), "OK");
     assert_eq!(client.retry(&["GET", key]).text(), "here");
 }
 
-/// Sends bytes that are no command and expects one error reply, then the end of the connection.
+/// Asserts that malformed input gets an error, and that the connection then closes.
 fn assert_refused(address: SocketAddr, what: &str, bytes: &[u8]) {
     let mut connection = connect(address);
     connection.send(bytes).unwrap();
     let reply = connection.receive().unwrap();
     let Reply::Error(text) = &reply else {
-        panic!("{what} was answered with {reply:?}");
+        panic!("{what} got the reply {reply:?}");
     };
     println!("{what}: {text}");
     assert!(connection.is_closed_soon(), "{what}: the connection stays open");
@@ -48,15 +48,15 @@ fn clients_that_talk_nonsense_are_told_so_and_bother_nobody() {
     let mut cluster = Cluster::start_small("nonsense");
     let address = cluster.client(1);
     let memory = info_number(address, "used_memory_rss");
-    // Half a command, held open while everything else goes on.
+    // An incomplete command stays pending throughout.
     let mut half = connect(address);
     half.send(b"*2\r\n$4\r\nPI").unwrap();
 
     assert_refused(address, "a huge array", b"*2147483647\r\n");
     assert_refused(address, "a negative length", b"*1\r\n$-5\r\n");
     assert_refused(address, "a huge value", b"*2\r\n$3\r\nGET\r\n$99999999999\r\n");
-    assert_refused(address, "a length that is none", b"*1\r\n$abc\r\n");
-    assert_refused(address, "another type for a word", b"*1\r\n:5\r\n");
+    assert_refused(address, "a non-numeric length", b"*1\r\n$abc\r\n");
+    assert_refused(address, "an integer as an argument", b"*1\r\n:5\r\n");
     assert_refused(address, "an endless line", &vec![b'x'; 256 << 10]);
     for round in 0..20 {
         let mut connection = connect(address);
@@ -68,13 +68,13 @@ fn clients_that_talk_nonsense_are_told_so_and_bother_nobody() {
     assert_eq!(half.receive().unwrap(), Reply::Text("hi".to_owned()), "half a command, finished");
     let grown = info_number(address, "used_memory_rss").saturating_sub(memory);
     println!("resident memory grew by {} KiB", grown >> 10);
-    assert!(grown < 256 << 20, "nonsense cost {grown} bytes");
+    assert!(grown < 256 << 20, "malformed input cost {grown} bytes");
     assert!(cluster.process(1).is_running());
     assert_works(&cluster, "after-nonsense");
 }
 
-/// Connects again and again; every connection finds only its own bytes.
-fn assert_own_bytes_only(address: SocketAddr) {
+/// Asserts that new connections inherit no input from closed ones.
+fn assert_no_leftover_input(address: SocketAddr) {
     for _ in 0..20 {
         let mut connection = connect(address);
         let reply = connection.call(&["ECHO", "mine"]).unwrap();
@@ -91,10 +91,10 @@ fn half_commands_of_the_gone_are_forgotten() {
         let mut connection = connect(address);
         connection.send(&whole[..cut]).unwrap();
     }
-    assert_own_bytes_only(address);
+    assert_no_leftover_input(address);
     let mut client = ClusterClient::new(&cluster.layout.clients);
     assert_eq!(client.retry(&["GET", "half"]), Reply::Nil);
-    println!("{} half commands, none of which anybody saw again", whole.len() - 1);
+    println!("{} incomplete commands were discarded", whole.len() - 1);
 }
 
 #[test]
@@ -108,13 +108,13 @@ fn strangers_on_the_peer_port_are_refused() {
         let _ = stream.write_all(&bytes);
         drop(stream);
     }
-    assert_own_bytes_only(cluster.client(1));
+    assert_no_leftover_input(cluster.client(1));
     wait_for("garbage is counted as refused", || peers_refused(&cluster, 1) > before);
     let output = cluster.process(1).output();
     let named = output.lines().filter(|line| line.contains("peer handshake rejected")).count();
-    assert_eq!(named, 1, "the same is said once: {output}");
+    assert_eq!(named, 1, "the warning is rate-limited: {output}");
 
-    // A node of another cluster that takes ours for its peers; the lower of two nodes dials.
+    // A node of another cluster has our nodes as its peers. The node with the lower ID dials.
     let before = peers_refused(&cluster, 2);
     let mut foreign = Cluster::prepare("elsewhere");
     for node in 1..3 {
@@ -122,7 +122,7 @@ fn strangers_on_the_peer_port_are_refused() {
         foreign.layout.clients[node] = cluster.layout.clients[node];
     }
     foreign.start_node(1);
-    wait_for("the stranger is counted as refused", || peers_refused(&cluster, 2) > before);
+    wait_for("the foreign node is counted as refused", || peers_refused(&cluster, 2) > before);
     println!("peers refused: {}", peers_refused(&cluster, 2));
     assert_works(&cluster, "after-strangers");
     for node in 1..=3 {
@@ -130,21 +130,21 @@ fn strangers_on_the_peer_port_are_refused() {
     }
 }
 
-/// Connections and frames that a node has refused on its peer port.
+/// Returns the number of connections and frames that a node has refused on its peer port.
 fn peers_refused(cluster: &Cluster, node: usize) -> u64 {
     core_number(cluster.client(node), "peers_refused")
 }
 
-/// Starts a command that must end by itself, having said one sentence with this in it.
-fn assert_does_not_start(command: Command, folder: &Path, expected: &[&str]) {
+/// Asserts that a command fails without a panic, and that its last line contains `expected`.
+fn assert_does_not_start(command: Command, dir: &Path, expected: &[&str]) {
     let name = format!("{command:?}");
-    let mut process = Process::spawn(command, &folder.join("refused.log"));
+    let mut process = Process::spawn(command, &dir.join("refused.log"));
     let status = process.wait();
     let output = process.output();
-    assert!(!status.success(), "{name} ended well: {output}");
+    assert!(!status.success(), "{name} succeeded: {output}");
     assert!(status.code().is_some(), "{name} ended with {status}: {output}");
-    let said: Vec<&str> = output.lines().filter(|l| !l.trim().is_empty()).collect();
-    let last = said.last().copied().unwrap_or_default();
+    let lines: Vec<&str> = output.lines().filter(|l| !l.trim().is_empty()).collect();
+    let last = lines.last().copied().unwrap_or_default();
     println!("exit code {}: {last}", status.code().unwrap_or_default());
     assert!(!output.contains("panicked") && !output.contains("stack backtrace"), "{output}");
     assert!(
@@ -163,7 +163,7 @@ fn newest_segment(data: &Path) -> (PathBuf, Vec<u8>) {
     files_of_type(data, "seg").into_iter().rev().find_map(used).unwrap()
 }
 
-/// A cluster whose nodes have written something and are all dead now.
+/// Returns a cluster with some data, whose nodes have all been killed.
 fn dead_cluster(cluster_id: &str) -> Cluster {
     let mut cluster = Cluster::start(cluster_id);
     let mut client = ClusterClient::new(&cluster.layout.clients);
@@ -177,44 +177,44 @@ fn dead_cluster(cluster_id: &str) -> Cluster {
 #[test]
 fn a_damaged_log_is_refused() {
     let cluster = dead_cluster("damage");
-    let folder = temp_dir();
+    let dir = temp_dir();
 
     let (path, used) = newest_segment(&cluster.data(1));
     OpenOptions::new().write(true).open(path).unwrap().set_len(used.len() as u64 / 2).unwrap();
-    assert_does_not_start(cluster.command(1), folder.path(), &["segment"]);
+    assert_does_not_start(cluster.command(1), dir.path(), &["segment"]);
 
     // A zero byte could be padding.
     let (path, used) = newest_segment(&cluster.data(2));
     flip_bit(&path, (used.len() / 2..).find(|at| used[*at] != 0).unwrap() as u64);
-    assert_does_not_start(cluster.command(2), folder.path(), &["is corrupt"]);
+    assert_does_not_start(cluster.command(2), dir.path(), &["is corrupt"]);
 }
 
 #[test]
 fn a_port_in_use_is_named() {
     let cluster = Cluster::prepare("port");
-    let folder = temp_dir();
+    let dir = temp_dir();
     for address in [cluster.client(1), cluster.peer(1)] {
         let _held = TcpListener::bind(address).unwrap();
         let port = address.port().to_string();
-        assert_does_not_start(cluster.command(1), folder.path(), &[&port, "in use"]);
+        assert_does_not_start(cluster.command(1), dir.path(), &[&port, "in use"]);
     }
 }
 
 #[test]
 fn a_folder_that_cannot_be_written_is_named() {
     let cluster = Cluster::prepare("folder");
-    let folder = temp_dir();
-    // Where the folder should be lies a file: not even root can write below it.
+    let dir = temp_dir();
+    // A file takes the place of the directory, so not even root can write below it.
     fs::write(cluster.data(1), "").unwrap();
     let name = cluster.data(1).display().to_string();
-    assert_does_not_start(cluster.command(1), folder.path(), &[&name, "cannot be used"]);
+    assert_does_not_start(cluster.command(1), dir.path(), &[&name, "cannot be used"]);
 }
 
 #[test]
 fn too_little_lockable_memory_is_named() {
     let mut cluster = Cluster::prepare("memlock");
     cluster.layout.cores = 2;
-    let folder = temp_dir();
+    let dir = temp_dir();
     let mut command = cluster.command(1);
     let limit = libc::rlimit { rlim_cur: 16 << 10, rlim_max: 16 << 10 };
     // SAFETY: between fork and exec only this one system call is made, on a value that outlives it.
@@ -224,5 +224,5 @@ fn too_little_lockable_memory_is_named() {
             _ => Err(std::io::Error::last_os_error()),
         });
     }
-    assert_does_not_start(command, folder.path(), &["memory", "ulimit -l 1024"]);
+    assert_does_not_start(command, dir.path(), &["memory", "ulimit -l 1024"]);
 }

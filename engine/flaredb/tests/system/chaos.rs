@@ -1,9 +1,9 @@
-//! Clients race while nodes are killed and paused, cut off from each other and left without space;
-//! all that they were told must fit together, and no node takes more memory than it may.
+//! Concurrent clients under kills, pauses, partitions and full disks. Their history must be
+//! linearizable, and the memory of each node bounded.
 //!
-//! Run as root the nodes are on hosts and disks of their own: network namespaces and small mounted
-//! file systems. Where such cannot be made nodes are only killed and paused, and the test says so.
-//! `TEST_SCALE` adds random faults, and `TEST_SEED` selects them and the commands.
+//! Partitions and full disks need root, for network namespaces and small file systems. Otherwise
+//! nodes are only killed and paused, and the test reports a skip. `TEST_SCALE` adds random faults,
+//! and `TEST_SEED` selects them and the commands.
 
 use test_support::hosts::Hosts;
 use test_support::resp::{Reply, ask, text};
@@ -19,8 +19,8 @@ use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
 
 const CLIENTS: usize = 10;
-/// What a node of this size may have in memory at any time, in bytes: a quarter of it for what it
-/// holds, and the rest for whatever waits while a disk, a peer or a client does not go on.
+/// The memory limit of a node in bytes: a quarter for its data, and the rest for queues behind a
+/// stalled disk, peer or client.
 const RESIDENT_MAX: u64 = 128 << 20;
 
 #[test]
@@ -35,12 +35,12 @@ fn no_answer_contradicts_another_with_read_leases() {
 
 fn run(read_leases: bool, plan: &'static [Fault]) {
     if let Some(status) = Hosts::rerun() {
-        assert!(status.success(), "among hosts of its own: {status}");
+        assert!(status.success(), "in network namespaces: {status}");
         return;
     }
     let seed = seed(1);
     let mut cluster = Cluster::prepare("chaos").with_hosts().with_disks();
-    // So small that a full disk is felt soon.
+    // Small segments make a node notice a full disk soon.
     cluster.layout.segment_bytes = Some(1 << 20);
     cluster.layout.read_leases = read_leases;
     cluster.start_all();
@@ -61,13 +61,13 @@ fn run(read_leases: bool, plan: &'static [Fault]) {
     assert_linearizable(&log.histories);
 }
 
-/// Reads every key, by way of each node in turn and once more without it, as a part of history.
+/// Reads every key through each node, and again while that node is down. The reads are logged.
 fn read_through_each_node(cluster: &mut Cluster, shared: &Shared, log: &mut Log) {
     let keys: Vec<String> = log.histories.keys().cloned().collect();
     let values = read_all(&keys, 0, shared, log);
     let held = values.iter().filter(|value| **value != Reply::Nil).count() as u64;
     for node in 1..=3 {
-        assert_eq!(read_all(&keys, node - 1, shared, log), values, "by way of node {node}");
+        assert_eq!(read_all(&keys, node - 1, shared, log), values, "through node {node}");
     }
     assert_counts(cluster, held);
     for node in 1..=3 {
@@ -81,7 +81,7 @@ fn read_through_each_node(cluster: &mut Cluster, shared: &Shared, log: &mut Log)
     println!("{} keys, {held} of them held, read 7 times with the same values", keys.len());
 }
 
-/// The value of each key; every attempt starts at this node and follows where it is sent.
+/// Reads each key, starting at the node with this index and following redirects.
 fn read_all(keys: &[String], node: usize, shared: &Shared, log: &mut Log) -> Vec<Reply> {
     let mut client = ClusterClient::new(&shared.nodes);
     let mut values = Vec::new();
@@ -103,7 +103,7 @@ fn read_all(keys: &[String], node: usize, shared: &Shared, log: &mut Log) -> Vec
     values
 }
 
-/// Every replica holds as many keys as were read, and the leaders lead each of them once.
+/// Waits until each node's replicas, and all leaders together, hold exactly `held` keys.
 fn assert_counts(cluster: &mut Cluster, held: u64) {
     let led = |cluster: &Cluster| {
         let sizes = (1..=3).map(|node| ask(cluster.client(node), &["DBSIZE"]));
@@ -116,14 +116,14 @@ fn assert_counts(cluster: &mut Cluster, held: u64) {
     wait_for("every replica holds all keys", || {
         for node in 1..=3 {
             let process = cluster.process(node);
-            assert!(process.is_running(), "node {node} ended by itself: {}", process.output());
+            assert!(process.is_running(), "node {node} exited: {}", process.output());
         }
         (1..=3).all(|node| cluster.key_count(node) == Some(held)) && led(cluster) == Some(held)
     });
 }
 
 mod planted {
-    //! The judge finds what is wrong and accepts what only looks wrong.
+    //! Tests of the checker, on histories with and without a planted violation.
 
     use linearizability::{Verdict, check};
 
@@ -155,7 +155,7 @@ mod planted {
         check(history, None, 100_000)
     }
 
-    /// A lot of work that is in order, before and around what is planted.
+    /// Appends valid operations to surround a violation.
     fn noise(history: &mut Vec<Operation>, from: u64) {
         for n in 0..50 {
             let at = from + n * 10;
@@ -173,11 +173,11 @@ mod planted {
         history.push(get(1040, 1050, text("old")));
         noise(&mut history, 2000);
         assert_eq!(verdict(&history), Verdict::Violation);
-        let piece = smallest(&history);
-        assert!(piece.answers.len() <= 3, "{}", explain("stale", &history));
-        let said = explain("stale", &history);
-        assert!(said.contains("client 2: GET _ -> \"old\""), "{said}");
-        // Overlapping the newer write it would have been fine.
+        let reduced = smallest(&history);
+        assert!(reduced.known.len() <= 3, "{}", explain("stale", &history));
+        let printed = explain("stale", &history);
+        assert!(printed.contains("client 2: GET _ -> \"old\""), "{printed}");
+        // The read is valid if it overlaps the newer write.
         let mut history = vec![set(1000, 1010, "old"), set(1020, 1045, "new")];
         history.push(get(1040, 1050, text("old")));
         assert_eq!(verdict(&history), Verdict::Linearizable);

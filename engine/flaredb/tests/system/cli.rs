@@ -16,26 +16,26 @@ fn flaredb(args: &[&str]) -> Output {
 
 fn refused(output: &Output) -> String {
     assert_eq!(output.status.code(), Some(2));
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(said.starts_with("flaredb: ") && said.lines().count() == 1, "{said}");
-    said
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(printed.starts_with("flaredb: ") && printed.lines().count() == 1, "{printed}");
+    printed
 }
 
 #[test]
 fn mistakes_get_one_sentence() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("node.toml");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("node.toml");
     let path = path.to_str().unwrap();
     assert!(refused(&flaredb(&["check-config", path])).contains("cannot read configuration file"));
     std::fs::write(path, "node = 1\nnoode = 2\n").unwrap();
-    let said = refused(&flaredb(&["check-config", path]));
-    assert!(said.contains("line 2: unknown field `noode`"), "{said}");
+    let printed = refused(&flaredb(&["check-config", path]));
+    assert!(printed.contains("line 2: unknown field `noode`"), "{printed}");
     std::fs::write(path, "node = \n").unwrap();
     assert!(refused(&flaredb(&["start", "--config", path])).contains("line 1"));
     let name = "nodes = [{ id = 1, peer = \"127.0.0.1:1\", client = \"localhost\" }]\n";
     std::fs::write(path, name).unwrap();
-    let said = refused(&flaredb(&["check-config", path]));
-    assert!(said.contains("line 1: expected IP:port"), "{said}");
+    let printed = refused(&flaredb(&["check-config", path]));
+    assert!(printed.contains("line 1: expected IP:port"), "{printed}");
     assert!(refused(&flaredb(&["start"])).contains("`node` is missing"));
     assert_eq!(flaredb(&["frobnicate"]).status.code(), Some(2));
 }
@@ -45,11 +45,11 @@ fn check_tells_each_value_and_its_origin() {
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
     assert!(flaredb(&["check-config", example]).status.success());
     let output = flaredb(&["start", "--config", example, "--cores", "2", "--check"]);
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success());
-    assert!(said.contains("cores              flag           2\n"), "{said}");
-    assert!(said.contains("cluster            file           example\n"), "{said}");
-    assert!(said.contains("groups             default        12\n"), "{said}");
+    assert!(printed.contains("cores              flag           2\n"), "{printed}");
+    assert!(printed.contains("cluster            file           example\n"), "{printed}");
+    assert!(printed.contains("groups             default        12\n"), "{printed}");
 }
 
 #[test]
@@ -60,8 +60,8 @@ fn only_its_own_part_of_the_environment_must_be_text() {
         command.env(name, OsStr::from_bytes(b"caf\xe9")).output().unwrap()
     };
     assert!(with("PLACE").status.success());
-    let said = refused(&with("FLAREDB_LOG"));
-    assert!(said.contains("FLAREDB_LOG is not UTF-8"), "{said}");
+    let printed = refused(&with("FLAREDB_LOG"));
+    assert!(printed.contains("FLAREDB_LOG is not UTF-8"), "{printed}");
 }
 
 #[test]
@@ -85,11 +85,11 @@ fn files_for_other_programs_are_made() {
 
 #[test]
 fn a_disk_is_measured_and_left_as_it_was() {
-    let folder = temp_dir();
-    let path = folder.path().to_str().unwrap();
+    let directory = temp_dir();
+    let path = directory.path().to_str().unwrap();
     let output = flaredb(&["selftest", "disk", path]);
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success() && said.contains("the WAL would"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success() && printed.contains("the WAL would"), "{printed}");
     assert_eq!(std::fs::read_dir(path).unwrap().count(), 0);
     let output = flaredb(&["selftest", "disk", "/nowhere"]);
     assert_eq!(output.status.code(), Some(1));

@@ -14,26 +14,26 @@ use crate::common::one_node;
 use crate::support::files::write_certificates;
 use crate::support::tools::{self, flaredb_command};
 
-/// A node whose clients speak TLS, and where they reach it.
-fn start(folder: &Path, ca: Option<PathBuf>) -> (Node, SocketAddr) {
+/// Starts a node that requires client TLS, and returns its address too.
+fn start(dir: &Path, ca: Option<PathBuf>) -> (Node, SocketAddr) {
     let addr = address();
-    let tls = ClientTlsEntry { cert: folder.join("own.pem"), key: folder.join("own.key"), ca };
+    let tls = ClientTlsEntry { cert: dir.join("own.pem"), key: dir.join("own.key"), ca };
     let more = Partial { client_tls: Some(tls), ..Partial::default() };
-    (one_node::start(&folder.join(addr.port().to_string()), addr, more), addr)
+    (one_node::start(&dir.join(addr.port().to_string()), addr, more), addr)
 }
 
-/// What redis-cli prints; none if it is not there or has no TLS.
-fn redis_cli(folder: &Path, addr: SocketAddr, certificate: bool, words: &[&str]) -> Option<String> {
+/// Returns the output of redis-cli, or `None` if it is missing or lacks TLS.
+fn redis_cli(dir: &Path, addr: SocketAddr, certificate: bool, words: &[&str]) -> Option<String> {
     let help = Command::new("redis-cli").arg("--help").output().ok()?;
     if !tools::text(&help).contains("--tls") {
         return None;
     }
     let mut command = Command::new("redis-cli");
     command.args(["-h", "127.0.0.1", "-p", &addr.port().to_string(), "--tls", "--cacert"]);
-    command.arg(folder.join("ca.pem"));
+    command.arg(dir.join("ca.pem"));
     if certificate {
-        command.arg("--cert").arg(folder.join("own.pem"));
-        command.arg("--key").arg(folder.join("own.key"));
+        command.arg("--cert").arg(dir.join("own.pem"));
+        command.arg("--key").arg(dir.join("own.key"));
     }
     let output = command.args(words).output().unwrap();
     Some(tools::text(&output).trim().to_owned())
@@ -41,37 +41,37 @@ fn redis_cli(folder: &Path, addr: SocketAddr, certificate: bool, words: &[&str])
 
 #[test]
 fn clients_speak_tls_where_it_is_wanted() {
-    let folder = temp_dir();
-    write_certificates(folder.path());
-    let (open, addr) = start(folder.path(), None);
+    let dir = temp_dir();
+    write_certificates(dir.path());
+    let (open, addr) = start(dir.path(), None);
     // Several connections, so that both cores hold some.
     for n in 0..4 {
-        let Some(said) = redis_cli(folder.path(), addr, false, &["SET", "key", &n.to_string()])
+        let Some(printed) = redis_cli(dir.path(), addr, false, &["SET", "key", &n.to_string()])
         else {
             test_support::skip("redis-cli with TLS support is not installed");
             break;
         };
-        assert_eq!(said, "OK");
+        assert_eq!(printed, "OK");
         let long = "x".repeat(100_000);
-        assert_eq!(redis_cli(folder.path(), addr, false, &["ECHO", &long]).unwrap(), long);
+        assert_eq!(redis_cli(dir.path(), addr, false, &["ECHO", &long]).unwrap(), long);
     }
     let mut plain = connect(addr);
     plain.write_all(b"PING\r\n").unwrap();
-    let mut said = Vec::new();
-    // The end may come as a reset.
-    let _ = plain.read_to_end(&mut said);
-    assert!(!said.starts_with(b"+"), "plain words were answered: {}", said.escape_ascii());
+    let mut printed = Vec::new();
+    // The server may reset the connection.
+    let _ = plain.read_to_end(&mut printed);
+    assert!(!printed.starts_with(b"+"), "plaintext was served: {}", printed.escape_ascii());
     open.shutdown();
 
-    let (closed, addr) = start(folder.path(), Some(folder.path().join("ca.pem")));
-    if let Some(said) = redis_cli(folder.path(), addr, false, &["PING"]) {
-        assert!(!said.contains("PONG"), "{said}");
-        assert_eq!(redis_cli(folder.path(), addr, true, &["PING"]).unwrap(), "PONG");
+    let (closed, addr) = start(dir.path(), Some(dir.path().join("ca.pem")));
+    if let Some(printed) = redis_cli(dir.path(), addr, false, &["PING"]) {
+        assert!(!printed.contains("PONG"), "{printed}");
+        assert_eq!(redis_cli(dir.path(), addr, true, &["PING"]).unwrap(), "PONG");
     }
     closed.shutdown();
 }
 
-/// Python's clients say that they close, and wait until the server has said so too.
+/// Python sends `close_notify`, and waits for that of the server.
 const CLOSES: &str = "
 import socket, ssl, sys
 context = ssl.create_default_context(cafile=sys.argv[2])
@@ -83,7 +83,7 @@ client.unwrap()
 print('closed')
 ";
 
-/// A last command and the goodbye in one packet. More than a goodbye must come back.
+/// Sends a command and `close_notify` in one packet. The reply must still arrive.
 const CLOSES_AT_ONCE: &str = "
 import contextlib, socket, ssl, sys
 context = ssl.create_default_context(cafile=sys.argv[2])
@@ -104,12 +104,12 @@ print(len(raw.makefile('rb').read()) > 1000)
 
 #[test]
 fn a_client_that_says_goodbye_is_answered() {
-    let folder = temp_dir();
-    write_certificates(folder.path());
-    let (node, addr) = start(folder.path(), None);
+    let dir = temp_dir();
+    write_certificates(dir.path());
+    let (node, addr) = start(dir.path(), None);
     for (program, expected) in [(CLOSES, "b'+PONG\\r\\n'\nclosed\n"), (CLOSES_AT_ONCE, "True\n")] {
         let mut python = Command::new("python3");
-        python.args(["-c", program, &addr.port().to_string()]).arg(folder.path().join("ca.pem"));
+        python.args(["-c", program, &addr.port().to_string()]).arg(dir.path().join("ca.pem"));
         let Ok(output) = python.output() else {
             test_support::skip("python3 is not installed");
             break;
@@ -122,28 +122,28 @@ fn a_client_that_says_goodbye_is_answered() {
 
 #[test]
 fn an_operators_programs_speak_tls_as_well() {
-    let folder = temp_dir();
-    write_certificates(folder.path());
+    let dir = temp_dir();
+    write_certificates(dir.path());
     let run = |args: &[&str], flags: &str| {
         let mut command = flaredb_command(args);
-        tools::try_run(command.args(flags.split_whitespace()).current_dir(&folder), "")
+        tools::try_run(command.args(flags.split_whitespace()).current_dir(&dir), "")
     };
     let ca = "--cacert ca.pem";
-    let (open, addr) = start(folder.path(), None);
+    let (open, addr) = start(dir.path(), None);
     let at = addr.to_string();
     let status = ["admin", "--at", &at, "status"];
-    let said = run(&status, ca).unwrap();
-    assert!(said.contains(&at), "{said}");
-    let said = run(&["selftest", "net", &at], ca).unwrap();
-    assert!(said.contains("round trip") && !said.contains(" 0 us"), "{said}");
-    let said = run(&status, "").unwrap_err();
-    assert!(said.contains("requires TLS") && said.contains("--cacert"), "{said}");
+    let printed = run(&status, ca).unwrap();
+    assert!(printed.contains(&at), "{printed}");
+    let printed = run(&["selftest", "net", &at], ca).unwrap();
+    assert!(printed.contains("round trip") && !printed.contains(" 0 us"), "{printed}");
+    let printed = run(&status, "").unwrap_err();
+    assert!(printed.contains("requires TLS") && printed.contains("--cacert"), "{printed}");
     open.shutdown();
 
-    let (closed, addr) = start(folder.path(), Some(folder.path().join("ca.pem")));
+    let (closed, addr) = start(dir.path(), Some(dir.path().join("ca.pem")));
     let status = ["admin", "--at", &addr.to_string(), "status"];
-    let said = run(&status, ca).unwrap_err();
-    assert!(said.contains("CertificateRequired"), "{said}");
+    let printed = run(&status, ca).unwrap_err();
+    assert!(printed.contains("CertificateRequired"), "{printed}");
     run(&status, "--cacert ca.pem --cert own.pem --key own.key").unwrap();
     closed.shutdown();
 
@@ -152,10 +152,10 @@ fn an_operators_programs_speak_tls_as_well() {
     let node = std::thread::spawn(move || {
         let (mut stream, _) = plain.accept().unwrap();
         stream.write_all(b"-ERR unknown command\r\n").unwrap();
-        // Until the other side has read it and left.
+        // Waits until the client disconnects.
         let _ = stream.read_to_end(&mut Vec::new());
     });
-    let said = run(&["admin", "--at", &at, "status"], ca).unwrap_err();
-    assert!(said.contains("no TLS") && said.contains("--cacert"), "{said}");
+    let printed = run(&["admin", "--at", &at, "status"], ca).unwrap_err();
+    assert!(printed.contains("no TLS") && printed.contains("--cacert"), "{printed}");
     node.join().unwrap();
 }

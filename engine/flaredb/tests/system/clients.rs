@@ -32,9 +32,9 @@ fn redis_cli(address: SocketAddr) {
     let mut command = Command::new(cli);
     command.args(["-c", "-h", "127.0.0.1", "-p", &address.port().to_string()]);
     let text = tools::try_run(&mut command, &input).unwrap();
-    let answers = text.lines().filter(|l| !l.is_empty() && !l.starts_with("->"));
+    let replies = text.lines().filter(|l| !l.is_empty() && !l.starts_with("->"));
     let expected = (0..KEYS).flat_map(|n| ["OK".to_owned(), format!("value-{n}")]);
-    assert!(answers.eq(expected), "redis-cli: {text}");
+    assert!(replies.eq(expected), "redis-cli: {text}");
     println!("redis-cli -c: {KEYS} keys set and got");
 }
 
@@ -52,7 +52,7 @@ fn redis_cli_check(address: SocketAddr) {
     assert!(!text.contains("[ERR]") && !text.contains("[WARNING]"), "{text}");
 }
 
-/// redis-benchmark, which takes error replies for successes: so the servers are asked as well.
+/// redis-benchmark counts error replies as successes, so this checks the servers' counters too.
 fn redis_benchmark(cluster: &Cluster) {
     let Some(benchmark) = tools::find("redis-benchmark") else {
         return;

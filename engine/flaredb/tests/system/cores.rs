@@ -95,8 +95,8 @@ fn unequal_nodes_forward_balance_quiesce_back_up_and_grow() {
     let directory = temp_dir();
     for via in [3, 4] {
         let (file, at) = (directory.path().join(format!("{via}.rdb")), cluster.client(via));
-        let said = run(&["backup", "--at", &at.to_string(), file.to_str().unwrap()]);
-        assert!(said.contains(&format!("saved {} keys", KEYS + keys.len())), "{said}");
+        let printed = run(&["backup", "--at", &at.to_string(), file.to_str().unwrap()]);
+        assert!(printed.contains(&format!("saved {} keys", KEYS + keys.len())), "{printed}");
     }
 }
 

@@ -1,6 +1,5 @@
-//! Counters that redis-py, ioredis and the redis crate count up while leaders are killed: each ends
-//! at the number of commands that succeeded, plus at most those whose fate their client does not
-//! know.
+//! redis-py, ioredis and the redis crate increment counters while leaders are killed. Each counter
+//! must equal its acknowledged increments, plus at most those with an unknown outcome.
 //!
 //! `TEST_SCALE` multiplies the kills.
 
@@ -27,7 +26,7 @@ use crate::support::tools;
 
 const KILLS: usize = 3;
 
-/// What a client says of its counters: its commands that succeeded, may have, and did not.
+/// For each counter, the numbers of acknowledged, uncertain and refused increments.
 type Report = BTreeMap<String, BTreeMap<String, u64>>;
 
 /// A program that counts until its input ends.
@@ -78,7 +77,7 @@ async fn count(
         let counted: Result<u64, _> = connection.incr(&name, 1).await;
         let kind = match counted {
             Ok(_) => 0,
-            // After these it is certainly not applied.
+            // These errors guarantee that the command was not applied.
             Err(error) => match error.code() {
                 Some("MOVED" | "CLUSTERDOWN" | "LOADING" | "OVERLOADED") => 2,
                 _ => 1,
@@ -92,7 +91,7 @@ async fn count(
     (name, result.map(|(key, commands)| (key.to_owned(), commands)).into())
 }
 
-/// The counters are what was said of them.
+/// Checks the stored counters against a client's report.
 fn check(name: &str, report: &Report, client: &mut ClusterClient) {
     let (mut sure, mut maybe, mut refused) = (0, 0, 0);
     for (counter, commands) in report {
@@ -109,7 +108,7 @@ fn check(name: &str, report: &Report, client: &mut ClusterClient) {
         maybe += open;
         refused += commands["refused"];
     }
-    println!("{name}: {sure} counted, {maybe} with an open fate, {refused} refused");
+    println!("{name}: {sure} counted, {maybe} uncertain, {refused} refused");
     assert!(sure > 0, "{name} counted nothing");
 }
 

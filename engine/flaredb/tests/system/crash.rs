@@ -1,4 +1,4 @@
-//! Nodes die by `kill -9` under load; nothing acknowledged is lost, nothing happens twice.
+//! Kills nodes under load. No acknowledged write is lost, and none is applied twice.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -14,13 +14,13 @@ use crate::support::cluster::groups::GroupInfo;
 use crate::support::node::info_number;
 
 const WRITERS: usize = 6;
-/// What the product promises, printed beside what was measured.
+/// The failover goal, which is printed beside the measured time.
 const GAP_GOAL: Duration = Duration::from_secs(3);
 
-/// When a key was acknowledged.
+/// The time and slot of each acknowledged SET.
 type Acknowledgements = Arc<Mutex<Vec<(Instant, u16)>>>;
 
-/// What a writer knows of what it wrote.
+/// The outcomes of one client's writes.
 #[derive(Debug, Default)]
 struct Written {
     acknowledged: Vec<u64>,
@@ -29,7 +29,7 @@ struct Written {
     increments_uncertain: u64,
     tokens: Vec<u64>,
     tokens_uncertain: Vec<u64>,
-    /// Increments that were sent until their answer came.
+    /// The increments in a session, which are retried until they are acknowledged.
     once: u64,
 }
 
@@ -77,7 +77,7 @@ fn start_writer(writer: usize, cluster: &Cluster, seen: Acknowledgements) -> Bac
     })
 }
 
-/// Looks at everything a writer wrote: all that was acknowledged is there, nothing is there twice.
+/// Checks that every acknowledged write of a client is present exactly once.
 fn verify(writer: usize, written: &Written, client: &mut ClusterClient) {
     for &number in &written.acknowledged {
         let reply = client.retry(&["GET", &key(writer, number)]);
@@ -114,7 +114,7 @@ fn verify(writer: usize, written: &Written, client: &mut ClusterClient) {
     }
 }
 
-/// The longest time from the death of their leader until one of these groups took a write again.
+/// Returns the longest time from the leader's death to a group's next acknowledged write.
 fn gap(died: Instant, groups: &BTreeMap<u64, GroupInfo>, seen: &Acknowledgements) -> Duration {
     let first_after = |group: &GroupInfo| {
         let seen = seen.lock().unwrap();
@@ -156,7 +156,7 @@ fn nothing_acknowledged_is_lost_and_nothing_happens_twice() {
     cluster.wait_until_ready();
     wait_until_caught_up(&cluster, busiest);
 
-    // Its vote and its log count again: with another node gone there is no majority without it.
+    // With another node down, every quorum needs the restarted node.
     let other = busiest % 3 + 1;
     let before = seen.lock().unwrap().len();
     cluster.kill(other);
@@ -165,10 +165,10 @@ fn nothing_acknowledged_is_lost_and_nothing_happens_twice() {
     cluster.wait_until_ready();
 
     let taken = info_number(cluster.client(busiest), "snapshots_taken");
-    assert!(taken > 0, "no snapshot was taken under all this");
+    assert!(taken > 0, "no snapshot was taken");
     println!("{taken} snapshots were taken by the node that was killed first");
 
-    // All at once, in the middle of everything.
+    // All nodes die with writes in flight.
     cluster.kill_all();
     cluster.restart_all();
     let written: Vec<Written> = writers.into_iter().map(Background::stop).collect();
@@ -188,7 +188,7 @@ fn nothing_acknowledged_is_lost_and_nothing_happens_twice() {
     assert_replicas_agree(&cluster);
 }
 
-/// With nothing under way all three nodes come to have the same number of keys in every group.
+/// Waits until the nodes of an idle cluster have the same number of keys in every group.
 fn assert_replicas_agree(cluster: &Cluster) {
     let keys = |node: usize| {
         let groups = cluster.groups(node)?;

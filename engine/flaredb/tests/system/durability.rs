@@ -33,7 +33,7 @@ fn segments_are_opened_past_the_cache_and_written_through_the_ring() {
     let mut cluster = Cluster::prepare("strace");
     let trace = cluster.data(1).with_extension("strace");
     let start = cluster.command(1);
-    // -D: the node is our child and strace its follower, so that killing the child ends both.
+    // With -D the node is our child and strace is detached, so killing the child stops both.
     let mut traced = Command::new(strace);
     traced
         .args([
@@ -116,13 +116,13 @@ fn many_commands_share_one_durable_write() {
 #[test]
 fn an_idle_cluster_costs_next_to_nothing() {
     const OBSERVATION: Duration = Duration::from_secs(10);
-    let folder = temp_dir();
+    let dir = temp_dir();
     let port = dev_port();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let mut dev = Command::new(PROGRAM);
     dev.args(["dev", "--nodes", "3", "--port", &port.to_string()]);
-    dev.arg("--data").arg(folder.path().join("dev"));
-    let dev = Process::spawn(dev, &folder.path().join("dev.log"));
+    dev.arg("--data").arg(dir.path().join("dev"));
+    let dev = Process::spawn(dev, &dir.path().join("dev.log"));
     wait_for("the dev cluster is ready", || is_ready(address));
     thread::sleep(Duration::from_secs(1));
     let before = cpu_seconds(dev.pid());

@@ -1,12 +1,12 @@
-//! All hostile clients at once, and one that behaves: it gets every answer, and the node's memory
-//! is bounded. How long its answers take, alone and among the others, is printed.
+//! Runs all kinds of hostile client beside a normal one, which must get every reply. The node's
+//! memory must stay bounded. Prints the normal client's latency with and without the others.
 //!
 //! `FLAREDB_BIN=$PWD/target/release/flaredb TEST_SCALE=30` selects the full size.
-//! `KINDS=greedy,flood` leaves out the other kinds. With `APART=1` they bother another cluster:
-//! what answers take longer then is due to the processors that all share, not to the node.
+//! `KINDS=greedy,flood` omits the other kinds. With `APART=1` the hostile clients use a second
+//! cluster, which shows how much of the latency is due to the shared CPUs.
 //!
-//! A virtual machine that uses up its share of the host is stopped as a whole, for many times as
-//! long as an answer takes. So it is also printed how long those took that met no such stop.
+//! A hypervisor stalls a virtual machine that exceeds its CPU quota, for far longer than a request
+//! takes. The latency is therefore also printed without the requests that overlap such a stall.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -25,13 +25,13 @@ use crate::support::client::ClusterClient;
 use crate::support::cluster::{Cluster, is_ready};
 use crate::support::node::info_number;
 
-/// What the hostile may cost a node, in bytes, beside some for each connection.
+/// The limit on a node's memory growth: a fixed part, and a part per connection.
 const COST_BYTES_MAX: u64 = 512 << 20;
 const CONNECTION_BYTES_MAX: u64 = 64 << 10;
-/// Who comes before everybody else and sleeps for a millisecond is back sooner than this.
+/// A real-time thread wakes from a 1 ms sleep within this time, unless the machine stalls.
 const STALL_MIN: Duration = Duration::from_millis(3);
 
-/// What tells how much the hostile got done, with the one that behaves.
+/// The INFO fields that show the throughput of all clients.
 const COUNTED: [&str; 4] = [
     "total_commands_processed",
     "total_net_input_bytes",
@@ -39,24 +39,23 @@ const COUNTED: [&str; 4] = [
     "total_connections_received",
 ];
 
-/// Whether this kind of the hostile takes part.
+/// Returns whether `KINDS` includes this kind of client.
 fn is_selected(kind: &str) -> bool {
     std::env::var("KINDS").map_or(true, |kinds| kinds.split(',').any(|wanted| wanted == kind))
 }
 
-/// A cluster as people run it: with the small logs of other tests each node would make a snapshot
-/// several times a second.
+/// Starts a cluster with a realistic snapshot threshold. With that of the other tests, each node
+/// would take several snapshots per second.
 fn start(name: &str, connections: u64) -> Cluster {
     let mut cluster = Cluster::prepare(name);
     cluster.layout.snapshot_log_bytes = 64 << 20;
-    // The slow ones must not keep the other hostile out.
+    // The slow clients must leave connections for the others.
     cluster.layout.connections_max = Some(connections + 500);
     cluster.start_all();
-    // While new nodes lay out their logs answers are slow without any help of the hostile. That
-    // matters where the figures do.
+    // Preallocating WAL segments slows a new node, which would distort a full-size measurement.
     if option_env!("FLAREDB_BIN").is_some() {
         let has_spares = |node| info_number(cluster.client(node), "wal_spares") >= 3;
-        wait_for("the logs are laid out", || (1..=3).all(has_spares));
+        wait_for("WAL segments are preallocated", || (1..=3).all(has_spares));
     }
     cluster
 }
@@ -66,7 +65,7 @@ fn own_key(cluster: &Cluster) -> String {
     cluster.keys_led_by(1, "good").next().unwrap()
 }
 
-/// Writes and reads one key for so long; prints how long the answers took.
+/// Writes and reads one key for `time`, and prints the latency.
 fn measure_latency(name: &str, cluster: &Cluster, key: &str, time: Duration) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let (until, mut took) = (Instant::now() + time, Vec::new());
@@ -74,36 +73,28 @@ fn measure_latency(name: &str, cluster: &Cluster, key: &str, time: Duration) {
     while Instant::now() < until {
         let value = took.len().to_string();
         let asked = Instant::now();
-        // To set it once more does no harm, should its leader change in between.
+        // The SET is idempotent, so it can be retried after a leader change.
         assert_eq!(client.retry(&["SET", key, &value]).text(), "OK");
         assert_eq!(client.retry(&["GET", key]), Reply::Text(value));
         took.push(asked..Instant::now());
     }
     print_percentiles(name, &took);
     let Some(stalls) = monitor.join().unwrap() else {
-        return println!("  whether the machine stood still only root can tell");
+        return println!("  detecting machine stalls needs root");
     };
     took.retain(|pair| stalls.iter().all(|stall| stall.end < pair.start || pair.end < stall.start));
     let lost: Duration = stalls.iter().map(|stall| stall.end - stall.start).sum();
-    print_percentiles(
-        &format!("  but for {} standstills of {lost:.0?} in all", stalls.len()),
-        &took,
-    );
+    print_percentiles(&format!("  without {} stalls of {lost:.0?} in all", stalls.len()), &took);
 }
 
 fn print_percentiles(name: &str, pairs: &[Range<Instant>]) {
     let mut took: Vec<_> = pairs.iter().map(|pair| (pair.end - pair.start) / 2).collect();
     took.sort_unstable();
     let at = |percent: usize| took.get(took.len() * percent / 100).copied().unwrap_or_default();
-    println!(
-        "{name}: {} pairs, half within {:.2?}, 99 % within {:.2?}",
-        took.len(),
-        at(50),
-        at(99)
-    );
+    println!("{name}: {} pairs, p50 {:.2?}, p99 {:.2?}", took.len(), at(50), at(99));
 }
 
-/// When not even a thread of real-time priority could run; none if there may be no such thread.
+/// Returns the periods in which not even a real-time thread ran, or `None` without that privilege.
 fn machine_stalls(until: Instant) -> Option<Vec<Range<Instant>>> {
     let sleeps = std::iter::repeat_with(|| {
         let begun = Instant::now();
@@ -115,7 +106,7 @@ fn machine_stalls(until: Instant) -> Option<Vec<Range<Instant>>> {
     set_scheduler(libc::SCHED_FIFO, 1).then(|| long.collect())
 }
 
-/// Says how the calling thread is scheduled; whether it may be so.
+/// Sets the scheduling policy of the calling thread. Returns whether that is permitted.
 fn set_scheduler(policy: i32, sched_priority: i32) -> bool {
     let parameter = libc::sched_param { sched_priority };
     // SAFETY: a plain system call about the calling thread; it reads the parameter and keeps
@@ -123,14 +114,13 @@ fn set_scheduler(policy: i32, sched_priority: i32) -> bool {
     unsafe { libc::sched_setscheduler(0, policy, &raw const parameter) == 0 }
 }
 
-/// The hostile have machines of their own; here they share the processors of the nodes, and so they
-/// run when those leave time.
+/// Real clients have their own machines, so these get only the CPU time that the nodes leave idle.
 fn set_idle_priority() {
     assert!(set_scheduler(libc::SCHED_IDLE, 0));
 }
 
-/// The kernel's own threads, which finish the writes of the nodes, are in another group of the
-/// scheduler: to them one gives way only by saying so.
+/// Yields between chunks. The kernel threads that complete the nodes' writes are in another
+/// scheduling group, so idle priority does not defer to them.
 fn send(stream: &mut TcpStream, bytes: &[u8]) -> std::io::Result<()> {
     bytes.chunks(64 << 10).try_for_each(|part| {
         thread::yield_now();
@@ -138,25 +128,24 @@ fn send(stream: &mut TcpStream, bytes: &[u8]) -> std::io::Result<()> {
     })
 }
 
-/// Sends something again and again over connections of its own until told to stop, whatever is
-/// said to it.
+/// Sends `bytes` in a loop until `stop` is set. Ignores the replies, and reconnects after an error.
 fn send_repeatedly(address: SocketAddr, bytes: &[u8], reads: bool, stop: &AtomicBool) {
     set_idle_priority();
-    let mut answer = vec![0; 1 << 20];
+    let mut buffer = vec![0; 1 << 20];
     while !stop.load(Ordering::Relaxed) {
         let Ok(mut stream) = TcpStream::connect(address) else { continue };
         stream.set_write_timeout(Some(Duration::from_millis(200))).unwrap();
         stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         while !stop.load(Ordering::Relaxed) {
             let sent = send(&mut stream, bytes);
-            if sent.is_err() || reads && !matches!(stream.read(&mut answer), Ok(1..)) {
+            if sent.is_err() || reads && !matches!(stream.read(&mut buffer), Ok(1..)) {
                 break;
             }
         }
     }
 }
 
-/// Holds connections that each say a byte of a command now and then.
+/// Opens connections that each send one byte per 100 ms. Returns how many are still open.
 fn send_slowly(address: SocketAddr, connections: u64, stop: &AtomicBool) -> usize {
     set_idle_priority();
     let mut open: Vec<TcpStream> = Vec::new();
@@ -169,7 +158,7 @@ fn send_slowly(address: SocketAddr, connections: u64, stop: &AtomicBool) -> usiz
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        // Who was cut off is gone.
+        // Drops the connections that the node has closed.
         open.retain_mut(|stream| send(stream, &[*byte]).is_ok());
         thread::sleep(Duration::from_millis(100));
     }
@@ -190,13 +179,13 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
 
     let noise: Vec<u8> =
         (0..60_000u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
-    // Keys of their own, of the same group.
+    // The hostile clients use other keys of the same group.
     let tag = own_key(target);
     let (counter, long) = (format!("{{{tag}}}counter"), format!("{{{tag}}}long"));
     let pipeline = command(&["INCR", &counter]).repeat(20_000);
     let flood = command(&["SET", &long, &"f".repeat(50_000)]).repeat(20);
     let endless = b"*1000000\r\n$3\r\nDEL\r\n".to_vec();
-    // A long value, asked for again and again, by itself and in transactions.
+    // Reads a large value repeatedly, alone and in transactions.
     let vast = format!("{{{tag}}}vast");
     let get = command(&["GET", &vast]);
     let mut greedy = command(&["SETRANGE", &vast, "1000000", "x"]);
@@ -225,7 +214,7 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
         let stops = StopOnDrop(&stop);
         let counted = || COUNTED.map(|name| info_number(address, name));
         let before = counted();
-        measure_latency("among the hostile", &cluster, &key, time);
+        measure_latency("with hostile clients", &cluster, &key, time);
         for ((name, after), before) in COUNTED.iter().zip(counted()).zip(before) {
             println!("  {name}: {} a second", (after - before) / time.as_secs());
         }
@@ -240,5 +229,5 @@ fn the_hostile_do_not_keep_others_from_their_answers() {
     assert!(grown < COST_BYTES_MAX + connections * CONNECTION_BYTES_MAX, "{grown} bytes");
     wait_for("every slot is served afterwards", || is_ready(address));
     let has_errors = info_number(address, "protocol_errors") > 0;
-    assert!(has_errors || !is_selected("noise"), "nobody was told of the noise");
+    assert!(has_errors || !is_selected("noise"), "the noise caused no protocol error");
 }

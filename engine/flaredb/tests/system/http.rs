@@ -1,4 +1,4 @@
-//! The http port of a running node: what programs read, and the page in a real browser.
+//! The HTTP port of a running node: its routes, and its page in a real browser.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
@@ -14,33 +14,33 @@ use crate::common::one_node;
 use crate::support::node::{http_get, retry_at};
 use crate::support::tools::{flaredb, flaredb_command};
 
-fn config(folder: &std::path::Path, http: SocketAddr) -> Config {
+fn config(directory: &std::path::Path, http: SocketAddr) -> Config {
     let flags = Partial {
         cores: Some(NumberOrWord::Number(1)),
         groups: Some(2),
         http: Some(http),
         ..Partial::default()
     };
-    one_node::config(folder, &[address()], flags).unwrap()
+    one_node::config(directory, &[address()], flags).unwrap()
 }
 
-/// The status and the body.
+/// Returns the status and the body.
 fn get(addr: SocketAddr, path: &str) -> (u16, String) {
     get_as(&addr.to_string(), addr, path)
 }
 
-/// The same, asked for under this name.
+/// Like [`get`], with this `Host` header.
 fn get_as(host: &str, addr: SocketAddr, path: &str) -> (u16, String) {
     http_get(addr, path, &format!("Host: {host}\r\n")).unwrap()
 }
 
-/// What the browser makes of the page after some seconds of its own time.
+/// Returns the page's DOM after five seconds of virtual time, or `None` without Chromium.
 fn rendered(addr: SocketAddr) -> Option<String> {
     let profile = tempfile::tempdir().unwrap();
     if Command::new("chromium").arg("--version").output().is_err() {
         return None;
     }
-    // A browser that hangs is ended, and says so by its exit code.
+    // `timeout` turns a hang into a failing exit code.
     let mut browser = Command::new("timeout");
     browser.args([
         "300",
@@ -66,7 +66,7 @@ fn rendered(addr: SocketAddr) -> Option<String> {
     Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Every metric that the dashboard asks for is there, and is drawn as what it is.
+/// Checks that every metric of the dashboard exists, and that all but gauges are shown as rates.
 fn check_dashboard(metrics: &str) {
     let dashboard = flaredb(&["generate", "grafana"]).unwrap();
     let dashboard: serde_json::Value = serde_json::from_str(&dashboard).unwrap();
@@ -88,12 +88,12 @@ fn check_dashboard(metrics: &str) {
     assert!(count > 50);
 }
 
-/// Every metric that an alert is about is there.
+/// Checks that every metric of the alert rules exists.
 fn check_alerts(metrics: &str) {
     let alerts = flaredb(&["generate", "alerts"]).unwrap();
     let words = alerts.split(|c: char| !c.is_alphanumeric() && c != '_');
     let names: Vec<&str> = words.filter(|word| word.starts_with("flaredb_")).collect();
-    // A node that is alone has no lanes.
+    // A single node has no peer connections.
     for name in names.iter().filter(|name| !name.starts_with("flaredb_lane_")) {
         assert!(metrics.contains(&format!("# TYPE {name} ")), "there is no {name}");
     }
@@ -108,10 +108,10 @@ fn console(addr: SocketAddr, args: &[&str]) -> (Option<i32>, String) {
 
 #[test]
 fn a_node_shows_how_it_is() {
-    let folder = test_support::temp_dir();
-    let config = config(folder.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+    let directory = test_support::temp_dir();
+    let config = config(directory.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
     let node = Node::start(&config).unwrap();
-    let addr = node.http_addr().expect("it was asked for");
+    let addr = node.http_addr().expect("HTTP is configured");
     assert_eq!(get(addr, "/livez"), (200, "ok\n".into()));
     wait_for("the node is ready", || get(addr, "/readyz").0 == 200);
     assert_eq!(get(addr, "/nothing").0, 404);
@@ -125,7 +125,7 @@ fn a_node_shows_how_it_is() {
     check_dashboard(&metrics);
     check_alerts(&metrics);
 
-    // Programs may know the node by a name; its state could be read by pages of whoever has one.
+    // Scrapers may use a host name. The state needs an IP address, to prevent DNS rebinding.
     assert_eq!(get_as("node.example.org", addr, "/metrics").0, 200);
     let (status, refusal) = get_as("node.example.org", addr, "/v1/state");
     assert!(status == 403 && refusal.contains("IP address"), "{refusal}");
@@ -135,15 +135,15 @@ fn a_node_shows_how_it_is() {
     let groups = state["groups"].as_array().unwrap();
     assert_eq!(groups.len(), 2);
     assert_eq!((&groups[1]["last_slot"], &groups[1]["leader"]), (&16_383.into(), &1.into()));
-    assert!(groups[0]["lag"].is_object(), "it is led here");
+    assert!(groups[0]["lag"].is_object(), "the leader reports the lag");
 
     let (code, status) = console(addr, &["status"]);
     assert!(status.starts_with("1 of 1 nodes reachable, 2 of 2 groups have a leader"), "{status}");
     assert_eq!(code, Some(0));
     let client = config.nodes[0].client.to_string();
     let mixed_up = flaredb_command(&["status", "--at", &client]).output();
-    let said = String::from_utf8(mixed_up.unwrap().stderr).unwrap();
-    assert!(said.contains("the client port is for `flaredb admin`"), "{said}");
+    let printed = String::from_utf8(mixed_up.unwrap().stderr).unwrap();
+    assert!(printed.contains("the client port is for `flaredb admin`"), "{printed}");
     let (_, top) = console(addr, &["top", "--once", "--every", "50ms"]);
     assert!(top.contains("8192-16383") && top.contains("WAL writes/s"), "{top}");
     let (_, json) = console(addr, &["top", "--once", "--json", "--every", "50ms"]);
@@ -168,8 +168,8 @@ fn a_node_shows_how_it_is() {
 
 #[test]
 fn every_view_follows_slot_ownership() {
-    let folder = test_support::temp_dir();
-    let config = config(folder.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+    let directory = test_support::temp_dir();
+    let config = config(directory.path(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
     let node = Node::start(&config).unwrap();
     let (addr, client) = (node.http_addr().unwrap(), config.nodes[0].client);
     let admin = |words: &str| retry_at(client, &format!("FLARE.ADMIN {words}"));
@@ -219,9 +219,9 @@ fn every_view_follows_slot_ownership() {
 
 #[test]
 fn a_taken_http_port_is_told_before_anything_runs() {
-    let folder = test_support::temp_dir();
+    let directory = test_support::temp_dir();
     let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let error = Node::start(&config(folder.path(), taken.local_addr().unwrap())).unwrap_err();
+    let error = Node::start(&config(directory.path(), taken.local_addr().unwrap())).unwrap_err();
     assert!(error.to_string().contains("already in use"), "{error}");
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
 }

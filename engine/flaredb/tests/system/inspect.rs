@@ -26,7 +26,7 @@ fn json(verb: &str, dir: &Path) -> (i32, Value) {
     (code, serde_json::from_str(&out).unwrap())
 }
 
-/// A node of one core and two groups over `data`, driven for so long.
+/// Returns the command for a node with one core and two groups, under load for this duration.
 fn dev(data: &Path, load: &str) -> Command {
     let mut command = Command::new(PROGRAM);
     command.args(["dev", "--nodes", "1", "--cores", "1", "--groups", "2", "--load", load]);
@@ -35,7 +35,7 @@ fn dev(data: &Path, load: &str) -> Command {
     command
 }
 
-/// The log folder of a node that has been driven and stopped.
+/// Runs a node under load until it stops, and returns its WAL directory.
 fn written(data: &Path) -> PathBuf {
     assert!(dev(data, "300ms").status().unwrap().success());
     data.join("node-1/core-000/wal")
@@ -43,12 +43,12 @@ fn written(data: &Path) -> PathBuf {
 
 #[test]
 fn a_whole_log_is_shown_counted_and_exported() {
-    let folder = temp_dir();
-    let dir = written(folder.path());
+    let directory = temp_dir();
+    let dir = written(directory.path());
     let (code, out, _) = inspect("verify", &dir, &[]);
     assert!(code == 0 && out.starts_with("sound: 1 segments, "), "{out}");
     let (code, report) = json("verify", &dir);
-    // Two groups, and the catalogue of the node's replicas under the number zero.
+    // Two groups, and the node's replica catalogue as group 0.
     assert_eq!((code, &report["verdict"], &report["groups"]), (0, &"sound".into(), &3.into()));
     let (_, stat) = json("stat", &dir);
     assert_eq!((&stat["bytes"], &stat["batches"]["close"]), (&report["bytes"], &1.into()));
@@ -84,9 +84,9 @@ fn a_whole_log_is_shown_counted_and_exported() {
 
 #[test]
 fn a_log_in_use_is_only_looked_at_live() {
-    let folder = temp_dir();
-    let mut node = dev(folder.path(), "30s").spawn().unwrap();
-    let dir = folder.path().join("node-1/core-000/wal");
+    let directory = temp_dir();
+    let mut node = dev(directory.path(), "30s").spawn().unwrap();
+    let dir = directory.path().join("node-1/core-000/wal");
     wait_for("writes", || {
         let (code, out, _) = inspect("tail", &dir, &["--live", "-n", "30"]);
         code == 0 && out.matches(" NORMAL").count() >= 20
@@ -114,8 +114,8 @@ fn a_log_in_use_is_only_looked_at_live() {
 
 #[test]
 fn damage_is_named_and_taken_away_only_when_asked() {
-    let folder = temp_dir();
-    let dir = written(folder.path());
+    let directory = temp_dir();
+    let dir = written(directory.path());
     let (_, before) = json("verify", &dir);
     let (_, out, _) = inspect("dump", &dir, &["--group", "1", "--from", "9", "--to", "9"]);
     let offset: u64 =
@@ -152,22 +152,22 @@ fn damage_is_named_and_taken_away_only_when_asked() {
     assert!(left["batches"].as_u64() < before["batches"].as_u64(), "{left}");
     let (code, out, _) = inspect("quarantine", &dir, &["--yes"]);
     assert!(code == 0 && out.starts_with("nothing to move"), "{out}");
-    // The node starts on what is left and goes on.
-    written(folder.path());
+    // The node starts on the remaining WAL and appends to it.
+    written(directory.path());
     let (code, after) = json("verify", &dir);
     assert!(code == 0 && after["batches"].as_u64() > left["batches"].as_u64(), "{after}");
 }
 
 #[test]
 fn mistakes_get_one_sentence() {
-    let folder = temp_dir();
+    let directory = temp_dir();
     for verb in ["dump", "verify", "stat", "tail", "quarantine"] {
-        let (code, out, err) = inspect(verb, folder.path(), &[]);
+        let (code, out, err) = inspect(verb, directory.path(), &[]);
         assert!(code == 2 && out.is_empty() && err.lines().count() == 1, "{err}");
         assert!(err.starts_with("flaredb: ") && err.contains("contains no WAL segments"), "{err}");
         let (code, out, _) = inspect(verb, Path::new("--help"), &[]);
         assert!(code == 0 && out.contains("Examples:\n  flaredb inspect wal "), "{out}");
     }
-    assert_eq!(inspect("export", folder.path(), &[]).0, 2, "the group is missing");
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    assert_eq!(inspect("export", directory.path(), &[]).0, 2, "the group is missing");
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
 }

@@ -149,8 +149,8 @@ fn values_stay_whole_through_kills_a_split_a_repair_and_a_backup() {
     cluster.wait_until_connected();
     wait_until_no_parts(&cluster, 1);
 
-    let folder = test_support::temp_dir();
-    let (file, at) = (folder.path().join("backup.rdb"), cluster.client(1).to_string());
+    let dir = test_support::temp_dir();
+    let (file, at) = (dir.path().join("backup.rdb"), cluster.client(1).to_string());
     let (file, mut client) = (file.to_str().unwrap(), connect(cluster.standalone_addr(1)));
     // Each step runs beside one write, or beside a stream of them in a scaled run.
     let mut beside_writes = |step: &mut (dyn FnMut() + Send)| {
@@ -186,8 +186,8 @@ fn values_stay_whole_through_kills_a_split_a_repair_and_a_backup() {
 
 #[test]
 fn a_full_disk_refuses_a_write_between_its_parts() {
-    let folder = test_support::temp_dir();
-    let Some(disk) = Disk::formatted(Format::Ext4, folder.path(), 256 << 20) else { return };
+    let dir = test_support::temp_dir();
+    let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 256 << 20) else { return };
     let cluster = prepare("large-full", 1, MIB).with_shared_disk(&disk, 1).started();
     let leader = cluster.groups(1).unwrap()[&1].leader as usize;
     let mut client = connect(cluster.client(leader));

@@ -24,13 +24,13 @@ fn key_led_by(cluster: &Cluster, node: usize, number: usize) -> String {
     cluster.keys_led_by(node, &format!("key-{number}")).next().unwrap()
 }
 
-/// Sends the same bytes again and again and reads nothing, until the other side has taken nothing
-/// for a while or ends the connection, or the time is over. How much was sent.
+/// Sends `bytes` in a loop without reading, until the server stops reading, the connection closes
+/// or `time` has passed. Returns the number of bytes sent.
 fn flood(address: SocketAddr, bytes: &[u8], time: Duration) -> u64 {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_write_timeout(Some(Duration::from_millis(500))).unwrap();
     let (until, mut sent, mut stuck) = (Instant::now() + time, 0, 0);
-    // A command that is cut off in its middle goes on where it was.
+    // A partial write continues at its offset.
     let mut rest = bytes;
     while Instant::now() < until && stuck < 4 {
         match stream.write(rest) {
@@ -66,19 +66,19 @@ fn clients_that_flood_cost_bounded_memory_and_bother_nobody() {
                 scope.spawn(move || flood(address, bytes, Duration::from_secs(6)))
             })
             .collect();
-        // Meanwhile a client that asks one thing at a time gets its answers.
+        // Meanwhile an interactive client is served.
         let mut asked = 0;
         while floods.iter().any(|flood| !flood.is_finished()) {
             client.set(&small[asked % 20], "x");
             peak = peak.max(resident(address));
             asked += 1;
         }
-        assert!(asked >= 5, "only {asked} requests were answered beside the floods");
+        assert!(asked >= 5, "only {asked} requests were served beside the floods");
         let sent: Vec<u64> = floods.into_iter().map(|flood| flood.join().unwrap()).collect();
         println!("{asked} requests beside floods of {sent:?} bytes");
     });
     println!("resident memory grew by {} KiB at most", (peak - before) >> 10);
-    // Who floods with questions has 128 answers of 20 KB under way at most, and there are four.
+    // Each of the four reading clients has at most 128 replies of 20 KB in flight.
     assert!(peak - before < 300 << 20, "floods cost {} bytes", peak - before);
     assert_eq!(client.retry(&["GET", &small[1]]).text(), "x");
 }
@@ -93,16 +93,16 @@ fn half_commands_cost_bounded_memory() {
     let mut open = Vec::new();
     for _ in 0..400 {
         let mut connection = connect(address);
-        // Some are cut off before they have said it all.
+        // The node may evict the client during the write.
         let _ = connection.send(half);
         open.push(connection);
     }
-    wait_for("some are cut off", || core_number(address, "clients_cut_off") > 0);
+    wait_for("a client is evicted", || core_number(address, "clients_cut_off") > 0);
     let grown = resident(address).saturating_sub(before);
-    println!("400 commands of 900 KB in part cost {} KiB", grown >> 10);
-    // 64 MiB are allowed; a buffer that grows has up to twice the room that it needs.
-    assert!(grown < 240 << 20, "{grown} bytes for commands in part");
-    // Small ones are taken at any time, and large ones when those have ended.
+    println!("400 incomplete commands of 900 KB cost {} KiB", grown >> 10);
+    // The limit is 64 MiB, and a growing buffer allocates up to twice its length.
+    assert!(grown < 240 << 20, "{grown} bytes for incomplete commands");
+    // Small commands are always accepted, and large ones once these clients have disconnected.
     let mut client = ClusterClient::new(&cluster.layout.clients);
     client.set(&key_led_by(&cluster, 1, 0), "small");
     drop(open);
@@ -124,7 +124,7 @@ fn a_byte_does_not_keep_the_room_of_what_came_before() {
         open.push(connection);
     }
     let grown = resident(address).saturating_sub(before);
-    assert!(grown < 150 << 20, "{grown} bytes for 300 that are unread");
+    assert!(grown < 150 << 20, "{grown} bytes for 300 bytes of pending input");
 }
 
 #[test]
@@ -152,12 +152,12 @@ fn a_follower_that_stands_still_costs_bounded_memory_and_catches_up() {
     wait_for("node 3 has all keys again", || {
         cluster.key_count(3) == Some(10) && cluster.key_count(1) == Some(10)
     });
-    // It is of use again: without node 1 nothing is decided without it.
+    // With node 1 down, every quorum needs node 3.
     cluster.kill(1);
     keys.iter().for_each(|key| client.set(key, "last"));
 }
 
-/// A cluster whose nodes from this one on have their data on a small disk.
+/// Starts a cluster whose nodes from `first` on have their data on `disk`.
 fn started_on(disk: &Disk, first: usize, name: &str) -> Cluster {
     let mut cluster = Cluster::prepare(name).with_shared_disk(disk, first);
     cluster.layout.segment_bytes = Some(1 << 20);
@@ -166,17 +166,17 @@ fn started_on(disk: &Disk, first: usize, name: &str) -> Cluster {
 
 #[test]
 fn full_disks_refuse_writes_answer_reads_and_recover() {
-    let folder = temp_dir();
-    let Some(disk) = Disk::formatted(Format::Ext4, folder.path(), 160 << 20) else { return };
+    let dir = temp_dir();
+    let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 160 << 20) else { return };
     let mut cluster = started_on(&disk, 2, "full");
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let (address, key) = (cluster.client(1), key_led_by(&cluster, 1, 0));
     client.set(&key, "before");
     let before = [1, 2, 3].map(|node| resident(cluster.client(node)));
 
-    // Nodes 2 and 3 take nothing more, so node 1 can commit nothing.
+    // Nodes 2 and 3 cannot append, so node 1 cannot commit.
     disk.fill();
-    // They wait in the same group in which others read.
+    // The stalled writes are in the same group as the later read.
     let write = command(&["SET", &format!("write-{{{key}}}"), &"v".repeat(100_000)]);
     let mut waiting = Vec::new();
     let refusal = wait_for("a write is refused", || {
@@ -189,7 +189,7 @@ fn full_disks_refuse_writes_answer_reads_and_recover() {
         }
         None
     });
-    println!("{} writes wait, then a full disk answers: {refusal}", waiting.len());
+    println!("{} writes wait, then a full disk causes: {refusal}", waiting.len());
     assert!(refusal.starts_with("OVERLOADED") || refusal.starts_with("CLUSTERDOWN"), "{refusal}");
     for node in 1..=3 {
         assert!(cluster.process(node).is_running());
@@ -198,9 +198,9 @@ fn full_disks_refuse_writes_answer_reads_and_recover() {
         assert!(grown < 100 << 20, "{grown} bytes");
     }
     let mut reader = connect(address);
-    assert_eq!(reader.call(&["GET", &key]).unwrap().text(), "before", "reads go on");
+    assert_eq!(reader.call(&["GET", &key]).unwrap().text(), "before", "reads are served");
 
-    // Everything goes on by itself when there is room again.
+    // The cluster recovers by itself once there is space.
     disk.empty();
     client.set(&key, "after");
     assert_eq!(client.retry(&["GET", &key]).text(), "after");
@@ -211,8 +211,8 @@ fn full_disks_refuse_writes_answer_reads_and_recover() {
 
 #[test]
 fn a_node_with_a_full_disk_leads_nothing_until_replicas_leave_it() {
-    let folder = temp_dir();
-    let Some(disk) = Disk::formatted(Format::Ext4, folder.path(), 80 << 20) else { return };
+    let dir = temp_dir();
+    let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 80 << 20) else { return };
     let cluster = started_on(&disk, 3, "one-full");
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let led: Vec<_> = (0..4).map(|number| key_led_by(&cluster, 3, number)).collect();
@@ -220,7 +220,7 @@ fn a_node_with_a_full_disk_leads_nothing_until_replicas_leave_it() {
     let keys = (0..).map(|number| format!("large-{number}"));
     let others: Vec<_> = keys.filter(|key| slot(key) < 10_000).take(100).collect();
     disk.fill();
-    // These take what room the log of node 3 had left.
+    // These writes use up the preallocated WAL of node 3.
     let value = "v".repeat(100_000);
     others.iter().for_each(|key| client.set(key, &value));
     wait_for("node 3 leads nothing", || {

@@ -1,4 +1,4 @@
-//! Nodes and replicas come and go under load, through the commands an operator has.
+//! Adds and removes nodes and replicas under load, through `flaredb admin`.
 
 use std::process::Stdio;
 use std::thread;
@@ -42,7 +42,7 @@ fn wait_for_voters(cluster: &Cluster, nodes: &[usize], expected: &str) {
     });
 }
 
-/// CLUSTER NODES, SLOTS and INFO of these nodes tell of these nodes, and of leaders for all slots.
+/// Waits until each of `nodes` lists exactly these nodes, and reports a leader for every slot.
 fn wait_for_map(cluster: &Cluster, nodes: &[usize]) {
     wait_for(&format!("{nodes:?} own all slots"), || {
         nodes.iter().all(|node| {
@@ -76,7 +76,7 @@ fn three_nodes_become_four_and_three_again_under_load() {
     wait_for_voters(&cluster, &[1, 2, 3, 4], "1,2,3,4");
     let again = cluster.admin(3, "group add-replica all 4").unwrap();
     assert_eq!(again, "done: 6 groups have the requested placement\n", "a repeat has no steps");
-    // Leaders come to the new node by themselves.
+    // The balancer moves leaders to the new node.
     wait_for("the new node leads", || {
         let groups = cluster.groups(4).unwrap_or_default();
         groups.values().any(|group| group.leader == 4)
@@ -90,11 +90,11 @@ fn three_nodes_become_four_and_three_again_under_load() {
     assert!(held.contains("node 1 holds replicas of 6 groups; drain it first"), "{held}");
     println!("{}", cluster.admin(1, "node remove 3").unwrap());
     wait_for_map(&cluster, &[1, 2, 4]);
-    // A client that still asks node 3 is sent elsewhere, as long as there is a node 3.
+    // Node 3 redirects its clients for as long as it runs.
     assert!(increments.stop() > 0, "there was no load");
     cluster.kill(3);
     load.verify();
-    // All of it outlives the processes.
+    // The membership survives a restart.
     for node in [1, 2, 4] {
         cluster.kill(node);
         cluster.start_node(node);
@@ -103,7 +103,7 @@ fn three_nodes_become_four_and_three_again_under_load() {
     wait_for_voters(&cluster, &[1, 2, 4], "1,2,4");
 }
 
-/// Runs a command by way of any of these nodes until it goes well: what was stopped goes on.
+/// Tries an admin command up to 20 times, rotating through these nodes. A retry resumes its work.
 fn retry_admin(cluster: &Cluster, by: &[usize], words: &str) -> String {
     let mut errors = Vec::new();
     for by in by.iter().cycle().take(20) {
@@ -116,7 +116,7 @@ fn retry_admin(cluster: &Cluster, by: &[usize], words: &str) -> String {
     panic!("`{words}` keeps failing: {errors:#?}");
 }
 
-/// Enough that a newcomer needs snapshots.
+/// Writes enough that a joining node needs snapshots.
 fn fill(cluster: &Cluster) {
     let mut client = ClusterClient::new(&cluster.layout.clients);
     let value = "x".repeat(4096);
@@ -139,17 +139,17 @@ fn a_replacement_is_finished_whoever_is_killed_in_the_midst_of_it() {
     retry_admin(&cluster, &[1], &cluster.add_command(4));
     fill(&cluster);
     let load = Load::start(&cluster, 77, 4);
-    // The joiner and leaders, at different moments, and who conducts at every one.
+    // Each round kills a node and the admin command, at a later point of the replacement.
     for (round, killed) in [4usize, 1, 2, 4].into_iter().enumerate() {
         let (old, new) = if round % 2 == 0 { (3, 4) } else { (4, 3) };
         let words = format!("node replace {old} {new} --timeout 3s");
         let mut command = command_at(cluster.client(1), "admin", &Vec::from_iter(words.split(' ')));
         let mut tool = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         thread::sleep(Duration::from_millis(60 + 140 * round as u64));
-        println!("round {round}: node {killed} is killed, and so is who conducts");
+        println!("round {round}: node {killed} and the admin command are killed");
         cluster.kill(killed);
         tool.kill().unwrap();
-        // It may have been done before.
+        // The command may have finished before the kill.
         let _ = tool.wait();
         cluster.start_node(killed);
         println!("{}", retry_admin(&cluster, &[1, 2], &words));
@@ -165,7 +165,7 @@ fn a_replacement_is_finished_whoever_is_killed_in_the_midst_of_it() {
 #[test]
 fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
     let mut cluster = Cluster::prepare("removed-away");
-    // Whatever one shard hears must reach the others of its node.
+    // A shard that learns of the removal must pass it to the other shards of its node.
     (cluster.layout.cores, cluster.layout.segment_bytes) = (2, Some(4 << 20));
     cluster.start_all();
     fill(&cluster);
@@ -176,7 +176,7 @@ fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
     assert!(down.contains("is unreachable"), "{down}");
     cluster.start_node(4);
     retry_admin(&cluster, &[1], &add);
-    // Two want different replicas gone at the same time.
+    // Two membership changes run concurrently.
     let both = thread::scope(|scope| {
         let one = scope.spawn(|| retry_admin(&cluster, &[1], "group remove-replica all 3"));
         let other = scope.spawn(|| retry_admin(&cluster, &[2], "group add-replica all 4"));
@@ -189,7 +189,7 @@ fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
         (1..=6).all(|group| voters(&cluster, 3, group).is_none())
             && ask(cluster.client(3), &["PING"]).is_ok()
     });
-    // It comes back to a group it was removed from.
+    // Node 3 rejoins the groups that it was removed from.
     println!("{}", retry_admin(&cluster, &[1], "group add-replica all 3"));
     wait_for_voters(&cluster, &[1, 2, 3, 4], "1,2,3,4");
     let removed = thread::scope(|scope| {
@@ -199,7 +199,7 @@ fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
     });
     println!("{removed:?}");
     wait_for_voters(&cluster, &[3, 4], "3,4");
-    // A node is emptied and leaves; what it held is elsewhere.
+    // Node 4 is drained and removed, and its data survives.
     println!("{}", retry_admin(&cluster, &[2], "node drain 4"));
     wait_for("node 4 holds nothing", || (1..=6).all(|group| voters(&cluster, 4, group).is_none()));
     println!("{}", retry_admin(&cluster, &[1], "node remove 4"));
@@ -208,7 +208,7 @@ fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
     assert_filled(&cluster);
 }
 
-/// What a lost disk had promised nobody knows: with an empty memory it must not vote.
+/// A node that lost its disk has forgotten its votes and entries, so it must not vote.
 #[test]
 fn a_node_that_lost_its_disk_holds_nothing_until_it_is_added_again() {
     let mut cluster = Cluster::start_small("lost-disk");
@@ -217,7 +217,7 @@ fn a_node_that_lost_its_disk_holds_nothing_until_it_is_added_again() {
     cluster.start_with(3, &["--join"]);
     wait_until_up(cluster.client(3));
     let load = Load::start(&cluster, 3, 4);
-    // Its leaders speak to it all the while.
+    // The leaders keep sending to it meanwhile.
     thread::sleep(Duration::from_secs(3));
     assert!((1..=6).all(|group| voters(&cluster, 3, group).is_none()));
     println!("{}", retry_admin(&cluster, &[1, 2], "group add-replica all 3"));
@@ -237,7 +237,7 @@ fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
     }
     let sure = cluster.admin(1, "group destroy 6").unwrap_err();
     assert!(sure.contains("--yes"), "{sure}");
-    // One of them does not hear of it.
+    // Node 3 misses the destruction.
     cluster.kill(3);
     let silent = cluster.admin(1, "group destroy 6 --yes").unwrap_err();
     assert!(silent.contains("is unreachable"), "{silent}");
@@ -278,23 +278,23 @@ fn leaders_spread_again_and_are_handed_over_before_a_node_ends() {
     wait_for("leaders are spread", || cluster.leader_counts(&[2, 1, 3]) == [2, 2, 2]);
     let before = cluster.total("elections_won");
     thread::sleep(Duration::from_secs(3));
-    assert_eq!(cluster.total("elections_won"), before, "what is even stays");
-    // A node that ends hands over: nobody has to find out that it is gone.
+    assert_eq!(cluster.total("elections_won"), before, "balanced leaders do not move");
+    // A node that shuts down transfers its leaders, so no election timeout is needed.
     let load = Load::start(&cluster, 5, 2);
     cluster.process(1).terminate();
     let led: usize = cluster.leader_counts(&[2, 3]).iter().sum();
-    assert_eq!(led, 6, "all is led when it has ended");
+    assert_eq!(led, 6, "a group has no leader");
     cluster.start_node(1);
     cluster.wait_until_ready();
     load.verify();
-    // A leader goes where it is told to, and a node that drains leads nothing.
+    // A drained node leads nothing, and accepts a transfer once the drain is undone.
     println!("{}", cluster.admin(2, "node drain 2 --leaders-only").unwrap());
     assert_eq!(cluster.leader_counts(&[2])[0], 0);
     cluster.admin(2, "node drain 2 --undo").unwrap();
     println!("{}", cluster.admin(3, "group transfer 4 2").unwrap());
     let room = cluster.admin(3, "node drain 2").unwrap_err();
     assert!(room.contains("no node is available to take"), "{room}");
-    assert!(!room.contains("draining is on"), "it was refused only when it was half done: {room}");
+    assert!(!room.contains("draining is on"), "the drain started before its refusal: {room}");
     assert!(cluster.leader_counts(&[2])[0] > 0);
 }
 

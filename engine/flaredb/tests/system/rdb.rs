@@ -52,7 +52,7 @@ fn redis_loads_what_is_written() {
     writer.hash(b"small", 2, [("name", "Ada"), ("age", "36")], Some(33_000_000_000_002)).unwrap();
     let pairs = (0..20_000).map(|n| (n.to_string(), [b'x'; 100]));
     writer.hash(b"large", 20_000, pairs, None).unwrap();
-    // Redis knows this form since 7.4; without deadlines it is the old one.
+    // Field TTLs need Redis 7.4. Without any, the writer uses the older encoding.
     writer.fading_hash(b"plain", &[(b"f", b"v", None)], None).unwrap();
     writer.finish().unwrap();
 

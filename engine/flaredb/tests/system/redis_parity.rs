@@ -218,7 +218,7 @@ fn values_are_carried_from_either_side_to_the_other() {
 }
 
 /// Redis 7 tells clients to divide MSETNX among nodes, and that SINTERSTORE reads its destination.
-/// It says too little of the others.
+/// It lacks tips for the others.
 const TIPS_SINCE_8: [&str; 8] = [
     "msetnx",
     "sinterstore",

@@ -30,7 +30,7 @@ fn prepare(name: &str) -> Cluster {
 
 fn start_with(cluster: &mut Cluster, node: usize, flags: &[&str]) {
     cluster.start_with(node, flags);
-    wait_for("the node answers", || {
+    wait_for("the node replies", || {
         let process = cluster.process(node);
         assert!(process.is_running(), "node {node}: {}", process.output());
         ask(cluster.client(node), &["PING"]).is_ok()

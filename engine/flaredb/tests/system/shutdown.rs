@@ -11,27 +11,30 @@ use test_support::temp_dir;
 
 use crate::support::node::PROGRAM;
 
-/// Reads the child's output up to a line that contains this.
+/// Reads the child's output up to a line that contains `wanted`.
 fn read_until(child: &mut Child, wanted: &str) -> BufReader<std::process::ChildStdout> {
     let mut output = BufReader::new(child.stdout.take().unwrap());
     let mut line = String::new();
     while !line.contains(wanted) {
         line.clear();
-        assert!(output.read_line(&mut line).unwrap() > 0, "it ended before it said {wanted}");
+        assert!(
+            output.read_line(&mut line).unwrap() > 0,
+            "the node exited before printing {wanted}"
+        );
     }
     output
 }
 
 #[test]
 fn a_failed_log_ends_the_node_in_one_sentence() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let port = dev_port();
     let nodes = format!("1=127.0.0.1:{}/127.0.0.1:{port}", port + 10_000);
-    // A write beyond the limit on file sizes is to fail, not to kill.
+    // Ignoring SIGXFSZ makes a write past the file size limit fail instead of killing the node.
     let script = format!(
         "trap '' XFSZ; exec {PROGRAM} start --node 1 --cluster ends --nodes {nodes} \
          --data {} --cores 1 --pin false --log error --log-sync dsync --segment-bytes 4MB",
-        folder.path().display()
+        dir.path().display()
     );
     let mut command = Command::new("sh");
     command.args(["-c", &script]).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -39,8 +42,7 @@ fn a_failed_log_ends_the_node_in_one_sentence() {
     let _output = read_until(&mut child, "is up");
     let mut client = connect(([127, 0, 0, 1], port).into());
     assert_eq!(client.run_exact("SET k v"), "+OK");
-    // A log that falls idle writes once more; let that pass, so that the next write is the
-    // client's.
+    // A WAL writes once more when it becomes idle. The write that fails must be the client's.
     std::thread::sleep(Duration::from_millis(300));
     let pid = child.id().to_string();
     let limited = Command::new("prlimit").args(["--pid", &pid, "--fsize=4096"]).status().unwrap();
@@ -49,10 +51,10 @@ fn a_failed_log_ends_the_node_in_one_sentence() {
     assert_eq!(client.run("SET k w").error_code(), Some("UNCERTAIN"));
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1));
-    let said = String::from_utf8(output.stderr).unwrap();
-    let own: Vec<&str> = said.lines().filter(|line| line.starts_with("flaredb: ")).collect();
+    let printed = String::from_utf8(output.stderr).unwrap();
+    let own: Vec<&str> = printed.lines().filter(|line| line.starts_with("flaredb: ")).collect();
     assert_eq!(own, ["flaredb: a core of node 1 has failed, so the node is stopping; see the log"]);
-    assert!(!said.contains('\u{1b}'), "colours in a file");
+    assert!(!printed.contains('\u{1b}'), "redirected output has colour codes");
 }
 
 #[test]
@@ -64,11 +66,13 @@ fn a_load_ends_with_a_table_and_an_interrupt_ends_it_at_once() {
         command
     };
     let output = dev(&["--load", "1500ms"]).output().unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.success(), "{said}{}", String::from_utf8_lossy(&output.stderr));
-    assert!(said.contains(&format!("connect: redis-cli -c -p {port}\n")), "{said}");
-    assert_eq!(said.matches(" wal writes/s").count(), 2, "{said}");
-    assert!(said.contains("p50 ms") && said.contains("\n  all ") && said.contains("errors "));
+    let printed = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{printed}{}", String::from_utf8_lossy(&output.stderr));
+    assert!(printed.contains(&format!("connect: redis-cli -c -p {port}\n")), "{printed}");
+    assert_eq!(printed.matches(" wal writes/s").count(), 2, "{printed}");
+    assert!(
+        printed.contains("p50 ms") && printed.contains("\n  all ") && printed.contains("errors ")
+    );
     // This load outlasts the wait for the exit.
     let directory = temp_dir();
     let mut process = Process::spawn(dev(&["--load", "1h"]), &directory.path().join("dev.log"));

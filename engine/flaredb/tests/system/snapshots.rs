@@ -35,7 +35,7 @@ fn a_node_that_was_away_too_long_gets_snapshots_and_leads_with_them() {
     set_all(&mut client, 0);
     let groups = cluster.layout.groups as u64;
     cluster.kill(3);
-    // Every group's log grows by several times what is kept.
+    // Each group's log grows to several times its retained size.
     let taken = |node| info_number(cluster.client(node), "snapshots_taken");
     let (before, mut round) = ([1, 2].map(taken), 0);
     let expected = wait_for("both nodes have taken two more snapshots per group", || {
@@ -44,7 +44,7 @@ fn a_node_that_was_away_too_long_gets_snapshots_and_leads_with_them() {
         let is_compacted = |node: usize| taken(node) >= before[node - 1] + 2 * groups;
         (round >= 3 && (1..=2).all(is_compacted)).then_some(values)
     });
-    // In the middle of receiving it dies again, and its next life begins anew.
+    // Node 3 is killed during the transfers, which then start over.
     cluster.start_node(3);
     std::thread::sleep(Duration::from_millis(300));
     cluster.kill(3);
@@ -55,15 +55,15 @@ fn a_node_that_was_away_too_long_gets_snapshots_and_leads_with_them() {
         cluster.key_count(3) == Some(KEYS) && cluster.key_count(1) == Some(KEYS)
     });
     let installed = info_number(client_of_3, "snapshots_installed");
-    println!("node 3 installed {installed} snapshots in its last life");
+    println!("node 3 installed {installed} snapshots since its last start");
 
-    // Without node 1 there is no majority without node 3, and some groups are led by it.
+    // With node 1 down, every quorum needs node 3, and it leads some groups.
     cluster.kill(1);
     for (number, value) in &expected {
         let found = client.retry(&["GET", &key(*number)]);
         assert_eq!(found, Reply::Text(value.clone()), "key {number}");
     }
-    // Everybody dies, and comes back from snapshots and what follows them.
+    // All nodes recover from their snapshots and logs.
     cluster.start_node(1);
     cluster.wait_until_ready();
     cluster.kill_all();

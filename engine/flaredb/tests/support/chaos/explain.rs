@@ -1,4 +1,4 @@
-//! The smallest readable piece of a history that no single copy of the key could have produced.
+//! Reduces a history that is not linearizable to a few operations that show the violation.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -9,55 +9,55 @@ use super::history::{Action, Completion, Operation};
 use super::worker::Histories;
 
 /// The search limit for the whole history of one key.
-const HISTORY_PLACES: usize = 2_000_000;
-/// How far a single search may go while a piece is being made smaller.
-const PLACES: usize = 20_000;
-const PATIENCE: Duration = Duration::from_secs(20);
-const SET_ASIDE: &str = "its answer does not matter here";
+const HISTORY_STATES_MAX: usize = 2_000_000;
+/// The search limit for each step of a reduction.
+const STATES_MAX: usize = 20_000;
+const REDUCTION_TIMEOUT: Duration = Duration::from_secs(20);
+const SET_ASIDE: &str = "its reply is irrelevant";
 
-/// Operations whose answers contradict each other whatever the key held before, and writes that may
-/// or may not have happened among them.
+/// Operations whose replies contradict each other for any initial value, and the concurrent writes
+/// that may have taken effect.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Piece {
-    pub(crate) answers: Vec<Operation>,
-    pub(crate) others: Vec<Operation>,
+pub(crate) struct Counterexample {
+    pub(crate) known: Vec<Operation>,
+    pub(crate) unknown: Vec<Operation>,
 }
 
-/// Reduces the history of a violation: every step only forgets something that is known.
-pub(crate) fn smallest(history: &[Operation]) -> Piece {
+/// Reduces a violation. Each step only discards information, so it cannot create a violation.
+pub(crate) fn smallest(history: &[Operation]) -> Counterexample {
     let prefix = first_bad_prefix(history);
     let (_, values) = check_from(&prefix, &[None], 1 << 20);
-    let until = Instant::now() + PATIENCE;
-    let is_bad = |piece: &[Operation], starts: &[Option<String>]| {
-        Instant::now() < until && check_from(piece, starts, PLACES).0 == Verdict::Violation
+    let until = Instant::now() + REDUCTION_TIMEOUT;
+    let is_bad = |reduced: &[Operation], starts: &[Option<String>]| {
+        Instant::now() < until && check_from(reduced, starts, STATES_MAX).0 == Verdict::Violation
     };
     let mut moments: Vec<u64> = prefix.iter().map(|o| o.started).collect();
     moments.sort_unstable();
     let windows = moments.iter().rev().map(|&from| since(&prefix, from));
-    let (mut piece, starts) = match windows.into_iter().find(|piece| is_bad(piece, &values)) {
-        Some(piece) => (piece, values),
+    let (mut reduced, starts) = match windows.into_iter().find(|reduced| is_bad(reduced, &values)) {
+        Some(reduced) => (reduced, values),
         None => (prefix, vec![None]),
     };
     let mut at = 0;
-    while at < piece.len() {
-        let candidate = forget(&piece, |n, _| n == at);
+    while at < reduced.len() {
+        let candidate = forget(&reduced, |n, _| n == at);
         at += 1;
         if is_bad(&candidate, &starts) {
-            at -= piece.len() - candidate.len();
-            piece = candidate;
+            at -= reduced.len() - candidate.len();
+            reduced = candidate;
         }
     }
-    let (answers, others) = piece.into_iter().partition(Operation::is_known);
-    Piece { answers, others }
+    let (known, unknown) = reduced.into_iter().partition(Operation::is_known);
+    Counterexample { known, unknown }
 }
 
-/// What came after a moment; what was under way then, or never answered, may belong to it or not.
+/// Returns the history from a point in time. Operations then in flight get an unknown outcome.
 fn since(history: &[Operation], from: u64) -> Vec<Operation> {
     let after: Vec<Operation> = history.iter().filter(|o| o.ended() >= from).cloned().collect();
     forget(&after, |_, operation| operation.started < from)
 }
 
-/// What had been answered when for the first time no order explained it.
+/// Returns the shortest prefix of the history that is not linearizable.
 fn first_bad_prefix(history: &[Operation]) -> Vec<Operation> {
     let mut ends: Vec<u64> = history.iter().filter(|o| o.is_known()).map(|o| o.ended()).collect();
     ends.sort_unstable();
@@ -72,7 +72,7 @@ fn first_bad_prefix(history: &[Operation]) -> Vec<Operation> {
     bad
 }
 
-/// Forgets answers; a GET without its answer says nothing at all.
+/// Discards the replies of the selected operations. A GET without a reply is dropped.
 fn forget(history: &[Operation], which: impl Fn(usize, &Operation) -> bool) -> Vec<Operation> {
     let mut kept = Vec::new();
     for (n, operation) in history.iter().enumerate() {
@@ -89,12 +89,12 @@ fn forget(history: &[Operation], which: impl Fn(usize, &Operation) -> bool) -> V
     kept
 }
 
-/// A violation of a key in words.
+/// Describes a violation on one key.
 pub(crate) fn explain(key: &str, history: &[Operation]) -> String {
     const SHOWN: usize = 30;
-    let Piece { answers, others } = smallest(history);
-    let mut text = format!("key {key}: no order explains these answers\n");
-    for (what, operations) in [("", answers), ("with writes that may have happened:", others)] {
+    let Counterexample { known, unknown } = smallest(history);
+    let mut text = format!("key {key}: no order explains these replies\n");
+    for (what, operations) in [("", known), ("with writes that may have happened:", unknown)] {
         writeln!(text, " {} {what}", operations.len()).unwrap();
         for operation in operations.iter().rev().take(SHOWN).rev() {
             writeln!(text, "  {operation}").unwrap();
@@ -110,7 +110,7 @@ pub(crate) fn assert_linearizable(histories: &Histories) {
     let mut violations = Vec::new();
     let mut undecided = Vec::new();
     for (key, history) in histories {
-        match check(history, None, HISTORY_PLACES) {
+        match check(history, None, HISTORY_STATES_MAX) {
             Verdict::Linearizable => {}
             Verdict::Violation => violations.push(key),
             Verdict::Undecided => undecided.push((key, history.len())),
@@ -118,7 +118,7 @@ pub(crate) fn assert_linearizable(histories: &Histories) {
     }
     let sizes = histories.values().map(Vec::len);
     println!(
-        "{} operations on {} keys, {} at most on one, judged in {:?}",
+        "{} operations on {} keys, {} at most on one, checked in {:?}",
         sizes.clone().sum::<usize>(),
         histories.len(),
         sizes.max().unwrap_or_default(),
@@ -128,5 +128,5 @@ pub(crate) fn assert_linearizable(histories: &Histories) {
         eprintln!("{}", explain(key, &histories[*key]));
     }
     assert!(violations.is_empty(), "violated: {violations:?}");
-    assert!(undecided.is_empty(), "too much to search: {undecided:?}");
+    assert!(undecided.is_empty(), "the search limit was reached: {undecided:?}");
 }

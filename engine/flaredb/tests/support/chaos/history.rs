@@ -1,4 +1,4 @@
-//! What clients did to keys, when, and what a single copy of the key would have said.
+//! The operations of clients, and the sequential model of a key that they are checked against.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ pub(crate) enum Condition {
     Present,
 }
 
-/// What is done to a key.
+/// A command on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Get,
@@ -28,7 +28,7 @@ impl Action {
         Self::Set { value: value.to_owned(), when: Condition::Always, get: false }
     }
 
-    /// The command.
+    /// Returns the words of the command.
     pub(crate) fn words<'a>(&'a self, key: &'a str) -> Vec<&'a str> {
         match self {
             Self::Get => vec!["GET", key],
@@ -50,7 +50,7 @@ impl Action {
         }
     }
 
-    /// What a single copy of the key would hold afterwards, and what it would reply.
+    /// Returns the model's next state and its reply.
     pub(crate) fn apply(&self, state: &Option<String>) -> (Option<String>, Reply) {
         let text = |value: &Option<String>| value.clone().map_or(Reply::Nil, Reply::Text);
         match self {
@@ -83,10 +83,10 @@ impl Action {
     }
 }
 
-/// How an operation ended, for all that its client knows.
+/// How an operation ended, as far as its client knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Completion {
-    /// It took effect before this time and was answered so.
+    /// It took effect before `ended`, with this reply.
     Known { ended: u64, reply: Reply },
     /// It takes effect at any time after its start, or never.
     Unknown(String),
@@ -107,7 +107,7 @@ impl Operation {
         Self { client, started, action, completion: Completion::Unknown(String::new()) }
     }
 
-    /// When it was answered; never, if its fate is unknown.
+    /// Returns the time of the reply, or `u64::MAX` if the outcome is unknown.
     pub(crate) fn ended(&self) -> u64 {
         match self.completion {
             Completion::Known { ended, .. } => ended,

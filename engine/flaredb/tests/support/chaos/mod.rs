@@ -1,4 +1,4 @@
-//! Concurrent clients, faults in the middle of their work, and a judge of what they were told.
+//! Concurrent clients, fault injection, and a linearizability check of the clients' history.
 
 pub(crate) mod explain;
 pub(crate) mod history;
@@ -29,7 +29,7 @@ impl Rng {
         self.next() % end
     }
 
-    /// Any of these.
+    /// Returns a random element.
     pub(crate) fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         &from[self.below(from.len() as u64) as usize]
     }

@@ -9,7 +9,7 @@ use test_support::process::resident_bytes;
 use super::Rng;
 use crate::support::cluster::Cluster;
 
-/// What is done to the nodes; a pause may be longer than an election takes.
+/// The kinds of fault. A pause may outlast an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
     Kill,
@@ -19,17 +19,17 @@ pub(crate) enum Fault {
     KillPaused,
     KillDuringPause,
     KillAll,
-    /// Nobody hears one node, and it hears nobody; clients reach it all the same.
+    /// One node is partitioned from its peers, but not from clients.
     Isolate,
-    /// One node hears nobody, but is heard.
+    /// One node loses all inbound peer traffic.
     Deafen,
-    /// One node is not heard, but hears.
+    /// One node loses all outbound peer traffic.
     Mute,
-    /// Two nodes hear each other only through the third.
+    /// The link between two nodes is cut. Both still reach the third.
     Bridge,
-    /// While one node is cut off another dies, so that nobody has a majority.
+    /// One node is isolated and another is killed, so there is no quorum.
     KillDuringIsolation,
-    /// No space is left for one node, two or all.
+    /// The disks of one, two or all nodes are full.
     Fill,
     FillTwo,
     FillAll,
@@ -60,14 +60,14 @@ const PARTITIONS: [Fault; 8] = [
     Fault::KillDuringIsolation,
 ];
 
-const SHORTAGES: [Fault; 4] = [Fault::Fill, Fault::FillTwo, Fault::FillAll, Fault::KillFull];
+const FULL_DISKS: [Fault; 4] = [Fault::Fill, Fault::FillTwo, Fault::FillAll, Fault::KillFull];
 
 const KILLS: [Fault; 4] = [Fault::Kill, Fault::Kill, Fault::KillTwo, Fault::KillAll];
 
 const PAUSES: [Fault; 5] =
     [Fault::Pause, Fault::Pause, Fault::PauseTwo, Fault::KillPaused, Fault::KillDuringPause];
 
-/// Whoever makes the faults.
+/// The fault injector.
 pub(crate) struct Nemesis {
     rng: Rng,
     began: Instant,
@@ -83,25 +83,25 @@ impl Nemesis {
         Self { rng: Rng::new(seed, 0), began, plan, done: BTreeMap::new(), resident: 0 }
     }
 
-    /// How often each fault was made.
+    /// Returns the count of each injected fault.
     pub(crate) fn summary(&self) -> String {
         format!("{:?}", self.done)
     }
 
-    /// The most memory that a node was seen to have, in bytes.
+    /// Returns the highest resident memory seen on any node, in bytes.
     pub(crate) fn resident(&self) -> u64 {
         self.resident
     }
 
-    /// Makes one fault and undoes it; afterwards every node runs, though it may not be ready.
+    /// Injects and undoes one fault. Afterwards every node runs, but may not be ready.
     pub(crate) fn strike(&mut self, cluster: &mut Cluster) {
         let mut kinds = vec![&CRASHES[..]];
         kinds.extend(cluster.hosts.is_some().then_some(&PARTITIONS[..]));
-        kinds.extend(cluster.disks.is_some().then_some(&SHORTAGES[..]));
+        kinds.extend(cluster.disks.is_some().then_some(&FULL_DISKS[..]));
         self.inject(cluster, &kinds);
         if self.rng.below(2) == 0 {
             cluster.wait_until_ready();
-            self.say("ready");
+            self.log("ready");
         }
         self.wait(0, 1500);
     }
@@ -122,7 +122,7 @@ impl Nemesis {
         *self.done.entry(fault).or_default() += 1;
         let first = self.victim(cluster);
         let second = (first + self.rng.below(2) as usize) % 3 + 1;
-        self.say(&format!("{fault:?}: node {first} (then {second})"));
+        self.log(&format!("{fault:?}: node {first} (then {second})"));
         match fault {
             Fault::Kill => self.kill(cluster, &[first]),
             Fault::KillTwo => self.kill(cluster, &[first, second]),
@@ -135,11 +135,11 @@ impl Nemesis {
             Fault::FillTwo => self.fill(cluster, &[first, second], &[]),
             Fault::FillAll => self.fill(cluster, &[1, 2, 3], &[]),
             Fault::KillFull => self.fill(cluster, &[first], &[first]),
-            _ => self.part(cluster, fault, first, second),
+            _ => self.partition(cluster, fault, first, second),
         }
         self.plan = self.plan.get(1..).unwrap_or_default();
-        self.say("undone");
-        self.weigh(cluster);
+        self.log("undone");
+        self.sample_memory(cluster);
     }
 
     fn kill(&mut self, cluster: &mut Cluster, nodes: &[usize]) {
@@ -152,7 +152,7 @@ impl Nemesis {
         }
     }
 
-    /// Stops nodes for a while, with others killed in the middle of it and started at the end.
+    /// Pauses `nodes`. The `killed` nodes are killed halfway, and restarted at the end.
     fn pause(&mut self, cluster: &mut Cluster, nodes: &[usize], killed: &[usize]) {
         for &node in nodes {
             cluster.process(node).pause();
@@ -171,8 +171,8 @@ impl Nemesis {
         }
     }
 
-    /// Cuts ways between nodes for a while.
-    fn part(&mut self, cluster: &mut Cluster, fault: Fault, first: usize, second: usize) {
+    /// Cuts links between nodes, and heals them later.
+    fn partition(&mut self, cluster: &mut Cluster, fault: Fault, first: usize, second: usize) {
         let third = 6 - first - second;
         let cuts = match fault {
             Fault::Deafen => vec![(second, first), (third, first)],
@@ -193,7 +193,7 @@ impl Nemesis {
         hosts.heal();
     }
 
-    /// Leaves nodes without space for a while, some killed in the middle of it.
+    /// Fills the disks of `nodes` for a while. The `killed` nodes are restarted halfway.
     fn fill(&mut self, cluster: &mut Cluster, nodes: &[usize], killed: &[usize]) {
         let disks = cluster.disks.as_ref().unwrap();
         nodes.iter().for_each(|&node| disks.of(node).fill());
@@ -204,14 +204,13 @@ impl Nemesis {
         nodes.iter().for_each(|&node| disks.of(node).empty());
     }
 
-    /// Notes how much memory the nodes have.
-    fn weigh(&mut self, cluster: &mut Cluster) {
+    fn sample_memory(&mut self, cluster: &mut Cluster) {
         for node in 1..=3 {
             self.resident = self.resident.max(resident_bytes(cluster.process(node).pid()));
         }
     }
 
-    /// The node that leads most, or any.
+    /// Returns the node that leads the most groups, or a random one.
     fn victim(&mut self, cluster: &Cluster) -> usize {
         let any = 1 + self.rng.below(3) as usize;
         if self.plan.is_empty() && self.rng.below(2) == 0 {
@@ -231,7 +230,7 @@ impl Nemesis {
         thread::sleep(Duration::from_millis(from + self.rng.below(to - from)));
     }
 
-    fn say(&self, what: &str) {
+    fn log(&self, what: &str) {
         println!("{:11.6} {what}", self.began.elapsed().as_secs_f64());
     }
 }

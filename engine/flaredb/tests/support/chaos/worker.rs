@@ -1,7 +1,7 @@
-//! Clients that work on keys that come and go, writing down everything.
+//! Clients that run random commands on a changing set of keys, and record their history.
 //!
-//! Most wait for each answer. Some send on without waiting, so that commands of many moments lie in
-//! front of a node that is paused: a leader of yesterday that wakes up must not answer from memory.
+//! Most wait for each reply. Others pipeline, so that commands queue up at a paused node: a deposed
+//! leader that resumes must not serve them from its stale state.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,17 +20,17 @@ use super::history::{Action, Completion, Condition, Operation};
 use crate::support::client::{ClusterClient, Outcome};
 use crate::support::cluster::Cluster;
 
-/// How many keys of each kind of life are in use at any time.
+/// The numbers of short-lived and long-lived keys in use at any time.
 const BRIEF: u64 = 6;
 const LONG: u64 = 24;
-/// Every third client sends without waiting.
+/// Every third client pipelines.
 const PIPELINING_EVERY: usize = 3;
 const PIPELINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// All operations on each key.
 pub(crate) type Histories = BTreeMap<String, Vec<Operation>>;
 
-/// What all clients of a run share.
+/// The state that all clients of a run share.
 pub(crate) struct Shared {
     pub(crate) seed: u64,
     pub(crate) began: Instant,
@@ -47,18 +47,18 @@ impl Shared {
     }
 }
 
-/// What a client did.
+/// A client's history, and the counts of its outcomes.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     pub(crate) histories: Histories,
     pub(crate) known: u64,
     pub(crate) unknown: u64,
-    /// By the first word of the refusal.
+    /// Counted by error code.
     pub(crate) refused: BTreeMap<String, u64>,
 }
 
 impl Log {
-    /// Writes an attempt down; a read without an answer and a refused write are no part of history.
+    /// Records an attempt. The history omits refused commands, and reads without a reply.
     pub(crate) fn record(&mut self, key: &str, attempt: Operation, outcome: Outcome, ended: u64) {
         let completion = match outcome {
             Outcome::Known(reply) => {
@@ -82,7 +82,7 @@ impl Log {
         self.histories.entry(key.to_owned()).or_default().push(operation);
     }
 
-    /// Takes in what another client did.
+    /// Adds another client's log.
     pub(crate) fn merge(&mut self, other: Self) {
         for (key, operations) in other.histories {
             self.histories.entry(key).or_default().extend(operations);
@@ -95,8 +95,8 @@ impl Log {
     }
 }
 
-/// A key in use now: half of the work goes to few keys that live shortly, half to many that
-/// outlive a long fault.
+/// Picks a current key and returns its kind too. Half of the commands go to a few short-lived keys,
+/// and half to many keys that outlive a long fault.
 pub(crate) fn key(rng: &mut Rng, now: u64) -> (u64, String) {
     let (place, life) = if rng.below(2) == 0 {
         (rng.below(BRIEF), 400)
@@ -111,7 +111,7 @@ pub(crate) fn key(rng: &mut Rng, now: u64) -> (u64, String) {
     )
 }
 
-/// Something to do to a key of this kind; what it writes is never written again.
+/// Picks an action for a key of this kind. Each written value is unique.
 pub(crate) fn action(rng: &mut Rng, kind: u64, unique: &str) -> Action {
     if rng.below(5) < 2 {
         return Action::Get;
@@ -128,7 +128,7 @@ pub(crate) fn action(rng: &mut Rng, kind: u64, unique: &str) -> Action {
     }
 }
 
-/// Does one thing after another.
+/// Sends one command at a time.
 fn run_sequential(client: usize, shared: &Shared) -> Log {
     let mut rng = Rng::new(shared.seed, 1 + client as u64);
     let mut cluster = ClusterClient::new(&shared.nodes);
@@ -137,9 +137,9 @@ fn run_sequential(client: usize, shared: &Shared) -> Log {
         let (kind, key) = key(&mut rng, shared.now());
         let action = action(&mut rng, kind, &format!("{client}.{number}"));
         let any = *rng.pick(&shared.nodes);
-        // Now and then a node that need not lead: it may believe that it does.
+        // Sometimes picks any node, which may wrongly believe that it leads.
         let node = if rng.below(24) == 0 { any } else { cluster.leader(&key).unwrap_or(any) };
-        // Some must go on elsewhere while a node is paused.
+        // Short timeouts let some clients move on while a node is paused.
         let timeout = if client % 2 == 0 { 250 } else { *rng.pick(&[500, 1000, 5000]) };
         let timeout = Duration::from_millis(timeout);
         let words = action.words(&key);
@@ -157,7 +157,7 @@ fn run_sequential(client: usize, shared: &Shared) -> Log {
     log
 }
 
-/// Sends a row of commands to one node and reads the answers to all of them afterwards.
+/// Sends a series of commands to one node, and only then reads their replies.
 fn run_pipelined(client: usize, shared: &Shared) -> Log {
     let mut rng = Rng::new(shared.seed, 1 + client as u64);
     let mut log = Log::default();

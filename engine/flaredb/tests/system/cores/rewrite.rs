@@ -109,8 +109,8 @@ fn assert_serves_alone(cluster: &mut Cluster, cores: usize) {
 fn assert_salvaged(data: &Path) {
     let directory = temp_dir();
     let file = directory.path().join("salvaged.rdb");
-    let said = run(&["salvage", file.to_str().unwrap(), data.to_str().unwrap()]);
-    assert!(said.contains(&format!("salvaged {KEYS} keys")), "{said}");
+    let printed = run(&["salvage", file.to_str().unwrap(), data.to_str().unwrap()]);
+    assert!(printed.contains(&format!("salvaged {KEYS} keys")), "{printed}");
 }
 
 fn assert_refused(cluster: &mut Cluster, cores: usize, cause: &str) {

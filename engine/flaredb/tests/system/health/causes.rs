@@ -29,8 +29,8 @@ fn dead_nodes_and_lost_quorums_are_named() {
 
 /// Fills the disk of the nodes from `first` on, and writes to a group that node 1 leads.
 fn fill_disks(name: &str, first: usize, warning: &str) {
-    let folder = test_support::temp_dir();
-    let Some(disk) = Disk::formatted(Format::Ext4, folder.path(), 160 << 20) else { return };
+    let dir = test_support::temp_dir();
+    let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 160 << 20) else { return };
     let mut cluster = Cluster::prepare(name);
     // One group stays with its leader.
     (cluster.layout.groups, cluster.layout.segment_bytes) = (1, Some(1 << 20));

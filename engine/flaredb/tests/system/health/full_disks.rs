@@ -10,8 +10,8 @@ const REPLY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// Fills the disk of the nodes from `first` on.
 fn fill_and_back_up(name: &str, first: usize, is_standalone: bool) {
-    let folder = test_support::temp_dir();
-    let Some(disk) = Disk::formatted(Format::Ext4, folder.path(), 160 << 20) else { return };
+    let dir = test_support::temp_dir();
+    let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 160 << 20) else { return };
     let mut cluster = Cluster::prepare(name).with_standalone();
     (cluster.layout.groups, cluster.layout.segment_bytes) = (1, Some(1 << 20));
     let nodes = Monitored::start(cluster.with_shared_disk(&disk, first), &[]);
@@ -45,7 +45,7 @@ fn fill_and_back_up(name: &str, first: usize, is_standalone: bool) {
 
     let target = Cluster::prepare(&format!("{name}-restored")).with_groups(1).started();
     let mut restored = ClusterClient::new(&target.layout.clients);
-    let (file, at) = (folder.path().join("backup.rdb"), nodes.cluster.client(1).to_string());
+    let (file, at) = (dir.path().join("backup.rdb"), nodes.cluster.client(1).to_string());
     let file = file.to_str().unwrap();
     for mode in [&[][..], &["--per-group"]] {
         flaredb(&[&["backup", file, "--at", &at, "--timeout", "20s"], mode].concat()).unwrap();

@@ -59,12 +59,12 @@ impl Lists {
         let count = if client.rng.below(4) == 0 { 2 + client.rng.below(4) } else { 1 };
         let plans: Vec<_> = (0..count).map(|_| self.plan(client)).collect();
         let requests: Vec<_> = plans.iter().map(|plan| plan.request.clone()).collect();
-        let (started, mut answers) = (self.now(), Vec::new());
-        client.pipeline(&requests, |outcome| answers.push((outcome, self.now())));
+        let (started, mut outcomes) = (self.now(), Vec::new());
+        client.pipeline(&requests, |outcome| outcomes.push((outcome, self.now())));
 
         let pipeline = self.next_pipeline.fetch_add(1, Ordering::Relaxed);
         let port = if client.is_standalone() { "standalone" } else { "cluster" };
-        for (plan, (outcome, ended)) in plans.iter().zip(answers) {
+        for (plan, (outcome, ended)) in plans.iter().zip(outcomes) {
             let label = format!("{} on a {port} port", plan.request.name());
             if matches!(outcome, Outcome::Known(_)) {
                 client.counts.add(&format!("lists: {label}"));
@@ -105,9 +105,9 @@ impl Lists {
         if uncertain {
             client.counts.add("lists: FLARE.ONCE retried after an unknown outcome");
         }
-        session.answered.push_back((request, reply));
-        if session.answered.len() as u64 > REPLIES_KEPT {
-            session.answered.pop_front();
+        session.completed.push_back((request, reply));
+        if session.completed.len() as u64 > REPLIES_KEPT {
+            session.completed.pop_front();
         }
         session.repeat_one(client);
     }
@@ -166,18 +166,18 @@ pub(crate) struct Session {
     id: i64,
     next_sequence: u64,
     /// The latest writes with their replies.
-    answered: VecDeque<(Request, Reply)>,
+    completed: VecDeque<(Request, Reply)>,
 }
 
 impl Session {
     pub(crate) fn open(client: &mut Client) -> Self {
         let id = client.retry(&Request::command(["FLARE.SESSION", "OPEN"])).integer();
-        Self { id, next_sequence: 0, answered: VecDeque::new() }
+        Self { id, next_sequence: 0, completed: VecDeque::new() }
     }
 
-    /// Sends an answered write again. It must get the same reply.
+    /// Sends a completed write again. It must get the same reply.
     fn repeat_one(&mut self, client: &mut Client) {
-        let (request, reply) = client.rng.pick(self.answered.make_contiguous());
+        let (request, reply) = client.rng.pick(self.completed.make_contiguous());
         if let Some(repeated) = client.reply(request) {
             assert_eq!(repeated, *reply, "the repetition of {request:?}");
             client.counts.add("lists: FLARE.ONCE repeated after its reply");

@@ -19,8 +19,8 @@ fn documented(user: &str) -> String {
 
 #[test]
 fn the_tools_work_with_their_documented_users_and_no_others() {
-    let (mut cluster, folder) = (Cluster::start_standalone("users-tools"), temp_dir());
-    let (at, file) = (cluster.client(1), folder.path().join("backup.rdb"));
+    let (mut cluster, dir) = (Cluster::start_standalone("users-tools"), temp_dir());
+    let (at, file) = (cluster.client(1), dir.path().join("backup.rdb"));
     let run = |user: &str, line: &str| {
         let mut command = Command::new(PROGRAM);
         command.env("FLAREDB_USER", user).env("FLAREDB_PASSWORD", format!("{user}-secret"));
@@ -58,7 +58,7 @@ fn the_tools_work_with_their_documented_users_and_no_others() {
     assert!(guest.is_closed_soon());
 
     // The users are in a backup and in a salvaged file, and Redis ignores them.
-    let salvaged = folder.path().join("salvaged.rdb").display().to_string();
+    let salvaged = dir.path().join("salvaged.rdb").display().to_string();
     cluster.kill(2);
     flaredb(&["salvage", &salvaged, &cluster.data(2).display().to_string()]).unwrap();
     for file in [file.display().to_string(), salvaged] {
