@@ -122,12 +122,12 @@ impl StateMachine for Bank {
         true
     }
 
-    fn snapshot_piece(&mut self, _bytes: usize, chunk: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, _bytes: usize, chunk: &mut Vec<u8>) -> bool {
         chunk.append(&mut self.snapshot);
         false
     }
 
-    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         let mut rest = self.transactions.restore(self.account.mailbox.restore(chunk)?)?;
         self.account.balance = rest.try_get_u64_le().or(Err(RestoreError("missing balance")))?;
         Ok(())

@@ -69,12 +69,12 @@ impl StateMachine for Account {
         true
     }
 
-    fn snapshot_piece(&mut self, _bytes: usize, chunk: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, _bytes: usize, chunk: &mut Vec<u8>) -> bool {
         chunk.append(&mut self.snapshot);
         false
     }
 
-    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         self.balance =
             number(self.mailbox.restore(chunk)?).ok_or(RestoreError("malformed balance"))?;
         Ok(())

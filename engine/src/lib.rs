@@ -36,7 +36,7 @@
 //! | `api` | Configuration, requests, errors and traits |
 //! | `telemetry` | Metrics and events |
 //!
-//! Start with `Shard::turn` in `shard/mod.rs`. Then read the loop around it, `Host::turn` in
+//! Start with `Shard::turn` in `shard/turn.rs`. Then read the loop around it, `Host::turn` in
 //! `host/mod.rs`, and startup in `node/builder.rs`. A *turn* is one iteration of that loop.
 
 mod api;
@@ -125,7 +125,7 @@ pub use telemetry::counter::Counter;
 pub use telemetry::events::{Event, EventStream, Events, NodeEvent};
 pub use telemetry::histogram::{Durations, Histogram};
 pub use telemetry::metrics::{MetricInfo, PeerMetrics, PeerMetricsTable, ShardMetrics, Stages};
-pub use wal::OnDamage;
+pub use wal::OnCorruption;
 pub use wal::scrub::ScrubConfig;
 
 /// Runs the examples of the guide as doctests.
@@ -142,9 +142,13 @@ struct OnDisk;
 struct Readme;
 
 // Names of earlier releases.
-#[doc(no_inline)]
+#[doc(hidden)]
+#[cfg_attr(doc, deprecated)]
 pub use self::{
     AdminError as AdminRefusal, OfflineError as RemainsError, OfflineNode as Remains,
     OfflineReplica as ReplicaRemains, PeerMetrics as LaneMetrics, PeerMetricsTable as LaneTable,
     ProtocolContext as Door,
 };
+#[doc(hidden)]
+#[cfg_attr(doc, deprecated)]
+pub use wal::OnDamage;

@@ -55,7 +55,7 @@ pub enum Path {
     Relayed,
 }
 
-/// What the dialer must do next. Each step cancels the previous one.
+/// The dialer's next action. Each step cancels the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Send a relay request to the node that [`crate::health::Monitor::relay_for`] returns.

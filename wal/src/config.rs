@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use raft_core::{GroupId, HardState, Index, LogId};
 
 use crate::error::OpenError;
-use crate::isolate::{LostEntry, OnDamage};
+use crate::isolate::{LostEntry, OnCorruption};
 use crate::op::SyncMethod;
 use crate::record::BLOCK_BYTES;
 use crate::recover::TornTail;
@@ -24,8 +24,9 @@ pub struct WalConfig {
     pub store: u128,
     /// Size of new segments in bytes, a multiple of 4096 from 64 KiB to 128 MiB. Default: 64 MiB.
     pub segment_bytes: u64,
-    /// How to handle corruption found on open. Default: [`OnDamage::Fail`].
-    pub on_damage: OnDamage,
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    pub on_damage: OnCorruption,
     /// Soft limit on total segment bytes. Above it, the segments with the least live data are
     /// compacted at the rate the WAL is written; appends are not rejected. Default: no limit.
     pub space_bytes_max: u64,
@@ -44,6 +45,11 @@ pub struct WalConfig {
 }
 
 impl WalConfig {
+    crate::renamed_fields! {
+        /// How to handle corruption found on open. Default: [`OnCorruption::Fail`].
+        on_damage as on_corruption, with_on_corruption: OnCorruption;
+    }
+
     /// Returns the default settings for `dir`.
     #[must_use]
     pub fn new(dir: impl Into<PathBuf>) -> Self {
@@ -52,7 +58,7 @@ impl WalConfig {
             core: 0,
             store: 0,
             segment_bytes: 64 << 20,
-            on_damage: OnDamage::Fail,
+            on_damage: OnCorruption::Fail,
             space_bytes_max: u64::MAX,
             // Many disks accept at most 254 pages per request, and split a larger write in two.
             batch_bytes_max: 960 << 10,
@@ -110,7 +116,7 @@ pub struct Recovered {
     pub segments: u64,
     /// The incomplete write discarded after a crash, if any. It was never acknowledged.
     pub torn_tail: Option<TornTail>,
-    /// Acknowledged entries found corrupt under [`OnDamage::Isolate`]. Their groups must not be
+    /// Acknowledged entries found corrupt under [`OnCorruption::Isolate`]. Their groups must not be
     /// used.
     pub lost: Vec<LostEntry>,
 }

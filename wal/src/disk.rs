@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use crate::arena::Blocks;
 use crate::error::OpenError;
 use crate::file_system::{open_direct, open_uncached};
-use crate::isolate::{LostEntry, OnDamage, recover_isolating};
+use crate::isolate::{LostEntry, OnCorruption, recover_isolating};
 use crate::newest;
 use crate::op::{SegmentId, SyncMethod};
 use crate::record::{BLOCK_BYTES, whole_blocks};
@@ -174,11 +174,11 @@ impl SegmentDir {
         &mut self,
         store: u128,
         core: u32,
-        on_damage: OnDamage,
+        on_damage: OnCorruption,
     ) -> Result<(Survey, Vec<LostEntry>), OpenError> {
         let found = match on_damage {
-            OnDamage::Fail => recover(self, store, core).map(|survey| (survey, Vec::new())),
-            OnDamage::Isolate => recover_isolating(self, store, core),
+            OnCorruption::Fail => recover(self, store, core).map(|survey| (survey, Vec::new())),
+            OnCorruption::Isolate => recover_isolating(self, store, core),
         };
         let (found, lost) = match found {
             Ok((survey, lost)) => (Ok(survey), lost),
@@ -284,7 +284,7 @@ impl Medium for SegmentDir {
         Ok(())
     }
 
-    fn expect(&mut self, segments: &[(SegmentId, u64)]) {
+    fn read_ahead(&mut self, segments: &[(SegmentId, u64)]) {
         self.queued = segments.iter().copied().collect();
         if self.ahead.as_mut().is_none_or(|ahead| ahead.forget().is_err()) {
             // Without io_uring, there is no read-ahead.

@@ -22,6 +22,11 @@ pub(crate) use group::Restored;
 pub use usage::Live;
 use usage::Usage;
 
+// Names of earlier releases.
+#[doc(hidden)]
+#[cfg_attr(doc, deprecated)]
+pub use IndexError as Misfit;
+
 /// The indexes of more groups are unlikely to stay in the CPU cache.
 const CACHED_GROUPS: usize = 256;
 /// The number of groups that are loaded into the CPU cache together.
@@ -73,7 +78,7 @@ impl Place {
 /// Why a record cannot be applied to the index. Its group's state is then undefined, and the WAL
 /// fails to open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Misfit {
+pub enum IndexError {
     /// Entries between `expected` and `found` are missing.
     Hole {
         /// Offset of the record in the batch, in bytes.
@@ -101,13 +106,16 @@ pub enum Misfit {
     },
 }
 
-/// Hashes a group ID with one multiplication. IDs are trusted, so hash flooding is not a concern.
+/// Hashes an ID with one multiplication. IDs are trusted, so hash flooding is not a concern.
 #[derive(Debug, Default)]
-pub(crate) struct IdHasher(u64);
+#[doc(hidden)]
+pub struct IdHasher(u64);
 
-pub(crate) type IdHash = BuildHasherDefault<IdHasher>;
+#[doc(hidden)]
+pub type IdHash = BuildHasherDefault<IdHasher>;
 
 impl Hasher for IdHasher {
+    #[inline]
     fn finish(&self) -> u64 {
         self.0
     }
@@ -118,6 +126,7 @@ impl Hasher for IdHasher {
         }
     }
 
+    #[inline]
     fn write_u64(&mut self, id: u64) {
         let product = u128::from(id ^ 0x9E37_79B9_7F4A_7C15) * 0xA076_1D64_78BD_642F;
         self.0 = (product >> 64) as u64 ^ product as u64;
@@ -261,8 +270,8 @@ impl LogIndex {
     /// newly written batch and to one verified by recovery.
     ///
     /// # Errors
-    /// [`Misfit`] if a record does not continue its group's log, or has an unknown kind.
-    pub fn apply(&mut self, slot: u16, offset: u64, batch: &[u8]) -> Result<(), Misfit> {
+    /// [`IndexError`] if a record does not continue its group's log, or has an unknown kind.
+    pub fn apply(&mut self, slot: u16, offset: u64, batch: &[u8]) -> Result<(), IndexError> {
         let seq = BatchHeader::read(batch).map_or(0, |header| header.batch_seq);
         if self.groups.len() > CACHED_GROUPS {
             self.load_logs(batch);
@@ -315,9 +324,9 @@ impl LogIndex {
         head: &RecordHeader,
         data: &[u8],
         place: Place,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), IndexError> {
         let group = GroupId(head.group);
-        let unknown = Misfit::Unknown { offset, kind: head.kind };
+        let unknown = IndexError::Unknown { offset, kind: head.kind };
         let kind = RecordKind::from_u8(head.kind).ok_or(unknown)?;
         match kind {
             RecordKind::Delete => {
@@ -336,7 +345,7 @@ impl LogIndex {
             }
             RecordKind::Entry | RecordKind::GroupState | RecordKind::Purge => {}
         }
-        let hole = |expected, found| Misfit::Hole { offset, group, expected, found };
+        let hole = |expected, found| IndexError::Hole { offset, group, expected, found };
         let (log, usage) = (self.groups.entry(group).or_default(), &mut self.usage);
         let id = head.id();
         match kind {
@@ -409,10 +418,10 @@ fn push_entry(
     head: &RecordHeader,
     place: Place,
     usage: &mut Usage,
-) -> Result<(), Misfit> {
+) -> Result<(), IndexError> {
     let (group, id) = (GroupId(head.group), head.id());
-    let kind = head.entry_kind().ok_or(Misfit::Unknown { offset, kind: head.kind })?;
-    let hole = |expected| Misfit::Hole { offset, group, expected, found: id.index };
+    let kind = head.entry_kind().ok_or(IndexError::Unknown { offset, kind: head.kind })?;
+    let hole = |expected| IndexError::Hole { offset, group, expected, found: id.index };
     log.push(id, kind, place, usage).map_err(hole)
 }
 

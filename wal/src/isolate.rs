@@ -16,6 +16,11 @@ use crate::record::{BLOCK_BYTES, RECORD_HEADER_BYTES, RecordHeader, whole_blocks
 use crate::recover::{Medium, Survey, recover};
 use crate::segment::SEGMENT_BYTES_MAX;
 
+// Names of earlier releases.
+#[doc(hidden)]
+#[cfg_attr(doc, deprecated)]
+pub use OnCorruption as OnDamage;
+
 #[cfg(test)]
 mod tests;
 
@@ -24,7 +29,7 @@ pub const LOST_MAX: usize = 64;
 
 /// How to handle corruption of acknowledged data on open.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum OnDamage {
+pub enum OnCorruption {
     /// Fail to open the WAL.
     #[default]
     Fail,
@@ -163,8 +168,8 @@ impl Medium for PatchedMedium<'_> {
         Ok(())
     }
 
-    fn expect(&mut self, segments: &[(SegmentId, u64)]) {
-        self.medium.expect(segments);
+    fn read_ahead(&mut self, segments: &[(SegmentId, u64)]) {
+        self.medium.read_ahead(segments);
     }
 }
 

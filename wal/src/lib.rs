@@ -70,6 +70,8 @@
 //! - **A missing segment is detected.** No batch is acknowledged before its segment is recorded in
 //!   the file `NEWEST`.
 
+#[doc(hidden)]
+pub mod alias;
 mod arena;
 pub mod batch;
 pub mod blocking;
@@ -108,7 +110,7 @@ pub use config::{Recovered, RecoveredGroup, WalConfig};
 pub use disk::free_bytes;
 pub use error::{AppendError, Damage, OpenError, ProbeError, REJOIN, WalError};
 pub use hazards::{Hazard, hazards};
-pub use isolate::{LostEntry, OnDamage};
+pub use isolate::{LostEntry, OnCorruption};
 pub use log::{Durations, NOTES, WalSpace, WalStats};
 pub use newest::require_existing;
 pub use op::{Mark, SegmentId, SyncMethod};
@@ -117,3 +119,8 @@ pub use reader::LogReader;
 pub use recover::TornTail;
 pub use storage::{SnapshotTable, WalStorage};
 pub use uring::Wal;
+
+// Names of earlier releases.
+#[doc(hidden)]
+#[cfg_attr(doc, deprecated)]
+pub use isolate::OnCorruption as OnDamage;

@@ -6,6 +6,7 @@
 //! is a torn write, unless later data proves that it was durable: the header of a following
 //! segment, or a later batch whose `durable_seq` covers it.
 
+use crate::alias::forward;
 use crate::error::OpenError;
 use crate::index::LogIndex;
 use crate::op::SegmentId;
@@ -41,12 +42,20 @@ pub trait Medium {
 
     /// Hints that these segments are read next, each from its start up to the given length, in
     /// chunks of [`READ_BYTES`]. The medium may read ahead.
-    fn expect(&mut self, _segments: &[(SegmentId, u64)]) {}
+    fn read_ahead(&mut self, segments: &[(SegmentId, u64)]) {
+        self.expect(segments);
+    }
 
     /// Returns the segment last passed to [`crate::log::Log::newest_recorded`], or zero if that is
     /// unknown. Recovery fails if the WAL ends in an earlier segment.
     fn newest_segment(&mut self) -> SegmentId {
         SegmentId(0)
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    fn expect(&mut self, segments: &[(SegmentId, u64)]) {
+        forward(self, || self.read_ahead(segments));
     }
 }
 
@@ -123,11 +132,11 @@ pub fn recover(medium: &mut dyn Medium, store: u128, core: u32) -> Result<Survey
     }
     scan.restart();
     scan.keep();
-    scan.expect(log.iter().map(|(header, end)| (header, end.as_ref())));
+    scan.read_ahead(log.iter().map(|(header, end)| (header, end.as_ref())));
     for (slot, (header, end)) in log.iter().enumerate() {
         scan.segment(header, *end, &mut |batch| replay.batch(slot as u16, &batch))?;
     }
-    replay.restore_groups().map_err(|misfit| open_error_at_tail(misfit, scan.tail))?;
+    replay.restore_groups().map_err(|index_error| open_error_at_tail(index_error, scan.tail))?;
     finish(scan, &heads, anchor, replay, &log)
 }
 
@@ -138,7 +147,7 @@ fn newest_anchor(scan: &mut Scan<'_>, heads: &Heads) -> Result<Option<Anchor>, O
         return Ok(None);
     };
     let mut anchor = newest.anchor();
-    scan.expect([(&newest, None)].into_iter());
+    scan.read_ahead([(&newest, None)].into_iter());
     scan.segment(&newest, None, &mut |batch| {
         anchor = last_end(batch.bytes).or(anchor);
         Ok(())
@@ -172,7 +181,7 @@ fn collect(
     let mut chunks = CheckpointChunks::new(anchor);
     let ends: Vec<_> = ends(chain).collect();
     // A checkpoint usually ends in the segment in which it starts.
-    scan.expect(ends.iter().take(1).map(|(header, end)| (header, end.as_ref())));
+    scan.read_ahead(ends.iter().take(1).map(|(header, end)| (header, end.as_ref())));
     for (header, end) in ends {
         scan.segment(&header, end, &mut |batch| chunks.collect(batch.bytes))?;
         if chunks.is_complete() {

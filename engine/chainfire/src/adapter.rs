@@ -4,8 +4,8 @@ use engine::{ApplyBatch, RestoreError};
 
 use crate::node::StateMachine;
 
-/// What the engine needs in addition to a [`StateMachine`]: its requests and replies are bytes,
-/// because they may cross cores and nodes.
+/// The additional methods that a [`StateMachine`] needs under the engine, whose requests and
+/// replies are bytes because they may cross cores and nodes.
 pub trait EngineMachine: StateMachine {
     /// Appends the encoding of a command's reply to `out`. [`engine::Client::write`] returns it.
     fn encode_reply(reply: Self::Reply, out: &mut Vec<u8>);
@@ -30,12 +30,12 @@ pub trait EngineMachine: StateMachine {
 ///
 /// Commands and snapshot chunks pass through unchanged. These methods behave differently:
 ///
-/// - [`StateMachine::replaces`] is never called. Keep node-local state outside the instance, and
-///   give the constructor a handle to it.
+/// - [`StateMachine::inherit_from`] is never called. Keep node-local state outside the instance,
+///   and give the constructor a handle to it.
 /// - [`StateMachine::address`] and [`StateMachine::host_names`] are never called. The engine has
 ///   its own node table.
 /// - [`StateMachine::end_snapshot`] is called for an incomplete snapshot when the next one begins.
-/// - An empty instance gets its initial [`StateMachine::settled`] just before its first use.
+/// - An empty instance gets its initial [`StateMachine::on_batch_applied`] before its first use.
 ///
 /// # Example
 /// ```
@@ -78,9 +78,9 @@ pub trait EngineMachine: StateMachine {
 #[derive(Debug)]
 pub struct EngineAdapter<M> {
     machine: M,
-    /// Whether `settled` has been called. The constructor cannot call it, because snapshot chunks
-    /// may follow, and they must precede every other call.
-    has_settled: bool,
+    /// Whether `on_batch_applied` has been called. The constructor cannot call it, because snapshot
+    /// chunks may follow, and they must precede every other call.
+    has_started: bool,
     snapshot_in_progress: bool,
 }
 
@@ -88,7 +88,7 @@ impl<M: EngineMachine> EngineAdapter<M> {
     /// Wraps an empty state machine.
     #[must_use]
     pub const fn new(machine: M) -> Self {
-        Self { machine, has_settled: false, snapshot_in_progress: false }
+        Self { machine, has_started: false, snapshot_in_progress: false }
     }
 
     /// Returns the state machine, for example after [`engine::OfflineNode::replay`].
@@ -97,10 +97,10 @@ impl<M: EngineMachine> EngineAdapter<M> {
         self.machine
     }
 
-    /// Returns the state machine, after its initial call to `settled`.
+    /// Returns the state machine, after its initial call to `on_batch_applied`.
     fn started(&mut self) -> &mut M {
-        if !std::mem::replace(&mut self.has_settled, true) {
-            self.machine.settled();
+        if !std::mem::replace(&mut self.has_started, true) {
+            self.machine.on_batch_applied();
         }
         &mut self.machine
     }
@@ -112,7 +112,7 @@ impl<M: EngineMachine> engine::StateMachine for EngineAdapter<M> {
         while let Some((id, command, reply)) = batch.next_entry() {
             M::encode_reply(machine.apply(id, command), reply);
         }
-        machine.settled();
+        machine.on_batch_applied();
     }
 
     fn command_version(&self, command: &[u8]) -> u8 {
@@ -135,17 +135,17 @@ impl<M: EngineMachine> engine::StateMachine for EngineAdapter<M> {
         self.snapshot_in_progress
     }
 
-    fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
-        self.snapshot_in_progress = self.machine.snapshot_piece(bytes, piece);
+    fn snapshot_chunk(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
+        self.snapshot_in_progress = self.machine.snapshot_chunk(bytes, chunk);
         self.snapshot_in_progress
     }
 
-    fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        self.machine.restore_piece(piece).map_err(|error| RestoreError(error.0))
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        self.machine.restore_chunk(chunk).map_err(|error| RestoreError(error.0))
     }
 
     fn installed(&mut self) {
-        self.has_settled = true;
-        self.machine.settled();
+        self.has_started = true;
+        self.machine.on_batch_applied();
     }
 }

@@ -103,10 +103,10 @@ pub use adapter::{EngineAdapter, EngineMachine};
 pub use config::{ClientTlsEntry, Config, ConfigError, NodeEntry, TlsEntry};
 pub use net::{Tls, TlsError};
 pub use node::{
-    BootstrapError, BootstrapError as FoundError, ChangeError, ChangeRefusal, Condition,
-    NodeConfig, NodeHealth, NodeOptions, NodeStatus, OnLogDamage, RaftNode, ReadError,
-    RestoreError, SalvageError, Salvaged, SnapshotFile, StartError, StateMachine, TransferError,
-    WriteError, bootstrap_from_snapshot, found, salvage,
+    BootstrapError, ChangeError, ChangeRefusal, Condition, NodeConfig, NodeHealth, NodeOptions,
+    NodeStatus, OnWalCorruption, RaftNode, ReadError, RestoreError, SalvageError, Salvaged,
+    SnapshotFile, StartError, StateMachine, TransferError, WriteError, bootstrap_from_snapshot,
+    salvage,
 };
 #[cfg(feature = "server")]
 pub use options::ServerOptions;
@@ -114,3 +114,8 @@ pub use raft_core::{Bytes, ConfState, GroupId, Index, LogId, NodeId, Role, Term}
 #[cfg(feature = "server")]
 pub use server::Server;
 pub use wal::scrub::ScrubConfig;
+
+// Names of earlier releases.
+#[doc(hidden)]
+#[cfg_attr(doc, deprecated)]
+pub use node::{BootstrapError as FoundError, OnWalCorruption as OnLogDamage, found};

@@ -144,7 +144,7 @@ impl StateMachine for Machine {
         reply
     }
 
-    fn settled(&mut self) {
+    fn on_batch_applied(&mut self) {
         self.watches.notify(&self.store);
         let revision = self.store.auth().is_enabled().then(|| self.store.auth().revision());
         if std::mem::replace(&mut self.auth_revision, revision) != revision {
@@ -172,19 +172,19 @@ impl StateMachine for Machine {
         true
     }
 
-    fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
-        self.store.snapshot_piece(bytes, piece)
+    fn snapshot_chunk(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
+        self.store.snapshot_chunk(bytes, chunk)
     }
 
     fn end_snapshot(&mut self) {
         self.store.end_snapshot();
     }
 
-    fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        self.store.restore_piece(piece)
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        self.store.restore_chunk(chunk)
     }
 
-    fn replaces(&mut self, before: Self) {
+    fn inherit_from(&mut self, before: Self) {
         // Lease timers are not carried over; they restart and are compared with the peers' again.
         self.watches = before.watches;
     }

@@ -15,7 +15,7 @@ use toml::de::{DeTable, Deserializer, Error};
 use wal::scrub::ScrubConfig;
 
 use crate::config::{Config, ConfigError};
-use crate::node::{NodeOptions, OnLogDamage};
+use crate::node::{NodeOptions, OnWalCorruption};
 
 /// The keys of [`Config`].
 const CONFIG_KEYS: [&str; 10] = [
@@ -31,9 +31,10 @@ const CONFIG_KEYS: [&str; 10] = [
     "client_tls",
 ];
 /// The keys of [`ServerOptions`].
-const KEYS: [&str; 9] = [
+const KEYS: [&str; 10] = [
     "listen_peer",
     "listen_client",
+    "on_wal_corruption",
     "on_log_damage",
     "auto_compaction_seconds",
     "auto_compaction_revisions",
@@ -48,8 +49,10 @@ const KEYS: [&str; 9] = [
 #[serde(default)]
 #[non_exhaustive]
 pub struct ServerOptions {
-    /// The response to corruption found at startup. Default: [`OnLogDamage::Fail`].
-    pub on_log_damage: OnLogDamage,
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    #[serde(rename = "on_wal_corruption", alias = "on_log_damage")]
+    pub on_log_damage: OnWalCorruption,
     /// Compacts history that is older than this many seconds. Default: off.
     #[serde(deserialize_with = "optional_number")]
     pub auto_compaction_seconds: Option<NonZeroU64>,
@@ -81,6 +84,11 @@ pub struct ServerOptions {
 }
 
 impl ServerOptions {
+    wal::renamed_fields! {
+        /// The response to corruption found at startup. Default: [`OnWalCorruption::Fail`].
+        on_log_damage as on_wal_corruption, with_on_wal_corruption: OnWalCorruption;
+    }
+
     /// Reads the options from a configuration file, which [`Config::read`] also accepts.
     ///
     /// # Errors
@@ -150,12 +158,26 @@ mod tests {
     #[test]
     fn example_repairs_and_invalid_options_are_located() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("node.example.toml");
-        assert_eq!(ServerOptions::read(&path).unwrap().on_log_damage, OnLogDamage::Repair);
+        assert_eq!(ServerOptions::read(&path).unwrap().on_log_damage, OnWalCorruption::Repair);
         for line in ["on_log_damage = 'drop'", "auto_compaction_seconds = 0", "unknown = 1"] {
             let text = format!("cluster = 'a'\n{line}\ndata = 'b'\nnodes = []");
             let error = parse_config(&text).unwrap_err().to_string();
             assert!(error.contains("line 2"), "{error}");
         }
+    }
+
+    #[test]
+    fn on_wal_corruption_has_an_alias_and_may_be_set_once() {
+        let parse =
+            |keys: &str| parse_config(&format!("cluster = 'a'\ndata = 'b'\nnodes = []\n{keys}"));
+        let lines = ["on_wal_corruption = 'repair'", "on_log_damage = 'repair'"];
+        for line in lines {
+            parse(line).unwrap();
+            let options: ServerOptions = toml::from_str(line).unwrap();
+            assert_eq!(options.node().on_wal_corruption(), OnWalCorruption::Repair);
+        }
+        let error = parse(&lines.join("\n")).unwrap_err();
+        assert_eq!(error.message(), "duplicate field `on_wal_corruption`");
     }
 
     #[test]

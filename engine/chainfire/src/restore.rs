@@ -104,7 +104,7 @@ fn load(snapshot: impl Read) -> Result<Store, BootstrapError> {
     let mut reader = FileReader::new(BufReader::with_capacity(1 << 20, snapshot))?;
     let (mut store, mut chunk) = (Store::default(), Vec::new());
     while reader.next(&mut chunk)? {
-        store.restore_piece(&chunk)?;
+        store.restore_chunk(&chunk)?;
     }
     Ok(store)
 }

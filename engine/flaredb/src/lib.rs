@@ -31,8 +31,11 @@
 //! | `kv` | the replicated state machine |
 //! | `register` | the autopilot's replicated register and its heartbeats |
 //! | `rdb` | the RDB file format |
+//! | `database` | the key prefixes of numbered databases |
 //! | `slots` | hash slots and their assignment to groups |
+//! | `spec` | command descriptions, as `COMMAND` reports them |
 //! | `resp` | the RESP2 and RESP3 codec |
+//! | `sync` | locks that ignore poisoning |
 //! | `plant` | planted bugs for the simulator |
 
 #![forbid(unsafe_code)]

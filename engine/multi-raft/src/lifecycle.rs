@@ -50,7 +50,8 @@ impl<S: Storage> MultiRaft<S> {
         })
     }
 
-    /// Alias of [`Self::set_predecessor`].
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub fn succeed(&mut self, group: GroupId, known: Option<LogId>) -> Result<(), UnknownGroup> {
         self.set_predecessor(group, known)
     }
@@ -61,7 +62,8 @@ impl<S: Storage> MultiRaft<S> {
         self.tombstones.add(tombstone);
     }
 
-    /// Alias of [`Self::add_tombstone`].
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub fn bury(&mut self, tombstone: Tombstone) {
         self.add_tombstone(tombstone);
     }

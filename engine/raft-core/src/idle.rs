@@ -53,7 +53,8 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Alias of [`Self::shrink_to_fit`].
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub fn relax(&mut self) {
         self.shrink_to_fit();
     }

@@ -59,7 +59,8 @@ impl GroupId {
     pub const NUMBER_MAX: u64 = (1 << Self::NUMBER_BITS) - 1;
     /// The highest generation.
     pub const GENERATION_MAX: u64 = u64::MAX >> Self::NUMBER_BITS;
-    /// Alias of [`Self::GENERATION_MAX`].
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub const LIFE_MAX: u64 = Self::GENERATION_MAX;
 
     /// Returns the group number, which determines placement and is shown to operators.
@@ -74,7 +75,8 @@ impl GroupId {
         self.0 >> Self::NUMBER_BITS
     }
 
-    /// Alias of [`Self::generation`].
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     #[must_use]
     pub const fn life(self) -> u64 {
         self.generation()
@@ -91,7 +93,8 @@ impl GroupId {
         }
     }
 
-    /// Alias of [`Self::next_generation`].
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     #[must_use]
     pub const fn reborn(self) -> Option<Self> {
         self.next_generation()

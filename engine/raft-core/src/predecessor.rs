@@ -29,7 +29,8 @@ impl<S: Storage> RaftCore<S> {
         self.predecessor = predecessor;
     }
 
-    /// Alias of [`Self::set_predecessor`].
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub fn succeed(&mut self, predecessor: LogId) {
         self.set_predecessor(predecessor);
     }
@@ -62,7 +63,8 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
-    /// Alias of [`Self::mark_log_maybe_lost`].
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub fn doubt(&mut self) {
         self.mark_log_maybe_lost();
     }

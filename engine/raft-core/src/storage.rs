@@ -145,7 +145,8 @@ impl SnapshotMeta {
             && !self.conf.voters.is_empty()
     }
 
-    /// Alias of [`Self::is_valid`].
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.is_valid()

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use net::{ClientTlsFiles, TlsFiles};
 use raft_core::{GroupId, NodeId};
-use wal::OnDamage;
+use wal::OnCorruption;
 
 use super::error::StartError;
 use super::limits::Limits;
@@ -47,9 +47,9 @@ pub struct EngineConfig {
     pub pin: bool,
     /// How WAL writes are made durable. Default: [`LogSync::Auto`].
     pub log_sync: LogSync,
-    /// The action at startup if WAL corruption affects acknowledged data. Default:
-    /// [`OnDamage::Fail`].
-    pub on_log_damage: OnDamage,
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    pub on_log_damage: OnCorruption,
     /// The size of a WAL segment file, in bytes; a multiple of 4096. Default: 64 MiB.
     pub segment_bytes: u64,
     /// Soft limit on the WAL size of a shard, in bytes. Above it, live entries are compacted as
@@ -91,12 +91,21 @@ pub struct EngineConfig {
     pub client_port_per_shard: bool,
     /// TLS files for client connections. Default: plaintext.
     pub client_tls: Option<ClientTlsFiles>,
-    /// The reply sent to a plaintext client that is refused because of [`Limits::connections`],
-    /// encoded in the client protocol. Default: empty.
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub client_farewell: &'static [u8],
 }
 
 impl EngineConfig {
+    wal::renamed_fields! {
+        /// The action at startup if WAL corruption affects acknowledged data. Default:
+        /// [`OnCorruption::Fail`].
+        on_log_damage as on_wal_corruption, with_on_wal_corruption: OnCorruption;
+        /// The reply sent to a plaintext client that is refused because of [`Limits::connections`],
+        /// encoded in the client protocol. Default: empty.
+        client_farewell as max_clients_reply, with_max_clients_reply: &'static [u8];
+    }
+
     /// Returns the lease length, or 0 without leases. A follower grants no vote for an election
     /// timeout after it hears from the leader. After a stall, up to one lease plus one tick of that
     /// passes at once. At least two leases remain, which covers clock drift.
@@ -125,7 +134,7 @@ impl EngineConfig {
             shards: 1,
             pin: true,
             log_sync: LogSync::Auto,
-            on_log_damage: OnDamage::Fail,
+            on_log_damage: OnCorruption::Fail,
             segment_bytes: 64 << 20,
             log_space_bytes_max: u64::MAX,
             snapshot_log_bytes: 64 << 20,

@@ -7,6 +7,8 @@
 use super::error::StartError;
 
 /// Resource limits. Each applies per shard unless stated otherwise.
+///
+/// Start from the default. Some limits are fields; the others have a getter and a `with_` method.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Client connections per node. Further connections are closed immediately. Default: 10,000.
@@ -19,20 +21,17 @@ pub struct Limits {
     /// accepted. This bounds the data that one client queues ahead of others in the WAL and on peer
     /// connections. Multiplied by 8 like `connection_requests`. Default: 64 KiB.
     pub connection_bytes: usize,
-    /// The rate shared by throttled connections, in bytes per second: at least 1 MiB, or 0 for no
-    /// throttling. A connection is throttled if it has over 1 MiB of commands queued while
-    /// interactive clients use the node. A write costs its size plus 384 bytes, a read its size
-    /// plus 64, and a reply an eighth of its size. Default: 16 MiB/s.
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub flood_bytes_per_second: u64,
-    /// Requests in flight over all client connections; further requests stay in their sockets. A
-    /// connection with none in flight may still submit one. Default: 4096.
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub door_requests: usize,
-    /// Request bytes in flight over all client connections; the request that crosses the limit is
-    /// still accepted. Default: 2 MiB.
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub door_bytes: usize,
-    /// Bytes of partially received commands over all client connections. Above it, a client that
-    /// adds to a partial command of over 64 KiB is disconnected. [Large
-    /// requests](crate::Protocol::expected_bytes) share half as much again. Default: 64 MiB.
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub door_input_bytes: usize,
     /// Unsent reply bytes of one client above which its input is no longer read. Default: 1 MiB.
     pub connection_output_bytes: usize,
@@ -40,11 +39,11 @@ pub struct Limits {
     /// were already accepted can reach this limit. A client that is owed the reply to a write is
     /// disconnected only once it has read nothing for 5 seconds. Default: 64 MiB.
     pub connection_output_bytes_max: usize,
-    /// Unsent reply bytes over all client connections. Above it, clients that exceed
-    /// `connection_output_bytes` are disconnected in the same way. Default: 512 MiB.
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub door_output_bytes: usize,
-    /// Bytes of read replies per event loop iteration; further reads are refused as busy. Default:
-    /// 256 MiB.
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub answer_bytes: usize,
     /// Requests in flight for the shard's groups, from all sources. Writes are refused as busy
     /// above this limit, and reads above twice the limit. Default: 65,536.
@@ -52,8 +51,8 @@ pub struct Limits {
     /// Bytes of requests waiting for a leader; further ones are refused as busy. A request of over
     /// 2 MiB counts a 64th of its size, and is refused above half the limit. Default: 16 MiB.
     pub parked_bytes: usize,
-    /// Messages queued for a shard by other shards and threads; further requests are refused as
-    /// busy. Default: 4096.
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub mesh_parcels: usize,
     /// Request bytes queued for a shard by non-shard threads; further requests are refused as busy.
     /// Default: 16 MiB.
@@ -62,8 +61,8 @@ pub struct Limits {
     pub group_uncommitted_bytes: usize,
     /// Payload bytes that a group applies in one batch before other groups run. Default: 1 MiB.
     pub group_apply_bytes: usize,
-    /// Bytes appended to the WAL and not yet durable. Above it, writes are refused as busy; above
-    /// twice the limit, entries from leaders are dropped. Default: 8 MiB.
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub log_fill_bytes: usize,
     /// Bytes queued per peer connection; further entries are dropped. Default: 5 MiB.
     pub peer_bytes: usize,
@@ -110,6 +109,36 @@ impl Default for Limits {
 const ALONE: usize = 8;
 
 impl Limits {
+    wal::renamed_fields! {
+        /// The rate shared by throttled connections, in bytes per second: at least 1 MiB, or 0 for
+        /// no throttling. A connection is throttled if it has over 1 MiB of commands queued while
+        /// interactive clients use the node. A write costs its size plus 384 bytes, a read its size
+        /// plus 64, and a reply an eighth of its size. Default: 16 MiB/s.
+        flood_bytes_per_second as throttle_bytes_per_second, with_throttle_bytes_per_second: u64;
+        /// Requests in flight over all client connections; further requests stay in their sockets.
+        /// A connection with none in flight may still submit one. Default: 4096.
+        door_requests as client_requests, with_client_requests: usize;
+        /// Request bytes in flight over all client connections; the request that crosses the limit
+        /// is still accepted. Default: 2 MiB.
+        door_bytes as client_bytes, with_client_bytes: usize;
+        /// Bytes of partially received commands over all client connections. Above it, a client
+        /// that adds to a partial command of over 64 KiB is disconnected. [Large
+        /// requests](crate::Protocol::expected_bytes) share half as much again. Default: 64 MiB.
+        door_input_bytes as client_input_bytes, with_client_input_bytes: usize;
+        /// Unsent reply bytes over all client connections. Above it, clients that exceed
+        /// `connection_output_bytes` are disconnected in the same way. Default: 512 MiB.
+        door_output_bytes as client_output_bytes, with_client_output_bytes: usize;
+        /// Bytes of read replies per event loop iteration; further reads are refused as busy.
+        /// Default: 256 MiB.
+        answer_bytes as read_reply_bytes, with_read_reply_bytes: usize;
+        /// Messages queued for a shard by other shards and threads; further requests are refused as
+        /// busy. Default: 4096.
+        mesh_parcels as mesh_messages, with_mesh_messages: usize;
+        /// Bytes appended to the WAL and not yet durable. Above it, writes are refused as busy;
+        /// above twice the limit, entries from leaders are dropped. Default: 8 MiB.
+        log_fill_bytes as wal_pending_bytes, with_wal_pending_bytes: usize;
+    }
+
     /// Returns the requests and bytes that a client connection may have in flight.
     pub(crate) fn of_connection(&self, alone: bool) -> (usize, usize) {
         let times = if alone { ALONE } else { 1 };
@@ -120,29 +149,29 @@ impl Limits {
     }
 
     pub(crate) fn validate(&self) -> Result<(), StartError> {
-        let counts = [self.connection_requests, self.door_requests, self.requests];
-        if counts.contains(&0) || self.mesh_parcels == 0 {
+        let counts = [self.connection_requests, self.client_requests(), self.requests];
+        if counts.contains(&0) || self.mesh_messages() == 0 {
             return Err(StartError::Config("limits on requests must be at least 1"));
         }
         let bytes = [
             self.connection_bytes,
-            self.door_bytes,
-            self.door_input_bytes,
+            self.client_bytes(),
+            self.client_input_bytes(),
             self.connection_output_bytes,
             self.connection_output_bytes_max,
-            self.door_output_bytes,
-            self.answer_bytes,
+            self.client_output_bytes(),
+            self.read_reply_bytes(),
             self.mesh_bytes,
             self.group_uncommitted_bytes,
             self.group_apply_bytes,
-            self.log_fill_bytes,
+            self.wal_pending_bytes(),
             self.peer_bytes,
             self.peer_unsent_bytes,
         ];
         if bytes.into_iter().any(|bytes| bytes < 4096) {
             return Err(StartError::Config("limits on bytes must be at least 4096"));
         }
-        if (1..1 << 20).contains(&self.flood_bytes_per_second) {
+        if (1..1 << 20).contains(&self.throttle_bytes_per_second()) {
             return Err(StartError::Config(
                 "throttle_bytes_per_second (flood_bytes_per_second) must be 0 or at least 1 MiB",
             ));
@@ -159,8 +188,8 @@ mod tests {
     fn one_client_takes_a_small_part_of_what_a_core_does_at_once() {
         let limits = Limits::default();
         let (requests, bytes) = limits.of_connection(false);
-        assert!(16 * requests <= limits.door_requests && 16 * bytes <= limits.door_bytes);
+        assert!(16 * requests <= limits.client_requests() && 16 * bytes <= limits.client_bytes());
         let (requests, bytes) = limits.of_connection(true);
-        assert!(2 * requests <= limits.door_requests && 2 * bytes <= limits.door_bytes);
+        assert!(2 * requests <= limits.client_requests() && 2 * bytes <= limits.client_bytes());
     }
 }

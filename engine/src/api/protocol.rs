@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use raft_core::GroupId;
+use wal::alias::forward;
 
 use super::connection_stats::ConnectionStats;
 use super::request::{Op, Outcome};
@@ -104,8 +105,8 @@ pub trait Protocol: 'static {
     /// Returns the reply bytes that the protocol buffers until the current output is sent. If this
     /// is nonzero, [`Protocol::on_bytes`] is called after that send. The bytes count toward the
     /// output limits.
-    fn kept_bytes(&self) -> usize {
-        0
+    fn buffered_bytes(&self) -> usize {
+        self.kept_bytes()
     }
 
     /// Returns the known size of the incomplete request, including any part that was consumed. The
@@ -123,6 +124,12 @@ pub trait Protocol: 'static {
     /// nothing for 5 seconds, or the shard holds four times its limit. The default is false.
     fn has_large_reply(&self) -> bool {
         false
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    fn kept_bytes(&self) -> usize {
+        forward(self, || self.buffered_bytes()).unwrap_or(0)
     }
 }
 
@@ -267,9 +274,9 @@ impl<'a> ProtocolContext<'a> {
     /// send or a wake-up, or in the next loop iteration if it consumed input and no request is in
     /// flight. Repeat this call in every `on_bytes` that should stay paused.
     ///
-    /// A paused connection without requests in flight, output or [`Protocol::kept_bytes`] waits for
-    /// a wake-up. Its socket is still read, up to the input limits, and it is dropped as soon as
-    /// the client closes or half-closes it.
+    /// A paused connection without requests in flight, output or [`Protocol::buffered_bytes`] waits
+    /// for a wake-up. Its socket is still read, up to the input limits, and it is dropped as soon
+    /// as the client closes or half-closes it.
     pub fn hold(&mut self) {
         self.held = true;
     }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use raft_core::{GroupId, LogId, Prefetcher};
+use wal::alias::{forward, missing_chunk};
 
 use super::apply_batch::ApplyBatch;
 use super::error::RestoreError;
@@ -26,15 +27,15 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// | For | Implement |
 /// |---|---|
 /// | Every state machine | `apply`, `read`, `digest` |
-/// | Log compaction | `begin_snapshot`, `snapshot_piece`, `restore_piece` |
+/// | Log compaction | `begin_snapshot`, `snapshot_chunk`, `restore_chunk` |
 /// | Rolling upgrades | `command_version` |
 /// | Messages and transactions | `mailbox`, `timer_command`, `is_settled` |
 /// | Commands larger than a log entry | `staging`, `timer_command` |
 /// | Decisions on the leader | `defers_replies`, `admit`, `proposed`, `evaluate`, `is_final` |
 /// | Wall-clock time | `next_deadline`, `deadline_command`, `restamp` |
 /// | State that other threads see | `installed` |
-/// | Speed | `read_shared`, `read_step`, `expect`, `prefetch_apply`, `free_garbage`, `free_piece` |
-/// | Returning memory to the system | `defragment` |
+/// | Speed | `read_shared`, `read_step`, `prefetch_reads`, `prefetch_apply` |
+/// | Freeing memory | `free_garbage`, `drop_step`, `defragment` |
 ///
 /// # Determinism
 /// `apply` receives the same entries in the same order on every replica and must produce the same
@@ -101,8 +102,8 @@ pub trait StateMachine: 'static {
     }
 
     /// A prefetch hint: these queries are likely to run next, in this order.
-    fn expect(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
-        let _ = queries;
+    fn prefetch_reads(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
+        self.expect(queries);
     }
 
     /// A prefetch hint on a shard with many active groups: `command` is applied next, and this
@@ -119,8 +120,8 @@ pub trait StateMachine: 'static {
     /// Returns whether a read reply is valid although entries proposed before the query are still
     /// unapplied. If not, the query runs again after they are applied. Called for every such reply,
     /// so it should be fast.
-    fn is_final(&self, answer: &[u8]) -> bool {
-        let _ = answer;
+    fn is_final(&self, reply: &[u8]) -> bool {
+        let _ = reply;
         true
     }
 
@@ -232,11 +233,12 @@ pub trait StateMachine: 'static {
         false
     }
 
-    /// Appends the next chunk of the snapshot to `piece`: about `bytes` bytes, and at most 64 MiB.
+    /// Appends the next chunk of the snapshot to `chunk`: about `bytes` bytes, and at most 64 MiB.
     /// Returns whether more chunks follow. Calls are interleaved with `apply` and `read`.
-    fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
-        let _ = (bytes, piece);
-        false
+    ///
+    /// Required if `begin_snapshot` returns `true`: without it, each snapshot fails.
+    fn snapshot_chunk(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
+        self.snapshot_piece(bytes, chunk)
     }
 
     /// Restores the next chunk of a snapshot into a newly created state machine. All chunks arrive
@@ -245,9 +247,8 @@ pub trait StateMachine: 'static {
     ///
     /// # Errors
     /// [`RestoreError`] if the chunk is invalid.
-    fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        let _ = piece;
-        Err(RestoreError("this state machine does not support snapshots"))
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        self.restore_piece(chunk)
     }
 
     /// Called when the restored state becomes the group's state. Publish shared data here.
@@ -274,8 +275,33 @@ pub trait StateMachine: 'static {
     /// Frees part of a retired state machine, in well under a millisecond. Returns whether more
     /// remains. Called once per loop iteration until it returns `false`; then the instance is
     /// dropped.
+    fn drop_step(&mut self) -> bool {
+        self.free_piece()
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    fn snapshot_piece(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
+        forward(self, || self.snapshot_chunk(bytes, chunk)).unwrap_or_else(missing_chunk)
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        forward(self, || self.restore_chunk(chunk))
+            .unwrap_or(Err(RestoreError("this state machine does not support snapshots")))
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    fn expect(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
+        forward(self, || self.prefetch_reads(queries));
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     fn free_piece(&mut self) -> bool {
-        false
+        forward(self, || self.drop_step()).unwrap_or(false)
     }
 }
 

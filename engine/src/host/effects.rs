@@ -153,7 +153,7 @@ impl Effects for HostEffects<'_> {
         self.snapshots.remove(group);
     }
 
-    fn note(&mut self, to: NodeId, note: &ControlMessage) -> bool {
+    fn send_control(&mut self, to: NodeId, note: &ControlMessage) -> bool {
         // If the connection is down, the necessary state is sent again on reconnect.
         self.peers.push_note(to, |peer| note.is_for(peer), || note.encode())
     }

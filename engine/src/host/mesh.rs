@@ -166,7 +166,7 @@ impl Mesh {
         let mut endpoints = Vec::with_capacity(shards);
         let mut receivers = Vec::with_capacity(shards);
         for _ in 0..shards {
-            let (sender, receiver) = bounded(limits.mesh_parcels);
+            let (sender, receiver) = bounded(limits.mesh_messages());
             let (wake_task, woken_tasks) = unbounded();
             let (wake_connection, woken_connections) = unbounded();
             let waker = Arc::new(Waker::new(wake_task, wake_connection)?);

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use raft_core::{GroupId, NodeId};
-use wal::{OnDamage, Recovered, WalConfig};
+use wal::{OnCorruption, Recovered, WalConfig};
 
 use super::Host;
 use crate::api::config::EngineConfig;
@@ -84,7 +84,7 @@ impl NodeRepair {
         mut wal: WalConfig,
     ) -> Result<(ShardLog, Recovered), StartError> {
         if self.is_automatic {
-            wal.on_damage = OnDamage::Isolate;
+            wal.on_damage = OnCorruption::Isolate;
         }
         let open = || ShardLog::open(wal.clone(), config.log_sync);
         let failed = |error| StartError::Wal { shard, error };

@@ -152,7 +152,7 @@ impl EngineBuilder {
     }
 
     /// Sets whether the node rebuilds corrupt, lost and rolled-back replicas from its peers, in
-    /// which case [`EngineConfig::on_log_damage`] is ignored. Corrupt data is kept under
+    /// which case [`EngineConfig::on_wal_corruption`] is ignored. Corrupt data is kept under
     /// `quarantine/` in the data directory. Default: `false`.
     ///
     /// With it, a node on an empty directory takes no part in elections until it has reached every

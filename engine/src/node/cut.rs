@@ -236,7 +236,7 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
             }))?;
             let mut chunk = Vec::new();
             while file.next(&mut chunk)? {
-                machine.restore_chunk(&chunk)?;
+                machine.load_chunk(&chunk)?;
             }
             machine.end_restore()?;
         }

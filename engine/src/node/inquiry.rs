@@ -7,7 +7,7 @@ use net::{Hello, Tls, TlsFiles};
 use crate::api::config::EngineConfig;
 use crate::io::cluster;
 
-/// What a node would do at its start. Returned by [`find_cluster`].
+/// Whether a starting node would join a running cluster. Returned by [`find_cluster`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterDiscovery {
     joins: bool,

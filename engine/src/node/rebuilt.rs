@@ -8,7 +8,7 @@ use crate::api::state_machine::StateMachine;
 
 /// The operations that both kinds of state machine have.
 pub(super) trait Rebuilt {
-    fn restore_chunk(&mut self, chunk: &[u8]) -> MachineResult;
+    fn load_chunk(&mut self, chunk: &[u8]) -> MachineResult;
     fn end_restore(&mut self) -> MachineResult;
     fn version_of(&self, command: &[u8]) -> u8;
     fn apply_batch(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult;
@@ -25,8 +25,8 @@ pub(super) trait Rebuilt {
 }
 
 impl<M: StateMachine> Rebuilt for M {
-    fn restore_chunk(&mut self, chunk: &[u8]) -> MachineResult {
-        Ok(self.restore_piece(chunk)?)
+    fn load_chunk(&mut self, chunk: &[u8]) -> MachineResult {
+        Ok(self.restore_chunk(chunk)?)
     }
 
     fn end_restore(&mut self) -> MachineResult {
@@ -47,7 +47,7 @@ impl<M: StateMachine> Rebuilt for M {
 pub(super) struct OnDisk<M>(pub(super) M);
 
 impl<M: DiskStateMachine> Rebuilt for OnDisk<M> {
-    fn restore_chunk(&mut self, chunk: &[u8]) -> MachineResult {
+    fn load_chunk(&mut self, chunk: &[u8]) -> MachineResult {
         self.0.restore(chunk)
     }
 

@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn groups_are_called_by_their_numbers() {
-        let later = GroupId(2).reborn().unwrap();
+        let later = GroupId(2).next_generation().unwrap();
         let all = seen(&[(1, &[1]), (2, &[1]), (later.0, &[1])]);
         assert_eq!(chosen(&all, None), Ok(vec![GroupId(1), later]));
         assert_eq!(chosen(&all, Some(2)), Ok(vec![later]));

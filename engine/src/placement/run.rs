@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, Index, NodeId, Term};
+use wal::alias::forward;
 
 use super::conductor::Conductor;
 use super::goals::Goals;
@@ -31,8 +32,14 @@ pub trait Executor {
     }
 
     /// Reports that no step is due, with the first group that is waiting.
+    fn on_wait(&mut self, conductor: &Conductor, group: GroupId, cause: &str) {
+        self.note_wait(conductor, group, cause);
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     fn note_wait(&mut self, conductor: &Conductor, group: GroupId, cause: &str) {
-        let _ = (conductor, group, cause);
+        forward(self, || self.on_wait(conductor, group, cause));
     }
 }
 
@@ -110,7 +117,7 @@ pub fn reach(
             return Err(Unfinished { group, cause, remaining: conductor.left(), is_blocked });
         }
         if let Some((group, cause)) = round.waiting.first().filter(|_| round.steps.is_empty()) {
-            cluster.note_wait(&conductor, *group, cause);
+            cluster.on_wait(&conductor, *group, cause);
         }
         std::thread::sleep(POLL_INTERVAL.saturating_sub(observed_at.elapsed()));
     }

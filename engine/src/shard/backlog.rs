@@ -100,7 +100,7 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn run_backlog(&mut self, io: &mut impl Effects) {
         let begun = io.clock();
         self.metrics.stalls().backlog_slices.add(1);
-        self.answer_bytes = 0;
+        self.read_reply_bytes = 0;
         self.slice = self.limits.slice.start();
         while !self.slice.is_spent() {
             let Some((group, parts)) = self.backlog.pop() else { break };
@@ -181,7 +181,7 @@ impl<S: Storage> Shard<S> {
             return;
         }
         self.backlog.finish_read(group);
-        self.answer_bytes += answer.len();
+        self.read_reply_bytes += answer.len();
         self.metrics.reads.add(1);
         let answer = shared.unwrap_or_else(|| Bytes::from(suspended.answer));
         self.reply(suspended.read.reply_to, Ok(answer), io);
@@ -233,7 +233,7 @@ impl<S: Storage> Shard<S> {
     fn exceeds_unapplied_share(&self, group: GroupId) -> bool {
         let share = match self.disk.is_enabled() {
             true => self.disk.log_bytes_max(group),
-            false => 2 * self.limits.log_fill_bytes_max / self.backlog.parts.len().max(1),
+            false => 2 * self.limits.wal_pending_bytes_max / self.backlog.parts.len().max(1),
         };
         let core = self.raft.replica(group).filter(|core| core.cached_log_bytes() > share);
         core.is_some_and(|core| {

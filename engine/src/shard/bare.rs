@@ -18,6 +18,7 @@ use raft_core::{
     ConfState, Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, SnapshotMeta,
     Storage, Tick,
 };
+use wal::alias::forward;
 
 use super::config::{core_config, limits};
 use super::{Effects, Shard};
@@ -44,7 +45,8 @@ pub use super::snapshot::jobs::{Arrived, SnapshotEvent, SnapshotJob};
 pub use crate::api::cut::follower_read;
 
 // Names of earlier releases.
-#[doc(no_inline)]
+#[doc(hidden)]
+#[cfg_attr(doc, deprecated)]
 pub use self::{ControlMessage as Note, ShardIo as Surroundings, SnapshotEvent as SnapshotNews};
 
 /// The I/O that a [`BareShard`] requests from its driver.
@@ -92,7 +94,19 @@ pub trait ShardIo {
     /// Sends a control message, to be passed to [`BareShard::noted`] on the same shard of node
     /// `to`, or with unequal shard counts to those that [`ControlMessage::is_for`] selects. It may
     /// be lost.
-    fn note(&mut self, to: NodeId, note: &ControlMessage);
+    ///
+    /// # Panics
+    /// The default panics: every implementation must provide this method.
+    fn send_control(&mut self, to: NodeId, message: &ControlMessage) {
+        self.note(to, message);
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    fn note(&mut self, to: NodeId, message: &ControlMessage) {
+        let sent = forward(self, || self.send_control(to, message));
+        assert!(sent.is_some(), "ShardIo::send_control is not implemented");
+    }
 }
 
 /// How [`BareShard::submit`] treats a request. The default equals [`BareShard::request`].
@@ -315,7 +329,7 @@ impl<S: Storage> BareShard<S> {
         self.shard.remember(catalogue);
     }
 
-    /// Processes a control message that a peer sent with [`ShardIo::note`].
+    /// Processes a control message that a peer sent with [`ShardIo::send_control`].
     pub fn noted(&mut self, from: NodeId, note: ControlMessage, io: &mut impl ShardIo) {
         self.shard.noted(from, note, &mut Bridge(io));
     }
@@ -435,8 +449,8 @@ impl<W: ShardIo> Effects for Bridge<'_, W> {
         self.0.drop_snapshot(group);
     }
 
-    fn note(&mut self, to: NodeId, note: &ControlMessage) -> bool {
-        self.0.note(to, note);
+    fn send_control(&mut self, to: NodeId, message: &ControlMessage) -> bool {
+        self.0.send_control(to, message);
         true
     }
 

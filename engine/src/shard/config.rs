@@ -27,9 +27,9 @@ pub(crate) struct ShardLimits {
     /// Bytes of requests that wait for a leader.
     pub(super) parked_bytes_max: usize,
     /// Bytes that are not durable yet.
-    pub(super) log_fill_bytes_max: usize,
+    pub(super) wal_pending_bytes_max: usize,
     /// Bytes of read replies per turn. The reply that crosses the limit is still sent.
-    pub(super) answer_bytes_max: usize,
+    pub(super) read_reply_bytes_max: usize,
     /// The size of one atomic WAL unit, in bytes.
     pub(super) unit_bytes_max: usize,
     /// The largest entry, in bytes.
@@ -64,8 +64,8 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         outcome_timeout_ticks: 2 * config.election_timeout_ticks,
         requests_max: config.limits.requests,
         parked_bytes_max: config.limits.parked_bytes,
-        log_fill_bytes_max: config.limits.log_fill_bytes,
-        answer_bytes_max: config.limits.answer_bytes,
+        wal_pending_bytes_max: config.limits.wal_pending_bytes(),
+        read_reply_bytes_max: config.limits.read_reply_bytes(),
         unit_bytes_max: super::persist::unit_bytes_max(config.segment_bytes),
         snapshot_log_bytes: config.snapshot_log_bytes,
         has_log_budget: config.log_space_bytes_max != u64::MAX,

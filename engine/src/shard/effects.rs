@@ -91,5 +91,5 @@ pub(crate) trait Effects {
 
     /// Sends a control message to the shards of a peer that [`ControlMessage::is_for`] selects. It
     /// may be lost. Returns false if the queue is full and the caller should retry.
-    fn note(&mut self, to: NodeId, note: &ControlMessage) -> bool;
+    fn send_control(&mut self, to: NodeId, note: &ControlMessage) -> bool;
 }

@@ -166,7 +166,7 @@ impl<S: Storage> Shard<S> {
                     return false;
                 }
                 // A suspended read keeps its group in the backlog.
-                let is_full = self.answer_bytes > self.limits.answer_bytes_max;
+                let is_full = self.read_reply_bytes > self.limits.read_reply_bytes_max;
                 if is_full || self.slice.is_spent() || self.backlog.contains(group) {
                     return true;
                 }

@@ -110,7 +110,7 @@ pub(crate) struct Shard<S: Storage> {
     requests: usize,
     next_read: u64,
     /// Bytes of read replies in this turn.
-    answer_bytes: usize,
+    read_reply_bytes: usize,
     /// Bytes of entries applied since the polls of the last full turn.
     short_turn_bytes: usize,
     /// What remains of the latest slice for entries and reads.
@@ -186,7 +186,7 @@ impl<S: Storage> Shard<S> {
             unix_ms: 0,
             requests: 0,
             next_read: 0,
-            answer_bytes: 0,
+            read_reply_bytes: 0,
             short_turn_bytes: 0,
             slice: Slice::Unlimited,
             backlog: backlog::Backlog::default(),

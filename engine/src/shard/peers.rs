@@ -53,7 +53,7 @@ impl<S: Storage> Shard<S> {
     /// Whether the WAL or the state machine cannot take a leader's entries now.
     #[inline]
     fn must_defer(&self, group: GroupId, entries: &Entries) -> bool {
-        self.persistence.bytes() > 2 * self.limits.log_fill_bytes_max
+        self.persistence.bytes() > 2 * self.limits.wal_pending_bytes_max
             || self.is_apply_behind(group)
             || self.persistence.reserve_excludes(entries)
     }
@@ -99,7 +99,7 @@ impl<S: Storage> Shard<S> {
         let Message::AppendEntries(append) = message else { return true };
         if !append.entries.is_empty() && self.must_defer(group, &append.entries) {
             // The leader resends the entries after this node's next reply.
-            self.metrics.entries_deferred.add(1);
+            self.metrics.appends_dropped().add(1);
             return false;
         }
         true
@@ -107,7 +107,7 @@ impl<S: Storage> Shard<S> {
 
     /// Processes a coalesced heartbeat or its reply.
     pub(crate) fn step_node(&mut self, from: PeerShard, message: NodeMessage) {
-        self.metrics.beats_received.add(1);
+        self.metrics.coalesced_heartbeats_received().add(1);
         self.raft.step_peer_shard(from, message);
     }
 

@@ -195,7 +195,7 @@ impl<S: Storage> Shard<S> {
             return Some(to);
         } else if let Some(cause) = self.lack_of_space(group) {
             self.refuse(group, to, cause.retry_after(), io);
-        } else if self.persistence.bytes() > self.limits.log_fill_bytes_max {
+        } else if self.persistence.bytes() > self.limits.wal_pending_bytes_max {
             self.refuse(group, to, BusyCause::WalBacklog.retry_after(), io);
         } else {
             match self.raft.propose(group, command.clone()) {

@@ -240,7 +240,7 @@ impl<S: Storage> Shard<S> {
     fn prefetch(&mut self, group: GroupId, reads: &VecDeque<WaitingRead>) {
         if let Some(replica) = self.replicas.get(group).filter(|_| reads.len() > 1) {
             let mut queries = reads.iter().take(PREFETCH_READS).map(|read| &read.query[..]);
-            self.panics.query(group, || replica.machine.expect(&mut queries));
+            self.panics.query(group, || replica.machine.prefetch_reads(&mut queries));
         }
     }
 
@@ -258,7 +258,7 @@ impl<S: Storage> Shard<S> {
             return None;
         }
         // All replies stay in memory until the turn ends.
-        if self.answer_bytes > self.limits.answer_bytes_max {
+        if self.read_reply_bytes > self.limits.read_reply_bytes_max {
             self.refuse_read(group, read, io);
             return None;
         }
@@ -289,7 +289,7 @@ impl<S: Storage> Shard<S> {
         } else if waits {
             Some(WaitingRead { awaits_floor: true, ..read })
         } else {
-            self.answer_bytes += answer.len();
+            self.read_reply_bytes += answer.len();
             self.metrics.reads.add(1);
             let answer = shared.unwrap_or_else(|| Bytes::copy_from_slice(&answer));
             self.reply(read.reply_to, Ok(answer), io);
@@ -311,7 +311,7 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         let is_busy = self.disk.is_enabled() && self.is_disk_machine_busy(group);
-        if is_busy || self.answer_bytes > self.limits.answer_bytes_max {
+        if is_busy || self.read_reply_bytes > self.limits.read_reply_bytes_max {
             return self.refuse(group, to, BUSY_RETRY, io);
         }
         if self.disk.is_enabled() {
@@ -322,7 +322,7 @@ impl<S: Storage> Shard<S> {
             self.panics.query(group, || replica.machine.read_shared(&query, &mut answer))
         });
         let Some(shared) = served else { return self.reject_after_panic(group, to, io) };
-        self.answer_bytes += answer.len();
+        self.read_reply_bytes += answer.len();
         self.metrics.reads.add(1);
         self.reply(to, Ok(shared.unwrap_or_else(|| answer.into())), io);
     }

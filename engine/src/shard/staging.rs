@@ -153,7 +153,7 @@ impl<S: Storage> Shard<S> {
         let cause = loop {
             if let Some(cause) = self.lack_of_space(group) {
                 break cause;
-            } else if self.persistence.bytes() > self.limits.log_fill_bytes_max / 2 {
+            } else if self.persistence.bytes() > self.limits.wal_pending_bytes_max / 2 {
                 break BusyCause::WalBacklog;
             }
             let replica = self.replicas.get_mut(group).ok_or(RequestError::UnknownGroup(group))?;

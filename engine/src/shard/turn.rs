@@ -21,8 +21,8 @@ impl<S: Storage> Shard<S> {
         if self.failed {
             return false;
         }
-        self.metrics.turns.add(1);
-        self.answer_bytes = 0;
+        self.metrics.loop_iterations().add(1);
+        self.read_reply_bytes = 0;
         self.slice = Slice::Unlimited;
         if !self.prepare_poll(io) {
             return false;
@@ -69,7 +69,7 @@ impl<S: Storage> Shard<S> {
         self.raft.is_crowded()
             && !self.is_overdue()
             && self.short_turn_bytes < SHORT_TURN_BYTES
-            && self.answer_bytes <= self.limits.answer_bytes_max / 2
+            && self.read_reply_bytes <= self.limits.read_reply_bytes_max / 2
     }
 
     /// Runs a short turn. A full turn must follow, for scripts, snapshots, timeouts and any
@@ -131,11 +131,11 @@ impl<S: Storage> Shard<S> {
     #[inline(never)]
     fn send(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (to, message) in ready.nodes.drain(..) {
-            self.metrics.beats_sent.add(1);
+            self.metrics.coalesced_heartbeats_sent().add(1);
             io.send_to_node(to, message);
         }
         for (to, message) in ready.peer_shards.drain(..) {
-            self.metrics.beats_sent.add(1);
+            self.metrics.coalesced_heartbeats_sent().add(1);
             io.send_to_shard(to, message);
         }
         if self.disk.is_enabled() {

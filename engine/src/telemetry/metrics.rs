@@ -21,15 +21,35 @@ impl MetricInfo {
     /// Returns whether the metric is a gauge rather than a counter.
     #[must_use]
     pub fn is_gauge(&self) -> bool {
-        declared().any(|declared| *declared == (self.name, Kind::Gauge))
+        declared().any(|metric| metric.name == self.name && metric.kind == Kind::Gauge)
+    }
+
+    /// Returns the standard Prometheus name, without prefix and suffix. A metric that counts
+    /// microseconds is in seconds under this name. If `name` differs, both are exported.
+    #[must_use]
+    pub fn standard_name(&self) -> String {
+        let metric = declared().find(|metric| metric.name == self.name);
+        metric.and_then(|metric| metric.getter).unwrap_or(self.name).replace("_micros", "_seconds")
     }
 }
 
-fn declared() -> impl Iterator<Item = &'static (&'static str, Kind)> {
-    let kinds = [ShardMetrics::KINDS, MessagingMetrics::KINDS, TaskMetrics::KINDS];
-    kinds
+struct Declaration {
+    name: &'static str,
+    /// The standard name, if the field has another.
+    getter: Option<&'static str>,
+    kind: Kind,
+}
+
+/// Translates the name of a getter to that of its field. Other names are unchanged.
+pub(crate) fn field_name(name: &str) -> &str {
+    declared().find(|metric| metric.getter == Some(name)).map_or(name, |metric| metric.name)
+}
+
+fn declared() -> impl Iterator<Item = &'static Declaration> {
+    let tables = [ShardMetrics::DECLARED, MessagingMetrics::DECLARED, TaskMetrics::DECLARED];
+    tables
         .into_iter()
-        .chain([StallMetrics::KINDS, PeerMetrics::KINDS, ScrubMetrics::KINDS])
+        .chain([StallMetrics::DECLARED, PeerMetrics::DECLARED, ScrubMetrics::DECLARED])
         .flatten()
 }
 
@@ -42,22 +62,39 @@ enum Kind {
 
 /// Declares a struct of metrics as `name: Kind`. Each doc comment is also the help text. The
 /// metrics of the struct after `then` are listed after its own.
+///
+/// `name as standard` hides a released field behind a getter, and exports both names.
 macro_rules! metrics {
     (
         $(#[$outer:meta])* $vis:vis $type:ident
-        { $($(#[doc = $doc:literal])* $name:ident: $kind:ident),+ $(,)? }
+        { $(#[doc = $doc:literal] $name:ident $(as $standard:ident)?: $kind:ident),+ $(,)? }
         and { $($(#[$more_doc:meta])* $more:ident: $more_type:ty),* $(,)? }
         $(then $getter:ident() -> $nested:ident)?
     ) => {
         $(#[$outer])*
         #[derive(Debug, Default)]
         $vis struct $type {
-            $($(#[doc = $doc])* $vis $name: Counter,)+
+            $(
+                #[doc = $doc]
+                $(#[doc(hidden)] #[cfg_attr(doc, deprecated = stringify!($standard))])?
+                $vis $name: Counter,
+            )+
             $($(#[$more_doc])* $vis $more: $more_type,)*
         }
 
         impl $type {
-            const KINDS: &[(&str, Kind)] = &[$((stringify!($name), Kind::$kind),)+];
+            const DECLARED: &[Declaration] = &[$(Declaration {
+                name: stringify!($name),
+                getter: [$(stringify!($standard))?].first().copied(),
+                kind: Kind::$kind,
+            },)+];
+
+            $($(
+                #[doc = $doc]
+                $vis const fn $standard(&self) -> &Counter {
+                    &self.$name
+                }
+            )?)+
 
             /// Returns the name and value of each metric, in declaration order.
             $vis fn each(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
@@ -67,7 +104,7 @@ macro_rules! metrics {
 
             /// Returns the description of each metric, in declaration order.
             $vis fn infos() -> impl Iterator<Item = MetricInfo> {
-                [$(MetricInfo { name: stringify!($name), help: concat!($($doc),*) },)+].into_iter()
+                [$(MetricInfo { name: stringify!($name), help: $doc },)+].into_iter()
                     $(.chain($nested::infos()))?
             }
         }
@@ -78,7 +115,7 @@ metrics! {
     /// The counters, gauges and timings of one shard.
     pub ShardMetrics {
         /// Iterations of the shard's event loop.
-        turns: Counter,
+        turns as loop_iterations: Counter,
         /// Requests received from client connections and the library API.
         requests: Counter,
         /// Entries proposed as leader.
@@ -103,10 +140,10 @@ metrics! {
         wal_sync: Gauge,
         /// Bytes of WAL buffers registered with io_uring.
         wal_registered_bytes: Gauge,
-        /// Total latency of WAL writes from submission to observed durability, in microseconds.
-        wal_micros: Counter,
-        /// Highest latency of a WAL write, in microseconds.
-        wal_micros_max: Gauge,
+        /// Total latency of WAL writes from submission to observed durability.
+        wal_micros as wal_write_micros: Counter,
+        /// Highest latency of a WAL write.
+        wal_micros_max as wal_write_micros_max: Gauge,
         /// WAL segments in use, including the active one.
         wal_segments: Gauge,
         /// Preallocated spare WAL segments.
@@ -118,7 +155,7 @@ metrics! {
         /// WAL writes that waited because no spare segment was ready.
         wal_spare_misses: Counter,
         /// Failed WAL segment allocations, usually caused by a full disk.
-        wal_full: Counter,
+        wal_full as wal_allocation_failures: Counter,
         /// WAL appends refused because the disk was full. They are retried.
         wal_refused: Counter,
         /// Purges of a group's log prefix from the WAL.
@@ -126,27 +163,27 @@ metrics! {
         /// WAL checkpoints completed.
         wal_checkpoints: Counter,
         /// WAL segments freed.
-        wal_freed: Counter,
+        wal_freed as wal_segments_freed: Counter,
         /// Live entries rewritten by WAL compaction.
         wal_relocated: Counter,
         /// Bytes of live entries rewritten by WAL compaction.
         wal_relocated_bytes: Counter,
         /// Snapshots requested by WAL compaction to avoid rewriting a group's entries.
-        wal_compactions: Counter,
+        wal_compactions as wal_snapshot_requests: Counter,
         /// Raft messages sent to peers.
         messages_sent: Counter,
         /// Raft messages received from peers.
         messages_received: Counter,
         /// Coalesced heartbeats and heartbeat replies sent to peers.
-        beats_sent: Counter,
+        beats_sent as coalesced_heartbeats_sent: Counter,
         /// Coalesced heartbeats and heartbeat replies received from peers.
-        beats_received: Counter,
+        beats_received as coalesced_heartbeats_received: Counter,
         /// Frames sent to peers.
         frames_sent: Counter,
         /// Raft messages dropped because a peer connection was down or full. Raft retransmits.
         messages_dropped: Counter,
         /// AppendEntries messages dropped because of WAL backpressure. The leader resends them.
-        entries_deferred: Counter,
+        entries_deferred as appends_dropped: Counter,
         /// Peer connections, frames and messages rejected as invalid.
         peers_refused: Counter,
         /// Requests forwarded to another shard of this node.
@@ -154,9 +191,9 @@ metrics! {
         /// Requests refused because of a resource limit or a full disk.
         requests_refused: Counter,
         /// Clients disconnected for exceeding an input or output buffer limit.
-        clients_cut_off: Counter,
+        clients_cut_off as clients_evicted: Counter,
         /// Pauses imposed on throttled clients.
-        flood_pauses: Counter,
+        flood_pauses as throttle_pauses: Counter,
         /// 1 while the WAL is out of space and writes are refused, otherwise 0.
         disk_full: Gauge,
         /// Open client connections.
@@ -194,14 +231,26 @@ metrics! {
     } and {
         /// Request latency by stage.
         stages: Stages,
-        /// The metrics of each peer connection.
+        #[doc(hidden)]
+        #[cfg_attr(doc, deprecated)]
         lanes: PeerMetricsTable,
-        /// The Unix time of the last request from an interactive client, in microseconds.
+        #[doc(hidden)]
+        #[cfg_attr(doc, deprecated)]
         modest_micros: Counter,
     } then messaging() -> MessagingMetrics
 }
 
 impl ShardMetrics {
+    /// The metrics of each peer connection.
+    pub const fn peers(&self) -> &PeerMetricsTable {
+        &self.lanes
+    }
+
+    /// The Unix time of the last request from an interactive client, in microseconds.
+    pub const fn last_interactive_micros(&self) -> &Counter {
+        &self.modest_micros
+    }
+
     pub(crate) fn messaging(&self) -> &MessagingMetrics {
         &self.lanes.messaging
     }
@@ -304,10 +353,10 @@ metrics! {
 }
 
 metrics! {
-    /// The metrics of one shard's connection to a peer, exported as `flaredb_lane_*`.
+    /// The metrics of one shard's connection to a peer, exported as `flaredb_peer_*`.
     pub PeerMetrics {
         /// Times the peer connection was established.
-        ups: Counter,
+        ups as connects: Counter,
         /// 1 while the peer connection is established, otherwise 0.
         up: Gauge,
         /// Frames sent to the peer.
@@ -321,7 +370,7 @@ metrics! {
         /// Messages dropped because the peer connection was down or full.
         messages_dropped: Counter,
         /// Peer connections closed because of invalid data or a rejected handshake.
-        refused: Counter,
+        refused as errors: Counter,
     } and {}
 }
 
@@ -392,7 +441,7 @@ mod tests {
     /// Also fails if a shard metric and a peer metric share a name but differ in type.
     #[test]
     fn the_type_of_a_metric_does_not_depend_on_its_help() {
-        for &(name, kind) in declared() {
+        for &Declaration { name, kind, .. } in declared() {
             for help in ["", "A gauge."] {
                 assert_eq!(MetricInfo { name, help }.is_gauge(), kind == Kind::Gauge, "{name}");
             }

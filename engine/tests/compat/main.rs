@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 
+mod names;
 #[path = "../../examples/range_store/range.rs"]
 mod range;
 #[path = "../../examples/range_store/store.rs"]

@@ -50,7 +50,7 @@ pub type LinkId = (NodeId, u32);
 pub struct NodeCondition {
     /// The node.
     pub node: NodeId,
-    /// What is wrong with it now.
+    /// The node's current impairment, if any.
     pub impairment: Option<Impairment>,
     /// Whether leaders are kept away from it. That outlasts the cause by at least 20 seconds.
     pub avoids_leading: bool,
@@ -279,7 +279,7 @@ impl Monitor {
         self.links.get(&id)?.as_ref()?.peer()
     }
 
-    /// Returns what is wrong with this shard now.
+    /// Returns this shard's current impairment, if any.
     #[must_use]
     pub fn impairment(&self) -> Option<Impairment> {
         self.own.impairment

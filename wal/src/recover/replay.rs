@@ -11,7 +11,7 @@ use raft_core::{EntryKind, GroupId, Index};
 use super::scan::VerifiedBatch;
 use crate::batch::records;
 use crate::error::OpenError;
-use crate::index::{IdHash, LogIndex, Misfit, Place, Restored};
+use crate::index::{IdHash, IndexError, LogIndex, Place, Restored};
 use crate::op::{Mark, NUMBER_END, SegmentId};
 use crate::record::{
     CheckpointEnd, GroupState, LiveSegment, RecordHeader, RecordKind, record_bytes,
@@ -40,9 +40,9 @@ impl CheckpointChunks {
     }
 
     /// Collects the checkpoint's records from a batch.
-    pub(super) fn collect(&mut self, batch: &[u8]) -> Result<(), Misfit> {
+    pub(super) fn collect(&mut self, batch: &[u8]) -> Result<(), IndexError> {
         for (offset, head, data) in records(batch) {
-            let unknown = Misfit::Unknown { offset, kind: head.kind };
+            let unknown = IndexError::Unknown { offset, kind: head.kind };
             match RecordKind::from_u8(head.kind) {
                 Some(RecordKind::CheckpointGroup) if head.term == self.anchor.id => {
                     let state = GroupState::read(data).ok_or(unknown)?;
@@ -116,7 +116,7 @@ impl Replay {
     }
 
     /// Replays a batch of the segment in `slot`.
-    pub(super) fn batch(&mut self, slot: u16, batch: &VerifiedBatch<'_>) -> Result<(), Misfit> {
+    pub(super) fn batch(&mut self, slot: u16, batch: &VerifiedBatch<'_>) -> Result<(), IndexError> {
         if batch.seq > self.end {
             self.restore_groups()?;
             return self.index.apply(slot, batch.offset, batch.bytes);
@@ -135,8 +135,8 @@ impl Replay {
         head: &RecordHeader,
         data: &[u8],
         place: Place,
-    ) -> Result<(), Misfit> {
-        let unknown = Misfit::Unknown { offset: at, kind: head.kind };
+    ) -> Result<(), IndexError> {
+        let unknown = IndexError::Unknown { offset: at, kind: head.kind };
         let kind = RecordKind::from_u8(head.kind).ok_or(unknown)?;
         match kind {
             RecordKind::CheckpointSegments
@@ -157,20 +157,20 @@ impl Replay {
         }
     }
 
-    fn restore_group(&mut self, group: GroupId) -> Result<(), Misfit> {
+    fn restore_group(&mut self, group: GroupId) -> Result<(), IndexError> {
         self.open.remove(&group);
         let target = self.targets.get_mut(&group).and_then(Option::take);
         let Some(Target { found, .. }) = target else { return Ok(()) };
         if let Some(lost) = found.places.iter().position(|&place| place == 0) {
             let index = Index(found.state.first_index + lost as u64);
-            return Err(Misfit::Lost { group, index });
+            return Err(IndexError::Lost { group, index });
         }
         self.index.restore(group, &found);
         Ok(())
     }
 
     /// Restores all remaining groups. Call it once all batches covered by the checkpoint are seen.
-    pub(super) fn restore_groups(&mut self) -> Result<(), Misfit> {
+    pub(super) fn restore_groups(&mut self) -> Result<(), IndexError> {
         while let Some(&group) = self.open.first() {
             self.restore_group(group)?;
         }

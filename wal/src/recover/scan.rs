@@ -5,7 +5,7 @@ use super::{Leftover, Medium, READ_BYTES, TornTail};
 use crate::arena::Blocks;
 use crate::batch::{Expected, Fault, is_zero, verify};
 use crate::error::{Damage, OpenError};
-use crate::index::Misfit;
+use crate::index::IndexError;
 use crate::op::SegmentId;
 use crate::record::{BLOCK_BYTES, BatchHeader, LiveSegment, flags};
 use crate::segment::{RECYCLED, SegmentHeader};
@@ -18,7 +18,7 @@ pub(super) struct VerifiedBatch<'a> {
 }
 
 /// Receives each verified batch in order.
-pub(super) type Sink<'a> = &'a mut dyn FnMut(VerifiedBatch<'_>) -> Result<(), Misfit>;
+pub(super) type Sink<'a> = &'a mut dyn FnMut(VerifiedBatch<'_>) -> Result<(), IndexError>;
 
 /// A segment reader, positioned after the last verified batch.
 pub(super) struct Scan<'a> {
@@ -56,7 +56,7 @@ impl<'a> Scan<'a> {
     }
 
     /// Hints which segments are verified next, each with its end.
-    pub(super) fn expect<'h>(
+    pub(super) fn read_ahead<'h>(
         &mut self,
         segments: impl Iterator<Item = (&'h SegmentHeader, Option<&'h LiveSegment>)>,
     ) {
@@ -65,7 +65,7 @@ impl<'a> Scan<'a> {
             (SegmentId(header.segment_id), wanted(header, end))
         };
         let segments = segments.map(wanted).filter(|(segment, _)| have != Some(*segment));
-        self.medium.expect(&segments.collect::<Vec<_>>());
+        self.medium.read_ahead(&segments.collect::<Vec<_>>());
     }
 
     /// Keeps the newest segment in memory for later, if it was the last one read.
@@ -141,7 +141,7 @@ impl<'a> Scan<'a> {
             };
             let (len, offset) = (batch.total_len as usize, self.tail.end);
             let verified = VerifiedBatch { offset, seq: batch.batch_seq, bytes: &rest[..len] };
-            sink(verified).map_err(|misfit| open_error(misfit, segment, offset))?;
+            sink(verified).map_err(|index_error| open_error(index_error, segment, offset))?;
             self.tail.end += len as u64;
             self.tail.chain = batch.chain();
             self.tail.batch_seq += 1;
@@ -290,20 +290,20 @@ fn later_batches(
 }
 
 /// Converts an index error in the batch at offset `batch`.
-fn open_error(misfit: Misfit, segment: SegmentId, batch: u64) -> OpenError {
-    match misfit {
-        Misfit::Hole { offset, group, expected, found } => {
+fn open_error(index_error: IndexError, segment: SegmentId, batch: u64) -> OpenError {
+    match index_error {
+        IndexError::Hole { offset, group, expected, found } => {
             let offset = batch + offset as u64;
             OpenError::Hole { segment, offset, group, expected, found }
         }
-        Misfit::Unknown { offset, kind } => {
+        IndexError::Unknown { offset, kind } => {
             OpenError::UnknownRecord { segment, offset: batch + offset as u64, kind }
         }
-        Misfit::Lost { group, index } => OpenError::LostEntry { group, index },
+        IndexError::Lost { group, index } => OpenError::LostEntry { group, index },
     }
 }
 
 /// Converts an index error found at the end of the WAL.
-pub(super) fn open_error_at_tail(misfit: Misfit, tail: Tail) -> OpenError {
-    open_error(misfit, tail.segment, tail.end)
+pub(super) fn open_error_at_tail(index_error: IndexError, tail: Tail) -> OpenError {
+    open_error(index_error, tail.segment, tail.end)
 }

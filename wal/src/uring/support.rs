@@ -4,7 +4,7 @@ use std::io;
 
 use io_uring::{IoUring, Probe};
 
-/// What io_uring needs from the host, for error messages.
+/// The system requirements of io_uring, for error messages.
 pub const REQUIREMENTS: &str = "it requires Linux 6.1 or later, kernel.io_uring_disabled = 0, free \
     locked memory (all processes of a user share `ulimit -l`), and a seccomp profile that allows \
     io_uring_setup, io_uring_enter and io_uring_register (the default profiles of container \

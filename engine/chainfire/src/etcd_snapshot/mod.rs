@@ -83,7 +83,7 @@ pub(crate) fn import(path: &Path) -> Result<Option<Imported>, ImportError> {
     let (mut chunk, mut more) = (Vec::new(), true);
     while more {
         chunk.clear();
-        more = store.snapshot_piece(CHUNK_BYTES, &mut chunk);
+        more = store.snapshot_chunk(CHUNK_BYTES, &mut chunk);
         writer.piece(&chunk)?;
     }
     Ok(Some(Imported { snapshot: writer.finish()?, users }))

@@ -12,7 +12,7 @@ use super::identity;
 use super::snapshots::{SnapshotDir, create_private};
 use super::state_machine::RestoreError;
 
-/// [`bootstrap_from_snapshot`] failed. Also exported under the alias `FoundError`.
+/// [`bootstrap_from_snapshot`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     /// The data directory already contains a WAL or snapshots. It was not modified.
@@ -66,10 +66,8 @@ pub fn bootstrap_from_snapshot(
     Ok(index)
 }
 
-/// Alias of [`bootstrap_from_snapshot`].
-///
-/// # Errors
-/// See [`bootstrap_from_snapshot`].
+#[doc(hidden)]
+#[cfg_attr(doc, deprecated)]
 pub fn found(
     config: &NodeConfig,
     snapshot: impl Read,

@@ -52,7 +52,7 @@ use host::{AnswerFn, Host, Request};
 #[cfg(feature = "server")]
 pub(crate) use identity::{check_data_directory, check_start};
 pub(crate) use listener::listen;
-pub use options::{NodeOptions, OnLogDamage};
+pub use options::{NodeOptions, OnWalCorruption};
 use pending_proposals::Responder;
 use rpc::Proposal;
 pub use salvage::{SalvageError, Salvaged, salvage};
@@ -276,7 +276,8 @@ impl<M: StateMachine> RaftNode<M> {
         let _ = self.requests.send(Request::SetPeerAddress(node, address)).await;
     }
 
-    /// Alias of [`RaftNode::set_peer_address`].
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     pub async fn meet(&self, node: NodeId, address: SocketAddr) {
         self.set_peer_address(node, address).await;
     }

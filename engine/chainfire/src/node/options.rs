@@ -2,17 +2,17 @@
 
 use wal::scrub::ScrubConfig;
 
-/// What a node does when it finds its WAL or snapshots corrupt or incomplete at startup.
+/// The action at startup if the WAL or the snapshots are corrupt or incomplete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "server", derive(serde::Deserialize), serde(rename_all = "lowercase"))]
 #[non_exhaustive]
-pub enum OnLogDamage {
+pub enum OnWalCorruption {
     /// Fail to start, and change nothing.
     #[default]
     Fail,
     /// Move the files to `quarantine/` in the data directory and catch up from the other members,
-    /// without voting meanwhile. Fails like [`OnLogDamage::Fail`] if the other voters are too few
-    /// to elect a leader.
+    /// without voting meanwhile. Fails like [`OnWalCorruption::Fail`] if the other voters are too
+    /// few to elect a leader.
     Repair,
 }
 
@@ -20,8 +20,9 @@ pub enum OnLogDamage {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct NodeOptions {
-    /// The response to corruption found at startup. Default: [`OnLogDamage::Fail`].
-    pub on_log_damage: OnLogDamage,
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    pub on_log_damage: OnWalCorruption,
     /// The pace of the background check of the WAL and snapshots, which replaces corrupt files
     /// from the state in memory. Default: 8 MiB/s, every six hours.
     pub scrub: ScrubConfig,
@@ -31,4 +32,11 @@ pub struct NodeOptions {
     /// Members' peer addresses as `host:port`. They are resolved at each reconnect, and tried
     /// before the address in `members`, which may then have port 0. Default: none.
     pub host_names: std::collections::BTreeMap<raft_core::NodeId, String>,
+}
+
+impl NodeOptions {
+    wal::renamed_fields! {
+        /// The response to corruption found at startup. Default: [`OnWalCorruption::Fail`].
+        on_log_damage as on_wal_corruption, with_on_wal_corruption: OnWalCorruption;
+    }
 }

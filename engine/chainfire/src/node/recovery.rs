@@ -14,7 +14,7 @@ use super::error::StartError;
 use super::identity::{self, Identity};
 use super::incarnations::Incarnations;
 use super::log::Log;
-use super::options::OnLogDamage;
+use super::options::OnWalCorruption;
 use super::snapshots::SnapshotDir;
 use super::state_machine::StateMachine;
 
@@ -30,7 +30,7 @@ pub(super) struct Recovered<M> {
 /// Recovers the node's state. Blocks; call it in the runtime that will poll the WAL.
 pub(super) fn recover<M: StateMachine>(
     config: &NodeConfig,
-    on_damage: OnLogDamage,
+    on_damage: OnWalCorruption,
     identity: &mut Identity,
     incarnations: &Incarnations,
     make: &dyn Fn() -> M,
@@ -58,8 +58,8 @@ pub(super) fn recover<M: StateMachine>(
         );
         return Err(error);
     }
-    if on_damage == OnLogDamage::Fail {
-        tracing::error!("set on_log_damage to \"repair\" to rebuild this node from its peers");
+    if on_damage == OnWalCorruption::Fail {
+        tracing::error!("set on_wal_corruption to \"repair\" to rebuild this node from its peers");
         return Err(error);
     }
     let failed = |error| StartError::Folder { path: config.data.clone(), error };

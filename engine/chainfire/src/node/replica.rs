@@ -67,7 +67,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
     pub(crate) fn new(core: RaftCore<S>, mut machine: M) -> Self {
         let applied = core.storage().snapshot_meta().last;
         // Publish the restored state now: the next entry may be a long time away.
-        machine.settled();
+        machine.on_batch_applied();
         // Replies to requests from before a restart may still arrive, so IDs must not repeat.
         let last_request_id = core.config().seed;
         Self {
@@ -411,7 +411,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
             for entry in &ready.committed_entries {
                 self.apply(entry);
             }
-            self.machine.settled();
+            self.machine.on_batch_applied();
             self.core.handle_applied(Applied(self.applied.index));
             self.reads.applied(self.applied.index, &mut self.machine);
             self.reply_to_changes(io);
@@ -477,7 +477,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         if let Some(append) = self.restored.iter().position(|(id, _)| *id == last) {
             let (_, machine) = self.restored.swap_remove(append);
             let before = std::mem::replace(&mut self.machine, machine);
-            self.machine.replaces(before);
+            self.machine.inherit_from(before);
         } else {
             // At startup, the snapshot may be durable while the log restart after it is not.
             assert_eq!(self.applied, last, "State Machine Safety: no state for a snapshot");
@@ -486,7 +486,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         self.proposals.snapshot_installed(last.index);
         // The snapshot hides the outcome of these changes.
         self.changes.clear();
-        self.machine.settled();
+        self.machine.on_batch_applied();
         self.reads.applied(last.index, &mut self.machine);
     }
 }

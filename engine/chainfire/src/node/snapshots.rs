@@ -14,6 +14,7 @@ use net::{Answer, Bulk, PIECE_BYTES_MAX, Piece};
 use raft_core::{GroupId, Index, InstallSnapshot, LogId, NodeId, SnapshotMeta};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
+use wal::alias::require_chunk;
 use wal::snapshot::{FileError, FileReader};
 
 use super::export::{SnapshotExport, write_snapshot};
@@ -142,12 +143,12 @@ impl SnapshotDir {
         make: &dyn Fn() -> M,
     ) -> Result<(SnapshotMeta, M), LoadError> {
         let mut file = FileReader::new(BufReader::with_capacity(FLUSH_BYTES, File::open(path)?))?;
-        if file.group() != self.group || !file.meta().is_sound() {
+        if file.group() != self.group || !file.meta().is_valid() {
             return Err(LoadError::Mismatch);
         }
         let (mut machine, mut chunk) = (make(), Vec::new());
         while file.next(&mut chunk)? {
-            machine.restore_piece(&chunk)?;
+            machine.restore_chunk(&chunk)?;
         }
         Ok((file.meta().clone(), machine))
     }
@@ -196,7 +197,7 @@ impl Write for SyncingFile {
 /// Returns the next chunk of the snapshot in progress, and whether more follow.
 pub(crate) fn next_chunk(machine: &mut impl StateMachine) -> (Vec<u8>, bool) {
     let mut chunk = Vec::new();
-    let more = machine.snapshot_piece(PIECE_BYTES_MAX, &mut chunk);
+    let more = require_chunk(&mut chunk, |chunk| machine.snapshot_chunk(PIECE_BYTES_MAX, chunk));
     (chunk, more)
 }
 
@@ -212,7 +213,7 @@ impl SnapshotJob {
     pub(crate) fn advance(&mut self, machine: &mut impl StateMachine) {
         let mut more = true;
         while let Some(chunks) = self.chunks.as_ref().filter(|it| more && it.capacity() > 0) {
-            let next = query("snapshot_piece", || next_chunk(machine));
+            let next = query("snapshot_chunk", || next_chunk(machine));
             let Some((chunk, has_more)) = next else { return self.abort() };
             (self.bytes, more) = (self.bytes + chunk.len() as u64, has_more);
             // There is room and no other sender, so this fails only if the writer has ended.

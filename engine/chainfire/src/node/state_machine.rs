@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use raft_core::{LogId, NodeId};
+use wal::alias::{forward, missing_chunk};
 
 /// A replicated state machine. Every member has one instance.
 ///
@@ -30,7 +31,9 @@ pub trait StateMachine: Send + 'static {
 
     /// Called after each batch of applied entries, at startup and after a snapshot is installed.
     /// Use it to notify observers once per batch.
-    fn settled(&mut self) {}
+    fn on_batch_applied(&mut self) {
+        self.settled();
+    }
 
     /// Returns a member's peer address, if the replicated state records it. Polled once per second
     /// and after membership changes. If it returns `None`, the address must come from the
@@ -55,11 +58,12 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
-    /// Appends the next chunk of the snapshot, about `bytes` long, to `piece`. Returns whether more
+    /// Appends the next chunk of the snapshot, about `bytes` long, to `chunk`. Returns whether more
     /// chunks follow. Commands may be applied between calls.
-    fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
-        let _ = (bytes, piece);
-        false
+    ///
+    /// Required if `begin_snapshot` returns `true`: without it, each snapshot fails.
+    fn snapshot_chunk(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
+        self.snapshot_piece(bytes, chunk)
     }
 
     /// Called when a snapshot is aborted or cannot be written, to release its resources. Not called
@@ -72,18 +76,45 @@ pub trait StateMachine: Send + 'static {
     /// # Errors
     /// Return [`RestoreError`] if the chunk is invalid. This instance is then dropped, and the
     /// running state machine is unaffected.
-    fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        let _ = piece;
-        Err(RestoreError("this state machine does not support snapshots"))
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        self.restore_piece(chunk)
     }
 
-    /// Called when this instance, restored from the leader's snapshot, replaces `before`. Use it to
-    /// carry over node-local state.
-    fn replaces(&mut self, before: Self)
+    /// Called when this instance, restored from the leader's snapshot, replaces `previous`. Use it
+    /// to carry over node-local state.
+    fn inherit_from(&mut self, previous: Self)
     where
         Self: Sized,
     {
-        drop(before);
+        self.replaces(previous);
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    fn snapshot_piece(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
+        forward(self, || self.snapshot_chunk(bytes, chunk)).unwrap_or_else(missing_chunk)
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        forward(self, || self.restore_chunk(chunk))
+            .unwrap_or(Err(RestoreError("this state machine does not support snapshots")))
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    fn settled(&mut self) {
+        forward(self, || self.on_batch_applied());
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    fn replaces(&mut self, previous: Self)
+    where
+        Self: Sized,
+    {
+        forward(self, || self.inherit_from(previous));
     }
 }
 
@@ -96,4 +127,39 @@ pub struct RestoreError(pub &'static str);
 pub(super) fn query<T>(method: &str, call: impl FnOnce() -> T) -> Option<T> {
     let log = |_: &_| tracing::error!(method, "the state machine panicked; the node continues");
     catch_unwind(AssertUnwindSafe(call)).inspect_err(log).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::snapshots::next_chunk;
+
+    /// Uses the standard names, and lacks `snapshot_chunk`.
+    struct Batches(u64);
+
+    impl StateMachine for Batches {
+        type Reply = ();
+
+        fn apply(&mut self, _: LogId, _: &Bytes) {}
+        fn on_batch_applied(&mut self) {
+            self.0 += 1;
+        }
+        fn inherit_from(&mut self, previous: Self) {
+            self.0 += previous.0;
+        }
+    }
+
+    #[test]
+    fn released_names_reach_the_standard_methods() {
+        let mut machine = Batches(0);
+        machine.settled();
+        machine.replaces(Batches(10));
+        assert_eq!(machine.0, 11);
+    }
+
+    #[test]
+    #[should_panic(expected = "does not implement snapshot_chunk")]
+    fn a_snapshot_needs_snapshot_chunk() {
+        next_chunk(&mut Batches(0));
+    }
 }

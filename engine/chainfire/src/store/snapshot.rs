@@ -109,7 +109,7 @@ impl Store {
     }
 
     /// Appends a chunk of about `bytes_max` bytes. Returns whether more follow.
-    pub(crate) fn snapshot_piece(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
+    pub(crate) fn snapshot_chunk(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
         let Some(cursor) = &mut self.cursor else { return false };
         if let Some(auth) = cursor.auth.take() {
             out.push(AUTH_MARKER);
@@ -146,7 +146,7 @@ impl Store {
     }
 
     /// Restores a chunk. Call it on an empty store with every chunk in order.
-    pub(crate) fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
+    pub(crate) fn restore_chunk(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
         if let [AUTH_MARKER, auth @ ..] = piece {
             self.auth = Auth::decode(auth).map_err(|_| RestoreError(INVALID_CHUNK))?;
             return Ok(());

@@ -105,8 +105,8 @@ fn restored(store: &mut Store) -> Store {
     let (mut again, mut more) = (Store::default(), true);
     while more {
         let mut piece = Vec::new();
-        more = store.snapshot_piece(20, &mut piece);
-        again.restore_piece(&piece).unwrap();
+        more = store.snapshot_chunk(20, &mut piece);
+        again.restore_chunk(&piece).unwrap();
     }
     again
 }
@@ -268,9 +268,9 @@ fn a_key_with_many_changes_is_drawn_in_many_pieces() {
     let (mut again, mut pieces, mut more) = (Store::default(), 0, true);
     while more {
         let mut piece = Vec::new();
-        more = store.snapshot_piece(1000, &mut piece);
+        more = store.snapshot_chunk(1000, &mut piece);
         assert!(piece.len() < 1000);
-        again.restore_piece(&piece).unwrap();
+        again.restore_chunk(&piece).unwrap();
         pieces += 1;
         // What happens meanwhile does not show.
         apply(&mut store, What::Put(put(&"hot".into(), &"y".into(), 0))).unwrap();
@@ -279,7 +279,7 @@ fn a_key_with_many_changes_is_drawn_in_many_pieces() {
     assert_eq!(again.hash(i64::MAX), store.hash(101));
     assert_eq!(again.leases()[&1].keys.len(), 1);
     let never_changed = [0x2a, 3, 0x0a, 1, b'a'];
-    assert!(Store::default().restore_piece(&never_changed).is_err());
+    assert!(Store::default().restore_chunk(&never_changed).is_err());
 }
 
 fn filled() -> Store {

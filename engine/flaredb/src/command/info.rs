@@ -339,11 +339,12 @@ impl Page<'_> {
     fn cores(&mut self) {
         self.line("cores", self.view.shards().len());
         for (number, shard) in self.view.shards().iter().enumerate() {
-            let fields: Vec<String> = [("commands", self.server.door(number).commands.read())]
-                .into_iter()
-                .chain(shard.each())
-                .map(|(name, value)| format!("{name}={value}"))
-                .collect();
+            let fields: Vec<String> =
+                [("commands", self.server.client_counters(number).commands.read())]
+                    .into_iter()
+                    .chain(shard.each())
+                    .map(|(name, value)| format!("{name}={value}"))
+                    .collect();
             self.line(&format!("core{number}"), fields.join(","));
         }
     }

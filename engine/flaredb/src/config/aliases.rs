@@ -3,12 +3,14 @@
 use super::table::SETTINGS;
 
 /// `(standard name, alias)` in `[limits]`, matching the `serde` attributes on the fields.
-const ALIASES: [(&str, &str); 5] = [
+const ALIASES: [(&str, &str); 7] = [
     ("throttle_bytes_per_second", "flood_bytes_per_second"),
     ("core_client_requests_max", "door_requests_max"),
     ("core_client_bytes_max", "door_bytes_max"),
     ("core_client_input_bytes_max", "door_input_bytes_max"),
     ("core_client_output_bytes_max", "door_output_bytes_max"),
+    ("read_reply_bytes_max", "answer_bytes_max"),
+    ("wal_pending_bytes_max", "log_fill_bytes_max"),
 ];
 
 /// Returns the standard name of the setting stored in `field`.

@@ -65,11 +65,13 @@ limits! {
     /// are disconnected.
     #[serde(rename = "core_client_output_bytes_max", alias = "door_output_bytes_max")]
     door_output_bytes_max => door_output_bytes: usize, "optional_size";
-    /// Bytes of read replies per core and event loop iteration; further reads are rejected.
+    /// `read_reply_bytes_max`: bytes of read replies per core and event loop iteration.
+    #[serde(rename = "read_reply_bytes_max", alias = "answer_bytes_max")]
     answer_bytes_max => answer_bytes: usize, "optional_size";
     /// Bytes of uncommitted entries per group.
     group_uncommitted_bytes_max => group_uncommitted_bytes: usize, "optional_size";
-    /// Bytes submitted to a core's WAL that are not yet durable.
+    /// `wal_pending_bytes_max`: bytes submitted to a core's WAL that are not yet durable.
+    #[serde(rename = "wal_pending_bytes_max", alias = "log_fill_bytes_max")]
     log_fill_bytes_max => log_fill_bytes: usize, "optional_size";
     /// Bytes queued for one peer, per core.
     peer_bytes_max => peer_bytes: usize, "optional_size";

@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use engine::{EngineConfig, LogSync, NodeId, NodeSpec, OnDamage};
+use engine::{EngineConfig, LogSync, NodeId, NodeSpec, OnCorruption};
 use serde::Deserialize;
 
 pub use self::error::ConfigError;
@@ -127,7 +127,7 @@ pub struct Config {
     /// WAL sync method.
     pub log_sync: LogSync,
     /// Action on WAL corruption: the `on_wal_corruption` setting.
-    pub on_log_damage: OnDamage,
+    pub on_log_damage: OnCorruption,
     /// Whether `on_wal_corruption` is `repair`, which overrides `on_log_damage`.
     pub auto_repair: bool,
     /// Size of a WAL segment file, in bytes.

@@ -221,11 +221,13 @@ fn certificates_are_named_after_the_cluster_unless_told_otherwise() {
 #[test]
 fn both_spellings_of_a_limit_set_the_same_field() {
     type Field = fn(engine::Limits) -> usize;
-    let cases: [(&str, &str, Field); 5] = [
+    let cases: [(&str, &str, Field); 7] = [
         ("core_client_requests_max", "door_requests_max", |l| l.door_requests),
         ("core_client_bytes_max", "door_bytes_max", |l| l.door_bytes),
         ("core_client_input_bytes_max", "door_input_bytes_max", |l| l.door_input_bytes),
         ("core_client_output_bytes_max", "door_output_bytes_max", |l| l.door_output_bytes),
+        ("read_reply_bytes_max", "answer_bytes_max", |l| l.read_reply_bytes()),
+        ("wal_pending_bytes_max", "log_fill_bytes_max", |l| l.wal_pending_bytes()),
         ("throttle_bytes_per_second", "flood_bytes_per_second", |l| {
             l.flood_bytes_per_second as usize
         }),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use engine::{LogSync, OnDamage};
+use engine::{LogSync, OnCorruption};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use server_common::address::NodeAddresses;
@@ -103,10 +103,10 @@ pub(super) fn log_sync(name: &str) -> Result<LogSync, ConfigError> {
     LogSync::from_name(&keyword(name)).ok_or_else(|| invalid("log_sync", name, why))
 }
 
-pub(super) fn on_corruption(given: &str) -> Result<OnDamage, ConfigError> {
+pub(super) fn on_corruption(given: &str) -> Result<OnCorruption, ConfigError> {
     match keyword(given).as_str() {
-        "fail" => Ok(OnDamage::Fail),
-        "isolate" | "repair" => Ok(OnDamage::Isolate),
+        "fail" => Ok(OnCorruption::Fail),
+        "isolate" | "repair" => Ok(OnCorruption::Isolate),
         name => Err(invalid("on_wal_corruption", name, "expected fail, isolate or repair")),
     }
 }

@@ -1,7 +1,7 @@
 //! Converts between the table's [`Values`] and the public fields of [`Config`], which are a view of
 //! them. A new setting needs no change here.
 
-use engine::OnDamage;
+use engine::OnCorruption;
 
 use super::table::{SETTINGS, Values};
 use super::values::{cores, is_auto, keyword, log_sync, on_corruption, port_per_core};
@@ -75,8 +75,8 @@ impl Config {
     pub(crate) fn values(&self) -> Values {
         let on_corruption = match self.on_log_damage {
             _ if self.auto_repair => "repair",
-            OnDamage::Fail => "fail",
-            OnDamage::Isolate => "isolate",
+            OnCorruption::Fail => "fail",
+            OnCorruption::Isolate => "isolate",
         };
         with_shared_fields!(
             self,

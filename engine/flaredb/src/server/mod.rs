@@ -21,4 +21,9 @@ pub(crate) mod sequencer;
 pub(crate) mod users;
 
 pub use crate::config::settings::Settings;
-pub use crate::state::{DoorCounters, Server};
+pub use crate::state::{ClientCounters, Server};
+
+// Names of earlier releases.
+#[doc(hidden)]
+#[cfg_attr(doc, deprecated)]
+pub use crate::state::ClientCounters as DoorCounters;

@@ -8,7 +8,7 @@ use crate::resp::number::Decimal;
 use crate::resp::{Version, Writer};
 use crate::server::health::causes;
 use crate::server::job::{FanOut, without_redirect};
-use crate::state::DoorCounters;
+use crate::state::ClientCounters;
 use crate::state::topology::{Endpoint, remote_leader};
 
 const MALFORMED_REPLY: &str = "ERR internal error: malformed reply from the state machine";
@@ -22,7 +22,7 @@ pub(super) fn outcome(
     group: GroupId,
     view: &NodeView,
     writer: &mut Writer<'_>,
-    counters: &DoorCounters,
+    counters: &ClientCounters,
 ) {
     match outcome {
         Ok(bytes) => answer(Answer::decode(bytes), writer, counters),
@@ -34,7 +34,7 @@ pub(super) fn outcome(
 pub(super) fn answer(
     answered: Option<Answer<'_>>,
     writer: &mut Writer<'_>,
-    counters: &DoorCounters,
+    counters: &ClientCounters,
 ) {
     match answered {
         Some(Answer::Bulk(bytes)) => writer.bulk(bytes),
@@ -82,7 +82,7 @@ pub(super) fn answer(
 }
 
 /// An error reply.
-pub(super) fn fail(text: &[u8], writer: &mut Writer<'_>, counters: &DoorCounters) {
+pub(super) fn fail(text: &[u8], writer: &mut Writer<'_>, counters: &ClientCounters) {
     counters.errors.note(text);
     writer.error_bytes(text);
 }
@@ -100,7 +100,7 @@ pub(super) fn error(
     group: GroupId,
     view: &NodeView,
     writer: &mut Writer<'_>,
-    counters: &DoorCounters,
+    counters: &ClientCounters,
 ) {
     let addr = |node| Endpoint::of(view, node, group).addr(view);
     if let Some(addr) = redirect_target(error, view).and_then(addr) {
@@ -144,7 +144,7 @@ pub(super) fn merged(
     fan_out: &FanOut,
     view: &NodeView,
     writer: &mut Writer<'_>,
-    counters: &DoorCounters,
+    counters: &ClientCounters,
 ) {
     if fan_out.merge() == Merge::Text {
         return text(fan_out, writer, counters);
@@ -194,7 +194,7 @@ pub(super) fn merged(
 }
 
 /// What became of an operator's step.
-fn text(fan_out: &FanOut, writer: &mut Writer<'_>, counters: &DoorCounters) {
+fn text(fan_out: &FanOut, writer: &mut Writer<'_>, counters: &ClientCounters) {
     match fan_out.failure() {
         None => writer.bulk(&fan_out.text()),
         Some(failure) => {

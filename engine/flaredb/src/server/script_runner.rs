@@ -23,7 +23,7 @@ use crate::kv::{Answer, Kv};
 use crate::resp::{KeptArgs, Version, Writer};
 use crate::slots::slot_of;
 use crate::spec::{DENY_OOM, WRITE};
-use crate::state::{DoorCounters, Server};
+use crate::state::{ClientCounters, Server};
 use crate::sync::lock;
 
 /// No further script of a batch starts once its scripts have run for this long.
@@ -50,7 +50,7 @@ const SLOW_REQUEST: &str =
 
 thread_local! {
     /// The errors of a script's commands are not replies to a client.
-    static UNREPORTED: DoorCounters = DoorCounters::default();
+    static UNREPORTED: ClientCounters = ClientCounters::default();
 }
 
 impl Server {

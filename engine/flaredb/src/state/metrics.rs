@@ -6,7 +6,7 @@ use engine::{ClusterHealth, Counter, GroupHealth, GroupId, NodeId, NodeView};
 use super::memory::MemoryBudget;
 use super::process::resident_bytes;
 use super::topology::Health;
-use super::{DoorCounters, Server, lock};
+use super::{ClientCounters, Server, lock};
 use crate::kv::handoff::{OutgoingInfo, Ownership};
 
 struct Metric {
@@ -25,7 +25,7 @@ enum Source {
     /// A counter that is kept elsewhere.
     Total(fn(&Server) -> u64),
     /// A counter with a `core` label. `INFO` shows the sum since `CONFIG RESETSTAT`.
-    PerCore(fn(&DoorCounters) -> u64),
+    PerCore(fn(&ClientCounters) -> u64),
     Gauge(fn(&Server, &NodeView) -> u64),
     /// A gauge of the groups that match, given this node's ID. It needs the health reports of all
     /// shards, so `INFO` cannot show it.
@@ -58,15 +58,16 @@ macro_rules! metrics {
 
 metrics! {
     /// Commands received from clients.
-    commands = PerCore(|door| door.commands.read()),
+    commands = PerCore(|counters| counters.commands.read()),
         INFO "total_commands_processed" after "total_connections_received";
     /// Error replies sent, excluding redirects and protocol errors.
-    error_replies = PerCore(|door| door.errors.read()),
+    error_replies = PerCore(|counters| counters.errors.read()),
         INFO "total_error_replies" after "rejected_connections";
     /// Commands redirected to another node.
-    redirects = PerCore(|door| door.redirects.read()), INFO "redirects" after "total_error_replies";
+    redirects = PerCore(|counters| counters.redirects.read()),
+        INFO "redirects" after "total_error_replies";
     /// Client connections closed because of a RESP protocol error.
-    protocol_errors = PerCore(|door| door.protocol_errors.read()),
+    protocol_errors = PerCore(|counters| counters.protocol_errors.read()),
         INFO "protocol_errors" after "redirects";
     /// Entries sent to learn the outcome of a forwarded write after it was lost.
     write_fences: Counter, INFO "write_fences" after "locked_keys";
@@ -167,7 +168,7 @@ impl Metric {
         match self.source {
             Source::Stored(field) => server.counter_total(field),
             Source::Total(read) => read(server),
-            Source::PerCore(read) => server.doors.iter().map(read).sum(),
+            Source::PerCore(read) => server.client_counters.iter().map(read).sum(),
             Source::Gauge(read) => read(server, view),
             Source::Groups(is) => health.iter().filter(|g| is(g, view.node())).count() as u64,
         }
@@ -188,7 +189,7 @@ impl Server {
     /// Returns what `CONFIG RESETSTAT` subtracts from each metric in `INFO`.
     pub(super) fn metric_baselines(&self) -> Vec<u64> {
         let baseline = |metric: &Metric| match metric.source {
-            Source::PerCore(read) => self.doors.iter().map(read).sum(),
+            Source::PerCore(read) => self.client_counters.iter().map(read).sum(),
             _ => 0,
         };
         METRICS.iter().map(baseline).collect()
@@ -214,8 +215,8 @@ impl Server {
             let name = format!("flaredb_{}{suffix}", metric.name);
             describe(page, &name, kind, metric.help);
             if let Source::PerCore(read) = metric.source {
-                for (core, door) in self.doors.iter().enumerate() {
-                    sample(page, &name, &[("core", &core)], read(door));
+                for (core, counters) in self.client_counters.iter().enumerate() {
+                    sample(page, &name, &[("core", &core)], read(counters));
                 }
             } else {
                 sample(page, &name, &[], metric.read(self, view, &health.groups));

@@ -54,7 +54,7 @@ const SAMPLE_EVERY_MS: u64 = 1000;
 
 /// Client statistics of one shard. Written only by the shard's thread.
 #[derive(Debug, Default)]
-pub struct DoorCounters {
+pub struct ClientCounters {
     /// Commands received from clients.
     pub commands: Counter,
     /// Error replies sent.
@@ -88,7 +88,7 @@ pub struct Server {
     limits: Limits,
     /// Set if the engine's limit is known.
     entry_bytes_max: OnceLock<usize>,
-    doors: Vec<DoorCounters>,
+    client_counters: Vec<ClientCounters>,
     counters: Vec<metrics::Counters>,
     cores: Vec<per_core::PerCore>,
     hints: sequencing::Hints,
@@ -144,7 +144,9 @@ impl Server {
             slots,
             limits: Limits::for_values(settings.value_bytes_max),
             entry_bytes_max: OnceLock::new(),
-            doors: (0..settings.shards.max(1)).map(|_| DoorCounters::default()).collect(),
+            client_counters: (0..settings.shards.max(1))
+                .map(|_| ClientCounters::default())
+                .collect(),
             counters: (0..settings.shards.max(1)).map(|_| metrics::Counters::default()).collect(),
             hints: sequencing::Hints::default(),
             has_fast_transactions: true.into(),
@@ -258,14 +260,28 @@ impl Server {
 
     /// Returns the client statistics of one shard.
     #[must_use]
-    pub fn door(&self, shard: usize) -> &DoorCounters {
-        &self.doors[shard % self.doors.len()]
+    pub fn client_counters(&self, shard: usize) -> &ClientCounters {
+        &self.client_counters[shard % self.client_counters.len()]
     }
 
     /// Returns the client statistics of all shards, indexed by shard.
     #[must_use]
-    pub fn doors(&self) -> &[DoorCounters] {
-        &self.doors
+    pub fn all_client_counters(&self) -> &[ClientCounters] {
+        &self.client_counters
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    #[must_use]
+    pub fn door(&self, shard: usize) -> &ClientCounters {
+        self.client_counters(shard)
+    }
+
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
+    #[must_use]
+    pub fn doors(&self) -> &[ClientCounters] {
+        self.all_client_counters()
     }
 
     /// Returns the statistics of a group's state machine, or `None` for an unknown group.
@@ -390,7 +406,8 @@ impl Server {
 
     /// How long commands took since the statistics were reset, by their numbers in the table.
     pub(crate) fn times(&self) -> Vec<Durations> {
-        let times = command_stats::of_all(self.doors.iter().map(|door| &door.times));
+        let times =
+            command_stats::of_all(self.client_counters.iter().map(|counters| &counters.times));
         let baseline = lock(&self.baseline);
         let mut before = baseline.times.iter();
         let since = |times: Durations| match before.next() {
@@ -407,7 +424,8 @@ impl Server {
 
     /// Counts from zero again, for people.
     pub(crate) fn reset_statistics(&self, view: &NodeView) {
-        let times = command_stats::of_all(self.doors.iter().map(|door| &door.times));
+        let times =
+            command_stats::of_all(self.client_counters.iter().map(|counters| &counters.times));
         let metrics = self.metric_baselines();
         *lock(&self.baseline) = Baseline { totals: self.totals(view), times, metrics };
     }
@@ -425,10 +443,10 @@ impl Server {
     /// The totals without hits and misses, which take a visit to every group.
     fn shard_totals(&self, view: &NodeView) -> Totals {
         let mut totals = Totals::default();
-        for door in &self.doors {
-            totals.commands += door.commands.read();
-            door.errors.add_to(&mut totals.errors);
-            totals.redirects += door.redirects.read();
+        for counters in &self.client_counters {
+            totals.commands += counters.commands.read();
+            counters.errors.add_to(&mut totals.errors);
+            totals.redirects += counters.redirects.read();
         }
         for shard in view.shards() {
             totals.wal_writes += shard.wal_writes.read();

@@ -23,7 +23,7 @@ pub(crate) struct Coalescer {
 
 impl Coalescer {
     pub(super) fn is_alive(&self, peer: &Peer, now: Tick) -> bool {
-        peer.leading.is_alive(now, self.config.patience_ticks)
+        peer.leading.is_alive(now, self.config.timeout_ticks())
     }
 
     pub(super) fn seen(&self, slot: u32, node: NodeId) -> Option<Seen> {
@@ -69,7 +69,7 @@ impl Coalescer {
     }
 
     pub(crate) fn next_deadline(&self, now: Tick) -> Option<Tick> {
-        let timeout = self.config.patience_ticks;
+        let timeout = self.config.timeout_ticks();
         // `next_beat` is in the past after a period without heartbeats. Use the next tick then.
         let beat = self.beats_wanted().then(|| self.next_beat.max(Tick(now.0 + 1)));
         let peers = self.peers.iter().flat_map(|p| {

@@ -85,6 +85,14 @@ pub struct BeatConfig {
     pub elections_max: u64,
 }
 
+impl BeatConfig {
+    /// Returns the ticks without contact before a node counts as down.
+    #[must_use]
+    pub const fn timeout_ticks(&self) -> u64 {
+        self.patience_ticks
+    }
+}
+
 /// Prepares a member of a heartbeat set for an input: updates a follower's last leader contact, or
 /// unquiesces a leader.
 pub(crate) fn prepare_input<S: Storage>(
@@ -144,8 +152,8 @@ impl<S: Storage> MultiRaft<S> {
         let Slot { core: Some(core), role, .. } = &mut self.slots[slot as usize] else { return };
         let config = core.config();
         let fits = config.check_quorum
-            && config.election_timeout_ticks >= coalescer.config.patience_ticks
-            && coalescer.config.patience_ticks > 2 * coalescer.config.interval_ticks;
+            && config.election_timeout_ticks >= coalescer.config.timeout_ticks()
+            && coalescer.config.timeout_ticks() > 2 * coalescer.config.interval_ticks;
         let peer = &mut coalescer.peers[at];
         let wanted = peer.supports_beats && !peer.leading.is_member(slot) && fits;
         if wanted && core.has_told_all(from) {
@@ -166,7 +174,7 @@ impl<S: Storage> MultiRaft<S> {
             && core.try_sleep(|node| coalescer.reach(slot, *group, node, now))
         {
             core.share_conf(&mut self.confs);
-            let timeout = coalescer.config.patience_ticks;
+            let timeout = coalescer.config.timeout_ticks();
             for peer in coalescer.peers.iter_mut().filter(|p| p.id.holds(*group)) {
                 peer.needs_probe |=
                     !peer.leading.is_alive(now, timeout) && core.conf().contains(peer.id.node());
@@ -193,7 +201,7 @@ impl<S: Storage> MultiRaft<S> {
                 core.sleeps() && !leading.is_member(*slot) && is_shared
             };
             let to_wake: Vec<u32> = (0..self.slots.len() as u32).filter(needs).collect();
-            let ticks = coalescer.config.patience_ticks.max(1) as usize;
+            let ticks = coalescer.config.timeout_ticks().max(1) as usize;
             coalescer.peers[at].wake_rate = to_wake.len().div_ceil(ticks).max(WAKE_RATE_MIN);
             coalescer.peers[at].to_wake = to_wake;
             coalescer.peers[at].needs_probe = false;
@@ -398,8 +406,8 @@ impl<S: Storage> MultiRaft<S> {
         let is_due = |deadline: Option<Tick>| deadline.is_some_and(|at| at <= now);
         for at in 0..coalescer.peers.len() {
             let Some(peer) = self.coalescer.as_mut().map(|c| &mut c.peers[at]) else { return };
-            let lost = is_due(peer.leading.deadline(config.patience_ticks));
-            let leader_lost = is_due(peer.following.deadline(config.patience_ticks));
+            let lost = is_due(peer.leading.deadline(config.timeout_ticks()));
+            let leader_lost = is_due(peer.following.deadline(config.timeout_ticks()));
             let kept = peer.to_wake.len().saturating_sub(peer.wake_rate);
             let to_wake = peer.to_wake.split_off(kept);
             if lost || peer.leading.is_overfull() {

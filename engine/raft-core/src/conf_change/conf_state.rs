@@ -77,7 +77,8 @@ impl ConfState {
             && (!voters.is_empty() || *self == Self::default())
     }
 
-    /// Alias of [`Self::is_valid`].
+    #[doc(hidden)]
+    #[cfg_attr(doc, deprecated)]
     #[must_use]
     pub fn is_sound(&self) -> bool {
         self.is_valid()

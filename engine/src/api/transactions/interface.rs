@@ -59,7 +59,7 @@ pub trait Participant {
     }
 }
 
-/// What a transaction locks in one group.
+/// The keys that a transaction locks in one group.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Part {

@@ -45,7 +45,7 @@ pub(crate) fn restore_one<M: StateMachine + ?Sized>(
     let mut reader = dir.read(group, index)?;
     let (mut machine, mut piece) = (machine(), Vec::new());
     while reader.next(&mut piece)? {
-        machine.restore_piece(&piece)?;
+        machine.restore_chunk(&piece)?;
     }
     machine.installed();
     Ok((machine, reader.meta().clone()))
@@ -81,7 +81,7 @@ mod tests {
         fn digest(&self) -> u64 {
             0
         }
-        fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
+        fn restore_chunk(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
             if piece == self.0 { Ok(()) } else { Err(RestoreError("it is another")) }
         }
     }

@@ -107,7 +107,7 @@ pub(super) struct DiskMachines {
 impl DiskMachines {
     pub(super) fn new(limits: &ShardLimits) -> Self {
         let timeout_ticks = limits.outcome_timeout_ticks / 2;
-        Self { timeout_ticks, queue_bytes_max: limits.log_fill_bytes_max, ..Self::default() }
+        Self { timeout_ticks, queue_bytes_max: limits.wal_pending_bytes_max, ..Self::default() }
     }
 
     /// Whether the state machines of this shard are on disk.

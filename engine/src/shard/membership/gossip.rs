@@ -216,7 +216,7 @@ impl<S: Storage> Shard<S> {
     /// Sends queued control messages. A reconnecting peer may need more than its connection can
     /// queue; the rest is sent in later turns.
     pub(in crate::shard) fn flush_control(&mut self, io: &mut impl Effects) {
-        self.membership.notes.retain(|(node, note)| !io.note(*node, note));
+        self.membership.notes.retain(|(node, note)| !io.send_control(*node, note));
         self.membership.notes.truncate(NOTES_MAX);
     }
 }

@@ -1,6 +1,7 @@
 //! Reads snapshots from the state machine in chunks.
 
 use raft_core::{GroupId, Index, PeerState, RaftCore, SnapshotMeta, Storage};
+use wal::alias::require_chunk;
 
 use super::jobs::SnapshotJob;
 use super::schedule::UNSUPPORTED;
@@ -51,16 +52,17 @@ impl<S: Storage> Shard<S> {
             self.begin_snapshot(group, io);
         }
         let Some(group) = self.snapshot_awaiting_chunk() else { return false };
-        let mut piece = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
         let more = self.replicas.get_mut(group).filter(|r| !r.stopped).and_then(|replica| {
-            self.panics.query(group, || replica.machine.snapshot_piece(CHUNK_BYTES, &mut piece))
+            let fill = |chunk: &mut _| replica.machine.snapshot_chunk(CHUNK_BYTES, chunk);
+            self.panics.query(group, || require_chunk(&mut chunk, fill))
         });
         let Some(more) = more else {
             self.abort_snapshot(group, io);
             self.retry_panicked_snapshot(group);
             return false;
         };
-        self.write_snapshot_chunks([piece], !more, io);
+        self.write_snapshot_chunks([chunk], !more, io);
         // The snapshot may have kept deleted data alive.
         self.garbage.insert(group);
         more

@@ -48,7 +48,7 @@ impl<S: Storage> Shard<S> {
                 let begun = io.clock();
                 let mut restore = |piece: &[u8]| {
                     let restored =
-                        self.panics.query(group, || staging.machine.restore_piece(piece));
+                        self.panics.query(group, || staging.machine.restore_chunk(piece));
                     restored.unwrap_or(Err(RestoreError("the state machine panicked")))
                 };
                 match piece {

@@ -78,7 +78,7 @@ impl Snapshots {
     pub(super) fn free_retired(&mut self) -> bool {
         let Some(mut machine) = self.retired.pop_front() else { return false };
         // A state machine that has panicked before may be inconsistent, and panic again.
-        if catch_unwind(AssertUnwindSafe(|| machine.free_piece())).unwrap_or(false) {
+        if catch_unwind(AssertUnwindSafe(|| machine.drop_step())).unwrap_or(false) {
             self.retired.push_front(machine);
         } else {
             let _ = catch_unwind(AssertUnwindSafe(|| drop(machine)));

@@ -77,7 +77,7 @@ fn later_reads_do_not_overtake_those_in_the_backlog() {
 fn a_follower_refuses_entries_while_too_many_wait_to_be_applied() {
     let mut cluster = sliced();
     cluster.members[0].shard.limits.slice = SliceLength::Unlimited;
-    cluster.members[1].shard.limits.log_fill_bytes_max = 2000;
+    cluster.members[1].shard.limits.wal_pending_bytes_max = 2000;
     let mut most = 0;
     for ticket in 0..600 {
         cluster.ask(0, ticket, Op::Write(Bytes::from_static(&[1])));
@@ -87,7 +87,7 @@ fn a_follower_refuses_entries_while_too_many_wait_to_be_applied() {
             most = most.max(follower.cached_log_bytes());
         }
     }
-    assert!(cluster.members[1].shard.metrics.entries_deferred.read() > 0);
+    assert!(cluster.members[1].shard.metrics.appends_dropped().read() > 0);
     assert!(most < 12_000, "{most} bytes in memory");
     for _ in 0..2000 {
         cluster.now += 1;

@@ -145,11 +145,11 @@ impl StateMachine for Journal {
     fn begin_snapshot(&mut self) -> bool {
         true
     }
-    fn snapshot_piece(&mut self, _: usize, piece: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, _: usize, piece: &mut Vec<u8>) -> bool {
         piece.extend(self.0.borrow().iter().flatten());
         false
     }
-    fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
+    fn restore_chunk(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
         self.0.borrow_mut().extend(piece.iter().map(|byte| Bytes::from(vec![*byte])));
         Ok(())
     }
@@ -254,7 +254,7 @@ impl Effects for World {
     fn drop_snapshot(&mut self, _: GroupId) {
         self.kept.clear();
     }
-    fn note(&mut self, to: NodeId, note: &ControlMessage) -> bool {
+    fn send_control(&mut self, to: NodeId, note: &ControlMessage) -> bool {
         let has_room = !self.lanes_are_full;
         self.notes.extend(has_room.then(|| (to, note.clone())));
         has_room
@@ -298,8 +298,8 @@ impl Member {
             outcome_timeout_ticks: 200,
             requests_max: 100,
             parked_bytes_max: 1 << 20,
-            log_fill_bytes_max: 1 << 20,
-            answer_bytes_max: 50,
+            wal_pending_bytes_max: 1 << 20,
+            read_reply_bytes_max: 50,
             unit_bytes_max: 1 << 20,
             entry_bytes_max: 1 << 20,
             whole_bytes_max: 1 << 20,

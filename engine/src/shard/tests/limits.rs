@@ -24,7 +24,7 @@ fn a_log_that_cannot_keep_up_refuses_writes_and_answers_reads() {
         shard.request(Request::new(GROUP, op, reply_to), world);
         shard.turn(world);
     }
-    assert!(shard.persistence.bytes() > shard.limits.log_fill_bytes_max);
+    assert!(shard.persistence.bytes() > shard.limits.wal_pending_bytes_max);
     assert_eq!(cluster.outcome(0, 2), None, "it waits for the disk");
     assert!(matches!(cluster.outcome(0, 3), Some(Err(RequestError::Busy { .. }))));
     assert_eq!(cluster.members[0].shard.metrics.requests_refused.read(), 1);
@@ -120,9 +120,9 @@ fn a_follower_that_cannot_keep_up_defers_entries_and_gets_them_later() {
     let mut cluster = Cluster::led();
     let entries = |cluster: &mut Cluster| {
         let Member { shard, world, .. } = &mut cluster.members[1];
-        let before = shard.metrics.entries_deferred.read();
+        let before = shard.metrics.appends_dropped().read();
         shard.turn(world);
-        shard.metrics.entries_deferred.read() - before
+        shard.metrics.appends_dropped().read() - before
     };
     for ticket in 1..=6 {
         write_large(&mut cluster, 0, ticket);
@@ -142,8 +142,8 @@ fn a_follower_that_cannot_keep_up_defers_entries_and_gets_them_later() {
         assert!(matches!(cluster.outcome(0, ticket), Some(Ok(_))), "a majority has it");
     }
     let follower = &cluster.members[1].shard;
-    assert!(follower.metrics.entries_deferred.read() > 0, "everything was taken");
-    assert!(follower.persistence.bytes() < 2 * follower.limits.log_fill_bytes_max + 2 * LARGE);
+    assert!(follower.metrics.appends_dropped().read() > 0, "everything was taken");
+    assert!(follower.persistence.bytes() < 2 * follower.limits.wal_pending_bytes_max + 2 * LARGE);
     // It heard its leader all the time, and what it lacks comes with the next heartbeats.
     cluster.pass(60);
     assert_eq!(cluster.leader(), Some(0));
@@ -184,7 +184,7 @@ fn a_leader_that_replays_a_long_log_says_so_and_then_answers() {
 #[test]
 fn reads_whose_answers_are_long_together_are_refused_and_can_be_asked_again() {
     let mut cluster = Cluster::led();
-    let asked = cluster.members[0].shard.limits.answer_bytes_max as u64 + 20;
+    let asked = cluster.members[0].shard.limits.read_reply_bytes_max as u64 + 20;
     (1..=asked).for_each(|ticket| cluster.ask(0, ticket, Op::Read(Bytes::new())));
     cluster.settle();
     let refused =

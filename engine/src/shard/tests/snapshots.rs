@@ -126,7 +126,7 @@ impl crate::api::state_machine::StateMachine for Stubborn {
     fn digest(&self) -> u64 {
         0
     }
-    fn free_piece(&mut self) -> bool {
+    fn drop_step(&mut self) -> bool {
         self.0 -= 1;
         self.0 > 0
     }

@@ -294,7 +294,7 @@ impl Connection {
             }
             self.asked_hold = context.held;
         }
-        self.kept = self.protocol.kept_bytes();
+        self.kept = self.protocol.buffered_bytes();
         shared.delegated -= usize::from(self.has_delegated);
         self.has_delegated = self.protocol.has_delegated_write();
         shared.delegated += usize::from(self.has_delegated);
@@ -344,10 +344,10 @@ impl Connection {
     ) -> bool {
         let traffic = self.demand.add(weight, backlog);
         if traffic == Traffic::Interactive && (!shared.submitted.is_empty() || self.has_delegated) {
-            shared.metrics.modest_micros.set(io.unix_micros);
+            shared.metrics.last_interactive_micros().set(io.unix_micros);
         }
         let Traffic::Bulk { owed } = traffic else { return false };
-        let rate = shared.limits.flood_bytes_per_second;
+        let rate = shared.limits.throttle_bytes_per_second();
         if rate == 0 || !throttle::has_interactive_clients(io.view, io.unix_micros) {
             return false;
         }
@@ -410,10 +410,10 @@ impl Connection {
         let input_exceeded = partial
             && input.len() > INPUT_BYTES_FREE
             && grant.bytes == 0
-            && unread.saturating_sub(shared.reservations.bytes()) > limits.door_input_bytes;
+            && unread.saturating_sub(shared.reservations.bytes()) > limits.client_input_bytes();
         let output_exceeded = self.must_evict_for_output(now, shared);
         if (input_exceeded || output_exceeded) && !self.closing {
-            shared.metrics.clients_cut_off.add(1);
+            shared.metrics.clients_evicted().add(1);
             let reason = if output_exceeded { "unsent replies" } else { "incomplete command" };
             tracing::warn!(peer = %self.peer, reason, "client evicted: buffer limit exceeded");
         }

@@ -82,9 +82,9 @@ impl Log {
         old.begin_snapshot();
         while more {
             let mut chunk = Vec::new();
-            more = old.snapshot_piece(1000, &mut chunk);
+            more = old.snapshot_chunk(1000, &mut chunk);
             edit_for_restore(&mut chunk, None).unwrap();
-            self.0.restore_piece(&chunk).unwrap();
+            self.0.restore_chunk(&chunk).unwrap();
             chunks.push(chunk);
         }
         assert_eq!(self.0.auth, old.auth);

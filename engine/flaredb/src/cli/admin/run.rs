@@ -87,7 +87,7 @@ impl Executor for Printing<'_> {
         decode(&AdminStep::fault(), status).ok()?
     }
 
-    fn note_wait(&mut self, conductor: &Conductor, group: GroupId, cause: &str) {
+    fn on_wait(&mut self, conductor: &Conductor, group: GroupId, cause: &str) {
         if self.printed_at.elapsed() > PROGRESS_INTERVAL {
             self.printed_at = Instant::now();
             let (done, left) = (conductor.done(), conductor.left());

@@ -48,7 +48,7 @@ pub(super) fn unseen(seen: &BTreeMap<GroupId, Seen>, table: &SlotTable) -> Vec<G
 
 /// Formats a group as `ID`, or as `ID.GENERATION` after the first generation.
 pub(super) fn name(group: GroupId) -> String {
-    match group.life() {
+    match group.generation() {
         0 => group.number().to_string(),
         life => format!("{}.{life}", group.number()),
     }

@@ -296,7 +296,7 @@ impl Source {
         let mut kv = Kv::for_group(group, self.initial, self.cluster_id);
         let mut chunk = Vec::new();
         while reader.next(&mut chunk)? {
-            kv.restore_piece(&chunk)?;
+            kv.restore_chunk(&chunk)?;
         }
         Ok(kv)
     }

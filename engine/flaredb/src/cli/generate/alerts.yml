@@ -101,7 +101,7 @@ groups:
             Their groups may lose quorum if another node fails. Check the node's log for disk corruption, or for
             log entries that require a newer FlareDB version.
       - alert: FlareDBNodesApart
-        expr: min by (instance, peer) (flaredb_lane_up) == 0
+        expr: min by (instance, peer) (flaredb_peer_up) == 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -132,7 +132,7 @@ groups:
             cannot be replaced: move the node's replicas elsewhere before you restart it.
       - alert: FlareDBDiskSlow
         expr: >-
-          sum by (instance) (rate(flaredb_wal_micros_total[5m])) / sum by (instance) (rate(flaredb_wal_writes_total[5m])) > 50000
+          sum by (instance) (rate(flaredb_wal_write_seconds_total[5m])) / sum by (instance) (rate(flaredb_wal_writes_total[5m])) > 0.05
         for: 10m
         labels: { severity: warning }
         annotations:

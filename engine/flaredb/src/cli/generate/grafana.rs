@@ -5,12 +5,12 @@ use serde_json::{Value, json};
 
 /// Panels side by side on Grafana's grid of 24 columns.
 const PER_ROW: usize = 3;
-/// How high a panel is, in lines of that grid.
+/// The height of a panel, in grid rows.
 const HEIGHT: usize = 7;
-/// The metrics of the nodes that are looked at.
+/// Selects the nodes chosen in the dashboard.
 const SELECTOR: &str = "{instance=~\"$instance\"}";
 
-/// The whole dashboard, over what Prometheus reads from `/metrics`.
+/// Returns the dashboard, for a Prometheus data source.
 pub(super) fn dashboard() -> Value {
     let rows = [("Health", health()), ("Redundancy", redundancy())];
     let rows = rows.into_iter().chain([("Clients", clients()), ("Writes", writes())]);
@@ -40,7 +40,7 @@ pub(super) fn dashboard() -> Value {
                 "name": "instance",
                 "type": "query",
                 "datasource": { "type": "prometheus", "uid": "$source" },
-                "query": "label_values(flaredb_turns_total, instance)",
+                "query": "label_values(flaredb_requests_total, instance)",
                 "includeAll": true,
                 "multi": true,
                 "current": { "text": "All", "value": "$__all" },
@@ -54,7 +54,7 @@ fn health() -> Vec<Value> {
     let led = "Groups led by each node. A total below the group count means missing leaders.";
     let faults = "Check the node's log if any value is above zero.";
     let peers = "1 if every core is connected to the peer, 0 if any connection is down.";
-    let up = format!("min by (instance, peer) (flaredb_lane_up{SELECTOR})");
+    let up = format!("min by (instance, peer) (flaredb_peer_up{SELECTOR})");
     let failures = [
         ("groups stopped", sum("groups_faulted")),
         ("disk full", sum("disk_full")),
@@ -158,18 +158,23 @@ fn handoffs() -> Vec<Value> {
     ]
 }
 
-/// A metric as it is: a sum over cores would say nothing of a maximum or a choice.
+/// Returns a panel with one line per core, because maxima and enumerations cannot be summed.
 fn plain(info: MetricInfo) -> Value {
     let series = name(&info) + SELECTOR;
     let (query, unit) = match info.is_gauge() {
         true => (series, "short"),
         false => (format!("rate({series}[$__rate_interval])"), "ops"),
     };
-    panel(&info.name.replace('_', " "), info.help.trim(), unit, &[("core {{core}}", query)])
+    panel(
+        &info.standard_name().replace('_', " "),
+        info.help.trim(),
+        unit,
+        &[("core {{core}}", query)],
+    )
 }
 
 fn name(info: &MetricInfo) -> String {
-    format!("flaredb_{}{}", info.name, if info.is_gauge() { "" } else { "_total" })
+    format!("flaredb_{}{}", info.standard_name(), if info.is_gauge() { "" } else { "_total" })
 }
 
 fn sum(gauge: &str) -> String {

@@ -34,7 +34,7 @@ impl CoreStats {
                     node: view.node().0,
                     core,
                     led: shard.groups_led.read(),
-                    commands: node.server().door(core).commands.read(),
+                    commands: node.server().client_counters(core).commands.read(),
                     proposals: shard.proposals.read(),
                     reads: shard.reads.read(),
                     applied: shard.entries_applied.read(),

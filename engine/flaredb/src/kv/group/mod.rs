@@ -287,7 +287,7 @@ impl StateMachine for Kv {
         self.answer_step(query, progress, reply)
     }
 
-    fn expect(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
+    fn prefetch_reads(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
         self.prefetch(queries.filter_map(|query| match Query::decode(query) {
             Some((_, Query::Get(key))) => Some(key),
             _ => None,
@@ -393,12 +393,12 @@ impl StateMachine for Kv {
         true
     }
 
-    fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
-        self.write_piece(bytes, piece)
+    fn snapshot_chunk(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
+        self.write_piece(bytes, chunk)
     }
 
-    fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
-        self.load_piece(piece)
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+        self.load_piece(chunk)
     }
 
     fn installed(&mut self) {
@@ -417,7 +417,7 @@ impl StateMachine for Kv {
         self.defragment_step()
     }
 
-    fn free_piece(&mut self) -> bool {
+    fn drop_step(&mut self) -> bool {
         self.count_memory(0);
         self.partitions.iter_mut().chain(&mut self.removed).any(Partition::free_some)
     }

@@ -181,8 +181,8 @@ mod tests {
         let mut chunks = Vec::new();
         while chunks.last().is_none_or(|(_, has_more)| *has_more) {
             let mut chunk = Vec::new();
-            let has_more = kv.snapshot_piece(1000, &mut chunk);
-            restored.restore_piece(&chunk).unwrap();
+            let has_more = kv.snapshot_chunk(1000, &mut chunk);
+            restored.restore_chunk(&chunk).unwrap();
             chunks.push((hex::encode(chunk), has_more));
         }
         assert_eq!([&chunks[0].0, &chunks[1].0], ["0a0100", "0f0101010102090301017503026f6e"]);

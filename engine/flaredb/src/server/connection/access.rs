@@ -226,7 +226,9 @@ impl Connection {
         match result {
             Ok(None) => writer.status("OK"),
             Ok(Some(deleted)) => writer.integer(*deleted as i64),
-            Err(text) => render::fail(text.as_bytes(), &mut writer, self.server.door(self.shard)),
+            Err(text) => {
+                render::fail(text.as_bytes(), &mut writer, self.server.client_counters(self.shard))
+            }
         }
         self.waiting_bytes += reply.len();
         (self.queue[place].state, self.access.change) = (State::Written(reply), None);

@@ -102,7 +102,7 @@ impl Connection {
 
     /// Queues the reply. The wait is no latency, so the command is counted without any.
     fn end_blocking(&mut self, outcome: Outcome, context: &mut ProtocolContext<'_>) {
-        self.server.door(self.shard).times.record(self.trace.command, 0);
+        self.server.client_counters(self.shard).times.record(self.trace.command, 0);
         self.waiting_bytes += outcome.as_ref().map_or(0, Bytes::len);
         self.push(0, Route::default(), 0, false, State::Known(outcome));
         self.queue.back_mut().into_iter().for_each(|reply| reply.is_muted = self.blocking.is_muted);

@@ -67,7 +67,7 @@ impl Protocol for Connection {
         if commands > 0 {
             self.mark_active(commands, context);
         }
-        self.server.door(self.shard).commands.add(commands);
+        self.server.client_counters(self.shard).commands.add(commands);
         self.server.sample(context.view(), context.unix_ms());
         if self.closing {
             input.clear();
@@ -136,13 +136,13 @@ impl Protocol for Connection {
         self.has_large_reply
     }
 
-    fn kept_bytes(&self) -> usize {
+    fn buffered_bytes(&self) -> usize {
         // The engine asks after every callback.
         let (held_back, activity) = (self.held_back_bytes(), &self.session.activity);
         activity.queued_replies.set(self.queue.len() as u64);
         activity.queued_bytes.set(self.waiting_bytes.saturating_sub(held_back) as u64);
         held_back
-            + self.pubsub.kept_bytes()
+            + self.pubsub.buffered_bytes()
             + usize::from(self.barrier.is_some() || self.access.is_changing_users())
     }
 }

@@ -247,7 +247,7 @@ impl Connection {
             }
             Ok(Action::ChangeUsers(change)) => self.change_users(*change, context),
             Ok(Action::Replied) => {
-                self.server.door(self.shard).times.record(spec.number, 0);
+                self.server.client_counters(self.shard).times.record(spec.number, 0);
                 self.publish_executed();
                 self.end_reply(direct, start, context);
             }

@@ -16,7 +16,7 @@ use crate::resp::{Limits, Parser, ProtocolError, Version, Writer};
 use crate::server::job::{FanOut, Jobs};
 use crate::server::render;
 use crate::slots::Route;
-use crate::state::{DoorCounters, Server};
+use crate::state::{ClientCounters, Server};
 use access::Access;
 use batches::Membership;
 use blocking::Blocking;
@@ -255,12 +255,12 @@ impl Connection {
     fn reply(
         &mut self,
         context: &mut ProtocolContext<'_>,
-        write: impl FnOnce(&mut Writer<'_>, &DoorCounters),
+        write: impl FnOnce(&mut Writer<'_>, &ClientCounters),
     ) {
         let direct = self.queue.is_empty();
         let out = if direct { context.output() } else { &mut self.scratch };
         let start = out.len();
-        write(&mut Writer::new(out, self.session.version), self.server.door(self.shard));
+        write(&mut Writer::new(out, self.session.version), self.server.client_counters(self.shard));
         self.end_reply(direct, start, context);
     }
 
@@ -268,7 +268,7 @@ impl Connection {
     fn push_message(
         &mut self,
         context: &mut ProtocolContext<'_>,
-        write: impl FnOnce(&mut Writer<'_>, &DoorCounters),
+        write: impl FnOnce(&mut Writer<'_>, &ClientCounters),
     ) {
         let replies = std::mem::replace(&mut self.session.replies, Replies::On);
         self.reply(context, write);
@@ -359,7 +359,7 @@ impl Connection {
         self.budget.done(pending.keys, length);
         if place == 0 && length <= LONG_BYTES_MIN && !is_behind(context) {
             // The fast path: nothing waits before it.
-            let counters = self.server.door(self.shard);
+            let counters = self.server.client_counters(self.shard);
             let view = context.view();
             let mut writer = Writer::new(context.output(), pending.version);
             if !pending.is_muted {

@@ -70,7 +70,7 @@ impl Connection {
                 self.drop_front();
                 continue;
             }
-            let counters = self.server.door(self.shard);
+            let counters = self.server.client_counters(self.shard);
             let mut writer = Writer::new(context.output(), pending.version);
             match &mut pending.state {
                 State::Outstanding | State::Stalled(_) | State::Moved(_) => break,

@@ -111,7 +111,7 @@ impl Connection {
     /// Records the latency of a command whose result has arrived.
     #[inline(always)]
     pub(super) fn record_latency(&self, trace: &CommandTrace, context: &ProtocolContext<'_>) {
-        let (now, counters) = (context.unix_micros(), self.server.door(self.shard));
+        let (now, counters) = (context.unix_micros(), self.server.client_counters(self.shard));
         let took = now.saturating_sub(trace.micros);
         counters.times.record(trace.command, took);
         let logs_all =

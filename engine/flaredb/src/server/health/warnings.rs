@@ -104,7 +104,8 @@ fn unreachable_nodes(view: &NodeView) -> Vec<NodeId> {
 /// Sums the counters that grow when a peer reconnects, a replica stops or writes are refused.
 fn count_signs(view: &NodeView) -> u64 {
     let count = |shard: &Arc<engine::ShardMetrics>| {
-        let reconnections: u64 = shard.lanes.all().iter().map(|(_, peer)| peer.ups.read()).sum();
+        let reconnections: u64 =
+            shard.peers().all().iter().map(|(_, peer)| peer.connects().read()).sum();
         let refusals = shard.wal_refused.read() + shard.requests_refused.read();
         reconnections + refusals + shard.groups_faulted.read() + shard.failed.read()
     };

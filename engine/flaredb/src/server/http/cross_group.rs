@@ -20,7 +20,11 @@ pub(crate) struct CrossGroupWork {
 impl CrossGroupWork {
     pub(super) fn of(server: &Server) -> Self {
         Self {
-            all_commands: server.doors().iter().map(|door| door.commands.read()).sum(),
+            all_commands: server
+                .all_client_counters()
+                .iter()
+                .map(|counters| counters.commands.read())
+                .sum(),
             commands: server.counter_total(|it| &it.cross_group_commands),
             contended_commands: server.counter_total(|it| &it.contended_commands),
             transactions: server.counter_total(|it| &it.cross_group_transactions),

@@ -213,7 +213,7 @@ impl NodeState {
                 .unwrap_or_default(),
         };
         let core = |(number, shard): (usize, &std::sync::Arc<engine::ShardMetrics>)| {
-            let commands = ("commands", server.door(number).commands.read());
+            let commands = ("commands", server.client_counters(number).commands.read());
             let all = std::iter::once(commands).chain(shard.each());
             all.map(|(name, value)| (name.to_owned(), value)).collect()
         };

@@ -16,9 +16,10 @@ impl Connection {
         let limits = &shared.limits;
         let is_over = self.output_bytes > limits.connection_output_bytes_max
             || self.output_bytes > limits.connection_output_bytes
-                && shared.output_bytes > limits.door_output_bytes;
+                && shared.output_bytes > limits.client_output_bytes();
         let has_large_reply = || {
-            shared.output_bytes / 4 <= limits.door_output_bytes && self.protocol.has_large_reply()
+            shared.output_bytes / 4 <= limits.client_output_bytes()
+                && self.protocol.has_large_reply()
         };
         if !(is_over && (self.owes_write || has_large_reply())) {
             self.stalled = None;

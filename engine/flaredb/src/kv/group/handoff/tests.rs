@@ -50,7 +50,7 @@ fn set(key: &str, value: &[u8], stamp: u64) -> Bytes {
 /// The chunks of the snapshot that has been begun.
 fn chunks(kv: &mut Kv) -> Vec<Vec<u8>> {
     let mut chunks = vec![Vec::new()];
-    while kv.snapshot_piece(200, chunks.last_mut().unwrap()) {
+    while kv.snapshot_chunk(200, chunks.last_mut().unwrap()) {
         chunks.push(Vec::new());
     }
     chunks
@@ -58,7 +58,7 @@ fn chunks(kv: &mut Kv) -> Vec<Vec<u8>> {
 
 fn restore(group: u64, chunks: &[Vec<u8>]) -> Kv {
     let mut copy = new_group(group);
-    chunks.iter().for_each(|chunk| copy.restore_piece(chunk).unwrap());
+    chunks.iter().for_each(|chunk| copy.restore_chunk(chunk).unwrap());
     copy
 }
 

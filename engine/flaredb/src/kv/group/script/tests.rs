@@ -158,8 +158,8 @@ fn speculation_leaves_no_trace_and_predicts_every_entry() {
             (kv(), leader.digest())
         });
         let mut chunk = Vec::new();
-        let has_more = leader.snapshot_piece(4000, &mut chunk);
-        restored.restore_piece(&chunk).unwrap();
+        let has_more = leader.snapshot_chunk(4000, &mut chunk);
+        restored.restore_chunk(&chunk).unwrap();
         if !has_more {
             assert_eq!(restored.digest(), *digest, "the snapshot that ends in round {round}");
             (snapshot, snapshots) = (None, snapshots + 1);

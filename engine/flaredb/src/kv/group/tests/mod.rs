@@ -137,7 +137,7 @@ fn flushed_memory_is_counted_until_it_is_freed_without_entries() {
         let steps = (0..1000).take_while(|_| kv.free_garbage()).count();
         assert!((20_000 / garbage::INDEX_FREED_PER_STEP..1000).contains(&steps), "{steps}");
         assert_eq!(kv.gauges.bytes.read() > used / 2, has_snapshot);
-        while kv.snapshot_piece(1 << 20, &mut Vec::new()) | kv.free_garbage() {}
+        while kv.snapshot_chunk(1 << 20, &mut Vec::new()) | kv.free_garbage() {}
         assert!(kv.gauges.bytes.read() < 1000 && kv.digest() == digest);
     }
 }

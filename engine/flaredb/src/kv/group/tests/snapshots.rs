@@ -7,7 +7,7 @@ use super::*;
 /// Restores pieces into a state machine that was just made.
 pub(super) fn restored(pieces: &[Vec<u8>]) -> Result<Kv, RestoreError> {
     let mut fresh = kv();
-    pieces.iter().try_for_each(|piece| fresh.restore_piece(piece))?;
+    pieces.iter().try_for_each(|piece| fresh.restore_chunk(piece))?;
     Ok(fresh)
 }
 
@@ -16,7 +16,7 @@ pub(super) fn drawn(kv: &mut Kv, bytes: usize, mut between: impl FnMut(&mut Kv))
     let mut pieces = Vec::new();
     loop {
         let mut piece = Vec::new();
-        let more = kv.snapshot_piece(bytes, &mut piece);
+        let more = kv.snapshot_chunk(bytes, &mut piece);
         pieces.push(piece);
         if !more {
             return pieces;
@@ -139,7 +139,7 @@ fn pieces_that_are_not_of_one_snapshot_are_refused() {
         assert!(restored(&shorter).is_err(), "cut to {cut}");
     }
     let mut other = Kv::new(SlotRange { first: 0, last: 5 }, 5, Arc::default());
-    assert!(other.restore_piece(&pieces[0]).is_err(), "another group's");
+    assert!(other.restore_chunk(&pieces[0]).is_err(), "another group's");
 }
 
 proptest! {
@@ -151,7 +151,7 @@ proptest! {
         let mut kv = kv();
         for (kind, mut rest) in pieces {
             rest.insert(0, kind);
-            if kv.restore_piece(&rest).is_err() {
+            if kv.restore_chunk(&rest).is_err() {
                 break;
             }
         }
@@ -173,7 +173,7 @@ fn what_is_not_installed_is_not_published_and_what_gave_way_is_freed_in_parts() 
     copy.begin_snapshot();
     one(&mut copy, Write::Clear.encode(2000));
     fill(&mut copy, 0..20_000, 3000);
-    let parts = 1 + (1..10_000).take_while(|_| copy.free_piece()).count();
+    let parts = 1 + (1..10_000).take_while(|_| copy.drop_step()).count();
     assert!((40..1000).contains(&parts), "{parts} parts");
     assert_eq!(
         (
@@ -183,6 +183,6 @@ fn what_is_not_installed_is_not_published_and_what_gave_way_is_freed_in_parts() 
         ),
         (0, 0, 0)
     );
-    assert!(copy.partitions[0].garbage.is_empty() && !copy.free_piece());
+    assert!(copy.partitions[0].garbage.is_empty() && !copy.drop_step());
     assert_eq!(copy.gauges.keys.read(), 20_000, "who came after it has the say");
 }

@@ -95,7 +95,7 @@ impl PubSub {
     /// Nonzero while the connection owes output that no request accounts for. The engine then calls
     /// it after each send, and keeps a half-closed socket open.
     #[inline]
-    pub(super) fn kept_bytes(&self) -> usize {
+    pub(super) fn buffered_bytes(&self) -> usize {
         let owes = |a: &Active| a.has_backlog || a.is_paused || !a.surveys.is_empty();
         self.active.as_deref().is_some_and(owes).into()
     }
