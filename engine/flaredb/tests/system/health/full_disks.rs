@@ -67,3 +67,45 @@ fn all_disks_full() {
 fn disks_of_followers_full() {
     fill_and_back_up("stalled-followers", 2, true);
 }
+
+#[test]
+fn a_write_after_a_restart_on_full_disks_blocks_no_election() {
+    let dir = test_support::temp_dir();
+    let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 160 << 20) else { return };
+    let mut cluster = Cluster::prepare("reserve");
+    cluster.layout.segment_bytes = Some(1 << 20);
+    let mut nodes = Monitored::start(cluster.with_shared_disk(&disk, 1), &[]);
+    let mut keys = nodes.cluster.key_of_each_group();
+    for key in &keys {
+        nodes.write(&["SET", key, "kept"]);
+    }
+    let clients = nodes.cluster.layout.clients.clone();
+    // Only the leader accepts it, and may never reply.
+    let try_write = |key: &str, value: &str| {
+        for client in &clients {
+            let connection = Connection::open(*client, Duration::from_millis(200));
+            drop(connection.and_then(|mut it| it.call(&["APPEND", &format!("{{{key}}}"), value])));
+        }
+    };
+    let read_all = |keys: &[String]| {
+        let mut client = ClusterClient::new(&clients);
+        keys.iter().for_each(|key| assert_eq!(client.retry(&["GET", key]).text(), "kept"));
+    };
+    // The logs of this group may end up different, and then it cannot serve reads.
+    let filler = keys.pop().unwrap();
+    disk.fill();
+    wait_for("most WALs are full", || {
+        try_write(&filler, &"v".repeat(100_000));
+        (1..=3).filter(|node| nodes.metric(*node, "disk_full{core=\"0\"}") == Some(1)).count() >= 2
+    });
+
+    (1..=3).for_each(|node| nodes.cluster.kill(node));
+    (1..=3).for_each(|node| nodes.start_node(node));
+    read_all(&keys);
+    keys.iter().for_each(|key| try_write(key, "v"));
+    nodes.cluster.kill(nodes.cluster.leader(1));
+    read_all(&keys);
+
+    disk.empty();
+    assert_eq!(nodes.write(&["SET", &keys[0], "after"]).text(), "OK");
+}
