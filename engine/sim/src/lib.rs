@@ -11,10 +11,7 @@
 //! every loop iteration, and each object's history is checked for linearizability at the end.
 //!
 //! ```
-//! let options = sim::Options { until: 500 * sim::NANOS_PER_MS, ..sim::Options::default() };
-//! let report = sim::run(1, options);
-//! assert_eq!(report.failure, None);
-//! assert_eq!(report.hash, sim::run_elsewhere(1, options).hash);
+#![doc = include_str!("../tests/system/example.rs")]
 //! ```
 //!
 //! A [`Scenario`] can add request forwarding, pipelines and mail between groups to a run. It

@@ -1,9 +1,23 @@
-//! Searches for planted bugs, regression seeds, and runs that combine several flags.
+//! Seeds of each scenario, searches for planted bugs, regression seeds and the command line.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+mod autopilot;
+mod cli;
 mod combinations;
+mod compat;
+mod cores;
 mod plants;
 mod regressions;
-#[path = "../integration/seeds.rs"]
+mod repair;
 mod seeds;
+mod smoke;
+
+mod example {
+    include!("example.rs");
+
+    #[test]
+    fn the_example_in_the_crate_docs_runs() {
+        main();
+    }
+}

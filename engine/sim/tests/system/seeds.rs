@@ -1,7 +1,7 @@
 //! Finds seeds whose runs have a property, starting with those recorded in `seeds.txt`.
 //!
 //! A change to the traces makes the recorded seeds useless, and the tests slow. To record new ones:
-//! `RECORD_SEEDS=1 cargo test -p sim --profile checked --test '*'`.
+//! `RECORD_SEEDS=1 cargo test -p sim --profile checked --test system`.
 
 use std::collections::BTreeMap;
 use std::io::Write;

@@ -1,7 +1,5 @@
 //! Compatibility with the released command line. See `engine/docs/COMPATIBILITY.md`.
 
-#![expect(clippy::unwrap_used, reason = "test code")]
-
 use std::process::Command;
 
 use test_support::process::run;
