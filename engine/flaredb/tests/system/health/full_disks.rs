@@ -99,7 +99,7 @@ fn a_write_after_a_restart_on_full_disks_blocks_no_election() {
         (1..=3).filter(|node| nodes.metric(*node, "disk_full{core=\"0\"}") == Some(1)).count() >= 2
     });
 
-    (1..=3).for_each(|node| nodes.cluster.kill(node));
+    nodes.cluster.kill_all();
     (1..=3).for_each(|node| nodes.start_node(node));
     read_all(&keys);
     keys.iter().for_each(|key| try_write(key, "v"));
