@@ -61,6 +61,12 @@ impl SyncSpeed {
         let (lone, per_second) = (self.lone.min(other.lone), self.per_second);
         Self { lone, per_second: per_second.max(other.per_second) }
     }
+
+    /// Returns the median latency of a durable append with a single writer.
+    #[must_use]
+    pub fn single_writer_latency(&self) -> Duration {
+        self.lone
+    }
 }
 
 /// The chosen sync method and the measurements behind it.

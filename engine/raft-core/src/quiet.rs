@@ -32,6 +32,14 @@ pub struct Seen {
     pub asked: Tick,
 }
 
+impl Seen {
+    /// Returns when the reply arrived.
+    #[must_use]
+    pub fn received_at(&self) -> Tick {
+        self.heard
+    }
+}
+
 impl<S: Storage> RaftCore<S> {
     /// Allows this replica to quiesce as a leader ([`RaftCore::try_sleep`]). Heartbeats are then
     /// numbered so that replies show which followers know the commit index.

@@ -45,6 +45,12 @@ impl Lease {
         let same = self.heard == expiry.heard || self.heard == 0 || expiry.heard == 0;
         self.renewals == expiry.renewals && same
     }
+
+    /// Returns the log index of the grant or last renewal, or zero if it is unknown.
+    #[must_use]
+    pub fn renewal_index(&self) -> u64 {
+        self.heard
+    }
 }
 
 impl Leases {

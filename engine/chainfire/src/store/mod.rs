@@ -94,6 +94,14 @@ pub struct Command {
     pub what: Option<command::What>,
 }
 
+impl Command {
+    /// Returns the operation, or `None` if this version does not know it.
+    #[must_use]
+    pub fn operation(&self) -> Option<&command::What> {
+        self.what.as_ref()
+    }
+}
+
 /// The parameters of a lease grant.
 #[derive(Clone, PartialEq, Message)]
 pub struct LeaseTerms {
@@ -117,6 +125,14 @@ pub struct Expiry {
     /// [`Lease::heard`] at the deadline, or zero for compatibility with older versions.
     #[prost(uint64, tag = "3")]
     pub heard: u64,
+}
+
+impl Expiry {
+    /// Returns the [`Lease::renewal_index`] at the deadline, or zero if it is unknown.
+    #[must_use]
+    pub fn renewal_index(&self) -> u64 {
+        self.heard
+    }
 }
 
 /// The result of a command.

@@ -290,6 +290,12 @@ impl Config {
             tuning: self.tuning.clone(),
         }
     }
+
+    /// Returns the action on WAL corruption.
+    #[must_use]
+    pub fn on_wal_corruption(&self) -> OnCorruption {
+        self.on_log_damage
+    }
 }
 
 #[cfg(test)]

@@ -119,6 +119,12 @@ impl Partial {
         }
         Ok(Self { nodes: list, ..Self::of(sources) })
     }
+
+    /// Returns the action on WAL corruption, if it is set.
+    #[must_use]
+    pub fn on_wal_corruption(&self) -> Option<&str> {
+        self.on_log_damage.as_deref()
+    }
 }
 
 /// Converts between the fields of [`Partial`] and the settings that they stand for.
