@@ -8,7 +8,7 @@ use test_support::resp::{Redis, Value};
 use test_support::settings::{scaled, seed};
 
 use crate::common::Host;
-use crate::differential::{Grammar, Server, Tester, words};
+use crate::differential::{Command, Grammar, Server, Tester, words};
 
 /// The placeholders of the commands: a key, a value, a number, a float, a field, and a TTL that
 /// does not end during the test.
@@ -122,7 +122,7 @@ fn compare(standalone: bool, resp3: bool, seed: u64) {
     }
     // The slow log depends on the speed of the machine.
     tester.call(&words("CONFIG SET slowlog-log-slower-than -1"));
-    let (mut queued, mut in_multi) = (Vec::new(), false);
+    let (mut queued, mut in_multi) = (Vec::<Command>::new(), false);
     for _ in 0..scaled(10_000) {
         let command = grammar.fill(&templates);
         let (name, has) = (command[0].as_str(), |word| command.iter().any(|it| it == word));
@@ -152,6 +152,13 @@ fn compare(standalone: bool, resp3: bool, seed: u64) {
         match name {
             "EXEC" => tester.check_batch(name, &queued, [&ours, &theirs]),
             _ => tester.check(&command, &ours, &theirs),
+        }
+        // Unlike Redis, FlareDB runs connection commands even if a watched key has changed.
+        if name == "EXEC" && ours.kind() == b'_' {
+            let [_, redis] = tester.servers();
+            for step in queued.iter().filter(|step| step.starts_with(&words("CLIENT SETNAME"))) {
+                redis.call(step);
+            }
         }
         match name {
             "MULTI" => in_multi = true,
@@ -245,7 +252,9 @@ fn commands_are_described_as_redis_describes_them() {
         theirs.retain(|name, _| !TIPS_SINCE_8.contains(&&**name));
     }
     assert!(theirs.len() > 100, "{} compared", theirs.len());
-    theirs.iter().for_each(|(name, hints)| assert_eq!(ours[name], *hints, "{name}"));
+    let pairs = theirs.iter().map(|(name, hints)| (name, &ours[name], hints));
+    let different = Vec::from_iter(pairs.filter(|(_, ours, theirs)| ours != theirs));
+    assert!(different.is_empty(), "{different:?}");
 }
 
 /// Returns the tips and key specifications of each command and subcommand in a reply to COMMAND.
