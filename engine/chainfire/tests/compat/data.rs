@@ -7,10 +7,9 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::Command;
 use std::{fs, thread};
 
-use chainfire::api::{LeaseRevokeRequest, MemberListResponse};
+use chainfire::api::LeaseRevokeRequest;
 use serde_json::{Value, json};
 use test_support::process::run;
 use test_support::release::{self, Release, THIRD};
@@ -18,18 +17,18 @@ use test_support::wait::{wait_for, wait_for_async};
 
 use crate::support::client::{Client, Failure};
 use crate::support::cluster::Kind::ChainFire;
-use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, PROGRAM};
+use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, salvage};
 use crate::support::post;
 
 fn assert_content(release: Release, nodes: &Cluster) {
-    for place in 0..nodes.clients.len() {
+    for member in 0..nodes.clients.len() {
         for line in release.lines("content.jsonl") {
             let (path, request, expected): (String, Value, Value) =
                 serde_json::from_str(&line).unwrap();
-            let (_, reply) = post(nodes.clients[place], &path, &request.to_string());
+            let (_, reply) = post(nodes.clients[member], &path, &request.to_string());
             let reply: Value = serde_json::from_str(&reply).unwrap();
             for (field, value) in expected.as_object().unwrap() {
-                assert_eq!(&reply[field], value, "node {}: {path} {request}: {reply}", place + 1);
+                assert_eq!(&reply[field], value, "node {}: {path} {request}: {reply}", member + 1);
             }
         }
     }
@@ -75,7 +74,7 @@ async fn assert_users_and_disable_authentication(nodes: &Cluster) {
 }
 
 async fn restart(nodes: &mut Cluster) -> Client {
-    (0..nodes.clients.len()).for_each(|place| nodes.kill(place));
+    (0..nodes.clients.len()).for_each(|member| nodes.kill(member));
     nodes.boot_all();
     nodes.client(0).await
 }
@@ -101,9 +100,8 @@ async fn assert_usable(release: Release, nodes: &mut Cluster) {
 
 /// Asserts that nodes 1 to 3 are the voters, and the learners have these peer URLs.
 async fn assert_members(nodes: &Cluster, learner_urls: &[&str]) {
-    let client = nodes.client(0).await;
-    let list: MemberListResponse = client.call("Cluster/MemberList", &()).await.unwrap();
-    let (learners, voters): (Vec<_>, Vec<_>) = list.members.iter().partition(|m| m.is_learner);
+    let members = nodes.client(0).await.members().await;
+    let (learners, voters): (Vec<_>, Vec<_>) = members.iter().partition(|m| m.is_learner);
     let ids: Vec<_> = voters.iter().map(|voter| voter.id).collect();
     assert_eq!(ids, [1, 2, 3]);
     let urls: Vec<_> = learners.iter().map(|learner| learner.peer_urls.join(",")).collect();
@@ -137,8 +135,8 @@ async fn assert_backup_restores(release: Release) {
 
 async fn assert_salvages(release: Release) {
     let stopped = released_nodes(release);
-    let mut salvage = Command::new(PROGRAM);
-    salvage.args(["salvage", "salvaged.db", "node-2"]).current_dir(stopped.dir.path());
+    let mut salvage = salvage(Path::new("salvaged.db"), &["node-2".into()]);
+    salvage.current_dir(stopped.dir.path());
     run(&mut salvage);
     assert_restores(release, &stopped.dir.path().join("salvaged.db")).await;
 

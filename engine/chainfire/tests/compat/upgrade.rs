@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chainfire::api::{MoveLeaderRequest, RangeRequest, RangeResponse};
+use chainfire::api::{MoveLeaderRequest, RangeResponse};
 use test_support::release;
 use test_support::settings::scaled;
 use test_support::wait::wait_for_async;
 
-use crate::support::client::Client;
+use crate::support::client::{Client, range_of};
 use crate::support::cluster::Kind::ChainFire;
 use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, PROGRAM};
 use crate::support::post;
@@ -27,14 +27,14 @@ struct Load {
 
 impl Load {
     /// Puts new keys through one node, which forwards them unless it leads. No put is retried.
-    async fn write(self: Arc<Self>, place: usize, address: SocketAddr) {
+    async fn write(self: Arc<Self>, member: usize, address: SocketAddr) {
         let mut client = None;
         for n in (0..).take_while(|_| !self.stop.load(Ordering::Relaxed)) {
-            let key = format!("load/{place}/{n}");
+            let key = format!("load/{member}/{n}");
             match &client {
                 None => client = Client::connect(address).await.ok(),
                 Some(connected) => match connected.put(&key, &value_of(&key)).await {
-                    Ok(revision) => self.acknowledged[place].lock().unwrap().push((key, revision)),
+                    Ok(revision) => self.acknowledged[member].lock().unwrap().push((key, revision)),
                     Err(_) => client = None,
                 },
             }
@@ -43,10 +43,12 @@ impl Load {
     }
 
     /// Waits until each of these nodes has acknowledged `scaled(count)` more writes.
-    async fn wait_for_writes(&self, places: impl Iterator<Item = usize>, count: usize) {
-        let writes = |place: usize| self.acknowledged[place].lock().unwrap().len();
-        let targets: Vec<_> = places.map(|place| (place, writes(place) + scaled(count))).collect();
-        let reached = || async { targets.iter().all(|(place, target)| writes(*place) >= *target) };
+    async fn wait_for_writes(&self, members: impl Iterator<Item = usize>, count: usize) {
+        let writes = |member: usize| self.acknowledged[member].lock().unwrap().len();
+        let targets: Vec<_> =
+            members.map(|member| (member, writes(member) + scaled(count))).collect();
+        let reached =
+            || async { targets.iter().all(|(member, target)| writes(*member) >= *target) };
         wait_for_async("writes are acknowledged", reached).await;
     }
 }
@@ -56,12 +58,12 @@ fn value_of(key: &str) -> String {
     format!("{key:<3000}")
 }
 
-async fn move_leader(nodes: &Cluster, place: usize) {
+async fn move_leader(nodes: &Cluster, member: usize) {
     wait_for_async("leadership is transferred", || async {
         let [leader, ..] = nodes.roles();
         let client = nodes.client(leader).await;
-        let request = MoveLeaderRequest { target_id: place as u64 + 1 };
-        leader == place || client.call::<()>("Maintenance/MoveLeader", &request).await.is_ok()
+        let request = MoveLeaderRequest { target_id: member as u64 + 1 };
+        leader == member || client.call::<()>("Maintenance/MoveLeader", &request).await.is_ok()
     })
     .await;
 }
@@ -78,26 +80,26 @@ async fn add_role(node: SocketAddr, name: &str) {
 async fn acknowledged_writes_are_applied_exactly_once() {
     let old = release::old_program(Path::new(PROGRAM));
     let mut nodes = Cluster::prepare(ChainFire, 3, FREQUENT_SNAPSHOTS);
-    (0..3).for_each(|place| nodes.boot_with(place, Command::new(&old)));
+    (0..3).for_each(|member| nodes.boot_with(member, Command::new(&old)));
     let load = Arc::new(Load::default());
-    let writers =
-        [0, 1, 2].map(|place| tokio::spawn(Arc::clone(&load).write(place, nodes.clients[place])));
+    let writers = [0, 1, 2]
+        .map(|member| tokio::spawn(Arc::clone(&load).write(member, nodes.clients[member])));
     load.wait_for_writes(0..3, 10).await;
 
-    for place in 0..3 {
+    for member in 0..3 {
         // An old node leads, then the upgraded one.
-        move_leader(&nodes, place).await;
+        move_leader(&nodes, member).await;
         load.wait_for_writes(0..3, 10).await;
-        nodes.process(place).terminate();
-        load.wait_for_writes((0..3).filter(|other| *other != place), 50).await;
-        nodes.boot(place);
+        nodes.process(member).terminate();
+        load.wait_for_writes((0..3).filter(|other| *other != member), 50).await;
+        nodes.boot(member);
         load.wait_for_writes(0..3, 10).await;
-        move_leader(&nodes, place).await;
+        move_leader(&nodes, member).await;
         load.wait_for_writes(0..3, 10).await;
-        if place == 2 || !release::is_before_third(&old) {
-            add_role(nodes.clients[place], &format!("role-{place}")).await;
+        if member == 2 || !release::is_before_third(&old) {
+            add_role(nodes.clients[member], &format!("role-{member}")).await;
         } else {
-            let (_, reply) = post(nodes.clients[place], "/v3/auth/role/add", r#"{"name":"r"}"#);
+            let (_, reply) = post(nodes.clients[member], "/v3/auth/role/add", r#"{"name":"r"}"#);
             assert!(reply.contains("not capable") || reply.contains("no leader"), "{reply}");
         }
     }
@@ -110,13 +112,12 @@ async fn acknowledged_writes_are_applied_exactly_once() {
     nodes.wait_settled();
     let acknowledged = load.acknowledged.each_ref().map(|keys| keys.lock().unwrap().clone());
     let acknowledged = acknowledged.concat();
-    let range =
-        RangeRequest { key: "load/".into(), range_end: "load0".into(), ..RangeRequest::default() };
-    for place in 0..3 {
-        let client = nodes.client(place).await;
+    let range = range_of("load/", "load0");
+    for member in 0..3 {
+        let client = nodes.client(member).await;
         let reply: RangeResponse = client.call("KV/Range", &range).await.unwrap();
         let stored: BTreeMap<_, _> = reply.kvs.iter().map(|kv| (&kv.key[..], kv)).collect();
-        let node = place + 1;
+        let node = member + 1;
         for kv in &reply.kvs {
             assert_eq!(kv.version, 1, "node {node} applied {:?} more than once", kv.key);
         }
@@ -135,25 +136,25 @@ fn an_upgrade_under_kills_ends_with_one_cluster_uuid() {
     let old = release::old_program(Path::new(PROGRAM));
     let mut nodes = Cluster::prepare(ChainFire, 3, "");
     let mut programs = [old.as_path(); 3];
-    (0..3).for_each(|place| nodes.boot_with(place, Command::new(&old)));
-    for place in 0..3 {
-        nodes.put(place, "key", "old");
+    (0..3).for_each(|member| nodes.boot_with(member, Command::new(&old)));
+    for member in 0..3 {
+        nodes.put(member, "key", "old");
     }
-    for place in 0..3 {
-        nodes.kill(place);
+    for member in 0..3 {
+        nodes.kill(member);
         // Only this build writes the file. Without it, the directories look like upgraded ones.
-        let _ = std::fs::remove_file(nodes.data(place).join("CLUSTER"));
+        let _ = std::fs::remove_file(nodes.data(member).join("CLUSTER"));
     }
-    (0..3).for_each(|place| nodes.boot_with(place, Command::new(&old)));
-    for (step, place) in [2, 0, 1].into_iter().enumerate() {
-        programs[place] = Path::new(PROGRAM);
+    (0..3).for_each(|member| nodes.boot_with(member, Command::new(&old)));
+    for (step, member) in [2, 0, 1].into_iter().enumerate() {
+        programs[member] = Path::new(PROGRAM);
         // The second restart hits a node that may be voting on the UUID.
-        for victim in [place, (place + 1) % 3, place] {
+        for victim in [member, (member + 1) % 3, member] {
             nodes.boot_with(victim, Command::new(programs[victim]));
             test_support::wait::wait_for("the node is up", || nodes.status(victim).is_object());
         }
-        nodes.put(place, "key", &step.to_string());
-        (0..3).for_each(|place| nodes.assert_value(place, "key", &step.to_string()));
+        nodes.put(member, "key", &step.to_string());
+        (0..3).for_each(|member| nodes.assert_value(member, "key", &step.to_string()));
     }
     assert_eq!([nodes.uuid(1), nodes.uuid(2)], [nodes.uuid(0), nodes.uuid(0)]);
 }

@@ -8,12 +8,12 @@ use std::path::Path;
 use chainfire::{
     Bytes, EngineAdapter, EngineMachine, GroupId, Index, LogId, NodeId, RaftNode, StateMachine,
 };
-use engine::{AdminStep, Engine, EngineConfig, GroupSpec, LogSync, NodeSpec, SNAPSHOT_PART_BYTES};
+use engine::{AdminStep, Engine, EngineConfig, GroupSpec, NodeSpec, SNAPSHOT_PART_BYTES};
 use test_support::temp_dir;
 use test_support::wait::wait_for_async;
 use wal::snapshot::FileReader;
 
-use crate::support::{List, config, members, start};
+use crate::support::{List, config, members, small, start};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -24,7 +24,7 @@ type Members = BTreeMap<NodeId, SocketAddr>;
 type Summary = [u64; 4];
 
 fn summary(list: &List) -> Summary {
-    [list.digest(), list.items.len() as u64, list.told as u64, list.applied as u64]
+    [list.digest(), list.items.len() as u64, list.notified as u64, list.applied as u64]
 }
 
 impl EngineMachine for List {
@@ -49,8 +49,8 @@ trait Member: Sized {
     async fn append(&self, item: Bytes) -> usize;
     /// Returns once a snapshot has this many items, and the log is purged up to the previous one.
     async fn snapshot(&self, items: usize);
-    /// Reads linearizably from the state machine of `nodes[place]`.
-    async fn read(nodes: &[Self], place: usize) -> Summary;
+    /// Reads linearizably from the state machine of `nodes[member]`.
+    async fn read(nodes: &[Self], member: usize) -> Summary;
     async fn stop(self);
 }
 
@@ -69,8 +69,8 @@ impl Member for RaftNode<List> {
         assert_eq!(restore(&std::fs::read(file.path).unwrap()).items.len(), items);
     }
 
-    async fn read(nodes: &[Self], place: usize) -> Summary {
-        nodes[place].read(summary).await.unwrap()
+    async fn read(nodes: &[Self], member: usize) -> Summary {
+        nodes[member].read(summary).await.unwrap()
     }
 
     async fn stop(self) {
@@ -81,17 +81,9 @@ impl Member for RaftNode<List> {
 impl Member for Engine {
     async fn start(id: u64, members: &Members, root: &Path) -> Self {
         let spec = |(&id, &peer_addr)| NodeSpec { id, peer_addr, client_addr: None };
-        let config = EngineConfig {
-            groups: vec![GroupSpec { id: GROUP, replicas: members.keys().copied().collect() }],
-            log_sync: LogSync::Dsync,
-            pin: false,
-            segment_bytes: 1 << 20,
-            ..EngineConfig::new(
-                NodeId(id),
-                members.iter().map(spec).collect(),
-                root.join(id.to_string()),
-            )
-        };
+        let (nodes, data) = (members.iter().map(spec).collect(), root.join(id.to_string()));
+        let mut config = small(EngineConfig::new(NodeId(id), nodes, data));
+        config.groups = vec![GroupSpec { id: GROUP, replicas: members.keys().copied().collect() }];
         let builder = Self::builder(config);
         builder.state_machine(|_| Box::new(EngineAdapter::new(List::default()))).start().unwrap()
     }
@@ -122,8 +114,8 @@ impl Member for Engine {
         assert_eq!(restore(&file).items.len(), items);
     }
 
-    async fn read(nodes: &[Self], place: usize) -> Summary {
-        let target = nodes[place].client();
+    async fn read(nodes: &[Self], member: usize) -> Summary {
+        let target = nodes[member].client();
         let reply = wait_for_async("the member leads and replies", || async {
             for node in nodes {
                 // Only the leader accepts it.
@@ -162,9 +154,9 @@ async fn append<M: Member>(nodes: &[M], model: &mut List, count: usize) {
 }
 
 /// Asserts that a member has the model's state, of which it applied only the last commands.
-async fn assert_state<M: Member>(nodes: &[M], place: usize, model: &List, applied: u64) {
+async fn assert_state<M: Member>(nodes: &[M], member: usize, model: &List, applied: u64) {
     let items = model.items.len() as u64;
-    assert_eq!(M::read(nodes, place).await, [model.digest(), items, items, applied]);
+    assert_eq!(M::read(nodes, member).await, [model.digest(), items, items, applied]);
 }
 
 async fn snapshots_catch_up_and_restart<M: Member>() {
@@ -192,8 +184,8 @@ async fn snapshots_catch_up_and_restart<M: Member>() {
         node.stop().await;
     }
     let nodes = [start(1).await, start(2).await, start(3).await];
-    for place in 0..3 {
-        assert_state(&nodes, place, &model, 3).await;
+    for member in 0..3 {
+        assert_state(&nodes, member, &model, 3).await;
     }
     for node in nodes {
         node.stop().await;
@@ -230,9 +222,9 @@ impl StateMachine for Calls {
     fn end_snapshot(&mut self) {
         self.0.push("end");
     }
-    fn restore_piece(&mut self, piece: &[u8]) -> Result<(), chainfire::RestoreError> {
+    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), chainfire::RestoreError> {
         self.0.push("restore");
-        if piece.is_empty() { Err(chainfire::RestoreError("empty")) } else { Ok(()) }
+        if chunk.is_empty() { Err(chainfire::RestoreError("empty")) } else { Ok(()) }
     }
 }
 

@@ -5,18 +5,14 @@ use std::io;
 use std::path::Path;
 
 use chainfire::{EngineAdapter, GroupId, NodeConfig, RaftNode, StartError};
-use engine::{Engine, EngineConfig, LogSync, OfflineError, OfflineNode};
+use engine::{Engine, EngineConfig, OfflineError, OfflineNode};
 use test_support::listing::Listing;
 use test_support::temp_dir;
 
-use crate::support::{List, config, members, start};
+use crate::support::{List, config, members, small, start};
 
 fn start_engine(data: &Path) -> Result<Engine, engine::StartError> {
-    let config = EngineConfig {
-        log_sync: LogSync::Dsync,
-        segment_bytes: 1 << 20,
-        ..EngineConfig::single(data, 1)
-    };
+    let config = small(EngineConfig::single(data, 1));
     Engine::builder(config).state_machine(|_| Box::new(EngineAdapter::new(List::default()))).start()
 }
 
@@ -39,7 +35,7 @@ fn assert_names(owner: &str, error: &impl ToString) {
 #[tokio::test]
 async fn the_engine_names_a_raft_node_directory() {
     let root = temp_dir();
-    // Alone it catches up. As one of three it does not, and its identity file has another line.
+    // One member of three cannot catch up by itself, so its identity file has an extra line.
     for count in [1, 3] {
         let config = config(1, &members(count), &root.path().join(count.to_string()));
         let (data, node) = (config.data.clone(), start(config).await);

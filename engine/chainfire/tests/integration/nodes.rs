@@ -1,8 +1,6 @@
 //! Tests `RaftNode` with real sockets and files.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,19 +14,7 @@ use test_support::temp_dir;
 use test_support::wait::wait_for_async;
 use tokio::sync::Semaphore;
 
-use crate::support::{List, config, items, leader, members, start};
-
-/// Three members.
-async fn three(
-    members: &BTreeMap<NodeId, SocketAddr>,
-    folder: &tempfile::TempDir,
-) -> Vec<RaftNode<List>> {
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(start(config(id, members, folder.path())).await);
-    }
-    nodes
-}
+use crate::support::{List, config, items, leader, members, start, start_all};
 
 async fn append(node: &RaftNode<List>, from: u64, to: u64, bytes: usize) {
     for number in from..to {
@@ -40,21 +26,21 @@ async fn append(node: &RaftNode<List>, from: u64, to: u64, bytes: usize) {
 
 #[tokio::test]
 async fn every_member_takes_commands_and_reads_and_all_come_back_with_everything() {
-    let (folder, members) = (temp_dir(), members(3));
-    let nodes = three(&members, &folder).await;
+    let (dir, members) = (temp_dir(), members(3));
+    let nodes = start_all(&members, dir.path()).await;
     for round in 0..30 {
         let writer = &nodes[round % 3];
-        let place = writer.propose(format!("{round}")).await.unwrap();
-        assert_eq!(place, round + 1, "the reply is that of the state machine");
+        let length = writer.propose(format!("{round}")).await.unwrap();
+        assert_eq!(length, round + 1, "the reply is that of the state machine");
         let seen = nodes[(round + 1) % 3].read(|list| list.items.len()).await.unwrap();
-        assert!(seen > round, "a read shows what was answered before it");
+        assert!(seen > round, "a read missed an acknowledged write");
     }
     let all: Vec<_> = (0..30).map(|n| Bytes::from(n.to_string())).collect();
     for node in &nodes {
         node.shutdown().await;
         assert_eq!(node.propose("late").await, Err(WriteError::Stopped));
     }
-    let again = three(&members, &folder).await;
+    let again = start_all(&members, dir.path()).await;
     for node in &again {
         assert_eq!(node.read(|list| list.items.clone()).await.unwrap(), all);
     }
@@ -62,8 +48,8 @@ async fn every_member_takes_commands_and_reads_and_all_come_back_with_everything
 
 #[tokio::test]
 async fn many_callers_share_the_writes_of_the_log_and_keep_their_order() {
-    let (folder, members) = (temp_dir(), members(3));
-    let nodes = three(&members, &folder).await;
+    let (dir, members) = (temp_dir(), members(3));
+    let nodes = start_all(&members, dir.path()).await;
     let callers = (0..48).map(|caller| {
         let node = nodes[caller % 3].clone();
         tokio::spawn(async move {
@@ -80,15 +66,15 @@ async fn many_callers_share_the_writes_of_the_log_and_keep_their_order() {
     for caller in 0..48 {
         let prefix = format!("{caller}/");
         let own = all.iter().filter(|item| item.starts_with(prefix.as_bytes())).cloned();
-        let due: Vec<_> = (0..20).map(|n| Bytes::from(format!("{caller}/{n}"))).collect();
-        assert_eq!(own.collect::<Vec<_>>(), due);
+        let expected: Vec<_> = (0..20).map(|n| Bytes::from(format!("{caller}/{n}"))).collect();
+        assert_eq!(own.collect::<Vec<_>>(), expected);
     }
 }
 
 #[tokio::test]
 async fn more_than_a_leader_takes_at_once_gets_through_a_follower() {
-    let (folder, members) = (temp_dir(), members(3));
-    let nodes = three(&members, &folder).await;
+    let (dir, members) = (temp_dir(), members(3));
+    let nodes = start_all(&members, dir.path()).await;
     nodes[0].propose("x").await.unwrap();
     let follower = &nodes[(leader(&nodes).await + 1) % 3];
     let callers = (0..150).map(|_| {
@@ -96,7 +82,7 @@ async fn more_than_a_leader_takes_at_once_gets_through_a_follower() {
         tokio::spawn(async move { follower.propose(vec![b'x'; 200 << 10]).await })
     });
     let callers: Vec<_> = callers.collect();
-    // What no leader takes is refused here, and harms nobody else.
+    // The follower itself rejects an oversized command, and the other proposals succeed.
     assert_eq!(follower.propose(vec![b'x'; 9 << 20]).await, Err(WriteError::TooLarge));
     for caller in callers {
         caller.await.unwrap().unwrap();
@@ -106,8 +92,8 @@ async fn more_than_a_leader_takes_at_once_gets_through_a_follower() {
 
 #[tokio::test]
 async fn much_at_once_goes_into_a_log_of_small_segments() {
-    let (folder, members) = (temp_dir(), members(1));
-    let small = NodeConfig { segment_bytes: 64 << 10, ..config(1, &members, folder.path()) };
+    let (dir, members) = (temp_dir(), members(1));
+    let small = NodeConfig { segment_bytes: 64 << 10, ..config(1, &members, dir.path()) };
     let node = start(small).await;
     let callers = (0..300).map(|_| {
         let node = node.clone();
@@ -122,51 +108,50 @@ async fn much_at_once_goes_into_a_log_of_small_segments() {
 
 #[tokio::test]
 async fn a_learner_catches_up_by_a_snapshot_and_takes_the_place_of_a_member() {
-    let (folder, all) = (temp_dir(), members(4));
+    let (dir, all) = (temp_dir(), members(4));
     let mut first = all.clone();
     first.remove(&NodeId(4));
-    let nodes = three(&first, &folder).await;
+    let nodes = start_all(&first, dir.path()).await;
     append(&nodes[0], 0, 40, 50_000).await;
-    let led = leader(&nodes).await;
+    let leading = leader(&nodes).await;
     // The log is kept back to the snapshot before the newest one.
-    assert!(nodes[led].snapshot().await.is_some());
+    assert!(nodes[leading].snapshot().await.is_some());
     append(&nodes[0], 40, 50, 10).await;
-    assert!(nodes[led].snapshot().await.is_some());
+    assert!(nodes[leading].snapshot().await.is_some());
 
     let unknown = nodes[0].promote(NodeId(4)).await;
     assert_eq!(unknown, Err(ChangeError::Refused(ChangeRefusal::NotAMember)));
-    let joining = NodeConfig { join: true, ..config(4, &all, folder.path()) };
-    let newcomer = start(joining).await;
+    let joining = NodeConfig { join: true, ..config(4, &all, dir.path()) };
+    let joiner = start(joining).await;
     for node in &nodes {
         node.meet(NodeId(4), all[&NodeId(4)]).await;
     }
     nodes[0].add_learner(NodeId(4)).await.unwrap();
-    wait_for_async("the learner has everything", || async { items(&newcomer).await.len() == 50 })
-        .await;
-    assert_eq!(items(&newcomer).await, items(&nodes[led]).await);
+    wait_for_async("the learner catches up", || async { items(&joiner).await.len() == 50 }).await;
+    assert_eq!(items(&joiner).await, items(&nodes[leading]).await);
     wait_for_async("the learner is promoted", || async {
         nodes[0].promote(NodeId(4)).await.is_ok()
     })
     .await;
-    let gone = (led + 1) % 3;
-    nodes[led].remove(NodeId(gone as u64 + 1)).await.unwrap();
-    nodes[gone].shutdown().await;
-    assert_eq!(newcomer.propose("from the newcomer").await.unwrap(), 51);
-    let voters = newcomer.status().members.voters;
+    let removed = (leading + 1) % 3;
+    nodes[leading].remove(NodeId(removed as u64 + 1)).await.unwrap();
+    nodes[removed].shutdown().await;
+    assert_eq!(joiner.propose("from the new member").await.unwrap(), 51);
+    let voters = joiner.status().members.voters;
     assert_eq!(voters.len(), 3);
-    assert!(voters.contains(&NodeId(4)) && !voters.contains(&NodeId(gone as u64 + 1)));
+    assert!(voters.contains(&NodeId(4)) && !voters.contains(&NodeId(removed as u64 + 1)));
 
-    // What came by a snapshot is there again after a restart.
-    newcomer.shutdown().await;
-    let joined = NodeConfig { join: true, ..config(4, &all, folder.path()) };
+    // The installed snapshot survives a restart.
+    joiner.shutdown().await;
+    let joined = NodeConfig { join: true, ..config(4, &all, dir.path()) };
     let again = start(joined).await;
     assert_eq!(again.read(|list| list.items.len()).await.unwrap(), 51);
 }
 
-/// Takes no empty command.
-struct Proud;
+/// Replies with the first byte of a command, so an empty one panics.
+struct FirstByte;
 
-impl StateMachine for Proud {
+impl StateMachine for FirstByte {
     type Reply = u8;
 
     fn apply(&mut self, _: LogId, command: &Bytes) -> u8 {
@@ -176,8 +161,8 @@ impl StateMachine for Proud {
 
 #[tokio::test]
 async fn a_panic_ends_the_call_that_looks_and_the_node_that_applies() {
-    let (folder, members) = (temp_dir(), members(1));
-    let node = RaftNode::start(config(1, &members, folder.path()), || Proud).await.unwrap();
+    let (dir, members) = (temp_dir(), members(1));
+    let node = RaftNode::start(config(1, &members, dir.path()), || FirstByte).await.unwrap();
     let nothing: &[u8] = &[];
     assert_eq!(node.read(|_| nothing[0]).await, Err(ReadError::Panicked));
     assert_eq!(node.local(|_| nothing[0]).await, Err(ReadError::Panicked));
@@ -206,9 +191,9 @@ impl StateMachine for FailingSnapshots {
         true
     }
 
-    fn snapshot_piece(&mut self, _: usize, piece: &mut Vec<u8>) -> bool {
+    fn snapshot_piece(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
         assert_ne!(self.0, 2);
-        piece.push(0);
+        chunk.push(0);
         false
     }
 }
@@ -224,7 +209,7 @@ async fn a_panic_in_a_snapshot_or_a_lookup_does_not_stop_the_node() {
     }
 }
 
-/// Its snapshots go on until they may end.
+/// Adds a permit when a snapshot begins, and keeps writing chunks until the flag is set.
 struct Slow(Arc<Semaphore>, Arc<AtomicBool>);
 
 impl StateMachine for Slow {
@@ -237,26 +222,27 @@ impl StateMachine for Slow {
         true
     }
 
-    fn snapshot_piece(&mut self, _: usize, piece: &mut Vec<u8>) -> bool {
-        piece.push(0);
+    fn snapshot_piece(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
+        chunk.push(0);
         !self.1.load(Ordering::Relaxed)
     }
 }
 
 #[tokio::test]
 async fn a_snapshot_holds_what_was_answered_before_it_was_wanted() {
-    let (folder, members) = (temp_dir(), members(1));
+    let (dir, members) = (temp_dir(), members(1));
     let (begun, may_end) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicBool::new(false)));
     let slow = Slow(Arc::clone(&begun), Arc::clone(&may_end));
     let make = move || Slow(Arc::clone(&slow.0), Arc::clone(&slow.1));
-    let node = RaftNode::start(config(1, &members, folder.path()), make).await.unwrap();
+    let node = RaftNode::start(config(1, &members, dir.path()), make).await.unwrap();
     node.propose("x").await.unwrap();
-    let want = |node: RaftNode<Slow>| tokio::spawn(async move { node.snapshot().await.unwrap() });
-    let first = want(node.clone());
+    let request =
+        |node: RaftNode<Slow>| tokio::spawn(async move { node.snapshot().await.unwrap() });
+    let first = request(node.clone());
     begun.acquire().await.unwrap().forget();
     node.propose("y").await.unwrap();
-    let second = want(node.clone());
-    // It has asked by then, and the node has heard it.
+    let second = request(node.clone());
+    // After these two calls, the node has received the second request.
     tokio::task::yield_now().await;
     node.local(|_| ()).await.unwrap();
     may_end.store(true, Ordering::Relaxed);
@@ -266,32 +252,32 @@ async fn a_snapshot_holds_what_was_answered_before_it_was_wanted() {
 
 #[tokio::test]
 async fn who_starts_from_a_snapshot_tells_of_what_is_in_it_though_nothing_follows() {
-    let (folder, members) = (temp_dir(), members(3));
-    let nodes = three(&members, &folder).await;
+    let (dir, members) = (temp_dir(), members(3));
+    let nodes = start_all(&members, dir.path()).await;
     append(&nodes[0], 0, 5, 10).await;
-    let place = (leader(&nodes).await + 1) % 3;
-    nodes[place].read(|_| ()).await.unwrap();
-    assert!(nodes[place].snapshot().await.is_some());
-    nodes[place].shutdown().await;
-    let again = start(config(place as u64 + 1, &members, folder.path())).await;
-    assert_eq!(again.local(|list| (list.items.len(), list.told)).await.unwrap(), (5, 5));
+    let follower = (leader(&nodes).await + 1) % 3;
+    nodes[follower].read(|_| ()).await.unwrap();
+    assert!(nodes[follower].snapshot().await.is_some());
+    nodes[follower].shutdown().await;
+    let again = start(config(follower as u64 + 1, &members, dir.path())).await;
+    assert_eq!(again.local(|list| (list.items.len(), list.notified)).await.unwrap(), (5, 5));
 }
 
-/// The snapshot of another member was durable, and the log not yet begun anew, when power failed.
+/// Simulates a power failure after a received snapshot is durable, but before the log is reset.
 #[tokio::test]
 async fn who_was_killed_between_a_snapshot_and_its_log_goes_on_from_the_snapshot() {
-    let (folder, members) = (temp_dir(), members(3));
-    let mut nodes = three(&members, &folder).await;
+    let (dir, members) = (temp_dir(), members(3));
+    let mut nodes = start_all(&members, dir.path()).await;
     append(&nodes[0], 0, 20, 10).await;
     nodes[2].read(|_| ()).await.unwrap();
     nodes.pop().unwrap().shutdown().await;
     append(&nodes[0], 20, 40, 10).await;
     let taken = nodes[0].snapshot().await.unwrap();
-    let theirs = folder.path().join("node-3/snapshots").join(taken.path.file_name().unwrap());
+    let theirs = dir.path().join("node-3/snapshots").join(taken.path.file_name().unwrap());
     fs::copy(&taken.path, theirs).unwrap();
     append(&nodes[0], 40, 50, 10).await;
     for _ in 0..2 {
-        let third = start(config(3, &members, folder.path())).await;
+        let third = start(config(3, &members, dir.path())).await;
         assert_eq!(third.read(|list| list.items.len()).await.unwrap(), 50);
         assert_eq!(items(&third).await, items(&nodes[0]).await);
         third.shutdown().await;
@@ -300,9 +286,8 @@ async fn who_was_killed_between_a_snapshot_and_its_log_goes_on_from_the_snapshot
 
 #[tokio::test]
 async fn members_with_certificates_speak_with_each_other_alone() {
-    let (folder, members) = (temp_dir(), members(3));
+    let (dir, members) = (temp_dir(), members(3));
     let ca = Authority::new();
-    // What a node shows to the others, and whom it believes.
     let tls = |name: &str| {
         let [cert, key] = ca.sign(&[name]);
         Some(Tls::new(cert.as_bytes(), key.as_bytes(), ca.pem().as_bytes(), "test").unwrap())
@@ -310,62 +295,63 @@ async fn members_with_certificates_speak_with_each_other_alone() {
     let mut nodes = Vec::new();
     for id in 1..=2 {
         let tls = tls(&format!("node-{id}.test"));
-        nodes.push(start(NodeConfig { tls, ..config(id, &members, folder.path()) }).await);
+        nodes.push(start(NodeConfig { tls, ..config(id, &members, dir.path()) }).await);
     }
-    // Long enough for several records.
+    // Long enough for several TLS records.
     let long = vec![b'x'; 100_000];
     assert_eq!(nodes[0].propose(long.clone()).await.unwrap(), 1);
     assert_eq!(nodes[1].propose(long).await.unwrap(), 2);
-    // One that shows another's certificate hears nothing, nor does one that shows none.
+    // A node with another node's certificate, or with none, receives no entries.
     for tls in [tls("node-2.test"), None] {
-        let stranger = start(NodeConfig { tls, ..config(3, &members, folder.path()) }).await;
+        let outsider = start(NodeConfig { tls, ..config(3, &members, dir.path()) }).await;
         nodes[0].propose("secret").await.unwrap();
         tokio::time::sleep(std::time::Duration::from_millis(300)).await;
-        assert_eq!((stranger.status().leader, items(&stranger).await.len()), (None, 0));
-        stranger.shutdown().await;
+        assert_eq!((outsider.status().leader, items(&outsider).await.len()), (None, 0));
+        outsider.shutdown().await;
     }
     let tls = tls("node-3.test");
-    let third = start(NodeConfig { tls, ..config(3, &members, folder.path()) }).await;
+    let third = start(NodeConfig { tls, ..config(3, &members, dir.path()) }).await;
     assert_eq!(third.read(|list| list.items.len()).await.unwrap(), 4);
 }
 
 #[tokio::test]
 async fn leadership_is_handed_over_when_asked_and_when_the_leader_ends() {
-    let (folder, members) = (temp_dir(), members(3));
-    let nodes = three(&members, &folder).await;
+    let (dir, members) = (temp_dir(), members(3));
+    let nodes = start_all(&members, dir.path()).await;
     nodes[0].propose("x").await.unwrap();
     let first = leader(&nodes).await;
     let second = (first + 1) % 3;
-    let heir = nodes[second].status().node;
-    assert_eq!(nodes[second].transfer(heir).await, Err(TransferError::NotLeader));
-    let stranger = NodeId(9);
-    assert_eq!(nodes[first].transfer(stranger).await, Err(TransferError::NotAVoter(stranger)));
-    // A node that has no time for its duties gives up, and may be asked again, from any runtime.
-    wait_for_async("the heir leads", || async {
-        let asked = nodes[first].clone();
+    let target = nodes[second].status().node;
+    assert_eq!(nodes[second].transfer(target).await, Err(TransferError::NotLeader));
+    let outsider = NodeId(9);
+    assert_eq!(nodes[first].transfer(outsider).await, Err(TransferError::NotAVoter(outsider)));
+    // A transfer can time out on a busy machine, so it is retried. The caller's runtime needs
+    // neither timers nor I/O.
+    wait_for_async("the target leads", || async {
+        let from = nodes[first].clone();
         let plain = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let answer = tokio::task::spawn_blocking(move || plain.block_on(asked.transfer(heir)));
-        matches!(answer.await.unwrap(), Ok(()) | Err(TransferError::NotLeader))
-            && nodes[second].status().leader == Some(heir)
+        let result = tokio::task::spawn_blocking(move || plain.block_on(from.transfer(target)));
+        matches!(result.await.unwrap(), Ok(()) | Err(TransferError::NotLeader))
+            && nodes[second].status().leader == Some(target)
     })
     .await;
     nodes[second].shutdown().await;
     assert_eq!(nodes[first].propose("y").await.unwrap(), 2);
 }
 
-/// The leader goes on, and believes that the member has what it once acknowledged.
+/// The leader keeps running, so its match index for the wiped member is too high.
 #[tokio::test]
 async fn who_has_lost_its_disk_gets_everything_again() {
-    let (folder, members) = (temp_dir(), members(3));
-    let mut nodes = three(&members, &folder).await;
+    let (dir, members) = (temp_dir(), members(3));
+    let mut nodes = start_all(&members, dir.path()).await;
     wait_for_async("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
-    let led = leader(&nodes).await;
-    let lost = (led + 1) % 3;
-    append(&nodes[led], 0, 50, 10).await;
+    let leading = leader(&nodes).await;
+    let lost = (leading + 1) % 3;
+    append(&nodes[leading], 0, 50, 10).await;
     nodes[lost].shutdown().await;
-    fs::remove_dir_all(folder.path().join(format!("node-{}", lost + 1))).unwrap();
-    nodes[lost] = start(config(lost as u64 + 1, &members, folder.path())).await;
-    wait_for_async("it has everything", || async {
+    fs::remove_dir_all(dir.path().join(format!("node-{}", lost + 1))).unwrap();
+    nodes[lost] = start(config(lost as u64 + 1, &members, dir.path())).await;
+    wait_for_async("the wiped node catches up", || async {
         nodes[lost].read(|list| list.items.len()).await.is_ok_and(|items| items == 51)
     })
     .await;
@@ -374,13 +360,12 @@ async fn who_has_lost_its_disk_gets_everything_again() {
 /// Starts a group whose nodes cannot update their identity files. Returns `None` if one started too
 /// late for the first election, because it then rightly may not vote.
 async fn start_without_identity_updates() -> Option<(tempfile::TempDir, Vec<RaftNode<List>>)> {
-    let (folder, members) = (temp_dir(), members(3));
+    let (dir, members) = (temp_dir(), members(3));
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        let config =
-            NodeConfig { election_timeout_ticks: 100, ..config(id, &members, folder.path()) };
+        let config = NodeConfig { election_timeout_ticks: 100, ..config(id, &members, dir.path()) };
         nodes.push(start(config).await);
-        let spare = folder.path().join(format!("node-{id}")).join("NODE.new");
+        let spare = dir.path().join(format!("node-{id}")).join("NODE.new");
         fs::remove_file(&spare).and_then(|()| fs::create_dir(&spare)).unwrap();
     }
     wait_for_async("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
@@ -388,7 +373,7 @@ async fn start_without_identity_updates() -> Option<(tempfile::TempDir, Vec<Raft
     let all_voted =
         wait_for_async("every node has voted", || async { nodes.iter().all(has_voted) });
     if tokio::time::timeout(Duration::from_secs(2), all_voted).await.is_ok() {
-        return Some((folder, nodes));
+        return Some((dir, nodes));
     }
     for node in nodes {
         node.shutdown().await;
@@ -400,47 +385,47 @@ async fn start_without_identity_updates() -> Option<(tempfile::TempDir, Vec<Raft
 #[tokio::test]
 async fn a_new_group_outlives_its_first_leader() {
     let mut attempts = 0..20;
-    let (_folder, mut nodes) = loop {
+    let (_dir, mut nodes) = loop {
         assert!(attempts.next().is_some(), "a node never counts as an initial member");
         if let Some(group) = start_without_identity_updates().await {
             break group;
         }
     };
-    let led = leader(&nodes).await;
-    nodes[led].shutdown().await;
-    nodes.remove(led);
+    let leading = leader(&nodes).await;
+    nodes[leading].shutdown().await;
+    nodes.remove(leading);
     wait_for_async("another leader", || async { nodes[0].propose("y").await.is_ok() }).await;
     assert!(items(&nodes[1]).await.contains(&Bytes::from("x")));
 }
 
 #[tokio::test]
 async fn a_folder_or_port_of_somebody_else_is_refused() {
-    let (folder, members) = (temp_dir(), members(2));
+    let (dir, members) = (temp_dir(), members(2));
     let one = std::iter::once((NodeId(1), members[&NodeId(1)])).collect();
-    let node = start(config(1, &one, folder.path())).await;
+    let node = start(config(1, &one, dir.path())).await;
     node.propose("x").await.unwrap();
-    let data = folder.path().join("node-1");
-    let other = NodeConfig { data: data.clone(), ..config(2, &members, folder.path()) };
+    let data = dir.path().join("node-1");
+    let other = NodeConfig { data: data.clone(), ..config(2, &members, dir.path()) };
     let refused = RaftNode::start(other, List::default).await.unwrap_err();
     assert!(matches!(refused, StartError::Foreign { .. }), "{refused}");
-    let unused = folder.path().join("x");
-    let same = NodeConfig { data: unused.clone(), ..config(1, &one, folder.path()) };
+    let unused = dir.path().join("x");
+    let same = NodeConfig { data: unused.clone(), ..config(1, &one, dir.path()) };
     let refused = RaftNode::start(same.clone(), List::default).await.unwrap_err();
     assert!(matches!(refused, StartError::Bind { .. }), "{refused}");
     let wrong = NodeConfig { command_bytes_max: 5 << 20, ..same };
     let refused = RaftNode::start(wrong, List::default).await.unwrap_err();
     assert!(matches!(refused, StartError::Config(_)), "{refused}");
-    assert!(!unused.exists(), "it may be given to anybody");
+    assert!(!unused.exists(), "a failed start created the directory");
     node.shutdown().await;
 
-    // Without the snapshots the rest of the log is of no use.
-    let node = start(config(1, &one, folder.path())).await;
+    // A compacted log cannot be replayed without its snapshots.
+    let node = start(config(1, &one, dir.path())).await;
     for _ in 0..2 {
         append(&node, 0, 10, 10).await;
         assert!(node.snapshot().await.is_some());
     }
     node.shutdown().await;
     fs::remove_dir_all(data.join("snapshots")).unwrap();
-    let refused = RaftNode::start(config(1, &one, folder.path()), List::default).await;
+    let refused = RaftNode::start(config(1, &one, dir.path()), List::default).await;
     assert!(matches!(refused, Err(StartError::NoSnapshot { .. })), "{refused:?}");
 }

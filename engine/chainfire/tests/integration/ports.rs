@@ -29,14 +29,12 @@ async fn a_node_waits_for_its_peer_port() {
 #[cfg(feature = "server")]
 #[tokio::test]
 async fn a_server_waits_for_its_client_port() {
-    use crate::support::{addresses, client::Client};
-    use chainfire::{Config, NodeEntry, Server};
+    use crate::support::cluster::{Cluster, Kind};
     use test_support::wait::wait_for_async;
 
-    let (dir, all) = (temp_dir(), addresses(2));
-    let entry = NodeEntry { id: 1, client: all[0], peer: all[1] };
-    hold_briefly(all[0]);
-    let _server = Server::start(&Config::new(1, "ports", dir.path(), vec![entry])).await.unwrap();
-    let client = Client::connect(all[0]).await.unwrap();
+    let cluster = Cluster::prepare(Kind::ChainFire, 1, "");
+    hold_briefly(cluster.clients[0]);
+    let _server = cluster.serve(0).await;
+    let client = cluster.client(0).await;
     wait_for_async("a read succeeds", async || client.get("a").await.is_ok()).await;
 }

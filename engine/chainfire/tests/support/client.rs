@@ -1,10 +1,13 @@
-//! A client of etcd's protocol, as much as the tests need: calls, and streams.
+//! A minimal client of etcd's gRPC API, with unary calls and streams.
 
 use std::net::SocketAddr;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use chainfire::api::watch_request::RequestUnion;
 use chainfire::api::{
-    KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse,
+    CompactionRequest, KeyValue, Member, MemberListResponse, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
+    request_op,
 };
 use h2::client::SendRequest;
 use h2::{RecvStream, SendStream};
@@ -15,15 +18,15 @@ use tonic::codegen::http::{HeaderMap, Request, Response};
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The server said so.
+    /// The server returned this error message.
     Refused(String),
-    /// The connection broke: nobody knows what became of the call.
+    /// The connection broke, so the outcome of the call is unknown.
     Broken,
 }
 
 impl Failure {
-    /// Whether what was asked for may have been done.
-    pub(crate) fn is_open(&self) -> bool {
+    /// Whether the request may have been applied.
+    pub(crate) fn is_uncertain(&self) -> bool {
         match self {
             Self::Refused(text) => text == "etcdserver: request timed out",
             Self::Broken => true,
@@ -40,11 +43,27 @@ pub(crate) struct Client {
     pub(crate) token: Option<String>,
 }
 
-/// Messages that a node sends.
-pub(crate) struct Answers {
+/// Both directions of a gRPC call.
+pub(crate) struct Stream {
     body: RecvStream,
     bytes: BytesMut,
-    wishes: SendStream<Bytes>,
+    sender: SendStream<Bytes>,
+}
+
+pub(crate) fn range_of(key: &'static str, range_end: &'static str) -> RangeRequest {
+    RangeRequest { key: key.into(), range_end: range_end.into(), ..RangeRequest::default() }
+}
+
+/// An empty `range_end` watches only `key`.
+pub(crate) fn watch_of(key: &str, range_end: &str, start_revision: i64) -> WatchCreateRequest {
+    let (key, range_end) = (key.to_owned().into(), range_end.to_owned().into());
+    WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() }
+}
+
+/// Returns a transaction without conditions.
+pub(crate) fn txn_of(ops: impl IntoIterator<Item = request_op::Request>) -> TxnRequest {
+    let success = ops.into_iter().map(|op| RequestOp { request: Some(op) }).collect();
+    TxnRequest { success, ..TxnRequest::default() }
 }
 
 fn framed(message: &impl Message) -> Bytes {
@@ -78,7 +97,7 @@ impl Client {
         first: &impl Message,
         end: bool,
     ) -> Result<(Response<RecvStream>, SendStream<Bytes>), Failure> {
-        // Another service than etcd's has its whole path.
+        // A service outside `etcdserverpb` is named by its full path.
         let package = if path.starts_with('/') { "" } else { "/etcdserverpb." };
         let request = Request::post(format!("http://{}{package}{path}", self.address))
             .header("content-type", "application/grpc")
@@ -89,12 +108,12 @@ impl Client {
         };
         let request = request.body(()).unwrap();
         let mut requests = self.requests.clone().ready().await.map_err(|_| Failure::Broken)?;
-        let (response, mut wishes) =
+        let (response, mut sender) =
             requests.send_request(request, false).map_err(|_| Failure::Broken)?;
         // A server that replies to the headers alone resets the stream, possibly before this line
         // runs (RFC 9113, 8.1). The response is then still readable.
-        let _ = wishes.send_data(framed(first), end);
-        Ok((response.await.map_err(|_| Failure::Broken)?, wishes))
+        let _ = sender.send_data(framed(first), end);
+        Ok((response.await.map_err(|_| Failure::Broken)?, sender))
     }
 
     /// Whether an empty request gets any status other than UNIMPLEMENTED.
@@ -110,28 +129,24 @@ impl Client {
         path: &str,
         first: &impl Message,
         end: bool,
-    ) -> Result<Answers, Failure> {
-        let (response, wishes) = self.send(path, first, end).await?;
+    ) -> Result<Stream, Failure> {
+        let (response, sender) = self.send(path, first, end).await?;
         if let Some(Err(refused)) = status(response.headers()) {
             return Err(refused);
         }
-        Ok(Answers { body: response.into_body(), bytes: BytesMut::new(), wishes })
+        Ok(Stream { body: response.into_body(), bytes: BytesMut::new(), sender })
     }
 
     pub(crate) async fn call<R>(&self, path: &str, request: &impl Message) -> Result<R, Failure>
     where
         R: Message + Default,
     {
-        let mut answers = self.begin(path, request, true).await?;
-        answers.next().await?.ok_or(Failure::Broken)
+        let mut stream = self.begin(path, request, true).await?;
+        stream.next().await?.ok_or(Failure::Broken)
     }
 
     /// Opens a stream with its first message.
-    pub(crate) async fn stream(
-        &self,
-        path: &str,
-        first: &impl Message,
-    ) -> Result<Answers, Failure> {
+    pub(crate) async fn stream(&self, path: &str, first: &impl Message) -> Result<Stream, Failure> {
         self.begin(path, first, false).await
     }
 
@@ -146,23 +161,37 @@ impl Client {
         self.call::<RangeResponse>("KV/Range", &range).await.map(|mut found| found.kvs.pop())
     }
 
-    pub(crate) async fn status(&self) -> Result<StatusResponse, Failure> {
-        self.call("Maintenance/Status", &StatusRequest {}).await
+    pub(crate) async fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Failure> {
+        self.call("KV/Txn", request).await
+    }
+
+    pub(crate) async fn compact(&self, revision: i64) -> Result<(), Failure> {
+        self.call("KV/Compact", &CompactionRequest { revision, physical: false }).await
+    }
+
+    /// Opens a watch stream with one watch.
+    pub(crate) async fn watch(&self, create: WatchCreateRequest) -> Result<Stream, Failure> {
+        let request = WatchRequest { request_union: Some(RequestUnion::Create(create)) };
+        self.stream("Watch/Watch", &request).await
+    }
+
+    pub(crate) async fn members(&self) -> Vec<Member> {
+        self.call::<MemberListResponse>("Cluster/MemberList", &()).await.unwrap().members
     }
 }
 
-impl Answers {
-    /// Says more on the stream.
-    pub(crate) fn wish(&mut self, wish: &impl Message) {
-        self.wishes.send_data(framed(wish), false).unwrap();
+impl Stream {
+    /// Sends another request.
+    pub(crate) fn send(&mut self, request: &impl Message) {
+        self.sender.send_data(framed(request), false).unwrap();
     }
 
-    /// Says that this was all.
-    pub(crate) fn end_wishes(&mut self) {
-        self.wishes.send_data(Bytes::new(), true).unwrap();
+    /// Half-closes the stream. Responses still arrive.
+    pub(crate) fn close_send(&mut self) {
+        self.sender.send_data(Bytes::new(), true).unwrap();
     }
 
-    /// The next message, or none at the end.
+    /// Returns the next response, or `None` at the end of the stream.
     pub(crate) async fn next<R: Message + Default>(&mut self) -> Result<Option<R>, Failure> {
         loop {
             if let Some((head, rest)) = self.bytes.split_first_chunk::<5>() {
@@ -175,7 +204,7 @@ impl Answers {
             }
             match self.body.data().await {
                 Some(Ok(part)) => {
-                    // The connection may have gone meanwhile: the next read says so.
+                    // If the connection is closed, the next read fails.
                     let _ = self.body.flow_control().release_capacity(part.len());
                     self.bytes.extend_from_slice(&part);
                 }

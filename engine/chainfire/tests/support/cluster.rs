@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use chainfire::{Config, Server};
 use serde_json::{Value, json};
-use test_support::process::Process;
+use test_support::process::{Process, run};
 use test_support::temp_dir;
 use test_support::wait::{TIMEOUT, wait_for};
 
@@ -36,6 +37,26 @@ pub(crate) fn base64(text: &str) -> String {
 /// Parses a 64-bit integer of the gateway, which omits zero.
 pub(crate) fn number(value: &Value) -> i128 {
     value.as_str().map_or(0, |text| text.parse().unwrap())
+}
+
+/// Returns the configuration line `tls` or `client_tls` for these files.
+pub(crate) fn tls_setting(name: &str, [cert, key, ca]: &[PathBuf; 3]) -> String {
+    format!("{name} = {{ cert = {cert:?}, key = {key:?}, ca = {ca:?} }}\n")
+}
+
+/// Returns an `etcdctl` command. `arguments` is split at whitespace.
+pub(crate) fn etcdctl(endpoints: impl ToString, arguments: &str) -> Command {
+    let mut command = Command::new("etcdctl");
+    command.env("ETCDCTL_API", "3").args(["--endpoints", &endpoints.to_string()]);
+    command.args(arguments.split_whitespace());
+    command
+}
+
+/// Returns a `chainfire salvage` command that writes a backup from these data directories.
+pub(crate) fn salvage(backup: &Path, dirs: &[PathBuf]) -> Command {
+    let mut command = Command::new(PROGRAM);
+    command.arg("salvage").arg(backup).args(dirs);
+    command
 }
 
 /// Members are numbered from 0, and their node IDs from 1. A member dies with the thread that
@@ -176,6 +197,13 @@ impl Cluster {
         self.spawn(member, command);
     }
 
+    /// Runs a member inside the test's own process.
+    pub(crate) async fn serve(&self, member: usize) -> Server {
+        let config = Config::read(&self.write_config(member)).unwrap();
+        let config = Config { node: member as u64 + 1, data: self.data(member), ..config };
+        Server::start(&config).await.unwrap()
+    }
+
     /// Runs a complete command as a member, after killing its previous process.
     pub(crate) fn spawn(&mut self, member: usize, command: Command) {
         self.processes[member] = None;
@@ -231,6 +259,11 @@ impl Cluster {
     pub(crate) fn metric(&self, member: usize, name: &str) -> Option<u64> {
         let (_, page) = self.page(member, "/metrics");
         page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_metric(&self, member: usize, name: &str, value: u64) {
+        wait_for(&format!("{name} is {value}"), || self.metric(member, name) == Some(value));
     }
 
     /// Calls the gateway, and returns the response or the error message.
@@ -311,10 +344,35 @@ impl Cluster {
         [0, 1, 2].map(|offset| (leader + offset) % 3)
     }
 
-    pub(crate) fn etcdctl(&self, member: usize, arguments: &str) -> Output {
-        let mut command = Command::new("etcdctl");
-        command.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", self.clients[member]));
-        command.arg("--command-timeout=60s").args(arguments.split(' ')).output().unwrap()
+    pub(crate) fn is_leader(&self, member: usize) -> bool {
+        self.metric(member, "etcd_server_is_leader") == Some(1)
+    }
+
+    /// Transfers leadership to a ChainFire member.
+    pub(crate) fn make_leader(&self, member: usize) {
+        let target = json!({ "targetID": member + 1 });
+        let transfer = |from| self.call(from, "maintenance/transfer-leadership", &target).is_ok();
+        wait_for("leadership is transferred", || {
+            (0..self.clients.len()).any(transfer) && self.is_leader(member)
+        });
+    }
+
+    /// Returns the line of a member's `PEERS` file with the last incarnation it has seen of `peer`.
+    pub(crate) fn seen_incarnation(&self, member: usize, peer: usize) -> Option<String> {
+        let file = fs::read_to_string(self.data(member).join("PEERS")).unwrap();
+        let prefix = format!("seen {} ", peer + 1);
+        file.lines().find(|line| line.starts_with(&prefix)).map(str::to_owned)
+    }
+
+    /// Saves a backup of member 0, and returns its path.
+    pub(crate) fn save_backup(&self) -> PathBuf {
+        let file = self.dir.path().join("backup.db");
+        if self.kind == Kind::Etcd {
+            run(etcdctl(self.clients[0], "--command-timeout=60s snapshot save").arg(&file));
+        } else {
+            fs::write(&file, self.snapshot(0)).unwrap();
+        }
+        file
     }
 
     /// Makes a ChainFire member take a snapshot, and returns the backup.

@@ -1,4 +1,4 @@
-//! What the tests of whole nodes share.
+//! Shared by the tests of whole nodes: a state machine, node set-up and an HTTP client.
 
 #![allow(dead_code, reason = "each test program uses its part")]
 
@@ -12,28 +12,30 @@ pub(crate) mod server;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
 use chainfire::{Bytes, LogId, NodeConfig, NodeId, RaftNode, RestoreError, StateMachine};
+use engine::{EngineConfig, LogSync};
 pub(crate) use test_support::ports::addresses;
 use test_support::wait::{TIMEOUT, wait_for_async};
 
-/// Members numbered from 1 at such addresses.
+/// Returns members with reserved addresses, numbered from 1.
 pub(crate) fn members(count: usize) -> BTreeMap<NodeId, SocketAddr> {
     (1..).map(NodeId).zip(addresses(count)).collect()
 }
 
-/// A list to which commands are appended; a snapshot of it is large enough to travel in pieces.
+/// Appends each command to a list, and replies with its length.
 #[derive(Default, Debug)]
 pub(crate) struct List {
     pub(crate) items: Vec<Bytes>,
-    /// How many there were when others were last to be told of them.
-    pub(crate) told: usize,
+    /// The number of items at the end of the last batch, when a server would notify its watchers.
+    pub(crate) notified: usize,
     /// How many of them this instance applied, as opposed to restored.
     pub(crate) applied: usize,
-    /// How many of them the snapshot that is being drawn holds, and how many were drawn.
-    drawn: (usize, usize),
+    /// The items that the current snapshot has yet to write.
+    unwritten: Range<usize>,
 }
 
 impl StateMachine for List {
@@ -46,47 +48,45 @@ impl StateMachine for List {
     }
 
     fn settled(&mut self) {
-        self.told = self.items.len();
+        self.notified = self.items.len();
     }
 
     fn begin_snapshot(&mut self) -> bool {
-        self.drawn = (self.items.len(), 0);
+        self.unwritten = 0..self.items.len();
         true
     }
 
-    fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
-        let (all, from) = self.drawn;
-        for item in &self.items[from..all] {
-            piece.extend_from_slice(&(item.len() as u32).to_le_bytes());
-            piece.extend_from_slice(item);
-            self.drawn.1 += 1;
-            if piece.len() >= bytes {
+    fn snapshot_piece(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
+        for item in self.unwritten.by_ref().map(|index| &self.items[index]) {
+            chunk.extend_from_slice(&(item.len() as u32).to_le_bytes());
+            chunk.extend_from_slice(item);
+            if chunk.len() >= bytes {
                 break;
             }
         }
-        self.drawn.1 < all
+        !self.unwritten.is_empty()
     }
 
-    fn restore_piece(&mut self, mut piece: &[u8]) -> Result<(), RestoreError> {
-        while let Some((length, rest)) = piece.split_first_chunk() {
+    fn restore_piece(&mut self, mut chunk: &[u8]) -> Result<(), RestoreError> {
+        while let Some((length, rest)) = chunk.split_first_chunk() {
             let length = u32::from_le_bytes(*length) as usize;
-            let item = rest.get(..length).ok_or(RestoreError("cut short"))?;
+            let item = rest.get(..length).ok_or(RestoreError("truncated item"))?;
             self.items.push(Bytes::copy_from_slice(item));
-            piece = &rest[length..];
+            chunk = &rest[length..];
         }
         Ok(())
     }
 }
 
-/// The settings of a node that elects fast.
-pub(crate) fn config(id: u64, members: &BTreeMap<NodeId, SocketAddr>, folder: &Path) -> NodeConfig {
+/// Returns a configuration with a short election timeout.
+pub(crate) fn config(id: u64, members: &BTreeMap<NodeId, SocketAddr>, dir: &Path) -> NodeConfig {
     NodeConfig {
         election_timeout_ticks: 30,
         heartbeat_interval_ticks: 5,
         segment_bytes: 1 << 20,
         command_bytes_max: 200 << 10,
         request_timeout: TIMEOUT,
-        ..NodeConfig::new(NodeId(id), members.clone(), folder.join(format!("node-{id}")))
+        ..NodeConfig::new(NodeId(id), members.clone(), dir.join(format!("node-{id}")))
     }
 }
 
@@ -94,12 +94,24 @@ pub(crate) async fn start(config: NodeConfig) -> RaftNode<List> {
     RaftNode::start(config, List::default).await.unwrap()
 }
 
-/// What a node holds at the moment.
+/// Starts all members with the usual [`config`].
+pub(crate) async fn start_all(
+    members: &BTreeMap<NodeId, SocketAddr>,
+    dir: &Path,
+) -> Vec<RaftNode<List>> {
+    let mut nodes = Vec::new();
+    for id in members.keys() {
+        nodes.push(start(config(id.0, members, dir)).await);
+    }
+    nodes
+}
+
+/// Returns the items that a node has applied so far.
 pub(crate) async fn items(node: &RaftNode<List>) -> Vec<Bytes> {
     node.local(|list| list.items.clone()).await.unwrap()
 }
 
-/// The member that leads, by its place.
+/// Waits for a leader, and returns its index.
 pub(crate) async fn leader(nodes: &[RaftNode<List>]) -> usize {
     let leads = |node: &RaftNode<List>| node.status().leader == Some(node.status().node);
     wait_for_async("a node leads", async || nodes.iter().position(leads)).await
@@ -138,4 +150,9 @@ pub(crate) fn posting(address: SocketAddr, path: &str, body: &str) -> TcpStream 
     let length = body.len();
     write!(stream, "POST {path} HTTP/1.0\r\ncontent-length: {length}\r\n\r\n{body}").unwrap();
     stream
+}
+
+/// Makes an engine cheap to start: it neither calibrates its disk nor fills large segments.
+pub(crate) fn small(config: EngineConfig) -> EngineConfig {
+    EngineConfig { log_sync: LogSync::Dsync, pin: false, segment_bytes: 1 << 20, ..config }
 }

@@ -2,29 +2,27 @@
 
 use std::net::SocketAddr;
 
-use chainfire::{Config, NodeEntry, Server};
-use test_support::temp_dir;
+use chainfire::Server;
 use test_support::wait::wait_for_async;
 
-use super::addresses;
 use super::client::Client;
+use super::cluster::{Cluster, Kind};
 
 /// The only member of its cluster, and a connection to it.
 pub(crate) struct LocalServer {
     pub(crate) client: Client,
     pub(crate) address: SocketAddr,
     _server: Server,
-    _dir: tempfile::TempDir,
+    _cluster: Cluster,
 }
 
 impl LocalServer {
     /// Returns once the server serves reads.
     pub(crate) async fn start() -> Self {
-        let (all, dir) = (addresses(2), temp_dir());
-        let entry = NodeEntry { id: 1, client: all[0], peer: all[1] };
-        let server = Server::start(&Config::new(1, "test", dir.path(), vec![entry])).await.unwrap();
-        let client = Client::connect(all[0]).await.unwrap();
+        let cluster = Cluster::prepare(Kind::ChainFire, 1, "");
+        let server = cluster.serve(0).await;
+        let client = cluster.client(0).await;
         wait_for_async("the server serves reads", async || client.get("a").await).await;
-        Self { client, address: all[0], _server: server, _dir: dir }
+        Self { client, address: cluster.clients[0], _server: server, _cluster: cluster }
     }
 }

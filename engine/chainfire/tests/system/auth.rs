@@ -5,20 +5,17 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use chainfire::api::watch_request::RequestUnion;
-use chainfire::api::{
-    LeaseKeepAliveRequest, SnapshotResponse, WatchCreateRequest, WatchRequest, WatchResponse,
-};
+use chainfire::api::{LeaseKeepAliveRequest, SnapshotResponse, WatchResponse};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::{Value, json};
 use test_support::certs::Authority;
-use test_support::hanging_disk::HangingDisk;
+use test_support::process::run;
 use test_support::wait::{TIMEOUT, wait_for};
 
 use super::etcd::has_etcd;
-use crate::support::client::{Client, Failure};
+use crate::support::client::{Client, Failure, watch_of};
 use crate::support::cluster::Kind::{ChainFire, Etcd};
-use crate::support::cluster::{Cluster, PROGRAM, base64};
+use crate::support::cluster::{Cluster, base64, etcdctl, salvage};
 
 const PASSWORD: &str = "a clear password";
 const ANONYMOUS: &str = "etcdserver: user name is empty";
@@ -108,29 +105,12 @@ impl Cluster {
         })
     }
 
-    /// Starts three members. Member 0 leads, and member 2 uses the returned disk.
-    fn start_with_hanging_disk(&mut self) -> Option<HangingDisk> {
-        let disk = HangingDisk::mount(&self.data(2))?;
-        self.boot_all();
-        wait_for("member 0 leads", || {
-            let target = json!({ "targetID": 1 });
-            (0..3).any(|at| self.call(at, "maintenance/transfer-leadership", &target).is_ok())
-        });
-        self.enable("app");
-        Some(disk)
-    }
-
     fn assert_enabled(&self) {
         assert_eq!(self.get_as(0, "", "key"), Err(ANONYMOUS.to_owned()));
         let token = self.login(0, "app");
         assert_eq!(self.get_as(0, &token, "key"), Ok(json!(base64("value"))));
         assert_eq!(self.get_as(0, &token, "other"), Err(DENIED.to_owned()));
     }
-}
-
-fn watch_key() -> WatchRequest {
-    let create = WatchCreateRequest { key: "key".into(), start_revision: 1, ..Default::default() };
-    WatchRequest { request_union: Some(RequestUnion::Create(create)) }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -156,9 +136,8 @@ async fn every_member_accepts_a_token_and_none_serves_without_one() {
             }
             sleep(Duration::from_millis(1));
         };
-        let watch = async {
-            client.stream("Watch/Watch", &watch_key()).await?.next::<WatchResponse>().await
-        };
+        let watch =
+            async { client.watch(watch_of("key", "", 1)).await?.next::<WatchResponse>().await };
         let range = json!({ "key": base64("key"), "serializable": true });
         let (watched, read) =
             tokio::join!(watch, async { cluster.call_as(2, "", "kv/range", range) });
@@ -171,7 +150,7 @@ async fn every_member_accepts_a_token_and_none_serves_without_one() {
         assert_eq!(cluster.get_as(2, &token, "key"), Ok(json!(base64("value"))));
     }
 
-    let leader = (0..3).find(|member| cluster.metric(*member, "etcd_server_is_leader") == Some(1));
+    let leader = (0..3).find(|member| cluster.is_leader(*member));
     let killed = leader.unwrap_or(0);
     cluster.kill(killed);
     for member in (0..3).filter(|member| *member != killed) {
@@ -185,14 +164,14 @@ async fn watch_ends_when_its_permission_is_revoked() {
     cluster.enable("app");
     let mut client = cluster.client(0).await;
     client.token = Some(cluster.login(0, "app"));
-    let mut watch = client.stream("Watch/Watch", &watch_key()).await.unwrap();
+    let mut watch = client.watch(watch_of("key", "", 1)).await.unwrap();
     while watch.next::<WatchResponse>().await.unwrap().unwrap().events.is_empty() {}
 
     let root = cluster.login(0, "root");
     cluster.call_as(0, &root, "auth/role/delete", json!({ "role": "role" })).unwrap();
     let next = tokio::time::timeout(TIMEOUT, watch.next::<WatchResponse>()).await.unwrap();
     assert_eq!(next, Err(Failure::Refused(DENIED.to_owned())));
-    let mut watch = client.stream("Watch/Watch", &watch_key()).await.unwrap();
+    let mut watch = client.watch(watch_of("key", "", 1)).await.unwrap();
     let reason = watch.next::<WatchResponse>().await.unwrap().unwrap().cancel_reason;
     assert_eq!(reason, format!("rpc error: code = PermissionDenied desc = {DENIED}"));
 }
@@ -220,7 +199,7 @@ async fn snapshot_and_keep_alive_streams_end_when_their_user_is_deleted() {
         chunk = snapshot.next().await;
     }
     assert_eq!(chunk, Err(Failure::Refused(INVALID.to_owned())));
-    renewals.wish(&renewal);
+    renewals.send(&renewal);
     assert_eq!(renewals.next::<()>().await, Err(Failure::Refused(INVALID.to_owned())));
 }
 
@@ -237,8 +216,8 @@ fn until_refused(scenario: fn() -> Result<(), String>) {
 #[test]
 fn follower_whose_disk_hangs_refuses_a_deleted_user_and_can_be_diagnosed() {
     until_refused(|| {
-        let mut cluster = Cluster::prepare(ChainFire, 3, "");
-        let Some(mut disk) = cluster.start_with_hanging_disk() else { return Ok(()) };
+        let Some((mut cluster, mut disk)) = Cluster::start_with_disk(0) else { return Ok(()) };
+        cluster.enable("app");
         let root = cluster.login(0, "root");
         let token = cluster.delete_app([0, 2], |_| disk.hang());
         let error = cluster.local_read_error(2, &token).ok_or_else(|| cluster.log(2))?;
@@ -264,8 +243,8 @@ fn follower_whose_disk_hangs_refuses_a_deleted_user_and_can_be_diagnosed() {
 
 #[test]
 fn follower_serves_while_its_peers_are_silent_and_then_learns_of_a_deleted_user() {
-    let mut cluster = Cluster::prepare(ChainFire, 3, "");
-    let Some(mut disk) = cluster.start_with_hanging_disk() else { return };
+    let Some((mut cluster, mut disk)) = Cluster::start_with_disk(0) else { return };
+    cluster.enable("app");
     let token = cluster.delete_app([0, 2], |_| disk.hang());
     let peers = [0, 1]
         .map(|member| Pid::from_raw(cluster.process(member).pid().try_into().unwrap()).unwrap());
@@ -347,8 +326,7 @@ fn users_survive_a_restart_a_backup_and_a_salvage_and_tokens_expire() {
         assert_eq!(found.unwrap().code(), Some(1), "a file contains {secret}");
     }
     let backup = cluster.dir.path().join("backup.db");
-    let salvage = Command::new(PROGRAM).arg("salvage").arg(&backup).arg(cluster.data(0)).output();
-    assert!(salvage.unwrap().status.success());
+    run(&mut salvage(&backup, &[cluster.data(0)]));
     cluster.boot_all();
     assert_eq!(cluster.get_as(0, &token, "key"), Ok(json!(base64("value"))));
 
@@ -397,10 +375,8 @@ fn users_are_imported_from_etcd() {
     etcd.enable("app");
     assert_eq!(etcd.get_as(0, &etcd.login(0, "app"), "other"), Err(DENIED.to_owned()));
     let file = etcd.dir.path().join("etcd.db");
-    let mut save = Command::new("etcdctl");
-    save.env("ETCDCTL_API", "3").arg(format!("--endpoints={}", etcd.clients[0]));
-    save.args(["--dial-timeout=60s", &format!("--user=root:{PASSWORD}"), "snapshot", "save"]);
-    assert!(save.arg(&file).output().unwrap().status.success());
+    let mut save = etcdctl(etcd.clients[0], "--dial-timeout=60s snapshot save");
+    run(save.arg(format!("--user=root:{PASSWORD}")).arg(&file));
 
     let mut cluster = Cluster::prepare(ChainFire, 1, "");
     let output = cluster.restore(0, &file);
@@ -422,21 +398,17 @@ fn common_name_of_a_client_certificate_is_the_user() {
     // The name in every certificate of the test authority.
     cluster.enable("a node");
     cluster.kill(0);
-    let authority = Authority::new();
-    let [cert, key, ca] = ["cert", "key", "ca"].map(|name| cluster.dir.path().join(name));
-    let texts = authority.sign(&["127.0.0.1"]).into_iter().chain([authority.pem().to_owned()]);
-    [&cert, &key, &ca].iter().zip(texts).for_each(|(file, text)| fs::write(file, text).unwrap());
+    let [cert, key, ca] = Authority::new().write_files("127.0.0.1", cluster.dir.path());
     cluster.settings = format!("client_tls = {{ cert = {cert:?}, key = {key:?}, ca = {ca:?} }}");
     cluster.boot(0);
-    let says = |arguments: &[&str], text: &str| {
-        let mut etcdctl = Command::new("etcdctl");
-        etcdctl.env("ETCDCTL_API", "3").arg(format!("--endpoints=https://{}", cluster.clients[0]));
+    let expect = |arguments: &[&str], text: &str| {
+        let mut etcdctl = etcdctl(format!("https://{}", cluster.clients[0]), "");
         etcdctl.arg("--cert").arg(&cert).arg("--key").arg(&key).arg("--cacert").arg(&ca);
         etcdctl.args(arguments);
         wait_for(text, || format!("{:?}", etcdctl.output().unwrap()).contains(text));
     };
-    says(&["put", "key", "new"], "OK");
-    says(&["get", "other"], DENIED);
-    says(&["--user=root", "--password", PASSWORD, "auth", "disable"], "Authentication Disabled");
-    says(&["auth", "enable"], "Authentication Enabled");
+    expect(&["put", "key", "new"], "OK");
+    expect(&["get", "other"], DENIED);
+    expect(&["--user=root", "--password", PASSWORD, "auth", "disable"], "Authentication Disabled");
+    expect(&["auth", "enable"], "Authentication Enabled");
 }

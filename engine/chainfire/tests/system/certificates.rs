@@ -2,29 +2,18 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use chainfire::{Config, Server};
 use test_support::certs::Authority;
-use test_support::temp_dir;
 use test_support::wait::wait_for_async;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore};
 
-use crate::support::addresses;
+use crate::support::cluster::{Cluster, Kind, tls_setting};
 
-/// Writes the files of a node, in the order `cert`, `key`, `ca`.
-fn write_files(authority: &Authority, files: &[PathBuf; 3], name: &str) {
-    let [cert, key] = authority.sign(&[name]);
-    for (file, text) in files.iter().zip([cert.as_str(), key.as_str(), authority.pem()]) {
-        fs::write(file, text).unwrap();
-    }
-}
-
-/// Whether a server shows a certificate of this authority, and believes one of it.
-fn is_believed_by(authority: &Authority, server: SocketAddr) -> bool {
+/// Whether mutual TLS succeeds for a client that trusts this CA and has a certificate from it.
+fn can_connect(authority: &Authority, server: SocketAddr) -> bool {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
     let [cert, key] = authority.sign(&["client"]).map(String::into_bytes);
@@ -34,72 +23,49 @@ fn is_believed_by(authority: &Authority, server: SocketAddr) -> bool {
     let config = Arc::new(config.with_client_auth_cert(vec![cert], key).unwrap());
     let mut tls = ClientConnection::new(config, server.ip().into()).unwrap();
     let mut stream = test_support::connect(server);
-    let agreed = tls.complete_io(&mut stream).is_ok();
-    // With TLS 1.3 a client hears what is thought of its certificate when it reads on.
+    let is_connected = tls.complete_io(&mut stream).is_ok();
+    // With TLS 1.3 a client learns that its certificate was rejected only at its next read.
     tls.send_close_notify();
-    agreed && tls.complete_io(&mut stream).is_ok()
-}
-
-fn files(folder: &Path, name: &str) -> [PathBuf; 3] {
-    ["cert", "key", "ca"].map(|kind| folder.join(format!("{name}.{kind}")))
-}
-
-fn entry([cert, key, ca]: &[PathBuf; 3]) -> String {
-    format!("{{ cert = {cert:?}, key = {key:?}, ca = {ca:?} }}")
+    is_connected && tls.complete_io(&mut stream).is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_and_nodes_go_by_the_files_that_are_there_now() {
-    let folder = temp_dir();
-    let (all, path) = (addresses(4), folder.path());
-    let (old, new) = (Authority::new(), Authority::new());
-    let clients = files(path, "clients");
-    write_files(&old, &clients, "127.0.0.1");
-    let peers = [files(path, "node-1"), files(path, "node-2")];
-    let (mut servers, mut configs) = (Vec::new(), Vec::new());
-    for id in 1..=2 {
-        write_files(&old, &peers[id - 1], &format!("node-{id}.test"));
-        let text = format!(
-            "node = {id}\ncluster = 'test'\ndata = {:?}\ntls = {}\nclient_tls = {}\n\
-            nodes = [{{ id = 1, peer = '{}', client = '{}' }},\n\
-            {{ id = 2, peer = '{}', client = '{}' }}]",
-            path.join(format!("data-{id}")),
-            entry(&peers[id - 1]),
-            entry(&clients),
-            all[0],
-            all[1],
-            all[2],
-            all[3],
-        );
-        configs.push(path.join(format!("{id}.toml")));
-        fs::write(&configs[id - 1], text).unwrap();
-        servers.push(Server::start(&Config::read(&configs[id - 1]).unwrap()).await.unwrap());
+    let mut cluster = Cluster::prepare(Kind::ChainFire, 2, "");
+    cluster.name = "test";
+    let (old, new, address) = (Authority::new(), Authority::new(), cluster.clients[0]);
+    let clients = old.write_files("127.0.0.1", cluster.dir.path());
+    let mut servers = Vec::new();
+    for member in 0..2 {
+        let peer = old.write_files(&format!("node-{}.test", member + 1), cluster.dir.path());
+        cluster.settings = tls_setting("tls", &peer) + &tls_setting("client_tls", &clients);
+        servers.push(cluster.serve(member).await);
     }
-    wait_for_async("somebody leads", async || servers[0].status().leader.is_some()).await;
-    assert!(is_believed_by(&old, all[1]) && !is_believed_by(&new, all[1]));
+    wait_for_async("a leader is elected", async || servers[0].status().leader.is_some()).await;
+    assert!(can_connect(&old, address) && !can_connect(&new, address));
 
-    // Half of what is to come cannot be used.
+    // The server keeps its certificate if the new one lacks its key, has expired, or has the wrong
+    // name or issuer.
     fs::write(&clients[0], &new.sign(&["127.0.0.1"])[0]).unwrap();
     tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
-    assert!(is_believed_by(&old, all[1]));
+    assert!(can_connect(&old, address));
     let expired = old.sign_for_years(&["127.0.0.1"], 2000..2001);
     for [cert, key] in [expired, old.sign(&["127.0.0.2"]), new.sign(&["127.0.0.1"])] {
         fs::write(&clients[0], cert).unwrap();
         fs::write(&clients[1], key).unwrap();
         tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
-        assert!(is_believed_by(&old, all[1]));
+        assert!(can_connect(&old, address));
     }
-    write_files(&new, &clients, "127.0.0.1");
-    wait_for_async("clients are shown the new one", async || is_believed_by(&new, all[1])).await;
-    assert!(!is_believed_by(&old, all[1]));
+    new.write_files("127.0.0.1", cluster.dir.path());
+    wait_for_async("the new certificate is served", async || can_connect(&new, address)).await;
+    assert!(!can_connect(&old, address));
 
-    // The second node starts again and knows nothing but the new authority.
-    for (id, files) in (1..).zip(&peers) {
-        write_files(&new, files, &format!("node-{id}.test"));
+    // The second node restarts and trusts only the new CA, so the first must reload its files.
+    for name in ["node-1.test", "node-2.test"] {
+        new.write_files(name, cluster.dir.path());
     }
     servers.pop().unwrap().shutdown().await;
-    wait_for_async("nobody leads", async || servers[0].status().leader.is_none()).await;
-    servers.push(Server::start(&Config::read(&configs[1]).unwrap()).await.unwrap());
-    wait_for_async("the two believe each other", async || servers[0].status().leader.is_some())
-        .await;
+    wait_for_async("the leader is lost", async || servers[0].status().leader.is_none()).await;
+    servers.push(cluster.serve(1).await);
+    wait_for_async("a leader is elected", async || servers[0].status().leader.is_some()).await;
 }

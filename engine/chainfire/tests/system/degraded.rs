@@ -27,21 +27,14 @@ impl Cluster {
         cluster
     }
 
-    /// Member 2 has the disk. Bind it after the cluster, so that it is dropped first.
-    fn start_with_disk(leader: usize) -> Option<(Self, HangingDisk)> {
+    /// Starts three members, of which member 2 has the disk.
+    /// Bind it after the cluster, so that it is dropped first.
+    pub(super) fn start_with_disk(leader: usize) -> Option<(Self, HangingDisk)> {
         let mut cluster = Self::prepare(ChainFire, 3, "");
         let disk = HangingDisk::mount(&cluster.data(2))?;
         cluster.boot_all();
-        wait_for("the member leads", || {
-            let target = json!({ "targetID": cluster.id(leader) });
-            let _ = cluster.call(cluster.roles()[0], "maintenance/transfer-leadership", &target);
-            cluster.is_leader(leader)
-        });
+        cluster.make_leader(leader);
         Some((cluster, disk))
-    }
-
-    fn is_leader(&self, member: usize) -> bool {
-        self.metric(member, "etcd_server_is_leader") == Some(1)
     }
 
     /// Writes through a healthy member until it reports that `member` has the `problem`.

@@ -18,45 +18,45 @@ fn one_node() -> Cluster {
     Cluster::prepare(ChainFire, 1, "")
 }
 
-/// Runs `start` in the site's directory, with only these settings and the required others.
-fn spawn(site: &mut Cluster, mut command: Command, settings: &str) {
-    let (cluster, client, peer) = (site.name, site.clients[0], site.peers[0]);
+/// Runs `start` in the cluster's directory, with the required settings and these.
+fn spawn(cluster: &mut Cluster, mut command: Command, settings: &str) {
+    let (name, client, peer) = (cluster.name, cluster.clients[0], cluster.peers[0]);
     let nodes = format!("nodes = [{{ id = '1', peer = '{peer}', client = '{client}' }}]");
-    let text = format!("node = '1'\ncluster = '{cluster}'\n{nodes}\n{settings}");
-    fs::write(site.dir.path().join("node.toml"), text).unwrap();
-    command.args(["start", "--config", "node.toml"]).current_dir(&site.dir);
-    site.spawn(0, command);
+    let text = format!("node = '1'\ncluster = '{name}'\n{nodes}\n{settings}");
+    fs::write(cluster.dir.path().join("node.toml"), text).unwrap();
+    command.args(["start", "--config", "node.toml"]).current_dir(&cluster.dir);
+    cluster.spawn(0, command);
 }
 
 /// Starts the node and waits until it has served a write.
-async fn start(site: &mut Cluster, command: Command, settings: &str) -> Client {
-    spawn(site, command, settings);
-    site.put(0, "ready", "yes");
-    site.client(0).await
+async fn start(cluster: &mut Cluster, command: Command, settings: &str) -> Client {
+    spawn(cluster, command, settings);
+    cluster.put(0, "ready", "yes");
+    cluster.client(0).await
 }
 
 #[tokio::test]
 async fn a_relative_data_path_is_shown_in_full_and_still_opens() {
-    let mut site = one_node();
+    let mut cluster = one_node();
     let settings = "data = 'data'\nquota_bytes = '1GB'\nsnapshot_log_bytes = '1 MiB'\njoin = 'no'";
-    let absolute = site.dir.path().canonicalize().unwrap().join("data");
-    start(&mut site, Command::new(PROGRAM), settings).await.put("k", "v").await.unwrap();
-    site.wait_log(0, &format!("{}, which holds no store", absolute.display()));
-    let client = start(&mut site, Command::new(PROGRAM), settings).await;
-    site.wait_log(0, "which holds an existing store");
+    let absolute = cluster.dir.path().canonicalize().unwrap().join("data");
+    start(&mut cluster, Command::new(PROGRAM), settings).await.put("k", "v").await.unwrap();
+    cluster.wait_log(0, &format!("{}, which holds no store", absolute.display()));
+    let client = start(&mut cluster, Command::new(PROGRAM), settings).await;
+    cluster.wait_log(0, "which holds an existing store");
     assert!(client.get("k").await.unwrap().is_some());
 }
 
 #[test]
 fn an_empty_data_path_and_equal_ports_are_refused() {
-    let mut site = one_node();
+    let mut cluster = one_node();
     for (settings, cause) in [("data = ''", "`data` is empty"), ("data = 'data'", "the same port")]
     {
-        spawn(&mut site, Command::new(PROGRAM), settings);
-        site.wait_log(0, cause);
-        assert_eq!(site.process(0).wait().code(), Some(1));
-        assert_eq!(fs::read_dir(&site.dir).unwrap().count(), 2, "files were created");
-        site.peers[0] = site.clients[0];
+        spawn(&mut cluster, Command::new(PROGRAM), settings);
+        cluster.wait_log(0, cause);
+        assert_eq!(cluster.process(0).wait().code(), Some(1));
+        assert_eq!(fs::read_dir(&cluster.dir).unwrap().count(), 2, "files were created");
+        cluster.peers[0] = cluster.clients[0];
     }
 }
 
@@ -68,47 +68,47 @@ async fn data_on_tmpfs_gets_a_warning_at_level_warning() {
     if free.split(' ').map(|number| number.parse::<u64>().unwrap()).product::<u64>() < 140 << 20 {
         return test_support::skip("/dev/shm has no room for two WAL segments");
     }
-    let (memory, mut site) = (tempfile::tempdir_in("/dev/shm").unwrap(), one_node());
+    let (memory, mut cluster) = (tempfile::tempdir_in("/dev/shm").unwrap(), one_node());
     let mut command = Command::new(PROGRAM);
     command.env("CHAINFIRE_SERVICE_HOST", "127.0.0.1");
-    start(&mut site, command, &format!("data = {:?}\nlog = 'warning'", memory.path())).await;
-    site.wait_log(0, "in-memory file system");
-    assert!(!site.log(0).contains("INFO"));
+    start(&mut cluster, command, &format!("data = {:?}\nlog = 'warning'", memory.path())).await;
+    cluster.wait_log(0, "in-memory file system");
+    assert!(!cluster.log(0).contains("INFO"));
 }
 
 #[tokio::test]
 async fn fast_commit_and_a_faulty_debian_kernel_get_warnings() {
-    let mut site = one_node();
-    let Some(command) = on_ext4(PROGRAM, site.dir.path(), "fast_commit", "6.1.64-1") else {
+    let mut cluster = one_node();
+    let Some(command) = on_ext4(PROGRAM, cluster.dir.path(), "fast_commit", "6.1.64-1") else {
         return;
     };
-    start(&mut site, command, "data = 'data/node'").await;
-    site.wait_log(0, "ext4 fast_commit is enabled");
-    site.wait_log(0, "this kernel (6.1.64)");
+    start(&mut cluster, command, "data = 'data/node'").await;
+    cluster.wait_log(0, "ext4 fast_commit is enabled");
+    cluster.wait_log(0, "this kernel (6.1.64)");
 }
 
 #[tokio::test]
 async fn a_denied_io_uring_call_is_named_and_the_node_serves() {
     for (call, name) in IO_URING_CALLS {
-        let (mut site, mut command) = (one_node(), Command::new(PROGRAM));
+        let (mut cluster, mut command) = (one_node(), Command::new(PROGRAM));
         deny(&mut command, call);
-        start(&mut site, command, "data = 'data'").await;
-        site.wait_log(0, &format!("{name} failed"));
+        start(&mut cluster, command, "data = 'data'").await;
+        cluster.wait_log(0, &format!("{name} failed"));
         assert!(
-            site.log(0).contains("allows io_uring_setup, io_uring_enter and io_uring_register")
+            cluster.log(0).contains("allows io_uring_setup, io_uring_enter and io_uring_register")
         );
-        assert!(!site.log(0).contains("ext4"));
+        assert!(!cluster.log(0).contains("ext4"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_above_the_file_limit_are_refused() {
-    let mut site = one_node();
-    let writer = start(&mut site, with_file_limit(PROGRAM, 128, 256), "data = 'data'").await;
+    let mut cluster = one_node();
+    let writer = start(&mut cluster, with_file_limit(PROGRAM, 128, 256), "data = 'data'").await;
     writer.put("k", "v").await.unwrap();
-    let served = Vec::from_iter((0..250).map_while(|_| probe(site.clients[0])));
+    let served = Vec::from_iter((0..250).map_while(|_| probe(cluster.clients[0])));
     assert!((150..250).contains(&served.len()), "{} clients were served", served.len());
-    site.wait_log(0, "client connection limit reached");
+    cluster.wait_log(0, "client connection limit reached");
     writer.put("k", "v").await.unwrap();
 }
 
@@ -124,22 +124,22 @@ fn probe(address: SocketAddr) -> Option<TcpStream> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_connections_lock_out_neither_probes_nor_clients() {
-    let mut site = one_node();
-    let writer = start(&mut site, with_file_limit(PROGRAM, 128, 128), "data = 'data'").await;
+    let mut cluster = one_node();
+    let writer = start(&mut cluster, with_file_limit(PROGRAM, 128, 128), "data = 'data'").await;
     writer.put("k", "v").await.unwrap();
-    let _silent = Vec::from_iter((0..300).map(|_| TcpStream::connect(site.clients[0]).unwrap()));
-    assert!(probe(site.clients[0]).is_some());
-    site.client(0).await.put("k", "new").await.unwrap();
+    let _silent = Vec::from_iter((0..300).map(|_| TcpStream::connect(cluster.clients[0]).unwrap()));
+    assert!(probe(cluster.clients[0]).is_some());
+    cluster.client(0).await.put("k", "new").await.unwrap();
     writer.put("k", "old").await.unwrap();
 }
 
 #[test]
 fn an_empty_cluster_name_is_refused() {
-    let mut site = one_node();
-    site.name = "";
-    spawn(&mut site, Command::new(PROGRAM), "data = 'data'");
-    site.wait_log(0, "`cluster` is empty");
-    assert_eq!(site.process(0).wait().code(), Some(1));
+    let mut cluster = one_node();
+    cluster.name = "";
+    spawn(&mut cluster, Command::new(PROGRAM), "data = 'data'");
+    cluster.wait_log(0, "`cluster` is empty");
+    assert_eq!(cluster.process(0).wait().code(), Some(1));
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn systemd_accepts_the_unit_for_any_path() {
 
 #[test]
 fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
-    let (mut site, sockets) = (one_node(), tempfile::tempdir().unwrap());
+    let (mut cluster, sockets) = (one_node(), tempfile::tempdir().unwrap());
     let manager = UnixDatagram::bind(sockets.path().join("notify")).unwrap();
     manager.set_read_timeout(Some(TIMEOUT)).unwrap();
     let managed = || {
@@ -159,12 +159,12 @@ fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
         command.env("NOTIFY_SOCKET", sockets.path().join("notify"));
         command
     };
-    spawn(&mut site, managed(), "data = 'data'");
+    spawn(&mut cluster, managed(), "data = 'data'");
     let mut message = [0; 7];
     manager.recv(&mut message).unwrap();
     assert_eq!(&message, b"READY=1");
-    TcpStream::connect(site.clients[0]).unwrap();
-    assert!(!site.log(0).contains("does not require TLS"));
+    TcpStream::connect(cluster.clients[0]).unwrap();
+    assert!(!cluster.log(0).contains("does not require TLS"));
 
     for (settings, code) in [
         ("unknown = 1", 78),
@@ -172,7 +172,7 @@ fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
         // A missing file may appear later.
         ("data = 'data'\nclient_tls = { cert = 'no', key = 'no' }", 1),
     ] {
-        spawn(&mut site, managed(), settings);
-        assert_eq!(site.process(0).wait().code(), Some(code), "{settings}");
+        spawn(&mut cluster, managed(), settings);
+        assert_eq!(cluster.process(0).wait().code(), Some(code), "{settings}");
     }
 }

@@ -1,17 +1,10 @@
 //! Runs tests against a real etcd.
 
-use std::process::Command;
-
 use crate::support::cluster::Kind;
 
 /// Returns whether etcd and etcdctl are installed.
 pub(crate) fn has_etcd() -> bool {
-    let found =
-        ["etcd", "etcdctl"].iter().all(|name| Command::new(name).arg("-h").output().is_ok());
-    if !found {
-        test_support::skip("etcd or etcdctl is not installed");
-    }
-    found
+    ["etcd", "etcdctl"].into_iter().all(|name| test_support::find(name).is_some())
 }
 
 /// Runs `scenario` against ChainFire and, at the same time, against etcd.

@@ -5,13 +5,13 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use chainfire::api::watch_request::RequestUnion;
-use chainfire::api::{WatchCreateRequest, WatchRequest, WatchResponse};
+use chainfire::api::WatchResponse;
 use serde_json::json;
 use test_support::wait::{TIMEOUT, wait_for};
 
 use super::etcd::on_both;
 use crate::support::addresses;
+use crate::support::client::watch_of;
 use crate::support::cluster::Kind::{ChainFire, Etcd};
 use crate::support::cluster::{Cluster, PROGRAM, base64, number};
 
@@ -67,7 +67,7 @@ fn member_without_quorum_answers_local_requests() {
         cluster.put(0, "key", "value");
         cluster.kill(1);
         cluster.kill(2);
-        wait_for("the leader is lost", || cluster.metric(0, "etcd_server_has_leader") == Some(0));
+        cluster.wait_metric(0, "etcd_server_has_leader", 0);
 
         let list = cluster.call(0, "cluster/member/list", &json!({})).unwrap();
         assert_eq!(list["members"].as_array().unwrap().len(), 3);
@@ -143,11 +143,8 @@ fn history_is_compacted_automatically() {
         cluster.assert_value(0, "key", "new");
 
         let watch = async {
-            let create =
-                WatchCreateRequest { key: "key".into(), start_revision: -1, ..Default::default() };
-            let request = WatchRequest { request_union: Some(RequestUnion::Create(create)) };
             let client = cluster.client(0).await;
-            let mut stream = client.stream("Watch/Watch", &request).await.unwrap();
+            let mut stream = client.watch(watch_of("key", "", -1)).await.unwrap();
             loop {
                 let next = stream.next::<WatchResponse>().await.unwrap().unwrap();
                 if next.canceled {

@@ -40,8 +40,7 @@ fn etcd_snapshot_is_restored_with_revisions_and_leases() {
     call("kv/compaction", json!({ "revision": 3, "physical": true }));
     let last =
         number(&call("kv/deleterange", json!({ "key": base64("k5") }))["header"]["revision"]);
-    let file = etcd.dir.path().join("etcd.db");
-    assert!(etcd.etcdctl(0, &format!("snapshot save {}", file.display())).status.success());
+    let file = etcd.save_backup();
 
     let mut cluster = Cluster::prepare(ChainFire, 1, "");
     let restore = |bytes: &[u8]| {

@@ -1,7 +1,7 @@
 //! Runs Debian's `etcdctl` against a three-node cluster.
 
 use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use test_support::certs::Authority;
 use test_support::process::Process;
@@ -9,25 +9,23 @@ use test_support::temp_dir;
 use test_support::wait::wait_for;
 
 use crate::support::cluster::Kind::ChainFire;
-use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS};
+use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, etcdctl, tls_setting};
 
 struct Ctl {
     endpoints: String,
     /// Arguments of every command.
-    always: Vec<String>,
+    flags: Vec<String>,
 }
 
 impl Ctl {
     fn of(endpoints: String) -> Self {
-        Self { endpoints, always: Vec::new() }
+        Self { endpoints, flags: Vec::new() }
     }
 
-    /// Runs a command; what it printed, and whether it succeeded.
+    /// Runs a command, and returns its output and whether it succeeded.
     fn run(&self, arguments: &str, input: &str) -> (String, bool) {
-        let mut child = Command::new("etcdctl")
-            .env("ETCDCTL_API", "3")
-            .args(["--endpoints", &self.endpoints, "--command-timeout", "20s"])
-            .args(&self.always)
+        let mut child = etcdctl(&self.endpoints, "--command-timeout 20s")
+            .args(&self.flags)
             .args(arguments.split_whitespace())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -53,26 +51,16 @@ impl Ctl {
     }
 }
 
-fn is_missing() -> bool {
-    let missing = Command::new("etcdctl").arg("version").output().is_err();
-    if missing {
-        test_support::skip("etcdctl is not installed");
-    }
-    missing
-}
-
-fn started() -> (Cluster, Ctl) {
+fn start() -> Option<(Cluster, Ctl)> {
+    test_support::find("etcdctl")?;
     let nodes = Cluster::start(ChainFire, 3, FREQUENT_SNAPSHOTS);
     let all: Vec<_> = nodes.clients.iter().map(ToString::to_string).collect();
-    (nodes, Ctl::of(all.join(",")))
+    Some((nodes, Ctl::of(all.join(","))))
 }
 
 #[test]
 fn keys_transactions_and_leases() {
-    if is_missing() {
-        return;
-    }
-    let (_nodes, ctl) = started();
+    let Some((_nodes, ctl)) = start() else { return };
     assert_eq!(ctl.ok("put a 1"), "OK\n");
     assert_eq!(ctl.ok("put --prev-kv a 2"), "OK\na\n1\n");
     ctl.ok("put b 3");
@@ -101,7 +89,7 @@ fn keys_transactions_and_leases() {
     assert!(ctl.fails(&format!("lease revoke {lease}")).contains("requested lease not found"));
     assert!(ctl.ok(&format!("lease timetolive {lease}")).contains("already expired"));
 
-    // A lease ends by itself, too.
+    // A lease also expires.
     let short = ctl.ok("lease grant 1");
     let short = short.split_whitespace().nth(1).unwrap();
     ctl.ok(&format!("put --lease {short} brief x"));
@@ -116,16 +104,12 @@ fn keys_transactions_and_leases() {
 
 #[test]
 fn watches_members_and_maintenance() {
-    if is_missing() {
-        return;
-    }
-    let (nodes, ctl) = started();
+    let Some((nodes, ctl)) = start() else { return };
     ctl.ok("put w 1");
     ctl.ok("put w 2");
     ctl.ok("del w");
     let endpoint = nodes.clients[1].to_string();
-    let mut watch = Command::new("etcdctl");
-    watch.env("ETCDCTL_API", "3").args(["--endpoints", &endpoint, "watch", "w", "--rev", "2"]);
+    let watch = etcdctl(&endpoint, "watch w --rev 2");
     let mut watch = Process::spawn(watch, &nodes.dir.path().join("watch.log"));
     watch.wait_for_output("DELETE\nw\n\n");
     ctl.ok("put w last");
@@ -142,41 +126,41 @@ fn watches_members_and_maintenance() {
     assert!(hashes.len() == 3 && hashes.iter().all(|one| *one == hashes[0]), "{hashes:?}");
     assert_eq!(ctl.ok("alarm list"), "");
     ctl.ok("defrag");
-    // It then takes `http://` for a part of the server's name.
+    // Given URLs, etcdctl sends `http://` as a part of the server's name.
     let urls: Vec<_> = nodes.clients.iter().map(|client| format!("http://{client}")).collect();
     let urls = Ctl::of(urls.join(","));
     for command in ["endpoint status", "endpoint hashkv", "endpoint health", "get w", "defrag"] {
         urls.ok(command);
     }
 
-    // Each says by itself who it is, soon after it has started.
+    // Each member publishes its name and URLs shortly after it starts.
     let members = wait_for("all members are listed as started", || {
         let members = ctl.ok("member list");
         if members.matches(", started").count() == 3 { Ok(members) } else { Err(members) }
     });
     assert!(members.contains("node-1") && members.contains("http://127.0.0.1"), "{members}");
     assert_eq!(ctl.ok("endpoint status --cluster").lines().count(), 3);
-    let led = nodes.roles()[0];
-    let heir = (led + 1) % 3 + 1;
-    let leader = Ctl::of(nodes.clients[led].to_string());
-    assert!(leader.ok(&format!("move-leader {heir}")).contains("Leadership transferred"));
-    assert_eq!(nodes.roles()[0], heir - 1);
+    let leading = nodes.roles()[0];
+    let target = (leading + 1) % 3 + 1;
+    let leader = Ctl::of(nodes.clients[leading].to_string());
+    assert!(leader.ok(&format!("move-leader {target}")).contains("Leadership transferred"));
+    assert_eq!(nodes.roles()[0], target - 1);
 
     let file = nodes.dir.path().join("backup");
     Ctl::of(endpoint).ok(&format!("snapshot save {}", file.display()));
     let same_name = nodes.restore(0, &file);
     assert!(String::from_utf8_lossy(&same_name.stderr).contains("of a cluster of this name"));
-    let again = Cluster::restored(&file, 3, FREQUENT_SNAPSHOTS);
-    let found = Ctl::of(again.clients[1].to_string()).ok("get --rev 3 w");
-    assert_eq!(found, "w\n2\n", "with its past");
-    drop(again);
+    let restored = Cluster::restored(&file, 3, FREQUENT_SNAPSHOTS);
+    let found = Ctl::of(restored.clients[1].to_string()).ok("get --rev 3 w");
+    assert_eq!(found, "w\n2\n", "the backup includes the history");
+    drop(restored);
 
-    // What etcd's own recipes are made of: keys of a lease, transactions and watches.
-    assert!(ctl.ok("lock hut echo held").contains("held"));
+    // etcd's client-side lock combines leases, transactions and watches.
+    assert!(ctl.ok("lock name echo held").contains("held"));
 
-    let added = ctl.ok("member add newcomer --learner --peer-urls=http://127.0.0.1:1");
+    let added = ctl.ok("member add joiner --learner --peer-urls=http://127.0.0.1:1");
     let id = added.split_whitespace().nth(1).unwrap();
-    assert!(ctl.ok("member list").contains("true"), "a learner among them");
+    assert!(ctl.ok("member list").contains("true"), "no learner is listed");
     assert!(ctl.fails(&format!("member promote {id}")).contains("in sync with leader"));
     ctl.ok(&format!("member remove {id}"));
     assert!(ctl.fails(&format!("member remove {id}")).contains("member not found"));
@@ -186,29 +170,20 @@ fn watches_members_and_maintenance() {
 
 #[test]
 fn clients_speak_tls_and_show_who_they_are() {
-    if is_missing() {
+    if test_support::find("etcdctl").is_none() {
         return;
     }
-    let folder = temp_dir();
-    let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
-    let authority = Authority::new();
-    std::fs::write(path("ca.pem"), authority.pem()).unwrap();
-    for name in ["127.0.0.1", "client"] {
-        let [cert, key] = authority.sign(&[name]);
-        std::fs::write(path(&format!("{name}.pem")), cert).unwrap();
-        std::fs::write(path(&format!("{name}.key")), key).unwrap();
-    }
-    let files = [path("127.0.0.1.pem"), path("127.0.0.1.key"), path("ca.pem")];
-    let [cert, key, ca] = &files;
-    let settings = format!("[client_tls]\ncert = {cert:?}\nkey = {key:?}\nca = {ca:?}");
+    let (dir, authority) = (temp_dir(), Authority::new());
+    let settings = tls_setting("client_tls", &authority.write_files("127.0.0.1", dir.path()));
+    let files = authority.write_files("client", dir.path());
+    let [cert, key, ca] = files.map(|path| path.display().to_string());
     // The harness cannot probe a TLS port, so `etcdctl` does the waiting.
     let mut nodes = Cluster::prepare(ChainFire, 3, &settings);
     (0..3).for_each(|member| nodes.boot(member));
     let all: Vec<_> = nodes.clients.iter().map(|client| format!("https://{client}")).collect();
-    let mut ctl = Ctl { endpoints: all.join(","), always: vec!["--cacert".into(), ca.clone()] };
+    let mut ctl = Ctl { endpoints: all.join(","), flags: vec!["--cacert".into(), ca] };
     ctl.fails("--command-timeout 2s put a 1");
-    let own = ["--cert".into(), path("client.pem"), "--key".into(), path("client.key")];
-    ctl.always.extend(own);
+    ctl.flags.extend(["--cert".into(), cert, "--key".into(), key]);
     assert_eq!(ctl.ok("put a 2"), "OK\n");
     assert_eq!(ctl.ok("get a"), "a\n2\n");
     assert!(ctl.ok("member list").contains("https://127.0.0.1:"));

@@ -1,5 +1,5 @@
-//! Members of another cluster with the same name, and new members whose configuration would found
-//! one.
+//! Members of another cluster with the same name, and new members whose configuration would
+//! bootstrap such a cluster.
 
 use serde_json::json;
 use test_support::wait::wait_for;

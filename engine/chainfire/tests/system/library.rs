@@ -1,4 +1,4 @@
-//! The same guards in `RaftNode`, and its requests that must time out.
+//! The quorum checks of `RaftNode`, and its requests that must time out.
 
 use std::fs;
 use std::time::Duration;
@@ -7,30 +7,27 @@ use chainfire::{Bytes, ChangeError, ChangeRefusal, Condition, NodeConfig, NodeId
 use test_support::temp_dir;
 use test_support::wait::wait_for_async;
 
-use crate::support::{config, items, leader, members, start};
+use crate::support::{config, items, leader, members, start, start_all};
 
 #[tokio::test]
 async fn removal_that_would_lose_the_quorum_is_refused() {
     let (dir, members) = (temp_dir(), members(3));
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(start(config(id, &members, dir.path())).await);
-    }
+    let nodes = start_all(&members, dir.path()).await;
     wait_for_async("all are healthy", async || {
         nodes.iter().all(|node| node.health().count(Condition::Healthy) == 3)
     })
     .await;
-    let led = leader(&nodes).await;
-    let [led, live, dead] = [0, 1, 2].map(|offset| &nodes[(led + offset) % 3]);
+    let leading = leader(&nodes).await;
+    let [leading, live, dead] = [0, 1, 2].map(|offset| &nodes[(leading + offset) % 3]);
     dead.shutdown().await;
     let refused = Err(ChangeError::Refused(ChangeRefusal::Behind));
-    assert_eq!(led.remove(live.status().node).await, refused);
-    assert_eq!(live.remove(led.status().node).await, refused);
-    assert_eq!(led.add_learner(live.status().node).await, refused, "a demotion");
-    assert_eq!(led.health().voters[&dead.status().node], Condition::Unreachable);
+    assert_eq!(leading.remove(live.status().node).await, refused);
+    assert_eq!(live.remove(leading.status().node).await, refused);
+    assert_eq!(leading.add_learner(live.status().node).await, refused, "a demotion");
+    assert_eq!(leading.health().voters[&dead.status().node], Condition::Unreachable);
     live.remove(dead.status().node).await.unwrap();
-    led.remove(live.status().node).await.unwrap();
-    led.propose("alone").await.unwrap();
+    leading.remove(live.status().node).await.unwrap();
+    leading.propose("alone").await.unwrap();
 }
 
 #[tokio::test]
@@ -75,21 +72,21 @@ async fn a_node_that_has_lost_its_majority_says_what_is_known() {
         let request_timeout = Duration::from_secs(2);
         nodes.push(start(NodeConfig { request_timeout, ..config(id, &members, dir.path()) }).await);
     }
-    wait_for_async("a leader", || async { nodes[0].propose("x").await.is_ok() }).await;
-    let led = leader(&nodes).await;
-    for place in (0..3).filter(|place| *place != led) {
-        nodes[place].shutdown().await;
+    wait_for_async("a leader", async || nodes[0].propose("x").await.is_ok()).await;
+    let leading = leader(&nodes).await;
+    for member in (0..3).filter(|member| *member != leading) {
+        nodes[member].shutdown().await;
     }
-    // The first is in the log of a leader that does not know yet; then nobody leads. If the others
-    // took long to end, nobody does already.
-    let first = nodes[led].propose("y").await.unwrap_err();
-    let knows = nodes[led].status().leader.is_none();
-    assert!(first.may_have_been_applied() || knows, "{first}");
-    wait_for_async("nobody leads", || async { nodes[led].status().leader.is_none() }).await;
-    let (write, read) = tokio::join!(nodes[led].propose("z"), nodes[led].read(|_| ()));
+    // The leader appends the first write before it notices the lost quorum, unless the shutdowns
+    // took so long that it has already stepped down.
+    let first = nodes[leading].propose("y").await.unwrap_err();
+    let has_stepped_down = nodes[leading].status().leader.is_none();
+    assert!(first.may_have_been_applied() || has_stepped_down, "{first}");
+    wait_for_async("the leader is lost", async || nodes[leading].status().leader.is_none()).await;
+    let (write, read) = tokio::join!(nodes[leading].propose("z"), nodes[leading].read(|_| ()));
     assert_eq!(write, Err(WriteError::NotTaken));
     assert!(read.is_err());
-    assert!(items(&nodes[led]).await.len() == 1);
+    assert!(items(&nodes[leading]).await.len() == 1);
 }
 
 #[tokio::test]
@@ -101,11 +98,11 @@ async fn who_has_lost_its_disk_elects_nobody_that_lacks_what_it_had() {
     };
     let mut nodes = vec![node(1).await, node(2).await, node(3).await];
     for node in &nodes {
-        wait_for_async("each has everything", || async { node.read(|_| ()).await.is_ok() }).await;
+        wait_for_async("the node serves reads", async || node.read(|_| ()).await.is_ok()).await;
     }
     nodes[0].propose("x").await.unwrap();
     nodes[2].shutdown().await;
-    wait_for_async("two go on", || async { nodes[0].propose("y").await.is_ok() }).await;
+    wait_for_async("two nodes commit", async || nodes[0].propose("y").await.is_ok()).await;
     nodes[0].shutdown().await;
     nodes[1].shutdown().await;
     fs::remove_dir_all(dir.path().join("node-2")).unwrap();
@@ -113,7 +110,7 @@ async fn who_has_lost_its_disk_elects_nobody_that_lacks_what_it_had() {
     assert_eq!(nodes[2].propose("z").await, Err(WriteError::NotTaken));
     nodes[0] = node(1).await;
     for node in &nodes {
-        wait_for_async("all are there", || async { node.read(|_| ()).await.is_ok() }).await;
+        wait_for_async("the node serves reads", async || node.read(|_| ()).await.is_ok()).await;
         assert!(items(node).await.contains(&Bytes::from("y")));
     }
 }

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use chainfire::api::{
-    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberRemoveRequest, MemberRemoveResponse,
+    MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse,
 };
 use chainfire::{Config, NodeEntry, NodeId, Server};
 use test_support::temp_dir;
@@ -15,26 +14,42 @@ use tokio::time::timeout;
 use crate::support::addresses;
 use crate::support::client::Client;
 
-/// Nodes from this number on, where nobody listens yet.
+/// Returns nodes with reserved addresses and consecutive IDs.
 fn entries(from: u64, count: usize) -> Vec<NodeEntry> {
     let all = addresses(2 * count);
     let entry = |(id, pair): (u64, &[_])| NodeEntry { id, peer: pair[0], client: pair[1] };
     (from..).zip(all.chunks(2)).map(entry).collect()
 }
 
-fn config(id: u64, nodes: &[NodeEntry], folder: &Path) -> Config {
-    let data = folder.join(format!("node-{id}"));
+fn config(id: u64, nodes: &[NodeEntry], dir: &Path) -> Config {
+    let data = dir.join(format!("node-{id}"));
     let mut config = Config::new(id, "test", data, nodes.to_vec());
     config.snapshot_log_bytes = 20_000;
     config
 }
 
-async fn started(nodes: &[NodeEntry], folder: &Path) -> Vec<Server> {
+async fn start_all(nodes: &[NodeEntry], dir: &Path) -> Vec<Server> {
     let mut servers = Vec::new();
     for node in nodes {
-        servers.push(Server::start(&config(node.id, nodes, folder)).await.unwrap());
+        servers.push(Server::start(&config(node.id, nodes, dir)).await.unwrap());
     }
     servers
+}
+
+async fn stop_all(servers: impl IntoIterator<Item = Server>) {
+    for server in servers {
+        server.shutdown().await;
+    }
+}
+
+/// Adds a voter to `nodes` through the API, and returns the configuration with which it joins.
+async fn add_member(client: &Client, nodes: &[NodeEntry], dir: &Path) -> Config {
+    let mut new = entries(0, 1).remove(0);
+    let peer_urls = vec![format!("http://{}", new.peer)];
+    let add = MemberAddRequest { peer_urls, is_learner: false };
+    let added: MemberAddResponse = client.call("Cluster/MemberAdd", &add).await.unwrap();
+    new.id = added.member.unwrap().id;
+    Config { join: true, ..config(new.id, &[nodes, &[new]].concat(), dir) }
 }
 
 async fn client(server: &Server) -> Client {
@@ -48,113 +63,89 @@ async fn leader(servers: &[Server]) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_comes_by_a_call_and_others_go_through_themselves() {
-    let folder = temp_dir();
-    let mut nodes = entries(1, 3);
-    let mut servers = started(&nodes, folder.path()).await;
+    let dir = temp_dir();
+    let nodes = entries(1, 3);
+    let mut servers = start_all(&nodes, dir.path()).await;
     let first = client(&servers[0]).await;
     for number in 0..40 {
         first.put(&format!("key/{number}"), &"x".repeat(2000)).await.unwrap();
     }
 
-    let mut newcomer = entries(0, 1).remove(0);
-    let peer_urls = vec![format!("http://{}", newcomer.peer)];
-    let add = MemberAddRequest { peer_urls, is_learner: false };
-    let added: MemberAddResponse = first.call("Cluster/MemberAdd", &add).await.unwrap();
-    newcomer.id = added.member.unwrap().id;
-    nodes.push(newcomer.clone());
-    let mut joining = config(newcomer.id, &nodes, folder.path());
-    joining.join = true;
+    let joining = add_member(&first, &nodes, dir.path()).await;
     servers.push(Server::start(&joining).await.unwrap());
     let members = |server: &Server| server.status().members;
-    wait_for_async("the newcomer votes", || async { members(&servers[3]).voters.len() == 4 }).await;
+    wait_for_async("the joiner votes", || async { members(&servers[3]).voters.len() == 4 }).await;
     let found = client(&servers[3]).await.get("key/39").await.unwrap();
     assert_eq!(found.unwrap().value.len(), 2000);
 
-    // The leader, and then a follower, is asked to remove itself, and says that it is done.
+    // The leader, and then a follower, removes itself and still replies.
     for leads in [true, false] {
-        let led = leader(&servers).await;
-        let gone = servers.remove(if leads { led } else { (led + 1) % servers.len() });
-        let id = gone.status().node.0;
-        let asked = client(&gone).await;
+        let leading = leader(&servers).await;
+        let removed = servers.remove(if leads { leading } else { (leading + 1) % servers.len() });
+        let id = removed.status().node.0;
+        let admin = client(&removed).await;
         let remove = MemberRemoveRequest { id };
-        let left: MemberRemoveResponse = asked.call("Cluster/MemberRemove", &remove).await.unwrap();
+        let left: MemberRemoveResponse = admin.call("Cluster/MemberRemove", &remove).await.unwrap();
         assert!(left.members.len() == servers.len() && left.members.iter().all(|m| m.id != id));
-        timeout(TIMEOUT, gone.ended()).await.expect("it notices that it was removed, and ends");
-        gone.shutdown().await;
+        timeout(TIMEOUT, removed.ended()).await.expect("the removed member stops");
+        removed.shutdown().await;
         client(&servers[0]).await.put("after", &id.to_string()).await.unwrap();
     }
-    let list = MemberListRequest::default();
-    let left: MemberListResponse =
-        client(&servers[0]).await.call("Cluster/MemberList", &list).await.unwrap();
-    let ids: BTreeSet<_> = left.members.iter().map(|member| member.id).collect();
+    let left = client(&servers[0]).await.members().await;
+    let ids: BTreeSet<_> = left.iter().map(|member| member.id).collect();
     assert_eq!(ids, servers.iter().map(|server| server.status().node.0).collect());
-    for server in servers {
-        server.shutdown().await;
-    }
+    stop_all(servers).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_may_move_at_once() {
-    let folder = temp_dir();
+    let dir = temp_dir();
     for value in ["here", "there"] {
-        // What the store knows of the members is out of date the second time.
-        let servers = started(&entries(1, 3), folder.path()).await;
+        // In the second round, all stored addresses are out of date.
+        let servers = start_all(&entries(1, 3), dir.path()).await;
         let first = client(&servers[0]).await;
         let before = first.get("place").await.unwrap();
         assert_eq!(before.is_some(), value == "there");
         first.put("place", value).await.unwrap();
-        let named = || async {
-            let list = MemberListRequest::default();
-            let all: MemberListResponse = first.call("Cluster/MemberList", &list).await.unwrap();
-            let urls = all.members.iter().flat_map(|member| &member.client_urls);
+        let is_published = || async {
+            let all = first.members().await;
+            let urls = all.iter().flat_map(|member| &member.client_urls);
             let own = servers.iter().map(|server| format!("http://{}", server.client_address()));
             urls.cloned().eq(own)
         };
-        wait_for_async("each has said where it is", named).await;
-        for server in servers {
-            server.shutdown().await;
-        }
+        wait_for_async("every member has published its URL", is_published).await;
+        stop_all(servers).await;
     }
 }
 
-/// Two of three are enough after a restart too, whichever they are and whatever happened last.
+/// After a restart, the new member forms a quorum with either old one, whose configuration does
+/// not list it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_that_is_down_is_replaced_and_the_new_one_counts() {
-    let folder = temp_dir();
+    let dir = temp_dir();
     let nodes = entries(1, 3);
-    let mut servers = started(&nodes, folder.path()).await;
+    let mut servers = start_all(&nodes, dir.path()).await;
     client(&servers[0]).await.put("before", "1").await.unwrap();
     servers.pop().unwrap().shutdown().await;
-    let asked = client(&servers[0]).await;
+    let admin = client(&servers[0]).await;
     let remove = MemberRemoveRequest { id: 3 };
-    asked.call::<MemberRemoveResponse>("Cluster/MemberRemove", &remove).await.unwrap();
+    admin.call::<MemberRemoveResponse>("Cluster/MemberRemove", &remove).await.unwrap();
 
-    let mut newcomer = entries(0, 1).remove(0);
-    let peer_urls = vec![format!("http://{}", newcomer.peer)];
-    let add = MemberAddRequest { peer_urls, is_learner: false };
-    let added: MemberAddResponse = asked.call("Cluster/MemberAdd", &add).await.unwrap();
-    newcomer.id = added.member.unwrap().id;
-    let mut joining =
-        config(newcomer.id, &[&nodes[..2], &[newcomer.clone()]].concat(), folder.path());
-    joining.join = true;
+    let joining = add_member(&admin, &nodes[..2], dir.path()).await;
     servers.push(Server::start(&joining).await.unwrap());
-    let votes = |server: &Server| server.status().members.voters.contains(&NodeId(newcomer.id));
-    wait_for_async("the newcomer votes", async || servers.iter().all(votes)).await;
-    // Clients that went on to ask the one that was removed would wait for nothing.
-    let removed = Server::start(&config(3, &nodes, folder.path())).await.unwrap();
-    timeout(TIMEOUT, removed.ended()).await.expect("it is told that it was removed, and ends");
+    let votes = |server: &Server| server.status().members.voters.contains(&NodeId(joining.node));
+    wait_for_async("the joiner votes", async || servers.iter().all(votes)).await;
+    // A removed member must stop, or its clients would wait for ever.
+    let removed = Server::start(&config(3, &nodes, dir.path())).await.unwrap();
+    timeout(TIMEOUT, removed.ended()).await.expect("the removed member stops");
     removed.shutdown().await;
-    for server in servers {
-        server.shutdown().await;
-    }
+    stop_all(servers).await;
 
     for first in [0, 1] {
-        let old = config(nodes[first].id, &nodes, folder.path());
+        let old = config(nodes[first].id, &nodes, dir.path());
         let two = [Server::start(&old).await.unwrap(), Server::start(&joining).await.unwrap()];
         leader(&two).await;
         client(&two[1]).await.put("after", "1").await.unwrap();
-        for server in two {
-            server.shutdown().await;
-        }
+        stop_all(two).await;
     }
 }

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::json;
+use test_support::process::run;
 use test_support::wait::wait_for;
 use wal::snapshot::{FileReader, FileWriter};
 
 use crate::support::cluster::Kind::ChainFire;
-use crate::support::cluster::{Cluster, PROGRAM};
+use crate::support::cluster::{Cluster, salvage};
 
 const REPAIR: &str = "on_log_damage = 'repair'";
 
@@ -96,12 +97,7 @@ fn damage_on_a_majority_elects_nobody_and_can_be_salvaged() {
 
     let backup = cluster.dir.path().join("salvaged.db");
     let quarantine = files(&cluster.data(1).join("quarantine")).remove(0);
-    let salvage = Command::new(PROGRAM)
-        .arg("salvage")
-        .args([&backup, &cluster.data(0), &quarantine])
-        .output()
-        .unwrap();
-    assert!(salvage.status.success(), "{salvage:?}");
+    run(&mut salvage(&backup, &[cluster.data(0), quarantine]));
     assert!(fs::read(backup).unwrap().windows(6).any(|bytes| bytes == b"needle"));
 }
 
@@ -158,18 +154,12 @@ fn old_copy_of_a_directory_is_detected_and_does_not_vote() {
     write_everywhere(&cluster, "old");
     cluster.kill(2);
     let copy = cluster.dir.path().join("copy");
-    let copied =
-        Command::new("cp").args(["-r", "--sparse=always"]).args([&cluster.data(2), &copy]).status();
-    assert!(copied.unwrap().success());
+    run(Command::new("cp").args(["-r", "--sparse=always"]).args([&cluster.data(2), &copy]));
     // As in a copy that was taken before the upgrade from the release.
     fs::remove_file(copy.join("PEERS")).unwrap();
-    let seen = |cluster: &Cluster| {
-        let text = fs::read_to_string(cluster.data(1).join("PEERS")).unwrap();
-        text.lines().find(|line| line.starts_with("seen 3 ")).map(str::to_owned)
-    };
-    let before = seen(&cluster);
+    let before = cluster.seen_incarnation(1, 2);
     cluster.boot(2);
-    wait_for("a peer has seen the later incarnation", || seen(&cluster) != before);
+    wait_for("a peer has seen the later incarnation", || cluster.seen_incarnation(1, 2) != before);
     cluster.kill(1);
     cluster.put(0, "key", "acknowledged");
     cluster.kill(0);
@@ -225,9 +215,7 @@ fn diverge(in_role: bool) {
 
     cluster.boot(diverged);
     cluster.wait_log(diverged, "replicas have diverged");
-    wait_for("both peers differ", || {
-        cluster.metric(diverged, "chainfire_voters_diverged") == Some(2)
-    });
+    cluster.wait_metric(diverged, "chainfire_voters_diverged", 2);
     let call = |member, path| cluster.call(member, path, &json!({})).unwrap();
     let hashes = [diverged, leader].map(|member| call(member, "maintenance/hashkv")["hash"].take());
     assert_eq!(hashes[0] == hashes[1], in_role);

@@ -12,31 +12,34 @@ use crate::support::client::Failure;
 use crate::support::cluster::Kind::ChainFire;
 use crate::support::cluster::{Cluster, PROGRAM, base64};
 
-/// Takes a backup, and starts a new member from it.
-fn restored_copy(cluster: &Cluster) -> Cluster {
-    let backup = cluster.dir.path().join("backup");
-    fs::write(&backup, cluster.snapshot(0)).unwrap();
-    Cluster::restored(&backup, 1, "")
+/// Starts a cluster whose member 0 has a private tmpfs of 280 MiB, or skips the test. Also returns
+/// the path of a file there that takes up `filler_bytes`.
+pub(super) fn start_on_tmpfs(size: usize, filler_bytes: u64) -> Option<(Cluster, String)> {
+    let mut cluster = Cluster::prepare(ChainFire, size, "snapshot_log_bytes = 10000000000");
+    let data = cluster.data(0);
+    fs::create_dir(&data).unwrap();
+    let fill = format!("fallocate -l {filler_bytes} \"$0/filler\"");
+    let script = format!("mount -t tmpfs -o size=280m tmpfs \"$0\" && {fill} && exec \"$@\"");
+    let launcher = |program| {
+        let mut command = Command::new("unshare");
+        command.args(["-rm", "sh", "-c", &script]).arg(&data).arg(program);
+        command
+    };
+    if !launcher("true").status().is_ok_and(|status| status.success()) {
+        test_support::skip("cannot mount a tmpfs in a user namespace");
+        return None;
+    }
+    (1..size).for_each(|member| cluster.boot(member));
+    cluster.boot_with(0, launcher(PROGRAM));
+    cluster.wait_settled();
+    let filler = format!("/proc/{}/root{}/filler", cluster.process(0).pid(), data.display());
+    Some((cluster, filler))
 }
 
 #[test]
 fn with_a_full_disk_the_put_in_flight_fails_and_a_backup_works() {
-    let mut cluster = Cluster::prepare(ChainFire, 1, "snapshot_log_bytes = 10000000000");
-    let data = cluster.data(0);
-    fs::create_dir(&data).unwrap();
-    let script = "mount -t tmpfs -o size=280m tmpfs \"$0\" && exec \"$@\"";
-    let launcher = |program| {
-        let mut command = Command::new("unshare");
-        command.args(["-rm", "sh", "-c", script]).arg(&data).arg(program);
-        command
-    };
-    if !launcher("true").status().is_ok_and(|status| status.success()) {
-        return test_support::skip("cannot mount a tmpfs in a user namespace");
-    }
-    cluster.boot_with(0, launcher(PROGRAM));
-    cluster.wait_settled();
+    let Some((cluster, filler)) = start_on_tmpfs(1, 4096) else { return };
     cluster.put(0, "kept", "value");
-    let filler = format!("/proc/{}/root{}/filler", cluster.process(0).pid(), data.display());
     let mut filler = fs::File::create(filler).unwrap();
     std::io::copy(&mut std::io::repeat(0), &mut filler).unwrap_err();
 
@@ -56,7 +59,7 @@ fn with_a_full_disk_the_put_in_flight_fails_and_a_backup_works() {
     assert_ne!(failure, Failure::Broken);
     cluster.wait_log(0, "WAL has no space");
 
-    let restored = restored_copy(&cluster);
+    let restored = Cluster::restored(&cluster.save_backup(), 1, "");
     restored.assert_value(0, "kept", "value");
     restored.assert_value(0, "key", &value);
     // The export has ended, so the member can take another.
@@ -180,7 +183,7 @@ fn the_largest_key_value_and_lease_survive_a_backup() {
         assert!(!put(&pair(2 << 20)));
         (1..64).step_by(4).map(|less| pair((2 << 20) - less)).find(put).unwrap()
     });
-    let restored = restored_copy(&cluster);
+    let restored = Cluster::restored(&cluster.save_backup(), 1, "");
     for (key, value) in pairs {
         assert!(runtime.block_on(connect(&restored).get(&key)).unwrap().unwrap().value == value);
     }

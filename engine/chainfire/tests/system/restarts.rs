@@ -1,4 +1,4 @@
-//! What a member learns at its start: the versions of its peers, and its own last incarnation.
+//! A starting member learns the versions of its peers, and its own last incarnation.
 
 use std::fs;
 
@@ -17,8 +17,10 @@ async fn the_version_of_a_member_that_is_down_is_remembered_and_passed_on() {
     let config = |id| config(id, &members, dir.path());
     let nodes = [start(config(1)).await, start(config(2)).await, start(config(3)).await];
     nodes[0].propose("entry").await.unwrap();
-    wait_for_async("all have met", async || nodes.iter().all(|n| n.status().command_version > 0))
-        .await;
+    wait_for_async("all versions are known", async || {
+        nodes.iter().all(|n| n.status().command_version > 0)
+    })
+    .await;
     for node in &nodes {
         node.shutdown().await;
     }
@@ -33,12 +35,7 @@ async fn the_version_of_a_member_that_is_down_is_remembered_and_passed_on() {
 
 /// Restarts member 2, and waits until its peers have stored the new incarnation.
 fn restart(cluster: &mut Cluster) {
-    let seen = |cluster: &Cluster| {
-        [0, 1].map(|peer| {
-            let file = fs::read_to_string(cluster.data(peer).join("PEERS")).unwrap();
-            file.lines().find(|line| line.starts_with("seen 3 ")).map(str::to_owned)
-        })
-    };
+    let seen = |cluster: &Cluster| [0, 1].map(|peer| cluster.seen_incarnation(peer, 2));
     let before = seen(cluster);
     cluster.boot(2);
     wait_for("the peers store the incarnation", || {

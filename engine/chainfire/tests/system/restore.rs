@@ -1,15 +1,14 @@
 //! `chainfire restore` can keep the revision from falling, and checks the quota first.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
-use chainfire::api::watch_request::RequestUnion;
-use chainfire::api::{WatchCreateRequest, WatchRequest, WatchResponse};
+use chainfire::api::WatchResponse;
 use serde_json::json;
 use test_support::wait::wait_for;
 use tokio::runtime::Runtime;
 
 use super::etcd::has_etcd;
+use crate::support::client::watch_of;
 use crate::support::cluster::Kind::{self, ChainFire, Etcd};
 use crate::support::cluster::{Cluster, base64, number};
 
@@ -28,14 +27,8 @@ fn save(kind: Kind) -> Saved {
     for n in 0..10 {
         origin.put(0, "key", &n.to_string().repeat(10_000));
     }
-    let (revision, file) = (origin.put(0, "key", "last"), origin.dir.path().join("backup.db"));
-    match kind {
-        ChainFire => fs::write(&file, origin.snapshot(0)).unwrap(),
-        Etcd => {
-            let output = origin.etcdctl(0, &format!("snapshot save {}", file.display()));
-            assert!(output.status.success(), "{output:?}");
-        }
-    }
+    let revision = origin.put(0, "key", "last");
+    let file = origin.save_backup();
     origin.kill(0);
     Saved { _origin: origin, file, revision }
 }
@@ -62,12 +55,9 @@ fn assert_restored(cluster: &Cluster, member: usize, file: &Path, flags: &str) {
 
 /// Returns the reply that follows the creation of a watch of `key`.
 fn watch_from(cluster: &Cluster, member: usize, start_revision: i128) -> WatchResponse {
-    let start_revision = start_revision as i64;
-    let create = WatchCreateRequest { key: "key".into(), start_revision, ..Default::default() };
-    let request = WatchRequest { request_union: Some(RequestUnion::Create(create)) };
     Runtime::new().unwrap().block_on(async {
         let client = cluster.client(member).await;
-        let mut replies = client.stream("Watch/Watch", &request).await.unwrap();
+        let mut replies = client.watch(watch_of("key", "", start_revision as i64)).await.unwrap();
         assert!(replies.next::<WatchResponse>().await.unwrap().unwrap().created);
         replies.next().await.unwrap().unwrap()
     })

@@ -1,48 +1,50 @@
 //! Salvages surviving data directories and restores a new cluster from them.
 
 use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::cluster::Kind::ChainFire;
-use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, PROGRAM};
+use test_support::process::run;
 
-fn salvage(words: &[&std::path::Path]) -> (bool, String) {
-    let mut command = Command::new(PROGRAM);
-    let output = command.arg("salvage").args(words).output().unwrap();
-    let said = [output.stdout, output.stderr].concat();
-    (output.status.success(), String::from_utf8_lossy(&said).into_owned())
+use crate::support::cluster::Kind::ChainFire;
+use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, salvage};
+
+/// Returns the error message of a salvage that must fail.
+fn salvage_error(backup: &Path, dirs: &[PathBuf]) -> String {
+    let output = salvage(backup, dirs).output().unwrap();
+    assert!(!output.status.success(), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
 }
 
 #[tokio::test]
 async fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
     let mut lost = Cluster::start(ChainFire, 3, FREQUENT_SNAPSHOTS);
     let client = lost.client(lost.roles()[0]).await;
-    // Enough for snapshots, and for a log behind the last of them.
+    // Enough for snapshots, and for entries after the last one.
     let value = "v".repeat(5000);
     for n in 0..100 {
         client.put(&format!("key-{n}"), &format!("{n} {value}")).await.unwrap();
     }
     let file = lost.dir.path().join("rest");
-    let folders = [0, 2].map(|member| lost.data(member));
-    let (well, said) = salvage(&[&file, &folders[0]]);
-    assert!(!well && said.contains("in use"), "{said}");
-    (0..3).for_each(|place| lost.kill(place));
+    let dirs = [0, 2].map(|member| lost.data(member));
+    let error = salvage_error(&file, &dirs[..1]);
+    assert!(error.contains("in use"), "{error}");
+    (0..3).for_each(|member| lost.kill(member));
     // WAL segments and snapshots are readable only by their owner.
-    assert!(test_support::modes::count_private_files(&folders[0], 32 << 10).unwrap() >= 2);
-    // What one folder cannot give, though its log goes as far, another does.
-    let useless = folders.each_ref().map(|folder| {
-        let copy = folder.with_extension("useless");
-        assert!(Command::new("cp").arg("-r").args([folder, &copy]).status().unwrap().success());
+    assert!(test_support::modes::count_private_files(&dirs[0], 32 << 10).unwrap() >= 2);
+    // Copies without snapshots have equally long logs but cannot be replayed, so salvage must
+    // fall back on another directory.
+    let incomplete = dirs.each_ref().map(|dir| {
+        let copy = dir.with_extension("incomplete");
+        assert!(Command::new("cp").arg("-r").args([dir, &copy]).status().unwrap().success());
         std::fs::remove_dir_all(copy.join("snapshots")).unwrap();
         copy
     });
     let others = [file.clone(), file.with_extension("snapshot")];
     others.iter().for_each(|path| std::fs::write(path, "earlier").unwrap());
-    let (well, said) = salvage(&[&file, &useless[0]]);
-    assert!(!well, "{said}");
+    salvage_error(&file, &incomplete[..1]);
     others.iter().for_each(|path| assert_eq!(std::fs::read(path).unwrap(), b"earlier"));
-    let (well, said) = salvage(&[&file, &folders[0], &folders[1], &useless[0], &useless[1]]);
-    assert!(well, "{said}");
+    run(&mut salvage(&file, &[dirs, incomplete].concat()));
     assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
 
     let same_name = lost.restore(0, &file);

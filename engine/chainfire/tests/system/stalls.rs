@@ -9,7 +9,7 @@ use chainfire::{Bytes, Condition, LogId, NodeConfig, RaftNode, StateMachine};
 use test_support::temp_dir;
 use test_support::wait::wait_for_async;
 
-use crate::support::{config, leader, members, start};
+use crate::support::{config, leader, members, start_all};
 
 /// Longer than any election timeout of [`Slow`] nodes.
 const STALL: Duration = Duration::from_millis(2500);
@@ -57,10 +57,7 @@ async fn slow_commands_and_reads_cause_no_election() {
 #[tokio::test]
 async fn a_hung_leader_is_replaced() {
     let (dir, members) = (temp_dir(), members(3));
-    let mut nodes = Vec::new();
-    for id in 1..=3 {
-        nodes.push(start(config(id, &members, dir.path())).await);
-    }
+    let mut nodes = start_all(&members, dir.path()).await;
     // A node that started after the first election votes only once it has caught up.
     let may_vote = |node: &RaftNode<_>| node.health().condition == Condition::Healthy;
     wait_for_async("every node may vote", async || nodes.iter().all(may_vote)).await;
@@ -93,7 +90,7 @@ impl StateMachine for Throttled {
 async fn a_replaying_leader_transfers_to_a_member_that_has_caught_up() {
     let (dir, members) = (temp_dir(), members(3));
     let is_slow = Arc::new(AtomicBool::new(false));
-    let start_all = async || {
+    let start_throttled = async || {
         let mut nodes = Vec::new();
         // Only node 1 times out.
         for (id, timeout, flag) in
@@ -105,7 +102,7 @@ async fn a_replaying_leader_transfers_to_a_member_that_has_caught_up() {
         }
         nodes
     };
-    let (nodes, command) = (start_all().await, Bytes::from(vec![0; 150 << 10]));
+    let (nodes, command) = (start_throttled().await, Bytes::from(vec![0; 150 << 10]));
     for _ in 0..500 {
         nodes[2].propose(command.clone()).await.unwrap();
     }
@@ -113,7 +110,7 @@ async fn a_replaying_leader_transfers_to_a_member_that_has_caught_up() {
         node.shutdown().await;
     }
     is_slow.store(true, Relaxed);
-    let nodes = start_all().await;
+    let nodes = start_throttled().await;
     wait_for_async("another node leads", async || {
         nodes[0].status().leader.is_some_and(|it| it.0 != 1)
     })

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::pair;
 use crate::support;
 
-/// What is posted to etcd's gateway, one after the other. Keys and values are in Base64.
-const POSTED: [(&str, &str); 52] = [
+/// The paths and bodies to post, in order. Keys and values are in Base64.
+const REQUESTS: [(&str, &str); 52] = [
     ("kv/put", r#"{"key":"YQ==","value":"MQ=="}"#),
     ("kv/put", r#"{"key":"YQ==","value":"Mg==","prev_kv":true,"later":[1]}"#),
     ("kv/put", r#"{"key":"Yg==","value":null}"#),
@@ -79,14 +79,15 @@ const LENIENT: [(&str, &str); 3] = [
     ("kv/range", "null"),
 ];
 
-/// Parses a response, without what differs between two clusters and the words for malformed input.
-pub(super) fn plain((code, text): (u16, String)) -> (u16, Vec<Value>) {
+/// Parses a response, and removes cluster-specific fields and the wording of parse errors.
+pub(super) fn normalize((code, text): (u16, String)) -> (u16, Vec<Value>) {
     let messages = serde_json::Deserializer::from_str(&text).into_iter();
     // ChainFire, like etcd 3.4, maps FAILED_PRECONDITION to 412.
-    (if code == 412 { 400 } else { code }, messages.map(|m| plain_message(m.unwrap())).collect())
+    let code = if code == 412 { 400 } else { code };
+    (code, messages.map(|m| normalize_message(m.unwrap())).collect())
 }
 
-fn plain_message(mut value: Value) -> Value {
+fn normalize_message(mut value: Value) -> Value {
     // ChainFire, like etcd 3.4, has further keys in an error.
     if let Some(error) = [&value, &value["error"]].into_iter().find(|e| e["message"].is_string()) {
         let code = error.get("code").unwrap_or(&error["grpc_code"]);
@@ -96,12 +97,12 @@ fn plain_message(mut value: Value) -> Value {
     for key in ["hash", "token"] {
         value.get_mut(key).map(Value::take);
     }
-    for place in ["/header", "/result/header"] {
-        if let Some(header) = value.pointer_mut(place).and_then(|header| header.as_object_mut()) {
+    for pointer in ["/header", "/result/header"] {
+        if let Some(header) = value.pointer_mut(pointer).and_then(|header| header.as_object_mut()) {
             header.retain(|name, _| name == "revision");
         }
     }
-    // etcd has none where no revision belongs.
+    // etcd omits the header of some responses that have no revision.
     if value["header"] == json!({}) { json!({}) } else { value }
 }
 
@@ -119,14 +120,14 @@ fn post_to_etcd(address: SocketAddr, path: &str, body: &str) -> (u16, String) {
 #[tokio::test(flavor = "multi_thread")]
 async fn json_is_answered_as_etcds_gateway_answers() {
     let Some(pair) = pair().await else { return };
-    let mut other = Vec::new();
-    for (path, body) in POSTED.into_iter().chain(LENIENT.into_iter().filter(|_| pair.is_old())) {
+    let mut differences = Vec::new();
+    for (path, body) in REQUESTS.into_iter().chain(LENIENT.into_iter().filter(|_| pair.is_old())) {
         let [etcd, chainfire] = pair.addresses;
-        let theirs = plain(post_to_etcd(etcd, &format!("/v3/{path}"), body));
-        let ours = plain(support::post(chainfire, &format!("/v3/{path}"), body));
+        let theirs = normalize(post_to_etcd(etcd, &format!("/v3/{path}"), body));
+        let ours = normalize(support::post(chainfire, &format!("/v3/{path}"), body));
         if ours != theirs {
-            other.push(format!("{path} {body}\nours   {ours:?}\ntheirs {theirs:?}"));
+            differences.push(format!("{path} {body}\nours   {ours:?}\ntheirs {theirs:?}"));
         }
     }
-    assert!(other.is_empty(), "{}", other.join("\n"));
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
 }

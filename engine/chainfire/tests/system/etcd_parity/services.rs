@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
 
-use super::gateway::plain;
+use super::gateway::normalize;
 use super::{http, pair};
 
 fn expand(body: &str) -> String {
@@ -38,7 +38,7 @@ async fn run(script: &str) {
                 let name = request.split('"').nth(3).unwrap();
                 tokens.insert((address, name), token.to_owned());
             }
-            plain(reply)
+            normalize(reply)
         };
         let ours = post(pair.addresses[1]);
         let theirs = (!is_old || expected.is_empty()).then(|| post(pair.addresses[0]));
