@@ -4,20 +4,13 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::report::CompareArgs;
-use crate::suites::all::AllArgs;
-use crate::suites::catchup::CatchupArgs;
-use crate::suites::cluster::ClusterArgs;
-use crate::suites::core::{BareArgs, CoreArgs};
-use crate::suites::cost::CostArgs;
-use crate::suites::deployed::DeployedArgs;
-use crate::suites::faults::FaultsArgs;
-use crate::suites::reshard::ReshardArgs;
-use crate::suites::scale::{FailoverArgs, IdleArgs, NodeArgs, ScaleArgs};
-use crate::suites::shards::ShardsArgs;
-use crate::suites::txn::TxnArgs;
-use crate::suites::types::TypesArgs;
-use crate::suites::wal::{OpenArgs, WalArgs};
+use crate::error::BenchError;
+use crate::machine::Machine;
+use crate::report::{self, CompareArgs, Report};
+use crate::suites::{
+    all, catchup, cluster, core, cost, deployed, faults, limits, reshard, scale, shards, txn,
+    types, wal,
+};
 
 const EXAMPLES: &str = "Examples:
   bench all --quick --dir /var/lib/flaredb --out report
@@ -43,62 +36,109 @@ pub(crate) struct Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Suite {
     /// Run every suite and write an HTML and JSON report.
-    All(AllArgs),
+    All(all::AllArgs),
     /// Compare two saved results and report regressions.
     Compare(CompareArgs),
     /// Measure durable disk writes, loopback round trips and checksum speed.
-    Limits(LimitsArgs),
+    Limits(WithJson<limits::LimitsArgs>),
     /// Measure client throughput and latency of FlareDB, ChainFire, Redis, Valkey, NATS and etcd.
-    Cluster(ClusterArgs),
+    Cluster(WithJson<cluster::ClusterArgs>),
     /// Measure rates and round trips with a delay between nodes and clients on every node.
-    Deployed(DeployedArgs),
+    Deployed(WithJson<deployed::DeployedArgs>),
     /// Measure the rate and cost of writes by active groups, data size and value size.
-    Scale(ScaleArgs),
+    Scale(WithJson<scale::ScaleArgs>),
     /// Count instructions and cache misses per write and per read, with valgrind.
-    Cost(CostArgs),
+    Cost(WithJson<cost::CostArgs>),
     /// Measure write latency while a restarted node catches up.
-    Catchup(CatchupArgs),
+    Catchup(WithJson<catchup::CatchupArgs>),
     /// Measure write latency while a node is down, slow or half reachable.
-    Faults(FaultsArgs),
+    Faults(WithJson<faults::FaultsArgs>),
     /// Measure write latency and copy rate while a group splits, against Valkey.
-    Reshard(ReshardArgs),
+    Reshard(WithJson<reshard::ReshardArgs>),
     /// Measure cross-group transactions, forwarding, consistent cuts and single-key CPU cost.
-    Txn(TxnArgs),
+    Txn(WithJson<txn::TxnArgs>),
     /// Measure the write rate, memory and stalls of lists, sets and sorted sets, against Redis.
-    Types(TypesArgs),
+    Types(WithJson<types::TypesArgs>),
     /// Measure single-node throughput through the library API, by shard count.
-    Shards(ShardsArgs),
+    Shards(WithJson<shards::ShardsArgs>),
     /// Measure the consensus core in one thread, without I/O.
-    Core(CoreArgs),
+    Core(WithJson<core::CoreArgs>),
     /// Measure WAL appends, stalls and recovery against other logs and the raw disk.
-    Wal(WalArgs),
+    Wal(WithJson<wal::WalArgs>),
     /// Measure the CPU, memory and network cost of idle groups.
-    Idle(IdleArgs),
+    Idle(WithJson<scale::IdleArgs>),
     /// Measure the time to re-elect leaders after a node is killed.
-    Failover(FailoverArgs),
+    Failover(WithJson<scale::FailoverArgs>),
     /// Run one node (child process of `scale`, `idle` and `failover`).
     #[command(hide = true)]
-    Node(NodeArgs),
+    Node(scale::NodeArgs),
     /// Open one log and print timings as JSON (child process of `wal`).
     #[command(hide = true)]
-    WalOpen(OpenArgs),
+    WalOpen(wal::OpenArgs),
     /// Run only the commit loop of one consensus core, for profiling.
     #[command(hide = true)]
-    CoreBare(BareArgs),
+    CoreBare(core::BareArgs),
 }
 
-/// `bench limits`
+/// The arguments of a suite, with `--json`.
 #[derive(Debug, Args)]
-pub(crate) struct LimitsArgs {
-    /// Directory for temporary data, on the disk under test (not tmpfs).
-    #[arg(long, default_value = ".")]
-    pub(crate) dir: PathBuf,
-    /// Duration of each measurement, in seconds.
-    #[arg(long, default_value_t = 2)]
-    pub(crate) seconds: u64,
+pub(crate) struct WithJson<T: Args> {
     /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
+    #[arg(long, display_order = 100)]
+    json: Option<PathBuf>,
+    #[command(flatten)]
+    args: T,
+}
+
+impl<T: Args> WithJson<T> {
+    /// Runs a suite, and prints and saves its report.
+    fn run(&self, suite: fn(&T) -> Result<Report, BenchError>) -> Result<Report, BenchError> {
+        let machine = Machine::detect();
+        machine.print();
+        let report = suite(&self.args)?;
+        report.print_summary();
+        if let Some(path) = &self.json {
+            report.save_json(&machine, path)?;
+        }
+        Ok(report)
+    }
+}
+
+impl Suite {
+    pub(crate) fn run(&self) -> Result<Report, BenchError> {
+        let no_report = |()| Report::default();
+        match self {
+            Self::All(args) => all::run(args),
+            Self::Compare(args) => report::compare(args),
+            Self::Limits(suite) => suite.run(limits::run),
+            Self::Cluster(suite) => suite.run(cluster::run),
+            Self::Deployed(suite) => suite.run(deployed::run),
+            Self::Cost(suite) => suite.run(cost::run),
+            Self::Catchup(suite) => suite.run(catchup::run),
+            Self::Reshard(suite) => suite.run(reshard::run),
+            Self::Txn(suite) => suite.run(txn::run),
+            Self::Types(suite) => suite.run(types::run),
+            Self::Shards(suite) => suite.run(shards::run),
+            Self::Core(suite) => suite.run(core::run),
+            Self::Wal(suite) => suite.run(wal::run),
+            Self::Faults(suite) => {
+                faults::prepare(&suite.args).and_then(|()| suite.run(faults::run))
+            }
+            Self::Scale(suite) => suite.run(scale::sweep),
+            Self::Idle(suite) => suite.run(scale::idle),
+            Self::Failover(suite) => suite.run(scale::failover),
+            Self::Node(args) => scale::node(args).map(no_report),
+            Self::WalOpen(args) => wal::open(args).map(no_report),
+            Self::CoreBare(args) => core::bare(args).map(no_report),
+        }
+    }
+}
+
+/// Parses the arguments of one suite.
+#[cfg(test)]
+pub(crate) fn parse_args<T: Args>(line: &str) -> T {
+    let command = T::augment_args(clap::Command::new("bench").no_binary_name(true));
+    T::from_arg_matches(&command.try_get_matches_from(line.split_whitespace()).unwrap()).unwrap()
 }
 
 #[cfg(test)]
@@ -122,10 +162,6 @@ mod tests {
 
     #[test]
     fn zero_clients_are_refused() {
-        let cli = Cli::try_parse_from(["bench", "cluster", "--clients", "0"]).unwrap();
-        let Suite::Cluster(args) = cli.suite else {
-            panic!("another suite");
-        };
-        assert!(args.plan().is_err());
+        assert!(cluster::run(&parse_args("--clients 0")).is_err());
     }
 }

@@ -13,59 +13,58 @@ static ALLOCATOR: Counting = Counting;
 
 struct Counting;
 
-/// On whose behalf the code runs.
+/// The component to which an allocation is attributed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// The replica that leads.
+    /// The leader replica.
     Leader,
     /// Any other replica.
     Follower,
-    /// Whoever makes the commands.
+    /// The generation of commands.
     Payload,
-    /// What stands in for the network and the disk.
+    /// The simulated network and disk.
     Harness,
 }
 
 const PARTS: usize = Part::Harness as usize + 1;
-/// This thread does not count.
+/// Marks a thread that is not counting.
 const OFF: usize = PARTS;
 
-/// What one part asked for.
+/// The allocations of one part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Tally {
-    /// Allocations; growing one in place or elsewhere is one more.
+    /// A reallocation counts as an allocation.
     pub(crate) allocations: u64,
-    /// Bytes asked for.
+    /// Bytes requested.
     pub(crate) bytes: u64,
-    /// Bytes asked for minus bytes given back.
+    /// Bytes requested minus bytes freed.
     pub(crate) live: i64,
 }
 
-/// What all parts asked for.
+/// The allocations of all parts.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tallies([Tally; PARTS]);
 
 impl Tallies {
-    /// What one part asked for.
     pub(crate) fn of(&self, part: Part) -> Tally {
         self.0[part as usize]
     }
 
-    /// Bytes that the work has left allocated, all parts together.
+    /// Returns the bytes that are still allocated.
     pub(crate) fn live(&self) -> i64 {
         self.0.iter().map(|tally| tally.live).sum()
     }
 }
 
 thread_local! {
-    // Without a destructor and without lazy setup: touching these never allocates.
+    // These have no destructor or lazy initialisation, so accessing them never allocates.
     static PART: Cell<usize> = const { Cell::new(OFF) };
     static TALLIES: Cell<[Tally; PARTS]> =
         const { Cell::new([Tally { allocations: 0, bytes: 0, live: 0 }; PARTS]) };
 }
 
-/// Runs `work` and counts what this thread asks of the heap meanwhile, for the harness unless
-/// [`enter`] says otherwise. Not to be nested.
+/// Runs `work` and counts this thread's allocations. They are attributed to the harness until
+/// [`enter`] is called. Calls must not be nested.
 pub(crate) fn counted<R>(work: impl FnOnce() -> R) -> (R, Tallies) {
     TALLIES.set([Tally::default(); PARTS]);
     PART.set(Part::Harness as usize);
@@ -74,53 +73,53 @@ pub(crate) fn counted<R>(work: impl FnOnce() -> R) -> (R, Tallies) {
     (result, Tallies(TALLIES.get()))
 }
 
-/// From here on `part` is at work. Within [`counted`] only.
+/// Attributes the following allocations to `part`. Call it only inside [`counted`].
 pub(crate) fn enter(part: Part) {
     PART.set(part as usize);
 }
 
 #[cold]
-fn note(part: usize, allocations: u64, asked: usize, returned: usize) {
+fn record(part: usize, allocations: u64, requested: usize, freed: usize) {
     let mut tallies = TALLIES.get();
     let tally = &mut tallies[part];
     tally.allocations += allocations;
-    tally.bytes += asked as u64;
-    tally.live += asked as i64 - returned as i64;
+    tally.bytes += requested as u64;
+    tally.live += requested as i64 - freed as i64;
     TALLIES.set(tallies);
 }
 
 #[inline]
-fn noted(allocations: u64, asked: usize, returned: usize) {
+fn record_if_counting(allocations: u64, requested: usize, freed: usize) {
     let part = PART.get();
     if part != OFF {
-        note(part, allocations, asked, returned);
+        record(part, allocations, requested, freed);
     }
 }
 
 // SAFETY: every call goes to the system's allocator with the caller's own arguments, so its
-// promises hold; counting neither allocates nor unwinds.
+// guarantees hold; counting neither allocates nor unwinds.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        noted(1, layout.size(), 0);
-        // SAFETY: the caller's promises are passed on.
+        record_if_counting(1, layout.size(), 0);
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        noted(1, layout.size(), 0);
-        // SAFETY: the caller's promises are passed on.
+        record_if_counting(1, layout.size(), 0);
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.alloc_zeroed(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        noted(0, 0, layout.size());
-        // SAFETY: the caller's promises are passed on.
+        record_if_counting(0, 0, layout.size());
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.dealloc(pointer, layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        noted(1, size, layout.size());
-        // SAFETY: the caller's promises are passed on.
+        record_if_counting(1, size, layout.size());
+        // SAFETY: the caller upholds the contract of `GlobalAlloc`.
         unsafe { System.realloc(pointer, layout, size) }
     }
 }

@@ -1,32 +1,33 @@
 //! Hardware baselines: durable writes, loopback round trips and checksums.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use crate::error::{BenchError, Tried};
+use crate::error::{BenchError, Context};
+use crate::files;
 use crate::load::histogram;
+use crate::wait::in_parallel;
 
 const BLOCK_BYTES: usize = 4096;
-/// Each writer goes round in a region of this size that was filled before.
+/// Each writer cycles through a prefilled region of this size.
 const REGION_BYTES: usize = 16 << 20;
 
 /// Durable writes of 4 KiB at one depth.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct DiskRate {
-    /// Writes under way at once.
+    /// Writes in flight.
     pub(crate) depth: usize,
     /// Durable writes per second.
     pub(crate) per_second: f64,
-    /// Median time of one, in microseconds.
+    /// Median latency, in microseconds.
     pub(crate) p50_micros: f64,
     /// 99th percentile, in microseconds.
     pub(crate) p99_micros: f64,
@@ -37,40 +38,23 @@ pub(crate) struct DiskRate {
 pub(crate) struct Loopback {
     /// Round trips per second, one at a time.
     pub(crate) per_second: f64,
-    /// Median time of one, in microseconds.
+    /// Median latency, in microseconds.
     pub(crate) p50_micros: f64,
 }
 
-/// Measures durable writes: O_DIRECT and O_DSYNC, 4 KiB, one thread per write under way.
-pub(crate) fn disk(
-    folder: &Path,
-    depth: usize,
-    measured: Duration,
-) -> Result<DiskRate, BenchError> {
-    let path = folder.join("bench-disk");
-    fill(&path, depth * REGION_BYTES)?;
-    let file = OpenOptions::new()
-        .write(true)
-        .custom_flags(libc::O_DIRECT | libc::O_DSYNC)
-        .open(&path)
-        .tried(format!("opening {} with O_DIRECT", path.display()))?;
-    let file = Arc::new(file);
+/// Measures 4 KiB writes with O_DIRECT and O_DSYNC, using one thread per write in flight.
+pub(crate) fn disk(dir: &Path, depth: usize, measured: Duration) -> Result<DiskRate, BenchError> {
+    let path = dir.join("bench-disk");
+    files::fill(&path, (depth * REGION_BYTES) as u64, &vec![0; 1 << 20])?;
+    let file = files::open_direct(&path)?;
     let started = Instant::now();
     let until = started + measured;
-    let writers: Vec<_> = (0..depth)
-        .map(|writer| {
-            let file = Arc::clone(&file);
-            thread::spawn(move || write_until(&file, writer * REGION_BYTES, until))
-        })
-        .collect();
     let mut all = histogram()?;
-    for writer in writers {
-        let part =
-            writer.join().map_err(|_| BenchError::Usage("a writer panicked".to_owned()))??;
-        all.add(&part).map_err(|error| BenchError::Usage(error.to_string()))?;
+    for part in in_parallel(0..depth, |writer| write_until(&file, writer * REGION_BYTES, until))? {
+        all += part;
     }
     let elapsed = started.elapsed().as_secs_f64();
-    std::fs::remove_file(&path).tried(format!("removing {}", path.display()))?;
+    std::fs::remove_file(&path).context(format!("removing {}", path.display()))?;
     Ok(DiskRate {
         depth,
         per_second: all.len() as f64 / elapsed,
@@ -79,17 +63,8 @@ pub(crate) fn disk(
     })
 }
 
-fn fill(path: &Path, bytes: usize) -> Result<(), BenchError> {
-    let mut file = File::create(path).tried(format!("creating {}", path.display()))?;
-    let zeros = vec![0; 1 << 20];
-    for _ in 0..bytes / zeros.len() {
-        file.write_all(&zeros).tried("filling the test file")?;
-    }
-    file.sync_all().tried("filling the test file")
-}
-
 fn write_until(file: &File, region: usize, until: Instant) -> Result<Histogram<u64>, BenchError> {
-    // O_DIRECT wants the memory aligned as well; a vector twice as long holds an aligned block.
+    // O_DIRECT needs an aligned buffer. A vector of two blocks contains an aligned one.
     let memory = vec![0xa5u8; 2 * BLOCK_BYTES];
     let skip = memory.as_ptr().align_offset(BLOCK_BYTES);
     let block = memory
@@ -99,7 +74,7 @@ fn write_until(file: &File, region: usize, until: Instant) -> Result<Histogram<u
     let mut at = 0;
     while Instant::now() < until {
         let started = Instant::now();
-        file.write_all_at(block, (region + at) as u64).tried("writing the test file")?;
+        file.write_all_at(block, (region + at) as u64).context("writing the test file")?;
         let nanos = started.elapsed().as_nanos() as u64;
         latency.saturating_record(nanos);
         at = (at + BLOCK_BYTES) % REGION_BYTES;
@@ -109,8 +84,8 @@ fn write_until(file: &File, region: usize, until: Instant) -> Result<Histogram<u
 
 /// Measures round trips over loopback TCP.
 pub(crate) fn loopback(measured: Duration) -> Result<Loopback, BenchError> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).tried("listening on loopback")?;
-    let address = listener.local_addr().tried("reading the listener's address")?;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("listening on loopback")?;
+    let address = listener.local_addr().context("reading the listener's address")?;
     let echo = thread::spawn(move || -> std::io::Result<()> {
         let (mut stream, _) = listener.accept()?;
         stream.set_nodelay(true)?;
@@ -120,22 +95,22 @@ pub(crate) fn loopback(measured: Duration) -> Result<Loopback, BenchError> {
         }
         Ok(())
     });
-    let mut stream = TcpStream::connect(address).tried("connecting over loopback")?;
-    stream.set_nodelay(true).tried("setting TCP_NODELAY")?;
+    let mut stream = TcpStream::connect(address).context("connecting over loopback")?;
+    stream.set_nodelay(true).context("setting TCP_NODELAY")?;
     let mut latency = histogram()?;
     let mut message = [7u8; 64];
     let started = Instant::now();
     while started.elapsed() < measured {
         let sent = Instant::now();
-        stream.write_all(&message).tried("sending over loopback")?;
-        stream.read_exact(&mut message).tried("receiving over loopback")?;
+        stream.write_all(&message).context("sending over loopback")?;
+        stream.read_exact(&mut message).context("receiving over loopback")?;
         latency.saturating_record(sent.elapsed().as_nanos() as u64);
     }
     let elapsed = started.elapsed().as_secs_f64();
     drop(stream);
     echo.join()
         .map_err(|_| BenchError::Usage("the echo thread panicked".to_owned()))?
-        .tried("echoing over loopback")?;
+        .context("echoing over loopback")?;
     Ok(Loopback {
         per_second: latency.len() as f64 / elapsed,
         p50_micros: latency.value_at_quantile(0.5) as f64 / 1e3,
@@ -168,8 +143,8 @@ mod tests {
         let short = Duration::from_millis(50);
         assert!(loopback(short).unwrap().per_second > 10.0);
         assert!(checksum(short) > 0.001);
-        let folder = crate::process::Scratch::new(Path::new("."), "limits").unwrap();
-        let rate = disk(folder.path(), 2, short).unwrap();
+        let dir = crate::process::Scratch::new(Path::new("."), "limits").unwrap();
+        let rate = disk(dir.path(), 2, short).unwrap();
         assert!(rate.per_second > 1.0 && rate.p50_micros <= rate.p99_micros);
     }
 }

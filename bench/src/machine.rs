@@ -10,20 +10,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::meter;
 
-/// Clock ticks per second in `/proc`: fixed on Linux for everything user space sees.
+/// `USER_HZ`, the unit of CPU times in `/proc`.
 const PROC_TICKS_PER_SECOND: f64 = 100.0;
-/// A machine that keeps less than this of one processor busy is quiet.
+/// A machine that uses fewer cores than this is idle.
 const QUIET_CORES: f64 = 0.15;
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The machine, the checkout and the hour.
+/// The machine, commit and date of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Machine {
-    /// Processor model and how many.
+    /// The CPU count and model.
     pub(crate) processors: String,
-    /// Kernel release.
     pub(crate) kernel: String,
-    /// Memory in MiB.
     pub(crate) memory_mib: u64,
     /// Commit of the checkout that the command ran in, with `+` if it had changes.
     pub(crate) commit: String,
@@ -34,31 +32,28 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Looks at this machine now.
-    pub(crate) fn look() -> Self {
+    /// Describes this machine and the current run.
+    pub(crate) fn detect() -> Self {
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let model = field(&cpuinfo, "model name").unwrap_or("unknown processor");
         let count = cpuinfo.lines().filter(|line| line.starts_with("processor")).count();
-        let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
-        let memory = field(&meminfo, "MemTotal").and_then(|m| m.split(' ').next()?.parse().ok());
         let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         let command: Vec<String> = std::env::args().collect();
         Self {
             processors: format!("{count} x {model}"),
             kernel: kernel.trim().to_owned(),
-            memory_mib: memory.map_or(0, |kib: u64| kib / 1024),
+            memory_mib: proc_number("meminfo", "MemTotal") / 1024,
             commit: commit(),
-            date: said(Command::new("date").args(["-u", "+%Y-%m-%d %H:%M UTC"])),
+            date: output_of(Command::new("date").args(["-u", "+%Y-%m-%d %H:%M UTC"])),
             command: shortened(&command),
         }
     }
 
-    /// The machine in a few lines.
     pub(crate) fn print(&self) {
         println!("machine  {} / {} MiB", self.processors, self.memory_mib);
         println!("kernel   {}", self.kernel);
         println!("commit   {}   date {}", self.commit, self.date);
-        println!("command  {}", self.command);
+        println!("command  {}\n", self.command);
     }
 }
 
@@ -75,13 +70,13 @@ fn shortened(args: &[String]) -> String {
 }
 
 fn commit() -> String {
-    let hash = said(Command::new("git").args(["rev-parse", "--short=12", "HEAD"]));
-    let changes = said(Command::new("git").args(["status", "--porcelain", "-uno"]));
+    let hash = output_of(Command::new("git").args(["rev-parse", "--short=12", "HEAD"]));
+    let changes = output_of(Command::new("git").args(["status", "--porcelain", "-uno"]));
     let changed = if changes.is_empty() { "" } else { "+" };
     if hash.is_empty() { "unknown".to_owned() } else { format!("{hash}{changed}") }
 }
 
-fn said(command: &mut Command) -> String {
+fn output_of(command: &mut Command) -> String {
     let output = command.output().map(|o| o.stdout).unwrap_or_default();
     String::from_utf8_lossy(&output).trim().to_owned()
 }
@@ -91,7 +86,13 @@ fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     line.split_once(':').map(|(_, value)| value.trim())
 }
 
-/// Seconds of processor time that a process has used so far, all its threads together.
+/// Returns a numeric field of a file under `/proc`, or 0 if there is none.
+pub(crate) fn proc_number(file: &str, name: &str) -> u64 {
+    let text = fs::read_to_string(format!("/proc/{file}")).unwrap_or_default();
+    field(&text, name).and_then(|value| value.split(' ').next()?.parse().ok()).unwrap_or(0)
+}
+
+/// Returns the CPU seconds of all threads of a process.
 pub(crate) fn cpu_seconds(pid: u32) -> f64 {
     let mut clock = 0;
     // SAFETY: the call writes only to `clock`.
@@ -99,8 +100,8 @@ pub(crate) fn cpu_seconds(pid: u32) -> f64 {
     if failed == 0 { meter::seconds(clock) } else { 0.0 }
 }
 
-/// Seconds of processor time that this process has used so far, and its children that have ended.
-pub(crate) fn own_seconds() -> f64 {
+/// Returns the CPU seconds of this process and of its children that have exited.
+pub(crate) fn process_tree_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let Some((_, after_name)) = stat.rsplit_once(") ") else {
         return 0.0;
@@ -110,36 +111,32 @@ pub(crate) fn own_seconds() -> f64 {
     ticks.sum::<u64>() as f64 / PROC_TICKS_PER_SECOND
 }
 
-/// Seconds of processor time that all processes and the kernel together have used so far.
+/// Returns the CPU seconds of the whole machine.
 pub(crate) fn busy_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
-    // User, nice and system; what interrupts cost belongs to nobody.
+    // User, nice and system time. Interrupt time is not charged to any process.
     let ticks = stat.split_whitespace().skip(1).take(3);
     let ticks: u64 = ticks.filter_map(|t| t.parse::<u64>().ok()).sum();
     ticks as f64 / PROC_TICKS_PER_SECOND
 }
 
-/// Bytes that a process has given to disks so far; none if it is gone.
+/// Returns the bytes that a process has written to disk, or 0 if it has exited.
 pub(crate) fn written_bytes(pid: u32) -> u64 {
-    let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
-    let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
-    written.and_then(|bytes| bytes.parse().ok()).unwrap_or(0)
+    proc_number(&format!("{pid}/io"), "write_bytes")
 }
 
 /// Returns the resident memory of a process in bytes, or 0 if it has exited.
 pub(crate) fn resident_bytes(pid: u32) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let kib = field(&status, "VmRSS").and_then(|value| value.split(' ').next()?.parse().ok());
-    kib.unwrap_or(0_u64) * 1024
+    proc_number(&format!("{pid}/status"), "VmRSS") * 1024
 }
 
-/// Waits until the whole machine has been about idle for a second; false if it takes longer.
-pub(crate) fn wait_until_quiet(patience: Duration) -> bool {
-    let until = Instant::now() + patience;
+/// Waits until the machine has been idle for a second. Returns false on timeout.
+pub(crate) fn wait_until_quiet(timeout: Duration) -> bool {
+    let until = Instant::now() + timeout;
     loop {
         let before = busy_seconds();
-        thread::sleep(LOOK);
-        let cores = (busy_seconds() - before) / LOOK.as_secs_f64();
+        thread::sleep(POLL_INTERVAL);
+        let cores = (busy_seconds() - before) / POLL_INTERVAL.as_secs_f64();
         if cores < QUIET_CORES {
             return true;
         }
@@ -149,7 +146,7 @@ pub(crate) fn wait_until_quiet(patience: Duration) -> bool {
     }
 }
 
-/// Seconds that the hypervisor has taken away from all processors together.
+/// Returns the CPU seconds that the hypervisor has stolen.
 pub(crate) fn steal_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let ticks = stat.split_whitespace().nth(8).and_then(|t| t.parse().ok());

@@ -9,24 +9,23 @@ use serde::Serialize;
 
 use crate::machine;
 
-/// What was spent between two looks.
+/// Resource usage over an interval. Cores are averages.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(crate) struct Usage {
-    /// How long it was.
     pub(crate) seconds: f64,
-    /// Processors that this process kept busy on average.
+    /// Cores used by this process.
     pub(crate) own_cores: f64,
-    /// Processors that everything else kept busy, the kernel's own threads among it.
+    /// Cores used by other processes and kernel threads.
     pub(crate) other_cores: f64,
-    /// Processors that the hypervisor took away.
+    /// Cores stolen by the hypervisor.
     pub(crate) stolen_cores: f64,
-    /// Writes that the disk completed, whoever asked for them.
+    /// Completed writes of the device, from all processes.
     pub(crate) disk_writes: u64,
-    /// Flushes of its cache that the disk completed, whoever asked for them.
+    /// Completed cache flushes of the device, from all processes.
     pub(crate) disk_flushes: u64,
 }
 
-/// A look at all counters.
+/// The counters at the start of an interval.
 #[derive(Debug)]
 pub(crate) struct Meter {
     disk: Option<PathBuf>,
@@ -38,15 +37,15 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    /// Looks now; the disk is the one that `folder` is on.
-    pub(crate) fn start(folder: &Path) -> Self {
-        let disk = disk_of(folder);
+    /// Starts an interval, for the disk that holds `dir`.
+    pub(crate) fn start(dir: &Path) -> Self {
+        let disk = disk_of(dir);
         let (busy, stolen) = (machine::busy_seconds(), machine::steal_seconds());
         let writes = disk_counts(disk.as_deref());
         Self { disk, busy, stolen, writes, own: own_seconds(), at: Instant::now() }
     }
 
-    /// What was spent since the start.
+    /// Returns the usage since the start.
     pub(crate) fn stop(&self) -> Usage {
         let seconds = self.at.elapsed().as_secs_f64();
         let own = own_seconds() - self.own;
@@ -63,12 +62,12 @@ impl Meter {
     }
 }
 
-/// Processor seconds of this process, all threads together, to the nanosecond.
+/// Returns the CPU seconds of this process, with nanosecond resolution.
 pub(crate) fn own_seconds() -> f64 {
     seconds(libc::CLOCK_PROCESS_CPUTIME_ID)
 }
 
-/// Processor seconds of this thread alone.
+/// Returns the CPU seconds of this thread.
 pub(crate) fn thread_seconds() -> f64 {
     seconds(libc::CLOCK_THREAD_CPUTIME_ID)
 }
@@ -76,14 +75,14 @@ pub(crate) fn thread_seconds() -> f64 {
 /// Reads a clock; 0 if it does not exist.
 pub(crate) fn seconds(clock: libc::clockid_t) -> f64 {
     let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the call writes the time to where it is told and nothing else.
+    // SAFETY: the call writes only to `now`.
     let failed = unsafe { libc::clock_gettime(clock, &mut now) };
     if failed == 0 { now.tv_sec as f64 + now.tv_nsec as f64 / 1e9 } else { 0.0 }
 }
 
-/// The statistics of the disk below a folder; a partition has its own.
-fn disk_of(folder: &Path) -> Option<PathBuf> {
-    let device = fs::metadata(folder).ok()?.dev();
+/// Returns the statistics file of the disk or partition that holds `dir`.
+fn disk_of(dir: &Path) -> Option<PathBuf> {
+    let device = fs::metadata(dir).ok()?.dev();
     let (major, minor) = (libc::major(device), libc::minor(device));
     let path = PathBuf::from(format!("/sys/dev/block/{major}:{minor}/stat"));
     path.exists().then_some(path)
@@ -102,9 +101,9 @@ mod tests {
 
     #[test]
     fn work_and_writes_are_seen() {
-        let folder = crate::process::Scratch::new(Path::new("."), "meter").unwrap();
-        let meter = Meter::start(folder.path());
-        let file = fs::File::create(folder.path().join("x")).unwrap();
+        let dir = crate::process::Scratch::new(Path::new("."), "meter").unwrap();
+        let meter = Meter::start(dir.path());
+        let file = fs::File::create(dir.path().join("x")).unwrap();
         file.set_len(4096).unwrap();
         while own_seconds() - meter.own < 0.01 {}
         file.sync_all().unwrap();

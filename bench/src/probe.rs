@@ -2,7 +2,6 @@
 //! coordinated omission.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,27 +10,28 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use crate::error::{BenchError, Tried};
-use crate::load::{Conversation, Reply, histogram, slot};
-use crate::nodes::{NODES, Nodes};
+use crate::error::{BenchError, Context};
+use crate::load::{Connection, Reply, histogram, slot};
+use crate::peers::Cluster;
+use crate::report::Cells;
 
-/// Writers; each waits for its answer before its next write is sent, late if need be.
+/// The writer threads. Each has one write in flight, so a slow reply delays its next write.
 const WRITERS: u64 = 16;
 const VALUE: [u8; 128] = [b'x'; 128];
 /// Keys per writer and slot range.
 const KEYS_PER_WRITER: u64 = 100;
 /// The most keys that a probe creates in one slot range.
 pub(crate) const PROBE_KEYS: u64 = WRITERS * KEYS_PER_WRITER;
-/// How long somebody is looked for who takes a write.
-const GIVE_UP: Duration = Duration::from_secs(30);
+/// How long a write is retried on different nodes.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long an answer may take before the write is sent again.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// A write without a reply is retried after this time.
+const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A write: when it was due, and how long after that it was answered.
+/// The scheduled time and latency of a write.
 type Sample = (Instant, Duration);
 
-/// The writers, which go on until this is dropped.
+/// A running probe. Dropping it stops the writers.
 pub(crate) struct Probe {
     stop: Arc<AtomicBool>,
     failures: Arc<AtomicU64>,
@@ -39,7 +39,7 @@ pub(crate) struct Probe {
     writers: Vec<JoinHandle<Result<(), BenchError>>>,
 }
 
-/// What was seen in a stretch of time.
+/// The write latencies of an interval.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Latency {
     writes: u64,
@@ -48,18 +48,21 @@ pub(crate) struct Latency {
     pub(crate) max_millis: f64,
 }
 
-impl fmt::Display for Latency {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { writes, p50_millis, p99_millis, max_millis } = self;
-        write!(f, "{writes:>7} writes  p50 {p50_millis:>8.3} ms  p99 {p99_millis:>8.3} ms  ")?;
-        write!(f, "max {max_millis:>8.3} ms")
+impl Latency {
+    /// Returns its row in a table of phases.
+    pub(crate) fn cells(&self, phase: &str) -> Cells {
+        Cells::new("phase", phase)
+            .exact("writes", self.writes)
+            .number("p50 ms", self.p50_millis)
+            .number("p99 ms", self.p99_millis)
+            .number("max ms", self.max_millis)
     }
 }
 
 impl Probe {
     /// Starts to write `rate` times per second into the groups after `last`.
-    pub(crate) fn start(nodes: &Nodes, last: u64, rate: u64) -> Result<Self, BenchError> {
-        let groups = nodes.groups(1).unwrap_or_default();
+    pub(crate) fn start(cluster: &Cluster, last: u64, rate: u64) -> Result<Self, BenchError> {
+        let groups = cluster.groups(0).unwrap_or_default();
         let others: Vec<_> = groups.range(last + 1..).map(|(_, group)| group.slots).collect();
         if others.is_empty() || rate == 0 {
             return Err(BenchError::Usage(
@@ -67,8 +70,7 @@ impl Probe {
                     .to_owned(),
             ));
         }
-        let addresses: Vec<_> = (1..=NODES).map(|node| nodes.client(node)).collect();
-        Self::start_on_slots(&addresses, &others, rate)
+        Self::start_on_slots(&cluster.clients(), &others, rate)
     }
 
     /// Starts to write `rate` times per second, which must not be 0, to keys in these slot ranges.
@@ -87,7 +89,7 @@ impl Probe {
                 number,
                 nodes: nodes.to_vec(),
                 slots: slots.to_vec(),
-                conversations: nodes.iter().map(|_| None).collect(),
+                connections: nodes.iter().map(|_| None).collect(),
                 failures: Arc::clone(&failures),
                 samples: Arc::clone(&kept),
                 stop: Arc::clone(&stop),
@@ -95,35 +97,36 @@ impl Probe {
             samples.push(kept);
             let thread = thread::Builder::new().name(format!("probe-{number}"));
             let run = move || writer.run(interval, interval * number as u32 / WRITERS as u32);
-            writers.push(thread.spawn(run).tried("starting a writer")?);
+            writers.push(thread.spawn(run).context("starting a writer")?);
         }
         Ok(Self { stop, failures, samples, writers })
     }
 
-    /// Whether all writers still write.
-    pub(crate) fn check(&self) -> Result<(), BenchError> {
+    /// Sleeps while the probe measures. Fails if a writer has given up.
+    pub(crate) fn run_for(&self, time: Duration) -> Result<(), BenchError> {
+        thread::sleep(time);
         if self.writers.iter().any(JoinHandle::is_finished) {
-            return Err(BenchError::Answer(
+            return Err(BenchError::Reply(
                 "no node accepted a probe write before the timeout".to_owned(),
             ));
         }
         Ok(())
     }
 
-    /// The longest that a write had to wait, in milliseconds, of all that were due in each step of
-    /// time; steps without a write are left out.
+    /// Returns the seconds since `from` and the highest latency in milliseconds, for each `step` in
+    /// which a write was scheduled.
     pub(crate) fn timeline(&self, from: Instant, step: Duration) -> Vec<(f64, f64)> {
         let mut longest = BTreeMap::new();
         for samples in &self.samples {
             let samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
-            for (due, took) in samples.iter().filter(|(due, _)| *due >= from) {
-                let place = (*due - from).as_nanos() / step.as_nanos().max(1);
-                let longest: &mut Duration = longest.entry(place).or_default();
-                *longest = (*longest).max(*took);
+            for (due, elapsed) in samples.iter().filter(|(due, _)| *due >= from) {
+                let index = (*due - from).as_nanos() / step.as_nanos().max(1);
+                let longest: &mut Duration = longest.entry(index).or_default();
+                *longest = (*longest).max(*elapsed);
             }
         }
-        let point = |(place, took): (u128, Duration)| {
-            (place as f64 * step.as_secs_f64(), took.as_secs_f64() * 1e3)
+        let point = |(index, elapsed): (u128, Duration)| {
+            (index as f64 * step.as_secs_f64(), elapsed.as_secs_f64() * 1e3)
         };
         longest.into_iter().map(point).collect()
     }
@@ -135,12 +138,11 @@ impl Probe {
             samples.last().is_some_and(|(due, _)| *due >= until)
         };
         while !self.samples.iter().all(is_past) {
-            self.check()?;
-            if until.elapsed() > 2 * GIVE_UP {
+            self.run_for(Duration::from_millis(20))?;
+            if until.elapsed() > 2 * RETRY_TIMEOUT {
                 let text = "the server cannot sustain the probe's write rate; lower --rate";
                 return Err(BenchError::Usage(text.to_owned()));
             }
-            thread::sleep(Duration::from_millis(20));
         }
         Ok(())
     }
@@ -157,19 +159,19 @@ impl Probe {
         for samples in &self.samples {
             let samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
             let waiting =
-                samples.iter().filter(|(due, took)| *due <= until && *due + *took >= from);
-            longest = waiting.fold(longest, |longest, (_, took)| longest.max(*took));
+                samples.iter().filter(|(due, elapsed)| *due <= until && *due + *elapsed >= from);
+            longest = waiting.fold(longest, |longest, (_, elapsed)| longest.max(*elapsed));
         }
         longest.as_secs_f64() * 1e3
     }
 
-    /// The writes that were due in a stretch of time and are answered.
+    /// Returns the latencies of the completed writes that were scheduled in an interval.
     pub(crate) fn between(&self, from: Instant, until: Instant) -> Result<Latency, BenchError> {
         let mut latency = histogram()?;
         for samples in &self.samples {
             let samples = samples.lock().unwrap_or_else(PoisonError::into_inner);
-            for (_, took) in samples.iter().filter(|(due, _)| (from..until).contains(due)) {
-                latency.saturating_record(took.as_nanos() as u64);
+            for (_, elapsed) in samples.iter().filter(|(due, _)| (from..until).contains(due)) {
+                latency.saturating_record(elapsed.as_nanos() as u64);
             }
         }
         let millis = |nanos: u64| nanos as f64 / 1e6;
@@ -186,18 +188,17 @@ impl Drop for Probe {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         for writer in self.writers.drain(..) {
-            // It says nothing that matters any more.
+            // The measurement is over, so an error no longer matters.
             let _ = writer.join();
         }
     }
 }
 
-/// One thread.
 struct Writer {
     number: u64,
     nodes: Vec<SocketAddr>,
     slots: Vec<(usize, usize)>,
-    conversations: Vec<Option<Conversation>>,
+    connections: Vec<Option<Connection>>,
     failures: Arc<AtomicU64>,
     samples: Arc<Mutex<Vec<Sample>>>,
     stop: Arc<AtomicBool>,
@@ -212,9 +213,9 @@ impl Writer {
                 break;
             }
             thread::sleep(due.saturating_duration_since(Instant::now()));
-            let place = (count + self.number) as usize % self.slots.len();
-            let key = self.key(place, count);
-            leaders[place] = self.write(&key, leaders[place])?;
+            let index = (count + self.number) as usize % self.slots.len();
+            let key = self.key(index, count);
+            leaders[index] = self.write(&key, leaders[index])?;
             let sample = (due, due.elapsed());
             self.samples.lock().unwrap_or_else(PoisonError::into_inner).push(sample);
             due += interval;
@@ -222,9 +223,9 @@ impl Writer {
         Ok(())
     }
 
-    /// A key of the group at this place; a hundred of them per writer.
-    fn key(&self, place: usize, count: u64) -> String {
-        let (first, last) = self.slots[place];
+    /// Returns one of this writer's keys in the slot range `index`.
+    fn key(&self, index: usize, count: u64) -> String {
+        let (first, last) = self.slots[index];
         let names =
             (count % KEYS_PER_WRITER * 1_000_000..).map(|n| format!("small:{}:{n}", self.number));
         let mut inside =
@@ -232,45 +233,43 @@ impl Writer {
         inside.next().unwrap_or_default()
     }
 
-    /// Writes by way of a node, and of others until one takes it; which one took it.
+    /// Tries the nodes, starting with `first`, and returns the one that accepted the write.
     fn write(&mut self, key: &str, first: usize) -> Result<usize, BenchError> {
         let mut node = first;
         let mut last = None;
         let started = Instant::now();
-        while started.elapsed() < GIVE_UP {
-            match self.ask(node, key) {
+        while started.elapsed() < RETRY_TIMEOUT {
+            match self.request(node, key) {
                 Ok(Reply::Text(_)) => return Ok(node),
                 Ok(Reply::Error(text)) => {
-                    let told = text.strip_prefix("MOVED ").and_then(|t| t.rsplit(' ').next());
-                    let told = told.and_then(|address| address.parse().ok());
-                    let place = self.nodes.iter().position(|at| Some(*at) == told);
-                    if place.is_none() {
+                    let leader = text.strip_prefix("MOVED ").and_then(|t| t.rsplit(' ').next());
+                    let leader = leader.and_then(|address| address.parse().ok());
+                    let index = self.nodes.iter().position(|at| Some(*at) == leader);
+                    if index.is_none() {
                         self.failures.fetch_add(1, Ordering::Relaxed);
                         thread::sleep(Duration::from_millis(5));
                     }
-                    node = place.unwrap_or((node + 1) % self.nodes.len());
+                    node = index.unwrap_or((node + 1) % self.nodes.len());
                 }
                 other => {
                     self.failures.fetch_add(1, Ordering::Relaxed);
-                    self.conversations[node] = None;
+                    self.connections[node] = None;
                     last = Some(format!("{other:?}"));
                     node = (node + 1) % self.nodes.len();
                     thread::sleep(Duration::from_millis(1));
                 }
             }
         }
-        let answer = last.unwrap_or_else(|| "only redirects or error replies".to_owned());
-        Err(BenchError::Answer(format!("no node accepted a write of {key}: {answer}")))
+        let reason = last.unwrap_or_else(|| "only redirects or error replies".to_owned());
+        Err(BenchError::Reply(format!("no node accepted a write of {key}: {reason}")))
     }
 
-    fn ask(&mut self, node: usize, key: &str) -> Result<Reply, BenchError> {
-        if self.conversations[node].is_none() {
-            self.conversations[node] = Some(Conversation::open(self.nodes[node], PATIENCE)?);
-        }
-        let Some(conversation) = self.conversations[node].as_mut() else {
-            return Err(BenchError::Answer("no connection".to_owned()));
+    fn request(&mut self, node: usize, key: &str) -> Result<Reply, BenchError> {
+        let connection = match &mut self.connections[node] {
+            Some(open) => open,
+            closed => closed.insert(Connection::open(self.nodes[node], TIMEOUT)?),
         };
-        conversation.ask(&[b"SET", key.as_bytes(), &VALUE])
+        connection.request(&[b"SET", key.as_bytes(), &VALUE])
     }
 }
 

@@ -4,11 +4,11 @@ use std::fs::{self, File};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::error::{BenchError, Tried};
+use crate::error::{BenchError, Context};
 use crate::machine;
 
 /// A server process; dropping it kills it.
@@ -20,29 +20,46 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts a program with its output going to `<folder>/<name>.log`.
+    /// Starts a program whose output is appended to `log`.
     pub(crate) fn start(
         name: &'static str,
         command: &mut Command,
         log: PathBuf,
     ) -> Result<Self, BenchError> {
-        let file = File::create(&log).tried(format!("creating {}", log.display()))?;
-        let errors = file.try_clone().tried("duplicating the log file handle")?;
-        let child = command
-            .stdin(Stdio::null())
-            .stdout(file)
-            .stderr(errors)
-            .spawn()
-            .tried(format!("starting {name}"))?;
+        Self::spawn(name, command.stdin(Stdio::null()).stdout(open_log(&log)?), log)
+    }
+
+    /// Starts a program with pipes as its standard input and output.
+    pub(crate) fn start_piped(
+        name: &'static str,
+        command: &mut Command,
+        log: PathBuf,
+    ) -> Result<(Self, ChildStdin, ChildStdout), BenchError> {
+        let mut server =
+            Self::spawn(name, command.stdin(Stdio::piped()).stdout(Stdio::piped()), log)?;
+        match server.child.stdin.take().zip(server.child.stdout.take()) {
+            Some((input, output)) => Ok((server, input, output)),
+            None => Err(server.failed("has no pipes".to_owned())),
+        }
+    }
+
+    fn spawn(name: &'static str, command: &mut Command, log: PathBuf) -> Result<Self, BenchError> {
+        let child = command.stderr(open_log(&log)?).spawn().context(format!("starting {name}"))?;
         Ok(Self { name, child, log })
     }
 
-    /// Seconds of processor time used so far.
+    /// Sends `SIGKILL` and waits for the process, unless it has already exited.
+    pub(crate) fn kill(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+
+    /// Returns its CPU seconds so far.
     pub(crate) fn cpu_seconds(&self) -> f64 {
         machine::cpu_seconds(self.child.id())
     }
 
-    /// Bytes given to disks so far.
+    /// Returns the bytes that it has written to disk so far.
     pub(crate) fn written_bytes(&self) -> u64 {
         machine::written_bytes(self.child.id())
     }
@@ -52,18 +69,22 @@ impl Server {
         machine::resident_bytes(self.child.id())
     }
 
-    /// Sends it a signal.
+    /// Sends a signal. Must not be called after [`Server::kill`], which frees the process ID.
     pub(crate) fn signal(&self, signal: i32) -> Result<(), BenchError> {
         // SAFETY: the call touches no memory, and the process is a child that was not waited for.
         let failed = unsafe { libc::kill(self.child.id() as i32, signal) };
-        if failed == 0 { Ok(()) } else { Err(io::Error::last_os_error()).tried("sending a signal") }
+        if failed == 0 {
+            Ok(())
+        } else {
+            Err(io::Error::last_os_error()).context("sending a signal")
+        }
     }
 
-    /// Waits until `ready` says so; an error if the server ends or takes longer than 30 s.
+    /// Waits until `ready` returns true. Fails if the server exits, or after 30 s.
     pub(crate) fn wait_until(&mut self, mut ready: impl FnMut() -> bool) -> Result<(), BenchError> {
         let until = Instant::now() + Duration::from_secs(30);
         while !ready() {
-            let ended = self.child.try_wait().tried("checking whether the server is running")?;
+            let ended = self.child.try_wait().context("checking whether the server is running")?;
             if let Some(status) = ended {
                 return Err(self.failed(format!("exited with {status}")));
             }
@@ -75,35 +96,41 @@ impl Server {
         Ok(())
     }
 
-    fn failed(&self, what: String) -> BenchError {
+    /// Returns an error that names the log file.
+    pub(crate) fn failed(&self, what: String) -> BenchError {
         BenchError::Server { server: self.name, what, log: self.log.clone() }
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // Its data is thrown away: nothing is lost by a hard end, and nothing stays behind.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.kill();
     }
 }
 
-/// A fresh folder that is removed with everything in it.
+fn open_log(path: &Path) -> Result<File, BenchError> {
+    File::options()
+        .create(true)
+        .append(true)
+        .open(path)
+        .context(format!("opening {}", path.display()))
+}
+
+/// A temporary directory, removed on drop.
 #[derive(Debug)]
 pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Makes a folder of a new name below `parent`.
+    /// Creates a uniquely named directory in `parent`.
     pub(crate) fn new(parent: &Path, name: &str) -> Result<Self, BenchError> {
         let stamp = std::time::SystemTime::now()
             .duration_since(std::time::UNIX_EPOCH)
             .map_or(0, |d| d.as_nanos());
         let path = parent.join(format!("bench-{name}-{}-{stamp}", std::process::id()));
-        fs::create_dir_all(&path).tried(format!("creating {}", path.display()))?;
+        fs::create_dir_all(&path).context(format!("creating {}", path.display()))?;
         Ok(Self(path))
     }
 
-    /// The folder.
     pub(crate) fn path(&self) -> &Path {
         &self.0
     }
@@ -111,27 +138,25 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // A folder that cannot be removed is no reason to lose the figures.
+        // A failed cleanup must not discard the results.
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-/// Where a program is on PATH.
+/// Finds a program on PATH.
 pub(crate) fn on_path(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path)
-        .map(|folder| folder.join(program))
-        .find(|candidate| candidate.is_file())
+    std::env::split_paths(&path).map(|dir| dir.join(program)).find(|candidate| candidate.is_file())
 }
 
-/// Loopback ports that are free now, all different.
+/// Returns distinct loopback ports that are currently free.
 pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>, BenchError> {
     let held: Result<Vec<TcpListener>, _> =
         (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect();
-    let held = held.tried("finding free ports")?;
+    let held = held.context("finding free ports")?;
     let ports: Result<Vec<u16>, _> =
         held.iter().map(|l| l.local_addr().map(|a| a.port())).collect();
-    ports.tried("finding free ports")
+    ports.context("finding free ports")
 }
 
 /// The address of a port on loopback.
@@ -139,8 +164,7 @@ pub(crate) fn local(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port))
 }
 
-/// Whether somebody listens.
-pub(crate) fn answers(address: SocketAddr) -> bool {
+pub(crate) fn is_listening(address: SocketAddr) -> bool {
     TcpStream::connect_timeout(&address, Duration::from_millis(200)).is_ok()
 }
 
@@ -150,8 +174,8 @@ mod tests {
 
     #[test]
     fn a_server_that_ends_is_noticed() {
-        let folder = Scratch::new(&std::env::temp_dir(), "process").unwrap();
-        let log = folder.path().join("x.log");
+        let dir = Scratch::new(&std::env::temp_dir(), "process").unwrap();
+        let log = dir.path().join("x.log");
         let mut command = Command::new("false");
         let mut server = Server::start("false", &mut command, log).unwrap();
         let error = server.wait_until(|| false).unwrap_err().to_string();
@@ -160,10 +184,10 @@ mod tests {
 
     #[test]
     fn scratch_leaves_nothing_behind() {
-        let folder = Scratch::new(&std::env::temp_dir(), "scratch").unwrap();
-        let path = folder.path().to_owned();
+        let dir = Scratch::new(&std::env::temp_dir(), "scratch").unwrap();
+        let path = dir.path().to_owned();
         fs::write(path.join("x"), "y").unwrap();
-        drop(folder);
+        drop(dir);
         assert!(!path.exists());
     }
 

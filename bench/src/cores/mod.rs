@@ -1,11 +1,11 @@
 //! Single-threaded drivers for FlareDB's consensus core and, with the `peers` feature, others.
 //!
-//! A [`Trio`] is one group of three replicas. In each iteration the leader gets a batch of commands
-//! and its messages, then each follower gets its messages. Messages are moved, not encoded.
-//! Persisting appends to a preallocated array and completes at once. Each replica delivers its
-//! committed entries to a [`Ledger`].
+//! A [`ReplicaGroup`] has three replicas. In each step the leader gets a batch of commands and its
+//! messages, then each follower gets its messages. Messages are moved, not encoded. Persisting
+//! appends to a preallocated array and completes at once. Each replica delivers its committed
+//! entries to a [`Ledger`].
 //!
-//! A [`Crowd`] is many idle groups of three replicas each.
+//! [`IdleGroups`] are many idle groups of three replicas each.
 
 mod corpus;
 mod flaredb;
@@ -18,26 +18,27 @@ use std::time::{Duration, Instant};
 
 use crate::error::BenchError;
 use crate::heap::{self, Part, Tallies};
+use crate::report::{Role, Who};
 pub(crate) use corpus::{Corpus, Ledger, PAYLOAD_BYTES};
 
-/// Entries before anything is measured: caches of the replicas are full then.
+/// The entries before the measurement, enough to fill the replicas' caches.
 const WARM_UP: usize = 16_384;
-/// A group that has not done its work after so many turns without new commands never will.
-const PATIENCE: usize = 1_000;
-/// Ticks between the heartbeats of a leader in a [`Crowd`].
+/// A group that still has work after this many steps without new commands is stuck.
+const STEPS_MAX: usize = 1_000;
+/// The heartbeat interval of [`IdleGroups`].
 pub(crate) const HEARTBEAT_TICKS: usize = 10;
-/// A leader that is silent so long is deposed: within once and twice this many ticks.
+/// The election timeout is between one and two times this.
 pub(crate) const ELECTION_TICKS: usize = 100;
 
-/// What is looked at while a group works; none of it is there when time is taken.
+/// The instrumentation of a run. A timed run compiles it out.
 pub(crate) trait Pass {
-    /// From here on this part is at work.
+    /// Attributes the following allocations to `part`.
     fn enter(part: Part);
-    /// What is kept of a payload that was handed over.
+    /// Returns the digest of a delivered payload.
     fn digest(payload: &[u8]) -> u64;
 }
 
-/// Takes the time: of a payload only its ends are looked at.
+/// A timed run, which verifies only both ends of each payload.
 struct Timed;
 
 impl Pass for Timed {
@@ -48,7 +49,7 @@ impl Pass for Timed {
     }
 }
 
-/// Counts allocations, and looks at every byte.
+/// A run that counts allocations and verifies every byte.
 struct Counted;
 
 impl Pass for Counted {
@@ -62,53 +63,59 @@ impl Pass for Counted {
 }
 
 /// Three replicas of one group.
-pub(crate) trait Trio: Sized {
-    /// A group with an established leader, for batches of this size and so many entries in all.
+pub(crate) trait ReplicaGroup: Sized {
+    /// Creates a group with an established leader, and log capacity for `entries_max`.
     fn new(batch: usize, entries_max: usize) -> Result<Self, BenchError>;
 
-    /// One turn of each replica; the leader is given the commands `from..from + count` first.
-    fn turn<P: Pass>(&mut self, corpus: &Corpus, from: u64, count: usize)
+    /// Proposes the commands `from..from + count`, and then steps each replica once.
+    fn step<P: Pass>(&mut self, corpus: &Corpus, from: u64, count: usize)
     -> Result<(), BenchError>;
 
-    /// Makes the followers learn what is committed without another command.
-    fn nudge(&mut self) -> Result<(), BenchError>;
+    /// Sends the commit index to the followers without a new command.
+    fn broadcast_commit(&mut self) -> Result<(), BenchError>;
 
-    /// What was handed over to be applied, the leader's first.
+    /// Returns the ledger of each replica, the leader's first.
     fn ledgers(&self) -> [Ledger; 3];
 }
 
-/// Many groups with nothing to do.
-pub(crate) trait Crowd {
-    /// One tick passes on all three nodes, and everything that follows from it.
+/// Many idle groups on three nodes.
+pub(crate) trait IdleGroups {
+    /// Ticks all three nodes, and delivers the resulting messages.
     fn tick(&mut self) -> Result<(), BenchError>;
 
-    /// Lets go of memory that belongs to the stand-in for the network.
+    /// Frees the message queues, which belong to the harness.
     fn trim(&mut self);
 
-    /// Every group still has the leader that it was given.
+    /// Checks that every group still has its initial leader.
     fn check(&self) -> Result<(), BenchError>;
 }
 
-/// Makes so many idle groups.
-pub(crate) type Settle = fn(usize) -> Result<Box<dyn Crowd>, BenchError>;
+/// Creates the given number of idle groups.
+pub(crate) type CreateIdle = fn(usize) -> Result<Box<dyn IdleGroups>, BenchError>;
 type Commit<R> = fn(&Corpus, usize, usize) -> Result<R, BenchError>;
 
-/// One core that can be measured.
+/// A consensus core under test.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct System {
-    /// Its name.
     pub(crate) name: &'static str,
-    /// Commits so many entries in batches of a size, checks them, and says how long it took.
+    /// Takes the batch size and entry count. Commits and verifies the entries, and returns the
+    /// time.
     pub(crate) commit: Commit<Duration>,
-    /// The same untimed, every byte checked: what it asked of the heap.
+    /// Like `commit`, but verifies every byte and returns the allocations.
     pub(crate) count: Commit<Tallies>,
-    /// The same untimed and unchecked, with room for so many entries as the last number says.
+    /// Commits without timing or verification. Takes the batch size, entry count and log capacity.
     pub(crate) bare: fn(usize, usize, usize) -> Result<(), BenchError>,
-    /// So many idle groups; none if it would be the same as another's.
-    pub(crate) crowd: Option<Settle>,
+    /// `None` for a variant whose idle groups are the same as those of another system.
+    pub(crate) idle: Option<CreateIdle>,
 }
 
-/// The cores that this binary can measure, ours first.
+impl System {
+    pub(crate) fn who(&self) -> Who<'static> {
+        (if self.name == flaredb::NAME { Role::Ours } else { Role::Peer }, self.name)
+    }
+}
+
+/// Returns the cores in this build, FlareDB first.
 pub(crate) fn systems() -> Vec<System> {
     vec![
         system::<flaredb::Group>(
@@ -130,20 +137,49 @@ pub(crate) fn systems() -> Vec<System> {
     ]
 }
 
-fn system<T: Trio>(name: &'static str, crowd: Option<Settle>) -> System {
-    System { name, commit: commit::<T>, count: count::<T>, bare: bare::<T>, crowd }
+/// Creates idle groups, and returns them with their live heap bytes per replica.
+pub(crate) fn create_idle(
+    create: CreateIdle,
+    groups: usize,
+) -> Result<(Box<dyn IdleGroups>, f64), BenchError> {
+    let (idle, tallies) = heap::counted(|| -> Result<_, BenchError> {
+        let mut idle = create(groups)?;
+        idle.tick()?;
+        idle.trim();
+        Ok(idle)
+    });
+    Ok((idle?, tallies.live() as f64 / (3 * groups) as f64))
 }
 
-fn commit<T: Trio>(corpus: &Corpus, batch: usize, entries: usize) -> Result<Duration, BenchError> {
+/// Returns the mean time of a tick of all groups, in seconds.
+pub(crate) fn time_ticks(idle: &mut dyn IdleGroups, ticks: usize) -> Result<f64, BenchError> {
+    let started = Instant::now();
+    (0..ticks).try_for_each(|_| idle.tick())?;
+    Ok(started.elapsed().as_secs_f64() / ticks as f64)
+}
+
+fn system<T: ReplicaGroup>(name: &'static str, idle: Option<CreateIdle>) -> System {
+    System { name, commit: commit::<T>, count: count::<T>, bare: bare::<T>, idle }
+}
+
+fn commit<T: ReplicaGroup>(
+    corpus: &Corpus,
+    batch: usize,
+    entries: usize,
+) -> Result<Duration, BenchError> {
     let mut group = warm::<T, Timed>(corpus, batch, entries)?;
     let started = Instant::now();
     run::<T, Timed>(&mut group, corpus, warm_up(batch), entries, batch)?;
-    let took = started.elapsed();
+    let elapsed = started.elapsed();
     check::<T, Timed>(&group, corpus, warm_up(batch) + entries)?;
-    Ok(took)
+    Ok(elapsed)
 }
 
-fn count<T: Trio>(corpus: &Corpus, batch: usize, entries: usize) -> Result<Tallies, BenchError> {
+fn count<T: ReplicaGroup>(
+    corpus: &Corpus,
+    batch: usize,
+    entries: usize,
+) -> Result<Tallies, BenchError> {
     let mut group = warm::<T, Counted>(corpus, batch, entries)?;
     let (result, tallies) =
         heap::counted(|| run::<T, Counted>(&mut group, corpus, warm_up(batch), entries, batch));
@@ -152,28 +188,32 @@ fn count<T: Trio>(corpus: &Corpus, batch: usize, entries: usize) -> Result<Talli
     Ok(tallies)
 }
 
-fn bare<T: Trio>(batch: usize, entries: usize, room: usize) -> Result<(), BenchError> {
+fn bare<T: ReplicaGroup>(batch: usize, entries: usize, capacity: usize) -> Result<(), BenchError> {
     let corpus = Corpus::new();
-    let mut group = warm::<T, Timed>(&corpus, batch, room)?;
+    let mut group = warm::<T, Timed>(&corpus, batch, capacity)?;
     let result = run::<T, Timed>(&mut group, &corpus, warm_up(batch), entries, batch);
-    // Taking a long log apart is no part of what is counted.
+    // Dropping a long log must not add to the instruction count.
     std::mem::forget(group);
     result
 }
 
-/// Whole batches only: omnipaxos keeps an incomplete one back.
+/// Rounds the warm-up to whole batches, because omnipaxos holds back an incomplete one.
 fn warm_up(batch: usize) -> usize {
     WARM_UP.next_multiple_of(batch)
 }
 
-fn warm<T: Trio, P: Pass>(corpus: &Corpus, batch: usize, room: usize) -> Result<T, BenchError> {
-    let mut group = T::new(batch, warm_up(batch) + room)?;
+fn warm<T: ReplicaGroup, P: Pass>(
+    corpus: &Corpus,
+    batch: usize,
+    capacity: usize,
+) -> Result<T, BenchError> {
+    let mut group = T::new(batch, warm_up(batch) + capacity)?;
     run::<T, P>(&mut group, corpus, 0, warm_up(batch), batch)?;
     Ok(group)
 }
 
-/// Commits the commands `from..from + entries`; over when every replica was handed all of them.
-fn run<T: Trio, P: Pass>(
+/// Commits the commands `from..from + entries`, until every replica has delivered them.
+fn run<T: ReplicaGroup, P: Pass>(
     group: &mut T,
     corpus: &Corpus,
     from: usize,
@@ -182,22 +222,26 @@ fn run<T: Trio, P: Pass>(
 ) -> Result<(), BenchError> {
     let end = from + entries;
     for at in (from..end).step_by(batch) {
-        group.turn::<P>(corpus, at as u64, batch.min(end - at))?;
+        group.step::<P>(corpus, at as u64, batch.min(end - at))?;
     }
-    for turn in 0..PATIENCE {
+    for step in 0..STEPS_MAX {
         if group.ledgers().iter().all(|ledger| ledger.entries >= end as u64) {
             return Ok(());
         }
-        // The first turns only finish what is under way.
-        if turn > 2 {
-            group.nudge()?;
+        // The first steps only complete the batches in flight.
+        if step > 2 {
+            group.broadcast_commit()?;
         }
-        group.turn::<P>(corpus, 0, 0)?;
+        group.step::<P>(corpus, 0, 0)?;
     }
     Err(BenchError::Core(format!("expected {end} entries, delivered {:?}", group.ledgers())))
 }
 
-fn check<T: Trio, P: Pass>(group: &T, corpus: &Corpus, entries: usize) -> Result<(), BenchError> {
+fn check<T: ReplicaGroup, P: Pass>(
+    group: &T,
+    corpus: &Corpus,
+    entries: usize,
+) -> Result<(), BenchError> {
     let expected = corpus.ledger::<P>(entries);
     for (replica, found) in group.ledgers().into_iter().enumerate() {
         if found != expected {
@@ -208,22 +252,25 @@ fn check<T: Trio, P: Pass>(group: &T, corpus: &Corpus, entries: usize) -> Result
     Ok(())
 }
 
-/// The part that the replica at this position plays.
+/// Returns the part to which a replica's allocations are attributed.
 fn part(position: usize) -> Part {
     if position == 0 { Part::Leader } else { Part::Follower }
 }
 
-/// Memory for so many entries that is already mapped: the first touch of a page is no matter of
-/// consensus.
-fn mapped<T: Clone>(blank: &T, entries: usize) -> Vec<T> {
+/// Returns an empty vector whose capacity is already paged in, so that no page fault is measured.
+fn prefaulted<T: Clone>(blank: &T, entries: usize) -> Vec<T> {
     let mut memory = vec![blank.clone(); entries];
     memory.clear();
     memory
 }
 
-/// An answer of a core that should not have been.
 fn unexpected(error: impl std::fmt::Display) -> BenchError {
     BenchError::Core(error.to_string())
+}
+
+/// Returns the index of the node that leads an idle group.
+fn leader_of(group: usize) -> usize {
+    group % 3
 }
 
 #[cfg(test)]
@@ -245,15 +292,15 @@ mod tests {
     #[test]
     fn every_idle_group_keeps_its_leader() {
         for system in systems() {
-            let Some(settle) = system.crowd else {
+            let Some(create) = system.idle else {
                 continue;
             };
-            let mut crowd = settle(100).unwrap();
+            let mut idle = create(100).unwrap();
             for _ in 0..3 * ELECTION_TICKS {
-                crowd.tick().unwrap();
+                idle.tick().unwrap();
             }
-            crowd.trim();
-            crowd.check().unwrap();
+            idle.trim();
+            idle.check().unwrap();
         }
     }
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::resp::{Conversation, Reply, command};
+use super::resp::{Connection, Reply, command};
 use super::slots::slot;
 use crate::error::BenchError;
 
@@ -25,7 +25,7 @@ pub(crate) fn bulk_slot(number: u64) -> usize {
 /// Writes `value` to the bulk keys with these numbers, which must belong to one group. Starts at
 /// the node `at`, follows redirects and retries temporary errors.
 pub(crate) fn bulk_write(at: SocketAddr, numbers: &[u64], value: &[u8]) -> Result<(), BenchError> {
-    let mut connection = Conversation::open(at, TIMEOUT)?;
+    let mut connection = Connection::open(at, TIMEOUT)?;
     let mut batch = Vec::new();
     for numbers in numbers.chunks(BATCH) {
         batch.clear();
@@ -33,27 +33,22 @@ pub(crate) fn bulk_write(at: SocketAddr, numbers: &[u64], value: &[u8]) -> Resul
             command(&[b"SET", key(number).as_bytes(), value], &mut batch);
         }
         let started = Instant::now();
-        while let Some(error) = first_error(connection.ask_all(&batch, numbers.len())?) {
+        while let Some(error) =
+            Reply::List(connection.pipeline(&batch, numbers.len())?).into_error()
+        {
             let words: Vec<&str> = error.split(' ').collect();
             match words[..] {
-                _ if started.elapsed() > TIMEOUT => return Err(BenchError::Answer(error)),
+                _ if started.elapsed() > TIMEOUT => return Err(BenchError::Reply(error)),
                 ["MOVED", _, address] => {
-                    let leader = address.parse().map_err(|_| BenchError::Answer(error.clone()))?;
-                    connection = Conversation::open(leader, TIMEOUT)?;
+                    let leader = address.parse().map_err(|_| BenchError::Reply(error.clone()))?;
+                    connection = Connection::open(leader, TIMEOUT)?;
                 }
                 ["OVERLOADED" | "CLUSTERDOWN" | "UNCERTAIN", ..] => {
                     thread::sleep(Duration::from_millis(5));
                 }
-                _ => return Err(BenchError::Answer(error)),
+                _ => return Err(BenchError::Reply(error)),
             }
         }
     }
     Ok(())
-}
-
-fn first_error(replies: Vec<Reply>) -> Option<String> {
-    replies.into_iter().find_map(|reply| match reply {
-        Reply::Error(text) => Some(text),
-        _ => None,
-    })
 }

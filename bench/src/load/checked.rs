@@ -49,7 +49,7 @@ impl Resp {
             let Some((length, error)) = self.check(op, &input[decoded.consumed..])? else { break };
             self.in_flight.pop_front();
             decoded.consumed += length;
-            decoded.answers += 1;
+            decoded.completed += 1;
             decoded.errors.extend(error);
         }
         Ok(decoded)
@@ -89,10 +89,7 @@ impl Resp {
             Op::Sadd | Op::Zadd => replies == [Reply::Integer(0)],
             _ => false,
         };
-        let error = replies.into_iter().find_map(|reply| match reply {
-            Reply::Error(text) => Some(text),
-            _ => None,
-        });
+        let error = replies.into_iter().find_map(Reply::into_error);
         let wrong = || format!("wrong reply: {}", input[..length.min(80)].escape_ascii());
         match error {
             Some(text) if text.starts_with("MOVED") => Err(BenchError::Moved(text)),
@@ -120,8 +117,6 @@ fn exec_of_two(replies: &[Reply]) -> Option<(i64, i64)> {
 }
 
 impl Wire for Resp {
-    fn greet(&mut self, _: &mut Vec<u8>) {}
-
     fn encode(&mut self, op: Op, keys: &[&[u8]], out: &mut Vec<u8>) {
         let value = &self.value;
         match op {
@@ -164,7 +159,7 @@ impl Wire for Resp {
     fn decode(&mut self, input: &[u8], _: &mut Vec<u8>) -> Result<Decoded, BenchError> {
         let decoded = self.decode_in_flight(input)?;
         if self.is_idle() && decoded.consumed < input.len() {
-            return Err(BenchError::Answer("more replies than requests".to_owned()));
+            return Err(BenchError::Reply("more replies than requests".to_owned()));
         }
         Ok(decoded)
     }
@@ -201,7 +196,10 @@ mod tests {
         ] {
             for end in 0..reply.len() {
                 let decoded = decode(&[op, op], &format!("{reply}{}", &reply[..end])).unwrap();
-                assert_eq!(decoded, Decoded { consumed: reply.len(), answers: 1, errors: vec![] });
+                assert_eq!(
+                    decoded,
+                    Decoded { consumed: reply.len(), completed: 1, errors: vec![] }
+                );
             }
         }
     }
@@ -222,13 +220,13 @@ mod tests {
             (Op::IncrementPair, "+OK\r\n+QUEUED\r\n-CROSSSLOT keys\r\n-EXECABORT\r\n"),
         ] {
             let decoded = decode(&[op, Op::Set], &format!("{reply}+OK\r\n")).unwrap();
-            assert_eq!((decoded.answers, decoded.errors.len()), (2, 1), "{reply}");
+            assert_eq!((decoded.completed, decoded.errors.len()), (2, 1), "{reply}");
         }
     }
 
     #[test]
     fn redirects_and_extra_replies_end_the_run() {
         assert!(matches!(decode(&[Op::Set], "-MOVED 1 x\r\n"), Err(BenchError::Moved(_))));
-        assert!(matches!(decode(&[Op::Set], "+OK\r\n+OK\r\n"), Err(BenchError::Answer(_))));
+        assert!(matches!(decode(&[Op::Set], "+OK\r\n+OK\r\n"), Err(BenchError::Reply(_))));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::mem;
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::OwnedFd;
@@ -13,12 +13,13 @@ use hdrhistogram::Histogram;
 use rustix::event::Timespec;
 use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
 
-use super::keys::{Turn, key};
+use super::keys::{OpId, key};
 use super::slots::slot;
+use super::socket::connect;
 use super::wire::{Decoded, Op, Wire, wire};
 use super::workload::Chooser;
-use super::{Errors, OnError, Plan, Routing, STALL, Target, Window, histogram};
-use crate::error::{BenchError, Tried};
+use super::{Errors, OnError, Plan, Routing, STALL_TIMEOUT, Target, Window, histogram};
+use crate::error::{BenchError, Context};
 use crate::meter;
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -29,7 +30,7 @@ struct Connection {
     wire: Box<dyn Wire>,
     input: Vec<u8>,
     output: Vec<u8>,
-    /// The next batch as far as it is chosen, and how many operations it has.
+    /// The next batch so far, and the number of operations in it.
     batch: Vec<u8>,
     chosen: usize,
     watched: EventFlags,
@@ -44,10 +45,10 @@ struct Client {
     sequence: usize,
     succeeded: u64,
     waiting: usize,
-    /// When the operations under way were to be sent: what makes them late counts.
+    /// The scheduled time of the batch in flight, from which its latency counts.
     due: Instant,
-    /// The key that it writes next, if it is one that it has read.
-    again: Option<u64>,
+    /// The key of an unfinished read-modify-write.
+    pending_write: Option<u64>,
 }
 
 /// A load thread's state.
@@ -59,21 +60,21 @@ struct Driver<'a> {
     clients: Vec<Client>,
     per_client: usize,
     chooser: Chooser,
-    /// Between two batches of a client; none if the next is sent when the last is answered.
+    /// The time between two batches of a client, or `None` in a closed loop.
     interval: Option<Duration>,
-    /// Batches that are not due yet, the next one first, and their clients.
-    later: BinaryHeap<Reverse<(Instant, usize)>>,
-    /// Clients with nothing left to do.
+    /// The due time and client of each future batch, earliest first.
+    scheduled: BinaryHeap<Reverse<(Instant, usize)>>,
+    /// The number of clients that have finished their workload.
     done: usize,
     errors: Errors,
     chunk: Vec<u8>,
     latency: Histogram<u64>,
 }
 
-/// What a load thread found inside its window.
-pub(super) struct Heard {
+/// The results of a load thread inside its window.
+pub(super) struct ThreadResult {
     pub(super) latency: Histogram<u64>,
-    /// Processor seconds that the thread itself took.
+    /// CPU seconds of the thread.
     pub(super) busy: f64,
     pub(super) errors: Errors,
     /// The fewest successful operations of any client.
@@ -88,10 +89,8 @@ pub(super) fn drive(
     threads: usize,
     window: Window,
     stop: &AtomicBool,
-) -> Result<Heard, BenchError> {
-    let epoll = epoll::create(CreateFlags::CLOEXEC)
-        .map_err(io::Error::from)
-        .tried("creating an epoll instance")?;
+) -> Result<ThreadResult, BenchError> {
+    let epoll = epoll::create(CreateFlags::CLOEXEC).context("creating an epoll instance")?;
     let per_client = match target.routing {
         Routing::PerClient => 1,
         Routing::Slots(_) => target.endpoints.len(),
@@ -104,39 +103,39 @@ pub(super) fn drive(
         clients: Vec::new(),
         per_client,
         chooser: Chooser::new(
-            plan.workload,
+            plan.shape.workload,
             plan.access,
             plan.keys.count(),
             (thread as u64, threads as u64),
         ),
-        interval: plan.rate.map(|rate| {
-            Duration::from_secs_f64((plan.clients * plan.depth) as f64 / rate.max(1e-3))
+        interval: plan.shape.rate.map(|rate| {
+            Duration::from_secs_f64((plan.shape.clients * plan.shape.depth) as f64 / rate.max(1e-3))
         }),
-        later: BinaryHeap::new(),
+        scheduled: BinaryHeap::new(),
         done: 0,
         errors: Errors::default(),
         chunk: vec![0; CHUNK_BYTES],
         latency: histogram()?,
     };
-    for number in (thread..plan.clients).step_by(threads) {
+    for number in (thread..plan.shape.clients).step_by(threads) {
         driver.connect(number)?;
     }
     let busy = driver.run(stop)?;
     let client_ops_min = driver.clients.iter().map(|client| client.succeeded).min().unwrap_or(0);
-    Ok(Heard { latency: driver.latency, busy, errors: driver.errors, client_ops_min })
+    Ok(ThreadResult { latency: driver.latency, busy, errors: driver.errors, client_ops_min })
 }
 
 impl Driver<'_> {
     fn connect(&mut self, number: usize) -> Result<(), BenchError> {
         let endpoints = &self.target.endpoints;
         let mut connections = Vec::new();
-        for place in 0..self.per_client {
-            let endpoint = if self.per_client == 1 { number % endpoints.len() } else { place };
+        for node in 0..self.per_client {
+            let endpoint = if self.per_client == 1 { number % endpoints.len() } else { node };
             let address = endpoints[endpoint];
-            let id = self.clients.len() * self.per_client + place;
+            let id = self.clients.len() * self.per_client + node;
             connections.push(open(
                 address,
-                wire(self.target.dialect, self.plan, number),
+                wire(self.target.protocol, self.plan, number),
                 &self.epoll,
                 id as u64,
             )?);
@@ -148,22 +147,22 @@ impl Driver<'_> {
             succeeded: 0,
             waiting: 0,
             due: Instant::now(),
-            again: None,
+            pending_write: None,
         });
         Ok(())
     }
 
-    /// Drives the clients; processor seconds that it took inside the window.
+    /// Drives the clients, and returns the thread's CPU seconds inside the window.
     fn run(&mut self, stop: &AtomicBool) -> Result<f64, BenchError> {
         let (now, clients) = (Instant::now(), self.clients.len());
         for client in 0..clients {
-            // With a rate they begin one after the other, not all at once.
+            // At a fixed rate, the clients' starts are staggered.
             let share = client as f64 / clients as f64;
             let due = now + self.interval.map_or(Duration::ZERO, |all| all.mul_f64(share));
-            self.later.push(Reverse((due, client)));
+            self.scheduled.push(Reverse((due, client)));
         }
         let mut events: Vec<Event> = Vec::with_capacity(self.clients.len() * self.per_client + 1);
-        let (mut heard, mut before) = (now, None);
+        let (mut last_event, mut before) = (now, None);
         while Instant::now() < self.window.until
             && self.done < clients
             && !stop.load(Ordering::Relaxed)
@@ -171,18 +170,18 @@ impl Driver<'_> {
             if before.is_none() && Instant::now() >= self.window.from {
                 before = Some(meter::thread_seconds());
             }
-            let patience = self.send_what_is_due()?;
+            let timeout = self.send_due_batches()?;
             events.clear();
             let spare = rustix::buffer::spare_capacity(&mut events);
-            match epoll::wait(&self.epoll, spare, Some(&patience)) {
+            match epoll::wait(&self.epoll, spare, Some(&timeout)) {
                 Err(rustix::io::Errno::INTR) => continue,
-                other => other.map_err(io::Error::from).tried("waiting for replies")?,
+                other => other.context("waiting for replies")?,
             };
             if !events.is_empty() {
-                heard = Instant::now();
-            } else if heard.elapsed() > STALL {
+                last_event = Instant::now();
+            } else if last_event.elapsed() > STALL_TIMEOUT {
                 let waiting = self.clients.iter().map(|c| c.waiting).sum();
-                let seconds = STALL.as_secs();
+                let seconds = STALL_TIMEOUT.as_secs();
                 return Err(BenchError::Stalled { seconds, waiting });
             }
             for event in &events {
@@ -193,25 +192,25 @@ impl Driver<'_> {
         Ok(after - before.unwrap_or(after))
     }
 
-    /// Something happened on a connection: read what there is, send what is left.
+    /// Handles an epoll event: reads replies and sends pending output.
     fn serve(&mut self, id: usize) -> Result<(), BenchError> {
-        let (client_place, place) = (id / self.per_client, id % self.per_client);
-        let client = &mut self.clients[client_place];
-        let connection = &mut client.connections[place];
-        let Decoded { answers, errors, .. } = connection.receive(&mut self.chunk)?;
+        let (client_index, node) = (id / self.per_client, id % self.per_client);
+        let client = &mut self.clients[client_index];
+        let connection = &mut client.connections[node];
+        let Decoded { completed, errors, .. } = connection.receive(&mut self.chunk)?;
         connection.flush(&self.epoll, id as u64)?;
-        if answers == 0 {
+        if completed == 0 {
             return Ok(());
         }
         let now = Instant::now();
-        if answers > client.waiting {
-            return Err(BenchError::Answer("more replies than requests".to_owned()));
+        if completed > client.waiting {
+            return Err(BenchError::Reply("more replies than requests".to_owned()));
         }
-        client.waiting -= answers;
-        let succeeded = (answers - errors.len()) as u64;
+        client.waiting -= completed;
+        let succeeded = (completed - errors.len()) as u64;
         for error in errors {
             match self.plan.on_error {
-                OnError::Stop => return Err(BenchError::Answer(error)),
+                OnError::Stop => return Err(BenchError::Reply(error)),
                 OnError::Count => self.errors.record(error),
             }
         }
@@ -226,63 +225,64 @@ impl Driver<'_> {
             return Ok(());
         }
         match self.interval {
-            None => self.send_batch(client_place, now),
+            None => self.send_batch(client_index, now),
             Some(interval) => {
-                self.later.push(Reverse((client.due + interval, client_place)));
+                self.scheduled.push(Reverse((client.due + interval, client_index)));
                 Ok(())
             }
         }
     }
 
-    /// Sends every batch that is due, late or not; how long until the next one is.
-    fn send_what_is_due(&mut self) -> Result<Timespec, BenchError> {
-        let mut patience = Duration::from_secs(1);
-        while let Some(&Reverse((due, client))) = self.later.peek() {
+    /// Sends every batch that is due, and returns the time until the next one.
+    fn send_due_batches(&mut self) -> Result<Timespec, BenchError> {
+        let mut timeout = Duration::from_secs(1);
+        while let Some(&Reverse((due, client))) = self.scheduled.peek() {
             let now = Instant::now();
             if due > now {
-                patience = patience.min(due - now);
+                timeout = timeout.min(due - now);
                 break;
             }
-            self.later.pop();
+            self.scheduled.pop();
             self.send_batch(client, due)?;
         }
-        let (tv_sec, tv_nsec) = (patience.as_secs() as i64, i64::from(patience.subsec_nanos()));
+        let (tv_sec, tv_nsec) = (timeout.as_secs() as i64, i64::from(timeout.subsec_nanos()));
         Ok(Timespec { tv_sec, tv_nsec })
     }
 
-    /// Sends the next batch of a client to one endpoint, as clients of a cluster do that fill a
-    /// pipeline per node: the first for which enough is chosen. What was chosen for others waits.
-    fn send_batch(&mut self, client_place: usize, due: Instant) -> Result<(), BenchError> {
-        let Some(place) = self.choose_batch(client_place) else {
+    /// Sends the next batch of a client. Like a cluster client, it fills one pipeline per node and
+    /// sends the first that is full. The others keep their operations.
+    fn send_batch(&mut self, client_index: usize, due: Instant) -> Result<(), BenchError> {
+        let Some(node) = self.choose_batch(client_index) else {
             self.done += 1;
             return Ok(());
         };
-        let client = &mut self.clients[client_place];
-        let connection = &mut client.connections[place];
+        let client = &mut self.clients[client_index];
+        let connection = &mut client.connections[node];
         client.due = due;
         client.waiting = mem::take(&mut connection.chosen);
         connection.output.append(&mut connection.batch);
         connection.wire.end_batch(&mut connection.output);
-        connection.flush(&self.epoll, (client_place * self.per_client + place) as u64)
+        connection.flush(&self.epoll, (client_index * self.per_client + node) as u64)
     }
 
-    /// Chooses operations until one connection has a batch; none when nothing is left to do.
-    fn choose_batch(&mut self, client_place: usize) -> Option<usize> {
-        let client = &mut self.clients[client_place];
+    /// Adds operations until a connection has a full batch, and returns that connection's index.
+    /// Returns `None` once the workload is exhausted.
+    fn choose_batch(&mut self, client_index: usize) -> Option<usize> {
+        let client = &mut self.clients[client_index];
         loop {
-            let Some((op, index)) = self.chooser.choose(&mut client.again) else {
+            let Some((op, index)) = self.chooser.choose(&mut client.pending_write) else {
                 return client.connections.iter().position(|c| c.chosen > 0);
             };
-            let (clients, sequence) = (self.plan.clients, client.sequence);
+            let (clients, sequence) = (self.plan.shape.clients, client.sequence);
             client.sequence += 1;
-            let turn = Turn { client: client.number, clients, sequence };
-            let (first, second) = self.plan.keys.pick(index, turn);
+            let op_id = OpId { client: client.number, clients, sequence };
+            let (first, second) = self.plan.keys.pick(index, op_id);
             let first = key(first);
-            let place = match &self.target.routing {
+            let node = match &self.target.routing {
                 Routing::PerClient => 0,
                 Routing::Slots(leaders) => usize::from(leaders[slot(&first)]),
             };
-            let Connection { wire, batch, chosen, .. } = &mut client.connections[place];
+            let Connection { wire, batch, chosen, .. } = &mut client.connections[node];
             match second {
                 None if op == Op::SetTen => {
                     let mut keys = [first; 10];
@@ -293,8 +293,8 @@ impl Driver<'_> {
                 Some(second) => wire.encode(op, &[&first, &key(second)], batch),
             }
             *chosen += 1;
-            if *chosen == self.plan.depth {
-                return Some(place);
+            if *chosen == self.plan.shape.depth {
+                return Some(node);
             }
         }
     }
@@ -306,13 +306,10 @@ fn open(
     epoll: &OwnedFd,
     id: u64,
 ) -> Result<Connection, BenchError> {
-    let stream = TcpStream::connect_timeout(&address, Duration::from_secs(5))
-        .tried(format!("connecting to {address}"))?;
-    stream.set_nodelay(true).tried("setting TCP_NODELAY")?;
-    stream.set_nonblocking(true).tried("setting O_NONBLOCK")?;
+    let stream = connect(address, Duration::from_secs(5))?;
+    stream.set_nonblocking(true).context("setting O_NONBLOCK")?;
     epoll::add(epoll, &stream, EventData::new_u64(id), EventFlags::IN)
-        .map_err(io::Error::from)
-        .tried("adding a connection to epoll")?;
+        .context("adding a connection to epoll")?;
     let mut connection = Connection {
         stream,
         wire,
@@ -322,7 +319,7 @@ fn open(
         chosen: 0,
         watched: EventFlags::IN,
     };
-    connection.wire.greet(&mut connection.output);
+    connection.wire.handshake(&mut connection.output);
     Ok(connection)
 }
 
@@ -330,31 +327,30 @@ impl Connection {
     /// Reads and decodes the replies that have arrived.
     fn receive(&mut self, chunk: &mut [u8]) -> Result<Decoded, BenchError> {
         match self.stream.read(chunk) {
-            Ok(0) => return Err(BenchError::Answer("the connection was closed".to_owned())),
+            Ok(0) => return Err(BenchError::Reply("the connection was closed".to_owned())),
             Ok(read) => self.input.extend_from_slice(&chunk[..read]),
             Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(Decoded::default()),
-            Err(error) => return Err(error).tried("reading a reply"),
+            Err(error) => return Err(error).context("reading a reply"),
         }
         let decoded = self.wire.decode(&self.input, &mut self.output)?;
         self.input.drain(..decoded.consumed);
         Ok(decoded)
     }
 
-    /// Sends as much as the socket takes, and watches for room if something is left.
+    /// Writes until the socket would block, and polls for writability if output remains.
     fn flush(&mut self, epoll: &OwnedFd, id: u64) -> Result<(), BenchError> {
         while !self.output.is_empty() {
             match self.stream.write(&self.output) {
                 Ok(written) => drop(self.output.drain(..written)),
                 Err(e) if e.kind() == ErrorKind::WouldBlock => break,
-                Err(error) => return Err(error).tried("sending operations"),
+                Err(error) => return Err(error).context("sending operations"),
             }
         }
         let wanted =
             if self.output.is_empty() { EventFlags::IN } else { EventFlags::IN | EventFlags::OUT };
         if wanted != self.watched {
             epoll::modify(epoll, &self.stream, EventData::new_u64(id), wanted)
-                .map_err(io::Error::from)
-                .tried("updating a connection's epoll events")?;
+                .context("updating a connection's epoll events")?;
             self.watched = wanted;
         }
         Ok(())

@@ -7,9 +7,9 @@ use super::wire::{Decoded, Op, Wire};
 use crate::error::BenchError;
 
 const FRAME_HEADER_BYTES: usize = 9;
-/// Largest frame a peer may send unless it was told otherwise, in bytes.
+/// HTTP/2's default maximum frame size.
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// What the server may send in advance on the whole connection, in bytes.
+/// The flow-control window of the connection.
 const WINDOW_BYTES: u32 = 1 << 30;
 
 const DATA: u8 = 0;
@@ -31,14 +31,14 @@ pub(crate) struct Grpc {
     next_stream: u32,
     /// Streams of Txn calls, and their response so far.
     transactions: Vec<(u32, Vec<u8>)>,
-    /// Streams that have had data and wait for their end.
+    /// Streams that have received data but no trailers.
     answered: Vec<u32>,
     /// Bytes received since the server's window was last opened.
     received: u32,
 }
 
 impl Wire for Grpc {
-    fn greet(&mut self, out: &mut Vec<u8>) {
+    fn handshake(&mut self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         frame(SETTINGS, 0, 0, &[], out);
         frame(WINDOW_UPDATE, 0, 0, &WINDOW_BYTES.to_be_bytes(), out);
@@ -81,7 +81,7 @@ impl Wire for Grpc {
         while let Some((header, payload)) = take_frame(&input[decoded.consumed..])? {
             decoded.consumed += FRAME_HEADER_BYTES + payload.len();
             if let Some(outcome) = self.receive(header, payload, out)? {
-                decoded.answers += 1;
+                decoded.completed += 1;
                 decoded.errors.extend(outcome.err());
             }
         }
@@ -111,7 +111,7 @@ impl Grpc {
         message
     }
 
-    /// Takes a frame in; returns the outcome of the call that it ends, if any.
+    /// Handles a frame, and returns the outcome of the call that it ends, if any.
     fn receive(
         &mut self,
         header: Header,
@@ -123,7 +123,7 @@ impl Grpc {
             let text: String = payload.iter().map(|&b| printable(b)).collect();
             format!("{what}: {text}")
         };
-        let refused = |what| Err(BenchError::Answer(describe(what)));
+        let refused = |what| Err(BenchError::Reply(describe(what)));
         let transaction = self.transactions.iter().position(|(id, _)| *id == stream);
         match kind {
             DATA => {
@@ -187,14 +187,14 @@ fn take_frame(input: &[u8]) -> Result<Option<(Header, &[u8])>, BenchError> {
     };
     let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
     if length > FRAME_BYTES_MAX {
-        return Err(BenchError::Answer(format!("HTTP/2 frame too large: {length} bytes")));
+        return Err(BenchError::Reply(format!("HTTP/2 frame too large: {length} bytes")));
     }
     let stream = u32::from_be_bytes([header[5] & 0x7f, header[6], header[7], header[8]]);
     let header = Header { kind: header[3], flags: header[4], stream };
     Ok(rest.get(..length).map(|payload| (header, payload)))
 }
 
-/// The header block of a call (RFC 7541): static names, plain values, nothing remembered.
+/// Returns the HPACK header block of a call (RFC 7541), without using the dynamic table.
 fn request_headers(path: &str) -> Vec<u8> {
     const METHOD_POST: u8 = 0x83;
     const SCHEME_HTTP: u8 = 0x86;
@@ -214,7 +214,7 @@ fn request_headers(path: &str) -> Vec<u8> {
     block
 }
 
-/// A text below 127 bytes, not Huffman-coded.
+/// Appends a string literal of less than 127 bytes, without Huffman coding.
 fn short_text(text: &str, block: &mut Vec<u8>) {
     block.push(text.len() as u8);
     block.extend_from_slice(text.as_bytes());
@@ -237,7 +237,7 @@ fn is_txn_success(response: &[u8]) -> bool {
     succeeded && responses == 2
 }
 
-/// A protobuf field of bytes.
+/// Appends a length-delimited protobuf field.
 fn bytes_field(number: u8, bytes: &[u8], message: &mut Vec<u8>) {
     message.push(number << 3 | 2);
     let mut length = bytes.len();
@@ -269,9 +269,9 @@ mod tests {
         bytes.extend(reply(3));
         let whole = bytes.len();
         let decoded = grpc.decode(&bytes[..whole - 1], &mut Vec::new()).unwrap();
-        assert_eq!(decoded.answers, 1);
+        assert_eq!(decoded.completed, 1);
         let rest = &bytes[decoded.consumed..];
-        assert_eq!(grpc.decode(rest, &mut Vec::new()).unwrap().answers, 1);
+        assert_eq!(grpc.decode(rest, &mut Vec::new()).unwrap().completed, 1);
     }
 
     #[test]

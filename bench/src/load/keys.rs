@@ -27,7 +27,7 @@ pub(crate) enum Keys {
 
 /// Identifies one operation of one client.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Turn {
+pub(super) struct OpId {
     pub(super) client: usize,
     pub(super) clients: usize,
     /// The number of earlier operations of this client.
@@ -45,14 +45,14 @@ impl Keys {
     }
 
     /// Returns the key, and the second key of a pair, for the index that the workload chose.
-    pub(super) fn pick(&self, index: u64, turn: Turn) -> (u64, Option<u64>) {
+    pub(super) fn pick(&self, index: u64, op_id: OpId) -> (u64, Option<u64>) {
         let [first, second] = match self {
             Self::First(_) => return (index, None),
             Self::Listed(keys) => return (keys[index as usize], None),
             Self::SharedPairs(pairs) => pairs[index as usize],
             Self::PrivatePairs(pairs) => {
-                let share = pairs.len() / turn.clients;
-                pairs[turn.client * share + turn.sequence % share]
+                let share = pairs.len() / op_id.clients;
+                pairs[op_id.client * share + op_id.sequence % share]
             }
         };
         (first, Some(second))
@@ -72,7 +72,7 @@ mod tests {
     fn clients_do_not_share_private_pairs() {
         let keys = Keys::PrivatePairs((0..7).map(|n| [n, n + 100]).collect());
         let used = |client| {
-            [0, 1, 2].map(|sequence| keys.pick(0, Turn { client, clients: 3, sequence }).0)
+            [0, 1, 2].map(|sequence| keys.pick(0, OpId { client, clients: 3, sequence }).0)
         };
         assert_eq!([0, 1, 2].map(used), [[0, 1, 0], [2, 3, 2], [4, 5, 4]]);
     }

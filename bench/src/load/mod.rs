@@ -17,6 +17,7 @@ mod prepared;
 mod resp;
 mod serial;
 mod slots;
+mod socket;
 mod waitaof;
 mod wire;
 mod workload;
@@ -30,8 +31,9 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{BenchError, Tried};
+use crate::error::BenchError;
 use crate::machine;
+use crate::wait::{in_parallel, join};
 
 pub(crate) use args::LoadArgs;
 pub(crate) use bulk::{bulk_slot, bulk_write};
@@ -39,18 +41,19 @@ pub(crate) use elements::Elements;
 pub(crate) use keys::{Keys, key};
 pub(crate) use nats::{STREAMS, request as nats_request};
 pub(crate) use prepared::Prepared;
-pub(crate) use resp::{Conversation, Reply, ask, command};
+pub(crate) use resp::{Connection, Reply, call, command};
 pub(crate) use serial::{SerialClient, run_serial};
 pub(crate) use slots::{SLOTS, slot};
-pub(crate) use wire::Dialect;
+pub(crate) use socket::connect;
+pub(crate) use wire::{Op, Protocol};
 pub(crate) use workload::{Access, Shape, Workload, sample_keys};
 
-/// How long nothing may be answered before a run is given up.
-const STALL: Duration = Duration::from_secs(10);
-/// A thread of the load generator that is this busy may be what was measured.
+/// A run fails if no reply arrives for this long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A load thread that uses more than this share of a core may be the bottleneck.
 const CLIENT_BUSY: f64 = 0.9;
-/// How long it may take to write every key once, and how many clients do it.
-const FILL: Duration = Duration::from_secs(120);
+/// The time limit and client count of [`fill`].
+const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 const FILL_CLIENTS: usize = 16;
 /// How often [`run_until`] checks its condition.
 const POLL: Duration = Duration::from_millis(100);
@@ -58,21 +61,25 @@ const POLL: Duration = Duration::from_millis(100);
 /// Which endpoint gets an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Routing {
-    /// Every client stays with one endpoint; clients are dealt out evenly.
+    /// Each client uses one endpoint, assigned round-robin.
     PerClient,
-    /// The endpoint, by place in the list, that leads each slot.
+    /// The index of the endpoint that leads each slot.
     Slots(Arc<Vec<u8>>),
 }
 
-/// Whom to load.
+/// The servers that receive a load.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
-    /// Where clients connect.
     pub(crate) endpoints: Vec<SocketAddr>,
-    /// Which of them gets an operation.
     pub(crate) routing: Routing,
-    /// What they speak.
-    pub(crate) dialect: Dialect,
+    pub(crate) protocol: Protocol,
+}
+
+impl Target {
+    /// Returns a target whose clients are spread evenly over the endpoints.
+    pub(crate) fn spread(endpoints: Vec<SocketAddr>, protocol: Protocol) -> Self {
+        Self { endpoints, routing: Routing::PerClient, protocol }
+    }
 }
 
 /// What an error reply or a wrong reply does to a run. A redirect always ends it.
@@ -105,54 +112,60 @@ impl Errors {
     }
 }
 
-/// What to send, and how long.
+/// A load and its duration.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// The operations.
-    pub(crate) workload: Workload,
+    pub(crate) shape: Shape,
     /// RESP pipelines to send in place of the workload's operations.
     pub(crate) prepared: Option<Arc<Prepared>>,
-    /// Which keys are popular.
+    /// The key distribution.
     pub(crate) access: Access,
-    /// Operations per second of all clients together; none: as many as are answered.
-    pub(crate) rate: Option<f64>,
-    /// Clients.
-    pub(crate) clients: usize,
-    /// Operations that each client has under way.
-    pub(crate) depth: usize,
-    /// Bytes of a value.
     pub(crate) value_bytes: usize,
-    /// The keys that operations use.
     pub(crate) keys: Keys,
     /// What a failed operation does to the run.
     pub(crate) on_error: OnError,
-    /// Threads of the load generator.
     pub(crate) threads: usize,
-    /// Time before counting starts.
+    /// The time before the measurement.
     pub(crate) warmup: Duration,
-    /// Time that counts.
+    /// The duration of the measurement.
     pub(crate) measured: Duration,
 }
 
-/// What came of it.
+impl Plan {
+    /// Returns a plan for one thread that stops at the first error. It has no duration yet.
+    pub(crate) fn new(shape: Shape, keys: Keys, value_bytes: usize) -> Self {
+        Self {
+            shape,
+            prepared: None,
+            access: shape.workload.access(),
+            value_bytes,
+            keys,
+            on_error: OnError::Stop,
+            threads: 1,
+            warmup: Duration::ZERO,
+            measured: Duration::ZERO,
+        }
+    }
+}
+
+/// The results of a load. Only `errors` includes the warm-up.
 #[derive(Debug)]
 pub(crate) struct Measured {
-    /// Operations that succeeded in the time that counts.
+    /// Successful operations.
     pub(crate) ops: u64,
     /// Their latencies in nanoseconds.
     pub(crate) latency: Histogram<u64>,
-    /// The time that counted.
     pub(crate) elapsed: Duration,
-    /// Processor seconds of the servers in that time.
+    /// CPU seconds of the servers.
     pub(crate) server_cpu: f64,
-    /// Processor seconds of the load threads in that time.
+    /// CPU seconds of the load threads.
     pub(crate) client_cpu: f64,
-    /// Processor seconds of everything else on the machine in that time.
+    /// CPU seconds of all other processes.
     pub(crate) other_cpu: f64,
-    /// Seconds taken away by the hypervisor in that time.
+    /// CPU seconds stolen by the hypervisor.
     pub(crate) steal: f64,
-    /// The fewest successful operations of any client in that time.
-    pub(crate) client_ops_min: u64,
+    /// The operations of the slowest client, divided by the mean of all clients.
+    pub(crate) slowest_client: f64,
     /// Failed operations, including those of the warm-up.
     pub(crate) errors: Errors,
 }
@@ -174,25 +187,24 @@ impl Measured {
     }
 }
 
-/// When a load thread starts to count and when it ends.
+/// The measured interval.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Window {
     pub(crate) from: Instant,
     pub(crate) until: Instant,
 }
 
-/// An empty histogram of nanoseconds up to a minute, three digits.
+/// Returns an empty histogram of nanoseconds up to a minute, with three significant digits.
 pub(crate) fn histogram() -> Result<Histogram<u64>, BenchError> {
     Histogram::new_with_bounds(1, 60_000_000_000, 3)
         .map_err(|error| BenchError::Usage(error.to_string()))
 }
 
-/// Puts the load on the target; `server_cpu` says how many processor seconds the servers have used.
-/// It is called twice: at the start and at the end of the measured time.
+/// Sends the load to the target. `server_cpu` returns the servers' CPU seconds so far. It is called
+/// twice: at the start and at the end of the measurement.
 ///
 /// # Errors
-/// Any connection that breaks, any error under [`OnError::Stop`], any stall, and a load generator
-/// that was the bottleneck itself: such a run has no figure.
+/// A broken connection, an error under [`OnError::Stop`], a stall, or a saturated load generator.
 pub(crate) fn run(
     target: &Target,
     plan: &Plan,
@@ -200,29 +212,20 @@ pub(crate) fn run(
 ) -> Result<Measured, BenchError> {
     let from = Instant::now() + plan.warmup;
     let window = Window { from, until: from + plan.measured };
-    let threads = plan.threads.clamp(1, plan.clients.max(1));
-    let workers: Result<Vec<_>, BenchError> = (0..threads)
-        .map(|thread| {
-            let (target, plan) = (target.clone(), plan.clone());
-            thread::Builder::new()
-                .name(format!("load-{thread}"))
-                .spawn(move || {
-                    client::drive(&target, &plan, thread, threads, window, &AtomicBool::new(false))
-                })
-                .tried("starting a load thread")
-        })
-        .collect();
-    let workers = workers?;
-    thread::sleep(window.from.saturating_duration_since(Instant::now()));
-    let before = usage(&server_cpu);
-    thread::sleep(window.until.saturating_duration_since(Instant::now()));
-    let after = usage(&server_cpu);
+    let threads = plan.threads.clamp(1, plan.shape.clients.max(1));
+    let stop = AtomicBool::new(false);
+    let drive = |thread| client::drive(target, plan, thread, threads, window, &stop);
+    let (before, after, parts) = thread::scope(|scope| {
+        let workers = scope.spawn(|| in_parallel(0..threads, drive));
+        thread::sleep(window.from.saturating_duration_since(Instant::now()));
+        let before = usage(&server_cpu);
+        thread::sleep(window.until.saturating_duration_since(Instant::now()));
+        (before, usage(&server_cpu), join(workers))
+    });
     let (mut latency, mut client_cpu) = (histogram()?, 0.0);
     let (mut errors, mut client_ops_min) = (Errors::default(), u64::MAX);
-    for worker in workers {
-        let part =
-            worker.join().map_err(|_| BenchError::Usage("a load thread panicked".to_owned()))??;
-        latency.add(&part.latency).map_err(|error| BenchError::Usage(error.to_string()))?;
+    for part in parts? {
+        latency += part.latency;
         client_cpu += part.busy;
         errors.merge(part.errors);
         client_ops_min = client_ops_min.min(part.client_ops_min);
@@ -231,13 +234,13 @@ pub(crate) fn run(
     check_client(client_cpu / plan.measured.as_secs_f64(), threads)?;
     Ok(Measured {
         ops: latency.len(),
+        slowest_client: client_ops_min as f64 * plan.shape.clients as f64 / latency.len() as f64,
         latency,
         elapsed: plan.measured,
         server_cpu,
         client_cpu,
         other_cpu: (after.busy - before.busy - server_cpu - client_cpu).max(0.0),
         steal: after.steal - before.steal,
-        client_ops_min,
         errors,
     })
 }
@@ -262,13 +265,12 @@ pub(crate) fn run_until(
             done = is_done();
         }
         stop.store(true, Ordering::Relaxed);
-        let heard =
-            worker.join().map_err(|_| BenchError::Usage("a load thread panicked".to_owned()))??;
-        done.map(|_| heard.latency)
+        let latency = join(worker)?.latency;
+        done.map(|_| latency)
     })
 }
 
-/// Whether the load generator could have sent more.
+/// Fails if the load generator was saturated.
 fn check_client(cores: f64, threads: usize) -> Result<(), BenchError> {
     if cores > CLIENT_BUSY * threads as f64 {
         return Err(BenchError::ClientBound { cores, threads });
@@ -282,22 +284,21 @@ fn check_client(cores: f64, threads: usize) -> Result<(), BenchError> {
 /// As [`run`], and if it takes too long.
 pub(crate) fn fill(target: &Target, plan: &Plan) -> Result<(), BenchError> {
     let from = Instant::now();
-    let window = Window { from, until: from + FILL };
-    let (workload, access) = (Workload::Fill, Access::Uniform);
-    let (clients, depth, rate) = (FILL_CLIENTS, 16, None);
-    let plan = Plan { workload, access, clients, depth, rate, ..plan.clone() };
+    let window = Window { from, until: from + FILL_TIMEOUT };
+    let shape = Shape::closed_loop(Workload::Fill, FILL_CLIENTS, 16);
+    let plan = Plan { shape, access: Access::Uniform, ..plan.clone() };
     let keys = plan.keys.count();
     let written =
         client::drive(target, &plan, 0, 1, window, &AtomicBool::new(false))?.latency.len();
     if written < keys {
-        let seconds = FILL.as_secs();
+        let seconds = FILL_TIMEOUT.as_secs();
         let what = format!("only {written} of {keys} keys were written within {seconds} s");
-        return Err(BenchError::Answer(what));
+        return Err(BenchError::Reply(what));
     }
     Ok(())
 }
 
-/// Processor seconds used so far.
+/// CPU seconds used so far.
 struct Usage {
     servers: f64,
     busy: f64,
@@ -315,47 +316,35 @@ mod tests {
 
     use super::*;
 
-    /// Answers every command with the same words; each connection is silent once for a while.
-    fn server(answer: &'static str, silence: Duration) -> Target {
+    /// Starts a server with a fixed reply. Each connection stalls once, at its 100th command.
+    fn server(reply: &'static str, stall: Duration) -> Target {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let endpoints = vec![listener.local_addr().unwrap()];
         thread::spawn(move || {
             for stream in listener.incoming() {
-                thread::spawn(move || serve(stream.unwrap(), answer, silence));
+                thread::spawn(move || serve(stream.unwrap(), reply, stall));
             }
         });
-        Target { endpoints, routing: Routing::PerClient, dialect: Dialect::Resp }
+        Target { endpoints, routing: Routing::PerClient, protocol: Protocol::Resp }
     }
 
-    fn serve(mut stream: TcpStream, answer: &str, silence: Duration) {
+    fn serve(mut stream: TcpStream, reply: &str, stall: Duration) {
         let (mut chunk, mut answered) = ([0; 4096], 0);
         while let Ok(read @ 1..) = stream.read(&mut chunk) {
             let commands = chunk[..read].iter().filter(|byte| **byte == b'*').count();
             answered += commands;
             if answered == 100 {
-                thread::sleep(silence);
+                thread::sleep(stall);
             }
-            if stream.write_all(answer.repeat(commands).as_bytes()).is_err() {
+            if stream.write_all(reply.repeat(commands).as_bytes()).is_err() {
                 break;
             }
         }
     }
 
     fn plan(rate: Option<f64>) -> Plan {
-        Plan {
-            workload: Workload::Set,
-            prepared: None,
-            access: Access::Uniform,
-            rate,
-            clients: 1,
-            depth: 1,
-            value_bytes: 8,
-            keys: Keys::First(100),
-            on_error: OnError::Stop,
-            threads: 1,
-            warmup: Duration::ZERO,
-            measured: Duration::from_millis(900),
-        }
+        let shape = Shape { workload: Workload::Set, clients: 1, depth: 1, rate };
+        Plan { measured: Duration::from_millis(900), ..Plan::new(shape, Keys::First(100), 8) }
     }
 
     #[test]
@@ -390,8 +379,8 @@ mod tests {
 
     #[test]
     fn a_stall_counts_for_all_that_it_kept_waiting() {
-        let silence = Duration::from_millis(300);
-        let found = run(&server("+OK\r\n", silence), &plan(Some(500.0)), || 0.0).unwrap();
+        let stall = Duration::from_millis(300);
+        let found = run(&server("+OK\r\n", stall), &plan(Some(500.0)), || 0.0).unwrap();
         // 150 operations were due in the meantime, half of them at least 150 ms before its end.
         let late = found.latency.count_between(140_000_000, u64::MAX);
         assert!(late >= 50, "{late} of {}", found.latency.len());

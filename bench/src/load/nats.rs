@@ -1,14 +1,15 @@
 //! Minimal NATS client: JetStream publishes with acknowledgements, and API requests.
 
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::io::Write;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::resp::line_end;
 use super::slots::slot;
+use super::socket::{connect, receive};
 use super::wire::{Decoded, Op, Wire};
-use crate::error::{BenchError, Tried};
+use crate::error::{BenchError, Context};
 
 /// The number of streams, each a Raft group. A key is published on `bench.<slot % STREAMS>`.
 pub(crate) const STREAMS: usize = 6;
@@ -38,7 +39,7 @@ impl Publisher {
 }
 
 impl Wire for Publisher {
-    fn greet(&mut self, out: &mut Vec<u8>) {
+    fn handshake(&mut self, out: &mut Vec<u8>) {
         let _ = write!(out, "CONNECT {{\"verbose\":false}}\r\nSUB {} 1\r\n", self.inbox);
     }
 
@@ -50,7 +51,7 @@ impl Wire for Publisher {
     fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<Decoded, BenchError> {
         let mut decoded = Decoded::default();
         decoded.consumed = each_message(input, out, |payload| {
-            decoded.answers += 1;
+            decoded.completed += 1;
             if !payload.starts_with(b"{\"stream\"") {
                 decoded.errors.push(String::from_utf8_lossy(payload).into_owned());
             }
@@ -69,7 +70,7 @@ fn each_message(
     let mut at = 0;
     while let Some(end) = line_end(&input[at..]) {
         let line = String::from_utf8_lossy(&input[at..at + end]);
-        let unexpected = || BenchError::Answer(line.to_string());
+        let unexpected = || BenchError::Reply(line.to_string());
         let mut next = at + end + 2;
         match line.split(' ').next() {
             Some("MSG") => {
@@ -95,22 +96,16 @@ pub(crate) fn request(
     body: &str,
 ) -> Result<serde_json::Value, BenchError> {
     let (mut publisher, mut output) = (Publisher::new(body.into()), Vec::new());
-    publisher.greet(&mut output);
+    publisher.handshake(&mut output);
     publisher.publish(subject, b"", &mut output);
-    let mut stream =
-        TcpStream::connect_timeout(&address, TIMEOUT).tried(format!("connecting to {address}"))?;
-    stream.set_read_timeout(Some(TIMEOUT)).tried("setting the read timeout")?;
-    stream.write_all(&output).tried("sending a request")?;
-    let (mut input, mut chunk, mut reply) = (Vec::new(), [0; 4096], None);
+    let mut stream = connect(address, TIMEOUT)?;
+    stream.write_all(&output).context("sending a request")?;
+    let (mut input, mut reply) = (Vec::new(), None);
     loop {
-        let read = stream.read(&mut chunk).tried("waiting for a reply")?;
-        if read == 0 {
-            return Err(BenchError::Answer("the connection was closed".to_owned()));
-        }
-        input.extend_from_slice(&chunk[..read]);
+        receive(&mut stream, &mut input)?;
         each_message(&input, &mut output, |json| reply = Some(serde_json::from_slice(json)))?;
         if let Some(reply) = reply {
-            return reply.map_err(|error| BenchError::Answer(format!("{subject}: {error}")));
+            return reply.map_err(|error| BenchError::Reply(format!("{subject}: {error}")));
         }
     }
 }
@@ -126,7 +121,7 @@ mod tests {
         let mut out = Vec::new();
         let decoded = Publisher::new(Vec::new()).decode(input, &mut out).unwrap();
         assert_eq!(&input[decoded.consumed..], b"MSG i 1 14\r\n{\"str");
-        assert_eq!((decoded.answers, decoded.errors.len()), (2, 1));
+        assert_eq!((decoded.completed, decoded.errors.len()), (2, 1));
         assert_eq!(out, b"PONG\r\n");
         assert!(Publisher::new(Vec::new()).decode(b"-ERR 'Slow Consumer'\r\n", &mut out).is_err());
     }

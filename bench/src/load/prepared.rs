@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::resp::{Reply, command, parse};
+use super::resp::{command, parse};
 use super::wire::{Decoded, Op, Wire};
 use crate::error::BenchError;
 use crate::random::next_random;
@@ -25,7 +25,7 @@ pub(super) struct PreparedWire {
     prepared: Arc<Prepared>,
     choices: std::ops::Range<usize>,
     random: u64,
-    awaits_greeting: bool,
+    awaits_handshake: bool,
     /// The replies to the current pipeline so far, and the first error among them.
     received: usize,
     error: Option<String>,
@@ -38,7 +38,7 @@ impl PreparedWire {
         Self {
             choices: if prepared.private { own } else { 0..all },
             random: (client as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15),
-            awaits_greeting: prepared.order_by_key,
+            awaits_handshake: prepared.order_by_key,
             received: 0,
             error: None,
             prepared,
@@ -46,17 +46,9 @@ impl PreparedWire {
     }
 }
 
-fn first_error(reply: Reply) -> Option<String> {
-    match reply {
-        Reply::Error(text) => Some(text),
-        Reply::List(items) => items.into_iter().find_map(first_error),
-        _ => None,
-    }
-}
-
 impl Wire for PreparedWire {
-    fn greet(&mut self, out: &mut Vec<u8>) {
-        if self.awaits_greeting {
+    fn handshake(&mut self, out: &mut Vec<u8>) {
+        if self.awaits_handshake {
             command(&[b"FLARE.ORDER", b"KEY"], out);
         }
     }
@@ -71,16 +63,16 @@ impl Wire for PreparedWire {
         let mut decoded = Decoded::default();
         while let Some((reply, length)) = parse(&input[decoded.consumed..], 0)? {
             let is_aborted = input[decoded.consumed..].starts_with(b"*-1");
-            let error = first_error(reply).or_else(|| is_aborted.then(|| "EXEC aborted".into()));
+            let error = reply.into_error().or_else(|| is_aborted.then(|| "EXEC aborted".into()));
             decoded.consumed += length;
-            if std::mem::take(&mut self.awaits_greeting) {
+            if std::mem::take(&mut self.awaits_handshake) {
                 let Some(error) = error else { continue };
-                return Err(BenchError::Answer(format!("FLARE.ORDER KEY: {error}")));
+                return Err(BenchError::Reply(format!("FLARE.ORDER KEY: {error}")));
             }
             self.error = self.error.take().or(error);
             self.received = (self.received + 1) % self.prepared.replies;
             if self.received == 0 {
-                decoded.answers += 1;
+                decoded.completed += 1;
                 decoded.errors.extend(self.error.take());
             }
         }
@@ -102,7 +94,7 @@ mod tests {
     fn any_error_fails_its_pipeline() {
         let input = b"+OK\r\n-A\r\n:1\r\n:1\r\n$-1\r\n:1\r\n*1\r\n-B\r\n:1\r\n*-1\r\n:1\r\n";
         let decoded = wire(0).decode(input, &mut Vec::new()).unwrap();
-        assert_eq!(decoded.answers, 4);
+        assert_eq!(decoded.completed, 4);
         assert_eq!(decoded.errors, ["A", "B", "EXEC aborted"]);
         assert!(wire(0).decode(b"-ERR unknown command\r\n", &mut Vec::new()).is_err());
     }

@@ -1,15 +1,17 @@
 //! Minimal RESP (Redis protocol) client.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
+use std::str::FromStr;
 use std::time::Duration;
 
-use crate::error::{BenchError, Tried};
+use super::socket::{connect, receive};
+use crate::error::{BenchError, Context};
 
-/// Replies nested deeper than this are not looked at.
+/// The maximum nesting depth of a reply.
 const DEPTH_MAX: usize = 8;
-/// How long a single question may stay without an answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// The timeout of [`call`].
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A reply of a Redis server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +29,15 @@ pub(crate) enum Reply {
 }
 
 impl Reply {
+    /// Returns the text of an error reply, or of the first error in an array.
+    pub(super) fn into_error(self) -> Option<String> {
+        match self {
+            Self::Error(text) => Some(text),
+            Self::List(items) => items.into_iter().find_map(Self::into_error),
+            _ => None,
+        }
+    }
+
     /// The reply as text, if it is one.
     pub(crate) fn text(&self) -> Option<String> {
         match self {
@@ -48,7 +59,7 @@ pub(crate) fn command(words: &[&[u8]], out: &mut Vec<u8>) {
 
 pub(super) fn header(kind: u8, number: usize, out: &mut Vec<u8>) {
     out.push(kind);
-    // Room for the digits of any usize; the load would otherwise spend its time in `format!`.
+    // Fits any usize. `format!` would dominate the load generator's CPU time.
     let mut digits = [0u8; 20];
     let mut at = digits.len();
     let mut rest = number;
@@ -70,10 +81,10 @@ pub(super) fn line_end(input: &[u8]) -> Option<usize> {
 
 fn number(digits: &[u8]) -> Result<usize, BenchError> {
     let text = String::from_utf8_lossy(digits);
-    text.parse().map_err(|_| BenchError::Answer(format!("invalid RESP length {text}")))
+    text.parse().map_err(|_| BenchError::Reply(format!("invalid RESP length {text}")))
 }
 
-/// The reply at the front and its length.
+/// Returns the first reply and its length, or `None` if it is incomplete.
 pub(super) fn parse(input: &[u8], depth: usize) -> Result<Option<(Reply, usize)>, BenchError> {
     let Some(end) = line_end(input) else {
         return Ok(None);
@@ -85,9 +96,7 @@ pub(super) fn parse(input: &[u8], depth: usize) -> Result<Option<(Reply, usize)>
         b'+' => Reply::Text(rest.to_vec()),
         b'-' => Reply::Error(text()),
         b':' => Reply::Integer(
-            text()
-                .parse()
-                .map_err(|_| BenchError::Answer(format!("invalid integer {}", text())))?,
+            text().parse().map_err(|_| BenchError::Reply(format!("invalid integer {}", text())))?,
         ),
         b'_' => Reply::Nil,
         b'$' | b'*' if rest == b"-1" => Reply::Nil,
@@ -100,7 +109,7 @@ pub(super) fn parse(input: &[u8], depth: usize) -> Result<Option<(Reply, usize)>
             return Ok(Some((Reply::Text(bytes), after + length + 2)));
         }
         b'*' if depth < DEPTH_MAX => return parse_list(input, after, number(rest)?, depth),
-        _ => return Err(BenchError::Answer(text())),
+        _ => return Err(BenchError::Reply(text())),
     };
     Ok(Some((reply, after)))
 }
@@ -122,57 +131,67 @@ fn parse_list(
     Ok(Some((Reply::List(items), at)))
 }
 
-/// Asks one question over a connection of its own.
-pub(crate) fn ask(address: SocketAddr, words: &[&[u8]]) -> Result<Reply, BenchError> {
-    Conversation::open(address, PATIENCE)?.ask(words)
+/// Runs [`Connection::call`] on a new connection.
+pub(crate) fn call(address: SocketAddr, line: &str) -> Result<Reply, BenchError> {
+    Connection::open(address, TIMEOUT)?.call(line)
 }
 
-/// A connection on which every question waits for its answer.
+/// A blocking RESP connection.
 #[derive(Debug)]
-pub(crate) struct Conversation {
+pub(crate) struct Connection {
     stream: TcpStream,
     output: Vec<u8>,
     input: Vec<u8>,
 }
 
-impl Conversation {
-    /// Connects; an answer may take as long as this.
-    pub(crate) fn open(address: SocketAddr, patience: Duration) -> Result<Self, BenchError> {
-        let stream = TcpStream::connect_timeout(&address, patience)
-            .tried(format!("connecting to {address}"))?;
-        stream.set_nodelay(true).tried("setting TCP_NODELAY")?;
-        stream.set_read_timeout(Some(patience)).tried("setting the read timeout")?;
-        Ok(Self { stream, output: Vec::new(), input: Vec::new() })
+impl Connection {
+    /// Connects. The timeout also applies to each reply.
+    pub(crate) fn open(address: SocketAddr, timeout: Duration) -> Result<Self, BenchError> {
+        Ok(Self { stream: connect(address, timeout)?, output: Vec::new(), input: Vec::new() })
     }
 
-    /// Asks and waits for the answer; after an error the connection is of no use any more.
-    pub(crate) fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, BenchError> {
+    /// Sends a command and returns its reply. After an `Err`, the connection is unusable.
+    pub(crate) fn request(&mut self, words: &[&[u8]]) -> Result<Reply, BenchError> {
         self.output.clear();
         command(words, &mut self.output);
-        self.stream.write_all(&self.output).tried("sending a command")?;
-        self.answer()
+        self.stream.write_all(&self.output).context("sending a command")?;
+        self.read_reply()
     }
 
-    /// Asks many questions at once, each already framed, and waits for so many answers.
-    pub(crate) fn ask_all(&mut self, asked: &[u8], count: usize) -> Result<Vec<Reply>, BenchError> {
-        self.stream.write_all(asked).tried("sending commands")?;
-        (0..count).map(|_| self.answer()).collect()
+    /// Sends a command whose arguments are separated by spaces. An error reply is an error.
+    pub(crate) fn call(&mut self, line: &str) -> Result<Reply, BenchError> {
+        match self.request(&Vec::from_iter(line.split(' ').map(str::as_bytes)))? {
+            Reply::Error(text) => Err(BenchError::Reply(format!("{line}: {text}"))),
+            reply => Ok(reply),
+        }
     }
 
-    fn answer(&mut self) -> Result<Reply, BenchError> {
+    /// Like [`Connection::call`], for a command that replies with a number or with JSON.
+    pub(crate) fn query<T: FromStr>(&mut self, line: &str) -> Result<T, BenchError> {
+        let text = match self.call(line)? {
+            Reply::Integer(number) => number.to_string(),
+            reply => reply.text().unwrap_or_else(|| format!("{reply:?}")),
+        };
+        text.trim().parse().map_err(|_| BenchError::Reply(format!("{line}: {text}")))
+    }
+
+    /// Sends encoded commands at once, and returns `count` replies.
+    pub(crate) fn pipeline(
+        &mut self,
+        commands: &[u8],
+        count: usize,
+    ) -> Result<Vec<Reply>, BenchError> {
+        self.stream.write_all(commands).context("sending commands")?;
+        (0..count).map(|_| self.read_reply()).collect()
+    }
+
+    fn read_reply(&mut self) -> Result<Reply, BenchError> {
         loop {
             if let Some((reply, used)) = parse(&self.input, 0)? {
                 self.input.drain(..used);
                 return Ok(reply);
             }
-            // An incomplete reply is parsed again after each read, so reads grow with it.
-            let filled = self.input.len();
-            self.input.resize(filled + filled.max(16 << 10), 0);
-            let read = self.stream.read(&mut self.input[filled..]).tried("waiting for a reply")?;
-            self.input.truncate(filled + read);
-            if read == 0 {
-                return Err(BenchError::Answer("the connection was closed".to_owned()));
-            }
+            receive(&mut self.stream, &mut self.input)?;
         }
     }
 }

@@ -1,15 +1,16 @@
 //! The latency of an otherwise idle system: one operation at a time, on each endpoint in turn.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
 
 use hdrhistogram::Histogram;
 
+use super::socket::{connect, receive};
 use super::wire::{Wire, wire};
 use super::workload::Chooser;
-use super::{Errors, Plan, STALL, Target, histogram, key};
-use crate::error::{BenchError, Tried};
+use super::{Errors, Plan, STALL_TIMEOUT, Target, histogram, key};
+use crate::error::{BenchError, Context};
 
 /// Sends `samples` operations to each endpoint, after one that warms the connection up. Returns
 /// the latencies of the successful ones, in nanoseconds.
@@ -49,12 +50,10 @@ impl SerialClient {
         plan: &Plan,
         number: usize,
     ) -> Result<Self, BenchError> {
-        let stream = TcpStream::connect(address).tried(format!("connecting to {address}"))?;
-        stream.set_nodelay(true).tried("setting TCP_NODELAY")?;
-        stream.set_read_timeout(Some(STALL)).tried("setting the read timeout")?;
-        let (mut wire, mut output) = (wire(target.dialect, plan, number), Vec::new());
-        wire.greet(&mut output);
-        let chooser = Chooser::new(plan.workload, plan.access, plan.keys.count(), (0, 1));
+        let stream = connect(address, STALL_TIMEOUT)?;
+        let (mut wire, mut output) = (wire(target.protocol, plan, number), Vec::new());
+        wire.handshake(&mut output);
+        let chooser = Chooser::new(plan.shape.workload, plan.access, plan.keys.count(), (0, 1));
         Ok(Self { stream, wire, chooser, input: Vec::new(), output })
     }
 
@@ -62,19 +61,15 @@ impl SerialClient {
     pub(crate) fn call(&mut self) -> Result<Option<String>, BenchError> {
         let Self { stream, wire, chooser, input, output } = self;
         let exhausted = || BenchError::Usage("the workload has no more operations".to_owned());
-        let ((op, number), mut chunk) =
-            (chooser.choose(&mut None).ok_or_else(exhausted)?, [0; 4096]);
+        let (op, number) = chooser.choose(&mut None).ok_or_else(exhausted)?;
         wire.encode(op, &[&key(number)], output);
         wire.end_batch(output);
         loop {
-            stream.write_all(&std::mem::take(output)).tried("sending an operation")?;
-            match stream.read(&mut chunk).tried("waiting for a reply")? {
-                0 => return Err(BenchError::Answer("the connection was closed".to_owned())),
-                read => input.extend_from_slice(&chunk[..read]),
-            }
+            stream.write_all(&std::mem::take(output)).context("sending an operation")?;
+            receive(stream, input)?;
             let mut decoded = wire.decode(input, output)?;
             input.drain(..decoded.consumed);
-            if decoded.answers > 0 {
+            if decoded.completed > 0 {
                 return Ok(decoded.errors.pop());
             }
         }

@@ -4,7 +4,6 @@ use crc::{CRC_16_XMODEM, Crc};
 
 static CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
-/// How many slots there are.
 pub(crate) const SLOTS: usize = 16_384;
 
 /// The slot of a key without a `{tag}`.

@@ -29,8 +29,6 @@ impl WaitAof {
 }
 
 impl Wire for WaitAof {
-    fn greet(&mut self, _: &mut Vec<u8>) {}
-
     fn encode(&mut self, op: Op, keys: &[&[u8]], out: &mut Vec<u8>) {
         self.has_write |= !matches!(op, Op::Get | Op::GetPair);
         self.resp.encode(op, keys, out);
@@ -50,8 +48,8 @@ impl Wire for WaitAof {
         if !self.is_waiting {
             return self.resp.decode(input, out);
         }
-        let Decoded { consumed, answers, errors } = self.resp.decode_in_flight(input)?;
-        self.held.answers += answers;
+        let Decoded { consumed, completed, errors } = self.resp.decode_in_flight(input)?;
+        self.held.completed += completed;
         self.held.errors.extend(errors);
         let rest = if self.resp.is_idle() {
             confirmation(&input[consumed..], self.asks_twice)?
@@ -75,7 +73,7 @@ fn confirmation(input: &[u8], has_wait: bool) -> Result<Option<usize>, BenchErro
         Reply::List(counts) if matches!(counts[..], [Reply::Integer(1), Reply::Integer(1..)]) => {
             Ok(Some(first + second))
         }
-        _ => Err(BenchError::Answer(format!("WAITAOF: {flushed:?}"))),
+        _ => Err(BenchError::Reply(format!("WAITAOF: {flushed:?}"))),
     }
 }
 
@@ -97,7 +95,7 @@ mod tests {
             let mut wire = batch(&[Op::Set, Op::Set]);
             let first = wire.decode(&input[..end], &mut Vec::new()).unwrap();
             let second = wire.decode(&input[first.consumed..], &mut Vec::new()).unwrap();
-            assert_eq!((first.answers, second.answers), (0, 2));
+            assert_eq!((first.completed, second.completed), (0, 2));
             assert_eq!(first.consumed + second.consumed, input.len());
         }
     }
@@ -110,6 +108,9 @@ mod tests {
 
     #[test]
     fn reads_do_not_wait() {
-        assert_eq!(batch(&[Op::Get]).decode(b"$3\r\nabc\r\n", &mut Vec::new()).unwrap().answers, 1);
+        assert_eq!(
+            batch(&[Op::Get]).decode(b"$3\r\nabc\r\n", &mut Vec::new()).unwrap().completed,
+            1
+        );
     }
 }

@@ -42,9 +42,31 @@ pub(crate) enum Op {
     RateLimit,
 }
 
-/// The protocols the load can speak.
+impl Op {
+    /// Returns its name in tables and figures.
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Self::Set => "SET",
+            Self::Get => "GET",
+            Self::SetPair => "MSET",
+            Self::GetPair => "MGET",
+            Self::IncrementPair => "MULTI/EXEC",
+            Self::Lpush => "LPUSH",
+            Self::Sadd => "SADD",
+            Self::Zadd => "ZADD",
+            Self::Increment => "INCR",
+            Self::SetTen => "MSET of 10",
+            Self::Script => "script",
+            Self::TaggedScript => "script in one slot",
+            Self::SetGet => "SET and GET",
+            Self::RateLimit => "INCR and EXPIRE",
+        }
+    }
+}
+
+/// The protocols of the load generator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Dialect {
+pub(crate) enum Protocol {
     /// Redis.
     Resp,
     /// Redis, waiting after each batch of writes until a replica has made it durable.
@@ -55,45 +77,47 @@ pub(crate) enum Dialect {
     Nats,
 }
 
-/// What a look at received bytes gave.
+/// The result of decoding received bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Decoded {
-    /// Bytes that are done with.
+    /// The number of input bytes that were decoded.
     pub(crate) consumed: usize,
-    /// Operations answered, including those that failed.
-    pub(crate) answers: usize,
+    /// Completed operations, including those that failed.
+    pub(crate) completed: usize,
     /// One description per operation that got an error or a wrong reply.
     pub(crate) errors: Vec<String>,
 }
 
 /// One connection's protocol, without its socket.
 pub(crate) trait Wire {
-    /// Appends what a new connection says first.
-    fn greet(&mut self, out: &mut Vec<u8>);
+    /// Appends the first bytes of a new connection.
+    fn handshake(&mut self, _out: &mut Vec<u8>) {}
 
     /// Appends an operation on its keys.
     fn encode(&mut self, op: Op, keys: &[&[u8]], out: &mut Vec<u8>);
 
-    /// Appends what follows the last operation of a batch.
+    /// Appends the trailer of a batch.
     fn end_batch(&mut self, _out: &mut Vec<u8>) {}
 
-    /// Looks at received bytes; appends to `out` what the protocol itself must answer.
+    /// Decodes replies. Appends protocol-level responses, such as ping acknowledgements, to `out`.
     fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<Decoded, BenchError>;
 }
 
 /// Returns the protocol of a new connection of the client with this number.
-pub(crate) fn wire(dialect: Dialect, plan: &Plan, client: usize) -> Box<dyn Wire> {
+pub(crate) fn wire(protocol: Protocol, plan: &Plan, client: usize) -> Box<dyn Wire> {
     if let Some(prepared) = &plan.prepared {
-        return Box::new(PreparedWire::new(prepared.clone(), client, plan.clients));
+        return Box::new(PreparedWire::new(prepared.clone(), client, plan.shape.clients));
     }
     let value = vec![b'x'; plan.value_bytes];
     // YCSB D may read a key before its insert has been applied.
-    let resp = || Resp::new(&value, plan.workload == Workload::YcsbD, client);
-    match dialect {
-        Dialect::Resp => Box::new(resp()),
+    let resp = || Resp::new(&value, plan.shape.workload == Workload::YcsbD, client);
+    match protocol {
+        Protocol::Resp => Box::new(resp()),
         // In a closed loop, the requests of one client keep the offsets current for all.
-        Dialect::RespWaitAof => Box::new(WaitAof::new(resp(), client == 0 || plan.rate.is_some())),
-        Dialect::Nats => Box::new(Publisher::new(value)),
-        Dialect::Etcd => Box::new(Grpc::new(value)),
+        Protocol::RespWaitAof => {
+            Box::new(WaitAof::new(resp(), client == 0 || plan.shape.rate.is_some()))
+        }
+        Protocol::Nats => Box::new(Publisher::new(value)),
+        Protocol::Etcd => Box::new(Grpc::new(value)),
     }
 }

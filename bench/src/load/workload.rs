@@ -6,19 +6,23 @@ use serde::{Deserialize, Serialize};
 
 use super::wire::Op;
 use crate::random::next_random;
-use crate::report::shown;
+use crate::report::format_number;
 
-/// One kind of load.
+/// A workload and its concurrency.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct Shape {
-    /// What clients do.
     pub(crate) workload: Workload,
-    /// How many there are.
     pub(crate) clients: usize,
-    /// Operations that each of them has under way.
+    /// Operations in flight per client.
     pub(crate) depth: usize,
-    /// Operations per second of all together; none: as many as are answered.
+    /// The total operations per second, or `None` for a closed loop.
     pub(crate) rate: Option<f64>,
+}
+
+impl Shape {
+    pub(crate) const fn closed_loop(workload: Workload, clients: usize, depth: usize) -> Self {
+        Self { workload, clients, depth, rate: None }
+    }
 }
 
 impl fmt::Display for Shape {
@@ -30,14 +34,13 @@ impl fmt::Display for Shape {
             write!(f, " × {depth}")?;
         }
         match rate {
-            Some(rate) => write!(f, ", {}/s asked", shown(*rate)),
+            Some(rate) => write!(f, ", {}/s asked", format_number(*rate)),
             None => Ok(()),
         }
     }
 }
 
-/// What clients do. The letters are the core workloads of YCSB; its E scans ranges, which a store
-/// of hashed slots does not have.
+/// The mix of operations. YCSB E is missing because it scans ranges, which hash slots do not allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Workload {
@@ -55,48 +58,16 @@ pub(crate) enum Workload {
     YcsbD,
     /// 50 % reads, 50 % read-modify-writes.
     YcsbF,
-    /// Write every key once, and end.
+    /// Write every key once, and stop.
     #[value(skip)]
     Fill,
-    /// Atomic writes of two keys.
+    /// One operation, repeated.
     #[value(skip)]
-    Mset,
-    /// Atomic reads of two keys.
-    #[value(skip)]
-    Mget,
-    /// MULTI, an INCR of each of two keys, and EXEC.
-    #[value(skip)]
-    Exec,
-    /// LPUSH of one element.
-    #[value(skip)]
-    Lpush,
-    /// SADD of one new member.
-    #[value(skip)]
-    Sadd,
-    /// ZADD of one new member.
-    #[value(skip)]
-    Zadd,
-    /// INCR.
-    #[value(skip)]
-    Incr,
-    /// Atomic writes of ten keys.
-    #[value(skip)]
-    MsetTen,
-    /// A script that increments two keys.
-    #[value(skip)]
-    Script,
-    /// The same, with both keys in one slot.
-    #[value(skip)]
-    TaggedScript,
-    /// SET, then GET of the same key.
-    #[value(skip)]
-    SetGet,
-    /// MULTI, INCR, EXPIRE and EXEC on one key.
-    #[value(skip)]
-    RateLimit,
+    #[serde(skip)]
+    Only(Op),
 }
 
-/// Which keys are popular.
+/// The key distribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Access {
@@ -109,7 +80,7 @@ pub(crate) enum Access {
 }
 
 const ZIPF_EXPONENT: f64 = 0.99;
-/// Spreads popular keys over all of them, and so over the slots.
+/// Scatters the popular keys over the key space, and thus over the slots.
 const SCATTER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl Workload {
@@ -124,33 +95,22 @@ impl Workload {
             Self::YcsbD => "YCSB D",
             Self::YcsbF => "YCSB F",
             Self::Fill => "fill",
-            Self::Mset => "MSET",
-            Self::Mget => "MGET",
-            Self::Exec => "MULTI/EXEC",
-            Self::Lpush => "LPUSH",
-            Self::Sadd => "SADD",
-            Self::Zadd => "ZADD",
-            Self::Incr => "INCR",
-            Self::MsetTen => "MSET of 10",
-            Self::Script => "script",
-            Self::TaggedScript => "script in one slot",
-            Self::SetGet => "SET and GET",
-            Self::RateLimit => "INCR and EXPIRE",
+            Self::Only(op) => op.title(),
         }
     }
 
-    /// Whether it reads: the keys must be there then.
+    /// Returns whether it reads keys, which must then exist.
     pub(crate) fn reads(self) -> bool {
         let is_ycsb = self.access() == Access::Zipf;
-        is_ycsb || matches!(self, Self::Get | Self::Mget)
+        is_ycsb || matches!(self, Self::Get | Self::Only(Op::Get | Op::GetPair))
     }
 
-    /// Whether operations follow from the answers to earlier ones: then one is under way at a time.
-    pub(crate) fn waits(self) -> bool {
+    /// Returns whether its operations depend on earlier replies, and so cannot be pipelined.
+    pub(crate) fn is_sequential(self) -> bool {
         matches!(self, Self::YcsbD | Self::YcsbF)
     }
 
-    /// How keys are chosen if nobody says so.
+    /// Returns its default key distribution.
     pub(crate) fn access(self) -> Access {
         match self {
             Self::YcsbA | Self::YcsbB | Self::YcsbC | Self::YcsbD | Self::YcsbF => Access::Zipf,
@@ -170,13 +130,12 @@ pub(super) struct Chooser {
     workload: Workload,
     access: Access,
     random: u64,
-    /// Keys that there are.
     keys: u64,
-    /// The next key that nobody has written yet, and how far it is to the one after it.
+    /// This thread's next unwritten key, and the stride to the one after it.
     next: u64,
     step: u64,
-    /// How likely one of the so many most popular keys is.
-    popular: Vec<f64>,
+    /// The cumulative probability of each popularity rank.
+    zipf_cdf: Vec<f64>,
 }
 
 impl Chooser {
@@ -186,51 +145,40 @@ impl Chooser {
         keys: u64,
         (thread, threads): (u64, u64),
     ) -> Self {
-        let mut popular = Vec::new();
+        let mut zipf_cdf = Vec::new();
         if access == Access::Zipf {
             let mut sum = 0.0;
-            popular.extend((1..=keys).map(|rank| {
+            zipf_cdf.extend((1..=keys).map(|rank| {
                 sum += (rank as f64).powf(-ZIPF_EXPONENT);
                 sum
             }));
-            popular.iter_mut().for_each(|share| *share /= sum);
+            zipf_cdf.iter_mut().for_each(|share| *share /= sum);
         }
         let next = if workload == Workload::Fill { thread } else { keys + thread };
         let random = SCATTER ^ (thread + 1);
-        Self { workload, access, random, keys, next, step: threads, popular }
+        Self { workload, access, random, keys, next, step: threads, zipf_cdf }
     }
 
-    /// The next operation of a client; none when it has nothing left to do. `again` is the key that
-    /// it is going to write next, if there is one.
-    pub(super) fn choose(&mut self, again: &mut Option<u64>) -> Option<(Op, u64)> {
-        if let Some(key) = again.take() {
+    /// Returns a client's next operation and key, or `None` once the workload is exhausted.
+    /// `pending_write` holds the key of the client's unfinished read-modify-write.
+    pub(super) fn choose(&mut self, pending_write: &mut Option<u64>) -> Option<(Op, u64)> {
+        if let Some(key) = pending_write.take() {
             return Some((Op::Set, key));
         }
         let percent = self.random() % 100;
         let choice = match self.workload {
             Workload::Fill if self.next >= self.keys => return None,
-            Workload::Fill => (Op::Set, self.fresh()),
+            Workload::Fill => (Op::Set, self.new_key()),
             Workload::Set => (Op::Set, self.key()),
-            Workload::Mset => (Op::SetPair, self.key()),
-            Workload::Mget => (Op::GetPair, self.key()),
-            Workload::Exec => (Op::IncrementPair, self.key()),
-            Workload::Lpush => (Op::Lpush, self.key()),
-            Workload::Sadd => (Op::Sadd, self.key()),
-            Workload::Zadd => (Op::Zadd, self.key()),
-            Workload::Incr => (Op::Increment, self.key()),
-            Workload::MsetTen => (Op::SetTen, self.key()),
-            Workload::Script => (Op::Script, self.key()),
-            Workload::TaggedScript => (Op::TaggedScript, self.key()),
-            Workload::SetGet => (Op::SetGet, self.key()),
-            Workload::RateLimit => (Op::RateLimit, self.key()),
+            Workload::Only(op) => (op, self.key()),
             Workload::Get | Workload::YcsbC => (Op::Get, self.key()),
             Workload::YcsbA if percent < 50 => (Op::Set, self.key()),
             Workload::YcsbB if percent < 5 => (Op::Set, self.key()),
-            Workload::YcsbD if percent < 5 => (Op::Set, self.fresh()),
+            Workload::YcsbD if percent < 5 => (Op::Set, self.new_key()),
             Workload::YcsbD => (Op::Get, self.next.saturating_sub(self.step + self.rank())),
             Workload::YcsbF => {
                 let key = self.key();
-                *again = (percent < 50).then_some(key);
+                *pending_write = (percent < 50).then_some(key);
                 (Op::Get, key)
             }
             Workload::YcsbA | Workload::YcsbB => (Op::Get, self.key()),
@@ -243,7 +191,7 @@ impl Chooser {
         self.random >> 16
     }
 
-    fn fresh(&mut self) -> u64 {
+    fn new_key(&mut self) -> u64 {
         self.next += self.step;
         self.next - self.step
     }
@@ -257,10 +205,10 @@ impl Chooser {
         }
     }
 
-    /// The place of a key in the order of popularity, from 0.
+    /// Draws a popularity rank; 0 is the most popular.
     fn rank(&mut self) -> u64 {
         let at = (self.random() % (1 << 40)) as f64 / (1_u64 << 40) as f64;
-        self.popular.partition_point(|share| *share <= at) as u64
+        self.zipf_cdf.partition_point(|share| *share <= at) as u64
     }
 }
 
@@ -270,8 +218,8 @@ mod tests {
 
     fn chosen(workload: Workload, access: Access, operations: usize) -> Vec<(Op, u64)> {
         let mut chooser = Chooser::new(workload, access, 1_000, (0, 1));
-        let mut again = None;
-        (0..operations).map_while(|_| chooser.choose(&mut again)).collect()
+        let mut pending_write = None;
+        (0..operations).map_while(|_| chooser.choose(&mut pending_write)).collect()
     }
 
     fn writes(all: &[(Op, u64)]) -> f64 {

@@ -5,10 +5,9 @@ use raft_core::{Bytes, Entry, EntryKind, GroupId, Index, LogId, Term};
 use super::GROUPS;
 use crate::random::next_random;
 
-/// Bytes of which every payload is a piece.
+/// The size of the buffer of which every payload is a slice.
 const CORPUS_BYTES: usize = 4 << 20;
-/// Distance between the starts of two payloads that follow each other; odd, so that they all start
-/// somewhere else for a long time.
+/// The offset between consecutive payloads. It is odd, so that offsets rarely repeat.
 const STRIDE: u64 = 4_099;
 
 /// All payloads in one buffer.
@@ -16,7 +15,7 @@ const STRIDE: u64 = 4_099;
 pub(crate) struct Corpus(Bytes);
 
 impl Corpus {
-    /// Always the same payloads.
+    /// Generates the same payloads on every run.
     pub(crate) fn new() -> Self {
         let mut bytes = Vec::with_capacity(CORPUS_BYTES + 8);
         let mut word = 0x2545_F491_4F6C_DD1D_u64;
@@ -27,7 +26,6 @@ impl Corpus {
         Self(Bytes::from(bytes))
     }
 
-    /// The payload with this number.
     pub(crate) fn payload(&self, number: u64, len: usize) -> Bytes {
         let room = (CORPUS_BYTES - len) as u64;
         let start = (number.wrapping_mul(STRIDE) % room) as usize;
@@ -36,14 +34,14 @@ impl Corpus {
 
     /// The entry with this number and its group.
     pub(crate) fn entry(&self, number: u64, len: usize) -> (GroupId, Entry) {
-        let (group, index) = place_of(number);
+        let (group, index) = group_and_index(number);
         let id = LogId::new(Term(1), Index(index));
         (GroupId(group), Entry { id, kind: EntryKind::Normal, data: self.payload(number, len) })
     }
 }
 
 /// Group and index of the entry with this number.
-pub(crate) fn place_of(number: u64) -> (u64, u64) {
+pub(crate) fn group_and_index(number: u64) -> (u64, u64) {
     (1 + number % GROUPS, 1 + number / GROUPS)
 }
 
@@ -56,8 +54,8 @@ mod tests {
         let corpus = Corpus::new();
         assert_ne!(corpus.payload(1, 128), corpus.payload(2, 128));
         assert_eq!(corpus.payload(7, 4096), Corpus::new().payload(7, 4096));
-        assert_eq!(place_of(0), (1, 1));
-        assert_eq!(place_of(2_500), (501, 3));
+        assert_eq!(group_and_index(0), (1, 1));
+        assert_eq!(group_and_index(2_500), (501, 3));
     }
 
     #[test]

@@ -1,8 +1,6 @@
 //! Driver for FlareDB's WAL: one thread with its own io_uring.
 
 use std::collections::VecDeque;
-use std::fs::File;
-use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -14,59 +12,55 @@ use wal::{LogReader, Mark, SegmentId, Wal, WalConfig};
 
 use super::reopen::FILL_BATCH;
 use super::stage::{self, Stage};
-use super::{Corpus, Done, GROUPS, Load, LogSystem, Opened, Reopen, pages, unexpected};
-use crate::error::{BenchError, Tried};
+use super::{AppendResult, Corpus, EntryReader, GROUPS, Load, LogSystem, Reopen, unexpected};
+use crate::error::{BenchError, Context};
+use crate::files;
 
-/// Ours in a store that has run for a while: its groups give up what is old, and the segments of
-/// that serve again.
+/// The WAL in steady state: groups purge old entries, and segments are recycled.
 pub(crate) const SYSTEM: LogSystem =
-    LogSystem { name: "FlareDB", append: append_aged, reopen: Some(Reopen { fill, open }) };
+    LogSystem { name: "FlareDB", append: append_recycled, reopen: Some(Reopen { fill, open }) };
 
-/// Ours in a store that only grows: what making its segments costs is the difference.
+/// A growing WAL, which shows the cost of creating segments.
 pub(crate) const NEW: LogSystem =
     LogSystem { name: "FlareDB new", append: append_new, reopen: None };
 
-/// Segments that go round: those in use, those that are to be freed, those that are ready.
-const SEGMENTS_AGED: u64 = 8;
+/// The segments in steady state: active, awaiting a purge, and spare.
+const RECYCLED_SEGMENTS: u64 = 8;
 
-/// The longest sleep of a turn, if the log does not ask for less.
+/// The longest wait of one loop iteration.
 const WAIT: Duration = Duration::from_millis(100);
 
-fn config(folder: &Path) -> WalConfig {
-    WalConfig::new(folder.join("log"))
+fn config(dir: &Path) -> WalConfig {
+    WalConfig::new(dir.join("log"))
 }
 
-fn append_aged(folder: &Path, load: &Load, corpus: &Corpus) -> Result<Done, BenchError> {
-    let dir = config(folder).dir;
-    std::fs::create_dir_all(&dir).tried("creating the WAL directory")?;
+fn append_recycled(dir: &Path, load: &Load, corpus: &Corpus) -> Result<AppendResult, BenchError> {
+    let log_dir = config(dir).dir;
+    std::fs::create_dir_all(&log_dir).context("creating the WAL directory")?;
     let zeros = vec![0; 1 << 20];
-    for segment in 1..=SEGMENTS_AGED {
-        let path = dir.join(SegmentId(segment).to_string());
-        let mut file = File::create(&path).tried(format!("creating {}", path.display()))?;
-        for _ in 0..load.segment_bytes / zeros.len() as u64 {
-            file.write_all(&zeros).tried(format!("filling {}", path.display()))?;
-        }
-        pages::forget(&file).tried(format!("filling {}", path.display()))?;
+    for segment in 1..=RECYCLED_SEGMENTS {
+        let path = log_dir.join(SegmentId(segment).to_string());
+        files::fill(&path, load.segment_bytes, &zeros)?;
+        files::evict(&path)?;
     }
-    append(folder, load, corpus, Some(load.segment_bytes))
+    append(dir, load, corpus, Some(load.segment_bytes))
 }
 
-fn append_new(folder: &Path, load: &Load, corpus: &Corpus) -> Result<Done, BenchError> {
-    append(folder, load, corpus, None)
+fn append_new(dir: &Path, load: &Load, corpus: &Corpus) -> Result<AppendResult, BenchError> {
+    append(dir, load, corpus, None)
 }
 
-/// Appends; with `purge_every` so many bytes all groups give up what is durable.
+/// Runs the load. All groups purge their durable entries after every `purge_every` bytes.
 fn append(
-    folder: &Path,
+    dir: &Path,
     load: &Load,
     corpus: &Corpus,
     purge_every: Option<u64>,
-) -> Result<Done, BenchError> {
+) -> Result<AppendResult, BenchError> {
     let waits = std::sync::atomic::AtomicU64::new(0);
     let purge_every = purge_every.map(|bytes| bytes / record_bytes(load.payload) as u64);
-    let (latency, usage) = stage::run(folder, load, 1, |_, stage| {
-        let opened =
-            Driver::open(WalConfig { segment_bytes: load.segment_bytes, ..config(folder) });
+    let (latency, usage) = stage::run(dir, load, 1, |_, stage| {
+        let opened = Driver::open(WalConfig { segment_bytes: load.segment_bytes, ..config(dir) });
         stage.ready();
         let (mut log, _) = opened.map_err(unexpected)?;
         let latency = run(&mut log, load, corpus, purge_every, stage)?;
@@ -74,7 +68,7 @@ fn append(
         log.close().map_err(unexpected)?;
         Ok(latency)
     })?;
-    Ok(Done { latency, usage, segment_waits: Some(waits.into_inner()) })
+    Ok(AppendResult { latency, usage, segment_waits: Some(waits.into_inner()) })
 }
 
 fn purge(log: &mut Driver) -> Result<(), BenchError> {
@@ -85,10 +79,10 @@ fn purge(log: &mut Driver) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Batches under way while a log is filled.
+/// Batches in flight while a log is filled.
 const FILL_DEPTH: u64 = 32;
 
-/// Appends that were made at one time and become durable with one mark.
+/// Appends with the same start time and log sequence number.
 struct Waiting {
     mark: Mark,
     at: Instant,
@@ -105,10 +99,10 @@ fn run(
     let mut purge_at = purge_every.unwrap_or(u64::MAX);
     let mut tally = stage.tally()?;
     let mut waiting: VecDeque<Waiting> = VecDeque::new();
-    let (mut sent, mut under_way) = (0, 0);
+    let (mut sent, mut in_flight) = (0, 0);
     while stage.is_running() {
         let at = Instant::now();
-        while under_way < load.outstanding {
+        while in_flight < load.outstanding {
             let (group, entry) = corpus.entry(sent, load.payload);
             let mark = log.wal_mut().append(group, None, &[entry]).map_err(unexpected)?;
             match waiting.back_mut().filter(|last| last.mark == mark && last.at == at) {
@@ -116,7 +110,7 @@ fn run(
                 None => waiting.push_back(Waiting { mark, at, appends: 1 }),
             }
             sent += 1;
-            under_way += 1;
+            in_flight += 1;
         }
         if sent >= purge_at {
             purge(log)?;
@@ -127,25 +121,25 @@ fn run(
         let done = waiting.partition_point(|first| first.mark <= durable);
         for first in waiting.drain(..done) {
             tally.record(now - first.at, first.appends);
-            under_way -= first.appends as usize;
+            in_flight -= first.appends as usize;
         }
     }
     Ok(tally.into_latency())
 }
 
-fn fill(folder: &Path, corpus: &Corpus, entries: u64, payload: usize) -> Result<(), BenchError> {
-    fill_log(folder, corpus, entries, payload).map_err(unexpected)
+fn fill(dir: &Path, corpus: &Corpus, entries: u64, payload: usize) -> Result<(), BenchError> {
+    fill_log(dir, corpus, entries, payload).map_err(unexpected)
 }
 
 fn fill_log(
-    folder: &Path,
+    dir: &Path,
     corpus: &Corpus,
     entries: u64,
     payload: usize,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let batch_bytes_max = BATCH_HEADER_BYTES + FILL_BATCH as usize * record_bytes(payload);
     let (batch_bytes_max, depth) = (batch_bytes_max.max(BLOCK_BYTES), FILL_DEPTH as usize);
-    let settings = WalConfig { batch_bytes_max, depth, ..config(folder) };
+    let settings = WalConfig { batch_bytes_max, depth, ..config(dir) };
     let (mut log, _) = Driver::open(settings)?;
     for number in 0..entries {
         let (group, entry) = corpus.entry(number, payload);
@@ -164,24 +158,24 @@ struct OpenLog {
     _wal: Wal,
 }
 
-fn open(folder: &Path) -> Result<Box<dyn Opened>, BenchError> {
-    let (wal, _) = Wal::open(config(folder)).map_err(unexpected)?;
+fn open(dir: &Path) -> Result<Box<dyn EntryReader>, BenchError> {
+    let (wal, _) = Wal::open(config(dir)).map_err(unexpected)?;
     Ok(Box::new(OpenLog { reader: wal.reader(), entries: Vec::new(), _wal: wal }))
 }
 
-impl Opened for OpenLog {
+impl EntryReader for OpenLog {
     fn read(
         &mut self,
         group: u64,
         index: u64,
-        look: &mut dyn FnMut(&[u8]),
+        visit: &mut dyn FnMut(&[u8]),
     ) -> Result<(), BenchError> {
         self.entries.clear();
         let (from, to) = (Index(index), Index(index + 1));
         self.reader
             .entries(GroupId(group), from, to, usize::MAX, &mut self.entries)
             .map_err(unexpected)?;
-        self.entries.iter().for_each(|entry| look(&entry.data));
+        self.entries.iter().for_each(|entry| visit(&entry.data));
         Ok(())
     }
 }

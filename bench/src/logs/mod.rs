@@ -5,7 +5,6 @@ mod corpus;
 mod flaredb;
 #[cfg(feature = "peers")]
 mod okaywal;
-mod pages;
 #[cfg(feature = "peers")]
 mod raft_engine;
 mod raw;
@@ -19,34 +18,32 @@ use hdrhistogram::Histogram;
 
 use crate::error::BenchError;
 use crate::meter::Usage;
-pub(crate) use corpus::{Corpus, place_of};
-pub(crate) use pages::forget;
+pub(crate) use corpus::{Corpus, group_and_index};
 pub(crate) use raw::{Shape, scan};
-pub(crate) use reopen::{Opened, Reopen};
+pub(crate) use reopen::{EntryReader, Reopen};
 
-/// Groups that the appends go to, one after the other.
+/// Appends go to this many groups, round-robin.
 pub(crate) const GROUPS: u64 = 1000;
-/// Up to so many outstanding appends, a log that blocks its caller gets a thread for each; beyond,
-/// one thread hands over one batch.
+/// Up to this many appends in flight, a blocking log gets one thread for each. Above it, one thread
+/// submits them as one batch.
 pub(crate) const THREADS_MAX: usize = 16;
 
-/// What a log is given to do.
+/// An append workload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
-    /// Appends under way.
+    /// Appends in flight.
     pub(crate) outstanding: usize,
-    /// Bytes of an entry.
+    /// Entry size, in bytes.
     pub(crate) payload: usize,
-    /// Time before the measurement.
     pub(crate) warm_up: Duration,
-    /// Time of the measurement.
     pub(crate) measured: Duration,
     /// Size of a segment of FlareDB's WAL, and of the region of each raw writer.
     pub(crate) segment_bytes: u64,
 }
 
 impl Load {
-    /// Bytes that are written at these most bytes per second of small batches and of large ones.
+    /// Returns an upper bound of the bytes written, given the maximum bytes per second with small
+    /// and with large batches.
     #[cfg(feature = "peers")]
     pub(crate) fn bytes_at_most(&self, (small, large): (f64, f64)) -> u64 {
         let is_large = self.outstanding > THREADS_MAX && self.payload > 128;
@@ -54,39 +51,36 @@ impl Load {
         ((self.warm_up + self.measured).as_secs_f64() * rate) as u64
     }
 
-    /// Threads of a log that blocks its caller, and appends that each of them hands over at once.
+    /// Returns the thread count and batch size for a blocking log.
     #[cfg(feature = "peers")]
     pub(crate) fn threads(&self) -> (usize, usize) {
         if self.outstanding <= THREADS_MAX { (self.outstanding, 1) } else { (1, self.outstanding) }
     }
 }
 
-/// What a log did.
+/// The results of a [`Load`].
 #[derive(Debug)]
-pub(crate) struct Done {
+pub(crate) struct AppendResult {
     /// Time from the append, or the start of its batch, to when it was known to be durable.
     pub(crate) latency: Histogram<u64>,
-    /// What it cost.
     pub(crate) usage: Usage,
-    /// How often an append had to wait for the next segment, if the log says so.
+    /// How often an append waited for a new segment, if the log reports it.
     pub(crate) segment_waits: Option<u64>,
 }
 
-/// Appends to a fresh log in a folder for as long as the load says.
-pub(crate) type Append = fn(&Path, &Load, &Corpus) -> Result<Done, BenchError>;
+/// Runs a load on a new log in a directory.
+pub(crate) type Append = fn(&Path, &Load, &Corpus) -> Result<AppendResult, BenchError>;
 
-/// A log, or the disk in its place.
+/// A log under test, or the raw disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogSystem {
-    /// Its name.
     pub(crate) name: &'static str,
-    /// Appends.
     pub(crate) append: Append,
-    /// Fills, opens and reads a log, where it keeps an index.
+    /// `None` if it has no recovery benchmark.
     pub(crate) reopen: Option<Reopen>,
 }
 
-/// Ours first, the disk last.
+/// Returns the logs in this build, FlareDB first and the disk last.
 pub(crate) fn systems() -> Vec<LogSystem> {
     vec![
         flaredb::SYSTEM,
@@ -99,18 +93,15 @@ pub(crate) fn systems() -> Vec<LogSystem> {
     ]
 }
 
-/// The name of ours.
 pub(crate) const OURS: &str = flaredb::SYSTEM.name;
-/// The same log while it grows.
+/// FlareDB's WAL while it grows.
 pub(crate) const OURS_NEW: &str = flaredb::NEW.name;
-/// The name of the disk.
 pub(crate) const DISK: &str = raw::SYSTEM.name;
 /// The peer with groups and an index.
 pub(crate) const RAFT_ENGINE: &str = "raft-engine";
-/// The peer without.
+/// The peer without groups or an index.
 pub(crate) const OKAYWAL: &str = "okaywal";
 
-/// What a log said that it should not have.
 fn unexpected(error: impl std::fmt::Display) -> BenchError {
     BenchError::Log(error.to_string())
 }
@@ -120,14 +111,19 @@ mod tests {
     use super::*;
     use crate::process::Scratch;
 
-    /// Longer and longer on a machine that is so busy that nothing becomes durable.
-    fn appended(system: LogSystem, outstanding: usize, payload: usize, corpus: &Corpus) -> Done {
+    /// Retries with longer durations if the machine is so busy that no append completes.
+    fn appended(
+        system: LogSystem,
+        outstanding: usize,
+        payload: usize,
+        corpus: &Corpus,
+    ) -> AppendResult {
         let warm_up = Duration::from_millis(20);
         for millis in [100, 1_000, 10_000] {
-            let folder = Scratch::new(Path::new("."), "logs").unwrap();
+            let dir = Scratch::new(Path::new("."), "logs").unwrap();
             let measured = Duration::from_millis(millis);
             let load = Load { outstanding, payload, warm_up, measured, segment_bytes: 8 << 20 };
-            match (system.append)(folder.path(), &load, corpus) {
+            match (system.append)(dir.path(), &load, corpus) {
                 Err(BenchError::Stalled { .. }) => {}
                 done => return done.unwrap(),
             }

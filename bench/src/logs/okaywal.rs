@@ -10,21 +10,21 @@ use hdrhistogram::Histogram;
 use okaywal::{Configuration, Entry, EntryId, LogManager, SegmentReader, WriteAheadLog};
 
 use super::stage::{self, Stage};
-use super::{Corpus, Done, Load, LogSystem, OKAYWAL, unexpected};
+use super::{AppendResult, Corpus, Load, LogSystem, OKAYWAL, unexpected};
 use crate::error::BenchError;
 
 pub(crate) const SYSTEM: LogSystem = LogSystem { name: OKAYWAL, append, reopen: None };
 
 const SEGMENT_BYTES: u32 = 64 << 20;
-/// A segment is left when this is reached; the largest batch still fits behind it.
+/// The log switches segments at this size, which leaves room for the largest batch.
 const SEGMENT_FULL: u64 = 58 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Lets go of every segment as soon as it is full.
+/// Discards each segment as soon as it is full.
 #[derive(Debug)]
-struct LetGo;
+struct DiscardSegments;
 
-impl LogManager for LetGo {
+impl LogManager for DiscardSegments {
     fn recover(&mut self, _: &mut Entry<'_>) -> std::io::Result<()> {
         Ok(())
     }
@@ -39,20 +39,20 @@ impl LogManager for LetGo {
     }
 }
 
-fn append(folder: &Path, load: &Load, corpus: &Corpus) -> Result<Done, BenchError> {
+fn append(dir: &Path, load: &Load, corpus: &Corpus) -> Result<AppendResult, BenchError> {
     let (threads, batch) = load.threads();
-    let log = Configuration::default_for(folder.join("log"))
+    let log = Configuration::default_for(dir.join("log"))
         .preallocate_bytes(SEGMENT_BYTES)
         .checkpoint_after_bytes(SEGMENT_FULL)
         .buffer_bytes(BUFFER_BYTES)
-        .open(LetGo)
+        .open(DiscardSegments)
         .map_err(unexpected)?;
-    let (latency, usage) = stage::run(folder, load, threads, |thread, stage| {
+    let (latency, usage) = stage::run(dir, load, threads, |thread, stage| {
         stage.ready();
         run(&log, thread as u64, batch, load, corpus, stage)
     })?;
     log.shutdown().map_err(unexpected)?;
-    Ok(Done { latency, usage, segment_waits: None })
+    Ok(AppendResult { latency, usage, segment_waits: None })
 }
 
 fn run(

@@ -4,7 +4,6 @@
 //! writes change no file system metadata. Compression is off, as the payloads are incompressible,
 //! and entries share their payload bytes.
 
-use std::fs::{self, File};
 use std::path::Path;
 use std::time::Instant;
 
@@ -15,17 +14,21 @@ use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
 use super::reopen::FILL_BATCH;
 use super::stage::{self, Stage};
 use super::unexpected;
-use super::{Corpus, Done, GROUPS, Load, LogSystem, Opened, RAFT_ENGINE, Reopen, place_of};
-use crate::error::{BenchError, Tried};
+use super::{
+    AppendResult, Corpus, EntryReader, GROUPS, Load, LogSystem, RAFT_ENGINE, Reopen,
+    group_and_index,
+};
+use crate::error::BenchError;
+use crate::files;
 
 pub(crate) const SYSTEM: LogSystem =
     LogSystem { name: RAFT_ENGINE, append, reopen: Some(Reopen { fill, open }) };
 
 const FILE_BYTES: u64 = 128 << 20;
-/// More than it writes in a second, in small batches and in large ones, in bytes.
+/// Upper bounds of its bytes per second, with small and with large batches.
 const RATE_MAX: (f64, f64) = (0.4e9, 1.5e9);
-/// How many files are made ready before the start at most.
-const FILES_READY_MAX: u64 = 24;
+/// The limit on files that are zero-filled in advance.
+const PREFILLED_FILES_MAX: u64 = 24;
 
 struct Entries;
 
@@ -37,17 +40,17 @@ impl MessageExt for Entries {
     }
 }
 
-fn config(folder: &Path, files_ready: u64) -> Config {
+fn config(dir: &Path, prefilled_files: u64) -> Config {
     let mut config = Config {
-        dir: folder.join("log").to_string_lossy().into_owned(),
+        dir: dir.join("log").to_string_lossy().into_owned(),
         recovery_threads: 1,
         batch_compression_threshold: ReadableSize(0),
         target_file_size: ReadableSize(FILE_BYTES),
         ..Config::default()
     };
-    if files_ready > 0 {
-        // It makes half as many again ready as this says.
-        let bytes = ReadableSize(FILE_BYTES * files_ready.div_ceil(3) * 2);
+    if prefilled_files > 0 {
+        // raft-engine prefills 1.5 times this size.
+        let bytes = ReadableSize(FILE_BYTES * prefilled_files.div_ceil(3) * 2);
         config.prefill_for_recycle = true;
         config.prefill_limit = Some(bytes);
         config.purge_threshold = bytes;
@@ -55,23 +58,23 @@ fn config(folder: &Path, files_ready: u64) -> Config {
     config
 }
 
-fn append(folder: &Path, load: &Load, corpus: &Corpus) -> Result<Done, BenchError> {
+fn append(dir: &Path, load: &Load, corpus: &Corpus) -> Result<AppendResult, BenchError> {
     let (threads, batch) = load.threads();
-    let engine = Engine::open(config(folder, files_ready(load))).map_err(unexpected)?;
-    flush(folder)?;
-    let (latency, usage) = stage::run(folder, load, threads, |thread, stage| {
+    let engine = Engine::open(config(dir, prefilled_files(load))).map_err(unexpected)?;
+    flush(dir)?;
+    let (latency, usage) = stage::run(dir, load, threads, |thread, stage| {
         stage.ready();
         run(&engine, (thread as u64, threads as u64), batch, load, corpus, stage)
     })?;
-    Ok(Done { latency, usage, segment_waits: None })
+    Ok(AppendResult { latency, usage, segment_waits: None })
 }
 
-/// Files that it will not come to the end of.
-fn files_ready(load: &Load) -> u64 {
-    load.bytes_at_most(RATE_MAX).div_ceil(FILE_BYTES).min(FILES_READY_MAX)
+/// Returns enough files for the whole load, up to the limit.
+fn prefilled_files(load: &Load) -> u64 {
+    load.bytes_at_most(RATE_MAX).div_ceil(FILE_BYTES).min(PREFILLED_FILES_MAX)
 }
 
-/// Appends of one thread, to groups of its own.
+/// Runs one writer thread. Threads use disjoint groups.
 fn run(
     engine: &Engine,
     (thread, threads): (u64, u64),
@@ -108,45 +111,40 @@ fn add(
     batch.add_entries::<Entries>(group, &[entry]).map_err(unexpected)
 }
 
-fn fill(folder: &Path, corpus: &Corpus, entries: u64, payload: usize) -> Result<(), BenchError> {
-    let engine = Engine::open(config(folder, 0)).map_err(unexpected)?;
+fn fill(dir: &Path, corpus: &Corpus, entries: u64, payload: usize) -> Result<(), BenchError> {
+    let engine = Engine::open(config(dir, 0)).map_err(unexpected)?;
     let mut batch = LogBatch::with_capacity(FILL_BATCH as usize);
     for number in 0..entries {
-        let (group, index) = place_of(number);
+        let (group, index) = group_and_index(number);
         add(&mut batch, group, index, corpus.payload(number, payload))?;
         if number % FILL_BATCH == FILL_BATCH - 1 || number == entries - 1 {
             engine.write(&mut batch, false).map_err(unexpected)?;
         }
     }
     drop(engine);
-    flush(folder)
+    flush(dir)
 }
 
-/// Its own `sync` does nothing without a batch.
-fn flush(folder: &Path) -> Result<(), BenchError> {
-    for file in fs::read_dir(folder.join("log")).tried("listing the log directory")? {
-        let path = file.tried("listing the log directory")?.path();
-        let flushed = File::open(&path).and_then(|file| file.sync_all());
-        flushed.tried(format!("flushing {}", path.display()))?;
-    }
-    Ok(())
+/// Flushes all files, because `Engine::sync` does nothing without a batch.
+fn flush(dir: &Path) -> Result<(), BenchError> {
+    files::list(&dir.join("log"))?.iter().try_for_each(|path| files::flush(path).map(drop))
 }
 
 struct OpenLog(Engine);
 
-fn open(folder: &Path) -> Result<Box<dyn Opened>, BenchError> {
-    Ok(Box::new(OpenLog(Engine::open(config(folder, 0)).map_err(unexpected)?)))
+fn open(dir: &Path) -> Result<Box<dyn EntryReader>, BenchError> {
+    Ok(Box::new(OpenLog(Engine::open(config(dir, 0)).map_err(unexpected)?)))
 }
 
-impl Opened for OpenLog {
+impl EntryReader for OpenLog {
     fn read(
         &mut self,
         group: u64,
         index: u64,
-        look: &mut dyn FnMut(&[u8]),
+        visit: &mut dyn FnMut(&[u8]),
     ) -> Result<(), BenchError> {
         let found = self.0.get_entry::<Entries>(group, index).map_err(unexpected)?;
-        found.iter().for_each(|entry| look(&entry.data));
+        found.iter().for_each(|entry| visit(&entry.data));
         Ok(())
     }
 }

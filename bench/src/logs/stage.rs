@@ -12,59 +12,57 @@ use super::Load;
 use crate::error::BenchError;
 use crate::load::histogram;
 use crate::meter::{Meter, Usage};
+use crate::wait::join;
 
 const WARM_UP: u8 = 0;
 const MEASURED: u8 = 1;
-const OVER: u8 = 2;
+const STOPPED: u8 = 2;
 
-/// What the workers of one run share.
+/// The state that the workers of a run share.
 pub(crate) struct Stage {
     start: Barrier,
     phase: AtomicU8,
 }
 
 impl Stage {
-    /// To be called once by every worker, whether it can work or not; returns when all have.
+    /// Waits for all workers. Each must call it once, even if its setup has failed.
     pub(crate) fn ready(&self) {
         self.start.wait();
     }
 
-    /// Whether to go on.
     pub(crate) fn is_running(&self) -> bool {
-        self.phase.load(Ordering::Relaxed) != OVER
+        self.phase.load(Ordering::Relaxed) != STOPPED
     }
 
-    /// An empty list of latencies.
     pub(crate) fn tally(&self) -> Result<Tally<'_>, BenchError> {
         Ok(Tally { stage: self, latency: histogram()? })
     }
 }
 
-/// The latencies that one worker saw.
+/// The latencies of one worker.
 pub(crate) struct Tally<'a> {
     stage: &'a Stage,
     latency: Histogram<u64>,
 }
 
 impl Tally<'_> {
-    /// So many appends have become durable after this time. Counts while measured.
-    pub(crate) fn record(&mut self, took: Duration, appends: u64) {
+    /// Records the latency of `appends` appends, if the measurement is in progress.
+    pub(crate) fn record(&mut self, elapsed: Duration, appends: u64) {
         if self.stage.phase.load(Ordering::Relaxed) == MEASURED {
-            let nanos = took.as_nanos().clamp(1, u128::from(self.latency.high()));
+            let nanos = elapsed.as_nanos().clamp(1, u128::from(self.latency.high()));
             // In bounds, so it cannot fail.
             let _ = self.latency.record_n(nanos as u64, appends);
         }
     }
 
-    /// What was seen.
     pub(crate) fn into_latency(self) -> Histogram<u64> {
         self.latency
     }
 }
 
-/// Runs so many workers, warms up, measures, stops them.
+/// Runs the workers through the warm-up and the measurement, and merges their latencies.
 pub(crate) fn run(
-    folder: &Path,
+    dir: &Path,
     load: &Load,
     workers: usize,
     work: impl Fn(usize, &Stage) -> Result<Histogram<u64>, BenchError> + Sync,
@@ -76,16 +74,14 @@ pub(crate) fn run(
             (0..workers).map(|worker| scope.spawn(move || work(worker, stage))).collect();
         stage.ready();
         thread::sleep(load.warm_up);
-        let meter = Meter::start(folder);
+        let meter = Meter::start(dir);
         stage.phase.store(MEASURED, Ordering::Relaxed);
         thread::sleep(load.measured);
-        stage.phase.store(OVER, Ordering::Relaxed);
+        stage.phase.store(STOPPED, Ordering::Relaxed);
         let usage = meter.stop();
         let mut all = histogram()?;
         for thread in threads {
-            let part =
-                thread.join().map_err(|_| BenchError::Log("a writer panicked".to_owned()))??;
-            all.add(&part).map_err(|error| BenchError::Log(error.to_string()))?;
+            all += join(thread)?;
         }
         if all.is_empty() {
             return Err(BenchError::Stalled {

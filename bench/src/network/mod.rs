@@ -4,14 +4,11 @@ mod relay;
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use self::relay::Relay;
-use crate::error::{BenchError, Tried};
-use crate::process::{free_ports, local};
+use crate::error::{BenchError, Context};
+use crate::process::{free_ports, is_listening, local};
 
 /// The addresses of one node. A server uses those that it needs.
 #[derive(Clone, Copy, Debug)]
@@ -26,10 +23,9 @@ pub(crate) struct Addresses {
 }
 
 /// The addresses of all nodes. Dropping it closes the delayed connections.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Network {
     nodes: Vec<Addresses>,
-    has_gids: bool,
     _relay: Option<Relay>,
 }
 
@@ -46,26 +42,28 @@ impl Network {
         let nodes: Vec<_> = free_ports(5 * nodes)?.chunks(5).map(addresses).collect();
         let routes = nodes.iter().map(|node| (node.peer, node.listen_peer));
         let relay = (!rtt.is_zero()).then(|| Relay::start(routes, rtt / 2));
-        Ok(Self { _relay: relay.transpose().tried("starting the relay")?, nodes, has_gids: false })
+        Ok(Self { _relay: relay.transpose().context("starting the relay")?, nodes })
     }
 
-    /// Runs each node under a group ID of its own, by which a firewall knows its connections.
-    pub(crate) fn with_gids(self) -> Self {
-        Self { has_gids: true, ..self }
+    /// Chooses free ports for `flaredb dev`, which derives them from the first client port. The
+    /// harness does not use its standalone ports.
+    pub(crate) fn for_dev(nodes: usize) -> Result<Self, BenchError> {
+        let addresses = |port: u16| {
+            let (client, http, peer) = (local(port), local(port + 1_000), local(port + 10_000));
+            Addresses { peer, listen_peer: peer, client, standalone: local(0), http }
+        };
+        for first in (8_701..13_000).step_by(100) {
+            let nodes = Vec::from_iter((first..).take(nodes).map(addresses));
+            if !nodes.iter().any(|node| is_listening(node.client) || is_listening(node.peer)) {
+                return Ok(Self { nodes, _relay: None });
+            }
+        }
+        Err(BenchError::Usage("no free ports for flaredb".to_owned()))
     }
 
-    /// Returns that group ID. Nodes count from 0.
+    /// Returns the Unix group ID by which a firewall recognises the connections of a node.
     pub(crate) fn gid(node: usize) -> u32 {
         60_000 + node as u32
-    }
-
-    /// Returns the command that starts the server of a node.
-    pub(crate) fn command(&self, node: usize, program: &Path) -> Command {
-        let mut command = Command::new(program);
-        if self.has_gids {
-            command.gid(Self::gid(node));
-        }
-        command
     }
 
     pub(crate) fn nodes(&self) -> &[Addresses] {
@@ -97,7 +95,7 @@ impl Network {
             times.sort_unstable();
             Ok(times[times.len() / 2])
         };
-        measure().tried("measuring the relay")
+        measure().context("measuring the relay")
     }
 
     /// Listens as the first node, and returns both ends of a peer connection to it.

@@ -1,146 +1,131 @@
 //! FlareDB: three nodes in one process, as `flaredb dev` runs them, or one process per node.
 
-use std::io::{self, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
-use std::time::Duration;
 
-use super::{FlaredbOptions, Running};
-use crate::error::{BenchError, Tried};
-use crate::load::{Dialect, Reply, Routing, SLOTS, Target, ask};
-use crate::network::{Addresses, Network};
-use crate::process::{Server, answers, local, on_path};
+use serde_json::Value;
 
-const NODES: u16 = 3;
-/// Peer ports lie this far above client ports.
-const PEER_PORT_OFFSET: u16 = 10_000;
-/// HTTP ports lie this far above client ports.
-const HTTP_PORT_OFFSET: u16 = 1_000;
+use super::{Cluster, FlaredbMode, reply_contains};
+use crate::error::{BenchError, Context};
+use crate::load::{Connection, Protocol, Reply, Routing, SLOTS, Target, call};
+use crate::network::Network;
 
-pub(super) fn start(folder: &Path, options: &FlaredbOptions) -> Result<Running, BenchError> {
-    if let Some(at) = &options.at {
-        return running(at);
+/// A group, as a node describes it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Group {
+    /// Its slots, both ends included.
+    pub(crate) slots: (usize, usize),
+    /// The leader's node ID, which is its index plus 1, or 0 if none is known.
+    pub(crate) leader: usize,
+    /// Keys in the node's replica.
+    pub(crate) keys: u64,
+}
+
+pub(super) fn start(cluster: &mut Cluster) -> Result<Target, BenchError> {
+    let nodes = cluster.setup.nodes;
+    match &cluster.setup.flaredb {
+        FlaredbMode::External(at) => {
+            let node = at.to_socket_addrs().context(format!("resolving {at}"))?.next();
+            let unresolved = || BenchError::Usage(format!("{at} resolves to no address"));
+            return target(node.ok_or_else(unresolved)?);
+        }
+        FlaredbMode::Dev(arguments) => {
+            cluster.network = Network::for_dev(nodes)?;
+            let (mut command, port) = (cluster.command(0)?, cluster.client(0).port());
+            command.args(["dev", "--nodes", &nodes.to_string(), "--port", &port.to_string()]);
+            command.arg("--data").arg(cluster.data_dir(0)).args(arguments);
+            cluster.spawn(0, &mut command)?;
+        }
+        FlaredbMode::Processes(_) => (0..nodes).try_for_each(|node| cluster.start_node(node))?,
     }
-    let program = find(options)?;
-    let port = free_base_port()?;
-    let mut command = Command::new(program);
-    command
-        .args([
-            "dev",
-            "--nodes",
-            if options.single { "1" } else { "3" },
-            "--port",
-            &port.to_string(),
-        ])
-        .arg("--data")
-        .arg(folder.join("flaredb"))
-        .args(&options.arguments);
-    let mut server = Server::start("flaredb", &mut command, folder.join("flaredb.log"))?;
-    let first = local(port);
-    server.wait_until(|| is_ready(first))?;
-    Ok(Running { servers: vec![server], target: target(first)? })
-}
-
-/// Starts one process per node of `network`, with `settings` added to each config file. The target
-/// is their standalone ports.
-pub(crate) fn start_nodes(
-    folder: &Path,
-    network: &Network,
-    binary: Option<PathBuf>,
-    settings: &str,
-) -> Result<Running, BenchError> {
-    let program = find(&FlaredbOptions { binary, ..FlaredbOptions::default() })?;
-    let mut servers = Vec::new();
-    for (id, Addresses { listen_peer, standalone, http, .. }) in (1..).zip(network.nodes()) {
-        let data = folder.join(format!("node-{id}"));
-        let text = format!(
-            "node = {id}\ncluster = \"bench\"\ndata = {data:?}\npin = false\nhttp = \"{http}\"\n\
-             listen_peer = \"{listen_peer}\"\nstandalone = \"{standalone}\"\n{settings}\n"
-        );
-        let config = data.with_extension("toml");
-        std::fs::write(&config, text + &network.members_toml()).tried("writing a config file")?;
-        let mut command = network.command(id - 1, &program);
-        command.arg("start").arg("--config").arg(&config);
-        servers.push(Server::start("flaredb", &mut command, data.with_extension("log"))?);
+    cluster.wait_for_all(is_ready)?;
+    // A slot can be without a leader again, while the leaders spread over the nodes.
+    let first = cluster.client(0);
+    loop {
+        match target(first) {
+            Ok(target) => return Ok(target),
+            Err(_) => cluster.servers[0].wait_until(|| target(first).is_ok())?,
+        }
     }
-    for (server, node) in servers.iter_mut().zip(network.nodes()) {
-        server.wait_until(|| is_ready(node.client))?;
+}
+
+impl Cluster {
+    /// Starts a FlareDB node with any data that it has, and does not wait for it.
+    pub(crate) fn start_node(&mut self, node: usize) -> Result<(), BenchError> {
+        let (mut text, addresses) = ("pin = false\n".to_owned(), self.network.nodes()[node]);
+        if self.setup.has_standalone {
+            text += &format!("standalone = \"{}\"\n", addresses.standalone);
+        }
+        if self.setup.has_metrics {
+            text += &format!("http = \"{}\"\n", addresses.http);
+        }
+        if let FlaredbMode::Processes(settings) = &self.setup.flaredb {
+            text += settings;
+        }
+        self.spawn_configured(node, &text)
     }
-    let endpoints = network.nodes().iter().map(|node| node.standalone).collect();
-    let target = Target { endpoints, routing: Routing::PerClient, dialect: Dialect::Resp };
-    Ok(Running { servers, target })
+
+    /// Returns the groups of a FlareDB node by ID, or `None` if it does not reply.
+    pub(crate) fn groups(&self, node: usize) -> Option<BTreeMap<u64, Group>> {
+        Some(self.info(node)?.lines().filter_map(group).collect())
+    }
+
+    /// Returns a numeric field of a node's `INFO`.
+    pub(crate) fn info_number(&self, node: usize, name: &str) -> Option<u64> {
+        let text = self.info(node)?;
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+        value.trim().parse().ok()
+    }
+
+    fn info(&self, node: usize) -> Option<String> {
+        call(self.client(node), "INFO").ok()?.text()
+    }
 }
 
-/// Returns the Prometheus metrics of the `flaredb dev` node with this client address.
-pub(crate) fn metrics(client: SocketAddr) -> Result<String, BenchError> {
-    metrics_at(local(client.port() + HTTP_PORT_OFFSET))
-}
-
-/// Returns the Prometheus metrics of the node with this HTTP address.
-pub(crate) fn metrics_at(address: SocketAddr) -> Result<String, BenchError> {
-    let fetch = || {
-        let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-        stream
-            .write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-        io::read_to_string(stream)
+/// Parses an `INFO` line such as `group3:slots=0-99,leader=2,core=0,keys=7`.
+fn group(line: &str) -> Option<(u64, Group)> {
+    let (name, value) = line.trim().split_once(':')?;
+    let number = name.strip_prefix("group")?.parse().ok()?;
+    let field = |wanted: &str| {
+        let mut pairs = value.split(',').filter_map(|pair| pair.split_once('='));
+        pairs.find(|(name, _)| *name == wanted).map(|(_, value)| value)
     };
-    fetch().tried(format!("reading the metrics at {address}"))
+    let (first, last) = field("slots")?.split_once('-')?;
+    let slots = (first.parse().ok()?, last.parse().ok()?);
+    let (leader, keys) = (field("leader")?.parse().ok()?, field("keys")?.parse().ok()?);
+    Some((number, Group { slots, leader, keys }))
 }
 
-/// A cluster that somebody else has started, and keeps.
-fn running(at: &str) -> Result<Running, BenchError> {
-    let node = at.to_socket_addrs().tried(format!("resolving {at}"))?.next();
-    let node = node.ok_or_else(|| BenchError::Usage(format!("{at} resolves to no address")))?;
-    Ok(Running { servers: Vec::new(), target: target(node)? })
+/// Returns the slots and handoffs of a group. A failed handoff is an error.
+pub(crate) fn ownership(control: &mut Connection, group: u64) -> Result<Value, BenchError> {
+    let ownership: Value = control.query(&format!("FLARE.ADMIN OWNERSHIP {group}"))?;
+    match ownership["failure"].as_str() {
+        Some(failure) => Err(BenchError::Reply(format!("the handoff failed: {failure}"))),
+        None => Ok(ownership),
+    }
 }
 
-/// The flaredb binary: the one that was given, the one beside this program, or one on PATH.
-pub(crate) fn find(options: &FlaredbOptions) -> Result<PathBuf, BenchError> {
-    let beside = || {
-        let own = std::env::current_exe().ok()?;
-        let path = own.parent()?.join("flaredb");
-        path.is_file().then_some(path)
-    };
-    let given = options.binary.clone();
-    given.or_else(beside).or_else(|| on_path("flaredb")).ok_or(BenchError::Missing {
-        program: "flaredb",
-        install: "cargo build --release -p flaredb",
-    })
+/// Requests a snapshot of group 1 that covers `index`. Returns the index of its newest snapshot.
+pub(crate) fn request_snapshot(control: &mut Connection, index: u64) -> Result<u64, BenchError> {
+    control.query(&format!("FLARE.ADMIN SNAPSHOT 1 {index}"))
 }
 
-/// A port such that it and its successors are free for clients, and their counterparts for peers.
-fn free_base_port() -> Result<u16, BenchError> {
-    let free = |port: u16| {
-        (0..NODES).all(|n| {
-            let client = local(port + n);
-            let peer = local(port + n + PEER_PORT_OFFSET);
-            !answers(client) && !answers(peer)
-        })
-    };
-    let mut candidates = (17..60u16).map(|n| n * 100 + 7_001);
-    candidates
-        .find(|&port| port < 20_000 && free(port))
-        .ok_or_else(|| BenchError::Usage("no free ports for flaredb".to_owned()))
-}
-
-/// Whether every slot has a leader that can be reached.
+/// Returns whether every slot has a reachable leader.
 pub(crate) fn is_ready(address: SocketAddr) -> bool {
-    let info = ask(address, &[b"CLUSTER", b"INFO"]);
-    info.is_ok_and(|reply| reply.text().is_some_and(|text| text.contains("cluster_state:ok")))
+    reply_contains(address, "CLUSTER INFO", "cluster_state:ok")
 }
 
 /// Returns the leaders of all slots, or an error if a slot has none.
 pub(crate) fn target(address: SocketAddr) -> Result<Target, BenchError> {
-    let reply = ask(address, &[b"CLUSTER", b"SLOTS"])?;
+    let reply = call(address, "CLUSTER SLOTS")?;
     let (endpoints, leaders) =
-        leaders(&reply).ok_or_else(|| BenchError::Answer(format!("CLUSTER SLOTS: {reply:?}")))?;
-    Ok(Target { endpoints, routing: Routing::Slots(Arc::new(leaders)), dialect: Dialect::Resp })
+        leaders(&reply).ok_or_else(|| BenchError::Reply(format!("CLUSTER SLOTS: {reply:?}")))?;
+    Ok(Target { endpoints, routing: Routing::Slots(Arc::new(leaders)), protocol: Protocol::Resp })
 }
 
-/// The nodes that lead slots, and which of them leads each slot; nothing if a slot has no leader.
+/// Returns the leaders' addresses and each slot's index into them, or `None` if a slot has no
+/// leader.
 fn leaders(reply: &Reply) -> Option<(Vec<SocketAddr>, Vec<u8>)> {
     let Reply::List(ranges) = reply else {
         return None;
@@ -174,6 +159,14 @@ fn leaders(reply: &Reply) -> Option<(Vec<SocketAddr>, Vec<u8>)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_group_is_read_from_its_line() {
+        let read = group("group3:slots=0-99,leader=2,core=0,keys=7\r");
+        assert_eq!(read, Some((3, Group { slots: (0, 99), leader: 2, keys: 7 })));
+        assert_eq!(group("groups:16"), None);
+        assert_eq!(group("groups_led:5"), None);
+    }
 
     fn range(from: i64, to: i64, port: i64) -> Reply {
         let node = vec![Reply::Text(b"127.0.0.1".to_vec()), Reply::Integer(port)];

@@ -1,177 +1,199 @@
-//! The servers under test, each started with empty data for every round.
+//! Starts and controls the servers under test. Every suite describes its servers with a [`Setup`],
+//! and starts them with [`Cluster::start`].
 
-pub(crate) mod chainfire;
-pub(crate) mod etcd;
+mod etcd;
 pub(crate) mod flaredb;
+pub(crate) mod metrics;
 mod nats;
-pub(crate) mod redis;
+mod peer;
+mod redis;
+mod setup;
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
-use serde::Serialize;
-
-use crate::error::BenchError;
-use crate::load::Target;
+use crate::error::{BenchError, Context};
+use crate::load::{self, Measured, Plan, Protocol, Target, call};
 use crate::network::Network;
-use crate::process::Server;
-use crate::report::Role;
+use crate::process::{Scratch, Server};
 
-pub(crate) use flaredb::{
-    find as flaredb_program, is_ready as is_flaredb_ready, metrics as flaredb_metrics,
-    target as flaredb_target,
-};
+pub(crate) use peer::Peer;
+pub(crate) use setup::{FlaredbMode, NetworkArgs, NodesArgs, ServerArgs, Setup};
 
-/// How often leaders may move before that is an answer in itself, and how long they get to settle.
-const MOVES_MAX: usize = 5;
-const SETTLE: Duration = Duration::from_secs(2);
-/// Who has written nothing for so long is at rest, and how long that is waited for at most.
-const REST: Duration = Duration::from_millis(500);
-const REST_MAX: Duration = Duration::from_secs(10);
+/// How often an operation is repeated because a leader moved, and the pause before each repeat.
+const LEADER_RETRIES: usize = 5;
+const LEADER_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Servers that have not written to disk for this long are idle.
+const DISK_IDLE: Duration = Duration::from_millis(500);
+const DISK_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The WAL releases its cache after 5 s without writes.
+pub(crate) const WAL_CACHE_RELEASE: Duration = Duration::from_secs(6);
 
-/// A system that can be measured.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Peer {
-    /// `flaredb dev`: three nodes in one process, every write durable on a majority.
-    Flaredb,
-    /// `flaredb dev` with one node, not replicated.
-    FlaredbSingle,
-    /// One redis-server, not replicated, `appendfsync always`.
-    Redis,
-    /// The same with `appendfsync everysec`: it answers before a write is durable.
-    RedisEverysec,
-    /// Three redis-server that share the slots, not replicated, `appendfsync always`.
-    RedisCluster,
-    /// A Redis primary with two replicas, `appendfsync always` and WAITAOF.
-    RedisWaitaof,
-    /// The same with Valkey.
-    ValkeyWaitaof,
-    /// Three NATS servers with JetStream streams of three replicas, `sync_interval: always`.
-    Nats,
-    /// Three etcd processes.
-    Etcd,
-    /// Three ChainFire processes.
-    Chainfire,
-}
-
-/// A system that runs and can take load. Dropping it ends it.
+/// The servers of one system. Nodes are indexed from 0.
+///
+/// The fields are dropped in order, so the servers are killed before their data is removed.
 #[derive(Debug)]
-pub(crate) struct Running {
+pub(crate) struct Cluster {
     servers: Vec<Server>,
-    /// Whom to load.
-    pub(crate) target: Target,
+    network: Network,
+    scratch: Scratch,
+    setup: Setup,
+    target: Target,
 }
 
-/// How FlareDB is started.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct FlaredbOptions {
-    /// The binary; found beside `bench` or on PATH if not given.
-    pub(crate) binary: Option<std::path::PathBuf>,
-    /// More arguments of `flaredb dev`.
-    pub(crate) arguments: Vec<String>,
-    /// Start one node instead of three.
-    pub(crate) single: bool,
-    /// A node of a cluster that runs already, here or elsewhere: then nothing is started.
-    pub(crate) at: Option<String>,
-}
-
-impl Peer {
-    /// All of them, ours first.
-    pub(crate) const ALL: [Self; 10] = [
-        Self::Flaredb,
-        Self::FlaredbSingle,
-        Self::Chainfire,
-        Self::Redis,
-        Self::RedisEverysec,
-        Self::RedisCluster,
-        Self::RedisWaitaof,
-        Self::ValkeyWaitaof,
-        Self::Nats,
-        Self::Etcd,
-    ];
-
-    /// The other systems that acknowledge a write once it is durable on two of three nodes.
-    pub(crate) const REPLICATED: [Self; 4] =
-        [Self::RedisWaitaof, Self::ValkeyWaitaof, Self::Nats, Self::Etcd];
-
-    /// Its name beside a figure.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Flaredb => "FlareDB",
-            Self::FlaredbSingle => "one FlareDB",
-            Self::Chainfire => "ChainFire",
-            Self::Redis => "one Redis",
-            Self::RedisEverysec => "one Redis, everysec",
-            Self::RedisCluster => "three Redis",
-            Self::RedisWaitaof => "Redis, WAITAOF",
-            Self::ValkeyWaitaof => "Valkey, WAITAOF",
-            Self::Nats => "NATS JetStream",
-            Self::Etcd => "etcd",
-        }
-    }
-
-    /// Where it stands in a comparison.
-    pub(crate) fn role(self) -> Role {
-        match self {
-            Self::Flaredb | Self::FlaredbSingle | Self::Chainfire => Role::Ours,
-            _ => Role::Peer,
-        }
-    }
-
-    /// Its name and what it is, for the table.
-    pub(crate) fn title(self) -> &'static str {
-        match self {
-            Self::Flaredb => "flaredb x3",
-            Self::FlaredbSingle => "flaredb x1 (not replicated)",
-            Self::Redis => "redis x1 (not replicated)",
-            Self::RedisEverysec => "redis x1 (not durable)",
-            Self::RedisCluster => "redis x3 (not replicated)",
-            Self::RedisWaitaof => "redis x3 (WAITAOF)",
-            Self::ValkeyWaitaof => "valkey x3 (WAITAOF)",
-            Self::Nats => "nats x3 (JetStream R3)",
-            Self::Etcd => "etcd x3 (native gRPC)",
-            Self::Chainfire => "chainfire x3 (etcd's gRPC)",
-        }
-    }
-
-    /// Starts it with its data in `folder`.
-    pub(crate) fn start(
-        self,
-        folder: &Path,
-        options: &FlaredbOptions,
-    ) -> Result<Running, BenchError> {
-        let direct = || Network::new(3, Duration::ZERO);
-        match self {
-            Self::Flaredb => flaredb::start(folder, options),
-            Self::FlaredbSingle => {
-                flaredb::start(folder, &FlaredbOptions { single: true, ..options.clone() })
+impl Cluster {
+    /// Starts the servers without data, and waits until they accept requests.
+    pub(crate) fn start(setup: Setup) -> Result<Self, BenchError> {
+        let mut cluster = Self::new(setup)?;
+        match cluster.launch() {
+            // The error names a log file, so the directory must stay.
+            Err(error @ BenchError::Server { .. }) => {
+                std::mem::forget(cluster.scratch);
+                Err(error)
             }
-            Self::Redis => redis::start(folder, "always"),
-            Self::RedisEverysec => redis::start(folder, "everysec"),
-            Self::RedisCluster => redis::start_cluster(folder),
-            Self::RedisWaitaof => redis::start_replicated(redis::REDIS, folder, &direct()?),
-            Self::ValkeyWaitaof => redis::start_replicated(redis::VALKEY, folder, &direct()?),
-            Self::Nats => nats::start(folder),
-            Self::Etcd => etcd::start(folder, &direct()?),
-            Self::Chainfire => chainfire::start(folder, &direct()?, None),
+            result => result.map(|()| cluster),
         }
     }
-}
 
-impl Running {
-    /// Sends a signal to one of the servers, which count from 0.
-    pub(crate) fn signal(&self, server: usize, signal: i32) -> Result<(), BenchError> {
-        self.servers[server].signal(signal)
+    /// Like [`Cluster::start`], but also waits until the servers have preallocated their files.
+    pub(crate) fn start_idle(setup: Setup) -> Result<Self, BenchError> {
+        Self::start(setup).inspect(Self::wait_for_idle_disk)
     }
 
-    /// Takes over the processes of a FlareDB cluster, once they have come to rest.
-    pub(crate) fn of_cluster(servers: Vec<Server>, node: SocketAddr) -> Result<Self, BenchError> {
-        let mut running = Self { servers, target: flaredb::target(node)? };
-        running.come_to_rest();
-        running.target = flaredb::target(node)?;
-        Ok(running)
+    /// Creates only the directory. [`Cluster::launch`] starts the servers.
+    pub(crate) fn new(setup: Setup) -> Result<Self, BenchError> {
+        let scratch = Scratch::new(&setup.dir, setup.peer.program().0)?;
+        let target = Target::spread(Vec::new(), Protocol::Resp);
+        Ok(Self { servers: Vec::new(), network: Network::default(), scratch, setup, target })
+    }
+
+    /// Starts all servers on free ports, with any data that they already have.
+    pub(crate) fn launch(&mut self) -> Result<(), BenchError> {
+        self.servers.clear();
+        self.network = Network::new(self.setup.nodes, self.setup.rtt)?;
+        self.target = match self.setup.peer {
+            Peer::Flaredb | Peer::FlaredbSingle => flaredb::start(self),
+            Peer::Redis | Peer::RedisEverysec => redis::start(self),
+            Peer::RedisCluster => redis::start_sharded(self),
+            Peer::RedisWaitaof | Peer::ValkeyWaitaof => redis::start_replicated(self),
+            Peer::ValkeyCluster => redis::start_for_migration(self),
+            Peer::Nats => nats::start(self),
+            Peer::Etcd => etcd::start(self),
+            Peer::Chainfire => etcd::start_chainfire(self),
+        }?;
+        Ok(())
+    }
+
+    /// Returns the server's command for a node, without arguments.
+    fn command(&self, node: usize) -> Result<Command, BenchError> {
+        let Setup { peer, program, has_gids, .. } = &self.setup;
+        let mut command = Command::new(program.clone().map_or_else(|| peer.find_program(), Ok)?);
+        if *has_gids {
+            command.gid(Network::gid(node));
+        }
+        Ok(command)
+    }
+
+    /// Starts the process of the next node, or replaces that of a killed node.
+    fn spawn(&mut self, node: usize, command: &mut Command) -> Result<(), BenchError> {
+        let log = self.data_dir(node).with_extension("log");
+        let server = Server::start(self.setup.peer.program().0, command, log)?;
+        match self.servers.get_mut(node) {
+            Some(killed) => *killed = server,
+            None => self.servers.push(server),
+        }
+        Ok(())
+    }
+
+    /// Writes the config file of a FlareDB or ChainFire node, and starts the node.
+    fn spawn_configured(&mut self, node: usize, settings: &str) -> Result<(), BenchError> {
+        let (data, addresses) = (self.data_dir(node), self.network.nodes()[node]);
+        let mut text = format!("node = {}\ncluster = \"bench\"\ndata = {data:?}\n", node + 1);
+        // Older releases lack this key.
+        if addresses.listen_peer != addresses.peer {
+            text += &format!("listen_peer = \"{}\"\n", addresses.listen_peer);
+        }
+        text += &format!("{settings}\n{}", self.network.members_toml());
+        let config = data.with_extension("toml");
+        fs::write(&config, text).context(format!("writing {}", config.display()))?;
+        self.spawn(node, self.command(node)?.args(["start", "--config"]).arg(config))
+    }
+
+    /// Waits until `is_ready` holds for the client address of every process.
+    fn wait_for_all(&mut self, is_ready: fn(SocketAddr) -> bool) -> Result<(), BenchError> {
+        let mut nodes = self.servers.iter_mut().zip(self.network.nodes());
+        nodes.try_for_each(|(server, node)| server.wait_until(|| is_ready(node.client)))
+    }
+
+    /// Repeats a Redis command on a node until its reply contains `expected`.
+    pub(crate) fn wait_for_reply(
+        &mut self,
+        node: usize,
+        line: &str,
+        expected: &str,
+    ) -> Result<(), BenchError> {
+        let address = self.client(node);
+        self.servers[node].wait_until(|| reply_contains(address, line, expected))
+    }
+
+    pub(crate) fn peer(&self) -> Peer {
+        self.setup.peer
+    }
+
+    pub(crate) fn network(&self) -> &Network {
+        &self.network
+    }
+
+    pub(crate) fn data_dir(&self, node: usize) -> PathBuf {
+        self.scratch.path().join(format!("node-{}", node + 1))
+    }
+
+    /// Returns the client address of a node.
+    pub(crate) fn client(&self, node: usize) -> SocketAddr {
+        self.network.nodes()[node].client
+    }
+
+    pub(crate) fn clients(&self) -> Vec<SocketAddr> {
+        self.network.nodes().iter().map(|node| node.client).collect()
+    }
+
+    /// Returns the process of a node.
+    pub(crate) fn server(&mut self, node: usize) -> &mut Server {
+        &mut self.servers[node]
+    }
+
+    /// Returns the default target, which routes each key to its leader if the system has slots.
+    pub(crate) fn target(&self) -> &Target {
+        &self.target
+    }
+
+    /// Returns FlareDB's standalone ports, or the default target of another system.
+    pub(crate) fn standalone_target(&self) -> Target {
+        if !self.peer().is_flaredb() {
+            return self.target.clone();
+        }
+        let endpoints = self.network.nodes().iter().map(|node| node.standalone);
+        Target::spread(endpoints.collect(), Protocol::Resp)
+    }
+
+    /// Sends a load to the default target.
+    pub(crate) fn run(&self, plan: &Plan) -> Result<Measured, BenchError> {
+        load::run(&self.target, plan, || self.cpu_seconds())
+    }
+
+    /// Writes every key of the plan once.
+    pub(crate) fn fill(&mut self, plan: &Plan) -> Result<(), BenchError> {
+        self.with_stable_leaders(|cluster| load::fill(&cluster.target, plan))
+    }
+
+    /// Updates the default target with the current leaders.
+    pub(crate) fn refresh_leaders(&mut self) -> Result<(), BenchError> {
+        self.target = flaredb::target(self.target.endpoints[0])?;
+        Ok(())
     }
 
     /// Fails with [`BenchError::Moved`] if the leaders are no longer those of `target`.
@@ -182,30 +204,26 @@ impl Running {
         Err(BenchError::Moved("CLUSTER SLOTS has changed".to_owned()))
     }
 
-    /// Does something that no leader may change during. If one does, looks who leads now, and
-    /// begins again.
-    pub(crate) fn steadily<T>(
+    /// Runs `operation`, and repeats it with the new leaders if a leader has moved.
+    pub(crate) fn with_stable_leaders<T>(
         &mut self,
-        mut act: impl FnMut(&Self) -> Result<T, BenchError>,
+        mut operation: impl FnMut(&Self) -> Result<T, BenchError>,
     ) -> Result<T, BenchError> {
-        for _ in 0..MOVES_MAX {
-            match act(self) {
-                Err(BenchError::Moved(_)) => {
-                    std::thread::sleep(SETTLE);
-                    self.target = flaredb::target(self.target.endpoints[0])?;
-                }
+        for _ in 0..LEADER_RETRIES {
+            match operation(self) {
+                Err(BenchError::Moved(_)) => thread::sleep(LEADER_RETRY_DELAY),
                 other => return other,
             }
+            self.refresh_leaders()?;
         }
-        act(self)
+        operation(self)
     }
 
-    /// Waits until its processes write nothing any more: who has just started may lay out files for
-    /// what is to come, and that would be measured with the first load.
-    pub(crate) fn come_to_rest(&self) {
-        let (until, mut before) = (Instant::now() + REST_MAX, self.written_bytes());
+    /// Waits until the servers stop writing, so that background work does not slow the next load.
+    pub(crate) fn wait_for_idle_disk(&self) {
+        let (until, mut before) = (Instant::now() + DISK_IDLE_TIMEOUT, self.written_bytes());
         while Instant::now() < until {
-            std::thread::sleep(REST);
+            thread::sleep(DISK_IDLE);
             let now = self.written_bytes();
             if now == before {
                 return;
@@ -225,8 +243,20 @@ impl Running {
         self.servers.iter().map(Server::resident_bytes).sum()
     }
 
-    /// Processor seconds that all its processes have used so far.
+    /// Returns the resident memory once FlareDB's WAL has released its cache.
+    pub(crate) fn idle_resident_bytes(&self) -> u64 {
+        if self.peer().is_flaredb() {
+            thread::sleep(WAL_CACHE_RELEASE);
+        }
+        self.resident_bytes()
+    }
+
+    /// Returns the CPU seconds of its processes so far.
     pub(crate) fn cpu_seconds(&self) -> f64 {
         self.servers.iter().map(Server::cpu_seconds).sum()
     }
+}
+
+fn reply_contains(address: SocketAddr, line: &str, expected: &str) -> bool {
+    call(address, line).is_ok_and(|reply| reply.text().is_some_and(|text| text.contains(expected)))
 }

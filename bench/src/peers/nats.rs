@@ -2,57 +2,45 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 
 use serde_json::json;
 
-use super::Running;
-use crate::error::{BenchError, Tried};
-use crate::load::{Dialect, Routing, SLOTS, STREAMS, Target, nats_request};
-use crate::process::{Server, answers, free_ports, local, on_path};
+use super::Cluster;
+use crate::error::{BenchError, Context};
+use crate::load::{Protocol, Routing, SLOTS, STREAMS, Target, nats_request};
+use crate::process::is_listening;
 
-const NODES: usize = 3;
+const REPLICAS: usize = 3;
 
-pub(super) fn start(folder: &Path) -> Result<Running, BenchError> {
-    let program = on_path("nats-server").ok_or(BenchError::Missing {
-        program: "nats-server",
-        install: "apt-get install nats-server (2.10 or later, as in Debian 13)",
-    })?;
-    let ports = free_ports(2 * NODES)?;
-    let (clients, peers) = ports.split_at(NODES);
-    let routes: Vec<String> = peers.iter().map(|port| format!("nats://{}", local(*port))).collect();
-    let endpoints: Vec<SocketAddr> = clients.iter().map(|&port| local(port)).collect();
-    let mut servers = Vec::new();
-    for n in 0..NODES {
+pub(super) fn start(cluster: &mut Cluster) -> Result<Target, BenchError> {
+    let (nodes, endpoints) = (cluster.network.nodes().to_vec(), cluster.clients());
+    let routes = Vec::from_iter(nodes.iter().map(|node| format!("nats://{}", node.peer)));
+    for (n, node) in nodes.iter().enumerate() {
         // Versions before 2.10 reject `sync_interval` and exit.
         let config = format!(
             "server_name: \"{n}\"\nlisten: \"{}\"\n\
              jetstream {{ store_dir: {:?}, sync_interval: always }}\n\
              cluster {{ name: bench, listen: \"{}\", routes: {routes:?} }}\n",
-            endpoints[n],
-            folder.join(format!("nats-{n}")),
-            local(peers[n]),
+            node.client,
+            cluster.data_dir(n),
+            node.listen_peer,
         );
-        let path = folder.join(format!("nats-{n}.conf"));
-        fs::write(&path, config).tried(format!("writing {}", path.display()))?;
-        let log = folder.join(format!("nats-{n}.log"));
-        let mut server =
-            Server::start("nats-server", Command::new(&program).arg("-c").arg(path), log)?;
-        server.wait_until(|| answers(endpoints[n]))?;
-        servers.push(server);
+        let path = cluster.data_dir(n).with_extension("conf");
+        fs::write(&path, config).context(format!("writing {}", path.display()))?;
+        cluster.spawn(n, cluster.command(n)?.arg("-c").arg(path))?;
+        cluster.servers[n].wait_until(|| is_listening(node.client))?;
     }
     let mut leaders = [None; STREAMS];
     for (stream, leader) in leaders.iter_mut().enumerate() {
-        servers[0].wait_until(|| {
+        cluster.servers[0].wait_until(|| {
             *leader = create_stream(endpoints[0], stream);
             leader.is_some()
         })?;
     }
     let leaders = (0..SLOTS).filter_map(|slot| leaders[slot % STREAMS]).collect();
     let routing = Routing::Slots(Arc::new(leaders));
-    Ok(Running { servers, target: Target { endpoints, routing, dialect: Dialect::Nats } })
+    Ok(Target { endpoints, routing, protocol: Protocol::Nats })
 }
 
 /// Creates a stream if it does not exist. Returns its leader once both followers are current.
@@ -60,10 +48,10 @@ fn create_stream(address: SocketAddr, stream: usize) -> Option<u8> {
     let name = format!("bench{stream}");
     let subjects = [format!("bench.{stream}")];
     let config =
-        json!({ "name": name, "subjects": subjects, "storage": "file", "num_replicas": NODES });
+        json!({ "name": name, "subjects": subjects, "storage": "file", "num_replicas": REPLICAS });
     nats_request(address, &format!("$JS.API.STREAM.CREATE.{name}"), &config.to_string()).ok()?;
     let info = nats_request(address, &format!("$JS.API.STREAM.INFO.{name}"), "").ok()?;
     let followers = info["cluster"]["replicas"].as_array()?;
     let current = followers.iter().filter(|follower| follower["current"] == true).count();
-    info["cluster"]["leader"].as_str().filter(|_| current == NODES - 1)?.parse().ok()
+    info["cluster"]["leader"].as_str().filter(|_| current == REPLICAS - 1)?.parse().ok()
 }

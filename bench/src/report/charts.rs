@@ -6,34 +6,31 @@ use std::path::Path;
 use plotters::coord::ranged1d::{AsRangedCoord, Ranged, ValueFormatter};
 use plotters::prelude::*;
 
-use super::figures::{Role, shown};
-use crate::error::{BenchError, Tried};
+use super::figures::{Role, format_number};
+use crate::error::{BenchError, Context};
 
 const SIZE: (u32, u32) = (880, 340);
 const FONT: &str = "system-ui, sans-serif";
 const INK: RGBColor = RGBColor(52, 58, 64);
 const FAINT: RGBColor = RGBColor(222, 226, 230);
 
-/// One of the two axes.
 #[derive(Clone, Debug)]
 pub(crate) struct Axis {
-    /// What it shows, with its unit.
+    /// The quantity and its unit.
     pub(crate) title: &'static str,
-    /// Whether each mark is ten times the one before.
+    /// Whether the scale is logarithmic.
     pub(crate) log: bool,
-    /// How a mark is written.
-    pub(crate) mark: fn(f64) -> String,
+    /// Formats a tick label.
+    pub(crate) tick: fn(f64) -> String,
 }
 
 impl Axis {
-    /// Even marks.
-    pub(crate) fn even(title: &'static str) -> Self {
-        Self { title, log: false, mark: shown_short }
+    pub(crate) fn linear(title: &'static str) -> Self {
+        Self { title, log: false, tick: format_tick }
     }
 
-    /// Marks of 1, 10, 100.
     pub(crate) fn log(title: &'static str) -> Self {
-        Self { title, log: true, mark: shown_short }
+        Self { title, log: true, tick: format_tick }
     }
 
     fn range(&self, of: impl Iterator<Item = f64> + Clone) -> Range<f64> {
@@ -48,38 +45,36 @@ impl Axis {
     }
 }
 
-fn shown_short(value: f64) -> String {
-    if value.fract() == 0.0 && value.abs() < 1000.0 { format!("{value:.0}") } else { shown(value) }
+fn format_tick(value: f64) -> String {
+    if value.fract() == 0.0 && value.abs() < 1000.0 {
+        format!("{value:.0}")
+    } else {
+        format_number(value)
+    }
 }
 
-/// One line.
 #[derive(Clone, Debug)]
 pub(crate) struct Line {
     /// Its name in the legend.
     pub(crate) name: String,
-    /// Whose it is.
     pub(crate) role: Role,
-    /// Where it goes, from left to right.
+    /// In ascending order of x.
     pub(crate) points: Vec<(f64, f64)>,
 }
 
 /// Lines over common axes.
 #[derive(Clone, Debug)]
 pub(crate) struct Chart {
-    /// What is shown.
     pub(crate) title: String,
-    /// From left to right.
     pub(crate) x: Axis,
-    /// Upwards.
     pub(crate) y: Axis,
-    /// The lines.
     pub(crate) lines: Vec<Line>,
-    /// Where something happened, and what.
+    /// The x position and label of each vertical marker.
     pub(crate) events: Vec<(f64, &'static str)>,
 }
 
-/// The colour of somebody, the same wherever he stands; who has none gets that of the nth of those
-/// who stand in the same place.
+/// Returns the colour of a system. Known systems have the same colour in every chart. Another one
+/// gets the `nth` colour of its role.
 pub(super) fn colour(role: Role, who: &str, nth: usize) -> RGBColor {
     const OURS: [RGBColor; 4] = [
         RGBColor(232, 89, 12),
@@ -118,13 +113,10 @@ impl Chart {
         let head =
             maud::html! { title { (self.title) } rect width="100%" height="100%" fill="white" {} };
         let text = format!("{root}>\n{}{body}", head.into_string());
-        std::fs::write(path, text).tried(format!("writing {}", path.display()))
+        std::fs::write(path, text).context(format!("writing {}", path.display()))
     }
 
-    /// Draws it.
-    ///
-    /// # Errors
-    /// When the drawing library refuses.
+    /// Renders the chart, or an empty string if it has no points.
     pub(super) fn svg(&self) -> Result<String, BenchError> {
         let all = self.lines.iter().flat_map(|line| &line.points);
         if all.clone().next().is_none() {
@@ -132,15 +124,16 @@ impl Chart {
         }
         let x = self.x.range(all.clone().map(|point| point.0));
         let y = self.y.range(all.map(|point| point.1));
-        match (self.x.log, self.y.log) {
+        let drawn = match (self.x.log, self.y.log) {
             (false, false) => self.draw(x, y),
             (false, true) => self.draw(x, y.log_scale()),
             (true, false) => self.draw(x.log_scale(), y),
             (true, true) => self.draw(x.log_scale(), y.log_scale()),
-        }
+        };
+        drawn.map_err(|error| BenchError::Usage(format!("drawing {}: {error}", self.title)))
     }
 
-    fn draw<X, Y>(&self, x: X, y: Y) -> Result<String, BenchError>
+    fn draw<X, Y>(&self, x: X, y: Y) -> Result<String, DrawingAreaErrorKind<std::io::Error>>
     where
         X: AsRangedCoord<Value = f64>,
         Y: AsRangedCoord<Value = f64>,
@@ -148,24 +141,7 @@ impl Chart {
         Y::CoordDescType: Ranged<ValueType = f64> + ValueFormatter<f64>,
     {
         let mut svg = String::new();
-        self.draw_into(&mut svg, x, y)
-            .map_err(|error| BenchError::Usage(format!("drawing {}: {error}", self.title)))?;
-        Ok(svg)
-    }
-
-    fn draw_into<X, Y>(
-        &self,
-        svg: &mut String,
-        x: X,
-        y: Y,
-    ) -> Result<(), DrawingAreaErrorKind<std::io::Error>>
-    where
-        X: AsRangedCoord<Value = f64>,
-        Y: AsRangedCoord<Value = f64>,
-        X::CoordDescType: Ranged<ValueType = f64> + ValueFormatter<f64>,
-        Y::CoordDescType: Ranged<ValueType = f64> + ValueFormatter<f64>,
-    {
-        let root = SVGBackend::with_string(svg, SIZE).into_drawing_area();
+        let root = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
         let text = |size| (FONT, size).into_font().color(&INK);
         let mut chart = ChartBuilder::on(&root)
             .margin(12)
@@ -180,8 +156,8 @@ impl Chart {
             .axis_style(FAINT)
             .x_desc(self.x.title)
             .y_desc(self.y.title)
-            .x_label_formatter(&|value| (self.x.mark)(*value))
-            .y_label_formatter(&|value| (self.y.mark)(*value))
+            .x_label_formatter(&|value| (self.x.tick)(*value))
+            .y_label_formatter(&|value| (self.y.tick)(*value))
             .label_style(text(13))
             .axis_desc_style(text(13))
             .draw()?;
@@ -189,15 +165,15 @@ impl Chart {
         let (low, high) =
             (lowest.clone().fold(f64::INFINITY, f64::min), lowest.fold(0.0, f64::max));
         for (at, what) in &self.events {
-            let mark = [(*at, low), (*at, high)];
-            chart.draw_series(LineSeries::new(mark, INK.mix(0.5).stroke_width(1)))?;
+            let marker = [(*at, low), (*at, high)];
+            chart.draw_series(LineSeries::new(marker, INK.mix(0.5).stroke_width(1)))?;
             chart.draw_series([Text::new(format!(" {what}"), (*at, high), text(12))])?;
         }
-        let mut places = [0; 3];
+        let mut counts = [0; 3];
         for line in &self.lines {
-            let place = &mut places[line.role as usize];
-            let colour = colour(line.role, &line.name, *place);
-            *place += 1;
+            let count = &mut counts[line.role as usize];
+            let colour = colour(line.role, &line.name, *count);
+            *count += 1;
             let width = if line.role == Role::Ours { 3 } else { 2 };
             let style = colour.stroke_width(width);
             chart
@@ -214,7 +190,10 @@ impl Chart {
             .border_style(TRANSPARENT)
             .label_font(text(13))
             .draw()?;
-        root.present()
+        root.present()?;
+        drop(chart);
+        drop(root);
+        Ok(svg)
     }
 }
 
@@ -243,7 +222,7 @@ mod tests {
     #[test]
     fn lines_are_drawn_on_any_axes() {
         for (x, y) in [(false, false), (false, true), (true, false), (true, true)] {
-            let axis = |log| if log { Axis::log("a & b") } else { Axis::even("a & b") };
+            let axis = |log| if log { Axis::log("a & b") } else { Axis::linear("a & b") };
             let line = |name: &str, role| {
                 let points = (1..50).map(|n| (f64::from(n), f64::from(n * n))).collect();
                 Line { name: name.to_owned(), role, points }
@@ -263,7 +242,7 @@ mod tests {
 
     #[test]
     fn nothing_is_drawn_of_nothing() {
-        let (x, y) = (Axis::even("x"), Axis::even("y"));
+        let (x, y) = (Axis::linear("x"), Axis::linear("y"));
         let chart = Chart { title: String::new(), x, y, lines: Vec::new(), events: Vec::new() };
         assert_eq!(chart.svg().unwrap(), "");
     }

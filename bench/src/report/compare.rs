@@ -8,8 +8,10 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde::Deserialize;
 
+use super::Report;
 use super::figures::{Better, Figure, Figures, Role, median};
-use crate::error::{BenchError, Tried};
+use super::table::{Cells, print_table};
+use crate::error::{BenchError, Context};
 use crate::machine::Machine;
 use crate::random::next_random;
 
@@ -19,7 +21,11 @@ const EXAMPLES: &str = "Examples:
 
 Exits with code 2 if any figure regressed.";
 
-/// Resamples that an interval is made of, and what is left out of it at either end.
+const LEGEND: &str = "\
+speedup: 2.00 is twice the rate or half the cost (99 % confidence interval)
+normalised: relative to the run's peers and limits; SLOWER: worse by both measures";
+
+/// The number of bootstrap resamples, and of those cut from each tail of the interval.
 const RESAMPLES: usize = 2_000;
 const TAIL: usize = RESAMPLES / 200;
 
@@ -43,7 +49,7 @@ struct Saved {
     figures: Figures,
 }
 
-/// What has become of a figure.
+/// The verdict on a figure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Change {
     Slower,
@@ -51,18 +57,18 @@ enum Change {
     None,
 }
 
-/// How many times as good something is, and between which bounds with 99 % confidence.
+/// A speedup and its 99 % confidence interval.
 #[derive(Clone, Copy, Debug)]
-struct Times {
-    middle: f64,
+struct Speedup {
+    median_ratio: f64,
     low: f64,
     high: f64,
 }
 
-impl Times {
+impl Speedup {
     /// A ratio whose variation is unknown.
-    fn unbounded(middle: f64) -> Self {
-        Self { middle, low: 0.0, high: f64::INFINITY }
+    fn unbounded(median_ratio: f64) -> Self {
+        Self { median_ratio, low: 0.0, high: f64::INFINITY }
     }
 
     fn is_bounded(self) -> bool {
@@ -70,52 +76,53 @@ impl Times {
     }
 }
 
-/// Compares and prints; true if nothing has become slower.
-pub(crate) fn run(args: &CompareArgs) -> Result<bool, BenchError> {
+/// Prints the comparison. The report lists the regressions as failures.
+pub(crate) fn run(args: &CompareArgs) -> Result<Report, BenchError> {
     let (before, after) = (read(&args.before)?, read(&args.after)?);
     for (name, Saved { machine, .. }) in [("before", &before), ("after", &after)] {
         println!("{name:<7} commit {}, {}, {}", machine.commit, machine.date, machine.processors);
     }
-    println!();
-    println!("{:<56} {:>24} {:>24}  ", "figure", "speedup", "normalised speedup");
-    let (mut slower, mut compared, mut undecided) = (0, 0, 0);
+    let (mut rows, mut report, mut undecided) = (Vec::new(), Report::default(), 0);
     for figure in after.figures.0.iter().filter(|figure| figure.role == Role::Ours) {
         let Some(earlier) = before.figures.of(&figure.what, &figure.who) else {
             continue;
         };
-        compared += 1;
-        let own = times(&oriented(earlier), &oriented(figure));
-        let beside = beside(&before.figures, &after.figures, figure);
-        let change = judge(own, beside, args.tolerance);
-        slower += usize::from(change == Change::Slower);
-        undecided += usize::from(!own.is_bounded() || beside.is_some_and(|it| !it.is_bounded()));
+        let own = speedup(&oriented(earlier), &oriented(figure));
+        let normalised = normalised(&before.figures, &after.figures, figure);
+        let change = judge(own, normalised, args.tolerance);
+        if change == Change::Slower {
+            report.add_invalid(figure.what.clone());
+        }
+        undecided +=
+            usize::from(!own.is_bounded() || normalised.is_some_and(|it| !it.is_bounded()));
         let word = match change {
             Change::Slower => "SLOWER",
             Change::Faster => "faster",
             Change::None => "",
         };
-        let beside = beside.map_or_else(|| "-".to_owned(), show);
-        let what = format!("{}, {}", figure.what, figure.unit);
-        println!("{what:<56} {:>24} {beside:>24}  {word}", show(own));
+        let normalised = normalised.map_or_else(|| "-".to_owned(), show);
+        let row = Cells::new("figure", format!("{}, {}", figure.what, figure.unit))
+            .exact("speedup", show(own))
+            .exact("normalised speedup", normalised);
+        rows.push(row.text("", word));
     }
+    let compared = rows.len();
     if compared == 0 {
         return Err(BenchError::Usage(
             "the two files have no figure in common; compare results of the same command"
                 .to_owned(),
         ));
     }
-    println!();
-    println!("speedup: 2.00 is twice the rate or half the cost (99 % confidence interval)");
-    println!("normalised: relative to the run's peers and limits; SLOWER: worse by both measures");
+    print_table(rows, LEGEND);
     if undecided > 0 {
         println!("{undecided} figures have too few rounds for a verdict; measure more rounds");
     }
-    println!("{slower} of {compared} figures regressed");
-    Ok(slower == 0)
+    println!("{} of {compared} figures regressed", report.invalid().len());
+    Ok(report)
 }
 
 fn read(path: &Path) -> Result<Saved, BenchError> {
-    let text = std::fs::read(path).tried(format!("reading {}", path.display()))?;
+    let text = std::fs::read(path).context(format!("reading {}", path.display()))?;
     serde_json::from_slice(&text).map_err(|error| {
         let path = path.display();
         BenchError::Usage(format!(
@@ -124,18 +131,18 @@ fn read(path: &Path) -> Result<Saved, BenchError> {
     })
 }
 
-fn show(times: Times) -> String {
-    format!("{:.2} ({:.2}..{:.2})", times.middle, times.low, times.high)
+fn show(speedup: Speedup) -> String {
+    format!("{:.2} ({:.2}..{:.2})", speedup.median_ratio, speedup.low, speedup.high)
 }
 
-/// The rounds such that more is better.
+/// Returns the rounds, inverted if necessary so that higher is better.
 fn oriented(figure: &Figure) -> Vec<f64> {
-    let turned = |round: &f64| if figure.better == Better::More { *round } else { 1.0 / round };
-    figure.rounds.iter().map(turned).filter(|round| round.is_finite()).collect()
+    let orient = |round: &f64| if figure.better == Better::More { *round } else { 1.0 / round };
+    figure.rounds.iter().map(orient).filter(|round| round.is_finite()).collect()
 }
 
-/// Ours beside everybody else that was measured with it in both runs.
-fn beside(before: &Figures, after: &Figures, ours: &Figure) -> Option<Times> {
+/// Returns the speedup relative to the geometric mean of the peers and limits in both runs.
+fn normalised(before: &Figures, after: &Figures, ours: &Figure) -> Option<Speedup> {
     let others = |figure: &&Figure| figure.role != Role::Ours;
     let common: Vec<&str> = after
         .all(&ours.what)
@@ -155,11 +162,11 @@ fn beside(before: &Figures, after: &Figures, ours: &Figure) -> Option<Times> {
         }
         Some(rounds)
     };
-    Some(times(&within(before)?, &within(after)?))
+    Some(speedup(&within(before)?, &within(after)?))
 }
 
-/// The ratio of the medians, with an interval by resampling the rounds.
-fn times(before: &[f64], after: &[f64]) -> Times {
+/// Returns the ratio of the medians, with a bootstrap confidence interval.
+fn speedup(before: &[f64], after: &[f64]) -> Speedup {
     let mut random = 0x9e37_79b9_7f4a_7c15;
     let mut resampled = |rounds: &[f64]| {
         let one = |_| {
@@ -169,26 +176,26 @@ fn times(before: &[f64], after: &[f64]) -> Times {
         median((0..rounds.len()).map(one).collect::<Vec<f64>>())
     };
     if before.is_empty() || after.is_empty() {
-        return Times::unbounded(1.0);
+        return Speedup::unbounded(1.0);
     }
-    let middle = median(after.iter().copied()) / median(before.iter().copied());
+    let median_ratio = median(after.iter().copied()) / median(before.iter().copied());
     if before.len() == 1 || after.len() == 1 {
         // Every resample of one round is the same, which would give noise an interval of width 0.
-        return Times::unbounded(middle);
+        return Speedup::unbounded(median_ratio);
     }
     let mut ratios: Vec<f64> =
         (0..RESAMPLES).map(|_| resampled(after) / resampled(before)).collect();
     ratios.sort_by(f64::total_cmp);
-    Times { middle, low: ratios[TAIL], high: ratios[RESAMPLES - 1 - TAIL] }
+    Speedup { median_ratio, low: ratios[TAIL], high: ratios[RESAMPLES - 1 - TAIL] }
 }
 
-fn judge(own: Times, beside: Option<Times>, tolerance: f64) -> Change {
-    let all = |holds: fn(&Times, f64) -> bool| {
-        holds(&own, tolerance) && beside.is_none_or(|times| holds(&times, tolerance))
+fn judge(own: Speedup, normalised: Option<Speedup>, tolerance: f64) -> Change {
+    let all = |holds: fn(&Speedup, f64) -> bool| {
+        holds(&own, tolerance) && normalised.is_none_or(|speedup| holds(&speedup, tolerance))
     };
-    if all(|times, tolerance| times.high < 1.0 - tolerance) {
+    if all(|speedup, tolerance| speedup.high < 1.0 - tolerance) {
         Change::Slower
-    } else if all(|times, tolerance| times.low > 1.0 + tolerance) {
+    } else if all(|speedup, tolerance| speedup.low > 1.0 + tolerance) {
         Change::Faster
     } else {
         Change::None
@@ -208,8 +215,8 @@ mod tests {
 
     fn change(before: &Figures, after: &Figures) -> Change {
         let (earlier, later) = (before.of("x", "a").unwrap(), after.of("x", "a").unwrap());
-        let own = times(&oriented(earlier), &oriented(later));
-        judge(own, beside(before, after, later), 0.1)
+        let own = speedup(&oriented(earlier), &oriented(later));
+        judge(own, normalised(before, after, later), 0.1)
     }
 
     #[test]
@@ -225,7 +232,7 @@ mod tests {
         let before = figures(&[100.0, 104.0, 97.0], &[50.0, 51.0, 49.0]);
         let after = figures(&[60.0, 61.0, 58.0], &[30.0, 31.0, 29.0]);
         assert_eq!(change(&before, &after), Change::None);
-        // Nor is a peer that had luck.
+        // A faster peer is no regression either.
         let after = figures(&[101.0, 102.0, 99.0], &[80.0, 81.0, 79.0]);
         assert_eq!(change(&before, &after), Change::None);
     }
@@ -243,7 +250,7 @@ mod tests {
         assert_eq!(change(&fast, &slow), Change::None);
         assert_eq!(change(&slow, &fast), Change::None);
         assert_eq!(change(&figures(&[100.0, 101.0], &[50.0, 50.0]), &slow), Change::None);
-        assert_eq!(show(times(&[100.0], &[70.0])), "0.70 (0.00..inf)");
+        assert_eq!(show(speedup(&[100.0], &[70.0])), "0.70 (0.00..inf)");
     }
 
     #[test]
@@ -256,7 +263,7 @@ mod tests {
             better: Better::Less,
             rounds: rounds.to_vec(),
         };
-        let times = times(&oriented(&figure(&[4.0, 4.1])), &oriented(&figure(&[2.0, 2.1])));
-        assert_eq!(judge(times, None, 0.1), Change::Faster);
+        let speedup = speedup(&oriented(&figure(&[4.0, 4.1])), &oriented(&figure(&[2.0, 2.1])));
+        assert_eq!(judge(speedup, None, 0.1), Change::Faster);
     }
 }

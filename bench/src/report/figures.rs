@@ -4,63 +4,58 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Where somebody stands in a comparison.
+/// The role of a system in a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
-    /// What this project has built.
+    /// A part of this project.
     Ours,
-    /// Somebody else's work that does the same.
+    /// A comparable system.
     Peer,
-    /// What the machine itself can do.
+    /// A hardware limit or a baseline.
     Limit,
 }
 
-/// Which of two figures is the better one.
+/// The direction in which a figure improves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Better {
-    /// The larger one: a rate.
+    /// Higher is better, as for a rate.
     More,
-    /// The smaller one: a time, a cost.
+    /// Lower is better, as for a time or a cost.
     Less,
 }
 
-/// One thing that was measured of somebody.
+/// The role and the name of a measured system.
+pub(crate) type Who<'a> = (Role, &'a str);
+/// The name of a unit, and its better direction.
+pub(crate) type Unit = (&'static str, Better);
+
+pub(crate) const OURS: Who<'static> = (Role::Ours, "FlareDB");
+pub(crate) const MILLIS: Unit = ("ms", Better::Less);
+
+/// One measurement of one system.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Figure {
-    /// What was measured: the same words for everyone of whom it was.
+    /// The name of the measurement, the same for all systems.
     pub(crate) what: String,
-    /// Of whom.
+    /// The name of the system.
     pub(crate) who: String,
-    /// Where they stand.
     pub(crate) role: Role,
-    /// Unit of the figures.
     pub(crate) unit: String,
-    /// Which of two is better.
     pub(crate) better: Better,
-    /// One per round. Those of the same place in different figures were measured side by side.
+    /// One value per round. Equal indexes in different figures are the same round.
     pub(crate) rounds: Vec<f64>,
 }
 
 impl Figure {
-    /// The median of the rounds.
     pub(crate) fn median(&self) -> f64 {
         median(self.rounds.iter().copied())
     }
 
-    /// The smallest and the largest.
-    pub(crate) fn range(&self) -> (f64, f64) {
-        let low = self.rounds.iter().copied().fold(f64::INFINITY, f64::min);
-        (low, self.rounds.iter().copied().fold(f64::NEG_INFINITY, f64::max))
-    }
-
-    /// The median of the ratios, each within one round: a machine that is slower for a while
-    /// changes both sides of it. Nothing beside a figure of zero.
-    pub(crate) fn beside(&self, other: &Self) -> Option<f64> {
-        let pairs = self.rounds.iter().zip(&other.rounds);
-        let ratios: Vec<f64> = pairs.map(|(own, other)| own / other).collect();
-        (!ratios.is_empty()).then(|| median(ratios)).filter(|ratio| ratio.is_finite())
+    /// Returns the [`median_ratio`] of this figure to `other`.
+    pub(crate) fn ratio_to(&self, other: &Self) -> Option<f64> {
+        median_ratio(&self.rounds, &other.rounds)
     }
 }
 
@@ -73,40 +68,34 @@ impl Figures {
     /// Adds a figure, unless nothing was measured.
     pub(crate) fn add(
         &mut self,
-        what: impl Into<String>,
-        (role, who): (Role, &str),
-        (unit, better): (&str, Better),
+        what: &str,
+        (role, who): Who<'_>,
+        (unit, better): Unit,
         rounds: Vec<f64>,
     ) {
         if !rounds.is_empty() {
-            let (what, who, unit) = (what.into(), who.to_owned(), unit.to_owned());
+            let (what, who, unit) = (what.to_owned(), who.to_owned(), unit.to_owned());
             self.0.push(Figure { what, who, role, unit, better, rounds });
         }
     }
 
-    /// What was measured of somebody.
+    /// Returns the figure of one system.
     pub(crate) fn of(&self, what: &str, who: &str) -> Option<&Figure> {
         self.0.iter().find(|figure| figure.what == what && figure.who == who)
     }
 
-    /// Everybody of whom this was measured.
+    /// Returns the figures of all systems.
     pub(crate) fn all(&self, what: &str) -> impl Iterator<Item = &Figure> {
         self.0.iter().filter(move |figure| figure.what == what)
     }
 
-    /// Everything that was measured, each once.
-    pub(crate) fn whats(&self) -> Vec<&str> {
-        let mut whats: Vec<&str> = Vec::new();
-        for figure in &self.0 {
-            if !whats.contains(&figure.what.as_str()) {
-                whats.push(&figure.what);
-            }
-        }
-        whats
+    /// Returns the names of the measurements.
+    pub(crate) fn names(&self) -> Vec<&str> {
+        distinct(self.0.iter().map(|figure| figure.what.as_str()))
     }
 }
 
-/// The median; of an even number of figures the mean of the middle two; of none zero.
+/// Returns the median, or 0 for no values. Of an even number, it is the mean of the middle two.
 pub(crate) fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
     let mut figures: Vec<f64> = figures.into_iter().collect();
     figures.sort_by(f64::total_cmp);
@@ -118,8 +107,37 @@ pub(crate) fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
     }
 }
 
-/// A figure as people read it: three digits that matter, thousands apart.
-pub(crate) fn shown(figure: f64) -> String {
+/// Returns the minimum and the maximum.
+pub(crate) fn range(values: &[f64]) -> (f64, f64) {
+    let low = values.iter().copied().fold(f64::INFINITY, f64::min);
+    (low, values.iter().copied().fold(f64::NEG_INFINITY, f64::max))
+}
+
+/// Divides the values of the same round.
+pub(crate) fn ratios(dividends: &[f64], divisors: &[f64]) -> Vec<f64> {
+    dividends.iter().zip(divisors).map(|(dividend, divisor)| dividend / divisor).collect()
+}
+
+/// Returns the median of the per-round ratios, in which a slow period of the machine cancels out.
+/// Returns `None` if there is no common round or the median is not finite.
+pub(crate) fn median_ratio(dividends: &[f64], divisors: &[f64]) -> Option<f64> {
+    let ratios = ratios(dividends, divisors);
+    (!ratios.is_empty()).then(|| median(ratios)).filter(|ratio| ratio.is_finite())
+}
+
+/// Removes duplicates, keeping the first of each.
+pub(crate) fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut unique = Vec::new();
+    for item in items {
+        if !unique.contains(&item) {
+            unique.push(item);
+        }
+    }
+    unique
+}
+
+/// Formats a number with about three significant digits and thousands separators.
+pub(crate) fn format_number(figure: f64) -> String {
     if figure.is_nan() {
         return "-".to_owned();
     }
@@ -159,11 +177,12 @@ mod tests {
 
     #[test]
     fn figures_are_readable() {
-        let shown = [0.0004, 0.004, 0.05, 1.234, 12.34, 123.4, 999.9, 1234.5, 1_234_567.0, -4321.0]
-            .map(shown);
+        let format_number =
+            [0.0004, 0.004, 0.05, 1.234, 12.34, 123.4, 999.9, 1234.5, 1_234_567.0, -4321.0]
+                .map(format_number);
         let wanted =
             ["0", "0.004", "0.05", "1.23", "12.3", "123", "1000", "1,234", "1,234,567", "-4,321"];
-        assert_eq!(shown, wanted);
+        assert_eq!(format_number, wanted);
     }
 
     #[test]
@@ -174,9 +193,9 @@ mod tests {
         figures.add("x", (Role::Peer, "b"), ("/s", Better::More), vec![2.0, 1.0, 2.0]);
         figures.add("y", (Role::Peer, "b"), ("/s", Better::More), vec![]);
         let (a, b) = (figures.of("x", "a").unwrap(), figures.of("x", "b").unwrap());
-        assert_eq!(a.beside(b), Some(2.0));
-        assert_eq!((a.median(), a.range()), (4.0, (2.0, 4.2)));
-        assert_eq!(figures.whats(), ["x"], "what was not measured is no figure");
+        assert_eq!(a.ratio_to(b), Some(2.0));
+        assert_eq!((a.median(), range(&a.rounds)), (4.0, (2.0, 4.2)));
+        assert_eq!(figures.names(), ["x"], "what was not measured is no figure");
         assert_eq!(figures.all("x").count(), 2);
     }
 }

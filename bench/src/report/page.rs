@@ -2,49 +2,42 @@
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
+use super::Report;
 use super::charts::colour;
-use super::figures::{Better, Figure, Figures, Role, shown};
-use super::found::Found;
+use super::figures::{Better, Figure, Figures, Role, format_number, range};
 use super::goals::Verdict;
 use crate::error::BenchError;
 use crate::machine::Machine;
 
 const STYLE: &str = include_str!("page.css");
 
-/// More processors than this, taken by others, and a thread that wakes up often has to wait.
+/// If other processes use more cores than this, scheduling delays distort latencies.
 const DISTURBED: f64 = 0.5;
 
-/// One part of the page.
+/// One section of the page.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
-    /// Its heading.
     pub(crate) title: &'static str,
-    /// What was done, in a few sentences.
-    pub(crate) words: &'static str,
-    /// What came of it.
-    pub(crate) found: Found,
+    /// The method, in a few sentences.
+    pub(crate) intro: &'static str,
+    pub(crate) report: Report,
 }
 
 /// Everything that the page shows.
 #[derive(Debug)]
 pub(crate) struct Page<'a> {
-    /// Where and when.
     pub(crate) machine: &'a Machine,
-    /// How long it took, in seconds.
+    /// The duration of the run.
     pub(crate) seconds: u64,
-    /// Processors that everything else on the machine kept busy meanwhile, on average.
+    /// The average cores used by other processes.
     pub(crate) others: f64,
-    /// What was measured, in order.
     pub(crate) parts: &'a [Part],
-    /// Files with whole distributions.
+    /// The names of the `.hgrm` files.
     pub(crate) files: &'a [String],
 }
 
 impl Page<'_> {
-    /// The whole page.
-    ///
-    /// # Errors
-    /// When a chart cannot be drawn.
+    /// Renders the page. Fails if a chart cannot be drawn.
     pub(crate) fn html(&self) -> Result<String, BenchError> {
         let parts: Result<Vec<Markup>, BenchError> = self.parts.iter().map(part).collect();
         let page = html! {
@@ -76,7 +69,7 @@ impl Page<'_> {
     }
 
     fn head(&self) -> Markup {
-        let verdicts = || self.parts.iter().flat_map(|part| &part.found.verdicts);
+        let verdicts = || self.parts.iter().flat_map(|part| &part.report.verdicts);
         let reached = verdicts().filter(|verdict| verdict.reached == Some(true)).count();
         let judged = verdicts().filter(|verdict| verdict.reached.is_some()).count();
         let Machine { processors, kernel, memory_mib, commit, date, command } = self.machine;
@@ -108,7 +101,7 @@ impl Page<'_> {
     }
 
     fn goals(&self) -> Markup {
-        let judged = self.parts.iter().filter(|part| !part.found.verdicts.is_empty());
+        let judged = self.parts.iter().filter(|part| !part.report.verdicts.is_empty());
         html! {
             section {
                 h2 { "Goals" }
@@ -127,7 +120,7 @@ impl Page<'_> {
                         @for part in judged {
                             tbody {
                                 tr { th colspan="6" class="group" { (part.title) } }
-                                @for verdict in &part.found.verdicts { (row(verdict)) }
+                                @for verdict in &part.report.verdicts { (row(verdict)) }
                             }
                         }
                     }
@@ -174,25 +167,25 @@ fn row(verdict: &Verdict) -> Markup {
 
 fn part(part: &Part) -> Result<Markup, BenchError> {
     let mut charts = Vec::new();
-    for chart in &part.found.charts {
+    for chart in &part.report.charts {
         charts.push((&chart.title, chart.svg()?));
     }
     Ok(html! {
         section {
             h2 { (part.title) }
-            p { (part.words) }
-            @for invalid in &part.found.invalid { p class="invalid" { "No result: " (invalid) } }
+            p { (part.intro) }
+            @for invalid in &part.report.invalid { p class="invalid" { "No result: " (invalid) } }
             @for (title, svg) in charts.iter().filter(|(_, svg)| !svg.is_empty()) {
                 figure { figcaption { (title) } (PreEscaped(svg)) }
             }
             div class="groups" {
-                @for what in part.found.figures.whats() { (bars(&part.found.figures, what)) }
+                @for what in part.report.figures.names() { (bars(&part.report.figures, what)) }
             }
         }
     })
 }
 
-/// Everybody of whom one thing was measured, as bars from zero.
+/// Renders one measurement as a bar per system.
 fn bars(figures: &Figures, what: &str) -> Markup {
     let all: Vec<&Figure> = figures.all(what).collect();
     let longest = all.iter().map(|figure| figure.median()).fold(0.0, f64::max);
@@ -200,17 +193,18 @@ fn bars(figures: &Figures, what: &str) -> Markup {
     let less = all.iter().any(|figure| figure.better == Better::Less);
     let notes = [unit, if less { "lower is better" } else { "" }];
     let note = notes.into_iter().filter(|note| !note.is_empty()).collect::<Vec<_>>().join(", ");
-    let mut places = [0; 3];
+    let mut counts = [0; 3];
     html! {
         div class="bars" {
             h3 { (what) span { (note) } }
             @for figure in all {
-                @let nth = { places[figure.role as usize] += 1; places[figure.role as usize] - 1 };
+                @let nth = { counts[figure.role as usize] += 1; counts[figure.role as usize] - 1 };
                 @let colour = colour(figure.role, &figure.who, nth);
                 @let width = if longest > 0.0 { 100.0 * figure.median() / longest } else { 0.0 };
-                @let (low, high) = figure.range();
+                @let (low, high) = range(&figure.rounds);
                 @let rounds = figure.rounds.len();
-                @let range = format!("{} to {} in {rounds} rounds", shown(low), shown(high));
+                @let [low, high] = [low, high].map(format_number);
+                @let range = format!("{low} to {high} in {rounds} rounds");
                 div class={ "bar " @if figure.role == Role::Ours { "ours" } }
                     title=(range) {
                     span class="who" { (figure.who) }
@@ -220,7 +214,7 @@ fn bars(figures: &Figures, what: &str) -> Markup {
                             (colour.0) "," (colour.1) "," (colour.2) ")"
                         } {}
                     }
-                    span class="figure" { (shown(figure.median())) }
+                    span class="figure" { (format_number(figure.median())) }
                 }
             }
         }
@@ -246,15 +240,15 @@ mod tests {
         };
         let parts = [Part {
             title: "Cluster",
-            words: "Three nodes.",
-            found: Found {
+            intro: "Three nodes.",
+            report: Report {
                 figures,
                 verdicts: vec![verdict],
                 invalid: vec!["redis is not there".to_owned()],
-                ..Found::default()
+                ..Report::default()
             },
         }];
-        let machine = Machine::look();
+        let machine = Machine::detect();
         let page = Page { machine: &machine, seconds: 61, others: 0.1, parts: &parts, files: &[] };
         let html = page.html().unwrap();
         for expected in ["1 of 1", "1 min 1 s", "40,000", "&lt;etcd&gt;", "width:25.0%", "redis is"]

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use hdrhistogram::Histogram;
 
-use crate::error::{BenchError, Tried};
+use crate::error::{BenchError, Context};
 use crate::peers::Peer;
 
 /// Steps per halving of the distance to 100 %.
@@ -14,26 +14,30 @@ const STEPS: u32 = 5;
 /// The latencies of one system in one part of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Percentiles {
-    /// What was measured.
     pub(crate) what: String,
-    /// Of whom.
     pub(crate) who: Peer,
     /// Nanoseconds.
     pub(crate) latency: Histogram<u64>,
 }
 
 impl Percentiles {
-    /// Points of a curve: how many of whom one is as late as this, and milliseconds.
+    /// Returns the percentile curve: 1 / (1 - quantile), and the latency in milliseconds.
     pub(crate) fn points(&self) -> Vec<(f64, f64)> {
         let steps = self.latency.iter_quantiles(STEPS).map(|step| {
             let of = 1.0 / (1.0 - step.quantile_iterated_to()).max(f64::MIN_POSITIVE);
             (of, step.value_iterated_to() as f64 / 1e6)
         });
-        // The last step is the maximum, at one of infinitely many.
+        // The last step is the maximum, whose x is infinite.
         steps.filter(|(of, _)| *of <= self.latency.len() as f64).collect()
     }
 
-    /// A name for a file.
+    /// Writes the `.hgrm` file, and returns its name.
+    pub(super) fn save(&self, dir: &Path) -> Result<String, BenchError> {
+        let path = dir.join(self.file_name());
+        std::fs::write(&path, self.text()).context(format!("writing {}", path.display()))?;
+        Ok(self.file_name())
+    }
+
     fn file_name(&self) -> String {
         let text = format!("{} {}", self.what, self.who.name()).to_lowercase();
         let words =
@@ -41,15 +45,14 @@ impl Percentiles {
         format!("{}.hgrm", words.collect::<Vec<_>>().join("-"))
     }
 
-    /// The whole distribution: milliseconds, percentile, how many until there, 1 / (1 -
-    /// percentile).
+    /// Returns the distribution in `.hgrm` format, in milliseconds.
     fn text(&self) -> String {
         let latency = &self.latency;
         let mut text = format!(
             "{:>12} {:>14} {:>10} {:>14}\n\n",
             "Value", "Percentile", "TotalCount", "1/(1-Percentile)"
         );
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         for step in latency.iter_quantiles(STEPS) {
             let quantile = step.quantile_iterated_to();
             let value = step.value_iterated_to() as f64 / 1e6;
@@ -67,18 +70,6 @@ impl Percentiles {
         let _ = writeln!(text, "#[Max     = {max:>12.3}, Total count    = {total:>12}]");
         text
     }
-}
-
-/// Writes a file for each; their names.
-pub(crate) fn write(folder: &Path, all: &[Percentiles]) -> Result<Vec<String>, BenchError> {
-    let mut names = Vec::new();
-    for one in all {
-        let name = one.file_name();
-        let path = folder.join(&name);
-        std::fs::write(&path, one.text()).tried(format!("writing {}", path.display()))?;
-        names.push(name);
-    }
-    Ok(names)
 }
 
 #[cfg(test)]

@@ -1,71 +1,51 @@
 //! `bench limits`: measures and prints the hardware baselines.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use serde::Serialize;
+use clap::Args;
+use serde_json::json;
 
 use crate::error::BenchError;
-use crate::limits::{self, DiskRate, Loopback};
-use crate::machine::Machine;
+use crate::limits;
 use crate::process::Scratch;
-use crate::report::{Better, Figures, Role};
+use crate::report::{Better, Cells, Report, Role, print_table};
 
-/// Depths at which durable writes are measured.
+/// The numbers of durable writes in flight.
 const DEPTHS: [usize; 3] = [1, 2, 8];
 
-/// Everything `bench limits` found.
-#[derive(Debug, Serialize)]
-pub(crate) struct Limits {
-    machine: Machine,
-    disk: Vec<DiskRate>,
-    loopback: Loopback,
-    checksum_gib_per_second: f64,
+/// `bench limits`
+#[derive(Debug, Args)]
+pub(crate) struct LimitsArgs {
+    /// Directory for temporary data, on the disk under test (not tmpfs).
+    #[arg(long, default_value = ".")]
+    dir: PathBuf,
+    /// Duration of each measurement, in seconds.
+    #[arg(long, default_value_t = 2)]
+    seconds: u64,
 }
 
-impl Limits {
-    /// What a report shows.
-    pub(crate) fn figures(&self) -> Figures {
-        let mut figures = Figures::default();
-        let mut add = |what: &str, who: &str, unit, rate| {
-            figures.add(what, (Role::Limit, who), (unit, Better::More), vec![rate]);
-        };
-        for rate in &self.disk {
-            let who = format!("{} under way", rate.depth);
-            add("durable writes of 4 KiB", &who, "/s", rate.per_second);
-        }
-        add("round trips between two threads", "loopback TCP", "/s", self.loopback.per_second);
-        add("checksums on one processor", "CRC-32C", "GiB/s", self.checksum_gib_per_second);
-        figures
-    }
-}
-
-/// Measures and prints.
-pub(crate) fn run(folder: &Path, measured: Duration) -> Result<Limits, BenchError> {
-    let machine = Machine::look();
-    machine.print();
-    println!();
-    let scratch = Scratch::new(folder, "limits")?;
-    let mut disk = Vec::new();
+pub(crate) fn run(args: &LimitsArgs) -> Result<Report, BenchError> {
+    let scratch = Scratch::new(&args.dir, "limits")?;
+    let duration = Duration::from_secs(args.seconds);
+    let (mut report, mut rows, mut disk) = (Report::default(), Vec::new(), Vec::new());
+    let mut add = |what: &str, who: &str, unit, rate: f64| {
+        report.add(what, (Role::Limit, who), (unit, Better::More), vec![rate]);
+        Cells::new("limit", format!("{what}, {who}")).number("rate", rate).text("unit", unit)
+    };
     for depth in DEPTHS {
-        let rate = limits::disk(scratch.path(), depth, measured)?;
-        print_disk(&rate);
+        let rate = limits::disk(scratch.path(), depth, duration)?;
+        let row =
+            add("durable writes of 4 KiB", &format!("{depth} under way"), "/s", rate.per_second);
+        rows.push(row.number("p50 us", rate.p50_micros).number("p99 us", rate.p99_micros));
         disk.push(rate);
     }
-    let loopback = limits::loopback(measured)?;
-    println!(
-        "loopback TCP round trip of 64 B        {:>9.0}/s   p50 {:>7.1} us",
-        loopback.per_second, loopback.p50_micros
-    );
-    let checksum = limits::checksum(measured);
-    println!("CRC-32C of 4 KiB blocks, one processor {checksum:>9.1} GiB/s");
-    Ok(Limits { machine, disk, loopback, checksum_gib_per_second: checksum })
-}
-
-/// One line about durable writes.
-pub(crate) fn print_disk(rate: &DiskRate) {
-    println!(
-        "durable 4 KiB writes, {} in flight      {:>9.0}/s   p50 {:>7.1} us   p99 {:>7.1} us",
-        rate.depth, rate.per_second, rate.p50_micros, rate.p99_micros
-    );
+    let loopback = limits::loopback(duration)?;
+    let row = add("round trips between two threads", "loopback TCP", "/s", loopback.per_second);
+    rows.push(row.number("p50 us", loopback.p50_micros));
+    let crc = limits::checksum(duration);
+    rows.push(add("checksums on one processor", "CRC-32C", "GiB/s", crc));
+    print_table(rows, "");
+    let details = json!({ "disk": disk, "loopback": loopback, "checksum_gib_per_second": crc });
+    Ok(report.with_details(details))
 }

@@ -10,27 +10,31 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use engine::{ApplyBatch, Engine, EngineConfig, GroupId, ShardHandle, StateMachine};
 use serde::Serialize;
+use serde_json::json;
 
 use crate::error::BenchError;
-use crate::machine::Machine;
 use crate::meter::{Meter, Usage};
 use crate::process::Scratch;
-use crate::report::{Asked, Better, Figures, Goal, Role, Verdict, judge, median, print_goals};
+use crate::report::{Better, Bound, Cells, OURS, Report, median, print_table, ratios};
 
 const EXAMPLES: &str = "Examples:
   bench shards --dir /var/lib/flaredb
   bench shards --shards 1,2,4,8 --seconds 5 --rounds 5
   bench shards --work write,awaited-write --outstanding 64";
 
-/// Durable writes per second that two shards are to reach.
-const WRITES_OF_TWO: f64 = 1.5e6;
-/// The rate of awaited writes that is to be reached, relative to writes with callbacks.
+const LEGEND: &str = "\
+cores: CPU use of the node, including the client, which runs on the shards
+speedup: ops/s relative to the first shard count";
+
+/// The goal for durable writes per second with two shards.
+const TWO_SHARD_GOAL: f64 = 1.5e6;
+/// The goal for the rate of awaited writes, relative to writes with callbacks.
 const AWAITED_RATIO: f64 = 0.9;
 /// Groups of each shard.
 const GROUPS: usize = 4;
 const WARMUP: Duration = Duration::from_millis(500);
 
-/// What `bench shards` is asked for.
+/// Arguments of `bench shards`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ShardsArgs {
@@ -55,12 +59,9 @@ pub(crate) struct ShardsArgs {
     /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
 }
 
-/// What is asked of the node.
+/// The kind of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 enum Work {
@@ -82,7 +83,6 @@ impl Work {
     }
 }
 
-/// One run.
 #[derive(Debug, Serialize)]
 struct Run {
     shards: usize,
@@ -91,15 +91,6 @@ struct Run {
     per_second: f64,
     log_writes_per_second: f64,
     usage: Usage,
-}
-
-/// Everything `bench shards` found.
-#[derive(Debug, Serialize)]
-pub(crate) struct ShardsReport {
-    machine: Machine,
-    runs: Vec<Run>,
-    pub(crate) figures: Figures,
-    pub(crate) verdicts: Vec<Verdict>,
 }
 
 /// Counts its commands.
@@ -123,37 +114,23 @@ impl StateMachine for Counter {
     }
 }
 
-/// Measures and prints.
-pub(crate) fn run(args: &ShardsArgs) -> Result<ShardsReport, BenchError> {
+pub(crate) fn run(args: &ShardsArgs) -> Result<Report, BenchError> {
     if args.shards.contains(&0) || args.outstanding == 0 || args.seconds == 0 {
         let zero = "--shards, --outstanding and --seconds must be positive";
         return Err(BenchError::Usage(zero.to_owned()));
     }
-    let mut report = ShardsReport {
-        machine: Machine::look(),
-        runs: Vec::new(),
-        figures: Figures::default(),
-        verdicts: Vec::new(),
-    };
-    report.machine.print();
-    println!();
+    let mut runs = Vec::new();
     for round in 1..=args.rounds {
         for &shards in &args.shards {
             for &work in &args.work {
                 let run = measure(args, shards, work, round)?;
-                println!(
-                    "round {round}  {shards} shard(s)  {:<12}  {:>10.0}/s  {:.2} cores",
-                    format!("{work:?}"),
-                    run.per_second,
-                    run.usage.own_cores
-                );
-                report.runs.push(run);
+                let (title, rate) = (work.title(), run.per_second);
+                println!("round {round}  {shards} shard(s)  {title:<22} {rate:>10.0}/s");
+                runs.push(run);
             }
         }
     }
-    report.print(args);
-    report.judge(args);
-    Ok(report)
+    Ok(report(args, &runs))
 }
 
 fn measure(args: &ShardsArgs, shards: usize, work: Work, round: usize) -> Result<Run, BenchError> {
@@ -166,24 +143,24 @@ fn measure(args: &ShardsArgs, shards: usize, work: Work, round: usize) -> Result
     if !engine.wait_for_leaders(Duration::from_secs(30)) {
         return Err(BenchError::Usage("not all groups elected a leader within 30 s".to_owned()));
     }
-    let asked = Arc::new(Load {
+    let load = Arc::new(Load {
         work,
         command: vec![7; args.bytes],
         stop: AtomicBool::new(false),
-        done: (0..shards).map(|_| Answers::default()).collect(),
+        done: (0..shards).map(|_| ReplyCount::default()).collect(),
     });
     for shard in 0..shards {
-        let (asked, outstanding) = (Arc::clone(&asked), args.outstanding);
-        engine.run_on(shard, move |handle| keep_asking(handle, &asked, outstanding));
+        let (load, outstanding) = (Arc::clone(&load), args.outstanding);
+        engine.run_on(shard, move |handle| start_requests(handle, &load, outstanding));
     }
     thread::sleep(WARMUP);
     let (meter, start) = (Meter::start(scratch.path()), Instant::now());
-    let (before, logged) = (asked.total(), log_writes(&engine));
+    let (before, logged) = (load.total(), log_writes(&engine));
     thread::sleep(Duration::from_secs(args.seconds));
-    let (done, seconds) = (asked.total() - before, start.elapsed().as_secs_f64());
+    let (done, seconds) = (load.total() - before, start.elapsed().as_secs_f64());
     let usage = meter.stop();
     let logged = log_writes(&engine) - logged;
-    asked.stop.store(true, Ordering::Relaxed);
+    load.stop.store(true, Ordering::Relaxed);
     engine.shutdown();
     Ok(Run {
         shards,
@@ -199,19 +176,19 @@ fn log_writes(engine: &Engine) -> u64 {
     engine.view().shards().iter().map(|shard| shard.wal_writes.read()).sum()
 }
 
-/// What all shards of a run are asked.
+/// The load that all shards of a run share.
 struct Load {
     work: Work,
     command: Vec<u8>,
     stop: AtomicBool,
-    done: Vec<Answers>,
+    done: Vec<ReplyCount>,
 }
 
-/// Answers of one shard, on cache lines of their own: processors fetch them in pairs, and a line
-/// that two shards write to goes back and forth between their cores with every answer.
+/// The replies of one shard. The alignment prevents false sharing, also on CPUs that prefetch cache
+/// lines in pairs.
 #[derive(Default)]
 #[repr(align(128))]
-struct Answers(AtomicU64);
+struct ReplyCount(AtomicU64);
 
 impl Load {
     fn total(&self) -> u64 {
@@ -219,41 +196,41 @@ impl Load {
     }
 }
 
-/// Starts the requests of a shard, each followed by the next when it is answered.
-fn keep_asking(handle: &ShardHandle, asked: &Arc<Load>, outstanding: usize) {
+/// Starts the closed-loop requests of a shard.
+fn start_requests(handle: &ShardHandle, load: &Arc<Load>, outstanding: usize) {
     let view = handle.view();
     let all = view.groups();
     let groups = all.iter().map(|group| group.id);
-    let here: Vec<GroupId> = groups.filter(|g| view.shard_of(*g) == handle.shard()).collect();
-    let mut places = here.iter().cycle();
+    let local: Vec<GroupId> = groups.filter(|g| view.shard_of(*g) == handle.shard()).collect();
+    let mut groups = local.iter().cycle();
     for _ in 0..outstanding {
-        if let Some(group) = places.next() {
-            let (own, asked) = (handle.clone(), Arc::clone(asked));
-            match asked.work {
-                Work::AwaitedWrite => drop(handle.spawn(keep_writing(own, *group, asked))),
-                Work::Write | Work::Read => ask(own, *group, asked),
+        if let Some(group) = groups.next() {
+            let (own, load) = (handle.clone(), Arc::clone(load));
+            match load.work {
+                Work::AwaitedWrite => drop(handle.spawn(keep_writing(own, *group, load))),
+                Work::Write | Work::Read => submit(own, *group, load),
             }
         }
     }
 }
 
-async fn keep_writing(handle: ShardHandle, group: GroupId, asked: Arc<Load>) {
-    while !asked.stop.load(Ordering::Relaxed) {
-        if handle.write_async(group, asked.command.clone()).await.is_ok() {
-            asked.done[handle.shard()].0.fetch_add(1, Ordering::Relaxed);
+async fn keep_writing(handle: ShardHandle, group: GroupId, load: Arc<Load>) {
+    while !load.stop.load(Ordering::Relaxed) {
+        if handle.write_async(group, load.command.clone()).await.is_ok() {
+            load.done[handle.shard()].0.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-fn ask(handle: ShardHandle, group: GroupId, asked: Arc<Load>) {
-    let (work, command) = (asked.work, asked.command.clone());
+fn submit(handle: ShardHandle, group: GroupId, load: Arc<Load>) {
+    let (work, command) = (load.work, load.command.clone());
     let next = handle.clone();
     let then = move |outcome: engine::Outcome| {
         if outcome.is_ok() {
-            asked.done[next.shard()].0.fetch_add(1, Ordering::Relaxed);
+            load.done[next.shard()].0.fetch_add(1, Ordering::Relaxed);
         }
-        if !asked.stop.load(Ordering::Relaxed) {
-            ask(next, group, asked);
+        if !load.stop.load(Ordering::Relaxed) {
+            submit(next, group, load);
         }
     };
     match work {
@@ -262,76 +239,39 @@ fn ask(handle: ShardHandle, group: GroupId, asked: Arc<Load>) {
     }
 }
 
-impl ShardsReport {
-    /// Returns the rate of each round.
-    fn rates(&self, shards: usize, work: Work) -> Vec<f64> {
-        let same = self.runs.iter().filter(|run| run.shards == shards && run.work == work);
-        same.map(|run| run.per_second).collect()
-    }
-
-    /// Returns the rate of awaited writes relative to callbacks, for each round that has both.
-    fn awaited_ratios(&self, shards: usize) -> Vec<f64> {
-        let awaited = self.rates(shards, Work::AwaitedWrite).into_iter();
-        let rounds = awaited.zip(self.rates(shards, Work::Write));
-        rounds.map(|(awaited, callbacks)| awaited / callbacks.max(1.0)).collect()
-    }
-
-    fn judge(&mut self, ShardsArgs { shards, work: works, .. }: &ShardsArgs) {
-        let mut goals = Vec::new();
-        for &work in works {
-            for &number in shards {
-                let s = if number == 1 { "" } else { "s" };
-                let what = format!("in the process, {number} shard{s}, {}", work.title());
-                let rounds = self.rates(number, work);
-                self.figures.add(&what, (Role::Ours, "FlareDB"), ("/s", Better::More), rounds);
-                if work == Work::AwaitedWrite && works.contains(&Work::Write) {
-                    let what = format!("awaited / callback writes, {number} shard{s}");
-                    let ratios = self.awaited_ratios(number);
-                    self.figures.add(&what, (Role::Ours, "FlareDB"), ("x", Better::More), ratios);
-                    goals.push(Goal { what, who: "FlareDB", asked: Asked::Figure(AWAITED_RATIO) });
-                }
-                if (number, work) == (2, Work::Write) {
-                    let asked = Asked::Figure(WRITES_OF_TWO);
-                    goals.push(Goal { what, who: "FlareDB", asked });
-                }
+/// Prints the table, and returns the figures and verdicts.
+fn report(args: &ShardsArgs, runs: &[Run]) -> Report {
+    let rounds = |shards, work, value: fn(&Run) -> f64| {
+        Vec::from_iter(
+            runs.iter().filter(|run| (run.shards, run.work) == (shards, work)).map(value),
+        )
+    };
+    let rates = |shards, work| rounds(shards, work, |run| run.per_second);
+    let (mut report, mut rows) = (Report::default(), Vec::new());
+    for &work in &args.work {
+        for &shards in &args.shards {
+            let plural = if shards == 1 { "" } else { "s" };
+            let what = format!("in the process, {shards} shard{plural}, {}", work.title());
+            report.add(&what, OURS, ("/s", Better::More), rates(shards, work));
+            if (shards, work) == (2, Work::Write) {
+                report.judge(&what, Bound::Value(TWO_SHARD_GOAL));
             }
-        }
-        self.verdicts = judge(&self.figures, &goals);
-        print_goals(&self.verdicts);
-    }
-
-    fn print(&self, ShardsArgs { shards, work: works, .. }: &ShardsArgs) {
-        println!();
-        println!(
-            "{:>12} {:>6} {:>12} {:>12} {:>6} {:>8}",
-            "op", "shards", "ops/s", "WAL writes/s", "cores", "speedup"
-        );
-        for &work in works {
-            let of = |shards: usize, figure: fn(&Run) -> f64| {
-                let same = self.runs.iter().filter(|r| r.shards == shards && r.work == work);
-                median(same.map(figure))
-            };
-            for &number in shards {
-                let rate = of(number, |run| run.per_second);
-                println!(
-                    "{:>12} {number:>6} {rate:>12.0} {:>12.0} {:>6.2} {:>8.2}",
-                    format!("{work:?}"),
-                    of(number, |run| run.log_writes_per_second),
-                    of(number, |run| run.usage.own_cores),
-                    rate / of(shards[0], |run| run.per_second).max(1.0)
-                );
+            if work == Work::AwaitedWrite {
+                let what = format!("awaited / callback writes, {shards} shard{plural}");
+                let ratios = ratios(&rates(shards, work), &rates(shards, Work::Write));
+                report.add(&what, OURS, ("x", Better::More), ratios);
+                report.judge(&what, Bound::Value(AWAITED_RATIO));
             }
+            let of = |value| median(rounds(shards, work, value));
+            let row = Cells::new("work", work.title())
+                .exact("shards", shards)
+                .rounds("ops/s", &rates(shards, work))
+                .number("WAL writes/s", of(|run| run.log_writes_per_second))
+                .number("cores", of(|run| run.usage.own_cores))
+                .number("speedup", of(|run| run.per_second) / median(rates(args.shards[0], work)));
+            rows.push(row);
         }
-        println!();
-        for &number in shards {
-            let ratios = self.awaited_ratios(number);
-            if !ratios.is_empty() {
-                let ratio = median(ratios);
-                println!("awaited / callback writes, {number} shard(s): {ratio:.2}");
-            }
-        }
-        println!("Values are medians of the rounds. Writes are durable, reads linearizable.");
-        println!("cores: CPU use of the node, including the client, which runs on the shards");
-        println!("speedup: ops/s relative to the first shard count");
     }
+    print_table(rows, LEGEND);
+    report.with_details(json!({ "runs": runs }))
 }

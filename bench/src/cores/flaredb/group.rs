@@ -3,14 +3,14 @@
 use raft_core::{Config, EntryKind, Message, NodeId, RaftCore, Ready, Tick};
 
 use super::{Arena, NODES};
-use crate::cores::{Corpus, Ledger, PATIENCE, Pass, Timed, Trio, part, unexpected};
+use crate::cores::{Corpus, Ledger, Pass, ReplicaGroup, STEPS_MAX, Timed, part, unexpected};
 use crate::error::BenchError;
 use crate::heap::Part;
 
-/// Messages on their way to each replica, with their sender.
+/// The messages in flight to each replica, with their sender.
 type Inboxes = [Vec<(NodeId, Message)>; 3];
 
-/// A replica and what its host keeps for it.
+/// A replica and its host's state.
 #[derive(Debug)]
 struct Replica {
     core: RaftCore<Arena>,
@@ -18,7 +18,7 @@ struct Replica {
     ledger: Ledger,
 }
 
-/// See [`Trio`].
+/// See [`ReplicaGroup`].
 #[derive(Debug)]
 pub(crate) struct Group {
     replicas: Vec<Replica>,
@@ -27,15 +27,15 @@ pub(crate) struct Group {
 
 impl Replica {
     fn new(node: NodeId, entries_max: usize) -> Result<Self, BenchError> {
-        // One more entry opens the term.
+        // The leader also appends a no-op entry for its term.
         let arena = Arena::new(entries_max + 1);
         let core = RaftCore::new(Config::new(node), arena).map_err(unexpected)?;
         Ok(Self { core, ready: Ready::default(), ledger: Ledger::default() })
     }
 
-    /// Takes what has arrived, then does everything that follows from it.
+    /// Handles the inbox, and then all resulting output.
     #[inline]
-    fn turn<P: Pass>(&mut self, at: usize, inboxes: &mut Inboxes) -> Result<(), BenchError> {
+    fn step<P: Pass>(&mut self, at: usize, inboxes: &mut Inboxes) -> Result<(), BenchError> {
         P::enter(part(at));
         for (from, message) in inboxes[at].drain(..) {
             self.core.handle_message(from, message).map_err(unexpected)?;
@@ -48,7 +48,7 @@ impl Replica {
             for addressed in self.ready.messages.drain(..) {
                 let inbox = &mut inboxes[addressed.0.0 as usize - 1];
                 inbox.push(addressed);
-                // Whom it is for gives way to whom it is from.
+                // Replace the recipient with the sender.
                 if let Some((node, _)) = inbox.last_mut() {
                     *node = NODES[at];
                 }
@@ -56,7 +56,7 @@ impl Replica {
             P::enter(part(at));
             for part in self.ready.committed_entries.parts() {
                 for entry in part.iter().filter(|entry| entry.kind == EntryKind::Normal) {
-                    self.ledger.note::<P>(&entry.data);
+                    self.ledger.record::<P>(&entry.data);
                 }
             }
         }
@@ -64,14 +64,14 @@ impl Replica {
     }
 }
 
-impl Trio for Group {
+impl ReplicaGroup for Group {
     fn new(_batch: usize, entries_max: usize) -> Result<Self, BenchError> {
         let replicas = NODES.into_iter().map(|node| Replica::new(node, entries_max));
         let mut group =
             Self { replicas: replicas.collect::<Result<_, _>>()?, inboxes: Inboxes::default() };
         group.replicas[0].core.handle_campaign();
-        for _ in 0..PATIENCE {
-            group.turn::<Timed>(&Corpus::new(), 0, 0)?;
+        for _ in 0..STEPS_MAX {
+            group.step::<Timed>(&Corpus::new(), 0, 0)?;
             if group.replicas[0].core.status().established {
                 return Ok(group);
             }
@@ -80,7 +80,7 @@ impl Trio for Group {
     }
 
     #[inline]
-    fn turn<P: Pass>(
+    fn step<P: Pass>(
         &mut self,
         corpus: &Corpus,
         from: u64,
@@ -96,12 +96,12 @@ impl Trio for Group {
             return Err(unexpected(error));
         }
         for (at, replica) in self.replicas.iter_mut().enumerate() {
-            replica.turn::<P>(at, &mut self.inboxes)?;
+            replica.step::<P>(at, &mut self.inboxes)?;
         }
         Ok(())
     }
 
-    fn nudge(&mut self) -> Result<(), BenchError> {
+    fn broadcast_commit(&mut self) -> Result<(), BenchError> {
         let leader = &mut self.replicas[0].core;
         leader.handle_time(Tick(leader.now().0 + 1));
         Ok(())

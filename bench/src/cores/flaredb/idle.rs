@@ -6,37 +6,37 @@ use multi_raft::{BeatConfig, MultiRaft, MultiReady};
 use raft_core::{Applied, Config, GroupId, Message, NodeId, NodeMessage};
 
 use super::{Arena, NODES};
-use crate::cores::{Crowd, ELECTION_TICKS, HEARTBEAT_TICKS, PATIENCE, unexpected};
+use crate::cores::{ELECTION_TICKS, HEARTBEAT_TICKS, IdleGroups, STEPS_MAX, leader_of, unexpected};
 use crate::error::BenchError;
 
-/// Groups that are elected together: more would leave the buffers large.
-const WAVE: usize = 64;
-/// Groups that come to rest within an election timeout, at least.
-const RESTING: usize = 10_000;
+/// The groups that hold elections at once. More would leave the buffers large.
+const ELECTION_BATCH: usize = 64;
+/// A lower bound of the groups that quiesce per election timeout.
+const QUIESCED_PER_TIMEOUT: usize = 10_000;
 
-/// See [`Crowd`].
+/// See [`IdleGroups`].
 #[derive(Debug)]
 pub(crate) struct Idle {
     nodes: Vec<MultiRaft<Arena>>,
     groups: usize,
     ready: MultiReady,
     inboxes: [Vec<(NodeId, GroupId, Message)>; 3],
-    /// What the nodes said for all groups: from whom, to whom.
-    said: Vec<(NodeId, NodeId, NodeMessage)>,
+    /// Node-level messages in flight, with their sender and recipient.
+    node_messages: Vec<(NodeId, NodeId, NodeMessage)>,
 }
 
 impl Idle {
-    /// So many groups, each led by the node that its number says.
+    /// Creates the groups, with their leaders assigned round-robin.
     pub(crate) fn new(groups: usize) -> Result<Self, BenchError> {
         let mut idle = Self {
             nodes: NODES.map(node).into(),
             groups,
             ready: MultiReady::default(),
             inboxes: Default::default(),
-            said: Vec::new(),
+            node_messages: Vec::new(),
         };
-        for first in (0..groups).step_by(WAVE) {
-            for group in first..groups.min(first + WAVE) {
+        for first in (0..groups).step_by(ELECTION_BATCH) {
+            for group in first..groups.min(first + ELECTION_BATCH) {
                 for (node, id) in idle.nodes.iter_mut().zip(NODES) {
                     let config = Config {
                         heartbeat_interval_ticks: HEARTBEAT_TICKS as u64,
@@ -47,41 +47,40 @@ impl Idle {
                 }
                 idle.nodes[leader_of(group)].campaign(id_of(group)).map_err(unexpected)?;
             }
-            idle.work()?;
+            idle.run_until_idle()?;
         }
-        // The followers learn of the first commit, heartbeats leave, and one after the other the
-        // groups come to rest.
-        for _ in 0..2 * HEARTBEAT_TICKS + ELECTION_TICKS * (1 + groups / RESTING) {
+        // Tick until the followers have learned the first commit and all groups have quiesced.
+        for _ in 0..2 * HEARTBEAT_TICKS + ELECTION_TICKS * (1 + groups / QUIESCED_PER_TIMEOUT) {
             idle.tick()?;
         }
         idle.check()?;
-        let quiet: usize = idle.nodes.iter().map(quiet).sum();
-        if quiet < NODES.len() * groups {
-            return Err(BenchError::Core(format!("only {quiet} replicas quiesced")));
+        let quiesced: usize = idle.nodes.iter().map(quiesced).sum();
+        if quiesced < NODES.len() * groups {
+            return Err(BenchError::Core(format!("only {quiesced} replicas quiesced")));
         }
         Ok(idle)
     }
 
-    /// Everything that is to be done at this tick.
-    fn work(&mut self) -> Result<(), BenchError> {
-        for _ in 0..PATIENCE {
-            let mut over = true;
+    /// Delivers messages until no node has more output.
+    fn run_until_idle(&mut self) -> Result<(), BenchError> {
+        for _ in 0..STEPS_MAX {
+            let mut is_idle = true;
             for at in 0..NODES.len() {
-                over &= !self.turn(at)?;
+                is_idle &= !self.step(at)?;
             }
-            for (from, to, message) in self.said.drain(..) {
-                over = false;
+            for (from, to, message) in self.node_messages.drain(..) {
+                is_idle = false;
                 self.nodes[to.0 as usize - 1].step_node(from, message);
             }
-            if over {
+            if is_idle {
                 return Ok(());
             }
         }
         Err(unexpected("the groups did not become idle"))
     }
 
-    /// One node takes what has arrived; whether there was anything to do.
-    fn turn(&mut self, at: usize) -> Result<bool, BenchError> {
+    /// Handles the inbox and output of one node. Returns whether it had output.
+    fn step(&mut self, at: usize) -> Result<bool, BenchError> {
         let node = &mut self.nodes[at];
         let mut inbox = mem::take(&mut self.inboxes[at]);
         for (from, group, message) in inbox.drain(..) {
@@ -92,8 +91,8 @@ impl Idle {
             return Ok(false);
         }
         node.poll_ready(&mut self.ready);
-        let said = self.ready.nodes.drain(..);
-        self.said.extend(said.map(|(to, message)| (NODES[at], to, message)));
+        let node_messages = self.ready.nodes.drain(..);
+        self.node_messages.extend(node_messages.map(|(to, message)| (NODES[at], to, message)));
         for batch in &mut self.ready.messages {
             let inbox = &mut self.inboxes[batch.to.0 as usize - 1];
             inbox.extend(batch.messages.drain(..).map(|(group, m)| (NODES[at], group, m)));
@@ -115,16 +114,16 @@ impl Idle {
     }
 }
 
-impl Crowd for Idle {
+impl IdleGroups for Idle {
     fn tick(&mut self) -> Result<(), BenchError> {
         self.nodes.iter_mut().for_each(MultiRaft::tick);
-        self.work()
+        self.run_until_idle()
     }
 
     fn trim(&mut self) {
         self.ready = MultiReady::default();
         self.inboxes = Default::default();
-        self.said = Vec::new();
+        self.node_messages = Vec::new();
     }
 
     fn check(&self) -> Result<(), BenchError> {
@@ -139,7 +138,7 @@ impl Crowd for Idle {
     }
 }
 
-/// A node that shares its heartbeats with the others, and groups to be created on it.
+/// Returns a node with coalesced heartbeats and no groups.
 fn node(id: NodeId) -> MultiRaft<Arena> {
     let mut node = MultiRaft::new(id);
     node.share_beats(BeatConfig {
@@ -152,16 +151,12 @@ fn node(id: NodeId) -> MultiRaft<Arena> {
     node
 }
 
-/// How many replicas of a node need nothing.
-fn quiet(node: &MultiRaft<Arena>) -> usize {
-    let (hang, sleep) = node.quiet_groups();
-    hang + sleep
+/// Returns the number of quiesced replicas on a node.
+fn quiesced(node: &MultiRaft<Arena>) -> usize {
+    let (followers, leaders) = node.quiet_groups();
+    followers + leaders
 }
 
 fn id_of(group: usize) -> GroupId {
     GroupId(group as u64 + 1)
-}
-
-fn leader_of(group: usize) -> usize {
-    group % NODES.len()
 }

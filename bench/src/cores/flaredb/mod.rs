@@ -10,7 +10,7 @@ use raft_core::{
     StorageError, Term,
 };
 
-use crate::cores::mapped;
+use crate::cores::prefaulted;
 pub(crate) use group::Group;
 pub(crate) use idle::Idle;
 
@@ -19,18 +19,18 @@ pub(crate) const NAME: &str = "FlareDB";
 /// The nodes of every group.
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-/// A log in memory, with a copy of every entry: a host that writes a file copies as well.
+/// An in-memory log. It copies every entry, as a host that writes a file would.
 #[derive(Debug)]
 struct Arena(RefCell<Vec<Entry>>);
 
 impl Arena {
-    /// An empty log with memory for so many entries.
+    /// Creates an empty log with capacity for `entries`.
     fn new(entries: usize) -> Self {
         let blank = Entry { id: LogId::default(), kind: EntryKind::NoOp, data: Bytes::new() };
-        Self(RefCell::new(mapped(&blank, entries)))
+        Self(RefCell::new(prefaulted(&blank, entries)))
     }
 
-    /// Appends entries; what the log holds at the index of the first and beyond is gone.
+    /// Truncates the log at the index of the first entry, and appends the entries.
     #[inline]
     fn append(&self, entries: &[Entry]) {
         if let Some(first) = entries.first() {

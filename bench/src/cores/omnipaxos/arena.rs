@@ -4,7 +4,7 @@ use omnipaxos::ballot_leader_election::Ballot;
 use omnipaxos::storage::{Entry, NoSnapshot, StopSign, Storage, StorageOp, StorageResult};
 use raft_core::Bytes;
 
-use crate::cores::mapped;
+use crate::cores::prefaulted;
 
 /// A command in the log.
 #[derive(Clone, Debug)]
@@ -14,7 +14,7 @@ impl Entry for Command {
     type Snapshot = NoSnapshot;
 }
 
-/// The crate's own memory storage, with its memory there from the start. Nothing is ever trimmed.
+/// Like the crate's memory storage, but preallocated. It does not support trimming.
 #[derive(Debug)]
 pub(super) struct Arena {
     log: Vec<Command>,
@@ -24,9 +24,9 @@ pub(super) struct Arena {
 }
 
 impl Arena {
-    /// An empty log with memory for so many entries.
+    /// Creates an empty log with capacity for `entries`.
     pub(super) fn new(entries: usize) -> Self {
-        let log = mapped(&Command(Bytes::new()), entries);
+        let log = prefaulted(&Command(Bytes::new()), entries);
         Self { log, promise: None, accepted: None, decided: 0 }
     }
 }

@@ -4,15 +4,15 @@ use omnipaxos::messages::Message;
 use omnipaxos::util::LogEntry;
 
 use super::{Command, NODES, Replica, replica};
-use crate::cores::{Corpus, Ledger, PATIENCE, Pass, Timed, Trio, part, unexpected};
+use crate::cores::{Corpus, Ledger, Pass, ReplicaGroup, STEPS_MAX, Timed, part, unexpected};
 use crate::error::BenchError;
 use crate::heap::Part;
 
-/// See [`Trio`]. `FULL`: the crate holds commands back until a batch is full; otherwise, as with
-/// the others, whatever was proposed in a turn leaves with it.
+/// See [`ReplicaGroup`]. With `FULL`, the crate holds commands back until a batch is full.
+/// Otherwise each step sends its proposals, as in the other cores.
 pub(crate) struct Group<const FULL: bool> {
     nodes: Vec<Replica>,
-    /// How far each replica has applied.
+    /// The applied index of each replica.
     applied: [usize; 3],
     ledgers: [Ledger; 3],
     inboxes: [Vec<Message<Command>>; 3],
@@ -20,13 +20,13 @@ pub(crate) struct Group<const FULL: bool> {
 }
 
 impl<const FULL: bool> Group<FULL> {
-    fn turn_of<P: Pass>(&mut self, at: usize) {
+    fn step_replica<P: Pass>(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         P::enter(part(at));
         for message in self.inboxes[at].drain(..) {
             node.handle_incoming(message);
         }
-        // An empty list is swapped for the replica's own: its memory is used again.
+        // This swaps the empty list with the replica's, which reuses both allocations.
         node.take_outgoing_messages(&mut self.outgoing);
         P::enter(Part::Harness);
         for message in self.outgoing.drain(..) {
@@ -38,14 +38,14 @@ impl<const FULL: bool> Group<FULL> {
             self.applied[at] += decided.len();
             for entry in decided {
                 if let LogEntry::Decided(Command(payload)) = entry {
-                    self.ledgers[at].note::<P>(&payload);
+                    self.ledgers[at].record::<P>(&payload);
                 }
             }
         }
     }
 }
 
-impl<const FULL: bool> Trio for Group<FULL> {
+impl<const FULL: bool> ReplicaGroup for Group<FULL> {
     fn new(batch: usize, entries_max: usize) -> Result<Self, BenchError> {
         let batch = if FULL { batch } else { 1 };
         let nodes = NODES.into_iter().map(|pid| replica(pid, NODES[0], batch, 1, entries_max));
@@ -56,12 +56,12 @@ impl<const FULL: bool> Trio for Group<FULL> {
             inboxes: Default::default(),
             outgoing: Vec::new(),
         };
-        for _ in 0..PATIENCE {
-            // Heartbeats are over before the next ones leave.
+        for _ in 0..STEPS_MAX {
+            // Each heartbeat round completes before the next tick.
             group.nodes.iter_mut().for_each(Replica::tick);
-            group.turn::<Timed>(&Corpus::new(), 0, 0)?;
+            group.step::<Timed>(&Corpus::new(), 0, 0)?;
             while group.inboxes.iter().any(|inbox| !inbox.is_empty()) {
-                group.turn::<Timed>(&Corpus::new(), 0, 0)?;
+                group.step::<Timed>(&Corpus::new(), 0, 0)?;
             }
             let led = |node: &Replica| node.get_current_leader() == Some((NODES[0], true));
             if group.nodes.iter().all(led) {
@@ -71,7 +71,7 @@ impl<const FULL: bool> Trio for Group<FULL> {
         Err(unexpected("no leader was elected"))
     }
 
-    fn turn<P: Pass>(
+    fn step<P: Pass>(
         &mut self,
         corpus: &Corpus,
         from: u64,
@@ -86,13 +86,13 @@ impl<const FULL: bool> Trio for Group<FULL> {
             }
         }
         for at in 0..NODES.len() {
-            self.turn_of::<P>(at);
+            self.step_replica::<P>(at);
         }
         Ok(())
     }
 
-    /// A leader without further commands says of itself what was decided.
-    fn nudge(&mut self) -> Result<(), BenchError> {
+    /// An idle omnipaxos leader sends the decided index by itself.
+    fn broadcast_commit(&mut self) -> Result<(), BenchError> {
         Ok(())
     }
 

@@ -5,24 +5,24 @@ use std::mem;
 use omnipaxos::messages::Message;
 
 use super::{Command, NODES, Replica, replica};
-use crate::cores::{Crowd, ELECTION_TICKS, PATIENCE, unexpected};
+use crate::cores::{ELECTION_TICKS, IdleGroups, STEPS_MAX, leader_of, unexpected};
 use crate::error::BenchError;
 
-/// Rounds of heartbeats until every group has the leader that it should have.
+/// The heartbeat rounds until every group has its preferred leader.
 const ROUNDS: usize = 6;
 
-/// See [`Crowd`]. Here heartbeats are sent once per election timeout, by everyone to everyone, so a
-/// silent leader is noticed about as late as with the others and for less.
+/// See [`IdleGroups`]. All replicas exchange heartbeats once per election timeout. That detects a
+/// failed leader about as quickly as in the other cores, with fewer messages.
 pub(crate) struct Idle {
     /// The replicas of each node, by group.
     nodes: Vec<Vec<Replica>>,
-    /// Messages on their way to each node, with their group.
+    /// The messages in flight to each node, with their group.
     inboxes: [Vec<(usize, Message<Command>)>; 3],
     outgoing: Vec<Message<Command>>,
 }
 
 impl Idle {
-    /// So many groups, each led by the node that its number says.
+    /// Creates the groups, with their leaders assigned round-robin.
     pub(crate) fn new(groups: usize) -> Result<Self, BenchError> {
         let ticks = ELECTION_TICKS as u64;
         let node = |pid| {
@@ -38,7 +38,7 @@ impl Idle {
         Ok(idle)
     }
 
-    /// Sends what a replica has to send.
+    /// Sends the outgoing messages of a replica.
     fn send(&mut self, at: usize, group: usize) {
         self.nodes[at][group].take_outgoing_messages(&mut self.outgoing);
         for message in self.outgoing.drain(..) {
@@ -47,7 +47,7 @@ impl Idle {
     }
 }
 
-impl Crowd for Idle {
+impl IdleGroups for Idle {
     fn tick(&mut self) -> Result<(), BenchError> {
         for at in 0..NODES.len() {
             for group in 0..self.nodes[at].len() {
@@ -55,7 +55,7 @@ impl Crowd for Idle {
                 self.send(at, group);
             }
         }
-        for _ in 0..PATIENCE {
+        for _ in 0..STEPS_MAX {
             if self.inboxes.iter().all(Vec::is_empty) {
                 return Ok(());
             }
@@ -65,7 +65,7 @@ impl Crowd for Idle {
                     self.nodes[at][group].handle_incoming(message);
                     self.send(at, group);
                 }
-                // Nobody sends to itself.
+                // No node sends to itself, so this overwrites no message.
                 self.inboxes[at] = inbox;
             }
         }
@@ -87,8 +87,4 @@ impl Crowd for Idle {
         }
         Ok(())
     }
-}
-
-fn leader_of(group: usize) -> usize {
-    group % NODES.len()
 }

@@ -13,7 +13,7 @@ pub(crate) use group::Group;
 pub(crate) use idle::Idle;
 
 pub(crate) const NAME: &str = "omnipaxos";
-/// The same, batches kept back until they are full.
+/// The variant that holds commands back until a batch is full.
 pub(crate) const NAME_FULL: &str = "omnipaxos*";
 
 /// The nodes of every group.
@@ -21,8 +21,8 @@ const NODES: [u64; 3] = [1, 2, 3];
 
 type Replica = OmniPaxos<Command, Arena>;
 
-/// A replica that collects `batch` commands before it does anything, has its heartbeats every
-/// `election_ticks`, and lets a leader come first in the election.
+/// Creates a replica that batches `batch` commands, sends heartbeats every `election_ticks`, and
+/// prefers `leader` in elections.
 fn replica(
     pid: u64,
     leader: u64,
@@ -37,7 +37,7 @@ fn replica(
         election_tick_timeout: election_ticks,
         resend_message_tick_timeout: election_ticks,
         flush_batch_tick_timeout: election_ticks,
-        // The list of messages grows when it has to; the default is megabytes.
+        // The message buffer grows on demand; its default size is megabytes.
         buffer_size: 4,
         batch_size: batch,
         leader_priority: u32::from(pid == leader),

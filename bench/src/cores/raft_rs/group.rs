@@ -6,29 +6,29 @@ use std::mem;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, StateRole};
 
-use super::{Arena, NODES, Outlet, handle_ready, replica, silent};
-use crate::cores::{Corpus, Ledger, PATIENCE, Pass, Timed, Trio, part, unexpected};
+use super::{Arena, NODES, Sink, handle_ready, null_logger, replica};
+use crate::cores::{Corpus, Ledger, Pass, ReplicaGroup, STEPS_MAX, Timed, part, unexpected};
 use crate::error::BenchError;
 use crate::heap::Part;
 
 type Inboxes = [Vec<Message>; 3];
 
-/// See [`Trio`].
+/// See [`ReplicaGroup`].
 pub(crate) struct Group {
     nodes: Vec<RawNode<Arena>>,
     ledgers: [Ledger; 3],
     inboxes: Inboxes,
 }
 
-/// The outside of one replica.
-struct Outside<'a, P> {
+/// Receives the output of one replica.
+struct ReplicaSink<'a, P> {
     at: usize,
     ledger: &'a mut Ledger,
     inboxes: &'a mut Inboxes,
     pass: PhantomData<P>,
 }
 
-impl<P: Pass> Outlet for Outside<'_, P> {
+impl<P: Pass> Sink for ReplicaSink<'_, P> {
     fn send(&mut self, messages: Vec<Message>) {
         P::enter(Part::Harness);
         for message in messages {
@@ -39,16 +39,16 @@ impl<P: Pass> Outlet for Outside<'_, P> {
 
     fn apply(&mut self, entries: Vec<Entry>) {
         for entry in entries {
-            // The entry that opens a term is empty.
+            // Skip the leader's no-op entry.
             if entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty() {
-                self.ledger.note::<P>(&entry.data);
+                self.ledger.record::<P>(&entry.data);
             }
         }
     }
 }
 
 impl Group {
-    fn turn_of<P: Pass>(&mut self, at: usize) -> Result<(), BenchError> {
+    fn step_replica<P: Pass>(&mut self, at: usize) -> Result<(), BenchError> {
         let node = &mut self.nodes[at];
         let mut inbox = mem::take(&mut self.inboxes[at]);
         P::enter(part(at));
@@ -57,7 +57,8 @@ impl Group {
         }
         self.inboxes[at] = inbox;
         let ledger = &mut self.ledgers[at];
-        let mut out = Outside { at, ledger, inboxes: &mut self.inboxes, pass: PhantomData::<P> };
+        let mut out =
+            ReplicaSink { at, ledger, inboxes: &mut self.inboxes, pass: PhantomData::<P> };
         while node.has_ready() {
             handle_ready(node, &mut out);
         }
@@ -65,10 +66,10 @@ impl Group {
     }
 }
 
-impl Trio for Group {
+impl ReplicaGroup for Group {
     fn new(_batch: usize, entries_max: usize) -> Result<Self, BenchError> {
-        let logger = silent();
-        // One more entry opens the term.
+        let logger = null_logger();
+        // The leader also appends a no-op entry for its term.
         let nodes = NODES.into_iter().map(|id| replica(id, entries_max + 1, &logger));
         let mut group = Self {
             nodes: nodes.collect::<Result<_, _>>()?,
@@ -76,8 +77,8 @@ impl Trio for Group {
             inboxes: Inboxes::default(),
         };
         group.nodes[0].campaign().map_err(unexpected)?;
-        for _ in 0..PATIENCE {
-            group.turn::<Timed>(&Corpus::new(), 0, 0)?;
+        for _ in 0..STEPS_MAX {
+            group.step::<Timed>(&Corpus::new(), 0, 0)?;
             let leader = &group.nodes[0].raft;
             if leader.state == StateRole::Leader && leader.commit_to_current_term() {
                 return Ok(group);
@@ -86,7 +87,7 @@ impl Trio for Group {
         Err(unexpected("no leader was elected"))
     }
 
-    fn turn<P: Pass>(
+    fn step<P: Pass>(
         &mut self,
         corpus: &Corpus,
         from: u64,
@@ -109,12 +110,12 @@ impl Trio for Group {
             self.nodes[0].step(proposal).map_err(unexpected)?;
         }
         for at in 0..NODES.len() {
-            self.turn_of::<P>(at)?;
+            self.step_replica::<P>(at)?;
         }
         Ok(())
     }
 
-    fn nudge(&mut self) -> Result<(), BenchError> {
+    fn broadcast_commit(&mut self) -> Result<(), BenchError> {
         self.nodes[0].ping();
         Ok(())
     }

@@ -5,27 +5,27 @@ use std::mem;
 use raft::RawNode;
 use raft::eraftpb::{Entry, Message};
 
-use super::{Arena, NODES, Outlet, handle_ready, replica, silent};
-use crate::cores::{Crowd, HEARTBEAT_TICKS, PATIENCE, unexpected};
+use super::{Arena, NODES, Sink, handle_ready, null_logger, replica};
+use crate::cores::{HEARTBEAT_TICKS, IdleGroups, STEPS_MAX, leader_of, unexpected};
 use crate::error::BenchError;
 
-/// Messages on their way to each node, with their group.
+/// The messages in flight to each node, with their group.
 type Inboxes = [Vec<(usize, Message)>; 3];
 
-/// See [`Crowd`].
+/// See [`IdleGroups`].
 pub(crate) struct Idle {
     /// The replicas of each node, by group.
     nodes: Vec<Vec<RawNode<Arena>>>,
     inboxes: Inboxes,
 }
 
-/// The outside of one replica.
-struct Outside<'a> {
+/// Receives the output of one replica.
+struct ReplicaSink<'a> {
     group: usize,
     inboxes: &'a mut Inboxes,
 }
 
-impl Outlet for Outside<'_> {
+impl Sink for ReplicaSink<'_> {
     fn send(&mut self, messages: Vec<Message>) {
         for message in messages {
             self.inboxes[message.to as usize - 1].push((self.group, message));
@@ -36,16 +36,16 @@ impl Outlet for Outside<'_> {
 }
 
 impl Idle {
-    /// So many groups, each led by the node that its number says.
+    /// Creates the groups, with their leaders assigned round-robin.
     pub(crate) fn new(groups: usize) -> Result<Self, BenchError> {
-        let logger = silent();
+        let logger = null_logger();
         let node = |id| (0..groups).map(|_| replica(id, 1, &logger)).collect::<Result<_, _>>();
         let nodes = NODES.into_iter().map(node).collect::<Result<Vec<Vec<_>>, _>>()?;
         let mut idle = Self { nodes, inboxes: Inboxes::default() };
         for group in 0..groups {
             let at = leader_of(group);
             idle.nodes[at][group].campaign().map_err(unexpected)?;
-            let mut out = Outside { group, inboxes: &mut idle.inboxes };
+            let mut out = ReplicaSink { group, inboxes: &mut idle.inboxes };
             handle_ready(&mut idle.nodes[at][group], &mut out);
             idle.deliver()?;
         }
@@ -58,7 +58,7 @@ impl Idle {
 
     /// Delivers until no message is left.
     fn deliver(&mut self) -> Result<(), BenchError> {
-        for _ in 0..PATIENCE {
+        for _ in 0..STEPS_MAX {
             if self.inboxes.iter().all(Vec::is_empty) {
                 return Ok(());
             }
@@ -68,10 +68,10 @@ impl Idle {
                     let node = &mut self.nodes[at][group];
                     node.step(message).map_err(unexpected)?;
                     while node.has_ready() {
-                        handle_ready(node, &mut Outside { group, inboxes: &mut self.inboxes });
+                        handle_ready(node, &mut ReplicaSink { group, inboxes: &mut self.inboxes });
                     }
                 }
-                // Nobody sends to itself.
+                // No node sends to itself, so this overwrites no message.
                 self.inboxes[at] = inbox;
             }
         }
@@ -79,13 +79,13 @@ impl Idle {
     }
 }
 
-impl Crowd for Idle {
+impl IdleGroups for Idle {
     fn tick(&mut self) -> Result<(), BenchError> {
         for groups in &mut self.nodes {
             for (group, node) in groups.iter_mut().enumerate() {
-                // Only a tick that says so can have made anything ready.
+                // Only a tick that returns true can produce a `Ready`.
                 if node.tick() && node.has_ready() {
-                    handle_ready(node, &mut Outside { group, inboxes: &mut self.inboxes });
+                    handle_ready(node, &mut ReplicaSink { group, inboxes: &mut self.inboxes });
                 }
             }
         }
@@ -105,8 +105,4 @@ impl Crowd for Idle {
         }
         Ok(())
     }
-}
-
-fn leader_of(group: usize) -> usize {
-    group % NODES.len()
 }

@@ -8,7 +8,7 @@ use raft::storage::{GetEntriesContext, RaftState, Storage};
 use raft::{Config, RawNode, StorageError};
 use slog::{Discard, Logger, o};
 
-use crate::cores::{ELECTION_TICKS, HEARTBEAT_TICKS, mapped, unexpected};
+use crate::cores::{ELECTION_TICKS, HEARTBEAT_TICKS, prefaulted, unexpected};
 use crate::error::BenchError;
 pub(crate) use group::Group;
 pub(crate) use idle::Idle;
@@ -18,19 +18,19 @@ pub(crate) const NAME: &str = "raft-rs";
 /// The nodes of every group.
 const NODES: [u64; 3] = [1, 2, 3];
 
-/// A log in memory without the locks of the crate's own.
+/// An in-memory log without the locks of `MemStorage`.
 struct Arena {
     entries: Vec<Entry>,
     hard: HardState,
 }
 
 impl Arena {
-    /// An empty log with memory for so many entries.
+    /// Creates an empty log with capacity for `entries`.
     fn new(entries: usize) -> Self {
-        Self { entries: mapped(&Entry::default(), entries), hard: HardState::default() }
+        Self { entries: prefaulted(&Entry::default(), entries), hard: HardState::default() }
     }
 
-    /// Appends entries; what the log holds at the index of the first and beyond is gone.
+    /// Truncates the log at the index of the first entry, and appends the entries.
     fn append(&mut self, entries: Vec<Entry>) {
         if let Some(first) = entries.first() {
             self.entries.truncate(first.index as usize - 1);
@@ -82,8 +82,8 @@ impl Storage for Arena {
     }
 }
 
-/// The settings. Messages of one turn are merged, the commit index travels with the next entries,
-/// and no message is limited in size, which spares the crate the adding up.
+/// Merges the messages of one step and piggybacks the commit index. Messages have no size limit, so
+/// the crate need not sum entry sizes.
 fn config(id: u64) -> Config {
     Config {
         id,
@@ -102,19 +102,19 @@ fn replica(id: u64, entries: usize, logger: &Logger) -> Result<RawNode<Arena>, B
     RawNode::new(&config(id), Arena::new(entries), logger).map_err(unexpected)
 }
 
-fn silent() -> Logger {
+fn null_logger() -> Logger {
     Logger::root(Discard, o!())
 }
 
-/// What leaves a replica and what it has committed, one piece of a `Ready` at a time.
-trait Outlet {
+/// Receives the messages and committed entries of a `Ready`.
+trait Sink {
     fn send(&mut self, messages: Vec<Message>);
     fn apply(&mut self, entries: Vec<Entry>);
 }
 
-/// Handles a `Ready`. By `advance_append`, which hands over what became committed at once: here a
-/// write is over before it returns, and the asynchronous form would cost one more `Ready`.
-fn handle_ready(node: &mut RawNode<Arena>, out: &mut impl Outlet) {
+/// Handles a `Ready` with `advance_append`, which returns newly committed entries at once. Writes
+/// are synchronous here, and the asynchronous form would cost one more `Ready`.
+fn handle_ready(node: &mut RawNode<Arena>, out: &mut impl Sink) {
     let mut ready = node.ready();
     out.send(ready.take_messages());
     out.apply(ready.take_committed_entries());

@@ -1,197 +1,208 @@
 //! `bench cluster`: the same load on FlareDB and its peers, in alternating rounds on fresh data.
 
-mod args;
 mod charts;
 mod figures;
-mod table;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::{PossibleValue, PossibleValuesParser};
+use clap::{Args, ValueEnum};
 use hdrhistogram::Histogram;
 use serde::Serialize;
+use serde_json::json;
 
 use crate::error::BenchError;
-use crate::limits::{self, DiskRate, Loopback};
-use crate::load::{self, Access, LoadArgs, Measured, Plan, Shape};
-use crate::machine::Machine;
-use crate::peers::{FlaredbOptions, Peer};
+use crate::limits;
+use crate::load::{Access, LoadArgs, Shape, Workload};
+use crate::peers::{Cluster, FlaredbMode, Peer, ServerArgs, Setup};
 use crate::process::Scratch;
-use crate::report::{Figures, Verdict, judge, print_goals};
-use crate::suites::limits::print_disk;
-pub(crate) use args::ClusterArgs;
+use crate::report::{Report, distinct};
+use crate::rounds::rotated;
+use crate::rows::{Results, Row, Runner, Sample};
 
-/// Seconds that the limits are measured in each round.
+const EXAMPLES: &str = "Examples:
+  bench cluster --target all --clients 50 --pipeline 1,16 --bytes 128 --seconds 5 --rounds 3
+  bench cluster --target flaredb,redis --op get --json figures.json
+  bench cluster --target all,redis-everysec,redis-cluster --op set,get
+  bench cluster --target chainfire,etcd --clients 1,64,256 --pipeline 1
+  bench cluster --target replicated --clients 256 --pipeline 1,16
+  bench cluster --op ycsb-a,ycsb-b,ycsb-c --access hot
+  bench cluster --clients 256 --pipeline 1 --rate 5000,10000,20000,40000
+  bench cluster --at 10.0.0.1:7001 --clients 500 --threads 8
+  bench cluster --target flaredb --flaredb-arg=--cores --flaredb-arg=1";
+
+/// How long the disk is measured in each round.
 const LIMITS: Duration = Duration::from_secs(1);
 
-/// What to measure.
-#[derive(Clone, Debug)]
-pub(crate) struct ClusterPlan {
-    pub(crate) peers: Vec<Peer>,
-    pub(crate) flaredb: FlaredbOptions,
-    pub(crate) shapes: Vec<Shape>,
-    pub(crate) access: Option<Access>,
-    pub(crate) load: LoadArgs,
-    pub(crate) measured: Duration,
-    pub(crate) rounds: usize,
-    pub(crate) folder: PathBuf,
+fn target_names() -> PossibleValuesParser {
+    let peers = Peer::value_variants().iter().filter_map(Peer::to_possible_value);
+    PossibleValuesParser::new(
+        peers.chain([
+            PossibleValue::new("all").help("Same as `flaredb,redis,etcd`"),
+            PossibleValue::new("replicated")
+                .help("Same as `flaredb,redis-waitaof,valkey-waitaof,nats,etcd`"),
+        ]),
+    )
 }
 
-/// One run of one peer.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Run {
-    /// Who was measured.
-    pub(crate) peer: Peer,
-    /// The load.
-    #[serde(flatten)]
-    pub(crate) shape: Shape,
-    /// Which round, from 1.
-    pub(crate) round: usize,
-    /// Operations per second.
-    pub(crate) per_second: f64,
-    /// Median latency, in milliseconds.
-    pub(crate) p50_millis: f64,
-    /// 99th percentile of the latency, in milliseconds.
-    pub(crate) p99_millis: f64,
-    /// Processors that the servers kept busy on average.
-    pub(crate) server_cores: f64,
-    /// Operations per processor second of all servers together.
-    pub(crate) per_cpu_second: f64,
-    /// Processors that the load generator kept busy on average.
-    pub(crate) client_cores: f64,
-    /// Processors that everything else on the machine kept busy on average.
-    pub(crate) other_cores: f64,
-    /// Processors that the hypervisor took away on average.
-    pub(crate) stolen_cores: f64,
-    /// Every latency, in nanoseconds.
-    #[serde(skip)]
-    pub(crate) latency: Histogram<u64>,
+/// `bench cluster`
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct ClusterArgs {
+    /// Systems to measure, comma-separated.
+    #[arg(long, value_delimiter = ',', default_value = "all", value_parser = target_names())]
+    target: Vec<String>,
+    /// Measure a running FlareDB cluster through this node instead of starting servers.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "target")]
+    at: Option<String>,
+    /// Workloads, comma-separated.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "set")]
+    op: Vec<Workload>,
+    /// Key distribution [default: uniform for set and get, zipf for YCSB].
+    #[arg(long, value_enum)]
+    access: Option<Access>,
+    /// Client counts, comma-separated; a cluster client connects to every node.
+    #[arg(long, value_delimiter = ',', default_value = "50")]
+    clients: Vec<usize>,
+    /// Pipeline depths (operations per batch), comma-separated.
+    #[arg(long, value_delimiter = ',', default_value = "1,16")]
+    pipeline: Vec<usize>,
+    /// Fixed total rates in operations per second, comma-separated; latency counts from the
+    /// scheduled time [default: closed loop].
+    #[arg(long, value_delimiter = ',')]
+    rate: Vec<f64>,
+    /// Duration of each measurement, in seconds, after a warm-up of up to 1 s.
+    #[arg(long, default_value_t = 5)]
+    seconds: u64,
+    /// Number of rounds; each starts every system with empty data.
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
+    #[command(flatten)]
+    load: LoadArgs,
+    #[command(flatten)]
+    server: ServerArgs,
+    /// Extra argument for `flaredb dev` (repeatable).
+    #[arg(long = "flaredb-arg", allow_hyphen_values = true)]
+    flaredb_args: Vec<String>,
 }
 
-/// Everything `bench cluster` found.
-#[derive(Debug, Serialize)]
-pub(crate) struct ClusterReport {
-    machine: Machine,
-    disk: Vec<DiskRate>,
-    loopback: Vec<Loopback>,
-    pub(crate) runs: Vec<Run>,
-    pub(crate) invalid: Vec<String>,
-    pub(crate) figures: Figures,
-    pub(crate) verdicts: Vec<Verdict>,
-}
+impl ClusterArgs {
+    fn validate(&self) -> Result<(), BenchError> {
+        let zero = self.clients.contains(&0) || self.pipeline.contains(&0) || self.seconds == 0;
+        if zero || self.rate.iter().any(|rate| rate.is_nan() || *rate <= 0.0) {
+            let zero = "--clients, --pipeline, --rate and --seconds must be positive";
+            return Err(BenchError::Usage(zero.to_owned()));
+        }
+        if self.op.iter().any(|op| op.is_sequential())
+            && self.pipeline.iter().any(|depth| *depth > 1)
+        {
+            let text = "ycsb-d and ycsb-f depend on earlier replies; use --pipeline 1";
+            return Err(BenchError::Usage(text.to_owned()));
+        }
+        Ok(())
+    }
 
-impl ClusterReport {
-    /// Whether every run that was asked for has a figure.
-    pub(crate) fn is_valid(&self) -> bool {
-        self.invalid.is_empty()
+    fn selects(&self, peer: Peer) -> bool {
+        self.target.iter().any(|name| match name.as_str() {
+            _ if self.at.is_some() => peer == Peer::Flaredb,
+            "all" => matches!(peer, Peer::Flaredb | Peer::Redis | Peer::Etcd),
+            "replicated" => peer == Peer::Flaredb || Peer::REPLICATED.contains(&peer),
+            name => Peer::from_str(name, false) == Ok(peer),
+        })
+    }
+
+    fn setup(&self, peer: Peer) -> Setup {
+        let dev = FlaredbMode::Dev(self.flaredb_args.clone());
+        let flaredb = self.at.clone().map_or(dev, FlaredbMode::External);
+        Setup { flaredb, ..self.server.setup(peer) }
+    }
+
+    /// Returns every combination of the listed workloads, clients, pipelines and rates.
+    fn shapes(&self) -> Vec<Shape> {
+        let mut rates: Vec<Option<f64>> = self.rate.iter().copied().map(Some).collect();
+        if rates.is_empty() {
+            rates.push(None);
+        }
+        let mut shapes = Vec::new();
+        for &workload in &self.op {
+            for &clients in &self.clients {
+                for &depth in &self.pipeline {
+                    shapes.extend(rates.iter().map(|&rate| Shape {
+                        workload,
+                        clients,
+                        depth,
+                        rate,
+                    }));
+                }
+            }
+        }
+        shapes
     }
 }
 
-/// Measures and prints.
-pub(crate) fn run(plan: &ClusterPlan) -> Result<ClusterReport, BenchError> {
-    let machine = Machine::look();
-    machine.print();
-    println!();
-    let (mut disk, mut loopback) = (Vec::new(), Vec::new());
-    let (mut runs, mut invalid) = (Vec::new(), Vec::new());
-    for round in 1..=plan.rounds {
-        let scratch = Scratch::new(&plan.folder, "disk")?;
-        let rate = limits::disk(scratch.path(), 1, LIMITS)?;
-        print!("round {round}  ");
-        print_disk(&rate);
+/// One round of one load on one system.
+#[derive(Debug, Serialize)]
+struct Run {
+    peer: Peer,
+    #[serde(flatten)]
+    shape: Shape,
+    round: usize,
+    #[serde(flatten)]
+    sample: Sample,
+    #[serde(skip)]
+    latency: Histogram<u64>,
+}
+
+pub(crate) fn run(args: &ClusterArgs) -> Result<Report, BenchError> {
+    args.validate()?;
+    let peers = Vec::from_iter(Peer::value_variants().iter().filter(|peer| args.selects(**peer)));
+    let (mut report, mut results) = (Report::default(), Results::default());
+    let (mut disk, mut loopback, mut runs) = (Vec::new(), Vec::new(), Vec::new());
+    for round in 1..=args.rounds {
+        let rate = limits::disk(Scratch::new(args.server.dir(), "disk")?.path(), 1, LIMITS)?;
+        println!("round {round}: {:.0} serial durable 4 KiB disk writes/s", rate.per_second);
         disk.push(rate);
         loopback.push(limits::loopback(LIMITS / 4)?);
-        for turn in 0..plan.peers.len() {
-            // Each round somebody else first.
-            let peer = plan.peers[(turn + round - 1) % plan.peers.len()];
-            measure(plan, peer, round, &mut runs, &mut invalid);
+        for &&peer in rotated(&peers, round) {
+            runs.extend(measure(args, peer, round, &mut results, &mut report));
         }
     }
-    table::print(&runs, &disk);
-    for invalid in &invalid {
-        println!("no result: {invalid}");
+    results.finish(&mut report);
+    let shapes = distinct(runs.iter().map(|run| run.shape));
+    for &shape in &shapes {
+        figures::add(shape, &results, &disk, &loopback, &mut report);
     }
-    let figures = figures::of(&runs, &disk, &loopback);
-    let verdicts = judge(&figures, &figures::goals(&runs, &figures));
-    print_goals(&verdicts);
-    Ok(ClusterReport { machine, disk, loopback, runs, invalid, figures, verdicts })
+    charts::add(&shapes, &runs, &results, &mut report);
+    Ok(report.with_details(json!({ "disk": disk, "loopback": loopback, "runs": runs })))
 }
 
-/// One peer, started fresh, under every load. What goes wrong with one of them is no figure.
+/// Starts one system and measures every load. A failure invalidates only this round of a load.
 fn measure(
-    plan: &ClusterPlan,
+    args: &ClusterArgs,
     peer: Peer,
     round: usize,
-    runs: &mut Vec<Run>,
-    invalid: &mut Vec<String>,
-) {
-    let mut refuse = |what: String, error: BenchError| {
-        println!("round {round}  {what:<54} INVALID: {error}");
-        invalid.push(format!("{what}: {error}"));
-    };
-    let started = Scratch::new(&plan.folder, "cluster")
-        .and_then(|scratch| Ok((peer.start(scratch.path(), &plan.flaredb)?, scratch)));
-    let (mut running, _scratch) = match started {
-        Ok(started) => started,
-        Err(error) => return refuse(peer.title().to_owned(), error),
-    };
-    running.come_to_rest();
-    let mut filled = false;
-    for &shape in &plan.shapes {
-        let what = format!("{:<26} {shape}", peer.title());
-        if peer == Peer::Nats && shape.workload.reads() {
-            println!("round {round}  {what:<54} skipped: only writes are measured");
+    results: &mut Results,
+    report: &mut Report,
+) -> Vec<Run> {
+    let mut runner = Runner { access: args.access, ..Runner::new(args.load, args.seconds) };
+    runner.warmup = (runner.measured / 2).min(Duration::from_secs(1));
+    let (mut runs, mut is_filled) = (Vec::new(), false);
+    let cluster = Cluster::start_idle(args.setup(peer));
+    let Some(mut cluster) = report.check(peer.name(), cluster) else { return runs };
+    for shape in args.shapes() {
+        let (row, what) = (Row::new("{}", shape), format!("{}, {shape}", peer.name()));
+        if shape.workload.reads() && peer == Peer::Nats {
+            println!("{what} skipped: only writes are measured");
             continue;
         }
-        let there = filled || !shape.workload.reads();
-        let run = running.steadily(|running| {
-            if !there {
-                load::fill(&running.target, &plan.load(shape))?;
-            }
-            let label = format!("round {round}  {:<26}", peer.title());
-            let once = || load::run(&running.target, &plan.load(shape), || running.cpu_seconds());
-            Ok(figures(peer, shape, round, plan.load.undisturbed(&label, once)?))
-        });
-        match run {
-            Ok(run) => {
-                println!(
-                    "round {round}  {what:<54} {:>9.0}/s  p50 {:>7.3} ms  p99 {:>7.3} ms",
-                    run.per_second, run.p50_millis, run.p99_millis
-                );
-                filled |= shape.workload.reads();
-                runs.push(run);
-            }
-            Err(error) => refuse(what, error),
-        }
+        let needs_fill = shape.workload.reads() && !is_filled;
+        let filled = if needs_fill { cluster.fill(&runner.plan(shape)) } else { Ok(()) };
+        let result = filled.and_then(|()| runner.measure(&mut cluster, &row));
+        let Some(measured) = report.check(&what, result) else { continue };
+        is_filled |= needs_fill;
+        results.add(&row.name(), peer.who(), &measured);
+        let sample = Sample::new(&measured);
+        runs.push(Run { peer, shape, round, sample, latency: measured.latency });
     }
-}
-
-impl ClusterPlan {
-    fn load(&self, shape: Shape) -> Plan {
-        let warmup = (self.measured / 2).min(Duration::from_secs(1));
-        let plan = self.load.plan(shape, warmup, self.measured);
-        Plan { access: self.access.unwrap_or(plan.access), ..plan }
-    }
-}
-
-fn figures(peer: Peer, shape: Shape, round: usize, measured: Measured) -> Run {
-    let seconds = measured.elapsed.as_secs_f64();
-    Run {
-        peer,
-        shape,
-        round,
-        per_second: measured.per_second(),
-        p50_millis: measured.millis(0.5),
-        p99_millis: measured.millis(0.99),
-        server_cores: measured.server_cpu / seconds,
-        // Nobody here knows what servers elsewhere take.
-        per_cpu_second: match measured.server_cpu {
-            0.0 => 0.0,
-            cpu => measured.ops as f64 / cpu,
-        },
-        client_cores: measured.client_cpu / seconds,
-        other_cores: measured.other_cpu / seconds,
-        stolen_cores: measured.steal / seconds,
-        latency: measured.latency,
-    }
+    runs
 }

@@ -1,40 +1,35 @@
 //! Tick time and memory of idle groups.
 
-use std::time::Instant;
-
-use super::table::Table;
-use super::{CoreArgs, Rounds, alternate};
-use crate::cores::{Crowd, ELECTION_TICKS, HEARTBEAT_TICKS, Settle, System};
+use super::{CoreArgs, add_rounds};
+use crate::cores::{ELECTION_TICKS, HEARTBEAT_TICKS, System, create_idle, time_ticks};
 use crate::error::BenchError;
-use crate::heap;
-use crate::report::{Asked, Better, shown};
+use crate::report::{Better, Bound, Report, format_number};
 
-/// Nanoseconds per group and tick.
+/// The goal for nanoseconds per group and tick.
 const NANOS: f64 = 5.0;
-/// Bytes per replica.
+/// The goal for bytes per replica.
 const BYTES: f64 = 1024.0;
-const REPLICAS: usize = 3;
-/// Ticks per round with `--quick`, and otherwise: everything periodic has happened equally often.
+/// Ticks per round with and without `--quick`. Both are multiples of every core's timer periods.
 const TICKS: (usize, usize) = (ELECTION_TICKS, 2 * ELECTION_TICKS);
-/// Rounds of what is longest, with `--quick`.
+/// The maximum rounds with `--quick`.
 const QUICK_ROUNDS: usize = 3;
-/// Ticks per round of ours alone with `--quick`.
+/// Ticks per round of the FlareDB-only measurement with `--quick`.
 const QUICK_TICKS_ALONE: usize = 3 * HEARTBEAT_TICKS;
 
-/// Time and memory, beside the peers and with more groups alone.
+/// Measures all cores with `--groups`, and then FlareDB with `--groups-alone`.
 pub(super) fn measure(
     systems: &[System],
     args: &CoreArgs,
     rounds: usize,
-    table: &mut Table,
+    report: &mut Report,
 ) -> Result<(), BenchError> {
     let ticks = if args.quick { TICKS.0 } else { TICKS.1 };
     let rounds = if args.quick { rounds.min(QUICK_ROUNDS) } else { rounds };
-    let able: Vec<System> = systems.iter().copied().filter(|s| s.crowd.is_some()).collect();
-    measure_one(&able, args.groups, ticks, rounds, table)?;
+    let systems: Vec<System> = systems.iter().copied().filter(|s| s.idle.is_some()).collect();
+    measure_one(&systems, args.groups, ticks, rounds, report)?;
     if args.groups_alone > 0 {
         let ticks = if args.quick { QUICK_TICKS_ALONE } else { ticks };
-        measure_one(&able[..1], args.groups_alone, ticks, rounds, table)?;
+        measure_one(&systems[..1], args.groups_alone, ticks, rounds, report)?;
     }
     Ok(())
 }
@@ -44,39 +39,20 @@ fn measure_one(
     groups: usize,
     ticks: usize,
     rounds: usize,
-    table: &mut Table,
+    report: &mut Report,
 ) -> Result<(), BenchError> {
-    let mut crowds = Vec::new();
-    let mut bytes = Vec::new();
+    let name = |what| format!("{} idle groups, {what}", format_number(groups as f64));
+    let mut idle = Vec::new();
     for system in systems {
-        let Some(settle) = system.crowd else {
-            continue;
-        };
-        let (crowd, tallies) = heap::counted(|| settled(settle, groups));
-        crowds.push(crowd?);
-        let per_replica = tallies.live() as f64 / (groups * REPLICAS) as f64;
-        bytes.push(Rounds { core: system.name, rounds: vec![per_replica] });
+        let Some(create) = system.idle else { continue };
+        let (created, bytes) = create_idle(create, groups)?;
+        report.add(&name("memory"), system.who(), ("B per replica", Better::Less), vec![bytes]);
+        idle.push(created);
     }
-    let figures = alternate(systems, rounds, |at| {
-        let started = Instant::now();
-        for _ in 0..ticks {
-            crowds[at].tick()?;
-        }
-        Ok(started.elapsed().as_secs_f64() * 1e9 / (ticks * groups) as f64)
+    add_rounds(report, &name("a tick"), ("ns per group", Better::Less), systems, rounds, |at| {
+        Ok(time_ticks(idle[at].as_mut(), ticks)? * 1e9 / groups as f64)
     })?;
-    crowds.iter().try_for_each(|crowd| crowd.check())?;
-    let what = format!("{} idle groups", shown(groups as f64));
-    let asked = |figure| Some(Asked::Figure(figure));
-    let (time, memory) = (("ns per group", Better::Less), ("B per replica", Better::Less));
-    table.add(format!("{what}, a tick"), time, asked(NANOS), figures);
-    table.add(format!("{what}, memory"), memory, asked(BYTES), bytes);
-    Ok(())
-}
-
-/// Groups that have been idle for a while, and nothing else.
-fn settled(settle: Settle, groups: usize) -> Result<Box<dyn Crowd>, BenchError> {
-    let mut crowd = settle(groups)?;
-    crowd.tick()?;
-    crowd.trim();
-    Ok(crowd)
+    report.judge(&name("a tick"), Bound::Value(NANOS));
+    report.judge(&name("memory"), Bound::Value(BYTES));
+    idle.iter().try_for_each(|groups| groups.check())
 }

@@ -2,33 +2,27 @@
 
 use std::process::Command;
 
-use super::Rounds;
-use super::table::Table;
+use super::{PER_ENTRY, add_rounds};
 use crate::cores::System;
-use crate::error::{BenchError, Tried};
-use crate::report::Better;
+use crate::error::{BenchError, Context};
+use crate::report::Report;
 
-/// Two lengths of a run. What they have in common, from the start of the process to the warm-up,
-/// drops out of the difference.
+/// The lengths of two runs. Start-up and warm-up cancel out in their difference.
 const ENTRIES: (usize, usize) = (4_096, 20_480);
 
-/// Counts for every core and batch, or says that there is nothing to count with.
+/// Counts instructions for every core and batch size, unless valgrind is missing.
 pub(super) fn measure(
     systems: &[System],
     batches: &[usize],
-    table: &mut Table,
+    report: &mut Report,
 ) -> Result<(), BenchError> {
     if Command::new("valgrind").arg("--version").output().is_err() {
         println!("skipping --instructions: valgrind is not on PATH (apt-get install valgrind)");
         return Ok(());
     }
     for &batch in batches {
-        let mut figures = Vec::new();
-        for system in systems {
-            figures.push(Rounds { core: system.name, rounds: vec![per_entry(system, batch)?] });
-        }
         let what = format!("instructions, batch {batch}");
-        table.add(what, ("per entry", Better::Less), None, figures);
+        add_rounds(report, &what, PER_ENTRY, systems, 1, |at| per_entry(&systems[at], batch))?;
     }
     Ok(())
 }
@@ -43,7 +37,7 @@ fn per_entry(system: &System, batch: usize) -> Result<f64, BenchError> {
 
 /// Instructions of one whole run.
 fn counted(core: &str, batch: usize, entries: usize, room: usize) -> Result<u64, BenchError> {
-    let program = std::env::current_exe().tried("locating the bench executable")?;
+    let program = std::env::current_exe().context("locating the bench executable")?;
     let output = Command::new("valgrind")
         .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
         .arg(program)
@@ -51,17 +45,17 @@ fn counted(core: &str, batch: usize, entries: usize, room: usize) -> Result<u64,
         .args(["--batch", &batch.to_string(), "--entries", &entries.to_string()])
         .args(["--room", &room.to_string()])
         .output()
-        .tried("starting valgrind")?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    match collected(&said) {
+        .context("starting valgrind")?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    match collected(&stderr) {
         Some(instructions) if output.status.success() => Ok(instructions),
-        _ => Err(BenchError::Answer(format!("no instruction count from valgrind: {said}"))),
+        _ => Err(BenchError::Reply(format!("no instruction count from valgrind: {stderr}"))),
     }
 }
 
 /// The number in a line like `==17== Collected : 123456`.
-fn collected(said: &str) -> Option<u64> {
-    let (_, figure) = said.lines().rev().find_map(|line| line.split_once("Collected :"))?;
+fn collected(stderr: &str) -> Option<u64> {
+    let (_, figure) = stderr.lines().rev().find_map(|line| line.split_once("Collected :"))?;
     figure.trim().parse().ok()
 }
 
@@ -71,8 +65,8 @@ mod tests {
 
     #[test]
     fn the_count_is_found() {
-        let said = "==17== Events    : Ir\n==17== Collected : 123456\n==17== \n";
-        assert_eq!(collected(said), Some(123_456));
+        let stderr = "==17== Events    : Ir\n==17== Collected : 123456\n==17== \n";
+        assert_eq!(collected(stderr), Some(123_456));
         assert_eq!(collected("valgrind: failed"), None);
     }
 }

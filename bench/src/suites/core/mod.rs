@@ -1,29 +1,33 @@
 //! `bench core`: consensus cores in one thread, without I/O, in alternating rounds.
 
-mod commit;
 mod idle;
 mod instructions;
-mod table;
-
-use std::path::PathBuf;
 
 use clap::Args;
-use serde::Serialize;
+use serde_json::json;
 
-use crate::cores::{self, PAYLOAD_BYTES, System};
+use crate::cores::{self, Corpus, PAYLOAD_BYTES, System};
 use crate::error::BenchError;
-use crate::machine::Machine;
-use crate::report::{Figures, Verdict, judge, print_goals};
-use table::Table;
+use crate::heap::Part;
+use crate::report::{Better, Bound, Report, Unit, print_figures};
+use crate::rounds::schedule;
 
-/// The name of ours.
-const OURS: &str = "FlareDB";
-/// Entries per round with `--quick`, and otherwise.
+/// Entries of the pass that counts allocations.
+const COUNTED_ENTRIES: usize = 16_384;
+/// The goal for allocations per entry: zero, to two decimals.
+const NO_ALLOCATION: f64 = 0.004;
+const PER_ENTRY: Unit = ("per entry", Better::Less);
+/// Entries per round, with and without `--quick`.
 const ENTRIES: (usize, usize) = (40_000, 200_000);
-/// Rounds with `--quick`, and otherwise.
+/// Rounds, with and without `--quick`.
 const ROUNDS: (usize, usize) = (5, 9);
 
-/// Shown after the help of the suite.
+const LEGEND: &str = "\
+M/s: million entries per second committed on all three replicas; higher is better.
+For all other rows, lower is better. Allocations exclude the commands' payloads.
+ns per group: one tick of three replicas; heartbeat every 10 ticks (omnipaxos: 100)
+omnipaxos*: with batch_size set, which delays commands until a batch is full";
+
 const EXAMPLES: &str = "Examples:
   bench core --quick
   bench core --json core.json
@@ -32,7 +36,7 @@ const EXAMPLES: &str = "Examples:
 To include omnipaxos and raft-rs: cargo run --release -p bench --features peers -- core
 Method: bench/README.md";
 
-/// What to measure, and how long.
+/// Arguments of `bench core`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct CoreArgs {
@@ -57,12 +61,9 @@ pub(crate) struct CoreArgs {
     /// Also count instructions per entry; needs valgrind and takes a minute.
     #[arg(long)]
     instructions: bool,
-    /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
 }
 
-/// What `bench core-bare` does.
+/// Arguments of `bench core-bare`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BareArgs {
     /// Name of the consensus core.
@@ -79,26 +80,7 @@ pub(crate) struct BareArgs {
     room: Option<usize>,
 }
 
-/// What was measured of one core.
-#[derive(Debug)]
-struct Rounds {
-    core: &'static str,
-    /// One per round; one in all for what does not vary.
-    rounds: Vec<f64>,
-}
-
-/// Everything `bench core` found.
-#[derive(Debug, Serialize)]
-pub(crate) struct CoreReport {
-    machine: Machine,
-    payload_bytes: usize,
-    entries: usize,
-    pub(crate) figures: Figures,
-    pub(crate) verdicts: Vec<Verdict>,
-}
-
-/// Measures and prints.
-pub(crate) fn run(args: &CoreArgs) -> Result<CoreReport, BenchError> {
+pub(crate) fn run(args: &CoreArgs) -> Result<Report, BenchError> {
     let choose = |(quick, thorough)| if args.quick { quick } else { thorough };
     let rounds = args.rounds.unwrap_or(choose(ROUNDS));
     let entries = args.entries.unwrap_or(choose(ENTRIES));
@@ -107,31 +89,58 @@ pub(crate) fn run(args: &CoreArgs) -> Result<CoreReport, BenchError> {
         return Err(BenchError::Usage(zero.to_owned()));
     }
     let systems = cores::systems();
-    let machine = Machine::look();
-    machine.print();
-    println!();
-    println!("one thread, no I/O; medians of {rounds} alternating rounds (min..max);");
-    println!("ratio: FlareDB divided by the peer, median of the per-round ratios");
+    println!("one thread, no I/O; {rounds} alternating rounds");
     if systems.len() == 1 {
         println!("FlareDB only; build with --features peers to include omnipaxos and raft-rs");
     }
-    println!();
-    table::print_head();
-    let mut table = Table::default();
-    commit::rates(&systems, args, rounds, entries, &mut table)?;
-    commit::allocations(&systems, args, &mut table)?;
-    if args.instructions {
-        instructions::measure(&systems, &args.batch, &mut table)?;
+    let mut report = Report::default();
+    for &batch in &args.batch {
+        rates(&systems, batch, rounds, entries.next_multiple_of(batch), &mut report)?;
     }
-    idle::measure(&systems, args, rounds, &mut table)?;
-    table::print_notes();
-    let Table { figures, goals } = table;
-    let verdicts = judge(&figures, &goals);
-    print_goals(&verdicts);
-    Ok(CoreReport { machine, payload_bytes: PAYLOAD_BYTES, entries, figures, verdicts })
+    for &batch in &args.batch {
+        allocations(&systems, batch, &mut report)?;
+    }
+    if args.instructions {
+        instructions::measure(&systems, &args.batch, &mut report)?;
+    }
+    idle::measure(&systems, args, rounds, &mut report)?;
+    print_figures(report.figures(), LEGEND);
+    Ok(report.with_details(json!({ "payload_bytes": PAYLOAD_BYTES, "entries": entries })))
 }
 
-/// One core commits, and nothing else happens.
+/// Measures the commit rate, in million entries per second.
+fn rates(
+    systems: &[System],
+    batch: usize,
+    rounds: usize,
+    entries: usize,
+    report: &mut Report,
+) -> Result<(), BenchError> {
+    let (corpus, what) = (Corpus::new(), format!("propose to commit, batch {batch}"));
+    add_rounds(report, &what, ("M/s", Better::More), systems, rounds, |at| {
+        let elapsed = (systems[at].commit)(&corpus, batch, entries)?;
+        Ok(entries as f64 / elapsed.as_secs_f64() / 1e6)
+    })?;
+    report.judge(&what, Bound::Ratio(if batch == 1 { 2.0 } else { 2.5 }, "omnipaxos"));
+    Ok(())
+}
+
+/// Counts heap allocations per entry, of the leader and of all three replicas.
+fn allocations(systems: &[System], batch: usize, report: &mut Report) -> Result<(), BenchError> {
+    let (corpus, entries) = (Corpus::new(), COUNTED_ENTRIES.next_multiple_of(batch));
+    let name = |whose| format!("allocations, batch {batch}, {whose}");
+    for system in systems {
+        let tallies = (system.count)(&corpus, batch, entries)?;
+        let per_entry = |part| tallies.of(part).allocations as f64 / entries as f64;
+        let (leader, followers) = (per_entry(Part::Leader), per_entry(Part::Follower));
+        report.add(&name("leader"), system.who(), PER_ENTRY, vec![leader]);
+        report.add(&name("all replicas"), system.who(), PER_ENTRY, vec![leader + followers]);
+    }
+    report.judge(&name("leader"), Bound::Value(NO_ALLOCATION));
+    Ok(())
+}
+
+/// Runs only the commit loop of one core.
 pub(crate) fn bare(args: &BareArgs) -> Result<(), BenchError> {
     let named = |system: &System| system.name.eq_ignore_ascii_case(&args.core);
     let system = cores::systems().into_iter().find(named);
@@ -144,19 +153,22 @@ pub(crate) fn bare(args: &BareArgs) -> Result<(), BenchError> {
     (system.bare)(args.batch, args.entries, args.room.unwrap_or(args.entries))
 }
 
-/// Rounds in which everyone is measured, each time somebody else first.
-fn alternate(
+/// Runs the rounds and adds one figure per system. `measure` takes the index of a system.
+fn add_rounds(
+    report: &mut Report,
+    what: &str,
+    unit: Unit,
     systems: &[System],
     rounds: usize,
     mut measure: impl FnMut(usize) -> Result<f64, BenchError>,
-) -> Result<Vec<Rounds>, BenchError> {
-    let new = |system: &System| Rounds { core: system.name, rounds: Vec::new() };
-    let mut figures: Vec<_> = systems.iter().map(new).collect();
-    for round in 0..rounds {
-        for turn in 0..systems.len() {
-            let at = (turn + round) % systems.len();
-            figures[at].rounds.push(measure(at)?);
-        }
+) -> Result<(), BenchError> {
+    println!("measuring {what}");
+    let mut values = vec![Vec::new(); systems.len()];
+    for (_, &at) in schedule(&Vec::from_iter(0..systems.len()), rounds) {
+        values[at].push(measure(at)?);
     }
-    Ok(figures)
+    for (system, values) in systems.iter().zip(values) {
+        report.add(what, system.who(), unit, values);
+    }
+    Ok(())
 }

@@ -11,7 +11,7 @@ use clap::{Args, ValueEnum, value_parser};
 use serde::{Deserialize, Serialize};
 
 use crate::error::BenchError;
-use crate::machine::Machine;
+use crate::report::Report;
 use report::CostReport;
 use runs::Runner;
 
@@ -135,18 +135,12 @@ pub(crate) struct CostArgs {
     /// Directory for temporary data, on a disk (not tmpfs).
     #[arg(long, default_value = ".")]
     dir: PathBuf,
-    /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
 }
 
-/// Measures and prints.
-pub(crate) fn run(args: &CostArgs) -> Result<CostReport, BenchError> {
+pub(crate) fn run(args: &CostArgs) -> Result<Report, BenchError> {
     let recorded = args.check.as_deref().map(report::read_rows).transpose()?;
     let runner = Runner::new(args.programs.as_deref(), &args.dir)?;
-    let machine = Machine::look();
-    machine.print();
-    let mut report = CostReport::new(machine);
+    let mut report = CostReport::default();
     for run in 1..=args.runs {
         for &system in &args.system {
             let by_cores = Vec::from_iter(args.cores.iter().map(|cores| cores * GROUPS_PER_CORE));
@@ -168,6 +162,5 @@ pub(crate) fn run(args: &CostArgs) -> Result<CostReport, BenchError> {
             report.add(point, &profile.per_request(&base, point.system.requests()), 0);
         }
     }
-    report.finish(recorded.as_deref());
-    Ok(report)
+    Ok(report.finish(recorded.as_deref()))
 }

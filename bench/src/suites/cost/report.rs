@@ -4,11 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::Point;
 use super::cachegrind::{Counts, Events, Profile};
-use crate::error::{BenchError, Tried};
-use crate::machine::Machine;
+use crate::error::{BenchError, Context};
+use crate::report::{Cells, Report, print_table};
 
 /// The factor by which a count may exceed the recorded one.
 const TOLERANCE: f64 = 1.05;
@@ -33,13 +34,20 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// Returns the median of a count, and its range as a percentage of the median.
-    fn summary(&self, count: fn(&Counts) -> f64) -> (f64, f64) {
+    /// Returns the median of a count. Of an even number of runs, it is the upper of the middle two.
+    fn median(&self, count: fn(&Counts) -> f64) -> f64 {
         let mut values = Vec::from_iter(self.runs.iter().map(count));
         values.sort_by(f64::total_cmp);
-        let (Some(least), Some(most)) = (values.first(), values.last()) else { return (0.0, 0.0) };
-        let median = values[values.len() / 2];
-        (median, 100.0 * (most - least) / median)
+        values.get(values.len() / 2).copied().unwrap_or(0.0)
+    }
+
+    fn cells(&self) -> Cells {
+        let mut cells = Cells::new("per request, three replicas", self.point);
+        for (name, count) in QUANTITIES {
+            cells = cells.rounds(name, &Vec::from_iter(self.runs.iter().map(count)));
+        }
+        let Some([iterations, frames, calls]) = self.iterations_frames_calls else { return cells };
+        cells.number("iterations", iterations).number("frames", frames).number("syscalls", calls)
     }
 
     /// Describes the counts that are too far above the recorded ones.
@@ -49,7 +57,7 @@ impl Row {
             return vec![format!("{point}: no count is recorded")];
         };
         let regression = |(name, count): Quantity| {
-            let (now, before) = (self.summary(count).0, recorded.summary(count).0);
+            let (now, before) = (self.median(count), recorded.median(count));
             (now > (before * TOLERANCE).max(before + SLACK))
                 .then(|| format!("{point}: {now} {name}, recorded {before}"))
         };
@@ -58,30 +66,19 @@ impl Row {
 }
 
 /// The results of `bench cost`.
-#[derive(Debug, Serialize)]
-pub(crate) struct CostReport {
-    machine: Machine,
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct CostReport {
     rows: Vec<Row>,
-    #[serde(skip)]
-    regressions: Vec<String>,
 }
 
 /// Reads the rows of a saved report.
 pub(super) fn read_rows(path: &Path) -> Result<Vec<Row>, BenchError> {
-    #[derive(Deserialize)]
-    struct Saved {
-        rows: Vec<Row>,
-    }
-    let text = fs::read_to_string(path).tried(format!("reading {}", path.display()))?;
+    let text = fs::read_to_string(path).context(format!("reading {}", path.display()))?;
     let invalid = |error| BenchError::Usage(format!("parsing {}: {error}", path.display()));
-    serde_json::from_str(&text).map(|saved: Saved| saved.rows).map_err(invalid)
+    serde_json::from_str(&text).map(|saved: CostReport| saved.rows).map_err(invalid)
 }
 
 impl CostReport {
-    pub(super) fn new(machine: Machine) -> Self {
-        Self { machine, rows: Vec::new(), regressions: Vec::new() }
-    }
-
     /// Adds and prints one run, with its most expensive functions.
     pub(super) fn add(&mut self, point: Point, profile: &Profile, functions: usize) {
         let Counts { instructions, misses } = profile.total();
@@ -108,31 +105,18 @@ impl CostReport {
         rows.filter(|row| !row.regressions(recorded).is_empty()).map(|row| row.point).collect()
     }
 
-    /// Prints the summary, and compares it with the `recorded` rows.
-    pub(super) fn finish(&mut self, recorded: Option<&[Row]>) {
-        println!(
-            "\n{:<28} instructions  spread  misses  spread  iterations  frames  syscalls",
-            "per request, three replicas"
-        );
-        for row in &self.rows {
-            let [(a, a_spread), (b, b_spread)] = QUANTITIES.map(|(_, count)| row.summary(count));
-            print!("{:<28} {a:>12.0} {a_spread:>6.1}% {b:>7.1} {b_spread:>6.1}%", row.point);
-            if let Some([iterations, frames, calls]) = row.iterations_frames_calls {
-                print!(" {iterations:>11.2} {frames:>7.2} {calls:>9.2}");
-            }
-            println!();
+    /// Prints the summary, and reports the regressions against the `recorded` rows.
+    pub(super) fn finish(&self, recorded: Option<&[Row]>) -> Report {
+        print_table(self.rows.iter().map(Row::cells), "");
+        let mut report = Report::default().with_details(json!({ "rows": self.rows }));
+        let Some(recorded) = recorded else { return report };
+        for regression in self.rows.iter().flat_map(|row| row.regressions(recorded)) {
+            report.add_invalid(format!("REGRESSION {regression}"));
         }
-        let Some(recorded) = recorded else { return };
-        self.regressions = self.rows.iter().flat_map(|row| row.regressions(recorded)).collect();
-        self.regressions.iter().for_each(|line| println!("REGRESSION {line}"));
-        if self.is_valid() {
+        if report.invalid().is_empty() {
             println!("no count is more than 5% above the recorded one");
         }
-    }
-
-    /// Whether no count has regressed.
-    pub(crate) fn is_valid(&self) -> bool {
-        self.regressions.is_empty()
+        report
     }
 }
 
@@ -164,8 +148,7 @@ mod tests {
     #[test]
     fn only_points_above_their_record_are_measured_again() {
         let recorded = [row(6, &[(1000.0, 8.0)]), row(7, &[(1000.0, 8.0)])];
-        let mut report = CostReport::new(Machine::look());
-        report.rows = [(6, 8.9), (7, 9.1), (8, 9.1)].map(|(n, m)| row(n, &[(1000.0, m)])).into();
-        assert_eq!(report.points_above(&recorded), [recorded[1].point]);
+        let rows = [(6, 8.9), (7, 9.1), (8, 9.1)].map(|(n, m)| row(n, &[(1000.0, m)])).into();
+        assert_eq!(CostReport { rows }.points_above(&recorded), [recorded[1].point]);
     }
 }

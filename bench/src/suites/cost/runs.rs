@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 
 use super::cachegrind::{self, Profile};
 use super::{Request, System};
-use crate::error::{BenchError, Tried};
-use crate::load::{Conversation, Reply, Routing, Target, command, key, slot};
-use crate::peers::{flaredb_target, is_flaredb_ready};
+use crate::error::{BenchError, Context};
+use crate::load::{Connection, Reply, Routing, Target, command, key, slot};
+use crate::peers::flaredb;
 use crate::process::{Scratch, free_ports, local};
 use crate::random::next_random;
+use crate::wait::in_parallel;
 
 /// The writes with which every run of the library starts.
 const LIBRARY_BASE: u64 = 20_000;
@@ -35,7 +36,7 @@ pub(super) struct Runner {
 impl Runner {
     pub(super) fn new(programs: Option<&Path>, dir: &Path) -> Result<Self, BenchError> {
         cachegrind::check_version()?;
-        let own = std::env::current_exe().tried("locating the bench executable")?;
+        let own = std::env::current_exe().context("locating the bench executable")?;
         let programs = programs.or(own.parent()).unwrap_or(dir).to_owned();
         Ok(Self { programs, dir: dir.to_owned() })
     }
@@ -69,17 +70,17 @@ impl Runner {
                 .args((system == System::Disk).then_some("disk")),
             _ => command.args([list(clients), list(standalone), system.cores(groups).to_string()]),
         };
-        let errors = File::create(&log).tried(format!("creating {}", log.display()))?;
+        let errors = File::create(&log).context(format!("creating {}", log.display()))?;
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(errors);
-        let mut child = command.spawn().tried("starting valgrind")?;
+        let mut child = command.spawn().context("starting valgrind")?;
         let loaded = match system {
             System::Library | System::Disk => Ok(()),
             _ => load_flaredb(&mut child, system, clients, standalone, request),
         };
         // This closes standard input, which stops cost-flaredb.
         let Output { status, stdout, .. } =
-            child.wait_with_output().tried("waiting for valgrind")?;
-        let log = fs::read(&log).tried("reading the output of valgrind")?;
+            child.wait_with_output().context("waiting for valgrind")?;
+        let log = fs::read(&log).context("reading the output of valgrind")?;
         let log = String::from_utf8_lossy(&log);
         if !status.success() {
             let lines = log.split_inclusive('\n').filter(|line| !cachegrind::is_trace(line));
@@ -87,8 +88,8 @@ impl Runner {
             return Err(BenchError::Usage(format!("{name} exited with {status}: {output}")));
         }
         loaded?;
-        let text = fs::read_to_string(&counts).tried("reading the counts of cachegrind")?;
-        let incomplete = |source| BenchError::Answer(format!("incomplete output of {source}"));
+        let text = fs::read_to_string(&counts).context("reading the counts of cachegrind")?;
+        let incomplete = |source| BenchError::Reply(format!("incomplete output of {source}"));
         let profile = Profile::parse(&text).ok_or_else(|| incomplete("cachegrind"))?;
         if !system.is_unpipelined() {
             return Ok(profile);
@@ -102,14 +103,15 @@ impl Runner {
 /// Waits until every slot has a leader. Each attempt is counted, so they are far apart.
 fn wait_for_leaders(child: &mut Child, ports: &[u16]) -> Result<Target, BenchError> {
     let started = Instant::now();
-    while !ports.iter().all(|&port| is_flaredb_ready(local(port))) {
-        let has_exited = child.try_wait().tried("checking whether valgrind is running")?.is_some();
+    while !ports.iter().all(|&port| flaredb::is_ready(local(port))) {
+        let has_exited =
+            child.try_wait().context("checking whether valgrind is running")?.is_some();
         if has_exited || started.elapsed() > TIMEOUT {
             return Err(BenchError::Usage("cost-flaredb did not elect its leaders".to_owned()));
         }
         thread::sleep(Duration::from_secs(2));
     }
-    flaredb_target(local(ports[0]))
+    flaredb::target(local(ports[0]))
 }
 
 fn load_flaredb(
@@ -133,7 +135,7 @@ fn load_flaredb(
         let is_led = |key: &[u8; 16]| usize::from(leaders[slot(key)]) == place;
         let keys: Vec<[u8; 16]> = (0..KEYS).map(key).filter(is_led).collect();
         for share in keys.chunks(keys.len().div_ceil(per_node).max(1)) {
-            let connection = Conversation::open(endpoint, TIMEOUT)?;
+            let connection = Connection::open(endpoint, TIMEOUT)?;
             clients.push(Client {
                 connection,
                 keys: share.to_vec(),
@@ -147,7 +149,7 @@ fn load_flaredb(
     })?;
     if system == System::Standalone {
         for (client, &port) in clients.iter_mut().zip(standalone_ports.iter().cycle()) {
-            client.connection = Conversation::open(local(port), TIMEOUT)?;
+            client.connection = Connection::open(local(port), TIMEOUT)?;
             client.keys = (0..KEYS).map(key).collect();
         }
     }
@@ -160,22 +162,12 @@ fn load_flaredb(
         }
         Ok(())
     })
-}
-
-fn in_parallel(
-    clients: &mut [Client],
-    run: impl Fn(&mut Client) -> Result<(), BenchError> + Sync,
-) -> Result<(), BenchError> {
-    thread::scope(|scope| {
-        let threads = Vec::from_iter(clients.iter_mut().map(|client| scope.spawn(|| run(client))));
-        let panicked = |_| BenchError::Usage("a load thread panicked".to_owned());
-        threads.into_iter().try_for_each(|thread| thread.join().map_err(panicked)?)
-    })
+    .map(drop)
 }
 
 /// A connection to one node, with a share of the keys that its port serves.
 struct Client {
-    connection: Conversation,
+    connection: Connection,
     keys: Vec<[u8; 16]>,
     random: u64,
 }
@@ -196,11 +188,11 @@ impl Client {
             }
         }
         let expected: &[u8] = if request == Request::Write { b"OK" } else { &VALUE };
-        let replies = self.connection.ask_all(&pipeline, keys.len())?;
+        let replies = self.connection.pipeline(&pipeline, keys.len())?;
         let is_wrong = |reply: &&Reply| !matches!(reply, Reply::Text(text) if text == expected);
         replies
             .iter()
             .find(is_wrong)
-            .map_or(Ok(()), |reply| Err(BenchError::Answer(format!("{reply:?}"))))
+            .map_or(Ok(()), |reply| Err(BenchError::Reply(format!("{reply:?}"))))
     }
 }

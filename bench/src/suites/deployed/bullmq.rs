@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use hdrhistogram::Histogram;
 use serde::Deserialize;
 
-use crate::error::{BenchError, Tried};
+use crate::error::{BenchError, Context};
 use crate::load::{Errors, Plan, Target, histogram};
 
 #[derive(Deserialize)]
@@ -31,10 +31,10 @@ pub(super) fn run(
     });
     let mut command = Command::new("node");
     command.args(["-e", include_str!("bullmq.js"), &options.to_string()]).stdout(Stdio::piped());
-    let mut child = command.spawn().tried("starting Node.js")?;
+    let mut child = command.spawn().context("starting Node.js")?;
     let lines = child.stdout.take().into_iter().flat_map(|out| BufReader::new(out).lines());
     let last = lines.map_while(Result::ok).inspect(|_| mark()).last().unwrap_or_default();
-    let status = child.wait().tried("waiting for Node.js")?;
+    let status = child.wait().context("waiting for Node.js")?;
     let Output { jobs, nanos, errors } = serde_json::from_str(&last).map_err(|_| {
         BenchError::Usage(format!("BullMQ failed ({status}); NODE_PATH needs bullmq and ioredis"))
     })?;

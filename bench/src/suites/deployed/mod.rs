@@ -7,22 +7,21 @@ mod report;
 mod rows;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, ValueEnum, value_parser};
 use serde::Serialize;
+use serde_json::json;
 
-use self::cluster::Cluster;
-pub(super) use self::cluster::series;
-use self::report::DeployedReport;
+use self::cluster::Deployment;
+use self::report::Entry;
 pub(super) use self::rows::serial_plan;
 use self::rows::{BULLMQ, ROWS, Row};
 use crate::error::BenchError;
 use crate::load::SLOTS;
-use crate::machine::Machine;
 use crate::network::Network;
+use crate::peers::{NetworkArgs, NodesArgs};
+use crate::report::Report;
 
 const EXAMPLES: &str = "Examples:
   bench deployed --table rates --bullmq --dir /var/lib/flaredb
@@ -84,11 +83,6 @@ fn parse_groups(text: &str) -> Result<Groups, String> {
     }
 }
 
-pub(super) fn parse_millis(text: &str) -> Result<Duration, &'static str> {
-    let millis = text.parse().ok().filter(|millis: &f64| (0.0..=1000.0).contains(millis));
-    Ok(Duration::from_secs_f64(millis.ok_or("expected 0 to 1000 milliseconds")? / 1e3))
-}
-
 /// Arguments of `bench deployed`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -106,12 +100,8 @@ pub(crate) struct DeployedArgs {
     /// Add the row bullmq, which needs Node.js with bullmq and ioredis in NODE_PATH.
     #[arg(long)]
     bullmq: bool,
-    /// Round-trip time between nodes, in milliseconds; 0 connects them directly.
-    #[arg(long, default_value = "10", value_parser = parse_millis)]
-    rtt: Duration,
-    /// Number of nodes.
-    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(3..))]
-    nodes: u8,
+    #[command(flatten)]
+    network: NetworkArgs,
     /// Cores per FlareDB node.
     #[arg(long, default_value_t = 4, value_parser = value_parser!(u16).range(1..))]
     cores: u16,
@@ -139,21 +129,8 @@ pub(crate) struct DeployedArgs {
     /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// Directory for temporary data, on the disk under test (not tmpfs).
-    #[arg(long, default_value = ".")]
-    dir: PathBuf,
-    /// Path of the flaredb binary [default: next to this executable, then on PATH].
-    #[arg(long)]
-    flaredb: Option<PathBuf>,
-    /// Path of the chainfire binary [default: next to this executable, then on PATH].
-    #[arg(long)]
-    chainfire: Option<PathBuf>,
-    /// Extra line for each FlareDB node's config file, such as `read_leases = true` (repeatable).
-    #[arg(long = "setting")]
-    settings: Vec<String>,
-    /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
+    #[command(flatten)]
+    nodes: NodesArgs,
 }
 
 impl DeployedArgs {
@@ -168,27 +145,29 @@ impl DeployedArgs {
     }
 }
 
-/// Measures and prints.
-pub(crate) fn run(args: &DeployedArgs) -> Result<DeployedReport, BenchError> {
+pub(crate) fn run(args: &DeployedArgs) -> Result<Report, BenchError> {
     let rows = |system| ROWS.iter().filter(move |row| args.selects(system, row));
     if let Some(system) = args.target.iter().find(|system| rows(**system).next().is_none()) {
         let name = system.name();
         return Err(BenchError::Usage(format!("--table and --row select no row for {name}")));
     }
-    let machine = Machine::look();
-    machine.print();
-    let [rtt, idle] = [args.rtt, Network::measure_rtt(args.rtt)?].map(|t| t.as_secs_f64() * 1e3);
-    println!("cluster  {} nodes, {} cores per FlareDB node", args.nodes, args.cores);
+    let NetworkArgs { nodes, rtt, .. } = args.network;
+    let [rtt, idle] = [rtt, Network::measure_rtt(rtt)?].map(|t| t.as_secs_f64() * 1e3);
+    println!("cluster  {nodes} nodes, {} cores per FlareDB node", args.cores);
     println!("RTT      {rtt:.2} ms; measured without load: {idle:.2} ms");
-    let mut report = DeployedReport::new(machine, rtt, args.order);
+    let (mut report, mut entries) = (Report::default(), Vec::new());
     for &system in &args.target {
         let counts = if system == System::Flaredb { &args.groups[..] } else { &[Groups(None)] };
         for &groups in counts {
-            let cluster = Cluster::start(args, system, groups)?;
-            let groups = cluster.groups()?;
-            rows(system).for_each(|row| report.add((system, groups), row, cluster.measure(row)));
+            let deployment = Deployment::start(args, system, groups)?;
+            let groups = deployment.groups()?;
+            for row in rows(system) {
+                let entry = Entry::new((system, groups), row, deployment.measure(row));
+                entry.log(&mut report);
+                entries.push(entry);
+            }
         }
     }
-    report.print_ratios();
-    Ok(report)
+    report::print(&entries, rtt);
+    Ok(report.with_details(json!({ "rtt_ms": rtt, "order": args.order, "rows": entries })))
 }

@@ -1,13 +1,13 @@
-//! The results of `bench deployed`, printed as they arrive.
+//! The results of `bench deployed`.
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::rows::Row;
-use super::{Order, System, Table};
+use super::{System, Table};
 use crate::error::BenchError;
 use crate::load::Errors;
-use crate::machine::Machine;
+use crate::report::{Cells, Report, print_table};
 
 /// The increase of a metric during a row, by node and core.
 #[derive(Debug, Serialize)]
@@ -54,28 +54,10 @@ impl Figures {
     pub(super) fn add_counter(&mut self, counter: Counter) {
         self.counters.push(counter);
     }
-
-    /// Returns the heading, value and decimals of each column.
-    fn columns(&self, table: Table, rtt_ms: f64) -> Vec<(&'static str, Option<f64>, usize)> {
-        let trips = |ms: Option<f64>| ms.filter(|_| rtt_ms > 0.0).map(|ms| ms / rtt_ms);
-        let mut columns = match table {
-            Table::Rates => vec![("per sec", self.per_second, 1)],
-            Table::Latency => {
-                vec![("mean RTT", trips(self.mean_ms), 2), ("mean ms", self.mean_ms, 1)]
-            }
-        };
-        columns.extend([("p50 ms", self.p50_ms, 1), ("p99 ms", self.p99_ms, 1)]);
-        columns.extend([("p50 RTT", trips(self.p50_ms), 1), ("p99 RTT", trips(self.p99_ms), 1)]);
-        columns.push(("errors", Some(self.errors.count as f64), 0));
-        if table == Table::Rates {
-            columns.extend([("node CPU", self.server_cpus, 2), ("bench CPU", self.bench_cpus, 2)]);
-        }
-        columns
-    }
 }
 
 #[derive(Debug, Serialize)]
-struct Entry {
+pub(super) struct Entry {
     system: System,
     groups: Option<u64>,
     table: Table,
@@ -84,67 +66,63 @@ struct Entry {
     figures: Figures,
 }
 
-/// The results of `bench deployed`.
-#[derive(Debug, Serialize)]
-pub(crate) struct DeployedReport {
-    machine: Machine,
-    rtt_ms: f64,
-    order: Order,
-    rows: Vec<Entry>,
-}
-
-impl DeployedReport {
-    pub(super) fn new(machine: Machine, rtt_ms: f64, order: Order) -> Self {
-        Self { machine, rtt_ms, order, rows: Vec::new() }
-    }
-
-    /// Returns whether every row ran without errors.
-    pub(crate) fn is_valid(&self) -> bool {
-        self.rows.iter().all(|entry| entry.figures.errors.count == 0)
-    }
-
-    /// Records and prints a row. A failed row has one error and no figures.
-    pub(super) fn add(
-        &mut self,
+impl Entry {
+    /// A failed row has one error and no figures.
+    pub(super) fn new(
         (system, groups): (System, Option<u64>),
-        &Row { table, name: row, .. }: &Row,
+        row: &Row,
         result: Result<Figures, BenchError>,
-    ) {
+    ) -> Self {
         let figures = result.unwrap_or_else(|error| Figures {
             errors: Errors { count: 1, first: Some(error.to_string()) },
             ..Figures::default()
         });
-        let columns = figures.columns(table, self.rtt_ms);
-        let previous = self.rows.last().map(|last| (last.system, last.groups, last.table));
-        if previous != Some((system, groups, table)) {
-            let groups = groups.map(|groups| format!(", groups = {groups}")).unwrap_or_default();
-            print!("\n{table:?} of {}{groups}\n{:<15}", system.name(), "row");
-            columns.iter().for_each(|(heading, ..)| print!("{heading:>10}"));
-            println!();
-        }
-        let cell = |(_, value, decimals): (_, Option<f64>, usize)| match value {
-            Some(value) => format!("{value:>10.decimals$}"),
-            None => format!("{:>10}", "-"),
-        };
-        println!("{row:<15}{}", String::from_iter(columns.into_iter().map(cell)));
-        figures.errors.first.iter().for_each(|error| println!("  first error: {error}"));
-        for Counter { name, increase } in &figures.counters {
-            println!("  {name} by node and core: {increase:?}");
-        }
-        self.rows.push(Entry { system, groups, table, row, figures });
+        Self { system, groups, table: row.table, row: row.name, figures }
     }
 
-    /// Prints each rate of FlareDB divided by its rate with one group.
-    pub(super) fn print_ratios(&self) {
-        let rates =
-            || self.rows.iter().filter_map(|e| Some((e.row, e.groups?, e.figures.per_second?)));
-        let mut heading = None;
-        for (row, groups, rate) in rates().filter(|(_, groups, _)| *groups > 1) {
-            let Some((.., one)) = rates().find(|it| (it.0, it.1) == (row, 1)) else { continue };
-            if heading.replace(groups) != Some(groups) {
-                println!("\nRate with {groups} groups / rate with 1 group");
-            }
-            println!("{row:<15}{:>10.3}", rate / one);
+    fn system_name(&self) -> String {
+        let groups = self.groups.map(|groups| format!(" (groups = {groups})"));
+        format!("{}{}", self.system.name(), groups.unwrap_or_default())
+    }
+
+    /// Prints a progress line and the counters, and reports a row with errors as invalid.
+    pub(super) fn log(&self, report: &mut Report) {
+        let what = format!("{:?} of {}, {}", self.table, self.system_name(), self.row);
+        println!("{what}: {} errors", self.figures.errors.count);
+        for Counter { name, increase } in &self.figures.counters {
+            println!("  {name} by node and core: {increase:?}");
         }
+        if let Some(error) = &self.figures.errors.first {
+            report.add_invalid(format!("{what}: {error}"));
+        }
+    }
+
+    fn cells(&self, entries: &[Self], rtt_ms: f64) -> Cells {
+        let Figures { per_second, mean_ms, p50_ms, p99_ms, .. } = self.figures;
+        let trips = |ms: Option<f64>| ms.filter(|_| rtt_ms > 0.0).map(|ms| ms / rtt_ms);
+        let mut baselines = entries.iter().filter(|it| (it.row, it.groups) == (self.row, Some(1)));
+        let one_group = baselines.find_map(|it| it.figures.per_second);
+        let ratio = per_second.zip(one_group).map(|(rate, one_group)| rate / one_group);
+        Cells::new("system", self.system_name())
+            .text("row", self.row)
+            .number("per sec", per_second)
+            .number("× 1 group", ratio.filter(|_| self.groups > Some(1)))
+            .number("mean ms", mean_ms)
+            .number("p50 ms", p50_ms)
+            .number("p99 ms", p99_ms)
+            .number("mean RTT", trips(mean_ms))
+            .number("p50 RTT", trips(p50_ms))
+            .number("p99 RTT", trips(p99_ms))
+            .number("node CPU", self.figures.server_cpus)
+            .number("bench CPU", self.figures.bench_cpus)
+            .exact("errors", self.figures.errors.count)
+    }
+}
+
+/// Prints the table of rates and the table of latencies.
+pub(super) fn print(entries: &[Entry], rtt_ms: f64) {
+    for table in [Table::Rates, Table::Latency] {
+        let rows = entries.iter().filter(|entry| entry.table == table);
+        print_table(rows.map(|entry| entry.cells(entries, rtt_ms)), "");
     }
 }

@@ -1,9 +1,7 @@
 //! The rows of both tables, and their commands.
 
-use std::time::Duration;
-
 use super::Table::{self, Latency, Rates};
-use crate::load::{Access, Keys, OnError, Plan, Prepared, Workload, command, sample_keys};
+use crate::load::{Access, Keys, OnError, Plan, Prepared, Shape, Workload, command, sample_keys};
 
 const PIPELINES: usize = 1000;
 const INCREMENT: &str = "local n = 0 for _, k in ipairs(KEYS) do n = n + redis.call('INCR', k) end";
@@ -60,20 +58,8 @@ pub(crate) fn serial_plan(name: &str, clients: usize, speaks_resp: bool) -> Opti
 impl Row {
     /// Returns a plan without Redis commands and without a duration.
     pub(super) fn plan(&self, clients: usize) -> Plan {
-        Plan {
-            workload: self.etcd_workload().unwrap_or(Workload::Set),
-            prepared: None,
-            access: Access::Uniform,
-            rate: None,
-            clients,
-            depth: 1,
-            value_bytes: 1,
-            keys: Keys::First(1000),
-            on_error: OnError::Count,
-            threads: 1,
-            warmup: Duration::ZERO,
-            measured: Duration::ZERO,
-        }
+        let shape = Shape::closed_loop(self.etcd_workload().unwrap_or(Workload::Set), clients, 1);
+        Plan { on_error: OnError::Count, ..Plan::new(shape, Keys::First(1000), 1) }
     }
 
     /// Returns the equivalent in etcd's API, if there is one.

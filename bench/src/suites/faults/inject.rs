@@ -5,7 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::error::{BenchError, Tried};
+use crate::error::{BenchError, Context};
 use crate::network::Network;
 
 /// Set in the process that [`isolate`] has started.
@@ -16,17 +16,17 @@ pub(super) fn isolate() -> Result<(), BenchError> {
     if std::env::var_os(ISOLATED).is_some() {
         return run("ip", &["link", "set", "lo", "up"]);
     }
-    let program = std::env::current_exe().tried("finding this program")?;
+    let program = std::env::current_exe().context("finding this program")?;
     let mut command = Command::new("unshare");
     command.arg("--net").arg(program).args(std::env::args_os().skip(1)).env(ISOLATED, "1");
-    Err(command.exec()).tried("running unshare")
+    Err(command.exec()).context("running unshare")
 }
 
 fn run(program: &str, arguments: &[&str]) -> Result<(), BenchError> {
     let status = Command::new(program).args(arguments).status();
     let checked =
         status.and_then(|it| it.success().then_some(()).ok_or(io::Error::other(it.to_string())));
-    checked.tried(format!("running {program}"))
+    checked.context(format!("running {program}"))
 }
 
 /// A file system whose writes can be slowed down or stopped. Drop it before its server.
@@ -37,13 +37,13 @@ impl Disk {
         let mut shell = Command::new("sh");
         shell.args(["-c", include_str!("disk.sh"), "disk"]).arg(directory);
         let child = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut disk = Self(child.tried("starting sh")?);
-        disk.step("").tried("mounting a file system").map(|()| disk)
+        let mut disk = Self(child.context("starting sh")?);
+        disk.step("").context("mounting a file system").map(|()| disk)
     }
 
     /// `fault` is `hang` or `slow`.
     pub(super) fn inject(&mut self, fault: &str) -> Result<(), BenchError> {
-        self.step(&format!("{fault}\n")).tried("freezing a file system")
+        self.step(&format!("{fault}\n")).context("freezing a file system")
     }
 
     fn step(&mut self, line: &str) -> io::Result<()> {

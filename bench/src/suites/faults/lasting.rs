@@ -1,7 +1,6 @@
-//! Faults that last: what the clients of the healthy nodes see before, at first, and in the end.
+//! Lasting faults: the latency on healthy nodes before a fault, in its first 10 s, and afterwards.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
@@ -13,10 +12,11 @@ use super::inject::{Disk, Firewall};
 use super::{Fault, FaultsArgs};
 use crate::error::BenchError;
 use crate::load::{Plan, SerialClient, Target};
-use crate::network::Network;
-use crate::peers::flaredb::metrics_at;
-use crate::peers::{Running, chainfire, etcd};
-use crate::suites::deployed::{parse_millis, serial_plan, series};
+use crate::peers::metrics::total;
+use crate::peers::{Cluster, NetworkArgs, Peer, Setup};
+use crate::report::Cells;
+use crate::suites::deployed::serial_plan;
+use crate::wait::join;
 
 /// The time before the fault: for the leaders to spread, and then for the baseline.
 const WARMUP: Duration = Duration::from_secs(6);
@@ -40,21 +40,14 @@ pub(super) struct LastingArgs {
     /// Systems to measure, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "flaredb")]
     pub(super) target: Vec<System>,
-    /// Number of nodes.
-    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(3..))]
-    nodes: u8,
     /// Cores per FlareDB node.
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u16).range(1..))]
     cores: u16,
-    /// Round-trip time between nodes, in milliseconds; 0 connects them directly.
-    #[arg(long, default_value = "10", value_parser = parse_millis)]
-    rtt: Duration,
     /// Time to measure after the first 10 seconds of a fault, in seconds.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Path of the chainfire binary [default: next to this executable, then on PATH].
-    #[arg(long)]
-    chainfire: Option<PathBuf>,
+    #[command(flatten)]
+    network: NetworkArgs,
 }
 
 /// When a request began and ended, and whether it succeeded.
@@ -103,60 +96,67 @@ pub(super) struct Outcome {
     elections: u64,
 }
 
-pub(super) const HEADING: &str = "\
-each period: median ms, maximum ms, errors
-fault            system    workload             before |         first 10 s |         afterwards";
+pub(super) const LEGEND: &str = "each period: median ms, maximum ms, errors";
 
-impl fmt::Display for Outcome {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { workload, before, first_10_seconds, afterwards, elections, .. } = self;
-        let names = [self.fault.to_possible_value(), self.system.to_possible_value()];
-        let [fault, system] =
-            names.map(|it| it.map(|it| it.get_name().to_owned()).unwrap_or_default());
-        write!(f, "{fault:<16} {system:<9} {workload:<8} {before} | {first_10_seconds} | ")?;
-        write!(f, "{afterwards} | {elections} elections")
+impl Outcome {
+    pub(super) fn cells(&self) -> Cells {
+        Cells::new("fault", format!("{:?}", self.fault))
+            .text("system", format!("{:?}", self.system))
+            .text("workload", self.workload)
+            .exact("before", &self.before)
+            .exact("first 10 s", &self.first_10_seconds)
+            .exact("afterwards", &self.afterwards)
+            .exact("elections", self.elections)
     }
 }
 
 /// The fields are dropped in order: a server cannot be killed while its disk hangs.
-struct Cluster {
+struct Testbed {
     disks: Vec<Disk>,
-    running: Running,
-    network: Network,
-    system: System,
+    cluster: Cluster,
 }
 
-impl Cluster {
+impl Testbed {
+    fn start(setup: Setup, has_disks: bool) -> Result<Self, BenchError> {
+        let disks = if has_disks { setup.nodes } else { 0 };
+        let mut testbed = Self { disks: Vec::new(), cluster: Cluster::new(setup)? };
+        for node in 0..disks {
+            testbed.disks.push(Disk::mount(&testbed.cluster.data_dir(node))?);
+        }
+        testbed.cluster.launch()?;
+        Ok(testbed)
+    }
+
     /// Sums a metric over the cores of a node. `names` has that of FlareDB, and that of the others.
     fn metric(&self, node: usize, names: [&str; 2]) -> Result<u64, BenchError> {
-        let (node, is_other) = (self.network.nodes()[node], self.system != System::Flaredb);
-        let page = metrics_at(if is_other { node.client } else { node.http })?;
-        Ok(series(&page, names[usize::from(is_other)])?.iter().sum())
+        let name = if self.cluster.peer().is_flaredb() { names[0] } else { names[1] };
+        total(&self.cluster.metrics(node)?, name)
     }
 
     fn elections(&self, healthy: &[usize]) -> Result<u64, BenchError> {
-        let asked = if self.system == System::Flaredb { healthy } else { &healthy[..1] };
+        let queried = if self.cluster.peer().is_flaredb() { healthy } else { &healthy[..1] };
         let names = ["elections_won", "etcd_server_leader_changes_seen"];
-        asked.iter().map(|node| self.metric(*node, names)).sum()
+        queried.iter().map(|node| self.metric(*node, names)).sum()
     }
 
     /// Returns the nodes, those with the most leaders first.
     fn by_leaders(&self) -> Result<Vec<usize>, BenchError> {
         let led = |node| Ok((self.metric(node, ["groups_led", "etcd_server_is_leader"])?, node));
         let mut all =
-            (0..self.network.nodes().len()).map(led).collect::<Result<Vec<_>, BenchError>>()?;
+            (0..self.cluster.clients().len()).map(led).collect::<Result<Vec<_>, BenchError>>()?;
         all.sort_unstable();
         Ok(all.into_iter().rev().map(|(_, node)| node).collect())
     }
 
     fn inject(&mut self, fault: Fault, nodes: &[usize]) -> Result<Option<Firewall>, BenchError> {
+        let network = self.cluster.network();
         match fault {
-            Fault::CutLink => return Firewall::cut(&self.network, nodes[0], nodes[1]).map(Some),
-            Fault::PacketLoss => return Firewall::lose(&self.network, nodes[0]).map(Some),
+            Fault::CutLink => return Firewall::cut(network, nodes[0], nodes[1]).map(Some),
+            Fault::PacketLoss => return Firewall::lose(network, nodes[0]).map(Some),
             Fault::SlowDisk => self.disks[nodes[0]].inject("slow")?,
             Fault::HungLeader | Fault::HungFollower => self.disks[nodes[0]].inject("hang")?,
             Fault::AllDisksSlow => self.disks.iter_mut().try_for_each(|it| it.inject("slow"))?,
-            Fault::Terminate => self.running.signal(nodes[0], libc::SIGTERM)?,
+            Fault::Terminate => self.cluster.server(nodes[0]).signal(libc::SIGTERM)?,
             Fault::Kill | Fault::Pause | Fault::None => {}
         }
         Ok(None)
@@ -189,33 +189,27 @@ pub(super) fn measure(
 ) -> Result<Vec<Outcome>, BenchError> {
     use Fault::{AllDisksSlow, CutLink, HungFollower, HungLeader, SlowDisk};
 
-    let (scratch, options) = (args.nodes.scratch("faults")?, &args.lasting);
-    let (dir, network) =
-        (scratch.path(), Network::new(options.nodes.into(), options.rtt)?.with_gids());
-    let has_disks = matches!(fault, SlowDisk | HungLeader | HungFollower | AllDisksSlow);
-    let disks = (1..=options.nodes)
-        .filter(|_| has_disks)
-        .map(|id| Disk::mount(&dir.join(format!("node-{id}"))));
-    let disks = disks.collect::<Result<_, _>>()?;
-    let (running, workloads): (_, &[_]) = match system {
-        System::Flaredb => (args.nodes.start_on(dir, &network, options.cores)?, &["set", "mset-8"]),
-        System::Chainfire => {
-            (chainfire::start(dir, &network, options.chainfire.clone())?, &["set"])
-        }
-        System::Etcd => (etcd::start(dir, &network)?, &["set"]),
+    let options = &args.lasting;
+    let (peer, workloads): (_, &[_]) = match system {
+        System::Flaredb => (Peer::Flaredb, &["set", "mset-8"]),
+        System::Chainfire => (Peer::Chainfire, &["set"]),
+        System::Etcd => (Peer::Etcd, &["set"]),
     };
-    let mut cluster = Cluster { disks, running, network, system };
+    let setup = args.nodes.with_settings(peer, &format!("cores = {}", options.cores));
+    let setup = Setup { has_gids: true, ..options.network.apply(setup) };
+    let has_disks = matches!(fault, SlowDisk | HungLeader | HungFollower | AllDisksSlow);
+    let mut testbed = Testbed::start(setup, has_disks)?;
     if system == System::Flaredb {
         thread::sleep(WARMUP);
     }
-    let mut nodes = cluster.by_leaders()?;
+    let mut nodes = testbed.by_leaders()?;
     if fault == HungFollower {
         nodes.reverse();
     }
     let healthy = &nodes[usize::from(!matches!(fault, CutLink | AllDisksSlow | Fault::None))..];
     let plan = |name: &&str| serial_plan(name, nodes.len(), system == System::Flaredb);
     let (plans, target) =
-        (Vec::from_iter(workloads.iter().filter_map(plan)), &cluster.running.target.clone());
+        (Vec::from_iter(workloads.iter().filter_map(plan)), &testbed.cluster.standalone_target());
     let (started, stop) = (Instant::now(), &AtomicBool::new(false));
     thread::scope(|scope| {
         let clients = Vec::from_iter(plans.iter().map(|plan| {
@@ -225,17 +219,15 @@ pub(super) fn measure(
             Vec::from_iter(healthy.iter().map(run))
         }));
         thread::sleep(BEFORE);
-        let (elections, began) = (cluster.elections(healthy), Instant::now());
-        let injected = cluster.inject(fault, &nodes);
+        let (elections, began) = (testbed.elections(healthy), Instant::now());
+        let injected = testbed.inject(fault, &nodes);
         injected
             .iter()
             .for_each(|_| thread::sleep(ADAPTATION + Duration::from_secs(options.seconds)));
         stop.store(true, Relaxed);
-        let (_firewall, elections) = (injected?, cluster.elections(healthy)? - elections?);
+        let (_firewall, elections) = (injected?, testbed.elections(healthy)? - elections?);
         let outcomes = workloads.iter().zip(clients).map(|(workload, clients)| {
-            let joined = clients.into_iter().map(thread::ScopedJoinHandle::join);
-            let samples = joined.flat_map(|it| it.unwrap_or_else(|e| std::panic::resume_unwind(e)));
-            let samples = Vec::from_iter(samples);
+            let samples = Vec::from_iter(clients.into_iter().flat_map(join));
             let before = Period::of(&samples, started, began);
             let first_10_seconds = Period::of(&samples, began, began + ADAPTATION);
             let afterwards = Period::of(&samples, began + ADAPTATION, Instant::now());

@@ -4,18 +4,16 @@
 mod inject;
 mod lasting;
 
-use std::path::PathBuf;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;
+use serde_json::json;
 
 use crate::error::BenchError;
-use crate::machine::Machine;
-use crate::nodes::{Nodes, NodesArgs};
+use crate::peers::{Cluster, NodesArgs, Peer};
 use crate::probe::{Latency, Probe};
-use crate::report::{Axis, Better, Chart, Figures, Line, Role};
+use crate::report::{Axis, Chart, Line, MILLIS, OURS, Report, Role, print_table};
 
 const EXAMPLES: &str = "Examples:
   bench faults --dir /var/lib/flaredb
@@ -23,14 +21,14 @@ const EXAMPLES: &str = "Examples:
   bench faults --fault cut-link,slow-disk,packet-loss --target flaredb,chainfire,etcd";
 
 const GROUPS: usize = 16;
-/// The time before the fault, with it, and after it.
+/// The durations before, during and after the fault.
 const BEFORE: Duration = Duration::from_secs(2);
 const DURING: Duration = Duration::from_secs(4);
 const AFTER: Duration = Duration::from_secs(4);
-/// Points of the timeline.
+/// The resolution of the timeline.
 const STEP: Duration = Duration::from_millis(50);
 
-/// What happens to a node.
+/// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Fault {
@@ -61,34 +59,31 @@ impl Fault {
         !matches!(self, Self::Kill | Self::Pause)
     }
 
-    /// For a fault that does not last.
+    /// Returns the word for `Kill` or `Pause` in figure names.
     fn title(self) -> &'static str {
         if self == Self::Kill { "killed" } else { "paused" }
     }
 }
 
-/// What `bench faults` is asked for.
+/// Arguments of `bench faults`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct FaultsArgs {
     /// Faults to inject, comma-separated; each gets a new cluster.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "kill,pause")]
-    pub(crate) fault: Vec<Fault>,
+    fault: Vec<Fault>,
     /// Total rate of 128-byte SETs, per second.
     #[arg(long, default_value_t = 1000)]
-    pub(crate) rate: u64,
+    rate: u64,
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
     #[command(flatten)]
     lasting: lasting::LastingArgs,
 }
 
-/// One fault and what came of it.
+/// The write latencies around one kill or pause.
 #[derive(Debug, Serialize)]
-struct Course {
+struct Outage {
     fault: Fault,
     before: Latency,
     during: Latency,
@@ -97,17 +92,8 @@ struct Course {
     timeline: Vec<(f64, f64)>,
 }
 
-/// Everything `bench faults` found.
-#[derive(Debug, Serialize)]
-pub(crate) struct FaultsReport {
-    machine: Machine,
-    courses: Vec<Course>,
-    lasting: Vec<lasting::Outcome>,
-    pub(crate) figures: Figures,
-}
-
-/// Measures and prints.
-pub(crate) fn run(args: &FaultsArgs) -> Result<FaultsReport, BenchError> {
+/// Checks the arguments. For a lasting fault, executes this program again in a network namespace.
+pub(crate) fn prepare(args: &FaultsArgs) -> Result<(), BenchError> {
     let (long, short): (Vec<Fault>, Vec<_>) = args.fault.iter().partition(|it| it.is_lasting());
     if !short.is_empty() && args.lasting.target.iter().any(|it| *it != lasting::System::Flaredb) {
         let text =
@@ -117,58 +103,53 @@ pub(crate) fn run(args: &FaultsArgs) -> Result<FaultsReport, BenchError> {
     if !long.is_empty() {
         inject::isolate()?;
     }
-    let machine = Machine::look();
-    machine.print();
-    println!();
-    let (mut courses, mut figures) = (Vec::new(), Figures::default());
-    for fault in short {
-        let course = measure(args, fault)?;
-        println!("the node with the most leaders is {}", fault.title());
-        println!(
-            "  before  {}\n  during  {}\n  after   {}",
-            course.before, course.during, course.after
-        );
-        let what = format!("a node is {}, longest wait of a write", fault.title());
-        let millis = vec![course.during.max_millis];
-        figures.add(what, (Role::Ours, "FlareDB"), ("ms", Better::Less), millis);
-        courses.push(course);
-    }
-    let mut lasting = Vec::new();
-    long.first().inspect(|_| println!("{}", lasting::HEADING));
-    for fault in long {
-        for &system in &args.lasting.target {
-            let outcomes = lasting::measure(args, fault, system)?;
-            lasting.extend(outcomes.into_iter().inspect(|outcome| println!("{outcome}")));
-        }
-    }
-    Ok(FaultsReport { machine, courses, lasting, figures })
+    Ok(())
 }
 
-fn measure(args: &FaultsArgs, fault: Fault) -> Result<Course, BenchError> {
-    let scratch = args.nodes.scratch("faults")?;
-    let mut nodes = args.nodes.start(&scratch, GROUPS)?;
-    let probe = Probe::start(&nodes, 0, args.rate)?;
-    let wait = |time| {
-        thread::sleep(time);
-        probe.check()
-    };
-    wait(BEFORE)?;
+/// Measures each fault. Call [`prepare`] first.
+pub(crate) fn run(args: &FaultsArgs) -> Result<Report, BenchError> {
+    let (mut report, mut outages, mut lasting) = (Report::default(), Vec::new(), Vec::new());
+    for &fault in args.fault.iter().filter(|fault| !fault.is_lasting()) {
+        let outage = measure(args, fault)?;
+        let Outage { before, during, after, .. } = outage;
+        let legend = format!("The node with the most leaders is {}.", fault.title());
+        let rows = [before.cells("before"), during.cells("during"), after.cells("after")];
+        print_table(rows, &legend);
+        let what = format!("a node is {}, longest wait of a write", fault.title());
+        report.add(&what, OURS, MILLIS, vec![during.max_millis]);
+        outages.push(outage);
+    }
+    for &fault in args.fault.iter().filter(|fault| fault.is_lasting()) {
+        for &system in &args.lasting.target {
+            let outcomes = lasting::measure(args, fault, system)?;
+            print_table(outcomes.iter().map(lasting::Outcome::cells), lasting::LEGEND);
+            lasting.extend(outcomes);
+        }
+    }
+    report.add_chart(chart(&outages));
+    Ok(report.with_details(json!({ "courses": outages, "lasting": lasting })))
+}
+
+fn measure(args: &FaultsArgs, fault: Fault) -> Result<Outage, BenchError> {
+    let mut cluster = Cluster::start(args.nodes.setup(Peer::Flaredb, GROUPS))?;
+    let probe = Probe::start(&cluster, 0, args.rate)?;
+    probe.run_for(BEFORE)?;
     let started = Instant::now();
-    wait(BEFORE)?;
-    let node = busiest(&nodes);
+    probe.run_for(BEFORE)?;
+    let node = most_leaders(&cluster);
     let began = Instant::now();
     match fault {
-        Fault::Kill => nodes.kill(node),
-        _ => nodes.stand_still(node, true)?,
+        Fault::Kill => cluster.server(node).kill(),
+        _ => cluster.server(node).signal(libc::SIGSTOP)?,
     }
-    wait(DURING)?;
+    probe.run_for(DURING)?;
     let ended = Instant::now();
     match fault {
-        Fault::Kill => nodes.spawn(node)?,
-        _ => nodes.stand_still(node, false)?,
+        Fault::Kill => cluster.start_node(node)?,
+        _ => cluster.server(node).signal(libc::SIGCONT)?,
     }
-    wait(AFTER)?;
-    Ok(Course {
+    probe.run_for(AFTER)?;
+    Ok(Outage {
         fault,
         before: probe.between(started, began)?,
         during: probe.between(began, ended)?,
@@ -177,30 +158,27 @@ fn measure(args: &FaultsArgs, fault: Fault) -> Result<Course, BenchError> {
     })
 }
 
-/// The node that leads most groups.
-fn busiest(nodes: &Nodes) -> usize {
-    let groups = nodes.groups(1).unwrap_or_default();
-    let led = |node: &usize| groups.values().filter(|group| group.leader == *node).count();
-    (1..=crate::nodes::NODES).max_by_key(led).unwrap_or(1)
+/// Returns the index of the node that leads the most groups.
+fn most_leaders(cluster: &Cluster) -> usize {
+    let groups = cluster.groups(0).unwrap_or_default();
+    let led = |node: &usize| groups.values().filter(|group| group.leader == node + 1).count();
+    (0..cluster.clients().len()).max_by_key(led).unwrap_or(0)
 }
 
-impl FaultsReport {
-    /// What clients saw, second by second.
-    pub(crate) fn chart(&self) -> Chart {
-        let line = |course: &Course| Line {
-            name: format!("a node is {}", course.fault.title()),
-            role: Role::Ours,
-            points: course.timeline.clone(),
-        };
-        Chart {
-            title: "Maximum write latency by scheduled time".to_owned(),
-            x: Axis::even("seconds"),
-            y: Axis::log("milliseconds"),
-            lines: self.courses.iter().map(line).collect(),
-            events: vec![
-                (BEFORE.as_secs_f64(), "fault injected"),
-                ((BEFORE + DURING).as_secs_f64(), "node returns"),
-            ],
-        }
+fn chart(outages: &[Outage]) -> Chart {
+    let line = |outage: &Outage| Line {
+        name: format!("a node is {}", outage.fault.title()),
+        role: Role::Ours,
+        points: outage.timeline.clone(),
+    };
+    Chart {
+        title: "Maximum write latency by scheduled time".to_owned(),
+        x: Axis::linear("seconds"),
+        y: Axis::log("milliseconds"),
+        lines: outages.iter().map(line).collect(),
+        events: vec![
+            (BEFORE.as_secs_f64(), "fault injected"),
+            ((BEFORE + DURING).as_secs_f64(), "node returns"),
+        ],
     }
 }

@@ -1,47 +1,41 @@
 //! FlareDB: group 1 hands half of its slots to group 2.
 
 use std::net::SocketAddr;
-use std::thread;
-use std::time::{Duration, Instant};
-
-use serde_json::Value;
+use std::time::Duration;
 
 use super::MOVING;
-use super::measure::{REPLY_TIMEOUT, Stage, System, call};
+use super::measure::{REPLY_TIMEOUT, Stage, System};
 use crate::error::BenchError;
-use crate::load::Conversation;
-use crate::nodes::{NODES, Nodes};
+use crate::load::Connection;
+use crate::peers::Cluster;
+use crate::peers::flaredb::ownership;
+use crate::wait::poll;
 
+const NODES: usize = 3;
 const SOURCE: u64 = 1;
 const TARGET: u64 = 2;
 
 pub(super) struct Flaredb {
-    nodes: Nodes,
+    cluster: Cluster,
     /// The connection for control commands, which any node forwards to a group's leader.
-    control: Conversation,
+    control: Connection,
 }
 
 impl Flaredb {
-    pub(super) fn new(nodes: Nodes) -> Result<Self, BenchError> {
-        let control = Conversation::open(nodes.client(1), REPLY_TIMEOUT)?;
-        Ok(Self { nodes, control })
+    pub(super) fn new(cluster: Cluster) -> Result<Self, BenchError> {
+        let control = Connection::open(cluster.client(0), REPLY_TIMEOUT)?;
+        Ok(Self { cluster, control })
     }
 
     fn admin_at(&self, node: usize, line: &str) -> Result<(), BenchError> {
-        let mut connection = Conversation::open(self.nodes.client(node), REPLY_TIMEOUT)?;
-        call(&mut connection, &format!("FLARE.ADMIN {line}")).map(drop)
-    }
-
-    fn ownership(&mut self, group: u64) -> Result<Value, BenchError> {
-        let reply = call(&mut self.control, &format!("FLARE.ADMIN OWNERSHIP {group}"))?;
-        let json = reply.text().and_then(|text| serde_json::from_str(&text).ok());
-        json.ok_or_else(|| BenchError::Answer(format!("OWNERSHIP {group}: {reply:?}")))
+        let mut connection = Connection::open(self.cluster.client(node), REPLY_TIMEOUT)?;
+        connection.call(&format!("FLARE.ADMIN {line}")).map(drop)
     }
 
     /// Returns whether the target has a leader, and every replica of the source has all keys.
     fn is_prepared(&mut self) -> bool {
-        let keys = |node| Some(self.nodes.groups(node)?.get(&SOURCE)?.keys);
-        (2..=NODES).all(|node| keys(node) == keys(1)) && self.ownership(TARGET).is_ok()
+        let keys = |node| Some(self.cluster.groups(node)?.get(&SOURCE)?.keys);
+        (1..NODES).all(|node| keys(node) == keys(0)) && ownership(&mut self.control, TARGET).is_ok()
     }
 }
 
@@ -51,47 +45,39 @@ impl System for Flaredb {
     }
 
     fn nodes(&self) -> Vec<SocketAddr> {
-        (1..=NODES).map(|node| self.nodes.client(node)).collect()
+        self.cluster.clients()
     }
 
     fn prepare(&mut self) -> Result<(), BenchError> {
-        for node in 1..=NODES {
+        for node in 0..NODES {
             self.admin_at(node, &format!("CREATE {TARGET} 1 2 3"))?;
         }
         // With its leader on another node, the target redirects clients, as Valkey's does.
-        let source = self.nodes.groups(1).and_then(|groups| groups.get(&SOURCE).copied());
-        let leader = source.map_or(1, |group| group.leader) % NODES + 1;
+        let source = self.cluster.groups(0).and_then(|groups| groups.get(&SOURCE).copied());
+        let leader = source.map_or(1, |group| group.leader) % NODES;
         self.admin_at(leader, &format!("CAMPAIGN {TARGET}"))?;
-        let started = Instant::now();
-        while !self.is_prepared() {
-            if started.elapsed() > REPLY_TIMEOUT {
-                self.ownership(TARGET)?;
-                return Err(BenchError::Answer("a replica lacks the loaded keys".to_owned()));
-            }
-            thread::sleep(Duration::from_millis(50));
-        }
-        Ok(())
+        let what = "the target's leader and the replication of the loaded keys";
+        poll(what, Duration::from_millis(50), REPLY_TIMEOUT, || Ok(self.is_prepared()))
     }
 
     fn start_move(&mut self) -> Result<(), BenchError> {
         let (first, last) = MOVING;
         let line = format!("FLARE.ADMIN HANDOFF {SOURCE} {first} {last} {TARGET}");
-        call(&mut self.control, &line).map(drop)
+        self.control.call(&line).map(drop)
     }
 
     fn stage(&mut self) -> Result<Stage, BenchError> {
-        let source = self.ownership(SOURCE)?;
-        if let Some(failure) = source["failure"].as_str() {
-            return Err(BenchError::Answer(format!("the handoff failed: {failure}")));
-        }
+        let source = ownership(&mut self.control, SOURCE)?;
         if source["outgoing"]["released"] == false {
             return Ok(Stage::Copying);
         }
-        let serves = !self.ownership(TARGET)?["partitions"][0].is_null();
+        let serves = !ownership(&mut self.control, TARGET)?["partitions"][0].is_null();
         Ok(if serves { Stage::Moved } else { Stage::Switching })
     }
 
     fn target_keys(&mut self) -> Result<u64, BenchError> {
-        Ok(self.ownership(TARGET)?["partitions"][0]["keys"].as_u64().unwrap_or_default())
+        Ok(ownership(&mut self.control, TARGET)?["partitions"][0]["keys"]
+            .as_u64()
+            .unwrap_or_default())
     }
 }

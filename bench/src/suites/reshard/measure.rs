@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use super::fill::{fill, moving_keys};
 use super::{MOVING, ReshardArgs, STAYING};
 use crate::error::BenchError;
-use crate::load::{Conversation, Reply};
+use crate::load::{bulk_slot, bulk_write};
 use crate::probe::{Latency, PROBE_KEYS, Probe};
+use crate::random::incompressible;
+use crate::report::print_table;
+use crate::wait::{in_parallel, poll};
 
 /// How often the progress of the move is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -20,6 +22,7 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(1800);
 pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The resolution of the timeline.
 const STEP: Duration = Duration::from_millis(50);
+const FILL_CONNECTIONS: u64 = 8;
 const MIB: f64 = (1 << 20) as f64;
 
 /// The state of the move.
@@ -47,13 +50,20 @@ pub(super) trait System {
     fn target_keys(&mut self) -> Result<u64, BenchError>;
 }
 
-/// Sends a command whose arguments are separated by spaces. An error reply is an error.
-pub(super) fn call(connection: &mut Conversation, line: &str) -> Result<Reply, BenchError> {
-    let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-    match connection.ask(&words)? {
-        Reply::Error(text) => Err(BenchError::Answer(format!("{line}: {text}"))),
-        reply => Ok(reply),
-    }
+/// Returns how many of the first `keys` keys are in the moving range.
+fn moving_keys(keys: u64) -> u64 {
+    (0..keys).filter(|&n| (MOVING.0..=MOVING.1).contains(&bulk_slot(n))).count() as u64
+}
+
+/// Writes `keys` keys, starting at the node `at`, and returns the time that took.
+fn fill(at: SocketAddr, keys: u64, value_bytes: u64) -> Result<Duration, BenchError> {
+    let value = incompressible(value_bytes as usize);
+    let started = Instant::now();
+    in_parallel(0..FILL_CONNECTIONS, |n| {
+        let share = keys * n / FILL_CONNECTIONS..keys * (n + 1) / FILL_CONNECTIONS;
+        bulk_write(at, &Vec::from_iter(share), &value)
+    })?;
+    Ok(started.elapsed())
 }
 
 /// Write latency on one half of the slots.
@@ -111,7 +121,7 @@ pub(super) fn measure(system: &mut impl System, args: &ReshardArgs) -> Result<Sp
     let served = system.target_keys()?;
     if !(moved_keys..=moved_keys + PROBE_KEYS).contains(&served) {
         let text = format!("the target has {served} keys, but {moved_keys} were to move");
-        return Err(BenchError::Answer(text));
+        return Err(BenchError::Reply(text));
     }
     let latency = |probe: &Probe, failures_before| {
         let timeline = probe.timeline(started - phase, STEP).into_iter();
@@ -148,16 +158,14 @@ fn wait_for_move(
     started: Instant,
 ) -> Result<(Instant, Instant), BenchError> {
     let mut last_copying = started;
-    while started.elapsed() < MOVE_TIMEOUT {
-        let asked = Instant::now();
-        match system.stage()? {
-            Stage::Copying => last_copying = asked,
-            Stage::Switching => {}
-            Stage::Moved => return Ok((last_copying, Instant::now())),
+    poll("the slots to move", POLL_INTERVAL, MOVE_TIMEOUT, || {
+        let (polled, stage) = (Instant::now(), system.stage()?);
+        if stage == Stage::Copying {
+            last_copying = polled;
         }
-        thread::sleep(POLL_INTERVAL);
-    }
-    Err(BenchError::Answer(format!("the slots did not move within {MOVE_TIMEOUT:?}")))
+        Ok(stage == Stage::Moved)
+    })?;
+    Ok((last_copying, Instant::now()))
 }
 
 impl Split {
@@ -171,13 +179,14 @@ impl Split {
             copy / bulk
         );
         for (name, range) in [("moving range", &self.moving), ("other range", &self.staying)] {
-            println!("  {name}");
-            println!("    before {}\n    during {}", range.before, range.during);
-            println!("    after  {}", range.after);
-            println!(
-                "    longest write at the switch {:.3} ms (window of {:.1} ms); {} failed attempts",
-                range.switch_millis, self.switch_window_millis, range.failures
+            let RangeLatency { before, during, after, switch_millis, failures, .. } = range;
+            let legend = format!(
+                "{name}: longest write at the switch {switch_millis:.3} ms (window of {:.1} ms); \
+                 {failures} failed attempts",
+                self.switch_window_millis
             );
+            let rows = [before.cells("before"), during.cells("during"), after.cells("after")];
+            print_table(rows, &legend);
         }
     }
 }

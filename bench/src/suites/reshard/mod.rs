@@ -1,6 +1,5 @@
 //! `bench reshard`: write latency and copy rate while half of a group's slots move.
 
-mod fill;
 mod flaredb;
 mod measure;
 mod report;
@@ -12,14 +11,13 @@ use clap::Args;
 
 use crate::error::BenchError;
 use crate::load::SLOTS;
-use crate::machine::Machine;
-use crate::nodes::NodesArgs;
+use crate::peers::{Cluster, NodesArgs, Peer};
 use crate::process::on_path;
-use crate::report::print_goals;
+use crate::report::Report;
+use crate::rounds::schedule;
 
 use flaredb::Flaredb;
 use measure::measure;
-use report::ReshardReport;
 use valkey::Valkey;
 
 const EXAMPLES: &str = "Examples:
@@ -57,9 +55,6 @@ pub(crate) struct ReshardArgs {
     /// Asynchronous replicas of each Valkey primary.
     #[arg(long, default_value_t = 2)]
     valkey_replicas: usize,
-    /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
 }
 
 /// Parses a positive size such as `4096` or `64MiB`.
@@ -70,36 +65,26 @@ fn size(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| "expected a positive size, such as 4096, 64MiB or 1GiB".to_owned())
 }
 
-/// Measures and prints.
-pub(crate) fn run(args: &ReshardArgs) -> Result<ReshardReport, BenchError> {
-    let machine = Machine::look();
-    machine.print();
+pub(crate) fn run(args: &ReshardArgs) -> Result<Report, BenchError> {
     let valkey = args.valkey.clone().or_else(|| on_path("valkey-server"));
     let valkey = match valkey::check(valkey) {
         Ok(program) => Some(program),
         Err(reason) if args.valkey.is_some() => return Err(BenchError::Usage(reason)),
         Err(reason) => {
-            println!("\nValkey is skipped: {reason}");
+            println!("Valkey is skipped: {reason}");
             None
         }
     };
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
-    for round in 0..args.rounds {
-        // The order alternates, so that neither system always runs after the other.
-        for is_ours in [round % 2 == 0, round % 2 == 1] {
-            let scratch = args.nodes.scratch("reshard")?;
-            if is_ours {
-                let mut system = Flaredb::new(args.nodes.start(&scratch, 1)?)?;
-                ours.push(measure(&mut system, args)?);
-            } else if let Some(program) = &valkey {
-                let mut system = Valkey::start(program, scratch.path(), args.valkey_replicas)?;
-                theirs.push(measure(&mut system, args)?);
-            }
+    for (_, &peer) in schedule(&[Peer::Flaredb, Peer::ValkeyCluster], args.rounds as usize) {
+        let setup = args.nodes.setup(peer, 1);
+        if peer == Peer::Flaredb {
+            ours.push(measure(&mut Flaredb::new(Cluster::start(setup)?)?, args)?);
+        } else if let Some(program) = &valkey {
+            theirs.push(measure(&mut Valkey::start(program, setup, args.valkey_replicas)?, args)?);
         }
     }
-    let report = ReshardReport::new(machine, ours, theirs);
-    print_goals(report.verdicts());
-    Ok(report)
+    Ok(report::build(&ours, &theirs))
 }
 
 #[cfg(test)]

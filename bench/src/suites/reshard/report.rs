@@ -1,13 +1,11 @@
 //! Figures, goals and timelines of `bench reshard`.
 
-use serde::Serialize;
+use serde_json::json;
 
 use super::measure::{RangeLatency, Split};
-use crate::machine::Machine;
-use crate::report::{Asked, Axis, Better, Chart, Figures, Found, Goal, Line, Role, Verdict, judge};
+use crate::report::{Axis, Better, Bound, Chart, Line, MILLIS, OURS, Report, Role, Who};
 
-const OURS: &str = "FlareDB";
-const PEER: &str = "Valkey";
+const VALKEY: Who<'static> = (Role::Peer, "Valkey");
 
 const LONGEST: &str = "split, longest write to the moving range";
 const SWITCH: &str = "split, write to the moving range at the switch";
@@ -18,81 +16,50 @@ const COPY: &str = "split, copy rate";
 const BEFORE: &str = "FlareDB before";
 const BULK: &str = "FlareDB bulk load";
 
-/// The results of `bench reshard`.
-#[derive(Debug, Serialize)]
-pub(crate) struct ReshardReport {
-    machine: Machine,
-    /// One split per round.
-    flaredb: Vec<Split>,
-    /// Empty if Valkey was skipped.
-    valkey: Vec<Split>,
-    figures: Figures,
-    verdicts: Vec<Verdict>,
+/// Takes one split per round. `valkey` is empty if Valkey was skipped.
+pub(super) fn build(flaredb: &[Split], valkey: &[Split]) -> Report {
+    let (mut report, rate) = (Report::default(), ("MiB/s", Better::More));
+    let systems =
+        [(flaredb, OURS, BEFORE, BULK), (valkey, VALKEY, "Valkey before", "Valkey bulk load")];
+    for (splits, who, before, bulk) in systems {
+        let mut add = |what, who, unit, figure: fn(&Split) -> f64| {
+            report.add(what, who, unit, splits.iter().map(figure).collect());
+        };
+        add(LONGEST, who, MILLIS, |split| split.moving.longest_millis);
+        add(SWITCH, who, MILLIS, |split| split.moving.switch_millis);
+        add(OTHER_P99, who, MILLIS, |split| split.staying.during.p99_millis);
+        add(OTHER_P99, (Role::Limit, before), MILLIS, |split| split.staying.before.p99_millis);
+        add(COPY, who, rate, |split| split.copy_mib_per_second);
+        add(COPY, (Role::Limit, bulk), rate, |split| split.bulk_mib_per_second);
+    }
+    let noise = flaredb.iter().map(|split| split.moving.before.max_millis).collect();
+    report.add(LONGEST, (Role::Limit, BEFORE), MILLIS, noise);
+    let noise = flaredb.iter().map(|split| split.staying.switch_millis).collect();
+    report.add(SWITCH, (Role::Limit, "FlareDB other range"), MILLIS, noise);
+    report.judge(LONGEST, Bound::Value(20.0));
+    report.judge(SWITCH, Bound::Value(20.0));
+    report.judge(OTHER_P99, Bound::Ratio(2.0, BEFORE));
+    report.judge(COPY, Bound::Ratio(0.5, BULK));
+    report.add_chart(chart([flaredb, valkey], "moving range", |split| &split.moving));
+    report.add_chart(chart([flaredb, valkey], "other range", |split| &split.staying));
+    report.with_details(json!({ "flaredb": flaredb, "valkey": valkey }))
 }
 
-impl ReshardReport {
-    pub(super) fn new(machine: Machine, flaredb: Vec<Split>, valkey: Vec<Split>) -> Self {
-        let mut figures = Figures::default();
-        let (millis, rate) = (("ms", Better::Less), ("MiB/s", Better::More));
-        let systems = [
-            (&flaredb, (Role::Ours, OURS), BEFORE, BULK),
-            (&valkey, (Role::Peer, PEER), "Valkey before", "Valkey bulk load"),
-        ];
-        for (splits, who, before, bulk) in systems {
-            let mut add = |what, who, unit, figure: fn(&Split) -> f64| {
-                figures.add(what, who, unit, splits.iter().map(figure).collect());
-            };
-            add(LONGEST, who, millis, |split| split.moving.longest_millis);
-            add(SWITCH, who, millis, |split| split.moving.switch_millis);
-            add(OTHER_P99, who, millis, |split| split.staying.during.p99_millis);
-            add(OTHER_P99, (Role::Limit, before), millis, |split| split.staying.before.p99_millis);
-            add(COPY, who, rate, |split| split.copy_mib_per_second);
-            add(COPY, (Role::Limit, bulk), rate, |split| split.bulk_mib_per_second);
-        }
-        let noise = flaredb.iter().map(|split| split.moving.before.max_millis).collect();
-        figures.add(LONGEST, (Role::Limit, BEFORE), millis, noise);
-        let noise = flaredb.iter().map(|split| split.staying.switch_millis).collect();
-        figures.add(SWITCH, (Role::Limit, "FlareDB other range"), millis, noise);
-        let goals = [
-            (LONGEST, Asked::Figure(20.0)),
-            (SWITCH, Asked::Figure(20.0)),
-            (OTHER_P99, Asked::Times(2.0, BEFORE)),
-            (COPY, Asked::Times(0.5, BULK)),
-        ];
-        let goals = goals.map(|(what, asked)| Goal { what: what.to_owned(), who: OURS, asked });
-        let verdicts = judge(&figures, &goals);
-        Self { machine, flaredb, valkey, figures, verdicts }
+/// Returns the first round's timelines of FlareDB and Valkey.
+fn chart(splits: [&[Split]; 2], name: &str, range: fn(&Split) -> &RangeLatency) -> Chart {
+    let (mut lines, mut events) = (Vec::new(), vec![(0.0, "start")]);
+    for (splits, (role, who)) in splits.into_iter().zip([OURS, VALKEY]) {
+        let Some(split) = splits.first() else { continue };
+        lines.push(Line { name: who.to_owned(), role, points: range(split).timeline.clone() });
+        events.push((split.copy_seconds, who));
     }
-
-    pub(super) fn verdicts(&self) -> &[Verdict] {
-        &self.verdicts
-    }
-
-    /// Returns the section of the HTML report, with the first round's timelines.
-    pub(crate) fn found(self) -> Found {
-        let charts = vec![
-            self.chart("moving range", |split| &split.moving),
-            self.chart("other range", |split| &split.staying),
-        ];
-        Found { charts, figures: self.figures, verdicts: self.verdicts, ..Found::default() }
-    }
-
-    fn chart(&self, name: &str, range: fn(&Split) -> &RangeLatency) -> Chart {
-        let (mut lines, mut events) = (Vec::new(), vec![(0.0, "start")]);
-        let systems = [(&self.flaredb, Role::Ours, OURS), (&self.valkey, Role::Peer, PEER)];
-        for (splits, role, who) in systems {
-            let Some(split) = splits.first() else { continue };
-            lines.push(Line { name: who.to_owned(), role, points: range(split).timeline.clone() });
-            events.push((split.copy_seconds, who));
-        }
-        Chart {
-            title: format!(
-                "Maximum write latency on the {name}; named marks show each system's switch"
-            ),
-            x: Axis::even("seconds from the start of the copy"),
-            y: Axis::log("milliseconds"),
-            lines,
-            events,
-        }
+    Chart {
+        title: format!(
+            "Maximum write latency on the {name}; named marks show each system's switch"
+        ),
+        x: Axis::linear("seconds from the start of the copy"),
+        y: Axis::log("milliseconds"),
+        lines,
+        events,
     }
 }

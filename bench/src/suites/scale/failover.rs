@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
+use serde_json::json;
 
 use super::FailoverArgs;
-use super::node::Watched;
+use super::node::NewLeaders;
 use super::nodes::{Nodes, sum};
 use crate::error::BenchError;
-use crate::machine::Machine;
 use crate::process::Scratch;
-use crate::report::{Asked, Better, Figures, Goal, Role, Verdict, judge, print_goals, shown};
+use crate::report::{Bound, MILLIS, OURS, Report, format_number};
 
-/// An election timeout until the death is noticed, and two more.
-const LED_AGAIN_MILLIS: f64 = 3.0 * 800.0;
+/// One election timeout to detect the failure, and two for the elections.
+const GOAL_MILLIS: f64 = 3.0 * 800.0;
 
-/// One death and what came of it. Times are milliseconds from the kill.
+/// One failover. Orphans are the groups that the killed node led. Times are milliseconds from the
+/// kill to their new leaders.
 #[derive(Clone, Debug, Serialize)]
-struct Death {
+struct Failover {
     node: u64,
     orphans: usize,
     never_led: usize,
@@ -26,63 +27,37 @@ struct Death {
     p50: f64,
     p99: f64,
     last: f64,
-    /// Messages of groups that the two others sent until all rested again, per orphan.
+    /// Raft messages that the surviving nodes sent until all groups had quiesced, per orphan.
     messages_per_orphan: f64,
-    /// Where the leaders went.
+    /// The number of new leaders by node.
     leaders: BTreeMap<u64, usize>,
-    /// Seconds until the killed node, started again, knew all leaders, and until all rested.
+    /// Seconds after the restart until all leaders were known, and until all groups had quiesced.
     back_known: f64,
     back_rested: f64,
 }
 
-/// Everything `bench failover` found.
-#[derive(Debug, Serialize)]
-pub(crate) struct FailoverReport {
-    machine: Machine,
-    groups: u64,
-    deaths: Vec<Death>,
-    pub(crate) figures: Figures,
-    pub(crate) verdicts: Vec<Verdict>,
-}
-
-impl FailoverReport {
-    /// Whether every group was led again.
-    pub(crate) fn is_valid(&self) -> bool {
-        self.deaths.iter().all(|d| d.never_led == 0)
-    }
-}
-
-/// Measures and prints.
-pub(crate) fn run(args: &FailoverArgs) -> Result<FailoverReport, BenchError> {
-    let machine = Machine::look();
-    machine.print();
-    println!();
+pub(crate) fn run(args: &FailoverArgs) -> Result<Report, BenchError> {
     let scratch = Scratch::new(&args.dir, "failover")?;
     let mut nodes = Nodes::start(scratch.path(), args.groups)?;
-    let (led, rested) = nodes.rest()?;
+    let (led, rested) = nodes.wait_for_quiescence()?;
     println!("{} groups: leaders elected in {led:.1} s, quiesced in {rested:.1} s", args.groups);
-    let mut deaths = Vec::new();
+    let (mut report, mut failovers) = (Report::default(), Vec::new());
     for _ in 0..args.rounds {
-        let death = kill(&mut nodes)?;
-        print(&death);
-        deaths.push(death);
+        let failover = kill(&mut nodes)?;
+        print(&failover);
+        if failover.never_led > 0 {
+            report.add_invalid(format!("{} groups elected no new leader", failover.never_led));
+        }
+        failovers.push(failover);
     }
-    let (figures, goals) = figures(args.groups, &deaths);
-    let verdicts = judge(&figures, &goals);
-    print_goals(&verdicts);
-    Ok(FailoverReport { machine, groups: args.groups, deaths, figures, verdicts })
+    let what =
+        format!("a node of {} groups dies, all led again", format_number(args.groups as f64));
+    report.add(&what, OURS, MILLIS, failovers.iter().map(|failover| failover.last).collect());
+    report.judge(&what, Bound::Value(GOAL_MILLIS));
+    Ok(report.with_details(json!({ "groups": args.groups, "deaths": failovers })))
 }
 
-/// The last group counts: somebody waits for it.
-fn figures(groups: u64, deaths: &[Death]) -> (Figures, Vec<Goal>) {
-    let mut figures = Figures::default();
-    let what = format!("a node of {} groups dies, all led again", shown(groups as f64));
-    let last = deaths.iter().map(|death| death.last).collect();
-    figures.add(&what, (Role::Ours, "FlareDB"), ("ms", Better::Less), last);
-    (figures, vec![Goal { what, who: "FlareDB", asked: Asked::Figure(LED_AGAIN_MILLIS) }])
-}
-
-fn print(d: &Death) {
+fn print(d: &Failover) {
     println!(
         "killed node {}, leader of {} groups: new leaders after {:.0} ms (first), {:.0} (p50), \
          {:.0} (p99), {:.0} (last); {} groups still leaderless",
@@ -95,22 +70,22 @@ fn print(d: &Death) {
     );
 }
 
-/// Kills the node that leads most, waits until its groups are led, and starts it again.
-fn kill(nodes: &mut Nodes) -> Result<Death, BenchError> {
+/// Kills the node with the most leaders, waits for new leaders, and restarts the node.
+fn kill(nodes: &mut Nodes) -> Result<Failover, BenchError> {
     let before = nodes.stats()?;
     let led = |at: &usize| before[*at].metrics.get("groups_led").copied();
     let dead = (0..before.len()).max_by_key(led).unwrap_or(0);
     let alive: Vec<usize> = (0..before.len()).filter(|at| *at != dead).collect();
     for &at in &alive {
-        nodes.nodes[at].ask(&format!("watch {}", dead + 1))?;
-        nodes.nodes[at].answer::<usize>()?;
+        nodes.nodes[at].send(&format!("watch {}", dead + 1))?;
+        nodes.nodes[at].read_reply::<usize>()?;
     }
     let killed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    nodes.kill(dead)?;
-    // Whoever knows it first: the new leader itself.
+    nodes.kill(dead);
+    // Keep the earliest report of each group, which is that of its new leader.
     let mut times: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for &at in &alive {
-        for (group, micros, leader) in nodes.nodes[at].answer::<Watched>()?.led {
+        for (group, micros, leader) in nodes.nodes[at].read_reply::<NewLeaders>()?.led {
             let known = times.entry(group).or_insert((0, 0));
             if micros > 0 && (known.0 == 0 || micros < known.0) {
                 *known = (micros, leader);
@@ -118,7 +93,7 @@ fn kill(nodes: &mut Nodes) -> Result<Death, BenchError> {
         }
     }
     nodes.restart(dead)?;
-    let (back_known, back_rested) = nodes.rest()?;
+    let (back_known, back_rested) = nodes.wait_for_quiescence()?;
     let after = nodes.stats()?;
     let others = |stats: &[super::node::Stats]| {
         let stats: Vec<_> = alive.iter().map(|at| stats[*at].clone()).collect();
@@ -140,7 +115,7 @@ fn kill(nodes: &mut Nodes) -> Result<Death, BenchError> {
         let place = (millis.len() as f64 * share).ceil() as usize;
         millis.get(place.saturating_sub(1)).copied().unwrap_or(0.0)
     };
-    Ok(Death {
+    Ok(Failover {
         node: dead as u64 + 1,
         orphans: times.len(),
         never_led: times.len() - millis.len(),

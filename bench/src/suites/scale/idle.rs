@@ -4,49 +4,53 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
+use serde_json::json;
 
 use super::IdleArgs;
 use super::nodes::{NODES, Nodes, sum};
-use crate::cores::{self, Settle};
+use crate::cores::{self, CreateIdle};
 use crate::error::BenchError;
-use crate::heap;
-use crate::machine::Machine;
+use crate::peers::WAL_CACHE_RELEASE;
 use crate::process::Scratch;
-use crate::report::{Asked, Better, Figures, Goal, Role, Verdict, judge, print_goals, shown};
+use crate::report::{
+    Better, Bound, Cells, OURS, Report, Who, format_number, print_figures, print_table,
+};
 
-const OURS: &str = "FlareDB";
-/// With so many groups a node may take so much of a core, in percent, and so much memory for each.
-const GROUPS_OF_GOALS: u64 = 100_000;
+const LEGEND: &str = "\
+Started, elected and quiesced count from the start of the processes. Messages, coalesced
+heartbeats and bytes are per pair of nodes, and loop iterations per node.";
+/// The goals apply from this many groups: percent of a core per node, and bytes per replica.
+const GOAL_GROUPS: u64 = 100_000;
 const CORES_MAX: f64 = 2.0;
 const BYTES_MAX: f64 = 2048.0;
 /// Ticks of a node per second.
 const TICKS_PER_SECOND: f64 = 100.0;
-/// Ticks of the peers that are measured.
+/// The ticks in a core-only measurement.
 const PEER_TICKS: usize = 200;
 
-/// One cluster at rest.
+/// The cost of one idle cluster.
 #[derive(Clone, Debug, Serialize)]
 struct Cluster {
     groups: u64,
-    /// Seconds from the start of the processes until all shards ran, all groups were led, and all
-    /// rested.
+    /// Seconds from the start of the processes until all shards ran, all groups had a leader, and
+    /// all groups had quiesced.
     started: f64,
     led: f64,
     rested: f64,
-    /// Processors that a node keeps busy, on average of the three.
+    /// The average of the three nodes.
     cores_per_node: f64,
     /// Memory of a process beyond that of one with a single group, per replica.
     bytes_per_replica: f64,
-    /// Between two nodes, both ways together.
+    /// Per pair of nodes, in both directions together.
     messages_per_second: f64,
     beats_per_second: f64,
     bytes_per_second: f64,
     turns_per_second: f64,
 }
 
-/// A core of others, ticked by hand in one thread: what three nodes would need at least.
+/// The cost of a consensus core that is ticked in one thread, which is a lower bound for a node.
 #[derive(Clone, Debug, Serialize)]
-struct Ticked {
+struct CoreOnly {
     core: &'static str,
     groups: u64,
     measured_groups: u64,
@@ -54,117 +58,53 @@ struct Ticked {
     bytes_per_replica: f64,
 }
 
-/// Everything `bench idle` found.
-#[derive(Debug, Serialize)]
-pub(crate) struct IdleReport {
-    machine: Machine,
-    clusters: Vec<Cluster>,
-    ticked: Vec<Ticked>,
-    pub(crate) figures: Figures,
-    pub(crate) verdicts: Vec<Verdict>,
-}
-
-impl IdleReport {
-    /// Turns what was measured into figures and holds them against what is asked.
-    fn judge(&mut self) {
-        let mut goals = Vec::new();
-        for cluster in &self.clusters {
-            let what = format!("three nodes, {} idle groups", shown(cluster.groups as f64));
-            let (cores, memory) = (format!("{what}, processor"), format!("{what}, memory"));
-            let ours = [(cluster.cores_per_node, cluster.bytes_per_replica)];
-            let same = self.ticked.iter().filter(|ticked| ticked.groups == cluster.groups);
-            let peers = same.map(|t| (t.core, (t.cores_per_node, t.bytes_per_replica)));
-            let all = ours.map(|ours| (OURS, ours)).into_iter().chain(peers);
-            for (nth, (who, (busy, bytes))) in all.enumerate() {
-                // The first of the cores that are ticked by hand is our own.
-                let role = if who == OURS { Role::Ours } else { Role::Peer };
-                let who = if nth == 0 { who.to_owned() } else { format!("{who}, by hand") };
-                let of_a_core = ("% of a core per node", Better::Less);
-                self.figures.add(&cores, (role, &who), of_a_core, vec![busy * 100.0]);
-                self.figures.add(
-                    &memory,
-                    (role, &who),
-                    ("B per replica", Better::Less),
-                    vec![bytes],
-                );
-            }
-            if cluster.groups >= GROUPS_OF_GOALS {
-                let of = |what, figure| Goal { what, who: OURS, asked: Asked::Figure(figure) };
-                goals.extend([of(cores, CORES_MAX), of(memory, BYTES_MAX)]);
-            }
-        }
-        self.verdicts = judge(&self.figures, &goals);
-        print_goals(&self.verdicts);
-    }
-}
-
-/// A node keeps its newest entries in memory until its log was left alone for a while.
-const LEFT_ALONE: Duration = Duration::from_secs(6);
-
-/// Measures and prints.
-pub(crate) fn run(args: &IdleArgs) -> Result<IdleReport, BenchError> {
-    let machine = Machine::look();
-    machine.print();
-    println!();
-    let mut report = IdleReport {
-        machine,
-        clusters: Vec::new(),
-        ticked: Vec::new(),
-        figures: Figures::default(),
-        verdicts: Vec::new(),
-    };
+pub(crate) fn run(args: &IdleArgs) -> Result<Report, BenchError> {
+    let (mut report, mut clusters, mut ticked) = (Report::default(), Vec::new(), Vec::new());
     let base = base_bytes(args)?;
     for &groups in &args.groups {
+        let what = format!("three nodes, {} idle groups", format_number(groups as f64));
+        let (cpu, memory) = (format!("{what}, processor"), format!("{what}, memory"));
+        let mut add = |who: Who<'_>, cores: f64, bytes| {
+            report.add(&cpu, who, ("% of a core per node", Better::Less), vec![cores * 100.0]);
+            report.add(&memory, who, ("B per replica", Better::Less), vec![bytes]);
+        };
         let cluster = measure(args, groups, base)?;
-        print(&cluster);
-        report.clusters.push(cluster);
+        add(OURS, cluster.cores_per_node, cluster.bytes_per_replica);
+        clusters.push(cluster);
         for system in cores::systems() {
-            if let Some(settle) = system.crowd {
-                let ticked = tick(system.name, settle, groups, args.peer_groups_max)?;
-                println!(
-                    "{groups:>8} groups  {:<24} {:>8.3} % of a core  {:>7.0} B/replica  (consensus \
-                     core only, measured with {} groups)",
-                    ticked.core,
-                    ticked.cores_per_node * 100.0,
-                    ticked.bytes_per_replica,
-                    ticked.measured_groups,
-                );
-                report.ticked.push(ticked);
-            }
+            let (Some(create), (role, name)) = (system.idle, system.who()) else { continue };
+            let core = tick(name, create, groups, args.peer_groups_max)?;
+            add((role, &format!("{name}, by hand")), core.cores_per_node, core.bytes_per_replica);
+            ticked.push(core);
+        }
+        if groups >= GOAL_GROUPS {
+            report.judge(&cpu, Bound::Value(CORES_MAX));
+            report.judge(&memory, Bound::Value(BYTES_MAX));
         }
     }
-    report.judge();
-    Ok(report)
+    print_table(clusters.iter().map(cells), LEGEND);
+    let legend = "by hand: the consensus core only, extrapolated above --peer-groups-max";
+    print_figures(report.figures(), legend);
+    Ok(report.with_details(json!({ "clusters": clusters, "ticked": ticked })))
 }
 
-fn print(c: &Cluster) {
-    println!(
-        "{:>8} groups  {:<24} {:>8.3} % of a core  {:>7.0} B/replica",
-        c.groups,
-        "flaredb, 3 nodes",
-        c.cores_per_node * 100.0,
-        c.bytes_per_replica
-    );
-    println!(
-        "                 per node pair: {:.1} group messages/s, {:.1} coalesced heartbeats and \
-         replies/s, {:.0} B/s; per node: {:.0} loop iterations/s; started in {:.1} s, leaders \
-         elected in {:.1} s, quiesced in {:.1} s",
-        c.messages_per_second,
-        c.beats_per_second,
-        c.bytes_per_second,
-        c.turns_per_second,
-        c.started,
-        c.led,
-        c.rested
-    );
+fn cells(cluster: &Cluster) -> Cells {
+    Cells::new("groups", cluster.groups)
+        .number("started s", cluster.started)
+        .number("elected s", cluster.led)
+        .number("quiesced s", cluster.rested)
+        .number("messages/s", cluster.messages_per_second)
+        .number("heartbeats/s", cluster.beats_per_second)
+        .number("B/s", cluster.bytes_per_second)
+        .number("iterations/s", cluster.turns_per_second)
 }
 
-/// What a process takes that has next to no groups.
+/// Returns the resident bytes of a node with one group.
 fn base_bytes(args: &IdleArgs) -> Result<u64, BenchError> {
     let scratch = Scratch::new(&args.dir, "idle")?;
     let mut nodes = Nodes::start(scratch.path(), 1)?;
-    nodes.rest()?;
-    Ok(nodes.nodes.iter().map(|n| n.resident_bytes()).sum::<u64>() / NODES as u64)
+    nodes.wait_for_quiescence()?;
+    Ok(nodes.servers().map(|n| n.resident_bytes()).sum::<u64>() / NODES as u64)
 }
 
 fn measure(args: &IdleArgs, groups: u64, base: u64) -> Result<Cluster, BenchError> {
@@ -173,14 +113,14 @@ fn measure(args: &IdleArgs, groups: u64, base: u64) -> Result<Cluster, BenchErro
     let mut nodes = Nodes::start(scratch.path(), groups)?;
     let started = began.elapsed().as_secs_f64();
     println!("{groups:>8} groups  three nodes started in {started:.1} s");
-    let (led, rested) = nodes.rest()?;
-    let cpu = |nodes: &Nodes| nodes.nodes.iter().map(|n| n.cpu_seconds()).sum::<f64>();
+    let (led, rested) = nodes.wait_for_quiescence()?;
+    let cpu = |nodes: &Nodes| nodes.servers().map(|n| n.cpu_seconds()).sum::<f64>();
     let (before, cpu_before, at) = (nodes.stats()?, cpu(&nodes), Instant::now());
-    thread::sleep(Duration::from_secs(args.seconds).max(LEFT_ALONE));
+    thread::sleep(Duration::from_secs(args.seconds).max(WAL_CACHE_RELEASE));
     let (after, cpu_after) = (nodes.stats()?, cpu(&nodes));
     let seconds = at.elapsed().as_secs_f64();
     let rate = |metric| (sum(&after, metric) - sum(&before, metric)) as f64 / seconds;
-    let resident: u64 = nodes.nodes.iter().map(|n| n.resident_bytes().saturating_sub(base)).sum();
+    let resident: u64 = nodes.servers().map(|n| n.resident_bytes().saturating_sub(base)).sum();
     let pairs = (NODES * (NODES - 1) / 2) as f64;
     Ok(Cluster {
         groups,
@@ -196,33 +136,23 @@ fn measure(args: &IdleArgs, groups: u64, base: u64) -> Result<Cluster, BenchErro
     })
 }
 
-/// The groups of a core ticked by hand: time and memory of all three replicas.
+/// Measures the tick time and memory of a consensus core, extrapolating above `groups_max`.
 fn tick(
     core: &'static str,
-    settle: Settle,
+    create: CreateIdle,
     groups: u64,
     groups_max: u64,
-) -> Result<Ticked, BenchError> {
+) -> Result<CoreOnly, BenchError> {
     let measured = groups.min(groups_max).max(1);
-    let (crowd, tallies) = heap::counted(|| -> Result<_, BenchError> {
-        let mut crowd = settle(measured as usize)?;
-        crowd.tick()?;
-        crowd.trim();
-        Ok(crowd)
-    });
-    let mut crowd = crowd?;
-    let began = Instant::now();
-    for _ in 0..PEER_TICKS {
-        crowd.tick()?;
-    }
-    let per_tick = began.elapsed().as_secs_f64() / PEER_TICKS as f64;
-    crowd.check()?;
+    let (mut idle, bytes_per_replica) = cores::create_idle(create, measured as usize)?;
+    let per_tick = cores::time_ticks(idle.as_mut(), PEER_TICKS)?;
+    idle.check()?;
     let per_second = per_tick * TICKS_PER_SECOND * groups as f64 / measured as f64;
-    Ok(Ticked {
+    Ok(CoreOnly {
         core,
         groups,
         measured_groups: measured,
         cores_per_node: per_second / NODES as f64,
-        bytes_per_replica: tallies.live() as f64 / (measured as usize * NODES) as f64,
+        bytes_per_replica,
     })
 }

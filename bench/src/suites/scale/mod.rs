@@ -36,9 +36,6 @@ pub(crate) struct IdleArgs {
     /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
-    /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
 }
 
 /// `bench failover`
@@ -53,7 +50,4 @@ pub(crate) struct FailoverArgs {
     /// Directory for temporary data, on the disk under test (not tmpfs).
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
-    /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
 }

@@ -15,13 +15,13 @@ use serde::{Deserialize, Serialize};
 use super::file_store::FileStore;
 use super::store::Store;
 use super::writer::Writer;
-use crate::error::{BenchError, Tried};
+use crate::error::{BenchError, Context};
 use crate::process::local;
 
-/// How long a node that was told to watch does so.
+/// The timeout of the `watch` command.
 const WATCH_MAX: Duration = Duration::from_secs(60);
 
-/// A node of a cluster under measurement.
+/// Arguments of `bench node`.
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
     /// Node ID, starting at 1.
@@ -44,29 +44,28 @@ pub(crate) struct NodeArgs {
     on_disk: bool,
 }
 
-/// What a node says of itself.
+/// The reply to `stats`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(crate) struct Stats {
     /// Milliseconds from the start of the engine until its shards ran.
     pub(crate) start_millis: u64,
     /// Groups whose leader this node knows.
     pub(crate) known: u64,
-    /// The counters, all shards together.
+    /// The counters, summed over the shards.
     pub(crate) metrics: BTreeMap<String, u64>,
 }
 
-/// What a node saw after another one died.
+/// The final reply to `watch`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(crate) struct Watched {
-    /// The groups that the dead node led: when each was led again (microseconds since 1970), and by
-    /// whom; zero if it was not.
+pub(crate) struct NewLeaders {
+    /// For each group that the killed node led: its ID, the Unix time of the new election in
+    /// microseconds, and the new leader. The last two are 0 if there was none.
     pub(crate) led: Vec<(u64, u64, u64)>,
 }
 
-/// Keeps nothing.
-struct Nothing;
+struct EmptyMachine;
 
-impl StateMachine for Nothing {
+impl StateMachine for EmptyMachine {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         while batch.next_entry().is_some() {}
     }
@@ -87,8 +86,9 @@ pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
     let builder = if args.on_disk {
         builder.disk_state_machine(FileStore::open)
     } else {
-        builder
-            .state_machine(move |_| if store { Box::<Store>::default() } else { Box::new(Nothing) })
+        builder.state_machine(
+            move |_| if store { Box::<Store>::default() } else { Box::new(EmptyMachine) },
+        )
     };
     let engine = builder.start().map_err(refused)?;
     let start_millis = began.elapsed().as_millis() as u64;
@@ -96,38 +96,32 @@ pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
     let (stdin, mut stdout) = (std::io::stdin(), std::io::stdout());
     let mut writer: Option<Writer> = None;
     for line in stdin.lock().lines() {
-        let line = line.tried("reading a command from standard input")?;
-        let answer = match line.split_once(' ') {
+        let line = line.context("reading a command from standard input")?;
+        match line.split_once(' ') {
             Some(("watch", dead)) => {
                 let dead = NodeId(dead.parse().unwrap_or(0));
-                let orphans = orphans(&view, dead);
-                // Whoever kills it waits until it is watched.
-                say(&mut stdout, &orphans.len())?;
-                to_json(&watch(&view, dead, orphans))?
+                let led_by = led_by(&view, dead);
+                // The parent waits for this reply before it kills the node.
+                reply(&mut stdout, &led_by.len())?;
+                reply(&mut stdout, &watch(&view, dead, led_by))?
             }
             Some(("write", job)) => {
-                let job = serde_json::from_str(job)
-                    .map_err(|error| BenchError::Usage(error.to_string()))?;
-                writer = Some(Writer::start(&engine, &job)?);
-                to_json(&())?
+                writer = Some(Writer::start(&engine, &serde_json::from_str(job)?)?);
+                reply(&mut stdout, &())?
             }
-            None if line == "progress" => to_json(&writer.as_ref().map(Writer::take_progress))?,
-            None if line == "stop" => to_json(&writer.take().map(drop))?,
-            _ => to_json(&stats(&view, start_millis))?,
-        };
-        writeln!(stdout, "{answer}").tried("writing a reply")?;
-        stdout.flush().tried("writing a reply")?;
+            None if line == "progress" => {
+                reply(&mut stdout, &writer.as_ref().map(Writer::take_progress))?
+            }
+            None if line == "stop" => reply(&mut stdout, &writer.take().map(drop))?,
+            _ => reply(&mut stdout, &stats(&view, start_millis))?,
+        }
     }
     Ok(())
 }
 
-fn to_json(what: &impl Serialize) -> Result<String, BenchError> {
-    serde_json::to_string(what).map_err(|error| BenchError::Usage(error.to_string()))
-}
-
-fn say(out: &mut impl Write, what: &impl Serialize) -> Result<(), BenchError> {
-    let line = to_json(what)?;
-    writeln!(out, "{line}").and_then(|()| out.flush()).tried("writing a reply")
+fn reply(out: &mut impl Write, what: &impl Serialize) -> Result<(), BenchError> {
+    let line = serde_json::to_string(what)?;
+    writeln!(out, "{line}").and_then(|()| out.flush()).context("writing a reply")
 }
 
 fn config(args: &NodeArgs) -> EngineConfig {
@@ -162,12 +156,12 @@ fn stats(view: &NodeView, start_millis: u64) -> Stats {
     Stats { start_millis, known, metrics }
 }
 
-fn orphans(view: &NodeView, dead: NodeId) -> Vec<GroupId> {
+fn led_by(view: &NodeView, dead: NodeId) -> Vec<GroupId> {
     view.groups().iter().map(|g| g.id).filter(|g| view.leader(*g) == Some(dead)).collect()
 }
 
-/// Notes when each group gets another leader.
-fn watch(view: &NodeView, dead: NodeId, mut waiting: Vec<GroupId>) -> Watched {
+/// Records when each group gets a new leader.
+fn watch(view: &NodeView, dead: NodeId, mut waiting: Vec<GroupId>) -> NewLeaders {
     let until = Instant::now() + WATCH_MAX;
     let mut led = Vec::with_capacity(waiting.len());
     while !waiting.is_empty() && Instant::now() < until {
@@ -182,5 +176,5 @@ fn watch(view: &NodeView, dead: NodeId, mut waiting: Vec<GroupId>) -> Watched {
         std::thread::sleep(Duration::from_millis(1));
     }
     led.extend(waiting.into_iter().map(|group| (group.0, 0, 0)));
-    Watched { led }
+    NewLeaders { led }
 }

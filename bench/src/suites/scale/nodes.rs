@@ -1,9 +1,8 @@
 //! Starts and queries the three node child processes.
 
-use std::fs::File;
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{ChildStdin, ChildStdout, Command};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,70 +10,41 @@ use serde::de::DeserializeOwned;
 
 use super::node::Stats;
 use super::writer::Job;
-use crate::error::{BenchError, Tried};
-use crate::machine;
-use crate::process::free_ports;
+use crate::error::{BenchError, Context};
+use crate::process::{Server, free_ports};
+use crate::wait::poll;
 
 /// Nodes of a cluster, and replicas of a group.
 pub(super) const NODES: usize = 3;
-/// Groups come to rest within this time, or never.
-const REST_MAX: Duration = Duration::from_secs(180);
-/// How often nodes are asked whether they rest, and how long they must have.
-const LOOK: Duration = Duration::from_millis(500);
+/// The time limit for quiescence and for leader balancing.
+const QUIESCE_TIMEOUT: Duration = Duration::from_secs(180);
+/// Groups that send no message between two polls have quiesced.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One node; dropping it kills it.
 #[derive(Debug)]
 pub(super) struct Node {
-    child: Child,
+    server: Server,
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
-    log: PathBuf,
 }
 
 impl Node {
-    /// Asks for something; the answer is read with [`Node::answer`].
-    pub(super) fn ask(&mut self, what: &str) -> Result<(), BenchError> {
+    /// Sends a command. [`Node::read_reply`] returns the reply.
+    pub(super) fn send(&mut self, what: &str) -> Result<(), BenchError> {
         writeln!(self.input, "{what}")
             .and_then(|()| self.input.flush())
-            .tried("sending a command to a node")
+            .context("sending a command to a node")
     }
 
-    /// Waits for the next answer.
-    pub(super) fn answer<T: DeserializeOwned>(&mut self) -> Result<T, BenchError> {
-        let ended = |log: &Path| BenchError::Server {
-            server: "a node",
-            what: "exited unexpectedly".to_owned(),
-            log: log.to_owned(),
-        };
-        let line = self.output.next().ok_or_else(|| ended(&self.log))?;
-        let line = line.tried("reading a node's reply")?;
-        serde_json::from_str(&line).map_err(|error| BenchError::Answer(error.to_string()))
+    pub(super) fn read_reply<T: DeserializeOwned>(&mut self) -> Result<T, BenchError> {
+        let line = self.output.next().ok_or_else(|| self.server.failed("exited".to_owned()))?;
+        Ok(serde_json::from_str(&line.context("reading a node's reply")?)?)
     }
 
     pub(super) fn stats(&mut self) -> Result<Stats, BenchError> {
-        self.ask("stats")?;
-        self.answer()
-    }
-
-    pub(super) fn cpu_seconds(&self) -> f64 {
-        machine::cpu_seconds(self.child.id())
-    }
-
-    /// Memory that the process has in use, in bytes.
-    pub(super) fn resident_bytes(&self) -> u64 {
-        machine::resident_bytes(self.child.id())
-    }
-
-    pub(super) fn written_bytes(&self) -> u64 {
-        machine::written_bytes(self.child.id())
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // Its data is thrown away, or meant to survive just this.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.send("stats")?;
+        self.read_reply()
     }
 }
 
@@ -100,7 +70,7 @@ impl Program {
             command.args(on_disk.then_some("--on-disk"));
             return Ok(command);
         }
-        let own = std::env::current_exe().tried("locating the bench executable")?;
+        let own = std::env::current_exe().context("locating the bench executable")?;
         let mut command = Command::new(own);
         command.arg("node").args(matches!(self, Self::Store).then_some("--store"));
         command.args(matches!(self, Self::FileStore).then_some("--on-disk"));
@@ -114,20 +84,20 @@ pub(super) struct Nodes {
     pub(super) nodes: Vec<Node>,
     groups: u64,
     program: Program,
-    folder: PathBuf,
+    dir: PathBuf,
     ports: Vec<u16>,
 }
 
 impl Nodes {
-    /// Starts three nodes with so many groups, and waits until they run.
-    pub(super) fn start(folder: &Path, groups: u64) -> Result<Self, BenchError> {
-        Self::launch(folder, groups, Program::Empty)
+    /// Starts three nodes with empty state machines, and waits until they run.
+    pub(super) fn start(dir: &Path, groups: u64) -> Result<Self, BenchError> {
+        Self::launch(dir, groups, Program::Empty)
     }
 
     /// Like [`Nodes::start`], with another program.
-    pub(super) fn launch(folder: &Path, groups: u64, program: Program) -> Result<Self, BenchError> {
-        let (folder, ports) = (folder.to_owned(), free_ports(NODES)?);
-        let mut cluster = Self { nodes: Vec::new(), groups, program, folder, ports };
+    pub(super) fn launch(dir: &Path, groups: u64, program: Program) -> Result<Self, BenchError> {
+        let (dir, ports) = (dir.to_owned(), free_ports(NODES)?);
+        let mut cluster = Self { nodes: Vec::new(), groups, program, dir, ports };
         for at in 0..NODES {
             let node = cluster.spawn(at)?;
             cluster.nodes.push(node);
@@ -140,25 +110,21 @@ impl Nodes {
 
     fn spawn(&self, at: usize) -> Result<Node, BenchError> {
         let ports: Vec<String> = self.ports.iter().map(u16::to_string).collect();
-        let log = self.folder.join(format!("node{at}.log"));
-        let file = File::create(&log).tried(format!("creating {}", log.display()))?;
+        let log = self.dir.join(format!("node{at}.log"));
         let mut command = self.program.command()?;
         command.arg("--id").arg((at + 1).to_string());
         command.arg("--ports").arg(ports.join(",")).arg("--groups").arg(self.groups.to_string());
-        command.arg("--dir").arg(self.folder.join(format!("node{at}")));
-        let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(file);
-        let mut child = pipes.spawn().tried("starting a node")?;
-        let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(BenchError::Usage("failed to open pipes to a node".to_owned()));
-        };
-        Ok(Node { child, input, output: BufReader::new(output).lines(), log })
+        command.arg("--dir").arg(self.dir.join(format!("node{at}")));
+        let (server, input, output) = Server::start_piped("a node", &mut command, log)?;
+        Ok(Node { server, input, output: BufReader::new(output).lines() })
     }
 
-    /// Kills a node, as `kill -9` does.
-    pub(super) fn kill(&mut self, at: usize) -> Result<(), BenchError> {
-        let node = &mut self.nodes[at];
-        node.child.kill().tried("killing a node")?;
-        node.child.wait().tried("waiting for a killed node").map(drop)
+    pub(super) fn servers(&self) -> impl Iterator<Item = &Server> {
+        self.nodes.iter().map(|node| &node.server)
+    }
+
+    pub(super) fn kill(&mut self, at: usize) {
+        self.nodes[at].server.kill();
     }
 
     /// Starts a killed node again, from its data.
@@ -174,7 +140,7 @@ impl Nodes {
             json["keys"] = job.draw_keys().into();
             json["repeats"] = job.access.is_some().into();
         }
-        self.ask_all::<()>(&format!("write {json}")).map(drop)
+        self.request_all::<()>(&format!("write {json}")).map(drop)
     }
 
     pub(super) fn stats(&mut self) -> Result<Vec<Stats>, BenchError> {
@@ -182,20 +148,20 @@ impl Nodes {
     }
 
     /// Sends a command to all nodes at once and returns their replies.
-    pub(super) fn ask_all<T: DeserializeOwned>(
+    pub(super) fn request_all<T: DeserializeOwned>(
         &mut self,
         what: &str,
     ) -> Result<Vec<T>, BenchError> {
-        self.nodes.iter_mut().try_for_each(|node| node.ask(what))?;
-        self.nodes.iter_mut().map(Node::answer).collect()
+        self.nodes.iter_mut().try_for_each(|node| node.send(what))?;
+        self.nodes.iter_mut().map(Node::read_reply).collect()
     }
 
-    /// Waits until all groups are led and no group says anything of its own any more. Returns when
-    /// all were led, and when all rested, in seconds from now.
-    pub(super) fn rest(&mut self) -> Result<(f64, f64), BenchError> {
+    /// Waits until all groups have a leader and have quiesced. Returns the seconds until each of
+    /// the two events.
+    pub(super) fn wait_for_quiescence(&mut self) -> Result<(f64, f64), BenchError> {
         let began = Instant::now();
-        let (mut led, mut sent, mut looks) = (None, u64::MAX, 0);
-        while began.elapsed() < REST_MAX {
+        let (mut led, mut sent, mut polls) = (None, u64::MAX, 0);
+        while began.elapsed() < QUIESCE_TIMEOUT {
             let stats = self.stats()?;
             let seconds = began.elapsed().as_secs_f64();
             if stats.iter().all(|s| s.known == self.groups) {
@@ -206,17 +172,18 @@ impl Nodes {
                 return Ok((led, seconds));
             }
             sent = now;
-            if looks % 10 == 9 {
+            if polls % 10 == 9 {
                 let known: Vec<u64> = stats.iter().map(|s| s.known).collect();
                 let led = sum(&stats, "groups_led");
                 println!(
                     "  {seconds:>5.1} s: {led} leaders, known per node {known:?}, {now} messages"
                 );
             }
-            looks += 1;
-            thread::sleep(LOOK);
+            polls += 1;
+            thread::sleep(POLL_INTERVAL);
         }
-        Err(BenchError::Stalled { seconds: REST_MAX.as_secs(), waiting: self.groups as usize })
+        let what = "the groups to quiesce".to_owned();
+        Err(BenchError::Timeout { what, seconds: QUIESCE_TIMEOUT.as_secs() })
     }
 }
 
@@ -225,22 +192,15 @@ impl Nodes {
 pub(super) fn await_balance(
     mut led: impl FnMut() -> Result<Vec<u64>, BenchError>,
 ) -> Result<(), BenchError> {
-    let began = Instant::now();
-    loop {
+    poll("the leaders to be balanced", POLL_INTERVAL, QUIESCE_TIMEOUT, || {
         let mut led = led()?;
         led.sort_unstable();
-        let [least, .., most] = led[..] else { return Ok(()) };
-        if most - least < (most / 64).max(2) {
-            return Ok(());
-        } else if began.elapsed() > REST_MAX {
-            let waiting = (most - least) as usize;
-            return Err(BenchError::Stalled { seconds: REST_MAX.as_secs(), waiting });
-        }
-        thread::sleep(LOOK);
-    }
+        let [least, .., most] = led[..] else { return Ok(true) };
+        Ok(most - least < (most / 64).max(2))
+    })
 }
 
-/// A counter of all these nodes together.
+/// Sums a counter over the nodes.
 pub(super) fn sum(stats: &[Stats], metric: &str) -> u64 {
     stats.iter().map(|s| s.metrics.get(metric).copied().unwrap_or(0)).sum()
 }

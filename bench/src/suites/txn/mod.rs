@@ -1,38 +1,27 @@
 //! `bench txn`: cross-group transactions, forwarding, batches, consistent cuts and CPU cost.
 
-mod batches;
-mod cpu;
 mod cuts;
-mod forwarding;
-mod report;
-mod table;
-mod transactions;
+mod parts;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
+use serde_json::json;
 
 use crate::error::BenchError;
-use crate::load::{self, LoadArgs, Measured, OnError, Plan, Shape, Target, Workload};
-use crate::machine::Machine;
-use crate::nodes::NodesArgs;
-use crate::peers::Running;
-use crate::report::Role;
-
-use report::TxnReport;
+use crate::load::{LoadArgs, OnError};
+use crate::peers::{Cluster, NodesArgs, Setup};
+use crate::report::{OURS, Report, median, range, ratios};
+use crate::rows::{Metric, Results, Runner};
 
 const EXAMPLES: &str = "Examples:
   bench txn --dir /var/lib/flaredb --baseline /opt/flaredb-old/flaredb
   bench txn --part transactions,forwarding --seconds 5 --rounds 5
   bench txn --part cuts --cut-groups 48,1000";
 
-/// The number of groups outside the cuts part: the default for three nodes with one core each.
-const GROUPS: usize = 6;
-const CLIENTS: usize = 50;
-const PIPELINE: usize = 16;
-const OURS: (Role, &str) = (Role::Ours, "FlareDB");
+/// Enough keys for several pairs per client.
+const KEYS_MIN: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
@@ -71,86 +60,68 @@ pub(crate) struct TxnArgs {
     load: LoadArgs,
     #[command(flatten)]
     nodes: NodesArgs,
-    /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
 }
 
 fn count() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(1..)
 }
 
-impl TxnArgs {
-    fn runs(&self, part: Part) -> bool {
-        self.part.is_empty() || self.part.contains(&part)
+/// A run of the suite, to which each part adds its results.
+struct Txn<'a> {
+    args: &'a TxnArgs,
+    runner: Runner,
+    results: Results,
+    report: Report,
+    /// Lines to print below the table.
+    notes: Vec<String>,
+}
+
+impl Txn<'_> {
+    /// Adds the figures of a load, and returns their names.
+    fn publish<const N: usize>(&mut self, load: &str, metrics: [Metric; N]) -> [String; N] {
+        metrics.map(|metric| self.results.publish(load, metric, &mut self.report))
     }
 
-    /// Returns a plan that uses all keys and counts errors.
-    fn plan(&self, shape: Shape) -> Plan {
-        let measured = Duration::from_secs(self.seconds);
-        let warmup = (measured / 4).min(Duration::from_secs(1));
-        Plan { on_error: OnError::Count, ..self.load.plan(shape, warmup, measured) }
-    }
-
-    /// Writes every key, so that reads find a value.
-    fn fill(&self, running: &mut Running) -> Result<(), BenchError> {
-        let plan = Plan { on_error: OnError::Stop, ..self.plan(closed_loop(Workload::Set, 1, 1)) };
-        running.steadily(|running| load::fill(&running.target, &plan))?;
-        running.come_to_rest();
-        Ok(())
-    }
-
-    /// Sends one load to `target`, which consists of addresses of `running`.
-    fn measure(
-        &self,
-        running: &Running,
-        target: &Target,
-        plan: &Plan,
-    ) -> Result<Measured, BenchError> {
-        self.load.undisturbed(" ", || load::run(target, plan, || running.cpu_seconds()))
+    /// Notes the ratio of FlareDB's figure to that of `other`, and its range over the rounds.
+    fn note_ratio(&mut self, what: &str, other: &str) {
+        let both = [OURS.1, other].map(|who| self.report.figures().of(what, who));
+        let [Some(ours), Some(theirs)] = both else { return };
+        let ratios = ratios(&ours.rounds, &theirs.rounds);
+        let ((low, high), rounds, ratio) = (range(&ratios), ratios.len(), median(ratios));
+        let note = format!("{what}: {ratio:.3} × {other} ({low:.3}..{high:.3} in {rounds} rounds)");
+        self.notes.push(note);
     }
 }
 
-fn closed_loop(workload: Workload, clients: usize, depth: usize) -> Shape {
-    Shape { workload, clients, depth, rate: None }
+/// Starts FlareDB, and reads its leaders once it is idle.
+fn start_flaredb(setup: Setup) -> Result<Cluster, BenchError> {
+    let mut cluster = Cluster::start_idle(setup)?;
+    cluster.refresh_leaders()?;
+    Ok(cluster)
 }
 
-/// Returns the items in the order of a round, so that each is first in turn.
-fn rotated<T, const N: usize>(mut items: [T; N], round: usize) -> [T; N] {
-    items.rotate_left(round % N);
-    items
-}
-
-/// Measures and prints.
-pub(crate) fn run(args: &TxnArgs) -> Result<TxnReport, BenchError> {
+pub(crate) fn run(args: &TxnArgs) -> Result<Report, BenchError> {
+    let runs = |part: &Part| args.part.is_empty() || args.part.contains(part);
     if args.part.contains(&Part::Cpu) && args.baseline.is_none() {
         return Err(BenchError::Usage("--part cpu needs --baseline PATH".to_owned()));
     }
-    if args.runs(Part::Transactions) && args.load.keys < transactions::KEYS_MIN {
-        let minimum = transactions::KEYS_MIN;
-        return Err(BenchError::Usage(format!("--keys must be at least {minimum}")));
+    if runs(&Part::Transactions) && args.load.keys < KEYS_MIN {
+        return Err(BenchError::Usage(format!("--keys must be at least {KEYS_MIN}")));
     }
-    let machine = Machine::look();
-    machine.print();
-    println!();
-    let mut report = TxnReport::new(machine);
-    if args.runs(Part::Transactions) {
-        transactions::run(args, &mut report);
+    let runner = Runner { on_error: OnError::Count, ..Runner::new(args.load, args.seconds) };
+    let (results, report, notes) = Default::default();
+    let mut txn = Txn { args, runner, results, report, notes };
+    for part in Part::value_variants().iter().copied().filter(runs) {
+        match (part, &args.baseline) {
+            (Part::Transactions, _) => txn.transactions(),
+            (Part::Forwarding, _) => txn.forwarding(),
+            (Part::Batches, _) => txn.batches(),
+            (Part::Cuts, _) => txn.cuts(),
+            (Part::Cpu, Some(baseline)) => txn.cpu(baseline),
+            (Part::Cpu, None) => println!("the cpu part is skipped: it needs --baseline PATH"),
+        }
     }
-    if args.runs(Part::Forwarding) {
-        forwarding::run(args, &mut report);
-    }
-    if args.runs(Part::Batches) {
-        batches::run(args, &mut report);
-    }
-    if args.runs(Part::Cuts) {
-        cuts::run(args, &mut report);
-    }
-    match &args.baseline {
-        _ if !args.runs(Part::Cpu) => {}
-        Some(baseline) => cpu::run(args, baseline, &mut report),
-        None => println!("the cpu part is skipped: it needs --baseline PATH"),
-    }
-    report.finish();
-    Ok(report)
+    txn.results.finish(&mut txn.report);
+    println!("\n{}", txn.notes.join("\n"));
+    Ok(txn.report.with_details(json!({ "rows": txn.results, "notes": txn.notes })))
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::error::BenchError;
-use crate::load::{Conversation, Elements, Reply, command, key};
+use crate::load::{Connection, Elements, Reply, command, key};
 
 /// How long a reply or an admin operation may take.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,7 +34,7 @@ impl Type {
         len: u64,
         bytes: usize,
     ) -> Result<(), BenchError> {
-        let mut connection = Conversation::open(server, TIMEOUT)?;
+        let mut connection = Connection::open(server, TIMEOUT)?;
         let (mut elements, mut pipeline, mut commands) = (Elements::new(bytes, 0), Vec::new(), 0);
         for number in 0..keys {
             for first in (0..len).step_by(BATCH as usize) {
@@ -47,9 +47,9 @@ impl Type {
                 command(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut pipeline);
                 commands += 1;
                 if commands == BATCH as usize || (number + 1 == keys && first + BATCH >= len) {
-                    let replies = connection.ask_all(&pipeline, commands)?;
+                    let replies = connection.pipeline(&pipeline, commands)?;
                     if let Some(wrong) = replies.iter().find(|r| !matches!(r, Reply::Integer(_))) {
-                        return Err(BenchError::Answer(format!("{}: {wrong:?}", self.add)));
+                        return Err(BenchError::Reply(format!("{}: {wrong:?}", self.add)));
                     }
                     pipeline.clear();
                     commands = 0;
@@ -62,13 +62,13 @@ impl Type {
     /// Fails unless the key with this number has `len` elements.
     pub(super) fn check_len(
         self,
-        connection: &mut Conversation,
+        connection: &mut Connection,
         number: u64,
         len: u64,
     ) -> Result<(), BenchError> {
-        match connection.ask(&[self.len.as_bytes(), &key(number)])? {
+        match connection.request(&[self.len.as_bytes(), &key(number)])? {
             Reply::Integer(found) if found as u64 == len => Ok(()),
-            other => Err(BenchError::Answer(format!("{}: expected {len}: {other:?}", self.len))),
+            other => Err(BenchError::Reply(format!("{}: expected {len}: {other:?}", self.len))),
         }
     }
 }

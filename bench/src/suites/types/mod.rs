@@ -1,21 +1,18 @@
 //! `bench types`: the write rate, memory and stalls of lists, sets and sorted sets.
 
 mod fill;
-mod memory;
-mod rates;
 mod stalls;
 
-use std::path::PathBuf;
-
 use clap::{Args, ValueEnum, value_parser};
-use serde::Serialize;
 
+use self::fill::TYPES;
 use crate::error::BenchError;
 use crate::load::LoadArgs;
-use crate::machine::Machine;
-use crate::peers::{FlaredbOptions, Peer, Running};
-use crate::process::Scratch;
-use crate::report::{Asked, Figures, Goal, Verdict, judge, print_goals};
+use crate::peers::{Cluster, Peer, ServerArgs};
+use crate::report::{Better, Bound, OURS, Report, print_figures, ratios};
+use crate::rounds::rotated;
+use crate::rows::table::COLLECTIONS;
+use crate::rows::{RATE, Results, Runner};
 
 const EXAMPLES: &str = "Examples:
   bench types --dir /var/lib/flaredb
@@ -23,6 +20,8 @@ const EXAMPLES: &str = "Examples:
   bench types --part memory,stalls --elements 100000";
 
 const PEERS: [Peer; 2] = [Peer::Flaredb, Peer::Redis];
+/// The elements of each small collection in the memory part.
+const SMALL_LEN: u64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
@@ -54,66 +53,84 @@ pub(crate) struct TypesArgs {
     rounds: u64,
     #[command(flatten)]
     load: LoadArgs,
-    /// Directory for temporary data, on the disk under test (not tmpfs).
-    #[arg(long, default_value = ".")]
-    dir: PathBuf,
-    /// Path of the flaredb binary [default: next to this executable, then on PATH].
-    #[arg(long)]
-    flaredb: Option<PathBuf>,
-    /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
-}
-
-/// The number of FlareDB nodes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Size {
-    ThreeNodes,
-    /// One node with one core and one group.
-    OneNode,
+    #[command(flatten)]
+    server: ServerArgs,
 }
 
 impl TypesArgs {
-    /// Starts a server without data. Drop the server before its directory.
-    fn start(&self, peer: Peer, size: Size) -> Result<(Scratch, Running), BenchError> {
-        let (scratch, single) = (Scratch::new(&self.dir, "types")?, size == Size::OneNode);
-        let arguments: &[&str] = if single { &["--cores", "1", "--groups", "1"] } else { &[] };
-        let arguments = arguments.iter().map(|&word| word.to_owned()).collect();
-        let options = FlaredbOptions { binary: self.flaredb.clone(), arguments, single, at: None };
-        let running = peer.start(scratch.path(), &options)?;
-        running.come_to_rest();
-        Ok((scratch, running))
+    /// Starts one Redis, or one FlareDB node with one core and one group.
+    fn start_single(&self, peer: Peer) -> Result<Cluster, BenchError> {
+        Cluster::start_idle(self.server.one_core(peer, 1, 1))
     }
 }
 
-/// The results of `bench types`.
-#[derive(Debug, Serialize)]
-pub(crate) struct TypesReport {
-    machine: Machine,
-    figures: Figures,
-    verdicts: Vec<Verdict>,
-}
-
-fn goal(what: String, asked: Asked) -> Goal {
-    Goal { what, who: Peer::Flaredb.name(), asked }
-}
-
-/// Measures and prints.
-pub(crate) fn run(args: &TypesArgs) -> Result<TypesReport, BenchError> {
-    let machine = Machine::look();
-    machine.print();
-    let (mut figures, mut goals) = (Figures::default(), Vec::new());
+pub(crate) fn run(args: &TypesArgs) -> Result<Report, BenchError> {
+    let mut report = Report::default();
     let runs = |part| args.part.is_empty() || args.part.contains(&part);
     if runs(Part::Rates) {
-        goals.extend(rates::run(args, &mut figures)?);
+        rates(args, &mut report)?;
     }
     if runs(Part::Memory) {
-        goals.extend(memory::run(args, &mut figures)?);
+        memory(args, &mut report)?;
     }
     if runs(Part::Stalls) {
-        goals.extend(stalls::run(args, &mut figures)?);
+        stalls::run(args, &mut report)?;
     }
-    let verdicts = judge(&figures, &goals);
-    print_goals(&verdicts);
-    Ok(TypesReport { machine, figures, verdicts })
+    print_figures(report.figures(), "memory: resident bytes per element; stall: the longest PING");
+    Ok(report)
+}
+
+/// Measures pipelined writes to collections, relative to SET and to Redis.
+fn rates(args: &TypesArgs, report: &mut Report) -> Result<(), BenchError> {
+    let (mut runner, mut results) = (Runner::new(args.load, args.seconds), Results::default());
+    runner.warmup = runner.measured / 4;
+    for round in 1..=args.rounds as usize {
+        for row in &COLLECTIONS {
+            for &peer in rotated(&PEERS, round) {
+                // The collections grow, so every attempt gets a new cluster.
+                let measured = args.load.undisturbed(|| {
+                    let mut cluster = Cluster::start_idle(args.server.setup(peer))?;
+                    cluster.with_stable_leaders(|cluster| runner.attempt(cluster, row))
+                })?;
+                results.record(&row.name(), peer.who(), Ok(measured));
+            }
+        }
+    }
+    results.finish(report);
+    let rates = |name: &str, peer: Peer| results.rounds(name, peer.name(), RATE);
+    let to_redis = |name: &str| ratios(&rates(name, Peer::Flaredb), &rates(name, Peer::Redis));
+    let set = COLLECTIONS[0].name();
+    for row in COLLECTIONS {
+        let name = row.name();
+        for peer in PEERS {
+            report.add(&name, peer.who(), ("/s", Better::More), rates(&name, peer));
+        }
+        if name != set {
+            let what = format!("{}, ratio to Redis over that of SET", row.shape().workload.title());
+            report.add(&what, OURS, ("", Better::More), ratios(&to_redis(&name), &to_redis(&set)));
+            report.judge(&what, Bound::Value(0.8));
+        }
+    }
+    Ok(())
+}
+
+/// Measures resident memory per element, in one large collection and in many small ones.
+fn memory(args: &TypesArgs, report: &mut Report) -> Result<(), BenchError> {
+    for kind in TYPES {
+        for len in [args.elements, SMALL_LEN] {
+            let keys = args.elements / len;
+            let what = format!("memory, {}, {keys} × {len}", kind.name);
+            println!("measuring {what}");
+            for peer in PEERS {
+                let cluster = args.start_single(peer)?;
+                let empty = cluster.idle_resident_bytes();
+                kind.fill(cluster.client(0), keys, len, args.load.bytes)?;
+                let growth = cluster.idle_resident_bytes().saturating_sub(empty);
+                let bytes = growth as f64 / (keys * len) as f64;
+                report.add(&what, peer.who(), ("B", Better::Less), vec![bytes]);
+            }
+            report.judge(&what, Bound::Ratio(1.3, Peer::Redis.name()));
+        }
+    }
+    Ok(())
 }

@@ -1,107 +1,99 @@
 //! Throughput, latency and CPU cost of durable appends, and stalls at segment switches.
 
-use std::path::Path;
 use std::time::Duration;
 
-use super::progress::Progress;
-use super::sample::{Cell, Sample};
-use super::{STALL_TIMES, WalArgs, table};
+use super::sample::{Cell, Sample, cells, rounds};
+use super::{STALL_TIMES, WalArgs};
 use crate::error::BenchError;
-use crate::logs::{self, Corpus, Load, LogSystem};
-use crate::machine;
+use crate::logs::{self, Corpus, Load, OURS, Shape};
 use crate::process::Scratch;
+use crate::report::{Cells, median, median_ratio, print_table};
+use crate::rounds::schedule;
 
-/// Time before a measurement: longer than any log takes to have its first segments.
+/// Longer than any log takes to create its first segments.
 const WARM_UP: Duration = Duration::from_millis(200);
-/// How often a disturbed measurement is repeated; the last one counts, with what disturbed it.
-const ATTEMPTS_MAX: usize = 8;
-/// Where waits are looked for: many appends, many segments.
+/// The workload of the stall test, large enough to cross many segments.
 const STALL: Cell = Cell { outstanding: 16, payload: 4096 };
+/// A row is marked if other work used more cores than this.
+const LOST_CORES: f64 = 0.5;
 
-/// Every log in every cell.
+const LEGEND: &str = "\
+Values are medians of the rounds (min..max). depth: appends in flight
+cores: CPU use of this process; lost: of all other work, marked '!' if it makes the row unreliable
+op/flush: appends per device flush, counting the flushes of all processes
+ratio: FlareDB's ops/s divided by this row's, median of the per-round ratios
+disk: FlareDB's blocks written with O_DIRECT|O_DSYNC, without a log:";
+
+/// Measures every log with every combination of depth and entry size.
 pub(super) fn measure(args: &WalArgs, corpus: &Corpus) -> Result<Vec<Sample>, BenchError> {
-    let measured = Duration::from_secs_f64(args.seconds());
-    let rounds = args.rounds();
-    println!("\ndurable appends, {rounds} alternating rounds of {measured:?} on fresh logs");
-    table::print_head();
     let mut samples = Vec::new();
     for &outstanding in &args.outstanding {
         for &payload in &args.payload {
             let cell = Cell { outstanding, payload };
-            let from = samples.len();
-            rounds_of(args, corpus, cell, measured, rounds, &mut samples)?;
-            table::print_cell(&samples[from..]);
+            samples.extend(run_rounds(args, corpus, cell, args.seconds(), args.rounds())?);
         }
     }
-    table::print_notes(&samples);
+    print(&samples);
     Ok(samples)
 }
 
-/// One cell for longer.
 pub(super) fn measure_stall(args: &WalArgs, corpus: &Corpus) -> Result<Vec<Sample>, BenchError> {
-    let measured = Duration::from_secs_f64(args.seconds() * STALL_TIMES);
-    let (rounds, mut samples) = (args.long_rounds(), Vec::new());
-    rounds_of(args, corpus, STALL, measured, rounds, &mut samples)?;
-    println!("\nmaximum latency, {rounds} alternating rounds of {measured:?} on fresh logs");
-    table::print_stall(&samples);
-    Ok(samples)
+    let seconds = args.seconds() * STALL_TIMES;
+    run_rounds(args, corpus, STALL, seconds, args.long_rounds()).inspect(|samples| print(samples))
 }
 
-/// Rounds in which everyone is measured, each time somebody else first.
-fn rounds_of(
+/// Runs the rounds on new logs, rotating the order of the systems.
+fn run_rounds(
     args: &WalArgs,
     corpus: &Corpus,
-    cell: Cell,
-    measured: Duration,
+    Cell { outstanding, payload }: Cell,
+    seconds: f64,
     rounds: usize,
-    samples: &mut Vec<Sample>,
-) -> Result<(), BenchError> {
-    let Cell { outstanding, payload } = cell;
+) -> Result<Vec<Sample>, BenchError> {
+    let measured = Duration::from_secs_f64(seconds);
+    println!("measuring {outstanding} × {payload} B, {rounds} rounds of {measured:?}");
     let segment_bytes = wal::WalConfig::new("").segment_bytes;
     let load = Load { outstanding, payload, warm_up: WARM_UP, measured, segment_bytes };
-    let (systems, mut progress) = (args.systems(), Progress::default());
-    for round in 0..rounds {
-        for turn in 0..systems.len() {
-            let system = systems[(turn + round) % systems.len()];
-            let part = format!("wal: {outstanding} in flight, {payload} bytes");
-            progress.say(&part, &format!("round {} of {rounds}, {}", round + 1, system.name));
-            samples.push(undisturbed(args, corpus, &load, round + 1, system)?);
-        }
+    let mut samples = Vec::new();
+    for (round, system) in schedule(&args.systems(), rounds) {
+        let attempt = || {
+            let done = (system.append)(Scratch::new(&args.dir, "wal")?.path(), &load, corpus)?;
+            Ok(Sample::new(system.name, &load, round, &done))
+        };
+        samples.push(args.quiet.undisturbed(attempt, |sample| Some(sample.lost_cores()))?);
     }
-    progress.clear();
-    Ok(())
+    Ok(samples)
 }
 
-/// One measurement; again, if others took too much of the processors meanwhile.
-fn undisturbed(
-    args: &WalArgs,
-    corpus: &Corpus,
-    load: &Load,
-    round: usize,
-    system: LogSystem,
-) -> Result<Sample, BenchError> {
-    let mut attempt = 1;
-    loop {
-        if let Some(patience) = args.quiet {
-            // A machine that stays busy shows in what was lost.
-            machine::wait_until_quiet(Duration::from_secs(patience));
-        }
-        let done = once(&args.dir, corpus, load, system)?;
-        let sample = Sample::new(system.name, load, round, &done);
-        let calm = args.lost_max.is_none_or(|max| sample.lost_cores() <= max);
-        if calm || attempt == ATTEMPTS_MAX {
-            return Ok(sample);
-        }
-        attempt += 1;
+fn print(samples: &[Sample]) {
+    let (mut rows, mut legend) = (Vec::new(), LEGEND.to_owned());
+    for cell @ Cell { outstanding, payload } in cells(samples) {
+        rows.extend(logs::systems().iter().filter_map(|system| row(samples, system.name, cell)));
+        let Shape { bytes, appends, depth } = Shape::of(outstanding, payload);
+        legend += &format!("\n  {outstanding} × {payload} B: {depth} write(s) in flight, ");
+        legend += &format!("each {} KiB with {appends} append(s)", bytes / 1024);
     }
+    let waits: u64 = samples.iter().filter_map(|sample| sample.segment_waits).sum();
+    print_table(rows, &format!("{legend}\nFlareDB waited for a new segment {waits} times"));
 }
 
-fn once(
-    dir: &Path,
-    corpus: &Corpus,
-    load: &Load,
-    system: LogSystem,
-) -> Result<logs::Done, BenchError> {
-    let scratch = Scratch::new(dir, "wal")?;
-    (system.append)(scratch.path(), load, corpus)
+/// Returns the row of a log, or `None` if it was not measured.
+fn row(samples: &[Sample], system: &str, cell: Cell) -> Option<Cells> {
+    let of = |value| median(rounds(samples, system, cell, value));
+    let [ours, rates] = [OURS, system].map(|name| rounds(samples, name, cell, |s| s.per_second));
+    let row = Cells::new("depth", cell.outstanding)
+        .exact("bytes", cell.payload)
+        .text("system", system)
+        .rounds("ops/s", &rates)
+        .number("p50 us", of(|s| s.p50_micros))
+        .number("p99 us", of(|s| s.p99_micros))
+        .number("p99.9 us", of(|s| s.p999_micros))
+        .rounds("max us", &rounds(samples, system, cell, |s| s.max_micros))
+        .number("cores", of(|s| s.usage.own_cores))
+        .number("lost", of(Sample::lost_cores))
+        .text("", if of(Sample::lost_cores) > LOST_CORES { "!" } else { "" })
+        .number("MB/s", of(Sample::bytes_per_second) / 1e6)
+        .number("op/flush", of(Sample::per_flush))
+        .number("ratio", median_ratio(&ours, &rates));
+    (!rates.is_empty()).then_some(row)
 }

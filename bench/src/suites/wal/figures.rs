@@ -1,139 +1,109 @@
 //! Figures and goals of `bench wal`.
 
-use super::recovery::{self, Reopened};
-use super::sample::{Cell, Figure, Sample, cells, figures, middle};
-use super::table::shape;
-use crate::logs::{self, DISK, OKAYWAL, OURS, OURS_NEW, RAFT_ENGINE};
-use crate::report::{Asked, Better, Figures, Goal, Role};
+use super::recovery::{self, RecoverySample};
+use super::sample::{Cell, Sample, cells, rounds};
+use crate::logs::{self, DISK, OKAYWAL, OURS, OURS_NEW, RAFT_ENGINE, Shape};
+use crate::report::{Better, Bound, MILLIS, Report, Role, Unit, distinct, median};
 
-/// Batches from this size on are large, in bytes.
+/// Writes of at least this many bytes have a goal relative to the disk.
 const LARGE_BATCH: usize = 256 << 10;
-/// The throughput at which processors are compared, in bytes per second.
+/// The throughput at which CPU use is compared, in bytes per second.
 const CPU_RATE: f64 = 500e6;
 
-/// Figures and the goals about them.
-#[derive(Debug, Default)]
-pub(super) struct Found {
-    pub(super) figures: Figures,
-    pub(super) goals: Vec<Goal>,
+pub(super) fn report(append: &[Sample], stall: &[Sample], recovery: &[RecoverySample]) -> Report {
+    let mut report = Report::default();
+    for cell in cells(append) {
+        add_appends(&mut report, append, cell);
+    }
+    add_cpu(&mut report, append);
+    for cell in cells(stall) {
+        add(&mut report, "longest wait over changes of segments", MILLIS, |system| {
+            let waits = rounds(stall, system, cell, |s| s.max_micros / 1e3);
+            Vec::from_iter(waits.into_iter().reduce(f64::max))
+        });
+    }
+    for payload in distinct(recovery.iter().map(|sample| sample.payload)) {
+        add_recovery(&mut report, recovery, payload);
+    }
+    report
 }
 
-impl Found {
-    /// Turns everything that was measured into figures.
-    pub(super) fn new(append: &[Sample], stall: &[Sample], recovery: &[Reopened]) -> Self {
-        let mut found = Self::default();
-        for cell in cells(append) {
-            found.appends(append, cell);
-        }
-        found.processors(append);
-        found.longest_waits(stall);
-        let mut payloads: Vec<usize> = recovery.iter().map(|r| r.payload).collect();
-        payloads.dedup();
-        for payload in payloads {
-            found.openings(recovery, payload);
-        }
-        found
+/// Adds a figure for each log that has rounds.
+fn add(report: &mut Report, what: &str, unit: Unit, rounds: impl Fn(&str) -> Vec<f64>) {
+    for system in logs::systems() {
+        report.add(what, (role(system.name), system.name), unit, rounds(system.name));
     }
+}
 
-    fn ask(&mut self, what: &str, asked: Asked) {
-        self.goals.push(Goal { what: what.to_owned(), who: OURS, asked });
+fn add_appends(report: &mut Report, samples: &[Sample], cell: Cell) {
+    let Cell { outstanding, payload } = cell;
+    let name = |what: &str| format!("{outstanding} × {payload} B, {what}");
+    let (rate, p50, p99) = (name("appends"), name("p50"), name("p99"));
+    let mut each = |what, unit, of| add(report, what, unit, |log| rounds(samples, log, cell, of));
+    let (per_second, micros) = (("/s", Better::More), ("us", Better::Less));
+    each(&rate, per_second, |s| s.per_second);
+    each(&p50, micros, |s| s.p50_micros);
+    each(&p99, micros, |s| s.p99_micros);
+    match outstanding {
+        1 => {
+            report.judge(&rate, Bound::Ratio(0.9, DISK));
+            report.judge(&rate, Bound::Ratio(1.2, RAFT_ENGINE));
+        }
+        16 => {
+            report.judge(&rate, Bound::Ratio(3.0, RAFT_ENGINE));
+            report.judge(&rate, Bound::Ratio(2.5, OKAYWAL));
+            report.judge(&p99, Bound::Ratio(0.5, RAFT_ENGINE));
+        }
+        64 => report.judge(&rate, Bound::Ratio(1.6, RAFT_ENGINE)),
+        _ => {}
     }
-
-    fn appends(&mut self, samples: &[Sample], cell: Cell) {
-        let Cell { outstanding, payload } = cell;
-        let name = |what: &str| format!("{outstanding} × {payload} B, {what}");
-        let (rate, p50, p99) = (name("appends"), name("p50"), name("p99"));
-        let mut each = |what: &str, unit, of: Figure| {
-            for system in logs::systems() {
-                let rounds = figures(samples, system.name, cell, of);
-                self.figures.add(what, (role(system.name), system.name), unit, rounds);
-            }
-        };
-        let (per_second, micros) = (("/s", Better::More), ("us", Better::Less));
-        each(&rate, per_second, |s| s.per_second);
-        each(&p50, micros, |s| s.p50_micros);
-        each(&p99, micros, |s| s.p99_micros);
-        match outstanding {
-            1 => {
-                self.ask(&rate, Asked::Times(0.9, DISK));
-                self.ask(&rate, Asked::Times(1.2, RAFT_ENGINE));
-            }
-            16 => {
-                self.ask(&rate, Asked::Times(3.0, RAFT_ENGINE));
-                self.ask(&rate, Asked::Times(2.5, OKAYWAL));
-                self.ask(&p99, Asked::Times(0.5, RAFT_ENGINE));
-            }
-            64 => self.ask(&rate, Asked::Times(1.6, RAFT_ENGINE)),
-            _ => {}
-        }
-        if shape(cell).bytes >= LARGE_BATCH {
-            self.ask(&rate, Asked::Times(0.85, DISK));
-        }
-        if (outstanding, payload) == (16, 4096) {
-            self.goals.push(Goal { what: rate, who: OURS_NEW, asked: Asked::Times(0.7, OURS) });
-        }
+    if Shape::of(outstanding, payload).bytes >= LARGE_BATCH {
+        report.judge(&rate, Bound::Ratio(0.85, DISK));
     }
-
-    /// Processors at a throughput: those of the cell that comes closest to it, in proportion.
-    fn processors(&mut self, samples: &[Sample]) {
-        let rate = |cell| middle(samples, OURS, cell, Sample::bytes_per_second);
-        let distance = |cell: &Cell| rate(*cell).map_or(f64::MAX, |r| (r / CPU_RATE).ln().abs());
-        let closest = cells(samples).into_iter().min_by(|a, b| distance(a).total_cmp(&distance(b)));
-        let Some(cell) = closest else {
-            return;
-        };
-        let what = "processors at 500 MB/s";
-        for system in logs::systems() {
-            let rounds = figures(samples, system.name, cell, |s| {
-                s.usage.own_cores * CPU_RATE / s.bytes_per_second().max(1.0)
-            });
-            self.figures.add(what, (role(system.name), system.name), ("", Better::Less), rounds);
-        }
-        self.ask(what, Asked::Figure(0.5));
+    if (outstanding, payload) == (16, 4096) {
+        report.judge_system(&rate, OURS_NEW, Bound::Ratio(0.7, OURS));
     }
+}
 
-    /// The longest of all rounds: it is what somebody had to wait.
-    fn longest_waits(&mut self, samples: &[Sample]) {
-        for cell in cells(samples) {
-            let what = "longest wait over changes of segments";
-            for system in logs::systems() {
-                let waits = figures(samples, system.name, cell, |s| s.max_micros / 1e3);
-                let longest = waits.into_iter().reduce(f64::max).into_iter().collect();
-                let who = (role(system.name), system.name);
-                self.figures.add(what, who, ("ms", Better::Less), longest);
-            }
-        }
+/// Adds the CPU use at [`CPU_RATE`], scaled from the cell whose throughput is closest to it.
+fn add_cpu(report: &mut Report, samples: &[Sample]) {
+    let rate = |cell| median(rounds(samples, OURS, cell, Sample::bytes_per_second));
+    let distance = |cell: &Cell| (rate(*cell) / CPU_RATE).ln().abs();
+    let closest = cells(samples).into_iter().min_by(|a, b| distance(a).total_cmp(&distance(b)));
+    let Some(cell) = closest else {
+        return;
+    };
+    let what = "processors at 500 MB/s";
+    let cores = |s: &Sample| s.usage.own_cores * CPU_RATE / s.bytes_per_second().max(1.0);
+    add(report, what, ("", Better::Less), |log| rounds(samples, log, cell, cores));
+    report.judge(what, Bound::Value(0.5));
+}
+
+fn add_recovery(report: &mut Report, samples: &[RecoverySample], payload: usize) {
+    let name = |what: &str| format!("opening, {payload} B, {what}");
+    let (cold, warm, reads) = (name("cold"), name("page cache"), name("random reads"));
+    let index = name("index");
+    let mut each = |what: &str, unit, cold, of| {
+        add(report, what, unit, |log| recovery::rounds(samples, (log, payload, cold), of));
+    };
+    let (seconds, rate) = (("s per GiB", Better::Less), ("/s", Better::More));
+    each(&cold, seconds, true, RecoverySample::per_gib);
+    each(&warm, seconds, false, RecoverySample::per_gib);
+    each(&reads, rate, false, |r| r.stats.reads_per_second);
+    each(&index, ("B per entry", Better::Less), true, RecoverySample::index_bytes);
+    let ratio = match payload {
+        128 => 0.33,
+        1024 => 0.5,
+        4096 => 1.0,
+        _ => return,
+    };
+    report.judge(&cold, Bound::Ratio(ratio, RAFT_ENGINE));
+    if payload >= 1024 {
+        report.judge(&cold, Bound::Ratio(1.25, DISK));
     }
-
-    fn openings(&mut self, found: &[Reopened], payload: usize) {
-        let name = |what: &str| format!("opening, {payload} B, {what}");
-        let (cold, warm, reads) = (name("cold"), name("page cache"), name("random reads"));
-        let index = name("index");
-        let mut each = |what: &str, unit, cold, of| {
-            for system in logs::systems() {
-                let rounds = recovery::figures(found, (system.name, payload, cold), of);
-                self.figures.add(what, (role(system.name), system.name), unit, rounds);
-            }
-        };
-        let (seconds, rate) = (("s per GiB", Better::Less), ("/s", Better::More));
-        each(&cold, seconds, true, Reopened::per_gib);
-        each(&warm, seconds, false, Reopened::per_gib);
-        each(&reads, rate, false, |r| r.look.reads_per_second);
-        each(&index, ("B per entry", Better::Less), true, Reopened::index_bytes);
-        let beside_raft_engine = match payload {
-            128 => 0.33,
-            1024 => 0.5,
-            4096 => 1.0,
-            _ => return,
-        };
-        self.ask(&cold, Asked::Times(beside_raft_engine, RAFT_ENGINE));
-        if payload >= 1024 {
-            self.ask(&cold, Asked::Times(1.25, DISK));
-        }
-        self.ask(&reads, Asked::Times(4.0, RAFT_ENGINE));
-        if payload == 128 {
-            self.ask(&index, Asked::Figure(12.0));
-        }
+    report.judge(&reads, Bound::Ratio(4.0, RAFT_ENGINE));
+    if payload == 128 {
+        report.judge(&index, Bound::Value(12.0));
     }
 }
 
@@ -149,12 +119,6 @@ fn role(system: &str) -> Role {
 mod tests {
     use super::super::sample::example;
     use super::*;
-    use crate::report::{Verdict, judge};
-
-    fn verdicts(append: &[Sample], stall: &[Sample]) -> Vec<Verdict> {
-        let found = Found::new(append, stall, &[]);
-        judge(&found.figures, &found.goals)
-    }
 
     #[test]
     fn medians_decide() {
@@ -164,7 +128,8 @@ mod tests {
             samples.push(example(OURS, cell, round + 1, *ours));
             samples.push(example(DISK, cell, round + 1, *disk));
         }
-        let verdicts = verdicts(&samples, &[]);
+        let report = report(&samples, &[], &[]);
+        let verdicts = report.verdicts();
         let processors = verdicts.iter().find(|v| v.what.contains("processors")).unwrap();
         assert_eq!(processors.reached, Some(false));
         assert_eq!(verdicts.len(), 1, "nothing is said about logs that were not measured");
@@ -174,8 +139,8 @@ mod tests {
     fn the_longest_wait_of_any_round_counts() {
         let cell = Cell { outstanding: 16, payload: 4096 };
         let samples = [example(OURS, cell, 1, 4_000.0), example(OURS, cell, 2, 400.0)];
-        let found = Found::new(&[], &samples, &[]);
-        assert_eq!(found.figures.0[0].rounds, [10.0]);
-        assert!(found.goals.is_empty());
+        let report = report(&[], &samples, &[]);
+        assert_eq!(report.figures().0[0].rounds, [10.0]);
+        assert!(report.verdicts().is_empty());
     }
 }

@@ -2,38 +2,32 @@
 
 mod append;
 mod figures;
-mod progress;
 mod recovery;
 mod sample;
-mod table;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use serde::Serialize;
+use serde_json::json;
 
 use crate::error::BenchError;
 use crate::logs::{self, Corpus, LogSystem, RAFT_ENGINE};
-use crate::machine::Machine;
-use crate::report::{Figures, Verdict, judge, print_goals};
-use figures::Found;
-pub(crate) use recovery::OpenArgs;
-use recovery::Reopened;
-use sample::Sample;
+use crate::report::Report;
+use crate::rounds::QuietArgs;
+pub(crate) use recovery::{OpenArgs, open};
 
-/// Seconds of a measurement with `--quick`, and otherwise.
+/// Seconds per measurement, with and without `--quick`.
 const SECONDS: (f64, f64) = (0.3, 1.0);
-/// Rounds with `--quick`, and otherwise.
+/// Rounds, with and without `--quick`.
 const ROUNDS: (usize, usize) = (3, 7);
-/// As for the rounds, of the parts whose runs are long.
+/// The same for `--stall` and `--recovery`.
 const LONG_ROUNDS: (usize, usize) = (1, 3);
-/// MiB of payload that are written to be recovered.
+/// MiB of payload to recover, with and without `--quick`.
 const RECOVERY_MIB: (u64, u64) = (128, 1024);
-/// A run of the stall part is so many times as long: it must see many changes of segments.
+/// The stall test runs this many times as long, to cross many segments.
 const STALL_TIMES: f64 = 5.0;
 
-/// Shown after the help of the suite.
 const EXAMPLES: &str = "Examples:
   bench wal --dir /var/lib/flaredb --quick
   bench wal --dir /var/lib/flaredb --all --json wal.json
@@ -43,7 +37,7 @@ const EXAMPLES: &str = "Examples:
 To include raft-engine and okaywal: cargo run --release -p bench --features peers -- wal
 Method: bench/README.md";
 
-/// What to measure, and how long.
+/// Arguments of `bench wal`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct WalArgs {
@@ -82,19 +76,11 @@ pub(crate) struct WalArgs {
     /// [default: all in this build].
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Seconds to wait at most for an idle machine before each measurement [default: no wait].
-    #[arg(long)]
-    quiet: Option<u64>,
-    /// Retry a measurement (up to 8 attempts) if other processes and the hypervisor used more than
-    /// this many cores [default: no retry].
-    #[arg(long)]
-    lost_max: Option<f64>,
+    #[command(flatten)]
+    quiet: QuietArgs,
     /// Payload to write for --recovery, in MiB [default: 1024, or 128 with --quick].
     #[arg(long)]
     recovery_mib: Option<u64>,
-    /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
 }
 
 impl WalArgs {
@@ -118,7 +104,7 @@ impl WalArgs {
         self.recovery_mib.unwrap_or(self.choose(RECOVERY_MIB)) << 20
     }
 
-    /// Who is measured; ours first, the disk last.
+    /// Returns the selected logs, FlareDB first and the disk last.
     fn systems(&self) -> Vec<LogSystem> {
         let mut systems = logs::systems();
         systems.retain(|system| {
@@ -149,24 +135,10 @@ impl WalArgs {
     }
 }
 
-/// Everything `bench wal` found.
-#[derive(Debug, Serialize)]
-pub(crate) struct WalReport {
-    machine: Machine,
-    append: Vec<Sample>,
-    stall: Vec<Sample>,
-    recovery: Vec<Reopened>,
-    pub(crate) figures: Figures,
-    pub(crate) verdicts: Vec<Verdict>,
-}
-
-/// Measures and prints.
-pub(crate) fn run(args: &WalArgs) -> Result<WalReport, BenchError> {
+pub(crate) fn run(args: &WalArgs) -> Result<Report, BenchError> {
     args.check()?;
-    let machine = Machine::look();
-    machine.print();
     if !logs::systems().iter().any(|system| system.name == RAFT_ENGINE) {
-        println!("\nFlareDB only; build with --features peers to include raft-engine and okaywal");
+        println!("FlareDB only; build with --features peers to include raft-engine and okaywal");
     }
     let corpus = Corpus::new();
     let (mut append, mut stall, mut recovery) = (Vec::new(), Vec::new(), Vec::new());
@@ -179,13 +151,6 @@ pub(crate) fn run(args: &WalArgs) -> Result<WalReport, BenchError> {
     if args.recovery || args.all {
         recovery = recovery::measure(args, &corpus)?;
     }
-    let Found { figures, goals } = Found::new(&append, &stall, &recovery);
-    let verdicts = judge(&figures, &goals);
-    print_goals(&verdicts);
-    Ok(WalReport { machine, append, stall, recovery, figures, verdicts })
-}
-
-/// Opens one log and says on standard output what was found: the other half of the recovery part.
-pub(crate) fn open(args: &OpenArgs) -> Result<(), BenchError> {
-    recovery::open(args)
+    let report = figures::report(&append, &stall, &recovery);
+    Ok(report.with_details(json!({ "append": append, "stall": stall, "recovery": recovery })))
 }

@@ -3,69 +3,75 @@
 //! Each open runs in a child process, so that its memory can be measured in isolation.
 
 mod child;
-mod table;
 
-use std::fs::{self, File};
 use std::path::Path;
 use std::process::Command;
 
 use serde::Serialize;
 
 use super::WalArgs;
-use super::progress::Progress;
-use super::sample::Figures;
-use crate::error::{BenchError, Tried};
-use crate::logs::{self, Corpus, DISK, LogSystem, OURS};
+use crate::error::{BenchError, Context};
+use crate::files;
+use crate::logs::{Corpus, DISK, LogSystem, OURS};
 use crate::process::Scratch;
-use crate::report::median;
-pub(super) use child::open;
-pub(crate) use child::{Look, OpenArgs};
+use crate::report::{Cells, distinct, median, median_ratio, print_table};
+use crate::rounds::schedule;
+pub(crate) use child::{OpenArgs, OpenStats, open};
 
 /// Seconds of random reads.
 const READ_SECONDS: f64 = 1.0;
 
-/// One opening.
+const LEGEND: &str = "\
+cold s, warm s: time to open the log with an empty and a warm page cache;
+  FlareDB bypasses the page cache and verifies every byte in both cases
+cpu s: CPU time of the cold open; MiB: data read from the device
+B/entry: memory per entry after opening
+first/s: entries read and verified in log order after a warm open
+random/s: entries then read in random order
+ratio: cold open time divided by FlareDB's
+disk: sequential scan of FlareDB's segments, without verification";
+
+/// One measured open of a log.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Reopened {
+pub(super) struct RecoverySample {
     pub(super) system: &'static str,
-    /// Bytes of an entry.
+    /// Entry size, in bytes.
     pub(super) payload: usize,
     /// Entries in the log.
     pub(super) entries: u64,
     /// Which round, from 1.
     pub(super) round: usize,
-    /// Whether the page cache held nothing of it.
+    /// Whether the log was evicted from the page cache first.
     pub(super) cold: bool,
     #[serde(flatten)]
-    pub(super) look: Look,
+    pub(super) stats: OpenStats,
 }
 
-impl Reopened {
+impl RecoverySample {
     /// Seconds per GiB of payload.
     pub(super) fn per_gib(&self) -> f64 {
-        self.look.seconds * f64::from(1 << 30) / (self.entries * self.payload as u64) as f64
+        self.stats.seconds * f64::from(1 << 30) / (self.entries * self.payload as u64) as f64
     }
 
     /// Bytes of memory that the open log takes for each entry.
     pub(super) fn index_bytes(&self) -> f64 {
-        self.look.memory_bytes as f64 / self.entries as f64
+        self.stats.memory_bytes as f64 / self.entries as f64
     }
 }
 
 /// Fills the logs, one payload size after the other, and opens them in alternating rounds.
-pub(super) fn measure(args: &WalArgs, corpus: &Corpus) -> Result<Vec<Reopened>, BenchError> {
+pub(super) fn measure(args: &WalArgs, corpus: &Corpus) -> Result<Vec<RecoverySample>, BenchError> {
     let rounds = args.long_rounds();
     let mib = args.recovery_bytes() >> 20;
     println!("\nrecovery of {mib} MiB of payload, {rounds} alternating rounds, one thread");
-    table::print_head();
-    let mut found = Vec::new();
+    let mut samples = Vec::new();
     for &payload in &args.payload {
-        let from = found.len();
-        measure_one(args, corpus, payload, rounds, &mut found)?;
-        table::print_payload(&found[from..]);
+        println!("measuring entries of {payload} B");
+        measure_one(args, corpus, payload, rounds, &mut samples)?;
     }
-    table::print_notes();
-    Ok(found)
+    let logs = distinct(samples.iter().map(|sample| (sample.system, sample.payload)));
+    print_table(logs.into_iter().map(|(system, payload)| row(&samples, system, payload)), LEGEND);
+    Ok(samples)
 }
 
 fn measure_one(
@@ -73,106 +79,86 @@ fn measure_one(
     corpus: &Corpus,
     payload: usize,
     rounds: usize,
-    found: &mut Vec<Reopened>,
+    samples: &mut Vec<RecoverySample>,
 ) -> Result<(), BenchError> {
     let entries = (args.recovery_bytes() / payload as u64).max(1);
-    let mut progress = Progress::default();
-    let part = format!("wal: recovery, {payload} bytes");
     let mut filled: Vec<(LogSystem, Scratch)> = Vec::new();
     for system in args.systems() {
         if let Some(reopen) = system.reopen {
-            progress.say(&part, &format!("filling {}", system.name));
             let scratch = Scratch::new(&args.dir, "reopen")?;
             (reopen.fill)(scratch.path(), corpus, entries, payload)?;
             filled.push((system, scratch));
         }
     }
-    let mut turns: Vec<(&'static str, &Path)> = Vec::new();
+    let mut logs: Vec<(&'static str, &Path)> = Vec::new();
     if let Some((_, ours)) = filled.iter().find(|(system, _)| system.name == OURS) {
-        turns.push((DISK, ours.path()));
+        logs.push((DISK, ours.path()));
     }
-    turns.extend(filled.iter().map(|(system, scratch)| (system.name, scratch.path())));
-    for round in 0..rounds {
-        for turn in 0..turns.len() {
-            let (system, folder) = turns[(turn + round) % turns.len()];
-            progress.say(&part, &format!("round {} of {rounds}, {system}", round + 1));
-            for cold in [true, false] {
-                if cold {
-                    forget(folder)?;
-                }
-                // To read every entry takes long, and is about what was written, not about time.
-                let look = child(system, folder, payload, entries, !cold && round == 0)?;
-                let round = round + 1;
-                found.push(Reopened { system, payload, entries, round, cold, look });
+    logs.extend(filled.iter().map(|(system, scratch)| (system.name, scratch.path())));
+    for (round, &(system, dir)) in schedule(&logs, rounds) {
+        for cold in [true, false] {
+            if cold {
+                files::list(&dir.join("log"))?.iter().try_for_each(|path| files::evict(path))?;
             }
+            // Verifying every entry is slow, so only the first warm open does it.
+            let stats = child(system, dir, payload, entries, !cold && round == 1)?;
+            samples.push(RecoverySample { system, payload, entries, round, cold, stats });
         }
-    }
-    progress.clear();
-    Ok(())
-}
-
-/// Makes the page cache forget a log that is on the disk.
-fn forget(folder: &Path) -> Result<(), BenchError> {
-    for entry in fs::read_dir(folder.join("log")).tried("listing the log directory")? {
-        let path = entry.tried("listing the log directory")?.path();
-        let file = File::open(&path).tried(format!("opening {}", path.display()))?;
-        logs::forget(&file).tried(format!("emptying the page cache of {}", path.display()))?;
     }
     Ok(())
 }
 
 fn child(
     system: &str,
-    folder: &Path,
+    dir: &Path,
     payload: usize,
     entries: u64,
     read: bool,
-) -> Result<Look, BenchError> {
-    let program = std::env::current_exe().tried("locating the bench executable")?;
+) -> Result<OpenStats, BenchError> {
+    let program = std::env::current_exe().context("locating the bench executable")?;
     let seconds = if read { READ_SECONDS } else { 0.0 };
     let output = Command::new(program)
         .args(["wal-open", "--system", system, "--dir"])
-        .arg(folder)
+        .arg(dir)
         .args(["--payload", &payload.to_string(), "--entries", &entries.to_string()])
         .args(["--read-seconds", &seconds.to_string()])
         .output()
-        .tried("starting the process that opens the log")?;
-    let said = String::from_utf8_lossy(&output.stderr);
+        .context("starting the process that opens the log")?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
-        return Err(BenchError::Log(format!("opening {system}: {}", said.trim())));
+        return Err(BenchError::Log(format!("opening {system}: {}", stderr.trim())));
     }
     serde_json::from_slice(&output.stdout)
         .map_err(|error| BenchError::Log(format!("opening {system}: {error}")))
 }
 
-/// The figures of one log, of those rounds that have one.
-pub(super) fn figures(
-    found: &[Reopened],
+/// Returns a value of each round of one log, skipping rounds that did not measure it.
+pub(super) fn rounds(
+    samples: &[RecoverySample],
     (system, payload, cold): (&str, usize, bool),
-    of: fn(&Reopened) -> f64,
-) -> Figures {
-    let same = |r: &&Reopened| r.system == system && r.payload == payload && r.cold == cold;
-    found.iter().filter(same).map(of).filter(|figure| *figure > 0.0).collect()
+    of: fn(&RecoverySample) -> f64,
+) -> Vec<f64> {
+    let same = |r: &&RecoverySample| r.system == system && r.payload == payload && r.cold == cold;
+    samples.iter().filter(same).map(of).filter(|figure| *figure > 0.0).collect()
 }
 
-/// The median of one log; nothing if it was not measured.
-pub(super) fn middle(
-    found: &[Reopened],
-    which: (&str, usize, bool),
-    of: fn(&Reopened) -> f64,
-) -> Option<f64> {
-    let figures = figures(found, which, of);
-    if figures.is_empty() { None } else { Some(median(figures)) }
-}
-
-/// The median of the ratios of two logs, each within one round.
-pub(super) fn ratio(
-    found: &[Reopened],
-    (above, below): (&str, &str),
-    (payload, cold): (usize, bool),
-    of: fn(&Reopened) -> f64,
-) -> Option<f64> {
-    let above = figures(found, (above, payload, cold), of);
-    let below = figures(found, (below, payload, cold), of);
-    super::sample::ratio_of(&above, &below)
+fn row(samples: &[RecoverySample], system: &str, payload: usize) -> Cells {
+    let seconds = |system| rounds(samples, (system, payload, true), |r| r.stats.seconds);
+    let cold = |value| median(rounds(samples, (system, payload, true), value));
+    let warm = |value| median(rounds(samples, (system, payload, false), value));
+    let mib = |r: &RecoverySample| r.stats.device_bytes as f64 / f64::from(1 << 20);
+    let row = Cells::new("bytes", payload)
+        .text("system", system)
+        .rounds("cold s", &seconds(system))
+        .number("ratio", median_ratio(&seconds(system), &seconds(OURS)))
+        .number("cpu s", cold(|r| r.stats.cpu_seconds))
+        .number("warm s", warm(|r| r.stats.seconds))
+        .number("cold MiB", cold(mib))
+        .number("warm MiB", warm(mib));
+    if system == DISK {
+        return row;
+    }
+    row.number("B/entry", cold(RecoverySample::index_bytes))
+        .number("first/s", warm(|r| r.stats.compared_per_second))
+        .number("random/s", warm(|r| r.stats.reads_per_second))
 }

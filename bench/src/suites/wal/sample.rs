@@ -1,17 +1,17 @@
-//! Append samples, and their medians and ratios.
+//! Append samples.
 
 use serde::Serialize;
 
-use crate::logs::{Done, Load};
+use crate::logs::{AppendResult, Load};
 use crate::meter::Usage;
-use crate::report::median;
+use crate::report::distinct;
 
-/// What is measured together.
+/// One combination of depth and entry size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Cell {
-    /// Appends under way.
+    /// Appends in flight.
     pub(super) outstanding: usize,
-    /// Bytes of an entry.
+    /// Entry size, in bytes.
     pub(super) payload: usize,
 }
 
@@ -32,12 +32,17 @@ pub(super) struct Sample {
     pub(super) max_micros: f64,
     #[serde(flatten)]
     pub(super) usage: Usage,
-    /// How often an append had to wait for the next segment, if the log says so.
+    /// How often an append waited for a new segment, if the log reports it.
     pub(super) segment_waits: Option<u64>,
 }
 
 impl Sample {
-    pub(super) fn new(system: &'static str, load: &Load, round: usize, done: &Done) -> Self {
+    pub(super) fn new(
+        system: &'static str,
+        load: &Load,
+        round: usize,
+        done: &AppendResult,
+    ) -> Self {
         let micros = |q| done.latency.value_at_quantile(q) as f64 / 1e3;
         Self {
             system,
@@ -58,65 +63,33 @@ impl Sample {
         self.per_second * self.cell.payload as f64
     }
 
-    /// Processors that nobody measured here had.
+    /// Returns the cores used by other processes and the hypervisor.
     pub(super) fn lost_cores(&self) -> f64 {
         self.usage.other_cores + self.usage.stolen_cores
     }
 
-    /// Appends per flush of the disk, whoever asked for it.
+    /// Returns the appends per device flush, counting the flushes of all processes.
     pub(super) fn per_flush(&self) -> f64 {
         self.per_second * self.usage.seconds / self.usage.disk_flushes.max(1) as f64
     }
 }
 
-/// One figure per round.
-pub(super) type Figures = Vec<f64>;
-
-/// A figure of a sample.
-pub(super) type Figure = fn(&Sample) -> f64;
-
-/// The figures of one log in one cell, round by round.
-pub(super) fn figures(samples: &[Sample], system: &str, cell: Cell, of: Figure) -> Figures {
-    let same = samples.iter().filter(|s| s.system == system && s.cell == cell);
-    same.map(of).collect()
-}
-
-/// The median of one log in one cell; nothing if it was not measured.
-pub(super) fn middle(samples: &[Sample], system: &str, cell: Cell, of: Figure) -> Option<f64> {
-    let figures = figures(samples, system, cell, of);
-    if figures.is_empty() { None } else { Some(median(figures)) }
-}
-
-/// The median of the ratios, each within one round; nothing if one of the two was not measured.
-pub(super) fn ratio(
+/// Returns a value of each round of one log in one cell.
+pub(super) fn rounds(
     samples: &[Sample],
-    (above, below): (&str, &str),
+    system: &str,
     cell: Cell,
-    of: Figure,
-) -> Option<f64> {
-    let above = figures(samples, above, cell, of);
-    let below = figures(samples, below, cell, of);
-    ratio_of(&above, &below)
-}
-
-/// The median of the ratios of figures that belong to each other; nothing if there are none.
-pub(super) fn ratio_of(above: &[f64], below: &[f64]) -> Option<f64> {
-    let pairs: Figures = above.iter().zip(below).map(|(a, b)| a / b).collect();
-    if pairs.is_empty() { None } else { Some(median(pairs)).filter(|r| r.is_finite()) }
+    value: fn(&Sample) -> f64,
+) -> Vec<f64> {
+    samples.iter().filter(|s| s.system == system && s.cell == cell).map(value).collect()
 }
 
 /// The cells in the order in which they were measured.
 pub(super) fn cells(samples: &[Sample]) -> Vec<Cell> {
-    let mut cells = Vec::new();
-    for sample in samples {
-        if !cells.contains(&sample.cell) {
-            cells.push(sample.cell);
-        }
-    }
-    cells
+    distinct(samples.iter().map(|sample| sample.cell))
 }
 
-/// A sample of nothing but a rate, for the tests of what is made of samples.
+/// Returns a test sample with the given rate.
 #[cfg(test)]
 pub(super) fn example(system: &'static str, cell: Cell, round: usize, per_second: f64) -> Sample {
     Sample {
@@ -136,6 +109,7 @@ pub(super) fn example(system: &'static str, cell: Cell, round: usize, per_second
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::report::{median, median_ratio};
 
     #[test]
     fn ratios_are_taken_within_a_round() {
@@ -149,9 +123,10 @@ mod tests {
             example("a", cell, 3, 40.0),
             example("b", cell, 3, 2.0),
         ];
-        assert_eq!(ratio(&samples, ("a", "b"), cell, |s| s.per_second), Some(2.0));
-        assert_eq!(ratio(&samples, ("a", "c"), cell, |s| s.per_second), None);
-        assert_eq!(middle(&samples, "a", cell, |s| s.per_second), Some(4.0));
+        let rates = |system| rounds(&samples, system, cell, |s| s.per_second);
+        assert_eq!(median_ratio(&rates("a"), &rates("b")), Some(2.0));
+        assert_eq!(median_ratio(&rates("a"), &rates("c")), None);
+        assert_eq!(median(rates("a")), 4.0);
         assert_eq!(cells(&samples), [cell]);
     }
 }

@@ -1,6 +1,5 @@
 //! Memory per key and restart time of one FlareDB node or one Redis.
 
-use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
@@ -8,12 +7,10 @@ use serde::Serialize;
 use super::point::Point;
 use super::{BASE_GROUPS, ScaleArgs};
 use crate::error::BenchError;
-use crate::load::{self, Reply, ask};
-use crate::peers::{FlaredbOptions, Peer};
-use crate::process::Scratch;
+use crate::load::{Reply, call};
+use crate::peers::{Cluster, Peer};
+use crate::wait::poll;
 
-/// The WAL releases its cache after 5 s without writes.
-const WAL_CACHE_RELEASE: Duration = Duration::from_secs(6);
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(10);
 
@@ -29,31 +26,16 @@ pub(super) struct Footprint {
 }
 
 pub(super) fn measure(args: &ScaleArgs, peer: Peer, keys: u64) -> Result<Footprint, BenchError> {
-    let scratch = Scratch::new(&args.dir, "footprint")?;
-    let options = FlaredbOptions { single: true, ..args.flaredb(BASE_GROUPS) };
-    let running = peer.start(scratch.path(), &options)?;
-    running.come_to_rest();
-    let empty = running.resident_bytes();
-    load::fill(&running.target, &args.plan(Point { keys, ..args.base() }))?;
-    if peer == Peer::Flaredb {
-        thread::sleep(WAL_CACHE_RELEASE);
-    }
-    let bytes_per_key = running.resident_bytes().saturating_sub(empty) as f64 / keys as f64;
-    drop(running);
+    let mut cluster = Cluster::start_idle(args.server.one_core(peer, 1, BASE_GROUPS))?;
+    let empty = cluster.resident_bytes();
+    cluster.fill(&args.plan(Point { keys, ..args.base() }))?;
+    let bytes_per_key = cluster.idle_resident_bytes().saturating_sub(empty) as f64 / keys as f64;
+    cluster.server(0).kill();
 
     let started = Instant::now();
-    let running = peer.start(scratch.path(), &options)?;
-    loop {
-        let size = ask(running.target.endpoints[0], &[b"DBSIZE"])?;
-        if size == Reply::Integer(keys as i64) {
-            let restart_seconds = started.elapsed().as_secs_f64();
-            return Ok(Footprint { peer, keys, bytes_per_key, restart_seconds });
-        }
-        if started.elapsed() > RESTART_TIMEOUT {
-            return Err(BenchError::Answer(format!(
-                "DBSIZE after a restart: {size:?}, not {keys}"
-            )));
-        }
-        thread::sleep(POLL);
-    }
+    cluster.launch()?;
+    poll("all keys after a restart", POLL, RESTART_TIMEOUT, || {
+        Ok(call(cluster.client(0), "DBSIZE").is_ok_and(|size| size == Reply::Integer(keys as i64)))
+    })?;
+    Ok(Footprint { peer, keys, bytes_per_key, restart_seconds: started.elapsed().as_secs_f64() })
 }

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-use super::super::nodes::{NODES, Node, Nodes, Program, await_balance, sum};
+use super::super::nodes::{NODES, Nodes, Program, await_balance, sum};
 use super::super::writer::{Job, Progress};
 use super::point::{Counters, Point, Run, System};
 use super::{CLIENTS, PIPELINE, ScaleArgs};
 use crate::error::BenchError;
 use crate::load::{Access, histogram};
-use crate::process::{Scratch, on_path};
+use crate::process::{Scratch, Server, on_path};
 
 /// A write fails if its leader moves, so a failed job is repeated.
 const ATTEMPTS: usize = 3;
@@ -24,18 +24,18 @@ pub(super) fn measure(
     system: System,
     points: &[Point],
 ) -> Result<Vec<Run>, BenchError> {
-    let scratch = Scratch::new(&args.dir, "scale")?;
+    let scratch = Scratch::new(args.server.dir(), "scale")?;
     let mut nodes = Nodes::launch(scratch.path(), points[0].groups, program(args, system)?)?;
     if system == System::Library {
-        nodes.rest()?;
+        nodes.wait_for_quiescence()?;
         await_balance(|| {
             Ok(nodes.stats()?.chunks(1).map(|node| sum(node, "groups_led")).collect())
         })?;
     }
-    at_rest(&mut nodes, |nodes| fill(nodes, points[0]))?;
+    when_quiescent(&mut nodes, |nodes| fill(nodes, points[0]))?;
     points
         .iter()
-        .map(|&point| at_rest(&mut nodes, |nodes| run(args, nodes, (system, point))))
+        .map(|&point| when_quiescent(&mut nodes, |nodes| run(args, nodes, (system, point))))
         .collect()
 }
 
@@ -56,17 +56,17 @@ fn program(args: &ScaleArgs, system: System) -> Result<Program, BenchError> {
 }
 
 /// Runs a job once all groups have quiesced, and stops its writes afterwards.
-fn at_rest<T>(
+fn when_quiescent<T>(
     nodes: &mut Nodes,
     job: impl Fn(&mut Nodes) -> Result<T, BenchError>,
 ) -> Result<T, BenchError> {
     let mut attempt = 1;
     loop {
-        nodes.rest()?;
+        nodes.wait_for_quiescence()?;
         let result = job(nodes);
-        nodes.ask_all::<()>("stop")?;
+        nodes.request_all::<()>("stop")?;
         match result {
-            Err(BenchError::Answer(error)) if attempt < ATTEMPTS => {
+            Err(BenchError::Reply(error)) if attempt < ATTEMPTS => {
                 println!("  repeating: {error}")
             }
             result => return result,
@@ -84,9 +84,9 @@ fn start(nodes: &mut Nodes, point: Point, access: Option<Access>) -> Result<(), 
 /// Returns the latencies since the previous call, and whether all nodes have finished.
 fn progress(nodes: &mut Nodes) -> Result<(Histogram<u64>, bool), BenchError> {
     let (mut latency, mut all_done) = (histogram()?, true);
-    for Progress { latencies, error, is_done } in nodes.ask_all("progress")? {
+    for Progress { latencies, error, is_done } in nodes.request_all("progress")? {
         if let Some(error) = error {
-            return Err(BenchError::Answer(error));
+            return Err(BenchError::Reply(error));
         }
         latencies.into_iter().for_each(|(nanos, count)| latency.saturating_record_n(nanos, count));
         all_done &= is_done;
@@ -103,7 +103,7 @@ fn fill(nodes: &mut Nodes, point: Point) -> Result<(), BenchError> {
         (written, is_done) = (written + latency.len(), all_done);
     }
     if written < point.keys {
-        return Err(BenchError::Answer(format!(
+        return Err(BenchError::Reply(format!(
             "only {written} of {} keys were written",
             point.keys
         )));
@@ -128,10 +128,10 @@ fn run(
 }
 
 fn counters(nodes: &mut Nodes) -> Result<Counters, BenchError> {
-    let stats = nodes.ask_all("stats")?;
+    let stats = nodes.request_all("stats")?;
     Ok(Counters {
-        cpu_seconds: nodes.nodes.iter().map(Node::cpu_seconds).sum(),
-        disk_bytes: nodes.nodes.iter().map(Node::written_bytes).sum(),
+        cpu_seconds: nodes.servers().map(Server::cpu_seconds).sum(),
+        disk_bytes: nodes.servers().map(Server::written_bytes).sum(),
         wire_bytes: sum(&stats, "lane_bytes_sent"),
         messages: sum(&stats, "messages_sent"),
     })

@@ -8,14 +8,14 @@ mod report;
 mod server;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
 
 use crate::error::BenchError;
 use crate::load::{Access, Keys, LoadArgs, Plan, Shape, Workload};
-use crate::machine::Machine;
-use crate::peers::{FlaredbOptions, Peer};
+use crate::peers::{Peer, ServerArgs};
+use crate::report::Report;
+use crate::rows::Runner;
 use point::{Point, Sweep, System};
 use report::ScaleReport;
 
@@ -93,18 +93,11 @@ pub(crate) struct ScaleArgs {
     rounds: u64,
     #[command(flatten)]
     load: LoadArgs,
-    /// Directory for temporary data, on the disk under test (not tmpfs).
-    #[arg(long, default_value = ".")]
-    dir: PathBuf,
-    /// Path of the flaredb binary [default: next to this executable, then on PATH].
-    #[arg(long)]
-    flaredb: Option<PathBuf>,
-    /// Also write the results to this file as JSON.
-    #[arg(long)]
-    pub(crate) json: Option<PathBuf>,
+    #[command(flatten)]
+    server: ServerArgs,
     /// Also write the charts of the sweeps to this directory as SVG files.
     #[arg(long, value_name = "DIR")]
-    pub(crate) svg: Option<PathBuf>,
+    svg: Option<PathBuf>,
 }
 
 impl ScaleArgs {
@@ -155,18 +148,10 @@ impl ScaleArgs {
 
     /// Returns the pipelined SET load of a point.
     fn plan(&self, point: Point) -> Plan {
-        let shape =
-            Shape { workload: Workload::Set, clients: CLIENTS, depth: PIPELINE, rate: None };
-        let measured = Duration::from_secs(self.seconds);
-        let plan = self.load.plan(shape, (measured / 4).min(Duration::from_secs(1)), measured);
+        let shape = Shape::closed_loop(Workload::Set, CLIENTS, PIPELINE);
+        let plan = Runner::new(self.load, self.seconds).plan(shape);
         let Point { keys, value_bytes, access, .. } = point;
         Plan { keys: Keys::First(keys), value_bytes, access, ..plan }
-    }
-
-    /// Returns the options of `flaredb dev` with one core per node.
-    fn flaredb(&self, groups: u64) -> FlaredbOptions {
-        let arguments = vec!["--cores=1".to_owned(), format!("--groups={groups}")];
-        FlaredbOptions { binary: self.flaredb.clone(), arguments, ..FlaredbOptions::default() }
     }
 }
 
@@ -183,15 +168,11 @@ fn clusters(points: &[(Sweep, Point)]) -> Vec<Vec<Point>> {
     clusters
 }
 
-/// Measures and prints.
-pub(crate) fn run(args: &ScaleArgs) -> Result<ScaleReport, BenchError> {
+pub(crate) fn run(args: &ScaleArgs) -> Result<Report, BenchError> {
     args.validate()?;
-    let machine = Machine::look();
-    machine.print();
-    println!();
     let points = args.points();
     let mut clusters = clusters(&points);
-    let mut report = ScaleReport::new(machine, points, args.on_disk);
+    let mut report = ScaleReport::new(points, args.on_disk);
     for round in 1..=args.rounds {
         for points in &mut clusters {
             for &system in &args.system {
@@ -217,22 +198,18 @@ pub(crate) fn run(args: &ScaleArgs) -> Result<ScaleReport, BenchError> {
             }
         }
     }
-    report.finish(args.base());
-    Ok(report)
+    Ok(report.finish(args.base(), args.svg.as_deref()))
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
 
     use super::*;
-    use crate::cli::{Cli, Suite};
+    use crate::cli::parse_args;
 
     #[test]
     fn a_point_of_several_sweeps_is_measured_once() {
-        let Suite::Scale(args) = Cli::parse_from(["bench", "scale"]).suite else {
-            panic!("another suite");
-        };
+        let args: ScaleArgs = parse_args("");
         let sizes: Vec<usize> = clusters(&args.points()).iter().map(Vec::len).collect();
         assert_eq!(sizes, [2, 2, 2, 2, 2, 1, 1, 1]);
     }
@@ -244,8 +221,7 @@ mod tests {
             ("--part groups --system library,server", false),
             ("--system library", false),
         ] {
-            let words = ["bench", "scale", "--on-disk"].into_iter().chain(flags.split(' '));
-            let Suite::Scale(args) = Cli::parse_from(words).suite else { panic!("another suite") };
+            let args: ScaleArgs = parse_args(&format!("--on-disk {flags}"));
             assert_eq!(args.validate().is_ok(), is_valid, "{flags}");
         }
     }

@@ -131,7 +131,7 @@ impl Run {
         [before, after]: [Counters; 2],
     ) -> Result<Self, BenchError> {
         if latency.is_empty() {
-            return Err(BenchError::Answer("no write completed".to_owned()));
+            return Err(BenchError::Reply("no write completed".to_owned()));
         }
         let writes = latency.len() as f64;
         let per_write =

@@ -3,20 +3,17 @@
 use std::path::Path;
 
 use clap::ValueEnum;
-use serde::Serialize;
+use serde_json::json;
 
 use super::footprint::Footprint;
 use super::overwrite::Overwrite;
 use super::point::{CPU, Point, QUANTITIES, Quantity, RATE, Run, Sweep, System};
-use crate::error::{BenchError, Tried};
-use crate::machine::Machine;
+use crate::error::{BenchError, Context};
 use crate::peers::Peer;
 use crate::report::{
-    Asked, Axis, Better, Chart, Figures, Found, Goal, Line, Role, Verdict, judge, median,
-    print_goals, shown,
+    Axis, Better, Bound, Cells, Chart, Line, MILLIS, OURS, Report, distinct, median, print_table,
 };
 
-const OURS: (Role, &str) = (Role::Ours, "FlareDB");
 /// The server's goals at this many groups, relative to the baseline.
 const GOAL_GROUPS: u64 = 3_000;
 const GROUP_GOALS: [(Quantity, f64); 2] = [(RATE, 0.7), (CPU, 1.7)];
@@ -31,47 +28,29 @@ const AMPLIFICATION_MAX: f64 = 4.0;
 const WAIT_GROWTH_MAX: f64 = 1.5;
 
 /// The results of `bench scale`.
-#[derive(Debug, Serialize)]
-pub(crate) struct ScaleReport {
-    machine: Machine,
+#[derive(Debug, Default)]
+pub(super) struct ScaleReport {
     on_disk: bool,
-    #[serde(skip)]
     points: Vec<(Sweep, Point)>,
     runs: Vec<Run>,
     overwrites: Vec<Overwrite>,
     footprints: Vec<Footprint>,
-    invalid: Vec<String>,
-    figures: Figures,
-    verdicts: Vec<Verdict>,
+    report: Report,
 }
 
 impl ScaleReport {
-    pub(super) fn new(machine: Machine, points: Vec<(Sweep, Point)>, on_disk: bool) -> Self {
-        let (runs, overwrites, footprints, invalid, figures, verdicts) = Default::default();
-        Self { machine, on_disk, points, runs, overwrites, footprints, invalid, figures, verdicts }
+    pub(super) fn new(points: Vec<(Sweep, Point)>, on_disk: bool) -> Self {
+        Self { on_disk, points, ..Self::default() }
     }
 
-    /// Returns whether every measurement has a result.
-    pub(crate) fn is_valid(&self) -> bool {
-        self.invalid.is_empty()
-    }
-
-    /// Returns the section of `bench all`'s report.
-    pub(crate) fn found(self) -> Found {
-        let charts = self.charts().into_iter().map(|(_, chart)| chart).collect();
-        let Self { figures, verdicts, invalid, .. } = self;
-        Found { figures, verdicts, invalid, charts, ..Found::default() }
-    }
-
-    /// Writes `<sweep>-<quantity>.svg` files, if a directory is given.
-    pub(crate) fn save_charts(&self, dir: Option<&Path>) -> Result<(), BenchError> {
-        let Some(dir) = dir else { return Ok(()) };
-        std::fs::create_dir_all(dir).tried(format!("creating {}", dir.display()))?;
+    /// Writes `<sweep>-<quantity>.svg` files.
+    fn save_charts(&self, dir: &Path) -> Result<(), BenchError> {
+        std::fs::create_dir_all(dir).context(format!("creating {}", dir.display()))?;
         self.charts().iter().try_for_each(|(name, chart)| chart.save(&dir.join(name)))
     }
 
     pub(super) fn add_runs(&mut self, what: &str, round: u64, runs: Result<Vec<Run>, BenchError>) {
-        for run in self.valid(what, runs).into_iter().flatten() {
+        for run in self.report.check(what, runs).into_iter().flatten() {
             let Run { system, point, per_second, p99_millis, .. } = run;
             let what = format!("round {round}  {system:<10} {point}");
             println!("{what:<64} {per_second:>9.0}/s  p99 {p99_millis:>7.2} ms");
@@ -81,9 +60,9 @@ impl ScaleReport {
 
     pub(super) fn add_overwrite(&mut self, keys: u64, result: Result<Overwrite, BenchError>) {
         let what = format!("overwrites of {keys} keys");
-        if let Some(found) = self.valid(&what, result) {
-            println!("{what}: {:.2} disk bytes per byte", found.amplification);
-            self.overwrites.push(found);
+        if let Some(row) = self.report.check(&what, result) {
+            println!("{what}: {:.2} disk bytes per byte", row.amplification);
+            self.overwrites.push(row);
         }
     }
 
@@ -94,31 +73,28 @@ impl ScaleReport {
         result: Result<Footprint, BenchError>,
     ) {
         let what = format!("{} with {keys} keys", peer.name());
-        if let Some(found) = self.valid(&what, result) {
-            println!("{what}: {:.0} bytes per key", found.bytes_per_key);
-            self.footprints.push(found);
+        if let Some(row) = self.report.check(&what, result) {
+            println!("{what}: {:.0} bytes per key", row.bytes_per_key);
+            self.footprints.push(row);
         }
     }
 
-    fn valid<T>(&mut self, what: &str, result: Result<T, BenchError>) -> Option<T> {
-        let record = |error| {
-            println!("{what} INVALID: {error}");
-            self.invalid.push(format!("{what}: {error}"));
-        };
-        result.map_err(record).ok()
-    }
-
-    /// Prints the tables, and derives the figures and verdicts. `base` is the baseline point.
-    pub(super) fn finish(&mut self, base: Point) {
+    /// Prints the tables, and derives the figures, verdicts and charts. `base` is the baseline.
+    pub(super) fn finish(mut self, base: Point, svg_dir: Option<&Path>) -> Report {
         Sweep::ALL.into_iter().for_each(|sweep| self.print_sweep(sweep));
-        self.print_single_node();
-        for invalid in &self.invalid {
-            println!("no result: {invalid}");
+        self.add_sweep_figures(base);
+        self.finish_overwrites();
+        self.finish_footprints();
+        if let Some(dir) = svg_dir {
+            self.report.check("--svg", self.save_charts(dir));
         }
-        let mut goals = self.sweep_figures(base);
-        goals.extend(self.single_node_figures());
-        self.verdicts = judge(&self.figures, &goals);
-        print_goals(&self.verdicts);
+        self.charts().into_iter().for_each(|(_, chart)| self.report.add_chart(chart));
+        self.report.with_details(json!({
+            "on_disk": self.on_disk,
+            "runs": self.runs,
+            "overwrites": self.overwrites,
+            "footprints": self.footprints,
+        }))
     }
 
     /// Returns the suffix of titles and figure names that says where the state is.
@@ -149,54 +125,18 @@ impl ScaleReport {
     }
 
     fn print_sweep(&self, sweep: Sweep) {
-        let series = self.series(sweep);
-        if series.is_empty() {
-            return;
-        }
-        if self.on_disk {
-            print!("\nWrites by {}{}", sweep.names().1, self.state_suffix());
-        }
-        print!("\n{:<20} {:>13}", "median of rounds", sweep.names().1);
-        QUANTITIES.iter().for_each(|quantity| print!(" {:>14}", quantity.unit));
-        println!();
-        for (system, points) in series {
+        let mut rows = Vec::new();
+        for (system, points) in self.series(sweep) {
             for point in points {
-                print!("{:<20} {:>13}", line_name(system, point), sweep.x(point));
+                let mut row = Cells::new("system", line_name(system, point))
+                    .exact(sweep.names().1, sweep.x(point));
                 for quantity in QUANTITIES {
-                    print!(" {:>14}", shown(self.median(system, point, quantity)));
+                    row = row.number(quantity.unit, self.median(system, point, quantity));
                 }
-                println!();
+                rows.push(row);
             }
         }
-    }
-
-    fn print_single_node(&self) {
-        if !self.overwrites.is_empty() {
-            println!(
-                "\noverwritten keys  seconds  snapshots  writes/s  disk B/B   p99 ms  longest ms"
-            );
-        }
-        for row in &self.overwrites {
-            println!(
-                "{:>16} {:>8.1} {:>10} {:>9.0} {:>9.2} {:>8.2} {:>11.1}",
-                row.keys,
-                row.seconds,
-                row.snapshots,
-                row.per_second,
-                row.amplification,
-                row.p99_millis,
-                row.longest_millis
-            );
-        }
-        if !self.footprints.is_empty() {
-            println!("\none node         keys  memory B/key  restart s");
-        }
-        for Footprint { peer, keys, bytes_per_key, restart_seconds } in &self.footprints {
-            println!(
-                "{:<10} {keys:>10} {bytes_per_key:>13.0} {restart_seconds:>10.2}",
-                peer.name()
-            );
-        }
+        print_table(rows, &format!("Values are medians of the rounds{}.", self.state_suffix()));
     }
 
     /// Returns the file name and chart of each measured sweep and quantity.
@@ -217,7 +157,7 @@ impl ScaleReport {
                 let chart = Chart {
                     title: format!("{} by {x_title}, three replicas{state}", quantity.unit),
                     x: Axis::log(x_title),
-                    y: Axis::even(quantity.unit),
+                    y: Axis::linear(quantity.unit),
                     lines: series.iter().map(line).filter(|line| !line.points.is_empty()).collect(),
                     events: Vec::new(),
                 };
@@ -227,28 +167,31 @@ impl ScaleReport {
         charts
     }
 
-    fn sweep_figures(&mut self, base: Point) -> Vec<Goal> {
-        let (mut figures, mut goals) = (Figures::default(), Vec::new());
+    /// Divides a quantity of the runs `a` by that of the runs `b`, in the rounds that have both.
+    fn ratios(&self, quantity: Quantity, a: (System, Point), b: (System, Point)) -> Vec<f64> {
+        let ratio = |run: &Run| {
+            let other = self.runs_at(b.0, b.1).find(|other| other.round == run.round)?;
+            Some((quantity.of)(run) / (quantity.of)(other))
+        };
+        self.runs_at(a.0, a.1).filter_map(ratio).collect()
+    }
+
+    fn add_sweep_figures(&mut self, base: Point) {
         let state = self.state_suffix();
-        for run @ &Run { system, point, .. } in &self.runs {
-            for quantity in QUANTITIES.into_iter().filter(|quantity| (quantity.of)(run).is_finite())
-            {
-                let what = format!("{system}{state}, {point}, {}", quantity.name);
-                if figures.of(&what, system.who().1).is_none() {
-                    let rounds = self.runs_at(system, point).map(quantity.of).collect();
-                    figures.add(what, system.who(), (quantity.unit, quantity.better), rounds);
-                }
+        for (system, point) in distinct(self.runs.iter().map(|run| (run.system, run.point))) {
+            for Quantity { name, unit, better, of } in QUANTITIES {
+                let what = format!("{system}{state}, {point}, {name}");
+                let rounds = self.runs_at(system, point).map(of).filter(|value| value.is_finite());
+                let rounds = rounds.collect();
+                self.report.add(&what, system.who(), (unit, better), rounds);
             }
         }
         let many = Point { groups: GOAL_GROUPS, ..base };
-        for (Quantity { name, better, of, .. }, target) in GROUP_GOALS {
-            let ratios = self.runs_at(System::Server, many).filter_map(|run| {
-                let few = self.runs_at(System::Server, base).find(|few| few.round == run.round)?;
-                Some(of(run) / of(few))
-            });
+        for (quantity @ Quantity { name, better, .. }, target) in GROUP_GOALS {
             let what = format!("server, {GOAL_GROUPS} groups against {}, {name}", base.groups);
-            figures.add(&what, OURS, ("×", better), ratios.collect());
-            goals.push(Goal { what, who: OURS.1, asked: Asked::Figure(target) });
+            let ratios = self.ratios(quantity, (System::Server, many), (System::Server, base));
+            self.report.add(&what, OURS, ("×", better), ratios);
+            self.report.judge(&what, Bound::Value(target));
         }
         let (peer_goals, peer_groups): (&[_], &[_]) = if self.on_disk {
             (&DISK_GOALS, &DISK_GOAL_GROUPS)
@@ -258,53 +201,56 @@ impl ScaleReport {
         for &(quantity, target) in peer_goals {
             for &groups in peer_groups {
                 let point = Point { groups, ..base };
-                let ratios = self.runs_at(System::Library, point).filter_map(|run| {
-                    let mut peers = self.runs_at(System::Dragonboat, point);
-                    let ratio = (quantity.of)(run)
-                        / (quantity.of)(peers.find(|peer| peer.round == run.round)?);
-                    Some(if quantity.better == Better::More { ratio } else { ratio.recip() })
-                });
-                let ratios: Vec<f64> = ratios.collect();
-                if !ratios.is_empty() {
-                    let name = quantity.name;
-                    let what = format!("library over dragonboat{state}, {groups} groups, {name}");
-                    figures.add(&what, OURS, ("×", Better::More), ratios);
-                    goals.push(Goal { what, who: OURS.1, asked: Asked::Figure(target) });
-                }
+                let (ours, theirs) = ((System::Library, point), (System::Dragonboat, point));
+                let ratios = match quantity.better {
+                    Better::More => self.ratios(quantity, ours, theirs),
+                    Better::Less => self.ratios(quantity, theirs, ours),
+                };
+                let name = quantity.name;
+                let what = format!("library over dragonboat{state}, {groups} groups, {name}");
+                self.report.add(&what, OURS, ("×", Better::More), ratios);
+                self.report.judge(&what, Bound::Value(target));
             }
         }
-        self.figures.0.extend(figures.0);
-        goals
     }
 
-    fn single_node_figures(&mut self) -> Vec<Goal> {
-        let mut goals = Vec::new();
-        let mut add = |what: String, who, unit, value, max: Option<f64>| {
-            self.figures.add(&what, who, (unit, Better::Less), vec![value]);
-            goals.extend(max.map(|max| Goal { what, who: OURS.1, asked: Asked::Figure(max) }));
-        };
-        for Overwrite { keys, amplification, longest_millis, .. } in &self.overwrites {
-            let what = |what| format!("overwrites of {keys} keys, {what}");
-            add(what("disk bytes per byte"), OURS, "", *amplification, Some(AMPLIFICATION_MAX));
-            add(what("longest wait"), OURS, "ms", *longest_millis, None);
-        }
+    fn finish_overwrites(&mut self) {
         self.overwrites.sort_by_key(|row| row.keys);
+        let cells = |row: &Overwrite| {
+            Cells::new("overwritten keys", row.keys)
+                .number("seconds", row.seconds)
+                .exact("snapshots", row.snapshots)
+                .number("writes/s", row.per_second)
+                .number("disk B/B", row.amplification)
+                .number("p99 ms", row.p99_millis)
+                .number("longest ms", row.longest_millis)
+        };
+        print_table(self.overwrites.iter().map(cells), "");
+        for row in &self.overwrites {
+            let name = |what| format!("overwrites of {} keys, {what}", row.keys);
+            let amplification = name("disk bytes per byte");
+            self.report.add(&amplification, OURS, ("", Better::Less), vec![row.amplification]);
+            self.report.judge(&amplification, Bound::Value(AMPLIFICATION_MAX));
+            self.report.add(&name("longest wait"), OURS, MILLIS, vec![row.longest_millis]);
+        }
         if let [small, .., large] = &self.overwrites[..] {
             let what = format!("longest wait, {} keys against {}", large.keys, small.keys);
-            add(
-                what,
-                OURS,
-                "×",
-                large.longest_millis / small.longest_millis,
-                Some(WAIT_GROWTH_MAX),
-            );
+            let growth = large.longest_millis / small.longest_millis;
+            self.report.add(&what, OURS, ("×", Better::Less), vec![growth]);
+            self.report.judge(&what, Bound::Value(WAIT_GROWTH_MAX));
         }
-        for Footprint { peer, keys, bytes_per_key, restart_seconds } in &self.footprints {
-            let who = (peer.role(), peer.name());
-            add(format!("one node, {keys} keys, memory"), who, "B per key", *bytes_per_key, None);
-            add(format!("one node, {keys} keys, restart"), who, "s", *restart_seconds, None);
+    }
+
+    fn finish_footprints(&mut self) {
+        let mut rows = Vec::new();
+        for &Footprint { peer, keys, bytes_per_key, restart_seconds } in &self.footprints {
+            let (name, who) = (|what| format!("one node, {keys} keys, {what}"), peer.who());
+            self.report.add(&name("memory"), who, ("B per key", Better::Less), vec![bytes_per_key]);
+            self.report.add(&name("restart"), who, ("s", Better::Less), vec![restart_seconds]);
+            let row = Cells::new("one node", peer.name()).exact("keys", keys);
+            rows.push(row.number("B/key", bytes_per_key).number("restart s", restart_seconds));
         }
-        goals
+        print_table(rows, "");
     }
 }
 
@@ -322,11 +268,8 @@ mod tests {
     fn group_goals_compare_runs_of_the_same_round() {
         let base = Point { groups: 6, keys: 100, value_bytes: 8, access: Access::Uniform };
         let many = Point { groups: GOAL_GROUPS, ..base };
-        let mut report = ScaleReport::new(
-            Machine::look(),
-            vec![(Sweep::Groups, many), (Sweep::Groups, base)],
-            false,
-        );
+        let mut report =
+            ScaleReport::new(vec![(Sweep::Groups, many), (Sweep::Groups, base)], false);
         // The first round has no baseline.
         for (round, point, writes, cpu_seconds) in
             [(1, many, 1, 1.0), (2, base, 100, 1.0), (2, many, 80, 1.6)]
@@ -337,11 +280,11 @@ mod tests {
             let run = Run::new((System::Server, point), &latency, 1.0, counters);
             report.add_runs("", round, run.map(|run| vec![run]));
         }
-        report.finish(base);
-        let verdicts: Vec<_> =
-            report.verdicts.iter().map(|v| (v.ours.as_str(), v.reached)).collect();
-        assert_eq!(verdicts, [("0.80 ×", Some(true)), ("2.00 ×", Some(false))]);
         let (name, chart) = &report.charts()[0];
+        let report = report.finish(base, None);
+        let verdicts: Vec<_> =
+            report.verdicts().iter().map(|v| (v.ours.as_str(), v.reached)).collect();
+        assert_eq!(verdicts, [("0.80 ×", Some(true)), ("2.00 ×", Some(false))]);
         assert_eq!(name, "groups-rate.svg");
         assert_eq!(chart.lines[0].points, [(6.0, 100.0), (3_000.0, 40.5)]);
     }

@@ -7,11 +7,12 @@ use clap::Args;
 use serde::{Deserialize, Serialize};
 
 use crate::error::BenchError;
-use crate::logs::{self, Corpus, DISK, Opened, place_of};
+use crate::logs::{self, Corpus, DISK, EntryReader, group_and_index};
+use crate::machine::proc_number;
 use crate::meter;
 use crate::random::next_random;
 
-/// What `bench wal-open` does.
+/// Arguments of `bench wal-open`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct OpenArgs {
     /// Name of the log, or `disk` for a raw scan of FlareDB's segments.
@@ -31,87 +32,82 @@ pub(crate) struct OpenArgs {
     read_seconds: f64,
 }
 
-/// What one opening was like.
+/// The cost of opening a log, and its read rates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Look {
-    /// How long it took.
+pub(crate) struct OpenStats {
     pub(crate) seconds: f64,
-    /// Processor time that it took.
     pub(crate) cpu_seconds: f64,
-    /// Bytes that came from the device for it, not from the page cache.
+    /// Bytes read from the device rather than the page cache.
     pub(crate) device_bytes: u64,
-    /// Bytes of memory that stayed in use.
+    /// The growth of anonymous resident memory.
     pub(crate) memory_bytes: u64,
-    /// Entries read one after the other per second, in the order in which they were written, each
-    /// compared with what was written; zero when none were.
+    /// Entries read and verified per second in log order, or 0 if not measured.
     pub(crate) compared_per_second: f64,
-    /// Random entries read per second after all were read; zero when none were.
+    /// Entries then read per second in random order, or 0 if not measured.
     pub(crate) reads_per_second: f64,
 }
 
-/// Opens a log and prints the [`Look`].
+/// Opens a log and prints the [`OpenStats`].
 pub(crate) fn open(args: &OpenArgs) -> Result<(), BenchError> {
-    let look = if args.system == DISK { scan(&args.dir)? } else { look_at(args)? };
-    let text =
-        serde_json::to_string(&look).map_err(|error| BenchError::Usage(error.to_string()))?;
-    println!("{text}");
+    let stats = if args.system == DISK { scan(&args.dir)? } else { measure_open(args)? };
+    println!("{}", serde_json::to_string(&stats)?);
     Ok(())
 }
 
-/// A reading of the counters before something is opened.
-struct Before {
+/// The counters before a log is opened.
+struct Counters {
     memory: u64,
     device: u64,
     cpu: f64,
     at: Instant,
 }
 
-impl Before {
-    fn look() -> Self {
+impl Counters {
+    fn now() -> Self {
         let (memory, device) = (memory(), device_bytes());
         Self { memory, device, cpu: meter::own_seconds(), at: Instant::now() }
     }
 
-    fn after(&self) -> Look {
-        Look {
+    fn after(&self) -> OpenStats {
+        OpenStats {
             seconds: self.at.elapsed().as_secs_f64(),
             cpu_seconds: meter::own_seconds() - self.cpu,
             device_bytes: device_bytes() - self.device,
             memory_bytes: memory().saturating_sub(self.memory),
-            ..Look::default()
+            ..OpenStats::default()
         }
     }
 }
 
-fn scan(folder: &Path) -> Result<Look, BenchError> {
-    let before = Before::look();
-    logs::scan(folder)?;
+fn scan(dir: &Path) -> Result<OpenStats, BenchError> {
+    let before = Counters::now();
+    logs::scan(dir)?;
     Ok(before.after())
 }
 
-fn look_at(args: &OpenArgs) -> Result<Look, BenchError> {
+fn measure_open(args: &OpenArgs) -> Result<OpenStats, BenchError> {
     let named = logs::systems().into_iter().find(|system| system.name == args.system);
     let reopen = named.and_then(|system| system.reopen);
     let reopen = reopen
         .ok_or_else(|| BenchError::Usage(format!("no recovery benchmark for {}", args.system)))?;
     let corpus = (args.read_seconds > 0.0).then(Corpus::new);
-    let before = Before::look();
+    let before = Counters::now();
     let mut log = (reopen.open)(&args.dir)?;
-    let mut look = before.after();
+    let mut stats = before.after();
     if let Some(corpus) = corpus {
-        look.compared_per_second = compare(log.as_mut(), &corpus, args)?;
-        // The first time fills what the processor and its hypervisor remember of where pages are.
+        stats.compared_per_second = compare(log.as_mut(), &corpus, args)?;
+        // The first pass warms up the page tables and TLBs.
         read(log.as_mut(), args)?;
-        look.reads_per_second = read(log.as_mut(), args)?;
+        stats.reads_per_second = read(log.as_mut(), args)?;
     }
-    Ok(look)
+    Ok(stats)
 }
 
-/// Compares every entry with what was written; entries per second.
-fn compare(log: &mut dyn Opened, corpus: &Corpus, args: &OpenArgs) -> Result<f64, BenchError> {
+/// Verifies every entry, and returns the entries per second.
+fn compare(log: &mut dyn EntryReader, corpus: &Corpus, args: &OpenArgs) -> Result<f64, BenchError> {
     let started = Instant::now();
     for number in 0..args.entries {
-        let (group, index) = place_of(number);
+        let (group, index) = group_and_index(number);
         let mut same = false;
         let expected = corpus.payload(number, args.payload);
         log.read(group, index, &mut |data| same = *data == *expected)?;
@@ -123,14 +119,14 @@ fn compare(log: &mut dyn Opened, corpus: &Corpus, args: &OpenArgs) -> Result<f64
     Ok(args.entries as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Reads entries at random; entries per second.
-fn read(log: &mut dyn Opened, args: &OpenArgs) -> Result<f64, BenchError> {
+/// Reads random entries, and returns the entries per second.
+fn read(log: &mut dyn EntryReader, args: &OpenArgs) -> Result<f64, BenchError> {
     let (mut reads, mut word, mut bytes) = (0_u64, 0x9E37_79B9_7F4A_7C15_u64, 0);
     let (started, time) = (Instant::now(), Duration::from_secs_f64(args.read_seconds));
     while started.elapsed() < time {
         for _ in 0..64 {
             word = next_random(word);
-            let (group, index) = place_of(word % args.entries);
+            let (group, index) = group_and_index(word % args.entries);
             log.read(group, index, &mut |data| bytes += data.len() as u64)?;
             reads += 1;
         }
@@ -143,23 +139,16 @@ fn read(log: &mut dyn Opened, args: &OpenArgs) -> Result<f64, BenchError> {
     Ok(reads as f64 / started.elapsed().as_secs_f64())
 }
 
-/// Bytes of memory in use that are no part of a file, after what is free was given back.
+/// Returns the anonymous resident bytes, after the allocator has released free memory.
 fn memory() -> u64 {
     #[cfg(target_env = "gnu")]
-    // SAFETY: the call looks only at memory that the allocator owns.
+    // SAFETY: the call touches only memory that the allocator owns.
     let _ = unsafe { libc::malloc_trim(0) };
-    field("/proc/self/status", "RssAnon:").map_or(0, |kib| kib * 1024)
+    proc_number("self/status", "RssAnon") * 1024
 }
 
 fn device_bytes() -> u64 {
-    field("/proc/self/io", "read_bytes:").unwrap_or(0)
-}
-
-/// The first number behind a name in a file of `/proc`.
-fn field(path: &str, name: &str) -> Option<u64> {
-    let text = std::fs::read_to_string(path).ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    line.split_whitespace().next()?.parse().ok()
+    proc_number("self/io", "read_bytes")
 }
 
 #[cfg(test)]
@@ -174,18 +163,18 @@ mod tests {
             let Some(reopen) = system.reopen else {
                 continue;
             };
-            let folder = Scratch::new(Path::new("."), "reopen").unwrap();
-            (reopen.fill)(folder.path(), &corpus, 3_000, 128).unwrap();
+            let dir = Scratch::new(Path::new("."), "reopen").unwrap();
+            (reopen.fill)(dir.path(), &corpus, 3_000, 128).unwrap();
             let args = |payload| OpenArgs {
                 system: system.name.to_owned(),
-                dir: folder.path().to_owned(),
+                dir: dir.path().to_owned(),
                 payload,
                 entries: 3_000,
                 read_seconds: 0.01,
             };
-            let look = look_at(&args(128)).unwrap();
-            assert!(look.seconds > 0.0 && look.reads_per_second > 1.0, "{look:?}");
-            assert!(look_at(&args(127)).is_err(), "{} shows anything", system.name);
+            let stats = measure_open(&args(128)).unwrap();
+            assert!(stats.seconds > 0.0 && stats.reads_per_second > 1.0, "{stats:?}");
+            assert!(measure_open(&args(127)).is_err(), "{} accepts a wrong payload", system.name);
         }
     }
 

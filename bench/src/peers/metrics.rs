@@ -1,0 +1,64 @@
+//! Reads the Prometheus metrics of the servers.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use super::Cluster;
+use crate::error::{BenchError, Context};
+use crate::load::connect;
+
+const REQUEST: &[u8] = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+
+impl Cluster {
+    /// Returns the `/metrics` page of a node.
+    pub(crate) fn metrics(&self, node: usize) -> Result<String, BenchError> {
+        let addresses = self.network.nodes()[node];
+        let address = if self.peer().is_flaredb() { addresses.http } else { addresses.client };
+        let mut stream = connect(address, Duration::from_secs(10))?;
+        let page = stream.write_all(REQUEST).and_then(|()| io::read_to_string(stream));
+        page.context(format!("reading the metrics at {address}"))
+    }
+
+    /// Returns a metric by node and core.
+    pub(crate) fn metric(&self, name: &str) -> Result<Vec<Vec<u64>>, BenchError> {
+        (0..self.setup.nodes).map(|node| series(&self.metrics(node)?, name)).collect()
+    }
+}
+
+/// Returns the sum of all series of a metric.
+pub(crate) fn total(page: &str, name: &str) -> Result<u64, BenchError> {
+    Ok(series(page, name)?.iter().sum())
+}
+
+/// Returns the values of a metric, whose name may omit `flaredb_` and `_total`.
+fn series(page: &str, name: &str) -> Result<Vec<u64>, BenchError> {
+    fn short(name: &str) -> &str {
+        name.trim_start_matches("flaredb_").trim_end_matches("_total")
+    }
+    let matches = |line: &&str| line.split(['{', ' ']).next().map(short) == Some(short(name));
+    let value = |line: &str| line.rsplit(' ').next()?.parse().ok();
+    let values: Option<Vec<u64>> = page.lines().filter(matches).map(value).collect();
+    let missing = || BenchError::Usage(format!("/metrics has no integer metric `{name}`"));
+    values.filter(|values| !values.is_empty()).ok_or_else(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_metric_is_found_by_its_short_or_full_name() {
+        let page = "# TYPE flaredb_requests_total counter\nflaredb_requests_total{core=\"0\"} 7\n\
+                    flaredb_requests_total{core=\"1\"} 9\nflaredb_requests_refused_total 1\n";
+        assert_eq!(series(page, "requests").unwrap(), [7, 9]);
+        assert_eq!(series(page, "flaredb_requests_refused_total").unwrap(), [1]);
+        assert!(series(page, "request").is_err());
+    }
+
+    #[test]
+    fn series_are_summed_and_a_missing_metric_is_an_error() {
+        let page = "# TYPE a counter\na{core=\"0\"} 2\na{core=\"1\"} 3\nab{core=\"0\"} 9\n";
+        assert_eq!(total(page, "a").unwrap(), 5);
+        assert!(total(page, "b").is_err());
+    }
+}

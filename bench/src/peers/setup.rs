@@ -1,0 +1,131 @@
+//! The description of a cluster, and the command-line options that produce it.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+
+use super::Peer;
+
+/// The cluster that [`Cluster::start`](super::Cluster::start) starts.
+#[derive(Clone, Debug)]
+pub(crate) struct Setup {
+    pub(crate) peer: Peer,
+    /// The server binary, or `None` to search for it.
+    pub(crate) program: Option<PathBuf>,
+    /// The parent of the temporary data directory.
+    pub(crate) dir: PathBuf,
+    pub(crate) nodes: usize,
+    /// The round-trip time between nodes. `flaredb dev` and Redis Cluster ignore it.
+    pub(crate) rtt: Duration,
+    /// Whether each node runs under its own Unix group ID, for firewall rules.
+    pub(crate) has_gids: bool,
+    pub(crate) flaredb: FlaredbMode,
+    /// Whether the nodes of [`FlaredbMode::Processes`] open a standalone port.
+    pub(crate) has_standalone: bool,
+    /// Whether they open the HTTP port that serves their metrics.
+    pub(crate) has_metrics: bool,
+}
+
+/// How FlareDB runs. Other systems ignore it.
+#[derive(Clone, Debug)]
+pub(crate) enum FlaredbMode {
+    /// All nodes in one `flaredb dev` process, with these extra arguments.
+    Dev(Vec<String>),
+    /// One process per node, with these extra lines in each config file.
+    Processes(String),
+    /// A cluster that is already running, with a node at this address.
+    External(String),
+}
+
+/// Options of the suites that start servers.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ServerArgs {
+    /// Directory for temporary data, on the disk under test (not tmpfs).
+    #[arg(long, default_value = ".")]
+    dir: PathBuf,
+    /// Path of the flaredb binary [default: next to this executable, then on PATH].
+    #[arg(long)]
+    flaredb: Option<PathBuf>,
+}
+
+impl ServerArgs {
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Returns the default setup of a system, without a delay. FlareDB runs as `flaredb dev`.
+    pub(crate) fn setup(&self, peer: Peer) -> Setup {
+        let is_single = matches!(peer, Peer::FlaredbSingle | Peer::Redis | Peer::RedisEverysec);
+        Setup {
+            peer,
+            program: self.flaredb.clone().filter(|_| peer.is_flaredb()),
+            dir: self.dir.clone(),
+            nodes: if is_single { 1 } else { 3 },
+            rtt: Duration::ZERO,
+            has_gids: false,
+            flaredb: FlaredbMode::Dev(Vec::new()),
+            has_standalone: false,
+            has_metrics: false,
+        }
+    }
+
+    /// Returns a setup in which `flaredb dev` has one core per node.
+    pub(crate) fn one_core(&self, peer: Peer, nodes: usize, groups: u64) -> Setup {
+        let arguments = vec!["--cores=1".to_owned(), format!("--groups={groups}")];
+        Setup { nodes, flaredb: FlaredbMode::Dev(arguments), ..self.setup(peer) }
+    }
+}
+
+/// Options of the suites that run one FlareDB process per node.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct NodesArgs {
+    #[command(flatten)]
+    server: ServerArgs,
+    /// Extra line for each FlareDB node's config file, such as `read_leases = true` (repeatable).
+    #[arg(long = "setting")]
+    settings: Vec<String>,
+}
+
+impl NodesArgs {
+    /// Returns a setup in which FlareDB has three nodes with one core each.
+    pub(crate) fn setup(&self, peer: Peer, groups: usize) -> Setup {
+        self.with_settings(peer, &format!("cores = 1\ngroups = {groups}\nreplicas = 3"))
+    }
+
+    /// Returns a setup in which FlareDB has these settings, and those of `--setting`.
+    pub(crate) fn with_settings(&self, peer: Peer, settings: &str) -> Setup {
+        let settings = format!("{settings}\n{}", self.settings.join("\n"));
+        Setup { flaredb: FlaredbMode::Processes(settings), ..self.server.setup(peer) }
+    }
+}
+
+/// Options of the suites that delay the traffic between nodes.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct NetworkArgs {
+    /// Number of nodes.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..))]
+    pub(crate) nodes: u8,
+    /// Round-trip time between nodes, in milliseconds; 0 connects them directly.
+    #[arg(long, default_value = "10", value_parser = parse_millis)]
+    pub(crate) rtt: Duration,
+    /// Path of the chainfire binary [default: next to this executable, then on PATH].
+    #[arg(long)]
+    chainfire: Option<PathBuf>,
+}
+
+impl NetworkArgs {
+    /// Applies these options, and opens FlareDB's standalone and HTTP ports.
+    pub(crate) fn apply(&self, mut setup: Setup) -> Setup {
+        if setup.peer == Peer::Chainfire {
+            setup.program.clone_from(&self.chainfire);
+        }
+        let (nodes, rtt) = (self.nodes.into(), self.rtt);
+        Setup { nodes, rtt, has_standalone: true, has_metrics: true, ..setup }
+    }
+}
+
+fn parse_millis(text: &str) -> Result<Duration, &'static str> {
+    let millis = text.parse().ok().filter(|millis: &f64| (0.0..=1000.0).contains(millis));
+    Ok(Duration::from_secs_f64(millis.ok_or("expected 0 to 1000 milliseconds")? / 1e3))
+}
