@@ -219,7 +219,7 @@ impl Node {
         let store = self.store.borrow();
         let Some(kept) = store.newest(group) else { return Ok(None) };
         for piece in &kept.chunks {
-            machine.restore_piece(piece).map_err(|error| self.cannot_start(&error))?;
+            machine.restore_chunk(piece).map_err(|error| self.cannot_start(&error))?;
         }
         machine.installed();
         let mut meta = kept.meta.clone();

@@ -262,7 +262,7 @@ impl Cluster {
         }
         let command = kind.command(value.into(), &mut self.rng);
         let (keys, key) = (kind.keys(), self.rng.index(kind.keys()));
-        let object = format!("k{number}-{epoch}-{}", group.life());
+        let object = format!("k{number}-{epoch}-{}", group.generation());
         let hash = kind == Kind::Hash;
         Some((Action { object, keys, key, command, hash, once: None }, group))
     }

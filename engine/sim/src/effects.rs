@@ -205,7 +205,7 @@ impl ShardIo for Effects<'_> {
         self.newest.borrow_mut().remove(&group);
     }
 
-    fn note(&mut self, to: NodeId, note: &engine::bare::ControlMessage) {
+    fn send_control(&mut self, to: NodeId, note: &engine::bare::ControlMessage) {
         self.links.push_bulk(
             |peer| peer.node() == to && note.is_for(peer),
             &net::Bulk::Note(note.encode()),

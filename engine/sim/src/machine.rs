@@ -36,7 +36,7 @@ pub(crate) fn snapshot_chunks(machine: &mut dyn StateMachine) -> Vec<Vec<u8>> {
     let (mut chunks, mut has_more) = (Vec::new(), machine.begin_snapshot());
     while has_more {
         let mut chunk = Vec::new();
-        has_more = machine.snapshot_piece(64 << 10, &mut chunk);
+        has_more = machine.snapshot_chunk(64 << 10, &mut chunk);
         chunks.push(chunk);
     }
     chunks
@@ -165,16 +165,16 @@ impl StateMachine for Machine {
         self.kv.begin_snapshot()
     }
 
-    fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
         if let Some(chunk) = self.messaging.as_mut().and_then(|state| state.chunk.take()) {
             piece.extend(chunk);
             return true;
         }
-        self.kv.snapshot_piece(bytes, piece)
+        self.kv.snapshot_chunk(bytes, piece)
     }
 
-    fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
+    fn restore_chunk(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
         let restored = self.messaging.as_mut().and_then(|state| state.restore(piece));
-        restored.unwrap_or_else(|| self.kv.restore_piece(piece))
+        restored.unwrap_or_else(|| self.kv.restore_chunk(piece))
     }
 }

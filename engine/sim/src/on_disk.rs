@@ -151,7 +151,7 @@ impl ReplicaFiles for Files {
         self.write(|_| ())?;
         let (store, mut state) = (self.store.borrow(), (self.machines)(self.group));
         let DurableState { applied, chunks, .. } = &store.states[&self.group];
-        chunks.iter().try_for_each(|chunk| state.restore_piece(chunk))?;
+        chunks.iter().try_for_each(|chunk| state.restore_chunk(chunk))?;
         Ok(DiskMachine { state, applied: *applied, files: self.clone() })
     }
 
@@ -233,7 +233,7 @@ impl DiskStateMachine for DiskMachine {
     }
 
     fn restore(&mut self, chunk: &[u8]) -> MachineResult {
-        self.state.restore_piece(chunk)?;
+        self.state.restore_chunk(chunk)?;
         self.files.inject(Method::Restore).result()
     }
 

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use multi_raft::PeerShard;
 use net::BUSY_GRACE_TIMEOUTS;
-use raft_core::{Entries, GroupId, Message, NodeId, NodeMessage, SnapshotStatus, Storage, Term, Tick};
+use raft_core::{
+    Entries, GroupId, Message, NodeId, NodeMessage, SnapshotStatus, Storage, Term, Tick,
+};
 
 use super::{ControlMessage, Effects, Shard};
 use crate::plant::Plant;

@@ -82,13 +82,13 @@ impl StateMachine for Count {
         true
     }
 
-    fn snapshot_piece(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
         self.read(&[], chunk);
         chunk.append(&mut vec![7; self.padding_bytes]);
         false
     }
 
-    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         self.count = u64::from_be_bytes(*chunk.first_chunk().ok_or(RestoreError("too short"))?);
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use engine::bare::{BareShard, Note, Persisted, SnapshotJob, Surroundings};
+use engine::bare::{BareShard, ControlMessage, Persisted, ShardIo, SnapshotJob};
 use engine::{
     ApplyBatch, EngineConfig, GroupId, LogId, NodeId, NodeView, Op, Outcome, StateMachine,
 };
@@ -54,7 +54,7 @@ struct MockIo {
     outcomes: BTreeMap<u64, Outcome>,
 }
 
-impl Surroundings for MockIo {
+impl ShardIo for MockIo {
     fn send(&mut self, to: NodeId, _: GroupId, message: &Message) {
         panic!("a sole voter sent {message:?} to {to}");
     }
@@ -65,7 +65,7 @@ impl Surroundings for MockIo {
         panic!("unexpected deletion of group {group}");
     }
     fn drop_snapshot(&mut self, _: GroupId) {}
-    fn note(&mut self, _: NodeId, _: &Note) {}
+    fn send_control(&mut self, _: NodeId, _: &ControlMessage) {}
     fn persist(
         &mut self,
         group: GroupId,

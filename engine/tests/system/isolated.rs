@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use engine::{Engine, EngineConfig, GroupId, OnDamage, RequestError, StartError};
+use engine::{Engine, EngineConfig, GroupId, OnCorruption, RequestError, StartError};
 use test_support::temp_dir;
 use test_support::wait::wait_for;
 use wal::inspect::{Files, Item, walk};
@@ -12,7 +12,7 @@ use wal::inspect::{Files, Item, walk};
 use crate::cluster::start_counting;
 use crate::support::single;
 
-fn start(data: &Path, on_log_damage: OnDamage) -> Result<Engine, StartError> {
+fn start(data: &Path, on_log_damage: OnCorruption) -> Result<Engine, StartError> {
     start_counting(EngineConfig { on_log_damage, ..single(data, 3) })
 }
 
@@ -48,7 +48,7 @@ fn corrupt(wal: &Path, group: u64) {
 #[test]
 fn a_group_that_lost_an_entry_neither_votes_nor_answers_and_the_others_serve() {
     let dir = temp_dir();
-    let engine = start(dir.path(), OnDamage::Fail).unwrap();
+    let engine = start(dir.path(), OnCorruption::Fail).unwrap();
     for count in 1..=5_u64 {
         for group in 1..=3 {
             assert_eq!(write(&engine, group), Ok(count.to_be_bytes().to_vec()));
@@ -56,11 +56,11 @@ fn a_group_that_lost_an_entry_neither_votes_nor_answers_and_the_others_serve() {
     }
     engine.shutdown();
     corrupt(&dir.path().join("core-000/wal"), 2);
-    let refused = start(dir.path(), OnDamage::Fail).unwrap_err();
+    let refused = start(dir.path(), OnCorruption::Fail).unwrap_err();
     assert!(matches!(refused, StartError::Wal { .. }), "{refused}");
     assert!(refused.to_string().contains("group 2"), "{refused}");
     for count in 6..=8_u64 {
-        let engine = start(dir.path(), OnDamage::Isolate).unwrap();
+        let engine = start(dir.path(), OnCorruption::Isolate).unwrap();
         for group in [1, 3] {
             assert_eq!(write(&engine, group), Ok(count.to_be_bytes().to_vec()));
         }

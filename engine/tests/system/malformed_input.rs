@@ -143,7 +143,7 @@ fn every_kind_of_nonsense_is_cut_off_and_the_node_goes_on() {
     assert_eq!(&header[..4], b"FLRD");
     let page = engines[0].metrics().render();
     let count = malformed_inputs().len();
-    let line = format!("flaredb_lane_refused_total{{core=\"0\",peer=\"1\"}} {count}\n");
+    let line = format!("flaredb_peer_errors_total{{core=\"0\",peer=\"1\"}} {count}\n");
     assert!(page.contains(&line), "{line} is missing in\n{page}");
     assert!(engines.iter().all(Engine::is_running));
 }

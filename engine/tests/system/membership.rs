@@ -1,7 +1,7 @@
 //! Group creation, group destruction and membership changes on running nodes.
 
 use engine::{
-    AdminOp, AdminRefusal, AdminStep, AdminStepError, Client, ConfChange, ConfStep, Engine,
+    AdminError, AdminOp, AdminStep, AdminStepError, Client, ConfChange, ConfStep, Engine,
     EngineConfig, Event, GroupId, GroupReport, Index, NodeId, NodeRecord, NodeSpec, RequestError,
     Term,
 };
@@ -59,7 +59,7 @@ fn a_group_lives_and_dies_and_lives_again() {
     create(&clients, G);
     assert_eq!(ask(&clients, |c| c.write(G, "a").wait())[..], [1]);
     let other = step(&clients[0], G, AdminStep::create(vec![NodeId(1)]));
-    assert_eq!(other, Err(RequestError::Refused(AdminRefusal::Exists)));
+    assert_eq!(other, Err(RequestError::Refused(AdminError::Exists)));
     for client in &clients {
         assert_eq!(step(client, G, AdminStep::destroy_group()), Ok(()));
         assert!(client.view().with_group(G, |_| ()).is_none());
@@ -68,18 +68,18 @@ fn a_group_lives_and_dies_and_lives_again() {
     assert_eq!(gone, Err(RequestError::UnknownGroup(G)));
     let voters = [1, 2, 3].map(NodeId).to_vec();
     let dead = step(&clients[0], G, AdminStep::create(voters));
-    assert_eq!(dead, Err(RequestError::Refused(AdminRefusal::Destroyed)));
+    assert_eq!(dead, Err(RequestError::Refused(AdminError::Destroyed)));
     let next = generation(G);
-    assert_eq!(next, G.reborn().unwrap());
+    assert_eq!(next, G.next_generation().unwrap());
     create(&clients, next);
     // The original ID now addresses the new generation, which is empty.
     assert_eq!(ask(&clients, |c| c.read(G, "").wait())[..], *b"");
     assert_eq!(ask(&clients, |c| c.write(G, "c").wait())[..], [1]);
     assert_eq!(report(&clients[0], G).unwrap().group, next);
     let bad = step(&clients[0], GroupId(0), AdminStep::create(vec![NodeId(1)]));
-    assert_eq!(bad, Err(RequestError::Refused(AdminRefusal::Number)));
+    assert_eq!(bad, Err(RequestError::Refused(AdminError::Number)));
     let unknown = step(&clients[0], GroupId(9), AdminStep::create([1, 7].map(NodeId).to_vec()));
-    assert_eq!(unknown, Err(RequestError::Refused(AdminRefusal::Voters)));
+    assert_eq!(unknown, Err(RequestError::Refused(AdminError::Voters)));
     engines.into_iter().for_each(Engine::shutdown);
     let engines = run();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
@@ -104,7 +104,7 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
     step(&clients[0], GroupId(0), AdminStep::set_node(record(1))).unwrap();
     let same_version = NodeRecord { removed: true, ..record(1) };
     let old = step(&clients[0], GroupId(0), AdminStep::set_node(same_version));
-    assert_eq!(old, Err(RequestError::Refused(AdminRefusal::OldNews)));
+    assert_eq!(old, Err(RequestError::Refused(AdminError::OldNews)));
     // The other nodes learn of node 4 by gossip.
     for client in &clients {
         wait_for("all are connected", || (1..=4).all(|id| client.view().is_connected(NodeId(id))));
@@ -144,7 +144,7 @@ fn a_leader_removes_itself_and_a_newcomer_takes_its_place() {
         let new_leader = leader(&others, group);
         let add = AdminStep::change(ConfChange::new([ConfStep::AddLearner(removed)]), None);
         let added = step(&others[new_leader], group, add);
-        let unchanged = AdminRefusal::Change(engine::ConfChangeError::Unchanged);
+        let unchanged = AdminError::Change(engine::ConfChangeError::Unchanged);
         (added.is_ok() || added == Err(RequestError::Refused(unchanged))).then_some(new_leader)
     });
     wait_for("the learner has caught up", || {
@@ -226,6 +226,6 @@ fn typed_steps_agree_with_the_state_of_the_cluster() {
     let before = epoch();
     let added = wait_for("the change", || on_leader(before));
     assert_eq!((added > before, epoch()), (true, added));
-    let changed = RequestError::Refused(AdminRefusal::Changed);
+    let changed = RequestError::Refused(AdminError::Changed);
     wait_for("a stale epoch is refused", || on_leader(before).err().filter(|e| *e == changed));
 }

@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use engine::{
-    ApplyBatch, Engine, EngineConfig, GroupId, Remains, RemainsError, RestoreError, StateMachine,
+    ApplyBatch, Engine, EngineConfig, GroupId, OfflineError, OfflineNode, RestoreError,
+    StateMachine,
 };
 use raft_core::{ConfState, Index, LogId, NodeId, SnapshotMeta, Term};
 use test_support::temp_dir;
@@ -31,7 +32,7 @@ impl StateMachine for Last {
     fn digest(&self) -> u64 {
         self.0.len() as u64
     }
-    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         self.0 = chunk.to_vec();
         Ok(())
     }
@@ -54,7 +55,7 @@ fn write(dir: &Path, commands: &[&[u8]]) {
 }
 
 /// Replays a group at a command version. Returns its last command, and any error that stopped it.
-fn replay(node: &mut Remains, group: u64, version: u8) -> (Vec<u8>, Option<RemainsError>) {
+fn replay(node: &mut OfflineNode, group: u64, version: u8) -> (Vec<u8>, Option<OfflineError>) {
     let found = node.replica(group).unwrap();
     let mut state = node.replay(found.group, version, Last::default).unwrap();
     assert_eq!(state.error.is_none(), state.last == found.last);
@@ -65,12 +66,12 @@ fn replay(node: &mut Remains, group: u64, version: u8) -> (Vec<u8>, Option<Remai
 fn the_state_of_each_group_is_that_after_its_last_entry() {
     let dir = temp_dir();
     write(dir.path(), &[b"one", b"two", b"later"]);
-    let mut node = Remains::open(dir.path()).unwrap();
+    let mut node = OfflineNode::open(dir.path()).unwrap();
     assert!(node.failures().is_empty() && node.replica(3).is_none());
     for group in 1..=2 {
         assert!(matches!(replay(&mut node, group, 1), (state, None) if state == b"later"));
         let older = replay(&mut node, group, 0);
-        assert!(matches!(older, (state, Some(RemainsError::Later { .. })) if state == b"two"));
+        assert!(matches!(older, (state, Some(OfflineError::Later { .. })) if state == b"two"));
     }
 }
 
@@ -87,11 +88,11 @@ fn what_is_before_damage_can_be_had_and_all_other_groups() {
             fs::write(&path, bytes).unwrap();
         }
     }
-    let mut node = Remains::open(dir.path()).unwrap();
+    let mut node = OfflineNode::open(dir.path()).unwrap();
     let mut found = [1, 2].map(|group| replay(&mut node, group, 1));
     found.sort_by_key(|(_, error)| error.is_some());
     assert!(matches!(&found[0], (state, None) if state == b"four"));
-    assert!(matches!(&found[1], (state, Some(RemainsError::Log { .. })) if state == b"two"));
+    assert!(matches!(&found[1], (state, Some(OfflineError::Log { .. })) if state == b"two"));
 }
 
 #[test]
@@ -104,6 +105,6 @@ fn a_log_that_a_snapshot_was_about_to_replace_is_not_applied() {
     let mut file = FileWriter::new(fs::File::create(path).unwrap(), GroupId(2), &meta).unwrap();
     file.piece(&[PREFIX, b"of a later leader"].concat()).unwrap();
     file.finish().unwrap();
-    let mut node = Remains::open(dir.path()).unwrap();
+    let mut node = OfflineNode::open(dir.path()).unwrap();
     assert!(matches!(replay(&mut node, 2, 1), (state, None) if state == b"of a later leader"));
 }

@@ -74,12 +74,12 @@ impl StateMachine for Tally {
         true
     }
 
-    fn snapshot_piece(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
         chunk.extend(self.chunks.pop().unwrap_or_default());
         !self.chunks.is_empty()
     }
 
-    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         let word = |bytes: &[u8]| bytes.try_into().map(u64::from_le_bytes);
         let bad = |_| RestoreError("wrong chunk length");
         match chunk.len() {

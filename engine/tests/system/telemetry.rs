@@ -85,5 +85,5 @@ fn leaders_are_told_of() {
     let none = |e: &Event| matches!(e, Event::Leader { group: GroupId(1), leader: None, .. });
     wait_for_event(&events, "the loss of the leader", none);
     let page = one.metrics().render();
-    assert!(page.contains("flaredb_lane_up{core=\"0\",peer=\"2\"} 0\n"), "{page}");
+    assert!(page.contains("flaredb_peer_up{core=\"0\",peer=\"2\"} 0\n"), "{page}");
 }

@@ -249,7 +249,7 @@ fn an_unknown_entry_kind_is_rejected() {
         wal::index::LogIndex::default().apply(0, 4096, &batch)
     };
     assert_eq!([0, 1, 2].map(&mut apply), [Ok(()); 3]);
-    assert!(matches!(apply(3), Err(wal::index::Misfit::Unknown { offset: 64, .. })));
+    assert!(matches!(apply(3), Err(wal::index::IndexError::Unknown { offset: 64, .. })));
 }
 
 #[test]

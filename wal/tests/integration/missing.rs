@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use raft_core::GroupId;
 use wal::inspect::{Files, Quarantine, Verdict, verify};
-use wal::{OnDamage, OpenError, WalConfig, require_existing};
+use wal::{OnCorruption, OpenError, WalConfig, require_existing};
 
 use crate::common;
 use crate::common::{check, config, fill, flip, open, open_error, segments, temp_dir, used};
@@ -20,7 +20,7 @@ fn corruption(dir: &Path) -> String {
     let Verdict::Damaged(error) = verify(&mut Files::open(dir).unwrap()).unwrap().verdict else {
         panic!("verify found no corruption")
     };
-    for on_damage in [OnDamage::Fail, OnDamage::Isolate] {
+    for on_damage in [OnCorruption::Fail, OnCorruption::Isolate] {
         let refused = open_error(WalConfig { on_damage, ..config(dir) });
         assert_eq!(refused.to_string(), error.to_string());
     }

@@ -51,7 +51,7 @@ impl StateMachine for Store {
         true
     }
 
-    fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
         let end = piece.len() + bytes;
         while let Some(page) = self.snapshot.pop_front() {
             piece.extend_from_slice(&(page.len() as u32).to_le_bytes());
@@ -63,7 +63,7 @@ impl StateMachine for Store {
         !self.snapshot.is_empty()
     }
 
-    fn restore_piece(&mut self, mut piece: &[u8]) -> Result<(), RestoreError> {
+    fn restore_chunk(&mut self, mut piece: &[u8]) -> Result<(), RestoreError> {
         while !piece.is_empty() {
             let split = piece.split_first_chunk().and_then(|(length, rest)| {
                 rest.split_at_checked(u32::from_le_bytes(*length) as usize)
@@ -91,8 +91,8 @@ mod tests {
         while more {
             store.set(&command(200, &[1; 9]));
             let mut piece = Vec::new();
-            more = store.snapshot_piece(16, &mut piece);
-            copy.restore_piece(&piece).unwrap();
+            more = store.snapshot_chunk(16, &mut piece);
+            copy.restore_chunk(&piece).unwrap();
         }
         assert_eq!(copy.digest(), digest);
         assert_ne!(store.digest(), digest);

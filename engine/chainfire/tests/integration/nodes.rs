@@ -191,7 +191,7 @@ impl StateMachine for FailingSnapshots {
         true
     }
 
-    fn snapshot_piece(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
         assert_ne!(self.0, 2);
         chunk.push(0);
         false
@@ -222,7 +222,7 @@ impl StateMachine for Slow {
         true
     }
 
-    fn snapshot_piece(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
         chunk.push(0);
         !self.1.load(Ordering::Relaxed)
     }

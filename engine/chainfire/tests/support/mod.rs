@@ -47,7 +47,7 @@ impl StateMachine for List {
         self.items.len()
     }
 
-    fn settled(&mut self) {
+    fn on_batch_applied(&mut self) {
         self.notified = self.items.len();
     }
 
@@ -56,7 +56,7 @@ impl StateMachine for List {
         true
     }
 
-    fn snapshot_piece(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, bytes: usize, chunk: &mut Vec<u8>) -> bool {
         for item in self.unwritten.by_ref().map(|index| &self.items[index]) {
             chunk.extend_from_slice(&(item.len() as u32).to_le_bytes());
             chunk.extend_from_slice(item);
@@ -67,7 +67,7 @@ impl StateMachine for List {
         !self.unwritten.is_empty()
     }
 
-    fn restore_piece(&mut self, mut chunk: &[u8]) -> Result<(), RestoreError> {
+    fn restore_chunk(&mut self, mut chunk: &[u8]) -> Result<(), RestoreError> {
         while let Some((length, rest)) = chunk.split_first_chunk() {
             let length = u32::from_le_bytes(*length) as usize;
             let item = rest.get(..length).ok_or(RestoreError("truncated item"))?;

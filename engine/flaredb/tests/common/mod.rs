@@ -299,7 +299,7 @@ impl Client {
             while self.step(host) {}
             let before = self.input.len();
             taken.append(&mut self.take(host));
-            let done = self.requests.is_empty() && self.protocol.kept_bytes() == 0;
+            let done = self.requests.is_empty() && self.protocol.buffered_bytes() == 0;
             if done && self.input.len() == before {
                 break;
             }

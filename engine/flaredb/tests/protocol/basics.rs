@@ -315,7 +315,8 @@ fn a_protocol_error_requests_a_lingering_close_and_quit_does_not() {
         let info = engine::ConnectionInfo { id: 1, peer: ([127, 0, 0, 1], 1).into(), shard: 0 };
         let mut connection = flaredb::Connection::new(info, host.server.clone());
         let (mut output, mut requests, mut closed) = (Vec::new(), Vec::new(), false);
-        let mut context = engine::Door::new(&mut output, &mut requests, &mut closed, &host.view, 0);
+        let mut context =
+            engine::ProtocolContext::new(&mut output, &mut requests, &mut closed, &host.view, 0);
         engine::Protocol::on_bytes(&mut connection, &mut input.into(), &mut context);
         // The flag has no accessor.
         assert_eq!(context.is_dismissed(), lingers, "{input}");

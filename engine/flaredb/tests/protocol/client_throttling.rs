@@ -44,7 +44,7 @@ fn a_flood_is_paced_only_while_others_ask() {
     let addr = address();
     let limits = LimitsEntry { flood_bytes_per_second: Some(RATE), ..LimitsEntry::default() };
     let node = start(dir.path(), addr, Partial { limits: Some(limits), ..Partial::default() });
-    let pauses = |core: usize| node.view().shards()[core].flood_pauses.read();
+    let pauses = |core: usize| node.view().shards()[core].throttle_pauses().read();
     // Connections are assigned round-robin, so this one goes to core 0.
     let mut interactive = connect(addr);
     wait_until_ready(&mut interactive);

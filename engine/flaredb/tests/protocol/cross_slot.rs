@@ -253,7 +253,7 @@ fn the_formats_do_not_change() {
     loop {
         for kv in &mut host.groups {
             kv.begin_snapshot();
-            while kv.snapshot_piece(1 << 16, &mut bytes) {}
+            while kv.snapshot_chunk(1 << 16, &mut bytes) {}
         }
         if !host.deliver_mail() {
             break;

@@ -183,7 +183,7 @@ fn long_answers_leave_as_the_client_takes_them() {
     while client.step(&mut host) {}
     // A write does not change a reply that is still waiting to be sent.
     let (mut taken, mut pieces) = (Vec::new(), 0);
-    while client.protocol.kept_bytes() > 0 {
+    while client.protocol.buffered_bytes() > 0 {
         assert!(client.output.len() < 300_000, "{} bytes at once", client.output.len());
         taken.append(&mut client.take(&host));
         pieces += 1;
@@ -205,7 +205,7 @@ fn long_answers_under_way_cost_bounded_memory() {
     // Before the first reply, the server assumes replies of medium size.
     assert!(client.requests.len() <= 300, "{} at first", client.requests.len());
     let (mut completed, mut in_flight_max) = (0, 0);
-    while !client.requests.is_empty() || client.protocol.kept_bytes() > 0 {
+    while !client.requests.is_empty() || client.protocol.buffered_bytes() > 0 {
         while client.step(&mut host) {
             completed += 1;
         }

@@ -111,7 +111,8 @@ impl Cluster {
     fn any_group(&mut self) -> GroupId {
         self.messaging.generations.extend(&self.lifecycle.active);
         let last = self.messaging.generations[&self.rng.between(1, self.plan.groups)];
-        let next = last.reborn().filter(|_| !self.lifecycle.has(last) && self.rng.one_in(2));
+        let next =
+            last.next_generation().filter(|_| !self.lifecycle.has(last) && self.rng.one_in(2));
         next.unwrap_or(last)
     }
 

@@ -91,7 +91,7 @@ fn the_dead_stay_dead() {
     assert_violates("The Dead Stay Dead", oracle.check_not_removed(1, GROUP, Term(4)));
     oracle.record_tombstone(1, tombstone(true));
     assert_violates("The Dead Stay Dead", oracle.check_not_removed(1, GROUP, Term(5)));
-    oracle.check_not_removed(1, GROUP.reborn().unwrap(), Term(0)).unwrap();
+    oracle.check_not_removed(1, GROUP.next_generation().unwrap(), Term(0)).unwrap();
 }
 
 #[test]

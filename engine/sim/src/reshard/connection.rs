@@ -312,7 +312,7 @@ impl Cluster {
         let is_waiting = is_full || socket.asked_hold || has_input;
         socket.wants_input |= !is_feeding && has_input && !is_full
             || socket.asked_hold && socket.input.len() < unread && !socket.awaits_outcome()
-            || !output.is_empty() && (is_waiting || socket.protocol.kept_bytes() > 0);
+            || !output.is_empty() && (is_waiting || socket.protocol.buffered_bytes() > 0);
         socket.is_resuming = false;
         socket.round_trips += u64::from(!submitted.is_empty());
         socket.round_trips *= u64::from(output.is_empty());

@@ -134,8 +134,8 @@ impl StateMachine for ObservedKv {
         self.kv.read_shared(query, reply)
     }
 
-    fn expect(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
-        self.kv.expect(queries);
+    fn prefetch_reads(&self, queries: &mut dyn Iterator<Item = &[u8]>) {
+        self.kv.prefetch_reads(queries);
     }
 
     fn is_final(&self, answer: &[u8]) -> bool {
@@ -166,14 +166,14 @@ impl StateMachine for ObservedKv {
         self.kv.begin_snapshot()
     }
 
-    fn snapshot_piece(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, bytes: usize, piece: &mut Vec<u8>) -> bool {
         // Small chunks let entries be applied between them.
-        self.kv.snapshot_piece(bytes.min(1024), piece)
+        self.kv.snapshot_chunk(bytes.min(1024), piece)
     }
 
-    fn restore_piece(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
+    fn restore_chunk(&mut self, piece: &[u8]) -> Result<(), RestoreError> {
         self.was_restored = true;
-        self.kv.restore_piece(piece)
+        self.kv.restore_chunk(piece)
     }
 
     fn installed(&mut self) {
@@ -187,7 +187,7 @@ impl StateMachine for ObservedKv {
         self.kv.free_garbage()
     }
 
-    fn free_piece(&mut self) -> bool {
-        self.kv.free_piece()
+    fn drop_step(&mut self) -> bool {
+        self.kv.drop_step()
     }
 }

@@ -48,12 +48,12 @@ impl StateMachine for Counter {
         true
     }
 
-    fn snapshot_piece(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
         chunk.append(&mut self.snapshot);
         false
     }
 
-    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         self.count = u64::from_le_bytes(self.sessions.restore(chunk)?.try_into().unwrap());
         Ok(())
     }

@@ -61,7 +61,7 @@ impl StateMachine for Fragile {
         panic!("no snapshot");
     }
 
-    fn free_piece(&mut self) -> bool {
+    fn drop_step(&mut self) -> bool {
         panic!("inconsistent state");
     }
 

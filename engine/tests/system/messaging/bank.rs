@@ -117,12 +117,12 @@ impl StateMachine for Account {
         true
     }
 
-    fn snapshot_piece(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
+    fn snapshot_chunk(&mut self, _: usize, chunk: &mut Vec<u8>) -> bool {
         chunk.append(&mut self.snapshot);
         false
     }
 
-    fn restore_piece(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
+    fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         [self.balance] = decode(chunk);
         self.journal = self.mailbox.restore(&chunk[8..])?.to_vec();
         Ok(())

@@ -110,9 +110,9 @@ fn restore(host: &mut Host) -> Vec<Vec<u8>> {
     let (mut has_more, mut starts) = (kv.begin_snapshot(), Vec::new());
     while has_more {
         let mut chunk = Vec::new();
-        has_more = kv.snapshot_piece(16 * MIB, &mut chunk);
+        has_more = kv.snapshot_chunk(16 * MIB, &mut chunk);
         assert!(chunk.len() <= 64 * MIB);
-        restored.restore_piece(&chunk).unwrap();
+        restored.restore_chunk(&chunk).unwrap();
         starts.push(chunk[..chunk.len().min(2)].to_vec());
     }
     assert_eq!(restored.digest(), kv.digest());

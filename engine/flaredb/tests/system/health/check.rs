@@ -23,7 +23,7 @@ fn falsify_snapshot(core: &Path, group: GroupId, mut kv: Kv, key: &str) {
     let (mut reader, mut chunk) =
         (FileReader::new(File::open(&path).unwrap()).unwrap(), Vec::new());
     while reader.next(&mut chunk).unwrap() {
-        kv.restore_piece(&chunk).unwrap();
+        kv.restore_chunk(&chunk).unwrap();
     }
     let (life, presence, answer) = (Life::Forever, Presence::Present, SetAnswer::Status);
     let write = Write::Set { key: key.as_bytes(), value: b"wrong", life, presence, answer };
@@ -36,7 +36,7 @@ fn falsify_snapshot(core: &Path, group: GroupId, mut kv: Kv, key: &str) {
     let mut more = kv.begin_snapshot();
     while more {
         chunk.clear();
-        more = kv.snapshot_piece(64 << 10, &mut chunk);
+        more = kv.snapshot_chunk(64 << 10, &mut chunk);
         writer.piece(&chunk).unwrap();
     }
     fs::write(path, writer.finish().unwrap()).unwrap();
