@@ -1,4 +1,5 @@
-//! Compiles Lua 5.1.5 from the `lua-src` crate, with two patches. See decision 0118.
+//! Compiles Lua 5.1.5 from the `lua-src` crate, with two patches. See decision 0118, "Lua is
+//! patched while it is built".
 
 use std::error::Error;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Detects stalled shards, and tells the peers that this node is busy. See decision 0142.
+//! Detects stalled shards, and tells the peers that this node is busy. See decision 0142, "Groups
+//! take turns, and peers wait for a busy node".
 
 use std::io;
 use std::sync::Arc;

@@ -2,7 +2,8 @@
 //!
 //! Their groups take turns, one slice at a time, between the turns of the shard. Raft delivers no
 //! more entries of a group until it has applied those that wait here, nor while one of its reads is
-//! suspended between two steps. See decision 0142.
+//! suspended between two steps. See decision 0142, "Groups take turns, and peers wait for a busy
+//! node".
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,7 +1,8 @@
 //! Keeps leadership away from a *lagging* replica: one with many committed entries left to apply.
 //!
 //! Such a replica declines transfers. It still campaigns, because its log may be the only one that
-//! can win, and then offers leadership to its followers in turn. See decision 0034.
+//! can win, and then offers leadership to its followers in turn. See decision 0034, "A replica that
+//! is replaying its log avoids leadership".
 
 use std::collections::BTreeSet;
 

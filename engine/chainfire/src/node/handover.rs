@@ -1,5 +1,5 @@
 //! Moves leadership away from a replica that is replaying its log or shutting down. See decision
-//! 0034.
+//! 0034, "A replica that is replaying its log avoids leadership".
 
 use std::cmp::Reverse;
 

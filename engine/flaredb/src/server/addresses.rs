@@ -1,5 +1,6 @@
 //! Keeps addresses current, on a thread of its own: resolves the host names of disconnected peers,
-//! and publishes this node's addresses in the node table. See decision 0113.
+//! and publishes this node's addresses in the node table. See decision 0113, "Each node publishes
+//! its own addresses".
 
 use std::net::SocketAddr;
 use std::time::Duration;

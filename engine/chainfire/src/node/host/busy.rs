@@ -1,4 +1,5 @@
-//! Keeps the leader while a slow command or read stalls the event loop. See decision 0142.
+//! Keeps the leader while a slow command or read stalls the event loop. See decision 0142, "Groups
+//! take turns, and peers wait for a busy node".
 
 use std::io;
 use std::net::ToSocketAddrs;

@@ -1,4 +1,5 @@
-//! Computes a large removal in steps, before its entry is applied. See decision 0142.
+//! Computes a large removal in steps, before its entry is applied. See decision 0142, "Transactions
+//! have a work limit, and long reads run in steps".
 //!
 //! The result is only a cache. A replica that applies the entry without it reaches the same state.
 
