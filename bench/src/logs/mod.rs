@@ -26,7 +26,8 @@ pub(crate) use reopen::{EntryReader, Reopen};
 pub(crate) const GROUPS: u64 = 1000;
 /// Up to this many appends in flight, a blocking log gets one thread for each. Above it, one thread
 /// submits them as one batch.
-pub(crate) const THREADS_MAX: usize = 16;
+#[cfg(feature = "peers")]
+const THREADS_MAX: usize = 16;
 
 /// An append workload.
 #[derive(Clone, Copy, Debug)]
