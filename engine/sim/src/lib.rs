@@ -24,6 +24,8 @@
 //! Start reading at [`run`], then `cluster.rs` (event loop), `turn.rs` (one iteration of a node),
 //! `oracle.rs` (invariants) and `plant.rs` (planted bugs). See also `engine/docs/TESTING.md`.
 
+#![allow(clippy::needless_doctest_main, reason = "the system tier runs the example as a function")]
+
 mod beyond;
 mod boot;
 mod catalogue;
