@@ -24,7 +24,7 @@ mod common;
 use std::time::Instant;
 
 use raft_core::GroupId;
-use test_support::restrictions::deny_on_this_thread;
+use test_support::seccomp::deny_on_this_thread;
 use wal::inspect::{Files, Verdict, verify};
 use wal::{WalConfig, blocking, uring};
 

@@ -58,16 +58,14 @@ fn run(groups: u64, phase: Duration) -> Result<()> {
     let engine = cluster.start(NodeId(1))?;
     let _second = cluster.spawn(NodeId(2))?;
     let victim = cluster.spawn(VICTIM)?;
-    // This also waits for the first elections.
-    compare_replicas(&engine)?;
+    wait_for_leaders(&engine)?;
 
     let load = Load::start(&engine)?;
     println!("3 nodes, {groups} Raft groups with 3 replicas each, {} clients.", load.clients());
     println!("Each write has {VALUE_BYTES} bytes, and is acknowledged once it is on two disks.\n");
     println!("{:<20}  writes/s    p50 ms    p99 ms  p99.9 ms    max ms", "");
     measure(&load, "all nodes up", phase);
-    let view = engine.view();
-    let led = view.groups().iter().filter(|group| view.leader(group.id) == Some(VICTIM)).count();
+    let led = groups_led_by(&engine, Some(VICTIM));
     drop(victim);
     measure(&load, "node 3 killed", phase);
     let _restarted = cluster.spawn(VICTIM)?;
@@ -81,6 +79,23 @@ fn run(groups: u64, phase: Duration) -> Result<()> {
     compare_replicas(&engine)?;
     println!("All three replicas of each group are equal.");
     engine.shutdown();
+    Ok(())
+}
+
+fn groups_led_by(engine: &Engine, leader: Option<NodeId>) -> usize {
+    let view = engine.view();
+    view.groups().iter().filter(|group| view.leader(group.id) == leader).count()
+}
+
+/// Waits until every group has a leader, and the victim has enough of them for its death to matter.
+fn wait_for_leaders(engine: &Engine) -> Result<()> {
+    let (share, deadline) = (engine.view().groups().len() / 4, Instant::now() + TIMEOUT);
+    while groups_led_by(engine, None) > 0 || groups_led_by(engine, Some(VICTIM)) < share {
+        if Instant::now() > deadline {
+            return Err("timed out waiting for the nodes to elect and balance their leaders".into());
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
     Ok(())
 }
 

@@ -10,6 +10,7 @@ fn the_demo_survives_a_kill_and_finds_every_write() {
     assert!(output.status.success(), "{output:?}");
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(text.contains("acknowledged writes are there") && !text.contains("All 0 "), "{text}");
+    assert!(!text.contains("led 0 groups"), "{text}");
     assert!(text.ends_with("All three replicas of each group are equal.\n"), "{text}");
 }
 

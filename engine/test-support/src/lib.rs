@@ -17,6 +17,7 @@ pub mod process;
 pub mod release;
 pub mod resp;
 pub mod restrictions;
+pub mod seccomp;
 pub mod settings;
 pub mod wait;
 

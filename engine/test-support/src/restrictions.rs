@@ -1,7 +1,6 @@
 //! Runs a server under the restrictions of containers and unusual hosts.
 
 use std::fs::{self, File};
-use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
@@ -16,27 +15,7 @@ pub const IO_URING_CALLS: [(libc::c_long, &str); 3] = [
 /// Makes one system call fail with `EPERM` in the child, as a container's seccomp profile does.
 pub fn deny(command: &mut Command, call: libc::c_long) {
     // SAFETY: the closure only makes two system calls, which is safe between fork and exec.
-    unsafe { command.pre_exec(move || deny_on_this_thread(call, libc::EPERM)) };
-}
-
-/// Makes one system call fail with `errno` on the calling thread and those that it spawns.
-pub fn deny_on_this_thread(call: libc::c_long, errno: libc::c_int) -> io::Result<()> {
-    let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
-    let mut filter = [
-        // The number of the call is at offset 0.
-        step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
-        step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, call as u32),
-        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ERRNO | errno as u32),
-        step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
-    ];
-    let program = libc::sock_fprog { len: 4, filter: filter.as_mut_ptr() };
-    let [on, unused, mode] = [1, 0, libc::SECCOMP_MODE_FILTER].map(libc::c_ulong::from);
-    // SAFETY: the filter outlives both calls.
-    let done = unsafe {
-        libc::prctl(libc::PR_SET_NO_NEW_PRIVS, on, unused, unused, unused) == 0
-            && libc::prctl(libc::PR_SET_SECCOMP, mode, &program) == 0
-    };
-    if done { Ok(()) } else { Err(io::Error::last_os_error()) }
+    unsafe { command.pre_exec(move || crate::seccomp::deny_on_this_thread(call, libc::EPERM)) };
 }
 
 /// Returns a command that runs `program` with these soft and hard limits on open files.
