@@ -260,7 +260,7 @@ mod tests {
         apply(store, What::Compact(CompactionRequest { revision, physical: false }));
     }
 
-    /// The revisions of what each watch of a stream gets.
+    /// The revisions of the events that each watch of a stream receives.
     fn taken(watches: &mut Watches, store: &Store, stream: u64) -> BTreeMap<i64, Vec<i64>> {
         let (mut all, mut more) = (BTreeMap::<i64, Vec<i64>>::new(), true);
         while more {
@@ -360,7 +360,7 @@ mod tests {
         watches.notify(&store);
         watches.add(&store, (stream, 2), "a".into(), Bytes::new(), 5);
         watches.add(&store, (stream, 3), "a".into(), Bytes::new(), 6);
-        // Who watched before has time to take what was compacted as soon as it had happened.
+        // Existing watches have time to receive events that were compacted immediately.
         let (all, _) = watches.take(&store, stream);
         let counts = all.iter().map(|(id, taken)| match taken {
             WatchUpdate::Events(events) => (*id, events.len()),
@@ -368,7 +368,7 @@ mod tests {
         });
         assert_eq!(counts.collect::<Vec<_>>(), [(1, 9), (2, 600), (3, 5)]);
 
-        // Not for ever; and a snapshot may stand for what nobody here has seen.
+        // That time is limited, and a snapshot may cover events that this member never saw.
         put(&mut store, "b");
         compact(&mut store, 11);
         put(&mut store, "a");

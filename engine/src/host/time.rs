@@ -151,8 +151,8 @@ mod tests {
     use super::*;
     use crate::api::config::EngineConfig;
 
-    /// A follower that stood still hears the leader, promises to keep still, and then passes over
-    /// the time it missed.
+    /// A stalled follower hears from the leader, promises not to vote, and then skips the ticks
+    /// that it missed.
     #[test]
     fn a_promise_outlasts_a_lease_whatever_time_is_passed_over() {
         for election_timeout_ticks in 4..500 {

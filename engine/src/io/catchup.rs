@@ -107,7 +107,7 @@ mod tests {
         FetchRange { group: GroupId(group), from: Index(from), to: Index(from + 9) }
     }
 
-    /// What is read now, and how much of each.
+    /// Returns the ranges whose reads start now, each with its size.
     fn poll(catchup: &mut CatchUp, now: Instant, log_bytes: u64) -> Vec<(FetchRange, u64)> {
         let mut begun = Vec::new();
         catchup.poll(now, log_bytes, |wanted, bytes| begun.push((wanted, bytes)));

@@ -354,7 +354,7 @@ mod tests {
         let second = open(&config).unwrap();
         assert_eq!(first.store, second.store);
         assert!(second.incarnation > first.incarnation);
-        // What the last run left aside is written over, not made anew.
+        // The spare file from the last run is overwritten, not recreated.
         let spare = fs::metadata(dir.path().join("NODE.new")).unwrap().ino();
         open(&config).unwrap();
         assert_eq!(fs::metadata(dir.path().join(FILE)).unwrap().ino(), spare);

@@ -168,7 +168,7 @@ mod tests {
         let begun: Vec<u64> =
             conductor.round(&seen).steps.iter().map(|(group, _)| group.0).collect();
         assert_eq!(begun, [1, 2, 3], "one per leader");
-        // What others have begun counts as well.
+        // Moves that were started elsewhere count as well.
         let mut seen = seen;
         seen.extend([group(9, 2, Some(4))]);
         let round = conductor.round(&seen);
@@ -204,7 +204,7 @@ mod tests {
         }
         let round = conductor.round(&seen);
         assert_eq!((round.blocked.len(), round.steps.len()), (1, 1));
-        // Its replica is there; what it began with it has forgotten since.
+        // The new replica exists, but no longer reports the term in which it started.
         let began = Term(1);
         if let Some(seen) = seen.get_mut(&GroupId(2)) {
             let copy = seen.reports[&NodeId(2)].clone();

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::error::StoreError;
 use crate::api::{Event, EventKind, KeyValue};
 
-/// What a change takes beside key and value, in bytes, about.
+/// The approximate size of a change in bytes, excluding its key and value.
 const CHANGE_OVERHEAD: usize = 128;
 
 /// One change of one key.
@@ -31,12 +31,12 @@ pub(super) struct Keys {
     pub(super) log: VecDeque<(i64, Bytes)>,
     /// The newest revision.
     pub(super) revision: i64,
-    /// What was before this revision cannot be seen any more.
+    /// Revisions before this one can no longer be read.
     pub(super) compacted: i64,
-    /// What nobody sees any more from before this revision is dropped, or about to be; never more
-    /// than `compacted`.
+    /// Changes before this revision that are no longer visible have been dropped, or are about to
+    /// be. Never greater than `compacted`.
     pub(super) swept: i64,
-    /// Bytes of all changes, about.
+    /// The approximate size of all changes, in bytes.
     pub(super) bytes: usize,
 }
 
@@ -47,11 +47,11 @@ impl Default for Keys {
     }
 }
 
-/// From where to where.
+/// The lower and upper bounds of a key range.
 type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// The keys that a request means: one, or all from it up to `end`, or, if that is a zero byte, all
-/// from it on. `None` if there can be none.
+/// Returns the key range of a request: `key` alone if `end` is empty, all keys from `key` on if
+/// `end` is a zero byte, and otherwise from `key` up to `end`. `None` if the range is empty.
 pub(super) fn bounds<'a>(key: &'a [u8], end: &'a [u8]) -> Option<Bounds<'a>> {
     let from = Bound::Included(key);
     match end {
@@ -61,7 +61,7 @@ pub(super) fn bounds<'a>(key: &'a [u8], end: &'a [u8]) -> Option<Bounds<'a>> {
     }
 }
 
-/// Whether a key is among those that a request means.
+/// Whether `candidate` is in the key range of a request.
 pub(crate) fn is_within(candidate: &[u8], key: &[u8], end: &[u8]) -> bool {
     match end {
         [] => candidate == key,
@@ -71,13 +71,13 @@ pub(crate) fn is_within(candidate: &[u8], key: &[u8], end: &[u8]) -> bool {
 }
 
 impl Keys {
-    /// The key as it is, if it exists.
+    /// Returns the current version of the key, if it exists.
     pub(super) fn get(&self, key: &[u8]) -> Option<KeyValue> {
         let (key, changes) = self.changes.get_key_value(key)?;
         seen(key, changes.last()?)
     }
 
-    /// Calls `visit` with each key that existed at `revision`, until it says false.
+    /// Calls `visit` with each key that existed at `revision`, until it returns false.
     pub(super) fn visit(
         &self,
         key: &[u8],
@@ -88,7 +88,8 @@ impl Keys {
         self.visit_all(key, end, revision, |key, change| change.is_none_or(|c| visit(key, c)));
     }
 
-    /// The same with those that did not exist then but are remembered: they take time as well.
+    /// Like `visit`, but includes indexed keys that did not exist at `revision`, because visiting
+    /// them also takes time.
     pub(super) fn visit_all(
         &self,
         key: &[u8],
@@ -132,7 +133,7 @@ impl Keys {
     fn change(&mut self, key: &[u8], revision: i64, new: impl FnOnce(Option<&Change>) -> Change) {
         let key = match self.changes.get_key_value(key) {
             Some((known, _)) => known.clone(),
-            // Of its own: what was received shares the memory of many commands.
+            // Copy the key, because it shares its receive buffer with many other commands.
             None => Bytes::copy_from_slice(key),
         };
         let changes = self.changes.entry(key.clone()).or_default();
@@ -142,9 +143,9 @@ impl Keys {
         self.log.push_back((revision, key));
     }
 
-    /// What happened to the keys that a request means from `revision` on, in order, and within a
-    /// revision by key. About so many changes are looked at, and never a part of a revision: if
-    /// there are more, from which revision on.
+    /// Returns the events in a key range from `revision` on, ordered by revision and then by key.
+    /// Examines about `changes_max` changes, and never splits a revision. If changes remain, also
+    /// returns the revision at which to continue.
     pub(super) fn events(
         &self,
         (key, end): (&[u8], &[u8]),
@@ -166,12 +167,13 @@ impl Keys {
                 changed.push(change);
             }
         }
-        // After a restart from a snapshot nobody knows more than this order.
+        // This is the only order that can be reproduced after a restart from a snapshot.
         changed.sort_unstable();
         (changed.into_iter().filter_map(|(at, key)| self.event(key, *at)).collect(), next)
     }
 
-    /// The same for a single key, whose own changes say all: others may have changed a lot since.
+    /// Like `events`, for a single key. Reads only that key's history, because other keys may have
+    /// changed many times since `revision`.
     fn events_of_one(
         &self,
         key: &[u8],
@@ -193,7 +195,7 @@ impl Keys {
         Some(event(key, changes, place))
     }
 
-    /// Nobody will ask for what was before `revision`.
+    /// Makes the revisions before `revision` unreadable.
     pub(super) fn compact(&mut self, revision: i64) -> Result<(), StoreError> {
         if revision <= self.compacted {
             return Err(StoreError::Compacted);
@@ -205,8 +207,8 @@ impl Keys {
         Ok(())
     }
 
-    /// Drops what was before `revision` and cannot be seen any more, looking at so many changes at
-    /// most. Whether there is more to drop.
+    /// Drops the changes before `revision` that are no longer visible, examining at most
+    /// `changes_max` of them. Returns whether there are more to drop.
     pub(super) fn sweep(&mut self, revision: i64, changes_max: usize) -> bool {
         self.swept = self.swept.max(revision.min(self.compacted));
         let old = self.log.iter().take(changes_max).take_while(|(at, _)| *at < self.swept).count();
@@ -215,7 +217,7 @@ impl Keys {
         old.len() == changes_max
     }
 
-    /// Of what was before, the newest change stays, unless it deleted the key.
+    /// Drops a key's changes up to `swept`. The newest of them is kept, unless it is a deletion.
     fn sweep_key(&mut self, key: &Bytes) {
         let Some(changes) = self.changes.get_mut(key) else { return };
         let after = changes.partition_point(|change| change.revision <= self.swept);
@@ -228,7 +230,7 @@ impl Keys {
         }
     }
 
-    /// Takes in changes that were in a snapshot, those of a key in order. False if they are not.
+    /// Adds a key's changes from a snapshot. Returns false if they are out of order.
     pub(super) fn restore(&mut self, key: &Bytes, changes: Vec<Change>) -> bool {
         let known = self.changes.entry(key.clone()).or_default();
         for change in changes {
@@ -241,7 +243,7 @@ impl Keys {
         !known.is_empty()
     }
 
-    /// All changes were restored: which key changed when follows from them.
+    /// Rebuilds the change log once all changes have been restored.
     pub(super) fn restored(&mut self, revision: i64, compacted: i64) {
         (self.revision, self.compacted, self.swept) = (revision, compacted, compacted);
         let changes = self.changes.iter();
@@ -253,12 +255,12 @@ impl Keys {
     }
 }
 
-/// What a change takes, in bytes, about.
+/// The approximate size of a change, in bytes.
 pub(super) fn weight(key: &Bytes, change: &Change) -> usize {
     CHANGE_OVERHEAD + key.len() + change.value.as_ref().map_or(0, Bytes::len)
 }
 
-/// What a change was to those who watch: the one at this place among those of the key.
+/// Returns the watch event for the key's change at index `place`.
 fn event(key: &Bytes, changes: &[Change], place: usize) -> Event {
     let prev_kv = place.checked_sub(1).and_then(|before| seen(key, &changes[before]));
     let (kv, mod_revision) = (seen(key, &changes[place]), changes[place].revision);

@@ -34,7 +34,7 @@ pub(crate) struct RangeScan {
     path: Vec<bool>,
     /// Result bytes of the completed ranges.
     bytes: usize,
-    /// Keeps the store from dropping what is still to be read.
+    /// Keeps the store from dropping revisions that the scan has yet to read.
     pin: Option<Arc<()>>,
 }
 
@@ -116,7 +116,7 @@ impl Store {
         Ok(false)
     }
 
-    /// All of a range within a transaction that writes: what that has written so far is seen.
+    /// Reads a whole range inside a write transaction, including the transaction's earlier writes.
     pub(super) fn found(&self, range: &RangeRequest) -> RangeResponse {
         let revision = if range.revision > 0 { range.revision } else { i64::MAX };
         let mut found = RangeResponse::default();
@@ -169,7 +169,7 @@ fn is_by_key(range: &RangeRequest) -> bool {
     range.sort_target == SortTarget::Key as i32 && range.sort_order != SortOrder::Descend as i32
 }
 
-/// Puts what was found into the form that was asked for.
+/// Puts the results into the form that the request specifies.
 fn finished(range: &RangeRequest, mut found: RangeResponse) -> RangeResponse {
     if !is_by_key(range) {
         sort(&mut found.kvs, range);

@@ -111,7 +111,7 @@ fn restored(store: &mut Store) -> Store {
     again
 }
 
-/// Every revision that can be seen looks as it did, and so does what happened since.
+/// Checks that every readable revision, and the events since it, match the model.
 fn compare(store: &Store, naive: &Naive) {
     assert_eq!(store.revision(), naive.0.len() as i64);
     let all =
@@ -253,7 +253,7 @@ fn what_nobody_can_see_takes_no_memory() {
     while store.sweep(revision, 10) {
         assert!(store.bytes() < full);
     }
-    // Of 72 changes the newest of six keys are left.
+    // Of the 72 changes, only the newest for each of six keys remains.
     assert!(store.bytes() <= full * 6 / 71, "{} of {full}", store.bytes());
 }
 
@@ -272,7 +272,7 @@ fn a_key_with_many_changes_is_drawn_in_many_pieces() {
         assert!(piece.len() < 1000);
         again.restore_chunk(&piece).unwrap();
         pieces += 1;
-        // What happens meanwhile does not show.
+        // Concurrent writes do not appear in the snapshot.
         apply(&mut store, What::Put(put(&"hot".into(), &"y".into(), 0))).unwrap();
     }
     assert!(pieces > 10 && again.revision() == 101);
@@ -331,7 +331,7 @@ fn a_checksum_in_parts_is_the_same() {
     loop {
         hashed = store.hash_part(5, hashed, 1);
         parts += 1;
-        // What happens meanwhile does not show.
+        // Concurrent writes do not affect the hash.
         apply(&mut store, What::Put(put(&"b".into(), &"y".into(), 0))).unwrap();
         if hashed.next.is_none() {
             break;
@@ -402,7 +402,7 @@ fn conditions_hold_as_they_do_in_etcd() {
     assert!(
         !holds("q", "", Value, Equal, value("")) && !holds("q", "", Value, NotEqual, value("1"))
     );
-    // Of a range every key counts.
+    // A comparison on a range must hold for every key.
     assert!(holds("a", "z", Version, Greater, Some(TargetUnion::Version(0))));
     assert!(!holds("a", "z", Version, Equal, Some(TargetUnion::Version(1))));
 }
@@ -417,7 +417,7 @@ fn a_lease_that_was_heard_of_in_time_does_not_expire() {
     assert_eq!(apply_at(&mut store, 3, What::Renew(7)), Ok(Reply::Done(2, 5)));
     apply_at(&mut store, 4, expire(0, 1)).unwrap();
     assert_eq!(store.leases().len(), 1);
-    // One that was granted under the same number meanwhile is another.
+    // A lease that has since been granted with the same ID is a different lease.
     apply_at(&mut store, 5, What::Revoke(7)).unwrap();
     apply_at(&mut store, 6, grant()).unwrap();
     apply_at(&mut store, 7, expire(0, 1)).unwrap();
@@ -425,7 +425,7 @@ fn a_lease_that_was_heard_of_in_time_does_not_expire() {
     apply_at(&mut store, 9, expire(0, 6)).unwrap();
     assert!(store.leases().is_empty() && store.revision() == 5);
     assert_eq!(apply_at(&mut store, 10, What::Renew(7)), Err(StoreError::LeaseNotFound));
-    // As earlier versions say it.
+    // The form of the command that earlier versions write.
     apply_at(&mut store, 11, grant()).unwrap();
     apply_at(&mut store, 12, expire(0, 0)).unwrap();
     assert!(store.leases().is_empty());

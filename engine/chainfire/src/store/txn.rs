@@ -16,10 +16,10 @@ use crate::api::{
     TxnResponse,
 };
 
-/// Operations in one list of a transaction.
+/// The maximum number of operations in one branch of a transaction.
 const OPS_MAX: usize = 128;
 
-/// Whether a transaction can be done at all, whatever the store holds.
+/// Checks that a transaction is well formed, regardless of the store's contents.
 ///
 /// # Errors
 /// [`StoreError`], if it cannot.
@@ -28,7 +28,7 @@ pub(crate) fn validate_txn(txn: &TxnRequest) -> Result<(), StoreError> {
 }
 
 impl TxnRequest {
-    /// The operations that are done if its conditions hold, or if they do not.
+    /// The operations of the success branch or the failure branch.
     pub(super) fn done(&self, succeeded: bool) -> impl Iterator<Item = &Request> {
         let ops = if succeeded { &self.success } else { &self.failure };
         ops.iter().filter_map(|op| op.request.as_ref())
@@ -80,7 +80,7 @@ impl Write<'_> {
         DeleteRangeResponse { header, deleted, prev_kvs }
     }
 
-    /// `path` says of this transaction, and of those in it, which of the two lists is done.
+    /// `path` gives the branch to take in this transaction and in each nested one.
     pub(super) fn txn(
         &mut self,
         txn: &TxnRequest,
@@ -128,8 +128,8 @@ impl Store {
         Ok(())
     }
 
-    /// Whether a condition holds: for every key that it means, and if there is none, for one that
-    /// was never written.
+    /// Whether a condition holds for every key in its range. If the range has no keys, the
+    /// condition is evaluated for a key that was never written.
     fn holds(&self, compare: &Compare) -> bool {
         let (mut any, mut all) = (false, true);
         self.keys.visit(&compare.key, &compare.range_end, i64::MAX, |key, change| {
@@ -138,7 +138,7 @@ impl Store {
             all
         });
         let absent = || {
-            // No value equals none, not even the empty one.
+            // A value comparison fails for a missing key, even against the empty value.
             compare.target != CompareTarget::Value as i32
                 && holds_for(compare, &KeyValue::default())
         };
@@ -153,8 +153,8 @@ impl Store {
         if self.leases.is_known(put.lease) { Ok(()) } else { Err(StoreError::LeaseNotFound) }
     }
 
-    /// Nothing of a transaction is done unless all of it can be. Which lists are done, of it and of
-    /// those in it, is decided before anything changes.
+    /// Checks that the whole transaction can be applied, because it must be atomic. Its branch and
+    /// those of its nested transactions are chosen before anything changes.
     pub(super) fn check_txn(&self, txn: &TxnRequest) -> Result<Vec<bool>, StoreError> {
         validate_txn(txn)?;
         let mut path = Vec::new();

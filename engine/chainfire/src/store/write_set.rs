@@ -15,7 +15,7 @@ use crate::api::{PutRequest, RequestOp, TxnRequest};
 #[derive(Default)]
 struct WriteSet {
     puts: BTreeSet<Bytes>,
-    /// Ranges that do not touch: from a key up to another one, or to the end of all.
+    /// Disjoint, non-adjacent ranges, as start and end. `None` is the end of the keyspace.
     deletions: BTreeMap<Bytes, Option<Bytes>>,
 }
 
@@ -24,7 +24,7 @@ impl WriteSet {
         Self { puts: BTreeSet::from([key.clone()]), deletions: BTreeMap::new() }
     }
 
-    /// The range as a request names it.
+    /// The write set of a deletion, with `key` and `end` as in the request.
     fn deletion(key: &Bytes, end: &Bytes) -> Self {
         let end = match &end[..] {
             [] => Some([key, &[0][..]].concat().into()),
@@ -49,9 +49,9 @@ impl WriteSet {
         self.puts.range::<Bytes, _>((Bound::Included(from), end)).next().is_some()
     }
 
-    /// Adds what is written beside this; no key may be put that the other writes.
+    /// Adds writes that run together with these. Neither set may put a key that the other writes.
     fn join(&mut self, mut other: Self) -> Result<(), StoreError> {
-        // What is added again and again is small.
+        // Merge the smaller set into the larger, so that repeated merges stay cheap.
         if self.len() < other.len() {
             std::mem::swap(self, &mut other);
         }
@@ -64,7 +64,7 @@ impl WriteSet {
         Ok(())
     }
 
-    /// Adds what may be written instead of this.
+    /// Adds the writes of an alternative branch.
     fn add(&mut self, mut other: Self) {
         if self.len() < other.len() {
             std::mem::swap(self, &mut other);
@@ -83,7 +83,7 @@ impl WriteSet {
                 break;
             }
             let start = start.clone();
-            // The longer of the two; none is the longest.
+            // Keep the later end. `None` is unbounded.
             if let Some(stop) = self.deletions.remove(&start) {
                 end = end.zip(stop).map(|(one, other)| one.max(other));
             }
@@ -93,7 +93,7 @@ impl WriteSet {
     }
 }
 
-/// Whether the form of a put is right, whatever the store holds.
+/// Checks that a put is well formed, regardless of the store's contents.
 pub(super) fn check_put(put: &PutRequest) -> Result<(), StoreError> {
     if put.key.is_empty() {
         return Err(StoreError::EmptyKey);
@@ -107,8 +107,8 @@ pub(super) fn check_put(put: &PutRequest) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Whether the form of a transaction is right, also of what is not done. One within another has so
-/// many operations fewer as the outer one has.
+/// Checks that a transaction is well formed, including the branches that are not taken. The
+/// operation limit of a nested transaction is reduced by the outer one's operation count.
 pub(super) fn check(txn: &TxnRequest, ops_max: usize) -> Result<(), StoreError> {
     write_set(txn, ops_max).map(drop)
 }
@@ -119,7 +119,7 @@ fn write_set(txn: &TxnRequest, ops_max: usize) -> Result<WriteSet, StoreError> {
     if txn.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(StoreError::EmptyKey);
     }
-    // Only one of the two lists is done.
+    // Only one of the two branches runs.
     let mut write_set = written_by(&txn.success, left)?;
     write_set.add(written_by(&txn.failure, left)?);
     Ok(write_set)
@@ -179,7 +179,7 @@ mod tests {
                 (Some(end), None) => is_within(&b.0, &a.0, end),
                 (Some(_), Some(_)) => false,
             };
-            // Within a list one may be done instead of the other.
+            // The operations within a list are alternatives.
             let mut all = WriteSet::default();
             let mut known: Vec<&Op> = Vec::new();
             for list in &lists {

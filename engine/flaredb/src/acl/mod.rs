@@ -23,7 +23,8 @@ use crate::kv::users::Table;
 
 /// The user of connections that have not named one.
 pub(crate) const DEFAULT: &[u8] = b"default";
-/// What `flaredb admin node add` needs of a node that has not joined its cluster yet.
+/// The permissions that `flaredb admin node add` needs of a node that has not joined its cluster
+/// yet.
 const GUEST_RULES: &[u8] = b"on nopass +ping +flare.admin|me";
 
 /// Why a command is refused. With several selectors, the greatest reason is reported.
@@ -51,7 +52,7 @@ pub(crate) enum Standing {
 #[derive(Clone, Debug)]
 pub(crate) struct Users {
     by_name: BTreeMap<Vec<u8>, Arc<User>>,
-    /// That of the node's `password` setting.
+    /// The hash of the node's `password` setting.
     configured: Option<PasswordHash>,
     standing: Standing,
     has_table: bool,

@@ -1,6 +1,6 @@
 //! Runs on the leader of the home group: records the planner's changes and orders their steps.
 //!
-//! Each round derives the orders from the record and the reports alone. What else it keeps are
+//! Each round derives the orders from the record and the reports alone. The only other state is
 //! timers, so a successor loses only time.
 
 use std::collections::BTreeMap;

@@ -78,7 +78,7 @@ pub(crate) struct Report<R = String> {
     pub(crate) next_id: Option<u64>,
 }
 
-/// What the coordinator wants from one node. A node that gets orders reports more often.
+/// The coordinator's orders for one node. A node that gets orders reports more often.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Orders {
     /// The node's latest report when the orders were planned.
@@ -102,7 +102,7 @@ pub(super) enum Command {
     Handoff { to: u64, range: SlotRange, retire: bool },
 }
 
-/// What a node becomes in a membership change.
+/// The role that a membership change gives a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Role {
     Voter,

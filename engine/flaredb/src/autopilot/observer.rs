@@ -25,7 +25,7 @@ struct Received {
     next_id: Option<u64>,
 }
 
-/// What is remembered of a group between observations.
+/// The state that is kept for a group between observations.
 #[derive(Debug, Default)]
 struct History {
     /// The configuration index, whether it is busy, the slots, and the broken and stray replicas.

@@ -99,8 +99,8 @@ pub enum DevError {
     Load(#[from] LoadError),
 }
 
-/// Where temporary folders go: on a disk if possible, because `/tmp` may be memory, and a log in
-/// memory is neither durable nor always possible.
+/// Returns the parent of temporary directories. Prefers a disk, because `/tmp` may be in memory,
+/// where a WAL is not durable and not always supported.
 pub(super) fn temporary_root() -> PathBuf {
     let disk = Path::new("/var/tmp");
     if std::env::var_os("TMPDIR").is_none() && disk.is_dir() {
@@ -122,7 +122,7 @@ impl DataDir {
             || temporary_root().join(format!("flaredb-dev-{}", std::process::id())),
             Path::to_owned,
         );
-        // A temporary folder must be new: it is removed at the end.
+        // A temporary directory must be new: it is removed at the end.
         let made = if temporary {
             std::fs::DirBuilder::new().mode(0o700).create(&path)
         } else {
@@ -136,7 +136,7 @@ impl DataDir {
 impl Drop for DataDir {
     fn drop(&mut self) {
         if self.temporary {
-            // It is in the folder for temporary files: if it stays, the system clears it away.
+            // If the removal fails, the system cleans up its temporary directory eventually.
             let _ = std::fs::remove_dir_all(&self.path);
         }
     }

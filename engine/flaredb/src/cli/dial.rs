@@ -17,9 +17,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(800);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest answer, in bytes.
 const REPLY_BYTES_MAX: usize = 256 << 20;
-/// What the first byte is where TLS is spoken: somebody refuses plain words.
+/// The first byte of the alert with which a TLS server rejects plaintext.
 const TLS_ALERT: u8 = 0x15;
-/// What the first bytes are where HTTP is spoken.
+/// The first bytes of an HTTP server's response.
 const HTTP_RESPONSE: &[u8] = b"HTTP/";
 
 /// The command that selects all databases.
@@ -173,7 +173,7 @@ impl Dialer {
         let mut dialed = Dialed { stream, input: BytesMut::new(), is_new_plaintext };
         let Some(password) = &self.password else { return Ok(dialed) };
         if self.tls.is_none() {
-            // Where TLS is spoken this fails: the password is not for everybody on the way.
+            // This fails on a TLS port, before the password would be sent in plaintext.
             match dialed.ask(&[b"PING"])? {
                 // The default user may lack a password, and the permission to ping.
                 Reply::Error(text)
@@ -234,7 +234,7 @@ fn refused(text: &[u8]) -> io::Error {
 #[derive(Debug)]
 pub struct Dialed {
     stream: BlockingStream,
-    /// What has come and was not read yet.
+    /// Bytes that have been received but not yet parsed.
     input: BytesMut,
     /// Whether it has no TLS and has received nothing yet.
     is_new_plaintext: bool,
@@ -323,7 +323,8 @@ mod tests {
 
     use super::*;
 
-    /// Whether a node that gives these answers is told the password, and what comes of dialing it.
+    /// Dials a node that sends these replies. Returns whether it received the password, and the
+    /// result of dialing.
     fn dial(answers: &'static [&[u8]]) -> (bool, String) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let addr = listener.local_addr().unwrap();

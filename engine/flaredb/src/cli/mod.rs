@@ -205,8 +205,8 @@ pub fn run() -> ExitCode {
     let matches = Cli::command().get_matches();
     let command = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     if !matches!(command, Command::Dev(_) | Command::Start(_)) {
-        // Who reads the output may have seen enough: `flaredb admin status | head`.
-        // Without the handler, a closed pipe is an ordinary write error.
+        // The reader may close the pipe early, as in `flaredb admin status | head`. Without the
+        // handler, a closed pipe is an ordinary write error.
         let always = Arc::new(AtomicBool::new(true));
         let _ = signal_hook::flag::register_conditional_default(SIGPIPE, always);
     }

@@ -94,7 +94,7 @@ pub fn run(options: &SelftestOptions) -> Result<(), SelftestError> {
 }
 
 fn disk(folder: &Path) -> Result<(), SelftestError> {
-    // Of its own: what a node has decided for its data folder stays as it is.
+    // Use a separate directory, to preserve the sync method that a node has chosen for its data.
     let own = folder.join(format!("flaredb-selftest-{}", std::process::id()));
     let failed = |error| SelftestError::Folder { folder: folder.to_owned(), error };
     std::fs::create_dir(&own).map_err(failed)?;

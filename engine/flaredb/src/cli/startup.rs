@@ -21,10 +21,10 @@ const CORE_FILES: usize = 48;
 /// Installs the logger.
 pub(super) fn log_to_stderr(filter: &str, json: bool) {
     let (colours, filter) = (std::io::stderr().is_terminal(), LogFilter::parse(filter));
-    // Glommio warns of locked memory that it does without. What the filter says of it counts more.
+    // Glommio warns about locked memory that it does not need. The user's filter takes precedence.
     let directives = EnvFilter::new(format!("glommio=error,{}", filter.directives()));
     let log = tracing_subscriber::fmt().with_env_filter(directives).with_writer(std::io::stderr);
-    // A second subscriber is refused; the first one goes on.
+    // Installing a second subscriber fails, and the first one stays active.
     let _ = match json {
         true => log.json().flatten_event(true).try_init(),
         false => log.with_ansi(colours).try_init(),

@@ -118,7 +118,8 @@ const SUBCOMMANDS: &[Spec] = &[
         .run(autopilot::autopilot),
 ];
 
-/// Who answers here, for programs that must not mistake one cluster for another.
+/// Identifies this node and its cluster, for programs that must not mistake one cluster for
+/// another.
 fn me(call: &mut Call<'_>) -> CommandResult {
     let view = call.view;
     let (node, cluster, shards) = (view.node(), view.cluster_id(), view.shards().len());
@@ -132,7 +133,7 @@ fn me(call: &mut Call<'_>) -> CommandResult {
     call.reply_bulk(text.as_bytes())
 }
 
-/// Asks every shard, by a number of which the shard is known.
+/// Sends `op` to every shard, addressing each by a group number that maps to it.
 fn everywhere(call: &Call<'_>, op: AdminOp) -> CommandResult {
     let all = (0..call.view.shards().len() as u64).map(GroupId).collect();
     Ok(Action::FanOut(Target::Shards(all), Merge::Text, Op::Admin(Box::new(op))))
@@ -202,7 +203,7 @@ fn addr(call: &Call<'_>, place: usize) -> Result<SocketAddr, CommandError> {
     text.parse().map_err(|_| CommandError::BAD_ADDRESS)
 }
 
-/// NODE id version peer client [REMOVED]; a client address of `-` is none.
+/// NODE id version peer client [REMOVED]; a client address of `-` means that there is none.
 fn node(call: &mut Call<'_>) -> CommandResult {
     let id = NodeId(number(call, 2)?);
     let removed = call.args.len() == 7 && call.is(6, "removed");
@@ -224,7 +225,7 @@ fn drain(call: &mut Call<'_>) -> CommandResult {
     everywhere(call, AdminOp::Drain(draining))
 }
 
-/// SNAPSHOT group entry: has one taken that covers this entry.
+/// SNAPSHOT group entry: requests a snapshot that covers this entry.
 fn snapshot(call: &mut Call<'_>) -> CommandResult {
     at(group(call)?, AdminOp::Snapshot(Index(number(call, 3)?)))
 }

@@ -223,7 +223,7 @@ struct KillFilter {
     addr: Option<String>,
     local_addr: Option<String>,
     user: Option<Vec<u8>>,
-    /// For so many seconds they have been connected at least.
+    /// The minimum connection age, in seconds.
     age: u64,
     client_type: Option<ClientType>,
     skip_me: bool,

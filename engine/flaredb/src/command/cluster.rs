@@ -70,7 +70,7 @@ fn known_owners(call: &Call<'_>) -> Vec<OwnedRange> {
     owners(call.view, call.server().slot_table())
 }
 
-/// What the client is connected to.
+/// The endpoint that the client is connected to.
 fn myself(call: &Call<'_>) -> Endpoint {
     let core = if call.view.has_port_per_shard() { call.session.shard } else { 0 };
     Endpoint { node: call.view.node(), core }
@@ -158,7 +158,7 @@ fn nodes(call: &mut Call<'_>) -> CommandResult {
     call.reply_verbatim(&text)
 }
 
-/// To each node and from it; who made a connection does not matter here, nor do its buffers.
+/// Lists one link to and one from each node, regardless of which side dialed and of buffer use.
 fn links(call: &mut Call<'_>) -> CommandResult {
     let view = call.view;
     let others: Vec<Endpoint> = endpoints(view)

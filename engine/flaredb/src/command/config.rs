@@ -78,8 +78,8 @@ fn get(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Replied)
 }
 
-/// Changes all of the settings given or none. One that cannot be changed may be set to what it is:
-/// tools do so to be sure.
+/// Changes all of the given settings or none. An immutable setting may be set to its current value,
+/// which tools do as a precaution.
 fn set(call: &mut Call<'_>) -> CommandResult {
     let args = call.args;
     if args.len() % 2 == 1 {
@@ -102,7 +102,7 @@ fn set(call: &mut Call<'_>) -> CommandResult {
         named.push(*name);
         changes.extend(change.map(|change| change.map_err(|why| unusable(&why))));
     }
-    // What is wrong with a value is told if nothing is wrong with the names.
+    // An invalid value is reported only if all names are valid.
     let changes: Vec<_> = changes.into_iter().collect::<Result<_, _>>()?;
     for (tunable, value) in changes {
         match tunable {

@@ -29,10 +29,10 @@ const INTEGERS: [&str; 20] = [
     "epoch",
 ];
 
-/// Something that a command takes.
+/// An argument in a command's syntax.
 #[derive(Debug, PartialEq, Eq)]
 struct Argument<'s> {
-    /// The word that stands before it, or alone.
+    /// The keyword that precedes the argument, or that is the whole argument.
     token: Option<&'s str>,
     kind: Kind<'s>,
     optional: bool,
@@ -41,7 +41,7 @@ struct Argument<'s> {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Kind<'s> {
-    /// What the client gives, by its name.
+    /// A named value that the client supplies.
     Value(&'s str),
     /// The token alone.
     Token,
@@ -56,7 +56,7 @@ impl<'s> Argument<'s> {
         Self { token, kind, optional: false, multiple: false }
     }
 
-    /// One argument of these in a row.
+    /// Combines a sequence of arguments into one.
     fn of(mut row: Vec<Self>) -> Self {
         match row.pop() {
             Some(only) if row.is_empty() => only,
@@ -234,7 +234,7 @@ pub(super) fn docs(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Replied)
 }
 
-/// What a command's subcommands are, for `CLIENT HELP` and its kin.
+/// Lists a command's subcommands, for `CLIENT HELP` and similar commands.
 pub(super) fn help(call: &mut Call<'_>) -> CommandResult {
     let name = call.spec.name;
     let mut lines = vec![format!("{} <subcommand> ...", name.to_ascii_uppercase())];

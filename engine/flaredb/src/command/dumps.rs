@@ -33,8 +33,8 @@ pub(super) const COMMANDS: &[Spec] = &[
         .run(restore),
 ];
 
-/// RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]: nobody notes how
-/// often a key is used, so the last two only have to be right.
+/// RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]: key accesses are
+/// not tracked, so the last two options are only validated.
 fn restore(call: &mut Call<'_>) -> CommandResult {
     let (mut replace, mut absolute, mut place) = (false, false, 4);
     while place < call.args.len() {
@@ -81,7 +81,8 @@ fn restore(call: &mut Call<'_>) -> CommandResult {
             if fields.iter().any(|field| field.deadline > Some(FIELD_DEADLINE_MAX)) {
                 return Err(CommandError::bad_expire(call.spec.name));
             }
-            // Each deadline is a step that names the key: known before they take the memory.
+            // Each deadline becomes a step that repeats the key, so check the size before
+            // allocating.
             let expiring = fields.iter().filter(|field| field.deadline.is_some()).count();
             if expiring * key.len() > Transaction::BYTES_MAX
                 || 2 * fields.len() > Transaction::ARGUMENTS_MAX

@@ -272,7 +272,8 @@ impl CommandError {
     }
 }
 
-/// What is quoted of a client's word: its beginning, up to a zero byte, where Redis's strings end.
+/// Returns the prefix of a client's argument that an error quotes. It stops at a zero byte, as
+/// Redis's strings do.
 fn cut(word: &[u8], length: usize) -> &[u8] {
     let end = word.iter().take(length).position(|b| *b == 0);
     &word[..end.unwrap_or(word.len().min(length))]

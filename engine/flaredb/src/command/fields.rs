@@ -89,7 +89,7 @@ pub(super) const COMMANDS: &[Spec] = &[
 /// The command whose options are being parsed.
 #[derive(Clone, Copy, PartialEq)]
 enum FieldCommand {
-    /// HEXPIRE and its kin.
+    /// HEXPIRE and its variants.
     Expire,
     /// HGETEX.
     Get,
@@ -98,7 +98,7 @@ enum FieldCommand {
 }
 
 impl FieldCommand {
-    /// What a field comes with.
+    /// The number of arguments per field.
     const fn width(self) -> usize {
         if matches!(self, Self::Set) { 2 } else { 1 }
     }
@@ -184,7 +184,7 @@ fn options(call: &Call<'_>, from: usize, of: FieldCommand) -> Result<Options, Co
     if options.fields.is_empty() { Err(CommandError::NO_FIELDS) } else { Ok(options) }
 }
 
-/// Reads how many fields there are behind a word, and says where.
+/// Parses the field count after the argument at `word`, and returns the positions of the fields.
 fn fields(call: &Call<'_>, word: usize, of: FieldCommand) -> Result<Range<usize>, CommandError> {
     let first = word + 2;
     if first >= call.args.len() {
@@ -196,7 +196,7 @@ fn fields(call: &Call<'_>, word: usize, of: FieldCommand) -> Result<Range<usize>
     if end > call.args.len() { Err(CommandError::ARGUMENTS) } else { Ok(first..end) }
 }
 
-/// The life that an argument gives.
+/// Parses an argument as an expiry time.
 fn life(call: &Call<'_>, number: usize, timing: ExpiryUnit) -> Result<Life, CommandError> {
     let given = u64::try_from(call.integer(number)?).map_err(|_| CommandError::NEGATIVE_EXPIRE)?;
     let from = if timing.absolute { 0 } else { call.now };
@@ -206,7 +206,7 @@ fn life(call: &Call<'_>, number: usize, timing: ExpiryUnit) -> Result<Life, Comm
     Ok(if timing.absolute { Life::At(millis as i64) } else { Life::In(millis as i64) })
 }
 
-/// Writes when the fields at these places are to die.
+/// Builds the write that sets the expiry of the fields at these argument positions.
 fn put(
     call: &Call<'_>,
     fields: Range<usize>,
@@ -243,7 +243,7 @@ fn hpersist(call: &mut Call<'_>) -> CommandResult {
     put(call, fields, Life::Forever, ExpireIf::default(), FieldAnswer::Fate)
 }
 
-/// A field that dies at once is removed.
+/// Deletes the fields by making them expire immediately.
 fn hgetdel(call: &mut Call<'_>) -> CommandResult {
     let fields = only_fields(call)?;
     put(call, fields, Life::At(0), ExpireIf::default(), FieldAnswer::Value)

@@ -194,7 +194,7 @@ impl Page<'_> {
         self.line("number_of_cached_scripts", self.server.scripts().count());
     }
 
-    /// What clients look at before they send anything.
+    /// Clients check this section before they send any commands.
     fn persistence(&mut self) {
         let loading = Loading::of(self.view);
         self.line("loading", u8::from(loading.is_some()));
@@ -222,7 +222,7 @@ impl Page<'_> {
         self.line("wal_sync", self.view.log_sync().name());
     }
 
-    /// Nobody is called a replica: every node leads some groups and follows in others.
+    /// No node is reported as a replica: every node leads some groups and follows in others.
     fn replication(&mut self) {
         self.line("role", "master");
         self.line("connected_slaves", 0);

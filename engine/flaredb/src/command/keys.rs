@@ -208,7 +208,7 @@ pub(super) fn check_slots_known(call: &Call<'_>) -> Result<(), CommandError> {
     }
 }
 
-/// Asks all groups: nobody else knows in which of them a key is alive.
+/// Queries all groups, because only a group itself knows whether it has a live key.
 fn randomkey(call: &mut Call<'_>) -> CommandResult {
     check_slots_known(call)?;
     let random = hash(call.now, &call.session.id.to_le_bytes());

@@ -9,11 +9,11 @@ use super::lookup::find;
 use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::spec::{ADMIN, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
 
-/// Slow commands given if no number is.
+/// The number of slow commands returned by default.
 const SLOW_COMMANDS_GIVEN: usize = 10;
 /// Durations are counted below 2^n microseconds, for n from 0 to this.
 const POWERS: u32 = 30;
-/// What LATENCY calls the only thing it watches.
+/// The name of the only event that LATENCY tracks.
 const EVENT: &str = "command";
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -160,7 +160,7 @@ fn histogram(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Replied)
 }
 
-/// How many took less than 1, 2, 4, ... microseconds, where that grows.
+/// The cumulative counts below 1, 2, 4, ... microseconds, omitting buckets that add nothing.
 fn steps(times: &Durations) -> Vec<(i64, u64)> {
     let mut steps: Vec<(i64, u64)> = Vec::new();
     for power in 0..=POWERS {

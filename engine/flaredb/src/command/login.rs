@@ -19,7 +19,7 @@ pub(super) struct Login {
     /// Kept to be checked again, in case the node's users were out of date.
     name: Vec<u8>,
     password: Option<Box<PasswordHash>>,
-    /// That of the users that they were last checked against.
+    /// The standing of the users that these credentials were last checked against.
     standing: Standing,
     /// The client may run every command without a check.
     is_unrestricted: bool,

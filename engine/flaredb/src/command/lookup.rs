@@ -90,7 +90,7 @@ pub(crate) fn find_sub(name: &[u8]) -> Option<(&'static Spec, &'static Spec)> {
     Some((spec, spec.sub_named(&name[bar + 1..])?))
 }
 
-/// For each place of a hash table, the number of the command there, from 1; 0 if there is none.
+/// A hash table of command numbers, which start at 1. An empty bucket holds 0.
 static INDEX: [u16; INDEX_LEN] = index();
 const INDEX_LEN: usize = (2 * COUNT).next_power_of_two();
 

@@ -70,7 +70,7 @@ pub(crate) struct Call<'c> {
     pub(crate) spec: &'static Spec,
     /// The time in milliseconds since 1970; it never goes back.
     pub(crate) now: u64,
-    /// What the clock says in microseconds since 1970.
+    /// The current Unix time in microseconds.
     pub(crate) micros: u64,
     pub(crate) view: &'c NodeView,
     pub(crate) session: &'c mut Session,
@@ -119,9 +119,10 @@ pub(crate) enum Target {
 /// A conversion applied to a group's reply before it is sent to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transform {
-    /// Of a page of fields only their names: so members of every version understand the question.
+    /// Keeps only the names from a page of fields, so that the query itself is one that members of
+    /// every version understand.
     Names,
-    /// What RESTORE says of the transaction that it is.
+    /// Converts the result of the transaction that implements RESTORE into its reply.
     Restored,
     /// The reply to EXEC, which words a refusal by the memory limit differently.
     Executed,
@@ -152,7 +153,7 @@ pub(crate) struct KeyScan {
     pub(crate) pattern: Vec<u8>,
     /// All keys of that database are deleted, and none is listed.
     pub(crate) is_flush: bool,
-    /// So many are enough.
+    /// The maximum number of results needed.
     pub(crate) limit: usize,
     /// The clock of the node that asks.
     pub(crate) stamp: u64,

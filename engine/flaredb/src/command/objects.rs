@@ -5,7 +5,7 @@ use crate::kv::Query;
 use crate::kv::query::KeyFact;
 use crate::spec::{Keys, Meta, READ, tip};
 
-/// Fields of a hash that are looked at if no number is given.
+/// The number of hash fields sampled by default.
 const SAMPLES: u64 = 5;
 
 pub(super) const COMMANDS: &[Spec] = &[Meta::new("object", -2, Keys::at(2), READ)
@@ -45,7 +45,7 @@ fn ask(call: &mut Call<'_>, fact: KeyFact) -> CommandResult {
     call.read(&Query::Fact { key: call.args.at(2), fact })
 }
 
-/// Nothing is ever evicted, so nobody notes when a key was used.
+/// Nothing is ever evicted, so access times are not tracked.
 fn idletime(call: &mut Call<'_>) -> CommandResult {
     ask(call, KeyFact::Idleness)
 }

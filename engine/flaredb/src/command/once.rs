@@ -38,7 +38,7 @@ const SESSION: &[Spec] = &[
         .run(close),
 ];
 
-/// What stands before a command that is to take effect once.
+/// The prefix of a command that must take effect only once.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Once {
     session: u64,
@@ -47,7 +47,7 @@ pub(crate) struct Once {
 }
 
 impl Once {
-    /// Takes the head off a command, if it has one.
+    /// Removes the FLARE.ONCE prefix from a command, if it has one.
     #[inline]
     pub(crate) fn strip(args: &mut Args<'_>) -> Result<Option<Self>, CommandError> {
         if !args.at(0).eq_ignore_ascii_case(b"flare.once") {
@@ -84,7 +84,7 @@ impl Once {
         Ok(Self { write: range | self.write, first: range | self.first, ..self })
     }
 
-    /// Makes a write take effect once. What only reads may be repeated as it is.
+    /// Makes a write take effect once. A read is safe to repeat and is left unchanged.
     pub(crate) fn wrap(self, action: Action, call: &Call<'_>) -> CommandResult {
         let Self { session, write, first } = self.of_user(call.session)?;
         let wrap = |entry: &Bytes| {
@@ -123,8 +123,7 @@ fn close(call: &mut Call<'_>) -> CommandResult {
     ))
 }
 
-/// The head was taken off before the command was looked up: it comes here only if it stood there
-/// twice.
+/// The prefix is removed before command lookup, so this runs only if the prefix was given twice.
 fn once(_: &mut Call<'_>) -> CommandResult {
     Err(CommandError::NOT_ONCE)
 }

@@ -21,7 +21,7 @@ const WORD_STEPS: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Denial {
     reason: Reason,
-    /// That of the key or channel among the command's words.
+    /// The position of the key or channel among the command's words.
     position: usize,
     /// The check has ended at its work limit.
     is_too_hard: bool,

@@ -60,7 +60,8 @@ fn modules(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Replied)
 }
 
-/// Nobody is called a replica, as in INFO: every node leads some groups and follows in others.
+/// No node is reported as a replica, as in INFO: every node leads some groups and follows in
+/// others.
 fn role(call: &mut Call<'_>) -> CommandResult {
     let mut writer = call.writer();
     writer.array(3);
@@ -97,8 +98,8 @@ fn check_timeout(call: &Call<'_>, number: usize) -> Result<(), CommandError> {
     }
 }
 
-/// A write is answered when a majority has it, so all that was answered is on so many other nodes:
-/// no need to wait.
+/// A write is acknowledged once a majority has it, so all acknowledged writes are already on the
+/// other nodes of a majority, and there is no need to wait.
 fn wait(call: &mut Call<'_>) -> CommandResult {
     call.integer(1)?;
     check_timeout(call, 2)?;
@@ -106,7 +107,7 @@ fn wait(call: &mut Call<'_>) -> CommandResult {
     call.reply_integer((replicas / 2) as i64)
 }
 
-/// The same: what was answered is durable here and there.
+/// Replies immediately, like WAIT: acknowledged writes are already durable locally and on replicas.
 fn waitaof(call: &mut Call<'_>) -> CommandResult {
     if !(0..=1).contains(&call.integer(1)?) {
         return Err(CommandError::BAD_WAIT_LOCAL);

@@ -43,7 +43,7 @@ pub(crate) struct Session {
     /// The database that the EXEC which was just encoded selects if it commits.
     pub(crate) postponed_database: Option<Database>,
     pub(crate) replies: Replies,
-    /// What was queued since MULTI.
+    /// The commands queued since MULTI.
     pub(crate) transaction: Option<Box<Transaction>>,
     /// Keys that the next transaction depends on, and their versions.
     pub(crate) watched: Watched,
@@ -103,14 +103,14 @@ impl Span {
 pub(crate) struct Watched {
     pub(crate) span: Span,
     pub(crate) versions: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// What they take in an entry, in bytes, about.
+    /// Their approximate size in a log entry, in bytes.
     pub(crate) bytes: usize,
     /// A WATCH was refused, and the client has sent the current input without knowing that.
     pub(crate) is_refused: bool,
 }
 
 impl Watched {
-    /// What a key takes beside its own bytes.
+    /// The overhead of a key in addition to its own bytes.
     pub(crate) const KEY_OVERHEAD: usize = 16;
 
     pub(crate) fn add(&mut self, key: Vec<u8>, version: Vec<u8>) {
@@ -185,7 +185,7 @@ impl Transaction {
     }
 }
 
-/// What is queued in a transaction.
+/// A queued command of a transaction.
 #[derive(Debug)]
 pub(crate) enum Queued {
     /// A step for the group of its keys, see [`crate::kv::entry::Step`].
@@ -294,7 +294,7 @@ impl Session {
         activity.watched_keys.set(self.watched.versions.len() as u64);
     }
 
-    /// What the connections of this node share.
+    /// The state that the connections of this node share.
     pub(crate) fn server(&self) -> &Server {
         &self.server
     }

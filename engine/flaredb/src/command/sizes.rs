@@ -10,7 +10,7 @@ pub(crate) const KEY_BYTES_MAX: usize = 3 << 20;
 const ENTRY_BYTES_MAX: usize = 28 << 20;
 /// A reply may exceed its limit by one value, if the entry has at most this much besides.
 const OTHER_BYTES_MAX: usize = 1 << 20;
-/// What a reply adds to each field and value, at most.
+/// The most bytes that a reply adds to each field and value.
 const FRAMING_BYTES: usize = 16;
 
 const LONG_KEY: CommandError = CommandError::of("ERR key exceeds the limit of 3 MiB");

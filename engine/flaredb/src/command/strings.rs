@@ -145,7 +145,7 @@ fn options<'c>(call: &Call<'c>, from: usize, is_set: bool) -> Result<Options<'c>
         } else if !is_set && is("persist") && unset {
             options.life = Some(Life::Forever);
         } else if let (Some(kind), true) = (ExpiryUnit::of(word), has_next) {
-            // The same option may come again, and the last counts.
+            // An option may be repeated, and the last occurrence wins.
             let other = options.timing.is_some_and(|(before, _)| before != kind);
             if other || options.life.is_some() {
                 return Err(CommandError::SYNTAX);
@@ -167,21 +167,21 @@ fn options<'c>(call: &Call<'c>, from: usize, is_set: bool) -> Result<Options<'c>
 /// The unit of an expiry argument, and whether it is absolute.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) struct ExpiryUnit {
-    /// In so many milliseconds each.
+    /// Milliseconds per unit.
     pub(super) unit: i64,
-    /// Since 1970, else from now on.
+    /// Whether the value is a Unix time. Otherwise it is relative to now.
     pub(super) absolute: bool,
 }
 
 impl ExpiryUnit {
-    /// The way that an option means.
+    /// Returns the unit that an option such as `EX` selects.
     pub(super) fn of(word: &[u8]) -> Option<Self> {
         let all = [("ex", 1000, false), ("px", 1, false), ("exat", 1000, true), ("pxat", 1, true)];
         let found = all.into_iter().find(|(name, ..)| word.eq_ignore_ascii_case(name.as_bytes()));
         found.map(|(_, unit, absolute)| Self { unit, absolute })
     }
 
-    /// The life of a key that an argument gives; it must be positive and must not overflow.
+    /// Parses an argument as a key's expiry, which must be positive and must not overflow.
     fn life(self, call: &Call<'_>, number: usize) -> Result<Life, CommandError> {
         let bad = || CommandError::bad_expire(call.spec.name);
         let millis = call.integer(number)?.checked_mul(self.unit).ok_or_else(bad)?;

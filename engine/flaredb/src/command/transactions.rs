@@ -14,7 +14,7 @@ use crate::kv::{NAMES_MARKER, WATCH_VERSION, query};
 use crate::resp::{Args, Writer};
 use crate::spec::{BUSY, FAST, Flags, ImportRule, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE};
 
-/// Watched keys go into the entry of the transaction: they may take so many bytes.
+/// The maximum total size of the watched keys, which are stored in the transaction's log entry.
 const WATCHED_BYTES_MAX: usize = 2 << 20;
 /// The replies to the queued commands that run on the connection. They are logged.
 const LOCAL_REPLY_BYTES_MAX: usize = 4 << 20;
@@ -71,7 +71,7 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
         call.check_evaluation()?;
         check_slots_known(call)?;
     }
-    // Nothing of it is for a group.
+    // No step needs a group.
     let alone = span == Span::None
         && !uses_keyspace
         && steps.iter().all(|step| matches!(step, Queued::Command(..)));
@@ -99,9 +99,9 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Slot(span.slot().unwrap_or(0), Op::Write(entry)))
 }
 
-/// The steps as they go into the log. What is about the connection or the server is done before,
-/// and is the reply that it has; that a watched key has changed is not known by then. If nothing
-/// goes into the log, as the transaction is `alone`, the replies are as the client gets them.
+/// Encodes the steps for the log. Connection and server commands run first and are replaced by
+/// their replies, before it is known whether a watched key has changed. If the transaction is
+/// `alone`, nothing is logged, and the replies are encoded as the client receives them.
 fn encode_steps(
     call: &mut Call<'_>,
     queued: Vec<Queued>,

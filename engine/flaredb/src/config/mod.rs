@@ -42,7 +42,8 @@ use crate::kv::entry::VALUE_BYTES_MAX;
 use crate::kv::{COMMAND_VERSION, hash};
 use crate::slots::{SLOTS, placement};
 
-/// What a restore may add to the write of one element: a session, a temporary key and a stream ID.
+/// The bytes that a restore may add to the write of one element: a session, a temporary key and a
+/// stream ID.
 pub(crate) const RESTORE_ROOM_BYTES: usize = 256;
 /// The longest string that a command computes whatever `value_bytes_max` is: a dense HyperLogLog.
 pub(crate) const COMPUTED_BYTES_MAX: usize = 12_304;
@@ -245,7 +246,7 @@ impl Config {
     /// Returns the engine configuration for this node.
     #[must_use]
     pub fn engine(&self) -> EngineConfig {
-        // Who joins is no member of what there is: the others hold it.
+        // A joining node is not a member of the existing groups: the other nodes hold them.
         let holds = |node: &&NodeEntry| !self.join || node.id != self.node;
         let ids: Vec<NodeId> =
             self.nodes.iter().filter(holds).map(|node| NodeId(node.id)).collect();

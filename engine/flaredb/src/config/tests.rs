@@ -54,7 +54,7 @@ fn the_data_folder_remembers_the_number_of_cores() {
     };
     assert_eq!((of(None).cores, of(Some("auto")).cores), (1000, 1000));
     assert!(of(None).describe().contains("cores              data directory 1000\n"));
-    // What is said is checked when the folder is opened.
+    // An explicit value is checked when the data directory is opened.
     assert_eq!(of(Some("3")).cores, 3);
 }
 

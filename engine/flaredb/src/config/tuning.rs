@@ -74,13 +74,13 @@ pub(crate) struct Tuning([AtomicI64; PARAMETERS.len()]);
 pub(crate) type ValueError = String;
 
 impl Tuning {
-    /// The usual values, but for memory and what is given by name.
+    /// Uses the defaults, except for the memory limit and the settings in `given`.
     pub(crate) fn new(memory_bytes_max: Option<u64>, given: &BTreeMap<String, i64>) -> Self {
         let tuning = Self(PARAMETERS.map(|parameter| AtomicI64::new(parameter.default)));
         let bytes = memory_bytes_max.map_or(0, |max| i64::try_from(max).unwrap_or(i64::MAX));
         tuning.set(Tunable::MemoryBytes, bytes);
         for (name, value) in given {
-            // What cannot be used was refused with the configuration.
+            // Invalid settings were rejected when the configuration was loaded.
             if let Some(Ok((tunable, value))) =
                 Self::read(name.as_bytes(), Self::text(name, *value).as_bytes())
             {
@@ -90,7 +90,7 @@ impl Tuning {
         tuning
     }
 
-    /// What a setting is now.
+    /// Returns the current value of a setting.
     pub(crate) fn get(&self, tunable: Tunable) -> i64 {
         self.0[tunable as usize].load(Ordering::Relaxed)
     }

@@ -141,7 +141,7 @@ pub(super) fn port_per_core(given: &str) -> Result<bool, ConfigError> {
     }
 }
 
-/// Whether CONFIG SET would take all of these.
+/// Checks that CONFIG SET would accept all of these settings.
 pub(super) fn check_tuning(tuning: &BTreeMap<String, i64>) -> Result<(), ConfigError> {
     for (name, value) in tuning {
         let why = match Tuning::read(name.as_bytes(), Tuning::text(name, *value).as_bytes()) {

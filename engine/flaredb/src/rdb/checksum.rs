@@ -4,10 +4,10 @@ use crc::{CRC_64_REDIS, Crc, Digest, Table};
 
 static TABLES: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-/// The checksum of what it was given so far.
+/// A running checksum.
 pub(super) type Checksum = Digest<'static, u64, Table<16>>;
 
-/// The checksum of nothing.
+/// The checksum of empty input.
 pub(super) fn start() -> Checksum {
     TABLES.digest()
 }

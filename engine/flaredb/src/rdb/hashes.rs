@@ -11,7 +11,7 @@ use super::{Field, RdbError, opcode, packed};
 /// once, and then only the values of each hash.
 pub(super) type Templates = BTreeMap<u64, Vec<Vec<u8>>>;
 
-/// Reads a hash of this type; none if the type is no hash's.
+/// Reads a hash of type `code`. Returns `None` if that is not a hash type.
 pub(super) fn read<R: Read>(
     input: &mut Input<R>,
     code: u8,
@@ -78,7 +78,8 @@ fn plain<R: Read>(input: &mut Input<R>) -> Result<Vec<Field>, RdbError> {
     (0..count).map(|_| Ok(field(input.string()?, input.string()?))).collect()
 }
 
-/// Each field after its deadline, which counts from the earliest, less one; zero is none.
+/// Reads fields that each follow their deadline. A deadline is stored as its offset from `earliest`
+/// plus one, and zero means no TTL.
 fn with_deadlines_first<R: Read>(
     input: &mut Input<R>,
     earliest: u64,
@@ -92,7 +93,7 @@ fn with_deadlines_first<R: Read>(
     (0..count).map(read).collect()
 }
 
-/// Each field before its deadline; a negative one is none. This is the form of Valkey 9.
+/// Reads fields that each precede their deadline, as in Valkey 9. A negative deadline means no TTL.
 fn with_deadlines_last<R: Read>(input: &mut Input<R>) -> Result<Vec<Field>, RdbError> {
     let count = input.length()?;
     let read = |_| {
@@ -103,7 +104,7 @@ fn with_deadlines_last<R: Read>(input: &mut Input<R>) -> Result<Vec<Field>, RdbE
     (0..count).map(read).collect()
 }
 
-/// Fields from a row of names and values.
+/// Builds fields from alternating names and values.
 fn pairs(items: Option<Vec<Vec<u8>>>) -> Option<Vec<Field>> {
     let mut items = items?.into_iter();
     let mut fields = Vec::with_capacity(items.len() / 2);
@@ -113,7 +114,7 @@ fn pairs(items: Option<Vec<Vec<u8>>>) -> Option<Vec<Field>> {
     Some(fields)
 }
 
-/// Fields from a row of names, values and deadlines, where zero is none.
+/// Builds fields from a sequence of names, values and deadlines, where zero means no TTL.
 fn triples(items: Option<Vec<Vec<u8>>>) -> Option<Vec<Field>> {
     let mut items = items?.into_iter();
     let mut fields = Vec::with_capacity(items.len() / 3);

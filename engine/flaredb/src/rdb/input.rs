@@ -7,15 +7,16 @@ use super::{RdbError, STRING_BYTES_MAX, lzf};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// What the strings of one value may expand to together beyond [`USUAL_RATIO`], in bytes: two of
-/// the longest that hold nothing but zeros.
+/// The total bytes by which the strings of one value may expand beyond [`USUAL_RATIO`]. It allows
+/// two strings of the maximum length that contain only zeros.
 const SURPLUS_MAX: u64 = 2 * STRING_BYTES_MAX;
-/// What each string counts toward a bound besides its length, because it is an allocation.
+/// The bytes that each string counts toward a bound besides its length, because it is an
+/// allocation.
 const STRING_OVERHEAD_BYTES: u64 = 32;
-/// Compressed strings rarely expand to more times their length. They can to ninety times.
+/// Compressed strings rarely expand by more than this factor, although 90 is possible.
 const USUAL_RATIO: u64 = 8;
 
-/// A length, or what stands in its place.
+/// A length, or the code of a special encoding that replaces it.
 enum Length {
     Plain(u64),
     /// The string that follows is kept in another form.
@@ -28,13 +29,13 @@ pub(super) struct Input<R> {
     buffer: Vec<u8>,
     /// How much of the buffer holds bytes of the file.
     filled: usize,
-    /// How much of that was taken.
+    /// The number of buffered bytes that have been consumed.
     taken: usize,
     /// Where in the file the buffer begins.
     start: u64,
-    /// Of all before the buffer.
+    /// The checksum of all bytes before the buffer.
     checksum: Checksum,
-    /// What all strings that are still read may have, in bytes.
+    /// The remaining budget for strings, in bytes.
     left: u64,
     /// By how much compressed strings that are still held expanded beyond the usual, in bytes.
     pub(super) surplus: u64,
@@ -45,7 +46,7 @@ impl<R: Read> Input<R> {
         Self::bounded(source, u64::MAX)
     }
 
-    /// The same for strings that have at most so many bytes together.
+    /// Creates an input whose strings may have at most `left` bytes in total.
     pub(super) fn bounded(source: R, left: u64) -> Self {
         let (buffer, checksum) = (vec![0; BUFFER_BYTES], checksum::start());
         Self { source, buffer, filled: 0, taken: 0, start: 0, checksum, left, surplus: 0 }
@@ -63,7 +64,7 @@ impl<R: Read> Input<R> {
         checksum.finalize()
     }
 
-    /// Reads on if all was taken. False at the end of the file.
+    /// Refills the buffer if it has been consumed. Returns false at the end of the file.
     fn fill(&mut self) -> Result<bool, RdbError> {
         if self.taken < self.filled {
             return Ok(true);
@@ -88,7 +89,7 @@ impl<R: Read> Input<R> {
         Ok(self.fill()?.then(|| self.buffer[self.taken]))
     }
 
-    /// Takes the bytes that are there, at least one and at most so many.
+    /// Consumes the available bytes: at least one, and at most `most`.
     fn some(&mut self, most: u64) -> Result<&[u8], RdbError> {
         if !self.fill()? {
             return Err(RdbError::CutShort { at: self.position() });
@@ -115,7 +116,7 @@ impl<R: Read> Input<R> {
         Ok(array)
     }
 
-    /// Reads over so many bytes.
+    /// Skips the given number of bytes.
     pub(super) fn skip(&mut self, mut bytes: u64) -> Result<(), RdbError> {
         while bytes > 0 {
             bytes -= self.some(bytes)?.len() as u64;
@@ -130,10 +131,10 @@ impl<R: Read> Input<R> {
         Ok(())
     }
 
-    /// So many bytes of a string that begins at this place.
+    /// Reads `length` bytes of the string that begins at offset `at`.
     fn bytes(&mut self, at: u64, length: u64) -> Result<Vec<u8>, RdbError> {
         self.check(at, length)?;
-        // As much as there is, not as much as a damaged length promises.
+        // Allocate as data arrives, because the length may be corrupt.
         let mut bytes = Vec::new();
         let mut left = length;
         while left > 0 {
@@ -170,7 +171,7 @@ impl<R: Read> Input<R> {
         }
     }
 
-    /// Reads over so many lengths.
+    /// Skips `count` lengths.
     pub(super) fn skip_lengths(&mut self, count: u64) -> Result<(), RdbError> {
         (0..count).try_for_each(|_| self.length().map(drop))
     }
@@ -205,7 +206,7 @@ impl<R: Read> Input<R> {
             .ok_or(RdbError::Damaged { at, what: "invalid LZF data" })
     }
 
-    /// Reads over a string, however long it is.
+    /// Skips a string, however long it is.
     pub(super) fn skip_string(&mut self) -> Result<(), RdbError> {
         let at = self.position();
         match self.length_or_form()? {
@@ -220,7 +221,7 @@ impl<R: Read> Input<R> {
         }
     }
 
-    /// Reads over so many strings.
+    /// Skips `count` strings.
     pub(super) fn skip_strings(&mut self, count: u64) -> Result<(), RdbError> {
         (0..count).try_for_each(|_| self.skip_string())
     }

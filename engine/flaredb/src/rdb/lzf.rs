@@ -29,7 +29,7 @@ pub(super) fn expand(mut data: &[u8], length: usize) -> Option<Vec<u8>> {
     (out.len() == length).then_some(out)
 }
 
-/// Appends so many bytes of those that begin so far back. They may include bytes that this appends.
+/// Appends `count` bytes, copied from `back` bytes before the end. The ranges may overlap.
 fn repeat(out: &mut Vec<u8>, back: usize, count: usize) -> Option<()> {
     let from = out.len().checked_sub(back)?;
     let mut left = count;

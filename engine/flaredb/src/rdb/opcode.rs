@@ -2,7 +2,7 @@
 
 /// A set of templates' field names: Redis 8.10 writes it before the hashes that refer to it.
 pub(super) const HASH_TEMPLATE: u8 = 242;
-/// What modules attached to the next key, in files of Redis. In those of Valkey the same byte is
+/// Module metadata for the next key, in Redis files. In Valkey files the same byte is
 /// [`SLOT_IMPORT`].
 pub(super) const KEY_METADATA: u8 = 243;
 /// A slot that another node was handing over when the file was written.
@@ -13,7 +13,7 @@ pub(super) const SLOT_INFO: u8 = 244;
 pub(super) const FUNCTIONS: u8 = 245;
 /// A library of functions, as the release candidates of Redis 7.0 wrote it.
 pub(super) const EARLY_FUNCTIONS: u8 = 246;
-/// What a module keeps beside the keys.
+/// Module data that belongs to no key.
 pub(super) const MODULE_DATA: u8 = 247;
 /// How long the next key was not used.
 pub(super) const IDLE: u8 = 248;
@@ -40,8 +40,8 @@ pub(super) const HASH: u8 = 4;
 pub(super) const MODULE_VALUE: u8 = 7;
 /// A hash with field TTLs in Valkey: the field count, then each name, value and 8-byte expiry time.
 pub(super) const VALKEY_TTL_HASH: u8 = 22;
-/// A hash whose fields have deadlines: the earliest in eight bytes, how many fields, then for each
-/// by how much it dies later and one more, or zero if it does not, its name and its value.
+/// A hash with field TTLs: the earliest deadline in eight bytes, the field count, and then for each
+/// field its deadline's offset from the earliest plus one (zero if it has no TTL), name and value.
 pub(super) const FADING_HASH: u8 = 24;
 /// A list: the element count, then the elements.
 pub(super) const LIST: u8 = 1;
@@ -72,5 +72,5 @@ pub(super) const STREAM_4: u8 = 26;
 pub(super) const STREAM_5: u8 = 27;
 /// A sparse array. Only in files of Redis.
 pub(super) const ARRAY: u8 = 28;
-/// The largest type of a value: what is larger has no key after it.
+/// The largest value type. Larger opcodes are not followed by a key.
 pub(super) const TYPE_MAX: u8 = 32;

@@ -54,7 +54,7 @@ impl Items<'_> {
     }
 }
 
-/// What is left of such a string.
+/// The unread part of a packed string.
 #[derive(Clone)]
 struct Rest<'a>(&'a [u8]);
 

@@ -20,7 +20,7 @@ const CONSUMER_VERSION: u16 = 11;
 const FADING_VERSION: u16 = 12;
 /// The first version of Valkey's own.
 const VALKEY: u16 = 80;
-/// What a payload may hold, in bytes. A compressed string counts in both forms.
+/// The maximum size of a payload's contents, in bytes. A compressed string counts in both forms.
 const EXPANDED_BYTES_MAX: u64 = 2 * crate::resp::parser::COMMAND_BYTES_MAX as u64;
 
 /// Builds a DUMP payload. `write` must write one value, with an empty key and no expiry.

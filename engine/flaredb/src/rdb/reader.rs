@@ -112,7 +112,7 @@ impl<R: Read> Reader<R> {
             match self.input.byte()? {
                 opcode::END => return self.end().map(|()| None),
                 opcode::DATABASE => self.db = self.input.length()?,
-                // What was over before 1970 is over.
+                // A deadline before 1970 has expired too.
                 opcode::DEADLINE_SECONDS => {
                     let seconds = i32::from_le_bytes(self.input.array()?);
                     deadline = Some(u64::from(seconds.max(0).unsigned_abs()) * 1000);
@@ -194,7 +194,7 @@ impl<R: Read> Reader<R> {
         }
         let computed = self.input.checksum();
         let written = u64::from_le_bytes(self.input.array()?);
-        // Zero says that there is none: servers may be told to save the time.
+        // Zero means no checksum: servers can be configured to skip it for speed.
         if written != 0 && written != computed {
             return Err(RdbError::Checksum { written, computed });
         }

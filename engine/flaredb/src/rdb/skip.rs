@@ -5,7 +5,7 @@ use std::io::Read;
 use super::RdbError;
 use super::input::Input;
 
-/// Reads over what a module saved: each part after its type, until the type that is the end.
+/// Skips a module's data: parts that are each prefixed by a type, up to the end marker.
 pub(super) fn skip_module_parts<R: Read>(input: &mut Input<R>) -> Result<(), RdbError> {
     loop {
         let at = input.position();

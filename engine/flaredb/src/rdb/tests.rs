@@ -72,7 +72,7 @@ proptest! {
     }
 }
 
-/// What servers saved, with values of every type.
+/// Files that servers saved, with values of every type.
 const SAVED: [&[u8]; 4] = [
     include_bytes!("../../tests/rdb/redis-6.2.rdb"),
     include_bytes!("../../tests/rdb/redis-7.4.rdb"),
@@ -178,7 +178,7 @@ fn packed_items_of_every_length_are_read() {
 fn deadlines_in_seconds_and_records_beside_the_keys_are_read() {
     let records = [
         &b"\xfd\x02\0\0\0\xf8\x05\xf9\x09\0\x01a\x01b"[..],
-        // What a module attached to a key, and what it keeps beside all keys.
+        // Module metadata for a key, and module data that belongs to no key.
         b"\xf3\x01spec\x02\x07\x05\x02xy\x04\0\0\0\0\0\0\0\0\0\0\x01c\x01d",
         b"\xf7\x09\x02\x01\x03\0\0\0\0\x00",
         // A deadline before 1970, and an empty hash between.

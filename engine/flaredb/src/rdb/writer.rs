@@ -7,8 +7,8 @@ use super::{ConsumerGroup, StreamId, StreamMetadata, opcode, stream};
 use crate::database::Database;
 use crate::rdb::REDIS_VERSION;
 
-/// That of Redis 5. Strings and plain hashes never changed, but before this version deadlines were
-/// in the byte order of whoever wrote them.
+/// The header of Redis 5. Strings and plain hashes never changed, but before this version deadlines
+/// were in the writer's native byte order.
 const MAGIC: &[u8] = b"REDIS0009";
 /// The first version that has Valkey's own value types.
 const VALKEY_MAGIC: &[u8] = b"VALKEY080";
@@ -18,9 +18,10 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The encoding of hash field TTLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FieldTtl {
-    /// That of Redis 7.4.
+    /// The format of Redis 7.4.
     Redis,
-    /// That of Valkey 9. The file gets Valkey's header, which Redis and older versions reject.
+    /// The format of Valkey 9. The file gets Valkey's header, which Redis and older versions
+    /// reject.
     Valkey,
     /// Fields are written without their TTLs.
     Drop,
@@ -40,7 +41,7 @@ pub struct Writer<W> {
     field_ttl: FieldTtl,
     hashes_with_field_ttls: u64,
     newest_stream_type: u8,
-    /// That of the last key.
+    /// The database of the last key.
     database: Database,
 }
 

@@ -21,7 +21,7 @@ const IDLE_GRACE: Duration = Duration::from_millis(100);
 /// Delay before a connection is tried again while all others have a request in flight.
 const ADMIT_BACKOFF: Duration = Duration::from_millis(10);
 
-/// What the port serves without TLS, and with it.
+/// The routes that the port serves without TLS, and with it.
 #[derive(Clone)]
 pub(super) struct Routes {
     pub(super) plaintext: Router,

@@ -9,7 +9,7 @@ use crate::server::periodic::Periodic;
 use crate::state::{ClientEntry, Server};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// So long a client may take to log in.
+/// How long a client may take to log in.
 const LOGIN_SECONDS: u64 = 5;
 
 /// Starts the thread.
@@ -20,7 +20,7 @@ pub(crate) fn start(server: Arc<Server>) -> std::io::Result<Periodic> {
     })
 }
 
-/// The clients to be cut off at this second since 1970.
+/// Returns the clients to disconnect at `now`, in Unix seconds.
 fn idle(server: &Server, now: u64) -> Vec<u64> {
     let limit = server.tuning().get(Tunable::IdleSeconds).unsigned_abs();
     let timed_out = |id: u64, entry: &ClientEntry| {
@@ -46,7 +46,8 @@ mod tests {
     use crate::command::session::Session;
     use crate::config::settings::Settings;
 
-    /// Who of these is cut off that connected some seconds ago and said nothing since.
+    /// Returns which of these clients are evicted if they send nothing for some seconds after
+    /// connecting.
     fn cut_off(password: Option<&str>, peers: &[&str]) -> Vec<u64> {
         let server = Server::new(Settings {
             password: password.map(str::to_owned),

@@ -92,8 +92,8 @@ fn items(items: Items<'_>, writer: &mut Writer<'_>) {
     items.iter().for_each(|item| writer.bulk_or_nil(item));
 }
 
-/// The reply to a request that failed: what a client may conclude from it is in the table of the
-/// design.
+/// Writes the reply to a failed request. The table in the design document lists the conclusions
+/// that a client may draw from it.
 pub(super) fn error(
     error: &RequestError,
     slot: u16,
@@ -151,8 +151,8 @@ pub(super) fn merged(
     }
     if let Some(failure) = fan_out.failure() {
         if fan_out.has_written() {
-            // Part of the write is in a log: nothing may be said that makes clients send it again
-            // unasked.
+            // Part of the write is in a log, so the reply must not make clients retry
+            // automatically.
             let (done, all) = (fan_out.answers().count(), fan_out.groups().len());
             let text =
                 format!("UNCERTAIN only {done} of {all} groups confirmed the write: {failure}");
@@ -193,7 +193,7 @@ pub(super) fn merged(
     }
 }
 
-/// What became of an operator's step.
+/// Writes the outcome of an admin step.
 fn text(fan_out: &FanOut, writer: &mut Writer<'_>, counters: &ClientCounters) {
     match fan_out.failure() {
         None => writer.bulk(&fan_out.text()),

@@ -2,7 +2,7 @@
 
 use engine::Counter;
 
-/// The codes that error replies begin with. What has another one counts as the first.
+/// The codes that error replies begin with. Any other code is counted under the first.
 const CODES: [&str; 21] = [
     "ERR",
     "WRONGTYPE",

@@ -10,7 +10,7 @@ use crate::kv::KvGauges;
 /// Group numbers per chunk. A chunk is allocated with its first group.
 const CHUNK: usize = 1024;
 
-/// What a node keeps for one group number, over all its replicas and generations.
+/// The state that a node keeps for one group number, over all its replicas and generations.
 #[derive(Debug, Default)]
 pub(super) struct GroupStats {
     pub(super) gauges: Arc<KvGauges>,

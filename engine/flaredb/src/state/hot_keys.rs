@@ -22,7 +22,7 @@ const STATUS_MS: u64 = 15_000;
 /// The counts for `status` start again at this age.
 const STATUS_WINDOW_MS: u64 = 4000;
 
-/// Who has asked for a sample. Each has its own.
+/// The consumer of a sample. Each has its own sample.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose {
     /// `/v1/state`.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use engine::{Counter, NodeView, ShardMetrics};
 
-/// How far a node is that replays its log, in bytes.
+/// A node's progress in replaying its log, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Loading {
     pub(crate) total: u64,
@@ -27,8 +27,8 @@ impl Loading {
         self.loaded as f64 * 100.0 / self.total.max(1) as f64
     }
 
-    /// How long it will take if it goes on as it has for so long. At least a second: clients wait
-    /// that long before they ask again.
+    /// Estimates the remaining time from the rate during `elapsed`. Returns at least a second,
+    /// because clients wait that long before they ask again.
     pub(crate) fn seconds_left(self, elapsed: Duration) -> u64 {
         if self.loaded == 0 {
             return 1;

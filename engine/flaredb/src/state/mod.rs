@@ -69,7 +69,7 @@ pub struct ClientCounters {
     pub slow_ms: Counter,
 }
 
-/// What was counted when CONFIG RESETSTAT was called last.
+/// The counter values at the last CONFIG RESETSTAT.
 #[derive(Debug, Default)]
 struct Baseline {
     totals: Totals,
@@ -367,7 +367,7 @@ impl Server {
         }
     }
 
-    /// What was slow.
+    /// Locks the slow log.
     pub(crate) fn slow(&self) -> MutexGuard<'_, SlowLog> {
         lock(&self.slow)
     }
@@ -458,7 +458,7 @@ impl Server {
         totals
     }
 
-    /// What the keys of all groups with a replica here take in memory, in bytes.
+    /// The memory use of the keys of all groups with a local replica, in bytes.
     pub(crate) fn memory(&self, view: &NodeView) -> u64 {
         let groups = view.groups();
         let here = groups.iter().filter(|group| group.replicas.contains(&view.node()));
@@ -480,8 +480,8 @@ impl Server {
     }
 }
 
-/// Whether something was done last so long ago or longer. It counts as done now for whoever asks
-/// next.
+/// Whether at least `every_ms` has passed since an action last ran. If so, later callers see it as
+/// having run now.
 fn is_due(last_ms: &AtomicU64, unix_ms: u64, every_ms: u64) -> bool {
     let last = last_ms.load(Ordering::Relaxed);
     let (order, failed) = (Ordering::Relaxed, Ordering::Relaxed);

@@ -22,7 +22,7 @@ const AGE_MS_MAX: u64 = 1_800_000;
 const HELD_BYTES_MAX: usize = 1 << 20;
 /// An idle session acknowledges its replies if they have this many bytes.
 const IDLE_BYTES_MAX: usize = 64 << 10;
-/// What a group needs for a cached reply beyond its bytes.
+/// The memory that a group needs for a cached reply beyond its bytes.
 const REPLY_OVERHEAD_BYTES: usize = 64;
 
 /// The keys and numbers of the fences that are due to acknowledge replies.

@@ -29,7 +29,7 @@ pub(crate) struct Spike {
     pub(crate) millis: u64,
 }
 
-/// What is remembered of slow commands.
+/// The log of slow commands.
 #[derive(Debug, Default)]
 pub(crate) struct SlowLog {
     /// The latest first.

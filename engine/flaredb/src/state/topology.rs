@@ -21,14 +21,14 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
-    /// That of a node for the groups of this number.
+    /// The endpoint of a node for the groups of this number.
     pub(crate) fn of(view: &NodeView, node: NodeId, group: GroupId) -> Self {
         let core =
             if view.has_port_per_shard() { shard_of(group, view.shards_of(node)) } else { 0 };
         Self { node, core }
     }
 
-    /// Where it is; none if the node serves no clients.
+    /// Its address, or `None` if the node serves no clients.
     pub(crate) fn addr(self, view: &NodeView) -> Option<SocketAddr> {
         let spec = view.node_spec(self.node)?;
         let mut first = spec.client_addr?;
@@ -59,8 +59,8 @@ pub(crate) struct OwnedRange {
     pub(crate) endpoint: Endpoint,
 }
 
-/// Who owns what, in the order of slots; neighbouring ranges of one node are joined. Slots of nodes
-/// that do not serve clients are left out.
+/// The owner of each slot range, in slot order; neighbouring ranges of one node are joined. Slots
+/// of nodes that do not serve clients are left out.
 pub(crate) fn owners(view: &NodeView, table: &SlotTable) -> Vec<OwnedRange> {
     let mut owners: Vec<OwnedRange> = Vec::new();
     let groups = view.groups();
@@ -106,8 +106,8 @@ pub(crate) fn leads_unknown_owner(view: &NodeView, table: &SlotTable) -> bool {
     })
 }
 
-/// Who leads a group, as far as is known here and as far as it can be reached. Where nobody has
-/// told yet who leads a group without a replica here, one that can be reached stands for it.
+/// The leader of a group, if it is known and reachable. For a group without a local replica whose
+/// leader has not been announced yet, a reachable replica stands in.
 fn leader(view: &NodeView, group: &GroupSpec) -> Option<NodeId> {
     let known = view.leader(group.id).filter(|node| view.is_connected(*node));
     if known.is_some() || group.replicas.contains(&view.node()) {
@@ -116,9 +116,9 @@ fn leader(view: &NodeView, group: &GroupSpec) -> Option<NodeId> {
     group.replicas.iter().copied().find(|node| view.is_connected(*node))
 }
 
-/// Who is to be asked for a group: its leader, and between leaders this node if it has a replica,
-/// which lets requests wait for the next one. Clients give up on a cluster whose slots are not all
-/// owned.
+/// The node that clients should contact for a group: its leader, and between leaders this node if
+/// it has a replica, which lets requests wait for the next one. Clients give up on a cluster whose
+/// slots are not all owned.
 fn owner(view: &NodeView, group: &GroupSpec) -> Option<NodeId> {
     let here = group.replicas.contains(&view.node());
     leader(view, group).or(if here { Some(view.node()) } else { group.replicas.first().copied() })
@@ -192,7 +192,7 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// What this node sees now.
+    /// Computes the health from this node's current view.
     pub(crate) fn of(view: &NodeView, table: &SlotTable) -> Self {
         let mut health = Self { assigned: 0, reachable: 0, leaders: 0 };
         let mut leaders: Vec<NodeId> = Vec::new();

@@ -23,7 +23,7 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
-    /// What came since `earlier`.
+    /// The increase since `earlier`.
     pub(crate) fn since(self, earlier: Self) -> Self {
         self.map(earlier, u64::saturating_sub)
     }

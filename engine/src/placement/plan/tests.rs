@@ -53,7 +53,7 @@ impl Model {
             replicates: self.has.contains_key(id),
         };
         let peers = members.filter(|id| leads && **id != node).map(peer).collect();
-        // Who was not sent anything yet knows no members.
+        // A replica that has received nothing yet knows no members.
         let is_new = self.has.get(&node) == Some(&0) && !self.conf.contains(node);
         let conf = if is_new { ConfState::default() } else { self.conf.clone() };
         GroupReport {
@@ -119,7 +119,7 @@ impl Model {
                 self.epoch += 1;
             }
             Step::Wait(_) => {
-                // Time passes: the learners get what they lack.
+                // Time passes: the learners catch up.
                 for learner in &self.conf.learners {
                     self.has.insert(*learner, LAST);
                 }
@@ -129,7 +129,7 @@ impl Model {
         self.look();
     }
 
-    /// All steps until it is done or blocked. Whoever carries them out may be another each time.
+    /// Runs all steps until the plan is done or blocked. Each step may have a different executor.
     fn play(&mut self, wanted: &[u64], forgetful: bool) -> Vec<Step> {
         let with = ids(wanted);
         let without = ids(&[1, 2, 3, 4]).difference(&with).copied().collect();
@@ -179,7 +179,7 @@ fn a_leader_that_goes_hands_over_first() {
     let steps = model.play(&[2, 3], false);
     assert!(matches!(steps[0], Step::Transfer(NodeId(1), _)), "{steps:?}");
     assert_eq!(steps.last(), Some(&Step::Done));
-    // Nobody who stays has a vote yet.
+    // None of the remaining nodes is a voter yet.
     let mut model = Model::new(&[1], &[1, 2]);
     let steps = model.play(&[2], false);
     assert!(steps.contains(&Step::Transfer(NodeId(1), NodeId(2))), "{steps:?}");
@@ -212,7 +212,7 @@ fn nobody_leads_next_who_wants_to_lead_nothing() {
         model.seen.draining = ids(&[draining]);
         assert_eq!(model.seen.towards(&goal), Step::Transfer(NodeId(1), NodeId(heir)));
     }
-    // If there is nobody else the leader goes, and they elect one.
+    // Without a transfer target, the leader is removed and the others elect a new one.
     model.seen.draining = ids(&[2, 3]);
     let gone = vec![ConfStep::Remove(NodeId(1))];
     assert_eq!(model.seen.towards(&goal), Step::Change(NodeId(1), Index(1), gone));
@@ -294,8 +294,7 @@ fn what_is_not_settled_is_waited_for() {
     assert!(matches!(model.seen.towards(&goal), Step::Wait(_)));
 }
 
-/// A leader that lost its place had begun to add the node, which knows of that and nobody else
-/// does.
+/// A deposed leader had started to add the node, and only that node knows about the change.
 #[test]
 fn a_configuration_that_was_never_committed_keeps_no_replica() {
     let mut model = Model::new(&[1, 2, 3], &[1, 2, 3, 4]);
@@ -380,7 +379,7 @@ fn what_does_not_run_is_dropped_and_made_anew() {
     assert_eq!(model.seen.towards(&goal), Step::Join(NodeId(4)));
 }
 
-/// It is about to hear that it was removed, and would end when it is a member again.
+/// The old replica is about to learn of its removal, and would stop after it has been added again.
 #[test]
 fn who_comes_back_at_once_begins_anew() {
     let mut model = Model::new(&[1, 2, 3], &[1, 2, 3]);
@@ -388,7 +387,7 @@ fn who_comes_back_at_once_begins_anew() {
     model.carry_out(&remove);
     let goal = Goal { with: ids(&[3]), ..Goal::default() };
     assert_eq!(model.seen.towards(&goal), Step::Drop(NodeId(3), Index(LAST + 1)));
-    // One of a later term may be a member to the next leader, which is not seen.
+    // A replica in a later term may be a member under a newer leader that is not visible.
     model.seen.reports.get_mut(&NodeId(3)).unwrap().term = Term(6);
     for goal in [goal, Goal { with: ids(&[]), without: ids(&[3]) }] {
         assert_eq!(model.seen.towards(&goal), Step::Transfer(NodeId(1), NodeId(2)));

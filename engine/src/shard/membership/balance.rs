@@ -416,13 +416,13 @@ mod tests {
         assert_eq!(least_loaded(&balance, 9), None);
         balance.now = Tick(40);
         assert_eq!(least_loaded(&balance, 9), Some((NodeId(2), 4)));
-        // It says something new and is still the same; when its lane was down it is new.
+        // A new report does not make a peer count as new, but a reconnection does.
         balance.heard(NodeId(2), 1, false);
         assert_eq!(least_loaded(&balance, 9), Some((NodeId(2), 4)));
         balance.lost(NodeId(2));
         balance.heard(NodeId(2), 1, false);
         assert_eq!(least_loaded(&balance, 9), None);
-        // So is who wanted to lead nothing until now.
+        // A peer that has declined leadership until now also counts as new.
         balance.heard(NodeId(3), 0, false);
         balance.now = Tick(79);
         assert_eq!(least_loaded(&balance, 9), None);

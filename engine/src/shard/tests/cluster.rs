@@ -32,18 +32,18 @@ pub(super) struct MemLog {
     stored: Rc<RefCell<(HardState, Vec<Entry>)>>,
     /// How many reads of entries find them not fetched yet.
     pub(super) pending: Rc<Cell<u32>>,
-    /// It begins without members.
+    /// The replica starts with an empty configuration.
     pub(super) is_strange: bool,
 }
 
 impl MemLog {
-    /// The same log, of a replica that begins with this and knows nobody.
+    /// The same log, for a replica that starts with this hard state and an empty configuration.
     pub(super) fn created(&self, hard: HardState) -> Self {
         self.stored.borrow_mut().0 = hard;
         Self { is_strange: true, ..self.clone() }
     }
 
-    /// The disk loses what comes after this entry.
+    /// Simulates the loss of all entries after `last`.
     pub(super) fn lose_after(&self, last: u64) {
         let mut stored = self.stored.borrow_mut();
         stored.1.truncate(last as usize);
@@ -111,7 +111,7 @@ impl StateMachine for Journal {
             reply.push(self.0.borrow().len() as u8);
         }
     }
-    /// The numbers from 200 on came with the first version after this.
+    /// Commands from 200 on need command version 1.
     fn command_version(&self, command: &[u8]) -> u8 {
         u8::from(command[0] >= 200)
     }
@@ -135,7 +135,7 @@ impl StateMachine for Journal {
     fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) {
         reply.push(self.0.borrow().len() as u8);
     }
-    /// That there is nothing may change with what is under way.
+    /// Writes in flight may change an answer of zero.
     fn is_final(&self, answer: &[u8]) -> bool {
         answer != [0]
     }
@@ -172,13 +172,13 @@ pub(super) struct World {
     pub(super) jobs: Vec<SnapshotJob>,
     pub(super) kept: Vec<SnapshotMeta>,
     pub(super) compacted: Vec<Index>,
-    /// Where logs began anew. What such a log holds is not kept here.
+    /// The positions at which logs were reset. The contents of such logs are not kept here.
     pub(super) restarts: Vec<LogId>,
-    /// What is on record.
+    /// The catalogue records.
     pub(super) records: Vec<Entry>,
     pub(super) deleted: Vec<GroupId>,
     pub(super) notes: Vec<(NodeId, ControlMessage)>,
-    /// There is no room for notes.
+    /// The peer connections have no room for control messages.
     pub(super) lanes_are_full: bool,
     /// The clock advances by this much whenever it is read.
     pub(super) clock_step: Duration,
@@ -316,14 +316,14 @@ impl Member {
         shard.remember(&Catalogue::read(&records).unwrap());
         let (world, journal) = (World { log, records, ..World::default() }, Rc::default());
         let machine = Box::new(Journal(Rc::clone(&journal)));
-        // Little at a time, so that applying a log takes turns.
+        // Small batches, so that applying a log takes several turns.
         let config = Config { committed_bytes_max: 64, ..Config::new(NodeId(id)) };
         shard.create(GROUP, replicas, config, world.log.clone(), machine).unwrap();
         Self { shard, world, journal }
     }
 }
 
-/// Somebody who waits for an outcome, and may have writes under way or not.
+/// A caller that waits for an outcome. With `follows`, it may have writes in flight.
 pub(super) fn caller(ticket: u64, follows: bool) -> ReplyTo {
     let caller =
         Caller::Connection { key: 1, ticket: Ticket(ticket), bytes: 0, pipeline: None, follows };
@@ -336,13 +336,13 @@ impl Cluster {
         Self { members: (1..=3).map(member).collect(), disconnect: None, now: 0 }
     }
 
-    /// The node dies and comes back with what its log holds.
+    /// Crashes the node and restarts it from its log.
     pub(super) fn restart(&mut self, place: usize) {
         let World { log, records, .. } = &self.members[place].world;
         self.start(place, log.clone(), records.clone());
     }
 
-    /// The node dies and comes back with a new disk.
+    /// Crashes the node and restarts it with an empty disk.
     pub(super) fn wipe(&mut self, place: usize) {
         self.start(place, MemLog::default(), Vec::new());
     }
@@ -375,8 +375,8 @@ impl Cluster {
         assert!(self.members[0].shard.replica(group).unwrap().leading);
     }
 
-    /// One in which node 1 has been handing leadership over to a node that hears nothing, for so
-    /// long that it gives up within 65 ticks.
+    /// A cluster in which node 1 has been transferring leadership to a disconnected node for so
+    /// long that the transfer times out within 65 ticks.
     pub(super) fn handing_over_in_vain() -> Self {
         let mut cluster = Self::led();
         cluster.disconnect = Some(1);
@@ -386,12 +386,12 @@ impl Cluster {
         cluster
     }
 
-    /// The disks of nodes 2 and 3 are full from now on, or not any more.
+    /// Sets whether the disks of nodes 2 and 3 are full.
     pub(super) fn fill_others(&mut self, full: bool) {
         self.members[1..].iter_mut().for_each(|member| member.world.log_is_full = full);
     }
 
-    /// Turns everybody until nobody has anything to say.
+    /// Runs all nodes until none has a message to send.
     pub(super) fn settle(&mut self) {
         for _ in 0..100 {
             if self.turn_all() {
@@ -401,7 +401,7 @@ impl Cluster {
         panic!("the cluster does not come to rest");
     }
 
-    /// One turn of everybody. True if nobody has anything to say.
+    /// Runs one turn on each node. Returns true if none has a message to send.
     pub(super) fn turn_all(&mut self) -> bool {
         let mut quiet = true;
         for place in 0..self.members.len() {
@@ -435,7 +435,7 @@ impl Cluster {
         quiet
     }
 
-    /// Turns everybody a few times, although a log takes nothing.
+    /// Runs a few turns on all nodes, for use while a log accepts no writes.
     pub(super) fn settle_stuck(&mut self) {
         for _ in 0..10 {
             self.turn_all();
@@ -452,12 +452,12 @@ impl Cluster {
         }
     }
 
-    /// A request of somebody who may have writes under way.
+    /// Submits a request from a caller that may have writes in flight.
     pub(super) fn ask(&mut self, place: usize, ticket: u64, op: Op) {
         self.ask_as(place, ticket, op, true);
     }
 
-    /// A read of somebody who has none.
+    /// Submits a read from a caller with no writes in flight.
     pub(super) fn read_alone(&mut self, place: usize, ticket: u64) {
         self.ask_as(place, ticket, Op::Read(Bytes::new()), false);
     }

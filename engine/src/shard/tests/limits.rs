@@ -1,4 +1,4 @@
-//! What a shard refuses when its log cannot keep up, and that it goes on by itself.
+//! A shard rejects requests when its log cannot keep up, and recovers by itself.
 
 use super::*;
 use crate::api::admin::AdminOp;
@@ -17,7 +17,7 @@ fn write_large(cluster: &mut Cluster, place: usize, ticket: u64) {
 fn a_log_that_cannot_keep_up_refuses_writes_and_answers_reads() {
     let mut cluster = Cluster::led();
     let Member { shard, world, .. } = &mut cluster.members[0];
-    // Its disk takes everything and confirms nothing.
+    // Its disk accepts all writes but completes none.
     for ticket in 1..=3 {
         let reply_to = caller(ticket, true);
         let op = Op::Write(Bytes::from(vec![ticket as u8; LARGE]));
@@ -28,7 +28,7 @@ fn a_log_that_cannot_keep_up_refuses_writes_and_answers_reads() {
     assert_eq!(cluster.outcome(0, 2), None, "it waits for the disk");
     assert!(matches!(cluster.outcome(0, 3), Some(Err(RequestError::Busy { .. }))));
     assert_eq!(cluster.members[0].shard.metrics.requests_refused.read(), 1);
-    // The disk confirms: all of that is answered, and writes are taken again.
+    // The disk completes the writes: all get replies, and new writes are accepted again.
     cluster.settle();
     assert_eq!(cluster.members[0].shard.persistence.bytes(), 0);
     assert!(matches!((cluster.outcome(0, 1), cluster.outcome(0, 2)), (Some(Ok(_)), Some(Ok(_)))));
@@ -37,7 +37,7 @@ fn a_log_that_cannot_keep_up_refuses_writes_and_answers_reads() {
     assert!(matches!(cluster.outcome(0, 4), Some(Ok(_))));
 }
 
-/// Nobody else has room, so nothing is committed: what waits for that is not in the way of others.
+/// The followers' disks are full, so nothing commits. Waiting writes do not block other requests.
 #[test]
 fn writes_that_wait_leave_room_for_reads_and_operators() {
     let mut cluster = Cluster::led();
@@ -126,7 +126,7 @@ fn a_follower_that_cannot_keep_up_defers_entries_and_gets_them_later() {
     };
     for ticket in 1..=6 {
         write_large(&mut cluster, 0, ticket);
-        // Nodes 1 and 3 work as ever; the disk of node 2 confirms nothing.
+        // Nodes 1 and 3 work normally; the disk of node 2 completes no writes.
         for _ in 0..4 {
             for place in [0, 2] {
                 let Member { shard, world, .. } = &mut cluster.members[place];
@@ -144,7 +144,7 @@ fn a_follower_that_cannot_keep_up_defers_entries_and_gets_them_later() {
     let follower = &cluster.members[1].shard;
     assert!(follower.metrics.appends_dropped().read() > 0, "everything was taken");
     assert!(follower.persistence.bytes() < 2 * follower.limits.wal_pending_bytes_max + 2 * LARGE);
-    // It heard its leader all the time, and what it lacks comes with the next heartbeats.
+    // It never lost contact with its leader, and catches up after the next heartbeats.
     cluster.pass(60);
     assert_eq!(cluster.leader(), Some(0));
     cluster.assert_equal_journals(&[1, 2, 3, 4, 5, 6]);

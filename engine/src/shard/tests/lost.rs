@@ -1,4 +1,4 @@
-//! Disks that forget: who cannot keep what it promised elects nobody who may lack it.
+//! Data loss: a replica that has lost acknowledged entries elects no candidate that may lack them.
 
 use super::cluster::Cluster;
 
@@ -22,14 +22,14 @@ fn an_empty_disk_elects_nobody_who_is_behind() {
     cluster.wipe(1);
     cluster.pass(1000);
     assert_eq!(cluster.leader(), None, "one has forgotten, the other never heard");
-    // Also if it dies once more.
+    // This still holds after another crash.
     cluster.restart(1);
     cluster.pass(500);
     assert_eq!(cluster.leader(), None);
     cluster.disconnect = None;
     cluster.pass(500);
     cluster.assert_equal_journals(&[1, 2, 3]);
-    // It has everything, and counts again.
+    // It has caught up, so its vote counts again.
     cluster.restart(1);
     cluster.disconnect = Some(0);
     cluster.pass(500);

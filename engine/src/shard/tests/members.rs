@@ -1,4 +1,4 @@
-//! Members that change, by an operator's steps or because a core wants so.
+//! Membership changes, requested by an operator or by a core.
 
 use std::rc::Rc;
 
@@ -41,7 +41,7 @@ fn a_write_during_a_transfer_waits_for_its_end() {
     let mut cluster = Cluster::handing_over_in_vain();
     cluster.write(0, 1);
     assert_eq!(cluster.outcome(0, 1), None);
-    // The other does not take over in time: this one leads on, and does what it was asked.
+    // The transfer times out, so this node remains leader and executes the request.
     cluster.pass(65);
     assert_eq!(cluster.outcome(0, 1), Some(&Ok(Bytes::from_static(&[1]))));
 }
@@ -104,7 +104,8 @@ pub(super) fn remove(node: u64) -> AdminOp {
     AdminOp::Change { change: ConfChange::new([ConfStep::Remove(NodeId(node))]), epoch: None }
 }
 
-/// What leaves a quorum of the members that somebody saw may leave none of those there are now.
+/// A change that keeps a quorum of the members that its caller saw may not keep one of the current
+/// members.
 #[test]
 fn a_change_for_other_members_is_refused() {
     let mut cluster = Cluster::led();
@@ -132,7 +133,7 @@ fn a_change_of_the_members_is_answered_when_it_is_committed() {
     let index = Index(2);
     let pending = AdminError::Change(ConfChangeError::InProgress { index });
     assert_eq!(cluster.outcome(0, 2), Some(&Err(RequestError::Refused(pending))));
-    // A leader that was deposed says what became of it, and takes no more.
+    // A deposed leader reports the outcome of the pending change, and accepts no new ones.
     cluster.pass(240);
     let leader = cluster.leader().unwrap();
     cluster.disconnect = None;
@@ -176,7 +177,7 @@ fn a_replica_is_dropped_only_when_it_is_no_member() {
     assert!(matches!(cluster.outcome(0, 6), Some(Ok(_))));
 }
 
-/// Under the number zero are the records of the shard, and they end with nothing.
+/// Group number zero holds the shard's own records, which are never dropped.
 #[test]
 fn what_can_be_no_group_cannot_be_dropped() {
     let mut cluster = Cluster::led();
@@ -196,7 +197,7 @@ fn a_step_is_answered_only_when_it_is_durable() {
     cluster.members[1].world.log_is_full = true;
     cluster.ask(1, 1, Op::Admin(Box::new(AdminOp::Drop { epoch: Index(0), gone: true })));
     cluster.settle_stuck();
-    // Who did not wait for the answer asks again, and a crash may still undo it.
+    // A caller retries without waiting for the reply, while a crash could still undo the drop.
     cluster.ask(1, 3, Op::Admin(Box::new(AdminOp::Drop { epoch: Index(0), gone: true })));
     cluster.settle_stuck();
     assert_eq!((cluster.outcome(1, 1), cluster.outcome(1, 3)), (None, None));
@@ -233,7 +234,7 @@ fn leadership_goes_where_an_operator_wants_it() {
     assert_eq!(cluster.outcome(2, 3), Some(&Err(RequestError::Refused(late))));
 }
 
-/// Lets replicas come to be on a node.
+/// Enables a node to create replicas.
 pub(super) fn found(cluster: &mut Cluster, place: usize) {
     let Member { shard, world, journal } = &mut cluster.members[place];
     let (log, node, journal) = (world.log.clone(), shard.node, Rc::clone(journal));
@@ -261,7 +262,7 @@ fn a_replica_that_comes_back_is_not_taken_for_the_one_that_left() {
     admin(&mut cluster, 2, 2, AdminOp::Join);
     admin(&mut cluster, 2, 3, AdminOp::Join);
     assert_eq!((said(&cluster, 2, 2), said(&cluster, 2, 3)), ("2".into(), "2".into()));
-    // What the old one acknowledged, late: the leader must not believe that the new one has it.
+    // A late acknowledgement from the old replica. The leader must not credit it to the new one.
     let add =
         AdminOp::Change { change: ConfChange::new([ConfStep::AddLearner(NodeId(3))]), epoch: None };
     cluster.ask(0, 3, Op::Admin(Box::new(add)));
@@ -277,7 +278,7 @@ fn a_replica_that_comes_back_is_not_taken_for_the_one_that_left() {
     cluster.assert_equal_journals(&[1, 9]);
 }
 
-/// What a replica that does not run said in an earlier life of its node still counts.
+/// The messages that an inactive replica sent before its node restarted are still binding.
 #[test]
 fn a_replica_that_was_left_out_comes_back_in_a_later_term() {
     let mut cluster = Cluster::led();
@@ -322,7 +323,8 @@ fn a_replica_that_was_left_out_comes_back_in_a_later_term() {
     assert_eq!(said(&cluster, 2, 3), "8");
 }
 
-/// A voter whose disk was lost must not vote again, nor for who lacks what it acknowledged.
+/// A voter whose disk was lost must not vote again, nor for a candidate that lacks entries it
+/// acknowledged.
 #[test]
 fn a_lost_replica_does_not_come_back_by_itself() {
     let mut cluster = Cluster::led();
@@ -346,7 +348,7 @@ fn a_lost_replica_does_not_come_back_by_itself() {
     let Member { shard, world, .. } = &mut cluster.members[2];
     assert!(shard.replica(GROUP).is_none() && world.records.is_empty());
     assert_eq!(shard.view.leader(GROUP), Some(NodeId(1)), "callers know where to go");
-    // It is removed, and joins as one that was never there.
+    // It is removed, and joins as a new replica.
     admin(&mut cluster, 0, 2, remove(3));
     admin(&mut cluster, 2, 1, AdminOp::Join);
     assert_eq!(said(&cluster, 2, 1), "0");
@@ -363,7 +365,7 @@ fn a_lost_replica_does_not_come_back_by_itself() {
     assert_eq!(cluster.members[2].shard.raft.status(GROUP).unwrap().hard.term, Term(1));
 }
 
-/// What is left to do for the old replica would be done to the new one.
+/// Otherwise, pending work for the old replica would be applied to the new one.
 #[test]
 fn a_replica_begins_when_the_end_of_the_old_one_is_durable() {
     let mut cluster = Cluster::led();
@@ -442,7 +444,7 @@ fn who_cannot_write_hands_over_if_the_others_can_elect() {
     }
 }
 
-/// The second takes the place of the first, whose end is not its own.
+/// The second transfer replaces the first, and must not be given the first one's outcome.
 #[test]
 fn who_hands_over_to_another_node_is_told_of_that_one() {
     let mut cluster = Cluster::led();

@@ -1,4 +1,5 @@
-//! Three shards in one thread, with a network and logs made up: what callers are told, and when.
+//! Three shards in one thread, with a simulated network and logs. Tests the outcomes that callers
+//! receive, and their timing.
 
 mod backlog;
 mod cluster;
@@ -187,7 +188,8 @@ fn too_many_requests_are_refused_at_the_door() {
 #[test]
 fn writes_of_two_leaderships_at_one_place_get_their_own_answers() {
     let mut cluster = Cluster::led();
-    // Node 1 proposes to nobody, loses its place in the log, and leads again before it gives up.
+    // Node 1 proposes while disconnected, has its entries overwritten, and is re-elected before the
+    // proposals time out.
     cluster.disconnect = Some(0);
     for ticket in 1..=5 {
         cluster.write(0, ticket);
@@ -252,8 +254,8 @@ fn a_full_disk_refuses_writes_and_nothing_else() {
     cluster.assert_equal_journals(&[1, 3]);
 }
 
-/// A node that comes back with an empty folder has replicas that know nothing of what they had
-/// promised: with the vote of one somebody could be elected who lacks what it acknowledged.
+/// A node that restarts with an empty directory has replicas that have forgotten their promises.
+/// The vote of such a replica could elect a candidate that lacks entries it acknowledged.
 #[test]
 fn a_replica_whose_disk_was_lost_ends_for_good() {
     let mut cluster = Cluster::led();

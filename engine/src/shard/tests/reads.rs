@@ -1,4 +1,4 @@
-//! What a read sees, and for whom it waits.
+//! The writes that a read sees, and those that it waits for.
 
 use super::super::*;
 use super::cluster::{Cluster, GROUP, Member};
@@ -21,7 +21,7 @@ fn a_read_sees_the_writes_answered_before_it() {
 #[test]
 fn a_caller_sees_its_own_writes_and_not_its_later_ones() {
     let mut cluster = Cluster::led();
-    // One burst: read, write, read, write, read. Every read stands where it was asked.
+    // One burst: read, write, read, write, read. Every read keeps its position in that order.
     cluster.ask(0, 1, Op::Read(Bytes::new()));
     cluster.write(0, 2);
     cluster.ask(0, 3, Op::Read(Bytes::new()));
@@ -70,7 +70,7 @@ fn nobody_waits_for_the_writes_of_others() {
         cluster.settle_stuck();
         assert_eq!(cluster.outcome(0, ticket), Some(&Ok(Bytes::from_static(&[1]))));
     }
-    // Who may have written it waits for it.
+    // A caller that may have sent the pending write waits for it.
     cluster.ask(0, 6, Op::Read(Bytes::new()));
     cluster.read_alone(0, 7);
     cluster.settle_stuck();
@@ -91,7 +91,7 @@ fn a_read_does_not_overtake_a_write_that_waits_for_a_leader() {
     cluster.settle();
     assert_eq!(cluster.outcome(0, 3), Some(&Ok(Bytes::from_static(&[0]))));
     assert_eq!(cluster.outcome(0, 2), None);
-    // The other does not take over in time: this one leads on.
+    // The transfer times out, so this node remains leader.
     cluster.pass(65);
     assert_eq!(cluster.outcome(0, 1), Some(&Ok(Bytes::from_static(&[1]))));
     assert_eq!(cluster.outcome(0, 2), Some(&Ok(Bytes::from_static(&[1]))));
@@ -120,7 +120,7 @@ fn no_read_waits_for_an_entry_of_a_lost_leadership() {
     cluster.ask(0, 3, Op::Read(Bytes::new()));
     cluster.settle_stuck();
     assert!(cluster.members[0].shard.replica(GROUP).unwrap().reads_asked[0].confirmed);
-    // Of a higher term it hears before the entry is anywhere else.
+    // The leader learns of a higher term before the entry is anywhere else.
     let ask = raft_core::RequestVote { term: Term(9), last: LogId::default(), transfer: true };
     let Member { shard, world, .. } = &mut cluster.members[0];
     shard.step(GROUP, NodeId(2), Message::RequestVote(ask));
@@ -139,7 +139,7 @@ fn a_read_does_not_start_over_behind_a_later_write_of_its_caller() {
     cluster.write(0, 2);
     let ask = raft_core::RequestVote { term: Term(9), last: LogId::default(), transfer: true };
     let Member { shard, world, .. } = &mut cluster.members[0];
-    // The entry is in its log when it hears of a higher term: whoever leads next may commit it.
+    // The entry is in its log when it learns of a higher term, so the next leader may commit it.
     shard.turn(world);
     shard.step(GROUP, NodeId(2), Message::RequestVote(ask));
     shard.turn(world);
@@ -170,7 +170,7 @@ fn a_read_waits_for_the_next_leader_ahead_of_a_parked_write() {
 fn writes_that_waited_for_a_transfer_come_first() {
     let mut cluster = Cluster::handing_over_in_vain();
     cluster.write(0, 1);
-    // The transfer ends with the time, and the next write comes before anybody is told so.
+    // The transfer times out, and the next write arrives before the timeout is reported.
     cluster.members[0].shard.advance_to(Tick(cluster.now + 65));
     cluster.write(0, 2);
     cluster.settle();

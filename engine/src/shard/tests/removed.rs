@@ -1,4 +1,4 @@
-//! Replicas that are no members any more, and how they learn of it.
+//! Removed replicas, and how they learn of their removal.
 
 use super::super::*;
 use super::cluster::{Cluster, GROUP, Member, caller};
@@ -39,12 +39,12 @@ fn a_removed_replica_is_told_so_and_ends() {
     assert_eq!(world.deleted, [GROUP]);
     assert!(world.jobs.iter().any(|job| matches!(job, SnapshotJob::Forget { group: GROUP })));
     assert_eq!(Catalogue::read(&world.records).unwrap().tombstones().count(), 1);
-    // What is still on its way to it brings nothing back.
+    // Messages that are still in flight do not recreate the replica.
     let heartbeat = Heartbeat { term: Term(1), commit: Index(0), round: 0 };
     shard.step(GROUP, NodeId(1), Message::Heartbeat(heartbeat));
     cluster.settle();
     assert!(cluster.members[2].shard.replica(GROUP).is_none());
-    // A member is not told so by a leader of old.
+    // A member ignores a removal notice from a stale leader.
     let Member { shard, world, .. } = &mut cluster.members[1];
     shard.noted(
         NodeId(3),
@@ -54,7 +54,7 @@ fn a_removed_replica_is_told_so_and_ends() {
     assert!(shard.replica(GROUP).is_some());
 }
 
-/// Lets the nodes hear what they tell each other, until nobody has anything to say.
+/// Delivers control messages between the nodes until there are none left.
 fn spread_notes(cluster: &mut Cluster) {
     loop {
         cluster.settle();
@@ -76,7 +76,7 @@ fn spread_notes(cluster: &mut Cluster) {
     }
 }
 
-/// It never asks for votes, so nobody would tell it.
+/// A learner never requests votes, so no reply would tell it of its removal.
 #[test]
 fn a_learner_that_was_removed_while_it_was_away_ends_when_it_is_back() {
     let mut cluster = Cluster::led();
@@ -103,7 +103,7 @@ fn who_may_have_been_deposed_ends_no_replica() {
     let mut cluster = Cluster::led();
     cluster.disconnect = Some(2);
     admin(&mut cluster, 0, 1, remove(3));
-    // For all that the leader knows now somebody else leads.
+    // The leader can no longer rule out that another node leads.
     cluster.disconnect = Some(1);
     let Member { shard, world, .. } = &mut cluster.members[0];
     world.notes.clear();
@@ -141,7 +141,7 @@ fn a_deposed_leader_does_not_replace_the_announced_one() {
     }
 }
 
-/// A node that comes back hears of thousands of groups at once.
+/// A node that reconnects is notified about thousands of groups at once.
 #[test]
 fn what_a_lane_cannot_take_is_told_later() {
     let mut cluster = Cluster::led();
@@ -160,7 +160,7 @@ fn what_a_lane_cannot_take_is_told_later() {
     assert!(world.notes.iter().any(led), "{:?}", world.notes);
 }
 
-/// Who leads may hear of a replica before it has added it.
+/// The leader may learn of a replica before it has added it.
 #[test]
 fn a_replica_that_waits_to_be_added_is_not_ended() {
     let mut cluster = Cluster::led();
@@ -177,7 +177,7 @@ fn a_replica_that_waits_to_be_added_is_not_ended() {
     assert!(shard.replica(GROUP).is_some());
 }
 
-/// Who was away knows of the removal, and not that the replica was added again.
+/// A node that was disconnected knows of the removal, but not that the replica was added again.
 #[test]
 fn a_replica_that_catches_up_is_not_ended_by_who_was_away() {
     let mut cluster = Cluster::led();
@@ -187,8 +187,8 @@ fn a_replica_that_catches_up_is_not_ended_by_who_was_away() {
     let add = ConfChange::new([ConfStep::AddLearner(NodeId(3))]);
     admin(&mut cluster, 0, 2, AdminOp::Change { change: add, epoch: None });
     let status = cluster.members[0].shard.raft.status(GROUP).unwrap();
-    // The first word of the leader, who does not know yet how little is here. The entry that adds
-    // this node may not be committed yet.
+    // The first message from the leader, which does not yet know how short this log is. The entry
+    // that adds this node may not be committed yet.
     let probe = raft_core::AppendEntries {
         term: status.hard.term,
         prev: status.last,
@@ -206,7 +206,8 @@ fn a_replica_that_catches_up_is_not_ended_by_who_was_away() {
     assert_eq!(learner.conf().learners, [NodeId(3)]);
 }
 
-/// A leader that removed itself and was cut off does not know of an end, only of a wish.
+/// A leader that removed itself while disconnected knows only that the removal was proposed, not
+/// that it was committed.
 #[test]
 fn who_removed_itself_in_vain_is_still_a_member() {
     let mut cluster = Cluster::led();
@@ -217,7 +218,7 @@ fn who_removed_itself_in_vain_is_still_a_member() {
     cluster.pass(300);
     let Member { shard, world, .. } = &mut cluster.members[0];
     assert!(!shard.raft.replica(GROUP).unwrap().conf().contains(NodeId(1)));
-    // Somebody who has not heard of that configuration, and somebody who knows better.
+    // One notice from a node that has not seen that configuration, and one with a newer epoch.
     shard.noted(NodeId(2), ControlMessage::Gone { group: GROUP, epoch, gone: false }, world);
     assert!(shard.replica(GROUP).is_some());
     shard.noted(
@@ -233,7 +234,7 @@ fn destroy(cluster: &mut Cluster, place: usize) {
     assert_eq!(said(cluster, place, 90), "ok");
 }
 
-/// Those who were away when a group was destroyed may be enough to lead it.
+/// The replicas that missed a group's destruction may be enough to elect a leader.
 #[test]
 fn a_destroyed_group_ends_where_it_is_led() {
     let mut cluster = Cluster::led();
@@ -245,7 +246,7 @@ fn a_destroyed_group_ends_where_it_is_led() {
     assert!(cluster.members.iter_mut().all(|member| member.shard.replica(GROUP).is_none()));
 }
 
-/// Who votes alone has nothing to say to the others of its group.
+/// A sole voter sends no messages to the other replicas of its group.
 #[test]
 fn a_joining_replica_learns_at_a_reconnection_that_its_group_was_destroyed() {
     let mut cluster = Cluster::led();
@@ -299,7 +300,7 @@ fn who_was_deposed_does_not_say_that_it_leads_the_next_term() {
     assert_eq!(world.notes, []);
 }
 
-/// What an operator mistypes must not end a healthy group.
+/// An operator's typo must not destroy a healthy group.
 #[test]
 fn a_step_for_a_later_life_ends_no_earlier_one() {
     let mut cluster = Cluster::led();
@@ -311,7 +312,7 @@ fn a_step_for_a_later_life_ends_no_earlier_one() {
         AdminOp::Drop { epoch: Index(0), gone: true },
         AdminOp::Create((1..=3).map(NodeId).collect()),
     ];
-    // Where it has a replica, and where a node only knows who leads it.
+    // Test a node that has a replica, and a node that only knows the leader.
     for has_replica in [true, false] {
         for (ticket, step) in (1..).zip(&steps) {
             let Member { shard, world, .. } = &mut cluster.members[2];
@@ -347,7 +348,8 @@ fn what_nobody_has_heard_of_is_not_known_to_be_over() {
     assert_eq!(catalogue.tombstones().map(|t| t.group).collect::<Vec<_>>(), [GroupId(9)]);
 }
 
-/// Those who were away when it was destroyed may still lead it. A new node has no tombstone of it.
+/// Nodes that missed a generation's destruction may still lead it. A new node has no tombstone for
+/// that generation.
 #[test]
 fn who_leads_an_earlier_life_is_not_where_clients_go() {
     let mut cluster = Cluster::led();
@@ -364,7 +366,7 @@ fn who_leads_an_earlier_life_is_not_where_clients_go() {
     assert_eq!(shard.view.with_group(later, |group| group.id), Some(later));
 }
 
-/// A learner says nothing by itself, so nobody would tell it.
+/// A learner sends nothing unprompted, so no reply would tell it of the destruction.
 #[test]
 fn who_hears_of_a_later_life_asks_whether_its_own_is_over() {
     let mut cluster = Cluster::led();
@@ -372,7 +374,7 @@ fn who_hears_of_a_later_life_asks_whether_its_own_is_over() {
     destroy(&mut cluster, 0);
     cluster.disconnect = None;
     let later = GROUP.next_generation().unwrap();
-    // Only the first knows that it is over.
+    // Only the first node knows that the generation was destroyed.
     for (away, ends) in [(0, false), (1, true)] {
         cluster.disconnect = Some(away);
         let Member { shard, world, .. } = &mut cluster.members[2];
@@ -383,7 +385,7 @@ fn who_hears_of_a_later_life_asks_whether_its_own_is_over() {
     }
 }
 
-/// The others know that the earlier life was destroyed while this node was away.
+/// The others know that the earlier generation was destroyed while this node was away.
 #[test]
 fn a_later_life_comes_when_the_earlier_one_is_known_to_be_over() {
     let mut cluster = Cluster::led();

@@ -1,10 +1,10 @@
-//! After a start: how long a shard says that it replays, and how far it has come.
+//! Log replay after startup: how long a shard reports it, and the progress that it reports.
 
 use super::*;
 use crate::api::admin::{AdminError, AdminOp};
 use crate::api::health::wire::ReplicaState;
 
-/// A cluster in which everybody comes back with a long log and has applied nothing.
+/// A cluster in which every node has restarted with a long log and has applied nothing.
 fn restarted() -> Cluster {
     let mut cluster = Cluster::led();
     for _ in 0..120 {
@@ -22,7 +22,7 @@ fn restarted() -> Cluster {
     cluster
 }
 
-/// Groups that replay, the bytes that there were, and those that are done.
+/// Returns the number of replaying groups, the total bytes to replay, and the bytes replayed.
 fn replays(cluster: &Cluster, place: usize) -> (u64, u64, u64) {
     let metrics = &cluster.members[place].shard.metrics;
     (metrics.groups_replaying.read(), metrics.replay_bytes.read(), metrics.replayed_bytes.read())

@@ -1,4 +1,4 @@
-//! What a shard makes of news about its snapshots, also of such as come late.
+//! How a shard handles snapshot events, including late ones.
 
 use std::rc::Rc;
 
@@ -13,7 +13,7 @@ pub(super) fn meta(term: u64, index: u64) -> SnapshotMeta {
     SnapshotMeta { last: LogId::new(Term(term), Index(index)), conf }
 }
 
-/// Node 2 has drawn a snapshot of three writes; nothing of it is durable yet.
+/// Node 2 has taken a snapshot of three writes, which is not durable yet.
 fn drawn() -> (Cluster, SnapshotMeta) {
     let mut cluster = Cluster::led();
     (1..=3).for_each(|ticket| cluster.write(0, ticket));
@@ -105,7 +105,7 @@ fn a_snapshot_that_cannot_be_read_ends_only_its_own_building() {
         jobs.iter().filter(load).count()
     };
     assert_eq!(loads(&world.jobs), 1);
-    // News of another one that was given up, then the first piece.
+    // An event for another, abandoned snapshot, and then the first chunk.
     let (group, index) = (GROUP, Index(50));
     shard.snapshot_news(SnapshotEvent::NotLoaded { group, index: Index(40) }, world);
     let piece = Some(Vec::new());
@@ -117,7 +117,7 @@ fn a_snapshot_that_cannot_be_read_ends_only_its_own_building() {
     assert_eq!(loads(&world.jobs), 2, "its own end is the end");
 }
 
-/// Refuses every piece, and takes three goes to be freed.
+/// Rejects every chunk, and takes three calls to free.
 struct Stubborn(u32);
 
 impl crate::api::state_machine::StateMachine for Stubborn {
@@ -157,7 +157,7 @@ fn a_snapshot_that_cannot_be_restored_is_refused_and_removed() {
             .any(|job| matches!(job, SnapshotJob::Reject { group: GROUP, index: Index(50) }))
     );
     assert_eq!(world.restarts, [], "the state is the one before");
-    // What was begun is freed in as many turns as it takes.
+    // The partly restored state is freed in as many turns as it takes.
     let turns = (1..10).take_while(|_| shard.snapshots.free_retired()).count();
     assert_eq!(turns, 2);
 }
@@ -173,7 +173,7 @@ fn the_state_of_a_replica_that_ends_is_freed_in_as_many_turns_as_it_takes() {
     assert_eq!(turns, 2);
 }
 
-/// A snapshot of which nobody has seen the content.
+/// A snapshot message whose contents have not been received.
 fn bare() -> Message {
     Message::InstallSnapshot(InstallSnapshot { term: Term(1), snapshot: Box::new(meta(1, 50)) })
 }
@@ -189,8 +189,8 @@ fn a_snapshot_without_its_content_is_refused_and_the_replica_goes_on() {
     cluster.assert_equal_journals(&[1]);
 }
 
-/// Should a core come to want such a snapshot all the same, only that replica stops, and it never
-/// says that it has what it has not.
+/// If a Raft core accepts a snapshot without contents anyway, only that replica stops, and it never
+/// acknowledges data that it lacks.
 #[test]
 fn a_replica_whose_snapshot_is_not_here_stops_alone() {
     let mut cluster = Cluster::led();
@@ -211,7 +211,7 @@ fn a_replica_whose_snapshot_is_not_here_stops_alone() {
     cluster.write(0, 3);
     cluster.settle();
     assert_eq!(cluster.outcome(0, 3), Some(&Ok(Bytes::from_static(&[2]))));
-    // Its own time passes as well, and the leader's words reach it, to no effect.
+    // Neither its own ticks nor the leader's messages have any effect.
     cluster.pass(400);
     assert_eq!(cluster.members[1].journal.borrow().len(), 1);
     assert_eq!(cluster.leader(), Some(0));

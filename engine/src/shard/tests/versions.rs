@@ -3,7 +3,7 @@
 use super::*;
 
 impl Cluster {
-    /// The program of a node is this version of itself; the others have heard so.
+    /// Sets a node's command version, and informs the other nodes.
     fn set_version(&mut self, place: usize, version: u8) {
         self.members[place].shard.limits.command_version = version;
         let id = NodeId(place as u64 + 1);
@@ -33,7 +33,7 @@ fn a_command_waits_until_all_members_understand_it() {
 #[test]
 fn a_replica_stops_before_what_it_does_not_understand_and_goes_on_when_it_does() {
     let mut cluster = Cluster::led();
-    // Nobody has met the third node since the start: it may be gone for good.
+    // No node has connected to the third one since startup, so it may be permanently gone.
     (0..2).for_each(|place| cluster.set_version(place, 1));
     for ticket in [1, 2, 200, 3] {
         cluster.write(0, ticket);
@@ -46,7 +46,7 @@ fn a_replica_stops_before_what_it_does_not_understand_and_goes_on_when_it_does()
         cluster.members[place].journal.borrow().iter().map(|command| command[0]).collect::<Vec<_>>()
     };
     assert_eq!((applied(&cluster, 1), applied(&cluster, 2)), (vec![1, 2, 200, 3], vec![1, 2]));
-    // The same program comes to the same end, a newer one goes on.
+    // The same version stops at the same entry, and a newer version continues.
     cluster.restart(2);
     cluster.pass(30);
     assert_eq!(applied(&cluster, 2), [1, 2]);

@@ -1,4 +1,4 @@
-//! Transfers in made-up time: where they go on, when they wait, and when they are given up.
+//! Snapshot transfers in simulated time: where they resume, and when they wait or are abandoned.
 
 use raft_core::ConfState;
 
@@ -118,7 +118,7 @@ fn who_restores_for_long_is_waited_for() {
         transfers.answered(TO, &answer(9, Some(10)), later);
         assert_eq!(told(&mut transfers), [SnapshotStatus::Moving]);
     }
-    // Not because of words about another, or of somebody who was sent nothing.
+    // Replies about another snapshot, or from a node that was sent nothing, have no effect.
     transfers.answered(TO, &answer(8, Some(10)), now);
     transfers.answered(NodeId(3), &answer(9, Some(10)), now);
     transfers.lost(TO);
@@ -149,7 +149,7 @@ fn what_is_refused_is_not_sent_again_at_once() {
         wait = (2 * wait).min(RETRY_MAX);
     }
     assert_eq!(wait, RETRY_MAX);
-    // Its next life may be able to take it.
+    // The peer may be able to accept the snapshot after a restart.
     delivered(&mut transfers, now);
     transfers.answered(TO, &answer(9, None), now);
     transfers.lost(TO);

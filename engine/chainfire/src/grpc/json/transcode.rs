@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// Older versions of etcd want all of the padding, later ones no more than this.
+/// Older versions of etcd require full padding; later ones are as lenient as this decoder.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new()
@@ -19,7 +19,7 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
         .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Some programs break the lines of Base64, some write it as in the names of files.
+/// Decodes Base64. Some clients insert line breaks, and some use the URL-safe alphabet.
 fn bytes_of(text: &str) -> Option<Vec<u8>> {
     let plain = |letter| match letter {
         b'-' => b'+',
@@ -30,17 +30,17 @@ fn bytes_of(text: &str) -> Option<Vec<u8>> {
     BASE64.decode(letters.collect::<Vec<_>>()).ok()
 }
 
-/// What a field holds.
+/// The type of a field.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Kind {
     Signed,
     Unsigned,
-    /// Of 32 bits, unsigned.
+    /// An unsigned 32-bit integer.
     Small,
     Flag,
     Text,
     Bytes,
-    /// One of these names, by its place.
+    /// An enum, whose value is an index into these names.
     Name(&'static [&'static str]),
     Inner(&'static [Field]),
 }
@@ -64,7 +64,7 @@ fn is_same(name: &str, other: &str) -> bool {
     name == other || letters.eq(other.chars())
 }
 
-/// Reads a message with these fields from JSON, and writes its bytes behind others.
+/// Reads a message with these fields from JSON, and appends its wire encoding to the buffer.
 pub(super) struct ToWire<'a>(pub(super) &'static [Field], pub(super) &'a mut BytesMut);
 
 impl<'de> DeserializeSeed<'de> for ToWire<'_> {
@@ -90,7 +90,7 @@ impl<'de> Visitor<'de> for ToWire<'_> {
         while let Some(name) = message.next_key::<Cow<'de, str>>()? {
             match self.0.iter().find(|field| is_same(field.name, &name)) {
                 Some(field) => message.next_value_seed(Put { field, out: self.1, among: false })?,
-                // What only later versions know is passed over.
+                // Skip unknown fields, which later versions may have added.
                 None => drop(message.next_value::<IgnoredAny>()?),
             }
         }
@@ -98,11 +98,11 @@ impl<'de> Visitor<'de> for ToWire<'_> {
     }
 }
 
-/// Reads what a field holds.
+/// Deserializes the value of a field.
 struct Put<'a> {
     field: &'static Field,
     out: &'a mut BytesMut,
-    /// It is one of many.
+    /// Whether the value is an element of a repeated field.
     among: bool,
 }
 
@@ -211,8 +211,8 @@ impl<'de> Visitor<'de> for Put<'_> {
     }
 }
 
-/// Writes the message that is in these bytes as JSON, behind other text; none if it is not such a
-/// message. The values of a field with many come in one row.
+/// Appends the message in `bytes` to `out` as JSON. Returns `None` if it does not match `fields`.
+/// The values of a repeated field must be consecutive.
 pub(super) fn from_wire(fields: &[Field], mut bytes: Bytes, out: &mut String) -> Option<()> {
     let mut row = None;
     out.push('{');
@@ -240,7 +240,7 @@ pub(super) fn from_wire(fields: &[Field], mut bytes: Bytes, out: &mut String) ->
         }
         row = field.many.then_some(tag);
         match field.kind {
-            // As text, since a number of JSON may have no more than 53 bits.
+            // Written as a string, because a JSON number may have only 53 bits of precision.
             Kind::Signed => write!(out, "\"{}\"", number as i64).ok()?,
             Kind::Unsigned => write!(out, "\"{number}\"").ok()?,
             Kind::Small => write!(out, "{number}").ok()?,

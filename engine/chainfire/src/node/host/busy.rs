@@ -13,7 +13,7 @@ use super::Host;
 use crate::node::config::NodeConfig;
 use crate::node::state_machine::StateMachine;
 
-/// What the watchdog's thread reads.
+/// The state that the watchdog thread reads.
 #[derive(Default)]
 struct Shared {
     /// Twice the number of the loop's iteration, plus one while it is awake.

@@ -45,7 +45,8 @@ enum Phase {
     Users,
 }
 
-/// What a node keeps across restarts. The order of the fields is a part of the file format.
+/// The state that a node keeps across restarts. The order of the fields is a part of the file
+/// format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Stored {
     phase: Phase,
@@ -64,7 +65,7 @@ pub(crate) struct Report {
     phase: Phase,
     /// The sender's state is durable.
     is_stored: bool,
-    /// That of the table that the sender enforces.
+    /// The version of the table that the sender enforces.
     version: Version,
     wants_reply: bool,
     /// Present if the receiver has reported an older version.
@@ -99,7 +100,7 @@ impl Proposal {
 pub(crate) struct Cluster {
     /// The other members.
     pub(crate) peers: Vec<NodeId>,
-    /// Those that are connected and support users.
+    /// The peers that are connected and support users.
     pub(crate) connected: Vec<NodeId>,
     /// A connected peer does not support users, so there can be none.
     pub(crate) has_outdated: bool,

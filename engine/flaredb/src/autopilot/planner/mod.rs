@@ -82,7 +82,7 @@ pub(crate) struct Plan {
     pub(crate) reshard: Option<Proposal>,
     /// The next value of [`Record::is_balancing`].
     pub(crate) is_balancing: bool,
-    /// What needs an operator.
+    /// Problems that need an operator.
     pub(crate) warnings: Vec<String>,
 }
 

@@ -251,7 +251,7 @@ impl AdminSession {
             return Err(ReshardError::InitialNumber { group: number.number(), initial }.into());
         }
         let wanted: BTreeSet<NodeId> = voters.iter().copied().collect();
-        // A number lives on in the tombstones of every node: each must answer.
+        // Any node may have a tombstone for this group number, so every node must reply.
         let mut group = number;
         for node in self.cluster.nodes() {
             let life = match self.cluster.ask(node, &["LIFE", &number.to_string()]) {
@@ -304,7 +304,7 @@ impl AdminSession {
         let group = chosen(&seen, Some(number.number()))?.into_iter().next().unwrap_or(number);
         let holders: BTreeSet<NodeId> =
             seen.get(&group).map(|seen| seen.reports.keys().copied().collect()).unwrap_or_default();
-        // Those that hold nothing are told as well: they must not take it for alive.
+        // Also notify the nodes without a replica, so that they do not consider the group alive.
         let others = self.cluster.nodes().into_iter().filter(|node| !holders.contains(node));
         let mut silent = None;
         for node in holders.iter().copied().chain(others.collect::<Vec<_>>()) {
@@ -333,7 +333,7 @@ impl AdminSession {
             let Me { node: found, cluster, cores, .. } = found;
             return Err(AdminError::Other { at: client, found, cluster, cores });
         }
-        // Nodes of earlier versions do not say.
+        // Nodes of earlier versions do not report their group count.
         let (groups, wanted) = (found.groups, self.me.groups);
         if groups > 0 && wanted > 0 && groups != wanted {
             return Err(AdminError::Groups { node, found: groups, wanted });
@@ -351,7 +351,7 @@ impl AdminSession {
         let chosen = found.peer.filter(|found| addrs.contains(found)).or(addrs.first().copied());
         let unresolved = || super::remote::AskError::Refused(format!("{peer} does not resolve"));
         let peer = chosen.ok_or_else(unresolved)?;
-        // One that listens everywhere does not know where others reach it.
+        // A node that listens on a wildcard address does not know its external address.
         let elsewhere = |found: &SocketAddr| !found.ip().is_unspecified() && *found != peer;
         if let Some(found) = found.peer.filter(elsewhere) {
             return Err(AdminError::Peer { node, found, given: peer });
@@ -365,7 +365,7 @@ impl AdminSession {
                 NodeRecord { spec, version, removed: false }
             }
         };
-        // The new one hears of all, also of those that are known by configuration only.
+        // Tell the new node about all nodes, including those known only from the configuration.
         let mut records: Vec<NodeRecord> = self.cluster.records().values().cloned().collect();
         records.retain(|known| known.spec.id != node);
         records.iter_mut().for_each(|record| record.version = record.version.max(1));
@@ -386,7 +386,7 @@ impl AdminSession {
     }
 
     fn drain(&mut self, node: NodeId, leaders_only: bool, shrink: bool) -> AdminResult {
-        // What cannot be is refused before anything is done.
+        // Reject an impossible drain before changing anything.
         if !leaders_only {
             self.drained(node, None, shrink)?;
         }
@@ -399,21 +399,21 @@ impl AdminSession {
         if leaders_only {
             return Ok(());
         }
-        // By now everybody can see that it drains. Others may have begun to do so as well.
+        // All nodes can now see that this one is draining. Others may have started draining too.
         let goals = self.drained(node, None, shrink).inspect_err(|_| {
             println!("node {node} is still draining; undo: flaredb admin node drain {node} --undo");
         })?;
         self.leave(node, goals)
     }
 
-    /// Moves what a node holds away, and says if there may be more that nobody can move.
+    /// Moves a node's replicas away, and reports if it may hold others that cannot be moved.
     fn leave(&mut self, node: NodeId, goals: Goals) -> AdminResult {
         self.reach(goals)?;
         let seen = self.cluster.look();
         self.check_last(&seen, node)
     }
 
-    /// Where the replicas of a node are to go. An election is waited for.
+    /// Returns the new placement of a node's replicas. Waits for an election in progress.
     fn drained(
         &mut self,
         node: NodeId,

@@ -34,26 +34,26 @@ pub(super) struct NodeStats {
     pub(super) uptime_seconds: u64,
     /// It sees a reachable leader for every slot.
     pub(super) ok: bool,
-    /// What a durable write took when it started.
+    /// The latency of a durable write, measured when the node started.
     pub(super) fsync_micros: Option<u64>,
-    /// What its latest WAL writes took. Before the first, it is `fsync_micros`.
+    /// The latency of its latest WAL writes. Before the first, it is `fsync_micros`.
     pub(super) disk_micros: u64,
     /// The median round-trip time to its peers, or zero if that is unknown.
     pub(super) peer_micros: u64,
     /// Upper bound on the p99 WAL write latency between the samples.
     pub(super) log_p99_micros: u64,
-    /// The same, from proposal to commit.
+    /// Upper bound on the p99 latency from proposal to commit between the samples.
     pub(super) commit_p99_micros: u64,
     pub(super) groups_led: u64,
-    /// Of the groups it leads.
+    /// The number of keys in the groups that it leads.
     pub(super) keys: u64,
-    /// Of all replicas it has.
+    /// The size of all of its replicas.
     pub(super) bytes: u64,
     /// Whether other machines can use its peer port without TLS.
     pub(super) peer_port_open: bool,
     pub(super) memory_limit: Option<u64>,
     pub(super) memory_used: Option<u64>,
-    /// Of the whole process. An earlier version does not report it.
+    /// The memory use of the whole process. An earlier version does not report it.
     pub(super) process_bytes: Option<u64>,
     pub(super) cgroup_limit: Option<u64>,
     pub(super) memory_state: MemoryState,
@@ -253,7 +253,7 @@ fn recent_p99(before: Option<&StageState>, now: Option<&StageState>) -> u64 {
     1 << found.map_or(now.below.len(), |(power, _)| power)
 }
 
-/// The nodes that others know of and that say nothing themselves.
+/// The nodes that other nodes know of, but that did not reply themselves.
 fn missing(now: &Sample) -> BTreeMap<u64, Option<String>> {
     let states = || now.nodes.iter().filter_map(|(_, state)| state.as_ref().ok());
     let known = states().flat_map(|state| &state.nodes);

@@ -27,7 +27,7 @@ const SLOTS_WIDTH_MAX: usize = 35;
 const FAULTS_WIDTH_MAX: usize = 38;
 const HOT_KEYS_SHOWN: usize = 3;
 
-/// Draws until somebody wants to leave.
+/// Redraws the screen until the user quits.
 pub(super) fn run(nodes: &Poller, every: Duration) -> Result<(), ConsoleError> {
     let mut terminal = ratatui::try_init()?;
     let drawn = draw(&mut terminal, nodes, every);
@@ -55,7 +55,7 @@ fn draw(
     }
 }
 
-/// Waits for a key; whether it is one of those that end this.
+/// Waits for a key press, and returns whether it is a quit key.
 fn wait_for_quit(timeout: Duration) -> std::io::Result<bool> {
     let until = Instant::now() + timeout;
     while event::poll(until.saturating_duration_since(Instant::now()))? {
@@ -71,7 +71,7 @@ fn wait_for_quit(timeout: Duration) -> std::io::Result<bool> {
     Ok(false)
 }
 
-/// The same as text of so many columns, for those without a terminal.
+/// Renders the overview as text that is `columns` wide, for use without a terminal.
 pub(super) fn text(overview: &Overview, columns: u16) -> Result<String, std::io::Error> {
     let cores = overview.cores().count();
     let notices = notices(overview);
@@ -147,8 +147,8 @@ fn headline(overview: &Overview, has_keys: bool) -> Paragraph<'_> {
     ]))
 }
 
-/// A table whose names are to the left and whose numbers are to the right. Where there is no room
-/// for all columns the last ones are left out: a number without its beginning is a wrong one.
+/// Builds a table with left-aligned names and right-aligned numbers. If not all columns fit, the
+/// last ones are omitted, because a truncated number would be misread.
 fn table<'t, const N: usize>(
     room: u16,
     head: [&'t str; N],
@@ -204,7 +204,8 @@ fn node_table(overview: &Overview, room: u16) -> Table<'static> {
         ];
         (style, texts)
     });
-    // Who knows the cluster tells who is missing; else there are only the addresses asked.
+    // A node that knows the cluster names the missing nodes. Otherwise only the polled addresses
+    // are known.
     let missing = overview.missing.iter().map(|(id, addr)| (id.to_string(), addr.clone()));
     let asked = overview.silent.keys().map(|addr| ("?".to_owned(), Some(addr.clone())));
     let absent = missing.chain(asked.skip(overview.missing.len())).map(|(node, addr)| {
@@ -248,7 +249,7 @@ fn core_table(overview: &Overview, room: u16) -> Table<'static> {
     table(room, head, [9, 10, 8, 7, 7, 12, 9, 11, 5], rows)
 }
 
-/// The groups that need a look first; then the busiest, as far as there is room.
+/// Lists the groups that need attention first, and then as many of the busiest as fit.
 fn group_table(frame: &mut Frame<'_>, overview: &Overview, area: Rect) {
     let lag = |group: &GroupStats| group.lag.iter().flat_map(|lag| lag.values()).max().copied();
     let mut groups: Vec<&GroupStats> = overview.groups.iter().collect();

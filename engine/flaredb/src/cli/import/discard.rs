@@ -26,7 +26,8 @@ pub(super) struct Discard {
 }
 
 impl Discard {
-    /// Finds what is given up when the import goes on from `checkpoint` with these `shards`.
+    /// Finds the data that is discarded when the import resumes from `checkpoint` with these
+    /// `shards`.
     pub(super) fn find(
         dir: &StateDir,
         checkpoint: &Checkpoint,

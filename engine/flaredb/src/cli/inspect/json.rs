@@ -40,7 +40,7 @@ fn damage(error: &OpenError) -> Value {
     })
 }
 
-/// Whether a log is whole.
+/// Reports whether a log is intact.
 pub(super) fn report(report: &Report) -> Value {
     let (verdict, torn, damaged) = match &report.verdict {
         Verdict::Sound => ("sound", None, None),
@@ -66,7 +66,7 @@ pub(super) fn report(report: &Report) -> Value {
     })
 }
 
-/// What a log holds.
+/// Describes the contents of a log.
 pub(super) fn stat(stat: &Stat) -> Value {
     let segments = stat.segments.iter().map(|segment| {
         json!({

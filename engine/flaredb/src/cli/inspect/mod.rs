@@ -31,7 +31,7 @@ Exit codes:
   1  verify found corruption
   2  the command failed, or quarantine needs --yes to proceed";
 
-/// How often to look for what was added to a log.
+/// How often to poll a log for new batches.
 const FOLLOW_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
@@ -201,7 +201,7 @@ pub(crate) fn run(options: &InspectOptions) -> Result<ExitCode, Failure> {
         Ok(code)
     });
     match result {
-        // Whoever reads has seen enough.
+        // The reader has closed the pipe, which is not a failure.
         Err(Failure::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             Ok(ExitCode::SUCCESS)
         }
@@ -270,7 +270,7 @@ fn execute(command: &WalCommand, out: &mut Output) -> Result<ExitCode, Failure> 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Shows what is added to a log behind `last`, for ever.
+/// Prints the batches that are appended to a log after `last`, indefinitely.
 fn follow(files: &mut Files, last: Option<&TailBatch>, out: &mut Output) -> Result<(), Failure> {
     let mut follow = last.map(Follow::behind);
     loop {

@@ -17,7 +17,7 @@ cluster, then start it with an empty data directory and --join.";
 /// How many groups are named.
 const GROUPS_MAX: usize = 20;
 
-/// Says what would go, and moves it if `yes`.
+/// Lists the data that would be quarantined, and moves it if `yes` is set.
 pub(super) fn quarantine(
     files: &mut Files,
     yes: bool,

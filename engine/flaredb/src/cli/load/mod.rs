@@ -100,7 +100,7 @@ pub fn drive(nodes: &[Node], duration: Duration, stop: &AtomicBool) -> Result<()
     failed.map_or(Ok(()), Err)
 }
 
-/// Prints a line each second until the time is over, somebody asks to stop or a node has failed.
+/// Prints a line each second until `duration` has passed, `stop` is set or a node has failed.
 fn watch(nodes: &[Node], duration: Duration, stop: &AtomicBool, counters: &Counters) {
     let started = Instant::now();
     let totals = || {
@@ -193,7 +193,7 @@ fn histogram() -> Option<Histogram<u64>> {
     Histogram::new_with_bounds(1, REPLY_TIMEOUT.as_micros() as u64, 3).ok()
 }
 
-/// Reads so many replies; counts those that were errors.
+/// Reads the given number of replies, and counts the errors among them.
 fn read_replies(
     stream: &mut TcpStream,
     input: &mut Vec<u8>,

@@ -50,7 +50,7 @@ impl CoreStats {
 /// The latencies of one connection in microseconds, with its node.
 pub(super) type Latencies = (NodeId, Option<Histogram<u64>>);
 
-/// Prints the tables. `before` is what the cores had done when the load began.
+/// Prints the tables. `before` holds the statistics of the cores from when the load began.
 pub(super) fn print(
     nodes: &[Node],
     before: &[CoreStats],

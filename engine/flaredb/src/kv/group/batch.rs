@@ -31,8 +31,8 @@ const BYTES_MAX: usize = 256 << 10;
 const SCRIPTS_MAX: usize = 256;
 const SCRIPT_BYTES_MAX: usize = 1 << 20;
 
-/// What decides whether requests can form a batch. The sum of two shapes is that of both requests.
-/// Node messages carry its fields in this order.
+/// The properties that decide whether requests can form a batch. The sum of two shapes is that of
+/// both requests. Node messages carry its fields in this order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shape {
     requests: usize,

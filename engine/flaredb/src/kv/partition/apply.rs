@@ -19,7 +19,7 @@ pub(crate) const LONG_STRING: &str = "ERR string exceeds maximum allowed size (p
 pub(in crate::kv) const UNKNOWN_ENTRY: &str =
     "ERR the log entry is of a kind this version does not know";
 
-/// What a write finds at its key. It is valid until the table gains or loses a record.
+/// The result of a write's key lookup. It is valid until the table gains or loses a record.
 #[derive(Clone, Copy)]
 pub(in crate::kv) struct Lookup<'a> {
     pub(in crate::kv) key: &'a [u8],
@@ -76,9 +76,8 @@ impl Partition {
         step == 1
     }
 
-    /// Has the processor fetch the records of the first of these keys. A record is nearly always in
-    /// memory alone, and three fetches follow from one another until its value is there; those of
-    /// different keys can be under way at the same time.
+    /// Prefetches the records of the first few keys. A record is rarely in the CPU cache, and
+    /// reaching its value takes three dependent loads. The loads for different keys can overlap.
     pub(in crate::kv) fn fetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
         let (mut places, mut count) = ([0; LOOK_AHEAD], 0);
         for (place, key) in places.iter_mut().zip(keys) {
@@ -106,7 +105,7 @@ impl Partition {
         let (before, fields) = (records(self), self.fields.table.len());
         self.copied = 0;
         self.mutate(mutation, reply);
-        // One entry may bring many: what was cleared goes as fast, and so do fields that died.
+        // One entry may add many records. Free cleared data and expired fields at the same rate.
         let added = records(self).saturating_sub(before);
         (0..added / INDEX_FREED_PER_STEP).for_each(|_| self.garbage.free_step());
         self.remove_expired_fields(self.fields.table.len().saturating_sub(fields));
@@ -260,7 +259,7 @@ impl Partition {
         Ok(())
     }
 
-    /// The deadline that a life means now.
+    /// Converts `life` into a deadline, as of the current time.
     pub(in crate::kv) fn deadline(&self, life: Life, before: Option<u64>) -> Option<u64> {
         match life {
             Life::Forever => None,

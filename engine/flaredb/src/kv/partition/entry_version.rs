@@ -13,7 +13,7 @@ use crate::kv::format::entry::{self, Step, Write};
 use crate::kv::format::query;
 use crate::kv::format::versions::{COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION};
 
-/// The version of what a later program has written.
+/// The version assumed for an entry that a newer release has written.
 const LATER: u8 = u8::MAX;
 
 /// The last operation of an entry, and of a query, that each version has.
@@ -46,8 +46,8 @@ fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
     }
 }
 
-/// Since which version an entry is understood, with all that it holds. Bytes that are none are
-/// refused by every version alike.
+/// The first version that understands an entry and all of its contents. Bytes that are not a valid
+/// entry are rejected by every version alike.
 pub(in crate::kv) fn of_entry(bytes: &[u8]) -> u8 {
     let [version, operation, rest @ ..] = bytes else { return 0 };
     let own = since(*version, *operation, |last| last.0);

@@ -74,7 +74,7 @@ impl Partition {
         Held::Hash(head.fields, Box::new(fields.map(|f| (field(f), f.value()))))
     }
 
-    /// What a key holds in Redis's own form; none if that is too long.
+    /// Serializes a key's value in Redis's format. Returns `None` if it is too long.
     pub(super) fn dump(&self, record: &Record, now: u64) -> Option<Vec<u8>> {
         let fields = record.head().into_iter().flat_map(|head| self.fields.of(head.hash));
         let fits = |sum, size| Some(sum + size).filter(|sum| *sum <= ANSWER_BYTES_MAX);

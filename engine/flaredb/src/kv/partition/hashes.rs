@@ -8,9 +8,9 @@ use crate::kv::format::answer::{ArrayWriter, integer, status};
 use crate::kv::format::entry::{ExpireIf, FieldAnswer, HashSet, Life};
 use crate::kv::format::record::{Head, Record};
 
-/// What is answered for a field that is not there.
+/// The reply for a field that does not exist.
 const NO_FIELD: i64 = -2;
-/// What is answered for one that lives for ever.
+/// The reply for a field without a TTL.
 const NO_DEADLINE: i64 = -1;
 
 impl Partition {
@@ -45,8 +45,8 @@ impl Partition {
         self.put_head(place, key, Head { version: head.version + 1, ..head });
     }
 
-    /// Puts the head of a hash at its key. The hash is new if nothing is there, and gone without a
-    /// field. That dead fields were removed is no change: they were gone before.
+    /// Stores the head of a hash at its key. Creates the hash if the key is absent, and deletes it
+    /// if it has no fields. Removing expired fields is not a change: they were already invisible.
     pub(super) fn put_head(&mut self, place: u64, key: &[u8], head: Head) {
         if head.fields == 0 {
             self.take(place, key);
@@ -113,7 +113,7 @@ impl Partition {
         Ok(true)
     }
 
-    /// Sets a field of a hash; one that is not to live any more is removed.
+    /// Sets a field of a hash, or removes it if its deadline has been reached.
     fn set_field(&mut self, head: &mut Head, field: &[u8], value: &[u8], deadline: Option<u64>) {
         if deadline.is_some_and(|at| at <= self.clock.now) {
             head.fields -= u64::from(self.remove_field(head.hash, field));
@@ -158,13 +158,13 @@ impl Partition {
         Ok(())
     }
 
-    /// What the values of these fields have together, in bytes. The same name may come often.
+    /// The total size of these fields' values, in bytes. A name may be repeated many times.
     fn values_bytes(&self, head: Option<Head>, names: List<'_>) -> usize {
         let value = |name| self.fields.get(head?.hash, name).map(|record| record.value().len());
         names.iter().filter_map(value).sum()
     }
 
-    /// Sets when a field dies; gives what became of it.
+    /// Sets a field's expiry time, and returns the result code for the reply.
     fn expire_field(&mut self, head: &mut Head, name: &[u8], life: Life, when: ExpireIf) -> i64 {
         let Some(record) = self.fields.get(head.hash, name) else { return NO_FIELD };
         let before = record.deadline();

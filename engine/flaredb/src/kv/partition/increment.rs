@@ -14,7 +14,7 @@ const FIELD_NOT_A_FLOAT: &str = "ERR hash value is not a float";
 const ENDLESS: &str = "ERR value is NaN or Infinity";
 const NO_SUM: &str = "ERR increment would produce NaN or Infinity";
 
-/// Adds to what is there; nothing counts as zero.
+/// Adds `delta` to the current value. A missing value counts as zero.
 fn integer_sum(present: Option<&[u8]>, delta: i64, no_integer: &'static str) -> Applied<i64> {
     let present = present.map_or(Some(0), parse_i64).ok_or(no_integer)?;
     present.checked_add(delta).ok_or(OVERFLOW)
@@ -61,7 +61,7 @@ impl Partition {
         self.change_field(key, field, add, |sum| sum.as_bytes())
     }
 
-    /// Sets a field to what a function makes of its value.
+    /// Sets a field to the result of applying a function to its value.
     fn change_field<T>(
         &mut self,
         key: &[u8],

@@ -68,7 +68,7 @@ pub(super) const EXPIRED_PER_ENTRY: usize = 16;
 /// Maximum number of expired keys removed by an entry that only advances the clock.
 pub(super) const EXPIRED_PER_ADVANCE: usize = 1024;
 
-/// What a record costs in the table, on average, beyond its own bytes.
+/// The average overhead of a record in the table, in addition to its own bytes.
 pub(super) const SLOT_BYTES: usize = 32;
 
 /// The identity of a partition and its role in handoffs. A part of the snapshot format.
@@ -424,7 +424,7 @@ impl Partition {
         self.count_in_database(key, index, up);
     }
 
-    /// Removes up to `limit` dead keys, in the order they died.
+    /// Removes up to `limit` expired keys, in order of expiry.
     pub(super) fn remove_expired(&mut self, limit: usize) {
         for _ in 0..limit {
             let Some(&(deadline, place)) = self.deadlines.first() else {

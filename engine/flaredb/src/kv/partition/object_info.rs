@@ -8,9 +8,9 @@ use crate::kv::format::record::Record;
 use crate::kv::storage::fields::field;
 use crate::resp::number::parse_i64;
 
-/// Redis keeps strings up to this length together with what it knows of them.
+/// Redis embeds strings up to this length in the allocation of their object header.
 const EMBEDDED_BYTES_MAX: usize = 44;
-/// And the fields of a small hash one after the other, if none is longer.
+/// Redis packs the fields of a small hash contiguously if none is longer than this.
 const LISTED_BYTES_MAX: usize = 64;
 
 const IDLENESS_UNKNOWN: &str = "ERR idle time not tracked: nothing is evicted";
@@ -29,7 +29,7 @@ impl Partition {
         }
     }
 
-    /// What a key takes in memory, about: a hash's fields are taken to be as long as a few of them.
+    /// Estimates the memory use of a key. A hash's size is extrapolated from a sample of fields.
     pub(in crate::kv) fn memory_of(&self, record: &Record, samples: u64) -> u64 {
         let own = |record: &Record| (record.packed().len() + SLOT_BYTES) as u64;
         let samples = if samples == 0 { u64::MAX } else { samples };
@@ -42,7 +42,7 @@ impl Partition {
         own(record) + of_fields
     }
 
-    /// How Redis would keep a value that was set as it is now: tools ask.
+    /// The encoding that Redis would use if the value had just been set. Tools query it.
     fn encoding(&self, record: &Record) -> &'static str {
         if let Some(collection) = self.collection(record) {
             return collection.encoding();

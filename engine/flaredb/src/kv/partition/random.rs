@@ -9,12 +9,12 @@ use crate::kv::format::hash::{PLACE_BITS, hash};
 use crate::kv::format::record::{Head, Record};
 use crate::kv::storage::fields::Fields;
 
-/// A hash of more fields is large.
+/// A hash with more fields than this counts as large.
 const FIELDS_MIXED_MAX: u64 = 10_000;
-/// Fields of a large hash that are looked at together.
+/// The number of adjacent fields of a large hash that are fetched together.
 const NEIGHBOURS: usize = 64;
 
-/// So many dead fields are passed over at most: a great many may not be buried yet.
+/// The most expired fields that are skipped. Very many may still be awaiting removal.
 const DEAD_MAX: usize = 100_000;
 
 /// The hash that fields are sampled from.
@@ -23,13 +23,13 @@ pub(super) struct Sampler<'a> {
     head: Head,
     /// All fields, unless the hash is large.
     all: Vec<&'a Record>,
-    /// Of a large one some that lie together, to draw from until there are none left: to look for
-    /// others each time would hold up everybody else.
+    /// For a large hash, adjacent fields to sample from until they are used up. Searching again for
+    /// each sample would delay other clients.
     near: Vec<&'a Record>,
     seed: u64,
-    /// What was dead by then is not drawn.
+    /// Fields that had expired by this time are not sampled.
     clock: u64,
-    /// How many more of those are passed over.
+    /// How many more expired fields may be skipped.
     patience: usize,
     drawn: u64,
 }
@@ -49,7 +49,7 @@ impl<'a> Sampler<'a> {
         hash(self.seed, &self.drawn.to_le_bytes())
     }
 
-    /// So many fields from a random place on, and on from the first when the last was passed.
+    /// Returns `count` fields starting at a random place, wrapping around at the end.
     fn behind(&mut self, count: usize) -> Vec<&'a Record> {
         let from = self.number() >> (64 - PLACE_BITS);
         let (mut found, mut enough) = (Vec::<&Record>::new(), count == 0);
@@ -58,7 +58,7 @@ impl<'a> Sampler<'a> {
                 break;
             }
             self.fields.page(self.head.hash, start, usize::MAX, |record| {
-                // Once around all of them.
+                // Stop after one full cycle.
                 enough |= found.first().is_some_and(|first| std::ptr::eq(*first, record));
                 if !enough && record.lives_at(self.clock) {
                     found.push(record);
@@ -73,7 +73,7 @@ impl<'a> Sampler<'a> {
         found
     }
 
-    /// One field, again and again; the same may come twice.
+    /// Samples one field. Repeated calls may return the same field.
     pub(in crate::kv) fn one(&mut self) -> Option<&'a Record> {
         let number = self.number() as usize;
         if !self.all.is_empty() {
@@ -86,12 +86,12 @@ impl<'a> Sampler<'a> {
         (left > 0).then(|| self.near.swap_remove(number % left))
     }
 
-    /// So many different fields, or all if there are no more.
+    /// Returns `count` distinct fields, or all fields if there are fewer.
     pub(in crate::kv) fn different(&mut self, count: usize) -> Vec<&'a Record> {
         if self.all.is_empty() {
             return self.behind(count.min(self.head.fields as usize));
         }
-        // Fewer than the head says while dead ones are not buried.
+        // There are fewer fields than the head counts while expired ones await removal.
         let count = count.min(self.all.len());
         for place in 0..count {
             let other = place + self.number() as usize % (self.all.len() - place);

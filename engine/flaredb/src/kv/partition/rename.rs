@@ -12,7 +12,8 @@ use crate::kv::storage::fields::field;
 
 const NO_SUCH_KEY: &str = "ERR no such key";
 
-/// What one entry may copy of hashes and collections. The numbers and texts are replicated state.
+/// Limits on how much one entry may copy of hashes and collections. The numbers and texts are
+/// replicated state.
 pub(super) struct CopyLimit {
     fields: u64,
     /// This many bytes of a page count as one field.

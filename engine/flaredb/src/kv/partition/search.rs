@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::work;
 use crate::kv::format::glob::{Pattern, STEPS_MAX};
 
-/// A page ends when so many steps were taken to match its pattern.
+/// A page ends after this many steps of pattern matching.
 const PAGE_STEPS: u64 = 1 << 20;
 
 /// The search for names that match a pattern, for one page.
@@ -33,7 +33,7 @@ impl<'a> Search<'a> {
         matching == Some(true)
     }
 
-    /// Whether the page may have more, unless there is another reason why not.
+    /// Continues if `more` is set and the page is within its budget of matching steps.
     pub(in crate::kv) const fn go_on(&self, more: bool) -> ControlFlow<()> {
         match more && self.steps <= PAGE_STEPS {
             true => ControlFlow::Continue(()),
@@ -46,7 +46,7 @@ impl<'a> Search<'a> {
         work::SCAN * self.names + self.steps
     }
 
-    /// None if a name was too hard to compare: what was found may not be all.
+    /// Returns `None` if matching a name was too expensive, so the results may be incomplete.
     pub(in crate::kv) const fn end(&self) -> Option<()> {
         if self.failed { None } else { Some(()) }
     }

@@ -24,11 +24,11 @@ use crate::kv::format::hash::hash;
 use crate::kv::storage::session::{EncodedSession, OVERHEAD_BYTES, Session};
 use crate::slots::{SlotSet, slot_of};
 
-/// A session that was not used for so long, by the group's clock, is forgotten.
+/// A session that was not used for this long, by the group's clock, is forgotten.
 pub(crate) const IDLE_MS: u64 = 3_600_000;
 /// The low bits of a session's number tell those of one millisecond apart.
 const SESSION_BITS: u32 = 22;
-/// All answers kept by a group may have so many bytes: a snapshot copies them at once.
+/// The maximum total size of a group's cached replies. A snapshot copies them all at once.
 const BYTES_MAX: usize = 16 << 20;
 /// A checked write with a longer reply is refused, and that of a plain write is not kept. A session
 /// with all its replies is one chunk of a snapshot.
@@ -147,7 +147,8 @@ impl Sessions {
             if number >> SESSION_BITS <= stamp {
                 self.forgotten = self.forgotten.max(number);
             } else {
-                // Of a clock that was ahead: with it all would be lost that begin from now on.
+                // The time came from a clock that was ahead. Keeping it would lose all new
+                // sessions.
                 session.used = clock;
                 self.put(number, session);
             }
@@ -197,12 +198,12 @@ impl Sessions {
         self.by_use.first().map(|(used, _)| used.saturating_add(IDLE_MS))
     }
 
-    /// An earlier version took for forgotten whatever began so long before this time.
+    /// An earlier version treated sessions that began `IDLE_MS` before `clock` as forgotten.
     pub(super) fn assume_forgotten(&mut self, clock: u64) {
         self.forgotten = session_number(clock.saturating_sub(IDLE_MS), 0);
     }
 
-    /// What a snapshot keeps of them: each by itself.
+    /// Encodes each session separately for a snapshot.
     pub(in crate::kv) fn encoded(&self) -> impl Iterator<Item = EncodedSession> {
         self.known.iter().map(|(number, session)| session.encode(*number, ..))
     }
@@ -264,7 +265,7 @@ impl Sessions {
         self.take(number).is_some()
     }
 
-    /// What the digest of a group takes of them.
+    /// The contribution of the sessions to the group's digest.
     pub(in crate::kv) fn sum(&self) -> u64 {
         self.encoded().fold(0, |sum, one| sum.wrapping_add(sum_of(&one.bytes)))
     }
@@ -278,7 +279,7 @@ impl Sessions {
     }
 }
 
-/// What one of them adds to that sum.
+/// The contribution of one encoded session to the group's digest.
 pub(super) fn sum_of(session: &[u8]) -> u64 {
     hash(2, session)
 }

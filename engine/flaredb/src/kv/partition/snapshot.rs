@@ -52,7 +52,7 @@ pub(in crate::kv) struct SnapshotWriter {
     clock: u64,
     /// How many records there were at the beginning, fields of hashes and sessions included.
     records: u64,
-    /// The sessions that are still to be drawn, as they were then.
+    /// The sessions that remain to be written, as of the start of the snapshot.
     sessions: Vec<EncodedSession>,
     /// The sum that the digest takes of all sessions, the times and the watches.
     sessions_sum: u64,
@@ -115,7 +115,7 @@ impl Partition {
             Some(SnapshotWriter { clock, records, sessions, sessions_sum, fields, next });
     }
 
-    /// What the state knows of times beside the clock.
+    /// Encodes the time-related state other than the clock's current time.
     pub(in crate::kv) fn times(&self) -> Vec<u8> {
         [self.clock.ahead, self.sessions.forgotten].map(u64::to_le_bytes).concat()
     }

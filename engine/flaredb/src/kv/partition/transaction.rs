@@ -15,7 +15,7 @@ use crate::kv::format::{List, Query, Write};
 /// The memory that a transaction may add before its further writes are refused. A few bytes of a
 /// command can copy or extend a long value.
 pub(in crate::kv) const GROWTH_MAX: usize = 64 << 20;
-/// The same for a transaction that is larger than the entries before command version 14.
+/// The growth limit for a transaction that is larger than the entries before command version 14.
 const LARGE_GROWTH_MAX: usize = 512 << 20;
 
 /// Returns the limit that applies to steps of this size.
@@ -23,8 +23,8 @@ pub(in crate::kv) fn growth_max(step_bytes: usize) -> usize {
     if step_bytes > UNSTAGED_BYTES_MAX { LARGE_GROWTH_MAX } else { GROWTH_MAX }
 }
 
-/// When the answers have so many bytes nothing more is read, as in an answer that a session keeps:
-/// every replica makes them, one after the other, and only the leader has somebody to tell.
+/// Reads stop once the replies reach this size, which is also the limit for a session's cached
+/// reply. Every replica builds the replies in sequence, but only the leader has a client for them.
 const READ_BYTES_MAX: usize = sessions::ANSWER_BYTES_MAX;
 
 // Sessions cache these replies, so the texts are replicated state and must not change.
@@ -50,7 +50,7 @@ impl Partition {
         }
         let bytes_max = self.bytes() + growth_max(steps.bytes());
         let mut answers = ArrayWriter::answers(reply);
-        // Once there was too much to read nothing more is read: every replica would go through it.
+        // Reads stop once the limit is exceeded, because every replica would have to run them.
         let (mut answer, mut too_much) = (Vec::new(), false);
         let mut scanned = 0;
         for step in steps.iter() {
@@ -81,8 +81,8 @@ impl Partition {
         })
     }
 
-    /// Through how many fields a step may go, if it reads a hash that has dead ones. They are in no
-    /// answer but take their time, so each counts as a byte of one.
+    /// The number of fields that a step may scan if it reads a hash with expired fields. Those
+    /// appear in no reply but take time, so each counts as one byte of a reply.
     pub(in crate::kv) fn fields_scanned(&self, step: &[u8]) -> Option<usize> {
         let Step::Read(query) = Step::decode(step)? else { return None };
         self.fields_scanned_by(query)
@@ -171,7 +171,7 @@ pub(in crate::kv) fn is_same_version(expected: &[u8], current: [u8; 8]) -> bool 
     expected == current || expected == ABSENT && current[0] & 1 == 0
 }
 
-/// What RESTORE says of the transaction that it is.
+/// Converts the result of the transaction that implements RESTORE into its reply.
 pub(crate) fn restored(answer: Bytes) -> Bytes {
     let mut reply = Vec::new();
     match Answer::decode(&answer) {

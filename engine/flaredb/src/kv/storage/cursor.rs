@@ -10,10 +10,11 @@ use super::segment::Segment;
 use crate::kv::format::hash::hash;
 use crate::kv::format::record::Record;
 
-/// Records are gathered until they take so much, in bytes.
+/// Records are collected into chunks of this many bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// A piece comes from no more segments than this: of what was added since, nothing is due.
+/// The most segments visited for one chunk. Records added since the snapshot began are skipped, so
+/// a segment may contribute nothing.
 const SEGMENTS_PER_PIECE: usize = 64;
 
 /// The part of a table that a snapshot has not copied yet.
@@ -21,19 +22,19 @@ const SEGMENTS_PER_PIECE: usize = 64;
 pub(crate) struct Cursor {
     /// The number of the snapshot.
     snapshot: u16,
-    /// Nothing is due in the segments before it.
+    /// The segments before this one have no records left to copy.
     next: usize,
-    /// Nor in this one before this slot.
+    /// The current segment has no records left to copy before this slot.
     slot: usize,
-    /// Segments that the table has let go of before their turn; the last one is next.
+    /// Segments that the table released before they were copied. The last one is copied next.
     detached: Vec<Segment>,
-    /// Copies of what has changed since, which wait to be taken.
+    /// Copies of the records that have changed since the snapshot began, waiting to be taken.
     chunks: VecDeque<Vec<u8>>,
     sum: u64,
 }
 
 impl Cursor {
-    /// Everything without the mark of this snapshot is due.
+    /// Creates a cursor that copies every record without the mark of this snapshot.
     pub(crate) fn new(snapshot: u16) -> Self {
         let (detached, chunks) = (Vec::new(), VecDeque::new());
         Self { snapshot, next: 0, slot: 0, detached, chunks, sum: 0 }
@@ -58,14 +59,14 @@ impl Cursor {
         }
     }
 
-    /// The table lets go of all its segments. Gives back those that are not needed here.
+    /// Takes over all segments of the table, and returns those that the snapshot does not need.
     pub(crate) fn detach(&mut self, mut segments: Vec<Segment>) -> Vec<Segment> {
         let mut due = segments.split_off(self.next.min(segments.len()));
         due.reverse();
         if self.next != usize::MAX {
             self.detached = due;
         }
-        // What the table holds from now on was not there.
+        // Records added to the table from now on are not part of the snapshot.
         self.next = usize::MAX;
         segments
     }
@@ -74,12 +75,12 @@ impl Cursor {
         self.detached.len()
     }
 
-    /// Nothing more will be drawn. Gives the segments that only this still held.
+    /// Abandons the snapshot, and returns the segments that only the cursor still held.
     pub(crate) fn abandon(self) -> Vec<Segment> {
         self.detached
     }
 
-    /// Appends the next records to `out`, about so many bytes. Whether there are more.
+    /// Appends about `bytes` bytes of records to `out`. Returns whether more remain.
     pub(crate) fn copy_next(
         &mut self,
         segments: &mut [Segment],
@@ -111,13 +112,14 @@ impl Cursor {
         true
     }
 
-    /// The sum that the digest of the table was made of when the snapshot began; known when all was
-    /// drawn.
+    /// The sum underlying the table's digest at the start of the snapshot. It is complete once all
+    /// records have been copied.
     pub(crate) const fn sum(&self) -> u64 {
         self.sum
     }
 
-    /// Appends what is due of the next segment until `out` has so many bytes. Whether that was all.
+    /// Appends the pending records of the next segment until `out` reaches `bytes`. Returns whether
+    /// the segment is finished.
     fn copy_segment(&mut self, segment: &mut Segment, bytes: usize, out: &mut Vec<u8>) -> bool {
         while let Some(slot) = segment.without_mark(self.slot, self.snapshot) {
             self.slot = slot;
@@ -139,7 +141,7 @@ impl Cursor {
     }
 }
 
-/// The next record that was drawn, and what follows it.
+/// Decodes the next record of a snapshot chunk, and returns it with the remaining bytes.
 pub(crate) fn next_record(bytes: &[u8]) -> Option<(Record, &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let length = u32::from_le_bytes(*length) as usize;

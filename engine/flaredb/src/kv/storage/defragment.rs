@@ -10,7 +10,8 @@ use super::table::Table;
 
 /// A step copies about this many bytes of records.
 const STEP_BYTES: usize = 128 << 10;
-/// What a slot counts toward [`STEP_BYTES`], for the cache miss and the allocation of its record.
+/// The bytes that a slot counts toward [`STEP_BYTES`], for the cache miss and the allocation of its
+/// record.
 const SLOT_COST: usize = 256;
 /// A larger record has pages of its own, so moving it would free nothing.
 const RECORD_BYTES_MAX: usize = 512 << 10;

@@ -16,12 +16,12 @@ use crate::kv::format::record::Record;
 
 /// Bytes of a hash's number before a field's name.
 pub(in crate::kv) const NUMBER_BYTES: usize = 8;
-/// What it takes in memory, about, to find a field when it is to die.
+/// The approximate memory use of one field in the TTL index.
 pub(in crate::kv) const DEADLINE_BYTES: usize = 70;
 /// Fields of hashes that are gone freed with each entry.
 const FREED_PER_ENTRY: usize = 256;
-/// Those freed for each new field: one entry may bring many, and a hash that is replaced again and
-/// again must not pile up.
+/// The number of fields freed for each new one. One entry may add many, and a hash that is replaced
+/// again and again must not pile up.
 const FREED_PER_FIELD: usize = 2;
 /// Set in the IDs of collections. A batch of entries would free a whole large collection at the
 /// rate of hash fields, so pages have their own rate.
@@ -34,7 +34,7 @@ pub(in crate::kv) struct Fields {
     pub(in crate::kv) table: Table,
     /// Hash and place of every field: finds all of one hash, in the order of a scan.
     index: BTreeSet<(u64, u64)>,
-    /// Those of them that are to die.
+    /// The index of the fields that have a TTL.
     pub(in crate::kv) ttl_index: TtlIndex,
     /// Hashes that are gone and still have fields here.
     gone: BTreeSet<u64>,
@@ -156,8 +156,8 @@ impl Fields {
         false
     }
 
-    /// A field at this place dies at this time no more, if it was to. Another one at the same place
-    /// still may.
+    /// Removes a field's deadline, if it had one, from the TTL index. Another field at the same
+    /// place may still have that deadline.
     fn unindex_deadline(&mut self, hash: u64, place: u64, deadline: Option<u64>) {
         let Some(at) = deadline else { return };
         self.ttl_index.count_down(hash);
@@ -196,7 +196,7 @@ impl Fields {
         true
     }
 
-    /// Removes the field that died first of all, if one did before this time. Gives its hash
+    /// Removes the field with the earliest deadline, if that is before `clock`. Returns its hash
     /// and the key of its record.
     pub(in crate::kv) fn remove_expired(&mut self, clock: u64) -> Option<(u64, Vec<u8>)> {
         let (deadline, place) = self.ttl_index.first().filter(|(deadline, _)| *deadline < clock)?;
@@ -352,19 +352,19 @@ impl Fields {
         self.bytes
     }
 
-    /// What all fields take in memory, in bytes.
+    /// The memory use of all fields, in bytes.
     pub(in crate::kv) fn memory(&self, slot_bytes: usize) -> usize {
         let expiring = self.ttl_index.len() * DEADLINE_BYTES;
         self.bytes + self.table.overhead_bytes() + self.table.len() * slot_bytes + expiring
     }
 
-    /// What a snapshot must say beside the records: the number of the next hash, then those that
-    /// are gone.
+    /// The state that a snapshot needs besides the records: the number of the next hash, then the
+    /// numbers of the deleted hashes.
     pub(in crate::kv) fn numbers(&self) -> Vec<u64> {
         std::iter::once(self.next).chain(self.gone.iter().copied()).collect()
     }
 
-    /// Takes up what [`Fields::numbers`] gave.
+    /// Restores the state that [`Fields::numbers`] returned.
     pub(in crate::kv) fn resume(&mut self, mut numbers: impl Iterator<Item = u64>) {
         self.next = numbers.next().unwrap_or(1);
         self.gone = numbers.collect();

@@ -14,7 +14,7 @@ use super::segment::Segment;
 use crate::kv::format::hash::{PLACE_BITS, SCAN_BUCKET_BITS, place};
 use crate::kv::format::record::Record;
 
-/// So many writes are looked up together before they are applied.
+/// This many writes are looked up together before they are applied.
 pub(in crate::kv) const LOOK_AHEAD: usize = 32;
 
 /// The directory may have this many words per segment; beyond, a full segment grows instead of
@@ -32,9 +32,9 @@ pub(crate) struct Table {
     directory: Vec<u32>,
     segments: Vec<Segment>,
     len: usize,
-    /// The number of the newest snapshot; what is added gets its mark, see [`Cursor`].
+    /// The number of the newest snapshot; new records get its mark, see [`Cursor`].
     snapshot: u16,
-    /// What it has still to draw of the table as it was.
+    /// Tracks the part of the table's earlier state that the snapshot has yet to copy.
     cursor: Option<Box<Cursor>>,
     /// Set while the changes are speculative.
     journal: Option<Box<Journal>>,
@@ -73,7 +73,7 @@ impl Table {
     /// Has the processor fetch the slots at these places, then the records in them.
     pub(crate) fn fetch(&self, places: &[u64]) {
         let home = |place: &u64| self.segments[self.segment_of(*place)].touch(*place);
-        // What was read must seem to be needed, or nothing is.
+        // The results must appear to be used, or the compiler removes the loads.
         std::hint::black_box(places.iter().fold(0, |sum, place| sum ^ home(place)));
         // All searches first: the processor guesses their ends wrong, and would drop the fetches.
         let mut records = [None; LOOK_AHEAD];
@@ -241,8 +241,8 @@ impl Table {
         free
     }
 
-    /// As [`Table::take`], also what a snapshot has still to draw, which is given up. Costs nothing
-    /// when the table is empty.
+    /// Like [`Table::take`], but also abandons a snapshot in progress and takes the segments that
+    /// it has yet to copy. Costs nothing when the table is empty.
     pub(crate) fn take_all(&mut self) -> Vec<Segment> {
         let mut free = self.cursor.take().map(|cursor| cursor.abandon()).unwrap_or_default();
         if self.len > 0 {
@@ -266,7 +266,7 @@ impl Table {
         self.cursor = Some(Box::new(Cursor::new(self.snapshot)));
     }
 
-    /// Appends the next records to `out`, about so many bytes. Whether there are more.
+    /// Appends about `bytes` bytes of records to `out`. Returns whether more remain.
     pub(crate) fn copy_next(&mut self, bytes: usize, out: &mut Vec<u8>) -> bool {
         match &mut self.cursor {
             Some(cursor) => cursor.copy_next(&mut self.segments, bytes, out),
@@ -274,7 +274,7 @@ impl Table {
         }
     }
 
-    /// Everything was drawn: gives the sum of what was.
+    /// Ends a completed snapshot, and returns the checksum of the copied records.
     pub(crate) fn end_cursor(&mut self) -> u64 {
         self.cursor.take().map_or(0, |cursor| cursor.sum())
     }

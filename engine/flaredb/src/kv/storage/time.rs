@@ -5,7 +5,7 @@
 //! clock was briefly a year ahead. Instead the group clock keeps running at an offset from the
 //! timestamps until they agree with it again.
 
-/// Clocks that differ by more, in milliseconds, are not both right.
+/// If two clocks differ by more than this many milliseconds, one of them is wrong.
 pub(in crate::kv) const STEP_MS: u64 = 60_000;
 
 /// The clock of one group, in milliseconds since 1970 where no clock was ever wrong.
@@ -23,13 +23,13 @@ impl GroupClock {
         self.now = self.now.max(stamp.saturating_add(self.ahead));
     }
 
-    /// When in the group's time something is that has this stamp.
+    /// Converts a stamp to group time.
     pub(in crate::kv) fn at(&self, stamp: u64) -> u64 {
         stamp.saturating_add(self.ahead_of(stamp))
     }
 
-    /// Stamps that lack more than others did are of yet another clock. The group waits for them: to
-    /// go by what they lack would make it leap with the next stamp of the others.
+    /// A stamp that lags more than earlier ones comes from yet another clock, and the group waits
+    /// for it. Adopting its lag would make the group clock jump at the next stamp of the others.
     fn ahead_of(&self, stamp: u64) -> u64 {
         match self.now.saturating_sub(stamp) {
             0..=STEP_MS => 0,
@@ -38,7 +38,7 @@ impl GroupClock {
         }
     }
 
-    /// The group's time at a date that a client names, and the date that it is told for one.
+    /// Converts a client's Unix time to group time. `date_of` is the inverse.
     pub(in crate::kv) fn time_of(&self, unix_ms: u64) -> u64 {
         unix_ms.saturating_add(self.ahead)
     }

@@ -21,9 +21,9 @@ pub(super) struct TtlPosition {
 pub(in crate::kv) struct TtlIndex {
     /// Deadline and place of each field.
     order: BTreeSet<(u64, u64)>,
-    /// The same for each hash: its number, then deadline and place.
+    /// The deadlines by hash: the hash's number, then deadline and place.
     by_hash: BTreeSet<(u64, u64, u64)>,
-    /// How many fields of each hash are to die: more than one may have the same place.
+    /// The number of fields with a TTL in each hash. Several fields may have the same place.
     counts: BTreeMap<u64, u64>,
     /// Each hash and the place of its key. A partition that is being received may briefly hold a
     /// renamed hash under both keys.
@@ -64,7 +64,7 @@ impl TtlIndex {
         *self.counts.entry(hash).or_default() += 1;
     }
 
-    /// One field less of a hash is to die.
+    /// Decrements a hash's count of fields with a TTL.
     pub(super) fn count_down(&mut self, hash: u64) {
         if let Entry::Occupied(mut count) = self.counts.entry(hash) {
             *count.get_mut() -= 1;
@@ -74,17 +74,17 @@ impl TtlIndex {
         }
     }
 
-    /// No field at this place dies at this time.
+    /// Records that no field at `place` expires at `deadline` any longer.
     pub(in crate::kv) fn remove(&mut self, deadline: u64, place: u64) {
         self.order.remove(&(deadline, place));
     }
 
-    /// None of this hash does.
+    /// Records that no field of `hash` at `place` expires at `deadline` any longer.
     pub(super) fn remove_of(&mut self, hash: u64, deadline: u64, place: u64) {
         self.by_hash.remove(&(hash, deadline, place));
     }
 
-    /// Deadline and place of the field that dies first.
+    /// Deadline and place of the field that expires first.
     pub(in crate::kv) fn first(&self) -> Option<(u64, u64)> {
         self.order.first().copied()
     }
@@ -128,19 +128,19 @@ impl TtlIndex {
         }
     }
 
-    /// Frees a little of what is wanted no more. Whether there was anything.
+    /// Frees a small part of a discarded index. Returns whether there was anything to free.
     pub(in crate::kv) fn free_one(&mut self) -> bool {
         let fields = (self.order.pop_first(), self.by_hash.pop_first());
         let hashes = (self.counts.pop_first(), self.keys.pop_first());
         (fields, hashes) != ((None, None), (None, None))
     }
 
-    /// Whether no field is to die, and none ever was of the hashes there are.
+    /// Whether no field has a TTL, and no existing hash has ever had such a field.
     pub(in crate::kv) fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.order.is_empty()
     }
 
-    /// How many places of fields there are.
+    /// The number of indexed field places.
     pub(in crate::kv) fn len(&self) -> usize {
         self.by_hash.len()
     }

@@ -406,7 +406,7 @@ fn split_words(line: &[u8], words: &mut Vec<u8>, places: &mut Vec<(u32, u32)>) -
     }
 }
 
-/// Unquotes up to the closing quote; gives what comes after it.
+/// Unquotes up to the closing quote, and returns the text after it.
 fn quoted<'a>(quote: u8, text: &'a [u8], words: &mut Vec<u8>) -> Option<&'a [u8]> {
     let mut rest = text;
     loop {

@@ -7,7 +7,8 @@ fn limits() -> Limits {
     Limits { bulk_bytes_max: 1 << 20, arguments_max: 1 << 20, command_bytes_max: 16 << 20 }
 }
 
-/// All commands in the input, fed in pieces of these sizes by turns, and the error that ends them.
+/// Parses the input in chunks, cycling through the sizes in `pieces`. Returns all commands and the
+/// error that ends them.
 fn parse_all(input: &[u8], pieces: &[usize]) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>, usize) {
     let mut parser = Parser::default();
     let mut commands = Vec::new();

@@ -30,7 +30,8 @@ pub(super) struct Blocking {
     is_muted: bool,
     /// The `since` of the last waiter. The next one must differ from it.
     since: u64,
-    /// Those of the last command that ended with a poll in flight, which may register it again.
+    /// The registrations of the last command that ended with a poll in flight, which may register
+    /// it again.
     ended: Option<Box<Registrations>>,
 }
 

@@ -1,9 +1,9 @@
 //! Limits the expected total size of the replies in flight on a connection.
 
-/// Parsing pauses while the answers under way are expected to have this many bytes together.
+/// Parsing pauses while the expected total size of the replies in flight exceeds this.
 const ANSWERS_BYTES_MAX: usize = 4 << 20;
-/// What the answer about one key is expected to have until the client's own are known. Even if all
-/// are as long as a value may be, what it asks for first does not get it cut off.
+/// The expected reply size per key until the client's actual sizes are known. Even if all values
+/// have the maximum length, the client's first requests do not get it evicted.
 const ANSWER_BYTES_FIRST: usize = 256 << 10;
 
 /// Estimates the size of the replies in flight from the size of recent replies.
@@ -11,7 +11,7 @@ const ANSWER_BYTES_FIRST: usize = 256 << 10;
 pub(super) struct ReplyBudget {
     /// Keys that are being read.
     keys: usize,
-    /// How long the answer about one key is expected to be: a maximum that fades.
+    /// The expected reply size per key, tracked as a decaying maximum.
     expected: usize,
 }
 
@@ -22,12 +22,13 @@ impl Default for ReplyBudget {
 }
 
 impl ReplyBudget {
-    /// A request about so many keys is under way; none if its answer is short whatever they hold.
+    /// Records a request in flight for `keys` keys. Pass zero if its reply is short regardless of
+    /// their values.
     pub(super) fn add(&mut self, keys: u32) {
         self.keys += keys as usize;
     }
 
-    /// The request has its answer, of so many bytes.
+    /// Records that a request has received a reply of size `bytes`.
     pub(super) fn done(&mut self, keys: u32, bytes: usize) {
         if let Some(each) = bytes.checked_div(keys as usize) {
             self.expected = (self.expected - self.expected / 8).max(each);
@@ -36,7 +37,7 @@ impl ReplyBudget {
         self.keys = self.keys.saturating_sub(keys as usize);
     }
 
-    /// Whether no more should be asked for now.
+    /// Whether further requests should wait.
     pub(super) fn is_spent(&self) -> bool {
         self.keys.saturating_mul(self.expected) > ANSWERS_BYTES_MAX
     }

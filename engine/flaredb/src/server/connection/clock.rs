@@ -20,7 +20,7 @@ use crate::kv::{Answer, Write, query, routing};
 pub(super) struct DeferredRead {
     ticket: Ticket,
     query: Bytes,
-    /// What the answer was at the read's place in the log, had the clock been there.
+    /// The reply at the read's position in the log, computed as if the clock had been current.
     then: Bytes,
 }
 
@@ -34,8 +34,8 @@ pub(super) struct StalledRead {
 }
 
 impl Connection {
-    /// Handles what comes of a read because the group clock was behind, or the state of a replica
-    /// too old. Gives the outcome back if it is the client's.
+    /// Handles the outcomes that arise when a read finds the group clock behind or a replica too
+    /// stale. Returns the outcome if it should go to the client.
     pub(super) fn settle_clock(
         &mut self,
         ticket: Ticket,

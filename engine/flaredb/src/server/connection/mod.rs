@@ -103,7 +103,7 @@ pub struct Connection {
     scratch: Vec<u8>,
     /// Whether the client may not connect from where it is.
     denied: bool,
-    /// Whether it has said what is no command.
+    /// Whether the client has sent input that is not a valid command.
     protocol_error: bool,
     closing: bool,
 }

@@ -11,12 +11,12 @@ use crate::kv::{ANSWER_BYTES_MAX, Answer, Items, TOO_LONG, failure, resp_header_
 use crate::resp::Writer;
 use crate::server::render;
 
-/// While the output has so many bytes that wait to be sent nothing is added to it.
+/// Nothing is added to the output while this many bytes are waiting to be sent.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
 /// A byte string longer than this leaves in pieces.
 pub(super) const LONG_BYTES_MIN: usize = 64 << 10;
 
-/// Whether the client has yet to take what was written before.
+/// Whether the client has yet to read earlier output.
 pub(super) fn is_behind(context: &mut ProtocolContext<'_>) -> bool {
     context.output().len() >= OUTPUT_BYTES_MAX
 }
@@ -129,7 +129,7 @@ impl Connection {
     /// Bytes of replies that are known and wait for the output to be sent. A value that is still in
     /// the state takes no memory of its own.
     pub(super) fn held_back_bytes(&self) -> usize {
-        // Every call ends with a flush: what is known and still there found no room.
+        // Every call ends with a flush, so a completed reply that is still queued did not fit.
         if !self.queue.front().is_some_and(Pending::is_known) {
             return 0;
         }

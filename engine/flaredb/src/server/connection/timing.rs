@@ -30,7 +30,7 @@ pub(super) struct CommandTrace {
     kept_words: u8,
     /// Its number in the table.
     pub(super) command: u16,
-    /// What the client is told in place of the answer.
+    /// Converts the answer into the reply that the client receives.
     pub(super) transform: Option<Transform>,
 }
 

@@ -57,7 +57,7 @@ impl Connection {
             ) => Step::Read(query),
             Ok(Action::Replied) => Step::Known(&replied),
             Err(error) if error.is_unknown => return self.reject(error, context),
-            // What is wrong with its arguments is told by EXEC, and hinders no other step.
+            // EXEC reports invalid arguments, and they do not affect the other steps.
             Err(error) => {
                 Writer::new(&mut replied, self.session.version).error_bytes(error.text());
                 Step::Known(&replied)

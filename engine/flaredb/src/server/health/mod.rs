@@ -1,4 +1,4 @@
-//! What a node makes of the cluster's health: its readiness, log warnings and error causes.
+//! A node's assessment of the cluster's health: its readiness, log warnings and error causes.
 
 pub(crate) mod causes;
 pub(crate) mod readiness;

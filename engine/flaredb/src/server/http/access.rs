@@ -10,7 +10,7 @@ use engine::ClientTls;
 use crate::acl::{DEFAULT, PasswordHash, Users};
 use crate::command;
 
-/// What a request needs, unless it is a probe.
+/// The access requirements for all requests except probes.
 #[derive(Clone)]
 pub(crate) struct Access {
     password: Option<PasswordHash>,

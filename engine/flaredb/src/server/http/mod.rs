@@ -206,10 +206,10 @@ async fn state(source: Source, headers: HeaderMap, access: Access, scope: Scope)
 /// The owner of a public domain can point it at this node. A browser would then treat the node as
 /// the same origin and let that site's pages read its responses.
 fn is_trusted_host(headers: &HeaderMap) -> bool {
-    // Browsers always say whom they ask.
+    // Browsers always send a Host header.
     let Some(host) = headers.get(header::HOST) else { return true };
     let authority = Authority::try_from(host.as_bytes());
-    // What has no dot is an address of IPv6, localhost or a name of the network's own.
+    // A host without a dot is an IPv6 address, localhost or a name on the local network.
     let is_ours = |host: &str| !host.contains('.') || host.parse::<Ipv4Addr>().is_ok();
     authority.is_ok_and(|authority| is_ours(authority.host()))
 }

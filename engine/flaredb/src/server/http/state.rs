@@ -30,7 +30,7 @@ pub(crate) struct NodeState {
     pub(crate) cluster_uuid: Option<String>,
     pub(crate) zone: Option<String>,
     pub(crate) uptime_seconds: u64,
-    /// One durable write to the data folder, measured at the start.
+    /// The latency of one durable write to the data directory, measured at startup.
     pub(crate) fsync_micros: Option<u64>,
     /// Every slot has a leader that can be reached.
     pub(crate) ok: bool,

@@ -29,9 +29,9 @@ enum Setback {
 pub(super) struct Contention {
     id: u64,
     since_ms: u64,
-    /// Those since it last had to wait for its turn.
+    /// The conflicts since it last had to wait for its turn.
     conflicts: u64,
-    /// That of the last attempt.
+    /// The setback of the last attempt.
     setback: Option<Setback>,
     /// When it first found a locked key in its turn.
     locked_since_ms: Option<u64>,

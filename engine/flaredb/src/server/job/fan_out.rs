@@ -94,7 +94,7 @@ impl Request {
         Outgoing { index, group: self.group, op, is_forwarded: self.is_forwarded() }
     }
 
-    /// What to submit to the group.
+    /// The operation to submit to the group.
     fn op(&self) -> Op {
         match self {
             Self { probing: true, .. } => Op::Read(Inspect::SlotTable.encode()),
@@ -108,7 +108,7 @@ impl Request {
 #[derive(Debug)]
 pub(crate) struct FanOut {
     merge: Merge,
-    /// Those for slots are disjoint, so there are at most as many as there are slots.
+    /// Requests for slots are disjoint, so there are at most as many as there are slots.
     requests: Vec<Request>,
     /// The indexes of the requests that have yet to be sent.
     unsent: VecDeque<usize>,
@@ -378,7 +378,7 @@ impl FanOut {
         next.filter(|_| self.keys < key_scan.limit).map(|from| key_scan.page(from))
     }
 
-    /// All keys that were gathered, no more than were wanted.
+    /// The collected keys, up to the requested number.
     pub(crate) fn keys(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         let pages = self.outcomes.iter().filter_map(|(_, outcome)| {
             match Answer::decode(outcome.as_ref().ok()?)? {

@@ -115,7 +115,7 @@ fn a_node_that_is_given_up_holds_one_file_open_at_most() {
     for group in 1..=20 {
         let group = GroupId(group);
         files.work(SnapshotJob::Begin { group, meta: meta(7) });
-        // More than one part, so that nobody comes to its end.
+        // More than one chunk, so that the read does not reach the end.
         files.work(SnapshotJob::Piece(vec![3; 2 * CHUNK_BYTES]));
         files.work(SnapshotJob::End);
         let read = SnapshotJob::Read { to: NodeId(2), group, index: Index(7), offset: 0 };
@@ -123,14 +123,14 @@ fn a_node_that_is_given_up_holds_one_file_open_at_most() {
         assert!(matches!(&event[..], [SnapshotEvent::ToSend { data: Some(_), .. }]), "{event:?}");
         assert_eq!(files.sending.len(), 1);
     }
-    // It stays readable when it is kept no more.
+    // The snapshot stays readable after it is no longer retained.
     let group = GroupId(20);
     for index in [8, 9, 10] {
         files.work(SnapshotJob::Begin { group, meta: meta(index) });
         files.work(SnapshotJob::End);
     }
     for offset in [1, 2].map(|part| part * CHUNK_BYTES as u64) {
-        // Until it is sent it is not removed either, but another is that has gone since.
+        // Its file is not removed until it has been sent, but one that was retired later is.
         files.remove_part();
         assert_eq!((files.removable(), files.retired.len()), (None, 1));
         let event = files.work(SnapshotJob::Read { to: NodeId(2), group, index: Index(7), offset });

@@ -15,14 +15,14 @@ use crate::kv::format::answer::{failure, is_error};
 use crate::kv::partition::excerpt::ExcerptQuery;
 use crate::kv::partition::read::{ANSWER_BYTES_MAX, UNKNOWN_QUERY};
 
-/// What the replies of the groups may have beyond the merged reply.
+/// The bytes by which the replies of the groups may exceed the merged reply.
 const FRAMING_BYTES: usize = KEYS_MAX * STEP_BYTES;
 /// With more groups, values are measured before they are fetched.
 const UNMEASURED_GROUPS_MAX: usize = 8;
 /// One repetition for leaders of older versions, and one for uneven sizes.
 const REPETITIONS_MAX: u8 = 2;
 
-/// What follows a round of reads.
+/// The next action after a round of reads.
 #[derive(Debug)]
 pub(crate) enum BudgetCheck {
     Proceed,

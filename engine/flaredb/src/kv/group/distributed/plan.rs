@@ -75,7 +75,7 @@ pub(crate) struct Plan<'a> {
     /// How the reply to each command is made of those to its next steps, and their number.
     pub(super) commands: Vec<(Merge<'a>, usize)>,
     pub(super) steps: Vec<KeyStep<'a>>,
-    /// Each with what is fetched of it.
+    /// The fetched keys, each with the part that is fetched.
     pub(super) fetched: BTreeMap<&'a [u8], &'static [u8]>,
     /// Each key with the encoded read whose answer its owner votes with.
     pub(super) probes: Vec<(&'a [u8], Vec<u8>)>,

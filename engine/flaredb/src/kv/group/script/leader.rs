@@ -31,7 +31,7 @@ use crate::slots::slot_of;
 
 const NO_RUNNER: &str = "ERR this server was built without a script runner";
 
-/// What a batch has changed.
+/// The changes that a batch has made.
 #[derive(Debug, Default)]
 struct Speculation {
     /// By the index of the partition.

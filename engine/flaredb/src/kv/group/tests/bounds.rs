@@ -4,7 +4,7 @@ use super::*;
 use crate::kv::format::entry::{FieldAnswer, HashSet, Step, hash_expire, hash_set, transaction};
 use crate::kv::partition::sessions::IDLE_MS;
 
-/// An entry that sets so many fields, each with this value.
+/// An entry that sets `count` fields, each with this value.
 fn fields(key: &[u8], count: usize, value: &[u8]) -> Bytes {
     let names: Vec<_> = (0..count).map(|n| n.to_string().into_bytes()).collect();
     let pairs = names.iter().flat_map(|name| [&name[..], value]);

@@ -9,7 +9,7 @@ use crate::kv::format::query::{Drawn, FieldAsk, HashPart, hash_lives, versions};
 /// Values and deadlines of fields.
 type Hash = BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)>;
 
-/// What one key may have.
+/// The value of a key in the model.
 #[derive(Clone, Debug, PartialEq)]
 enum Value {
     String(Vec<u8>),
@@ -98,7 +98,7 @@ fn entry_of(act: &Act, now: u64) -> Bytes {
     }
 }
 
-/// Removes what is dead.
+/// Removes expired data from the model.
 fn remove_expired(model: &mut BTreeMap<u8, Value>, now: u64) {
     for value in model.values_mut() {
         if let Value::Hash(hash) = value {
@@ -111,7 +111,7 @@ fn remove_expired(model: &mut BTreeMap<u8, Value>, now: u64) {
 fn apply_to(model: &mut BTreeMap<u8, Value>, act: &Act, now: u64) {
     remove_expired(model, now);
     let clock = Model { clock: now, ..Model::default() };
-    // What is not to live any more is removed at once.
+    // A field whose deadline has been reached is removed immediately.
     let put = |hash: &mut Hash, name: Vec<u8>, value: Vec<u8>, deadline: Option<u64>| {
         if deadline.is_some_and(|at| at <= now) {
             hash.remove(&name);
@@ -167,7 +167,7 @@ fn apply_to(model: &mut BTreeMap<u8, Value>, act: &Act, now: u64) {
             hash.remove(&field(b));
             model.insert(k, Value::Hash(hash));
         }
-        // Whole floats look as integers do.
+        // Floats without a fraction are formatted like integers.
         Act::AddFloat(k, a) => apply_to(model, &Act::Add(k, a, 3), now),
         Act::Copy(k, to, replace) => {
             if let Some(value) = model.get(&k).filter(|_| replace || !model.contains_key(&to)) {
@@ -204,7 +204,7 @@ fn ask_then(kv: &mut Kv, query: &Query<'_>, stamp: u64) -> Vec<u8> {
     }
 }
 
-/// What is at a key, as queries tell it at this time.
+/// Returns the value of a key, as queries report it at `now`.
 fn look(kv: &mut Kv, k: u8, now: u64) -> Option<Value> {
     let key = key(k);
     let kind = ask_then(kv, &Query::Kind(&key), now);
@@ -260,7 +260,7 @@ proptest! {
         prop_assert_eq!(copy.digest(), kv.digest());
         prop_assert_eq!(copy.partitions[0].record_bytes, kv.partitions[0].record_bytes);
         prop_assert_eq!(copy.partitions[0].fields.bytes(), kv.partitions[0].fields.bytes());
-        // The fields of hashes that are gone go as well, on every replica at the same time.
+        // The fields of deleted hashes are freed too, at the same point on every replica.
         for _ in 0..8 {
             now += 5;
             one(&mut kv, Write::AdvanceClock.encode(now));
@@ -278,7 +278,7 @@ proptest! {
 }
 
 proptest! {
-    /// What it has not buried yet it buries at the same entries.
+    /// A restored replica removes the remaining expired data at the same log entries.
     #[test]
     fn who_begins_with_a_snapshot_goes_the_same_way(
         acts in proptest::collection::vec(act(), 0..80),
@@ -304,7 +304,7 @@ proptest! {
     }
 }
 
-/// Only some of them are buried with each entry.
+/// Each entry removes only some of the expired fields.
 #[test]
 fn many_fields_die_at_once_and_nobody_sees_them() {
     let mut kv = kv();
@@ -316,7 +316,7 @@ fn many_fields_die_at_once_and_nobody_sees_them() {
     let size = |kv: &mut Kv, key| ask(kv, &Query::HashSize(key), 1011);
     assert!(matches!(Answer::decode(&size(&mut kv, b"h")), Some(Answer::Behind { .. })));
 
-    // All these are of fields that are dead and still there.
+    // These commands all use fields that have expired but have not been removed yet.
     let last = &names[4999];
     let add = Write::HashAdd { key: b"h", field: last, delta: 1 }.encode(1011);
     assert_eq!(Answer::decode(&one(&mut kv, add)), Some(Answer::Integer(1)));
@@ -402,7 +402,7 @@ fn a_transaction_is_taken_whole_or_not_at_all() {
     assert!(matches!(answers[2], Answer::Error(_)), "no transaction in another");
     assert_eq!(answers[4], Answer::Written(b"+PONG\r\n"));
 
-    // What it depended on has changed, by itself.
+    // The entry itself has changed the key that it depended on.
     assert_eq!(Answer::decode(&one(&mut kv, entry)), Some(Answer::Changed));
     assert_eq!(ask(&mut kv, &Query::Get(b"a"), 1), b"$3");
 }

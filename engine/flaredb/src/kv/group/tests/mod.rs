@@ -31,7 +31,7 @@ fn kv() -> Kv {
     Kv::new(SlotRange::ALL, 5, Arc::default())
 }
 
-/// Applies entries in batches of these sizes by turns; gives the replies.
+/// Applies entries in batches, cycling through `sizes`, and returns the replies.
 fn apply(kv: &mut Kv, entries: &[Bytes], sizes: &[usize]) -> Vec<Vec<u8>> {
     let log: Vec<_> = entries
         .iter()
@@ -238,7 +238,7 @@ fn entry() -> impl Strategy<Value = Bytes> {
     })
 }
 
-/// The simplest thing that could be right: a map, and dead keys removed before anything else.
+/// The reference model: a map from which expired keys are removed before every operation.
 #[derive(Default)]
 struct Model {
     clock: u64,
@@ -300,7 +300,7 @@ impl Model {
                 }
             }
             Write::AddFloat { key, delta } => {
-                // The digits themselves are held against a Redis; a sum of doubles has others.
+                // The exact digits are tested against Redis. A sum of doubles would differ.
                 let (value, deadline) = found(key).unwrap_or((b"0".to_vec(), None));
                 let operands = Float::parse(&value).zip(Float::parse(delta));
                 if let Some(sum) = operands.and_then(|(n, delta)| n.plus(delta)) {

@@ -4,7 +4,7 @@ use super::*;
 use crate::kv::format::entry::{HashSet, Step, hash_set, hash_set_for, transaction};
 use crate::kv::format::query::{HashPart, versions};
 
-/// An entry that sets so many fields that live for ten milliseconds.
+/// An entry that sets `count` fields with a TTL of ten milliseconds.
 fn expiring(key: &[u8], count: usize, now: u64) -> Bytes {
     let names: Vec<_> = (0..count).map(|n| format!("{now} {n}").into_bytes()).collect();
     let pairs = names.iter().flat_map(|name| [&name[..], b"v"]);

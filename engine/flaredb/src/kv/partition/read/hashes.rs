@@ -9,10 +9,10 @@ use crate::kv::partition::random::Sampler;
 use crate::kv::partition::search::Search;
 use crate::kv::storage::fields::field;
 
-/// What Redis adds to a field's life in milliseconds before it tells seconds.
+/// The milliseconds that Redis adds to a field's TTL before converting it to seconds.
 const FIELD_ROUNDING: u64 = 999;
 
-/// So many fields are drawn with repetition at most: short ones would fill an answer for seconds.
+/// The most fields sampled with repetition. Short fields would take seconds to fill a reply.
 const DRAWN_MAX: u64 = 100_000;
 
 /// Appends the name of a field, its value or both.

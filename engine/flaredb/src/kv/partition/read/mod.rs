@@ -27,23 +27,24 @@ use crate::slots::{SlotRange, SlotSet, slot_of};
 pub(in crate::kv) const UNKNOWN_QUERY: &str =
     "ERR the query is of a kind this version does not know";
 
-/// An array may have so many bytes: what does not fit would hold up everybody else on the core.
+/// The maximum size of an array reply. A larger one would delay the core's other clients.
 pub(crate) const ANSWER_BYTES_MAX: usize = 32 << 20;
 
-/// A page of a scan looks at so many keys, whatever is asked for: COUNT is a hint.
+/// The most keys that a page of a scan examines, regardless of COUNT, which is only a hint.
 pub(crate) const SCAN_COUNT_MAX: usize = 10_000;
 
-/// A page of a scan ends when it has so many bytes, whatever is asked for.
+/// A page of a scan ends at this size, regardless of COUNT.
 pub(crate) const PAGE_BYTES: usize = 1 << 20;
 
-/// A hash with so few fields comes in one page, as from a Redis: there are clients that never ask
-/// for the next.
+/// A hash with up to this many fields is returned in one page, as in Redis, because some clients
+/// never request the next page.
 pub(super) const FIELDS_AT_ONCE: u64 = 512;
 
-/// What Redis adds to a key's life in milliseconds before it tells seconds.
+/// The milliseconds that Redis adds to a key's TTL before converting it to seconds.
 const KEY_ROUNDING: u64 = 500;
 
-/// Keys that are looked at together for a live one: a great many may be dead and not buried yet.
+/// The number of keys examined at a time in the search for a live one. Very many may have expired
+/// and still be awaiting removal.
 const SEARCHED_AT_ONCE: usize = 1000;
 
 pub(crate) const TOO_LONG: &str = "ERR the reply would be longer than 32 MiB; ask for less at once";
@@ -57,7 +58,7 @@ enum Stop {
     Behind,
     /// The answer would be too long.
     TooLong,
-    /// More fields are to be drawn than may be.
+    /// The number of random fields requested exceeds the limit.
     TooMany,
     /// A name is too long for a pattern with stars like this one.
     TooHard,
@@ -66,7 +67,7 @@ enum Stop {
 }
 
 impl Stop {
-    /// What the client is told; being behind is told in another way.
+    /// The error text for the client. `Behind` is reported in another way.
     fn text(&self) -> &'static str {
         match self {
             Self::WrongType => WRONG_TYPE,
@@ -77,7 +78,7 @@ impl Stop {
     }
 }
 
-/// What time it is for an answer.
+/// The times at which a query is evaluated.
 #[derive(Clone, Copy)]
 struct Times {
     /// By the group's clock.
@@ -87,7 +88,8 @@ struct Times {
 }
 
 impl Partition {
-    /// Appends the answer to a query. A long value is not copied but handed out as it lies here.
+    /// Appends the answer to a query. A long value is returned as shared bytes instead of being
+    /// copied.
     pub(in crate::kv) fn answer(&self, data: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {
         let Some((stamp, query)) = Query::decode(data) else {
             self.answer_collection(data, None, reply);
@@ -128,7 +130,7 @@ impl Partition {
         None
     }
 
-    /// Answers at the present time of the group clock: for what is read in an entry.
+    /// Answers at the current time of the group clock. Used for reads inside a log entry.
     pub(in crate::kv) fn answer_now(&self, data: &[u8], reply: &mut Vec<u8>) {
         let Some((_, query)) = Query::decode(data) else {
             return self.answer_collection(data, Some(self.clock.now), reply);
@@ -220,7 +222,7 @@ impl Partition {
                 self.check_clock(times)?;
                 bulk_or_nil(reply, self.first_live_from(Database::DEFAULT, times.clock, from));
             }
-            // Only by itself.
+            // This query is valid only at the top level.
             Query::Recent(_) => error(reply, UNKNOWN_QUERY),
             Query::Dump(key) => {
                 let record = self.live_at(times, key)?;
@@ -279,7 +281,7 @@ impl Partition {
         }
     }
 
-    /// Whether a key is alive: a hash is not when all its fields are dead.
+    /// Whether a key is live. A hash is not if all of its fields have expired.
     #[inline]
     pub(in crate::kv) fn is_live(&self, record: &Record, clock: u64) -> bool {
         let ttl_index = &self.fields.ttl_index;
@@ -310,7 +312,7 @@ impl Partition {
         found
     }
 
-    /// Seconds are milliseconds with `rounding` added, without the rest.
+    /// Converts milliseconds to seconds by adding `rounding` and discarding the remainder.
     fn remaining_ttl(
         &self,
         record: Option<&Record>,
@@ -356,8 +358,8 @@ impl Partition {
         Ok(live)
     }
 
-    /// Whether no key dies between the group clock and the stamp, and no field, with which its key
-    /// may be gone.
+    /// Checks that no key expires between the group clock and the stamp, and no field either,
+    /// because a field's expiry may remove its key.
     fn check_clock(&self, times: Times) -> Result<(), Stop> {
         if self.fields.ttl_index.any_expires(times.clock, times.stamp) {
             return Err(Stop::Behind);

@@ -17,7 +17,7 @@ pub(crate) struct Args<'a> {
     meter: Meter,
 }
 
-/// What an entry or query has besides its words.
+/// The parameters that an entry or query has besides its words.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Context {
     pub(super) stamp: u64,

@@ -30,7 +30,7 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    /// Those of command version 5, which pops still have.
+    /// The limits of command version 5, which pops still have.
     pub(crate) const ORIGINAL: &'static Self = &Self {
         visits: 1_000_000,
         changes: 100_000,
@@ -42,7 +42,7 @@ impl Limits {
                            MiB; nothing was changed; use several smaller commands",
     };
 
-    /// Those of command version 8.
+    /// The limits of command version 8.
     pub(crate) const RAISED: &'static Self = &Self {
         visits: 4_000_000,
         changes: 2_000_000,
@@ -54,7 +54,7 @@ impl Limits {
                            MiB; nothing was changed; use several smaller commands",
     };
 
-    /// Those of command version 9.
+    /// The limits of command version 9.
     pub(crate) const BULK: &'static Self = &Self { has_bulk_changes: true, ..*Self::RAISED };
 }
 

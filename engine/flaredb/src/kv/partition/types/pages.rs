@@ -92,7 +92,8 @@ pub(crate) struct CollectionMut<'a> {
     partition: &'a mut Partition,
     place: u64,
     key: &'a [u8],
-    /// Of the key's record. No key is added or removed while the partition is borrowed here.
+    /// The location of the key's record. No key is added or removed while the partition is borrowed
+    /// here.
     location: Location,
     kind: Kind,
     head: Head,

@@ -16,7 +16,7 @@ pub(crate) const STEP_ELEMENTS: u64 = 4096;
 /// In RESP, a string takes at least this many bytes besides its own.
 pub(crate) const FRAMING_BYTES: usize = 6;
 
-/// What a query keeps between two steps.
+/// The state that a query keeps between two steps.
 #[derive(Debug, Default)]
 pub(crate) struct Suspended {
     /// The elements written so far.

@@ -39,7 +39,7 @@ impl Keyspace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Additions {
     None,
-    /// Those that it has created. The others are on their own pages of the scan.
+    /// The keys that it has created. The others are on their own pages of the scan.
     Created,
     /// All that it has used. One may have been absent at the listing, or of another type.
     Used,
