@@ -158,6 +158,7 @@ pub(crate) struct StandaloneClient {
     nodes: Vec<SocketAddr>,
     refusals: Vec<&'static str>,
     connection: Option<Connection>,
+    stays_after_error: bool,
 }
 
 impl StandaloneClient {
@@ -165,7 +166,13 @@ impl StandaloneClient {
     /// `UNCERTAIN`, `CLUSTERDOWN`, `LOADING` and the codes in `refusals`.
     pub(crate) fn new(nodes: &[SocketAddr], first: usize, refusals: &[&'static str]) -> Self {
         let nodes = nodes.iter().cycle().skip(first).take(nodes.len()).copied().collect();
-        Self { nodes, refusals: [&["CLUSTERDOWN", "LOADING"], refusals].concat(), connection: None }
+        let refusals = [&["CLUSTERDOWN", "LOADING"], refusals].concat();
+        Self { nodes, refusals, connection: None, stays_after_error: false }
+    }
+
+    /// Keeps using the connection after an error reply, which shows that it still works.
+    pub(crate) fn staying_after_errors(self) -> Self {
+        Self { stays_after_error: true, ..self }
     }
 
     /// Sends a command once.
@@ -191,6 +198,7 @@ impl StandaloneClient {
             connection.send(request)?;
             (0..count).map(|_| connection.receive()).collect()
         });
+        let stays = self.stays_after_error && matches!(replies, Some(Ok(_)));
         let outcomes = match replies {
             None => vec![Outcome::Refused("no connection".to_owned())],
             Some(Ok(replies)) => replies.into_iter().map(|it| self.classify(it, request)).collect(),
@@ -200,8 +208,10 @@ impl StandaloneClient {
             }
         };
         if !outcomes.iter().all(|outcome| matches!(outcome, Outcome::Known(_))) {
-            self.connection = None;
-            self.nodes.rotate_left(1);
+            if !stays {
+                self.connection = None;
+                self.nodes.rotate_left(1);
+            }
             thread::sleep(RETRY_DELAY);
         }
         outcomes

@@ -250,7 +250,10 @@ fn a_group_that_is_destroyed_and_made_anew_has_nothing_of_the_old_one() {
     }
     cluster.start_node(3);
     (1..=3).for_each(|node| wait_until_up(cluster.client(node)));
-    wait_for("no node has the group", || (1..=3).all(|node| voters(&cluster, node, 6).is_none()));
+    let is_up = |node| ask(cluster.client(node), &["PING"]).is_ok();
+    wait_for("no node has the group", || {
+        (1..=3).all(|node| is_up(node) && voters(&cluster, node, 6).is_none())
+    });
     println!("{}", retry_admin(&cluster, &[2], "group create 6 --on 1,2,3"));
     cluster.wait_until_ready();
     let mut client = ClusterClient::new(&cluster.layout.clients);

@@ -129,7 +129,7 @@ fn acknowledged_jobs_survive_leader_kills_and_a_split() {
     assert!((0..CLIENTS).any(|n| group_of(&format!("jobs:worker{n}")) != group_of("jobs:ready")));
 
     let (soak, nodes) = (&Soak::default(), &cluster.layout.standalone.clone());
-    let client = |node| StandaloneClient::new(nodes, node, &["OVERLOADED"]);
+    let client = |node| StandaloneClient::new(nodes, node, &["OVERLOADED"]).staying_after_errors();
     thread::scope(|scope| {
         let _stop = StopOnDrop(&soak.is_stopped);
         for (queue, n) in QUEUES.into_iter().flat_map(|q| (0..CLIENTS).map(move |n| (q, n))) {
