@@ -12,6 +12,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use linearizability::Operation;
 use raft_core::{Config, Index, LogId, MemStorage, Message, NodeId, RaftCore, Receipt, Tick};
+use test_support::settings::Rng;
 use tokio::sync::oneshot;
 
 use super::error::{ReadError, WriteError};
@@ -26,19 +27,6 @@ const CLIENTS: usize = 5;
 /// Faults are injected until this tick. The cluster is then healed and must make progress.
 const FAULTS_END: u64 = 4_000;
 const END: u64 = 5_000;
-
-/// SplitMix64 (Steele, Lea, Flood, 2014).
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, end: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        (z ^ (z >> 31)) % end
-    }
-}
 
 /// A swap register: a write returns the previous value.
 #[derive(Default)]
@@ -152,7 +140,7 @@ impl World {
         let node =
             |_| Node { disk: disk(), replica: None, writing: VecDeque::new(), log_lost: false };
         let mut world = Self {
-            rng: Rng(seed),
+            rng: Rng::new(seed),
             now: 0,
             nodes: (0..NODES).map(node).collect(),
             links: BTreeMap::new(),
