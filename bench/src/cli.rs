@@ -100,7 +100,7 @@ impl<T: Args> WithJson<T> {
         if let Some(path) = &self.json {
             report.save_json(&machine, path)?;
         }
-        Ok(report)
+        report.into_result()
     }
 }
 

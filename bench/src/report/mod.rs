@@ -42,6 +42,8 @@ pub(crate) struct Report {
     charts: Vec<Chart>,
     #[serde(skip)]
     latencies: Vec<Percentiles>,
+    #[serde(skip)]
+    deferred_error: Option<String>,
 }
 
 impl Report {
@@ -78,6 +80,16 @@ impl Report {
         self.invalid.push(reason);
     }
 
+    /// Records an error that fails the program once the results are saved.
+    pub(crate) fn defer_error(&mut self, error: &BenchError) {
+        self.deferred_error = Some(error.to_string());
+    }
+
+    /// Returns the [deferred error](Self::defer_error), if there is one.
+    pub(crate) fn into_result(mut self) -> Result<Self, BenchError> {
+        self.deferred_error.take().map_or(Ok(self), |error| Err(BenchError::Usage(error)))
+    }
+
     /// Returns the value of `result`, or prints and records its error.
     pub(crate) fn check<T>(&mut self, what: &str, result: Result<T, BenchError>) -> Option<T> {
         if let Err(error) = &result {
@@ -99,6 +111,7 @@ impl Report {
         self.verdicts.extend(other.verdicts);
         self.charts.extend(other.charts);
         self.latencies.extend(other.latencies);
+        self.deferred_error = self.deferred_error.take().or(other.deferred_error);
     }
 
     pub(crate) fn figures(&self) -> &Figures {

@@ -44,7 +44,7 @@ impl Row {
     fn cells(&self) -> Cells {
         let mut cells = Cells::new("per request, three replicas", self.point);
         for (name, count) in QUANTITIES {
-            cells = cells.rounds(name, &Vec::from_iter(self.runs.iter().map(count)));
+            cells = cells.number(name, self.median(count));
         }
         let Some([iterations, frames, calls]) = self.iterations_frames_calls else { return cells };
         cells.number("iterations", iterations).number("frames", frames).number("syscalls", calls)

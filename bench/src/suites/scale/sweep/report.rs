@@ -85,8 +85,8 @@ impl ScaleReport {
         self.add_sweep_figures(base);
         self.finish_overwrites();
         self.finish_footprints();
-        if let Some(dir) = svg_dir {
-            self.report.check("--svg", self.save_charts(dir));
+        if let Some(Err(error)) = svg_dir.map(|dir| self.save_charts(dir)) {
+            self.report.defer_error(&error);
         }
         self.charts().into_iter().for_each(|(_, chart)| self.report.add_chart(chart));
         self.report.with_details(json!({
