@@ -5,7 +5,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use rustix::fs::{CWD, FallocateFlags, RenameFlags, fallocate, renameat_with};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::disk::sync_dir;
 use crate::file_system::{BTRFS_MAGIC, disable_copy_on_write, is_copy_on_write, magic};
@@ -23,7 +23,7 @@ pub fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let spare = path.with_extension("new");
     // After a crash in the last exchange, the disk may still name the spare as the file.
     sync_dir(dir)?;
-    overwrite(&spare, bytes)?;
+    write_spare(&spare, bytes)?;
     if renameat_with(CWD, &spare, CWD, &path, RenameFlags::EXCHANGE).is_err() {
         // The file does not exist yet, or the file system lacks `RENAME_EXCHANGE`.
         fs::rename(&spare, &path)?;
@@ -31,7 +31,7 @@ pub fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     sync_dir(dir)?;
     if !File::open(&spare).is_ok_and(|spare| !is_copy_on_write(&spare)) {
         // The replacement has succeeded. The next one retries this, and reports an error.
-        let _ = overwrite(&spare, bytes).and_then(|()| sync_dir(dir));
+        let _ = write_spare(&spare, bytes).and_then(|()| sync_dir(dir));
     }
     Ok(())
 }
@@ -41,13 +41,30 @@ pub fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
 /// # Errors
 /// The OS error.
 pub fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-    disable_copy_on_write(&file)?;
-    if magic(&file) == Some(BTRFS_MAGIC) && file.metadata()?.len() == 0 {
-        // Otherwise btrfs stores the bytes in its metadata, where it never overwrites in place.
-        let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, BLOCK_BYTES as u64);
-    }
+    let mut file = open(path)?;
     file.write_all(bytes)?;
     file.set_len(bytes.len() as u64)?;
     file.sync_all()
+}
+
+/// Like [`overwrite`], and makes sure that the next write needs no space either.
+fn write_spare(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = open(path)?;
+    if magic(&file) != Some(BTRFS_MAGIC) {
+        return overwrite(path, bytes);
+    }
+    // btrfs may store less than a block in its metadata, even in a preallocated file, and never
+    // overwrites that in place. A whole block stays allocated after the truncation.
+    let mut padded = bytes.to_vec();
+    padded.resize(bytes.len().max(BLOCK_BYTES), 0);
+    file.write_all(&padded)?;
+    file.sync_all()?;
+    file.set_len(bytes.len() as u64)?;
+    file.sync_all()
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+    disable_copy_on_write(&file)?;
+    Ok(file)
 }

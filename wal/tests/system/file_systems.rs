@@ -75,3 +75,17 @@ fn copy_on_write_files_of_an_earlier_release_are_not_written_again() {
         }
     }
 }
+
+#[test]
+fn a_small_file_is_replaced_on_a_full_btrfs_disk() {
+    let dir = temp_dir();
+    let Some(disk) = Disk::formatted(Format::Btrfs, dir.path(), 1 << 30) else { return };
+    let replace = |length| {
+        let bytes = vec![length as u8; length];
+        wal::small_file::replace(disk.path(), "STATE", &bytes).unwrap();
+        assert_eq!(std::fs::read(disk.path().join("STATE")).unwrap(), bytes);
+    };
+    [120, 100, 140].into_iter().for_each(replace);
+    disk.fill();
+    [110, 150, 90, 90, 90].into_iter().for_each(replace);
+}
