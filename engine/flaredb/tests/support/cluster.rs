@@ -297,6 +297,14 @@ impl Cluster {
         (1..=3).map(|node| info_number(self.client(node), field)).sum()
     }
 
+    /// Fills `disk` once each WAL has a spare segment beside its reserve. A WAL without a reserve
+    /// would refuse even the first write.
+    pub(crate) fn fill_disk(&self, disk: &Disk) {
+        let has_spares = |node| info_number(self.client(node), "wal_spares") >= 2;
+        wait_for("each node has spare segments", || (1..=3).all(has_spares));
+        disk.fill();
+    }
+
     /// Runs a CONFIG SET, which must succeed.
     pub(crate) fn configure(&self, node: usize, name: &str, value: impl ToString) {
         let reply = ask(self.client(node), &["CONFIG", "SET", name, &value.to_string()]);

@@ -193,7 +193,7 @@ fn a_full_disk_refuses_a_write_between_its_parts() {
     let mut client = connect(cluster.client(leader));
     assert_eq!(client.call(&["SET", "a", "small"]).unwrap().text(), "OK");
     let before = cluster.total("elections_won");
-    disk.fill();
+    cluster.fill_disk(&disk);
     let refusal = client.call(&["SET", "a", &value(1)]).unwrap();
     assert!(matches!(&refusal, Reply::Error(text) if !text.contains("UNCERTAIN")), "{refusal:?}");
     let mut client = connect(cluster.standalone_addr(leader));

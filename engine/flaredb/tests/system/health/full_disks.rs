@@ -23,7 +23,7 @@ fn fill_and_back_up(name: &str, first: usize, is_standalone: bool) {
         nodes.metric(1, "snapshots_taken_total{core=\"0\"}") > Some(0)
     });
     nodes.write(&["SET", "expiring", "v", "PX", "2000"]);
-    disk.fill();
+    nodes.cluster.fill_disk(&disk);
 
     let pipeline =
         [&["APPEND", "{a}log", "x"][..], &["SET", "{a}large", &value], &["GET", "{a}log"]];
@@ -93,7 +93,7 @@ fn a_write_after_a_restart_on_full_disks_blocks_no_election() {
     };
     // The logs of this group may end up different, and then it cannot serve reads.
     let filler = keys.pop().unwrap();
-    disk.fill();
+    nodes.cluster.fill_disk(&disk);
     wait_for("most WALs are full", || {
         try_write(&filler, &"v".repeat(100_000));
         (1..=3).filter(|node| nodes.metric(*node, "disk_full{core=\"0\"}") == Some(1)).count() >= 2
