@@ -16,7 +16,7 @@ use crate::disk::{Access, sync_dir};
 use crate::error::{OpenError, ProbeError};
 use crate::op::{Mark, SyncMethod};
 use crate::record::BLOCK_BYTES;
-use crate::spare::{Job, Signals, worker};
+use crate::spare::{Job, SEGMENT_MODE, Signals, worker};
 use crate::uring::{Driver, DriverError, Wal};
 
 #[cfg(test)]
@@ -251,6 +251,7 @@ pub fn probe_fsync(dir: &Path) -> Result<Duration, ProbeError> {
 fn measure(dir: &Path, path: &Path, access: Access) -> io::Result<Duration> {
     fs::create_dir_all(dir)?;
     let mut options = OpenOptions::new();
+    options.mode(SEGMENT_MODE);
     options.write(true).create(true).truncate(true).custom_flags(access.flag());
     let file = options.open(path)?;
     let zeros = Blocks::zeroed(WRITES * BLOCK_BYTES);
