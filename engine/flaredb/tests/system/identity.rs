@@ -108,10 +108,13 @@ fn a_node_of_a_copy_of_the_cluster_stops_no_replica() {
     }
     cluster.restart_all();
     cluster.wait_until_connected();
+    // The copy also dials the addresses that it has stored. It must not reach the original yet.
+    (1..=3).for_each(|node| cluster.process(node).pause());
     copy.restart_all();
     copy.wait_until_connected();
     write_keys(&copy, "theirs");
     reuse_addresses(&mut cluster, &mut copy);
+    (1..=2).for_each(|node| cluster.process(node).resume());
     for node in [1, 2] {
         wait_for_log(&mut cluster, node, "or to a copy of this one");
     }
