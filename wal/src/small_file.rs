@@ -41,24 +41,26 @@ pub fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
 /// # Errors
 /// The OS error.
 pub fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = open(path)?;
-    file.write_all(bytes)?;
-    file.set_len(bytes.len() as u64)?;
-    file.sync_all()
+    write_all(&open(path)?, bytes)
 }
 
 /// Like [`overwrite`], and makes sure that the next write needs no space either.
 fn write_spare(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = open(path)?;
+    let file = open(path)?;
     if magic(&file) != Some(BTRFS_MAGIC) {
-        return overwrite(path, bytes);
+        return write_all(&file, bytes);
     }
     // btrfs may store less than a block in its metadata, even in a preallocated file, and never
     // overwrites that in place. A whole block stays allocated after the truncation.
     let mut padded = bytes.to_vec();
     padded.resize(bytes.len().max(BLOCK_BYTES), 0);
-    file.write_all(&padded)?;
-    file.sync_all()?;
+    write_all(&file, &padded)?;
+    file.set_len(bytes.len() as u64)?;
+    file.sync_all()
+}
+
+fn write_all(mut file: &File, bytes: &[u8]) -> io::Result<()> {
+    file.write_all(bytes)?;
     file.set_len(bytes.len() as u64)?;
     file.sync_all()
 }
