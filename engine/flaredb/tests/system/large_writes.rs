@@ -198,7 +198,8 @@ fn a_full_disk_refuses_a_write_between_its_parts() {
     assert!(matches!(&refusal, Reply::Error(text) if !text.contains("UNCERTAIN")), "{refusal:?}");
     let mut client = connect(cluster.standalone_addr(leader));
     assert_eq!(client.retry(&["GET", "a"]).text(), "small");
-    assert!(memory(&cluster, leader) > 200 << 10, "no part was applied");
+    // The refusal does not wait for the parts that were proposed before it.
+    wait_for("a part is applied", || memory(&cluster, leader) > 200 << 10);
     assert_eq!(cluster.total("elections_won"), before);
     disk.empty();
     wait_until_no_parts(&cluster, 0);
