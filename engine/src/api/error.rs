@@ -25,6 +25,9 @@ impl StartError {
 }
 
 fn directory_remedy(error: &io::Error) -> String {
+    if let Some(remedy) = net::identity::OriginalIsRunning::remedy(error) {
+        return remedy.to_owned();
+    }
     if error.get_ref().is_some_and(|cause| cause.is::<IncompleteDirectory>()) {
         let remedy = "nothing was deleted: restore it, or move the data directory aside and \
                       proceed as for a lost disk";

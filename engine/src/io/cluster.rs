@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use net::Tls;
-use net::identity::{IDENTITY_FILE, IdentityState, Survey, groups_digest};
+use net::identity::{AddressFile, IDENTITY_FILE, IdentityState, Survey, groups_digest};
 use raft_core::NodeId;
 
 use super::identity;
@@ -60,6 +60,23 @@ pub(crate) fn load(config: &EngineConfig) -> Result<IdentityState, StartError> {
 pub(crate) fn survey(config: &EngineConfig, tls: Option<&Tls>, is_new: bool) -> Survey {
     let peers = config.nodes.iter().map(|peer| (peer.id, peer.peer_addr));
     Survey::take((config.cluster_id, config.node), peers, tls, is_new)
+}
+
+/// Fails if the data directory is a copy of one whose node still runs at another address.
+pub(crate) fn check_address(
+    config: &EngineConfig,
+    tls: Option<&Tls>,
+) -> Result<Option<AddressFile>, StartError> {
+    let Some(own) = config.nodes.iter().find(|node| node.id == config.node) else {
+        return Ok(None);
+    };
+    let address = AddressFile::read(&config.data, own.peer_addr);
+    if let Some(record) = identity::of(&config.data) {
+        address
+            .check_former((config.cluster_id, config.node), record.incarnation, tls)
+            .map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
+    }
+    Ok(Some(address))
 }
 
 /// Returns the state that a node starts with. If its groups differ from those of `stored`, the

@@ -222,6 +222,7 @@ impl EngineBuilder {
         ring::probe().map_err(StartError::Uring)?;
         let tls = config.tls.as_ref().map(|files| files.load_as(config.node)).transpose()?;
         let tls = tls.map(|tls| tls.optional(is_tls_optional));
+        let address = cluster::check_address(&config, tls.as_ref())?;
         let survey = cluster::survey(&config, tls.as_ref(), cluster::load(&config)?.is_new());
         // Bind first, so that a port conflict leaves the data directory untouched.
         let listeners = Listeners::bind(&config, listen, protocol, listeners, peer_listener)?;
@@ -275,6 +276,7 @@ impl EngineBuilder {
         let stored = (identity, cluster_identity, repair, versions);
         let application = Application { machines, store, node_messages, worker, leaders };
         engine.spawn(config, stored, receivers, &application, listeners, tls)?;
+        address.into_iter().for_each(net::identity::AddressFile::update);
         Ok(engine)
     }
 }

@@ -27,8 +27,7 @@ pub enum HandshakeError {
     #[error(
         "the peer belongs to another cluster of the same name, or to a copy of this one: each node \
          has met a run of the other that the other does not know. Check the peer addresses. If \
-         they are right and one data directory is an old copy, empty it. To run copies of all \
-         nodes as a separate cluster, delete their {IDENTITY_FILE} files"
+         they are right and one data directory is an old copy, empty it"
     )]
     Diverged,
     /// The peer reports a rollback, although that node has accepted this run before.

@@ -258,6 +258,8 @@ pub struct Inquiry {
     identity: Option<ClusterIdentity>,
     hello: Hello,
     peer: NodeId,
+    /// The run that the peer is asked to look up, if `identity` is `None`; zero if none.
+    run: u64,
     theirs: Option<Credentials>,
 }
 
@@ -268,7 +270,7 @@ impl Inquiry {
         let inquiry = Hello::inquiry(own.cluster_id, own.node);
         let hello = Hello { incarnation: own.incarnation, features: FEATURE_IDENTITY, ..inquiry };
         encode_hello(&hello, out);
-        Self { identity: Some(identity), hello, peer, theirs: None }
+        Self { identity: Some(identity), hello, peer, run: 0, theirs: None }
     }
 
     /// Starts the inquiry of a node that is about to start, which also asks for the versions.
@@ -281,7 +283,12 @@ impl Inquiry {
         let features = FEATURE_IDENTITY | FEATURE_VERSIONS;
         let hello = Hello { features, ..Hello::inquiry(cluster_id, node) };
         encode_hello(&hello, out);
-        Self { identity: None, hello, peer, theirs: None }
+        Self { identity: None, hello, peer, run: 0, theirs: None }
+    }
+
+    /// Also asks whether `run` ran on the peer's data directory.
+    pub(super) fn about_run(self, run: u64) -> Self {
+        Self { run, ..self }
     }
 
     /// Consumes bytes from `input`, and appends bytes to send to `out`. Returns whether the reply
@@ -304,7 +311,10 @@ impl Inquiry {
             };
             match (&self.identity, &self.theirs) {
                 (Some(identity), None) => identity.answer(&theirs, Direction::Outbound, out),
-                (None, None) => Credentials { node: self.hello.node, ..<_>::default() }.encode(out),
+                (None, None) => {
+                    Credentials { node: self.hello.node, seen: self.run, ..<_>::default() }
+                        .encode(out)
+                }
                 // A poll only gathers evidence, so its verdict does not matter.
                 (Some(identity), Some(_)) => drop(identity.conclude(&theirs)),
                 (None, Some(_)) => {}

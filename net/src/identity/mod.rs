@@ -8,10 +8,11 @@
 //! - `state` and `credentials`: the stored and the transmitted form.
 //! - `verifier`: decides which peers belong to the cluster, and what to store next.
 //! - `handshake`: the exchange of credentials, on connections and in inquiries.
-//! - `survey` and `agent`: the I/O before and after the start. The other modules are pure.
+//! - `address`, `survey` and `agent`: the I/O before and after the start. The others are pure.
 //!
 //! `engine/docs/PROTOCOLS.md` has the rules, and `PROTOCOL.md` the wire format.
 
+mod address;
 mod agent;
 mod agreement;
 mod credentials;
@@ -27,6 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::NodeId;
 
+pub use self::address::{AddressFile, OriginalIsRunning};
 pub use self::agent::Agent;
 pub use self::error::HandshakeError;
 pub use self::handshake::{Acceptor, Dialer, Inquiry};

@@ -133,7 +133,7 @@ pub enum StartError {
     #[error("cannot load the client TLS files: {0}")]
     ClientTls(TlsError),
     /// The data directory could not be created, read or written.
-    #[error("cannot use data directory {path}: {error}; check that it is writable")]
+    #[error("cannot use data directory {path}: {error}; {}", directory_remedy(.error))]
     Folder {
         /// The data directory.
         path: PathBuf,
@@ -192,4 +192,8 @@ pub enum StartError {
     /// The node's thread or runtime could not be started.
     #[error("cannot start the node thread: {0}")]
     Thread(io::Error),
+}
+
+fn directory_remedy(error: &io::Error) -> &'static str {
+    net::identity::OriginalIsRunning::remedy(error).unwrap_or("check that it is writable")
 }

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use net::identity::AddressFile;
 use raft_core::{ConfState, Index, LogId, Message, NodeId, SnapshotStatus, Tick};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep_until;
@@ -165,12 +166,17 @@ impl<M: StateMachine> Host<M> {
         // Validate before writing: the first start binds the directory to this node permanently.
         let (address, _) = (options.listen.unwrap_or(config.address()?), config.core()?);
         let previous = identity::read(&config.data).ok().flatten().map(|found| found.incarnation);
+        let failed = |error| StartError::Folder { path: config.data.clone(), error };
+        let address_file = AddressFile::read(&config.data, config.address()?);
+        if let Some(previous) = previous {
+            let own = (config.cluster_id, config.node);
+            address_file.check_former(own, previous, config.tls.as_ref()).map_err(failed)?;
+        }
         let (state, survey) = cluster::survey(&config, previous)?;
         let listener = super::listen(address).await?;
         let mut incarnations = Incarnations::read(&config.data);
         let latest = survey.latest_incarnation().max(incarnations.latest());
         let mut identity = identity::open(&config.data, config.cluster_id, config.node, latest)?;
-        let failed = |error| StartError::Folder { path: config.data.clone(), error };
         let cluster = Cluster::open(&config, &identity, state).map_err(failed)?;
         let reported = survey.versions(&state, previous);
         let versions = versions::resume(&config.data, &identity, previous, &reported);
@@ -185,6 +191,7 @@ impl<M: StateMachine> Host<M> {
             file.record_start(identity.incarnation);
         });
         started.map_err(failed)?;
+        address_file.update();
         cluster.set_incarnations(&incarnations);
         let scrub = Scrub::start(log.wal(), snapshot_dir.path(), options.scrub);
         let scrub = scrub.map_err(StartError::Thread)?;

@@ -1,7 +1,10 @@
 //! Members of another cluster with the same name, and new members whose configuration would
 //! bootstrap such a cluster.
 
+use std::process::Command;
+
 use serde_json::json;
+use test_support::process::run;
 use test_support::wait::wait_for;
 
 use crate::support::cluster::Kind::ChainFire;
@@ -30,6 +33,20 @@ fn a_member_of_another_cluster_is_refused() {
     other.kill(2);
     cluster.boot(2);
     cluster.assert_value(2, "key", "later");
+}
+
+#[test]
+fn a_copy_does_not_start_while_its_original_runs() {
+    let mut cluster = Cluster::start(ChainFire, 3, "");
+    let mut copy = Cluster::prepare(ChainFire, 3, "");
+    cluster.put(0, "key", "ours");
+    cluster.kill(0);
+    run(Command::new("cp").arg("-a").args([cluster.data(0), copy.data(0)]));
+    cluster.boot(0);
+    cluster.wait_settled();
+    copy.fails_to_start(0);
+    copy.wait_log(0, &format!("still running at {}", cluster.peers[0]));
+    cluster.assert_value(0, "key", "ours");
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! Nodes of another cluster with the same name, and new nodes whose configuration would found one.
 
-use test_support::process::run;
+use test_support::process::{run, try_run};
 use test_support::resp::ask;
 use test_support::wait::wait_for;
 
+use crate::repair::wait_until_witnessed;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
 use crate::support::node::attribute;
@@ -52,9 +53,8 @@ pub(crate) fn assert_one_uuid(cluster: &Cluster, nodes: std::ops::RangeInclusive
     assert!(uuids.iter().all(|uuid| *uuid == uuids[0]), "{uuids:?}");
 }
 
-/// Stops `other`, and starts its node 3 at the addresses of the dead node 3 of `cluster`.
+/// Starts node 3 of the stopped cluster `other` at the addresses of the dead node 3 of `cluster`.
 fn reuse_addresses(cluster: &mut Cluster, other: &mut Cluster) {
-    other.kill_all();
     cluster.kill(3);
     (other.layout.peers[2], other.layout.clients[2]) = (cluster.peer(3), cluster.client(3));
     wait_for("the peer port is free", || std::net::TcpStream::connect(cluster.peer(3)).is_err());
@@ -67,6 +67,7 @@ fn a_node_of_another_cluster_is_refused_by_peers_and_tools() {
     let mut other = Cluster::start_small("example");
     write_keys(&cluster, "ours");
     write_keys(&other, "theirs");
+    other.kill_all();
     reuse_addresses(&mut cluster, &mut other);
     for node in [1, 2] {
         wait_for_log(&mut cluster, node, "cluster UUID mismatch");
@@ -96,8 +97,8 @@ fn a_node_of_another_cluster_is_refused_by_peers_and_tools() {
     assert_keys(&cluster, "later");
 }
 
-#[test]
-fn a_node_of_a_copy_of_the_cluster_stops_no_replica() {
+/// Returns a stopped cluster with data, and a copy of its data directories that has other addresses.
+fn with_copy() -> (Cluster, Cluster) {
     let mut cluster = Cluster::start_small("example");
     write_keys(&cluster, "ours");
     let mut copy = Cluster::prepare("example");
@@ -106,15 +107,35 @@ fn a_node_of_a_copy_of_the_cluster_stops_no_replica() {
         cluster.kill(node);
         run(std::process::Command::new("cp").arg("-a").args([cluster.data(node), copy.data(node)]));
     }
+    (cluster, copy)
+}
+
+#[test]
+fn a_copy_does_not_start_while_its_original_runs() {
+    let (mut cluster, copy) = with_copy();
     cluster.restart_all();
     cluster.wait_until_connected();
-    // The copy also dials the addresses that it has stored. It must not reach the original yet.
-    (1..=3).for_each(|node| cluster.process(node).pause());
+    std::fs::remove_file(copy.data(2).join("CLUSTER")).unwrap();
+    for node in 1..=3 {
+        let error = try_run(&mut copy.command(node)).unwrap_err();
+        assert!(error.contains(&format!("still running at {}", cluster.peer(node))), "{error}");
+    }
+    assert_keys(&cluster, "ours");
+    write_keys(&cluster, "later");
+    assert_no_replica_stopped(&mut cluster, 1..=3);
+}
+
+#[test]
+fn a_node_of_a_copy_of_the_cluster_stops_no_replica() {
+    let (mut cluster, mut copy) = with_copy();
     copy.restart_all();
     copy.wait_until_connected();
     write_keys(&copy, "theirs");
+    (1..=3).for_each(|node| wait_until_witnessed(&copy, node));
+    copy.kill_all();
+    cluster.restart_all();
+    (1..=3).for_each(|node| wait_until_witnessed(&cluster, node));
     reuse_addresses(&mut cluster, &mut copy);
-    (1..=2).for_each(|node| cluster.process(node).resume());
     for node in [1, 2] {
         wait_for_log(&mut cluster, node, "or to a copy of this one");
     }
