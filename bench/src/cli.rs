@@ -49,7 +49,7 @@ pub(crate) enum Suite {
     Scale(WithJson<scale::ScaleArgs>),
     /// Count instructions and cache misses per write and per read, with valgrind.
     Cost(WithJson<cost::CostArgs>),
-    /// Measure write latency while a restarted node catches up.
+    /// Measure write latency while a restarted node catches up, or the rates of repair and move.
     Catchup(WithJson<catchup::CatchupArgs>),
     /// Measure write latency while a node is down, slow or half reachable.
     Faults(WithJson<faults::FaultsArgs>),

@@ -102,6 +102,11 @@ impl Probe {
         Ok(Self { stop, failures, samples, writers })
     }
 
+    /// Returns the highest rate that a probe sustains if each write takes `latency`.
+    pub(crate) fn rate_max(latency: Duration) -> u64 {
+        (WRITERS * 1_000_000_000).checked_div(latency.as_nanos() as u64).unwrap_or(u64::MAX)
+    }
+
     /// Sleeps while the probe measures. Fails if a writer has given up.
     pub(crate) fn run_for(&self, time: Duration) -> Result<(), BenchError> {
         thread::sleep(time);

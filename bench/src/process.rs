@@ -4,12 +4,15 @@ use std::fs::{self, File};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::error::{BenchError, Context};
 use crate::machine;
+use crate::wait::poll;
+
+const LOG_TAIL_LINES: usize = 20;
 
 /// A server process; dropping it kills it.
 #[derive(Debug)]
@@ -84,16 +87,46 @@ impl Server {
     pub(crate) fn wait_until(&mut self, mut ready: impl FnMut() -> bool) -> Result<(), BenchError> {
         let until = Instant::now() + Duration::from_secs(30);
         while !ready() {
-            let ended = self.child.try_wait().context("checking whether the server is running")?;
-            if let Some(status) = ended {
-                return Err(self.failed(format!("exited with {status}")));
-            }
+            self.check_running()?;
             if Instant::now() > until {
                 return Err(self.failed("was not ready within 30 s".to_owned()));
             }
             thread::sleep(Duration::from_millis(20));
         }
         Ok(())
+    }
+
+    /// Fails if the server has exited.
+    pub(crate) fn check_running(&mut self) -> Result<(), BenchError> {
+        match self.exit_status()? {
+            Some(status) => Err(self.failed(format!("exited with {status}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until the process exits with 0. `what` names it in errors.
+    pub(crate) fn wait_for_success(
+        &mut self,
+        what: &str,
+        timeout: Duration,
+    ) -> Result<(), BenchError> {
+        poll(what, Duration::from_millis(10), timeout, || match self.exit_status()? {
+            Some(status) if !status.success() => {
+                Err(BenchError::Usage(format!("{what} failed with {status}:\n{}", self.log_tail())))
+            }
+            status => Ok(status.is_some()),
+        })
+    }
+
+    fn exit_status(&mut self) -> Result<Option<ExitStatus>, BenchError> {
+        self.child.try_wait().context("checking whether the server is running")
+    }
+
+    /// Returns the last lines of its output.
+    pub(crate) fn log_tail(&self) -> String {
+        let text = fs::read_to_string(&self.log).unwrap_or_default();
+        let lines = Vec::from_iter(text.lines());
+        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
     }
 
     /// Returns an error that names the log file.

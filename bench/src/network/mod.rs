@@ -1,5 +1,7 @@
-//! The loopback addresses of a cluster, with an optional delay between its nodes.
+//! The loopback addresses of a cluster, with an optional delay and bandwidth between its nodes.
 
+mod link;
+mod queue;
 mod relay;
 
 use std::io::{self, Read, Write};
@@ -10,10 +12,12 @@ use self::relay::Relay;
 use crate::error::{BenchError, Context};
 use crate::process::{free_ports, is_listening, local};
 
+pub(crate) use link::{Link, parse_mbit, parse_millis};
+
 /// The addresses of one node. A server uses those that it needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Addresses {
-    /// Other nodes connect here. With a delay, it is the relay.
+    /// Other nodes connect here. It is the relay, if there is one.
     pub(crate) peer: SocketAddr,
     /// The node accepts those connections here.
     pub(crate) listen_peer: SocketAddr,
@@ -26,14 +30,14 @@ pub(crate) struct Addresses {
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     nodes: Vec<Addresses>,
-    _relay: Option<Relay>,
+    relay: Option<Relay>,
 }
 
 impl Network {
-    /// Chooses free ports. If the round-trip time `rtt` is zero, the nodes connect directly.
-    pub(crate) fn new(nodes: usize, rtt: Duration) -> Result<Self, BenchError> {
+    /// Chooses free ports. Without a `link`, the nodes connect directly.
+    pub(crate) fn new(nodes: usize, link: Option<Link>) -> Result<Self, BenchError> {
         let addresses = |ports: &[u16]| Addresses {
-            peer: local(if rtt.is_zero() { ports[1] } else { ports[0] }),
+            peer: local(if link.is_none() { ports[1] } else { ports[0] }),
             listen_peer: local(ports[1]),
             client: local(ports[2]),
             standalone: local(ports[3]),
@@ -41,8 +45,8 @@ impl Network {
         };
         let nodes: Vec<_> = free_ports(5 * nodes)?.chunks(5).map(addresses).collect();
         let routes = nodes.iter().map(|node| (node.peer, node.listen_peer));
-        let relay = (!rtt.is_zero()).then(|| Relay::start(routes, rtt / 2));
-        Ok(Self { _relay: relay.transpose().context("starting the relay")?, nodes })
+        let relay = link.map(|link| Relay::start(routes, link));
+        Ok(Self { relay: relay.transpose().context("starting the relay")?, nodes })
     }
 
     /// Chooses free ports for `flaredb dev`, which derives them from the first client port. The
@@ -55,10 +59,17 @@ impl Network {
         for first in (8_701..13_000).step_by(100) {
             let nodes = Vec::from_iter((first..).take(nodes).map(addresses));
             if !nodes.iter().any(|node| is_listening(node.client) || is_listening(node.peer)) {
-                return Ok(Self { nodes, _relay: None });
+                return Ok(Self { nodes, relay: None });
             }
         }
         Err(BenchError::Usage("no free ports for flaredb".to_owned()))
+    }
+
+    /// Changes the delay and bandwidth. Closes all relayed connections, so that the nodes keep no
+    /// estimates of the old path.
+    pub(crate) fn set_link(&mut self, link: Link) -> Result<(), BenchError> {
+        let direct = || BenchError::Usage("cannot change a network without a relay".to_owned());
+        self.relay.as_mut().ok_or_else(direct)?.set_link(link).context("restarting the relay")
     }
 
     /// Returns the Unix group ID by which a firewall recognises the connections of a node.
@@ -70,17 +81,17 @@ impl Network {
         &self.nodes
     }
 
-    /// Returns the `[[nodes]]` tables of a FlareDB or ChainFire config file.
-    pub(crate) fn members_toml(&self) -> String {
+    /// Returns the `[[nodes]]` tables of the first `count` nodes, for FlareDB or ChainFire.
+    pub(crate) fn members_toml(&self, count: usize) -> String {
         let table = |(id, Addresses { peer, client, .. }): (usize, &Addresses)| {
             format!("\n[[nodes]]\nid = {id}\npeer = \"{peer}\"\nclient = \"{client}\"\n")
         };
-        (1..).zip(&self.nodes).map(table).collect()
+        (1..).zip(&self.nodes).take(count).map(table).collect()
     }
 
     /// Returns the median round-trip time of an idle network that is configured with `rtt`.
     pub(crate) fn measure_rtt(rtt: Duration) -> Result<Duration, BenchError> {
-        let network = Self::new(1, rtt)?;
+        let network = Self::new(1, Link::new(rtt, None).if_limited())?;
         let measure = || -> io::Result<Duration> {
             let (near, far) = network.connect()?;
             let mut times = [Duration::ZERO; 15];
@@ -112,7 +123,7 @@ mod tests {
 
     #[test]
     fn the_relay_delivers_all_bytes_in_order_before_it_closes() {
-        let network = Network::new(1, Duration::from_millis(2)).unwrap();
+        let network = Network::new(1, Some(Link::new(Duration::from_millis(2), None))).unwrap();
         let (mut near, mut far) = network.connect().unwrap();
         far.write_all(b"x").unwrap();
         near.read_exact(&mut [0]).unwrap();
@@ -123,5 +134,23 @@ mod tests {
         let mut received = Vec::new();
         far.read_to_end(&mut received).unwrap();
         assert!(received == sent);
+    }
+
+    #[test]
+    fn a_new_link_closes_connections_and_delivers_more_than_its_queue_holds() {
+        let mut network = Network::new(1, Some(Link::default())).unwrap();
+        let Addresses { peer, listen_peer, .. } = network.nodes()[0];
+        let listener = TcpListener::bind(listen_peer).unwrap();
+        let connect = || (TcpStream::connect(peer).unwrap(), listener.accept().unwrap().0);
+        let (mut old, _far) = connect();
+        network.set_link(Link::new(Duration::from_millis(2), Some(800.0))).unwrap();
+        assert!(old.read_exact(&mut [0]).is_err());
+
+        let (mut near, mut far) = connect();
+        let sent = incompressible(100_003).repeat(100);
+        let sender = std::thread::spawn(move || near.write_all(&sent).map(|()| sent));
+        let mut received = Vec::new();
+        far.read_to_end(&mut received).unwrap();
+        assert!(received == sender.join().unwrap().unwrap());
     }
 }

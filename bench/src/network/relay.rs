@@ -1,162 +1,238 @@
-//! A TCP relay that delays bytes in both directions. One thread serves all connections.
+//! A TCP relay that imposes a delay and a bandwidth in both directions. One thread serves all
+//! connections.
 //!
-//! It buffers without limit, so it models latency but neither bandwidth nor backpressure.
+//! It drops nothing: when a queue is full, it stops reading from the sender.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, ErrorKind, Read, Write};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::thread;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use rustix::event::Timespec;
-use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
+use rustix::event::epoll::{self, CreateFlags, Event, EventData, EventFlags};
+
+use super::Link;
+use super::queue::{Bottleneck, BufferPool, Chunk, Flush, Queue};
 
 /// The epoll token of the stop signal. A listener's token is its index, and the tokens of the two
 /// sockets of a connection differ in the lowest bit.
 const STOP: u64 = u64::MAX;
+/// `SO_RCVBUF` on a link with a bandwidth. Linux would otherwise grow the buffer to many megabytes,
+/// and so add seconds to the queue.
+const RECEIVE_BUFFER_BYTES: libc::c_int = 128 << 10;
+
+/// A listener, and the address to which its connections are forwarded.
+type Route = (TcpListener, SocketAddr);
 
 /// A running relay. Dropping it stops its thread.
 #[derive(Debug)]
 pub(super) struct Relay {
-    _stop: UnixStream,
+    routes: Arc<[Route]>,
+    /// The thread stops when this socket is closed.
+    worker: Option<(UnixStream, JoinHandle<()>)>,
 }
 
 impl Relay {
     /// Forwards connections from the first address of each route to the second.
     pub(super) fn start(
-        routes: impl Iterator<Item = (SocketAddr, SocketAddr)>,
-        delay: Duration,
+        addresses: impl Iterator<Item = (SocketAddr, SocketAddr)>,
+        link: Link,
     ) -> io::Result<Self> {
-        let epoll = epoll::create(CreateFlags::CLOEXEC)?;
-        let (stop, stopped) = UnixStream::pair()?;
-        epoll::add(&epoll, &stopped, EventData::new_u64(STOP), EventFlags::IN)?;
-        let mut listeners = Vec::new();
-        for (token, (from, to)) in (0..).zip(routes) {
+        let mut routes = Vec::new();
+        for (from, to) in addresses {
             let listener = TcpListener::bind(from)?;
             listener.set_nonblocking(true)?;
-            epoll::add(&epoll, &listener, EventData::new_u64(token), EventFlags::IN)?;
-            listeners.push((listener, to));
+            routes.push((listener, to));
         }
-        let next_token = 2 * listeners.len() as u64;
-        let (sockets, delayed) = Default::default();
-        let mut worker = Worker { epoll, delay, listeners, next_token, sockets, delayed };
-        thread::Builder::new().name("relay".into()).spawn(move || {
+        let mut relay = Self { routes: routes.into(), worker: None };
+        relay.set_link(link)?;
+        Ok(relay)
+    }
+
+    /// Closes all connections, and applies `link` to new ones.
+    pub(super) fn set_link(&mut self, link: Link) -> io::Result<()> {
+        if let Some((stop, thread)) = self.worker.take() {
+            drop(stop);
+            thread.join().map_err(|_| io::Error::other("the relay thread panicked"))?;
+        }
+        let (stop, stopped) = UnixStream::pair()?;
+        let mut worker = Worker::new(Arc::clone(&self.routes), link, &stopped)?;
+        let thread = thread::Builder::new().name("relay".into()).spawn(move || {
             if let Err(error) = worker.run() {
                 eprintln!("bench: the relay failed: {error}");
             }
             drop(stopped);
         })?;
-        Ok(Self { _stop: stop })
+        self.worker = Some((stop, thread));
+        Ok(())
     }
 }
 
 struct Socket {
     stream: TcpStream,
-    /// Bytes that are due but not yet written.
-    output: VecDeque<u8>,
-    /// Whether to close it once `output` is empty.
-    closing: bool,
+    /// The bytes on their way to this socket, and the index of the bottleneck that they pass.
+    output: Queue,
+    bottleneck: usize,
+    /// Whether bytes are due that the socket has not accepted.
+    is_blocked: bool,
     watched: EventFlags,
 }
 
 struct Worker {
     epoll: OwnedFd,
-    delay: Duration,
-    listeners: Vec<(TcpListener, SocketAddr)>,
+    link: Link,
+    routes: Arc<[Route]>,
+    /// Two per route, one for each direction.
+    bottlenecks: Vec<Bottleneck>,
     next_token: u64,
     sockets: BTreeMap<u64, Socket>,
-    /// Due time, destination and bytes, in order of time. An entry without bytes closes the socket.
-    delayed: VecDeque<(Instant, u64, Vec<u8>)>,
+    /// The delivery time and destination of each chunk, earliest first.
+    timers: BinaryHeap<Reverse<(Instant, u64)>>,
+    pool: BufferPool,
 }
 
 impl Worker {
+    fn new(routes: Arc<[Route]>, link: Link, stopped: &UnixStream) -> io::Result<Self> {
+        let epoll = epoll::create(CreateFlags::CLOEXEC)?;
+        epoll::add(&epoll, stopped, EventData::new_u64(STOP), EventFlags::IN)?;
+        for (token, (listener, _)) in routes.iter().enumerate() {
+            epoll::add(&epoll, listener, EventData::new_u64(token as u64), EventFlags::IN)?;
+        }
+        Ok(Self {
+            epoll,
+            link,
+            bottlenecks: vec![Bottleneck::default(); 2 * routes.len()],
+            next_token: 2 * routes.len() as u64,
+            routes,
+            sockets: BTreeMap::new(),
+            timers: BinaryHeap::new(),
+            pool: BufferPool::default(),
+        })
+    }
+
     fn run(&mut self) -> io::Result<()> {
         // By default, the kernel may extend each timeout by 50 µs.
         rustix::thread::set_current_timer_slack(Some(std::num::NonZeroU64::MIN))?;
-        let (mut events, mut buffer) = (Vec::with_capacity(256), vec![0; 64 << 10]);
+        let mut events: Vec<Event> = Vec::with_capacity(256);
         loop {
-            let timeout = self.deliver().and_then(|wait| Timespec::try_from(wait).ok());
+            let timeout = self.deliver()?.and_then(|wait| Timespec::try_from(wait).ok());
             let spare = rustix::buffer::spare_capacity(&mut events);
             match epoll::wait(&self.epoll, spare, timeout.as_ref()) {
                 Err(rustix::io::Errno::INTR) => continue,
                 other => other?,
             };
-            let due = Instant::now() + self.delay;
+            let now = Instant::now();
             for event in events.drain(..) {
                 match event.data.u64() {
                     STOP => return Ok(()),
-                    token if token < self.listeners.len() as u64 => self.accept(token as usize)?,
-                    token => self.serve(token, due, &mut buffer),
+                    token if token < self.routes.len() as u64 => self.accept(token as usize)?,
+                    token => self.serve(token, event.flags, now)?,
                 }
             }
         }
     }
 
-    fn accept(&mut self, index: usize) -> io::Result<()> {
-        let (listener, to) = &self.listeners[index];
+    fn accept(&mut self, route: usize) -> io::Result<()> {
+        let (listener, to) = &self.routes[route];
         let Ok((inbound, _)) = listener.accept() else { return Ok(()) };
         // The node may not have started yet. Its peer then connects again.
         let Ok(outbound) = TcpStream::connect(to) else { return Ok(()) };
-        for stream in [inbound, outbound] {
+        for (stream, bottleneck) in [(inbound, 2 * route), (outbound, 2 * route + 1)] {
             stream.set_nodelay(true)?;
             stream.set_nonblocking(true)?;
+            if self.link.bytes_per_second().is_some() {
+                limit_receive_buffer(&stream)?;
+            }
             let (token, watched) = (self.next_token, EventFlags::IN);
             epoll::add(&self.epoll, &stream, EventData::new_u64(token), watched)?;
-            let socket = Socket { stream, output: VecDeque::new(), closing: false, watched };
+            let output = Queue::default();
+            let socket = Socket { stream, output, bottleneck, is_blocked: false, watched };
             self.sockets.insert(token, socket);
             self.next_token += 1;
         }
         Ok(())
     }
 
-    fn serve(&mut self, token: u64, due: Instant, buffer: &mut [u8]) {
-        let Some(socket) = self.sockets.get_mut(&token) else { return };
-        match socket.stream.read(buffer) {
-            Ok(read @ 1..) => self.delayed.push_back((due, token ^ 1, buffer[..read].to_vec())),
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            _ => self.close(token),
+    fn serve(&mut self, token: u64, flags: EventFlags, now: Instant) -> io::Result<()> {
+        // epoll keeps reporting a broken socket, so that is read even if the queue is full.
+        if flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR) {
+            self.receive(token, now);
         }
-        self.flush(token);
+        self.flush(token, now)
+    }
+
+    fn receive(&mut self, token: u64, now: Instant) {
+        let Some(socket) = self.sockets.get(&token) else { return };
+        match self.pool.read(&socket.stream, self.link) {
+            Ok(chunk) if !chunk.bytes().is_empty() => self.enqueue(token ^ 1, chunk, now),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            _ => self.close(token, now),
+        }
+    }
+
+    fn enqueue(&mut self, token: u64, chunk: Chunk, now: Instant) {
+        let Some(socket) = self.sockets.get_mut(&token) else { return };
+        let due = self.bottlenecks[socket.bottleneck].schedule(self.link, now, chunk.bytes().len());
+        socket.output.push(due, chunk);
+        self.timers.push(Reverse((due, token)));
     }
 
     /// Writes the bytes that are due, and returns the time until the next ones are.
-    fn deliver(&mut self) -> Option<Duration> {
-        loop {
-            if let Some(wait) = self.delayed.front()?.0.checked_duration_since(Instant::now()) {
-                return Some(wait);
+    fn deliver(&mut self) -> io::Result<Option<Duration>> {
+        while let Some(&Reverse((due, token))) = self.timers.peek() {
+            let now = Instant::now();
+            if due > now {
+                return Ok(Some(due - now));
             }
-            let (_, token, bytes) = self.delayed.pop_front()?;
-            if let Some(socket) = self.sockets.get_mut(&token) {
-                socket.closing |= bytes.is_empty();
-                socket.output.extend(&bytes);
-                self.flush(token);
-            }
+            self.timers.pop();
+            self.flush(token, now)?;
         }
+        Ok(None)
     }
 
-    fn flush(&mut self, token: u64) {
-        let Some(socket) = self.sockets.get_mut(&token) else { return };
-        let mut wanted = EventFlags::IN;
-        while !socket.output.is_empty() && wanted == EventFlags::IN {
-            match socket.stream.write(socket.output.as_slices().0) {
-                Ok(written) => drop(socket.output.drain(..written)),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => wanted |= EventFlags::OUT,
-                Err(_) => return self.close(token),
+    /// Writes a socket's due bytes, and updates the epoll events of its connection.
+    fn flush(&mut self, token: u64, now: Instant) -> io::Result<()> {
+        if let Some(socket) = self.sockets.get_mut(&token) {
+            match socket.output.flush(&socket.stream, now, &mut self.pool) {
+                Flush::Closed => self.close(token, now),
+                outcome => socket.is_blocked = outcome == Flush::Blocked,
             }
         }
-        let is_watched = std::mem::replace(&mut socket.watched, wanted) == wanted
-            || epoll::modify(&self.epoll, &socket.stream, EventData::new_u64(token), wanted)
-                .is_ok();
-        if !is_watched || (socket.closing && socket.output.is_empty()) {
-            self.close(token);
-        }
+        self.watch(token)?;
+        self.watch(token ^ 1)
     }
 
-    /// Closes a socket now, and the other socket of its connection after the delay.
-    fn close(&mut self, token: u64) {
+    fn watch(&mut self, token: u64) -> io::Result<()> {
+        let destination = self.sockets.get(&(token ^ 1));
+        let is_paused = destination.is_some_and(|socket| socket.output.is_full(self.link));
+        let Some(socket) = self.sockets.get_mut(&token) else { return Ok(()) };
+        let mut wanted = EventFlags::empty();
+        wanted.set(EventFlags::IN, !is_paused);
+        wanted.set(EventFlags::OUT, socket.is_blocked);
+        if wanted != socket.watched {
+            epoll::modify(&self.epoll, &socket.stream, EventData::new_u64(token), wanted)?;
+            socket.watched = wanted;
+        }
+        Ok(())
+    }
+
+    /// Closes a socket now, and the other socket of its connection after the bytes in flight.
+    fn close(&mut self, token: u64, now: Instant) {
         self.sockets.remove(&token);
-        self.delayed.push_back((Instant::now() + self.delay, token ^ 1, Vec::new()));
+        self.enqueue(token ^ 1, Chunk::default(), now);
     }
+}
+
+fn limit_receive_buffer(stream: &TcpStream) -> io::Result<()> {
+    let (fd, bytes) = (stream.as_raw_fd(), RECEIVE_BUFFER_BYTES);
+    let value = std::ptr::from_ref(&bytes).cast::<libc::c_void>();
+    let length = size_of::<libc::c_int>() as libc::socklen_t;
+    // SAFETY: the descriptor is open, and `value` points to `length` bytes that outlive the call.
+    let failed = unsafe { libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_RCVBUF, value, length) };
+    if failed == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

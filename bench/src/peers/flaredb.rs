@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -10,6 +11,7 @@ use super::{Cluster, FlaredbMode, reply_contains};
 use crate::error::{BenchError, Context};
 use crate::load::{Connection, Protocol, Reply, Routing, SLOTS, Target, call};
 use crate::network::Network;
+use crate::process::Server;
 
 /// A group, as a node describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +56,9 @@ impl Cluster {
     /// Starts a FlareDB node with any data that it has, and does not wait for it.
     pub(crate) fn start_node(&mut self, node: usize) -> Result<(), BenchError> {
         let (mut text, addresses) = ("pin = false\n".to_owned(), self.network.nodes()[node]);
+        if node >= self.setup.nodes {
+            text += "join = true\n";
+        }
         if self.setup.has_standalone {
             text += &format!("standalone = \"{}\"\n", addresses.standalone);
         }
@@ -64,6 +69,16 @@ impl Cluster {
             text += settings;
         }
         self.spawn_configured(node, &text)
+    }
+
+    /// Runs `flaredb admin` against the first node, with the space-separated arguments of `line`.
+    pub(crate) fn admin(&self, line: &str, timeout: Duration) -> Result<(), BenchError> {
+        let mut command = self.command(0)?;
+        command.args(["admin", "--at", &self.client(0).to_string()]);
+        command.args(["--timeout", &format!("{}s", timeout.as_secs())]).args(line.split(' '));
+        let log = self.scratch.path().join(format!("admin-{}.log", line.replace(' ', "-")));
+        let mut process = Server::start("flaredb", &mut command, log)?;
+        process.wait_for_success(&format!("`flaredb admin {line}`"), timeout)
     }
 
     /// Returns the groups of a FlareDB node by ID, or `None` if it does not reply.

@@ -18,7 +18,7 @@ use std::{fs, thread};
 
 use crate::error::{BenchError, Context};
 use crate::load::{self, Measured, Plan, Protocol, Target, call};
-use crate::network::Network;
+use crate::network::{Link, Network};
 use crate::process::{Scratch, Server};
 
 pub(crate) use peer::Peer;
@@ -74,7 +74,7 @@ impl Cluster {
     /// Starts all servers on free ports, with any data that they already have.
     pub(crate) fn launch(&mut self) -> Result<(), BenchError> {
         self.servers.clear();
-        self.network = Network::new(self.setup.nodes, self.setup.rtt)?;
+        self.network = Network::new(self.setup.nodes + self.setup.spare_nodes, self.setup.link)?;
         self.target = match self.setup.peer {
             Peer::Flaredb | Peer::FlaredbSingle => flaredb::start(self),
             Peer::Redis | Peer::RedisEverysec => redis::start(self),
@@ -117,7 +117,9 @@ impl Cluster {
         if addresses.listen_peer != addresses.peer {
             text += &format!("listen_peer = \"{}\"\n", addresses.listen_peer);
         }
-        text += &format!("{settings}\n{}", self.network.members_toml());
+        // The initial members must not list a spare node.
+        let members = self.network.members_toml(self.setup.nodes.max(node + 1));
+        text += &format!("{settings}\n{members}");
         let config = data.with_extension("toml");
         fs::write(&config, text).context(format!("writing {}", config.display()))?;
         self.spawn(node, self.command(node)?.args(["start", "--config"]).arg(config))
@@ -146,6 +148,11 @@ impl Cluster {
 
     pub(crate) fn network(&self) -> &Network {
         &self.network
+    }
+
+    /// See [`Network::set_link`].
+    pub(crate) fn set_link(&mut self, link: Link) -> Result<(), BenchError> {
+        self.network.set_link(link)
     }
 
     pub(crate) fn data_dir(&self, node: usize) -> PathBuf {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 
 use super::Peer;
+use crate::network::{Link, parse_mbit, parse_millis};
 
 /// The cluster that [`Cluster::start`](super::Cluster::start) starts.
 #[derive(Clone, Debug)]
@@ -16,8 +17,11 @@ pub(crate) struct Setup {
     /// The parent of the temporary data directory.
     pub(crate) dir: PathBuf,
     pub(crate) nodes: usize,
-    /// The round-trip time between nodes. `flaredb dev` and Redis Cluster ignore it.
-    pub(crate) rtt: Duration,
+    /// Further FlareDB nodes that only get addresses. They can be started and added later.
+    pub(crate) spare_nodes: usize,
+    /// The path between nodes, or `None` to connect them without a relay. `flaredb dev` and Redis
+    /// Cluster ignore it.
+    pub(crate) link: Option<Link>,
     /// Whether each node runs under its own Unix group ID, for firewall rules.
     pub(crate) has_gids: bool,
     pub(crate) flaredb: FlaredbMode,
@@ -62,7 +66,8 @@ impl ServerArgs {
             program: self.flaredb.clone().filter(|_| peer.is_flaredb()),
             dir: self.dir.clone(),
             nodes: if is_single { 1 } else { 3 },
-            rtt: Duration::ZERO,
+            spare_nodes: 0,
+            link: None,
             has_gids: false,
             flaredb: FlaredbMode::Dev(Vec::new()),
             has_standalone: false,
@@ -88,6 +93,10 @@ pub(crate) struct NodesArgs {
 }
 
 impl NodesArgs {
+    pub(crate) fn dir(&self) -> &Path {
+        self.server.dir()
+    }
+
     /// Returns a setup in which FlareDB has three nodes with one core each.
     pub(crate) fn setup(&self, peer: Peer, groups: usize) -> Setup {
         self.with_settings(peer, &format!("cores = 1\ngroups = {groups}\nreplicas = 3"))
@@ -106,9 +115,12 @@ pub(crate) struct NetworkArgs {
     /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..))]
     pub(crate) nodes: u8,
-    /// Round-trip time between nodes, in milliseconds; 0 connects them directly.
+    /// Round-trip time between nodes, in milliseconds; 0 without --bandwidth uses no relay.
     #[arg(long, default_value = "10", value_parser = parse_millis)]
     pub(crate) rtt: Duration,
+    /// Bandwidth between nodes in each direction, in Mbit/s [default: no limit].
+    #[arg(long, value_parser = parse_mbit)]
+    bandwidth: Option<f64>,
     /// Path of the chainfire binary [default: next to this executable, then on PATH].
     #[arg(long)]
     chainfire: Option<PathBuf>,
@@ -120,12 +132,7 @@ impl NetworkArgs {
         if setup.peer == Peer::Chainfire {
             setup.program.clone_from(&self.chainfire);
         }
-        let (nodes, rtt) = (self.nodes.into(), self.rtt);
-        Setup { nodes, rtt, has_standalone: true, has_metrics: true, ..setup }
+        let (nodes, link) = (self.nodes.into(), Link::new(self.rtt, self.bandwidth).if_limited());
+        Setup { nodes, link, has_standalone: true, has_metrics: true, ..setup }
     }
-}
-
-fn parse_millis(text: &str) -> Result<Duration, &'static str> {
-    let millis = text.parse().ok().filter(|millis: &f64| (0.0..=1000.0).contains(millis));
-    Ok(Duration::from_secs_f64(millis.ok_or("expected 0 to 1000 milliseconds")? / 1e3))
 }

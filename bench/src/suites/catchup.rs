@@ -6,9 +6,10 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::json;
 
+use super::transfers::{self, Scenario, Transfer, TransferArgs};
 use crate::error::BenchError;
 use crate::load::{bulk_slot, bulk_write};
-use crate::peers::{Cluster, NodesArgs, Peer};
+use crate::peers::{Cluster, NodesArgs, Peer, Setup};
 use crate::probe::{Latency, Probe};
 use crate::random::incompressible;
 use crate::report::{Bound, MILLIS, OURS, Report, Role, print_table};
@@ -16,7 +17,9 @@ use crate::wait::poll;
 
 const EXAMPLES: &str = "Examples:
   bench catchup --dir /var/lib/flaredb
-  bench catchup --mib 256 --rate 200";
+  bench catchup --mib 256 --rate 200
+  bench catchup --transfers --rtt 1,10,50
+  bench catchup --transfers --loaded --rtt 1 --rounds 5";
 
 const GROUPS: usize = 16;
 /// The bulk load goes to the groups up to this ID, and the probe to the others.
@@ -37,11 +40,12 @@ const SNAPSHOTS_IDLE: Duration = Duration::from_secs(3);
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct CatchupArgs {
-    /// Data to write to distinct keys while the node is down, in MiB.
+    /// Data to write to distinct keys while the node is down, or before --transfers, in MiB.
     #[arg(long, default_value_t = 1024)]
     mib: u64,
-    /// Value size of that data, in bytes.
+    /// Value size of that data, in bytes (20000 by default with --transfers).
     #[arg(long, default_value_t = 4096)]
+    #[arg(default_value_if("transfers", "true", transfers::VALUE_BYTES))]
     bytes: usize,
     /// Rate of 128-byte SETs to the other groups, per second.
     #[arg(long, default_value_t = 500)]
@@ -49,6 +53,12 @@ pub(crate) struct CatchupArgs {
     /// Duration of the warm-up and of each baseline phase, in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
+    /// Number of rounds of --transfers.
+    #[arg(long, default_value_t = 1, requires = "transfers")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    rounds: u64,
+    #[command(flatten)]
+    transfer: TransferArgs,
     #[command(flatten)]
     nodes: NodesArgs,
 }
@@ -62,7 +72,20 @@ struct Phase {
 }
 
 pub(crate) fn run(args: &CatchupArgs) -> Result<Report, BenchError> {
-    let mut cluster = Cluster::start(args.nodes.setup(Peer::Flaredb, GROUPS))?;
+    if args.transfer.is_enabled() {
+        let scenario = Scenario {
+            transfers: &[Transfer::Repair, Transfer::Move],
+            nodes: &args.nodes,
+            bytes: args.mib << 20,
+            value_bytes: args.bytes as u64,
+            rounds: args.rounds,
+            probe_rate: args.rate,
+            baseline: Duration::from_secs(args.seconds),
+        };
+        return transfers::run(&args.transfer, &scenario);
+    }
+    let link = args.transfer.single_link(args.rate)?;
+    let mut cluster = Cluster::start(Setup { link, ..args.nodes.setup(Peer::Flaredb, GROUPS) })?;
     let probe = Probe::start(&cluster, FILLED, args.rate)?;
     let since =
         |name, from| probe.between(from, Instant::now()).map(|latency| Phase { name, latency });

@@ -11,6 +11,7 @@ pub(crate) mod limits;
 pub(crate) mod reshard;
 pub(crate) mod scale;
 pub(crate) mod shards;
+pub(crate) mod transfers;
 pub(crate) mod txn;
 pub(crate) mod types;
 pub(crate) mod wal;
