@@ -1,8 +1,7 @@
 //! Bulk frames: snapshot chunks, their replies and control messages.
 //!
 //! Each has its own frame on the peer connection. Snapshots are sent only to a peer that sets
-//! [`FEATURE_SNAPSHOTS`]. The sender waits for the reply to each chunk, so a snapshot has at most
-//! one chunk in flight.
+//! [`FEATURE_SNAPSHOTS`]. The receiver replies to each chunk once it has stored it.
 
 use bytes::{Buf, Bytes};
 use raft_core::{ConfState, GroupId, Index, LogId, SnapshotMeta, Term};
@@ -37,10 +36,13 @@ const PIECE_WORDS: usize = 9;
 const ANSWER_WORDS: usize = 5;
 
 /// The message type, in the first word of the body.
-mod tag {
+pub(crate) mod tag {
     pub(super) const PIECE: u64 = 1;
     pub(super) const ANSWER: u64 = 2;
     pub(super) const NOTE: u64 = 3;
+    pub(crate) const FRAGMENT: u64 = 4;
+    pub(crate) const PROBE: u64 = 5;
+    pub(crate) const ACKNOWLEDGEMENT: u64 = 6;
 }
 
 /// The contents of a bulk frame.
@@ -180,7 +182,7 @@ impl Bulk {
 }
 
 #[inline(always)]
-fn put_frame(out: &mut Vec<u8>, put_body: impl FnOnce(&mut Vec<u8>)) {
+pub(crate) fn put_frame(out: &mut Vec<u8>, put_body: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
     put_body(out);
@@ -196,7 +198,7 @@ fn put_note(out: &mut Vec<u8>, prefix: &[u8], rest: &[u8]) {
     out.extend_from_slice(rest);
 }
 
-fn put(out: &mut Vec<u8>, words: &[u64]) {
+pub(crate) fn put(out: &mut Vec<u8>, words: &[u64]) {
     for word in words {
         out.extend_from_slice(&word.to_le_bytes());
     }

@@ -149,6 +149,12 @@ pub fn seal(frame: &mut [u8], kind: FrameKind, records: u32) {
     front.copy_from_slice(bytemuck::bytes_of(&raw));
 }
 
+/// Returns the size of the first of some frames that this process has sealed.
+pub(crate) fn sealed_bytes(frames: &[u8]) -> usize {
+    let raw: RawHeader = bytemuck::pod_read_unaligned(&frames[..FRAME_HEADER_BYTES]);
+    FRAME_HEADER_BYTES + u32::from_le(raw.body_bytes) as usize
+}
+
 /// Removes the first frame from `input`, if it is complete. Returns its header and its verified
 /// body, which shares the memory of `input`.
 ///

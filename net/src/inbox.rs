@@ -9,11 +9,13 @@ use crate::beats;
 use crate::bulk::Bulk;
 use crate::codec;
 use crate::error::FrameError;
+use crate::flow::FlowInput;
 use crate::frame::{self, FrameHeader, FrameKind};
 
 /// The receiving end of a peer connection: decodes bytes into messages.
 ///
-/// Buffers at most one incomplete frame, plus any input not yet consumed by [`Inbox::next`].
+/// Buffers at most one incomplete frame, four that arrive in fragments, and any input not yet
+/// consumed by [`Inbox::next`].
 #[derive(Debug, Default)]
 pub struct Inbox {
     /// Bytes not yet taken as frames.
@@ -28,6 +30,7 @@ pub struct Inbox {
     bulk: VecDeque<Bulk>,
     /// Decoded node frames, in order.
     nodes: VecDeque<NodeMessage>,
+    flow: FlowInput,
     /// The first error, which is permanent.
     error: Option<FrameError>,
 }
@@ -100,6 +103,11 @@ impl Inbox {
         self.nodes.pop_front()
     }
 
+    #[inline]
+    pub(crate) fn flow(&mut self) -> &mut FlowInput {
+        &mut self.flow
+    }
+
     /// Returns the number of buffered bytes not yet decoded.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -140,9 +148,17 @@ impl Inbox {
             if self.bytes.is_empty() {
                 return Ok(false);
             }
-            let Some((header, body)) = frame::take(&mut self.bytes)? else {
+            let Some((mut header, mut body)) = frame::take(&mut self.bytes)? else {
                 return Ok(false);
             };
+            if self.bytes.is_empty() && self.shared {
+                self.bytes = BytesMut::new();
+                self.shared = false;
+            }
+            if FlowInput::accepts(&header, &body) {
+                let Some(whole) = self.flow.receive(&body)? else { continue };
+                (header, body) = whole;
+            }
             match header.kind {
                 FrameKind::Messages => (self.body, self.records) = (body, header.records),
                 FrameKind::Bulk if header.records == 1 => {
@@ -152,10 +168,6 @@ impl Inbox {
                     self.nodes.push_back(beats::decode_node_message(body)?);
                 }
                 FrameKind::Bulk | FrameKind::Node => return Err(FrameError::RecordCount),
-            }
-            if self.bytes.is_empty() && self.shared {
-                self.bytes = BytesMut::new();
-                self.shared = false;
             }
         }
         Ok(true)

@@ -1,7 +1,7 @@
 //! The transport between shards: framing, handshake, TLS and io_uring sockets.
 //!
 //! The protocol layer has no socket or clock. [`codec`] encodes messages, [`frame`] checksums them,
-//! [`Outbox`] and [`Inbox`] are the two ends of a peer connection (a "lane"), [`session`] runs the
+//! [`Outbox`] and [`Inbox`] are the two ends of a peer connection, [`session`] runs the
 //! handshake and [`Backoff`] paces reconnects. `PROTOCOL.md` specifies the wire format.
 //!
 //! [`Sockets`] provides TCP for peers and clients on an io_uring shared with the rest of the shard;
@@ -36,6 +36,8 @@
 //! - A submitted buffer is neither moved nor modified until its operation completes.
 
 pub mod codec;
+#[doc(hidden)]
+pub mod flow;
 pub mod frame;
 #[doc(hidden)]
 pub mod health;

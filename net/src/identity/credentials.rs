@@ -11,6 +11,9 @@ const MAGIC: [u8; 8] = *b"FLRCREDS";
 /// The magic number, the length of the body and its checksum.
 const HEADER_BYTES: usize = 16;
 const BODY_BYTES_MAX: usize = 1 << 17;
+/// The body is padded to exceed a jumbo frame. A path that drops full packets, as with a wrong MTU,
+/// then fails the handshake and counts as cut.
+const PADDED_BYTES: usize = 9216;
 /// Maximum runs that a node vouches for. They fit into [`BODY_BYTES_MAX`].
 pub(super) const VOUCHED_MAX: usize = 4096;
 
@@ -60,6 +63,10 @@ impl Credentials {
 
     /// Appends the record to `out`. `PROTOCOL.md` has the layout.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_padded(PADDED_BYTES, out);
+    }
+
+    fn encode_padded(&self, body_bytes_min: usize, out: &mut Vec<u8>) {
         let Vote { promised, accepted, is_decided } = self.vote;
         let flag = |is_set: bool, bit: u64| if is_set { bit } else { 0 };
         let (ballot, founding) = accepted.unzip();
@@ -84,6 +91,7 @@ impl Credentials {
             body.put_u64_le(node.0);
             body.put_u64_le(*incarnation);
         }
+        body.resize(body.len().max(body_bytes_min), 0);
         out.put_slice(&MAGIC);
         out.put_u32_le(body.len() as u32);
         out.put_u32_le(flaredb_checksum::crc32c(&body));
@@ -179,7 +187,7 @@ mod tests {
             vouched: vec![(NodeId(2), 30)],
         };
         let mut bytes = Vec::new();
-        credentials.encode(&mut bytes);
+        credentials.encode_padded(0, &mut bytes);
         let words = [1, 10, 47, 20, 3, 1, 3, 6, 9, 5, 2, 4, 3, 8, 7, 9, 1, 2, 30];
         assert_eq!(&bytes[..12], b"FLRCREDS\x98\0\0\0");
         assert_eq!(&bytes[16..], words.map(u64::to_le_bytes).as_flattened());

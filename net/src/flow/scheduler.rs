@@ -1,0 +1,245 @@
+//! The send queues of a peer connection.
+
+use std::time::Duration;
+
+use raft_core::{GroupId, Message};
+
+use super::queue::FrameQueue;
+use super::window::Window;
+use super::wire::{STREAMS, Signals, WINDOWS, seal_acknowledgement, seal_probe};
+use crate::inbox::Inbox;
+use crate::outbox::{Outbox, OutboxLimits};
+
+/// The window of entries and requests.
+const FOREGROUND: usize = 0;
+/// The accepted time in queues and the initial limit of each window. Large replies and snapshots
+/// give way first.
+const NEW_WINDOWS: [Window; WINDOWS] = [
+    Window::new(Duration::from_millis(50), 256 << 10),
+    Window::new(Duration::from_millis(10), 128 << 10),
+];
+/// The largest fragment, and the most bytes between two probes.
+const QUANTUM_MAX: u64 = 256 << 10;
+
+/// A kind of traffic. Frames keep their order only within one class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Class {
+    /// Log entries, and frames that must arrive before later ones. Shares a window with requests.
+    Entries,
+    /// Forwarded requests, small replies and control messages.
+    Requests,
+    /// Large replies. Shares a window with snapshots.
+    LargeReplies,
+    /// Snapshot chunks.
+    Snapshots,
+    /// Small frames that never wait for a window, such as heartbeats and health reports.
+    Urgent,
+}
+
+/// The sending end of a peer connection.
+///
+/// Queue messages and frames, and call [`Self::flush`] while the socket has little pending output.
+/// Call [`Self::receive`] after decoding input, which can make more output due.
+#[derive(Debug)]
+pub struct Scheduler {
+    limits: OutboxLimits,
+    /// Whether the peer has [`FEATURE_FLOW_CONTROL`](super::FEATURE_FLOW_CONTROL).
+    has_flow_control: bool,
+    outbox: Outbox,
+    /// The Raft messages that pass the entries while those wait.
+    urgent_outbox: Outbox,
+    /// One for each [`Class`].
+    queues: [FrameQueue; STREAMS + 1],
+    /// Bit n is set if queue n may have frames.
+    used_queues: u8,
+    /// The last flush has left frames in the queues.
+    has_backlog: bool,
+    /// Window n serves the queues 2n and 2n + 1.
+    windows: [Window; WINDOWS],
+    /// Which of its two queues each window serves next.
+    turns: [usize; WINDOWS],
+    /// The peer's latest probes that have no acknowledgement yet.
+    owed: [Option<u64>; WINDOWS],
+}
+
+fn quantum(window: &Window) -> u64 {
+    (window.limit() / 4).min(QUANTUM_MAX)
+}
+
+impl Scheduler {
+    /// Creates empty queues without flow control. Raft messages stay in an [`Outbox`] with these
+    /// limits while half of `limits.bytes_max` waits for a window.
+    #[must_use]
+    pub fn new(limits: OutboxLimits) -> Self {
+        Self {
+            limits,
+            has_flow_control: false,
+            outbox: Outbox::new(limits),
+            urgent_outbox: Outbox::new(limits),
+            queues: Default::default(),
+            used_queues: 0,
+            has_backlog: false,
+            windows: NEW_WINDOWS,
+            turns: [0; WINDOWS],
+            owed: [None; WINDOWS],
+        }
+    }
+
+    /// Discards all output and measurements. Call it when the connection opens or closes.
+    pub fn clear(&mut self) {
+        *self = Self::new(self.limits);
+    }
+
+    /// Turns flow control on for a new connection, and measures its path before any queue forms.
+    pub fn enable_flow_control(&mut self, now: Duration) {
+        self.has_flow_control = true;
+        for number in 0..WINDOWS {
+            let offset = self.windows[number].probe(now);
+            seal_probe(number, offset, self.queue(Class::Urgent));
+        }
+    }
+
+    /// Queues a Raft message. Returns false if it was dropped.
+    #[inline(always)]
+    pub fn push(&mut self, group: GroupId, message: &Message) -> bool {
+        // Even an empty AppendEntries would be rejected if it passed the entries before it.
+        let passes = self.has_backlog && !matches!(message, Message::AppendEntries(_));
+        if passes { &mut self.urgent_outbox } else { &mut self.outbox }.push(group, message)
+    }
+
+    /// Returns the buffer to append complete frames to. The caller must bound their size.
+    #[inline]
+    pub fn queue(&mut self, class: Class) -> &mut Vec<u8> {
+        self.used_queues |= 1 << class as u8;
+        self.queues[class as usize].tail()
+    }
+
+    /// Returns the bytes that wait in a queue. Raft messages count from their first flush.
+    #[inline]
+    #[must_use]
+    pub fn queued_bytes(&self, class: Class) -> usize {
+        self.queues[class as usize].len()
+    }
+
+    /// Returns whether nothing is queued.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.used_queues == 0 && self.outbox.is_empty()
+    }
+
+    /// Returns whether [`Self::flush`] would send anything.
+    #[inline]
+    #[must_use]
+    pub fn has_output(&self) -> bool {
+        !self.is_empty() && (!self.has_backlog || self.can_reduce_backlog())
+    }
+
+    fn can_reduce_backlog(&self) -> bool {
+        let can_send = |number: usize| {
+            let has_messages = number == FOREGROUND && !self.outbox.is_empty();
+            self.windows[number].room() > 0 && (has_messages || self.has_frames_for(number))
+        };
+        self.used_queues & 1 << Class::Urgent as u8 != 0
+            || !self.urgent_outbox.is_empty()
+            || (0..WINDOWS).any(can_send)
+    }
+
+    fn has_frames_for(&self, window: usize) -> bool {
+        self.queues[2 * window..][..2].iter().any(|queue| !queue.is_empty())
+    }
+
+    /// Takes the probes and acknowledgements that `inbox` has decoded.
+    #[inline]
+    pub fn receive(&mut self, inbox: &mut Inbox, now: impl FnOnce() -> Duration) {
+        if let Some(signals) = inbox.flow().take_signals() {
+            self.receive_signals(&signals, now());
+        }
+    }
+
+    fn receive_signals(&mut self, signals: &Signals, now: Duration) {
+        for number in 0..WINDOWS {
+            if let Some(offset) = signals.probes[number] {
+                self.owed[number] = Some(offset);
+                self.used_queues |= 1 << Class::Urgent as u8;
+            }
+            if let Some(offset) = signals.acknowledgements[number] {
+                self.windows[number].acknowledge(offset, now);
+                // A limit that has shrunk must not be filled by bytes that nobody acknowledges.
+                let window = &mut self.windows[number];
+                if window.unprobed() >= quantum(window) {
+                    seal_probe(number, window.probe(now), self.queue(Class::Urgent));
+                }
+            }
+        }
+    }
+
+    /// Appends the frames that may be sent now to `out`. Little output does not read the clock.
+    #[inline]
+    pub fn flush(&mut self, now: impl FnOnce() -> Duration, out: &mut Vec<u8>) {
+        if self.used_queues & 1 << Class::Urgent as u8 != 0 {
+            self.flush_urgent(out);
+        }
+        let window = &mut self.windows[FOREGROUND];
+        let requests = &mut self.queues[Class::Requests as usize];
+        let bytes = (self.outbox.bytes() + requests.len()) as u64;
+        let is_plain = !self.has_backlog && self.used_queues & !(1 << Class::Requests as u8) == 0;
+        if !is_plain || !self.has_flow_control || bytes > window.room().min(QUANTUM_MAX) {
+            return self.flush_queues(now(), out);
+        }
+        self.outbox.seal_into(out);
+        if std::mem::take(&mut self.used_queues) != 0 {
+            requests.take_all(out);
+        }
+        window.add_sent(bytes);
+        if window.unprobed() >= quantum(window) {
+            let now = now();
+            window.restart_if_idle(now);
+            seal_probe(FOREGROUND, window.probe(now), out);
+        }
+    }
+
+    fn flush_urgent(&mut self, out: &mut Vec<u8>) {
+        self.used_queues &= !(1 << Class::Urgent as u8);
+        for (number, owed) in self.owed.iter_mut().enumerate() {
+            owed.take().into_iter().for_each(|offset| seal_acknowledgement(number, offset, out));
+        }
+        self.queues[Class::Urgent as usize].take_all(out);
+    }
+
+    #[inline(never)]
+    fn flush_queues(&mut self, now: Duration, out: &mut Vec<u8>) {
+        self.urgent_outbox.seal_into(out);
+        let entries = &mut self.queues[Class::Entries as usize];
+        if entries.len() <= self.limits.bytes_max / 2 || !self.has_flow_control {
+            self.outbox.seal_into(entries.tail());
+        }
+        match self.has_flow_control {
+            true => (0..WINDOWS).for_each(|number| self.fill_window(number, now, out)),
+            false => self.queues.iter_mut().for_each(|queue| queue.take_all(out)),
+        }
+        let used = self.queues.iter().enumerate().filter(|(_, queue)| !queue.is_empty());
+        self.used_queues = used.map(|(number, _)| 1 << number).sum();
+        self.has_backlog = self.used_queues != 0;
+    }
+
+    /// Serves the two queues of a window in turn, and probes after each quantum.
+    fn fill_window(&mut self, number: usize, now: Duration, out: &mut Vec<u8>) {
+        self.windows[number].restart_if_idle(now);
+        loop {
+            let has_frames = self.has_frames_for(number);
+            let window = &mut self.windows[number];
+            if window.unprobed() >= quantum(window) {
+                seal_probe(number, window.probe(now), out);
+            }
+            if !has_frames || window.room() == 0 {
+                return;
+            }
+            let stream = 2 * number + self.turns[number];
+            self.turns[number] ^= 1;
+            let sizes = (quantum(window) as usize, quantum(window).max(window.room()) as usize);
+            window.add_sent(self.queues[stream].take(stream, sizes, out) as u64);
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Connections that share one link with an unlimited buffer, in simulated time.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use raft_core::{GroupId, Message, Term, TimeoutNow};
+
+use super::wire::{seal_acknowledgement, seal_fragment, seal_probe};
+use super::{ChunkWindow, Class, Scheduler};
+use crate::frame::FRAME_HEADER_BYTES;
+use crate::{Bulk, Inbox, NOTE_BYTES_MAX, OutboxLimits};
+
+const MS: Duration = Duration::from_millis(1);
+/// 100 Mbit/s.
+const BYTES_PER_MS: usize = 12_500;
+const CLASSES: [Class; 4] =
+    [Class::Entries, Class::Requests, Class::LargeReplies, Class::Snapshots];
+
+struct End {
+    scheduler: Scheduler,
+    inbox: Inbox,
+}
+
+/// Side 0 of each connection sends over the link, and side 1 receives.
+struct Link {
+    now: Duration,
+    rtt: Duration,
+    connections: Vec<[End; 2]>,
+    /// For each side: the time of arrival, the connection and the bytes that it has sent.
+    packets: [VecDeque<(Duration, usize, Vec<u8>)>; 2],
+    free_at: [Duration; 2],
+    notes: Vec<Bytes>,
+    /// The longest time that a Raft message has taken, in milliseconds.
+    delay_max: u64,
+}
+
+impl Link {
+    fn new(connections: usize, rtt: Duration, has_flow_control: bool) -> Self {
+        let end = |_| {
+            let mut scheduler = Scheduler::new(OutboxLimits::default());
+            if has_flow_control {
+                scheduler.enable_flow_control(Duration::ZERO);
+            }
+            End { scheduler, inbox: Inbox::new() }
+        };
+        let connections = (0..connections).map(|_| std::array::from_fn(end)).collect();
+        let (now, packets, free_at, notes, delay_max) = Default::default();
+        let mut link = Self { now, rtt, connections, packets, free_at, notes, delay_max };
+        (0..200).for_each(|_| link.step());
+        link
+    }
+
+    fn step(&mut self) {
+        let now = self.now;
+        for side in 0..2 {
+            for (number, ends) in self.connections.iter_mut().enumerate() {
+                let (scheduler, mut out) = (&mut ends[side].scheduler, Vec::new());
+                if scheduler.has_output() {
+                    scheduler.flush(|| now, &mut out);
+                }
+                for packet in out.chunks(BYTES_PER_MS) {
+                    let time = MS * packet.len() as u32 / BYTES_PER_MS as u32;
+                    self.free_at[side] = self.free_at[side].max(now) + time;
+                    let arrival = self.free_at[side] + self.rtt / 2;
+                    self.packets[side].push_back((arrival, number, packet.to_vec()));
+                }
+            }
+            while self.packets[side].front().is_some_and(|(arrival, ..)| *arrival <= now) {
+                let (_, number, packet) = self.packets[side].pop_front().unwrap();
+                let End { scheduler, inbox } = &mut self.connections[number][1 - side];
+                inbox.feed(&packet);
+                while let Some((GroupId(sent_at), _)) = inbox.next().unwrap() {
+                    self.delay_max = self.delay_max.max(now.as_millis() as u64 - sent_at);
+                }
+                while let Some(Bulk::Note(note)) = inbox.take_bulk() {
+                    self.notes.push(note);
+                }
+                scheduler.receive(inbox, || now);
+            }
+        }
+        self.now += MS;
+    }
+
+    /// Offers twice the link's rate in each class. Returns the percentage of the link that was
+    /// used, and the longest delay of a Raft message.
+    fn saturate(&mut self, classes: &[Class], millis: usize) -> (usize, u64) {
+        let mut frame = Vec::new();
+        Bulk::Note(vec![0; 100_000].into()).seal_into(&mut frame);
+        let (mut received, interval) = (0, 4 * self.connections.len());
+        self.delay_max = 0;
+        for millis in 0..millis {
+            let due = self.connections.iter_mut().filter(|_| millis % interval == 0);
+            for [End { scheduler, .. }, _] in due {
+                for class in classes {
+                    if scheduler.queued_bytes(*class) < 1 << 20 {
+                        scheduler.queue(*class).extend_from_slice(&frame);
+                    }
+                }
+                let message = Message::TimeoutNow(TimeoutNow { term: Term(1) });
+                assert!(scheduler.push(GroupId(self.now.as_millis() as u64), &message));
+            }
+            self.step();
+            received += self.notes.drain(..).map(|note| note.len()).sum::<usize>();
+        }
+        (100 * received / (millis * BYTES_PER_MS), self.delay_max)
+    }
+}
+
+#[test]
+fn bulk_fills_the_link_and_barely_delays_raft() {
+    for (connections, rtt) in [(1, 1), (1, 10), (1, 50), (4, 10), (8, 1), (8, 50)] {
+        let mut link = Link::new(connections, rtt * MS, true);
+        let (_, at_start) = link.saturate(&[Class::Snapshots], 2000);
+        let (used, delay) = link.saturate(&[Class::Snapshots], 3000);
+        let is_good = used >= 90 && at_start < 300 && delay < u64::from(rtt) + 60;
+        assert!(is_good, "{connections} at {rtt} ms: {used}%, {at_start} ms, then {delay} ms");
+    }
+}
+
+#[test]
+fn the_queue_of_all_classes_stays_bounded_only_with_flow_control() {
+    let (used, delay) = Link::new(8, 10 * MS, true).saturate(&CLASSES, 20_000);
+    assert!(used >= 90 && delay < 500, "{used}%, {delay} ms");
+    let (_, delay) = Link::new(8, 10 * MS, false).saturate(&CLASSES[..1], 3000);
+    assert!(delay > 1000, "{delay} ms");
+}
+
+#[test]
+fn the_rate_recovers_after_the_path_has_become_longer() {
+    let mut link = Link::new(1, MS, true);
+    link.rtt = 50 * MS;
+    link.saturate(&[Class::Snapshots], 3000);
+    let (used, _) = link.saturate(&[Class::Snapshots], 2000);
+    assert!(used >= 90, "{used}%");
+}
+
+#[test]
+fn the_bytes_of_flow_control_frames_do_not_change() {
+    let [mut fragment, mut probe, mut acknowledgement] = Default::default();
+    seal_fragment(3, &7_u64.to_le_bytes(), &mut fragment);
+    seal_probe(1, 8, &mut probe);
+    seal_acknowledgement(0, 9, &mut acknowledgement);
+    for (frame, words) in [(fragment, [4, 3, 7]), (probe, [5, 1, 8]), (acknowledgement, [6, 0, 9])]
+    {
+        assert_eq!(&frame[FRAME_HEADER_BYTES..], words.map(u64::to_le_bytes).as_flattened());
+    }
+}
+
+#[test]
+fn malformed_fragments_and_probes_are_errors() {
+    let (mut note, mut probe, mut frames) = (Vec::new(), Vec::new(), vec![Vec::new(); 5]);
+    Bulk::Note(Bytes::new()).seal_into(&mut note);
+    seal_probe(0, 0, &mut probe);
+    seal_fragment(4, &note, &mut frames[0]);
+    seal_fragment(0, &note.repeat(2), &mut frames[1]);
+    seal_fragment(0, &note[1..], &mut frames[2]);
+    seal_fragment(0, &probe, &mut frames[3]);
+    seal_probe(2, 0, &mut frames[4]);
+    for frame in frames {
+        let mut inbox = Inbox::new();
+        inbox.feed(&frame);
+        assert!(inbox.next().is_err(), "{frame:?}");
+    }
+}
+
+#[test]
+fn chunks_resume_where_the_receiver_says_and_stop_while_it_is_silent() {
+    const CHUNK: u64 = 64 << 10;
+    let take_all = |window: &mut ChunkWindow| {
+        let next = || window.has_room(1 << 40).then(|| window.take(MS) / CHUNK);
+        Vec::from_iter(std::iter::from_fn(next))
+    };
+    let mut window = ChunkWindow::new(CHUNK as usize);
+    assert_eq!(take_all(&mut window), [0]);
+    assert!(window.acknowledge(10 * CHUNK, MS));
+    assert_eq!(take_all(&mut window), [10, 11, 12, 13]);
+    assert!(!window.acknowledge(10 * CHUNK, MS) && take_all(&mut window).is_empty());
+    for _ in 0..20 {
+        assert!(window.acknowledge(window.in_flight().end, 2 * MS));
+        take_all(&mut window);
+    }
+    assert_eq!(window.in_flight().count(), ChunkWindow::BYTES_MAX);
+    assert!(!window.acknowledge(0, MS));
+    assert_eq!(take_all(&mut window), [0]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    #[test]
+    fn every_frame_arrives_once_and_in_the_order_of_its_class(
+        frames in proptest::collection::vec(
+            (
+                0..4_u8,
+                prop_oneof![2..100_usize, 2..NOTE_BYTES_MAX],
+                prop_oneof![9 => 0..3, 1 => 0..1500],
+            ),
+            1..60,
+        ),
+        rtt in 0..300_u32,
+    ) {
+        let (mut link, mut sent) = (Link::new(1, MS, true), Vec::new());
+        link.rtt = rtt * MS;
+        for (class, bytes, pause) in frames {
+            let note = Bytes::from([class, sent.len() as u8].repeat(bytes / 2));
+            let queue = link.connections[0][0].scheduler.queue(CLASSES[usize::from(class)]);
+            Bulk::Note(note.clone()).seal_into(queue);
+            sent.push(note);
+            (0..pause).for_each(|_| link.step());
+        }
+        while link.notes.len() < sent.len() && link.now < 600_000 * MS {
+            link.step();
+        }
+        sent.sort_by_key(|note| note[0]);
+        link.notes.sort_by_key(|note| note[0]);
+        prop_assert!(link.notes == sent && link.connections[0][0].scheduler.is_empty());
+    }
+}
