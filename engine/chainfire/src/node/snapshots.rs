@@ -1,15 +1,16 @@
 //! Writes, sends, receives and restores snapshot files on blocking threads, so that the node keeps
 //! running. Files use the `wal::snapshot` format and the engine's chunked transfer protocol.
 
+mod transfer;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufReader, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use net::{Answer, Bulk, PIECE_BYTES_MAX, Piece};
 use raft_core::{GroupId, Index, InstallSnapshot, LogId, NodeId, SnapshotMeta};
 use tokio::sync::mpsc;
@@ -17,6 +18,7 @@ use tokio::task::spawn_blocking;
 use wal::alias::require_chunk;
 use wal::snapshot::{FileError, FileReader};
 
+use self::transfer::{RECEIVE_QUEUE_MAX, receive, send, verify};
 use super::export::{SnapshotExport, write_snapshot};
 use super::state_machine::{RestoreError, StateMachine, query};
 
@@ -296,8 +298,8 @@ impl<M: StateMachine> Snapshots<M> {
         )
     }
 
-    /// Starts sending the snapshot named by `message`.
-    pub(crate) fn send(&mut self, to: NodeId, message: InstallSnapshot) {
+    /// Starts sending the snapshot named by `message`, with a window of chunks if `has_window`.
+    pub(crate) fn send(&mut self, to: NodeId, message: InstallSnapshot, has_window: bool) {
         let (acks, acks_rx) = mpsc::unbounded_channel();
         self.sending.insert(to, acks);
         let (path, events) = (self.dir.file(message.snapshot.last), self.events.clone());
@@ -310,7 +312,7 @@ impl<M: StateMachine> Snapshots<M> {
                 let _ = events.send(SnapshotEvent::Sending { to, alive: false });
                 return;
             }
-            let sent = send(&path, group, to, &message, acks_rx, &events);
+            let sent = send(&path, group, to, has_window, &message, acks_rx, &events);
             match sent {
                 Ok(()) => {}
                 // The host cancelled this transfer and may have started another.
@@ -349,9 +351,15 @@ impl<M: StateMachine> Snapshots<M> {
             (*f, *l) == (from, last) && !chunks.is_closed()
         };
         if !self.receiving.as_ref().is_some_and(same) {
+            if chunk.offset > 0 {
+                // The rest of a failed transfer's window must not displace the current transfer.
+                let ack = Answer { group: chunk.group, last, next: Some(0) };
+                let _ = self.events.send(SnapshotEvent::Bulk(from, Bulk::Answer(ack)));
+                return;
+            }
             self.received += 1;
             let temp_path = self.dir.temp_path(&format!("receiving-{}", self.received));
-            let (chunks, chunks_rx) = mpsc::channel(CHUNK_QUEUE_MAX);
+            let (chunks, chunks_rx) = mpsc::channel(RECEIVE_QUEUE_MAX);
             let (dir, events) = (self.dir.clone(), self.events.clone());
             let make = Arc::clone(&self.make);
             spawn_blocking(move || {
@@ -366,83 +374,10 @@ impl<M: StateMachine> Snapshots<M> {
             self.receiving = Some((from, last, chunks));
         }
         if let Some((_, _, chunks)) = &self.receiving {
-            // The protocol has one chunk in flight at a time. Drop any that overflow the queue.
+            // The queue holds the sender's window. After an overflow, the transfer times out.
             let _ = chunks.try_send(chunk);
         }
     }
-}
-
-/// Verifies a file's checksums, calling `progress` after each chunk.
-fn verify(path: &Path, progress: impl Fn()) -> Result<(), FileError> {
-    let (mut file, mut chunk) = (FileReader::new(BufReader::new(File::open(path)?))?, Vec::new());
-    while file.next(&mut chunk)? {
-        progress();
-    }
-    Ok(())
-}
-
-/// Sends a file chunk by chunk. Closing `acks` cancels the transfer.
-fn send<M>(
-    path: &Path,
-    group: GroupId,
-    to: NodeId,
-    message: &InstallSnapshot,
-    mut acks: mpsc::UnboundedReceiver<Answer>,
-    events: &mpsc::UnboundedSender<SnapshotEvent<M>>,
-) -> io::Result<()> {
-    let mut file = File::open(path)?;
-    let (file_bytes, mut offset) = (file.metadata()?.len(), 0);
-    while offset < file_bytes {
-        let mut data = vec![0; (file_bytes - offset).min(PIECE_BYTES_MAX as u64) as usize];
-        file.seek(SeekFrom::Start(offset))?;
-        file.read_exact(&mut data)?;
-        let (term, snapshot) = (message.term, SnapshotMeta::clone(&message.snapshot));
-        let chunk = Piece { group, term, snapshot, file_bytes, offset, data: Bytes::from(data) };
-        let _ = events.send(SnapshotEvent::Bulk(to, Bulk::Piece(chunk)));
-        let ack = loop {
-            let ack = acks.blocking_recv().ok_or(io::ErrorKind::ConnectionAborted)?;
-            if ack.last == message.snapshot.last {
-                break ack;
-            }
-        };
-        offset = ack.next.ok_or(io::ErrorKind::ConnectionRefused)?;
-        let _ = events.send(SnapshotEvent::Sending { to, alive: true });
-    }
-    Ok(())
-}
-
-/// Writes inbound chunks to a file, then restores a state machine from it.
-fn receive<M: StateMachine>(
-    dir: &SnapshotDir,
-    temp_path: &Path,
-    from: NodeId,
-    make: &dyn Fn() -> M,
-    mut chunks: mpsc::Receiver<Piece>,
-    events: &mpsc::UnboundedSender<SnapshotEvent<M>>,
-) -> Result<(), LoadError> {
-    let mut file = SyncingFile { file: create_private(temp_path)?, unflushed: 0 };
-    let mut held = 0;
-    let (term, snapshot) = loop {
-        let interrupted = io::Error::from(io::ErrorKind::Interrupted);
-        let chunk: Piece = chunks.blocking_recv().ok_or(interrupted)?;
-        if chunk.offset == held {
-            file.write_all(&chunk.data)?;
-            held += chunk.data.len() as u64;
-        }
-        let ack = Answer { group: dir.group, last: chunk.snapshot.last, next: Some(held) };
-        let _ = events.send(SnapshotEvent::Bulk(from, Bulk::Answer(ack)));
-        if held >= chunk.file_bytes {
-            break (chunk.term, chunk.snapshot);
-        }
-    };
-    let (found, machine) = dir.load(temp_path, make)?;
-    if found != snapshot {
-        return Err(LoadError::Mismatch);
-    }
-    dir.commit(temp_path, &file.file, snapshot.last)?;
-    let message = InstallSnapshot { term, snapshot: Box::new(snapshot) };
-    let _ = events.send(SnapshotEvent::Received { from, message, machine });
-    Ok(())
 }
 
 /// Tracks when the next snapshot is due and how much of the log to retain.

@@ -11,16 +11,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use net::flow::{Class, FEATURE_FLOW_CONTROL, Scheduler};
 use net::health::{FEATURE_HEALTH, Monitor, Segments};
 use net::identity::{ClusterIdentity, FEATURE_IDENTITY};
 use net::relay::PathFinder;
 use net::{
     Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, FEATURE_VERSIONS, HANDSHAKE_TIMEOUT, Hello,
-    Inbox, NOTE_BYTES_MAX, NodeVersions, Outbox, OutboxLimits, PROTOCOL_VERSION, Peers,
-    REVERSE_DIAL_WAIT, Tls,
+    Inbox, NOTE_BYTES_MAX, NodeVersions, OutboxLimits, PROTOCOL_VERSION, Peers, REVERSE_DIAL_WAIT,
+    Tls,
 };
 use raft_core::{Entry, GroupId, Message, NodeId};
 use tokio::net::TcpListener;
@@ -36,7 +37,7 @@ use super::stream::PeerStream;
 
 /// Capacity of the inbound queue. Sockets are not read while it is full.
 const INBOUND_MAX: usize = 4096;
-/// Maximum unsent RPC bytes per peer. Exceeding it closes the connection.
+/// Maximum unsent bytes of RPCs and entries per peer. Exceeding it closes the connection.
 const RPC_BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum pending inbound handshakes. Each holds a file descriptor that the WAL may need.
@@ -58,9 +59,8 @@ pub(crate) enum Inbound {
 struct PeerConnection {
     peer: NodeId,
     addresses: PeerAddresses,
-    outbox: RefCell<Outbox>,
+    scheduler: RefCell<Scheduler>,
     rpc: RefCell<Vec<u8>>,
-    bulk: RefCell<Vec<u8>>,
     wake: Notify,
     /// Generation of the newest connection. Tasks of older generations exit.
     generation: Cell<u64>,
@@ -79,26 +79,30 @@ struct PeerConnection {
 
 impl PeerConnection {
     fn has_output(&self) -> bool {
-        let quiet = self.rpc.borrow().is_empty() && self.bulk.borrow().is_empty();
-        !quiet || !self.outbox.borrow().is_empty()
+        !self.rpc.borrow().is_empty() || self.scheduler.borrow().has_output()
     }
 
-    /// Encodes RPCs first, so that a forwarded command's log ID arrives before its entry, then Raft
-    /// messages, then snapshot chunks.
-    fn seal_into(&self, out: &mut Vec<u8>) {
-        let mut rpc = self.rpc.borrow_mut();
+    fn backlog_bytes(&self) -> usize {
+        self.rpc.borrow().len() + self.scheduler.borrow().queued_bytes(Class::Entries)
+    }
+
+    /// RPCs are queued ahead of the entries, so that a forwarded command's log ID arrives first.
+    fn seal_into(&self, opened: Instant, out: &mut Vec<u8>) {
+        let (mut rpc, mut scheduler) = (self.rpc.borrow_mut(), self.scheduler.borrow_mut());
         for note in rpc.chunks(NOTE_BYTES_MAX) {
-            Bulk::Note(Bytes::copy_from_slice(note)).seal_into(out);
+            Bulk::Note(Bytes::copy_from_slice(note)).seal_into(scheduler.queue(Class::Entries));
         }
         rpc.clear();
-        self.outbox.borrow_mut().seal_into(out);
-        out.append(&mut self.bulk.borrow_mut());
+        scheduler.flush(|| opened.elapsed(), out);
     }
 
     fn clear(&self) {
         self.rpc.borrow_mut().clear();
-        self.outbox.borrow_mut().clear();
-        self.bulk.borrow_mut().clear();
+        self.scheduler.borrow_mut().clear();
+    }
+
+    fn has_flow_control(&self) -> bool {
+        self.features.get() & FEATURE_FLOW_CONTROL != 0
     }
 }
 
@@ -130,7 +134,8 @@ pub(crate) fn own_hello(identity: &Identity) -> Hello {
             | FEATURE_NOTES
             | FEATURE_VERSIONS
             | FEATURE_HEALTH
-            | FEATURE_IDENTITY,
+            | FEATURE_IDENTITY
+            | FEATURE_FLOW_CONTROL,
         command_version: VERSION,
         key_groups: 0,
     }
@@ -189,9 +194,8 @@ impl Transport {
         let conn = Rc::new(PeerConnection {
             peer,
             addresses: PeerAddresses::default(),
-            outbox: RefCell::new(Outbox::new(OutboxLimits::default())),
+            scheduler: RefCell::new(Scheduler::new(OutboxLimits::default())),
             rpc: RefCell::default(),
-            bulk: RefCell::default(),
             wake: Notify::new(),
             generation: Cell::new(0),
             up: Cell::new(false),
@@ -215,7 +219,7 @@ impl Transport {
 
     pub(crate) fn send(&self, to: NodeId, message: &Message) {
         self.with(to, |conn| {
-            conn.outbox.borrow_mut().push(self.0.group, message);
+            conn.scheduler.borrow_mut().push(self.0.group, message);
         });
     }
 
@@ -232,7 +236,12 @@ impl Transport {
     }
 
     pub(crate) fn send_bulk(&self, to: NodeId, bulk: &Bulk) {
-        self.with(to, |conn| bulk.seal_into(&mut conn.bulk.borrow_mut()));
+        let class = if matches!(bulk, Bulk::Piece(_)) { Class::Snapshots } else { Class::Urgent };
+        self.with(to, |conn| bulk.seal_into(conn.scheduler.borrow_mut().queue(class)));
+    }
+
+    pub(crate) fn has_flow_control(&self, peer: NodeId) -> bool {
+        self.0.connections.borrow().get(&peer).is_some_and(|conn| conn.has_flow_control())
     }
 
     pub(crate) fn is_up(&self, to: NodeId) -> bool {
@@ -396,6 +405,10 @@ async fn exchange_frames(
     generation: u64,
 ) -> io::Result<()> {
     let (mut inbox, mut rpc, mut output) = (Inbox::new(), BytesMut::new(), Vec::new());
+    let opened = Instant::now();
+    if conn.generation.get() == generation && conn.has_flow_control() {
+        conn.scheduler.borrow_mut().enable_flow_control(Duration::ZERO);
+    }
     while conn.generation.get() == generation {
         inbox.feed_from(&mut input);
         dispatch(shared, conn.peer, &mut inbox, &mut rpc).await?;
@@ -403,11 +416,12 @@ async fn exchange_frames(
             // The queued output belongs to the newer connection.
             break;
         }
+        conn.scheduler.borrow_mut().receive(&mut inbox, || opened.elapsed());
         if stream.is_flushed() && conn.has_output() {
-            conn.seal_into(&mut output);
+            conn.seal_into(opened, &mut output);
             stream.write(&mut output)?;
         }
-        if conn.rpc.borrow().len() > RPC_BACKLOG_BYTES_MAX {
+        if conn.backlog_bytes() > RPC_BACKLOG_BYTES_MAX {
             // The peer is not reading. Drop the backlog with the connection.
             return Err(io::Error::other("RPC backlog limit exceeded: the peer is not reading"));
         }

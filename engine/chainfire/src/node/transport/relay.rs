@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use net::identity::Inquiry;
 use net::relay::{Path, Step};
 use net::{HANDSHAKE_TIMEOUT, Hello, encode_hello};
 use raft_core::NodeId;
@@ -68,28 +69,41 @@ async fn open_other_path(
     };
     let relay = shared.monitor.borrow().relay_for(conn.peer, attempt)?;
     let relay = shared.connections.borrow().get(&relay).cloned()?;
-    let asked = inquire(shared, &relay, shared.own.relay_request(conn.peer, 0)).await;
+    let request = async |stream: &mut PeerStream| {
+        let mut output = Vec::new();
+        encode_hello(&shared.own.relay_request(conn.peer, 0), &mut output);
+        stream.write(&mut output)?;
+        Ok(stream.read_hello().await?.node == relay.peer)
+    };
+    let asked = inquire(shared, &relay, request).await;
     let (socket, _) = asked.filter(|_| !conn.up.get() || conn.is_relayed.get())?;
     handshake(shared, conn, socket, true).await.ok()
 }
 
+/// Exchanges credentials, whose size shows that the path carries full packets.
 async fn probe(shared: &Shared, conn: &PeerConnection) -> Option<(TcpStream, SocketAddr)> {
-    inquire(shared, conn, Hello::inquiry(shared.own.cluster_id, shared.own.node)).await
+    let exchange = async |stream: &mut PeerStream| {
+        let (mut input, mut output) = (BytesMut::new(), Vec::new());
+        let mut inquiry = Inquiry::new(shared.cluster.clone(), conn.peer, &mut output);
+        while !inquiry.on_bytes(&mut input, &mut output)? {
+            stream.write(&mut output)?;
+            stream.read_more(&mut input).await?;
+        }
+        Ok(true)
+    };
+    inquire(shared, conn, exchange).await
 }
 
-/// Sends `hello` to each address of a peer until it replies. Returns that socket, without TLS.
+/// Runs `exchange` at each address of a peer until it succeeds. Returns that socket, without TLS.
 async fn inquire(
     shared: &Shared,
     conn: &PeerConnection,
-    hello: Hello,
+    exchange: impl AsyncFn(&mut PeerStream) -> io::Result<bool>,
 ) -> Option<(TcpStream, SocketAddr)> {
     for address in conn.addresses.resolve().await {
         let exchange = async {
             let mut stream = shared.secure_dial(TcpStream::connect(address).await?, conn.peer)?;
-            let mut output = Vec::new();
-            encode_hello(&hello, &mut output);
-            stream.write(&mut output)?;
-            io::Result::Ok((stream.read_hello().await?.node == conn.peer).then_some(stream))
+            io::Result::Ok(exchange(&mut stream).await?.then_some(stream))
         };
         if let Ok(Ok(Some(stream))) = timeout(INQUIRY_TIMEOUT, exchange).await {
             conn.addresses.prefer(address);
