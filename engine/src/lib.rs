@@ -125,6 +125,7 @@ pub use telemetry::counter::Counter;
 pub use telemetry::events::{Event, EventStream, Events, NodeEvent};
 pub use telemetry::histogram::{Durations, Histogram};
 pub use telemetry::metrics::{MetricInfo, PeerMetrics, PeerMetricsTable, ShardMetrics, Stages};
+pub use telemetry::transfers::{SnapshotTransfer, TransferPhase};
 pub use wal::OnCorruption;
 pub use wal::scrub::ScrubConfig;
 

@@ -10,6 +10,7 @@ use super::nodes::NodeRecord;
 use super::report::{FAULT_KEY, GroupReport, ShardReport};
 use super::request::{Op, Outcome, RequestError};
 use super::view::NodeView;
+use crate::telemetry::transfers::SnapshotTransfer;
 
 /// An [`AdminOp`] whose reply decodes to a `T`.
 ///
@@ -159,6 +160,18 @@ impl AdminStep<Option<String>> {
     pub fn fault() -> Self {
         Self::new(AdminOp::Status, |reply| {
             Some(text(&reply)?.split_once(FAULT_KEY).map(|(_, cause)| cause.to_owned()))
+        })
+    }
+}
+
+impl AdminStep<Vec<SnapshotTransfer>> {
+    /// [`AdminOp::Status`]: returns the replica's part of [`NodeView::transfers`]. Nodes before
+    /// release 0.1.3 list none.
+    pub fn transfers() -> Self {
+        Self::new(AdminOp::Status, |reply| {
+            let line = text(&reply)?.split(FAULT_KEY).next()?;
+            let group = GroupReport::parse(line)?.group;
+            Some(line.split(' ').filter_map(|word| SnapshotTransfer::decode(group, word)).collect())
         })
     }
 }

@@ -17,6 +17,7 @@ use super::log_sync::LogSync;
 use super::read_mostly::ReadMostly;
 use crate::telemetry::events::EventBus;
 use crate::telemetry::metrics::ShardMetrics;
+use crate::telemetry::transfers::{SnapshotTransfer, TransferTable};
 
 /// A cluster node and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +91,7 @@ pub struct NodeView {
     fsync: Option<Duration>,
     started: Instant,
     events: EventBus,
+    transfers: TransferTable,
 }
 
 impl NodeView {
@@ -126,6 +128,7 @@ impl NodeView {
             fsync,
             started: Instant::now(),
             events: EventBus::default(),
+            transfers: TransferTable::default(),
         }
     }
 
@@ -139,6 +142,17 @@ impl NodeView {
     #[must_use]
     pub fn has_port_per_shard(&self) -> bool {
         self.port_per_shard
+    }
+
+    /// Returns the snapshots that this node is creating, sending, receiving or restoring, in
+    /// ascending order of group. Those that wait for their turn are not listed.
+    #[must_use]
+    pub fn transfers(&self) -> Vec<SnapshotTransfer> {
+        self.transfers.list()
+    }
+
+    pub(crate) fn transfer_table(&self) -> TransferTable {
+        self.transfers.clone()
     }
 
     /// The node's event bus.

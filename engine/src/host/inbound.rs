@@ -15,6 +15,7 @@ use super::mesh::ShardMessage;
 use super::short_turns::INPUTS_PER_TURN;
 use crate::api::connection_stats::ConnectionStats;
 use crate::io::versions::KnownVersions;
+use crate::shard::bare::ForwardingError;
 use crate::telemetry::events::Event;
 use crate::transport::client::WAKES_PER_TURN;
 use crate::transport::peer::PeerEvent;
@@ -156,9 +157,28 @@ impl Host {
 
     pub(super) fn receive_forwarding(&mut self, socket: SocketId, from: PeerShard, bytes: &[u8]) {
         let unix_ms = self.work.unix_micros / 1000;
-        if let Err(error) =
-            self.with_shard(|shard, io| shard.receive_forwarding(from, bytes, unix_ms, io))
-        {
+        let received =
+            self.with_shard(|shard, io| shard.receive_forwarding(from, bytes, unix_ms, io));
+        self.check_stream(socket, from, received);
+    }
+
+    pub(super) fn receive_large_replies(
+        &mut self,
+        socket: SocketId,
+        from: PeerShard,
+        bytes: &[u8],
+    ) {
+        let received = self.shard.receive_large_replies(from, bytes);
+        self.check_stream(socket, from, received);
+    }
+
+    fn check_stream(
+        &mut self,
+        socket: SocketId,
+        from: PeerShard,
+        received: Result<(), ForwardingError>,
+    ) {
+        if let Err(error) = received {
             self.peers.log_refusal(from.node(), &error, self.work.now);
             self.refuse(socket);
         }
@@ -213,6 +233,9 @@ impl Host {
         self.shard.open_forwarding(peer, self.peers.supports(node, net::FEATURE_FORWARDING));
         if self.peers.supports(node, net::FEATURE_READ_TERMS) {
             self.shard.enable_read_terms(peer);
+        }
+        if self.peers.supports(node, net::flow::FEATURE_FLOW_CONTROL) {
+            self.shard.enable_large_replies(peer);
         }
         // Forwarded refusals have no feature bit; release 0.1.1 added them along with this one.
         if !self.peers.supports(node, net::FEATURE_VERSIONS) {

@@ -37,7 +37,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use net::{SocketLimits, Sockets};
+use net::flow::{Class, LARGE_REPLIES_TAG};
+use net::{FORWARDING_TAG, SocketLimits, Sockets};
 use wal::scrub::ScrubConfig;
 use wal::{SnapshotTable, WalStorage};
 
@@ -52,8 +53,9 @@ use self::yielding::YieldPolicy;
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::Op;
 use crate::api::view::NodeView;
-use crate::io::catchup::{CatchUp, FetchRange};
+use crate::io::catchup::{CatchUp, Contention, FetchRange};
 use crate::io::disk::DiskWorkers;
+use crate::io::foreground::Foreground;
 use crate::io::log::ShardLog;
 use crate::io::ring::{Ring, TAG_NET, TAG_WAL};
 use crate::io::runtime::{EventLoop, Pause};
@@ -91,6 +93,7 @@ pub(crate) struct Host {
     worker: Worker,
     transfers: Transfers,
     catchup: CatchUp,
+    foreground: Foreground,
     snapshots: SnapshotTable,
     connections: Connections,
     node_messages: Option<node_messages::NodeMessages>,
@@ -298,7 +301,12 @@ impl Host {
         self.report_durable(durable);
         while let Some(group) = self.wal.take_fetched() {
             self.metrics.wal_fetches.add(1);
-            self.catchup.read(group, now);
+            let contention = match self.peers.has_entry_backlog() {
+                true => Contention::Network,
+                false if self.foreground.is_busy(now) => Contention::Clients,
+                false => Contention::None,
+            };
+            self.catchup.read(group, now, contention);
             self.shard.fetched(group);
         }
         if let Some(error) = self.wal.poisoned().filter(|_| !self.shard.has_failed()) {
@@ -354,7 +362,12 @@ impl Host {
     fn flush_peers(&mut self, now: Instant) {
         self.flush_repair();
         self.flush_node_messages();
-        self.shard.flush_forwarding(|peer, bytes| self.peers.push_forwarding(peer, bytes));
+        self.shard.flush_forwarding(|peer, bytes| {
+            self.peers.push_stream(peer, Class::Requests, FORWARDING_TAG, bytes)
+        });
+        self.shard.flush_large_replies(|peer, bytes| {
+            self.peers.push_stream(peer, Class::LargeReplies, LARGE_REPLIES_TAG, bytes)
+        });
         self.peers.flush(now, &mut self.sockets, &self.metrics);
     }
 

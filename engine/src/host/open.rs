@@ -31,6 +31,7 @@ use crate::api::state_machine::MachineFactory;
 use crate::api::view::NodeView;
 use crate::io::catchup::CatchUp;
 use crate::io::disk::SharedStore;
+use crate::io::foreground::Foreground;
 use crate::io::identity::Identity;
 use crate::io::log;
 use crate::io::ring::{Ring, TAG_WAL};
@@ -128,7 +129,8 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
     shard.set_machines(Rc::new(move |group| make(group)));
     let path = shard_dir.join("snapshots");
     let dir = SnapshotDir::open(path.clone())
-        .map_err(|error| StartError::Folder { path: path.clone(), error })?;
+        .map_err(|error| StartError::Folder { path: path.clone(), error })?
+        .listed_in(view.transfer_table());
     let found = dir.list().map_err(|error| StartError::Folder { path, error })?;
     let snapshots = SnapshotTable::default();
     shard.set_replica_factory(replica_factory(&config, &wal, &snapshots));
@@ -210,7 +212,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         shard.begin_replay(group, |applied| wal.reader().rest(group, applied));
     }
     delete_destroyed(index, &catalogue, &mut wal, &recovered, &dir, &found)?;
-    let worker = start_worker(index, &config, mesh.clone(), dir)?;
+    let worker = start_worker(index, &config, mesh.clone(), dir, Foreground::new(view.shards()))?;
     let mut own = own_hello(index, &config, identity);
     if node_messages.is_some() {
         own.features |= net::FEATURE_NODE_MESSAGES;
@@ -237,7 +239,9 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         relays: Default::default(),
         worker,
         disk,
-        transfers: Transfers::new(config.snapshot_bytes_per_second),
+        transfers: Transfers::new(config.snapshot_bytes_per_second)
+            .listed_in(view.transfer_table()),
+        foreground: Foreground::new(view.shards()),
         catchup: CatchUp::default(),
         snapshots,
         peers,
@@ -291,6 +295,7 @@ fn start_worker(
     config: &EngineConfig,
     mesh: Mesh,
     dir: SnapshotDir,
+    foreground: Foreground,
 ) -> Result<Worker, StartError> {
     let report = move |event| match mesh.send(index, ShardMessage::Snapshot(event)) {
         Err(SendError::Full(ShardMessage::Snapshot(event))) => Some(event),
@@ -298,7 +303,7 @@ fn start_worker(
     };
     let name = format!("n{}-snap-{index}", config.node);
     let bytes_max = config.limits.snapshot_file_bytes;
-    Worker::start(name, dir, bytes_max, report)
+    Worker::start(name, dir, bytes_max, foreground, report)
         .map_err(|error| StartError::Thread(error.to_string()))
 }
 
@@ -329,6 +334,7 @@ pub(crate) fn own_hello(index: usize, config: &EngineConfig, identity: Identity)
             | net::FEATURE_READ_TERMS
             | net::FEATURE_REPAIR
             | net::FEATURE_VERSIONS
+            | net::flow::FEATURE_FLOW_CONTROL
             | net::health::FEATURE_HEALTH
             | net::identity::FEATURE_IDENTITY,
         command_version: config.command_version,

@@ -155,7 +155,8 @@ impl Host {
         let answered = self.connections.outstanding() == 0 && self.handle.outstanding() == 0;
         let sent = self.work.outgoing.iter().all(Outgoing::is_empty)
             && self.work.outcomes.is_empty()
-            && !self.shard.has_forwarding_output();
+            && !self.shard.has_forwarding_output()
+            && !self.peers.has_unsent_replies();
         let done =
             self.shard.pending_requests() == 0 && answered && sent && self.wal.in_flight() == 0;
         done && !self.connections.is_sending_replies(self.work.now)

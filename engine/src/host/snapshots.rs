@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use multi_raft::PeerShard;
+use net::flow::LARGE_REPLIES_TAG;
 use net::health::HEALTH_TAG;
 use net::{Answer, Bulk, FORWARDING_TAG, NODE_MESSAGES_TAG, SocketId};
 
@@ -54,6 +55,9 @@ impl Host {
             match bulk {
                 Bulk::Note(bytes) => match &bytes[..] {
                     [FORWARDING_TAG, rest @ ..] => self.receive_forwarding(socket, peer, rest),
+                    [LARGE_REPLIES_TAG, rest @ ..] => {
+                        self.receive_large_replies(socket, peer, rest)
+                    }
                     [NODE_MESSAGES_TAG, rest @ ..] => {
                         self.receive_node_messages(socket, peer, rest)
                     }
@@ -75,7 +79,8 @@ impl Host {
                         self.peers.push_bulk(from, &answer);
                     } else if !self.worker.send(SnapshotJob::Keep { from, piece }) {
                         // The sender times out and starts again.
-                        tracing::warn!(%group, %from, "snapshot chunk dropped: worker unavailable");
+                        self.metrics.messages_dropped.add(1);
+                        tracing::debug!(%group, %from, "snapshot chunk dropped: the queue is full");
                     }
                 }
             }

@@ -1,4 +1,4 @@
-//! Throttles WAL reads for lagging followers: small reads, each followed by a pause.
+//! Throttles WAL reads for lagging followers: small reads, with pauses on a busy node.
 //!
 //! Otherwise a follower that is hundreds of megabytes behind would saturate the disks and delay all
 //! other writes.
@@ -26,6 +26,15 @@ pub(crate) struct FetchRange {
     pub(crate) group: GroupId,
     pub(crate) from: Index,
     pub(crate) to: Index,
+}
+
+/// The work that catch-up competes with.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Contention {
+    None,
+    Clients,
+    /// Entries wait for a peer connection, which would drop many more.
+    Network,
 }
 
 /// A group and the first index that a follower needs.
@@ -84,12 +93,17 @@ impl CatchUp {
     }
 
     /// Records a completed read.
-    pub(crate) fn read(&mut self, group: GroupId, now: Instant) {
+    pub(crate) fn read(&mut self, group: GroupId, now: Instant, contention: Contention) {
         let Some(place) = self.reading.iter().position(|reading| *reading == group) else { return };
         self.reading.swap_remove(place);
         if self.reading.is_empty() {
             let took = self.since.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
-            self.rests_until = Some(now + (took * REST).min(REST_MAX));
+            let rest = match contention {
+                Contention::None => Duration::ZERO,
+                Contention::Clients => (took * REST).min(REST_MAX),
+                Contention::Network => REST_MAX,
+            };
+            self.rests_until = Some(now + rest);
         }
     }
 
@@ -123,18 +137,33 @@ mod tests {
         }
         let half = READ_BYTES_MAX / 2;
         assert_eq!(poll(&mut catchup, start, 0), [(wanted(1, 10), half), (wanted(2, 10), half)]);
-        catchup.read(GroupId(3), after(1));
-        catchup.read(GroupId(2), after(1));
+        catchup.read(GroupId(3), after(1), Contention::Clients);
+        catchup.read(GroupId(2), after(1), Contention::Clients);
         catchup.want(wanted(2, 20));
         assert_eq!((poll(&mut catchup, after(1), 0), catchup.next_deadline()), (vec![], None));
-        catchup.read(GroupId(1), after(2));
+        catchup.read(GroupId(1), after(2), Contention::Clients);
         assert_eq!(catchup.next_deadline(), Some(after(18)));
         assert_eq!(poll(&mut catchup, after(17), 0), []);
         assert_eq!(poll(&mut catchup, after(18), 0), [(wanted(2, 20), READ_BYTES_MAX)]);
-        catchup.read(GroupId(2), after(1018));
+        catchup.read(GroupId(2), after(1018), Contention::Clients);
         assert_eq!((poll(&mut catchup, after(2000), 0), catchup.next_deadline()), (vec![], None));
         catchup.want(wanted(2, 30));
         assert_eq!(catchup.next_deadline(), Some(after(1068)));
+    }
+
+    #[test]
+    fn an_idle_node_pauses_only_for_a_full_connection() {
+        for (contention, rest) in
+            [(Contention::None, Duration::ZERO), (Contention::Network, REST_MAX)]
+        {
+            let (mut catchup, start) = (CatchUp::default(), Instant::now());
+            let end = start + Duration::from_millis(1);
+            catchup.want(wanted(1, 10));
+            poll(&mut catchup, start, 0);
+            catchup.read(GroupId(1), end, contention);
+            catchup.want(wanted(1, 20));
+            assert_eq!(catchup.next_deadline(), Some(end + rest));
+        }
     }
 
     #[test]
@@ -145,7 +174,7 @@ mod tests {
         while catchup.next_deadline().is_some() || rounds == 0 {
             let now = now + rounds * REST_MAX;
             for (wanted, _) in poll(&mut catchup, now, 0) {
-                catchup.read(wanted.group, now);
+                catchup.read(wanted.group, now, Contention::Clients);
             }
             rounds += 1;
         }
@@ -159,7 +188,7 @@ mod tests {
         for _ in 0..2 {
             for (FetchRange { group, from, .. }, _) in poll(&mut catchup, now, 0) {
                 assert_eq!(from, Index(1), "group {group} has its second turn too early");
-                catchup.read(group, now);
+                catchup.read(group, now, Contention::Clients);
                 catchup.want(wanted(group.0, 2));
             }
         }
@@ -172,7 +201,7 @@ mod tests {
         for from in 1..=5 {
             catchup.want(wanted(1, from));
             assert_eq!(poll(&mut catchup, now, log_bytes).len(), 1);
-            catchup.read(GroupId(1), now + Duration::from_millis(5));
+            catchup.read(GroupId(1), now + Duration::from_millis(5), Contention::Clients);
             catchup.want(wanted(1, from + 1));
             assert_eq!(poll(&mut catchup, now, log_bytes + GROWTH_MAX - 1), []);
             log_bytes += GROWTH_MAX;

@@ -3,6 +3,7 @@
 pub(crate) mod catchup;
 pub(crate) mod cluster;
 pub(crate) mod disk;
+pub(crate) mod foreground;
 pub(crate) mod identity;
 pub(crate) mod incarnations;
 pub(crate) mod layout;

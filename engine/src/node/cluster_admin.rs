@@ -17,6 +17,7 @@ use crate::placement::goals::{self, GoalError, Goals};
 use crate::placement::plan::{Seen, Step};
 use crate::placement::{self, Executor, POLL_INTERVAL, Unfinished};
 use crate::telemetry::blocking;
+use crate::telemetry::transfers::SnapshotTransfer;
 
 /// The time in which a change of the node table should reach every connected node.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -316,6 +317,10 @@ impl ClusterAdminError {
 impl Executor for &ClusterAdmin {
     fn observe(&mut self) -> BTreeMap<GroupId, Seen> {
         ClusterAdmin::observe(self).unwrap_or_default()
+    }
+
+    fn transfers(&mut self, group: GroupId, node: NodeId) -> Vec<SnapshotTransfer> {
+        self.run(node, group, AdminStep::transfers()).unwrap_or_default()
     }
 
     fn replica_fault(&mut self, group: GroupId, node: NodeId) -> Option<String> {

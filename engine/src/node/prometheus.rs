@@ -12,6 +12,7 @@ use net::prometheus::{Kind, describe, sample};
 use crate::api::view::NodeView;
 use crate::telemetry::histogram::Durations;
 use crate::telemetry::metrics::{MetricInfo, PeerMetrics, ShardMetrics, field_name};
+use crate::telemetry::transfers::SnapshotTransfer;
 
 /// The exported bucket bounds, as `n` in 2^n microseconds.
 const SHOWN_BUCKETS: std::ops::Range<u32> = 0..24;
@@ -72,6 +73,7 @@ impl Metrics {
             }
         }
         stages(&mut page, shards);
+        transfers(&mut page, &self.view.transfers());
         page
     }
 }
@@ -103,6 +105,29 @@ impl Series {
             sample(page, &self.name, labels, value);
         }
     }
+}
+
+fn transfers(page: &mut String, transfers: &[SnapshotTransfer]) {
+    let mut gauge = |name, help, value: fn(&SnapshotTransfer) -> Option<u64>| {
+        describe(page, name, Kind::Gauge, help);
+        for (transfer, value) in transfers.iter().filter_map(|it| Some((it, value(it)?))) {
+            let (group, phase) = (transfer.group.number(), transfer.phase.name());
+            let peer = transfer.peer.map(|peer| peer.to_string()).unwrap_or_default();
+            sample(page, name, &[("group", &group), ("phase", &phase), ("peer", &peer)], value);
+        }
+    };
+    gauge("flaredb_transfer_done_bytes", "Bytes of a snapshot transfer that are done.", |it| {
+        Some(it.bytes)
+    });
+    gauge("flaredb_transfer_size_bytes", "Size of the snapshot of a transfer.", |it| {
+        it.total_bytes
+    });
+    gauge("flaredb_transfer_bytes_per_second", "Recent rate of a snapshot transfer.", |it| {
+        Some(it.bytes_per_second)
+    });
+    gauge("flaredb_transfer_remaining_seconds", "Time left in the phase of a transfer.", |it| {
+        Some(it.remaining()?.as_secs())
+    });
 }
 
 fn stages(page: &mut String, shards: &[Arc<ShardMetrics>]) {

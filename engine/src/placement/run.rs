@@ -10,9 +10,12 @@ use super::conductor::Conductor;
 use super::goals::Goals;
 use super::joins::Joins;
 use super::plan::{Seen, Step};
+use crate::telemetry::transfers::{SnapshotTransfer, TransferPhase};
 
 /// The interval between observations of the groups.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Snapshot transfers are observed after this time without other progress.
+const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Gives [`reach`] access to a cluster.
 pub trait Executor {
@@ -29,6 +32,13 @@ pub trait Executor {
     fn replica_fault(&mut self, group: GroupId, node: NodeId) -> Option<String> {
         let _ = (group, node);
         None
+    }
+
+    /// Returns the result of [`AdminStep::transfers`](crate::AdminStep::transfers) on a node. Their
+    /// bytes count as progress.
+    fn transfers(&mut self, group: GroupId, node: NodeId) -> Vec<SnapshotTransfer> {
+        let _ = (group, node);
+        Vec::new()
     }
 
     /// Reports that no step is due, with the first group that is waiting.
@@ -72,7 +82,7 @@ pub fn reach(
 ) -> Result<usize, Unfinished> {
     let mut conductor = Conductor::new(goals.clone());
     let (mut progressed_at, mut learners) = (Instant::now(), BTreeMap::new());
-    let mut joins = Joins::default();
+    let (mut joins, mut transfers) = (Joins::default(), TransferWatch::default());
     loop {
         let seen = cluster.observe();
         let observed_at = Instant::now();
@@ -88,6 +98,9 @@ pub fn reach(
         }
         let mut has_progressed =
             std::mem::replace(&mut learners, progress(&seen, &goals)) != learners;
+        if !has_progressed && progressed_at.elapsed() >= TRANSFER_POLL_INTERVAL.min(timeout / 2) {
+            has_progressed = transfers.poll(cluster, &seen, learners.keys().copied());
+        }
         let mut failure = None;
         for (group, step) in &round.steps {
             let reply = cluster.execute(*group, step);
@@ -117,9 +130,50 @@ pub fn reach(
             return Err(Unfinished { group, cause, remaining: conductor.left(), is_blocked });
         }
         if let Some((group, cause)) = round.waiting.first().filter(|_| round.steps.is_empty()) {
-            cluster.on_wait(&conductor, *group, cause);
+            match transfers.current.filter(|it| learners.keys().any(|key| key.0 == it.group)) {
+                Some(it) => cluster.on_wait(&conductor, it.group, &format!("snapshot {it}")),
+                None => cluster.on_wait(&conductor, *group, cause),
+            }
         }
         std::thread::sleep(POLL_INTERVAL.saturating_sub(observed_at.elapsed()));
+    }
+}
+
+/// Follows the snapshots of the learners that a change adds.
+#[derive(Default)]
+struct TransferWatch {
+    /// The most bytes so far. A transfer that keeps starting again makes no progress.
+    highest: BTreeMap<(GroupId, NodeId, TransferPhase), u64>,
+    /// The first transfer of the last poll.
+    current: Option<SnapshotTransfer>,
+}
+
+impl TransferWatch {
+    /// Returns whether any transfer has advanced.
+    fn poll(
+        &mut self,
+        cluster: &mut impl Executor,
+        seen: &BTreeMap<GroupId, Seen>,
+        learners: impl Iterator<Item = (GroupId, NodeId)>,
+    ) -> bool {
+        let mut has_advanced = false;
+        self.current = None;
+        for (group, learner) in learners {
+            let seen = &seen[&group];
+            let Some((leader, _)) = seen.leader().filter(|_| seen.reachable.contains(&learner))
+            else {
+                continue;
+            };
+            let of_leader = cluster.transfers(group, leader).into_iter();
+            let of_leader = of_leader.filter(|it| it.peer.is_none_or(|peer| peer == learner));
+            for transfer in cluster.transfers(group, learner).into_iter().chain(of_leader) {
+                let highest = self.highest.entry((group, learner, transfer.phase)).or_default();
+                has_advanced |= transfer.bytes > *highest;
+                *highest = transfer.bytes.max(*highest);
+                self.current.get_or_insert(transfer);
+            }
+        }
+        has_advanced
     }
 }
 
@@ -133,8 +187,7 @@ fn progress(seen: &BTreeMap<GroupId, Seen>, goals: &Goals) -> BTreeMap<(GroupId,
     for (group, goal) in goals {
         let Some((_, report)) = seen.get(group).and_then(Seen::leader) else { continue };
         for learner in report.conf.learners.iter().filter(|node| goal.with.contains(node)) {
-            // A snapshot transfer shows no progress until it ends. A log also grows while the
-            // restore is blocked, which is no progress.
+            // A log also grows while the restore is blocked, which is no progress.
             let matched = report.peer(*learner).map_or(0, |peer| peer.matched.0);
             let restores =
                 seen[group].reports.get(learner).is_some_and(|it| it.applied == Index(0));

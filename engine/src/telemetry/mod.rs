@@ -7,3 +7,4 @@ pub(crate) mod histogram;
 pub(crate) mod log_limiter;
 pub(crate) mod metrics;
 pub(crate) mod timings;
+pub(crate) mod transfers;

@@ -120,12 +120,13 @@ impl<S: DiskStore> Files<S> {
             }
         };
         let mut file = snapshots.read(self.group, index).inspect_err(quarantine)?;
-        let mut chunk = Vec::new();
+        let (mut chunk, progress) = (Vec::new(), snapshots.begin_restore(self.group, index));
         while file.next(&mut chunk).inspect_err(quarantine)? {
             if self.shared.is_closing.load(Ordering::Relaxed) {
                 return Err(SHUTTING_DOWN.into());
             }
             visit(&chunk)?;
+            progress.add(chunk.len() as u64);
         }
         Ok(())
     }

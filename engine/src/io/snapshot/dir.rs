@@ -23,6 +23,7 @@ use raft_core::{GroupId, Index};
 use wal::snapshot::{FileError, FileReader};
 
 use crate::io::sync;
+use crate::telemetry::transfers::{Progress, TransferPhase, TransferTable};
 
 /// How many snapshots of a group are kept.
 const KEPT: usize = 2;
@@ -34,6 +35,7 @@ const REMOVED_AT_ONCE: u64 = 4 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotDir {
     path: PathBuf,
+    transfers: TransferTable,
 }
 
 /// The purpose of a temporary file.
@@ -65,7 +67,7 @@ impl SnapshotDir {
                 fs::remove_file(&path)?;
             }
         }
-        let dir = Self { path };
+        let dir = Self::at(path);
         dir.sync()?;
         if let Some(above) = dir.path.parent() {
             sync(above)?;
@@ -75,7 +77,22 @@ impl SnapshotDir {
 
     /// Refers to a directory without modifying it, for read-only use.
     pub(crate) fn at(path: PathBuf) -> Self {
-        Self { path }
+        Self { path, transfers: TransferTable::default() }
+    }
+
+    /// Sets the table that lists the work on these files.
+    pub(crate) fn listed_in(self, transfers: TransferTable) -> Self {
+        Self { transfers, ..self }
+    }
+
+    pub(super) fn transfers(&self) -> &TransferTable {
+        &self.transfers
+    }
+
+    /// Lists the restore of a snapshot.
+    pub(crate) fn begin_restore(&self, group: GroupId, index: Index) -> Progress {
+        let bytes = fs::metadata(self.named(group, index)).ok().map(|file| file.len());
+        self.transfers.begin(group, TransferPhase::Restoring, None, bytes)
     }
 
     pub(crate) fn path(&self) -> &Path {

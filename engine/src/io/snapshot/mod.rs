@@ -3,6 +3,7 @@
 pub(crate) mod dir;
 mod outgoing;
 mod pace;
+mod queue;
 pub(crate) mod restore;
 pub(crate) mod worker;
 mod writeback;

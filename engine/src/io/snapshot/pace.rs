@@ -1,7 +1,6 @@
-//! Throttles snapshot work by pausing in proportion to the time spent.
+//! Throttles snapshot work on a node with clients, by pausing in proportion to the time spent.
 //!
-//! No load is measured. With a busy CPU, disk or network, each step takes longer, and so does the
-//! pause after it.
+//! With a busy CPU or disk, each step takes longer, and so does the pause after it.
 
 use std::time::Duration;
 

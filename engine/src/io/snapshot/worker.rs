@@ -1,4 +1,4 @@
-//! The snapshot worker: one thread per shard that runs file jobs in order.
+//! The snapshot worker: one thread per shard that runs file jobs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -10,7 +10,6 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use net::Piece;
 use raft_core::{GroupId, Index, LogId, NodeId, SnapshotMeta};
 use rustix::io::Errno;
@@ -19,16 +18,15 @@ use wal::snapshot::{FileError, FileReader, FileWriter};
 use super::dir::{SnapshotDir, Unfinished};
 use super::outgoing::Outgoing;
 use super::pace;
+use super::queue::{self, JobSender};
 use super::writeback::{UNWRITTEN_MAX, WritebackFile};
+use crate::io::foreground::Foreground;
 use crate::shard::{Arrived, NO_TERM, SnapshotEvent, SnapshotJob};
-
-/// The queue length at which chunks from peers are dropped. Local jobs are never dropped: a missing
-/// chunk would corrupt the snapshot, and they are few because each waits for an earlier result.
-const QUEUE_JOBS: usize = 256;
+use crate::telemetry::transfers::{Progress, TransferPhase};
 
 /// The handle of a snapshot worker. Dropping it stops the thread.
 pub(crate) struct Worker {
-    jobs: Option<Sender<SnapshotJob>>,
+    jobs: Option<JobSender>,
     ended: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
     dir: PathBuf,
@@ -41,16 +39,17 @@ impl Worker {
         name: String,
         dir: SnapshotDir,
         bytes_max: u64,
+        mut foreground: Foreground,
         mut report: impl FnMut(Box<SnapshotEvent>) -> Option<Box<SnapshotEvent>> + Send + 'static,
     ) -> io::Result<Self> {
-        let (sender, receiver): (_, Receiver<SnapshotJob>) = unbounded();
+        let (sender, mut receiver) = queue::new();
         let ended = Arc::new(AtomicBool::new(false));
         let (over, path) = (Arc::clone(&ended), dir.path().to_owned());
         let thread = thread::Builder::new().name(name).spawn(move || {
             pace::lower_priority();
             let mut files = Files::new(dir, bytes_max);
             // Jobs that are still queued at shutdown are discarded.
-            while let Some(job) = next_job(&receiver, files.next_removal()) {
+            while let Some(job) = receiver.next(files.next_removal()) {
                 if over.load(Ordering::Relaxed) {
                     break;
                 }
@@ -67,7 +66,9 @@ impl Worker {
                         left = report(event);
                     }
                 }
-                thread::sleep(pace::rest_after(elsewhere + begun.elapsed()));
+                if foreground.is_busy(Instant::now()) {
+                    thread::sleep(pace::rest_after(elsewhere + begun.elapsed()));
+                }
             }
         })?;
         Ok(Self { jobs: Some(sender), ended, thread: Some(thread), dir: path })
@@ -81,10 +82,7 @@ impl Worker {
     /// Queues a job. Returns false if the worker has stopped, or for a peer's chunk if the queue is
     /// full.
     pub(crate) fn send(&self, job: SnapshotJob) -> bool {
-        let refused =
-            |jobs: &Sender<_>| matches!(job, SnapshotJob::Keep { .. }) && jobs.len() >= QUEUE_JOBS;
-        let jobs = self.jobs.as_ref().filter(|jobs| !refused(jobs));
-        jobs.is_some_and(|jobs| jobs.send(job).is_ok())
+        self.jobs.as_ref().is_some_and(|jobs| jobs.send(job))
     }
 }
 
@@ -105,6 +103,7 @@ struct Creating {
     writer: Option<FileWriter<BufWriter<WritebackFile>>>,
     /// The remaining disk budget, in bytes.
     room: u64,
+    progress: Progress,
 }
 
 impl Creating {
@@ -112,6 +111,7 @@ impl Creating {
         let Some(writer) = &mut self.writer else { return Ok(()) };
         let room = self.room.checked_sub(data.len() as u64);
         self.room = room.ok_or(io::ErrorKind::StorageFull)?;
+        self.progress.add(data.len() as u64);
         writer.piece(data)
     }
 }
@@ -126,26 +126,20 @@ struct Receiving {
     file_bytes: u64,
     /// Tells a resumed transfer from one of a file that was rewritten at the same index.
     first_chunk: Bytes,
+    progress: Progress,
 }
 
-/// Returns the next job, or `None` once the shard has stopped. Returns `Some(None)` after
-/// `timeout`.
-fn next_job(
-    jobs: &Receiver<SnapshotJob>,
-    timeout: Option<Duration>,
-) -> Option<Option<SnapshotJob>> {
-    let Some(timeout) = timeout else { return jobs.recv().ok().map(Some) };
-    match jobs.recv_timeout(timeout) {
-        Ok(job) => Some(Some(job)),
-        Err(RecvTimeoutError::Timeout) => Some(None),
-        Err(RecvTimeoutError::Disconnected) => None,
-    }
+/// A snapshot being read for a restore.
+struct Loading {
+    snapshot: (GroupId, Index),
+    reader: FileReader<BufReader<File>>,
+    progress: Progress,
 }
 
 struct Files {
     dir: SnapshotDir,
     creating: Option<Creating>,
-    loading: Option<(GroupId, Index, FileReader<BufReader<File>>)>,
+    loading: Option<Loading>,
     /// At most one file per node.
     sending: BTreeMap<NodeId, Outgoing>,
     receiving: BTreeMap<GroupId, Receiving>,
@@ -205,7 +199,9 @@ impl Files {
                 let writer = self.begin(group, &meta);
                 let writer = writer.inspect_err(|error| warn(group, error)).ok();
                 let room = self.dir.room().unwrap_or(0);
-                self.creating = Some(Creating { group, meta, writer, room });
+                let progress =
+                    self.dir.transfers().begin(group, TransferPhase::Creating, None, None);
+                self.creating = Some(Creating { group, meta, writer, room, progress });
                 Vec::new()
             }
             SnapshotJob::Piece(data) => {
@@ -245,6 +241,7 @@ impl Files {
             }
             SnapshotJob::Forget { group } => {
                 self.forget(group);
+                self.loading.take_if(|it| it.snapshot.0 == group);
                 self.sending.retain(|_, sending| sending.snapshot().0 != group);
                 let retired = self.dir.retire_group(group);
                 self.note_retired(group, retired);
@@ -257,6 +254,7 @@ impl Files {
                 Vec::new()
             }
             SnapshotJob::Reject { group, index } => {
+                self.loading.take_if(|it| it.snapshot == (group, index));
                 let retired = self.dir.retire(group, index).and_then(|()| self.dir.sync());
                 self.note_retired(group, retired.map(|()| vec![index]));
                 Vec::new()
@@ -315,12 +313,17 @@ impl Files {
         piece: &mut Vec<u8>,
     ) -> Result<bool, FileError> {
         if first {
-            self.loading = Some((group, index, self.dir.read(group, index)?));
+            let (reader, progress) =
+                (self.dir.read(group, index)?, self.dir.begin_restore(group, index));
+            self.loading = Some(Loading { snapshot: (group, index), reader, progress });
         }
-        match &mut self.loading {
-            Some((g, i, reader)) if (*g, *i) == (group, index) => reader.next(piece),
-            _ => Err(FileError::Damaged("the restore did not start at the first chunk")),
-        }
+        let loading = self.loading.take_if(|it| it.snapshot == (group, index));
+        let mut loading =
+            loading.ok_or(FileError::Damaged("the restore did not start at the first chunk"))?;
+        let has_chunk = loading.reader.next(piece)?;
+        loading.progress.add(piece.len() as u64);
+        self.loading = has_chunk.then_some(loading);
+        Ok(has_chunk)
     }
 
     fn read(
@@ -394,7 +397,10 @@ impl Files {
             let file = self.dir.create(group, last.index, Unfinished::Receiving)?;
             let file = WritebackFile::new(file);
             let first_chunk = Bytes::copy_from_slice(&data);
-            let receiving = Receiving { from, last, file, check, file_bytes, first_chunk };
+            let phase = TransferPhase::Receiving;
+            let progress = self.dir.transfers().begin(group, phase, Some(from), Some(file_bytes));
+            let receiving =
+                Receiving { from, last, file, check, file_bytes, first_chunk, progress };
             self.receiving.insert(group, receiving);
         }
         let Some(receiving) = self.receiving.get_mut(&group) else {
@@ -406,6 +412,7 @@ impl Files {
         // The verifier was created with the first chunk.
         receiving.check.feed(if offset == 0 { &[] } else { &data })?;
         receiving.file.write_all(&data)?;
+        receiving.progress.add(data.len() as u64);
         if receiving.file.bytes() < file_bytes {
             return Ok((receiving.file.bytes(), None));
         }

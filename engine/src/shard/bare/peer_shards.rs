@@ -54,6 +54,34 @@ impl<S: Storage> BareShard<S> {
         self.shard.flush_forwarding(send);
     }
 
+    /// Gives the replies to reads of at least `reply_bytes_min` a stream of their own, which holds
+    /// `bytes_max`. Call it on both sides of a new connection. For the simulator.
+    #[doc(hidden)]
+    pub fn enable_large_replies(
+        &mut self,
+        peer: PeerShard,
+        reply_bytes_min: usize,
+        bytes_max: usize,
+    ) {
+        self.shard.enable_large_replies_with(peer, reply_bytes_min, bytes_max);
+    }
+
+    /// Like [`BareShard::flush_streams`], for large replies.
+    #[doc(hidden)]
+    pub fn flush_large_replies(&mut self, send: impl FnMut(PeerShard, &[u8]) -> bool) {
+        self.shard.flush_large_replies(send);
+    }
+
+    /// Like [`BareShard::receive_stream`], for large replies.
+    #[doc(hidden)]
+    pub fn receive_large_replies(
+        &mut self,
+        from: PeerShard,
+        bytes: &[u8],
+    ) -> Result<(), ForwardingError> {
+        self.shard.receive_large_replies(from, bytes)
+    }
+
     /// Like [`BareShard::receive_forwarding`], for one shard of a node.
     ///
     /// # Errors

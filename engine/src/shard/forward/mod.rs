@@ -5,6 +5,7 @@
 //! does not lead refuses it, and the origin tries again.
 
 mod detached;
+mod large_replies;
 mod origin;
 mod relay;
 mod stream;
@@ -16,6 +17,7 @@ use bytes::BytesMut;
 use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
+use self::large_replies::LargeReplies;
 use self::origin::{ATTEMPT_TIMEOUTS, Origin};
 use self::relay::Relays;
 pub(super) use self::relay::Requester;
@@ -47,6 +49,8 @@ struct Link {
     session: u32,
     input: BytesMut,
     output: BytesMut,
+    /// `None` if the peer's version lacks that stream.
+    large_replies: Option<LargeReplies>,
     /// The small replies that were added to a congested `output` since it last sent anything.
     unread_bytes: usize,
     /// A backlog is moving in either direction, so no request times out before this time.
@@ -78,6 +82,8 @@ pub(super) struct Forwarding {
     sessions: u32,
     /// The node is shutting down, and refuses the requests of other nodes.
     refusing: bool,
+    /// A link may have unsent large replies.
+    has_large_replies: bool,
     origin: Origin,
     relays: Relays,
 }
@@ -128,6 +134,7 @@ impl<S: Storage> Shard<S> {
             session,
             input,
             output,
+            large_replies: None,
             unread_bytes: 0,
             backlog_until: Tick(0),
             takes_terms: false,
@@ -221,6 +228,7 @@ impl<S: Storage> Shard<S> {
                 Body::Outcome(outcome) if is_address(group) => self.finish_relay(id, outcome, io),
                 Body::Outcome(outcome) => self.forwarding.origin.record_outcome(group, id, outcome),
                 Body::Deferred => self.forwarding.origin.record_deferral(group, id),
+                Body::Postponed => self.forwarding.origin.postpone(group, id, self.now),
                 Body::Term(term) => {
                     let core = self.raft.replica(group);
                     let confirms = core.is_some_and(|it| it.is_confirmed_by(node.node(), term));
@@ -307,9 +315,10 @@ impl<S: Storage> Shard<S> {
         self.forwarding.refusing = true;
     }
 
-    /// Whether any bytes wait for [`Shard::flush_forwarding`].
+    /// Whether any bytes wait for [`Shard::flush_forwarding`] or [`Shard::flush_large_replies`].
     pub(crate) fn has_forwarding_output(&self) -> bool {
-        self.forwarding.links.iter().flat_map(|(_, link)| link).any(|link| !link.output.is_empty())
+        let mut links = self.forwarding.links.iter().flat_map(|(_, link)| link);
+        self.forwarding.has_large_replies || links.any(|link| !link.output.is_empty())
     }
 
     /// Congests the link to `node`, and leaves `room` bytes for unread replies.
@@ -352,6 +361,9 @@ impl<S: Storage> Shard<S> {
             || to.access.is_read() && bytes > SMALL_REPLY_BYTES && link.is_congested()
         {
             outcome = Err(RequestError::LOST);
+        } else if outcome.as_ref().is_ok_and(|reply| link.divert_large_reply(&to, reply)) {
+            self.forwarding.has_large_replies = true;
+            return;
         }
         let (was_congested, before) = (link.is_congested(), link.output.len());
         Record { group, id, body: Body::Outcome(outcome) }.encode(&mut link.output);

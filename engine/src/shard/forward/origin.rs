@@ -13,7 +13,7 @@ use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use super::detached::Detached;
-use super::stream::{Attempt, BACKOFF_TICKS_MAX, Outcomes, Queued, Stream};
+use super::stream::{Attempt, BACKOFF_TICKS_MAX, OVERLOADED, Outcomes, Queued, Stream};
 use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
 use crate::api::protocol::PipelineId;
 use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo};
@@ -61,6 +61,13 @@ impl Origin {
 
     pub(super) fn record_deferral(&mut self, group: GroupId, id: u64) {
         self.outcomes.push_back((group, id, None));
+    }
+
+    pub(super) fn postpone(&mut self, group: GroupId, id: u64, now: Tick) {
+        match self.streams.get_mut(&group).is_some_and(|stream| stream.postpone(id, now)) {
+            true => self.due.push(group),
+            false => self.record_outcome(group, id, Err(RequestError::LOST)),
+        }
     }
 
     fn abandon_deferred(&mut self, is_lost: impl Fn(NodeId, GroupId) -> bool) {
@@ -191,7 +198,7 @@ impl<S: Storage> Shard<S> {
         self.forwarding.origin.due.clear();
         for (group, mut stream) in std::mem::take(&mut self.forwarding.origin.streams) {
             stream.end_round(self.now);
-            for request in stream.waiting {
+            for request in stream.postponed.into_iter().chain(stream.waiting) {
                 self.finish_forwarded(group, request, Err(RequestError::Stopped), io);
             }
         }
@@ -273,6 +280,12 @@ impl<S: Storage> Shard<S> {
                 oldest.extensions += 1;
             }
         }
+        if stream.next_repetition().is_some_and(|at| at <= self.now) {
+            for read in stream.repeat_postponed(self.now) {
+                self.metrics.requests_refused.add(1);
+                self.finish_forwarded(group, read, Err(OVERLOADED), io);
+            }
+        }
         match stream.sent.front() {
             Some(oldest) if oldest.lost_at <= self.now => {
                 stream.abandon(group, &mut self.forwarding.origin.outcomes)
@@ -285,7 +298,12 @@ impl<S: Storage> Shard<S> {
         }
         let idle = stream.waiting.front().map(|_| stream.resume_at);
         let check = Tick(self.now.0 + BACKOFF_TICKS_MAX);
-        stream.sent.front().map(|oldest| oldest.lost_at.min(check)).or(idle)
+        stream
+            .sent
+            .front()
+            .map(|oldest| oldest.lost_at.min(check))
+            .or(idle)
+            .or(stream.next_repetition())
     }
 
     /// If a peer was replaced as the leader, it may be frozen: sends it nothing more, and waits one
@@ -361,7 +379,7 @@ impl<S: Storage> Shard<S> {
 
     fn send_waiting(&mut self, group: GroupId, stream: &mut Stream, io: &mut impl Effects) {
         let (node, Some(pipeline)) = (stream.receiver, stream.round) else { return };
-        while let Some(mut request) = stream.waiting.pop_front() {
+        while let Some(mut request) = stream.take_waiting() {
             let link = self.forwarding.link_to(node, group);
             if link.as_ref().is_some_and(|link| link.is_congested()) {
                 return stream.waiting.push_front(request);
@@ -383,6 +401,7 @@ impl<S: Storage> Shard<S> {
                 extensions: 0,
                 request,
                 is_overtaken: false,
+                is_reply_dropped: false,
             });
             if matches!(op, Op::Read(_)) {
                 self.send_term(node, group, id);

@@ -13,6 +13,10 @@ use crate::api::request::{Op, Outcome, RequestError};
 /// The longest pause between rounds, and between checks for a new leader, in ticks.
 pub(super) const BACKOFF_TICKS_MAX: u64 = 10;
 
+/// The error of a read whose reply found no room.
+pub(super) const OVERLOADED: RequestError =
+    RequestError::Busy { retry_after: BusyCause::Requests.retry_after() };
+
 /// A request that has no final outcome yet.
 #[derive(Debug)]
 pub(super) struct Queued {
@@ -22,14 +26,22 @@ pub(super) struct Queued {
     pub(super) attempted: bool,
 }
 
+impl Queued {
+    fn has_caller_of(&self, other: &Self) -> bool {
+        self.reply_to.connection() == other.reply_to.connection()
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) id: u64,
     pub(super) lost_at: Tick,
     pub(super) extensions: u8,
     pub(super) request: Queued,
-    /// A later write of its caller has ended with an unknown outcome.
+    /// A later write of its caller may have been applied.
     pub(super) is_overtaken: bool,
+    /// The receiver has dropped the reply for lack of bandwidth.
+    pub(super) is_reply_dropped: bool,
 }
 
 /// Groups, request IDs and outcomes. `None` announces that the outcome is deferred.
@@ -49,6 +61,10 @@ pub(super) struct Stream {
     /// Failed in this round. While there are any, nothing is sent.
     pub(super) refused: Vec<Attempt>,
     pub(super) waiting: VecDeque<Queued>,
+    /// Reads to repeat when the link may have room. Their callers have nothing else in flight.
+    pub(super) postponed: VecDeque<Queued>,
+    /// When to repeat some of them, and how many. The number doubles until one is postponed again.
+    repetition: (Tick, usize),
     /// The latest refusal.
     pub(super) error: Option<RequestError>,
     /// Rounds that failed since the last success.
@@ -60,7 +76,10 @@ pub(super) struct Stream {
 
 impl Stream {
     pub(super) fn is_empty(&self) -> bool {
-        self.sent.is_empty() && self.refused.is_empty() && self.waiting.is_empty()
+        self.sent.is_empty()
+            && self.refused.is_empty()
+            && self.waiting.is_empty()
+            && self.postponed.is_empty()
     }
 
     /// Makes an empty stream like a new one, except for its memory and timer.
@@ -94,6 +113,13 @@ impl Stream {
             matches!(later.request.op, Op::Write(_))
                 && later.request.reply_to.connection() == caller
         };
+        let may_have_written = matches!(attempt.request.op, Op::Write(_))
+            && matches!(outcome, Ok(_) | Err(RequestError::Uncertain { .. }));
+        if may_have_written {
+            for earlier in self.sent.range_mut(..index) {
+                earlier.is_overtaken |= earlier.request.reply_to.connection() == caller;
+            }
+        }
         self.error = Some(match (outcome, &attempt.request.op) {
             // Mail is sent again by its owner. Retrying it here would hold up the reads behind it.
             (Err(error), _)
@@ -107,13 +133,11 @@ impl Stream {
             (Err(RequestError::Uncertain { .. }), Op::Read(_))
                 if !attempt.is_overtaken && !self.sent.range(index..).any(is_own_write) =>
             {
-                RequestError::NoLeader
-            }
-            (Err(RequestError::Uncertain { .. }), Op::Write(_)) => {
-                for earlier in self.sent.range_mut(..index) {
-                    earlier.is_overtaken |= earlier.request.reply_to.connection() == caller;
+                if attempt.is_reply_dropped {
+                    OVERLOADED
+                } else {
+                    RequestError::NoLeader
                 }
-                return Some(attempt.request);
             }
             _ => {
                 if outcome.is_ok() {
@@ -125,6 +149,49 @@ impl Stream {
         });
         self.refused.push(attempt);
         None
+    }
+
+    /// Sets a read aside without ending the round. Returns false if that could reorder the requests
+    /// of its caller; the read must then count as lost.
+    pub(super) fn postpone(&mut self, id: u64, now: Tick) -> bool {
+        let Ok(index) = self.sent.binary_search_by_key(&id, |attempt| attempt.id) else {
+            return false;
+        };
+        self.sent[index].is_reply_dropped = true;
+        let Attempt { request, is_overtaken, .. } = &self.sent[index];
+        let mut others = self.sent.iter().chain(&self.refused).filter(|other| other.id != id);
+        let is_alone = !others.any(|other| other.request.has_caller_of(request));
+        if !is_alone || *is_overtaken || !matches!(request.op, Op::Read(_)) {
+            return false;
+        }
+        let due = self.next_repetition().unwrap_or(Tick(now.0 + BACKOFF_TICKS_MAX));
+        self.repetition = (due, 1);
+        self.postponed.extend(self.sent.remove(index).map(|attempt| attempt.request));
+        true
+    }
+
+    pub(super) fn next_repetition(&self) -> Option<Tick> {
+        self.postponed.front().map(|_| self.repetition.0)
+    }
+
+    /// Queues the next postponed reads again, and returns those that have waited too long.
+    pub(super) fn repeat_postponed(&mut self, now: Tick) -> VecDeque<Queued> {
+        let expired;
+        (expired, self.postponed) = self.postponed.drain(..).partition(|it| it.retry_until <= now);
+        let count = self.repetition.1.min(self.postponed.len());
+        self.postponed.drain(..count).rev().for_each(|read| self.waiting.push_front(read));
+        self.repetition = (Tick(now.0 + BACKOFF_TICKS_MAX), 2 * count);
+        expired
+    }
+
+    /// Takes the next request to send. A postponed read goes before a later request of its caller.
+    #[inline]
+    pub(super) fn take_waiting(&mut self) -> Option<Queued> {
+        let next = self.waiting.front()?;
+        match self.postponed.iter().position(|read| read.has_caller_of(next)) {
+            Some(place) => self.postponed.remove(place),
+            None => self.waiting.pop_front(),
+        }
     }
 
     /// Queues the refused requests again. The first retries are immediate: most follow a redirect.

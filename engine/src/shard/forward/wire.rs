@@ -23,6 +23,7 @@ const REPLY: u8 = 3;
 const ERROR: u8 = 4;
 const DEFERRED: u8 = 5;
 const TERM: u8 = 6;
+const POSTPONED: u8 = 7;
 
 /// A peer violated the forwarding protocol. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,6 +59,8 @@ pub(super) enum Body {
     /// The origin's replica of exactly this generation followed the receiver in this term, after
     /// the read with the same ID had arrived. That read is the next record.
     Term(Term),
+    /// The reply to the read was dropped, because too many large replies are waiting.
+    Postponed,
 }
 
 /// The size of a new output buffer. An idle link keeps no larger one.
@@ -80,6 +83,7 @@ impl Record {
                 (kind, u8::from(*follows), pipeline.to_wire(), data)
             }
             Body::Deferred => (DEFERRED, 0, 0, &[]),
+            Body::Postponed => (POSTPONED, 0, 0, &[]),
             Body::Term(term) => (TERM, 0, 0, &term.0.to_le_bytes()),
             Body::Outcome(Ok(reply)) => (REPLY, 0, 0, reply),
             Body::Outcome(Err(error)) => {
@@ -123,6 +127,7 @@ impl Record {
                 Body::Request { op, pipeline, follows: detail == 1 }
             }
             (DEFERRED, 0, None) if length == 0 => Body::Deferred,
+            (POSTPONED, 0, None) if length == 0 => Body::Postponed,
             (TERM, 0, None) if length == 8 => Body::Term(Term((&payload[..]).get_u64_le())),
             (REPLY, 0, None) => Body::Outcome(Ok(payload)),
             (ERROR, code, None) if length == 16 => Body::Outcome(Err(decode_error(code, payload)?)),
@@ -188,6 +193,7 @@ mod tests {
             request(Op::Read("".into()), false),
             Body::Outcome(Ok("ok".into())),
             Body::Deferred,
+            Body::Postponed,
         ];
         let words = Bytes::from_iter(1..=16);
         bodies.extend(

@@ -40,7 +40,9 @@ impl<S: Storage> Shard<S> {
             AdminOp::Status => {
                 let report = self.report(here).ok_or(RequestError::UnknownGroup(group));
                 let fault = self.faults.cause(here).map(|cause| format!("{FAULT_KEY}{cause}"));
-                let line = report.map(|report| format!("{report}{}", fault.unwrap_or_default()));
+                let transfers = self.view.transfers().into_iter().filter(|it| it.group == here);
+                let rest = String::from_iter(transfers.map(|it| it.encode()).chain(fault));
+                let line = report.map(|report| format!("{report}{rest}"));
                 self.reply(to, line.and_then(text), io);
             }
             AdminOp::Groups => {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use multi_raft::PeerShard;
+use net::flow::{ChunkWindow, Class, FEATURE_FLOW_CONTROL, Scheduler};
 use net::identity::Dialer;
 use net::relay::PathFinder;
 use net::{
-    Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, Hello, Inbox, Outbox, OutboxLimits,
-    REVERSE_DIAL_WAIT, SocketId,
+    Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, Hello, Inbox, OutboxLimits, REVERSE_DIAL_WAIT,
+    SocketId,
 };
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
 
@@ -22,8 +23,10 @@ use crate::telemetry::metrics::{PeerMetrics, ShardMetrics};
 /// even if TCP is still retransmitting.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
-/// Maximum queued bytes of bulk frames. Only one snapshot chunk is in flight at a time.
-pub(super) const BULK_BYTES_MAX: usize = 1 << 20;
+/// Maximum queued bytes of requests and control messages, and of each other class of small frames.
+pub(super) const QUEUE_BYTES_MAX: usize = 1 << 20;
+/// The same for snapshot chunks. Those of a transfer that has timed out may still be queued.
+const CHUNK_QUEUE_BYTES_MAX: usize = 2 * ChunkWindow::BYTES_MAX;
 
 /// The state of a peer connection.
 pub(super) enum State {
@@ -55,14 +58,11 @@ pub(super) struct PeerConnection {
     /// The number of connections that this shard has relayed to the peer.
     pub(super) relays: usize,
     pub(super) backoff: Backoff,
-    pub(super) outbox: Outbox,
+    pub(super) scheduler: Scheduler,
     pub(super) inbox: Inbox,
     /// The latest unsent coalesced heartbeat and reply. They are sent before Raft messages.
     pub(super) beat: Option<Beat>,
     pub(super) beat_reply: Option<BeatReply>,
-    /// Encoded snapshot chunks, their acknowledgements and control messages. They are sent after
-    /// Raft messages.
-    pub(super) bulk: Vec<u8>,
     /// The groups that recently sent entries.
     pub(super) recent_appends: RecentAppends,
     pub(super) metrics: Arc<PeerMetrics>,
@@ -121,9 +121,8 @@ impl PeerConnection {
             relays: 0,
             state: State::Down { again: None },
             backoff: Backoff::new(own.0 << 32 | peer.node().0 << 16 | u64::from(number)),
-            outbox: Outbox::new(outbox),
+            scheduler: Scheduler::new(outbox),
             inbox: Inbox::new(),
-            bulk: Vec::new(),
             beat: None,
             beat_reply: None,
             recent_appends: RecentAppends::default(),
@@ -168,12 +167,12 @@ impl PeerConnection {
         }
         // An empty AppendEntries may get no reply.
         self.asking |= has_entries || matches!(message, Message::Heartbeat(_));
-        self.outbox.push(group, message)
+        self.scheduler.push(group, message)
     }
 
     /// Queues a bulk frame. Returns false if the peer is disconnected, lacks the feature or has a
     /// full queue.
-    pub(super) fn push_bulk(&mut self, bulk: &Bulk) -> bool {
+    pub(super) fn push_bulk(&mut self, class: Class, bulk: &Bulk) -> bool {
         let needed = match bulk {
             Bulk::Note(_) => FEATURE_NOTES,
             Bulk::Piece(_) | Bulk::Answer(_) => FEATURE_SNAPSHOTS,
@@ -181,14 +180,20 @@ impl PeerConnection {
         if !self.is_up() || self.features & needed == 0 {
             return false;
         }
-        if self.bulk.len() > BULK_BYTES_MAX {
+        if self.is_full(class) {
             // Bound the queue of a peer that sends but never reads. Necessary frames are sent
             // again.
             self.metrics.messages_dropped.add(1);
             return false;
         }
-        bulk.seal_into(&mut self.bulk);
+        bulk.seal_into(self.scheduler.queue(class));
         true
+    }
+
+    pub(super) fn is_full(&self, class: Class) -> bool {
+        let bytes_max =
+            if class == Class::Snapshots { CHUNK_QUEUE_BYTES_MAX } else { QUEUE_BYTES_MAX };
+        self.scheduler.queued_bytes(class) > bytes_max
     }
 
     /// Returns when the connection times out unless data is received.
@@ -196,7 +201,13 @@ impl PeerConnection {
         self.unheard_since.map(|since| since + SILENCE_MAX + self.grace)
     }
 
-    pub(super) fn up(&mut self, socket: SocketId, hello: &Hello, is_relayed: bool) {
+    pub(super) fn up(
+        &mut self,
+        socket: SocketId,
+        hello: &Hello,
+        is_relayed: bool,
+        uptime: Duration,
+    ) {
         self.is_relayed = is_relayed;
         let path = if self.is_relayed { " through a relay" } else { "" };
         tracing::info!(peer = %self.peer.node(), connection = self.number, "peer connected{path}");
@@ -204,9 +215,11 @@ impl PeerConnection {
         self.metrics.connects().add(1);
         self.backoff.reset();
         self.failed_inquiries = 0;
-        self.outbox.clear();
+        self.scheduler.clear();
+        if hello.features & FEATURE_FLOW_CONTROL != 0 {
+            self.scheduler.enable_flow_control(uptime);
+        }
         self.inbox = Inbox::new();
-        self.bulk.clear();
         (self.beat, self.beat_reply) = (None, None);
         (self.features, self.hello) = (hello.features, Some(*hello));
         (self.asking, self.unheard_since, self.grace) = (false, None, Duration::ZERO);
@@ -219,8 +232,7 @@ impl PeerConnection {
             self.failed_dials += 1;
         }
         self.metrics.up.set(0);
-        self.outbox.clear();
-        self.bulk.clear();
+        self.scheduler.clear();
         // Connection 0 carries the node table, from which the peer learns where to dial the others.
         let reverse = (self.number == 0).then(|| now + REVERSE_DIAL_WAIT);
         let again = (own < self.peer.node()).then(|| now + self.backoff.next_wait()).or(reverse);

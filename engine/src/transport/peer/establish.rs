@@ -260,7 +260,7 @@ impl PeerConnections {
         }
         sockets.set_recv_bytes(socket, RECV_BYTES);
         self.connections[place].cancel_inquiry(sockets);
-        self.connections[place].up(socket, hello, is_relayed);
+        self.connections[place].up(socket, hello, is_relayed, now - self.started);
         self.connections[place].metrics.up.set(self.is_up(hello.node).into());
         if self.own.node < hello.node {
             for other in self.connections.iter_mut().filter(|c| c.peer.node() == hello.node) {

@@ -16,13 +16,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use multi_raft::PeerShard;
+use net::flow::Class;
 use net::identity::ClusterIdentity;
 use net::{
     Bulk, FEATURE_BEATS, FEATURE_UNEQUAL_SHARDS, Hello, OutboxLimits, Peers, SocketId, Sockets, Tls,
 };
 use raft_core::{GroupId, Message, NodeId, NodeMessage};
 
-use self::connection::{BULK_BYTES_MAX, PeerConnection, State};
+use self::connection::{PeerConnection, QUEUE_BYTES_MAX, State};
 use crate::api::limits::Limits;
 use crate::api::view::NodeSpec;
 use crate::telemetry::log_limiter::LogLimiter;
@@ -44,6 +45,10 @@ pub(crate) struct PeerConnections {
     /// outbox, and are dropped once that is full.
     unsent_bytes_max: usize,
     is_congested: bool,
+    /// [`PeerConnections::push_stream`] has refused bytes since the last flush.
+    has_refused_stream: bool,
+    /// The origin of the schedulers' clock.
+    started: Instant,
     tls: Option<Tls>,
     log_limiter: LogLimiter<NodeId>,
     /// Peers whose established connections were closed here; see [`PeerConnections::take_lost`].
@@ -86,6 +91,8 @@ impl PeerConnections {
             outbox,
             unsent_bytes_max,
             is_congested: false,
+            has_refused_stream: false,
+            started: now,
             lost: Vec::new(),
             tls,
             log_limiter: LogLimiter::new(),
@@ -262,12 +269,12 @@ impl PeerConnections {
         note: impl FnOnce() -> Bytes,
     ) -> bool {
         let is_receiver = |c: &PeerConnection| c.peer.node() == to && c.is_up() && is_for(c.peer);
-        if self.connections.iter().any(|c| is_receiver(c) && c.bulk.len() > BULK_BYTES_MAX) {
+        if self.connections.iter().any(|c| is_receiver(c) && c.is_full(Class::Requests)) {
             return false;
         }
         let note = Bulk::Note(note());
         for connection in self.connections.iter_mut().filter(|c| is_receiver(c)) {
-            connection.push_bulk(&note);
+            connection.push_bulk(Class::Requests, &note);
         }
         true
     }
@@ -275,29 +282,51 @@ impl PeerConnections {
     /// Queues a snapshot chunk or reply for the shard of its group. Returns false if the peer is
     /// disconnected, lacks the feature or has a full queue.
     pub(crate) fn push_bulk(&mut self, to: NodeId, bulk: &Bulk) -> bool {
-        let group = match bulk {
-            Bulk::Piece(piece) => piece.group,
-            Bulk::Answer(answer) => answer.group,
+        let (group, class) = match bulk {
+            Bulk::Piece(piece) => (piece.group, Class::Snapshots),
+            Bulk::Answer(answer) => (answer.group, Class::Urgent),
             Bulk::Note(_) => unreachable!("control messages name their shards in push_note"),
         };
         let connection = self.find(to, |peer| peer.serves(to, group));
-        connection.is_some_and(|connection| connection.push_bulk(bulk))
+        connection.is_some_and(|connection| connection.push_bulk(class, bulk))
     }
 
-    /// Queues a part of the forwarding stream, or returns false if it must wait. Uses at most half
-    /// of the bulk queue, which leaves room for snapshots and control messages.
-    pub(crate) fn push_forwarding(&mut self, to: PeerShard, bytes: &[u8]) -> bool {
+    /// Queues a part of the stream with this tag, or returns false if it must wait. Uses at most
+    /// half of the queue, which leaves room for control messages.
+    pub(crate) fn push_stream(
+        &mut self,
+        to: PeerShard,
+        class: Class,
+        tag: u8,
+        bytes: &[u8],
+    ) -> bool {
         let connection = self.established(to).filter(|c| c.features & net::FEATURE_NOTES != 0);
-        let bulk = connection.map(|c| &mut c.bulk);
-        let bulk = bulk.filter(|bulk| bulk.len() + bytes.len() <= BULK_BYTES_MAX / 2);
-        bulk.map(|bulk| Bulk::seal_tagged_note(net::FORWARDING_TAG, bytes, bulk)).is_some()
+        let Some(PeerConnection { scheduler, .. }) = connection else { return false };
+        let has_room = scheduler.queued_bytes(class) + bytes.len() <= QUEUE_BYTES_MAX / 2;
+        if has_room {
+            Bulk::seal_tagged_note(tag, bytes, scheduler.queue(class));
+        }
+        self.has_refused_stream |= !has_room;
+        has_room
     }
 
-    /// Returns the bytes that a new bulk frame would wait behind, or `None` if the connection is
-    /// not established.
+    /// Whether many entries wait for the window of a connection.
+    pub(crate) fn has_entry_backlog(&self) -> bool {
+        self.connections.iter().any(|c| c.is_full(Class::Entries))
+    }
+
+    /// Whether replies or control messages wait for the window of a connection.
+    pub(crate) fn has_unsent_replies(&self) -> bool {
+        let waits = |class| self.connections.iter().any(|c| c.scheduler.queued_bytes(class) > 0);
+        waits(Class::Requests) || waits(Class::LargeReplies)
+    }
+
+    /// Returns the bytes that a new control message would wait behind, or `None` if the connection
+    /// is not established.
     pub(crate) fn unsent_bytes(&self, to: PeerShard, sockets: &Sockets) -> Option<usize> {
         let connection = self.of_node(to.node()).find(|c| c.peer == to && c.is_up())?;
-        Some(connection.bulk.len() + sockets.pending_output(connection.socket()?))
+        let queued = connection.scheduler.queued_bytes(Class::Requests);
+        Some(queued + sockets.pending_output(connection.socket()?))
     }
 
     /// Takes the next bulk frame. Call it after draining the Raft messages.
@@ -305,32 +334,27 @@ impl PeerConnections {
         self.get_mut(from)?.inbox.take_bulk()
     }
 
-    /// Moves queued messages to the sockets, one frame per peer.
+    /// Moves queued messages to the sockets, as far as flow control allows.
     pub(crate) fn flush(&mut self, now: Instant, sockets: &mut Sockets, metrics: &ShardMetrics) {
-        self.is_congested = false;
+        self.is_congested = std::mem::take(&mut self.has_refused_stream);
         for connection in &mut self.connections {
             let State::Up { socket } = connection.state else {
                 continue;
             };
             let beats = connection.beat.is_some() || connection.beat_reply.is_some();
-            let nothing = connection.outbox.is_empty() && connection.bulk.is_empty() && !beats;
-            if nothing {
+            if !beats && !connection.scheduler.has_output() {
                 continue;
             } else if sockets.pending_output(socket) > self.unsent_bytes_max {
                 self.is_congested = true;
                 continue;
             }
-            // `push_forwarding` refuses a chunk only if the queue is longer than this.
-            self.is_congested |= connection.bulk.len() >= BULK_BYTES_MAX / 4;
             if let Some(output) = sockets.output(socket) {
                 let before = output.len();
                 if beats {
                     connection.seal_beats(output);
                 }
-                let beats_bytes = output.len() - before;
-                let bytes =
-                    beats_bytes + connection.outbox.seal_into(output) + connection.bulk.len();
-                output.append(&mut connection.bulk);
+                connection.scheduler.flush(|| self.started.elapsed(), output);
+                let bytes = output.len() - before;
                 metrics.frames_sent.add(1);
                 connection.metrics.frames_sent.add(1);
                 connection.metrics.bytes_sent.add(bytes as u64);
@@ -353,10 +377,12 @@ impl PeerConnections {
         max: usize,
         out: &mut Vec<(GroupId, Message)>,
     ) -> Result<(), net::FrameError> {
+        let started = self.started;
         let Some(connection) = self.get_mut(from) else {
             return Ok(());
         };
         let decoded = connection.inbox.decode(max, |group, message| out.push((group, message)));
+        connection.scheduler.receive(&mut connection.inbox, || started.elapsed());
         connection.metrics.messages_received.add(out.len() as u64);
         decoded.map(drop)
     }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use multi_raft::PeerShard;
+use net::flow::Class;
 use net::health::{LinkId, Monitor, Segments};
 use net::relay::{Path, Step};
 use net::{Bulk, Hello, SocketId, Sockets};
@@ -15,13 +16,29 @@ use super::establish::plan_dial;
 use crate::api::view::NodeView;
 
 /// A relay request or a probe that awaits its reply.
-#[derive(Clone, Copy)]
 pub(super) struct Inquiry {
     socket: SocketId,
     /// The relay, or for a probe the peer itself.
     node: NodeId,
     /// Selects the address and the use of TLS, as the number of failed dials does.
     dial: usize,
+    /// A probe exchanges credentials, whose size shows that the path carries full packets.
+    probe: Option<Box<net::identity::Inquiry>>,
+}
+
+impl Inquiry {
+    /// Processes received bytes. Returns whether the node has replied.
+    fn is_answered(&mut self, cluster_id: u128, sockets: &mut Sockets) -> bool {
+        let Some(input) = sockets.input(self.socket) else { return false };
+        let Some(probe) = &mut self.probe else {
+            let reply = net::read_hello(input).ok().flatten();
+            return reply.is_some_and(|it| (it.cluster_id, it.node) == (cluster_id, self.node));
+        };
+        let mut out = Vec::new();
+        let is_answered = probe.on_bytes(input, &mut out).unwrap_or(false);
+        sockets.output(self.socket).into_iter().for_each(|output| output.append(&mut out));
+        is_answered
+    }
 }
 
 impl PeerConnection {
@@ -52,22 +69,23 @@ impl PeerConnections {
                 connection.failed_inquiries += 1;
             }
             connection.cancel_inquiry(sockets);
-            let (node, hello) = match step {
-                Step::Probe => (Some(peer), Hello::inquiry(self.own.cluster_id, self.own.node)),
+            let (node, request) = match step {
+                Step::Probe => (Some(peer), None),
                 Step::Relay { attempt } => {
-                    (health.relay_for(peer, attempt), self.own.relay_request(peer, number))
+                    (health.relay_for(peer, attempt), Some(self.own.relay_request(peer, number)))
                 }
             };
             let dial = connection.failed_inquiries;
             self.connections[place].inquiry =
-                node.and_then(|node| self.inquire(node, &hello, dial, view, sockets));
+                node.and_then(|node| self.inquire(node, request, dial, view, sockets));
         }
     }
 
+    /// Sends a relay request, or a probe if there is none.
     fn inquire(
         &self,
         node: NodeId,
-        hello: &Hello,
+        request: Option<Hello>,
         dial: usize,
         view: &NodeView,
         sockets: &mut Sockets,
@@ -77,8 +95,10 @@ impl PeerConnections {
         let secure = tls.map(|tls| tls.dial(node)).transpose().ok()?;
         let socket = sockets.connect(addrs[attempt.checked_rem(addrs.len())?]);
         secure.into_iter().for_each(|secure| sockets.secure(socket, Box::new(secure)));
-        sockets.output(socket).into_iter().for_each(|output| net::encode_hello(hello, output));
-        Some(Inquiry { socket, node, dial })
+        let output = sockets.output(socket)?;
+        request.iter().for_each(|request| net::encode_hello(request, output));
+        let probe = || Box::new(net::identity::Inquiry::new(self.cluster.clone(), node, output));
+        Some(Inquiry { socket, node, dial, probe: request.is_none().then(probe) })
     }
 
     /// Processes the reply to a relay request or a probe. Returns false for any other socket.
@@ -88,28 +108,26 @@ impl PeerConnections {
         now: Instant,
         sockets: &mut Sockets,
     ) -> bool {
-        let mut asking = self.connections.iter_mut().filter_map(|c| Some((c.inquiry?, c)));
-        let Some((inquiry, connection)) = asking.find(|(it, _)| it.socket == id) else {
-            return false;
-        };
-        let reply = sockets.input(id).and_then(|input| net::read_hello(input).ok()?);
-        if reply.is_none_or(|it| (it.cluster_id, it.node) != (self.own.cluster_id, inquiry.node)) {
-            // The next step closes the socket.
-            return true;
-        }
+        let is_asking =
+            |c: &&mut PeerConnection| c.inquiry.as_ref().is_some_and(|it| it.socket == id);
+        let Some(connection) = self.connections.iter_mut().find(is_asking) else { return false };
+        let answered =
+            connection.inquiry.take_if(|it| it.is_answered(self.own.cluster_id, sockets));
+        // Without a reply, the next step closes the socket.
+        let Some(inquiry) = answered else { return true };
         let peer = connection.peer.node();
         if inquiry.node != peer && !connection.is_up() {
             tracing::debug!(%peer, relay = %inquiry.node, "dialing a peer through a relay");
             connection.socket().into_iter().for_each(|direct| sockets.close(direct, false));
             connection.state = State::Dialing { socket: id, until: now };
             // The peer gets TLS if the relay did. After a failure, the next inquiry differs.
-            (connection.inquiry, connection.is_relayed) = (None, true);
+            connection.is_relayed = true;
             (connection.failed_dials, connection.failed_inquiries) =
                 (inquiry.dial, inquiry.dial + 1);
             self.connected(id, now, sockets);
             return true;
         }
-        connection.cancel_inquiry(sockets);
+        sockets.close(id, false);
         if inquiry.node == peer && connection.is_relayed && connection.finder.probe_succeeded() {
             // Dial that address, and try TLS first even if it is optional.
             let is_optional = self.tls.as_ref().is_some_and(net::Tls::is_optional);
@@ -143,7 +161,7 @@ impl PeerConnections {
     /// Queues a health report. The peer sends its own, so silence then means a broken path.
     pub(crate) fn push_report(&mut self, id: LinkId, report: Vec<u8>) {
         if let Some(connection) = self.connections.iter_mut().find(|c| c.is_link(id)) {
-            connection.asking |= connection.push_bulk(&Bulk::Note(report.into()));
+            connection.asking |= connection.push_bulk(Class::Urgent, &Bulk::Note(report.into()));
         }
     }
 }

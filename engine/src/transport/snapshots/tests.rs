@@ -180,3 +180,72 @@ fn also_the_first_piece_waits_for_its_time() {
     assert_eq!(read_offset(&transfers.take_actions()), None);
     assert_eq!(transfers.next_deadline(), Some(now + Duration::from_secs(1)));
 }
+
+const LARGE_FILE_BYTES: u64 = 1 << 30;
+
+/// Completes reads until no window has room. Returns each sent chunk's receiver and its reply.
+fn send_all(transfers: &mut Transfers, now: Instant) -> Vec<(NodeId, Answer)> {
+    let (data, mut sent) = (Bytes::from(vec![0; CHUNK_BYTES]), Vec::new());
+    loop {
+        transfers.advance_to(now);
+        let actions = transfers.take_actions();
+        if actions.is_empty() {
+            return sent;
+        }
+        for action in actions {
+            match action {
+                Action::Job(SnapshotJob::Read { to, group, index, offset }) => {
+                    transfers.read(
+                        to,
+                        (group, index),
+                        LARGE_FILE_BYTES,
+                        offset,
+                        Some(data.clone()),
+                        now,
+                    );
+                }
+                Action::Send(to, Bulk::Piece(Piece { group, offset, .. })) => {
+                    sent.push((
+                        to,
+                        Answer { group, ..answer(9, Some(offset + CHUNK_BYTES as u64)) },
+                    ));
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Runs round trips of 10 ms, and returns the bytes that were sent in each.
+fn round_trips(transfers: &mut Transfers, now: &mut Instant, count: usize) -> Vec<u64> {
+    let round_trip = |_| {
+        let sent = send_all(transfers, *now);
+        *now += Duration::from_millis(10);
+        sent.iter().for_each(|(from, answer)| transfers.answered(*from, answer, *now));
+        (sent.len() * CHUNK_BYTES) as u64
+    };
+    (0..count).map(round_trip).collect()
+}
+
+#[test]
+fn the_configured_rate_is_the_only_cap() {
+    for mib in [16, 256] {
+        let (mut transfers, mut now) = (Transfers::new(mib << 20), Instant::now());
+        transfers.begin(TO, GROUP, &install(9), now);
+        let bytes: u64 = round_trips(&mut transfers, &mut now, 100).iter().sum();
+        assert!((bytes >> 20).abs_diff(mib) <= mib / 10, "{bytes} bytes in a second");
+        assert_eq!(transfers.table.list()[0].bytes, bytes);
+    }
+}
+
+#[test]
+fn a_thousand_groups_and_receivers_that_hang_stay_within_the_budget() {
+    let (mut transfers, mut now) = (Transfers::new(u64::MAX), Instant::now());
+    for group in 1..=1000 {
+        transfers.begin(NodeId(2 + group % 8), GroupId(group), &install(9), now);
+    }
+    assert_eq!(round_trips(&mut transfers, &mut now, 12).into_iter().max(), Some(SHARD_BYTES_MAX));
+    assert_eq!((send_all(&mut transfers, now).len() * CHUNK_BYTES) as u64, SHARD_BYTES_MAX);
+    assert_eq!(send_all(&mut transfers, now + ANSWER_WAIT / 2), []);
+    assert_eq!(send_all(&mut transfers, now + ANSWER_WAIT).len(), 8, "one chunk per peer");
+}

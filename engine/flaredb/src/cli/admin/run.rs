@@ -82,6 +82,11 @@ impl Executor for Printing<'_> {
         reply.map(|text| decode(&AdminStep::join(), text).ok()).map_err(|error| error.to_string())
     }
 
+    fn transfers(&mut self, group: GroupId, node: NodeId) -> Vec<engine::SnapshotTransfer> {
+        let status = self.cluster.ask(node, &["STATUS", &group.to_string()]).ok();
+        status.and_then(|it| decode(&AdminStep::transfers(), it).ok()).unwrap_or_default()
+    }
+
     fn replica_fault(&mut self, group: GroupId, node: NodeId) -> Option<String> {
         let status = self.cluster.ask(node, &["STATUS", &group.to_string()]).ok()?;
         decode(&AdminStep::fault(), status).ok()?

@@ -63,16 +63,17 @@ fn a_flood_of_pieces_from_peers_takes_no_job_of_the_shard() {
     let (event, heard) = mpsc::channel();
     let open = Arc::new(AtomicBool::new(false));
     let gate = Arc::clone(&open);
-    let worker = Worker::start("snap".into(), dir.clone(), 1 << 20, move |what| {
-        if !gate.load(Ordering::Relaxed) {
-            return Some(what);
-        }
-        event.send(*what).unwrap();
-        None
-    })
-    .unwrap();
-    let taken = (0..2 * QUEUE_JOBS).filter(|_| worker.send(keep(2, 1, 0))).count();
-    assert!((QUEUE_JOBS..=QUEUE_JOBS + 1).contains(&taken), "{taken} pieces wait");
+    let worker =
+        Worker::start("snap".into(), dir.clone(), 1 << 20, Foreground::default(), move |what| {
+            if !gate.load(Ordering::Relaxed) {
+                return Some(what);
+            }
+            event.send(*what).unwrap();
+            None
+        })
+        .unwrap();
+    let taken = (0..2 * queue::CHUNKS_MAX).filter(|_| worker.send(keep(2, 1, 0))).count();
+    assert!((queue::CHUNKS_MAX..=queue::CHUNKS_MAX + 1).contains(&taken), "{taken} pieces wait");
     assert!(worker.send(SnapshotJob::Begin { group: GROUP, meta: meta(7) }));
     assert!(worker.send(SnapshotJob::Piece(b"one".to_vec())));
     assert!(worker.send(SnapshotJob::Piece(b"two".to_vec())));
@@ -288,4 +289,18 @@ fn a_transfer_resumes_only_with_the_same_file() {
     };
     assert_eq!([next_after(1, 0), next_after(1, 200), next_after(1, 0)], [200, 400, 400]);
     assert_eq!(next_after(2, 0), 200);
+}
+
+#[test]
+fn local_jobs_pass_the_chunks_of_peers_unless_they_delete_files() {
+    let (sender, mut receiver) = queue::new();
+    let jobs = "kkkaafkk".chars().map(|letter| match letter {
+        'k' => keep(2, 1, 0),
+        'a' => SnapshotJob::Abort,
+        _ => SnapshotJob::Forget { group: GROUP },
+    });
+    jobs.for_each(|job| assert!(sender.send(job)));
+    let jobs = std::iter::from_fn(|| receiver.next(Some(Duration::ZERO))?);
+    let letters = String::from_iter(jobs.flat_map(|job| format!("{job:?}").chars().next()));
+    assert_eq!(letters, "AKAKKFKK");
 }

@@ -1,0 +1,90 @@
+//! The queue of a snapshot worker. The shard's own jobs take turns with the chunks from peers.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+
+use crate::shard::SnapshotJob;
+
+/// The number of waiting chunks at which more are dropped; 32 MiB at the usual size. The senders'
+/// windows stay below it unless the disk hangs.
+///
+/// Local jobs are never dropped: a missing chunk would corrupt the snapshot, and they are few
+/// because each waits for an earlier result.
+pub(super) const CHUNKS_MAX: usize = 512;
+
+pub(super) struct JobSender {
+    jobs: Sender<SnapshotJob>,
+    chunk_count: Arc<AtomicUsize>,
+}
+
+pub(super) struct JobReceiver {
+    jobs: Receiver<SnapshotJob>,
+    chunk_count: Arc<AtomicUsize>,
+    local: VecDeque<SnapshotJob>,
+    chunks: VecDeque<SnapshotJob>,
+    was_local: bool,
+}
+
+pub(super) fn new() -> (JobSender, JobReceiver) {
+    let ((sender, jobs), chunk_count) = (unbounded(), Arc::default());
+    let sender = JobSender { jobs: sender, chunk_count: Arc::clone(&chunk_count) };
+    let (local, chunks) = Default::default();
+    (sender, JobReceiver { jobs, chunk_count, local, chunks, was_local: false })
+}
+
+impl JobSender {
+    /// Returns false if the worker has stopped, or for a peer's chunk if the queue is full.
+    pub(super) fn send(&self, job: SnapshotJob) -> bool {
+        if matches!(job, SnapshotJob::Keep { .. }) {
+            if self.chunk_count.load(Ordering::Relaxed) >= CHUNKS_MAX {
+                return false;
+            }
+            self.chunk_count.fetch_add(1, Ordering::Relaxed);
+        }
+        self.jobs.send(job).is_ok()
+    }
+}
+
+impl JobReceiver {
+    /// Returns the next job, or `None` once the shard has stopped. Returns `Some(None)` after
+    /// `timeout`.
+    pub(super) fn next(&mut self, timeout: Option<Duration>) -> Option<Option<SnapshotJob>> {
+        if self.local.is_empty() && self.chunks.is_empty() {
+            match self.jobs.recv_timeout(timeout.unwrap_or(Duration::MAX)) {
+                Ok(job) => self.sort(job),
+                Err(RecvTimeoutError::Timeout) => return Some(None),
+                Err(RecvTimeoutError::Disconnected) => return None,
+            }
+        }
+        while !self.local.back().is_some_and(deletes_files) {
+            let Ok(job) = self.jobs.try_recv() else { break };
+            self.sort(job);
+        }
+        let may_pass = !self.was_local && self.local.front().is_some_and(|job| !deletes_files(job));
+        self.was_local = may_pass || self.chunks.is_empty();
+        if self.was_local {
+            return Some(self.local.pop_front());
+        }
+        self.chunk_count.fetch_sub(1, Ordering::Relaxed);
+        Some(self.chunks.pop_front())
+    }
+
+    fn sort(&mut self, job: SnapshotJob) {
+        match job {
+            SnapshotJob::Keep { .. } => self.chunks.push_back(job),
+            _ => self.local.push_back(job),
+        }
+    }
+}
+
+/// Such a job keeps its place among the chunks, because they may create the same files.
+fn deletes_files(job: &SnapshotJob) -> bool {
+    matches!(
+        job,
+        SnapshotJob::Forget { .. } | SnapshotJob::Reject { .. } | SnapshotJob::Installed { .. }
+    )
+}

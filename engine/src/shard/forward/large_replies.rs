@@ -1,0 +1,124 @@
+//! A second stream for the large replies to reads, so that other outcomes do not wait behind them.
+//!
+//! While that stream is full, the receiver drops such a reply and *postpones* its read. The origin
+//! repeats the read later, and goes on with the requests of other callers meanwhile.
+
+use bytes::{Bytes, BytesMut};
+use multi_raft::PeerShard;
+use raft_core::Storage;
+
+use super::origin::ATTEMPT_TIMEOUTS;
+use super::wire::{Body, ForwardingError, Record};
+use super::{CONGESTED_BYTES, Link};
+use crate::api::codec::consume;
+use crate::api::cut::is_address;
+use crate::api::reply::Forwarded;
+use crate::shard::Shard;
+
+/// A reply of this size takes over a millisecond at 100 Mbit/s.
+const LARGE_BYTES: usize = 16 << 10;
+/// The largest part of the stream that is handed to a peer connection at once.
+const CHUNK_BYTES: usize = 64 << 10;
+
+#[derive(Debug)]
+pub(super) struct LargeReplies {
+    /// The size from which a reply is large.
+    reply_bytes_min: usize,
+    /// Reads are postponed while `output` is longer.
+    output_bytes_max: usize,
+    input: BytesMut,
+    output: BytesMut,
+}
+
+impl LargeReplies {
+    pub(super) fn has_output(&self) -> bool {
+        !self.output.is_empty()
+    }
+}
+
+impl Link {
+    /// Queues a large reply or postpones its read. Returns false for any other reply.
+    #[inline]
+    pub(super) fn divert_large_reply(&mut self, to: &Forwarded, reply: &Bytes) -> bool {
+        let is_large = |stream: &&mut LargeReplies| reply.len() >= stream.reply_bytes_min;
+        let Some(stream) = self.large_replies.as_mut().filter(is_large) else { return false };
+        let (group, id) = (to.group, to.id);
+        // A request for a shard address has a short timeout, and is not repeated.
+        if !to.access.is_read() || is_address(group) {
+            return false;
+        }
+        if stream.output.len() > stream.output_bytes_max {
+            Record { group, id, body: Body::Postponed }.encode(&mut self.output);
+        } else {
+            Record { group, id, body: Body::Outcome(Ok(reply.clone())) }.encode(&mut stream.output);
+        }
+        true
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// The peer of a new connection accepts the stream of large replies.
+    pub(crate) fn enable_large_replies(&mut self, peer: PeerShard) {
+        self.enable_large_replies_with(peer, LARGE_BYTES, CONGESTED_BYTES);
+    }
+
+    pub(in crate::shard) fn enable_large_replies_with(
+        &mut self,
+        peer: PeerShard,
+        reply_bytes_min: usize,
+        output_bytes_max: usize,
+    ) {
+        if let Some(link) = self.forwarding.link(peer) {
+            let (input, output) = (BytesMut::new(), BytesMut::new());
+            link.large_replies =
+                Some(LargeReplies { reply_bytes_min, output_bytes_max, input, output });
+        }
+    }
+
+    /// Offers the pending large replies for each peer to `send`, until it returns false.
+    #[inline]
+    pub(crate) fn flush_large_replies(&mut self, mut send: impl FnMut(PeerShard, &[u8]) -> bool) {
+        if !std::mem::take(&mut self.forwarding.has_large_replies) {
+            return;
+        }
+        for (peer, link) in &mut self.forwarding.links {
+            let Some(stream) = link.as_mut().and_then(|it| it.large_replies.as_mut()) else {
+                continue;
+            };
+            let chunks = stream.output.chunks(CHUNK_BYTES).take_while(|chunk| send(*peer, chunk));
+            let sent = chunks.map(<[u8]>::len).sum();
+            consume(&mut stream.output, sent);
+            self.forwarding.has_large_replies |= stream.has_output();
+        }
+    }
+
+    /// Handles the next bytes of a peer's stream of large replies.
+    pub(crate) fn receive_large_replies(
+        &mut self,
+        peer: PeerShard,
+        bytes: &[u8],
+    ) -> Result<(), ForwardingError> {
+        self.decode_large_replies(peer, bytes).inspect_err(|_| self.close_forwarding(peer))
+    }
+
+    fn decode_large_replies(
+        &mut self,
+        peer: PeerShard,
+        bytes: &[u8],
+    ) -> Result<(), ForwardingError> {
+        let backlog_until = self.after_timeouts(ATTEMPT_TIMEOUTS);
+        let Ok(place) = self.forwarding.place_of(peer) else { return Ok(()) };
+        let Some(link) = &mut self.forwarding.links[place].1 else { return Ok(()) };
+        let input = &mut link.large_replies.as_mut().ok_or(ForwardingError::Malformed)?.input;
+        input.extend_from_slice(bytes);
+        while let Some(Record { group, id, body }) = Record::take(input)? {
+            let Body::Outcome(outcome) = body else { return Err(ForwardingError::Malformed) };
+            self.forwarding.origin.record_outcome(group, id, outcome);
+        }
+        consume(input, 0);
+        if bytes.len() >= CHUNK_BYTES {
+            link.backlog_until = backlog_until;
+        }
+        Ok(())
+    }
+}
