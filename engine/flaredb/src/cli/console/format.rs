@@ -1,7 +1,10 @@
 //! Human-readable formatting of counts, sizes and durations.
 
+use engine::TransferPhase;
+
 use crate::server::http::ownership::HandoffStats;
 use crate::server::http::state::HotKey;
+use crate::server::http::transfers::TransferStats;
 
 /// A number with a unit of thousands: `980`, `12.3k`, `4.56M`.
 pub(super) fn count(n: u64) -> String {
@@ -54,6 +57,24 @@ pub(super) fn handoff(handoff: &HandoffStats) -> String {
     let HandoffStats { from, to, percent, .. } = handoff;
     let (phase, copied) = (handoff.phase(), bytes(handoff.copied_bytes));
     format!("group {from} -> {to}: {phase}, {percent}%, {copied}, slots {}", handoff.slots)
+}
+
+/// Describes the first `limit` transfers in one line each, and counts the rest in another.
+pub(super) fn transfer_lines(all: &[TransferStats], limit: usize) -> impl Iterator<Item = String> {
+    let rest = (all.len() > limit).then(|| format!("transfers not shown: {}", all.len() - limit));
+    all.iter().take(limit).map(transfer).chain(rest)
+}
+
+/// A transfer: `group 7 on node 1: sending to node 3, 120 MiB of 512 MiB at 98.0 MiB/s, 4s left`.
+fn transfer(transfer: &TransferStats) -> String {
+    let TransferStats { node, group, phase, .. } = transfer;
+    let direction = if phase == TransferPhase::Sending.name() { "to" } else { "from" };
+    let peer = transfer.peer.map(|peer| format!(" {direction} node {peer}"));
+    let total = transfer.total_bytes.map(|total| format!(" of {}", bytes(total)));
+    let left = transfer.remaining_seconds.map(|seconds| format!(", {} left", age(seconds)));
+    let [peer, total, left] = [peer, total, left].map(Option::unwrap_or_default);
+    let (done, rate) = (bytes(transfer.bytes), bytes(transfer.bytes_per_second));
+    format!("group {group} on node {node}: {phase}{peer}, {done}{total} at {rate}/s{left}")
 }
 
 /// Describes a hot key in one line.

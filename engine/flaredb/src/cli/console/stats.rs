@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use engine::TransferPhase;
 use serde::Serialize;
 
 use super::poll::Sample;
@@ -9,6 +10,7 @@ use crate::server::http::cluster::Summary;
 use crate::server::http::cross_group::CrossGroupWork;
 use crate::server::http::ownership::{HandoffStats, Ranges, TransactionState};
 use crate::server::http::state::{GroupState, NodeState, StageState};
+use crate::server::http::transfers::TransferStats;
 use crate::state::memory::MemoryState;
 
 /// Health and per-second activity of a cluster.
@@ -17,6 +19,7 @@ pub(super) struct Overview {
     pub(super) nodes: Vec<NodeStats>,
     pub(super) groups: Vec<GroupStats>,
     pub(super) handoffs: Vec<HandoffStats>,
+    pub(super) transfers: Vec<TransferStats>,
     /// Addresses that do not answer, and why.
     pub(super) silent: BTreeMap<String, String>,
     /// Nodes of the cluster that were not asked or do not answer, and where clients reach them.
@@ -123,7 +126,8 @@ impl Overview {
         nodes.sort_by_key(|node| node.node);
         let missing = missing(now);
         let summary = Summary::of(&Vec::from_iter(now.nodes.iter().flat_map(|(_, state)| state)));
-        Self { nodes, groups: groups(now), handoffs: handoffs(now), silent, missing, summary }
+        let (handoffs, transfers) = (handoffs(now), transfers(now));
+        Self { nodes, groups: groups(now), handoffs, transfers, silent, missing, summary }
     }
 
     /// How many nodes there should be: as many as the nodes know of, or were asked.
@@ -310,11 +314,21 @@ fn handoffs(now: &Sample) -> Vec<HandoffStats> {
     all.into_values().collect()
 }
 
+/// Returns the snapshot transfers of all nodes. Snapshots that are being created come last, so that
+/// routine log compaction does not push a repair out of a shortened list.
+fn transfers(now: &Sample) -> Vec<TransferStats> {
+    let states = now.nodes.iter().filter_map(|(_, state)| state.as_ref().ok());
+    let mut all = Vec::from_iter(states.flat_map(|state| &state.transfers).cloned());
+    all.sort_by_key(|it| (it.phase == TransferPhase::Creating.name(), it.group, it.node));
+    all
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::cli::console::{COLUMNS, status, top};
 
     /// The state of a node without handoff support. Node 1 leads the only group.
     fn old_state(node: u64) -> Value {
@@ -351,6 +365,58 @@ mod tests {
         }]);
         assert_eq!(overview(&[&follower]).handoffs[0].slots.to_string(), "5-9");
         assert!(overview(&[&follower, &old_state(1)]).handoffs.is_empty());
+    }
+
+    fn sending(group: u64) -> Value {
+        json!({
+            "node": 1, "group": group, "phase": "sending", "peer": 2, "bytes": 3072,
+            "total_bytes": 9216, "bytes_per_second": 2048, "remaining_seconds": 3
+        })
+    }
+
+    #[test]
+    fn an_old_node_has_no_transfers() {
+        let overview = overview(&[&old_state(1)]);
+        assert_eq!(serde_json::to_value(&overview).unwrap()["transfers"], json!([]));
+        assert!(!status::text(&overview).contains("snapshot"));
+    }
+
+    #[test]
+    fn the_transfers_of_all_nodes_are_shown_and_do_not_affect_health() {
+        let (mut sender, mut receiver) = (old_state(1), old_state(2));
+        sender["transfers"] = json!([sending(7)]);
+        receiver["transfers"] = json!([
+            { "node": 2, "group": 1, "phase": "creating", "bytes": 5, "bytes_per_second": 4 },
+            {
+                "node": 2, "group": 7, "phase": "receiving", "peer": 1, "bytes": 5,
+                "total_bytes": 9216, "bytes_per_second": 0, "remaining_seconds": null
+            },
+            { "node": 2, "group": 8, "phase": "new", "bytes": 5, "bytes_per_second": 4, "new": 1 }
+        ]);
+        let overview = overview(&[&receiver, &sender, &old_state(3)]);
+        let lines = [
+            "group 7 on node 1: sending to node 2, 3.00 KiB of 9.00 KiB at 2.00 KiB/s, 3s left\n",
+            "group 7 on node 2: receiving from node 1, 5 B of 9.00 KiB at 0 B/s\n",
+            "group 8 on node 2: new, 5 B at 4 B/s\n",
+            "group 1 on node 2: creating, 5 B at 4 B/s\n",
+        ];
+        let (status, top) = (status::text(&overview), top::text(&overview, COLUMNS).unwrap());
+        assert!(status.contains(&lines.join("  ")), "{status}");
+        assert!(top.contains(&lines.join("snapshot ")), "{top}");
+        assert!(overview.is_healthy());
+    }
+
+    #[test]
+    fn a_long_list_of_transfers_is_complete_only_in_json() {
+        let mut state = old_state(1);
+        state["transfers"] = Value::Array((1..=12).map(sending).collect());
+        let overview = overview(&[&state]);
+        let (status, top) = (status::text(&overview), top::text(&overview, COLUMNS).unwrap());
+        for (text, shown) in [(status, 10), (top, 6)] {
+            assert_eq!(text.matches("sending").count(), shown, "{text}");
+            assert!(text.contains(&format!("transfers not shown: {}\n", 12 - shown)), "{text}");
+        }
+        assert_eq!(serde_json::to_value(&overview).unwrap()["transfers"], state["transfers"]);
     }
 
     fn stage(below: &[u64], count: u64) -> StageState {

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::format::{age, bytes, count, handoff, hot_key, micros};
+use super::format::{age, bytes, count, handoff, hot_key, micros, transfer_lines};
 use super::stats::{GroupStats, NodeStats, Overview};
 use crate::state::memory::{MemoryBudget, MemoryState};
 
@@ -10,10 +10,12 @@ use crate::state::memory::{MemoryBudget, MemoryState};
 const GROUPS_NAMED: usize = 10;
 /// The busiest groups and keys that are named.
 const BUSIEST_NAMED: usize = 3;
+/// The snapshot transfers that are listed.
+const TRANSFERS_SHOWN: usize = 10;
 
 /// The whole text.
 pub(super) fn text(overview: &Overview) -> String {
-    let Overview { nodes, groups, handoffs, silent, missing, summary } = overview;
+    let Overview { nodes, groups, handoffs, transfers, silent, missing, summary } = overview;
     let (up, all) = (nodes.len(), overview.nodes_expected());
     let mut text = String::new();
     // Writing to a string cannot fail.
@@ -74,6 +76,7 @@ pub(super) fn text(overview: &Overview) -> String {
     for running in handoffs {
         let _ = writeln!(text, "  {}", handoff(running));
     }
+    text += &section("snapshot transfers", transfer_lines(transfers, TRANSFERS_SHOWN));
     let transacting: Vec<_> =
         nodes.iter().filter(|n| n.transactions != Default::default()).collect();
     if !transacting.is_empty() {

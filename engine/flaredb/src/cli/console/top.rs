@@ -13,7 +13,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Sparkline, Table};
 
 use super::ConsoleError;
-use super::format::{age, bytes, count, handoff, hot_key, micros};
+use super::format::{age, bytes, count, handoff, hot_key, micros, transfer_lines};
 use super::poll::Poller;
 use super::stats::{GroupStats, Overview};
 
@@ -26,6 +26,7 @@ const SLOTS_WIDTH_MAX: usize = 35;
 /// The widest list of replica faults. A longer one is cut off.
 const FAULTS_WIDTH_MAX: usize = 38;
 const HOT_KEYS_SHOWN: usize = 3;
+const TRANSFERS_SHOWN: usize = 6;
 
 /// Redraws the screen until the user quits.
 pub(super) fn run(nodes: &Poller, every: Duration) -> Result<(), ConsoleError> {
@@ -117,13 +118,16 @@ fn screen(
     group_table(frame, overview, by_group);
 }
 
-/// One line per problem, warning, handoff and hot key, and a blank line after them.
-fn notices(Overview { summary, handoffs, .. }: &Overview) -> Vec<Line<'static>> {
+/// One line per problem, warning, handoff, transfer and hot key, and a blank line after them.
+fn notices(Overview { summary, handoffs, transfers, .. }: &Overview) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     let mut add = |text: String, colour| lines.push(Line::from(text).fg(colour));
     summary.problems.iter().for_each(|text| add(text.clone(), Color::Red));
     summary.warnings.iter().for_each(|text| add(text.clone(), Color::Yellow));
     handoffs.iter().for_each(|it| add(format!("handoff {}", handoff(it)), Color::Cyan));
+    for line in transfer_lines(transfers, TRANSFERS_SHOWN) {
+        add(format!("snapshot {line}"), Color::Cyan);
+    }
     for hot in summary.hot_keys.iter().take(HOT_KEYS_SHOWN) {
         add(format!("hot key {}", hot_key(hot)), Color::Reset);
     }
@@ -336,8 +340,8 @@ mod tests {
             cores: vec![core],
         };
         let missing = BTreeMap::from([(2, Some("10.20.30.42:7000".into()))]);
-        let (groups, handoffs, silent, summary) = Default::default();
-        Overview { nodes: vec![node], groups, handoffs, silent, missing, summary }
+        let (groups, handoffs, transfers, silent, summary) = Default::default();
+        Overview { nodes: vec![node], groups, handoffs, transfers, silent, missing, summary }
     }
 
     #[test]

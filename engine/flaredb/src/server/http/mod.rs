@@ -9,6 +9,7 @@ pub(crate) mod cross_group;
 pub(crate) mod ownership;
 mod ready;
 pub(crate) mod state;
+pub(crate) mod transfers;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Source;
 use super::cross_group::CrossGroupWork;
 use super::ownership::{self, HandoffStats, Ranges, TransactionState};
+use super::transfers::{self, TransferStats};
 use crate::slots::{SlotRange, slot_of};
 use crate::state::hot_keys::COMMANDS;
 use crate::state::memory::MemoryState;
@@ -39,6 +40,9 @@ pub(crate) struct NodeState {
     /// The handoffs whose source has a replica here.
     #[serde(default)]
     pub(crate) handoffs: Vec<HandoffStats>,
+    /// The snapshot transfers of this node. Older nodes omit this.
+    #[serde(default)]
+    pub(crate) transfers: Vec<TransferStats>,
     #[serde(default)]
     pub(crate) slots_in_transit: Ranges,
     #[serde(default)]
@@ -230,6 +234,7 @@ impl NodeState {
             nodes: view.nodes().iter().map(node).collect(),
             groups: view.groups().iter().map(group).collect(),
             handoffs: ownership::handoffs(server),
+            transfers: transfers::list(view),
             slots_in_transit: ownership::slots_in_transit(server),
             transactions: TransactionState::of(server),
             cross_group: CrossGroupWork::of(server),
