@@ -6,6 +6,7 @@ use engine::{GroupSpec, NodeView};
 use flaredb::kv::session_number;
 use raft_core::{ConfState, GroupId, Index, NodeId, RaftCore, Role, Storage};
 
+use crate::bandwidth::Bandwidth;
 use crate::beyond::Beyond;
 use crate::clients::Clocks;
 use crate::cores::Cores;
@@ -77,6 +78,7 @@ pub(crate) struct Cluster {
     pub(crate) strangers: Option<Strangers>,
     pub(crate) stalls: Option<Stalls>,
     pub(crate) degraded: Option<Degraded>,
+    pub(crate) bandwidth: Option<Bandwidth>,
     pub(crate) machine_faults: Option<MachineFaults>,
     /// When the faults ended.
     pub(crate) healed: Option<Nanos>,
@@ -118,6 +120,12 @@ impl Cluster {
         let cores = (scenario.cores || scenario.cores_plant.is_some())
             .then(|| Cores::new(&mut plan, scenario.cores_plant, Rng::new(rng.next())));
         let stalls = Stalls::new(scenario, &mut plan, &mut rng);
+        let has_others = degraded.is_some()
+            || repair.loses_disks()
+            || strangers.is_some()
+            || cores.is_some()
+            || stalls.is_some();
+        let bandwidth = Bandwidth::new(scenario, has_others, &mut plan, &mut rng);
         let shards = (0..plan.nodes).map(|node| plan.shards_of(node)).collect();
         let network = Network::new(shards, Rng::new(rng.next()));
         let mut nodes: Vec<Node> =
@@ -172,6 +180,7 @@ impl Cluster {
             strangers,
             stalls,
             degraded,
+            bandwidth,
             machine_faults,
             healed: None,
             quiet: false,
@@ -208,6 +217,7 @@ impl Cluster {
         self.start_repair();
         self.start_stalls();
         self.start_degraded();
+        self.start_bandwidth();
         self.start_machine_faults();
         self.start_messaging();
         self.start_reshard();

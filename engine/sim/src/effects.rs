@@ -20,7 +20,7 @@ use crate::links::PeerLinks;
 use crate::node::Host;
 use crate::oracle::{Observation, digest_of, observation_of};
 use crate::plant::Plant;
-use crate::snapshots::{Newest, SnapshotStore, frames_of};
+use crate::snapshots::{Newest, SnapshotStore};
 
 /// While no segment is ready, appends are deferred once this many bytes are pending.
 const STARVED_BYTES_MAX: usize = 2 << 10;
@@ -90,9 +90,7 @@ impl ShardIo for Effects<'_> {
             let store = self.store.borrow();
             self.sending.insert((to, group), Nanos::MAX);
             if let Some(kept) = store.find(group, index) {
-                for piece in frames_of(group, install.term, kept) {
-                    self.links.push_bulk(|peer| peer.serves(to, group), &piece);
-                }
+                self.links.send_snapshot(to, group, install.term, kept);
             }
             return;
         }

@@ -5,6 +5,7 @@ use engine::bare::SnapshotJob;
 use crate::NANOS_PER_MS;
 use engine::{GroupId, shard_of};
 
+use crate::bandwidth::Bandwidth;
 use crate::cluster::Cluster;
 use crate::cores::CoresPlant;
 use crate::disk::{PendingWrite, Stage};
@@ -67,6 +68,7 @@ impl Cluster {
             Event::Repair(event) => self.repair_event(event),
             Event::Stranger(event) => self.stranger_event(event),
             Event::Stall(event) => self.stall_event(event),
+            Event::Bandwidth(event) => self.bandwidth_event(event),
             Event::MachineFaults => self.advance_machine_faults(),
             Event::LastingFault => self.begin_lasting_fault(),
             Event::ProbeRound => self.probe_round(),
@@ -240,6 +242,10 @@ impl Cluster {
         let healed = self.healed.is_some();
         if let Some(host) = &mut node.host {
             host.links.never_redials = plant == Some(Plant::NeverRedial) && healed;
+            if self.bandwidth.as_ref().is_some_and(Bandwidth::has_flow_control) {
+                host.links.offer_flow_control();
+                host.worker.acknowledge_chunks();
+            }
             if self.cores.is_some() {
                 host.links.allow_unequal_shards(keeps_counts);
             }

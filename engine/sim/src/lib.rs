@@ -26,6 +26,7 @@
 
 #![allow(clippy::needless_doctest_main, reason = "the system tier runs the example as a function")]
 
+mod bandwidth;
 mod beyond;
 mod boot;
 mod catalogue;
@@ -71,6 +72,7 @@ mod workload;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+pub use bandwidth::{BandwidthCounts, BandwidthPlant};
 pub use cores::{CORES_PLANT_SEEDS, CoresCounts, CoresPlant};
 pub use degraded::DegradedPlant;
 pub use faults::{FAULTS, Fault};
@@ -109,6 +111,7 @@ pub const INVARIANTS: &[(&str, &[&str])] = &[
     ("With --stalls", stalls::INVARIANTS),
     ("With --degraded", degraded::INVARIANTS),
     ("With --machine-faults", machine_faults::INVARIANTS),
+    ("With --bandwidth", bandwidth::INVARIANTS),
 ];
 
 /// Settings of a run. The default is a complete run without a planted bug or a text trace.

@@ -1,15 +1,21 @@
-//! Peer connections: the real handshake, outbox, inbox and backoff over the simulated network. As
-//! in production, the node with the lower ID dials.
+//! Peer connections: the real handshake, scheduler, inbox and backoff over the simulated network.
+//! As in production, the node with the lower ID dials.
 
+mod flow;
 mod handshake;
 mod paths;
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use bytes::BytesMut;
 use multi_raft::PeerShard;
+use net::flow::{FEATURE_FLOW_CONTROL, Scheduler};
 use net::identity::ClusterIdentity;
-use net::{Backoff, Bulk, HANDSHAKE_TIMEOUT, Hello, Inbox, Outbox, OutboxLimits, Peers, Session};
+use net::{Backoff, Bulk, HANDSHAKE_TIMEOUT, Hello, Inbox, OutboxLimits, Peers, Session};
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
 
+use self::flow::Transfer;
 use self::handshake::{Inbound, Outbound};
 use crate::network::{Network, Side};
 use crate::queue::Queue;
@@ -51,13 +57,14 @@ struct PeerLink {
     state: State,
     backoff: Backoff,
     finder: net::relay::PathFinder,
-    outbox: Outbox,
+    scheduler: Scheduler,
+    has_flow_control: bool,
     inbox: Inbox,
     beat: Option<Beat>,
     beat_reply: Option<BeatReply>,
     /// The last reply received, for a planted bug.
     received_reply: Option<BeatReply>,
-    bulk: Vec<u8>,
+    transfers: BTreeMap<GroupId, Transfer>,
     /// A queued message expects a reply, so sending it starts the timeout.
     is_asking: bool,
     unheard_since: Option<Nanos>,
@@ -91,12 +98,13 @@ impl PeerLink {
             state: State::Down { redial_at },
             backoff: Backoff::new(seed),
             finder: Default::default(),
-            outbox: Outbox::new(OutboxLimits::default()),
+            scheduler: Scheduler::new(OutboxLimits::default()),
+            has_flow_control: false,
             inbox: Inbox::new(),
             beat: None,
             beat_reply: None,
             received_reply: None,
-            bulk: Vec::new(),
+            transfers: BTreeMap::new(),
             is_asking: false,
             unheard_since: None,
             grace: 0,
@@ -115,19 +123,23 @@ impl PeerLink {
         }
     }
 
-    fn up(&mut self, conn: u64, side: Side) {
+    fn up(&mut self, conn: u64, side: Side, has_flow_control: bool, now: Nanos) {
         self.state = State::Up { conn, side };
         self.backoff.reset();
-        self.outbox.clear();
+        self.scheduler.clear();
+        self.has_flow_control = has_flow_control;
+        if has_flow_control {
+            self.scheduler.enable_flow_control(Duration::from_nanos(now));
+        }
         self.inbox = Inbox::new();
-        self.bulk.clear();
+        self.transfers.clear();
         (self.beat, self.beat_reply) = (None, None);
         (self.is_asking, self.unheard_since, self.grace) = (false, None, 0);
     }
 
     fn down(&mut self, own: NodeId, now: Nanos) {
-        self.outbox.clear();
-        self.bulk.clear();
+        self.scheduler.clear();
+        self.transfers.clear();
         let wait = |link: &mut Self| now + link.backoff.next_wait().as_nanos() as u64;
         let redial_at = (own < self.peer.node()).then(|| wait(self));
         self.state = State::Down { redial_at };
@@ -213,18 +225,8 @@ impl PeerLinks {
             }
         }
         let link = self.links.iter_mut().find(|link| link.peer == peer)?;
-        link.up(conn, side);
+        link.up(conn, side, own.features & hello.features & FEATURE_FLOW_CONTROL != 0, now);
         Some(link)
-    }
-
-    /// Whether the next flush sends the bytes queued for `to`.
-    pub(crate) fn has_room(&self, to: PeerShard, network: &Network) -> bool {
-        self.links.iter().any(|link| match link.state {
-            State::Up { conn, side } if link.peer == to => {
-                network.unsent(conn, side) <= UNSENT_BYTES_MAX
-            }
-            _ => false,
-        })
     }
 
     fn established(&mut self, to: PeerShard) -> Option<&mut PeerLink> {
@@ -236,7 +238,7 @@ impl PeerLinks {
         if let Some(link) = self.links.iter_mut().find(|l| l.peer.serves(to, group) && l.is_up()) {
             link.is_asking |= matches!(message, Message::AppendEntries(m) if !m.entries.is_empty())
                 || matches!(message, Message::Heartbeat(_));
-            link.outbox.push(group, message);
+            link.scheduler.push(group, message);
         }
     }
 
@@ -271,13 +273,6 @@ impl PeerLinks {
         })
     }
 
-    /// Queues a snapshot chunk or a control message on the connections that `is_for` selects.
-    pub(crate) fn push_bulk(&mut self, is_for: impl Fn(PeerShard) -> bool, bulk: &Bulk) {
-        for link in self.links.iter_mut().filter(|link| link.is_up() && is_for(link.peer)) {
-            bulk.seal_into(&mut link.bulk);
-        }
-    }
-
     /// Returns the next snapshot chunk or control message received from a peer.
     pub(crate) fn next_bulk(&mut self, from: PeerShard) -> Option<Bulk> {
         self.links.iter_mut().find(|l| l.peer == from)?.inbox.take_bulk()
@@ -286,6 +281,9 @@ impl PeerLinks {
     pub(crate) fn flush(&mut self, now: Nanos, wire: &mut Wire<'_>) {
         for link in &mut self.links {
             let State::Up { conn, side } = link.state else { continue };
+            let uptime = Duration::from_nanos(now);
+            link.scheduler.receive(&mut link.inbox, || uptime);
+            link.queue_chunks(uptime);
             // The send buffer is full, so the messages stay queued.
             if wire.network.unsent(conn, side) > UNSENT_BYTES_MAX {
                 continue;
@@ -293,11 +291,10 @@ impl PeerLinks {
             let reply = link.beat_reply.take().map(NodeMessage::BeatReply);
             let beat = link.beat.take().map(NodeMessage::Beat);
             let beats = beat.is_some() || reply.is_some();
-            if !link.outbox.is_empty() || !link.bulk.is_empty() || beats {
+            if link.scheduler.has_output() || beats {
                 let mut bytes = Vec::new();
                 reply.iter().chain(&beat).for_each(|m| net::seal_node_message(m, &mut bytes));
-                link.outbox.seal_into(&mut bytes);
-                bytes.append(&mut link.bulk);
+                link.scheduler.flush(|| uptime, &mut bytes);
                 wire.send(conn, side, &bytes);
                 if std::mem::take(&mut link.is_asking) {
                     link.unheard_since.get_or_insert(now);

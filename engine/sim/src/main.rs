@@ -114,6 +114,9 @@ struct ScenarioArgs {
     /// Run health checks and relays; without another workload, inject one lasting fault.
     #[arg(long)]
     degraded: bool,
+    /// Run flow control on slow links; without another workload, only saturate one link.
+    #[arg(long)]
+    bandwidth: bool,
     /// With --messaging, send the reads of forwarded clients to followers.
     #[arg(long)]
     follower_reads: bool,
@@ -139,6 +142,7 @@ impl ScenarioArgs {
         scenario.strangers = self.strangers;
         scenario.stalls = self.stalls;
         scenario.degraded = self.degraded;
+        scenario.bandwidth = self.bandwidth;
         scenario.on_disk = self.on_disk;
         scenario.machine_faults = self.machine_faults;
         scenario.staging = self.staging;

@@ -81,6 +81,7 @@ pub(crate) struct Network {
     links: Vec<Link>,
     /// When each link finishes transmitting its scheduled packets.
     free_at: Vec<Nanos>,
+    has_deep_buffers: bool,
     pub(crate) conns: BTreeMap<u64, Conn>,
     next: u64,
     rng: Rng,
@@ -92,7 +93,14 @@ impl Network {
         let links = vec![Link::default(); nodes * nodes];
         let conns = BTreeMap::new();
         let free_at = vec![0; nodes * nodes];
-        Self { nodes, shards, links, free_at, conns, next: 0, rng }
+        Self { nodes, shards, links, free_at, has_deep_buffers: false, conns, next: 0, rng }
+    }
+
+    /// Gives each link these properties, and one unlimited queue for all its connections. Senders
+    /// then feel no backpressure. Packets are as large as possible, which saves events.
+    pub(crate) fn use_deep_buffers(&mut self, bandwidth: u64, delay: Nanos) {
+        self.links.fill(Link { bandwidth, delay, ..Link::default() });
+        self.has_deep_buffers = true;
     }
 
     pub(crate) fn set_shards(&mut self, node: usize, shards: usize) {
@@ -238,14 +246,15 @@ impl Network {
             if direction.waiting.is_empty() {
                 return;
             }
-            if free_at > now + AHEAD {
+            if free_at > now + AHEAD && !self.has_deep_buffers {
                 if !std::mem::replace(&mut direction.is_scheduled, true) {
                     queue.push(free_at - AHEAD, Event::Transmit { conn, side });
                 }
                 return;
             }
             let most = direction.waiting.len().min(PACKET_BYTES_MAX);
-            let length = if self.rng.one_in(2) { most } else { 1 + self.rng.index(most) };
+            let is_full = self.has_deep_buffers || self.rng.one_in(2);
+            let length = if is_full { most } else { 1 + self.rng.index(most) };
             let bytes = direction.waiting.split_to(length).to_vec();
             let lost = self.rng.per_mille(link.loss);
             (direction.sent, direction.lost) =

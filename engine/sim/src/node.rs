@@ -176,6 +176,15 @@ impl Host {
         self.fail_transfers(|_, _, until| until <= clock);
     }
 
+    /// Restarts the timeouts of a snapshot transfer that has made progress.
+    pub(crate) fn extend_transfer(&mut self, to: NodeId, group: GroupId, clock: Nanos) {
+        if let Some(until) = self.sending.get_mut(&(to, group)) {
+            *until = clock + SENDING_MAX;
+            // The replica may have been removed since.
+            let _ = self.shard.raft_mut().snapshot_status(group, to, SnapshotStatus::Moving);
+        }
+    }
+
     /// Reports the transfers that `is_lost` selects to Raft as failed.
     fn fail_transfers(&mut self, is_lost: impl Fn(NodeId, GroupId, Nanos) -> bool) {
         let raft = self.shard.raft_mut();

@@ -7,6 +7,7 @@ use engine::{AdminOp, GroupId, Outcome};
 use wal::op::OpId;
 
 use crate::Nanos;
+use crate::bandwidth::BandwidthEvent;
 use crate::faults::ActiveFault;
 use crate::network::Side;
 use crate::repair::RepairEvent;
@@ -82,6 +83,8 @@ pub(crate) enum Event {
     Stranger(StrangerEvent),
     /// An event of the stall scenario.
     Stall(StallEvent),
+    /// An event of the bandwidth scenario.
+    Bandwidth(BandwidthEvent),
     /// The lasting fault of a run begins.
     LastingFault,
     /// Each node writes to each group during that fault.

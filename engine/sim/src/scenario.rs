@@ -77,6 +77,10 @@ pub struct Scenario {
     pub strangers: bool,
     /// The bug to plant in the use of the cluster identity, if any. Implies `strangers`.
     pub stranger_plant: Option<crate::StrangerPlant>,
+    /// Run flow control on slow links. Without another workload, a saturated link is the one fault.
+    pub bandwidth: bool,
+    /// The bug to plant in flow control, if any. Implies `bandwidth`.
+    pub bandwidth_plant: Option<crate::BandwidthPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -99,6 +103,8 @@ pub struct ScenarioReport {
     pub strangers: crate::StrangerCounts,
     /// The statistics of the collection workload; all zero without it.
     pub collections: crate::CollectionCounts,
+    /// The statistics of flow control; all zero without [`Scenario::bandwidth`].
+    pub bandwidth: crate::BandwidthCounts,
 }
 
 impl ScenarioReport {
@@ -250,6 +256,7 @@ impl Scenario {
         let repair = cluster.repair.counts;
         let strangers = cluster.strangers.as_ref().map(|it| it.counts).unwrap_or_default();
         let cores = cluster.cores.as_ref().map(|cores| cores.counts).unwrap_or_default();
+        let bandwidth = cluster.bandwidth.take().map(|it| it.counts).unwrap_or_default();
         let (collections, report) = (cluster.reshard.collection_counts(), cluster.report());
         ScenarioReport {
             cores,
@@ -259,6 +266,7 @@ impl Scenario {
             repair,
             strangers,
             collections,
+            bandwidth,
             report,
         }
     }

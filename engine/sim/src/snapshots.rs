@@ -1,6 +1,6 @@
-//! Simulated snapshot storage and transfer. Durable snapshots survive a crash, snapshot work takes
-//! virtual time, and all chunks are sent at once. The real shard decides when to take, send,
-//! restore and install a snapshot. Snapshot files are covered by the engine's own tests.
+//! Simulated snapshot storage and transfer. Durable snapshots survive a crash, and snapshot work
+//! takes virtual time. The real shard decides when to take, send, restore and install a snapshot.
+//! Snapshot files are covered by the engine's own tests.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +18,7 @@ use crate::plant::Plant;
 use crate::rng::Rng;
 
 /// The maximum number of snapshot bytes in one frame.
-const PART_BYTES: usize = 50_000;
+pub(crate) const PART_BYTES: usize = 50_000;
 
 /// A stored snapshot, in the chunks that the state machine produced.
 #[derive(Clone, Debug)]
@@ -172,9 +172,15 @@ pub(crate) struct SnapshotWorker {
     taking: Option<(GroupId, SnapshotMeta, Vec<Vec<u8>>)>,
     receiving: BTreeMap<(GroupId, NodeId, LogId), Vec<u8>>,
     loading: usize,
+    /// Whether it replies to the chunks that it receives, as a sender with a window needs.
+    acknowledges: bool,
 }
 
 impl SnapshotWorker {
+    pub(crate) fn acknowledge_chunks(&mut self) {
+        self.acknowledges = true;
+    }
+
     /// Runs a job, and returns the events for the shard. Jobs must run in submission order.
     pub(crate) fn work(
         &mut self,
@@ -222,7 +228,7 @@ impl SnapshotWorker {
             }
             // The store has already deleted older snapshots.
             SnapshotJob::Installed { .. } => Vec::new(),
-            // `frames_of` sends a whole snapshot at once, without read jobs.
+            // `frames_of` encodes a whole snapshot at once, without read jobs.
             SnapshotJob::Read { .. } => Vec::new(),
             SnapshotJob::Forget { group } => {
                 store.forget(group);
@@ -242,29 +248,41 @@ impl SnapshotWorker {
         if offset == 0 {
             self.receiving.insert(key, Vec::new());
         }
+        let Some(file) = self.receiving.get_mut(&key) else { return Vec::new() };
         // Ignore the rest of a file after a lost chunk.
-        let Some(file) = self.receiving.get_mut(&key).filter(|f| f.len() as u64 == offset) else {
-            return Vec::new();
-        };
-        file.extend_from_slice(&data);
-        if (file.len() as u64) < file_bytes {
-            return Vec::new();
+        let is_next = file.len() as u64 == offset;
+        if is_next {
+            file.extend_from_slice(&data);
+        }
+        let mut events = Vec::new();
+        if self.acknowledges {
+            let next = Some(file.len() as u64);
+            events.push(SnapshotEvent::Kept { from, group, last: meta.last, next });
+        }
+        if !is_next || (file.len() as u64) < file_bytes {
+            return events;
         }
         let chunks = unpack(&self.receiving.remove(&key).unwrap_or_default());
         store.keep(group, Snapshot::new(meta.clone(), chunks));
-        vec![SnapshotEvent::Arrived(Arrived { from, term, group, meta, file_bytes })]
+        events.push(SnapshotEvent::Arrived(Arrived { from, term, group, meta, file_bytes }));
+        events
     }
 }
 
 /// Encodes a snapshot as a file of length-prefixed chunks, and splits that into frames.
-pub(crate) fn frames_of(group: GroupId, term: Term, kept: &Snapshot) -> Vec<Bulk> {
+pub(crate) fn frames_of(
+    group: GroupId,
+    term: Term,
+    kept: &Snapshot,
+    part_bytes: usize,
+) -> Vec<Bulk> {
     let mut file = Vec::new();
     for piece in &kept.chunks {
         file.extend_from_slice(&(piece.len() as u32).to_le_bytes());
         file.extend_from_slice(piece);
     }
     let file_bytes = file.len() as u64;
-    let parts = file.chunks(PART_BYTES).zip((0..).step_by(PART_BYTES));
+    let parts = file.chunks(part_bytes).zip((0..).step_by(part_bytes));
     let piece = |(data, offset): (&[u8], u64)| {
         let (snapshot, data) = (kept.meta.clone(), Bytes::copy_from_slice(data));
         Bulk::Piece(Piece { group, term, snapshot, file_bytes, offset, data })

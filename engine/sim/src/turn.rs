@@ -9,9 +9,11 @@ use raft_core::{Index, Message, NodeId, Tick};
 use wal::uring::BEACON_AFTER;
 
 use engine::Op;
-use engine::bare::{SnapshotJob, ticks_asleep, ticks_per_turn};
-use net::{Bulk, FORWARDING_TAG};
+use engine::bare::{SnapshotEvent, SnapshotJob, ticks_asleep, ticks_per_turn};
+use net::flow::{Class, LARGE_REPLIES_TAG};
+use net::{Answer, Bulk, FORWARDING_TAG};
 
+use crate::bandwidth::{Bandwidth, FILLER_TAG};
 use crate::boot::learn_versions;
 use crate::cluster::Cluster;
 use crate::cores::CoresPlant;
@@ -120,6 +122,14 @@ impl Cluster {
                 Input::Bytes { conn, bytes } => {
                     self.receive_bytes(host, conn, &bytes, clock);
                 }
+                Input::Snapshot(SnapshotEvent::Kept { from, group, last, next }) => {
+                    let answer = Bulk::Answer(Answer { group, last, next });
+                    host.links.push_in_class(
+                        |peer| peer.serves(from, group),
+                        Class::Urgent,
+                        &answer,
+                    );
+                }
                 Input::Snapshot(event) => {
                     host.with_shard(|shard, io| shard.snapshot_news(event, io));
                 }
@@ -186,6 +196,9 @@ impl Cluster {
             learn_versions(&host.view);
             host.shard.peer_shard_up(peer, self.plan.has_forwarding());
             host.shard.enable_read_terms(peer);
+            if let Some(bandwidth) = &self.bandwidth {
+                bandwidth.enable_large_replies(host, peer);
+            }
             let (reports, is_relayed) = (self.degraded.is_some(), self.network.is_relayed(conn));
             host.shard.monitor().connected((peer.node(), peer.shard()), reports, is_relayed);
             let links = &host.links;
@@ -228,6 +241,8 @@ impl Cluster {
                 }
                 Bulk::Note(bytes) => match &bytes[..] {
                     [FORWARDING_TAG, rest @ ..] => self.receive_forwarding(host, peer, rest),
+                    [LARGE_REPLIES_TAG, rest @ ..] => self.receive_large_replies(host, peer, rest),
+                    [FILLER_TAG, ..] => self.bandwidth.iter_mut().for_each(Bandwidth::count_filler),
                     [engine::bare::REPAIR_TAG, ..] => {
                         self.receive_repair(host, peer.node(), &bytes);
                     }
@@ -238,7 +253,12 @@ impl Cluster {
                     }
                     message => host.receive_control(peer, message),
                 },
-                Bulk::Answer(_) => {}
+                Bulk::Answer(answer) => {
+                    self.bandwidth.iter_mut().for_each(Bandwidth::count_chunk);
+                    if host.links.acknowledge_chunk(peer, answer, clock) {
+                        host.extend_transfer(peer.node(), answer.group, clock);
+                    }
+                }
             }
         }
     }
@@ -251,6 +271,7 @@ impl Cluster {
         mut message: Message,
     ) {
         self.check_calm(from, &message);
+        self.check_saturated(from, &message);
         let own = host.view.node();
         let others = (1..=self.plan.nodes as u64).map(NodeId);
         let other = others.clone().find(|n| *n != own && *n != from);

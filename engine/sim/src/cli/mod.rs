@@ -62,6 +62,7 @@ bug_families! {
     Disk(sim::DiskPlant) => disk_plant,
     Degraded(sim::DegradedPlant) => degraded_plant,
     Stranger(sim::StrangerPlant) => stranger_plant,
+    Bandwidth(sim::BandwidthPlant) => bandwidth_plant,
 }
 
 impl Bug {
@@ -81,6 +82,7 @@ impl Bug {
             Self::Disk(_) => DiskPlant::SEEDS,
             Self::Degraded(_) => DegradedPlant::SEEDS,
             Self::Stranger(_) => sim::StrangerPlant::SEEDS,
+            Self::Bandwidth(_) => sim::BandwidthPlant::SEEDS,
             Self::Autopilot(_) => sim::AUTOPILOT_PLANT_SEEDS,
             _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
             _ => sim::RESHARD_PLANT_SEEDS,

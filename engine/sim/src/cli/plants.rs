@@ -51,6 +51,7 @@ pub(super) fn scenario(plant: Bug) -> Scenario {
     baseline.autopilot = matches!(plant, Bug::Autopilot(_));
     baseline.degraded = matches!(plant, Bug::Degraded(_));
     baseline.strangers = matches!(plant, Bug::Stranger(_));
+    baseline.bandwidth = matches!(plant, Bug::Bandwidth(_));
     baseline.stalls = matches!(plant, Bug::Stall(_));
     baseline.on_disk = matches!(plant, Bug::Disk(_));
     baseline.machine_faults = matches!(plant, Bug::Disk(it) if it.needs_machine_faults());

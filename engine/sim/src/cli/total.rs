@@ -22,6 +22,7 @@ pub(super) struct Total {
     reshard: ReshardCounts,
     transactions: TransactionCounts,
     collections: sim::CollectionCounts,
+    bandwidth: sim::BandwidthCounts,
     /// Corrupted shards, emptied directories, rolled-back directories and lost majorities.
     losses: [u64; 4],
     /// Strangers, those at a first start, those during an upgrade, and their connections.
@@ -38,6 +39,7 @@ impl Total {
         self.reshard.merge(&ran.reshard);
         self.transactions.merge(&ran.transactions);
         self.collections.merge(&ran.collections);
+        self.bandwidth.merge(&ran.bandwidth);
         let RepairCounts { corrupted, emptied, rolled_back, majorities, .. } = ran.repair;
         let losses = [corrupted, emptied, rolled_back, majorities];
         self.losses.iter_mut().zip(losses).for_each(|(sum, count)| *sum += count);
@@ -104,6 +106,9 @@ impl fmt::Display for Total {
         }
         if self.collections != sim::CollectionCounts::default() {
             write!(f, "{}", self.collections)?;
+        }
+        if self.bandwidth != sim::BandwidthCounts::default() {
+            write!(f, "{}", self.bandwidth)?;
         }
         if self.losses != [0; 4] {
             let [corrupted, emptied, rolled_back, majorities] = self.losses;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use multi_raft::PeerShard;
 use net::Bulk;
+use net::flow::Class;
 use net::health::{LinkId, Monitor, Segments};
 use net::relay::{Path, Step};
 
@@ -25,7 +26,7 @@ impl PeerLinks {
 
     pub(crate) fn push_report(&mut self, id: LinkId, report: Vec<u8>) {
         if let Some(link) = self.links.iter_mut().find(|link| link.id() == id && link.is_up()) {
-            Bulk::Note(report.into()).seal_into(&mut link.bulk);
+            Bulk::Note(report.into()).seal_into(link.queue(Class::Urgent));
             link.is_asking = true;
         }
     }

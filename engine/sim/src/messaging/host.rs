@@ -7,12 +7,14 @@ use bytes::Bytes;
 use engine::bare::{MailPacket, RequestOptions};
 use engine::{GroupId, NodeId, Op, Outcome, RequestError};
 use multi_raft::PeerShard;
+use net::flow::{Class, LARGE_REPLIES_TAG};
 use net::{Bulk, FORWARDING_TAG, NOTE_BYTES_MAX};
 use raft_core::RaftCore;
 
 use super::codec::{Command, MAIL_PREFIX, Message, Packet, encode_words};
 use super::{Count, MessagingPlant};
 use crate::NANOS_PER_MS;
+use crate::bandwidth::Bandwidth;
 use crate::cluster::Cluster;
 use crate::node::{Host, Input};
 use crate::queue::Event;
@@ -25,6 +27,7 @@ const KIND_OFFSET: usize = 4;
 const GROUP_OFFSET: usize = 8;
 const KIND_REPLY: u8 = 3;
 const KIND_ERROR: u8 = 4;
+const KIND_POSTPONED: u8 = 7;
 
 pub(crate) fn is_messaging(ticket: u64) -> bool {
     ticket & TICKET != 0
@@ -125,6 +128,13 @@ impl Cluster {
         self.require(received.map_err(|error| format!("Whole Frames: {error} from node {from}")));
     }
 
+    pub(crate) fn receive_large_replies(&mut self, host: &mut Host, from: PeerShard, bytes: &[u8]) {
+        self.bandwidth.iter_mut().for_each(Bandwidth::count_large_replies);
+        let received = host.shard.receive_large_replies(from, bytes);
+        let from = from.node();
+        self.require(received.map_err(|error| format!("Whole Frames: {error} from node {from}")));
+    }
+
     /// Takes the mail packets and forwarding bytes that a turn produced.
     pub(crate) fn flush_messaging(&mut self, place: usize) {
         while let Some(packet) = self.nodes[place].host.as_mut().and_then(|h| h.shard.take_mail()) {
@@ -137,7 +147,7 @@ impl Cluster {
         let Some(host) = &mut self.nodes[place].host else { return };
         let mut streams = BTreeMap::<PeerShard, Vec<u8>>::new();
         host.shard.flush_streams(|peer, bytes| {
-            let has_room = host.links.has_room(peer, &self.network);
+            let has_room = host.links.has_room(peer, Class::Requests, &self.network);
             if has_room {
                 streams.entry(peer).or_default().extend_from_slice(bytes);
             }
@@ -154,6 +164,9 @@ impl Cluster {
                         }
                     }
                     KIND_REPLY => {}
+                    KIND_POSTPONED => {
+                        self.bandwidth.iter_mut().for_each(Bandwidth::count_postponed);
+                    }
                     _ if self.plan.messaging.is_none() => {}
                     KIND_ERROR => self.messaging.counts.add(Count::WireErrors),
                     _ => self.messaging.counts.add(Count::WireRequests),
@@ -164,6 +177,17 @@ impl Cluster {
             host.push_forwarding(peer, first);
             host.push_forwarding(peer, second);
         }
+        host.shard.flush_large_replies(|peer, bytes| {
+            let has_room = host.links.has_room(peer, Class::LargeReplies, &self.network);
+            if has_room {
+                let (first, second) = bytes.split_at(self.rng.index(bytes.len()));
+                for part in [first, second] {
+                    let note = Bulk::Note([&[LARGE_REPLIES_TAG], part].concat().into());
+                    host.links.push_in_class(|to| to == peer, Class::LargeReplies, &note);
+                }
+            }
+            has_room
+        });
     }
 
     fn send_packet(&mut self, place: usize, mail: &MailPacket) {

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod autopilot;
+mod bandwidth;
 mod cli;
 mod combinations;
 mod compat;

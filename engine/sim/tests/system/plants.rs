@@ -4,10 +4,10 @@
 use std::fmt::Debug;
 
 use sim::{
-    AUTOPILOT_PLANT_SEEDS, AutopilotPlant, CORES_PLANT_SEEDS, CoresPlant, CutPlant, DegradedPlant,
-    DiskPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, RepairPlant, ReshardPlant,
-    Scenario, StallPlant, StrangerPlant, TRANSACTION_PLANT_SEEDS, TransactionPlant, run,
-    run_elsewhere,
+    AUTOPILOT_PLANT_SEEDS, AutopilotPlant, BandwidthPlant, CORES_PLANT_SEEDS, CoresPlant, CutPlant,
+    DegradedPlant, DiskPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, RepairPlant,
+    ReshardPlant, Scenario, StallPlant, StrangerPlant, TRANSACTION_PLANT_SEEDS, TransactionPlant,
+    run, run_elsewhere,
 };
 
 use crate::seeds;
@@ -312,6 +312,13 @@ fn bugs_in_the_cluster_identity_are_found() {
         scenario.stranger_plant = Some(plant);
         assert_found(plant, scenario, StrangerPlant::SEEDS, invariant);
     }
+}
+
+#[test]
+fn missing_flow_control_is_found() {
+    let (plant, mut scenario) = (BandwidthPlant::NoFlowControl, Scenario::default());
+    scenario.bandwidth_plant = Some(plant);
+    assert_found(plant, scenario, BandwidthPlant::SEEDS, "Bulk Keeps Leaders");
 }
 
 #[test]
