@@ -84,6 +84,13 @@ impl Hosts {
         self.drop_packets(from, to, "");
     }
 
+    /// Drops the packets of over 1,400 bytes between two hosts, as a link with a wrong MTU does.
+    pub fn drop_large_packets(&self, one: usize, other: usize) {
+        for (from, to) in [(one, other), (other, one)] {
+            self.drop_packets(from, to, "meta length > 1400");
+        }
+    }
+
     /// Drops a fifth of the packets between a node and the other nodes, in both directions.
     pub fn lose_packets(&self, host: usize) {
         for other in (1..=3).filter(|other| *other != host) {

@@ -19,6 +19,7 @@ pub mod resp;
 pub mod restrictions;
 pub mod seccomp;
 pub mod settings;
+pub mod slow_links;
 pub mod wait;
 
 use std::fmt::Display;

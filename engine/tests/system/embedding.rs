@@ -14,6 +14,7 @@ mod range;
 mod server;
 mod shared_database;
 mod slow_database;
+mod slow_restore;
 #[path = "../../examples/range_store/store.rs"]
 mod store;
 mod transactions;

@@ -1,5 +1,6 @@
 //! A slow, half-reachable, frozen or stopping member does not hurt the clients of the others.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
@@ -15,12 +16,20 @@ use crate::support::client::Failure;
 use crate::support::cluster::Kind::ChainFire;
 use crate::support::cluster::{Cluster, PROGRAM, number};
 
+/// Longer than the three probes after which a relayed connection returns to the direct path.
+const PROBING_TIME: Duration = Duration::from_secs(5);
+
 impl Cluster {
     fn start_on_hosts(hosts: &Hosts) -> Self {
+        Self::start_on_hosts_with(hosts, peer_settings)
+    }
+
+    /// `settings` gets the cluster's directory, and returns the configuration of each member.
+    fn start_on_hosts_with(hosts: &Hosts, settings: fn(&Path) -> [String; 3]) -> Self {
         let mut cluster = Self::prepare(ChainFire, 3, "");
         (cluster.peers, cluster.clients) = (Hosts::peers(), Hosts::clients());
-        for (member, tls) in peer_settings(cluster.dir.path()).into_iter().enumerate() {
-            cluster.settings = tls;
+        for (member, lines) in settings(cluster.dir.path()).into_iter().enumerate() {
+            cluster.settings = lines;
             cluster.boot_with(member, hosts.at(member + 1, Path::new(PROGRAM)));
         }
         cluster.wait_settled();
@@ -48,6 +57,26 @@ impl Cluster {
     }
 }
 
+/// Returns the two addresses of each established peer connection on a member's host.
+fn peer_sockets(hosts: &Hosts, member: usize) -> BTreeSet<Vec<String>> {
+    let mut sockets = hosts.at(member + 1, Path::new("ss"));
+    sockets.args(["-Htn", "state", "established", "sport = :7100 or dport = :7100"]);
+    let addresses = |line: &str| Vec::from_iter(line.split_whitespace().skip(2).map(str::to_owned));
+    test_support::process::run(&mut sockets).lines().map(addresses).collect()
+}
+
+fn assert_all_serve_through(cluster: &Cluster, bridge: usize, value: &str) {
+    wait_for("the member that reaches both leads", || cluster.is_leader(bridge));
+    cluster.wait_settled();
+    (0..3).for_each(|member| _ = cluster.try_put(member, "key", value).unwrap());
+}
+
+fn heal_and_kill_bridge(cluster: &mut Cluster, hosts: &Hosts, bridge: usize) {
+    hosts.heal();
+    wait_for("the direct path returns", || peer_sockets(hosts, bridge).len() == 2);
+    cluster.kill(bridge);
+}
+
 #[test]
 fn every_member_serves_while_one_link_is_cut() {
     let Some(hosts) = Hosts::enter() else { return };
@@ -55,17 +84,29 @@ fn every_member_serves_while_one_link_is_cut() {
     let [leader, cut_off, bridge] = cluster.roles();
     hosts.cut(leader + 1, cut_off + 1);
     hosts.cut(cut_off + 1, leader + 1);
-    wait_for("the member that reaches both leads", || cluster.is_leader(bridge));
-    cluster.wait_settled();
-    (0..3).for_each(|member| _ = cluster.try_put(member, "key", "value").unwrap());
-    hosts.heal();
-    wait_for("the direct path returns", || {
-        let mut sockets = hosts.at(bridge + 1, Path::new("ss"));
-        sockets.args(["-Htn", "state", "established", "sport = :7100 or dport = :7100"]);
-        test_support::process::run(&mut sockets).lines().count() == 2
-    });
-    cluster.kill(bridge);
+    assert_all_serve_through(&cluster, bridge, "value");
+    heal_and_kill_bridge(&mut cluster, &hosts, bridge);
     cluster.assert_value(cut_off, "key", "value");
+}
+
+#[test]
+fn a_link_that_drops_large_packets_counts_as_cut() {
+    let Some(hosts) = Hosts::enter() else { return };
+    // Without TLS, whose certificates could fill a packet by themselves.
+    let mut cluster = Cluster::start_on_hosts_with(&hosts, |_| Default::default());
+    let ([leader, cut_off, bridge], value) = (cluster.roles(), "x".repeat(2000));
+    hosts.drop_large_packets(leader + 1, cut_off + 1);
+    cluster.put(leader, "key", &value);
+    assert_all_serve_through(&cluster, bridge, &value);
+    // The bridge has its own two connections, and both halves of the relayed one.
+    let relaying = wait_for("the connection is relayed", || {
+        let sockets = peer_sockets(&hosts, bridge);
+        if sockets.len() == 4 { Ok(sockets) } else { Err(sockets) }
+    });
+    thread::sleep(PROBING_TIME);
+    assert!(relaying.is_subset(&peer_sockets(&hosts, bridge)), "the path flaps");
+    heal_and_kill_bridge(&mut cluster, &hosts, bridge);
+    cluster.assert_value(cut_off, "key", &value);
 }
 
 #[test]

@@ -28,3 +28,4 @@ mod salvage;
 mod stalls;
 #[path = "../support/mod.rs"]
 mod support;
+mod transfers;

@@ -7,6 +7,7 @@ mod addresses;
 mod autopilot;
 mod backup;
 mod bad_input;
+mod bulk_reads;
 mod chaos;
 mod cli;
 mod client_tls;
@@ -44,4 +45,5 @@ mod standalone;
 #[path = "../support/mod.rs"]
 mod support;
 mod transactions;
+mod transfers;
 mod upgrade;

@@ -18,7 +18,7 @@ pub(super) fn connected() -> Cluster {
     cluster
 }
 
-fn connect(cluster: &mut Cluster, a: usize, b: usize) {
+pub(super) fn connect(cluster: &mut Cluster, a: usize, b: usize) {
     for (own, peer) in [(a, b), (b, a)] {
         cluster.members[own].shard.open_forwarding(NodeId(peer as u64 + 1), true);
     }

@@ -7,6 +7,7 @@ mod evaluation;
 mod follower_reads;
 mod forward;
 mod health;
+mod large_replies;
 mod leaders;
 mod limits;
 mod lost;

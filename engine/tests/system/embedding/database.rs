@@ -1,6 +1,6 @@
 //! A database of counters in memory, whose calls a test can delay, block and fail.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 
 use engine::{ApplyBatch, DiskStateMachine, DiskStore, Index, MachineResult, SnapshotChunks};
@@ -15,6 +15,7 @@ type Hook = Arc<dyn Fn(&str, GroupId) -> MachineResult + Send + Sync>;
 pub(super) struct Database {
     rows: Arc<Mutex<BTreeMap<GroupId, (Index, u64)>>>,
     hook: Arc<Mutex<Option<Hook>>>,
+    extra_chunks: Arc<AtomicUsize>,
 }
 
 /// Counts the commands. Its applied index is zero after a restore.
@@ -46,6 +47,11 @@ impl Database {
 
     pub(super) fn set(&self, group: GroupId, row: (Index, u64)) {
         self.rows.lock().unwrap().insert(group, row);
+    }
+
+    /// Makes each snapshot consist of this many copies of its only chunk.
+    pub(super) fn set_snapshot_chunks(&self, chunks: usize) {
+        self.extra_chunks.store(chunks - 1, SeqCst);
     }
 
     /// Runs `act` at the start of each call of `method`, or for each entry of `apply`. Replaces the
@@ -130,7 +136,8 @@ impl DiskStateMachine for Counter {
 
     fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {
         self.0.call("snapshot", self.1)?;
-        Ok(Box::new(std::iter::once(Ok(self.0.get(self.1).1.to_le_bytes().to_vec()))))
+        let chunk = self.0.get(self.1).1.to_le_bytes().to_vec();
+        Ok(Box::new(std::iter::repeat_n(chunk, 1 + self.0.extra_chunks.load(SeqCst)).map(Ok)))
     }
 
     fn restore(&mut self, chunk: &[u8]) -> MachineResult {

@@ -15,6 +15,8 @@ use crate::support::cluster::Cluster;
 
 /// Longer than the balancer waits before it gives leaders to a node.
 const BALANCER_DELAY: Duration = Duration::from_secs(5);
+/// Longer than the three probes after which a relayed connection returns to the direct path.
+const PROBING_TIME: Duration = Duration::from_secs(5);
 const MSET: [&str; 13] = ["MSET", "a", "1", "b", "1", "c", "1", "d", "1", "e", "1", "f", "1"];
 
 fn prepare() -> Cluster {
@@ -52,6 +54,19 @@ impl Monitored {
         repeating(client(1), || repeating(client(2), work));
     }
 
+    /// Waits until `status` fails because of the link between nodes 1 and 2.
+    fn wait_until_relayed(&self) {
+        let relayed = ["nodes 1 and 2 reach each other only through a relay"];
+        wait_for_text(&relayed, || self.status(3).err().unwrap_or_default());
+    }
+
+    fn heal_without_errors(&self, hosts: &Hosts) {
+        self.without_errors(|| {
+            hosts.heal();
+            wait_for("the direct path returns", || self.status(1));
+        });
+    }
+
     fn assert_leaders_leave_node_3(&self, cause: &str) {
         let problem = format!("node 3: {cause}, so leaders avoid it");
         wait_for_text(&[&problem], || self.status(1).err().unwrap_or_default());
@@ -71,8 +86,7 @@ fn every_node_serves_every_key_while_one_link_is_cut() {
     let mut nodes = Monitored::start(cluster, &[]);
     hosts.cut(1, 2);
     hosts.cut(2, 1);
-    let relayed = ["nodes 1 and 2 reach each other only through a relay"];
-    wait_for_text(&relayed, || nodes.status(3).err().unwrap_or_default());
+    nodes.wait_until_relayed();
     wait_for("the node that reaches both leads", || nodes.leaders() == [0, 0, 6]);
     for mut client in [1, 2, 3].map(|node| nodes.connect(node)) {
         assert_eq!(client.call(&MSET).unwrap().text(), "OK");
@@ -88,14 +102,38 @@ fn every_node_serves_every_key_while_one_link_is_cut() {
     nodes.cluster.kill(2);
     nodes.cluster.layout.cores = 3;
     nodes.start_node(2);
-    wait_for_text(&relayed, || nodes.status(3).err().unwrap_or_default());
+    nodes.wait_until_relayed();
     nodes.wait_until_ready(2);
     nodes.cluster.admin(1, "group split 1").unwrap();
     assert_eq!(nodes.connect(2).retry(&["DBSIZE"]), Reply::Integer(6));
-    nodes.without_errors(|| {
-        hosts.heal();
-        wait_for("the direct path returns", || nodes.status(1));
-    });
+    nodes.heal_without_errors(&hosts);
+}
+
+#[test]
+fn a_link_that_drops_large_packets_counts_as_cut() {
+    let Some(hosts) = Hosts::enter() else { return };
+    // Without TLS, whose certificates could fill a packet by themselves.
+    let nodes = Monitored::start(prepare(), &[]);
+    let (keys, value) = (nodes.cluster.key_of_each_group(), "x".repeat(2000));
+    hosts.drop_large_packets(1, 2);
+    for key in &keys {
+        assert_eq!(nodes.connect(3).retry(&["SET", key, &value]).text(), "OK");
+    }
+    nodes.wait_until_relayed();
+    let of_link =
+        |name: &str| nodes.metric(1, &format!("{name}{{core=\"0\",peer=\"2\"}}")).unwrap();
+    wait_for("node 1 has finished the handshake", || of_link("lane_up") == 1);
+    let connects = of_link("lane_ups_total");
+    thread::sleep(PROBING_TIME);
+    wait_for("the node that reaches both leads", || nodes.leaders() == [0, 0, 6]);
+    for mut client in [1, 2, 3].map(|node| nodes.connect(node)) {
+        for key in &keys {
+            assert_eq!(client.call(&["SET", key, &value]).unwrap().text(), "OK");
+            assert_eq!(client.call(&["GET", key]).unwrap().text(), value);
+        }
+    }
+    assert_eq!((of_link("lane_up"), of_link("lane_ups_total")), (1, connects), "the path flaps");
+    nodes.heal_without_errors(&hosts);
 }
 
 #[test]

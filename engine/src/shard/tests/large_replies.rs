@@ -1,0 +1,143 @@
+//! The stream of large replies from node 1, which leads, to node 3. Every reply to a read counts as
+//! large, and stays in the stream until a test delivers it.
+
+use raft_core::NodeId;
+
+use super::cluster::{Cluster, GROUP, Member};
+use super::forward::{connect, connected};
+use super::pipeline::{READ, count, write};
+use crate::api::protocol::Ticket;
+use crate::api::reply::{Caller, ReplyTo, Request};
+use crate::api::request::{Op, RequestError};
+
+/// Each client has its own connection.
+#[derive(Clone, Copy)]
+enum Client {
+    A,
+    B,
+    C,
+}
+
+/// Reads are postponed while the stream holds more than `bytes_max`.
+fn with_stream(bytes_max: usize) -> Cluster {
+    let mut cluster = connected();
+    for (own, peer) in [(0, NodeId(3)), (2, NodeId(1))] {
+        cluster.members[own].shard.enable_large_replies_with(peer.into(), 1, bytes_max);
+    }
+    cluster
+}
+
+/// The reply to read 1 of client A fills the stream, so read 2 of client B is postponed.
+fn with_postponed_read() -> Cluster {
+    let mut cluster = with_stream(0);
+    forward(&mut cluster, Client::A, 1, READ);
+    forward(&mut cluster, Client::B, 2, READ);
+    cluster
+}
+
+/// Submits a request on node 3, and lets one tick pass.
+fn forward(cluster: &mut Cluster, client: Client, ticket: u64, op: Op) {
+    let (key, ticket) = (client as u64, Ticket(ticket));
+    let caller = Caller::Connection { key, ticket, bytes: 0, pipeline: None, follows: true };
+    let reply_to = ReplyTo::Shard { shard: 0, caller };
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    shard.request(Request { group: GROUP, op, reply_to, forward: true }, world);
+    cluster.pass(1);
+}
+
+/// Delivers the stream in parts that split its records.
+fn deliver(cluster: &mut Cluster) {
+    let mut bytes = Vec::new();
+    cluster.members[0].shard.flush_large_replies(|_, chunk| {
+        bytes.extend_from_slice(chunk);
+        true
+    });
+    for part in bytes.chunks(7) {
+        cluster.members[2].shard.receive_large_replies(NodeId(1).into(), part).unwrap();
+    }
+    cluster.settle();
+}
+
+#[test]
+fn a_write_passes_a_large_reply() {
+    let mut cluster = with_stream(usize::MAX);
+    forward(&mut cluster, Client::A, 1, READ);
+    // The peer connection has no room.
+    cluster.members[0].shard.flush_large_replies(|_, _| false);
+    forward(&mut cluster, Client::B, 2, write(2));
+    assert_eq!([1, 2].map(|ticket| cluster.outcome(2, ticket)), [None, Some(&count(1))]);
+    assert!(cluster.members[0].shard.has_forwarding_output());
+    deliver(&mut cluster);
+    assert_eq!(cluster.outcome(2, 1), Some(&count(0)));
+    assert!(!cluster.members[0].shard.has_forwarding_output());
+}
+
+#[test]
+fn a_lost_read_is_not_repeated_after_a_later_write_of_its_caller_succeeded() {
+    let mut cluster = with_stream(usize::MAX);
+    forward(&mut cluster, Client::A, 1, READ);
+    forward(&mut cluster, Client::B, 2, READ);
+    forward(&mut cluster, Client::A, 3, write(3));
+    assert_eq!(cluster.outcome(2, 3), Some(&count(1)));
+    // The new connection sends all replies on its forwarding stream.
+    connect(&mut cluster, 0, 2);
+    cluster.pass(20);
+    assert_eq!(cluster.outcome(2, 1), Some(&Err(RequestError::LOST)));
+    assert_eq!(cluster.outcome(2, 2), Some(&count(1)), "the read of another caller is repeated");
+}
+
+#[test]
+fn a_postponed_read_is_repeated_until_the_stream_has_room() {
+    let mut cluster = with_postponed_read();
+    cluster.pass(50);
+    deliver(&mut cluster);
+    assert_eq!([1, 2].map(|ticket| cluster.outcome(2, ticket)), [Some(&count(0)), None]);
+    cluster.pass(20);
+    deliver(&mut cluster);
+    assert_eq!(cluster.outcome(2, 2), Some(&count(0)));
+}
+
+#[test]
+fn a_postponed_read_does_not_hold_up_other_callers() {
+    let mut cluster = with_postponed_read();
+    // These span several repetitions of the read.
+    for n in 1..=30 {
+        let ticket = 100 + u64::from(n);
+        forward(&mut cluster, Client::C, ticket, write(n));
+        assert_eq!(cluster.outcome(2, ticket), Some(&count(n)));
+    }
+    assert_eq!([1, 2].map(|ticket| cluster.outcome(2, ticket)), [None, None]);
+}
+
+#[test]
+fn a_postponed_read_goes_before_a_later_write_of_its_caller() {
+    let mut cluster = with_postponed_read();
+    deliver(&mut cluster);
+    assert_eq!(cluster.outcome(2, 2), None);
+    forward(&mut cluster, Client::B, 3, write(3));
+    deliver(&mut cluster);
+    assert_eq!([2, 3].map(|ticket| cluster.outcome(2, ticket)), [Some(&count(0)), Some(&count(1))]);
+}
+
+#[test]
+fn a_read_without_room_fails_rather_than_see_a_later_write_of_its_caller() {
+    let mut cluster = with_postponed_read();
+    forward(&mut cluster, Client::B, 3, write(3));
+    assert!(matches!(cluster.outcome(2, 2), Some(Err(_))));
+    assert_eq!(cluster.outcome(2, 3), Some(&count(1)));
+}
+
+#[test]
+fn a_postponed_read_ends_as_busy_at_its_deadline() {
+    let mut cluster = with_postponed_read();
+    // A request is retried for eight election timeouts.
+    cluster.pass(780);
+    assert_eq!(cluster.outcome(2, 2), None);
+    cluster.pass(40);
+    assert!(matches!(cluster.outcome(2, 2), Some(Err(RequestError::Busy { .. }))));
+    deliver(&mut cluster);
+    assert_eq!(cluster.outcome(2, 1), Some(&count(0)));
+    cluster.pass(20);
+    let origin = &cluster.members[2].shard;
+    assert_eq!((origin.requests, origin.next_forwarding()), (0, None));
+}

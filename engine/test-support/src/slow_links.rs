@@ -1,0 +1,163 @@
+//! TCP relays on loopback that act as links of 100 Mbit/s with deep buffers.
+//!
+//! Each direction of each connection has that rate. Nothing is dropped: a full buffer blocks the
+//! sender. A node advertises the address of its relay, and binds another one with `listen_peer`.
+
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use socket2::SockRef;
+
+use crate::ports::addresses;
+use crate::wait::wait_for;
+
+/// The transmission time of a byte at 100 Mbit/s.
+const BYTE_TIME: Duration = Duration::from_nanos(80);
+const CHUNK_BYTES: usize = 32 << 10;
+/// A full buffer takes 1.3 s to drain, which exceeds an election timeout.
+const BUFFER_CHUNKS: usize = 512;
+
+/// The bytes of one read, and their delivery time.
+type Chunk = (Instant, Vec<u8>);
+
+#[derive(Debug, Default)]
+struct Limits {
+    is_rate_lifted: bool,
+    /// The bytes that all links together may still deliver.
+    budget: Option<usize>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    limits: Mutex<Limits>,
+    budget_changed: Condvar,
+}
+
+impl Shared {
+    fn limits(&self) -> MutexGuard<'_, Limits> {
+        self.limits.lock().unwrap()
+    }
+
+    fn set_budget(&self, budget: Option<usize>) {
+        self.limits().budget = budget;
+        self.budget_changed.notify_all();
+    }
+
+    /// Blocks while the budget is used up.
+    fn spend(&self, bytes: usize) {
+        let is_paused = |limits: &mut Limits| limits.budget == Some(0);
+        let mut limits = self.budget_changed.wait_while(self.limits(), is_paused).unwrap();
+        limits.budget = limits.budget.map(|left| left.saturating_sub(bytes));
+    }
+}
+
+/// One relay for each node. They accept connections until this is dropped.
+#[derive(Debug)]
+pub struct SlowLinks {
+    shared: Arc<Shared>,
+    targets: Vec<SocketAddr>,
+    listeners: Vec<(TcpListener, JoinHandle<()>)>,
+}
+
+impl SlowLinks {
+    /// Listens on the advertised peer addresses.
+    #[must_use]
+    pub fn start(peers: &[SocketAddr]) -> Self {
+        let (shared, targets) = (Arc::new(Shared::default()), addresses(peers.len()));
+        let mut listeners = Vec::new();
+        for (peer, &target) in peers.iter().zip(&targets) {
+            let listener = TcpListener::bind(peer).unwrap();
+            let (accepting, shared) = (listener.try_clone().unwrap(), Arc::clone(&shared));
+            listeners.push((listener, thread::spawn(move || accept(&accepting, target, &shared))));
+        }
+        Self { shared, targets, listeners }
+    }
+
+    /// Returns each node's line of configuration.
+    #[must_use]
+    pub fn settings(&self) -> Vec<String> {
+        self.targets.iter().map(|target| format!("listen_peer = '{target}'\n")).collect()
+    }
+
+    /// Removes the rate limit, so that a backlog drains quickly.
+    pub fn lift_rate_limit(&self) {
+        self.shared.limits().is_rate_lifted = true;
+    }
+
+    /// Makes all links pause once they have together delivered `bytes` more. Ends an earlier pause.
+    pub fn pause_after(&self, bytes: usize) {
+        self.shared.set_budget(Some(bytes));
+    }
+
+    /// Waits for the pause that [`Self::pause_after`] has arranged.
+    #[track_caller]
+    pub fn wait_until_paused(&self) {
+        wait_for("the links pause", || self.shared.limits().budget == Some(0));
+    }
+
+    /// Ends the pause.
+    pub fn resume(&self) {
+        self.shared.set_budget(None);
+    }
+}
+
+impl Drop for SlowLinks {
+    fn drop(&mut self) {
+        self.resume();
+        for (listener, thread) in self.listeners.drain(..) {
+            // On Linux, this fails the pending `accept`.
+            if SockRef::from(&listener).shutdown(Shutdown::Both).is_ok() {
+                let _ = thread.join();
+            }
+        }
+    }
+}
+
+fn accept(listener: &TcpListener, target: SocketAddr, shared: &Arc<Shared>) {
+    while let Ok((inbound, _)) = listener.accept() {
+        // The node may be down. Its peer then connects again.
+        let Ok(outbound) = TcpStream::connect(target) else { continue };
+        for (from, to) in [(&inbound, &outbound), (&outbound, &inbound)] {
+            let (from, to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+            to.set_nodelay(true).unwrap();
+            let (sender, receiver) = sync_channel(BUFFER_CHUNKS);
+            let (reading, writing) = (Arc::clone(shared), Arc::clone(shared));
+            thread::spawn(move || fill_buffer(from, &sender, &reading));
+            thread::spawn(move || deliver(&receiver, to, &writing));
+        }
+    }
+}
+
+/// Delivery times are fixed on arrival, so a thread that wakes late does not lower the rate.
+fn fill_buffer(mut from: TcpStream, buffer: &SyncSender<Chunk>, shared: &Shared) {
+    let (mut bytes, mut due) = (vec![0; CHUNK_BYTES], Instant::now());
+    loop {
+        let count = match from.read(&mut bytes) {
+            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            Ok(0) | Err(_) => return,
+            Ok(count) => count,
+        };
+        if !shared.limits().is_rate_lifted {
+            due = due.max(Instant::now()) + BYTE_TIME * count as u32;
+        }
+        if buffer.send((due, bytes[..count].to_vec())).is_err() {
+            return;
+        }
+    }
+}
+
+fn deliver(buffer: &Receiver<Chunk>, mut to: TcpStream, shared: &Shared) {
+    for (due, bytes) in buffer {
+        thread::sleep(due.saturating_duration_since(Instant::now()));
+        shared.spend(bytes.len());
+        if to.write_all(&bytes).is_err() {
+            break;
+        }
+    }
+    // This also ends the opposite direction. It fails if the connection was reset.
+    let _ = to.shutdown(Shutdown::Both);
+}
