@@ -4,6 +4,7 @@
 //! - A group that has a handoff, mail or a transaction with a destroyed group is told so.
 //! - A group that has been merged away is destroyed, even if the command that started the merge is
 //!   gone.
+//! - Handoffs use a wide window while the node has little other work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +20,10 @@ const GOSSIP_INTERVAL_MS: u64 = 1000;
 const RETIRED_GRACE_MS: u64 = 3000;
 /// After this time, and once all groups have leaders, a slot without a known owner has none.
 const STARTUP_MS: u64 = 5000;
+/// Between two polls, an idle node gets at most this many bytes from clients, as from monitoring.
+const IDLE_CLIENT_BYTES_MAX: u64 = 2 << 10;
+/// The same for its entries and reads, which include those of handoffs and of other nodes' clients.
+const IDLE_OPERATIONS_MAX: u64 = 250;
 
 /// What to do with the outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +54,9 @@ pub struct Maintenance {
     retired: BTreeMap<GroupId, u64>,
     /// Groups and their peers that are known to be destroyed.
     destroyed: BTreeSet<(GroupId, GroupId)>,
+    /// The node's totals at the last poll.
+    client_bytes: u64,
+    operations: u64,
 }
 
 impl Maintenance {
@@ -73,6 +81,7 @@ impl Maintenance {
         // A node may be added before any command here has asked for the version.
         server.note_command_version(view);
         server.repeat_event_classes();
+        server.set_idle(self.measure_idleness(view), view);
         let mut wanted = Vec::new();
         if let Some(group) = self.next_gossip(server, view, now_ms) {
             let query = Inspect::slot_table_unless(server.slot_table());
@@ -109,6 +118,16 @@ impl Maintenance {
             }
         }
         requests
+    }
+
+    /// Returns whether the node has had little work since the last call.
+    fn measure_idleness(&mut self, view: &NodeView) -> bool {
+        let (client_bytes, operations) = (self.client_bytes, self.operations);
+        let shards = view.shards().iter();
+        self.client_bytes = shards.clone().map(|it| it.client_bytes_in.read()).sum();
+        self.operations = shards.map(|it| it.entries_applied.read() + it.reads.read()).sum();
+        self.client_bytes <= client_bytes + IDLE_CLIENT_BYTES_MAX
+            && self.operations <= operations + IDLE_OPERATIONS_MAX
     }
 
     /// Reports the outcome of a request from [`Maintenance::poll`].

@@ -2,11 +2,11 @@
 //! apply.
 //!
 //! The meaning of an entry never changes. New behaviour needs a new operation code at the end of
-//! its list. A release adds one version, so new entries have the unreleased version 14 and extend
+//! its list. A release adds one version, so new entries have the unreleased version 15 and extend
 //! the last row of `LAST` in `partition/entry_version.rs`.
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 14;
+pub const COMMAND_VERSION: u8 = 15;
 
 /// The command version of release 0.1.1. Senders test for it before they use anything of versions
 /// 6 to 13. The constants for 6 to 12 classify entries, and guard state that they may have created.
@@ -61,3 +61,6 @@ pub(in crate::kv) const METERED_V2_VERSION: u8 = 14;
 
 /// The command version that introduced staged entries, and the limits for large values.
 pub(crate) const LARGE_VERSION: u8 = 14;
+
+/// The command version that introduced the wide window of a handoff.
+pub(crate) const WIDE_HANDOFF_VERSION: u8 = 15;

@@ -87,6 +87,8 @@ pub(in crate::kv) const METERED_V2: u8 = 54;
 pub(in crate::kv) const PART: u8 = 55;
 /// `COPY` with higher limits. It decodes to the same `Write`.
 pub(in crate::kv) const LARGE_COPY: u8 = 56;
+/// A mailbox packet after which the source of a handoff doubles its batches in flight.
+pub(in crate::kv) const WIDENING_MAIL: u8 = 57;
 
 /// The first bytes of every [`PART`].
 pub(in crate::kv) const PART_PREFIX: &[u8] = &[super::codec::VERSION, PART];

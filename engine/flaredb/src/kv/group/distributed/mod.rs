@@ -173,7 +173,8 @@ impl Kv {
         }
     }
 
-    /// Stamps a packet that has an announcement or a message for the transactions.
+    /// Stamps a packet that has an announcement or a message for the transactions, or that widens
+    /// the window of a handoff.
     fn mail_admission(&self, packet: &Bytes, unix_ms: u64) -> Admission {
         let stamped = |operation| Admission::default().propose(wrap(operation, unix_ms, packet));
         let mut operation = None;
@@ -184,7 +185,8 @@ impl Kv {
             let tagged = message.starts_with(TAG).then_some(own);
             operation = operation.max(announcement::operation_of(&message).or(tagged));
         }
-        operation.map_or_else(Admission::default, stamped)
+        let widening = || self.wants_wider_window(packet).then_some(entry::WIDENING_MAIL);
+        operation.or_else(widening).map_or_else(Admission::default, stamped)
     }
 
     /// Notes the locks that a proposed entry may ask for, and requests its early ones.

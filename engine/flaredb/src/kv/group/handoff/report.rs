@@ -165,6 +165,8 @@ pub(crate) struct NodeOwnership {
     transactions: TransactionTotals,
     /// A local replica holds or has held a collection.
     has_collections: AtomicBool,
+    /// The node has little other work, and all nodes support the wide window of a handoff.
+    allows_wide_handoffs: AtomicBool,
     waiters: Arc<Waiters>,
     pub(crate) exchange: crate::register::Exchange,
     /// The latest version of the user table that a local replica has applied.
@@ -182,6 +184,7 @@ impl NodeOwnership {
             active: Mutex::default(),
             transactions: TransactionTotals::default(),
             has_collections: AtomicBool::new(false),
+            allows_wide_handoffs: AtomicBool::new(false),
             waiters: Arc::default(),
             exchange: Default::default(),
             users_version: Mutex::default(),
@@ -201,6 +204,14 @@ impl NodeOwnership {
 
     pub(crate) fn waiters(&self) -> &Arc<Waiters> {
         &self.waiters
+    }
+
+    pub(super) fn allows_wide_handoffs(&self) -> bool {
+        self.allows_wide_handoffs.load(Relaxed)
+    }
+
+    pub(crate) fn allow_wide_handoffs(&self, is_allowed: bool) {
+        self.allows_wide_handoffs.store(is_allowed, Relaxed);
     }
 
     pub(crate) fn has_collections(&self) -> bool {

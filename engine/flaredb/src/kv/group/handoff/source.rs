@@ -1,9 +1,11 @@
 //! The source's side of a handoff.
 
+use bytes::Bytes;
 use engine::GroupId;
 use serde::{Deserialize, Serialize};
 
 use super::control::{Job, slots_of};
+use crate::kv::format::codec::take_value;
 use crate::kv::format::handoff_message::{Failure, Message, Offer, item};
 use crate::kv::format::versions::{CHECKED_VERSION, WATCH_VERSION};
 use crate::kv::group::Kv;
@@ -13,6 +15,10 @@ use crate::slots::{Assignment, SlotSet};
 
 /// Unacknowledged batches while existing records are being copied.
 const WINDOW: u32 = 6;
+/// The same for a leader whose node has no other work. Such a window also ends at this many bytes
+/// in the mailbox.
+const WIDE_WINDOW: u32 = 256;
+const WIDE_WINDOW_BYTES: usize = 24 << 20;
 /// Writes are throttled after this many batches in a row have left changes unsent.
 const LAG_MAX: u32 = 8;
 /// Writes are throttled until the release after this many batches of nothing but changes.
@@ -182,7 +188,11 @@ impl Kv {
     }
 
     /// Fills the window, and stores `out` as the outgoing handoff.
-    fn send_batches(&mut self, mut out: Outgoing) {
+    fn send_batches(&mut self, out: Outgoing) {
+        self.send_batches_up_to(WINDOW, out);
+    }
+
+    fn send_batches_up_to(&mut self, window: u32, mut out: Outgoing) {
         while !out.released {
             // A lock never moves. `resume_handoff` continues once the last one is released.
             if out.checked && self.has_locks_in(&out.slots) {
@@ -191,7 +201,9 @@ impl Kv {
             // Clients wait for the last batch, so nothing may be queued before it.
             let catching_up =
                 tracked(&self.partitions).all(|(_, tracker)| tracker.has_copied_all());
-            if out.unacknowledged >= if catching_up { 1 } else { WINDOW } {
+            let window =
+                if self.mailbox.pending_bytes() < WIDE_WINDOW_BYTES { window } else { WINDOW };
+            if out.unacknowledged >= if catching_up { 1 } else { window } {
                 break;
             }
             let NextBatch { items, header, is_lagging } =
@@ -214,6 +226,32 @@ impl Kv {
             }
         }
         self.handoffs().outgoing = Some(out);
+    }
+
+    /// Whether the leader should log a packet as one that widens the window. The choice depends on
+    /// its node's load, so it must be a part of the entry.
+    pub(in crate::kv) fn wants_wider_window(&self, packet: &Bytes) -> bool {
+        let is_ack =
+            |(_, bytes): (_, Bytes)| matches!(take_value(&bytes), Some((Message::Ack { .. }, _)));
+        self.outgoing().is_some_and(|out| out.unacknowledged >= WINDOW)
+            && self.node.as_ref().is_some_and(|node| node.allows_wide_handoffs())
+            && self.mailbox.peek(packet).is_some_and(|mut messages| messages.any(is_ack))
+    }
+
+    /// Applies a packet, and doubles the batches in flight. Other acknowledgements then send no
+    /// batch until the window has its usual size again.
+    pub(in crate::kv) fn apply_widening_mail(
+        &mut self,
+        packet: &[u8],
+        reply: &mut Vec<u8>,
+    ) -> Option<()> {
+        let in_flight = self.outgoing().map_or(0, |out| out.unacknowledged);
+        let messages = self.mailbox.receive(packet, reply)?;
+        self.receive_mail(messages);
+        if let Some(out) = self.handoffs().outgoing.take_if(|out| out.unacknowledged >= WINDOW) {
+            self.send_batches_up_to((2 * in_flight).min(WIDE_WINDOW), out);
+        }
+        Some(())
     }
 
     /// Whether a handoff of `slot` needs transactions to stay away, in order to reach its release.

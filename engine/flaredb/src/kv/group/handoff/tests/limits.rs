@@ -99,3 +99,31 @@ fn a_job_fails_when_its_release_has_waited_10_seconds_for_locks() {
         assert_eq!(failure.map(|it| it.contains("lock")), (waited_ms > 10_000).then_some(true));
     }
 }
+
+#[test]
+fn the_window_is_wide_only_while_the_leader_has_no_other_work() {
+    let mut cluster = Cluster::new();
+    let node = std::sync::Arc::new(crate::kv::handoff::NodeOwnership::new(SlotMap::new(1)));
+    cluster.group(1).node = Some(node.clone());
+    (0..1200).for_each(|n| drop(cluster.apply(1, &set(&format!("key{n}"), &[0; 512], 1))));
+    cluster.start(1, 2, SlotRange::ALL, false);
+    let windows = [false, true, true, true, true, true, true, true, false].map(|is_idle| {
+        node.allow_wide_handoffs(is_idle);
+        cluster.deliver(1, 2, usize::MAX);
+        let [acks, _] = mail::packets(cluster.group(2), 2, 1, usize::MAX).unwrap();
+        if let Some(entry) = cluster.group(1).admit(&Op::Write(acks.clone()), 1).command() {
+            assert_eq!(entry, &[&b"\x01\x39\x01\0\0\0\0\0\0\0"[..], &acks].concat());
+            assert_eq!(cluster.group(1).command_version(entry), 15);
+        }
+        cluster.deliver(2, 1, usize::MAX);
+        // The other replica is on no such node, and restarts from a snapshot.
+        let [leader, follower] = &mut cluster.0[0];
+        follower.begin_snapshot();
+        *follower = restore(1, &chunks(follower));
+        assert_eq!(leader.digest(), follower.digest());
+        batches_in_flight(&mut cluster)
+    });
+    assert_eq!(windows, [6, 12, 24, 48, 96, 192, 256, 256, 6]);
+    cluster.settle();
+    assert_eq!(cluster.group(2).contents().count(), 1200);
+}
