@@ -88,6 +88,9 @@ impl TakeOptions {
     }
 }
 
+/// The largest reply that a reader may ask for.
+pub(crate) const REPLY_BYTES_MAX: usize = 4 << 20;
+
 /// A request to one shard of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CutRequest {
@@ -107,10 +110,10 @@ pub(crate) enum CutRequest {
     Pin { cut: u64, keep: bool },
     /// Name the snapshot from which the log leads to `last`; 0 if the log is complete.
     Base { group: GroupId, last: Index },
-    /// Read a part of a snapshot file.
-    Part { group: GroupId, snapshot: Index, offset: u64 },
+    /// Read a part of a snapshot file. `bytes` replaces the default size of the reply.
+    Part { group: GroupId, snapshot: Index, offset: u64, bytes: Option<usize> },
     /// Read some commands of the log range `first..=last`.
-    Entries { group: GroupId, first: Index, last: Index },
+    Entries { group: GroupId, first: Index, last: Index, bytes: Option<usize> },
     /// Confirm leadership, and name the index that a follower must apply before it reads.
     ReadIndex { group: GroupId },
     /// Compute a replica's digest when it has applied `index`, or report the result.
@@ -129,16 +132,22 @@ impl CutRequest {
             Self::Resume { cut } => [5, cut, 0, 0],
             Self::Pin { cut, keep } => [6, cut, keep.into(), 0],
             Self::Base { group, last } => [7, group.0, last.0, 0],
-            Self::Part { group, snapshot, offset } => [8, group.0, snapshot.0, offset],
-            Self::Entries { group, first, last } => [9, group.0, first.0, last.0],
+            Self::Part { group, snapshot, offset, .. } => [8, group.0, snapshot.0, offset],
+            Self::Entries { group, first, last, .. } => [9, group.0, first.0, last.0],
             Self::ReadIndex { group } => [12, group.0, 0, 0],
             Self::Digest { group, index } => [13, group.0, index.0, 0],
         };
-        encode([node.0].into_iter().chain(words))
+        let bytes = match self {
+            Self::Part { bytes, .. } | Self::Entries { bytes, .. } => bytes,
+            _ => None,
+        };
+        encode([node.0].into_iter().chain(words).chain(bytes.map(|bytes| bytes as u64)))
     }
 
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<(NodeId, Self)> {
         let [node, kind, a, b, c] = take_words(&mut bytes)?;
+        let mut size =
+            || take_words(&mut bytes).map(|[it]| it.min(REPLY_BYTES_MAX as u64) as usize);
         let request = match kind {
             1 => Self::Take(TakeOptions { attempt: a, partial: b != 0 }),
             2 => Self::PinAll { cut: a, keep: b != 0 },
@@ -148,8 +157,10 @@ impl CutRequest {
             5 => Self::Resume { cut: a },
             6 => Self::Pin { cut: a, keep: b != 0 },
             7 => Self::Base { group: GroupId(a), last: Index(b) },
-            8 => Self::Part { group: GroupId(a), snapshot: Index(b), offset: c },
-            9 => Self::Entries { group: GroupId(a), first: Index(b), last: Index(c) },
+            8 => Self::Part { group: GroupId(a), snapshot: Index(b), offset: c, bytes: size() },
+            9 => {
+                Self::Entries { group: GroupId(a), first: Index(b), last: Index(c), bytes: size() }
+            }
             12 => Self::ReadIndex { group: GroupId(a) },
             13 => Self::Digest { group: GroupId(a), index: Index(b) },
             _ => return None,

@@ -3,8 +3,10 @@
 use std::time::{Duration, Instant};
 
 use multi_raft::PeerShard;
+use net::flow::{Class, FEATURE_FLOW_CONTROL};
 use raft_core::{
-    Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, Prefetcher, SnapshotMeta,
+    Entry, GroupId, HardState, Index, InstallSnapshot, LogId, Message, NodeId, NodeMessage,
+    Prefetcher, SnapshotMeta,
 };
 use wal::{SnapshotTable, Wal};
 
@@ -51,6 +53,16 @@ pub(crate) struct HostEffects<'a> {
     pub(super) appended: &'a mut u64,
 }
 
+impl HostEffects<'_> {
+    #[cold]
+    fn send_snapshot(&mut self, to: NodeId, group: GroupId, message: &InstallSnapshot) {
+        self.transfers.begin(to, group, message, self.now);
+        if !self.peers.supports(to, FEATURE_FLOW_CONTROL) {
+            self.transfers.limit_window(to);
+        }
+    }
+}
+
 impl Effects for HostEffects<'_> {
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage) {
         self.send_to_shard(to.into(), message);
@@ -66,7 +78,7 @@ impl Effects for HostEffects<'_> {
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message) {
         if let Message::InstallSnapshot(message) = message {
             // The snapshot is sent in chunks, and the receiver rebuilds the message from them.
-            self.transfers.begin(to, group, message, self.now);
+            self.send_snapshot(to, group, message);
         } else if !self.peers.push(to, group, message) {
             self.metrics.messages_dropped.add(1);
         }
@@ -155,7 +167,7 @@ impl Effects for HostEffects<'_> {
 
     fn send_control(&mut self, to: NodeId, note: &ControlMessage) -> bool {
         // If the connection is down, the necessary state is sent again on reconnect.
-        self.peers.push_note(to, |peer| note.is_for(peer), || note.encode())
+        self.peers.push_note(to, Class::Requests, |peer| note.is_for(peer), || note.encode())
     }
 
     fn reply(&mut self, to: ReplyTo, outcome: Outcome) {

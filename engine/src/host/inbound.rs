@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use multi_raft::PeerShard;
+use net::flow::FEATURE_FLOW_CONTROL;
 use net::{Hello, NodeVersions, Secure, SocketEvent, SocketId};
 
 use super::Host;
@@ -234,7 +235,7 @@ impl Host {
         if self.peers.supports(node, net::FEATURE_READ_TERMS) {
             self.shard.enable_read_terms(peer);
         }
-        if self.peers.supports(node, net::flow::FEATURE_FLOW_CONTROL) {
+        if self.peers.hello(peer).is_some_and(|it| it.features & FEATURE_FLOW_CONTROL != 0) {
             self.shard.enable_large_replies(peer);
         }
         // Forwarded refusals have no feature bit; release 0.1.1 added them along with this one.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use multi_raft::PeerShard;
 use net::NodeVersions;
+use net::flow::Class;
 
 use super::Host;
 use super::mesh::{SendError, ShardMessage};
@@ -33,7 +34,12 @@ impl Host {
         for node in if change.is_some() { self.peers.up() } else { vec![peer.node()] } {
             let table = change.as_ref().filter(|_| node != peer.node()).unwrap_or(&table);
             if self.peers.supports(node, net::FEATURE_VERSIONS) {
-                self.peers.push_note(node, |shard| shard.shard() == 0, || table.clone());
+                self.peers.push_note(
+                    node,
+                    Class::Requests,
+                    |shard| shard.shard() == 0,
+                    || table.clone(),
+                );
             }
         }
     }
@@ -74,7 +80,12 @@ impl Host {
         }
         // Send before closing connections, so that a removed node learns of its removal.
         self.shard.broadcast_node_changes(self.peers.up(), |peer, update| {
-            self.peers.push_note(peer, |shard| update.is_for(shard), || update.encode())
+            self.peers.push_note(
+                peer,
+                Class::Urgent,
+                |shard| update.is_for(shard),
+                || update.encode(),
+            )
         });
         self.peers.flush(self.work.now, &mut self.sockets, &self.metrics);
         self.take_nodes(&nodes);

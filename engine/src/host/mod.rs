@@ -301,7 +301,7 @@ impl Host {
         self.report_durable(durable);
         while let Some(group) = self.wal.take_fetched() {
             self.metrics.wal_fetches.add(1);
-            let contention = match self.peers.has_entry_backlog() {
+            let contention = match self.peers.has_entry_backlog(&self.sockets) {
                 true => Contention::Network,
                 false if self.foreground.is_busy(now) => Contention::Clients,
                 false => Contention::None,

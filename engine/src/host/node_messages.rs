@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use multi_raft::PeerShard;
+use net::flow::Class;
 use net::{NODE_MESSAGES_TAG, SocketId};
 use raft_core::NodeId;
 
@@ -16,7 +17,7 @@ use crate::api::waker::{ConnectionWaker, WakeQueue};
 use crate::transport::client::NO_CONNECTION;
 use crate::transport::node_messages::{MessageStream, StreamError};
 
-/// The most bytes that a peer gets per turn. They wait while its connection has as many unsent.
+/// The most bytes that a peer gets per turn.
 const CHUNK_BYTES: usize = 128 << 10;
 /// After the handler has spent this long on one node's messages, the rest waits for the next turn.
 const HANDLER_TIME: Duration = Duration::from_millis(1);
@@ -97,7 +98,7 @@ impl Host {
                 Ok(false) => {}
                 Err(error) => violations.extend(socket.map(|socket| (socket, *node, error))),
             }
-            if self.peers.unsent_bytes(*peer, &self.sockets).is_none_or(|n| n >= CHUNK_BYTES) {
+            if !self.peers.has_room_for(*peer, CHUNK_BYTES) {
                 state.has_backlog = true;
                 continue;
             }
@@ -105,7 +106,8 @@ impl Host {
             let next = || state.messenger.take(*node);
             state.has_backlog |= stream.fill(&mut chunk, CHUNK_BYTES, next);
             if chunk.len() > 1 {
-                let is_queued = self.peers.push_note(*node, |to| to == *peer, || chunk.into());
+                let is_queued =
+                    self.peers.push_note(*node, Class::Requests, |to| to == *peer, || chunk.into());
                 debug_assert!(is_queued, "the connection has room for a chunk");
             }
         }

@@ -212,7 +212,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         shard.begin_replay(group, |applied| wal.reader().rest(group, applied));
     }
     delete_destroyed(index, &catalogue, &mut wal, &recovered, &dir, &found)?;
-    let worker = start_worker(index, &config, mesh.clone(), dir, Foreground::new(view.shards()))?;
+    let worker = start_worker(index, &config, mesh.clone(), dir, Arc::clone(&view))?;
     let mut own = own_hello(index, &config, identity);
     if node_messages.is_some() {
         own.features |= net::FEATURE_NODE_MESSAGES;
@@ -295,7 +295,7 @@ fn start_worker(
     config: &EngineConfig,
     mesh: Mesh,
     dir: SnapshotDir,
-    foreground: Foreground,
+    view: Arc<NodeView>,
 ) -> Result<Worker, StartError> {
     let report = move |event| match mesh.send(index, ShardMessage::Snapshot(event)) {
         Err(SendError::Full(ShardMessage::Snapshot(event))) => Some(event),
@@ -303,7 +303,7 @@ fn start_worker(
     };
     let name = format!("n{}-snap-{index}", config.node);
     let bytes_max = config.limits.snapshot_file_bytes;
-    Worker::start(name, dir, bytes_max, foreground, report)
+    Worker::start(name, dir, bytes_max, view, report)
         .map_err(|error| StartError::Thread(error.to_string()))
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use net::flow::Class;
 use raft_core::{GroupId, NodeId};
 use wal::{OnCorruption, Recovered, WalConfig};
 
@@ -166,7 +167,9 @@ impl Host {
         let peers = &mut self.peers;
         // If a connection is down, its messages are repeated after it is restored.
         self.shard.flush_repair(|to, group, bytes| {
-            peers.push_note(to, |peer| group.is_none_or(|group| peer.holds(group)), || bytes)
+            // No vote or acknowledgement may pass the report of this node's incarnation.
+            let class = if group.is_none() { Class::Urgent } else { Class::Requests };
+            peers.push_note(to, class, |peer| group.is_none_or(|group| peer.holds(group)), || bytes)
         });
     }
 }

@@ -11,6 +11,7 @@ use wal::snapshot::FileReader;
 
 use super::client::Client;
 use super::rebuilt::{OnDisk, Rebuilt};
+use super::reply_size::ReplySize;
 use crate::api::admin::SNAPSHOT_PART_BYTES;
 use crate::api::cut::{Cut, CutError, CutGroup, CutRequest, MODULUS_MAX, TakeOptions, take_words};
 use crate::api::disk_machine::{DiskStateMachine, MachineResult};
@@ -226,13 +227,12 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
         let mut reply = self.ask(node, group, CutRequest::Base { group, last })?;
         let [mut applied] = take_words(&mut reply).ok_or(MALFORMED)?.map(Index);
         if applied > Index(0) {
-            let snapshot = applied;
+            let (snapshot, mut size) = (applied, ReplySize::new());
             let mut file = FileReader::new(Parts::new(|offset| {
                 // A slow disk can exceed the timeout of one request. Do not lose the whole file.
-                let request = CutRequest::Part { group, snapshot, offset };
-                (0..PART_RETRIES).fold(self.ask(node, group, request), |outcome, _| {
-                    outcome.or_else(|_| self.ask(node, group, request))
-                })
+                let request = |bytes| CutRequest::Part { group, snapshot, offset, bytes };
+                let mut ask = || self.ask_sized(node, group, &mut size, request);
+                (0..PART_RETRIES).fold(ask(), |outcome, _| outcome.or_else(|_| ask()))
             }))?;
             let mut chunk = Vec::new();
             while file.next(&mut chunk)? {
@@ -240,9 +240,10 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
             }
             machine.end_restore()?;
         }
+        let mut size = ReplySize::new();
         while applied < last {
-            let request = CutRequest::Entries { group, first: applied.next(), last };
-            let mut reply = self.ask(node, group, request)?;
+            let request = |bytes| CutRequest::Entries { group, first: applied.next(), last, bytes };
+            let mut reply = self.ask_sized(node, group, &mut size, request)?;
             let end = take_words(&mut reply).map(|[end]| Index(end));
             applied = end.filter(|end| applied < *end && *end <= last).ok_or(MALFORMED)?;
             let mut commands = Vec::new();
@@ -257,6 +258,24 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
             machine.apply_all(&commands)?;
         }
         Ok(machine)
+    }
+
+    /// Like [`Self::ask`], for a request that can name the size of its reply.
+    fn ask_sized(
+        &mut self,
+        node: NodeId,
+        group: GroupId,
+        size: &mut ReplySize,
+        request: impl Fn(Option<usize>) -> CutRequest,
+    ) -> Outcome {
+        let started = Instant::now();
+        match self.ask(node, group, request(size.bytes())) {
+            Err(_) if size.bytes().is_some() => {
+                size.disable();
+                self.ask(node, group, request(None))
+            }
+            outcome => outcome.inspect(|_| size.record(started.elapsed())),
+        }
     }
 
     /// Asks the shard of `group` on `node`, and waits while it is busy or exports its state.
@@ -320,7 +339,8 @@ impl<F: FnMut(u64) -> Outcome> Read for Parts<F> {
         if let Some(offset) = self.next.filter(|_| self.part.is_empty()) {
             self.part = (self.fetch)(offset).map_err(io::Error::other)?;
             let length = self.part.len();
-            self.next = (length == SNAPSHOT_PART_BYTES).then_some(offset + length as u64);
+            let has_whole_chunks = length > 0 && length % SNAPSHOT_PART_BYTES == 0;
+            self.next = has_whole_chunks.then_some(offset + length as u64);
         }
         let length = self.part.as_ref().read(out)?;
         self.part.advance(length);

@@ -14,6 +14,7 @@ mod listeners;
 pub(crate) mod offline;
 pub(crate) mod prometheus;
 mod rebuilt;
+mod reply_size;
 pub(crate) mod session;
 pub(crate) mod test_cluster;
 mod watchdog;

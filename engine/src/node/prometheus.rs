@@ -12,7 +12,7 @@ use net::prometheus::{Kind, describe, sample};
 use crate::api::view::NodeView;
 use crate::telemetry::histogram::Durations;
 use crate::telemetry::metrics::{MetricInfo, PeerMetrics, ShardMetrics, field_name};
-use crate::telemetry::transfers::SnapshotTransfer;
+use crate::telemetry::transfers::{SnapshotTransfer, TransferPhase};
 
 /// The exported bucket bounds, as `n` in 2^n microseconds.
 const SHOWN_BUCKETS: std::ops::Range<u32> = 0..24;
@@ -73,7 +73,10 @@ impl Metrics {
             }
         }
         stages(&mut page, shards);
-        transfers(&mut page, &self.view.transfers());
+        let mut listed = self.view.transfers();
+        // Every group creates snapshots, and would get series of its own.
+        listed.retain(|transfer| transfer.phase != TransferPhase::Creating);
+        transfers(&mut page, &listed);
         page
     }
 }
@@ -126,7 +129,7 @@ fn transfers(page: &mut String, transfers: &[SnapshotTransfer]) {
         Some(it.bytes_per_second)
     });
     gauge("flaredb_transfer_remaining_seconds", "Time left in the phase of a transfer.", |it| {
-        Some(it.remaining()?.as_secs())
+        Some(it.remaining()?.as_secs_f64().ceil() as u64)
     });
 }
 

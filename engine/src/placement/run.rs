@@ -142,8 +142,9 @@ pub fn reach(
 /// Follows the snapshots of the learners that a change adds.
 #[derive(Default)]
 struct TransferWatch {
-    /// The most bytes so far. A transfer that keeps starting again makes no progress.
-    highest: BTreeMap<(GroupId, NodeId, TransferPhase), u64>,
+    /// The most bytes so far, by leader and learner. A transfer that keeps starting again makes no
+    /// progress.
+    highest: BTreeMap<(GroupId, [NodeId; 2], TransferPhase), u64>,
     /// The first transfer of the last poll.
     current: Option<SnapshotTransfer>,
 }
@@ -167,7 +168,8 @@ impl TransferWatch {
             let of_leader = cluster.transfers(group, leader).into_iter();
             let of_leader = of_leader.filter(|it| it.peer.is_none_or(|peer| peer == learner));
             for transfer in cluster.transfers(group, learner).into_iter().chain(of_leader) {
-                let highest = self.highest.entry((group, learner, transfer.phase)).or_default();
+                let highest =
+                    self.highest.entry((group, [leader, learner], transfer.phase)).or_default();
                 has_advanced |= transfer.bytes > *highest;
                 *highest = transfer.bytes.max(*highest);
                 self.current.get_or_insert(transfer);

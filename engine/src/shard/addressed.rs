@@ -43,8 +43,8 @@ impl<S: Storage> Shard<S> {
         let outcome = match request {
             CutRequest::Take(options) => return self.queue_cut(options, to),
             CutRequest::Pause { cut, ticks } => return self.pause(cut, ticks, to, io),
-            CutRequest::Part { group, snapshot, offset } => {
-                return self.read_snapshot(group, snapshot, offset, to, io);
+            CutRequest::Part { group, snapshot, offset, bytes } => {
+                return self.read_snapshot(group, snapshot, offset, bytes, to, io);
             }
             CutRequest::ReadIndex { group } => return self.serve_read_index(group, to, io),
             CutRequest::Digest { group, index } => self.poll_digest(group, index),
@@ -60,7 +60,9 @@ impl<S: Storage> Shard<S> {
             CutRequest::Probe => Ok(self.report_replicas(|replica| Some(replica.applied))),
             CutRequest::Resume { cut } => self.resume(cut, io).ok_or(RequestError::NoLeader),
             CutRequest::Base { group, last } => self.export_base(group, last, io),
-            CutRequest::Entries { group, first, last } => self.export_log(group, first, last, io),
+            CutRequest::Entries { group, first, last, bytes } => {
+                self.export_log(group, first, last, bytes, io)
+            }
         };
         self.reply(to, outcome, io);
     }

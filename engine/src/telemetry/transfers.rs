@@ -23,6 +23,8 @@ pub enum TransferPhase {
     Sending,
     /// This node receives the file from a peer.
     Receiving,
+    /// This node checks the file before it discards an on-disk state.
+    Verifying,
     /// This node reads the file into a state machine.
     Restoring,
 }
@@ -35,6 +37,7 @@ impl TransferPhase {
             Self::Creating => "creating",
             Self::Sending => "sending",
             Self::Receiving => "receiving",
+            Self::Verifying => "verifying",
             Self::Restoring => "restoring",
         }
     }
@@ -79,14 +82,14 @@ impl SnapshotTransfer {
 
     /// Returns `None` for any other word, and for the phases that later versions add.
     pub(crate) fn decode(group: GroupId, word: &str) -> Option<Self> {
-        use TransferPhase::{Creating, Receiving, Restoring, Sending};
+        use TransferPhase::{Creating, Receiving, Restoring, Sending, Verifying};
 
         let mut parts = word.strip_prefix(KEY)?.split(':');
         let name = parts.next()?;
         let mut number = || parts.next()?.parse().ok();
         Some(Self {
             group,
-            phase: [Creating, Sending, Receiving, Restoring]
+            phase: [Creating, Sending, Receiving, Verifying, Restoring]
                 .into_iter()
                 .find(|it| it.name() == name)?,
             peer: number().map(NodeId),

@@ -19,6 +19,8 @@ use crate::telemetry::transfers::{Progress, TransferPhase, TransferTable};
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// The bytes in flight to all peers, which their transfers share equally.
 const SHARD_BYTES_MAX: u64 = 32 << 20;
+/// The bytes in flight to a peer without flow control, whose restores wait behind these chunks.
+const OLD_PEER_BYTES_MAX: u64 = 256 << 10;
 /// Maximum pending reads of a transfer. The worker's other jobs wait behind them.
 const READS_MAX: usize = 8;
 /// The rate limit lets a transfer make up for a delay of this length.
@@ -43,6 +45,7 @@ struct PeerQueue {
     to: NodeId,
     transfers: VecDeque<Transfer>,
     window: ChunkWindow,
+    bytes_max: u64,
     /// `None` until the first transfer has started.
     active: Option<Active>,
 }
@@ -66,7 +69,7 @@ impl PeerQueue {
         let Some(active) = &self.active else { return !self.transfers.is_empty() };
         let in_flight = self.window.in_flight();
         active.reads.len() < READS_MAX
-            && in_flight.end - in_flight.start < share
+            && in_flight.end - in_flight.start < share.min(self.bytes_max)
             && self.window.has_room(active.file_bytes.unwrap_or(0))
     }
 
@@ -170,7 +173,13 @@ impl Transfers {
             Some(place) => place,
             None => {
                 let (transfers, window) = (VecDeque::new(), ChunkWindow::new(CHUNK_BYTES));
-                self.queues.push(PeerQueue { to, transfers, window, active: None });
+                self.queues.push(PeerQueue {
+                    to,
+                    transfers,
+                    window,
+                    bytes_max: u64::MAX,
+                    active: None,
+                });
                 self.queues.len() - 1
             }
         };
@@ -181,6 +190,12 @@ impl Transfers {
         }
         queue.transfers.retain(|t| t.group != group);
         queue.transfers.push_back(Transfer { group, term: message.term, snapshot });
+    }
+
+    /// Keeps the window of the queued transfers small, for a peer without flow control.
+    pub(crate) fn limit_window(&mut self, to: NodeId) {
+        let queues = self.queues.iter_mut().filter(|queue| queue.to == to);
+        queues.for_each(|queue| queue.bytes_max = OLD_PEER_BYTES_MAX);
     }
 
     /// Switches transfers that have not started to a newer snapshot. The old file may be deleted

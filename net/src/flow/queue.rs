@@ -13,6 +13,7 @@ pub(super) struct FrameQueue {
     head: usize,
     /// The unsent bytes of a frame whose first fragment has been sent.
     rest_of_frame: usize,
+    sent: u64,
 }
 
 impl FrameQueue {
@@ -22,6 +23,11 @@ impl FrameQueue {
 
     pub(super) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
+    }
+
+    /// Returns the bytes that have ever left the queue.
+    pub(super) fn sent(&self) -> u64 {
+        self.sent
     }
 
     /// Returns the buffer to append complete frames to.
@@ -67,6 +73,7 @@ impl FrameQueue {
 
     fn consume(&mut self, bytes: usize) {
         self.head += bytes;
+        self.sent += bytes as u64;
         if self.head >= 2 * self.len() {
             self.bytes.drain(..std::mem::take(&mut self.head));
         }

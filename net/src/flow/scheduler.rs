@@ -1,8 +1,9 @@
 //! The send queues of a peer connection.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_core::{GroupId, Message};
+use raft_core::{GroupId, LogId, Message, Term};
 
 use super::queue::FrameQueue;
 use super::window::Window;
@@ -20,6 +21,8 @@ const NEW_WINDOWS: [Window; WINDOWS] = [
 ];
 /// The largest fragment, and the most bytes between two probes.
 const QUANTUM_MAX: u64 = 256 << 10;
+/// An AppendEntries of this size is not queued while a copy of it waits.
+const LARGE_APPEND_BYTES: usize = 4 << 10;
 
 /// A kind of traffic. Frames keep their order only within one class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +52,8 @@ pub struct Scheduler {
     outbox: Outbox,
     /// The Raft messages that pass the entries while those wait.
     urgent_outbox: Outbox,
+    /// During a backlog: each group's latest large AppendEntries, and its end in the queue.
+    large_appends: BTreeMap<GroupId, ((Term, LogId), u64)>,
     /// One for each [`Class`].
     queues: [FrameQueue; STREAMS + 1],
     /// Bit n is set if queue n may have frames.
@@ -77,6 +82,7 @@ impl Scheduler {
             has_flow_control: false,
             outbox: Outbox::new(limits),
             urgent_outbox: Outbox::new(limits),
+            large_appends: BTreeMap::new(),
             queues: Default::default(),
             used_queues: 0,
             has_backlog: false,
@@ -103,9 +109,31 @@ impl Scheduler {
     /// Queues a Raft message. Returns false if it was dropped.
     #[inline(always)]
     pub fn push(&mut self, group: GroupId, message: &Message) -> bool {
+        match self.has_backlog {
+            true => self.push_behind_backlog(group, message),
+            false => self.outbox.push(group, message),
+        }
+    }
+
+    #[inline(never)]
+    fn push_behind_backlog(&mut self, group: GroupId, message: &Message) -> bool {
         // Even an empty AppendEntries would be rejected if it passed the entries before it.
-        let passes = self.has_backlog && !matches!(message, Message::AppendEntries(_));
-        if passes { &mut self.urgent_outbox } else { &mut self.outbox }.push(group, message)
+        let Message::AppendEntries(append) = message else {
+            return self.urgent_outbox.push(group, message);
+        };
+        // A leader repeats its probe after each heartbeat, which has passed the first copy.
+        let (start, entries) = ((append.term, append.prev), &self.queues[Class::Entries as usize]);
+        let is_waiting = |(other, end): &(_, u64)| *other == start && *end > entries.sent();
+        if !append.entries.is_empty() && self.large_appends.get(&group).is_some_and(is_waiting) {
+            return true;
+        }
+        let before = self.outbox.bytes();
+        let is_pushed = self.outbox.push(group, message);
+        if self.outbox.bytes() >= before + LARGE_APPEND_BYTES {
+            let end = entries.sent() + (entries.len() + self.outbox.bytes()) as u64;
+            self.large_appends.insert(group, (start, end));
+        }
+        is_pushed
     }
 
     /// Returns the buffer to append complete frames to. The caller must bound their size.
@@ -222,6 +250,9 @@ impl Scheduler {
         let used = self.queues.iter().enumerate().filter(|(_, queue)| !queue.is_empty());
         self.used_queues = used.map(|(number, _)| 1 << number).sum();
         self.has_backlog = self.used_queues != 0;
+        if !self.has_backlog {
+            self.large_appends.clear();
+        }
     }
 
     /// Serves the two queues of a window in turn, and probes after each quantum.

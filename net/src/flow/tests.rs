@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use raft_core::{GroupId, Message, Term, TimeoutNow};
+use raft_core::{AppendEntries, Entry, GroupId, Index, LogId, Message, Term, TimeoutNow};
 
 use super::wire::{seal_acknowledgement, seal_fragment, seal_probe};
 use super::{ChunkWindow, Class, Scheduler};
@@ -134,6 +134,23 @@ fn the_rate_recovers_after_the_path_has_become_longer() {
     link.saturate(&[Class::Snapshots], 3000);
     let (used, _) = link.saturate(&[Class::Snapshots], 2000);
     assert!(used >= 90, "{used}%");
+}
+
+#[test]
+fn an_append_is_repeated_only_after_its_copy_has_left() {
+    let entries =
+        vec![Entry::command(LogId::new(Term(1), Index(1)), vec![0; 100_000].into())].into();
+    let (term, prev, commit) = (Term(1), LogId::default(), Index(0));
+    let append = Message::AppendEntries(AppendEntries { term, prev, commit, entries });
+    let mut link = Link::new(1, 10 * MS, true);
+    for _ in 0..2 {
+        link.saturate(&[Class::Snapshots], 200);
+        let (scheduler, mut out) = (&mut link.connections[0][0].scheduler, Vec::new());
+        (0..5).for_each(|_| assert!(scheduler.push(GroupId(0), &append)));
+        scheduler.flush(|| link.now, &mut out);
+        assert!((100_000..200_000).contains(&(out.len() + scheduler.queued_bytes(Class::Entries))));
+        link.packets[0].push_back((link.now, 0, out));
+    }
 }
 
 #[test]

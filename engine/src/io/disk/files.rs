@@ -19,6 +19,7 @@ use crate::api::disk_machine::{DiskStateMachine, DiskStore, MachineResult};
 use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::{state_file, sync};
 use crate::shard::disk::ReplicaFiles;
+use crate::telemetry::transfers::TransferPhase;
 
 const CHECKPOINT: &str = "CHECKPOINT";
 const SHUTTING_DOWN: &str = "the node is shutting down";
@@ -110,6 +111,7 @@ impl<S: DiskStore> Files<S> {
     fn read_snapshot(
         &self,
         index: Index,
+        phase: TransferPhase,
         mut visit: impl FnMut(&[u8]) -> MachineResult,
     ) -> MachineResult {
         let snapshots = &self.shared.snapshots;
@@ -120,7 +122,7 @@ impl<S: DiskStore> Files<S> {
             }
         };
         let mut file = snapshots.read(self.group, index).inspect_err(quarantine)?;
-        let (mut chunk, progress) = (Vec::new(), snapshots.begin_restore(self.group, index));
+        let (mut chunk, progress) = (Vec::new(), snapshots.begin_pass(self.group, index, phase));
         while file.next(&mut chunk).inspect_err(quarantine)? {
             if self.shared.is_closing.load(Ordering::Relaxed) {
                 return Err(SHUTTING_DOWN.into());
@@ -178,11 +180,11 @@ impl<S: DiskStore> ReplicaFiles for Files<S> {
 
     fn restore(&self, index: Index, machine: &mut S::Machine) -> MachineResult {
         self.last_change.set(None);
-        self.read_snapshot(index, |chunk| machine.restore(chunk))
+        self.read_snapshot(index, TransferPhase::Restoring, |chunk| machine.restore(chunk))
     }
 
     fn verify_snapshot(&self, index: Index) -> MachineResult {
-        self.read_snapshot(index, |_| Ok(()))
+        self.read_snapshot(index, TransferPhase::Verifying, |_| Ok(()))
     }
 
     fn has_directory(&self) -> bool {

@@ -89,10 +89,15 @@ impl SnapshotDir {
         &self.transfers
     }
 
-    /// Lists the restore of a snapshot.
-    pub(crate) fn begin_restore(&self, group: GroupId, index: Index) -> Progress {
+    /// Lists a pass over a local snapshot file.
+    pub(crate) fn begin_pass(
+        &self,
+        group: GroupId,
+        index: Index,
+        phase: TransferPhase,
+    ) -> Progress {
         let bytes = fs::metadata(self.named(group, index)).ok().map(|file| file.len());
-        self.transfers.begin(group, TransferPhase::Restoring, None, bytes)
+        self.transfers.begin(group, phase, None, bytes)
     }
 
     pub(crate) fn path(&self) -> &Path {

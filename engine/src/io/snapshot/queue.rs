@@ -9,12 +9,12 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 
 use crate::shard::SnapshotJob;
 
-/// The number of waiting chunks at which more are dropped; 32 MiB at the usual size. The senders'
+/// The number of waiting chunks at which more are dropped; 64 MiB at the usual size. The senders'
 /// windows stay below it unless the disk hangs.
 ///
 /// Local jobs are never dropped: a missing chunk would corrupt the snapshot, and they are few
 /// because each waits for an earlier result.
-pub(super) const CHUNKS_MAX: usize = 512;
+pub(super) const CHUNKS_MAX: usize = 1024;
 
 pub(super) struct JobSender {
     jobs: Sender<SnapshotJob>,

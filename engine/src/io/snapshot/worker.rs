@@ -20,6 +20,7 @@ use super::outgoing::Outgoing;
 use super::pace;
 use super::queue::{self, JobSender};
 use super::writeback::{UNWRITTEN_MAX, WritebackFile};
+use crate::api::view::{NodeView, shard_of};
 use crate::io::foreground::Foreground;
 use crate::shard::{Arrived, NO_TERM, SnapshotEvent, SnapshotJob};
 use crate::telemetry::transfers::{Progress, TransferPhase};
@@ -39,7 +40,7 @@ impl Worker {
         name: String,
         dir: SnapshotDir,
         bytes_max: u64,
-        mut foreground: Foreground,
+        view: Arc<NodeView>,
         mut report: impl FnMut(Box<SnapshotEvent>) -> Option<Box<SnapshotEvent>> + Send + 'static,
     ) -> io::Result<Self> {
         let (sender, mut receiver) = queue::new();
@@ -47,7 +48,8 @@ impl Worker {
         let (over, path) = (Arc::clone(&ended), dir.path().to_owned());
         let thread = thread::Builder::new().name(name).spawn(move || {
             pace::lower_priority();
-            let mut files = Files::new(dir, bytes_max);
+            let mut foreground = Foreground::new(view.shards());
+            let mut files = Files::new(dir, bytes_max, view);
             // Jobs that are still queued at shutdown are discarded.
             while let Some(job) = receiver.next(files.next_removal()) {
                 if over.load(Ordering::Relaxed) {
@@ -147,12 +149,13 @@ struct Files {
     retired: VecDeque<(GroupId, Index)>,
     /// The largest file accepted from a peer, in bytes.
     bytes_max: u64,
+    view: Arc<NodeView>,
 }
 
 impl Files {
-    fn new(dir: SnapshotDir, bytes_max: u64) -> Self {
+    fn new(dir: SnapshotDir, bytes_max: u64, view: Arc<NodeView>) -> Self {
         let (sending, receiving, retired) = (BTreeMap::new(), BTreeMap::new(), VecDeque::new());
-        Self { dir, creating: None, loading: None, sending, receiving, retired, bytes_max }
+        Self { dir, creating: None, loading: None, sending, receiving, retired, bytes_max, view }
     }
 
     /// Returns how much longer the readers of a snapshot keep it, unless they read again.
@@ -313,8 +316,10 @@ impl Files {
         piece: &mut Vec<u8>,
     ) -> Result<bool, FileError> {
         if first {
-            let (reader, progress) =
-                (self.dir.read(group, index)?, self.dir.begin_restore(group, index));
+            let (reader, progress) = (
+                self.dir.read(group, index)?,
+                self.dir.begin_pass(group, index, TransferPhase::Restoring),
+            );
             self.loading = Some(Loading { snapshot: (group, index), reader, progress });
         }
         let loading = self.loading.take_if(|it| it.snapshot == (group, index));
@@ -389,8 +394,12 @@ impl Files {
             if file_bytes > self.dir.room()?.min(self.bytes_max) {
                 return Err(FileError::TooLarge(file_bytes));
             }
-            // A peer sends one snapshot at a time, so it has abandoned any earlier transfer.
-            let begun = self.receiving.iter().filter(|(g, c)| **g == group || c.from == from);
+            // A shard sends one snapshot at a time, so it has abandoned any earlier transfer.
+            let sender = |node, group| (node, shard_of(group, self.view.shards_of(node)));
+            let begun = self
+                .receiving
+                .iter()
+                .filter(|(g, c)| **g == group || sender(c.from, **g) == sender(from, group));
             for group in begun.map(|(group, _)| *group).collect::<Vec<_>>() {
                 self.forget(group);
             }

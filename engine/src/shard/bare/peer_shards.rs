@@ -54,7 +54,7 @@ impl<S: Storage> BareShard<S> {
         self.shard.flush_forwarding(send);
     }
 
-    /// Gives the replies to reads of at least `reply_bytes_min` a stream of their own, which holds
+    /// Gives the replies of at least `reply_bytes_min` a stream of their own, which holds
     /// `bytes_max`. Call it on both sides of a new connection. For the simulator.
     #[doc(hidden)]
     pub fn enable_large_replies(

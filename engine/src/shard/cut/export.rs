@@ -12,7 +12,7 @@ use crate::api::cut::{encode, put_words};
 use crate::api::request::{Outcome, RequestError};
 use crate::shard::{Effects, Shard};
 
-/// The payload of one reply, unless a single entry is larger.
+/// The payload of one reply, unless a single entry is larger or the reader asks for more.
 const REPLY_BYTES: usize = 256 << 10;
 const NOT_YET: RequestError = RequestError::Busy { retry_after: Duration::from_millis(1) };
 
@@ -53,6 +53,7 @@ impl<S: Storage> Shard<S> {
         group: GroupId,
         first: Index,
         last: Index,
+        bytes: Option<usize>,
         io: &mut impl Effects,
     ) -> Outcome {
         self.check_applied(group, last)?;
@@ -63,10 +64,15 @@ impl<S: Storage> Shard<S> {
         if first > last {
             return Err(NOT_YET);
         }
-        match core.storage().entries(first, last.next(), REPLY_BYTES, &mut entries) {
+        let bytes = bytes.unwrap_or(0).max(REPLY_BYTES);
+        match core.storage().entries(first, last.next(), bytes, &mut entries) {
             Ok(()) => {}
             Err(StorageError::Pending) => {
-                io.fetch_for_follower(group, first, last);
+                // A reader that asks for more is paced by the time that its requests take.
+                match bytes > REPLY_BYTES {
+                    true => io.fetch(group, first, last),
+                    false => io.fetch_for_follower(group, first, last),
+                };
                 return Err(NOT_YET);
             }
             Err(_) => return Err(RequestError::Stopped),

@@ -1,7 +1,7 @@
-//! A second stream for the large replies to reads, so that other outcomes do not wait behind them.
+//! A second stream for large replies, so that other outcomes do not wait behind them.
 //!
-//! While that stream is full, the receiver drops such a reply and *postpones* its read. The origin
-//! repeats the read later, and goes on with the requests of other callers meanwhile.
+//! While that stream is full, the receiver drops the reply to a read and *postpones* it. The origin
+//! repeats the read later, and goes on with other requests meanwhile.
 
 use bytes::{Bytes, BytesMut};
 use multi_raft::PeerShard;
@@ -31,7 +31,12 @@ pub(super) struct LargeReplies {
 }
 
 impl LargeReplies {
-    pub(super) fn has_output(&self) -> bool {
+    /// Whether writes must be refused, because their replies are never dropped.
+    pub(super) fn is_congested(&self) -> bool {
+        self.output.len() > CONGESTED_BYTES
+    }
+
+    fn has_output(&self) -> bool {
         !self.output.is_empty()
     }
 }
@@ -44,10 +49,10 @@ impl Link {
         let Some(stream) = self.large_replies.as_mut().filter(is_large) else { return false };
         let (group, id) = (to.group, to.id);
         // A request for a shard address has a short timeout, and is not repeated.
-        if !to.access.is_read() || is_address(group) {
+        if is_address(group) {
             return false;
         }
-        if stream.output.len() > stream.output_bytes_max {
+        if to.access.is_read() && stream.output.len() > stream.output_bytes_max {
             Record { group, id, body: Body::Postponed }.encode(&mut self.output);
         } else {
             Record { group, id, body: Body::Outcome(Ok(reply.clone())) }.encode(&mut stream.output);
@@ -59,7 +64,7 @@ impl Link {
 impl<S: Storage> Shard<S> {
     /// The peer of a new connection accepts the stream of large replies.
     pub(crate) fn enable_large_replies(&mut self, peer: PeerShard) {
-        self.enable_large_replies_with(peer, LARGE_BYTES, CONGESTED_BYTES);
+        self.enable_large_replies_with(peer, LARGE_BYTES, CONGESTED_BYTES / 2);
     }
 
     pub(in crate::shard) fn enable_large_replies_with(

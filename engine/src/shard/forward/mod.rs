@@ -270,7 +270,10 @@ impl<S: Storage> Shard<S> {
         if self.forwarding.refusing {
             return self.reply_forwarded(from, Err(RequestError::Stopped));
         }
-        let is_congested = self.forwarding.session(from.session).is_some_and(|l| l.is_congested());
+        let is_congested = self.forwarding.session(from.session).is_some_and(|link| {
+            link.is_congested()
+                || link.large_replies.as_ref().is_some_and(LargeReplies::is_congested)
+        });
         let replica = self.replicas.get(self.resolve(from.group));
         if let Some(Replica { id, machine, stopped: false, .. }) = replica {
             let mailbox = self.panics.query(*id, || machine.mailbox()).flatten();

@@ -13,7 +13,7 @@ use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use super::detached::Detached;
-use super::stream::{Attempt, BACKOFF_TICKS_MAX, OVERLOADED, Outcomes, Queued, Stream};
+use super::stream::{Attempt, BACKOFF_TICKS_MAX, Outcomes, Queued, Stream};
 use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
 use crate::api::protocol::PipelineId;
 use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo};
@@ -264,6 +264,12 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    #[cold]
+    fn refuse_postponed(&mut self, group: GroupId, read: Queued, io: &mut impl Effects) {
+        self.metrics.requests_refused.add(1);
+        self.finish_forwarded(group, read, Err(RequestError::Busy { retry_after: BUSY_RETRY }), io);
+    }
+
     /// Returns when the stream must be advanced again, or `None` if it is empty.
     fn advance_stream(
         &mut self,
@@ -282,8 +288,7 @@ impl<S: Storage> Shard<S> {
         }
         if stream.next_repetition().is_some_and(|at| at <= self.now) {
             for read in stream.repeat_postponed(self.now) {
-                self.metrics.requests_refused.add(1);
-                self.finish_forwarded(group, read, Err(OVERLOADED), io);
+                self.refuse_postponed(group, read, io);
             }
         }
         match stream.sent.front() {
@@ -379,7 +384,10 @@ impl<S: Storage> Shard<S> {
 
     fn send_waiting(&mut self, group: GroupId, stream: &mut Stream, io: &mut impl Effects) {
         let (node, Some(pipeline)) = (stream.receiver, stream.round) else { return };
-        while let Some(mut request) = stream.take_waiting() {
+        while let Some(mut request) = stream.waiting.pop_front() {
+            while let Some(read) = stream.take_postponed_before(&request) {
+                self.refuse_postponed(group, read, io);
+            }
             let link = self.forwarding.link_to(node, group);
             if link.as_ref().is_some_and(|link| link.is_congested()) {
                 return stream.waiting.push_front(request);
@@ -401,7 +409,6 @@ impl<S: Storage> Shard<S> {
                 extensions: 0,
                 request,
                 is_overtaken: false,
-                is_reply_dropped: false,
             });
             if matches!(op, Op::Read(_)) {
                 self.send_term(node, group, id);

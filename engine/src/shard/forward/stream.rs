@@ -13,10 +13,6 @@ use crate::api::request::{Op, Outcome, RequestError};
 /// The longest pause between rounds, and between checks for a new leader, in ticks.
 pub(super) const BACKOFF_TICKS_MAX: u64 = 10;
 
-/// The error of a read whose reply found no room.
-pub(super) const OVERLOADED: RequestError =
-    RequestError::Busy { retry_after: BusyCause::Requests.retry_after() };
-
 /// A request that has no final outcome yet.
 #[derive(Debug)]
 pub(super) struct Queued {
@@ -27,8 +23,12 @@ pub(super) struct Queued {
 }
 
 impl Queued {
-    fn has_caller_of(&self, other: &Self) -> bool {
-        self.reply_to.connection() == other.reply_to.connection()
+    /// Whether this is a write that `earlier` must not see. Callers without a connection cannot be
+    /// told apart.
+    fn is_own_write_for(&self, earlier: &Self) -> bool {
+        matches!(self.op, Op::Write(_))
+            && !self.reply_to.is_mail()
+            && self.reply_to.connection() == earlier.reply_to.connection()
     }
 }
 
@@ -40,8 +40,6 @@ pub(super) struct Attempt {
     pub(super) request: Queued,
     /// A later write of its caller may have been applied.
     pub(super) is_overtaken: bool,
-    /// The receiver has dropped the reply for lack of bandwidth.
-    pub(super) is_reply_dropped: bool,
 }
 
 /// Groups, request IDs and outcomes. `None` announces that the outcome is deferred.
@@ -61,7 +59,7 @@ pub(super) struct Stream {
     /// Failed in this round. While there are any, nothing is sent.
     pub(super) refused: Vec<Attempt>,
     pub(super) waiting: VecDeque<Queued>,
-    /// Reads to repeat when the link may have room. Their callers have nothing else in flight.
+    /// Reads to repeat when the link may have room. Their callers have sent no later write.
     pub(super) postponed: VecDeque<Queued>,
     /// When to repeat some of them, and how many. The number doubles until one is postponed again.
     repetition: (Tick, usize),
@@ -108,16 +106,11 @@ impl Stream {
         }
         let index = self.sent.binary_search_by_key(&id, |attempt| attempt.id).ok()?;
         let attempt = self.sent.remove(index)?;
-        let caller = attempt.request.reply_to.connection();
-        let is_own_write = |later: &Attempt| {
-            matches!(later.request.op, Op::Write(_))
-                && later.request.reply_to.connection() == caller
-        };
-        let may_have_written = matches!(attempt.request.op, Op::Write(_))
-            && matches!(outcome, Ok(_) | Err(RequestError::Uncertain { .. }));
-        if may_have_written {
+        let is_own_write = |later: &Attempt| later.request.is_own_write_for(&attempt.request);
+        let is_write = matches!(attempt.request.op, Op::Write(_));
+        if is_write && matches!(outcome, Ok(_) | Err(RequestError::Uncertain { .. })) {
             for earlier in self.sent.range_mut(..index) {
-                earlier.is_overtaken |= earlier.request.reply_to.connection() == caller;
+                earlier.is_overtaken |= attempt.request.is_own_write_for(&earlier.request);
             }
         }
         self.error = Some(match (outcome, &attempt.request.op) {
@@ -133,11 +126,7 @@ impl Stream {
             (Err(RequestError::Uncertain { .. }), Op::Read(_))
                 if !attempt.is_overtaken && !self.sent.range(index..).any(is_own_write) =>
             {
-                if attempt.is_reply_dropped {
-                    OVERLOADED
-                } else {
-                    RequestError::NoLeader
-                }
+                RequestError::NoLeader
             }
             _ => {
                 if outcome.is_ok() {
@@ -151,17 +140,15 @@ impl Stream {
         None
     }
 
-    /// Sets a read aside without ending the round. Returns false if that could reorder the requests
-    /// of its caller; the read must then count as lost.
+    /// Sets a read aside without ending the round. Returns false if a repetition could see a later
+    /// write of its caller; the read must then count as lost.
     pub(super) fn postpone(&mut self, id: u64, now: Tick) -> bool {
         let Ok(index) = self.sent.binary_search_by_key(&id, |attempt| attempt.id) else {
             return false;
         };
-        self.sent[index].is_reply_dropped = true;
         let Attempt { request, is_overtaken, .. } = &self.sent[index];
-        let mut others = self.sent.iter().chain(&self.refused).filter(|other| other.id != id);
-        let is_alone = !others.any(|other| other.request.has_caller_of(request));
-        if !is_alone || *is_overtaken || !matches!(request.op, Op::Read(_)) {
+        let has_write = self.sent.range(index..).any(|it| it.request.is_own_write_for(request));
+        if has_write || *is_overtaken || !matches!(request.op, Op::Read(_)) {
             return false;
         }
         let due = self.next_repetition().unwrap_or(Tick(now.0 + BACKOFF_TICKS_MAX));
@@ -184,14 +171,11 @@ impl Stream {
         expired
     }
 
-    /// Takes the next request to send. A postponed read goes before a later request of its caller.
+    /// Takes a postponed read that must end before `next` is sent.
     #[inline]
-    pub(super) fn take_waiting(&mut self) -> Option<Queued> {
-        let next = self.waiting.front()?;
-        match self.postponed.iter().position(|read| read.has_caller_of(next)) {
-            Some(place) => self.postponed.remove(place),
-            None => self.waiting.pop_front(),
-        }
+    pub(super) fn take_postponed_before(&mut self, next: &Queued) -> Option<Queued> {
+        let place = self.postponed.iter().position(|read| next.is_own_write_for(read))?;
+        self.postponed.remove(place)
     }
 
     /// Queues the refused requests again. The first retries are immediate: most follow a redirect.

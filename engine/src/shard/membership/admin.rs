@@ -114,7 +114,7 @@ impl<S: Storage> Shard<S> {
                 self.reply(to, newest.and_then(text), io);
             }
             AdminOp::SnapshotPart { index, offset } => {
-                self.read_snapshot(here, index, offset, to, io);
+                self.read_snapshot(here, index, offset, None, to, io);
             }
         }
     }

@@ -7,7 +7,7 @@ use raft_core::{GroupId, Index, Storage};
 
 use super::create::Creating;
 use super::jobs::{OPERATOR, SnapshotJob};
-use crate::api::admin::AdminError;
+use crate::api::admin::{AdminError, SNAPSHOT_PART_BYTES};
 use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
 use crate::shard::{Effects, Shard};
@@ -17,6 +17,16 @@ use crate::shard::{Effects, Shard};
 const READERS_MAX: usize = 32;
 /// The retry delay for reads over that limit.
 const READ_RETRY: Duration = Duration::from_millis(50);
+
+/// A request for one or more consecutive chunks of a snapshot file.
+pub(super) struct Reader {
+    to: ReplyTo,
+    snapshot: (GroupId, Index),
+    offset: u64,
+    wanted_bytes: usize,
+    /// The chunks so far.
+    data: Vec<u8>,
+}
 
 impl<S: Storage> Shard<S> {
     /// Returns the last index of the latest snapshot, and schedules a new one unless it covers
@@ -41,12 +51,13 @@ impl<S: Storage> Shard<S> {
         Some(newest)
     }
 
-    /// Queues the read of a snapshot chunk for an operator.
+    /// Queues the read of a snapshot chunk for an operator, or of as many as `bytes` need.
     pub(in crate::shard) fn read_snapshot(
         &mut self,
         group: GroupId,
         index: Index,
         offset: u64,
+        bytes: Option<usize>,
         to: ReplyTo,
         io: &mut impl Effects,
     ) {
@@ -58,15 +69,26 @@ impl<S: Storage> Shard<S> {
             return self.reply(to, Err(RequestError::Refused(AdminError::NoSnapshot)), io);
         }
         self.renew_export(group);
-        self.snapshots.readers.push_back(to);
+        let (snapshot, wanted_bytes) = ((group, index), bytes.unwrap_or(SNAPSHOT_PART_BYTES));
+        self.read_next_chunk(Reader { to, snapshot, offset, wanted_bytes, data: Vec::new() }, io);
+    }
+
+    fn read_next_chunk(&mut self, reader: Reader, io: &mut impl Effects) {
+        let ((group, index), offset) = (reader.snapshot, reader.offset + reader.data.len() as u64);
+        self.snapshots.readers.push_back(reader);
         io.snapshot(SnapshotJob::Read { to: OPERATOR, group, index, offset });
     }
 
-    /// Replies to the oldest pending export read. The worker completes reads in order.
+    /// Gives a chunk to the oldest pending export read. The worker completes reads in order.
     pub(super) fn give_part(&mut self, data: Option<Bytes>, io: &mut impl Effects) {
-        if let Some(to) = self.snapshots.readers.pop_front() {
-            let gone = RequestError::Refused(AdminError::NoSnapshot);
-            self.reply(to, data.ok_or(gone), io);
+        let Some(mut reader) = self.snapshots.readers.pop_front() else { return };
+        let Some(chunk) = data else {
+            return self.reply(reader.to, Err(RequestError::Refused(AdminError::NoSnapshot)), io);
+        };
+        reader.data.extend_from_slice(&chunk);
+        if chunk.len() == SNAPSHOT_PART_BYTES && reader.data.len() < reader.wanted_bytes {
+            return self.read_next_chunk(reader, io);
         }
+        self.reply(reader.to, Ok(reader.data.into()), io);
     }
 }

@@ -24,7 +24,6 @@ use self::install::Staging;
 use self::jobs::Arrived;
 use self::replace::Replacements;
 use super::Shard;
-use crate::api::reply::ReplyTo;
 use crate::api::state_machine::StateMachine;
 
 /// A state machine constructor that stays on one shard and need not be `Send`.
@@ -48,8 +47,8 @@ pub(crate) struct Snapshots {
     refused: Vec<Arrived>,
     /// Replaced state machines, freed incrementally.
     retired: VecDeque<Box<dyn StateMachine>>,
-    /// The callers of pending export reads, in order.
-    readers: VecDeque<ReplyTo>,
+    /// The pending export reads, in the order of their jobs.
+    readers: VecDeque<export::Reader>,
 }
 
 impl Snapshots {

@@ -16,7 +16,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use multi_raft::PeerShard;
-use net::flow::Class;
+use net::flow::{Class, FEATURE_FLOW_CONTROL};
 use net::identity::ClusterIdentity;
 use net::{
     Bulk, FEATURE_BEATS, FEATURE_UNEQUAL_SHARDS, Hello, OutboxLimits, Peers, SocketId, Sockets, Tls,
@@ -45,8 +45,8 @@ pub(crate) struct PeerConnections {
     /// outbox, and are dropped once that is full.
     unsent_bytes_max: usize,
     is_congested: bool,
-    /// [`PeerConnections::push_stream`] has refused bytes since the last flush.
-    has_refused_stream: bool,
+    /// A queue has refused bytes since the last flush.
+    was_queue_full: bool,
     /// The origin of the schedulers' clock.
     started: Instant,
     tls: Option<Tls>,
@@ -91,7 +91,7 @@ impl PeerConnections {
             outbox,
             unsent_bytes_max,
             is_congested: false,
-            has_refused_stream: false,
+            was_queue_full: false,
             started: now,
             lost: Vec::new(),
             tls,
@@ -265,16 +265,18 @@ impl PeerConnections {
     pub(crate) fn push_note(
         &mut self,
         to: NodeId,
+        class: Class,
         is_for: impl Fn(PeerShard) -> bool,
         note: impl FnOnce() -> Bytes,
     ) -> bool {
         let is_receiver = |c: &PeerConnection| c.peer.node() == to && c.is_up() && is_for(c.peer);
-        if self.connections.iter().any(|c| is_receiver(c) && c.is_full(Class::Requests)) {
+        if self.connections.iter().any(|c| is_receiver(c) && c.is_full(class)) {
+            self.was_queue_full = true;
             return false;
         }
         let note = Bulk::Note(note());
         for connection in self.connections.iter_mut().filter(|c| is_receiver(c)) {
-            connection.push_bulk(Class::Requests, &note);
+            connection.push_bulk(class, &note);
         }
         true
     }
@@ -306,13 +308,16 @@ impl PeerConnections {
         if has_room {
             Bulk::seal_tagged_note(tag, bytes, scheduler.queue(class));
         }
-        self.has_refused_stream |= !has_room;
+        self.was_queue_full |= !has_room;
         has_room
     }
 
-    /// Whether many entries wait for the window of a connection.
-    pub(crate) fn has_entry_backlog(&self) -> bool {
-        self.connections.iter().any(|c| c.is_full(Class::Entries))
+    /// Whether many entries wait for a connection. Without flow control, they wait in its socket.
+    pub(crate) fn has_entry_backlog(&self, sockets: &Sockets) -> bool {
+        self.connections.iter().any(|c| match c.features & FEATURE_FLOW_CONTROL {
+            0 => c.socket().is_some_and(|id| sockets.pending_output(id) > QUEUE_BYTES_MAX),
+            _ => c.is_full(Class::Entries),
+        })
     }
 
     /// Whether replies or control messages wait for the window of a connection.
@@ -321,12 +326,11 @@ impl PeerConnections {
         waits(Class::Requests) || waits(Class::LargeReplies)
     }
 
-    /// Returns the bytes that a new control message would wait behind, or `None` if the connection
-    /// is not established.
-    pub(crate) fn unsent_bytes(&self, to: PeerShard, sockets: &Sockets) -> Option<usize> {
-        let connection = self.of_node(to.node()).find(|c| c.peer == to && c.is_up())?;
-        let queued = connection.scheduler.queued_bytes(Class::Requests);
-        Some(queued + sockets.pending_output(connection.socket()?))
+    /// Whether a peer is connected, and a control message of `bytes` leaves room for others. The
+    /// forwarding stream alone never takes that room.
+    pub(crate) fn has_room_for(&mut self, to: PeerShard, bytes: usize) -> bool {
+        let queued = self.established(to).map(|c| c.scheduler.queued_bytes(Class::Requests));
+        queued.is_some_and(|queued| queued + bytes <= QUEUE_BYTES_MAX / 4 * 3)
     }
 
     /// Takes the next bulk frame. Call it after draining the Raft messages.
@@ -336,7 +340,7 @@ impl PeerConnections {
 
     /// Moves queued messages to the sockets, as far as flow control allows.
     pub(crate) fn flush(&mut self, now: Instant, sockets: &mut Sockets, metrics: &ShardMetrics) {
-        self.is_congested = std::mem::take(&mut self.has_refused_stream);
+        self.is_congested = std::mem::take(&mut self.was_queue_full);
         for connection in &mut self.connections {
             let State::Up { socket } = connection.state else {
                 continue;

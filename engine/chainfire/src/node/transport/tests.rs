@@ -1,5 +1,6 @@
 //! Tests of buffer ownership, version gating and backlog limits on peer connections.
 
+use net::Outbox;
 use raft_core::{AppendEntries, EntryKind, Index, LogId, Term};
 use tokio::task::{LocalSet, yield_now};
 

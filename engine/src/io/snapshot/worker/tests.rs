@@ -17,9 +17,13 @@ fn meta(index: u64) -> SnapshotMeta {
     SnapshotMeta { last: LogId::new(Term(1), Index(index)), conf }
 }
 
+fn view() -> Arc<NodeView> {
+    Arc::new(NodeView::new(NodeId(1), 1, Vec::new(), Vec::new(), 1, None))
+}
+
 fn files() -> (tempfile::TempDir, Files) {
     let temp = tempfile::tempdir().unwrap();
-    let files = Files::new(SnapshotDir::open(temp.path().to_owned()).unwrap(), 1 << 20);
+    let files = Files::new(SnapshotDir::open(temp.path().to_owned()).unwrap(), 1 << 20, view());
     (temp, files)
 }
 
@@ -63,15 +67,14 @@ fn a_flood_of_pieces_from_peers_takes_no_job_of_the_shard() {
     let (event, heard) = mpsc::channel();
     let open = Arc::new(AtomicBool::new(false));
     let gate = Arc::clone(&open);
-    let worker =
-        Worker::start("snap".into(), dir.clone(), 1 << 20, Foreground::default(), move |what| {
-            if !gate.load(Ordering::Relaxed) {
-                return Some(what);
-            }
-            event.send(*what).unwrap();
-            None
-        })
-        .unwrap();
+    let worker = Worker::start("snap".into(), dir.clone(), 1 << 20, view(), move |what| {
+        if !gate.load(Ordering::Relaxed) {
+            return Some(what);
+        }
+        event.send(*what).unwrap();
+        None
+    })
+    .unwrap();
     let taken = (0..2 * queue::CHUNKS_MAX).filter(|_| worker.send(keep(2, 1, 0))).count();
     assert!((queue::CHUNKS_MAX..=queue::CHUNKS_MAX + 1).contains(&taken), "{taken} pieces wait");
     assert!(worker.send(SnapshotJob::Begin { group: GROUP, meta: meta(7) }));
@@ -303,4 +306,12 @@ fn local_jobs_pass_the_chunks_of_peers_unless_they_delete_files() {
     let jobs = std::iter::from_fn(|| receiver.next(Some(Duration::ZERO))?);
     let letters = String::from_iter(jobs.flat_map(|job| format!("{job:?}").chars().next()));
     assert_eq!(letters, "AKAKKFKK");
+}
+
+#[test]
+fn two_shards_of_a_peer_do_not_discard_each_others_files() {
+    let (_temp, mut files) = files();
+    files.view.note_shards(NodeId(2), 2);
+    (1..=3).for_each(|group| drop(files.work(keep(2, group, 0))));
+    assert_eq!(Vec::from_iter(files.receiving.keys().map(|group| group.0)), [2, 3]);
 }
