@@ -64,7 +64,7 @@ type Result<T = (), E = ClusterAdminError> = std::result::Result<T, E>;
 
 impl Client {
     /// Returns an interface for changes that take several steps. A change fails after `timeout`
-    /// without progress, which must exceed the time to transfer the largest snapshot.
+    /// without progress. The bytes of a snapshot count as progress on nodes from release 0.1.3.
     #[must_use]
     pub fn cluster_admin(&self, timeout: Duration) -> ClusterAdmin {
         ClusterAdmin { client: self.clone(), timeout }

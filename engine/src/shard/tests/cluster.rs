@@ -132,8 +132,9 @@ impl StateMachine for Journal {
             }
         }
     }
-    fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) {
-        reply.push(self.0.borrow().len() as u8);
+    fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) {
+        let copies = if query == b"twice" { 2 } else { 1 };
+        reply.extend(vec![self.0.borrow().len() as u8; copies]);
     }
     /// Writes in flight may change an answer of zero.
     fn is_final(&self, answer: &[u8]) -> bool {

@@ -1,14 +1,22 @@
-//! The stream of large replies from node 1, which leads, to node 3. Every reply to a read counts as
-//! large, and stays in the stream until a test delivers it.
+//! The stream of large replies from node 1, which leads, to node 3. A large reply stays in the
+//! stream until a test delivers it.
 
+use bytes::Bytes;
 use raft_core::NodeId;
 
 use super::cluster::{Cluster, GROUP, Member};
 use super::forward::{connect, connected};
-use super::pipeline::{READ, count, write};
+use super::pipeline::{count, write};
 use crate::api::protocol::Ticket;
 use crate::api::reply::{Caller, ReplyTo, Request};
-use crate::api::request::{Op, RequestError};
+use crate::api::request::{Op, Outcome, RequestError};
+
+/// A read whose reply has two bytes, and is therefore large here.
+const READ: Op = Op::Read(Bytes::from_static(b"twice"));
+
+fn read_reply(writes: u8) -> Outcome {
+    Ok(vec![writes; 2].into())
+}
 
 /// Each client has its own connection.
 #[derive(Clone, Copy)]
@@ -22,7 +30,7 @@ enum Client {
 fn with_stream(bytes_max: usize) -> Cluster {
     let mut cluster = connected();
     for (own, peer) in [(0, NodeId(3)), (2, NodeId(1))] {
-        cluster.members[own].shard.enable_large_replies_with(peer.into(), 1, bytes_max);
+        cluster.members[own].shard.enable_large_replies_with(peer.into(), 2, bytes_max);
     }
     cluster
 }
@@ -68,7 +76,7 @@ fn a_write_passes_a_large_reply() {
     assert_eq!([1, 2].map(|ticket| cluster.outcome(2, ticket)), [None, Some(&count(1))]);
     assert!(cluster.members[0].shard.has_forwarding_output());
     deliver(&mut cluster);
-    assert_eq!(cluster.outcome(2, 1), Some(&count(0)));
+    assert_eq!(cluster.outcome(2, 1), Some(&read_reply(0)));
     assert!(!cluster.members[0].shard.has_forwarding_output());
 }
 
@@ -83,7 +91,11 @@ fn a_lost_read_is_not_repeated_after_a_later_write_of_its_caller_succeeded() {
     connect(&mut cluster, 0, 2);
     cluster.pass(20);
     assert_eq!(cluster.outcome(2, 1), Some(&Err(RequestError::LOST)));
-    assert_eq!(cluster.outcome(2, 2), Some(&count(1)), "the read of another caller is repeated");
+    assert_eq!(
+        cluster.outcome(2, 2),
+        Some(&read_reply(1)),
+        "the read of another caller is repeated"
+    );
 }
 
 #[test]
@@ -91,10 +103,10 @@ fn a_postponed_read_is_repeated_until_the_stream_has_room() {
     let mut cluster = with_postponed_read();
     cluster.pass(50);
     deliver(&mut cluster);
-    assert_eq!([1, 2].map(|ticket| cluster.outcome(2, ticket)), [Some(&count(0)), None]);
+    assert_eq!([1, 2].map(|ticket| cluster.outcome(2, ticket)), [Some(&read_reply(0)), None]);
     cluster.pass(20);
     deliver(&mut cluster);
-    assert_eq!(cluster.outcome(2, 2), Some(&count(0)));
+    assert_eq!(cluster.outcome(2, 2), Some(&read_reply(0)));
 }
 
 #[test]
@@ -110,20 +122,30 @@ fn a_postponed_read_does_not_hold_up_other_callers() {
 }
 
 #[test]
-fn a_postponed_read_goes_before_a_later_write_of_its_caller() {
+fn all_reads_of_a_pipeline_are_postponed_without_ending_the_round() {
     let mut cluster = with_postponed_read();
+    forward(&mut cluster, Client::A, 3, READ);
+    forward(&mut cluster, Client::C, 4, write(4));
+    assert_eq!([3, 4].map(|ticket| cluster.outcome(2, ticket)), [None, Some(&count(1))]);
+}
+
+#[test]
+fn the_large_reply_to_a_write_is_never_dropped() {
+    let mut cluster = connected();
+    for (own, peer) in [(0, NodeId(3)), (2, NodeId(1))] {
+        cluster.members[own].shard.enable_large_replies_with(peer.into(), 1, 0);
+    }
+    (1..=2).for_each(|n| forward(&mut cluster, Client::A, n.into(), write(n)));
+    assert_eq!(cluster.outcome(2, 1), None);
     deliver(&mut cluster);
-    assert_eq!(cluster.outcome(2, 2), None);
-    forward(&mut cluster, Client::B, 3, write(3));
-    deliver(&mut cluster);
-    assert_eq!([2, 3].map(|ticket| cluster.outcome(2, ticket)), [Some(&count(0)), Some(&count(1))]);
+    assert_eq!([1, 2].map(|ticket| cluster.outcome(2, ticket)), [Some(&count(1)), Some(&count(2))]);
 }
 
 #[test]
 fn a_read_without_room_fails_rather_than_see_a_later_write_of_its_caller() {
     let mut cluster = with_postponed_read();
     forward(&mut cluster, Client::B, 3, write(3));
-    assert!(matches!(cluster.outcome(2, 2), Some(Err(_))));
+    assert!(matches!(cluster.outcome(2, 2), Some(Err(RequestError::Busy { .. }))));
     assert_eq!(cluster.outcome(2, 3), Some(&count(1)));
 }
 
@@ -136,7 +158,7 @@ fn a_postponed_read_ends_as_busy_at_its_deadline() {
     cluster.pass(40);
     assert!(matches!(cluster.outcome(2, 2), Some(Err(RequestError::Busy { .. }))));
     deliver(&mut cluster);
-    assert_eq!(cluster.outcome(2, 1), Some(&count(0)));
+    assert_eq!(cluster.outcome(2, 1), Some(&read_reply(0)));
     cluster.pass(20);
     let origin = &cluster.members[2].shard;
     assert_eq!((origin.requests, origin.next_forwarding()), (0, None));
