@@ -97,7 +97,7 @@ fn a_node_of_another_cluster_is_refused_by_peers_and_tools() {
     assert_keys(&cluster, "later");
 }
 
-/// Returns a stopped cluster with data, and a copy of its data directories that has other addresses.
+/// Returns a stopped cluster with data, and a copy of its data directories with other addresses.
 fn with_copy() -> (Cluster, Cluster) {
     let mut cluster = Cluster::start_small("example");
     write_keys(&cluster, "ours");
