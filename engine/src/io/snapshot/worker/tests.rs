@@ -177,9 +177,9 @@ fn an_idle_worker_deletes_the_file_of_an_abandoned_transfer() {
     assert_eq!(files.removable(), None);
     let read = &mut files.sending.get_mut(&to).unwrap().read;
     *read = read.checked_sub(PEER_PAUSE_MAX - Duration::from_millis(50)).unwrap();
-    let (_shard, jobs) = unbounded();
+    let (_shard, mut jobs) = queue::new();
     while let timeout @ Some(_) = files.next_removal() {
-        assert!(matches!(next_job(&jobs, timeout), Some(None)));
+        assert!(matches!(jobs.next(timeout), Some(None)));
         files.remove_part();
     }
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0);
