@@ -1,6 +1,6 @@
 //! Nodes of another cluster with the same name, and new nodes whose configuration would found one.
 
-use test_support::process::{run, try_run};
+use test_support::process::run;
 use test_support::resp::ask;
 use test_support::wait::wait_for;
 
@@ -112,12 +112,14 @@ fn with_copy() -> (Cluster, Cluster) {
 
 #[test]
 fn a_copy_does_not_start_while_its_original_runs() {
-    let (mut cluster, copy) = with_copy();
+    let (mut cluster, mut copy) = with_copy();
     cluster.restart_all();
     cluster.wait_until_connected();
     std::fs::remove_file(copy.data(2).join("CLUSTER")).unwrap();
     for node in 1..=3 {
-        let error = try_run(&mut copy.command(node)).unwrap_err();
+        copy.run(node, copy.command(node));
+        assert_eq!(copy.process(node).wait().code(), Some(1));
+        let error = copy.process(node).output();
         assert!(error.contains(&format!("still running at {}", cluster.peer(node))), "{error}");
     }
     assert_keys(&cluster, "ours");
