@@ -58,7 +58,7 @@ fn who_waits_in_line_gets_the_newest_one() {
     transfers.read(TO, (GROUP, Index(9)), 5, 0, Some(Bytes::from_static(b"12345")), now);
     transfers.answered(TO, &answer(9, Some(5)), now);
     transfers.take_actions();
-    transfers.advance_to(now);
+    transfers.advance_to(transfers.next_deadline().unwrap());
     let actions = transfers.take_actions();
     let [Action::Job(SnapshotJob::Read { group, index, .. })] = &actions[..] else {
         panic!("{actions:?}");

@@ -1,6 +1,7 @@
 //! Handoffs at the numbers of `docs/LIMITS.md`, and just above them.
 
 use super::*;
+use crate::kv::group::handoff::NodeOwnership;
 
 fn is_throttled(cluster: &mut Cluster) -> bool {
     cluster.group(1).ownership().outgoing.is_some_and(|out| out.throttled)
@@ -103,7 +104,7 @@ fn a_job_fails_when_its_release_has_waited_10_seconds_for_locks() {
 #[test]
 fn the_window_is_wide_only_while_the_leader_has_no_other_work() {
     let mut cluster = Cluster::new();
-    let node = std::sync::Arc::new(crate::kv::handoff::NodeOwnership::new(SlotMap::new(1)));
+    let node = std::sync::Arc::new(NodeOwnership::new(SlotMap::new(1)));
     cluster.group(1).node = Some(node.clone());
     (0..1200).for_each(|n| drop(cluster.apply(1, &set(&format!("key{n}"), &[0; 512], 1))));
     cluster.start(1, 2, SlotRange::ALL, false);
