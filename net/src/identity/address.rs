@@ -17,7 +17,7 @@ use crate::tls::Tls;
 
 /// The node whose data directory was copied is still running.
 #[derive(Debug, thiserror::Error)]
-#[error("it is a copy of the directory of node {node}, which is still running at {addr}")]
+#[error("node {node} is still running at {addr}, on this directory or on its original")]
 pub struct OriginalIsRunning {
     node: NodeId,
     addr: SocketAddr,

@@ -187,8 +187,12 @@ fn a_change_that_could_lose_data_is_refused() {
     let other = ports::addresses(2);
     (cluster.layout.peers[0], cluster.layout.clients[0], cluster.layout.cores) =
         (other[0], other[1], 3);
-    let output = tools::run(&mut cluster.command(1), "", TIMEOUT);
-    let output = tools::text(&output);
+    let refusal = || tools::text(&tools::run(&mut cluster.command(1), "", TIMEOUT));
+    let output = refusal();
+    assert!(output.contains("node 1 is still running"), "{output}");
+    // Without that record, as beside an earlier release, the locks of the WALs must stop it.
+    fs::remove_file(cluster.data(1).join("ADDRESS")).unwrap();
+    let output = refusal();
     assert!(output.contains("failed to change from 2 to 3 cores"), "{output}");
     (cluster.layout.peers[0], cluster.layout.clients[0]) = own;
     assert_filled(&[cluster.client(1)]);
