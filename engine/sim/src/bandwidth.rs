@@ -209,6 +209,11 @@ impl Cluster {
     /// All shards of the node send an equal part, in one or more classes.
     fn saturate_link(&mut self) {
         let Some(from) = self.leader_of(GroupId(1)) else {
+            if self.now == SATURATED_FROM {
+                // A leadership transfer may be in progress. Any other election fails the run.
+                let later = self.now + 500 * NANOS_PER_MS;
+                return self.queue.push(later, Event::Bandwidth(BandwidthEvent::Saturate));
+            }
             return self.fail("Bulk Keeps Leaders: group 1 has no first leader".to_owned());
         };
         let to = (from + 1 + self.rng.index(self.plan.nodes - 1)) % self.plan.nodes;
