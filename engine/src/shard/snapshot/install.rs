@@ -91,7 +91,8 @@ impl<S: Storage> Shard<S> {
 
     /// Starts restoring the next received snapshot.
     fn stage_next(&mut self, io: &mut impl Effects) {
-        while self.snapshots.staging.is_none() {
+        // A paused core would accept the snapshot only after its state machine has been discarded.
+        while self.snapshots.staging.is_none() && !self.is_founding() {
             let queue = &mut self.snapshots.arrived;
             let next = queue.iter().position(|arrived| !self.disk.is_restoring(arrived.group));
             let Some(arrived) = next.and_then(|place| queue.remove(place)) else {

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use super::*;
 use crate::api::admin::AdminOp;
+use crate::shard::bare::{IncarnationHistory, Incarnations};
 use crate::shard::snapshot::jobs::{Arrived, SnapshotEvent, SnapshotJob};
 use cluster::{Journal, MemLog};
 use raft_core::{ConfState, InstallSnapshot, Message, SnapshotMeta};
@@ -64,6 +65,25 @@ fn a_snapshot_that_is_durable_too_late_changes_nothing() {
     assert_eq!(world.kept, [meta(1, 50)], "the newest snapshot is still the one installed");
     assert_eq!(world.compacted, []);
     assert_eq!(shard.replica(GROUP).unwrap().snapshot, Index(50));
+}
+
+#[test]
+fn a_snapshot_waits_while_a_new_directory_awaits_its_peers() {
+    let (mut cluster, _) = drawn();
+    let Member { shard, world, .. } = &mut cluster.members[1];
+    let incarnations = Incarnations::new(1, (IncarnationHistory::founding(), true), 1, drop);
+    shard.enable_repair(incarnations.into(), true);
+    shard.snapshot_news(SnapshotEvent::Arrived(arrived(50)), world);
+    let end_of_file = || SnapshotEvent::Loaded { group: GROUP, index: Index(50), piece: None };
+    for awaited in [NodeId(1), NodeId(3)] {
+        shard.snapshot_news(end_of_file(), world);
+        shard.open_repair(awaited, false);
+        shard.turn(world);
+    }
+    shard.snapshot_news(end_of_file(), world);
+    shard.turn(world);
+    assert!(!shard.replica(GROUP).unwrap().stopped);
+    assert_eq!(world.kept, [meta(1, 50)]);
 }
 
 #[test]
