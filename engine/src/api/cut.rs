@@ -69,7 +69,8 @@ pub enum CutError {
     /// No reachable replica has this group's state at the cut any more. Take another cut.
     #[error("the state of group {0} at the cut is not available from any replica")]
     Unavailable(GroupId),
-    /// The node that coordinates the cut did not reply as expected.
+    /// The node that coordinates the cut did not reply as expected, or the reader's own state
+    /// machine has failed.
     #[error("the request for a cut failed: {0}")]
     Request(String),
 }
@@ -344,4 +345,33 @@ fn put_nodes(out: &mut Vec<u8>, nodes: &[NodeId]) {
 fn take_nodes(bytes: &mut &[u8]) -> Option<Vec<NodeId>> {
     let [count] = take_words(bytes)?;
     (0..count).map(|_| take_words(bytes).map(|[node]| NodeId(node))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PART: &[u8] = b"\x02\0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\
+                          \x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\0\0\x10\0\0\0\0\0";
+    const ENTRIES: &[u8] = b"\x02\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\
+                             \x04\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\0\0\x10\0\0\0\0\0";
+
+    fn check_format(fixture: &[u8], request: impl Fn(Option<usize>) -> CutRequest) {
+        let (node, five_words) = (NodeId(2), &fixture[..40]);
+        for (bytes, size) in [(fixture, Some(1 << 20)), (five_words, None)] {
+            assert_eq!(request(size).encode(node), bytes);
+            assert_eq!(CutRequest::decode(bytes), Some((node, request(size))));
+        }
+        let too_large = [five_words, &[0xff; 8][..]].concat();
+        assert_eq!(CutRequest::decode(&too_large), Some((node, request(Some(4 << 20)))));
+        assert_eq!(CutRequest::decode(&fixture[..47]), None);
+        assert_eq!(CutRequest::decode(&[fixture, &[0; 8][..]].concat()), None);
+    }
+
+    #[test]
+    fn read_requests_are_stable_with_and_without_a_reply_size() {
+        let (group, first, last) = (GroupId(3), Index(4), Index(5));
+        check_format(PART, |bytes| CutRequest::Part { group, snapshot: first, offset: 5, bytes });
+        check_format(ENTRIES, |bytes| CutRequest::Entries { group, first, last, bytes });
+    }
 }

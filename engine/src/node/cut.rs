@@ -104,6 +104,11 @@ impl Cut {
     }
 }
 
+/// An error of the reader's own state machine.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct LocalError(Box<dyn Error + Send + Sync>);
+
 /// Rebuilds the state of groups at a [`Cut`]. Dropping it lets the replicas compact their logs.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -159,13 +164,14 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
     /// accumulate: [commit](crate::DiskStore::commit_applied) and sync the result.
     ///
     /// # Errors
-    /// As for [`CutReader::read`], and [`CutError::Request`] if `open` or the sync fails.
+    /// As for [`CutReader::read`]. If `open` or the state machine fails, for example on a full
+    /// disk, [`CutError::Request`] with that error, and no other replica is tried.
     pub fn read_on_disk<M: DiskStateMachine>(
         &mut self,
         group: &CutGroup,
         mut open: impl FnMut() -> MachineResult<M>,
     ) -> Result<M, CutError> {
-        let failed = |error: Box<dyn Error + Send + Sync>| CutError::Request(error.to_string());
+        let failed = |error: Box<dyn Error + Send + Sync>| local_failure(group.group, &*error);
         let OnDisk(mut machine) = self.read_any(group, || open().map(OnDisk).map_err(failed))?;
         machine.sync().map(|()| machine).map_err(failed)
     }
@@ -180,6 +186,9 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
         for node in group.replicas.iter().chain(&group.replicas) {
             match self.read_from(*node, group, machine()?) {
                 Ok(machine) => return Ok(machine),
+                Err(cause) if M::DOES_IO && cause.is::<LocalError>() => {
+                    return Err(local_failure(group.group, &*cause));
+                }
                 Err(cause) => {
                     tracing::debug!(group = %group.group, %node, %cause, "cut read failed")
                 }
@@ -236,9 +245,9 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
             }))?;
             let mut chunk = Vec::new();
             while file.next(&mut chunk)? {
-                machine.load_chunk(&chunk)?;
+                machine.load_chunk(&chunk).map_err(LocalError)?;
             }
-            machine.end_restore()?;
+            machine.end_restore().map_err(LocalError)?;
         }
         let mut size = ReplySize::new();
         while applied < last {
@@ -255,7 +264,7 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
                 }
                 commands.push(Entry::command(LogId::new(Term(term), Index(index)), command));
             }
-            machine.apply_all(&commands)?;
+            machine.apply_all(&commands).map_err(LocalError)?;
         }
         Ok(machine)
     }
@@ -310,6 +319,10 @@ impl<T: CutTransport> Drop for CutReader<'_, T> {
     fn drop(&mut self) {
         self.pin(false);
     }
+}
+
+fn local_failure(group: GroupId, cause: &dyn Error) -> CutError {
+    CutError::Request(format!("the reader cannot store the state of group {group}: {cause}"))
 }
 
 fn check_thread(call: &str) -> Result<(), CutError> {

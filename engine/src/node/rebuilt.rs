@@ -8,6 +8,9 @@ use crate::api::state_machine::StateMachine;
 
 /// The operations that both kinds of state machine have.
 pub(super) trait Rebuilt {
+    /// Whether it can fail for a local reason. Otherwise, an error means invalid data.
+    const DOES_IO: bool = false;
+
     fn load_chunk(&mut self, chunk: &[u8]) -> MachineResult;
     fn end_restore(&mut self) -> MachineResult;
     fn version_of(&self, command: &[u8]) -> u8;
@@ -47,6 +50,8 @@ impl<M: StateMachine> Rebuilt for M {
 pub(super) struct OnDisk<M>(pub(super) M);
 
 impl<M: DiskStateMachine> Rebuilt for OnDisk<M> {
+    const DOES_IO: bool = true;
+
     fn load_chunk(&mut self, chunk: &[u8]) -> MachineResult {
         self.0.restore(chunk)
     }

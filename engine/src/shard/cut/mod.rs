@@ -193,7 +193,9 @@ impl<S: Storage> Shard<S> {
             let leaders = leaders.filter(|replica| !self.disk.is_applying(replica.id));
             pause.positions = leaders.map(|replica| (replica.id, replica.applied)).collect();
             if self.disk.is_enabled() {
-                pause.positions.keys().for_each(|group| self.pin_state(*group, io));
+                // A follower's state is not after the cut, and its log leads there.
+                let running = Vec::from_iter(self.replicas().filter(|r| !r.stopped).map(|r| r.id));
+                running.into_iter().for_each(|group| self.pin_state(group, io));
             }
         }
         self.cuts.pauses.insert(cut, pause);

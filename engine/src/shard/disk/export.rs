@@ -3,6 +3,9 @@
 //! A checkpoint takes the place of a snapshot, and copies nothing. An *export* is a checkpoint
 //! whose state is pinned, and written to a snapshot file once a follower, a cut or an operator asks
 //! for it. There is no later checkpoint while it exists, so the log continues it.
+//!
+//! A cut usually needs a checkpoint before one is due. Such an *extra* checkpoint compacts nothing
+//! and leaves the schedule of the regular ones alone, so a follower that is down keeps its log.
 
 use std::collections::BTreeSet;
 
@@ -35,6 +38,17 @@ pub(super) struct Export {
     /// The inactive replicas that have asked for it.
     requesters: BTreeSet<NodeId>,
     expires_at: Tick,
+    /// Its checkpoint is an extra one, and has not finished yet.
+    awaits_extra_checkpoint: bool,
+    /// A regular checkpoint must follow its end.
+    is_checkpoint_due: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    Cut,
+    /// A follower or an operator wants a snapshot.
+    Snapshot,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,44 +67,75 @@ impl<S: Storage> Shard<S> {
         self.disk.replicas.get_mut(&group)?.export.as_deref_mut()
     }
 
-    /// Queues a checkpoint, unless there is an export or nothing new.
+    /// Queues a regular checkpoint, unless there is nothing new. An export delays it.
     pub(in crate::shard) fn request_checkpoint(&mut self, group: GroupId, io: &mut impl Effects) {
-        if self.export(group).is_some() || !self.is_snapshot_useful(group) {
+        if let Some(export) = self.export(group) {
+            export.is_checkpoint_due = true;
             return;
         }
-        let checkpoint = self.queue_checkpoint(group);
+        let disk = self.disk.replicas.get(&group);
+        let follows_extra = disk.is_some_and(|disk| disk.regular_checkpoint.is_some());
+        if !follows_extra && !self.is_snapshot_useful(group) {
+            return;
+        }
+        let checkpoint = self.queue_checkpoint(group, false);
         if let Some(meta) = checkpoint.filter(|_| Plant::EarlyCompaction.is_enabled()) {
             io.compact(group, meta.last.index);
             let _ = self.raft.compacted(group, meta.last.index);
         }
     }
 
-    fn queue_checkpoint(&mut self, group: GroupId) -> Option<SnapshotMeta> {
+    fn queue_checkpoint(&mut self, group: GroupId, is_extra: bool) -> Option<SnapshotMeta> {
         let replica = self.replicas.get_mut(group).filter(|replica| !replica.stopped)?;
         let last = Some(replica.applied).filter(|last| last.index > Index(0))?;
-        replica.log_bytes = 0;
+        if !is_extra {
+            replica.log_bytes = 0;
+        }
         let conf = self.raft.replica(group)?.conf_at(last.index)?.clone();
         let meta = SnapshotMeta { last, conf };
         self.disk.enqueue(group).jobs.push_back(Job::Checkpoint(Box::new(meta.clone())));
         Some(meta)
     }
 
-    /// Pins the current state, unless the group has a recent export.
+    /// Records that a snapshot or checkpoint at `newest` has followed the one at `older`. Returns
+    /// the index up to which it makes the log obsolete: that of the previous regular one, or zero
+    /// if it is an extra checkpoint.
+    pub(in crate::shard) fn finish_checkpoint(
+        &mut self,
+        group: GroupId,
+        older: Index,
+        newest: Index,
+    ) -> Index {
+        let Some(disk) = self.disk.replicas.get_mut(&group) else { return older };
+        let export = disk.export.as_deref_mut().filter(|it| it.meta.last.index == newest);
+        if export.is_some_and(|it| std::mem::take(&mut it.awaits_extra_checkpoint)) {
+            disk.regular_checkpoint = disk.regular_checkpoint.or(Some(older));
+            return Index(0);
+        }
+        let Some(regular) = disk.regular_checkpoint.take() else { return older };
+        // A snapshot may have been installed since.
+        let compacted = self.raft.replica(group).map(|core| core.storage().first_index().prev());
+        regular.max(compacted.unwrap_or_default())
+    }
+
+    /// Pins the current state for a cut, unless the group has a recent export.
     pub(in crate::shard) fn pin_state(&mut self, group: GroupId, io: &mut impl Effects) {
         if self.is_export_outdated(group) && !self.is_sending_snapshot(group) {
             self.end_export(group, io);
         }
-        self.begin_export(group);
+        self.begin_export(group, Purpose::Cut);
         self.renew_export(group);
     }
 
-    fn begin_export(&mut self, group: GroupId) {
+    fn begin_export(&mut self, group: GroupId, purpose: Purpose) {
         let disk = self.disk.replicas.get(&group);
         let is_free = disk.is_some_and(|it| it.export.is_none() && it.export_retry_at <= self.now);
         if !is_free || self.disk.is_unavailable(group, self.now) {
             return;
         }
-        let Some(meta) = self.queue_checkpoint(group) else { return };
+        let log_bytes = self.replicas.get(group).map_or(0, |replica| replica.log_bytes);
+        let is_extra = purpose == Purpose::Cut && log_bytes < self.limits.snapshot_log_bytes;
+        let Some(meta) = self.queue_checkpoint(group, is_extra) else { return };
         let (serial, expires_at) = (self.disk.next_serial(), self.after_timeouts(IDLE_TIMEOUTS));
         let disk = self.disk.watch(group);
         disk.jobs.push_back(Job::BeginExport(serial));
@@ -101,6 +146,8 @@ impl<S: Storage> Shard<S> {
             is_pinned: false,
             requesters: BTreeSet::new(),
             expires_at,
+            awaits_extra_checkpoint: is_extra,
+            is_checkpoint_due: purpose == Purpose::Snapshot,
         }));
     }
 
@@ -119,7 +166,7 @@ impl<S: Storage> Shard<S> {
             }
             self.end_export(group, io);
         }
-        self.begin_export(group);
+        self.begin_export(group, Purpose::Snapshot);
         let export = self.export(group)?;
         match export.stage {
             Stage::Written(_) => return Some(export.meta.last.index),
@@ -171,7 +218,7 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) -> Result<Index, RequestError> {
         if self.replicas.get(group).is_some_and(|replica| replica.applied.index == last) {
-            self.begin_export(group);
+            self.begin_export(group, Purpose::Cut);
         }
         if self.export(group).is_some_and(|export| export.meta.last.index <= last) {
             self.renew_export(group);
@@ -294,9 +341,10 @@ impl<S: Storage> Shard<S> {
     fn end_export(&mut self, group: GroupId, io: &mut impl Effects) {
         self.abort_snapshot(group, io);
         let disk = self.disk.enqueue(group);
-        disk.export = None;
         disk.jobs.push_back(Job::EndExport);
-        self.want_snapshot(group);
+        if disk.export.take().is_some_and(|export| export.is_checkpoint_due) {
+            self.want_snapshot(group);
+        }
     }
 
     fn is_sending_snapshot(&self, group: GroupId) -> bool {
