@@ -6,6 +6,7 @@ use raft_core::GroupId;
 
 use super::protocol::{PipelineId, Ticket};
 use super::request::{Op, Outcome};
+use crate::telemetry::wakers::GuardedSender;
 
 /// A request, with its group and reply address.
 #[derive(Debug)]
@@ -164,7 +165,7 @@ impl ReplyTo {
 /// The reply channel of a caller on a non-shard thread.
 #[derive(Debug)]
 pub(crate) struct ClientReply {
-    sender: oneshot::Sender<Outcome>,
+    sender: GuardedSender<Outcome>,
     /// Counts this request as a write in flight until it is dropped.
     _write: Option<Arc<()>>,
     /// The client had writes in flight when it submitted this request.
@@ -174,12 +175,12 @@ pub(crate) struct ClientReply {
 impl ClientReply {
     /// `writes` has one extra reference for each write that the client has in flight.
     pub(crate) fn new(sender: oneshot::Sender<Outcome>, op: &Op, writes: &Arc<()>) -> Self {
+        let sender = GuardedSender::new(sender);
         let follows = Arc::strong_count(writes) > 1;
         Self { sender, follows, _write: matches!(op, Op::Write(_)).then(|| Arc::clone(writes)) }
     }
 
     pub(crate) fn send(self, outcome: Outcome) {
-        // Fails only if the caller has stopped waiting.
-        let _ = self.sender.send(outcome);
+        self.sender.send(outcome);
     }
 }

@@ -214,12 +214,12 @@ impl ShardHandle {
         if key & AWAITED != 0 {
             let waker = queue.awaited.complete(slot, outcome);
             drop(queue);
-            return waker.into_iter().for_each(std::task::Waker::wake);
+            return waker.into_iter().for_each(|waker| self.tasks().contain(|| waker.wake()));
         }
         let then = queue.callbacks.try_remove(slot);
         drop(queue);
         if let Some(then) = then {
-            then(outcome);
+            self.tasks().contain(|| then(outcome));
         }
     }
 }

@@ -8,3 +8,4 @@ pub(crate) mod log_limiter;
 pub(crate) mod metrics;
 pub(crate) mod timings;
 pub(crate) mod transfers;
+pub(crate) mod wakers;

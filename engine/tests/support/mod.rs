@@ -3,11 +3,12 @@
 #![allow(dead_code, reason = "each test program uses its part")]
 
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use engine::{
-    ApplyBatch, Client, Engine, EngineConfig, LogSync, NodeId, NodeSpec, Outcome, RestoreError,
-    StateMachine,
+    ApplyBatch, Client, ConnectionWaker, Engine, EngineBuilder, EngineConfig, LogSync, NodeId,
+    NodeSpec, Outcome, Protocol, ProtocolContext, RestoreError, StateMachine, Ticket,
 };
 use test_support::ports::addresses;
 use test_support::wait::wait_for;
@@ -91,5 +92,43 @@ impl StateMachine for Count {
     fn restore_chunk(&mut self, chunk: &[u8]) -> Result<(), RestoreError> {
         self.count = u64::from_be_bytes(*chunk.first_chunk().ok_or(RestoreError("too short"))?);
         Ok(())
+    }
+}
+
+/// Stops a shard with a panic in its worker.
+#[derive(Clone, Default)]
+pub(crate) struct ShardFailure {
+    waker: Arc<OnceLock<ConnectionWaker>>,
+    released: Arc<Mutex<Option<mpsc::Receiver<()>>>>,
+}
+
+impl ShardFailure {
+    pub(crate) fn install(&self, shard: usize, builder: EngineBuilder) -> EngineBuilder {
+        let own = self.clone();
+        builder.worker(move |at| Box::new(if at == shard { own.clone() } else { Self::default() }))
+    }
+
+    /// Blocks the shard. It panics once the result is dropped.
+    pub(crate) fn block(&self) -> mpsc::Sender<()> {
+        let waker = wait_for("the worker starts", || self.waker.get().cloned());
+        let (release, released) = mpsc::channel();
+        *self.released.lock().unwrap() = Some(released);
+        waker.wake();
+        wait_for("the shard blocks", || self.released.lock().unwrap().is_none());
+        release
+    }
+}
+
+impl Protocol for ShardFailure {
+    fn on_bytes(&mut self, _: &mut BytesMut, _: &mut ProtocolContext<'_>) {}
+
+    fn on_outcome(&mut self, _: Ticket, _: Outcome, _: &mut ProtocolContext<'_>) {}
+
+    fn on_wake(&mut self, context: &mut ProtocolContext<'_>) {
+        self.waker.get_or_init(|| context.waker());
+        let released = self.released.lock().unwrap().take();
+        if let Some(released) = released {
+            released.recv().unwrap();
+        }
     }
 }

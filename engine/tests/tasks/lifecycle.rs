@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use engine::glommio::net::TcpListener;
 use engine::glommio::timer::sleep;
-use engine::{RequestError, TaskError, glommio};
+use engine::{Engine, EngineConfig, RequestError, TaskError, glommio};
+use test_support::temp_dir;
 use test_support::wait::{TIMEOUT, wait_for};
 
-use crate::support::metric;
-use crate::{FOREVER, GROUPS, count, join, quiet_node, quiet_node_with_shards, run};
+use crate::support::{ShardFailure, metric, single};
+use crate::{FOREVER, GROUPS, Tally, count, join, quiet_node, run};
 
 /// Reports the thread that drops it.
 struct Dropped(mpsc::Sender<ThreadId>);
@@ -185,7 +186,10 @@ fn shutdown_cancels_tasks_and_closes_their_sockets() {
 #[test]
 fn a_failed_shard_cancels_started_and_queued_tasks() {
     // At shutdown, a second shard would wait seconds for the failed one.
-    let (_dir, engine) = quiet_node_with_shards(1);
+    let (dir, failure) = (temp_dir(), ShardFailure::default());
+    let builder = Engine::builder(EngineConfig { tick: FOREVER, ..single(dir.path(), 2) });
+    let builder = failure.install(0, builder).state_machine(|_| Box::<Tally>::default());
+    let engine = builder.start().unwrap();
     let held = Arc::new(());
     let own = Arc::clone(&held);
     let started = engine.spawn_on(0, |shard| async move {
@@ -193,8 +197,7 @@ fn a_failed_shard_cancels_started_and_queued_tasks() {
         sleep(FOREVER).await;
     });
     run(&engine, |_| async {});
-    let (release, released) = mpsc::channel::<()>();
-    assert!(engine.run_on(0, move |_| released.recv().unwrap()));
+    let release = failure.block();
     let queued = engine.spawn_on(0, |_| async {});
     drop(release);
     assert_eq!(join(started.unwrap()), Err(TaskError::Cancelled));

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod blocking;
+mod callers;
 mod cost;
 mod lifecycle;
 mod requests;
@@ -62,12 +63,8 @@ fn start(config: EngineConfig) -> Engine {
 
 /// A single node whose ticks are so long that no timer of its own can hide a lost wake-up.
 fn quiet_node() -> (TempDir, Engine) {
-    quiet_node_with_shards(2)
-}
-
-fn quiet_node_with_shards(shards: usize) -> (TempDir, Engine) {
     let dir = temp_dir();
-    let engine = start(EngineConfig { shards, tick: FOREVER, ..single(dir.path(), 2) });
+    let engine = start(EngineConfig { shards: 2, tick: FOREVER, ..single(dir.path(), 2) });
     assert!(engine.wait_for_leaders(TIMEOUT));
     (dir, engine)
 }

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use super::signal::Signal;
 use crate::host::mesh;
 use crate::telemetry::blocking;
+use crate::telemetry::wakers::GuardedSender;
 
 /// The reason a task has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,7 +42,7 @@ pub struct TaskHandle<T> {
 
 /// The shard's end of a [`TaskHandle`].
 pub(super) struct Control {
-    pub(super) ended: oneshot::Sender<Result<(), TaskError>>,
+    pub(super) ended: GuardedSender<Result<(), TaskError>>,
     pub(super) signal: Arc<Signal>,
 }
 
@@ -50,7 +51,8 @@ impl<T> TaskHandle<T> {
     pub(super) fn new(shard: &Arc<mesh::Waker>) -> (Self, oneshot::Sender<T>, Control) {
         let ((send_output, output), (send_ended, ended)) = (oneshot::channel(), oneshot::channel());
         let signal = Signal::new(Arc::clone(shard));
-        let control = Control { ended: send_ended, signal: Arc::clone(&signal) };
+        let control =
+            Control { ended: GuardedSender::new(send_ended), signal: Arc::clone(&signal) };
         (Self { output, ended, signal }, send_output, control)
     }
 

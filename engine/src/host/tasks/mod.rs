@@ -165,8 +165,14 @@ impl Scheduler {
         let dropped = self.catch(|| drop(future));
         self.tasks.borrow_mut().remove(slot);
         self.metrics.tasks().tasks_active.set(self.tasks.borrow().len() as u64);
-        // Fails only if the handle was dropped.
-        let _ = control.ended.send(dropped.and(result));
+        control.ended.send(dropped.and(result));
+    }
+
+    /// Runs a closure, callback or waker of the embedder. Its panic is reported like a task's.
+    #[inline]
+    pub(super) fn contain(&self, code: impl FnOnce()) {
+        // Nobody waits for its result.
+        let _ = self.catch(code);
     }
 
     /// Runs code of a task, and reports its panic.
@@ -174,7 +180,7 @@ impl Scheduler {
         catch_unwind(AssertUnwindSafe(code)).map_err(|panic| {
             let panic = panic_message(&*panic);
             self.metrics.tasks().task_panics.add(1);
-            tracing::error!(panic, "task panicked; the shard continues");
+            tracing::error!(panic, "task or callback panicked; the shard continues");
             TaskError::Panicked(panic.to_owned())
         })
     }
