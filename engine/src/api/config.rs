@@ -43,7 +43,8 @@ pub struct EngineConfig {
     /// [`shard_counts_fit`](crate::shard_counts_fit). Starting with another count than before
     /// rewrites the WALs. Default: 1.
     pub shards: usize,
-    /// Pins each shard to its own CPU, as far as there are enough CPUs. Default: `true`.
+    /// Pins each shard to its own CPU, as far as there are enough CPUs.
+    /// [`EngineBuilder::cpus`](crate::EngineBuilder::cpus) chooses them. Default: `true`.
     pub pin: bool,
     /// How WAL writes are made durable. Default: [`LogSync::Auto`].
     pub log_sync: LogSync,

@@ -26,10 +26,14 @@ use crate::shard::LeaderPolicy;
 use crate::shard::disk::disk_placeholder;
 use crate::telemetry::events::{EventStream, Subscriber};
 
+/// Creates the node's store, given whether the shards are pinned. The store's threads get the CPUs
+/// of the calling thread.
+type StoreFactory = Box<dyn FnOnce(bool) -> SharedStore + Send + Sync>;
+
 /// Configures and starts a node. Created by [`Engine::builder`].
 pub struct EngineBuilder {
     config: EngineConfig,
-    machines: Option<(Arc<MachineFactory>, Option<SharedStore>)>,
+    machines: Option<(Arc<MachineFactory>, Option<StoreFactory>)>,
     protocol: Option<Arc<ProtocolFactory>>,
     listeners: Vec<ClientListener>,
     /// The peer and client addresses to bind.
@@ -42,6 +46,7 @@ pub struct EngineBuilder {
     leaders: LeaderPolicy,
     node_messages: Option<(Messenger, Arc<MessageHandler>)>,
     worker: Option<Arc<WorkerFactory>>,
+    cpus: Option<Vec<usize>>,
 }
 
 impl EngineBuilder {
@@ -60,7 +65,7 @@ impl EngineBuilder {
     /// or [`EngineBuilder::state_machine`] is required.
     #[must_use]
     pub fn disk_state_machine<S: DiskStore>(mut self, store: S) -> Self {
-        let store = SharedStore::new(store, self.config.pin);
+        let store: StoreFactory = Box::new(move |is_pinned| SharedStore::new(store, is_pinned));
         self.machines = Some((Arc::new(|_| disk_placeholder::<S::Machine>()), Some(store)));
         self
     }
@@ -193,6 +198,25 @@ impl EngineBuilder {
         self
     }
 
+    /// Runs the node's threads on these CPUs, numbered as by `lscpu`. With [`EngineConfig::pin`],
+    /// shard 0 is pinned to the first, shard 1 to the second, and so on. The start fails if there
+    /// are then too few, or if a CPU is listed twice, offline or outside the process's cpuset.
+    ///
+    /// By default, the node uses the CPUs of the thread that starts it. If they are fewer than the
+    /// shards, it uses those of the process's main thread. Pinned shards prefer the CPUs that no
+    /// other engine on the host has taken. A program that pins its main thread should call this.
+    ///
+    /// ```
+    /// use engine::{Engine, EngineConfig};
+    ///
+    /// let config = EngineConfig { shards: 4, ..EngineConfig::single("data", 16) };
+    /// let builder = Engine::builder(config).cpus(4..8);
+    /// ```
+    #[must_use]
+    pub fn cpus(self, cpus: impl IntoIterator<Item = usize>) -> Self {
+        Self { cpus: Some(cpus.into_iter().collect()), ..self }
+    }
+
     /// Starts the node. Returns once every shard has recovered its WAL; elections and log replay
     /// continue in the background. If the data directory has another shard count, its WALs are
     /// rewritten first.
@@ -214,10 +238,12 @@ impl EngineBuilder {
             leaders,
             node_messages,
             worker,
+            cpus,
         } = self;
         config.validate()?;
         let (machines, store) =
             machines.ok_or(StartError::Config("a state machine is required"))?;
+        let cpus = runtime::NodeCpus::enter(&config, cpus)?;
         check_memlock(config.shards)?;
         ring::probe().map_err(StartError::Uring)?;
         let tls = config.tls.as_ref().map(|files| files.load_as(config.node)).transpose()?;
@@ -246,7 +272,9 @@ impl EngineBuilder {
         let repair = NodeRepair::open(&config, identity, previous, auto_repair)?;
         log::warn_of_known_faults(&config.data);
         let log_sync = log::resolve_sync(config.log_sync, &config.data)?;
-        let pin = config.pin && runtime::can_pin(config.shards);
+        let shard_cpus = if config.pin { cpus.assign(config.shards) } else { Vec::new() };
+        let pin = !shard_cpus.is_empty();
+        let store = store.map(|create| create(pin));
         let config = EngineConfig { log_sync, pin, ..config };
         let fsync = match wal::probe_fsync(&config.data) {
             Ok(time) => Some(time),
@@ -272,7 +300,7 @@ impl EngineBuilder {
         let versions = KnownVersions::open(&config.data, &own, previous, &reported, &view);
         let (mesh, receivers) =
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
-        let mut engine = Engine::new(view, mesh);
+        let mut engine = Engine::new(view, mesh, shard_cpus);
         let stored = (identity, cluster_identity, repair, versions);
         let application = Application { machines, store, node_messages, worker, leaders };
         engine.spawn(config, stored, receivers, &application, listeners, tls)?;
@@ -299,6 +327,7 @@ impl Engine {
             leaders: LeaderPolicy::default(),
             node_messages: None,
             worker: None,
+            cpus: None,
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::host::repair::NodeRepair;
 use crate::host::tasks::{self, TaskError, TaskHandle};
 use crate::io::identity::Identity;
 use crate::io::layout;
-use crate::io::runtime::{self, EventLoop, ShardThread};
+use crate::io::runtime::{self, EventLoop, ShardCpu, ShardThread};
 use crate::io::versions::KnownVersions;
 use crate::telemetry::blocking;
 use crate::telemetry::events::{EventStream, Events};
@@ -31,14 +31,16 @@ pub struct Engine {
     view: Arc<NodeView>,
     mesh: Mesh,
     threads: Vec<ShardThread>,
+    /// By shard. Empty unless the shards are pinned.
+    cpus: Vec<ShardCpu>,
     _watchdog: Option<net::Watchdog>,
     identity_agent: Option<Agent>,
 }
 
 impl Engine {
     /// Creates a node whose shards are not [running](Engine::spawn) yet.
-    pub(super) fn new(view: Arc<NodeView>, mesh: Mesh) -> Self {
-        Self { view, mesh, threads: Vec::new(), _watchdog: None, identity_agent: None }
+    pub(super) fn new(view: Arc<NodeView>, mesh: Mesh, cpus: Vec<ShardCpu>) -> Self {
+        Self { view, mesh, threads: Vec::new(), cpus, _watchdog: None, identity_agent: None }
     }
 
     /// Returns this node's view of the cluster.
@@ -76,7 +78,7 @@ impl Engine {
     /// Queues `task` to run on a shard's thread. Returns `false` if the shard is unknown, stopped
     /// or has a full queue.
     ///
-    /// The closure and its callbacks must not block, and a panic in them stops the shard. They may
+    /// The closure and its callbacks must not block. A panic ends only that call. They may
     /// start async tasks, preferably with [`ShardHandle::spawn`].
     pub fn run_on(&self, shard: usize, task: impl FnOnce(&ShardHandle) + Send + 'static) -> bool {
         self.mesh.send(shard, ShardMessage::Task(ShardTask(Box::new(task)))).is_ok()
@@ -207,7 +209,6 @@ impl Engine {
     ) -> Result<(), StartError> {
         let client_tls = config.client_tls.as_ref().map(ClientTlsFiles::load).transpose()?;
         let config = Arc::new(config);
-        let processors = if config.pin { runtime::processors() } else { Vec::new() };
         let mut versions = Some(versions);
         let (started, reports) = mpsc::channel();
         for (index, receiver) in receivers.into_iter().enumerate() {
@@ -229,7 +230,7 @@ impl Engine {
             };
             let report = started.clone();
             let name = format!("n{}-shard-{index}", config.node);
-            let processor = processors.get(index % processors.len().max(1)).copied();
+            let processor = self.cpus.get(index).map(ShardCpu::number);
             let open = move || start_shard(seed, &report);
             let thread = runtime::spawn(name, processor, doorbell, open)?;
             self.threads.push(thread);

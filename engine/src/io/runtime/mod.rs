@@ -6,6 +6,7 @@
 mod alarm;
 mod allocator;
 mod doorbell;
+mod notifier;
 mod processors;
 
 use std::cell::{Cell, OnceCell};
@@ -23,7 +24,8 @@ use self::alarm::Alarm;
 pub(crate) use self::alarm::resume_loop;
 pub use self::allocator::SmallIoPages;
 use self::doorbell::Doorbell;
-pub(crate) use self::processors::{can_pin, processors};
+use self::notifier::LeakedReferences;
+pub(crate) use self::processors::{NodeCpus, ShardCpu};
 use crate::api::error::StartError;
 use crate::api::panics::panic_message;
 
@@ -36,6 +38,8 @@ const IO_MEMORY_BYTES: usize = 64 << 10;
 const PREEMPT_AFTER: Duration = Duration::from_millis(1);
 /// How long the first thread of a shard gets to start its executor.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
+/// The glommio tasks of a [`Driver::start`]: its own, and that of the loop.
+const DRIVER_TASKS: usize = 2;
 
 /// The work of a shard's thread.
 pub(crate) trait EventLoop {
@@ -126,6 +130,7 @@ struct Driver {
     /// A panic has ended [`Driver::start`], and it has not run again. After a panic in the default
     /// task queue it never does, and the previous task keeps running the loop.
     is_restarting: Cell<bool>,
+    leaked: Cell<Option<LeakedReferences>>,
 }
 
 /// Unwinds the executor when the loop has ended but [`Driver::start`] cannot return.
@@ -144,7 +149,14 @@ fn run_thread(placement: Placement, open: Open) -> Result<(), StartError> {
     let driver = Rc::new(Driver { open: Cell::new(Some(open)), ..Driver::default() });
     loop {
         let panic = match catch_unwind(AssertUnwindSafe(|| executor.run(driver.start()))) {
-            Ok(result) => return result,
+            Ok(result) => {
+                if let Some(leaked) = driver.leaked.take().filter(|_| result.is_ok()) {
+                    // SAFETY: both tasks have finished. Only the alarm and the loop's task have
+                    // held their wakers, and each gives up a waker when it calls it.
+                    unsafe { leaked.release(&executor, DRIVER_TASKS) };
+                }
+                return result;
+            }
             Err(panic) if panic.is::<Stopped>() => return Ok(()),
             Err(panic) => panic,
         };
@@ -166,6 +178,11 @@ impl Driver {
         self.is_restarting.set(false);
         let generation = self.generation.get() + 1;
         self.generation.set(generation);
+        if generation == 1 {
+            // SAFETY: the executor polls this function directly, as a task.
+            let leaked = unsafe { LeakedReferences::detect() };
+            self.leaked.set(leaked.await);
+        }
         let alarm = match self.alarm.get() {
             Some(alarm) => Rc::clone(alarm),
             None => Alarm::install().await,
