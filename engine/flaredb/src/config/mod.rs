@@ -6,6 +6,7 @@
 
 pub(crate) mod addresses;
 mod aliases;
+mod cpus;
 mod error;
 mod join;
 mod limits;
@@ -227,6 +228,10 @@ impl Config {
         }
         self.check_ports(ports)?;
         let values = self.values();
+        if let Some(list) = values.cpus.as_ref().filter(|it| self.pin && it.len() < self.cores) {
+            let why = "expected a CPU for each core; list more, lower `cores` or set pin = false";
+            return Err(invalid("cpus", cpus::format(list), why));
+        }
         for setting in SETTINGS {
             if let Some(why) = (setting.violation)(&values) {
                 return Err(invalid(setting.key, (setting.show)(&values).unwrap_or_default(), why));

@@ -16,7 +16,7 @@ use server_common::address::{Address, NodeAddresses, parse_listen};
 use server_common::values::{self as scalar, parse_bool, parse_number, parse_size};
 use toml::de::{Error, ValueDeserializer};
 
-use super::{NumberOrWord, values};
+use super::{NumberOrWord, cpus, values};
 
 /// A value, or the expected format.
 pub(super) type Parsed<T> = Result<T, &'static str>;
@@ -136,6 +136,16 @@ pub(super) const fn number_or_word() -> Syntax<NumberOrWord> {
         NumberOrWord::Word(word) => word.clone(),
     };
     table(show).with_text(|text| Ok(values::number_or_word(text)), ("N", |arg| arg))
+}
+
+/// The file needs quotes even for one CPU, so that `cpus = 4` is not mistaken for a count.
+pub(super) const fn cpu_list() -> Syntax<Vec<usize>> {
+    let toml = |from: ValueDeserializer<'_>| {
+        let text = String::deserialize(from).map_err(|_| cpus::EXPECTED);
+        text.and_then(|text| cpus::parse(&text)).map_err(Error::custom)
+    };
+    let show = |list: &Vec<usize>| cpus::format(list);
+    Syntax { toml, ..table(show) }.with_text(cpus::parse, ("LIST", |arg| arg))
 }
 
 pub(super) const fn node_list() -> Syntax<Vec<NodeAddresses>> {

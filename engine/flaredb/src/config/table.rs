@@ -13,8 +13,8 @@ use server_common::address::NodeAddresses;
 
 use super::setting::{REQUIRED, settings};
 use super::syntax::{
-    address, boolean, duration, node_list, number, number_or_word, path, secret, size, switch,
-    table, text, tuning,
+    address, boolean, cpu_list, duration, node_list, number, number_or_word, path, secret, size,
+    switch, table, text, tuning,
 };
 use super::{ClientTlsEntry, LimitsEntry, NumberOrWord, TlsEntry, VALUE_BYTES_MAX};
 
@@ -45,6 +45,8 @@ settings! {
     replicas: usize = 3, number("N").require(|&n| n >= 1, "expected at least 1");
     /// Pin each core's thread to a CPU
     pin: bool = true, boolean();
+    /// CPUs to run the cores on, in order, such as 4-7 or 0,2,8-11
+    cpus: Vec<usize>, cpu_list().unset("all allowed");
     /// Serve reads under a leader lease, without a quorum round trip; assumes bounded clock drift
     read_leases: bool = false, boolean();
     /// WAL sync method: `auto`, `dsync`, `flush` or `blocking`

@@ -34,7 +34,8 @@ impl Config {
         // A machine that gains or loses CPUs still has the same WALs.
         let recorded = engine::shards_of(&data).filter(|_| is_auto(&values.cores));
         origins.extend(recorded.map(|_| ("cores", Origin::Folder)));
-        let cores = recorded.map_or_else(|| cores(&values.cores), Ok)?;
+        let listed = values.cpus.as_ref().map(Vec::len).filter(|_| is_auto(&values.cores));
+        let cores = recorded.or(listed).map_or_else(|| cores(&values.cores), Ok)?;
         let mut groups = values.groups;
         if groups.is_none() {
             // The count must not follow the number of nodes, or keys would map to other groups.

@@ -79,6 +79,9 @@ impl Node {
             .state_machine(move |id| Box::new(machines.state_machine_with_scripts(id, cluster_id)))
             .worker(move |shard| Box::new(Sequencer::new(shard, Arc::clone(&sequencers))))
             .protocol(move |info| Box::new(Connection::new(info, Arc::clone(&connections))));
+        if let Some(cpus) = values.cpus {
+            builder = builder.cpus(cpus);
+        }
         if let Some(socket) = standalone {
             if let Some(addr) = socket.local_addr().ok().or(config.standalone) {
                 server.set_standalone_addr(addr);

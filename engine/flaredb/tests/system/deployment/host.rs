@@ -42,6 +42,20 @@ fn shards_stay_within_the_allowed_cpus() {
 }
 
 #[test]
+fn cores_run_on_the_listed_cpus() {
+    let own = allowed_cpus(Path::new("/proc/self"));
+    let (site, last) = (Site::new(), own.rsplit([',', '-']).next().unwrap());
+    let (code, output) =
+        run(site.command(flaredb(), "pin = true\ncores = 2").args(["--cpus", last]));
+    assert_ne!(code, 0);
+    shows(&output, "expected a CPU for each core");
+
+    let node = site.start(flaredb(), &format!("pin = true\ncores = 'auto'\ncpus = '{last}'"));
+    let cpus = shard_cpus(&node);
+    assert!(!cpus.is_empty() && cpus.iter().all(|cpu| cpu == last), "{cpus:?}");
+}
+
+#[test]
 fn a_node_that_may_not_pin_runs_unpinned() {
     let (site, mut command) = (Site::new(), flaredb());
     deny(&mut command, libc::SYS_sched_setaffinity);
