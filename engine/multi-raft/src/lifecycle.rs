@@ -1,4 +1,4 @@
-//! Destroying replicas and tracking their tombstones.
+//! Unloading and destroying replicas, and tracking their tombstones.
 
 use raft_core::{GroupId, LogId, RaftCore, Storage, Term};
 
@@ -16,21 +16,38 @@ impl<S: Storage> MultiRaft<S> {
     /// # Errors
     /// [`UnknownGroup`] if the group has no local replica.
     pub fn destroy(&mut self, group: GroupId, gone: bool) -> Result<Tombstone, UnknownGroup> {
+        let (core, stopped) = self.vacate(group)?;
+        let term = core.as_ref().map_or(Term(0), RaftCore::term);
+        // A stopped replica may have acknowledged more entries than it has.
+        let known = core.filter(|_| !stopped);
+        let last = known.map_or(LogId::end_of(term), |core| core.promised());
+        let tombstone = Tombstone { group, term, last, gone };
+        self.tombstones.add(tombstone);
+        Ok(tombstone)
+    }
+
+    /// Removes the local replica of `group` from memory, as a crash would, and leaves no tombstone.
+    ///
+    /// Keep its storage. Once all writes to that are durable, [`MultiRaft::create`] can start the
+    /// replica from it again.
+    ///
+    /// # Errors
+    /// [`UnknownGroup`] if the group has no local replica.
+    pub fn unload(&mut self, group: GroupId) -> Result<(), UnknownGroup> {
+        self.vacate(group).map(drop)
+    }
+
+    /// Frees the slot of a group. Returns its replica, and whether the host had stopped that.
+    fn vacate(&mut self, group: GroupId) -> Result<(Option<RaftCore<S>>, bool), UnknownGroup> {
         let slot = self.router.remove(group).ok_or(UnknownGroup)?;
         // Marking it stopped removes it from the heartbeat sets and the election count.
         let stopped = std::mem::replace(&mut self.slots[slot as usize].stopped, true);
         self.settle(slot);
         let core = self.slots[slot as usize].core.take();
-        let term = core.as_ref().map_or(Term(0), RaftCore::term);
-        // A stopped replica may have acknowledged more entries than it has.
-        let known = core.filter(|_| !stopped);
-        let last = known.map_or(LogId::end_of(term), |core| core.promised());
         self.cancel_timer(slot);
         self.outbox.discard(group);
         self.vacant.push(slot);
-        let tombstone = Tombstone { group, term, last, gone };
-        self.tombstones.add(tombstone);
-        Ok(tombstone)
+        Ok((core, stopped))
     }
 
     /// Restricts the votes of a newly created replica that may replace an earlier one. `Some` gives

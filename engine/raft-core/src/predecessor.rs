@@ -75,8 +75,10 @@ impl<S: Storage> RaftCore<S> {
         vote != self.config.id || self.config.pre_vote
     }
 
-    /// Whether it is unknown if this replica has a predecessor.
-    pub(crate) fn is_log_maybe_lost(&self) -> bool {
+    /// Returns whether it is unknown if this replica has a predecessor, so that it votes only for
+    /// empty logs. See [`RaftCore::mark_log_maybe_lost`].
+    #[must_use]
+    pub fn is_log_maybe_lost(&self) -> bool {
         self.predecessor == UNKNOWN
     }
 

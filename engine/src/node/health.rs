@@ -54,7 +54,7 @@ impl Client {
         reports: &mut HealthReports,
     ) {
         let ask = |(node, count)| {
-            let request = CutRequest::Health.encode(node);
+            let request = CutRequest::Health { with_details: true }.encode(node);
             (0..count).map(move |shard| (node, self.read(address(shard, count), request.clone())))
         };
         let started = Instant::now();

@@ -30,7 +30,7 @@ impl<S: Storage> Shard<S> {
         let group = self.replicas.at(pass.place).filter(|it| !it.stopped).map(|it| it.id);
         let has_more = group.and_then(|group| {
             let replica = self.replicas.get_mut(group)?;
-            self.panics.guard(group, || replica.machine.defragment())
+            self.panics.guard_unlogged(group, || replica.machine.defragment())
         });
         if has_more != Some(true) {
             pass.place += 1;

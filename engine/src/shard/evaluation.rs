@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::{GroupId, Storage, Tick};
 
+use super::panics::AfterPanic;
 use super::replica::Parked;
 use super::{Effects, Shard};
 use crate::api::evaluation::EvaluationBatch;
@@ -149,7 +150,7 @@ impl<S: Storage> Shard<S> {
         self.parked_bytes -= parked.iter().map(|it| it.op.queued_bytes()).sum::<usize>();
         let writes = (0..parked.len()).filter(|place| matches!(parked[*place].op, Op::Write(_)));
         let failed = writes.take(taken.max(1)).last().filter(|_| !self.panics.contains(group));
-        self.check_intact(group, false);
+        self.check_intact(group, false, AfterPanic::Reload);
         if let Some(to) = failed.map(|place| parked.remove(place).reply_to) {
             let error = self.machine_error(&to);
             self.reply(to, Err(error), io);

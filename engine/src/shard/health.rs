@@ -4,7 +4,9 @@ use raft_core::{GroupId, NodeId, PeerState, PeerStatus, RaftCore, Role, Storage}
 
 use super::Shard;
 use super::replica::Replica;
-use crate::api::health::wire::{Member, Progress, ReplicaState, ShardHealth};
+use crate::api::health::wire::{
+    Details, ElectionState, Member, Progress, ReplicaState, ShardHealth, VoteRule,
+};
 
 /// A follower is behind if more committed entries than this have not even been sent to it. Those
 /// in flight do not count, so that the result does not depend on the write rate.
@@ -17,14 +19,34 @@ impl<S: Storage> Shard<S> {
             shards: self.shards as usize,
             is_disk_full: self.persistence.is_full(self.now),
             replicas: self.replicas().map(|r| (r.id, self.replica_state(r))).collect(),
+            details: Details {
+                failing_snapshots: self.failing_snapshots().collect(),
+                elections: self.replicas().filter_map(|r| self.election_state(r)).collect(),
+            },
         }
+    }
+
+    /// Returns `None` for a replica that does not run, or has a leader and votes as usual.
+    fn election_state(&self, replica: &Replica) -> Option<(GroupId, ElectionState)> {
+        let core = self.raft.replica(replica.id).filter(|_| !replica.stopped)?;
+        let last = core.status().last;
+        let rule = if self.is_founding() {
+            VoteRule::Nobody
+        } else if core.is_log_maybe_lost() {
+            VoteRule::EmptyLog
+        } else {
+            VoteRule::AtLeast(core.promised())
+        };
+        // A replica that may not vote for itself never campaigns, and so keeps a dead leader.
+        let is_usual = core.leader().is_some() && rule == VoteRule::AtLeast(last);
+        (!is_usual).then_some((replica.id, ElectionState { last, rule }))
     }
 
     fn replica_state(&self, replica: &Replica) -> ReplicaState {
         let core = self.raft.replica(replica.id);
         let Some(core) = core.filter(|core| !replica.stopped && !core.is_stopped()) else {
-            let is_opening = self.disk.is_opening(replica.id);
-            return if is_opening { ReplicaState::CatchingUp } else { ReplicaState::Stopped };
+            let is_starting = self.is_starting(replica.id);
+            return if is_starting { ReplicaState::CatchingUp } else { ReplicaState::Stopped };
         };
         // Until then, a leader serves no read, and a follower may have its whole log to replay.
         let has_applied_term = replica.applied.term >= core.term();

@@ -2,7 +2,8 @@
 //! replica.
 //!
 //! In the latter case the state machine is not called again. Its replica stops before or after the
-//! next poll of Raft, where no caller is in the middle of its queues.
+//! next poll of Raft, where no caller is in the middle of its queues. It is then reloaded, unless
+//! replaying its log would repeat the panic.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -16,23 +17,48 @@ use crate::api::panics::panic_message;
 use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
 
+/// What follows a panic that may have damaged the state.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum AfterPanic {
+    /// The replica stops until its node restarts.
+    Stop,
+    /// The replica starts again from its snapshot and log.
+    Reload,
+}
+
 /// The state machines that have panicked, and whose replicas still run.
 #[derive(Debug, Default)]
 pub(super) struct Panics {
     /// False in simulations, where a panic is a finding.
     is_enabled: bool,
     has_caught: Cell<bool>,
-    caught: RefCell<Vec<(GroupId, String)>>,
+    caught: RefCell<Vec<(GroupId, String, AfterPanic)>>,
 }
 
 impl Panics {
     /// Calls the state machine of `group`. Returns `None` if it panics, or has panicked before.
     #[inline(always)]
     pub(super) fn guard<T>(&self, group: GroupId, call: impl FnOnce() -> T) -> Option<T> {
+        self.guard_with(group, AfterPanic::Stop, call)
+    }
+
+    /// Like [`Panics::guard`], for a call that a replay of the log does not repeat.
+    #[inline(always)]
+    pub(super) fn guard_unlogged<T>(&self, group: GroupId, call: impl FnOnce() -> T) -> Option<T> {
+        self.guard_with(group, AfterPanic::Reload, call)
+    }
+
+    #[inline(always)]
+    fn guard_with<T>(
+        &self,
+        group: GroupId,
+        after: AfterPanic,
+        call: impl FnOnce() -> T,
+    ) -> Option<T> {
         if self.has_caught.get() && self.contains(group) {
             return None;
         }
-        catch_unwind(AssertUnwindSafe(call)).map_err(|panic| self.record(group, panic)).ok()
+        catch_unwind(AssertUnwindSafe(call)).map_err(|panic| self.record(group, panic, after)).ok()
     }
 
     /// Like [`Panics::guard`], for a method that changes nothing. A panic is only logged.
@@ -50,7 +76,7 @@ impl Panics {
 
     #[cold]
     pub(super) fn contains(&self, group: GroupId) -> bool {
-        self.caught.borrow().iter().any(|(other, _)| *other == group)
+        self.caught.borrow().iter().any(|(other, ..)| *other == group)
     }
 
     #[cold]
@@ -60,8 +86,8 @@ impl Panics {
     }
 
     #[cold]
-    fn record(&self, group: GroupId, panic: Box<dyn Any + Send>) {
-        self.add(group, self.cause(panic));
+    fn record(&self, group: GroupId, panic: Box<dyn Any + Send>, after: AfterPanic) {
+        self.add(group, self.cause(panic), after);
     }
 
     fn cause(&self, panic: Box<dyn Any + Send>) -> String {
@@ -71,9 +97,9 @@ impl Panics {
         format!("panic: {}", panic_message(&*panic))
     }
 
-    fn add(&self, group: GroupId, cause: String) {
+    fn add(&self, group: GroupId, cause: String, after: AfterPanic) {
         self.has_caught.set(true);
-        self.caught.borrow_mut().push((group, cause));
+        self.caught.borrow_mut().push((group, cause, after));
     }
 }
 
@@ -87,8 +113,11 @@ impl<S: Storage> Shard<S> {
     pub(super) fn stop_panicked(&mut self, io: &mut impl Effects) {
         while self.panics.has_caught() {
             // It stays listed meanwhile, so that its suspended read does not continue.
-            let (group, cause) = self.panics.caught.get_mut()[0].clone();
-            self.stop_failed(group, &cause, io);
+            let (group, cause, after) = self.panics.caught.get_mut()[0].clone();
+            match after {
+                AfterPanic::Stop => self.stop_failed(group, &cause, io),
+                AfterPanic::Reload => self.reload(group, &cause, io),
+            }
             self.panics.caught.get_mut().remove(0);
             self.panics.has_caught.set(!self.panics.caught.get_mut().is_empty());
         }
@@ -96,12 +125,11 @@ impl<S: Storage> Shard<S> {
 
     /// Call it after a failed [`Panics::query`] that could change the state temporarily.
     #[cold]
-    pub(super) fn check_intact(&self, group: GroupId, default: bool) {
+    pub(super) fn check_intact(&self, group: GroupId, default: bool, after: AfterPanic) {
         let Some(replica) = self.replicas.get(group) else { return };
-        if self.panics.guard(group, || replica.machine.is_intact().unwrap_or(default))
-            == Some(false)
-        {
-            self.panics.add(group, "a panic interrupted a temporary change".to_owned());
+        let is_intact = || replica.machine.is_intact().unwrap_or(default);
+        if self.panics.guard_with(group, after, is_intact) == Some(false) {
+            self.panics.add(group, "a panic interrupted a temporary change".to_owned(), after);
         }
     }
 
@@ -114,7 +142,7 @@ impl<S: Storage> Shard<S> {
         to: &ReplyTo,
     ) -> Option<RequestError> {
         (!self.panics.contains(group)).then(|| {
-            self.check_intact(group, true);
+            self.check_intact(group, true, AfterPanic::Reload);
             self.machine_error(to)
         })
     }

@@ -49,7 +49,8 @@ pub enum Event {
         last: LogId,
     },
     /// The local replica has stopped after a fault, or could not start.
-    /// [`AdminStep::fault`](crate::AdminStep::fault) returns the cause.
+    /// [`AdminStep::fault`](crate::AdminStep::fault) returns the cause, until the replica is
+    /// repaired or [reloaded](crate::StateMachine#panics).
     Faulted {
         /// The group.
         group: GroupId,
@@ -89,6 +90,12 @@ pub enum NodeEvent {
         group: GroupId,
         /// The term.
         term: Term,
+    },
+    /// A local snapshot has panicked or could not be written. The log output has the cause, and the
+    /// replica has [`ReplicaFault::SnapshotFailed`](crate::ReplicaFault::SnapshotFailed).
+    SnapshotFailed {
+        /// The group.
+        group: GroupId,
     },
 }
 

@@ -50,6 +50,7 @@ fn declared() -> impl Iterator<Item = &'static Declaration> {
     tables
         .into_iter()
         .chain([StallMetrics::DECLARED, PeerMetrics::DECLARED, ScrubMetrics::DECLARED])
+        .chain([SnapshotMetrics::DECLARED])
         .flatten()
 }
 
@@ -336,6 +337,10 @@ impl ShardMetrics {
     pub(crate) fn scrub(&self) -> &ScrubMetrics {
         self.stalls().scrub()
     }
+
+    pub(crate) fn snapshots(&self) -> &SnapshotMetrics {
+        self.scrub().snapshots()
+    }
 }
 
 metrics! {
@@ -349,6 +354,24 @@ metrics! {
         scrub_corruptions: Counter,
         /// Corrupt or unreadable snapshots that were replaced by a new one.
         snapshots_replaced: Counter,
+    } and {
+        snapshots: SnapshotMetrics,
+    } then snapshots() -> SnapshotMetrics
+}
+
+impl ScrubMetrics {
+    fn snapshots(&self) -> &SnapshotMetrics {
+        &self.snapshots
+    }
+}
+
+metrics! {
+    /// The metrics of failed snapshots.
+    pub(crate) SnapshotMetrics {
+        /// Local snapshots that panicked or could not be written.
+        snapshot_failures: Counter,
+        /// Replicas whose latest snapshot has failed.
+        snapshots_failing: Gauge,
     } and {}
 }
 

@@ -10,12 +10,13 @@ pub(crate) mod wire;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use raft_core::{GroupId, NodeId};
+use raft_core::{GroupId, Index, NodeId};
 
-use self::wire::{Member, Progress, ReplicaState, ShardHealth};
+use self::wire::{Member, Progress, ReplicaState, ShardHealth, VoteRule};
 use super::view::{NodeView, shard_of};
 
-/// The reason a member of a group adds no redundancy.
+/// The reason a member of a group needs attention. With any but [`ReplicaFault::SnapshotFailed`],
+/// it adds no redundancy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ReplicaFault {
@@ -33,6 +34,14 @@ pub enum ReplicaFault {
     DiskFull,
     /// Its node has pending WAL writes, and none has completed for two seconds.
     DiskStalled,
+    /// The group has no leader, and the replica may not vote for the most up-to-date voter that
+    /// runs. It has never had an entry, or has not caught up since it was created, so it may have
+    /// lost entries that only an absent voter has. Start the absent voters.
+    CannotVote,
+    /// The replica works and counts toward the quorum, but its latest snapshot has failed. For a
+    /// state in memory, the log grows until a retry succeeds. An on-disk state cannot be sent to a
+    /// peer; that fault also ends after 75 election timeouts without another failure.
+    SnapshotFailed,
 }
 
 impl fmt::Display for ReplicaFault {
@@ -45,6 +54,8 @@ impl fmt::Display for ReplicaFault {
             Self::Behind => "behind",
             Self::DiskFull => "out of disk space",
             Self::DiskStalled => "on a stalled disk",
+            Self::CannotVote => "unable to vote",
+            Self::SnapshotFailed => "unable to take snapshots",
         })
     }
 }
@@ -57,7 +68,7 @@ pub struct GroupHealth {
     pub group: GroupId,
     /// The leader, if one has replied and can serve reads.
     pub leader: Option<NodeId>,
-    /// Whether the voters without a fault are a majority, in both halves of a joint configuration.
+    /// Whether the working voters are a majority, in both halves of a joint configuration.
     pub has_quorum: bool,
     /// The voters with a fault. The group is *under-replicated* if there are any.
     pub voter_faults: BTreeMap<NodeId, ReplicaFault>,
@@ -134,14 +145,23 @@ impl HealthReports {
         let (mut voter_faults, mut learner_faults) = (BTreeMap::new(), BTreeMap::new());
         for member in &members {
             let state = replicas.get(&member.node).copied();
-            let fault = self.fault(view, group, member, state, leader.is_some());
+            let cannot_vote =
+                leader.is_none() && self.cannot_vote(group, member, &members, replicas);
+            let shard = self.shard(member.node, group);
+            let fails_snapshots =
+                shard.is_some_and(|shard| shard.details.failing_snapshots.contains(&group));
+            let fault = self
+                .fault(view, group, member, state, leader.is_some())
+                .or(cannot_vote.then_some(ReplicaFault::CannotVote))
+                .or(fails_snapshots.then_some(ReplicaFault::SnapshotFailed));
             let faults =
                 if member.votes.contains(&true) { &mut voter_faults } else { &mut learner_faults };
             faults.extend(fault.map(|fault| (member.node, fault)));
         }
         let has_quorum = [0, 1].into_iter().all(|half| {
             let voters = members.iter().filter(|member| member.votes[half]);
-            let faulty = voters.clone().filter(|member| voter_faults.contains_key(&member.node));
+            let faults = voters.clone().filter_map(|member| voter_faults.get(&member.node));
+            let faulty = faults.filter(|fault| !matches!(fault, ReplicaFault::SnapshotFailed));
             2 * faulty.count() < voters.count().max(1)
         });
         let is_healthy = leader.is_some() && voter_faults.is_empty() && learner_faults.is_empty();
@@ -154,6 +174,37 @@ impl HealthReports {
         })
     }
 
+    /// Returns the report of the shard that would hold a node's replica of `group`.
+    fn shard(&self, node: NodeId, group: GroupId) -> Option<&ShardHealth> {
+        let shards = self.shards.get(&node)?;
+        shards.get(&shard_of(group, shards.values().next()?.shards))
+    }
+
+    /// Whether `member` is a voter that may not vote for the most up-to-date voter that runs.
+    fn cannot_vote(
+        &self,
+        group: GroupId,
+        member: &Member,
+        members: &[Member],
+        replicas: &Replicas<'_>,
+    ) -> bool {
+        let election = |node| self.shard(node, group)?.details.elections.get(&group).copied();
+        let Some(own) = election(member.node).filter(|_| member.votes.contains(&true)) else {
+            return false;
+        };
+        let runs =
+            |node: &NodeId| replicas.get(node).is_some_and(|it| **it != ReplicaState::Stopped);
+        let voters = members.iter().filter(|it| it.votes.contains(&true)).map(|it| it.node);
+        // A voter that does not report its log, because it still has a leader or runs an older
+        // version, counts as up to date.
+        let mut logs = voters.filter(runs).map(|node| election(node).map(|it| it.last));
+        match own.rule {
+            VoteRule::Nobody => true,
+            VoteRule::EmptyLog => logs.any(|last| last.is_none_or(|last| last.index > Index(0))),
+            VoteRule::AtLeast(needed) => logs.all(|last| last.is_some_and(|last| last < needed)),
+        }
+    }
+
     fn fault(
         &self,
         view: &NodeView,
@@ -162,10 +213,7 @@ impl HealthReports {
         state: Option<&ReplicaState>,
         has_leader: bool,
     ) -> Option<ReplicaFault> {
-        let shard = self.shards.get(&member.node).and_then(|shards| {
-            let count = shards.values().next()?.shards;
-            shards.get(&shard_of(group, count))
-        });
+        let shard = self.shard(member.node, group);
         let cannot_report =
             view.is_connected(member.node) && self.unsupported.contains(&member.node);
         Some(match (shard, state, member.progress) {

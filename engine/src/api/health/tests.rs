@@ -1,5 +1,8 @@
 //! Assessments of made-up reports, as node 1 of nodes 1 to 4 sees them.
 
+use raft_core::{LogId, Term};
+
+use super::wire::{Details, ElectionState};
 use super::*;
 use crate::api::view::{GroupSpec, NodeSpec};
 
@@ -26,7 +29,7 @@ fn reports<const N: usize>(states: [Option<ReplicaState>; N]) -> HealthReports {
     let mut reports = HealthReports::default();
     for (node, state) in (1..).zip(states) {
         let replicas = state.map(|state| (GROUP, state)).into_iter().collect();
-        let shard = ShardHealth { shard: 0, shards: 1, is_disk_full: false, replicas };
+        let shard = ShardHealth { shards: 1, replicas, ..ShardHealth::default() };
         reports.shards.insert(NodeId(node), [(0, shard)].into());
     }
     reports
@@ -91,4 +94,45 @@ fn a_group_without_a_reporting_leader_is_listed_unless_that_is_an_older_version(
     let own = reports.shards.get_mut(&NodeId(1)).unwrap().get_mut(&0).unwrap();
     own.replicas[0].1 = ReplicaState::Stopped;
     assert_eq!(reports.assess(&view).groups[0].voter_faults[&NodeId(1)], ReplicaFault::Stopped);
+}
+
+fn details(reports: &mut HealthReports, node: u64) -> &mut Details {
+    &mut reports.shards.get_mut(&NodeId(node)).unwrap().get_mut(&0).unwrap().details
+}
+
+#[test]
+fn failed_snapshots_are_faults_that_keep_the_quorum() {
+    let mut reports = reports([leading(1, voter(3, Progress::Behind)), FOLLOWS, FOLLOWS]);
+    for node in 1..=3 {
+        details(&mut reports, node).failing_snapshots.insert(GROUP);
+    }
+    let group = reports.assess(&view()).groups.remove(0);
+    let failed = ReplicaFault::SnapshotFailed;
+    assert!(group.has_quorum);
+    assert!(group.voter_faults.into_values().eq([failed, failed, ReplicaFault::Behind]));
+}
+
+#[test]
+fn a_voter_that_may_not_vote_for_the_best_log_is_not_part_of_a_quorum() {
+    let (empty, entry) = (LogId::default(), LogId::new(Term(2), Index(5)));
+    let after_term = |term| VoteRule::AtLeast(LogId::end_of(Term(term)));
+    // The log of node 1 if it reports that, and the rule of node 2. Node 3 is down.
+    for (log, rule, has_quorum) in [
+        (Some(empty), VoteRule::EmptyLog, true),
+        (Some(entry), VoteRule::EmptyLog, false),
+        (None, VoteRule::EmptyLog, false),
+        (Some(entry), after_term(1), true),
+        (Some(entry), after_term(2), false),
+        (None, after_term(2), true),
+        (Some(empty), VoteRule::Nobody, false),
+    ] {
+        let mut reports = reports([FOLLOWS, FOLLOWS]);
+        let first = log.map(|last| (GROUP, ElectionState { last, rule: VoteRule::AtLeast(last) }));
+        details(&mut reports, 1).elections.extend(first);
+        details(&mut reports, 2).elections.insert(GROUP, ElectionState { last: empty, rule });
+        let group = reports.assess(&view()).groups.remove(0);
+        let fault = group.voter_faults.get(&NodeId(2)).copied();
+        let expected = (has_quorum, (!has_quorum).then_some(ReplicaFault::CannotVote));
+        assert_eq!((group.has_quorum, fault), expected, "{log:?}, {rule:?}");
+    }
 }

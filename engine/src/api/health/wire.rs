@@ -1,7 +1,9 @@
 //! A shard's reply to a health request. `docs/FORMATS.md` has the layout.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::{Buf, Bytes};
-use raft_core::{GroupId, NodeId};
+use raft_core::{GroupId, Index, LogId, NodeId, Term};
 
 /// What a leader knows about a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,17 +39,81 @@ pub(crate) enum ReplicaState {
     },
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The candidates for which a replica may vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum VoteRule {
+    /// None, because Raft is paused until all nodes of a new cluster have started.
+    Nobody,
+    /// Those without entries, because the replica may have lost its log.
+    EmptyLog,
+    /// Those whose last entry is this or a later one.
+    AtLeast(LogId),
+}
+
+/// How a replica takes part in an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ElectionState {
+    /// The last entry of its log.
+    pub(crate) last: LogId,
+    pub(crate) rule: VoteRule,
+}
+
+/// The part of a reply that releases before 0.1.3 neither send nor understand.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Details {
+    /// The replicas whose latest snapshot has failed.
+    pub(crate) failing_snapshots: BTreeSet<GroupId>,
+    /// The replicas that know no leader, or whose votes are restricted.
+    pub(crate) elections: BTreeMap<GroupId, ElectionState>,
+}
+
+impl Details {
+    fn encode(&self, out: &mut Vec<u8>) {
+        for group in &self.failing_snapshots {
+            put(out, [group.0, 4]);
+        }
+        for (group, ElectionState { last, rule }) in &self.elections {
+            put(out, [group.0, 5, last.term.0, last.index.0]);
+            match rule {
+                VoteRule::Nobody => put(out, [0]),
+                VoteRule::EmptyLog => put(out, [1]),
+                VoteRule::AtLeast(id) => put(out, [2, id.term.0, id.index.0]),
+            }
+        }
+    }
+
+    /// Decodes one record, after its group and kind.
+    fn decode_record(&mut self, group: GroupId, kind: u64, input: &mut &[u8]) -> Option<()> {
+        match kind {
+            4 => _ = self.failing_snapshots.insert(group),
+            5 => {
+                let last = log_id(input)?;
+                let rule = match take(input)? {
+                    0 => VoteRule::Nobody,
+                    1 => VoteRule::EmptyLog,
+                    2 => VoteRule::AtLeast(log_id(input)?),
+                    _ => return None,
+                };
+                self.elections.insert(group, ElectionState { last, rule });
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ShardHealth {
     pub(crate) shard: usize,
     /// The number of shards on its node.
     pub(crate) shards: usize,
     pub(crate) is_disk_full: bool,
     pub(crate) replicas: Vec<(GroupId, ReplicaState)>,
+    pub(crate) details: Details,
 }
 
 impl ShardHealth {
-    pub(crate) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self, with_details: bool) -> Bytes {
         let mut out = Vec::new();
         put(&mut out, [self.shard as u64, self.shards as u64, self.is_disk_full.into()]);
         for (group, state) in &self.replicas {
@@ -66,6 +132,9 @@ impl ShardHealth {
                 put(&mut out, [node.0, flags]);
             }
         }
+        if with_details {
+            self.details.encode(&mut out);
+        }
         out.into()
     }
 
@@ -74,7 +143,7 @@ impl ShardHealth {
         let input = &mut bytes;
         let mut small = || Some(usize::from(u16::try_from(take(input)?).ok()?));
         let (shard, shards, is_disk_full) = (small()?, small()?, small()? != 0);
-        let mut replicas = Vec::new();
+        let (mut replicas, mut details) = (Vec::new(), Details::default());
         while !input.is_empty() {
             let group = GroupId(take(input)?);
             let state = match take(input)? {
@@ -85,12 +154,19 @@ impl ShardHealth {
                     (epoch, members) => ReplicaState::Leaderless { epoch, members },
                 },
                 3 => ReplicaState::Leading { term: take(input)?, members: members(input)? },
-                _ => return None,
+                kind => {
+                    details.decode_record(group, kind, input)?;
+                    continue;
+                }
             };
             replicas.push((group, state));
         }
-        (shard < shards).then_some(Self { shard, shards, is_disk_full, replicas })
+        (shard < shards).then_some(Self { shard, shards, is_disk_full, replicas, details })
     }
+}
+
+fn log_id(input: &mut &[u8]) -> Option<LogId> {
+    Some(LogId::new(Term(take(input)?), Index(take(input)?)))
 }
 
 fn members(input: &mut &[u8]) -> Option<Vec<Member>> {
@@ -141,13 +217,30 @@ mod tests {
             (GroupId(3), ReplicaState::Leaderless { epoch: u64::MAX, members: Vec::new() }),
             (GroupId(4), ReplicaState::Leading { term: 7, members: vec![member] }),
         ];
-        let health = ShardHealth { shard: 1, shards: 2, is_disk_full: true, replicas };
-        let bytes = health.encode();
+        let details = Details::default();
+        let health = ShardHealth { shard: 1, shards: 2, is_disk_full: true, replicas, details };
+        let bytes = health.encode(true);
         assert!(bytes.ends_with(&[4, 3, 7, 1, 0xac, 2, 10]));
         assert_eq!(ShardHealth::decode(&bytes), Some(health));
         let truncated = &bytes[..bytes.len() - 1];
-        for input in [truncated, &[], &[2, 2, 0], &[0, 1, 0, 1, 4], &[0xff; 20]] {
+        for input in [truncated, &[], &[2, 2, 0], &[0, 1, 0, 1, 6], &[0xff; 20]] {
             assert_eq!(ShardHealth::decode(input), None, "{input:?}");
         }
+    }
+
+    #[test]
+    fn details_have_fixed_bytes_and_are_sent_only_on_request() {
+        let id = |term, index| LogId::new(Term(term), Index(index));
+        let rules = [VoteRule::Nobody, VoteRule::EmptyLog, VoteRule::AtLeast(id(8, 9))];
+        let states = rules.map(|rule| ElectionState { last: id(6, 7), rule });
+        let elections = (1..).map(GroupId).zip(states).collect();
+        let details = Details { failing_snapshots: [GroupId(9)].into(), elections };
+        let health = ShardHealth { shards: 1, details, ..ShardHealth::default() };
+        let bytes = [0, 1, 0, 9, 4, 1, 5, 6, 7, 0, 2, 5, 6, 7, 1, 3, 5, 6, 7, 2, 8, 9];
+        assert_eq!(health.encode(true)[..], bytes);
+        assert_eq!(health.encode(false)[..], [0, 1, 0]);
+        assert_eq!(ShardHealth::decode(&bytes), Some(health));
+        assert_eq!(ShardHealth::decode(&bytes[..bytes.len() - 1]), None);
+        assert_eq!(ShardHealth::decode(&[0, 1, 0, 1, 5, 6, 7, 3]), None);
     }
 }

@@ -16,9 +16,29 @@ use super::client::Client;
 use super::engine::Engine;
 use crate::api::admin_step::AdminStep;
 use crate::api::config::EngineConfig;
+use crate::api::report::GroupReport;
 use crate::api::view::{GroupSpec, NodeSpec};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+
+/// How long the groups of a new cluster may take to elect leaders and reach their voters.
+const FOUNDING_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The replicas of one group, by node.
+type Reports = BTreeMap<NodeId, GroupReport>;
+
+/// Whether some voter of a new group has yet to store the first entry of a leader. It is false for
+/// a group with an absent or stopped voter, which a test may have set up on purpose.
+fn awaits_first_entry(reports: &Reports) -> bool {
+    let is_incomplete = |report: &GroupReport| {
+        report.stopped || report.conf.voters.iter().any(|voter| !reports.contains_key(voter))
+    };
+    let has_replicated = |report: &GroupReport| {
+        report.established && report.peers.iter().all(|peer| peer.matched >= report.commit)
+    };
+    !reports.values().any(|report| is_incomplete(report) || has_replicated(report))
+}
 
 /// Real nodes in one process, with real files and loopback sockets, that a test can kill and
 /// partition. Peer TLS is not supported. `docs/GUIDE.md` has an example.
@@ -39,8 +59,12 @@ impl TestCluster {
     /// `build` is called at every start of a node. It gets a configuration with one unpinned shard
     /// and small WAL segments, and may change all but the node's ID, directory and peer addresses.
     ///
+    /// If no node has a directory yet, it waits until every replica has an entry of its leader.
+    /// Only then does a group survive the loss of any minority; see
+    /// [`ReplicaFault::CannotVote`](crate::ReplicaFault::CannotVote).
+    ///
     /// # Errors
-    /// If a node fails to start.
+    /// If a node fails to start, or that wait takes over two minutes.
     pub fn new(
         dir: impl Into<PathBuf>,
         nodes: u64,
@@ -55,8 +79,45 @@ impl TestCluster {
             dir: dir.into(),
             build: Box::new(build),
         };
+        let is_new = cluster.founders.iter().all(|node| !cluster.data_dir(*node).exists());
         (1..=nodes).try_for_each(|node| cluster.start(NodeId(node)))?;
+        if is_new {
+            cluster.wait_for_first_entries()?;
+        }
         Ok(cluster)
+    }
+
+    fn wait_for_first_entries(&self) -> Result {
+        let started = Instant::now();
+        let mut waiting = Vec::from_iter(self.reports().into_keys());
+        loop {
+            let reports = self.reports();
+            waiting.retain(|group| reports.get(group).is_some_and(awaits_first_entry));
+            let Some(group) = waiting.first() else { return Ok(()) };
+            if started.elapsed() > FOUNDING_TIMEOUT {
+                let error = format!(
+                    "failed to start a test cluster: no leader of group {group} has reached all \
+                     its voters within {FOUNDING_TIMEOUT:?}; see the nodes' log output"
+                );
+                return Err(error.into());
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Returns the status of the replicas on all shards that run.
+    fn reports(&self) -> BTreeMap<GroupId, Reports> {
+        let mut groups: BTreeMap<GroupId, Reports> = BTreeMap::new();
+        for (node, engine) in &self.engines {
+            // Consecutive group numbers belong to different shards.
+            for number in 1..=engine.view().shards().len() as u64 {
+                let shard = engine.client().admin_step(GroupId(number), AdminStep::groups()).wait();
+                for report in shard.map(|shard| shard.groups).unwrap_or_default() {
+                    groups.entry(report.group).or_default().insert(*node, report);
+                }
+            }
+        }
+        groups
     }
 
     /// Starts a node that is not running. One with a new ID [joins](EngineConfig::join): pass its
@@ -139,7 +200,7 @@ impl TestCluster {
                 (status.leads && status.established).then_some((status.term, *node))
             });
             match leaders.max() {
-                None if started.elapsed() < timeout => std::thread::sleep(Duration::from_millis(5)),
+                None if started.elapsed() < timeout => std::thread::sleep(POLL_INTERVAL),
                 leader => return leader.map(|(_, node)| node),
             }
         }

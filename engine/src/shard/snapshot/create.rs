@@ -6,6 +6,7 @@ use wal::alias::require_chunk;
 use super::jobs::SnapshotJob;
 use super::schedule::UNSUPPORTED;
 use crate::api::state_machine::CHUNK_BYTES;
+use crate::shard::panics::AfterPanic;
 use crate::shard::replica::Replica;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
@@ -111,7 +112,10 @@ impl<S: Storage> Shard<S> {
         replica.log_bytes = 0;
         match self.panics.query(group, || replica.machine.begin_snapshot()) {
             Some(true) => {}
-            Some(false) => return replica.log_bytes = UNSUPPORTED,
+            Some(false) => {
+                replica.log_bytes = UNSUPPORTED;
+                return self.clear_snapshot_failure(group);
+            }
             None => return self.retry_panicked_snapshot(group),
         }
         let core = self.raft.replica(group);
@@ -123,10 +127,13 @@ impl<S: Storage> Shard<S> {
     }
 
     fn retry_panicked_snapshot(&mut self, group: GroupId) {
-        if let Some(replica) = self.replica(group).filter(|replica| !replica.stopped) {
-            // The next attempt waits for a whole interval of log, because it may well panic again.
+        let was_called = !self.panics.contains(group);
+        if let Some(replica) = self.replica(group).filter(|it| was_called && !it.stopped) {
+            // Only a whole interval of log causes an early retry, because it may well panic again.
             replica.log_bytes = 0;
-            self.check_intact(group, true);
+            self.note_snapshot_failure(group);
+            // After a reload, the replay would make the next snapshot due at once.
+            self.check_intact(group, true, AfterPanic::Stop);
         }
     }
 
@@ -179,9 +186,14 @@ impl<S: Storage> Shard<S> {
     ) {
         let Some(bytes) = self.finish_creating(group, meta.last.index) else { return };
         self.metrics.snapshots_taken.add(1);
+        self.clear_snapshot_failure(group);
         self.view.events().publish(Event::SnapshotTaken { group, last: meta.last });
         if self.disk.is_enabled() {
             return self.finish_export(group, bytes, io);
+        }
+        if self.is_reloading(group) {
+            // It was read before the panic, and its file displaces an older one.
+            return io.keep_snapshot(group, meta);
         }
         self.schedule_next_snapshot(group, bytes);
         self.compact_to_snapshot(group, meta, io);
@@ -229,6 +241,7 @@ impl<S: Storage> Shard<S> {
     ) {
         if self.finish_creating(group, index).is_some() {
             tracing::warn!(%group, "failed to write a snapshot; the log keeps growing");
+            self.note_snapshot_failure(group);
             self.fail_export(group, index, io);
             self.schedule_snapshot_retry(group);
         }

@@ -57,6 +57,15 @@ impl<S: Storage> Shard<S> {
                             let took = io.clock().saturating_sub(begun);
                             io.snapshot(SnapshotJob::Load { group, index, first: false, took });
                         }
+                        // The replica's own file may be the only copy of its state.
+                        Err(error) if staging.arrived.from == self.node => {
+                            tracing::error!(
+                                %group, %index, %error,
+                                "replica not reloaded: its snapshot failed to restore. It \
+                                 recovers when another replica sends a snapshot"
+                            );
+                            self.unstage(io);
+                        }
                         Err(error) => {
                             tracing::error!(
                                 %group, %index, from = %staging.arrived.from, %error,
@@ -90,7 +99,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Starts restoring the next received snapshot.
-    fn stage_next(&mut self, io: &mut impl Effects) {
+    pub(super) fn stage_next(&mut self, io: &mut impl Effects) {
         // A paused core would accept the snapshot only after its state machine has been discarded.
         while self.snapshots.staging.is_none() && !self.is_founding() {
             let queue = &mut self.snapshots.arrived;
@@ -122,10 +131,15 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Offers a fully restored snapshot to the core, or repairs an inactive replica with it.
+    /// Offers a fully restored snapshot to the core, or starts an inactive replica with it.
     fn staged(&mut self, io: &mut impl Effects) {
         if let Some(mut staging) = self.snapshots.staging.take() {
-            if self.needs_snapshot(staging.arrived.group) {
+            let Arrived { from, group, .. } = staging.arrived;
+            if from == self.node {
+                self.panics.guard(group, || staging.machine.installed());
+                return self.finish_reload(group, staging.machine, io);
+            }
+            if self.needs_snapshot(group) {
                 return self.reactivate(&staging.arrived, staging.machine, io);
             }
             staging.complete = true;
@@ -142,10 +156,12 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Discards the staged and queued snapshots of a replica that is being destroyed.
+    /// Discards the pending snapshot work of a replica that is being destroyed or unloaded.
     pub(in crate::shard) fn unstage_group(&mut self, group: GroupId, io: &mut impl Effects) {
         self.snapshots.arrived.retain(|arrived| arrived.group != group);
         self.snapshots.replacements.remove(&group);
+        self.snapshots.reloads.cancel(group);
+        self.clear_snapshot_failure(group);
         if let Some(ended) = self.snapshots.staging.take_if(|s| s.arrived.group == group) {
             self.snapshots.retired.push_back(ended.machine);
             self.stage_next(io);

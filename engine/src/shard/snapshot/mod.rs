@@ -2,14 +2,17 @@
 //!
 //! [`schedule`] decides when one is due, and [`create`] reads one chunk per turn from the state
 //! machine. [`install`] restores received snapshots, and [`export`] serves the files to operators.
-//! [`replace`] takes snapshots in place of corrupt files.
+//! [`replace`] takes snapshots in place of corrupt files, and [`failures`] reports those that fail.
+//! [`reload`] restarts a replica from its own snapshot.
 //! All file I/O runs as [`jobs`] on a worker thread per shard, so the shard never blocks on it.
 //! `transport::snapshots` sends snapshots to followers.
 
 mod create;
 mod export;
+mod failures;
 mod install;
 pub(super) mod jobs;
+mod reload;
 mod replace;
 mod schedule;
 
@@ -17,13 +20,15 @@ use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
-use raft_core::{GroupId, Storage};
+use raft_core::{GroupId, Storage, Tick};
 
 use self::create::Creating;
+use self::failures::Failures;
 use self::install::Staging;
 use self::jobs::Arrived;
+use self::reload::Reloads;
 use self::replace::Replacements;
-use super::Shard;
+use super::{Effects, Shard, earliest};
 use crate::api::state_machine::StateMachine;
 
 /// A state machine constructor that stays on one shard and need not be `Send`.
@@ -41,6 +46,8 @@ pub(crate) struct Snapshots {
     due: VecDeque<GroupId>,
     creating: Option<Creating>,
     replacements: Replacements,
+    failures: Failures,
+    reloads: Reloads,
     arrived: VecDeque<Arrived>,
     staging: Option<Staging>,
     /// Received snapshots that failed to restore, to be reported to their senders.
@@ -60,6 +67,8 @@ impl Snapshots {
             due: VecDeque::new(),
             creating: None,
             replacements: Replacements::new(),
+            failures: Failures::default(),
+            reloads: Reloads::default(),
             arrived: VecDeque::new(),
             staging: None,
             refused: Vec::new(),
@@ -92,7 +101,23 @@ impl<S: Storage> Shard<S> {
         self.snapshots.machines = Some(machines);
     }
 
-    /// The received snapshots that are being restored or wait for their turn.
+    /// Advances the reloads, and retries the failed snapshots that are due.
+    #[inline]
+    pub(super) fn recover_from_failures(&mut self, io: &mut impl Effects) {
+        self.advance_reloads(io);
+        self.check_snapshot_failures();
+    }
+
+    /// The time at which [`Shard::recover_from_failures`] has work.
+    #[inline]
+    pub(super) fn next_recovery(&self) -> Option<Tick> {
+        let Snapshots { reloads, failures, .. } = &self.snapshots;
+        let next = earliest([reloads.next_deadline(self.now), failures.next_deadline()]);
+        next.filter(|_| !self.failed)
+    }
+
+    /// The snapshots that are being restored or wait for their turn. The sender of a replica's own
+    /// snapshot is this node.
     pub(crate) fn pending_snapshots(&self) -> impl Iterator<Item = &Arrived> {
         let Snapshots { staging, arrived, .. } = &self.snapshots;
         staging.iter().filter_map(Staging::unfinished).chain(arrived)

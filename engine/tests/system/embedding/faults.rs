@@ -87,7 +87,7 @@ pub(super) fn fault(cluster: &Cluster, node: u64) -> Option<String> {
 }
 
 /// Makes `node` the leader and submits a request there. Repeats both if an election intervenes.
-fn on_leader(
+pub(super) fn on_leader(
     cluster: &Cluster,
     node: u64,
     group: GroupId,
@@ -146,16 +146,15 @@ fn a_panic_in_a_method_that_changes_nothing_fails_only_its_request() {
 }
 
 #[test]
-fn a_panic_during_a_temporary_change_stops_one_replica() {
+fn a_panic_during_a_temporary_change_reloads_one_replica() {
     let cluster = Cluster::new(in_memory);
-    let local = cluster.engine(2).client();
+    let (local, events) = (cluster.engine(2).client(), cluster.engine(2).events());
     let read = |group| cluster.client(1).read(group, "read with a change");
     assert_eq!(on_leader(&cluster, 2, GROUP, read), Err(FAILED));
-    wait_until_stopped(&local, 2, GROUP);
+    wait_for("the event", || events.take() == Some(Event::Faulted { group: GROUP }));
     assert_eq!(cluster.client(2).write(GROUP, "").wait().unwrap()[..], [1]);
     // Freeing the old state machine panics too.
-    local.cluster_admin(TIMEOUT).change_replicas(GROUP, Some(NodeId(2)), None).unwrap();
-    wait_for("the new replica", || local.read_stale(GROUP, "").wait().is_ok_and(|it| it[0] == 1));
+    wait_for("the reload", || local.read_stale(GROUP, "").wait().is_ok_and(|it| it[0] == 1));
     assert!(cluster.engine(2).is_running());
 }
 
