@@ -57,6 +57,7 @@ fn health() -> Vec<Value> {
     let up = format!("min by (instance, peer) (flaredb_peer_up{SELECTOR})");
     let failures = [
         ("groups stopped", sum("groups_faulted")),
+        ("snapshots failing", sum("snapshots_failing")),
         ("disk full", sum("disk_full")),
         ("memory full", sum("memory_full")),
         ("cores failed", sum("failed")),

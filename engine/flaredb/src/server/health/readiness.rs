@@ -92,8 +92,9 @@ impl Readiness {
             // a start delays it.
             let learner = group.learner_faults.get(&seen.node).filter(|_| !self.has_been_ready);
             let fault = group.voter_faults.get(&seen.node).or(learner);
-            // Nodes with full disks still serve reads, and all of them may be full at once.
-            if let Some(fault) = fault.filter(|fault| **fault != ReplicaFault::DiskFull) {
+            // Nodes with these faults still serve reads, and all nodes may have them at once.
+            let tolerated = [ReplicaFault::DiskFull, ReplicaFault::SnapshotFailed];
+            if let Some(fault) = fault.filter(|fault| !tolerated.contains(fault)) {
                 problems.entry(Problem::Replica(*fault)).or_default().push(number);
             }
         }

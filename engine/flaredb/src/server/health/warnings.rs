@@ -101,13 +101,16 @@ fn unreachable_nodes(view: &NodeView) -> Vec<NodeId> {
     view.nodes().iter().map(|node| node.id).filter(|node| !view.is_connected(*node)).collect()
 }
 
-/// Sums the counters that grow when a peer reconnects, a replica stops or writes are refused.
+/// Sums the counters that grow when a peer reconnects, a replica stops, a snapshot fails or writes
+/// are refused.
 fn count_signs(view: &NodeView) -> u64 {
     let count = |shard: &Arc<engine::ShardMetrics>| {
         let reconnections: u64 =
             shard.peers().all().iter().map(|(_, peer)| peer.connects().read()).sum();
         let refusals = shard.wal_refused.read() + shard.requests_refused.read();
-        reconnections + refusals + shard.groups_faulted.read() + shard.failed.read()
+        let snapshots = shard.each().find(|(name, _)| *name == "snapshot_failures");
+        let failures = shard.groups_faulted.read() + shard.failed.read();
+        reconnections + refusals + failures + snapshots.map_or(0, |(_, count)| count)
     };
     view.shards().iter().map(count).sum()
 }
