@@ -93,6 +93,11 @@ pub(super) fn render(shared: &Shared) -> String {
             "Corrupt files that the scrub has found since startup.",
             health.corrupt_files,
         ),
+        (
+            "chainfire_snapshot_failures_total",
+            "Snapshots that panicked or could not be written since startup.",
+            health.snapshot_failures,
+        ),
         ("process_resident_memory_bytes", "Resident memory size, in bytes.", memory),
         ("process_open_fds", "Open file descriptors.", files),
         ("process_max_fds", "Limit on open file descriptors.", files_max),

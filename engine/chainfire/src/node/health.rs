@@ -35,19 +35,22 @@ pub enum Condition {
     SlowDisk = 8,
     /// The member serves requests, but its connections lose far more packets than others do.
     PacketLoss = 9,
+    /// The member serves requests, but its latest snapshot has failed, so its log keeps growing.
+    SnapshotFailed = 10,
 }
 
 impl Condition {
     /// Whether the member serves requests and counts toward the quorum.
     pub(crate) fn is_serving(self) -> bool {
-        matches!(self, Self::Healthy | Self::Corrupt | Self::SlowDisk | Self::PacketLoss)
+        use Condition::*;
+        matches!(self, Healthy | Corrupt | SlowDisk | PacketLoss | SnapshotFailed)
     }
 
     /// Decodes a reported condition. One from a later version counts as lagging.
     pub(super) fn from_u8(byte: u8) -> Self {
         use Condition::*;
         let all = [Healthy, Unreachable, NoLeader, CatchingUp, DiskFull, Corrupt];
-        let mut all = all.into_iter().chain([DiskStalled, SlowDisk, PacketLoss]);
+        let mut all = all.into_iter().chain([DiskStalled, SlowDisk, PacketLoss, SnapshotFailed]);
         all.find(|condition| *condition as u8 == byte).unwrap_or(Lagging)
     }
 }
@@ -65,6 +68,7 @@ impl fmt::Display for Condition {
             Self::DiskStalled => "has a stalled disk",
             Self::SlowDisk => "has a slow disk",
             Self::PacketLoss => "has packet loss",
+            Self::SnapshotFailed => "is unable to take snapshots",
         })
     }
 }
@@ -80,6 +84,8 @@ pub struct NodeHealth {
     pub voters: BTreeMap<NodeId, Condition>,
     /// How often the scrub has found a corrupt file on this node since it started.
     pub corrupt_files: u64,
+    /// How many snapshots of this node have panicked or could not be written since it started.
+    pub snapshot_failures: u64,
 }
 
 impl NodeHealth {
@@ -156,6 +162,12 @@ impl HealthTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_member_that_reports_byte_10_fails_its_snapshots_and_still_serves() {
+        assert_eq!(Condition::from_u8(10), Condition::SnapshotFailed);
+        assert!(Condition::SnapshotFailed.is_serving());
+    }
 
     #[test]
     fn old_commits_mean_lag_and_old_reports_mean_an_unreachable_peer() {

@@ -131,6 +131,7 @@ pub(crate) struct Host<M: StateMachine> {
     started: Instant,
     refresh_at: Instant,
     snapshot_schedule: SnapshotSchedule,
+    snapshot_failures: snapshot::SnapshotFailures,
     snapshot_job: Option<SnapshotJob>,
     /// A snapshot that was found unreadable, and must be replaced if it is the newest.
     unreadable_snapshot: Option<LogId>,
@@ -254,6 +255,7 @@ impl<M: StateMachine> Host<M> {
             started: now,
             refresh_at: now,
             snapshot_schedule,
+            snapshot_failures: snapshot::SnapshotFailures::default(),
             snapshot_job: None,
             unreadable_snapshot: None,
             snapshot_waiters: Vec::new(),
@@ -346,6 +348,7 @@ impl<M: StateMachine> Host<M> {
             self.record_redundancy();
             self.handle_scrub_findings();
             self.replace_unreadable_snapshot();
+            self.retry_failed_snapshot();
             self.purge_corrupt_entries();
         }
         self.watch_impairment();

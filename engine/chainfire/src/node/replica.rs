@@ -21,7 +21,7 @@ use super::pending_reads::{PendingReads, ReadBatch, ReadFn};
 use super::quorum_check::QuorumCheck;
 use super::replica_io::{Batch, ReplicaIo};
 use super::rpc::{Proposal, Rpc};
-use super::state_machine::{StateMachine, query};
+use super::state_machine::StateMachine;
 
 /// Limit on forwarded command bytes awaiting the leader's reply. Further proposals queue locally.
 const FORWARDED_BYTES_MAX: usize = 4 << 20;
@@ -232,8 +232,8 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
     /// Begins a snapshot of the applied state. Returns `None` if none can be taken now.
     pub(crate) fn begin_snapshot(&mut self) -> Option<SnapshotMeta> {
         let conf = self.core.conf_at(self.applied.index)?.clone();
-        let begin = || self.applied.index > Index(0) && self.machine.begin_snapshot();
-        query("begin_snapshot", begin)?.then_some(SnapshotMeta { last: self.applied, conf })
+        let has_begun = self.applied.index > Index(0) && self.machine.begin_snapshot();
+        has_begun.then_some(SnapshotMeta { last: self.applied, conf })
     }
 
     /// Fails all pending requests.

@@ -206,6 +206,9 @@ async fn a_panic_in_a_snapshot_or_a_lookup_does_not_stop_the_node() {
     for succeeds in [false, false, true] {
         node.propose("x").await.unwrap();
         assert_eq!(node.snapshot().await.is_some(), succeeds);
+        let expected = if succeeds { "is healthy" } else { "is unable to take snapshots" };
+        let is_reported = async || node.health().condition.to_string() == expected;
+        wait_for_async("the condition", is_reported).await;
     }
 }
 

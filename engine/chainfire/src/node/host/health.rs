@@ -35,8 +35,12 @@ pub(super) struct HealthMonitor {
 impl HealthMonitor {
     pub(super) fn new() -> (Self, watch::Receiver<NodeHealth>) {
         let condition = Condition::NoLeader;
-        let (published, watched) =
-            watch::channel(NodeHealth { condition, voters: BTreeMap::new(), corrupt_files: 0 });
+        let (published, watched) = watch::channel(NodeHealth {
+            condition,
+            voters: BTreeMap::new(),
+            corrupt_files: 0,
+            snapshot_failures: 0,
+        });
         let monitor = Self {
             published,
             tracker: HealthTracker::default(),
@@ -122,6 +126,8 @@ impl<M: StateMachine> Host<M> {
             Condition::SlowDisk
         } else if impairment == Some(Impairment::PacketLoss) {
             Condition::PacketLoss
+        } else if self.snapshot_failures.is_failing() {
+            Condition::SnapshotFailed
         } else {
             Condition::Healthy
         }
@@ -162,6 +168,7 @@ impl<M: StateMachine> Host<M> {
             condition,
             voters,
             corrupt_files: self.scrub.corrupt_files(),
+            snapshot_failures: self.snapshot_failures.count(),
         });
     }
 
