@@ -98,6 +98,8 @@ pub struct Monitor {
     links: BTreeMap<LinkId, Option<Link>>,
     disk: DiskTimer,
     own: Report,
+    /// The value for the next report.
+    lacks_space: bool,
     slow_disk: Signal,
     loss: Signal,
     lag: Signal,
@@ -125,6 +127,17 @@ impl Monitor {
     #[inline]
     pub fn disk(&mut self) -> &mut DiskTimer {
         &mut self.disk
+    }
+
+    /// Sets whether this shard's state machines lack disk space. The next check reports it.
+    #[inline]
+    pub fn set_lacks_space(&mut self, lacks_space: bool) {
+        self.lacks_space = lacks_space;
+    }
+
+    /// Returns the node of each connected peer shard whose state machines lack disk space.
+    pub fn peers_without_space(&self) -> impl Iterator<Item = NodeId> {
+        self.reporting().filter_map(|((node, _), link)| link.peer()?.lacks_space.then_some(node))
     }
 
     /// Processes a peer's report. Returns false if it is malformed or unexpected.
@@ -170,8 +183,10 @@ impl Monitor {
         self.compare_lag(is_lagging);
         self.decide(now);
         self.own.load = load;
+        let lacked_space = std::mem::replace(&mut self.own.lacks_space, self.lacks_space);
         let is_due = self.checks % IDLE_CHECKS == 0
             || self.own.disk_age == 0
+            || lacked_space != self.lacks_space
             || before != (self.own.impairment, self.own.penalty)
             || self.reporting().any(|(_, link)| link.has_news());
         if !is_due {

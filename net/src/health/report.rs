@@ -5,6 +5,9 @@ use raft_core::NodeId;
 
 use super::{HEALTH_TAG, Impairment, Penalty};
 
+/// A bit of the optional last word.
+const FLAG_LACKS_SPACE: u64 = 1;
+
 /// What a shard tells all its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Report {
@@ -19,6 +22,7 @@ pub(super) struct Report {
     pub(super) load: u64,
     /// The nodes to which it can relay a connection, in ascending order.
     pub(super) direct: Vec<NodeId>,
+    pub(super) lacks_space: bool,
 }
 
 /// What it adds about the connection that carries the report.
@@ -55,7 +59,8 @@ impl Report {
         ];
         let mut out = Vec::with_capacity(1 + 8 * (fixed.len() + 2 * blocks.len()));
         out.push(HEALTH_TAG);
-        for word in fixed.into_iter().chain(blocks.into_iter().flatten()) {
+        let flags = self.lacks_space.then_some(FLAG_LACKS_SPACE);
+        for word in fixed.into_iter().chain(blocks.into_iter().flatten()).chain(flags) {
             out.extend_from_slice(&word.to_le_bytes());
         }
         out
@@ -84,12 +89,14 @@ impl Report {
             has_lagged: word()? != 0,
             load: word()?,
             direct: Vec::new(),
+            lacks_space: false,
         };
         for _ in 0..word()? {
             let (first, bits) = (word()?, word()?);
             let offsets = (0..64).filter(|offset| (bits >> offset) & 1 == 1);
             report.direct.extend(offsets.map(|offset| NodeId(first | offset)));
         }
+        report.lacks_space = word().is_some_and(|flags| flags & FLAG_LACKS_SPACE != 0);
         Some((report, link))
     }
 }

@@ -154,8 +154,12 @@ fn the_bytes_of_a_health_report_do_not_change() {
         has_lagged: true,
         load: 1234,
         direct: vec![NodeId(8), NodeId(9), NodeId(u64::MAX)],
+        lacks_space: false,
     };
     assert_eq!(report.encode(link), bytes);
+    let full = Report { lacks_space: true, ..report.clone() };
+    assert_eq!(full.encode(link), [&bytes[..], &1u64.to_le_bytes()].concat());
+    assert_eq!(Report::decode(&full.encode(link)), Some((full, link)));
     assert_eq!(Report::decode(&[&bytes[..], b"later"].concat()), Some((report, link)));
     assert!((0..bytes.len()).all(|end| Report::decode(&bytes[..end]).is_none()));
 }
