@@ -71,7 +71,7 @@ enum Message {
     Batch(Pairs),
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Range {
     is_serving: bool,
     is_splitting: bool,

@@ -4,7 +4,8 @@ use std::iter::from_fn;
 use std::path::Path;
 
 use engine::{
-    ApplyBatch, DiskStateMachine, GroupId, Index, MachineResult, Mailbox, Sessions, SnapshotChunks,
+    ApplyBatch, DiskStateMachine, GroupId, Index, MachineResult, Mailbox, ReadView, Sessions,
+    SnapshotChunks,
 };
 use redb::{Database, Durability, ReadableTable, Table, TableDefinition, TableError};
 use serde::{Deserialize, Serialize};
@@ -69,6 +70,19 @@ impl Store {
         Ok(self.mailbox.restore(mailbox).map(drop)?)
     }
 
+    /// Pins the keys and the range. A query is a key.
+    fn view(&self) -> MachineResult<ReadView> {
+        let (keys, range) = (self.db.begin_read()?.open_table(KEYS)?, self.range.clone());
+        Ok(Box::new(move |query: &[u8], out: &mut Vec<u8>| -> MachineResult {
+            let key = &*String::from_utf8_lossy(query);
+            let reply = match range.refusal(key) {
+                Some(refusal) => refusal,
+                None => Reply::Value(keys.get(key)?.map(|value| value.value().to_owned())),
+            };
+            Ok(postcard::to_io(&reply, out).map(drop)?)
+        }))
+    }
+
     /// Stores the changes of `change` and the applied index in one transaction.
     fn commit(
         &mut self,
@@ -120,17 +134,12 @@ impl DiskStateMachine for Store {
         })
     }
 
-    /// The query is a key.
     fn read(&mut self, query: &[u8], out: &mut Vec<u8>) -> MachineResult {
-        let key = &*String::from_utf8_lossy(query);
-        let reply = match self.range.refusal(key) {
-            Some(refusal) => refusal,
-            None => {
-                let value = self.db.begin_read()?.open_table(KEYS)?.get(key)?;
-                Reply::Value(value.map(|value| value.value().to_owned()))
-            }
-        };
-        Ok(postcard::to_io(&reply, out).map(drop)?)
+        self.view()?(query, out)
+    }
+
+    fn read_view(&mut self) -> MachineResult<Option<ReadView>> {
+        self.view().map(Some)
     }
 
     fn sync(&mut self) -> MachineResult {

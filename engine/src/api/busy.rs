@@ -16,7 +16,8 @@ pub enum BusyCause {
     WalBacklog,
     /// The followers do not acknowledge entries as fast as they are proposed.
     Replication,
-    /// The WAL is out of space on the leader, or on so many voters that nothing can commit.
+    /// The WAL or the on-disk state is out of space on the leader, or on so many voters that the
+    /// others are no quorum.
     DiskFull,
 }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use raft_core::{GroupId, Index};
 
 use super::apply_batch::ApplyBatch;
+use super::disk_space::DiskSpace;
 use super::mailbox::Mailbox;
 
 /// The result of a [`DiskStateMachine`].
@@ -14,6 +15,10 @@ pub type MachineResult<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The chunks of a snapshot. About 1 MiB each is best, and 64 MiB is the limit.
 pub type SnapshotChunks = Box<dyn Iterator<Item = MachineResult<Vec<u8>>> + Send>;
+
+/// Runs a query on a pinned state, and appends the result to the buffer. Returned by
+/// [`DiskStateMachine::read_view`].
+pub type ReadView = Box<dyn Fn(&[u8], &mut Vec<u8>) -> MachineResult + Send + Sync>;
 
 /// A replicated state machine that stores its own state, for example in redb or RocksDB. See
 /// `docs/ON-DISK.md`.
@@ -23,7 +28,8 @@ pub type SnapshotChunks = Box<dyn Iterator<Item = MachineResult<Vec<u8>>> + Send
 /// invalid input instead.
 ///
 /// An error or a panic in `read`, `digest`, `snapshot` or its chunks fails only that operation, so
-/// these must leave the state usable. One in a method that writes stops this replica.
+/// these must leave the state usable. One in a method that writes stops this replica. If it has
+/// only lacked disk space, the state machine is dropped and opened again later, as after a crash.
 pub trait DiskStateMachine: 'static {
     /// Returns the index that [`DiskStateMachine::apply`] has stored last, or zero if there is
     /// none. After a restore, it may be zero or the value in the snapshot. Prefer that value: while
@@ -38,6 +44,16 @@ pub trait DiskStateMachine: 'static {
 
     /// Runs a query on the current state and appends the result to `reply`.
     fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) -> MachineResult;
+
+    /// Pins the current state, so that reads run on several threads and delay no write. With
+    /// `None`, the next query goes to [`read`](Self::read). An error fails only that query.
+    ///
+    /// The view **must not see later changes**: use a read transaction or a snapshot of the
+    /// database. Pinning must be quick, because it may happen for every read. All views are dropped
+    /// before the state machine is, and so before its state is restored or destroyed.
+    fn read_view(&mut self) -> MachineResult<Option<ReadView>> {
+        Ok(None)
+    }
 
     /// Makes the current state durable. The engine may then compact the log.
     fn sync(&mut self) -> MachineResult;
@@ -68,6 +84,15 @@ pub trait DiskStateMachine: 'static {
     fn command_version(command: &[u8]) -> u8 {
         let _ = command;
         0
+    }
+
+    /// Returns whether a command is accepted although only the [reserve](DiskSpace) of the disks is
+    /// left. Return `true` for deletions, and for the small commands that they depend on, such as
+    /// the opening of a session or the mail of a transaction. It runs on the shard's thread.
+    #[must_use]
+    fn may_use_reserve(command: &[u8]) -> bool {
+        let _ = command;
+        false
     }
 
     /// Like [`StateMachine::mailbox`](crate::StateMachine::mailbox). Store [`Mailbox::encode`] with
@@ -117,6 +142,28 @@ pub trait DiskStore: Send + Sync + 'static {
     /// With a shared database, a call has up to 256 groups of one shard. An error stops them all.
     fn commit_applied(&self, machines: &mut [&mut Self::Machine]) -> MachineResult {
         let _ = machines;
+        Ok(())
+    }
+
+    /// Returns the room that the state machines have left. Each shard asks 20 times a second,
+    /// beside any other call. The default measures `dir`, which holds the replicas' directories.
+    ///
+    /// Implement it for a database on another disk, for one that reuses deleted pages without
+    /// shrinking its file, or to choose the reserve.
+    fn space(&self, dir: &Path) -> MachineResult<DiskSpace> {
+        Ok(DiskSpace::of(dir)?)
+    }
+
+    /// Returns whether a shared database that has just lacked space is unusable until it is
+    /// [reopened](Self::reopen), as redb is.
+    fn needs_reopen(&self) -> bool {
+        false
+    }
+
+    /// Closes and opens a shared database after a lack of space, if it
+    /// [needs that](Self::needs_reopen) or a sync has failed. All its state machines have been
+    /// dropped, and it may lose what was not synced. After an error, it is called again later.
+    fn reopen(&self) -> MachineResult {
         Ok(())
     }
 }

@@ -32,7 +32,9 @@ pub(super) fn start_workers(
     // A shard with a full queue is awake.
     let wake = Box::new(move || drop(mesh.send(index, ShardMessage::DiskReport)));
     let workers = store.start(format!("n{}-state-{index}", config.node), dir, wake);
-    workers.map_err(|error| StartError::Thread(error.to_string()))
+    let workers = workers.map_err(|error| StartError::Thread(error.to_string()))?;
+    shard.set_reserve_filter(workers.reserve_filter());
+    Ok(workers)
 }
 
 impl Host {
@@ -64,6 +66,10 @@ impl Host {
         let Some(mut disk) = self.disk.take() else { return false };
         let mut opened = Vec::new();
         let has_reports = self.with_shard(|shard, io| {
+            shard.set_database_state(disk.is_space_low(), disk.must_reopen());
+            disk.take_reads(&mut |(group, serial, reply)| {
+                shard.finish_disk_read(group, serial, reply, io);
+            });
             disk.take_reports(&mut |report| {
                 if report.has_opened() {
                     opened.push(report.group());

@@ -125,6 +125,8 @@ pub(crate) struct Persistence {
     awaits_segment_since: Option<Tick>,
     /// When the lack of space was reported.
     stuck_since: Option<Tick>,
+    /// The last report said that the WAL or the database of the state machines is full.
+    is_reported_full: bool,
     is_on_reserve: bool,
     backlog: VecDeque<Unit>,
     /// Logs to reset to a snapshot in the next batch, in ascending order of group.
@@ -404,25 +406,31 @@ impl<S: Storage> Shard<S> {
         true
     }
 
-    /// Reports when the WAL runs out of space and when it recovers.
+    /// Reports when the WAL or the database runs out of space, and when both have recovered.
     pub(super) fn report_disk_space(&mut self, io: &impl Effects) {
         let (log, now) = (&mut self.persistence, self.now);
         let may_wait = log.is_stuck() && log.stuck_since.is_none() && io.is_preparing_segment();
         let since = may_wait.then(|| log.awaits_segment_since.unwrap_or(now));
         log.awaits_segment_since = since.filter(|since| now.0 < since.0 + SEGMENT_TICKS);
         let stuck = log.is_stuck() && !log.awaits_segment();
-        if self.persistence.stuck_since.is_some() == stuck {
+        log.stuck_since = stuck.then_some(log.stuck_since.unwrap_or(now));
+        let full = stuck || self.disk.lacks_space();
+        if std::mem::replace(&mut log.is_reported_full, full) == full {
             return;
         }
-        self.persistence.stuck_since = stuck.then_some(self.now);
         let shard = self.index;
-        let event = if stuck { Event::DiskFull { shard } } else { Event::DiskHasRoom { shard } };
-        self.metrics.disk_full.set(u64::from(stuck));
-        let message = match stuck {
-            true => "disk full: the WAL has no space, so writes are refused until space is freed",
-            false => "the WAL has space again",
+        let event = if full { Event::DiskFull { shard } } else { Event::DiskHasRoom { shard } };
+        self.metrics.disk_full.set(u64::from(full));
+        let message = if stuck {
+            "disk full: the WAL has no space, so writes are refused until space is freed"
+        } else if full {
+            "disk full: the database lacks space, so writes are refused until space is freed"
+        } else if self.disk.is_enabled() {
+            "the WAL and the database have space again"
+        } else {
+            "the WAL has space again"
         };
-        tracing::warn!(shard, full = stuck, "{message}");
+        tracing::warn!(shard, full, "{message}");
         self.view.events().publish(event);
     }
 

@@ -103,8 +103,10 @@ impl<S: Storage> Shard<S> {
         if let Some(error) = self.order_violation(group, &to) {
             return self.reject(group, to, error, io);
         }
-        if self.disk.is_enabled() && self.refuses_disk_request(group, &op) {
-            return self.refuse(group, to, BUSY_RETRY, io);
+        if self.disk.is_enabled() {
+            if let Some(cause) = self.disk_refusal(group, &op) {
+                return self.refuse(group, to, cause.retry_after(), io);
+            }
         }
         let unix_ms = self.unix_ms;
         let Some(replica) = self.replicas.get(group) else { return };

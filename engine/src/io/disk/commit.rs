@@ -25,7 +25,7 @@ pub(super) struct Committer<S: DiskStore> {
 }
 
 impl<S: DiskStore> Committer<S> {
-    pub(super) fn start(spawner: &Spawner, reports: Arc<Reports<S>>) -> io::Result<Self> {
+    pub(super) fn start(spawner: &Spawner, reports: Arc<Reports<Finished<S>>>) -> io::Result<Self> {
         let ((staged, queue), expected) = (unbounded(), Arc::<AtomicUsize>::default());
         let committer = Self { staged, expected: Arc::clone(&expected) };
         spawner.spawn(move || {

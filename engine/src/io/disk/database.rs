@@ -1,11 +1,18 @@
-//! A node's [`DiskStore`], and the syncs that its groups share.
+//! A node's [`DiskStore`], with the syncs and the lack of space that its groups share.
+//!
+//! A shared database that is reopened may lose the unsynced changes of any group. So that happens
+//! only once all its state machines are closed, and each then finds out what it has kept.
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Mutex, OnceLock};
 
 use super::lock;
 use crate::api::disk_machine::{DiskStateMachine, DiskStore, MachineResult};
+use crate::api::disk_space::{DiskSpace, is_out_of_space};
 use crate::shard::disk::catch_failure;
+
+const AWAITS_REOPEN: &str = "the shared database has lacked space, and must be reopened";
 
 /// The change number of any unsynced writes from before this start.
 pub(super) const FIRST_CHANGE: u64 = 1;
@@ -16,8 +23,13 @@ pub(super) struct Database<S> {
     last_change: AtomicU64,
     last_durable: AtomicU64,
     /// Locked during a sync. A failed one may have lost the changes of any group, so all later ones
-    /// fail too.
+    /// fail too. One that has only lacked space sets `must_reopen` instead.
     last_sync: Mutex<Result<(), String>>,
+    must_reopen: AtomicBool,
+    /// The replicas that have an open state machine or a running task. Locked during a reopening.
+    users: Mutex<usize>,
+    /// The parent of the replicas' directories, once a shard has started.
+    dir: OnceLock<PathBuf>,
 }
 
 impl<S: DiskStore> Database<S> {
@@ -29,6 +41,9 @@ impl<S: DiskStore> Database<S> {
             last_change: FIRST_CHANGE.into(),
             last_durable: 0.into(),
             last_sync: Mutex::new(Ok(())),
+            must_reopen: false.into(),
+            users: Mutex::new(0),
+            dir: OnceLock::new(),
         }
     }
 
@@ -53,10 +68,71 @@ impl<S: DiskStore> Database<S> {
         }
         let mut last_sync = lock(&self.last_sync);
         if last_sync.is_ok() && !is_durable() {
+            self.check_usable()?;
             let covered = self.last_change.load(SeqCst);
-            let synced = catch_failure(|| machine.sync());
-            *last_sync = synced.map(|()| self.last_durable.store(covered, SeqCst));
+            match catch_failure(|| machine.sync()) {
+                Ok(()) => self.last_durable.store(covered, SeqCst),
+                Err(cause) if self.has_lacked_space(&cause) => {
+                    self.must_reopen.store(true, SeqCst);
+                    return Err(cause.into());
+                }
+                Err(cause) => *last_sync = Err(cause),
+            }
         }
         Ok(last_sync.clone()?)
+    }
+
+    /// Every shard passes the same directory.
+    pub(super) fn set_dir(&self, dir: &Path) {
+        self.dir.get_or_init(|| dir.to_owned());
+    }
+
+    pub(super) fn space(&self) -> Result<DiskSpace, String> {
+        catch_failure(|| self.store.space(self.dir.get().ok_or("no shard has started")?))
+    }
+
+    /// Whether the reserve is used up too.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.space().is_ok_and(DiskSpace::is_exhausted)
+    }
+
+    /// After its first failure, a database may only report that there was one.
+    fn has_lacked_space(&self, cause: &str) -> bool {
+        is_out_of_space(cause) || self.must_reopen() || self.is_exhausted()
+    }
+
+    /// Records the failed write of a user. Returns whether it has lacked space.
+    pub(super) fn note_failure(&self, cause: &str) -> bool {
+        let has_lacked_space = self.has_lacked_space(cause);
+        let needs_reopen = || catch_failure(|| Ok(self.store.needs_reopen())).unwrap_or(true);
+        if has_lacked_space && self.is_shared && needs_reopen() {
+            self.must_reopen.store(true, SeqCst);
+        }
+        has_lacked_space
+    }
+
+    pub(super) fn must_reopen(&self) -> bool {
+        self.must_reopen.load(SeqCst)
+    }
+
+    /// Fails if the users must close their state machines.
+    pub(super) fn check_usable(&self) -> Result<(), String> {
+        if self.must_reopen() { Err(AWAITS_REOPEN.to_owned()) } else { Ok(()) }
+    }
+
+    /// Adds a user. The first one reopens the database, if that is necessary.
+    pub(super) fn acquire(&self) -> Result<(), String> {
+        let mut users = lock(&self.users);
+        if *users == 0 && self.must_reopen() {
+            catch_failure(|| self.store.reopen())?;
+            self.must_reopen.store(false, SeqCst);
+        }
+        self.check_usable()?;
+        *users += 1;
+        Ok(())
+    }
+
+    pub(super) fn release(&self) {
+        *lock(&self.users) -= 1;
     }
 }

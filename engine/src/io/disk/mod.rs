@@ -4,8 +4,11 @@ mod abandoned;
 mod commit;
 mod database;
 mod files;
+mod host;
 mod pool;
+mod readers;
 pub(crate) mod snapshot_files;
+mod space;
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,10 +23,13 @@ use self::commit::Committer;
 use self::database::Database;
 use self::files::Files;
 pub(crate) use self::files::StateDir;
+use self::host::ReplicaHost;
 use self::pool::{Pool, Spawner};
-use crate::api::disk_machine::DiskStore;
+use self::readers::{FinishedRead, ReaderPool};
+use self::space::SpaceMonitor;
+use crate::api::disk_machine::{DiskStateMachine, DiskStore};
 use crate::api::id_map::GroupMap;
-use crate::shard::disk::{DiskReport, DiskRunner, DiskTask};
+use crate::shard::disk::{DiskReport, DiskRunner, DiskTask, ReserveFilter};
 
 /// The interval at which a starting or stopping shard looks for reports.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -32,7 +38,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Runner<S> = Box<DiskRunner<Files<S>>>;
 type Finished<S> = (Runner<S>, DiskReport);
-/// Tells the shard that there are reports.
+/// Tells the shard that there are reports, or that the state of the database has changed.
 type Wake = Box<dyn Fn() + Send + Sync>;
 type WorkersFactory =
     dyn Fn(String, StateDir, Wake) -> io::Result<Box<dyn DiskWorkers>> + Send + Sync;
@@ -84,6 +90,17 @@ pub(crate) trait DiskWorkers {
     /// Passes the results of the finished tasks to `take`. Returns whether there were any.
     fn take_reports(&mut self, take: &mut dyn FnMut(DiskReport)) -> bool;
 
+    /// Passes the results of the reads on views to `take`.
+    fn take_reads(&mut self, take: &mut dyn FnMut(FinishedRead));
+
+    /// Whether the database has less than its reserve left.
+    fn is_space_low(&self) -> bool;
+
+    /// Whether a shared database waits for all its state machines to close.
+    fn must_reopen(&self) -> bool;
+
+    fn reserve_filter(&self) -> ReserveFilter;
+
     fn skip_final_sync(&mut self);
 }
 
@@ -92,14 +109,18 @@ enum Work {
     Close { group: GroupId, syncs: bool, closed: Sender<GroupId> },
 }
 
-/// The finished tasks that the shard has not taken yet.
-struct Reports<S: DiskStore> {
-    all: Mutex<Vec<Finished<S>>>,
-    wake: Wake,
+/// The finished tasks or reads that the shard has not taken yet.
+struct Reports<T> {
+    all: Mutex<Vec<T>>,
+    wake: Arc<Wake>,
 }
 
-impl<S: DiskStore> Reports<S> {
-    fn add(&self, add: impl FnOnce(&mut Vec<Finished<S>>)) {
+impl<T> Reports<T> {
+    fn new(wake: &Arc<Wake>) -> Arc<Self> {
+        Arc::new(Self { all: Mutex::default(), wake: Arc::clone(wake) })
+    }
+
+    fn add(&self, add: impl FnOnce(&mut Vec<T>)) {
         let mut all = lock(&self.all);
         let was_empty = all.is_empty();
         add(&mut all);
@@ -111,6 +132,7 @@ impl<S: DiskStore> Reports<S> {
 }
 
 struct Workers<S: DiskStore> {
+    space: SpaceMonitor,
     database: Arc<Database<S>>,
     dir: Arc<StateDir>,
     /// `None` while the group has a task.
@@ -118,9 +140,12 @@ struct Workers<S: DiskStore> {
     unsubmitted: VecDeque<(Runner<S>, Work)>,
     pool: Pool<(Runner<S>, Work)>,
     committer: Option<Arc<Committer<S>>>,
-    reports: Arc<Reports<S>>,
+    reports: Arc<Reports<Finished<S>>>,
     /// An empty buffer to exchange for the reports.
     spare: Vec<Finished<S>>,
+    readers: Arc<ReaderPool>,
+    reads: Arc<Reports<FinishedRead>>,
+    spare_reads: Vec<FinishedRead>,
     syncs_on_drop: bool,
 }
 
@@ -131,11 +156,18 @@ impl<S: DiskStore> Workers<S> {
         dir: StateDir,
         wake: Wake,
     ) -> io::Result<Self> {
-        let reports = Arc::new(Reports { all: Mutex::default(), wake });
+        database.set_dir(dir.path());
+        let wake = Arc::new(wake);
+        let reports = Reports::<Finished<S>>::new(&wake);
+        let reads = Reports::<FinishedRead>::new(&wake);
         let committer =
             database.is_shared().then(|| Committer::start(&spawner, Arc::clone(&reports)));
         let committer = committer.transpose()?.map(Arc::new);
         Ok(Self {
+            space: SpaceMonitor::start(&spawner, Arc::clone(&database), wake)?,
+            readers: Arc::new(readers::start_pool(spawner.clone(), Arc::clone(&reads))?),
+            reads,
+            spare_reads: Vec::new(),
             database,
             dir: Arc::new(dir),
             runners: GroupMap::default(),
@@ -143,7 +175,8 @@ impl<S: DiskStore> Workers<S> {
             committer: committer.clone(),
             reports: Arc::clone(&reports),
             pool: Pool::new(spawner, move |(runner, work)| {
-                run(runner, work, committer.as_deref(), &reports)
+                run(runner, work, committer.as_deref(), &reports);
+                None
             })?,
             spare: Vec::new(),
             syncs_on_drop: true,
@@ -165,7 +198,7 @@ fn run<S: DiskStore>(
     mut runner: Runner<S>,
     work: Work,
     committer: Option<&Committer<S>>,
-    reports: &Reports<S>,
+    reports: &Reports<Finished<S>>,
 ) {
     match work {
         Work::Task(task) => {
@@ -195,7 +228,9 @@ impl<S: DiskStore> DiskWorkers for Workers<S> {
     fn push(&mut self, task: DiskTask) {
         let group = task.group();
         let files = || Files::new(Arc::clone(&self.database), Arc::clone(&self.dir), group);
-        let create = || Some(Box::new(DiskRunner::new(files())));
+        let host =
+            || ReplicaHost::new(group, Arc::clone(&self.database), Arc::clone(&self.readers));
+        let create = || Some(Box::new(DiskRunner::with_host(files(), Box::new(host()))));
         let Some(runner) = self.runners.entry(group).or_insert_with(create).take() else {
             unreachable!("a group has one task at a time");
         };
@@ -220,6 +255,23 @@ impl<S: DiskStore> DiskWorkers for Workers<S> {
             take(report);
         }
         has_reports
+    }
+
+    fn take_reads(&mut self, take: &mut dyn FnMut(FinishedRead)) {
+        std::mem::swap(&mut *lock(&self.reads.all), &mut self.spare_reads);
+        self.spare_reads.drain(..).for_each(take);
+    }
+
+    fn is_space_low(&self) -> bool {
+        self.space.is_low()
+    }
+
+    fn must_reopen(&self) -> bool {
+        self.database.must_reopen()
+    }
+
+    fn reserve_filter(&self) -> ReserveFilter {
+        <S::Machine as DiskStateMachine>::may_use_reserve
     }
 
     fn skip_final_sync(&mut self) {

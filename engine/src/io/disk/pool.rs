@@ -14,6 +14,7 @@ use super::lock;
 use crate::shard::disk::THREADS_MAX;
 
 /// The name and the CPUs of a shard's state machine threads.
+#[derive(Clone)]
 pub(super) struct Spawner {
     name: String,
     /// A thread would otherwise inherit the CPU of its pinned shard.
@@ -42,8 +43,8 @@ pub(super) struct Pool<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
     spawner: Spawner,
-    /// Must not panic.
-    run: Box<dyn Fn(T) + Send + Sync>,
+    /// Must not panic. An item that it returns goes to the end of the queue.
+    run: Box<dyn Fn(T) -> Option<T> + Send + Sync>,
     state: Mutex<State<T>>,
     has_work: Condvar,
 }
@@ -61,7 +62,7 @@ struct State<T> {
 impl<T: Send + 'static> Pool<T> {
     pub(super) fn new(
         spawner: Spawner,
-        run: impl Fn(T) + Send + Sync + 'static,
+        run: impl Fn(T) -> Option<T> + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let (queue, unstarted) = (VecDeque::new(), THREADS_MAX - 1);
         let state = State { queue, unstarted, idle: 0, is_waking: true, is_closed: false }.into();
@@ -77,6 +78,12 @@ impl<T: Send + 'static> Pool<T> {
             true => std::mem::swap(&mut state.queue, items),
             false => state.queue.append(items),
         }
+        self.0.wake_one(state);
+    }
+
+    pub(super) fn push(&self, item: T) {
+        let mut state = lock(&self.0.state);
+        state.queue.push_back(item);
         self.0.wake_one(state);
     }
 
@@ -120,8 +127,11 @@ impl<T: Send + 'static> Shared<T> {
             state.is_waking = false;
             while let Some(item) = state.queue.pop_front() {
                 self.wake_one(state);
-                (self.run)(item);
+                let unfinished = (self.run)(item);
                 state = lock(&self.state);
+                if let Some(item) = unfinished {
+                    state.queue.push_back(item);
+                }
             }
             if state.is_closed {
                 return;

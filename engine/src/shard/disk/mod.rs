@@ -2,14 +2,17 @@
 //!
 //! Each replica has a queue of jobs, which its [`runner`] executes in order on another thread. The
 //! rest of the shard counts an entry as applied once it is queued: a read or a snapshot that is
-//! queued later sees it. Only the replies wait.
+//! queued later sees it. Only the replies wait. A state machine with read views only pins its
+//! state at a read's place in the queue, and the query runs on a third thread.
 
 mod checkpoint;
 mod export;
 mod files;
+mod outage;
 mod recovery;
 mod requests;
 mod runner;
+mod space;
 mod stalls;
 mod task;
 
@@ -19,10 +22,13 @@ use raft_core::{GroupId, Index, SnapshotMeta, Storage, Term, Tick};
 
 use self::export::Export;
 pub use self::files::ReplicaFiles;
+use self::outage::Outages;
 pub use self::recovery::DiskRecovery;
 use self::requests::{Callers, Unapplied};
 pub use self::runner::DiskRunner;
-pub(crate) use self::runner::catch_failure;
+pub(crate) use self::runner::{RunnerHost, catch_failure};
+pub(crate) use self::space::ReserveFilter;
+use self::space::Space;
 pub(crate) use self::stalls::THREADS_MAX;
 use self::stalls::{HeldTransfer, Offers, PoolProgress, RunningTask};
 pub use self::task::{DiskReport, DiskTask, disk_placeholder};
@@ -54,6 +60,8 @@ struct DiskReplica {
     /// A restart would restore the state again, so its snapshot files and its log must stay.
     lacks_checkpoint: bool,
     lacks_summary: bool,
+    /// A lack of space may have prevented a checkpoint.
+    owes_checkpoint: bool,
     /// Rises at each check at which the replica lags, and falls at the others.
     slow_checks: u8,
     /// The reads that have failed since the last one succeeded.
@@ -95,6 +103,8 @@ pub(super) struct DiskMachines {
     /// Failed reads are not logged until then.
     next_read_error: Tick,
     pool: PoolProgress,
+    space: Space,
+    outages: Outages,
     spares: Spares,
     held_transfers: BTreeMap<GroupId, HeldTransfer>,
     /// The groups whose exports wait to be written.
@@ -136,12 +146,14 @@ impl DiskMachines {
     /// Whether some entries that count as applied have not reached the state yet.
     pub(super) fn is_applying(&self, group: GroupId) -> bool {
         self.replicas.get(&group).is_some_and(|it| !it.unapplied.is_empty() || it.is_restoring)
+            || self.outages.contains(group)
     }
 
     /// Returns the index that the state has reached, if it is behind the shard.
     pub(super) fn applied_index(&self, group: GroupId) -> Option<Index> {
         let replica = self.replicas.get(&group)?;
-        let has_no_state = replica.lacks_state || replica.is_restoring;
+        let has_no_state =
+            replica.lacks_state || replica.is_restoring || self.outages.contains(group);
         has_no_state.then_some(Index(0)).or(replica.unapplied.after())
     }
 
@@ -239,7 +251,7 @@ impl<S: Storage> Shard<S> {
     /// Passes the tasks that are due to `start`. Call it after each turn.
     pub(crate) fn start_disk_tasks(&mut self, mut start: impl FnMut(DiskTask)) {
         let slice = self.limits.slice.on_disk();
-        let DiskMachines { ready, replicas, watched, pool, spares, .. } = &mut self.disk;
+        let DiskMachines { ready, replicas, watched, pool, spares, outages, .. } = &mut self.disk;
         ready.retain(|&group| {
             let Some(replica) = replicas.get_mut(&group) else { return false };
             // Until the log is reset, a restart needs the old state.
@@ -249,15 +261,16 @@ impl<S: Storage> Shard<S> {
                 };
                 core.storage().term_at(meta.last.index) != Ok(meta.last.term)
             };
-            replica.is_ready = replica.is_restoring && replica.jobs.iter().any(awaits_log);
-            if let Some(first) = replica.jobs.front().filter(|_| !replica.is_ready) {
+            let jobs = outages.jobs(group).unwrap_or(&mut replica.jobs);
+            replica.is_ready = replica.is_restoring && jobs.iter().any(awaits_log);
+            if let Some(first) = jobs.front().filter(|_| !replica.is_ready) {
                 assert!(replica.task.is_none(), "a group has one task at a time");
                 replica.task = Some(pool.start(first, self.now));
                 insert_once(watched, group, &mut replica.is_watched);
                 let mut task = spares.task();
                 (task.group, task.slice) = (group, slice);
                 task.entries_max = BATCH_ENTRIES_MIN << replica.batch_doublings;
-                std::mem::swap(&mut task.jobs, &mut replica.jobs);
+                std::mem::swap(&mut task.jobs, jobs);
                 start(DiskTask(task));
             }
             replica.is_ready
@@ -269,6 +282,9 @@ impl<S: Storage> Shard<S> {
         let (group, has_opened, DiskReport(mut task)) =
             (report.group(), report.has_opened(), report);
         self.disk.pool.finish(self.now);
+        if !self.disk.outages.is_empty() && task.out_of_space.is_none() {
+            self.finish_retry(group, io);
+        }
         if let Some(opened) = has_opened.then(|| task.outputs.pop_front()).flatten() {
             self.finish_job(group, opened, io);
         }
@@ -276,6 +292,9 @@ impl<S: Storage> Shard<S> {
         let was_slow = disk.finish_task(self.now, self.disk.timeout_ticks);
         disk.lacks_checkpoint = !task.has_checkpoint;
         let Some(replica) = self.replicas.get_mut(group).filter(|replica| !replica.stopped) else {
+            if let Some(cause) = task.out_of_space.take() {
+                return self.begin_inactive_outage(group, &cause, task.jobs);
+            }
             if let Some(Output::Failed(cause)) = task.outputs.back() {
                 tracing::warn!(%group, cause, "the state machine of a stopped replica failed");
             }
@@ -285,6 +304,9 @@ impl<S: Storage> Shard<S> {
             }
             return;
         };
+        if let Some(serial) = task.last_view_read.take() {
+            disk.callers.note_view_reads(serial);
+        }
         if was_slow {
             disk.batch_doublings = disk.batch_doublings.saturating_sub(1);
         } else if let Some(Output::Applied(batch)) = task.outputs.back() {
@@ -307,9 +329,12 @@ impl<S: Storage> Shard<S> {
                     self.finish_entries(group, &batch.entries, &batch.replies, io);
                     self.disk.spares.keep_batch(batch);
                 }
-                Output::Read(serial, reply) => self.finish_read(group, serial, reply, io),
+                Output::Read(serial, reply) => self.finish_disk_read(group, serial, reply, io),
                 output => self.finish_job(group, output, io),
             }
+        }
+        if let Some(cause) = task.out_of_space.take() {
+            self.begin_outage(group, cause, io);
         }
         self.disk.spares.keep_task(task);
     }
@@ -327,6 +352,8 @@ impl<S: Storage> Shard<S> {
             Output::Barrier(term) => self.publish_ready(group, term),
             Output::Ping(serial) => self.release_transfer(group, serial),
             Output::Checkpointed(meta) => self.compact_to_snapshot(group, &meta, io),
+            Output::CheckpointSkipped => self.postpone_checkpoint(group, io),
+            Output::Reached(index) => _ = self.continue_replay(group, index, io),
             Output::Pinned(serial) => self.note_pinned(group, serial),
             Output::Chunks(serial, chunks) => self.write_export(group, serial, chunks, io),
             Output::ExportFailed(serial, cause) => {
@@ -354,6 +381,7 @@ impl<S: Storage> Shard<S> {
         self.fail_disk_requests(group, io);
         self.abort_snapshot(group, io);
         self.disk.opening.remove(&group);
+        self.disk.outages.remove(group);
         self.disk.paused.remove(&group);
         self.disk.held_transfers.remove(&group);
         let replica = self.disk.enqueue(group);
@@ -368,6 +396,8 @@ impl<S: Storage> Shard<S> {
             self.note_overload();
         }
         self.expire_held_transfers();
+        self.advance_outages(io);
+        self.monitor.set_lacks_space(self.disk.lacks_space());
         if self.now < self.disk.next_check {
             return;
         }
@@ -376,13 +406,18 @@ impl<S: Storage> Shard<S> {
             self.count_uncommitted();
         }
         self.check_pool();
+        if self.disk.space.must_reopen() {
+            self.disk.close_idle_machines();
+        }
         for group in std::mem::take(&mut self.disk.watched) {
             let Some(disk) = self.disk.replicas.get_mut(&group) else { continue };
             disk.is_watched = false;
             if self.replicas.get(group).is_none_or(|replica| replica.stopped) {
                 continue;
             }
+            self.check_view_reads(group, io);
             self.check_stall(group, io);
+            self.retry_checkpoint(group);
             self.check_export(group, io);
             self.delete_obsolete_files(group, io);
             let disk = &self.disk.replicas[&group];
@@ -390,6 +425,9 @@ impl<S: Storage> Shard<S> {
             if disk.task.is_some()
                 || disk.export.is_some()
                 || may_delete
+                || disk.owes_checkpoint
+                || disk.callers.view_reads() > 0
+                || self.disk.outages.contains(group)
                 || disk.slow_checks > 0
                 || self.now < disk.suspect_until
             {

@@ -8,6 +8,7 @@ use raft_core::{Entry, GroupId, Index, LogId, Storage, Term, Tick};
 use super::task::Job;
 use super::{DiskMachines, insert_once};
 use crate::api::apply_batch::Replies;
+use crate::api::busy::BusyCause;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
 use crate::shard::persist::weight;
@@ -28,12 +29,51 @@ const REQUEST_SHARES: usize = 8;
 pub(super) struct Callers {
     writes: VecDeque<(LogId, ReplyTo)>,
     reads: VecDeque<(u64, ReplyTo)>,
+    /// The reads up to this serial number have left the queue for the reader threads.
+    last_view_read: u64,
+    /// The oldest of those at the last check, and the number of earlier checks that found it.
+    oldest_view_read: (u64, u64),
 }
 
-/// Takes the caller of a finished job. There is none on a follower, or after a stall.
-fn take_caller<K: PartialEq>(callers: &mut VecDeque<(K, ReplyTo)>, job: K) -> Option<ReplyTo> {
-    callers.front().filter(|(first, _)| *first == job)?;
-    callers.pop_front().map(|(_, to)| to)
+impl Callers {
+    pub(super) fn note_view_reads(&mut self, last_serial: u64) {
+        self.last_view_read = last_serial;
+    }
+
+    /// Returns the number of callers that wait for the reader threads.
+    pub(super) fn view_reads(&self) -> usize {
+        match self.reads.front().is_some_and(|(first, _)| *first <= self.last_view_read) {
+            true => self.reads.partition_point(|(serial, _)| *serial <= self.last_view_read),
+            false => 0,
+        }
+    }
+
+    /// Call it once per check. Returns for how many the same view read has been the oldest.
+    pub(super) fn age_oldest_view_read(&mut self) -> u64 {
+        if self.view_reads() == 0 {
+            return 0;
+        }
+        let (oldest, (earlier, checks)) = (self.reads[0].0, self.oldest_view_read);
+        self.oldest_view_read = (oldest, if oldest == earlier { checks + 1 } else { 0 });
+        self.oldest_view_read.1
+    }
+
+    /// Takes the caller of an applied entry. There is none on a follower, or after a stall.
+    fn take_write(&mut self, id: LogId) -> Option<ReplyTo> {
+        self.writes.front().filter(|(first, _)| *first == id)?;
+        self.writes.pop_front().map(|(_, to)| to)
+    }
+
+    /// Takes the caller of a finished read. Reads on views finish in any order.
+    fn take_read(&mut self, serial: u64) -> Option<ReplyTo> {
+        let read = if self.reads.front()?.0 == serial {
+            self.reads.pop_front()
+        } else {
+            let place = self.reads.binary_search_by_key(&serial, |(it, _)| *it).ok()?;
+            self.reads.remove(place)
+        };
+        read.map(|(_, to)| to)
+    }
 }
 
 /// The entries that are queued or being applied.
@@ -110,20 +150,26 @@ impl DiskMachines {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Whether a leader must refuse a request. While its followers' state machines are blocked,
-    /// its entries stay uncommitted, so those have a budget too.
+    /// Returns why a leader must refuse a request, if it must. While its followers' state machines
+    /// are blocked, its entries stay uncommitted, so those have a budget too.
     #[inline(never)]
-    pub(in crate::shard) fn refuses_disk_request(&mut self, group: GroupId, op: &Op) -> bool {
-        if let Op::Write(command) = op {
-            self.disk.uncounted_bytes += command.len();
-            if self.disk.uncounted_bytes > self.disk.queue_bytes_max {
-                self.count_uncommitted();
-            }
-            if self.disk.has_full_logs && self.uncommitted_bytes(group) > QUEUE_BYTES_MIN {
-                return true;
-            }
+    pub(in crate::shard) fn disk_refusal(&mut self, group: GroupId, op: &Op) -> Option<BusyCause> {
+        if self.disk.outages.contains(group) {
+            return Some(BusyCause::DiskFull);
         }
-        self.is_disk_machine_busy(group)
+        let Op::Write(command) = op else {
+            return self.is_disk_machine_busy(group).then_some(BusyCause::Requests);
+        };
+        if self.is_group_full(group) && self.needs_space(group, op) {
+            return Some(BusyCause::DiskFull);
+        }
+        self.disk.uncounted_bytes += command.len();
+        if self.disk.uncounted_bytes > self.disk.queue_bytes_max {
+            self.count_uncommitted();
+        }
+        let is_log_full =
+            self.disk.has_full_logs && self.uncommitted_bytes(group) > QUEUE_BYTES_MIN;
+        (is_log_full || self.is_queue_busy(group)).then_some(BusyCause::Requests)
     }
 
     fn uncommitted_bytes(&self, group: GroupId) -> usize {
@@ -137,14 +183,24 @@ impl<S: Storage> Shard<S> {
         self.disk.uncounted_bytes = 0;
     }
 
-    /// Whether a group must refuse requests, so that it does not use up the limits of its shard.
+    /// Whether a group must refuse reads. Those on views have a share of their own, so that they
+    /// keep no write out.
     #[inline(never)]
     pub(in crate::shard) fn is_disk_machine_busy(&self, group: GroupId) -> bool {
+        let view_reads = self.disk.replicas.get(&group).map_or(0, |it| it.callers.view_reads());
+        view_reads > self.limits.requests_max / REQUEST_SHARES
+            || self.disk.outages.contains(group)
+            || self.is_queue_busy(group)
+    }
+
+    /// Whether a group must refuse requests, so that it does not use up the limits of its shard.
+    fn is_queue_busy(&self, group: GroupId) -> bool {
         let disk = self.disk.replicas.get(&group).filter(|it| it.task.is_some() || it.is_ready);
         let Some((disk, replica)) = disk.zip(self.replicas.get(group)) else {
             return self.disk.is_exhausted();
         };
-        let requests = disk.callers.writes.len() + disk.callers.reads.len() + replica.writes.len();
+        let reads = disk.callers.reads.len() - disk.callers.view_reads();
+        let requests = disk.callers.writes.len() + reads + replica.writes.len();
         let timeouts = if self.requests > self.limits.requests_max / 2 { 1 } else { BUSY_TIMEOUTS };
         disk.is_restoring
             || self.disk.is_exhausted()
@@ -232,11 +288,29 @@ impl<S: Storage> Shard<S> {
             return;
         }
         self.deliver_replies(group, answered, replies, io, |shard, id, _| {
-            take_caller(&mut shard.disk.replicas.get_mut(&group)?.callers.writes, id)
+            shard.disk.replicas.get_mut(&group)?.callers.take_write(id)
         });
     }
 
-    pub(super) fn finish_read(
+    /// Counts the entries in a group's queue again, after some were lost or dropped. The group must
+    /// have no task.
+    pub(super) fn recount_unapplied(&mut self, group: GroupId) {
+        let DiskMachines { replicas, unapplied_bytes, paused, .. } = &mut self.disk;
+        let Some(disk) = replicas.get_mut(&group) else { return };
+        *unapplied_bytes -= std::mem::take(&mut disk.unapplied).bytes;
+        for entries in disk.jobs.iter().map(Job::entries).filter(|it| !it.is_empty()) {
+            disk.unapplied.add(entries[0].id.index, weight(entries), self.now);
+        }
+        *unapplied_bytes += disk.unapplied.bytes;
+        // Otherwise the next batch that finishes ends the pause.
+        if disk.unapplied.is_empty() && paused.remove(&group) {
+            // Cannot fail: the group exists.
+            let _ = self.raft.pause_apply(group, self.backlog.contains(group));
+        }
+    }
+
+    /// Delivers the result of a read, from a task or from a reader thread.
+    pub(crate) fn finish_disk_read(
         &mut self,
         group: GroupId,
         serial: u64,
@@ -246,7 +320,7 @@ impl<S: Storage> Shard<S> {
         self.metrics.reads.add(1);
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
         disk.failed_reads = if reply.is_ok() { 0 } else { disk.failed_reads.saturating_add(1) };
-        if let Some(to) = take_caller(&mut disk.callers.reads, serial) {
+        if let Some(to) = disk.callers.take_read(serial) {
             let outcome = reply.map_err(|cause| self.read_error(group, &cause, &to));
             self.reply(to, outcome, io);
         }
@@ -263,7 +337,7 @@ impl<S: Storage> Shard<S> {
 
     /// Tells the origins of forwarded writes to keep waiting, also if the leader changes.
     pub(super) fn defer_disk_requests(&mut self, group: GroupId) {
-        let Callers { writes, reads } = &self.disk.replicas[&group].callers;
+        let Callers { writes, reads, .. } = &self.disk.replicas[&group].callers;
         let forwarded = |to: &ReplyTo| match to {
             ReplyTo::Forwarded(from) => Some(*from),
             _ => None,
@@ -289,15 +363,23 @@ impl<S: Storage> Shard<S> {
 
     /// Fails the requests that wait for the state machine.
     pub(super) fn fail_disk_requests(&mut self, group: GroupId, io: &mut impl Effects) {
+        self.fail_disk_reads(group, io);
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
-        let Callers { writes, reads } = std::mem::take(&mut disk.callers);
-        for (_, to) in reads {
-            // A repeated read could see a later write of its pipeline.
-            let error = to.pipeline().map_or(RequestError::Stopped, |_| RequestError::LOST);
-            self.reply(to, Err(error), io);
-        }
-        for (id, to) in writes {
+        for (id, to) in std::mem::take(&mut disk.callers.writes) {
             self.reply(to, Err(RequestError::Uncertain { id }), io);
+        }
+    }
+
+    pub(super) fn fail_disk_reads(&mut self, group: GroupId, io: &mut impl Effects) {
+        let refusal = match self.disk.outages.contains(group) {
+            true => RequestError::Busy { retry_after: BusyCause::DiskFull.retry_after() },
+            false => RequestError::Stopped,
+        };
+        let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
+        for (_, to) in std::mem::take(&mut disk.callers.reads) {
+            // A repeated read could see a later write of its pipeline.
+            let error = to.pipeline().map_or(refusal, |_| RequestError::LOST);
+            self.reply(to, Err(error), io);
         }
     }
 }

@@ -108,8 +108,13 @@ impl DiskMachines {
         if !self.is_enabled {
             return None;
         }
-        let check = (!self.watched.is_empty() || self.pool.is_full()).then_some(self.next_check);
-        earliest([check, self.held_transfers.values().map(|held| held.until).min()])
+        let needs_check =
+            !self.watched.is_empty() || self.pool.is_full() || self.space.must_reopen();
+        earliest([
+            needs_check.then_some(self.next_check),
+            self.held_transfers.values().map(|held| held.until).min(),
+            self.outages.next_deadline(),
+        ])
     }
 
     #[inline]
@@ -117,9 +122,10 @@ impl DiskMachines {
         self.pool.is_exhausted
     }
 
-    /// Whether a state machine is being restored or has stalled, or no thread is left for it.
+    /// Whether a state machine is being restored or has stalled, or lacks space or a thread.
     pub(in crate::shard) fn is_unavailable(&self, group: GroupId, now: Tick) -> bool {
         self.is_exhausted()
+            || self.outages.contains(group)
             || self
                 .replicas
                 .get(&group)
@@ -190,6 +196,16 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    /// Fails the reads of a replica once one of them has stalled on a reader thread.
+    pub(super) fn check_view_reads(&mut self, group: GroupId, io: &mut impl Effects) {
+        let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
+        if disk.callers.age_oldest_view_read() >= STALL_TIMEOUTS {
+            self.fail_disk_reads(group, io);
+            self.disk.enqueue(group).jobs.push_back(Job::CancelReads);
+            self.suspect_machine(group, "a read does not return");
+        }
+    }
+
     /// Moves leadership away from a state machine that cannot serve requests.
     pub(super) fn check_stall(&mut self, group: GroupId, io: &mut impl Effects) {
         let lags = self.disk.lags(&self.disk.replicas[&group], 1, self.now);
@@ -214,7 +230,7 @@ impl<S: Storage> Shard<S> {
         let has_stalled = self.disk.has_stalled(disk, self.now);
         let must_move =
             has_stalled || is_slow || disk.is_restoring || self.now < disk.suspect_until;
-        if has_stalled {
+        if has_stalled || self.disk.outages.contains(group) {
             self.fail_disk_requests(group, io);
             self.fail_unqueued_requests(group, io);
         } else if lags {

@@ -38,6 +38,8 @@ pub(super) enum Job {
     },
     Apply(Box<Batch>),
     Read(u64, Bytes),
+    /// Drops the reads that wait for a reader thread.
+    CancelReads,
     Digest(Index),
     /// Does nothing. It follows the first entry of a term in which this replica leads.
     Barrier(Term),
@@ -50,7 +52,44 @@ pub(super) enum Job {
     EndExport,
     /// Replaces the state with this snapshot file.
     Restore(Box<SnapshotMeta>),
+    /// Opens the state again during an [outage](super::outage).
+    Reopen,
+    /// Applies the commands that a reopened state lacks, up to this index.
+    Replay(Box<[Entry]>, Index),
     Destroy,
+}
+
+impl Job {
+    /// Returns a copy of a job that needs no open state, and so can be repeated after it fails.
+    #[inline]
+    pub(super) fn repetition(&self) -> Option<Self> {
+        match self {
+            Self::Open { has_log } => Some(Self::Open { has_log: *has_log }),
+            Self::Create { is_new_group } => Some(Self::Create { is_new_group: *is_new_group }),
+            Self::Restore(meta) => Some(Self::Restore(meta.clone())),
+            Self::Destroy => Some(Self::Destroy),
+            _ => None,
+        }
+    }
+
+    /// Whether it stays in the queue when the state machine is closed for lack of space.
+    pub(super) fn outlasts_outage(&self) -> bool {
+        match self {
+            Self::Open { .. } | Self::Create { .. } | Self::Restore(_) | Self::Destroy => true,
+            Self::Apply(_) | Self::Digest(_) | Self::Barrier(_) => true,
+            Self::Read(..) | Self::CancelReads | Self::Ping(_) | Self::Checkpoint(_) => false,
+            Self::BeginExport(_) | Self::ExportChunks(_) | Self::EndExport => false,
+            Self::Reopen | Self::Replay(..) => false,
+        }
+    }
+
+    /// Returns the entries of a [`Job::Apply`].
+    pub(super) fn entries(&self) -> &[Entry] {
+        match self {
+            Self::Apply(batch) => &batch.entries,
+            _ => &[],
+        }
+    }
 }
 
 /// The result of a [`Job`].
@@ -64,6 +103,10 @@ pub(super) enum Output {
     Barrier(Term),
     Ping(u64),
     Checkpointed(Box<SnapshotMeta>),
+    /// The disk has no room for it.
+    CheckpointSkipped,
+    /// A reopened state has the entries up to this index.
+    Reached(Index),
     Pinned(u64),
     /// Empty after the last chunk.
     Chunks(u64, Vec<Vec<u8>>),
@@ -87,6 +130,10 @@ pub(super) struct Task {
     pub(super) outputs: VecDeque<Output>,
     /// `None` if it is unchanged.
     pub(super) summary: Option<Box<Summary>>,
+    /// The serial number of the last read that has gone to a reader thread, if any.
+    pub(super) last_view_read: Option<u64>,
+    /// The error, if the state machine was closed for lack of space after the last output.
+    pub(super) out_of_space: Option<String>,
     pub(super) is_destroyed: bool,
     pub(super) has_checkpoint: bool,
 }

@@ -15,6 +15,7 @@ use raft_core::{GroupId, NodeId, Storage, Tick};
 use super::detached::Detached;
 use super::stream::{Attempt, BACKOFF_TICKS_MAX, Outcomes, Queued, Stream};
 use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
+use crate::api::busy::BusyCause;
 use crate::api::protocol::PipelineId;
 use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo};
 use crate::api::request::{Op, Outcome, RequestError};
@@ -354,11 +355,33 @@ impl<S: Storage> Shard<S> {
             let Some(request) = stream.waiting.pop_front() else { break };
             self.finish_forwarded(group, request, Err(error), io);
         }
+        if self.disk.is_enabled() && error.busy_cause() == Some(BusyCause::DiskFull) {
+            self.fail_blocking_writes(group, stream, error, io);
+        }
         if !stream.waiting.is_empty() && stream.resume_at <= self.now {
             let pipeline = self.forwarding.origin.last_pipeline.next();
             self.forwarding.origin.last_pipeline = pipeline;
             (stream.round, stream.leader) = (Some(pipeline), leader);
             stream.receiver = self.choose_receiver(group, stream);
+        }
+    }
+
+    /// Stops retrying the writes that a full database refuses, if reads or deletions wait behind.
+    #[cold]
+    fn fail_blocking_writes(
+        &mut self,
+        group: GroupId,
+        stream: &mut Stream,
+        error: RequestError,
+        io: &mut impl Effects,
+    ) {
+        let last = stream.waiting.iter().rposition(|it| !self.needs_space(group, &it.op));
+        let Some(last) = last else { return };
+        for (place, request) in std::mem::take(&mut stream.waiting).into_iter().enumerate() {
+            match place < last && self.needs_space(group, &request.op) {
+                true => self.finish_forwarded(group, request, Err(error), io),
+                false => stream.waiting.push_back(request),
+            }
         }
     }
 

@@ -224,7 +224,10 @@ impl<S: Storage> Shard<S> {
 
     /// Whether this shard is draining, its disk is full, or its state machine threads are blocked.
     pub(in crate::shard) fn avoids_leading(&self) -> bool {
-        self.membership.draining || self.persistence.is_full(self.now) || self.disk.is_exhausted()
+        self.membership.draining
+            || self.persistence.is_full(self.now)
+            || self.disk.lacks_space()
+            || self.disk.is_exhausted()
     }
 
     /// Tells a newly connected peer this shard's load, leaderships and destroyed groups.

@@ -1,10 +1,14 @@
 //! Runs the jobs of a task.
 
+use std::sync::Arc;
+
+use bytes::Bytes;
 use raft_core::SnapshotMeta;
 
 use super::{DiskRunner, NOT_OPEN, catch_failure};
 use crate::api::apply_batch::ApplyBatch;
-use crate::api::disk_machine::{DiskStateMachine, MachineResult};
+use crate::api::disk_machine::{DiskStateMachine, MachineResult, ReadView};
+use crate::api::disk_space::as_out_of_space;
 use crate::api::slice::Slice;
 use crate::plant::Plant;
 use crate::shard::disk::files::ReplicaFiles;
@@ -28,13 +32,39 @@ impl<F: ReplicaFiles> DiskRunner<F> {
 
     /// Like [`DiskRunner::run`], but leaves the commit to a shared database to the caller.
     pub(crate) fn stage(&mut self, DiskTask(mut task): DiskTask) -> DiskReport {
-        match self.attempt(|runner| runner.run_jobs(&mut task)) {
-            Ok(()) if self.uncommitted.is_some() => {}
-            Ok(()) => self.summarize(&mut task),
-            Err(cause) => task.outputs.push_back(Output::Failed(cause)),
+        if let Some(Err(cause)) = self.host.as_mut().map(|host| host.acquire_database()) {
+            self.discard();
+            task.out_of_space = Some(cause);
+        } else {
+            // A job that can be repeated has a task to itself.
+            let repetition = task.jobs.front().and_then(Job::repetition);
+            match self.attempt(|runner| runner.run_jobs(&mut task)) {
+                Ok(()) if self.uncommitted.is_some() => {}
+                Ok(()) => self.summarize(&mut task),
+                Err(cause) => self.report_failure(&mut task, cause, repetition),
+            }
         }
+        self.release_if_closed();
         task.has_checkpoint = self.has_checkpoint;
         DiskReport(task)
+    }
+
+    /// Reports the failure that has closed the state machine.
+    #[cold]
+    fn report_failure(&mut self, task: &mut Task, cause: String, repetition: Option<Job>) {
+        if !self.has_lacked_space(&cause) {
+            return task.outputs.push_back(Output::Failed(cause));
+        }
+        (task.out_of_space, task.is_destroyed) = (Some(cause), false);
+        if let Some(job) = repetition {
+            task.jobs.push_front(job);
+        }
+    }
+
+    fn release_if_closed(&mut self) {
+        if let (None, Some(host)) = (&self.machine, &mut self.host) {
+            host.release_database();
+        }
     }
 
     /// Returns the state machine if it waits for a commit. Call [`DiskRunner::finish_commit`] then.
@@ -53,12 +83,13 @@ impl<F: ReplicaFiles> DiskRunner<F> {
             Err(cause) => {
                 let replies = task.outputs.pop_back();
                 assert!(matches!(replies, Some(Output::Applied(..))), "a commit ends its task");
-                task.outputs.push_back(Output::Failed(cause));
+                self.report_failure(task, cause, None);
+                self.release_if_closed();
             }
         }
     }
 
-    fn check_committed(&mut self) -> MachineResult {
+    pub(super) fn check_committed(&mut self) -> MachineResult {
         let applied = self.opened()?.applied_index();
         match self.uncommitted.take().filter(|last| *last != applied) {
             Some(last) => {
@@ -83,19 +114,23 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     }
 
     fn run_jobs(&mut self, task: &mut Task) -> MachineResult {
-        let mut bytes = 0;
+        let (mut bytes, mut view) = (0, None);
         while let Some(job) = task.jobs.pop_front() {
             match job {
                 Job::Apply(mut batch) => {
+                    view = None;
                     self.apply(&mut batch, task)?;
                     bytes += batch.replies.bytes();
                     task.outputs.push_back(Output::Applied(batch));
                 }
                 Job::Read(serial, query) => {
-                    let mut reply = Vec::new();
-                    let read = self.query(|runner| runner.opened()?.read(&query, &mut reply))?;
-                    bytes += reply.len();
-                    task.outputs.push_back(Output::Read(serial, read.map(|()| reply.into())));
+                    match self.query(|runner| runner.read(&mut view, serial, query))?.transpose() {
+                        Some(reply) => {
+                            bytes += reply.as_ref().map_or(0, Bytes::len);
+                            task.outputs.push_back(Output::Read(serial, reply));
+                        }
+                        None => task.last_view_read = Some(serial),
+                    }
                 }
                 job => {
                     task.is_destroyed = matches!(job, Job::Destroy);
@@ -115,6 +150,29 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         Ok(())
     }
 
+    /// Returns the reply, or `None` if a reader thread takes the read. `view` is the current state,
+    /// if an earlier read has pinned it.
+    fn read(
+        &mut self,
+        view: &mut Option<Arc<ReadView>>,
+        serial: u64,
+        query: Bytes,
+    ) -> MachineResult<Option<Bytes>> {
+        let machine = self.machine.as_mut().ok_or(NOT_OPEN)?;
+        if let Some(host) = &mut self.host {
+            if view.is_none() {
+                *view = machine.read_view()?.map(Arc::new);
+            }
+            if let Some(view) = view {
+                host.start_read(Arc::clone(view), serial, query);
+                return Ok(None);
+            }
+        }
+        let mut reply = Vec::new();
+        machine.read(&query, &mut reply)?;
+        Ok(Some(reply.into()))
+    }
+
     /// Calls a method that changes nothing. Its failure is the inner error.
     fn query<T>(
         &mut self,
@@ -132,7 +190,18 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     fn run_other(&mut self, job: Job, slice: Slice) -> MachineResult<Option<Output>> {
         Ok(Some(match job {
             Job::Apply(_) | Job::Read(..) => unreachable!("the caller runs these"),
-            Job::Open { has_log } => Output::Opened(self.open(has_log).map(Box::new)),
+            Job::Open { has_log } => match self.open(has_log) {
+                Err(cause) if self.has_lacked_space(&cause) => {
+                    return Err(as_out_of_space(cause).into());
+                }
+                opened => Output::Opened(opened.map(Box::new)),
+            },
+            Job::Reopen => Output::Reached(self.reopen()?),
+            Job::Replay(entries, last) => self.replay(&entries).map(|()| Output::Reached(last))?,
+            Job::CancelReads => {
+                self.host.iter_mut().for_each(|host| host.cancel_reads());
+                return Ok(None);
+            }
             Job::Create { is_new_group } => {
                 if is_new_group {
                     self.check_empty()?;
@@ -142,6 +211,9 @@ impl<F: ReplicaFiles> DiskRunner<F> {
             Job::Digest(index) => Output::Digest(index, self.query(|it| it.opened()?.digest())?),
             Job::Barrier(term) => Output::Barrier(term),
             Job::Ping(serial) => Output::Ping(serial),
+            Job::Checkpoint(_) if self.host.as_ref().is_some_and(|it| it.is_disk_exhausted()) => {
+                Output::CheckpointSkipped
+            }
             Job::Checkpoint(meta) => self.checkpoint(&meta).map(|()| Output::Checkpointed(meta))?,
             Job::Restore(meta) => self.replace(&meta).map(|()| Output::Restored(meta.last))?,
             Job::BeginExport(serial) => match self.query(Self::pin)? {

@@ -4,17 +4,21 @@
 //! and deleted first by a destruction. A state without one may still be the last copy, so it is
 //! kept until the log or a verified snapshot file can replace it. See decision 0161.
 
+mod host;
 mod jobs;
+mod reopen;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft_core::{Index, SnapshotMeta};
 
+pub(crate) use self::host::RunnerHost;
 use super::checkpoint::Checkpoint;
 use super::files::ReplicaFiles;
 use super::recovery::DiskRecovery;
 use super::task::Summary;
 use crate::api::disk_machine::{DiskStateMachine, MachineResult, SnapshotChunks};
+use crate::api::disk_space::{as_out_of_space, describe_error, is_out_of_space};
 use crate::api::panics::panic_message;
 use crate::plant::Plant;
 
@@ -23,7 +27,7 @@ const NOT_OPEN: &str = "it is not open";
 /// Returns the text of an error or a panic.
 pub(crate) fn catch_failure<T>(call: impl FnOnce() -> MachineResult<T>) -> Result<T, String> {
     match catch_unwind(AssertUnwindSafe(call)) {
-        Ok(result) => result.map_err(|error| error.to_string()),
+        Ok(result) => result.map_err(|error| describe_error(&*error)),
         Err(panic) => Err(format!("panic: {}", panic_message(&*panic))),
     }
 }
@@ -34,8 +38,11 @@ pub struct DiskRunner<F: ReplicaFiles> {
     export: Option<SnapshotChunks>,
     /// `None` until it is opened, and after a failure.
     machine: Option<F::Machine>,
+    host: Option<Box<dyn RunnerHost>>,
     files: F,
     has_checkpoint: bool,
+    /// The snapshot of the last restore.
+    restored_from: Option<Box<SnapshotMeta>>,
     /// The checkpoint to write once the applied index is above zero. Until then, a restart cannot
     /// tell the state from a lost one.
     pending_checkpoint: Option<SnapshotMeta>,
@@ -52,13 +59,19 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         Self {
             export: None,
             machine: None,
+            host: None,
             files,
             has_checkpoint: false,
+            restored_from: None,
             pending_checkpoint: None,
             uncommitted: None,
             is_summary_stale: false,
             is_summary_empty: false,
         }
+    }
+
+    pub(crate) fn with_host(files: F, host: Box<dyn RunnerHost>) -> Self {
+        Self { host: Some(host), ..Self::new(files) }
     }
 
     /// Returns the state machine, for inspection.
@@ -136,6 +149,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         match self.attempt(|runner| Ok(runner.files.open()?.applied_index())) {
             // Removing the new directory makes the next attempt fail in the same way.
             Err(cause) if !had_directory => self.files.destroy(false).and(Err(cause.into())),
+            Err(cause) if self.has_lacked_space(&cause) => Err(as_out_of_space(cause).into()),
             probed => Ok(probed.unwrap_or_default()),
         }
     }
@@ -146,6 +160,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     /// The cause of the failure. The next start then applies the latest entries again.
     pub fn close(&mut self) -> Result<(), String> {
         self.attempt(|runner| {
+            runner.end_reads();
             runner.export = None;
             runner
                 .machine
@@ -161,8 +176,22 @@ impl<F: ReplicaFiles> DiskRunner<F> {
 
     /// Closes the state machine without a sync, and ignores a panic in its destructor.
     pub(crate) fn discard(&mut self) {
+        self.end_reads();
         self.uncommitted = None;
         let _ = catch_unwind(AssertUnwindSafe(|| drop((self.export.take(), self.machine.take()))));
+    }
+
+    /// Drops all read views. The shard fails the reads that have not begun.
+    fn end_reads(&mut self) {
+        if let Some(host) = &mut self.host {
+            host.cancel_reads();
+            host.await_reads();
+        }
+    }
+
+    /// Returns whether a failed call should be repeated once there is space.
+    fn has_lacked_space(&mut self, cause: &str) -> bool {
+        self.host.as_mut().map_or_else(|| is_out_of_space(cause), |host| host.note_failure(cause))
     }
 
     fn opened(&mut self) -> MachineResult<&mut F::Machine> {
@@ -214,6 +243,9 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         if meta.last.index > Index(0) {
             self.files.verify_snapshot(meta.last.index)?;
         }
+        // The earlier reads still get their replies from the old state.
+        self.host.iter_mut().for_each(|host| host.await_reads());
+        self.restored_from = (meta.last.index > Index(0)).then(|| Box::new(meta.clone()));
         self.destroy()?;
         let machine = self.machine.insert(self.files.open()?);
         if machine.applied_index() > Index(0) {
@@ -227,6 +259,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     }
 
     fn destroy(&mut self) -> MachineResult {
+        self.end_reads();
         drop((self.export.take(), self.machine.take()));
         (self.has_checkpoint, self.pending_checkpoint) = (false, None);
         self.files.destroy(true)

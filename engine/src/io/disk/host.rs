@@ -1,0 +1,72 @@
+//! Connects the runner of a replica to the reader threads and the database of its node.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft_core::GroupId;
+
+use super::database::Database;
+use super::readers::{ReadQueue, ReaderPool};
+use crate::api::disk_machine::{DiskStore, ReadView};
+use crate::shard::disk::RunnerHost;
+
+pub(super) struct ReplicaHost<S: DiskStore> {
+    group: GroupId,
+    database: Arc<Database<S>>,
+    has_acquired: bool,
+    readers: Arc<ReaderPool>,
+    /// `None` until the first read on a view.
+    reads: Option<Arc<ReadQueue>>,
+}
+
+impl<S: DiskStore> ReplicaHost<S> {
+    pub(super) fn new(
+        group: GroupId,
+        database: Arc<Database<S>>,
+        readers: Arc<ReaderPool>,
+    ) -> Self {
+        Self { group, database, has_acquired: false, readers, reads: None }
+    }
+}
+
+impl<S: DiskStore> RunnerHost for ReplicaHost<S> {
+    fn start_read(&mut self, view: Arc<ReadView>, serial: u64, query: Bytes) {
+        let reads = self.reads.get_or_insert_with(|| ReadQueue::new(self.group));
+        reads.push((view, serial, query), &self.readers);
+    }
+
+    fn cancel_reads(&mut self) {
+        self.reads.iter().for_each(|reads| reads.cancel());
+    }
+
+    fn await_reads(&mut self) {
+        self.reads.iter().for_each(|reads| reads.wait());
+    }
+
+    fn acquire_database(&mut self) -> Result<(), String> {
+        match self.has_acquired {
+            true => self.database.check_usable(),
+            false => self.database.acquire().map(|()| self.has_acquired = true),
+        }
+    }
+
+    fn release_database(&mut self) {
+        if std::mem::take(&mut self.has_acquired) {
+            self.database.release();
+        }
+    }
+
+    fn note_failure(&mut self, cause: &str) -> bool {
+        self.database.note_failure(cause)
+    }
+
+    fn is_disk_exhausted(&self) -> bool {
+        self.database.is_exhausted()
+    }
+}
+
+impl<S: DiskStore> Drop for ReplicaHost<S> {
+    fn drop(&mut self) {
+        self.release_database();
+    }
+}
