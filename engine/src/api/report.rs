@@ -85,12 +85,14 @@ impl GroupReport {
             active: p.active,
             replicates: p.state == PeerState::Replicate,
         };
+        // A core keeps the role in which it has stopped.
+        let stopped = stopped || core.is_stopped();
         Some(Self {
             group,
-            leads: status.soft.role == Role::Leader,
+            leads: status.soft.role == Role::Leader && !stopped,
             leader: status.soft.leader,
             established: status.established,
-            stopped: stopped || core.is_stopped(),
+            stopped,
             term: status.hard.term,
             commit: status.hard.commit,
             applied: status.applied,

@@ -65,7 +65,8 @@ impl Seen {
     /// Returns the leader with the highest term, and its report.
     #[must_use]
     pub fn leader(&self) -> Option<(NodeId, &GroupReport)> {
-        let leads = self.reports.iter().filter(|(_, report)| report.leads);
+        // Before release 0.1.3, a leader that has stopped still reports that it leads.
+        let leads = self.reports.iter().filter(|(_, report)| report.leads && !report.stopped);
         leads.max_by_key(|(_, report)| report.term).map(|(node, report)| (*node, report))
     }
 
