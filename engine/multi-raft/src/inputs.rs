@@ -119,6 +119,15 @@ impl<S: Storage> MultiRaft<S> {
         self.notify(group, RaftCore::handle_campaign)
     }
 
+    /// Commits a replica's whole log without a quorum. See [`RaftCore::force_commit`] for the
+    /// conditions.
+    ///
+    /// # Errors
+    /// [`UnknownGroup`] if the group has no local replica.
+    pub fn force_commit(&mut self, group: GroupId) -> Result<(), UnknownGroup> {
+        self.notify(group, RaftCore::force_commit)
+    }
+
     /// Schedules an election for tick `at`, or the next tick if that is later, unless a leader
     /// makes contact first.
     ///

@@ -189,6 +189,19 @@ impl<S: Storage> RaftCore<S> {
         self.send(from, Message::HeartbeatReply(reply));
     }
 
+    /// Commits the whole log without a quorum, and becomes a follower without a leader. Use it to
+    /// extract the state of a group that has lost its quorum for good.
+    ///
+    /// **The replica must never receive a message again,** not even after a restart: its group may
+    /// commit other entries at the same indexes.
+    pub fn force_commit(&mut self) {
+        if !self.stopped {
+            self.become_follower(self.term, None);
+            self.advance_commit(self.log.last_index());
+            self.finish_input();
+        }
+    }
+
     /// Whether the election timer is set, as it must be on every unquiesced non-leader voter.
     #[cfg(debug_assertions)]
     pub(crate) fn waits_for_leader(&self) -> bool {
