@@ -27,6 +27,7 @@ pub(crate) mod read_progress;
 pub(crate) mod reply;
 pub(crate) mod report;
 pub(crate) mod request;
+pub(crate) mod seeding;
 pub(crate) mod sessions;
 pub(crate) mod slice;
 pub(crate) mod staging;

@@ -1,29 +1,39 @@
 //! Changes the nodes and groups of a whole cluster, from a thread that may block.
 
+mod create;
+mod error;
+mod export;
+mod progress;
+mod recover;
+mod restore;
+mod survey;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use raft_core::{ConfChange, GroupId, Index, NodeId, Term};
+use raft_core::{ConfChange, GroupId, NodeId, Term};
 
+pub use self::error::ClusterAdminError;
+pub use self::recover::GroupRecovery;
 use super::client::Client;
 use super::comparison;
 use crate::api::admin_step::{AdminStep, AdminStepError};
 use crate::api::digest::ReplicaDigests;
 use crate::api::nodes::NodeRecord;
-use crate::api::report::{GroupReport, ShardReport};
+use crate::api::report::ShardReport;
 use crate::api::request::RequestError;
 use crate::api::view::NodeSpec;
 use crate::placement::goals::{self, GoalError, Goals};
 use crate::placement::plan::{Seen, Step};
-use crate::placement::{self, Executor, POLL_INTERVAL, Unfinished};
+use crate::placement::{self, Executor, POLL_INTERVAL};
 use crate::telemetry::blocking;
 use crate::telemetry::transfers::SnapshotTransfer;
 
 /// The time in which a change of the node table should reach every connected node.
 const GOSSIP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Adds, drains and replaces nodes, and creates groups, through any node. Created by
-/// [`Client::cluster_admin`].
+/// Adds, drains and replaces nodes, and creates, restores and recovers groups, through any node.
+/// Created by [`Client::cluster_admin`].
 ///
 /// Every call blocks, and keeps each group available. It stores nothing of its own, so repeat it
 /// after an error or a crash.
@@ -31,33 +41,6 @@ const GOSSIP_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct ClusterAdmin {
     client: Client,
     timeout: Duration,
-}
-
-/// The reason that a call of [`ClusterAdmin`] did not complete.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ClusterAdminError {
-    /// A step failed on this node.
-    #[error("node {0}: {1}")]
-    Step(NodeId, AdminStepError),
-    /// This node is needed, but does not respond.
-    #[error("node {0} is unreachable; check that it runs with the right address and cluster ID")]
-    Unreachable(NodeId),
-    /// The cluster has never had this node.
-    #[error("node {0} is not in the cluster")]
-    UnknownNode(NodeId),
-    /// The node cannot be removed, because it may be a member of this group.
-    #[error("node {0} may still be a member of group {1}; drain the node first")]
-    NotDrained(NodeId, GroupId),
-    /// The arguments or the calling thread are wrong.
-    #[error("{0}")]
-    Usage(&'static str),
-    /// The requested placement is not possible.
-    #[error(transparent)]
-    Goal(#[from] GoalError),
-    /// The replicas did not finish moving.
-    #[error(transparent)]
-    Unfinished(#[from] Unfinished),
 }
 
 type Result<T = (), E = ClusterAdminError> = std::result::Result<T, E>;
@@ -138,7 +121,7 @@ impl ClusterAdmin {
         self.remove_node(old)
     }
 
-    /// Gives a group a voter on `added` and no replica on `removed`.
+    /// Gives a group a voter on `added` and no replica on `removed`. The group needs a leader.
     pub fn change_replicas(
         &self,
         group: GroupId,
@@ -146,54 +129,26 @@ impl ClusterAdmin {
         removed: Option<NodeId>,
     ) -> Result {
         self.reach(|seen| {
-            goals::changed(seen, &goals::chosen(seen, Some(group.number()))?, added, removed)
+            let groups = goals::chosen(seen, Some(group.number()))?;
+            groups.iter().try_for_each(|group| self.check_running(*group, &seen[group]))?;
+            Ok(goals::changed(seen, &groups, added, removed)?)
         })
     }
 
-    /// Creates a group on `voters`, and returns its ID with its generation. Every node must
-    /// respond, because any of them may know of an earlier group with this number.
-    ///
-    /// **Concurrent calls need different numbers**, for example from a replicated counter. If the
-    /// group has entries already, the voters without a replica are added as new members.
-    pub fn create_group(&self, number: u64, voters: &[NodeId]) -> Result<GroupId> {
-        let first = voters.first().ok_or(ClusterAdminError::Usage("a group needs a voter"))?;
-        let (group, has_entries) = self.retry(|| self.find_group(GroupId(number), voters))?;
-        if has_entries {
-            // This does nothing for a working voter.
-            voters.iter().try_for_each(|node| self.change_replicas(group, Some(*node), None))?;
-        } else {
-            for node in voters {
-                self.retry(|| self.run(*node, group, AdminStep::create(voters.iter().copied())))?;
-            }
-            self.retry(|| self.run(*first, group, AdminStep::campaign()))?;
+    /// Fails if the replicas of all voters have stopped, so that waiting for a leader is useless.
+    fn check_running(&self, group: GroupId, seen: &Seen) -> Result {
+        let mut voters = seen.reports.values().flat_map(|report| &report.conf.voters);
+        let Some(&first) = voters.clone().next() else { return Ok(()) };
+        if voters.all(|node| seen.reports.get(node).is_some_and(|report| report.stopped)) {
+            return Err(self.replica_failure(first, group));
         }
-        Ok(group)
+        Ok(())
     }
 
-    /// Returns the ID that a group has or would get, and whether any replica has entries.
-    fn find_group(&self, number: GroupId, voters: &[NodeId]) -> Result<(GroupId, bool)> {
-        let (nodes, mut group, mut reports) = (self.client.view().nodes(), number, Vec::new());
-        for node in nodes.iter() {
-            group = self.run(node.id, number, AdminStep::generation())?.max(group);
-        }
-        for node in nodes.iter() {
-            let report = match self.run(node.id, group, AdminStep::status()) {
-                Err(ClusterAdminError::Step(_, error)) if is_missing(error) => continue,
-                report => report?,
-            };
-            reports.push(report);
-        }
-        let wanted = BTreeSet::from_iter(voters);
-        let has_entries = reports.iter().any(|report| report.last > Index(0));
-        // An interrupted call may have removed a voter, in order to add it again.
-        let fits = |report: &GroupReport| {
-            let known = BTreeSet::from_iter(&report.conf.voters);
-            known == wanted || has_entries && known.is_subset(&wanted)
-        };
-        if !reports.iter().all(fits) {
-            return Err(ClusterAdminError::Usage("the group exists with other voters"));
-        }
-        Ok((group, has_entries))
+    fn replica_failure(&self, node: NodeId, group: GroupId) -> ClusterAdminError {
+        let cause = self.run(node, group, AdminStep::fault()).ok().flatten();
+        let cause = cause.unwrap_or_else(|| "it does not run".to_owned());
+        ClusterAdminError::ReplicaFailed(node, group, cause)
     }
 
     /// Compares the digests of a group's replicas at one log index, while writes continue. A member
@@ -239,12 +194,12 @@ impl ClusterAdmin {
         self.reach(|seen| {
             let up = seen.values().take(1).flat_map(|it| it.reachable.difference(&it.draining));
             let candidates = up.copied().filter(|other| *other != node).collect();
-            goals::drained(seen, &self.groups(seen)?, node, replacement, &candidates, false)
+            Ok(goals::drained(seen, &self.groups(seen)?, node, replacement, &candidates, false)?)
         })
     }
 
-    fn reach(&self, plan: impl Fn(&BTreeMap<GroupId, Seen>) -> Result<Goals, GoalError>) -> Result {
-        let goals = self.retry(|| Ok(plan(&self.observe()?)?))?;
+    fn reach(&self, plan: impl Fn(&BTreeMap<GroupId, Seen>) -> Result<Goals>) -> Result {
+        let goals = self.retry(|| plan(&self.observe()?))?;
         Ok(placement::reach(&mut &*self, goals, self.timeout).map(drop)?)
     }
 
@@ -279,16 +234,7 @@ impl ClusterAdmin {
 
     /// Repeats `attempt` while it fails for a reason that may pass, until the timeout.
     fn retry<T>(&self, attempt: impl Fn() -> Result<T>) -> Result<T> {
-        check_thread()?;
-        let started = Instant::now();
-        loop {
-            match attempt() {
-                Err(error) if error.may_pass() && started.elapsed() < self.timeout => {
-                    std::thread::sleep(POLL_INTERVAL);
-                }
-                result => return result,
-            }
-        }
+        self.retry_with_progress(|_| attempt())
     }
 }
 
@@ -296,21 +242,6 @@ fn check_thread() -> Result {
     match blocking::refuse("ClusterAdmin") {
         true => Err(ClusterAdminError::Usage("this call would block a shard's thread")),
         false => Ok(()),
-    }
-}
-
-fn is_missing(error: AdminStepError) -> bool {
-    matches!(error, AdminStepError::Request(RequestError::UnknownGroup(_)))
-}
-
-impl ClusterAdminError {
-    fn may_pass(&self) -> bool {
-        match self {
-            Self::Step(_, AdminStepError::Request(error)) => {
-                error.is_retryable() || *error == RequestError::LOST
-            }
-            _ => matches!(self, Self::Unreachable(_) | Self::Goal(GoalError::NoLeader(_))),
-        }
     }
 }
 

@@ -16,5 +16,6 @@ pub(crate) mod prometheus;
 mod rebuilt;
 mod reply_size;
 pub(crate) mod session;
+pub(crate) mod snapshot_file;
 pub(crate) mod test_cluster;
 mod watchdog;

@@ -9,6 +9,7 @@ use crate::api::admin_wire::AdminRequest;
 use crate::api::cut::{CutRequest, decode_follower_read};
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
+use crate::api::seeding::SeedingRequest;
 
 impl<S: Storage> Shard<S> {
     pub(super) fn addressed_request(
@@ -26,6 +27,9 @@ impl<S: Storage> Shard<S> {
         }
         if let Some((group, query)) = decode_follower_read(&bytes) {
             return self.queue_follower_read(group, query, to, io);
+        }
+        if let Some(request) = SeedingRequest::decode(&bytes) {
+            return self.seeding_request(address, request, to, io);
         }
         let is_served = |(_, request): &(_, _)| !self.failed || *request == CutRequest::Health;
         let Some((node, request)) = CutRequest::decode(&bytes).filter(is_served) else {
@@ -59,6 +63,11 @@ impl<S: Storage> Shard<S> {
             CutRequest::Health => Ok(self.health().encode()),
             CutRequest::Probe => Ok(self.report_replicas(|replica| Some(replica.applied))),
             CutRequest::Resume { cut } => self.resume(cut, io).ok_or(RequestError::NoLeader),
+            CutRequest::Base { group, .. } | CutRequest::Entries { group, .. }
+                if self.is_sealed(group) =>
+            {
+                Err(RequestError::Stopped)
+            }
             CutRequest::Base { group, last } => self.export_base(group, last, io),
             CutRequest::Entries { group, first, last, bytes } => {
                 self.export_log(group, first, last, bytes, io)

@@ -105,6 +105,11 @@ fn create(client: &Client) -> Result<(), ClusterAdminError> {
         if begun.is_none() {
             voters = second_home_voters(voters, client.view().nodes().iter().map(|node| node.id));
         }
+        // The number is fixed, so both sides of a partition could otherwise create the group.
+        let is_silent = |node: &NodeId| seen.values().all(|it| !it.reachable.contains(node));
+        if let Some(node) = client.view().nodes().iter().map(|node| node.id).find(is_silent) {
+            return Err(ClusterAdminError::Unreachable(node));
+        }
         let voters = Vec::from_iter(voters);
         admin.create_group(SECOND_HOME.number(), &voters)?;
         tracing::info!(?voters, "created group {SECOND_HOME} for the users");

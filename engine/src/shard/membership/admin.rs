@@ -75,15 +75,7 @@ impl<S: Storage> Shard<S> {
                     self.reply(to, Err(error), io);
                 }
             },
-            AdminOp::Life => {
-                let there = self.replicas.of_number(group).map_or(group, |replica| replica.id);
-                // The last generation has no successor; creating it again is refused.
-                let next = |t: multi_raft::Tombstone| {
-                    if t.gone { t.group.next_generation().unwrap_or(t.group) } else { t.group }
-                };
-                let next = self.raft.tombstone(group).map_or(there, next);
-                self.reply(to, text(there.max(next)), io);
-            }
+            AdminOp::Life => self.reply(to, text(self.first_live_generation(group)), io),
             AdminOp::Transfer(node) => self.transfer_leader(here, node, to, io),
             AdminOp::Create(_) | AdminOp::Join | AdminOp::Drop { .. }
                 if self.is_unknown_generation(group, joins) =>
@@ -119,6 +111,16 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    /// Returns the ID that a group number has here, or would be created with.
+    pub(super) fn first_live_generation(&self, group: GroupId) -> GroupId {
+        let there = self.replicas.of_number(group).map_or(group, |replica| replica.id);
+        // The last generation has no successor; creating it again is refused.
+        let next = |t: multi_raft::Tombstone| {
+            if t.gone { t.group.next_generation().unwrap_or(t.group) } else { t.group }
+        };
+        self.raft.tombstone(group).map_or(there, next).max(there)
+    }
+
     /// Returns the error that redirects a caller to `leader`.
     fn led_by(&self, leader: Option<NodeId>) -> RequestError {
         match leader.filter(|leader| *leader != self.node) {
@@ -135,6 +137,7 @@ impl<S: Storage> Shard<S> {
         report.applied = self.disk.applied_index(group).unwrap_or(report.applied);
         // A placement change would replace a stopped replica.
         report.stopped &= !self.disk.is_opening(group);
+        report.stopped |= self.is_sealed(group);
         Some(report)
     }
 
@@ -191,6 +194,24 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    /// Fails unless this node may become one of the initial voters of a group.
+    pub(super) fn check_new_group(
+        &self,
+        group: GroupId,
+        voters: &[NodeId],
+    ) -> Result<(), AdminError> {
+        let known = |id: &NodeId| self.view.node_spec(*id).is_some();
+        if !voters.contains(&self.node) || !voters.iter().all(known) {
+            Err(AdminError::Voters)
+        } else if self.replicas.of_number(group).is_some() {
+            Err(AdminError::Exists)
+        } else if self.raft.tombstone(group).is_some_and(|t| t.group >= group) {
+            Err(AdminError::Destroyed)
+        } else {
+            Ok(())
+        }
+    }
+
     fn create_group(
         &mut self,
         group: GroupId,
@@ -199,20 +220,13 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         let conf = ConfState::of_voters(voters);
-        let known = |id: &NodeId| self.view.node_spec(*id).is_some();
-        if !conf.voters.contains(&self.node) || !conf.voters.iter().all(known) {
-            return self.refuse_admin(to, AdminError::Voters, io);
-        }
-        if let Some(there) = self.replicas.of_number(group).map(|r| r.id) {
-            let same = self.raft.replica(there).is_some_and(|core| *core.conf() == conf);
-            if there == group && same {
+        let is_repeated = self.raft.replica(group).is_some_and(|core| *core.conf() == conf);
+        match self.check_new_group(group, &conf.voters) {
+            Ok(()) => {}
+            Err(AdminError::Exists) if is_repeated => {
                 return self.reply_when_durable(to, text("ok"), io);
             }
-            return self.refuse_admin(to, AdminError::Exists, io);
-        }
-        let buried = self.raft.tombstone(group).is_some_and(|t| t.group >= group);
-        if buried {
-            return self.refuse_admin(to, AdminError::Destroyed, io);
+            Err(why) => return self.refuse_admin(to, why, io),
         }
         let record = Record::Created { group, voters: conf.voters.clone() };
         let acks = vec![Ack::Reply(to, text("ok"))];
@@ -244,7 +258,12 @@ impl<S: Storage> Shard<S> {
 
     /// Replies to a repeated operation once all earlier records are durable. Until then, a crash
     /// could undo the operation.
-    fn reply_when_durable(&mut self, to: ReplyTo, outcome: Outcome, io: &mut impl Effects) {
+    pub(super) fn reply_when_durable(
+        &mut self,
+        to: ReplyTo,
+        outcome: Outcome,
+        io: &mut impl Effects,
+    ) {
         let ack = Ack::Reply(to, outcome);
         if let Some(Ack::Reply(to, outcome)) = self.persistence.behind_records(ack) {
             self.reply(to, outcome, io);

@@ -11,6 +11,7 @@ use bytes::{Buf, BufMut, Bytes};
 use multi_raft::Tombstone;
 use raft_core::{ConfState, Entry, EntryKind, GroupId, HardState, Index, LogId, NodeId, Term};
 
+use super::annotations::{Annotation, Annotations};
 use crate::api::codec::{put_nodes, take_bool, take_nodes};
 use crate::api::nodes::{NodeRecord, NodeTable};
 use crate::api::view::GroupSpec;
@@ -37,6 +38,8 @@ pub(crate) enum Record {
     Node(NodeRecord),
     /// A restriction on a replica that its log does not record.
     Marked { group: GroupId, mark: Mark },
+    /// A seed, a seal or the invitations of a replica.
+    Annotated { group: GroupId, annotation: Annotation },
 }
 
 /// A restriction that a replica's log does not record. It lasts as long as the replica.
@@ -97,6 +100,7 @@ impl Record {
                 out.put_u8(9);
                 out.put_u64_le(group.0);
             }
+            Self::Annotated { group, annotation } => annotation.put(*group, &mut out),
         }
         out.into()
     }
@@ -130,7 +134,10 @@ impl Record {
                 Self::Rebuilt { group, term, voters: take_nodes(&mut rest)? }
             }
             9 => Self::Marked { group: group(&mut rest)?, mark: Mark::Lost },
-            _ => return None,
+            kind => {
+                let group = group(&mut rest)?;
+                Self::Annotated { group, annotation: Annotation::take(kind, &mut rest)? }
+            }
         };
         rest.is_empty().then_some(record)
     }
@@ -181,6 +188,7 @@ pub struct Catalogue {
     origins: BTreeMap<u64, Origin>,
     tombstones: BTreeMap<u64, Tombstone>,
     pub(crate) marks: BTreeMap<GroupId, Mark>,
+    annotations: Annotations,
     pub(crate) nodes: NodeTable,
     /// The index of the next record.
     pub(crate) next: Index,
@@ -257,6 +265,10 @@ impl Catalogue {
         entries.collect()
     }
 
+    pub(super) fn annotations(&self) -> &Annotations {
+        &self.annotations
+    }
+
     pub(super) fn origin(&self, group: GroupId) -> Option<&Origin> {
         self.origins.get(&group.number()).filter(|origin| origin.group == group)
     }
@@ -281,6 +293,7 @@ impl Catalogue {
                 let ends = |origin: &Origin| origin.ends_with(&tombstone);
                 if let Some(ended) = self.origins.get(&number).filter(|origin| ends(origin)) {
                     self.marks.remove(&ended.group);
+                    self.annotations.remove(ended.group);
                     self.origins.remove(&number);
                 }
                 self.tombstones.insert(number, tombstone);
@@ -290,6 +303,15 @@ impl Catalogue {
             }
             Record::Marked { group, mark } => {
                 self.marks.insert(group, mark);
+            }
+            Record::Annotated { group, annotation } => {
+                if matches!(annotation, Annotation::Seeded(_)) {
+                    self.note(Record::Joined { group, term: Term(0) });
+                }
+                // Otherwise the replica's record was purged. If it still exists, both follow again.
+                if self.origin(group).is_some() {
+                    self.annotations.insert(group, annotation);
+                }
             }
         }
     }

@@ -134,7 +134,8 @@ impl<S: Storage> Shard<S> {
         through: Index,
         io: &mut impl Effects,
     ) {
-        let runs = self.replicas.get(group).is_some_and(|replica| !replica.stopped);
+        let runs = self.replicas.get(group).is_some_and(|replica| !replica.stopped)
+            && !self.is_sealed(group);
         let Some(core) = self.raft.replica(group).filter(|it| runs && it.conf().contains(to))
         else {
             return;

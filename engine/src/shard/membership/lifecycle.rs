@@ -1,12 +1,13 @@
 //! Creates and destroys replicas at run time.
 
 use multi_raft::Tombstone;
-use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage, Term};
+use raft_core::{ConfState, Config, GroupId, HardState, Index, NodeId, Role, Storage, Term};
 
 use super::Ack;
 use super::catalogue::{CATALOGUE, Catalogue, Record};
 use super::control::ControlMessage;
 use crate::api::admin::AdminError;
+use crate::api::state_machine::StateMachine;
 use crate::api::view::{GROUP_NUMBER_MAX, shard_of};
 use crate::shard::snapshot::jobs::SnapshotJob;
 use crate::shard::{Effects, Shard};
@@ -39,6 +40,7 @@ impl<S: Storage> Shard<S> {
         }
         self.membership.next = catalogue.next;
         self.membership.marks.clone_from(&catalogue.marks);
+        self.membership.annotations.clone_from(catalogue.annotations());
         for record in catalogue.nodes.records() {
             self.membership.nodes.merge(record.clone());
         }
@@ -53,6 +55,36 @@ impl<S: Storage> Shard<S> {
         here && (1..=GROUP_NUMBER_MAX).contains(&group.number())
     }
 
+    /// Returns the settings, the empty log and the state machine of a new replica.
+    pub(super) fn prepare_replica(
+        &self,
+        group: GroupId,
+        hard: HardState,
+        conf: ConfState,
+    ) -> Result<(Config, S, Box<dyn StateMachine>), AdminError> {
+        if !self.may_hold(group) {
+            return Err(AdminError::Number);
+        }
+        let (Some(machines), Some(replica_factory)) =
+            (&self.snapshots.machines, &self.membership.replica_factory)
+        else {
+            return Err(AdminError::NotMade);
+        };
+        // A recovered group has the keys of its predecessor, perhaps in a shared database. None of
+        // its replicas has initial voters.
+        let awaits_predecessor = conf.voters.is_empty()
+            && self.raft.tombstone(group).is_some_and(|it| self.disk.contains(it.group));
+        let (config, storage) = replica_factory(group, hard, conf);
+        // A pending deletion of the old replica's snapshots would also delete the new replica's.
+        let forgets = |ack: &Ack| matches!(ack, Ack::Forget(of) if *of == group);
+        let forgets = self.persistence.acks().chain(&self.membership.acked).any(forgets);
+        let has_log = storage.first_index() > Index(1) || storage.last_index() > Index(0);
+        if forgets || has_log || self.disk.contains(group) || awaits_predecessor {
+            return Err(AdminError::Deleting);
+        }
+        Ok((config, storage, machines(group)))
+    }
+
     /// Creates a replica with the initial configuration `conf`, which is empty when joining.
     pub(super) fn create_replica(
         &mut self,
@@ -63,26 +95,13 @@ impl<S: Storage> Shard<S> {
         acks: Vec<Ack>,
         io: &mut impl Effects,
     ) -> Result<(), (AdminError, Vec<Ack>)> {
-        if !self.may_hold(group) {
-            return Err((AdminError::Number, acks));
-        }
-        let machines = self.snapshots.machines.clone();
-        let (Some(machines), Some(replica_factory)) =
-            (machines, self.membership.replica_factory.clone())
-        else {
-            return Err((AdminError::NotMade, acks));
-        };
         let voters = conf.voters.clone();
-        let (config, storage) = replica_factory(group, hard, conf);
-        // A pending deletion of the old replica's snapshots would also delete the new replica's.
-        let forgets = |ack: &Ack| matches!(ack, Ack::Forget(of) if *of == group);
-        let forgets = self.persistence.acks().chain(&self.membership.acked).any(forgets);
-        let has_log = storage.first_index() > Index(1) || storage.last_index() > Index(0);
-        if forgets || has_log || self.disk.contains(group) {
-            return Err((AdminError::Deleting, acks));
-        }
+        let (config, storage, machine) = match self.prepare_replica(group, hard, conf) {
+            Ok(parts) => parts,
+            Err(why) => return Err((why, acks)),
+        };
         // Create the replica first, so that a failure leaves no record.
-        if let Err(error) = self.create(group, voters, config, storage, machines(group)) {
+        if let Err(error) = self.create(group, voters, config, storage, machine) {
             tracing::warn!(%group, %error, "failed to create a replica");
             let destroyed = self.raft.tombstone(group).is_some_and(|t| t.group >= group);
             let why = if destroyed { AdminError::Destroyed } else { AdminError::NotMade };
@@ -127,6 +146,7 @@ impl<S: Storage> Shard<S> {
         self.membership.inactive.remove(&group);
         self.forget_loss(group);
         self.membership.marks.remove(&group);
+        self.membership.annotations.remove(group);
         let tombstone = tombstone.unwrap_or(Tombstone::of_term(group, term, gone));
         self.raft.add_tombstone(tombstone);
         // Record the result of merging with any earlier tombstone of this generation.
@@ -170,6 +190,7 @@ impl<S: Storage> Shard<S> {
                 }
                 Ack::GiveUp(through) => io.compact(CATALOGUE, through),
                 Ack::RollbackRecorded => self.rollback_recorded(),
+                Ack::Sealed(group) => self.commit_sealed(group),
             }
         }
     }

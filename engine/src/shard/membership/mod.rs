@@ -1,6 +1,8 @@
 //! Run-time membership: replicas, group members and cluster nodes.
 //!
 //! - `catalogue` and `records`: the durable list of this shard's replicas and tombstones.
+//! - `annotations`: the seeds, seals and invitations in that list.
+//! - `seeding`: creates groups from existing state, and seals survivors for a recovery.
 //! - `lifecycle`: creates and destroys replicas. `inactive`: replicas that cannot start.
 //! - `publish`: lists the groups in the node's view.
 //! - `admin`: executes operator requests. `admin_request`: relays and checks them.
@@ -10,6 +12,7 @@
 
 mod admin;
 mod admin_request;
+mod annotations;
 pub(super) mod balance;
 pub(super) mod catalogue;
 pub(super) mod control;
@@ -22,17 +25,20 @@ pub(super) mod rates;
 mod records;
 pub(super) mod redistribute;
 pub(super) mod repair;
+mod seeding;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use raft_core::{ConfState, Config, GroupId, HardState, Index, NodeId, ReadId, Storage, Term};
 
+use self::annotations::Annotations;
 use self::catalogue::Mark;
 use self::control::ControlMessage;
 use self::inactive::InactiveReplica;
 use self::records::Renewal;
 use self::repair::Repair;
+use self::seeding::Seeding;
 use super::Shard;
 use crate::api::nodes::{NodeRecord, NodeTable};
 use crate::api::reply::ReplyTo;
@@ -58,6 +64,8 @@ pub(crate) enum Ack {
     GiveUp(Index),
     /// Reports that the replicas of a rolled-back directory stay stopped after a restart.
     RollbackRecorded,
+    /// Commits the log of a sealed replica.
+    Sealed(GroupId),
 }
 
 /// A peer's announcement that it leads a group.
@@ -95,6 +103,8 @@ pub(crate) struct Membership<S> {
     pub(super) marks: BTreeMap<GroupId, Mark>,
     /// The shard is giving up all leadership.
     pub(super) draining: bool,
+    annotations: Annotations,
+    seeding: Seeding,
     repair: Repair,
 }
 
@@ -114,6 +124,8 @@ impl<S> Membership<S> {
             inactive: BTreeMap::new(),
             marks: BTreeMap::new(),
             draining: false,
+            annotations: Annotations::default(),
+            seeding: Seeding::default(),
             repair: Repair::default(),
         }
     }

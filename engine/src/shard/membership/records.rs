@@ -8,6 +8,7 @@ use multi_raft::MultiReady;
 use raft_core::{ConfState, Event, GroupId, HardState, Index, LogId, Storage, Term};
 
 use super::Ack;
+use super::annotations::Annotation;
 use super::catalogue::{Mark, Record};
 use crate::shard::{Effects, Shard};
 
@@ -30,6 +31,17 @@ impl<S: Storage> Shard<S> {
             acks.push(Ack::GiveUp(through));
         }
         self.append_record(record, acks, io);
+    }
+
+    /// Adds an annotation to a replica, and appends its record.
+    pub(super) fn annotate(
+        &mut self,
+        group: GroupId,
+        annotation: Annotation,
+        io: &mut impl Effects,
+    ) {
+        self.membership.annotations.insert(group, annotation.clone());
+        self.record(&Record::Annotated { group, annotation }, Vec::new(), io);
     }
 
     /// Writes a record that changes nothing, so that the disk can be timed.
@@ -66,6 +78,11 @@ impl<S: Storage> Shard<S> {
             let number = GroupId((place * shards + self.index) as u64);
             records.extend(self.raft.tombstone(number).map(Record::Buried));
             records.extend(self.record_of(place));
+            if let Some(group) = self.replicas.at(place).map(|replica| replica.id) {
+                let annotations = self.membership.annotations.of(group);
+                records
+                    .extend(annotations.map(|annotation| Record::Annotated { group, annotation }));
+            }
             records.extend(self.mark_of(place));
         }
         for record in records {
@@ -82,6 +99,10 @@ impl<S: Storage> Shard<S> {
     /// Returns the record of the replica at this position in the replica list.
     fn record_of(&self, place: usize) -> Option<Record> {
         let group = self.replicas.at(place)?.id;
+        if self.membership.annotations.seed(group).is_some() {
+            // Its annotation creates it.
+            return None;
+        }
         let (hard, conf) = match self.membership.inactive.get(&group) {
             Some(inactive) => (inactive.hard, inactive.origin.clone()),
             None => {

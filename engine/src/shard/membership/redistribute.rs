@@ -21,6 +21,7 @@ impl Record {
             Self::Created { group, .. }
             | Self::Joined { group, .. }
             | Self::Rebuilt { group, .. }
+            | Self::Annotated { group, .. }
             | Self::Marked { group, .. } => Scope::Group(*group),
             Self::Buried(tombstone) => Scope::Group(tombstone.group),
             Self::Node(_) => Scope::Node,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use net::Piece;
 use raft_core::{GroupId, Index, LogId, NodeId, SnapshotMeta, Term};
 
-/// The node ID that marks a read as an operator's export.
+/// The node ID that marks a read as an operator's export, and a chunk as an upload.
 pub(crate) const OPERATOR: NodeId = NodeId(0);
 /// The term of a repair snapshot whose sender does not lead. No leader has this term.
 pub(crate) const NO_TERM: Term = Term(0);
@@ -56,7 +56,7 @@ pub enum SnapshotJob {
     },
     /// Stores a chunk received from a peer.
     Keep {
-        /// The sender.
+        /// The sender, or node 0 for an upload. The shard must get the result of each such job.
         from: NodeId,
         /// The chunk.
         piece: Piece,

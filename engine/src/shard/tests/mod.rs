@@ -16,6 +16,8 @@ mod pipeline;
 mod reads;
 mod removed;
 mod replay;
+mod seeding;
+mod seeding_cluster;
 mod snapshots;
 mod versions;
 

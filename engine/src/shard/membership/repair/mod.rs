@@ -4,10 +4,12 @@
 //! - `history` and `incarnations`: the runs that a directory contains, and those seen of peers.
 //! - `rollback`: compares them on every new connection, and stops the replicas on a mismatch.
 //! - `rebuild`: replaces a lost replica with an empty one, without a membership change.
-//! - `wire`: the messages of both.
+//! - `invite`: permits that for a voter that has missed the creation of its group.
+//! - `wire`: the messages of all these.
 
 pub(in crate::shard) mod history;
 pub(in crate::shard) mod incarnations;
+mod invite;
 mod rebuild;
 mod rollback;
 pub(in crate::shard) mod wire;
@@ -34,6 +36,8 @@ pub(crate) struct Repair {
     incarnations: Option<Arc<Incarnations>>,
     /// Whether this node rebuilds its own replicas. It helps its peers in any case.
     is_automatic: bool,
+    /// The groups whose missing replicas it rebuilds even if repair is not automatic.
+    invitations: BTreeSet<GroupId>,
     /// The peers that understand repair messages.
     peers: BTreeSet<NodeId>,
     outbox: Vec<(NodeId, RepairMessage)>,
@@ -75,6 +79,7 @@ impl<S: Storage> Shard<S> {
             repair.outbox.retain(|(to, _)| *to != peer);
         }
         self.exchange_incarnations(peer, is_supported);
+        self.send_invitations(peer);
     }
 
     /// Processes a repair message. Returns false if it is malformed.
@@ -89,6 +94,8 @@ impl<S: Storage> Shard<S> {
             Some(RepairMessage::Group(group, attempt, step)) => {
                 self.receive_rebuild(from, group, attempt, step, io);
             }
+            Some(RepairMessage::Invitation(group)) => self.receive_invitation(from, group),
+            Some(RepairMessage::HasReplica(group)) => self.end_invitation(from, group, io),
             None => return false,
         }
         true

@@ -67,7 +67,9 @@ pub(super) struct Rebuilds {
 impl<S: Storage> Shard<S> {
     /// Whether this node rebuilds its replica of the group, which is lost or missing.
     fn needs_rebuild(&self, group: GroupId) -> bool {
-        if !self.repairs_automatically() || self.failed || !self.may_hold(group) {
+        let is_permitted =
+            self.repairs_automatically() || self.membership.repair.invitations.contains(&group);
+        if !is_permitted || self.failed || !self.may_hold(group) {
             return false;
         }
         match self.replicas.of_number(group) {
@@ -173,6 +175,7 @@ impl<S: Storage> Shard<S> {
     /// Ends the attempt for a group. Its replies say nothing about a replica created since.
     pub(in crate::shard) fn cancel_rebuild(&mut self, group: GroupId) {
         self.membership.repair.rebuilds.attempts.remove(&group);
+        self.membership.repair.invitations.remove(&group);
     }
 
     /// Gives up the attempts of groups that have removed this node or have no leader.

@@ -41,6 +41,10 @@ pub(super) enum Rebuild {
 pub(super) enum RepairMessage {
     Node(NodeNote),
     Group(GroupId, AttemptId, Rebuild),
+    /// The receiver is a voter of this group, and may have missed its creation.
+    Invitation(GroupId),
+    /// The sender needs no further invitation.
+    HasReplica(GroupId),
 }
 
 impl RepairMessage {
@@ -48,7 +52,9 @@ impl RepairMessage {
     pub(super) fn group(&self) -> Option<GroupId> {
         match self {
             Self::Node(_) => None,
-            Self::Group(group, ..) => Some(*group),
+            Self::Group(group, ..) | Self::Invitation(group) | Self::HasReplica(group) => {
+                Some(*group)
+            }
         }
     }
 
@@ -60,6 +66,8 @@ impl RepairMessage {
             Self::Group(.., Rebuild::Term(term)) => (4, term.0),
             Self::Group(.., Rebuild::AskLeaderAfter(term)) => (5, term.0),
             Self::Group(.., Rebuild::Granted { term, .. }) => (6, term.0),
+            Self::Invitation(group) => (7, group.0),
+            Self::HasReplica(group) => (8, group.0),
         };
         let mut out = vec![REPAIR_TAG, kind];
         out.put_u64_le(value);
@@ -82,6 +90,8 @@ impl RepairMessage {
         let message = match kind {
             1 => Self::Node(NodeNote::Seen(value)),
             2 => Self::Node(NodeNote::Running(value)),
+            7 => Self::Invitation(GroupId(value)),
+            8 => Self::HasReplica(GroupId(value)),
             _ => {
                 let mut word = || rest.try_get_u64_le().ok();
                 let group = GroupId(word()?);
@@ -104,6 +114,17 @@ impl RepairMessage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_format_of_invitations_is_stable() {
+        for (message, bytes) in [
+            (RepairMessage::Invitation(GroupId(9)), b"\x52\x07\x09\0\0\0\0\0\0\0"),
+            (RepairMessage::HasReplica(GroupId(9)), b"\x52\x08\x09\0\0\0\0\0\0\0"),
+        ] {
+            assert_eq!(message.encode()[..], bytes[..]);
+            assert_eq!(RepairMessage::decode(bytes), Some(message));
+        }
+    }
 
     #[test]
     fn messages_round_trip_and_other_lengths_are_rejected() {

@@ -1,0 +1,158 @@
+//! Creates and destroys groups. A restore shares the steps that do not concern the state.
+
+use raft_core::{ConfState, GroupId, Index, NodeId};
+
+use super::survey::{ask_each, require_quorum};
+use super::{ClusterAdmin, ClusterAdminError, Result};
+use crate::api::admin_step::{AdminStep, AdminStepError};
+use crate::api::cut::encode;
+use crate::api::report::GroupReport;
+use crate::api::request::RequestError;
+use crate::api::seeding::SeedingOp;
+
+/// Returns the claim of a group with these sorted voters. Calls with equal arguments share it.
+pub(super) fn claim(voters: &[NodeId], fingerprint: Option<u64>) -> SeedingOp {
+    let arguments = encode(voters.iter().map(|node| node.0).chain(fingerprint));
+    SeedingOp::Claim(crc32c::crc32c(&arguments).into())
+}
+
+impl ClusterAdmin {
+    /// Creates an empty group on `voters`, and returns its ID with its generation. A majority of
+    /// them must respond. The others get their replicas when they return.
+    ///
+    /// Of concurrent calls with one number and different voters, one succeeds. A node that does not
+    /// respond cannot report an earlier use of the number, so **take numbers from a replicated
+    /// counter** if nodes may be down. If the group has entries already, the voters without a
+    /// replica are added as new members.
+    pub fn create_group(&self, number: u64, voters: &[NodeId]) -> Result<GroupId> {
+        let sorted = self.check_voters(voters)?;
+        let (group, has_entries) =
+            self.retry(|| self.try_create(GroupId(number), voters, &sorted))?;
+        if has_entries {
+            // This does nothing for a voter that works or is down.
+            voters.iter().try_for_each(|node| self.change_replicas(group, Some(*node), None))?;
+        }
+        Ok(group)
+    }
+
+    /// Destroys exactly this generation of a group, **with all its data**. Nodes that do not
+    /// respond delete their replicas when they connect to one that has.
+    pub fn destroy_group(&self, group: GroupId) -> Result {
+        self.retry(|| {
+            let destroy = |node| self.run(node, group, AdminStep::destroy_group());
+            destroy(self.client.view().node())?;
+            ask_each(&self.all_nodes(), destroy).map(drop)
+        })
+    }
+
+    /// Returns the group's ID, and whether it had entries already.
+    fn try_create(
+        &self,
+        number: GroupId,
+        voters: &[NodeId],
+        sorted: &[NodeId],
+    ) -> Result<(GroupId, bool)> {
+        let nodes = self.all_nodes();
+        let ids = ask_each(&nodes, |node| self.run(node, number, AdminStep::generation()))?;
+        let group = ids.values().copied().fold(number, GroupId::max);
+        let responding = Vec::from_iter(ids.into_keys());
+        require_quorum(sorted, &responding)?;
+        // The first check reports a conflict without waiting for the other caller's claim to end.
+        self.find_replicas(group, sorted, &responding)?;
+        let silent = nodes.iter().copied().find(|node| !responding.contains(node));
+        for node in &responding {
+            match (self.ask(*node, group, claim(sorted, None)), silent) {
+                (Ok(_), _) | (Err(ClusterAdminError::Outdated(_)), None) => {}
+                (Err(ClusterAdminError::Outdated(outdated)), Some(unreachable)) => {
+                    return Err(ClusterAdminError::NeedsAllNodes { outdated, unreachable });
+                }
+                (Err(error), _) => return Err(error),
+            }
+        }
+        let (mut holders, has_entries) = self.find_replicas(group, sorted, &responding)?;
+        let (present, absent): (Vec<NodeId>, Vec<NodeId>) =
+            voters.iter().copied().partition(|node| responding.contains(node));
+        if !has_entries {
+            for node in &present {
+                self.run(*node, group, AdminStep::create(sorted.iter().copied()))?;
+            }
+            self.run(present[0], group, AdminStep::campaign())?;
+            holders = present;
+        }
+        self.invite(group, &holders, &absent)?;
+        Ok((group, has_entries))
+    }
+
+    /// Returns the nodes that have a replica, and whether any of these has entries. Fails if the
+    /// group may exist with other voters.
+    fn find_replicas(
+        &self,
+        group: GroupId,
+        voters: &[NodeId],
+        responding: &[NodeId],
+    ) -> Result<(Vec<NodeId>, bool)> {
+        let (mut holders, mut reports) = (Vec::new(), Vec::new());
+        for node in responding {
+            let report = match self.run(*node, group, AdminStep::status()) {
+                Err(ClusterAdminError::Step(_, error)) if is_missing(error) => continue,
+                report => report?,
+            };
+            holders.push(*node);
+            reports.push(report);
+        }
+        if holders.is_empty() {
+            self.check_not_listed(group, responding)?;
+        }
+        let has_entries = reports.iter().any(|report| report.last > Index(0));
+        // An interrupted call may have removed a voter, in order to add it again.
+        let fits = |report: &GroupReport| {
+            let known = &report.conf.voters;
+            known[..] == *voters || has_entries && known.iter().all(|node| voters.contains(node))
+        };
+        if !reports.iter().all(fits) {
+            return Err(ClusterAdminError::Usage("the group exists with other voters"));
+        }
+        Ok((holders, has_entries))
+    }
+
+    /// Returns the voters of a new group in ascending order.
+    pub(super) fn check_voters(&self, voters: &[NodeId]) -> Result<Vec<NodeId>> {
+        let view = self.client.view();
+        if let Some(node) = voters.iter().find(|node| view.node_spec(**node).is_none()) {
+            return Err(ClusterAdminError::UnknownNode(*node));
+        }
+        let conf = ConfState::of_voters(voters.iter().copied());
+        if conf.voters.is_empty() {
+            return Err(ClusterAdminError::Usage("a group needs a voter"));
+        }
+        if !conf.is_valid() {
+            return Err(ClusterAdminError::Usage("the group has too many voters"));
+        }
+        Ok(conf.voters)
+    }
+
+    /// Fails if this node has heard of such a group on a node that does not respond.
+    pub(super) fn check_not_listed(&self, group: GroupId, responding: &[NodeId]) -> Result {
+        let listed = self.client.view().with_group(group, |spec| spec.replicas.clone());
+        let listed = listed.unwrap_or_default();
+        let may_have_it = |node: &NodeId| listed.contains(node) && !responding.contains(node);
+        match self.all_nodes().into_iter().find(may_have_it) {
+            Some(node) => Err(ClusterAdminError::Unreachable(node)),
+            None => Ok(()),
+        }
+    }
+
+    /// Has the replicas on `holders` invite the voters in `absent`.
+    pub(super) fn invite(&self, group: GroupId, holders: &[NodeId], absent: &[NodeId]) -> Result {
+        if !absent.is_empty() {
+            for node in holders {
+                self.ask(*node, group, SeedingOp::Invite(absent.to_vec()))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_missing(error: AdminStepError) -> bool {
+    matches!(error, AdminStepError::Request(RequestError::UnknownGroup(_)))
+}

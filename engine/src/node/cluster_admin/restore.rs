@@ -1,0 +1,252 @@
+//! Creates a group from a snapshot file.
+//!
+//! A voter takes one seed per group, so at most one seed is on a majority. That one is *chosen*,
+//! and only its file is uploaded. Every step follows from the nodes' replies, so a repeated call
+//! continues where the last one has stopped.
+
+use std::collections::VecDeque;
+use std::path::Path;
+
+use raft_core::{GroupId, NodeId};
+
+use super::create::claim;
+use super::progress::Progress;
+use super::survey::{Survey, is_majority, require_quorum};
+use super::{ClusterAdmin, ClusterAdminError, Result, check_thread};
+use crate::api::admin_step::{AdminStep, AdminStepError};
+use crate::api::cut::take_words;
+use crate::api::seeding::{ReplicaSummary, Seed, SeedingOp, SeedingRequest, Stage};
+use crate::node::snapshot_file::VerifiedFile;
+
+/// The uploaded parts in flight.
+const UPLOAD_WINDOW: usize = 4;
+
+impl ClusterAdmin {
+    /// Creates a group on `voters` with the state in a snapshot file, which does not pass through
+    /// the log. Returns its ID, once it has a leader and a majority of its voters has the state.
+    /// The ID is `group`, or a later generation if that one was destroyed.
+    ///
+    /// The file may be of any group and cluster. It comes from [`ClusterAdmin::export_group`],
+    /// [`CutGroup::save`](crate::CutGroup::save) or
+    /// [`write_snapshot_file`](crate::write_snapshot_file). The rules of
+    /// [`ClusterAdmin::create_group`] on absent nodes apply.
+    ///
+    /// An existing group is never changed. After an error, repeat the call with the same file and
+    /// voters, or give up with [`ClusterAdmin::destroy_group`].
+    pub fn restore_group(
+        &self,
+        group: GroupId,
+        voters: &[NodeId],
+        path: impl AsRef<Path>,
+    ) -> Result<GroupId> {
+        check_thread()?;
+        let (voters, path) = (self.check_voters(voters)?, path.as_ref());
+        let file = VerifiedFile::open(path).map_err(|it| ClusterAdminError::of_file(path, it))?;
+        let group = self.retry(|| {
+            let survey = self.survey(group, &self.all_nodes())?;
+            let current = survey.current();
+            if survey.replicas(current).is_empty() {
+                self.check_not_listed(group, &survey.nodes())?;
+            } else if current < group {
+                return Err(ClusterAdminError::Exists(current));
+            }
+            Ok(current.max(group))
+        })?;
+        Restore::new(self, group, &voters, (&file, path)).run()?;
+        Ok(group)
+    }
+}
+
+/// The restore of one file as one generation of a group.
+pub(super) struct Restore<'a> {
+    admin: &'a ClusterAdmin,
+    group: GroupId,
+    seed: Seed,
+    file: &'a VerifiedFile,
+    path: &'a Path,
+    /// The node that has received the whole file from this call.
+    uploaded_to: Option<NodeId>,
+}
+
+impl<'a> Restore<'a> {
+    pub(super) fn new(
+        admin: &'a ClusterAdmin,
+        group: GroupId,
+        voters: &[NodeId],
+        (file, path): (&'a VerifiedFile, &'a Path),
+    ) -> Self {
+        Self { admin, group, seed: file.seed(voters), file, path, uploaded_to: None }
+    }
+
+    pub(super) fn run(mut self) -> Result {
+        let admin = self.admin;
+        admin.retry(|| self.choose_seed())?;
+        admin.retry_with_progress(|progress| self.advance(progress))
+    }
+
+    /// Keeps other callers from creating the group for a while.
+    pub(super) fn claim(&self, nodes: &[NodeId]) -> Result {
+        let op = claim(&self.seed.voters, Some(self.seed.fingerprint));
+        nodes.iter().try_for_each(|node| self.admin.ask(*node, self.group, op.clone()).map(drop))
+    }
+
+    /// Gives the seed to a majority of the voters, and invites the others.
+    fn choose_seed(&self) -> Result {
+        let (admin, group) = (self.admin, self.group);
+        let mut survey = admin.survey(group, &admin.all_nodes())?;
+        if !voters_to_seed(&survey, group, &self.seed)?.is_empty() {
+            self.claim(&survey.nodes())?;
+            survey = admin.survey(group, &survey.nodes())?;
+        }
+        let mut holders = Vec::from_iter(survey.replicas(group).into_keys());
+        for node in voters_to_seed(&survey, group, &self.seed)? {
+            admin.ask(node, group, SeedingOp::Create(self.seed.clone()))?;
+            holders.push(node);
+        }
+        let absent = self.seed.voters.iter().copied().filter(|node| !holders.contains(node));
+        admin.invite(group, &holders, &Vec::from_iter(absent))
+    }
+
+    /// Takes the next step after the seed is chosen. Succeeds once the group serves.
+    fn advance(&mut self, progress: &mut Progress) -> Result {
+        let (admin, group, base) = (self.admin, self.group, self.seed.last);
+        let survey = admin.survey(group, &admin.all_nodes())?;
+        if survey.current() > group {
+            return Err(ClusterAdminError::Destroyed(group));
+        }
+        require_quorum(&self.seed.voters, &survey.nodes())?;
+        let replicas = survey.replicas(group);
+        let (mut ready, mut waiting, mut is_loading) = (Vec::new(), Vec::new(), false);
+        for (&node, replica) in &replicas {
+            admin.record_transfers(node, group, progress);
+            match replica.stage {
+                Stage::Running | Stage::Leading if replica.applied >= base.index => {
+                    ready.push(node)
+                }
+                _ if replica.seed.as_ref() != Some(&self.seed) => {}
+                Stage::Running | Stage::Leading | Stage::Loading => is_loading = true,
+                Stage::Waiting if self.uploaded_to != Some(node) => waiting.push(node),
+                Stage::Waiting | Stage::Sealed | Stage::Stopped => {
+                    return Err(admin.replica_failure(node, group));
+                }
+            }
+        }
+        let has_leader = replicas.values().any(|replica| replica.stage == Stage::Leading);
+        if has_leader && is_majority(&self.seed.voters, |node| ready.contains(node)) {
+            return Ok(());
+        }
+        let local = admin.client.view().node();
+        if let Some(first) = ready.first() {
+            // A campaign makes the waiting voters request the state.
+            if progress.record(local, "ready replicas", ready.len() as u64) && !has_leader {
+                admin.run(*first, group, AdminStep::campaign())?;
+            }
+        } else if let Some(first) = waiting.first().filter(|_| !is_loading) {
+            let target = if waiting.contains(&local) { local } else { *first };
+            self.upload(target, progress)?;
+            self.uploaded_to = Some(target);
+        }
+        Err(ClusterAdminError::Stalled(group, "a majority of its voters to restore the state"))
+    }
+
+    fn upload(&self, node: NodeId, progress: &mut Progress) -> Result {
+        let (admin, group) = (self.admin, self.group);
+        let (mut offset, mut in_flight) = (0, VecDeque::new());
+        loop {
+            while in_flight.len() < UPLOAD_WINDOW {
+                let part = self.file.part(group, &self.seed, offset);
+                let part = part.map_err(|it| ClusterAdminError::of_file(self.path, it))?;
+                let Some(part) = part else { break };
+                offset += part.data.len() as u64;
+                let request = SeedingRequest { node, group, op: SeedingOp::Upload(part) };
+                in_flight.push_back((offset, admin.send(node, group, request.encode())));
+            }
+            let Some((end, pending)) = in_flight.pop_front() else { return Ok(()) };
+            let mut reply = match admin.receive(node, &pending) {
+                Err(error) if error.is_local_failure() => Err(ClusterAdminError::Upload(node)),
+                reply => reply,
+            }?;
+            let malformed = ClusterAdminError::Step(node, AdminStepError::MalformedReply);
+            let [stored] = take_words(&mut reply).ok_or(malformed)?;
+            if stored < end {
+                return Err(ClusterAdminError::Stalled(group, "the upload of its file"));
+            }
+            progress.record(node, "uploaded", stored);
+            // An earlier or concurrent call may have sent more.
+            offset = stored.max(offset);
+        }
+    }
+}
+
+/// Returns the voters that should get the seed now. Once they have it, it is chosen.
+fn voters_to_seed(survey: &Survey, group: GroupId, seed: &Seed) -> Result<Vec<NodeId>> {
+    if survey.current() > group {
+        return Err(ClusterAdminError::Destroyed(group));
+    }
+    let (replicas, responding) = (survey.replicas(group), survey.nodes());
+    require_quorum(&seed.voters, &responding)?;
+    let has_seed = |replica: &ReplicaSummary| replica.seed.as_ref() == Some(seed);
+    // Once the group has entries, a voter without a replica may have lost one that had voted.
+    if replicas.values().all(|replica| has_seed(replica) && replica.last <= seed.last) {
+        let is_missing = |node: &NodeId| responding.contains(node) && !replicas.contains_key(node);
+        return Ok(seed.voters.iter().copied().filter(is_missing).collect());
+    }
+    let holds = |node: &NodeId| replicas.get(node).copied().is_some_and(has_seed);
+    if is_majority(&seed.voters, holds) {
+        return Ok(Vec::new());
+    }
+    let may_be_chosen = is_majority(&seed.voters, |node| holds(node) || !responding.contains(node));
+    Err(match seed.voters.iter().find(|node| !responding.contains(node)) {
+        Some(silent) if may_be_chosen => ClusterAdminError::Unreachable(*silent),
+        _ => ClusterAdminError::Exists(group),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Index, LogId, Term};
+
+    use super::*;
+    use crate::api::seeding::NumberState;
+
+    const GROUP: GroupId = GroupId(7);
+    const OURS: Option<(u64, u64)> = Some((1, 0));
+    const WITH_ENTRIES: Option<(u64, u64)> = Some((1, 10));
+    const THEIRS: Option<(u64, u64)> = Some((2, 0));
+
+    /// Each node that responds may have a replica, with a fingerprint and a last index.
+    fn decide(nodes: &[Option<(u64, u64)>]) -> String {
+        let at = |index| LogId::new(Term(1), Index(index));
+        let seed =
+            |fingerprint| Seed { last: at(9), fingerprint, voters: (1..=3).map(NodeId).collect() };
+        let states = nodes.iter().map(|node| NumberState {
+            current: GROUP,
+            election_timeout_micros: 0,
+            replica: node.map(|(fingerprint, last)| ReplicaSummary {
+                group: GROUP,
+                stage: Stage::Waiting,
+                last: at(last),
+                applied: Index(0),
+                voters: Default::default(),
+                seed: Some(seed(fingerprint)),
+            }),
+        });
+        let survey = Survey::new((1..).map(NodeId).zip(states).collect());
+        format!("{:?}", voters_to_seed(&survey, GROUP, &seed(1)))
+    }
+
+    #[test]
+    fn a_restore_continues_only_if_its_seed_gets_a_majority() {
+        assert_eq!(decide(&[OURS, None]), "Ok([NodeId(2)])");
+        assert_eq!(decide(&[OURS, OURS, THEIRS]), "Ok([])");
+        assert_eq!(decide(&[None]), "Err(Unreachable(NodeId(2)))");
+        assert_eq!(decide(&[OURS, THEIRS]), "Err(Unreachable(NodeId(3)))");
+        assert_eq!(decide(&[OURS, THEIRS, THEIRS]), "Err(Exists(GroupId(7)))");
+    }
+
+    #[test]
+    fn no_voter_is_seeded_once_the_group_has_entries() {
+        assert_eq!(decide(&[WITH_ENTRIES, OURS, None]), "Ok([])");
+        assert_eq!(decide(&[WITH_ENTRIES, None, None]), "Err(Exists(GroupId(7)))");
+    }
+}

@@ -1,0 +1,143 @@
+//! The catalogue's facts about the creation and recovery of groups. Each ends with its replica.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::BufMut;
+use raft_core::{GroupId, NodeId};
+
+use crate::api::codec::{put_nodes, take_nodes};
+use crate::api::seeding::Seed;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Annotation {
+    /// The replica runs only from a snapshot. This record also creates it, so that no crash can
+    /// leave it as an empty replica.
+    Seeded(Seed),
+    /// The replica may have applied uncommitted entries, so it must not take part in its group.
+    Sealed,
+    /// These voters may have missed the group's creation. Replaces the earlier list.
+    Invites(Vec<NodeId>),
+}
+
+impl Annotation {
+    /// Appends the whole catalogue record.
+    pub(super) fn put(&self, group: GroupId, out: &mut Vec<u8>) {
+        out.put_u8(match self {
+            Self::Seeded(_) => 10,
+            Self::Sealed => 11,
+            Self::Invites(_) => 12,
+        });
+        out.put_u64_le(group.0);
+        match self {
+            Self::Seeded(seed) => seed.put(out),
+            Self::Sealed => {}
+            Self::Invites(nodes) => put_nodes(out, nodes),
+        }
+    }
+
+    /// Decodes the part of a record that follows its kind and group.
+    pub(super) fn take(kind: u8, rest: &mut &[u8]) -> Option<Self> {
+        match kind {
+            10 => Seed::take(rest).map(Self::Seeded),
+            11 => Some(Self::Sealed),
+            12 => take_nodes(rest).map(Self::Invites),
+            _ => None,
+        }
+    }
+}
+
+/// The annotations of a shard's replicas.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Annotations {
+    seeds: BTreeMap<GroupId, Seed>,
+    sealed: BTreeSet<GroupId>,
+    invitees: BTreeMap<GroupId, Vec<NodeId>>,
+}
+
+impl Annotations {
+    pub(super) fn insert(&mut self, group: GroupId, annotation: Annotation) {
+        match annotation {
+            Annotation::Seeded(seed) => _ = self.seeds.insert(group, seed),
+            Annotation::Sealed => _ = self.sealed.insert(group),
+            Annotation::Invites(nodes) if nodes.is_empty() => _ = self.invitees.remove(&group),
+            Annotation::Invites(nodes) => _ = self.invitees.insert(group, nodes),
+        }
+    }
+
+    pub(super) fn remove(&mut self, group: GroupId) {
+        self.seeds.remove(&group);
+        self.sealed.remove(&group);
+        self.invitees.remove(&group);
+    }
+
+    /// Returns the annotations of a replica, starting with its seed.
+    pub(super) fn of(&self, group: GroupId) -> impl Iterator<Item = Annotation> {
+        let seeded = self.seed(group).cloned().map(Annotation::Seeded);
+        let sealed = self.is_sealed(group).then_some(Annotation::Sealed);
+        let invites = self.invitees.get(&group).cloned().map(Annotation::Invites);
+        [seeded, sealed, invites].into_iter().flatten()
+    }
+
+    pub(super) fn seed(&self, group: GroupId) -> Option<&Seed> {
+        self.seeds.get(&group)
+    }
+
+    #[inline]
+    pub(super) fn is_sealed(&self, group: GroupId) -> bool {
+        !self.sealed.is_empty() && self.sealed.contains(&group)
+    }
+
+    pub(super) fn invitees(&self, group: GroupId) -> &[NodeId] {
+        self.invitees.get(&group).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    pub(super) fn groups_inviting(&self, node: NodeId) -> impl Iterator<Item = GroupId> {
+        let inviting = self.invitees.iter().filter(move |(_, nodes)| nodes.contains(&node));
+        inviting.map(|(group, _)| *group)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use multi_raft::Tombstone;
+    use raft_core::{Index, LogId, Term};
+
+    use super::*;
+    use crate::api::cut::encode;
+    use crate::shard::membership::catalogue::{Catalogue, Record};
+
+    const GROUP: GroupId = GroupId(7);
+
+    #[test]
+    fn the_format_of_the_records_is_stable() {
+        let last = LogId::new(Term(4), Index(9));
+        let seed = Seed { last, fingerprint: 77, voters: vec![NodeId(2)] };
+        for (annotation, kind, words) in [
+            (Annotation::Seeded(seed), 10u8, encode([7, 4, 9, 77, 1, 2])),
+            (Annotation::Sealed, 11, encode([7])),
+            (Annotation::Invites(vec![NodeId(3)]), 12, encode([7, 1, 3])),
+        ] {
+            let record = Record::Annotated { group: GROUP, annotation };
+            let bytes = [&[kind][..], &words[..]].concat();
+            assert_eq!(record.entry(Index(1)).1.data, bytes);
+            assert_eq!(Record::decode(&bytes), Some(record));
+            assert_eq!(Record::decode(&bytes[..bytes.len() - 1]), None);
+        }
+    }
+
+    #[test]
+    fn a_seal_does_not_pass_to_the_next_replica() {
+        let records = [
+            Record::Joined { group: GROUP, term: Term(0) },
+            Record::Annotated { group: GROUP, annotation: Annotation::Sealed },
+            Record::Buried(Tombstone::of_term(GROUP, Term(2), false)),
+            Record::Joined { group: GROUP, term: Term(3) },
+        ];
+        // In the last case, the first record has been purged.
+        for (range, is_sealed) in [(0..2, true), (0..4, false), (1..4, false)] {
+            let mut catalogue = Catalogue::new();
+            catalogue.append(records[range].to_vec());
+            assert_eq!(catalogue.annotations().is_sealed(GROUP), is_sealed);
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Gives a replica to a voter that has missed the creation of its group.
+//!
+//! The other voters record an *invitation*, and send it on every new connection until the node
+//! confirms that it has a replica. An invitation may be old, and the node may have lost a replica
+//! since. So it only permits a [rebuild](super::rebuild), which is safe in any case.
+
+use std::collections::BTreeSet;
+
+use raft_core::{GroupId, Index, NodeId, Storage};
+
+use super::wire::RepairMessage;
+use crate::api::request::RequestError;
+use crate::shard::membership::annotations::Annotation;
+use crate::shard::{Effects, Shard};
+
+impl<S: Storage> Shard<S> {
+    /// Records and sends invitations to a group that has a replica here.
+    pub(in crate::shard) fn invite(
+        &mut self,
+        group: GroupId,
+        nodes: &[NodeId],
+        io: &mut impl Effects,
+    ) -> Result<(), RequestError> {
+        self.replicas.get(group).ok_or(RequestError::UnknownGroup(group))?;
+        let known = self.membership.annotations.invitees(group);
+        let is_peer = |node: &NodeId| *node != self.node && self.view.node_spec(*node).is_some();
+        let all = BTreeSet::from_iter(known.iter().chain(nodes).copied().filter(is_peer));
+        self.set_invitees(group, Vec::from_iter(all), io);
+        for node in nodes {
+            self.membership.repair.send(*node, RepairMessage::Invitation(group));
+        }
+        Ok(())
+    }
+
+    fn set_invitees(&mut self, group: GroupId, nodes: Vec<NodeId>, io: &mut impl Effects) {
+        if nodes != self.membership.annotations.invitees(group) && !self.failed {
+            self.annotate(group, Annotation::Invites(nodes), io);
+        }
+    }
+
+    pub(super) fn send_invitations(&mut self, peer: NodeId) {
+        for group in self.membership.annotations.groups_inviting(peer) {
+            self.membership.repair.send(peer, RepairMessage::Invitation(group));
+        }
+    }
+
+    pub(super) fn receive_invitation(&mut self, from: NodeId, group: GroupId) {
+        match self.replicas.get(group) {
+            // Only then is the replica's record certainly durable.
+            Some(replica) if replica.applied.index > Index(0) => {
+                self.membership.repair.send(from, RepairMessage::HasReplica(group));
+            }
+            None if self.may_hold(group) => _ = self.membership.repair.invitations.insert(group),
+            _ => {}
+        }
+    }
+
+    pub(super) fn end_invitation(&mut self, node: NodeId, group: GroupId, io: &mut impl Effects) {
+        let mut nodes = self.membership.annotations.invitees(group).to_vec();
+        nodes.retain(|other| *other != node);
+        self.set_invitees(group, nodes, io);
+    }
+}
