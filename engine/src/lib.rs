@@ -62,7 +62,8 @@ pub use api::config::EngineConfig;
 pub use api::connection_stats::ConnectionStats;
 pub use api::cut::{Cut, CutError, CutGroup};
 pub use api::digest::ReplicaDigests;
-pub use api::disk_machine::{DiskStateMachine, DiskStore, MachineResult, SnapshotChunks};
+pub use api::disk_machine::{DiskStateMachine, DiskStore, MachineResult, ReadView, SnapshotChunks};
+pub use api::disk_space::DiskSpace;
 pub use api::error::ForeignDirectory;
 pub use api::error::RestoreError;
 pub use api::error::StartError;
@@ -108,13 +109,14 @@ pub use net::{Impairment, NodeCondition};
 pub use node::admin::PendingAdmin;
 pub use node::builder::EngineBuilder;
 pub use node::client::{Client, Pending};
-pub use node::cluster_admin::{ClusterAdmin, ClusterAdminError};
+pub use node::cluster_admin::{ClusterAdmin, ClusterAdminError, GroupRecovery};
 pub use node::cut::{CutReader, CutTransport};
 pub use node::engine::Engine;
 pub use node::inquiry::{ClusterDiscovery, ask_key_groups, find_cluster};
 pub use node::offline::{OfflineError, OfflineNode, OfflineReplica, Replayed};
 pub use node::prometheus::Metrics;
 pub use node::session::Session;
+pub use node::snapshot_file::write_snapshot_file;
 pub use node::test_cluster::TestCluster;
 pub use raft_core::{
     ConfChange, ConfChangeError, ConfState, ConfStep, Entry, EntryKind, GroupId, Index, LogId,
@@ -137,6 +139,10 @@ struct Guide;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/ON-DISK.md")]
 struct OnDisk;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/RESTORING.md")]
+struct Restoring;
 
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]

@@ -11,6 +11,7 @@ pub(crate) mod connection_stats;
 pub(crate) mod cut;
 pub(crate) mod digest;
 pub(crate) mod disk_machine;
+pub(crate) mod disk_space;
 pub(crate) mod error;
 pub(crate) mod evaluation;
 pub(crate) mod health;

@@ -48,7 +48,10 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// [`AdminError::NotMade`](crate::AdminError::NotMade) and is not retried. For `evaluate`, and for
 /// reads that change the state temporarily, see [`StateMachine::is_intact`].
 ///
-/// A panic in `apply`, `proposed`, `installed`, `free_garbage` or `defragment` stops this replica,
+/// After a panic in `proposed` or `defragment`, the replica is *reloaded*: it stops, with
+/// [`Event::Faulted`](crate::Event::Faulted), and a new instance starts from its snapshot and log.
+///
+/// A replay would repeat a panic in `apply`, `installed` or `free_garbage`, so the replica stops,
 /// with [`Event::Faulted`](crate::Event::Faulted), until its node restarts. The same command may
 /// stop the other replicas too, so reply to invalid input with an error instead. A panic in the
 /// constructor or `defers_replies` stops the shard, and one during the restore at startup fails
@@ -131,8 +134,9 @@ pub trait StateMachine: 'static {
     fn digest(&self) -> u64;
 
     /// Called after a [panic](StateMachine#panics) in a method that changes nothing. Returns
-    /// whether no temporary change was left behind; if one was, the replica stops. With `None`, the
-    /// default, it stops only after `evaluate`, which commonly makes such changes.
+    /// whether no temporary change was left behind; if one was, the replica is reloaded. With
+    /// `None`, the default, that happens only after `evaluate`, which commonly makes such changes.
+    /// If a snapshot has left the change, the replica stops, because a replay would take another.
     fn is_intact(&self) -> Option<bool> {
         None
     }

@@ -448,7 +448,7 @@ impl Host {
                 ShardMessage::PeerBusy(node) => self.excuse_peers(node, self.shard.now()),
                 ShardMessage::Task(task) => {
                     self.pacing.note_closure();
-                    (task.0)(&self.handle);
+                    self.handle.tasks().contain(|| (task.0)(&self.handle));
                 }
                 ShardMessage::Shutdown => self.begin_shutdown(now),
                 ShardMessage::Abort => self.abort(now),

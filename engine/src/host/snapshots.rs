@@ -25,7 +25,7 @@ impl Host {
             {
                 self.transfers.read(to, (group, index), file_bytes, offset, data, now);
             }
-            SnapshotEvent::Kept { from, group, last, next } => {
+            SnapshotEvent::Kept { from, group, last, next } if from != OPERATOR => {
                 // If the connection is down, the sender notices that itself.
                 self.peers.push_bulk(from, &Bulk::Answer(Answer { group, last, next }));
             }

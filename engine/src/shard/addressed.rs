@@ -31,7 +31,8 @@ impl<S: Storage> Shard<S> {
         if let Some(request) = SeedingRequest::decode(&bytes) {
             return self.seeding_request(address, request, to, io);
         }
-        let is_served = |(_, request): &(_, _)| !self.failed || *request == CutRequest::Health;
+        let is_served =
+            |(_, request): &(_, _)| !self.failed || matches!(*request, CutRequest::Health { .. });
         let Some((node, request)) = CutRequest::decode(&bytes).filter(is_served) else {
             return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
         };
@@ -60,7 +61,7 @@ impl<S: Storage> Shard<S> {
                 self.renew_pin(cut, keep);
                 Ok(Bytes::new())
             }
-            CutRequest::Health => Ok(self.health().encode()),
+            CutRequest::Health { with_details } => Ok(self.health().encode(with_details)),
             CutRequest::Probe => Ok(self.report_replicas(|replica| Some(replica.applied))),
             CutRequest::Resume { cut } => self.resume(cut, io).ok_or(RequestError::NoLeader),
             CutRequest::Base { group, .. } | CutRequest::Entries { group, .. }

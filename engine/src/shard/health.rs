@@ -17,7 +17,7 @@ impl<S: Storage> Shard<S> {
         ShardHealth {
             shard: self.index,
             shards: self.shards as usize,
-            is_disk_full: self.persistence.is_full(self.now),
+            is_disk_full: self.persistence.is_full(self.now) || self.disk.lacks_space(),
             replicas: self.replicas().map(|r| (r.id, self.replica_state(r))).collect(),
             details: Details {
                 failing_snapshots: self.failing_snapshots().collect(),

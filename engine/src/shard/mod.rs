@@ -243,6 +243,7 @@ impl<S: Storage> Shard<S> {
         machine: Box<dyn StateMachine>,
     ) -> Result<(), StartError> {
         let applied = storage.snapshot_meta().last;
+        self.check_seeded_start(group, applied.index)?;
         self.raft.create(group, config, storage).map_err(|error| match error {
             multi_raft::CreateError::Boot(error) => StartError::Group { group, error },
             multi_raft::CreateError::Exists => StartError::Config("a group is listed twice"),

@@ -43,7 +43,7 @@ impl<S: Storage> Shard<S> {
         };
         let is_running = self.replicas.get(group).is_some_and(|replica| !replica.stopped);
         let is_admitted = is_usual && is_running || self.admit_message(group, from, &message);
-        if !is_admitted {
+        if !is_admitted || self.is_sealed(group) {
             return;
         }
         if let Err(error) = self.raft.step(group, from, message) {
@@ -91,6 +91,9 @@ impl<S: Storage> Shard<S> {
             return false;
         }
         if let Message::TimeoutNow(request) = message {
+            if self.is_sealed(group) {
+                return false;
+            }
             if self.is_lagging(group) && !Plant::LaggingReplicaAccepts.is_enabled() {
                 // Cannot fail: the group exists.
                 let _ = self.raft.decline_transfer(group, from, *request);

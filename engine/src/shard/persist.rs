@@ -212,6 +212,21 @@ impl Persistence {
         true
     }
 
+    /// Appends a hard state outside any batch, unless that would overtake a queued unit.
+    pub(super) fn append_hard_state(
+        &self,
+        group: GroupId,
+        hard: HardState,
+        io: &mut impl Effects,
+    ) -> Persisted {
+        if self.has_queue() { Persisted::Later } else { io.persist(group, None, Some(hard), &[]) }
+    }
+
+    /// Whether the WAL is durable up to this position.
+    pub(super) fn has_reached(&self, position: u64) -> bool {
+        position <= self.durable
+    }
+
     /// Appends or queues a catalogue record. Returns false if the WAL has failed.
     pub(super) fn append_record(
         &mut self,

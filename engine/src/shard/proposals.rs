@@ -59,7 +59,7 @@ impl<S: Storage> Shard<S> {
             let elsewhere = leader.filter(|leader| self.view.is_connected(*leader));
             let error = match elsewhere {
                 Some(leader) => RequestError::NotLeader { leader },
-                None if self.disk.is_opening(group) => RequestError::Replaying,
+                None if self.is_starting(group) => RequestError::Replaying,
                 None => RequestError::Stopped,
             };
             return self.reject(group, to, error, io);
@@ -238,7 +238,7 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
     ) {
         let Some(replica) = self.replicas.get_mut(group) else { return };
-        self.panics.guard(group, || {
+        self.panics.guard_unlogged(group, || {
             replica.machine.proposed(id, command);
             self.mail.add_datagrams(&*replica.machine, id);
         });

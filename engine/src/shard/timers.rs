@@ -21,6 +21,7 @@ impl<S: Storage> Shard<S> {
             self.next_raft_deadline(),
             self.parked.first().map(|(at, _)| *at),
             self.staged.next_deadline(),
+            self.next_recovery(),
             self.outcome_deadlines.front().map(|(at, ..)| *at),
             self.persistence.next_try(self.now),
             self.next_balance(),

@@ -41,6 +41,7 @@ impl<S: Storage> Shard<S> {
         more |= self.advance_staging(io);
         self.report_disk_space(io);
         self.watch_replays();
+        self.recover_from_failures(io);
         more |= self.drop_unwanted(io);
         more |= self.take_snapshots(io) | self.snapshots.free_retired() | self.free_garbage();
         more |= self.defragmentation.is_some() && self.defragment();

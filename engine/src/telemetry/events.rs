@@ -11,6 +11,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use raft_core::{GroupId, Index, LogId, NodeId, Term};
 
 use super::blocking;
+use super::wakers::with_guarded_waker;
 
 /// The queue capacity per subscriber.
 const QUEUE_EVENTS: usize = 4096;
@@ -55,12 +56,12 @@ pub enum Event {
         /// The group.
         group: GroupId,
     },
-    /// The WAL of a shard is out of space. Writes are refused; reads continue.
+    /// The WAL or the database of a shard is out of space. Writes are refused; reads continue.
     DiskFull {
         /// The shard.
         shard: usize,
     },
-    /// The WAL of a shard has space again.
+    /// The WAL and the database of a shard have space again.
     DiskHasRoom {
         /// The shard.
         shard: usize,
@@ -192,7 +193,7 @@ impl EventStream {
     /// Waits for the next event, on any executor. Returns `None` once the node has shut down.
     /// Dropping the future loses no event.
     pub async fn recv(&mut self) -> Option<NodeEvent> {
-        self.queue.recv_async().await.ok()
+        with_guarded_waker(self.queue.recv_async()).await.ok()
     }
 
     /// Returns the number of events dropped because the queue was full.

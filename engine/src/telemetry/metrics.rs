@@ -195,7 +195,7 @@ metrics! {
         clients_cut_off as clients_evicted: Counter,
         /// Pauses imposed on throttled clients.
         flood_pauses as throttle_pauses: Counter,
-        /// 1 while the WAL is out of space and writes are refused, otherwise 0.
+        /// 1 while the WAL or the on-disk state machines are out of space, otherwise 0.
         disk_full: Gauge,
         /// Open client connections.
         connections: Gauge,

@@ -1,15 +1,22 @@
 //! The features for embedders, on real nodes: on-disk state, clients, faults and placement.
 
 mod clients;
+mod cuts;
 mod database;
 mod failing_database;
 mod faults;
+mod full_database;
+mod health;
 mod last_copy;
 mod on_disk;
 mod placement;
 mod processes;
 #[path = "../../examples/range_store/range.rs"]
 mod range;
+mod read_views;
+mod reload;
+mod seeding;
+mod seeding_processes;
 #[path = "../../examples/range_store/server.rs"]
 mod server;
 mod shared_database;
@@ -18,6 +25,7 @@ mod slow_restore;
 #[path = "../../examples/range_store/store.rs"]
 mod store;
 mod transactions;
+mod volume;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

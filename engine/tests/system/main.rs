@@ -6,6 +6,7 @@ mod catch_up;
 mod cluster;
 mod embedding;
 mod fairness;
+mod host_resources;
 mod isolated;
 mod log_sync;
 mod malformed_input;

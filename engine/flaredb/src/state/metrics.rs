@@ -93,12 +93,12 @@ metrics! {
     /// Pub/sub messages and wake-ups that the queue to a peer refused or discarded.
     node_messages_dropped = Total(|server| server.messenger().dropped()),
         INFO "node_messages_dropped" after "pubsub_clients_evicted";
-    /// Groups of the cluster with a voter that is unreachable, missing, stopped, isolated, behind
-    /// or out of disk space.
+    /// Groups of the cluster with a voter that is unreachable, missing, stopped, isolated, behind,
+    /// out of disk space, or unable to vote or to take snapshots.
     groups_under_replicated = Groups(|group, _| !group.voter_faults.is_empty());
     /// Groups of the cluster whose working voters are not a majority.
     groups_without_quorum = Groups(|group, _| !group.has_quorum);
-    /// Groups in which this node is a voter whose replica does not work.
+    /// Groups in which this node is a voter whose replica has a fault.
     replicas_unhealthy = Groups(|group, node| group.voter_faults.contains_key(&node));
     /// Slots whose leader this node can reach.
     slots_served = Gauge(|server, view| Health::of(view, server.slot_table()).reachable.into());

@@ -51,6 +51,10 @@ impl StateDir {
         Ok(fs::read_dir(&self.path)?.flatten().filter_map(group).map(GroupId).collect())
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     fn of_group(&self, group: GroupId) -> PathBuf {
         self.path.join(format!("{:016x}", group.0))
     }

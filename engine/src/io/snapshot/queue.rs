@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 
-use crate::shard::SnapshotJob;
+use crate::shard::{OPERATOR, SnapshotJob};
 
 /// The number of waiting chunks at which more are dropped; 64 MiB at the usual size. The senders'
 /// windows stay below it unless the disk hangs.
@@ -40,7 +40,9 @@ impl JobSender {
     /// Returns false if the worker has stopped, or for a peer's chunk if the queue is full.
     pub(super) fn send(&self, job: SnapshotJob) -> bool {
         if matches!(job, SnapshotJob::Keep { .. }) {
-            if self.chunk_count.load(Ordering::Relaxed) >= CHUNKS_MAX {
+            // The shard limits the parts of uploads, and waits for the result of each.
+            let is_upload = matches!(job, SnapshotJob::Keep { from: OPERATOR, .. });
+            if !is_upload && self.chunk_count.load(Ordering::Relaxed) >= CHUNKS_MAX {
                 return false;
             }
             self.chunk_count.fetch_add(1, Ordering::Relaxed);

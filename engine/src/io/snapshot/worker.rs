@@ -22,7 +22,7 @@ use super::queue::{self, JobSender};
 use super::writeback::{UNWRITTEN_MAX, WritebackFile};
 use crate::api::view::{NodeView, shard_of};
 use crate::io::foreground::Foreground;
-use crate::shard::{Arrived, NO_TERM, SnapshotEvent, SnapshotJob};
+use crate::shard::{Arrived, NO_TERM, OPERATOR, SnapshotEvent, SnapshotJob};
 use crate::telemetry::transfers::{Progress, TransferPhase};
 
 /// The handle of a snapshot worker. Dropping it stops the thread.
@@ -396,10 +396,10 @@ impl Files {
             }
             // A shard sends one snapshot at a time, so it has abandoned any earlier transfer.
             let sender = |node, group| (node, shard_of(group, self.view.shards_of(node)));
-            let begun = self
-                .receiving
-                .iter()
-                .filter(|(g, c)| **g == group || sender(c.from, **g) == sender(from, group));
+            let peer = (from != OPERATOR).then_some(from);
+            let begun = self.receiving.iter().filter(|(g, c)| {
+                **g == group || peer.is_some() && sender(c.from, **g) == sender(from, group)
+            });
             for group in begun.map(|(group, _)| *group).collect::<Vec<_>>() {
                 self.forget(group);
             }
@@ -407,7 +407,7 @@ impl Files {
             let file = WritebackFile::new(file);
             let first_chunk = Bytes::copy_from_slice(&data);
             let phase = TransferPhase::Receiving;
-            let progress = self.dir.transfers().begin(group, phase, Some(from), Some(file_bytes));
+            let progress = self.dir.transfers().begin(group, phase, peer, Some(file_bytes));
             let receiving =
                 Receiving { from, last, file, check, file_bytes, first_chunk, progress };
             self.receiving.insert(group, receiving);

@@ -203,6 +203,7 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         self.suspect_machine(group, &format!("snapshot: {cause}"));
+        self.note_snapshot_failure(group);
         if let Some(export) = self.export(group).filter(|it| it.serial == serial) {
             let index = export.meta.last.index;
             self.fail_export(group, index, io);

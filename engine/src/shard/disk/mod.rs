@@ -74,6 +74,8 @@ struct DiskReplica {
     export: Option<Box<Export>>,
     /// After a failed export, none begins until then.
     export_retry_at: Tick,
+    /// The index of the last regular checkpoint, while the newest is an extra one for a cut.
+    regular_checkpoint: Option<Index>,
     /// The indexes of its snapshot files.
     files: BTreeSet<Index>,
 }

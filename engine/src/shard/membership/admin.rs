@@ -136,7 +136,7 @@ impl<S: Storage> Shard<S> {
         let mut report = GroupReport::of(&self.raft, group, stopped).unwrap_or_else(inactive);
         report.applied = self.disk.applied_index(group).unwrap_or(report.applied);
         // A placement change would replace a stopped replica.
-        report.stopped &= !self.disk.is_opening(group);
+        report.stopped &= !self.is_starting(group);
         report.stopped |= self.is_sealed(group);
         Some(report)
     }

@@ -212,6 +212,7 @@ impl<S: Storage> Shard<S> {
         let Some(replica) = self.replica(group).filter(is_current) else { return };
         let older = replica.snapshot;
         replica.snapshot = meta.last.index;
+        let older = self.finish_checkpoint(group, older, meta.last.index);
         let obsolete = self.finish_replacement(group, (older, meta.last.index), io);
         let through = self.compaction_limit(group, obsolete);
         io.keep_snapshot(group, meta);

@@ -93,6 +93,7 @@ impl<S: Storage> Shard<S> {
                 self.stage_next(io);
             }
             SnapshotEvent::ToSend { to: OPERATOR, data, .. } => self.give_part(data, io),
+            SnapshotEvent::Kept { from: OPERATOR, next, .. } => self.finish_upload(next, io),
             // The host handles these.
             SnapshotEvent::ToSend { .. } | SnapshotEvent::Kept { .. } => {}
         }
@@ -149,6 +150,9 @@ impl<S: Storage> Shard<S> {
     }
 
     fn offer_snapshot(&mut self, arrived: &Arrived) {
+        if self.is_sealed(arrived.group) {
+            return;
+        }
         let Arrived { from, term, group, meta, .. } = arrived;
         let message = InstallSnapshot { term: *term, snapshot: Box::new(meta.clone()) };
         if let Err(error) = self.raft.step(*group, *from, Message::InstallSnapshot(message)) {

@@ -4,6 +4,7 @@
 mod backlog;
 mod cluster;
 mod evaluation;
+mod failures;
 mod follower_reads;
 mod forward;
 mod health;

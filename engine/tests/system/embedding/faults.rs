@@ -1,13 +1,12 @@
 //! Panics of in-memory state machines and of shards.
 
-use std::sync::mpsc;
-
 use engine::{
     AdminError, Admission, ApplyBatch, EvaluationBatch, Event, Op, Outcome, Pending, ReplicaFault,
     RequestError, StateMachine,
 };
 
 use super::*;
+use crate::support::ShardFailure;
 
 pub(crate) const FAILED: RequestError = RequestError::Refused(AdminError::NotMade);
 
@@ -160,9 +159,12 @@ fn a_panic_during_a_temporary_change_reloads_one_replica() {
 
 #[test]
 fn a_task_does_not_wait_for_a_shard_that_has_failed() {
-    let mut cluster = Cluster::new(in_memory);
-    let (engine, (release, released)) = (cluster.engine(1), mpsc::channel::<()>());
-    assert!(engine.run_on(1, move |_| released.recv().unwrap()));
+    let failure = ShardFailure::default();
+    let installed = failure.clone();
+    let mut cluster = Cluster::new(move |node, builder| {
+        in_memory(node, if node == 1 { installed.install(1, builder) } else { builder })
+    });
+    let (engine, release) = (cluster.engine(1), failure.block());
     let task = engine.spawn_on(0, |shard| async move {
         let write = shard.write_async(GROUP, "");
         // The write is in the queue of the other shard by then.
