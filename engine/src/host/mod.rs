@@ -303,8 +303,7 @@ impl Host {
             self.metrics.wal_fetches.add(1);
             let contention = match self.peers.has_entry_backlog(&self.sockets) {
                 true => Contention::Network,
-                false if self.foreground.is_busy(now) => Contention::Clients,
-                false => Contention::None,
+                false => Contention::Clients(self.foreground.pause_ratio(now)),
             };
             self.catchup.read(group, now, contention);
             self.shard.fetched(group);

@@ -12,8 +12,9 @@ use raft_core::{GroupId, Index};
 const READ_BYTES_MAX: u64 = 256 << 10;
 /// Maximum ranges that share a round. A node that was down lags in many groups.
 const READS_MAX: usize = 16;
-/// The pause as a multiple of the read time, so that a busy disk gets longer pauses.
-const REST: u32 = 8;
+/// The work that a round causes, as a multiple of its read time. The entries are also sent, and the
+/// follower writes and applies them.
+const WORK_PER_READ: u32 = 4;
 /// The longest pause.
 const REST_MAX: Duration = Duration::from_millis(50);
 /// The pause is skipped once the WAL has grown by this many bytes since the last round. Otherwise
@@ -31,8 +32,8 @@ pub(crate) struct FetchRange {
 /// The work that catch-up competes with.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Contention {
-    None,
-    Clients,
+    /// With the node's [pause ratio](super::foreground).
+    Clients(f32),
     /// Entries wait for a peer connection, which would drop many more.
     Network,
 }
@@ -99,11 +100,10 @@ impl CatchUp {
         if self.reading.is_empty() {
             let took = self.since.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
             let rest = match contention {
-                Contention::None => Duration::ZERO,
-                Contention::Clients => (took * REST).min(REST_MAX),
+                Contention::Clients(ratio) => (took * WORK_PER_READ).mul_f64(ratio.into()),
                 Contention::Network => REST_MAX,
             };
-            self.rests_until = Some(now + rest);
+            self.rests_until = Some(now + rest.min(REST_MAX));
         }
     }
 
@@ -137,15 +137,15 @@ mod tests {
         }
         let half = READ_BYTES_MAX / 2;
         assert_eq!(poll(&mut catchup, start, 0), [(wanted(1, 10), half), (wanted(2, 10), half)]);
-        catchup.read(GroupId(3), after(1), Contention::Clients);
-        catchup.read(GroupId(2), after(1), Contention::Clients);
+        catchup.read(GroupId(3), after(1), Contention::Clients(2.0));
+        catchup.read(GroupId(2), after(1), Contention::Clients(2.0));
         catchup.want(wanted(2, 20));
         assert_eq!((poll(&mut catchup, after(1), 0), catchup.next_deadline()), (vec![], None));
-        catchup.read(GroupId(1), after(2), Contention::Clients);
+        catchup.read(GroupId(1), after(2), Contention::Clients(2.0));
         assert_eq!(catchup.next_deadline(), Some(after(18)));
         assert_eq!(poll(&mut catchup, after(17), 0), []);
         assert_eq!(poll(&mut catchup, after(18), 0), [(wanted(2, 20), READ_BYTES_MAX)]);
-        catchup.read(GroupId(2), after(1018), Contention::Clients);
+        catchup.read(GroupId(2), after(1018), Contention::Clients(2.0));
         assert_eq!((poll(&mut catchup, after(2000), 0), catchup.next_deadline()), (vec![], None));
         catchup.want(wanted(2, 30));
         assert_eq!(catchup.next_deadline(), Some(after(1068)));
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn an_idle_node_pauses_only_for_a_full_connection() {
         for (contention, rest) in
-            [(Contention::None, Duration::ZERO), (Contention::Network, REST_MAX)]
+            [(Contention::Clients(0.0), Duration::ZERO), (Contention::Network, REST_MAX)]
         {
             let (mut catchup, start) = (CatchUp::default(), Instant::now());
             let end = start + Duration::from_millis(1);
@@ -174,7 +174,7 @@ mod tests {
         while catchup.next_deadline().is_some() || rounds == 0 {
             let now = now + rounds * REST_MAX;
             for (wanted, _) in poll(&mut catchup, now, 0) {
-                catchup.read(wanted.group, now, Contention::Clients);
+                catchup.read(wanted.group, now, Contention::Clients(2.0));
             }
             rounds += 1;
         }
@@ -188,7 +188,7 @@ mod tests {
         for _ in 0..2 {
             for (FetchRange { group, from, .. }, _) in poll(&mut catchup, now, 0) {
                 assert_eq!(from, Index(1), "group {group} has its second turn too early");
-                catchup.read(group, now, Contention::Clients);
+                catchup.read(group, now, Contention::Clients(2.0));
                 catchup.want(wanted(group.0, 2));
             }
         }
@@ -201,7 +201,7 @@ mod tests {
         for from in 1..=5 {
             catchup.want(wanted(1, from));
             assert_eq!(poll(&mut catchup, now, log_bytes).len(), 1);
-            catchup.read(GroupId(1), now + Duration::from_millis(5), Contention::Clients);
+            catchup.read(GroupId(1), now + Duration::from_millis(5), Contention::Clients(2.0));
             catchup.want(wanted(1, from + 1));
             assert_eq!(poll(&mut catchup, now, log_bytes + GROWTH_MAX - 1), []);
             log_bytes += GROWTH_MAX;

@@ -4,17 +4,15 @@
 
 use std::time::Duration;
 
-/// The pause as a multiple of the preceding work.
-const REST: u32 = 2;
 /// The longest pause, so that even on a busy node a snapshot finishes before the log outruns it.
 const REST_MAX: Duration = Duration::from_millis(10);
 
 /// Gives the worker about a tenth of a shard's scheduler weight.
 const NICE: i32 = 10;
 
-/// Returns the pause after work of this duration.
-pub(super) fn rest_after(work: Duration) -> Duration {
-    (work * REST).min(REST_MAX)
+/// Returns the pause after work of this duration, at the node's current pause ratio.
+pub(super) fn rest_after(work: Duration, ratio: f32) -> Duration {
+    work.mul_f64(ratio.into()).min(REST_MAX)
 }
 
 /// Lowers the calling thread's priority, and keeps it from preempting shards when it wakes.
@@ -41,8 +39,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_slowed_down_rests_longer_but_not_for_ever() {
-        let rest = |micros| rest_after(Duration::from_micros(micros)).as_micros();
+    fn the_pause_grows_with_the_work_up_to_a_limit() {
+        let rest = |micros| rest_after(Duration::from_micros(micros), 2.0).as_micros();
         assert_eq!([0, 500, 2_000, 60_000_000].map(rest), [0, 1_000, 4_000, 10_000]);
     }
 

@@ -68,9 +68,8 @@ impl Worker {
                         left = report(event);
                     }
                 }
-                if foreground.is_busy(Instant::now()) {
-                    thread::sleep(pace::rest_after(elsewhere + begun.elapsed()));
-                }
+                let ratio = foreground.pause_ratio(Instant::now());
+                thread::sleep(pace::rest_after(elsewhere + begun.elapsed(), ratio));
             }
         })?;
         Ok(Self { jobs: Some(sender), ended, thread: Some(thread), dir: path })
