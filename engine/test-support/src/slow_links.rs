@@ -5,6 +5,7 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
@@ -35,6 +36,7 @@ struct Limits {
 struct Shared {
     limits: Mutex<Limits>,
     budget_changed: Condvar,
+    delivered_bytes: AtomicUsize,
 }
 
 impl Shared {
@@ -52,6 +54,7 @@ impl Shared {
         let is_paused = |limits: &mut Limits| limits.budget == Some(0);
         let mut limits = self.budget_changed.wait_while(self.limits(), is_paused).unwrap();
         limits.budget = limits.budget.map(|left| left.saturating_sub(bytes));
+        self.delivered_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 }
 
@@ -81,6 +84,12 @@ impl SlowLinks {
     #[must_use]
     pub fn settings(&self) -> Vec<String> {
         self.targets.iter().map(|target| format!("listen_peer = '{target}'\n")).collect()
+    }
+
+    /// Returns the bytes that all links have delivered so far, in both directions.
+    #[must_use]
+    pub fn delivered_bytes(&self) -> usize {
+        self.shared.delivered_bytes.load(Ordering::Relaxed)
     }
 
     /// Removes the rate limit, so that a backlog drains quickly.
