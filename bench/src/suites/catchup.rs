@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde_json::json;
 
@@ -19,6 +19,7 @@ const EXAMPLES: &str = "Examples:
   bench catchup --dir /var/lib/flaredb
   bench catchup --mib 256 --rate 200
   bench catchup --transfers --rtt 1,10,50
+  bench catchup --transfers --row repair,on-disk-repair --rtt 10
   bench catchup --transfers --loaded --rtt 1 --rounds 5";
 
 const GROUPS: usize = 16;
@@ -35,6 +36,14 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_millis(250);
 /// Nodes that have taken no snapshot for this long have finished with the bulk load.
 const SNAPSHOTS_IDLE: Duration = Duration::from_secs(3);
+
+/// A measurement of `--transfers`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Row {
+    Repair,
+    Move,
+    OnDiskRepair,
+}
 
 /// Arguments of `bench catchup`.
 #[derive(Debug, Args)]
@@ -57,10 +66,20 @@ pub(crate) struct CatchupArgs {
     #[arg(long, default_value_t = 1, requires = "transfers")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
+    /// Rows of --transfers, comma-separated [default: all; with --loaded, repair and move].
+    #[arg(long, value_enum, value_delimiter = ',', requires = "transfers")]
+    row: Vec<Row>,
     #[command(flatten)]
     transfer: TransferArgs,
     #[command(flatten)]
     nodes: NodesArgs,
+}
+
+impl CatchupArgs {
+    fn selects(&self, row: Row) -> bool {
+        let is_default = row != Row::OnDiskRepair || !self.transfer.is_loaded();
+        if self.row.is_empty() { is_default } else { self.row.contains(&row) }
+    }
 }
 
 /// The write latency of the other groups in one phase.
@@ -73,8 +92,14 @@ struct Phase {
 
 pub(crate) fn run(args: &CatchupArgs) -> Result<Report, BenchError> {
     if args.transfer.is_enabled() {
+        let selected: Vec<Transfer> =
+            [(Row::Repair, Transfer::Repair), (Row::Move, Transfer::Move)]
+                .into_iter()
+                .filter_map(|(row, transfer)| args.selects(row).then_some(transfer))
+                .collect();
         let scenario = Scenario {
-            transfers: &[Transfer::Repair, Transfer::Move],
+            transfers: &selected,
+            has_disk_repair: args.selects(Row::OnDiskRepair),
             nodes: &args.nodes,
             bytes: args.mib << 20,
             value_bytes: args.bytes as u64,
@@ -187,4 +212,23 @@ fn wait_until_caught_up(cluster: &Cluster, probe: &Probe) -> Result<(), BenchErr
     });
     eprintln!();
     result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::parse_args;
+
+    #[test]
+    fn rows_can_be_selected_and_the_on_disk_repair_takes_no_load() {
+        let selected = |line: &str| {
+            let args: CatchupArgs = parse_args(line);
+            [Row::Repair, Row::Move, Row::OnDiskRepair].map(|row| args.selects(row))
+        };
+        assert_eq!(selected("--transfers"), [true, true, true]);
+        assert_eq!(selected("--transfers --loaded"), [true, true, false]);
+        assert_eq!(selected("--transfers --row move,on-disk-repair"), [false, true, true]);
+        let error = run(&parse_args("--transfers --loaded --row on-disk-repair")).unwrap_err();
+        assert!(error.to_string().contains("--loaded"), "{error}");
+    }
 }

@@ -78,6 +78,7 @@ pub(crate) fn run(args: &ReshardArgs) -> Result<Report, BenchError> {
     if args.transfer.is_enabled() {
         let scenario = Scenario {
             transfers: &[Transfer::Split],
+            has_disk_repair: false,
             nodes: &args.nodes,
             bytes: args.mib.map_or(args.bytes, |mib| mib << 20),
             value_bytes: args.value_bytes,

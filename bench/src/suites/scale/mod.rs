@@ -8,8 +8,10 @@ mod file_store;
 mod idle;
 mod node;
 mod nodes;
+mod repair;
 mod store;
 mod sweep;
+mod synthetic_store;
 mod writer;
 
 use std::path::PathBuf;
@@ -19,6 +21,7 @@ use clap::Args;
 pub(crate) use failover::run as failover;
 pub(crate) use idle::run as idle;
 pub(crate) use node::{NodeArgs, run as node};
+pub(crate) use repair::repair_on_disk;
 pub(crate) use sweep::{ScaleArgs, run as sweep};
 
 /// `bench idle`

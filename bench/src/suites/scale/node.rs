@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Write};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -14,12 +15,18 @@ use serde::{Deserialize, Serialize};
 
 use super::file_store::FileStore;
 use super::store::Store;
+use super::synthetic_store::{COMMAND_BYTES, SyntheticStore, resize_command};
 use super::writer::Writer;
 use crate::error::{BenchError, Context};
 use crate::process::local;
+use crate::wait::poll;
 
 /// The timeout of the `watch` command.
 const WATCH_MAX: Duration = Duration::from_secs(60);
+/// The writes of `resize` per group. Each checkpoint compacts the log up to the one before.
+const RESIZE_WRITES: usize = 4;
+const WRITE_RETRY: Duration = Duration::from_millis(50);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Arguments of `bench node`.
 #[derive(Debug, Args)]
@@ -42,6 +49,12 @@ pub(crate) struct NodeArgs {
     /// Store the written values in one file per group.
     #[arg(long, conflicts_with = "store")]
     on_disk: bool,
+    /// Run on-disk state machines that only generate snapshots, and repair lost replicas.
+    #[arg(long, conflicts_with_all = ["store", "on_disk"])]
+    synthetic: bool,
+    /// Address on which to accept peers [default: its entry in --ports].
+    #[arg(long)]
+    listen: Option<SocketAddr>,
 }
 
 /// The reply to `stats`.
@@ -82,8 +95,14 @@ pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
     let refused = |error| BenchError::Usage(format!("failed to start the node: {error}"));
     let began = Instant::now();
     let store = args.store;
-    let builder = Engine::builder(config(args));
-    let builder = if args.on_disk {
+    let mut builder = Engine::builder(config(args));
+    if let Some(peer) = args.listen {
+        // Without a protocol, the engine does not bind the client address.
+        builder = builder.listen_on(peer, local(0));
+    }
+    let builder = if args.synthetic {
+        builder.disk_state_machine(SyntheticStore::open).auto_repair(true)
+    } else if args.on_disk {
         builder.disk_state_machine(FileStore::open)
     } else {
         builder.state_machine(
@@ -108,6 +127,13 @@ pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
             Some(("write", job)) => {
                 writer = Some(Writer::start(&engine, &serde_json::from_str(job)?)?);
                 reply(&mut stdout, &())?
+            }
+            Some(("resize", bytes)) => {
+                resize(&engine, args.groups, serde_json::from_str(bytes)?)?;
+                reply(&mut stdout, &())?
+            }
+            None if line == "restored" => {
+                reply(&mut stdout, &restored_bytes(&engine, args.groups))?
             }
             None if line == "progress" => {
                 reply(&mut stdout, &writer.as_ref().map(Writer::take_progress))?
@@ -137,11 +163,37 @@ fn config(args: &NodeArgs) -> EngineConfig {
         replicas.rotate_left(id as usize % ids.len());
         GroupSpec { id: GroupId(id), replicas }
     };
-    EngineConfig {
+    let mut config = EngineConfig {
         groups: (1..=args.groups).map(group).collect(),
         pin: false,
         ..EngineConfig::new(NodeId(args.id), nodes, &args.dir)
+    };
+    if args.synthetic {
+        config.snapshot_log_bytes = COMMAND_BYTES as u64;
     }
+    config
+}
+
+/// Sets the size of each [`SyntheticStore`], and makes its replicas compact their logs.
+fn resize(engine: &Engine, groups: u64, bytes: u64) -> Result<(), BenchError> {
+    let client = engine.client().forwarding();
+    for _ in 0..RESIZE_WRITES {
+        for group in (1..=groups).map(GroupId) {
+            poll("a write to an on-disk group", WRITE_RETRY, WRITE_TIMEOUT, || {
+                Ok(client.write(group, resize_command(bytes)).wait().is_ok())
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the bytes that each readable [`SyntheticStore`] of this node has restored, in total.
+fn restored_bytes(engine: &Engine, groups: u64) -> u64 {
+    let client = engine.client();
+    let read = |group: u64| -> Option<u64> {
+        serde_json::from_slice(&client.read_stale(GroupId(group), "").wait().ok()?).ok()
+    };
+    (1..=groups).filter_map(read).sum()
 }
 
 fn stats(view: &NodeView, start_millis: u64) -> Stats {

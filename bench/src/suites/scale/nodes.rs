@@ -11,7 +11,8 @@ use serde::de::DeserializeOwned;
 use super::node::Stats;
 use super::writer::Job;
 use crate::error::{BenchError, Context};
-use crate::process::{Server, free_ports};
+use crate::network::{Link, Network};
+use crate::process::Server;
 use crate::wait::poll;
 
 /// Nodes of a cluster, and replicas of a group.
@@ -57,6 +58,8 @@ pub(super) enum Program {
     Store,
     /// The engine, with on-disk state machines.
     FileStore,
+    /// The engine, with on-disk state machines that cost nothing, behind a relay with this link.
+    Synthetic(Link),
     /// The program in `bench/dragonboat`, with this many workers and this heartbeat interval.
     Dragonboat { path: PathBuf, workers: u64, tick_millis: u64, on_disk: bool },
 }
@@ -85,7 +88,7 @@ pub(super) struct Nodes {
     groups: u64,
     program: Program,
     dir: PathBuf,
-    ports: Vec<u16>,
+    network: Network,
 }
 
 impl Nodes {
@@ -96,8 +99,9 @@ impl Nodes {
 
     /// Like [`Nodes::start`], with another program.
     pub(super) fn launch(dir: &Path, groups: u64, program: Program) -> Result<Self, BenchError> {
-        let (dir, ports) = (dir.to_owned(), free_ports(NODES)?);
-        let mut cluster = Self { nodes: Vec::new(), groups, program, dir, ports };
+        let link = if let Program::Synthetic(link) = program { Some(link) } else { None };
+        let (dir, network) = (dir.to_owned(), Network::new(NODES, link)?);
+        let mut cluster = Self { nodes: Vec::new(), groups, program, dir, network };
         for at in 0..NODES {
             let node = cluster.spawn(at)?;
             cluster.nodes.push(node);
@@ -109,14 +113,22 @@ impl Nodes {
     }
 
     fn spawn(&self, at: usize) -> Result<Node, BenchError> {
-        let ports: Vec<String> = self.ports.iter().map(u16::to_string).collect();
+        let addresses = self.network.nodes();
+        let ports = Vec::from_iter(addresses.iter().map(|node| node.peer.port().to_string()));
         let log = self.dir.join(format!("node{at}.log"));
         let mut command = self.program.command()?;
         command.arg("--id").arg((at + 1).to_string());
         command.arg("--ports").arg(ports.join(",")).arg("--groups").arg(self.groups.to_string());
-        command.arg("--dir").arg(self.dir.join(format!("node{at}")));
+        command.arg("--dir").arg(self.data_dir(at));
+        if matches!(self.program, Program::Synthetic(_)) {
+            command.args(["--synthetic", "--listen", &addresses[at].listen_peer.to_string()]);
+        }
         let (server, input, output) = Server::start_piped("a node", &mut command, log)?;
         Ok(Node { server, input, output: BufReader::new(output).lines() })
+    }
+
+    fn data_dir(&self, at: usize) -> PathBuf {
+        self.dir.join(format!("node{at}"))
     }
 
     pub(super) fn servers(&self) -> impl Iterator<Item = &Server> {
@@ -125,6 +137,13 @@ impl Nodes {
 
     pub(super) fn kill(&mut self, at: usize) {
         self.nodes[at].server.kill();
+    }
+
+    /// Kills a node and removes its data.
+    pub(super) fn wipe(&mut self, at: usize) -> Result<(), BenchError> {
+        self.kill(at);
+        let dir = self.data_dir(at);
+        std::fs::remove_dir_all(&dir).context(format!("removing {}", dir.display()))
     }
 
     /// Starts a killed node again, from its data.

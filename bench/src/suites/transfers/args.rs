@@ -57,7 +57,7 @@ impl TransferArgs {
         self.bandwidth
     }
 
-    pub(super) fn is_loaded(&self) -> bool {
+    pub(crate) fn is_loaded(&self) -> bool {
         self.loaded
     }
 

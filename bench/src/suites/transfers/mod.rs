@@ -10,11 +10,14 @@ mod results;
 
 use std::time::{Duration, Instant};
 
+use self::dataset::Dataset;
 use self::flaredb::Flaredb;
 use self::foreground::Foreground;
 use self::redis::Redis;
-use self::results::{Results, Sample};
+use self::results::{DISK_REPAIR, Results, Sample};
+use super::scale::repair_on_disk;
 use crate::error::BenchError;
+use crate::load::SLOTS;
 use crate::network::Link;
 use crate::peers::{NodesArgs, Peer};
 use crate::report::Report;
@@ -53,6 +56,8 @@ impl Transfer {
 /// The settings that each suite takes from its own flags.
 pub(crate) struct Scenario<'a> {
     pub(super) transfers: &'a [Transfer],
+    /// Whether library nodes with on-disk groups are repaired too.
+    pub(super) has_disk_repair: bool,
     pub(super) nodes: &'a NodesArgs,
     /// The total size of the values.
     pub(super) bytes: u64,
@@ -70,13 +75,20 @@ pub(crate) fn run(args: &TransferArgs, scenario: &Scenario<'_>) -> Result<Report
         let text = "with --transfers, --mib, --bytes, --rate and --seconds must be at least 1";
         return Err(BenchError::Usage(text.to_owned()));
     }
+    if scenario.has_disk_repair && args.is_loaded() {
+        let text = "the row on-disk-repair has no clients; measure it without --loaded";
+        return Err(BenchError::Usage(text.to_owned()));
+    }
     let mut redis = Redis::start(scenario.nodes.dir(), args.timeout())?;
-    let mut flaredb = Flaredb::start(args, scenario)?;
+    let mut flaredb =
+        if scenario.transfers.is_empty() { None } else { Some(Flaredb::start(args, scenario)?) };
     let mut results = Results::default();
-    let outcome = measure_all(args, scenario, &mut flaredb, &mut redis, &mut results);
+    let outcome = measure_all(args, scenario, flaredb.as_mut(), &mut redis, &mut results);
     let mut report = results.report(args, scenario);
     if let Err(error) = outcome {
-        flaredb.print_logs();
+        if let Some(flaredb) = &mut flaredb {
+            flaredb.print_logs();
+        }
         report.defer_error(&error);
     }
     Ok(report)
@@ -86,33 +98,50 @@ pub(crate) fn run(args: &TransferArgs, scenario: &Scenario<'_>) -> Result<Report
 fn measure_all(
     args: &TransferArgs,
     scenario: &Scenario<'_>,
-    flaredb: &mut Flaredb,
+    mut flaredb: Option<&mut Flaredb>,
     redis: &mut Redis,
     results: &mut Results,
 ) -> Result<(), BenchError> {
     println!("loading {} MiB in values of {} bytes", scenario.bytes >> 20, scenario.value_bytes);
-    flaredb.dataset().write_to(flaredb.cluster().client(0))?;
-    flaredb.dataset().write_to(redis.primary())?;
+    if let Some(flaredb) = &flaredb {
+        flaredb.dataset().write_to(flaredb.cluster().client(0))?;
+    }
+    let redis_data = Dataset::new(&[(0, SLOTS - 1)], scenario.bytes, scenario.value_bytes);
+    redis_data.write_to(redis.primary())?;
     for link in args.links() {
-        let foreground = if args.is_loaded() {
-            flaredb.reset(link)?;
-            Some(Foreground::calibrate(flaredb.cluster_mut(), link, scenario)?)
-        } else {
-            None
+        let foreground = match &mut flaredb {
+            Some(flaredb) if args.is_loaded() => {
+                flaredb.reset(link)?;
+                Some(Foreground::calibrate(flaredb.cluster_mut(), link, scenario)?)
+            }
+            _ => None,
         };
         for (round, &peer) in schedule(&[Peer::Redis, Peer::Flaredb], scenario.rounds as usize) {
             if peer == Peer::Redis {
-                // FlareDB's background work would slow Redis down.
-                flaredb.wait_for_idle_snapshots()?;
-                results.record(round, redis.synchronise(link, flaredb.dataset())?);
+                wait_until_idle(flaredb.as_deref())?;
+                results.record(round, redis.synchronise(link, &redis_data)?);
                 continue;
             }
-            for &transfer in scenario.transfers {
-                results.record(round, measure(flaredb, transfer, link, foreground.as_ref())?);
+            if scenario.has_disk_repair {
+                wait_until_idle(flaredb.as_deref())?;
+                let (bytes, elapsed) =
+                    repair_on_disk(scenario.nodes.dir(), link, scenario.bytes, args.timeout())?;
+                results
+                    .record(round, Sample::new(DISK_REPAIR, link, (bytes >> 20) as f64, elapsed));
+            }
+            if let Some(flaredb) = &mut flaredb {
+                for &transfer in scenario.transfers {
+                    results.record(round, measure(flaredb, transfer, link, foreground.as_ref())?);
+                }
             }
         }
     }
     Ok(())
+}
+
+/// FlareDB's background work would slow another system down.
+fn wait_until_idle(flaredb: Option<&Flaredb>) -> Result<(), BenchError> {
+    flaredb.map_or(Ok(()), Flaredb::wait_for_idle_snapshots)
 }
 
 fn measure(

@@ -12,6 +12,7 @@ use crate::report::{Better, Bound, MILLIS, OURS, Report, Role, Unit, print_figur
 
 /// The name of Redis's transfer.
 pub(super) const FULL_SYNC: &str = "Redis full sync";
+pub(super) const DISK_REPAIR: &str = "on-disk repair";
 const RATE: Unit = ("MiB/s", Better::More);
 /// FlareDB's baselines.
 const BEFORE: &str = "FlareDB before";
@@ -28,9 +29,9 @@ pub(super) struct Sample {
     mib: f64,
     seconds: f64,
     mib_per_second: f64,
-    /// Elections won, including leadership transfers. `None` for Redis.
+    /// Elections won, including leadership transfers. Only `flaredb` nodes report them.
     elections: Option<u64>,
-    /// The rate of client commands on all nodes. `None` for Redis.
+    /// The rate of client commands on all `flaredb` nodes.
     commands_per_second: Option<f64>,
     other_groups: Option<OtherGroups>,
 }
@@ -100,12 +101,15 @@ impl Results {
         let mut report = Report::default();
         let reference = Link::new(REFERENCE_RTT, args.bandwidth());
         for link in args.links() {
-            for &transfer in scenario.transfers {
+            for transfer in scenario.transfers.iter().map(|transfer| transfer.name()) {
                 if args.is_loaded() {
                     self.add_loaded(&mut report, transfer, link);
                 } else {
                     self.add_idle(&mut report, transfer, link, reference);
                 }
+            }
+            if scenario.has_disk_repair {
+                self.add_idle(&mut report, DISK_REPAIR, link, reference);
             }
         }
         print_figures(report.figures(), "");
@@ -117,26 +121,26 @@ impl Results {
         }))
     }
 
-    fn add_idle(&self, report: &mut Report, transfer: Transfer, link: Link, reference: Link) {
-        let what = format!("{}, {link}", transfer.name());
+    fn add_idle(&self, report: &mut Report, transfer: &'static str, link: Link, reference: Link) {
+        let what = format!("{transfer}, {link}");
         self.add_rates(report, &what, transfer, link);
-        let reference_rates = self.rates(transfer.name(), reference);
+        let reference_rates = self.rates(transfer, reference);
         if link.rtt() > reference.rtt() && !reference_rates.is_empty() {
             report.add(&what, (Role::Limit, AT_REFERENCE_RTT), RATE, reference_rates);
             report.judge(&what, Bound::Ratio(0.5, AT_REFERENCE_RTT));
         } else {
-            let share = if transfer == Transfer::Split { 0.25 } else { 0.5 };
+            let share = if transfer == Transfer::Split.name() { 0.25 } else { 0.5 };
             report.judge(&what, Bound::Ratio(share, FULL_SYNC));
         }
     }
 
     /// Under load a transfer should yield to clients, so only their latency has a goal.
-    fn add_loaded(&self, report: &mut Report, transfer: Transfer, link: Link) {
-        let what = format!("{} under load, {link}", transfer.name());
+    fn add_loaded(&self, report: &mut Report, transfer: &'static str, link: Link) {
+        let what = format!("{transfer} under load, {link}");
         self.add_rates(report, &what, transfer, link);
         let what = format!("{what}, p99 of other groups");
         let (before, during): (Vec<f64>, Vec<f64>) = self
-            .samples(transfer.name(), link)
+            .samples(transfer, link)
             .filter_map(|sample| sample.other_groups)
             .map(|other| (other.before.p99_millis, other.during.p99_millis))
             .unzip();
@@ -145,8 +149,8 @@ impl Results {
         report.judge(&what, Bound::Ratio(3.0, BEFORE));
     }
 
-    fn add_rates(&self, report: &mut Report, what: &str, transfer: Transfer, link: Link) {
-        report.add(what, OURS, RATE, self.rates(transfer.name(), link));
+    fn add_rates(&self, report: &mut Report, what: &str, transfer: &'static str, link: Link) {
+        report.add(what, OURS, RATE, self.rates(transfer, link));
         report.add(what, (Role::Peer, FULL_SYNC), RATE, self.rates(FULL_SYNC, link));
     }
 
@@ -174,9 +178,9 @@ mod tests {
                 results.record(1, Sample::new(transfer, link, mib, Duration::from_secs(1)));
             }
         }
-        results.add_idle(&mut report, Transfer::Move, near, near);
-        results.add_idle(&mut report, Transfer::Split, near, near);
-        results.add_idle(&mut report, Transfer::Move, far, near);
+        results.add_idle(&mut report, "move", near, near);
+        results.add_idle(&mut report, "split", near, near);
+        results.add_idle(&mut report, "move", far, near);
         let reached = Vec::from_iter(report.verdicts().iter().map(|verdict| verdict.reached));
         assert_eq!(reached, [Some(false), Some(true), Some(true)]);
     }
