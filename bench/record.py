@@ -200,6 +200,17 @@ def render_headline(plan: Json, figures: dict[str, Figures]) -> str:
     return markdown_table(table, "---")
 
 
+def render_section(section: Json, results: list[Json]) -> str:
+    parts = [f"## {section['title']}", section["text"]]
+    parts.append("\n".join(["```", *section["commands"], "```"]))
+    parts += [render_table(it, figures_of(results)) for it in section["table"]]
+    for result in results:
+        reasons = invalid_rounds(result)
+        parts += [f"An invalid round is left out: {it}." for it in reasons]
+    parts += [section["notes"]] if "notes" in section else []
+    return "\n\n".join(it.strip() for it in parts)
+
+
 def render(plan: Json) -> None:
     results = {section["name"]: load(section) for section in plan["section"]}
     every = [result for some in results.values() for result in some]
@@ -209,19 +220,63 @@ def render(plan: Json) -> None:
     setup = json.loads((OUTPUT / "setup.json").read_text())
     parts = [plan["introduction"].format(**every[0]["machine"], **setup)]
     for section in plan["section"]:
-        parts += [f"## {section['title']}", section["text"]]
-        parts.append("\n".join(["```", *section["commands"], "```"]))
-        parts += [render_table(it, figures[section["name"]]) for it in section["table"]]
-        for result in results[section["name"]]:
-            reasons = invalid_rounds(result)
-            parts += [f"An invalid round is left out: {it}." for it in reasons]
-        parts += [section["notes"]] if "notes" in section else []
+        parts.append(render_section(section, results[section["name"]]))
     readme = (ROOT / "README.md").read_text()
     old = re.findall(r"(?m)^\| Workload .*(?:\n\|.*)+", readme)[0]
     new = render_headline(plan, figures)
     (ROOT / "README.md").write_text(readme.replace(old, new))
     (BENCH / "RESULTS.md").write_text("\n\n".join(it.strip() for it in parts) + "\n")
     shutil.copyfile(OUTPUT / CHART, BENCH / CHART)
+
+
+def measured_rows(table: Json, figures: Figures) -> list[list[str]]:
+    """Returns the rows that have a figure in the first column, and names the others."""
+    _, what, who = table["columns"][0]
+    rows = []
+    for label, *keys in table["rows"]:
+        if (what.format(*keys), who.format(*keys)) in figures:
+            rows.append([label, *keys])
+        else:
+            print(f"not measured: {table['heading']}: {label}", file=sys.stderr)
+    return rows
+
+
+def portable_command(result: Json) -> str:
+    """Returns the command of a report without the paths of its machine."""
+    line = re.sub(r" --(json|flaredb|valkey)[ =]\S+", "", result["machine"]["command"])
+    return re.sub(r"--dir[ =]\S+", "--dir DIR", line)
+
+
+def render_reports(section: Json, results: list[Json]) -> str:
+    """Renders a section from reports that are not part of the page's run."""
+    figures = figures_of(results)
+    tables = [it | {"rows": measured_rows(it, figures)} for it in section["table"]]
+    tables = [table for table in tables if table["rows"]]
+    if not tables:
+        sys.exit(f"the reports have no figure of the section {section['name']}")
+    run = "commit `{commit}` on {date:.10}, with {processors}"
+    runs = "; ".join(sorted({run.format(**it["machine"]) for it in results}))
+    measured = {
+        "text": f"{section['text']}\nMeasured separately: {runs}.",
+        "commands": [portable_command(result) for result in results],
+        "table": tables,
+    }
+    return render_section(section | measured, results)
+
+
+def replace_section(plan: Json, name: str, reports: list[Path]) -> None:
+    sections = {section["name"]: section for section in plan["section"]}
+    if name not in sections:
+        sys.exit(f"results.toml has no section {name}; it has {', '.join(sections)}")
+    results = [json.loads(report.read_text()) for report in reports]
+    page = BENCH / "RESULTS.md"
+    introduction, *old = re.split(r"(?m)^(?=## )", page.read_text())
+    texts = {text.splitlines()[0].removeprefix("## "): text for text in old}
+    texts[sections[name]["title"]] = render_reports(sections[name], results)
+    titles = [it["title"] for it in sections.values() if it["title"] in texts]
+    ordered = [texts.pop(title) for title in titles]
+    parts = [introduction, *ordered, *texts.values()]
+    page.write_text("\n\n".join(it.strip() for it in parts) + "\n")
 
 
 def main() -> None:
@@ -231,8 +286,18 @@ def main() -> None:
     mode.add_argument(
         "--render", action="store_true", help="use the last run, in target/results"
     )
+    mode.add_argument(
+        "--section",
+        nargs="+",
+        metavar=("NAME", "REPORT"),
+        help="rewrite one section of RESULTS.md from files written by --json",
+    )
     arguments = parser.parse_args()
     plan = tomllib.loads((BENCH / "results.toml").read_text())
+    if arguments.section:
+        name, *reports = arguments.section
+        replace_section(plan, name, [Path(report) for report in reports])
+        return
     if not arguments.render:
         measure(plan["section"], arguments.dir.resolve())
     render(plan)
