@@ -56,10 +56,8 @@ pub(crate) struct HostEffects<'a> {
 impl HostEffects<'_> {
     #[cold]
     fn send_snapshot(&mut self, to: NodeId, group: GroupId, message: &InstallSnapshot) {
-        self.transfers.begin(to, group, message, self.now);
-        if !self.peers.supports(to, FEATURE_FLOW_CONTROL) {
-            self.transfers.limit_window(to);
-        }
+        let has_flow_control = self.peers.supports(to, FEATURE_FLOW_CONTROL);
+        self.transfers.begin(to, group, message, has_flow_control, self.now);
     }
 }
 

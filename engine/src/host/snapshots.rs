@@ -78,7 +78,6 @@ impl Host {
                         let answer = Bulk::Answer(Answer { group, last, next: None });
                         self.peers.push_bulk(from, &answer);
                     } else if !self.worker.send(SnapshotJob::Keep { from, piece }) {
-                        // The sender times out and starts again.
                         self.metrics.messages_dropped.add(1);
                         tracing::debug!(%group, %from, "snapshot chunk dropped: the queue is full");
                     }

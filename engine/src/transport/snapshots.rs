@@ -151,12 +151,14 @@ impl Transfers {
         Self { table, ..self }
     }
 
-    /// Queues a snapshot that the core wants to send.
+    /// Queues a snapshot that the core wants to send. A peer without flow control gets a small
+    /// window.
     pub(crate) fn begin(
         &mut self,
         to: NodeId,
         group: GroupId,
         message: &InstallSnapshot,
+        has_flow_control: bool,
         now: Instant,
     ) {
         self.delivered.remove(&(to, group));
@@ -173,13 +175,8 @@ impl Transfers {
             Some(place) => place,
             None => {
                 let (transfers, window) = (VecDeque::new(), ChunkWindow::new(CHUNK_BYTES));
-                self.queues.push(PeerQueue {
-                    to,
-                    transfers,
-                    window,
-                    bytes_max: u64::MAX,
-                    active: None,
-                });
+                let bytes_max = if has_flow_control { u64::MAX } else { OLD_PEER_BYTES_MAX };
+                self.queues.push(PeerQueue { to, transfers, window, bytes_max, active: None });
                 self.queues.len() - 1
             }
         };
@@ -190,12 +187,6 @@ impl Transfers {
         }
         queue.transfers.retain(|t| t.group != group);
         queue.transfers.push_back(Transfer { group, term: message.term, snapshot });
-    }
-
-    /// Keeps the window of the queued transfers small, for a peer without flow control.
-    pub(crate) fn limit_window(&mut self, to: NodeId) {
-        let queues = self.queues.iter_mut().filter(|queue| queue.to == to);
-        queues.for_each(|queue| queue.bytes_max = OLD_PEER_BYTES_MAX);
     }
 
     /// Switches transfers that have not started to a newer snapshot. The old file may be deleted

@@ -12,7 +12,8 @@ const INITIAL_BYTES: u64 = 256 << 10;
 /// The sender's position in the file that it sends to one peer.
 ///
 /// The first chunk travels alone, because its reply says where an interrupted transfer resumes. A
-/// lost chunk stops all progress; the caller then times out, and starts the file again.
+/// reply without progress shows that a chunk was dropped, and the sender goes back to it. If that
+/// repetition is dropped too, the caller times out, and starts the transfer again.
 #[derive(Debug)]
 pub struct ChunkWindow {
     window: Window,
@@ -21,6 +22,9 @@ pub struct ChunkWindow {
     stored: u64,
     /// The offset of the next chunk.
     next: u64,
+    /// The end of the chunks that were in flight when `next` last jumped. Up to this offset, a
+    /// reply without progress may belong to one of them.
+    abandoned_end: Option<u64>,
 }
 
 impl ChunkWindow {
@@ -31,16 +35,18 @@ impl ChunkWindow {
     #[must_use]
     pub const fn new(chunk_bytes: usize) -> Self {
         let window = Window::new(QUEUE_TARGET, INITIAL_BYTES);
-        Self { window, chunk_bytes: chunk_bytes as u64, stored: 0, next: 0 }
+        Self { window, chunk_bytes: chunk_bytes as u64, stored: 0, next: 0, abandoned_end: None }
     }
 
     /// Moves to the start of another file, and keeps the measurements of the path.
     pub fn rewind(&mut self) {
         self.seek(0);
+        self.abandoned_end = None;
     }
 
     fn seek(&mut self, offset: u64) {
         self.window.forget_in_flight();
+        self.abandoned_end = Some(self.next);
         (self.stored, self.next) = (offset, offset);
     }
 
@@ -78,8 +84,9 @@ impl ChunkWindow {
         if has_advanced && ends_chunk {
             self.window.acknowledge(self.window.sent() - (self.next - stored), now);
             self.stored = stored;
-        } else if stored != self.stored {
-            // The receiver has more from an earlier transfer, or has discarded its part.
+        } else if stored != self.stored || self.abandoned_end.is_none_or(|end| stored > end) {
+            // The receiver has more from an earlier transfer, has discarded its part, or has
+            // dropped a chunk.
             self.seek(stored);
         }
         has_advanced

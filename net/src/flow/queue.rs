@@ -35,11 +35,20 @@ impl FrameQueue {
         &mut self.bytes
     }
 
-    /// Moves all frames to `out`. None may be sent in part.
+    /// Moves all frames to `out`, if possible by swapping the buffers. None may be sent in part.
+    #[inline]
     pub(super) fn take_all(&mut self, out: &mut Vec<u8>) {
-        debug_assert_eq!(self.rest_of_frame, 0);
-        out.extend_from_slice(&self.bytes[self.head..]);
-        self.consume(self.len());
+        debug_assert_eq!((self.head, self.rest_of_frame), (0, 0));
+        if self.is_empty() {
+            return;
+        }
+        if out.is_empty() && out.capacity() <= KEPT_BYTES_MAX {
+            std::mem::swap(out, &mut self.bytes);
+            self.sent += out.len() as u64;
+        } else {
+            out.extend_from_slice(&self.bytes);
+            self.consume(self.len());
+        }
     }
 
     /// Moves about `quantum` bytes to `out`, and returns their number. A frame of more than

@@ -19,7 +19,7 @@ const NEW_WINDOWS: [Window; WINDOWS] = [
     Window::new(Duration::from_millis(50), 256 << 10),
     Window::new(Duration::from_millis(10), 128 << 10),
 ];
-/// The largest fragment, and the most bytes between two probes.
+/// The largest fragment, and the most bytes after which a probe is due.
 const QUANTUM_MAX: u64 = 256 << 10;
 /// An AppendEntries of this size is not queued while a copy of it waits.
 const LARGE_APPEND_BYTES: usize = 4 << 10;
@@ -72,9 +72,26 @@ fn quantum(window: &Window) -> u64 {
     (window.limit() / 4).min(QUANTUM_MAX)
 }
 
+/// Appends a probe if a quantum has been sent since the last one. Returns whether it did.
+#[inline]
+fn probe_if_due(
+    window: &mut Window,
+    number: usize,
+    now: impl FnOnce() -> Duration,
+    out: &mut Vec<u8>,
+) -> bool {
+    let is_due = window.unprobed() >= quantum(window);
+    if is_due {
+        let now = now();
+        window.restart_if_idle(now);
+        seal_probe(number, window.probe(now), out);
+    }
+    is_due
+}
+
 impl Scheduler {
-    /// Creates empty queues without flow control. Raft messages stay in an [`Outbox`] with these
-    /// limits while half of `limits.bytes_max` waits for a window.
+    /// Creates empty queues without flow control. The waiting Raft messages share `limits`, and
+    /// exceed each by at most one message.
     #[must_use]
     pub fn new(limits: OutboxLimits) -> Self {
         Self {
@@ -117,18 +134,23 @@ impl Scheduler {
 
     #[inline(never)]
     fn push_behind_backlog(&mut self, group: GroupId, message: &Message) -> bool {
+        let OutboxLimits { bytes_max, reserve_bytes } = self.limits;
+        let entries = &self.queues[Class::Entries as usize];
+        // An entry that exceeds the limit must leave the reserve to the heartbeats.
+        let used =
+            (entries.len() + self.outbox.bytes()).min(bytes_max) + self.urgent_outbox.bytes();
         // Even an empty AppendEntries would be rejected if it passed the entries before it.
         let Message::AppendEntries(append) = message else {
-            return self.urgent_outbox.push(group, message);
+            return used <= bytes_max + reserve_bytes && self.urgent_outbox.push(group, message);
         };
         // A leader repeats its probe after each heartbeat, which has passed the first copy.
-        let (start, entries) = ((append.term, append.prev), &self.queues[Class::Entries as usize]);
+        let start = (append.term, append.prev);
         let is_waiting = |(other, end): &(_, u64)| *other == start && *end > entries.sent();
         if !append.entries.is_empty() && self.large_appends.get(&group).is_some_and(is_waiting) {
             return true;
         }
         let before = self.outbox.bytes();
-        let is_pushed = self.outbox.push(group, message);
+        let is_pushed = used < bytes_max && self.outbox.push(group, message);
         if self.outbox.bytes() >= before + LARGE_APPEND_BYTES {
             let end = entries.sent() + (entries.len() + self.outbox.bytes()) as u64;
             self.large_appends.insert(group, (start, end));
@@ -195,37 +217,49 @@ impl Scheduler {
             if let Some(offset) = signals.acknowledgements[number] {
                 self.windows[number].acknowledge(offset, now);
                 // A limit that has shrunk must not be filled by bytes that nobody acknowledges.
-                let window = &mut self.windows[number];
-                if window.unprobed() >= quantum(window) {
-                    seal_probe(number, window.probe(now), self.queue(Class::Urgent));
+                let urgent = self.queues[Class::Urgent as usize].tail();
+                if probe_if_due(&mut self.windows[number], number, || now, urgent) {
+                    self.used_queues |= 1 << Class::Urgent as u8;
                 }
             }
         }
     }
 
-    /// Appends the frames that may be sent now to `out`. Little output does not read the clock.
+    /// Appends the frames that may be sent now to `out`. Entries and requests that fit their window
+    /// read the clock only for a probe.
     #[inline]
-    pub fn flush(&mut self, now: impl FnOnce() -> Duration, out: &mut Vec<u8>) {
+    pub fn flush(&mut self, now: impl Fn() -> Duration, out: &mut Vec<u8>) {
         if self.used_queues & 1 << Class::Urgent as u8 != 0 {
             self.flush_urgent(out);
         }
+        if !self.has_backlog {
+            self.flush_foreground(&now, out);
+        }
+        if !self.is_empty() {
+            self.flush_queues(now(), out);
+        }
+    }
+
+    /// Sends all messages and requests, or none if they exceed the window.
+    #[inline]
+    fn flush_foreground(&mut self, now: &impl Fn() -> Duration, out: &mut Vec<u8>) {
+        let [entries, requests, ..] = &mut self.queues;
         let window = &mut self.windows[FOREGROUND];
-        let requests = &mut self.queues[Class::Requests as usize];
-        let bytes = (self.outbox.bytes() + requests.len()) as u64;
-        let is_plain = !self.has_backlog && self.used_queues & !(1 << Class::Requests as u8) == 0;
-        if !is_plain || !self.has_flow_control || bytes > window.room().min(QUANTUM_MAX) {
-            return self.flush_queues(now(), out);
+        if self.has_flow_control {
+            let bytes = (entries.len() + self.outbox.bytes() + requests.len()) as u64;
+            if bytes > QUANTUM_MAX {
+                window.restart_if_idle(now());
+            }
+            if bytes > window.room() {
+                return;
+            }
+            window.add_sent(bytes);
         }
+        entries.take_all(out);
         self.outbox.seal_into(out);
-        if std::mem::take(&mut self.used_queues) != 0 {
-            requests.take_all(out);
-        }
-        window.add_sent(bytes);
-        if window.unprobed() >= quantum(window) {
-            let now = now();
-            window.restart_if_idle(now);
-            seal_probe(FOREGROUND, window.probe(now), out);
-        }
+        requests.take_all(out);
+        self.used_queues &= !(1 << Class::Entries as u8 | 1 << Class::Requests as u8);
+        probe_if_due(window, FOREGROUND, now, out);
     }
 
     fn flush_urgent(&mut self, out: &mut Vec<u8>) {
@@ -239,9 +273,9 @@ impl Scheduler {
     #[inline(never)]
     fn flush_queues(&mut self, now: Duration, out: &mut Vec<u8>) {
         self.urgent_outbox.seal_into(out);
-        let entries = &mut self.queues[Class::Entries as usize];
-        if entries.len() <= self.limits.bytes_max / 2 || !self.has_flow_control {
-            self.outbox.seal_into(entries.tail());
+        // An empty outbox keeps its buffer for the next turn.
+        if !self.outbox.is_empty() {
+            self.outbox.seal_into(self.queues[Class::Entries as usize].tail());
         }
         match self.has_flow_control {
             true => (0..WINDOWS).for_each(|number| self.fill_window(number, now, out)),
@@ -261,9 +295,7 @@ impl Scheduler {
         loop {
             let has_frames = self.has_frames_for(number);
             let window = &mut self.windows[number];
-            if window.unprobed() >= quantum(window) {
-                seal_probe(number, window.probe(now), out);
-            }
+            probe_if_due(window, number, || now, out);
             if !has_frames || window.room() == 0 {
                 return;
             }

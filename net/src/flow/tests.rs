@@ -9,6 +9,7 @@ use raft_core::{AppendEntries, Entry, GroupId, Index, LogId, Message, Term, Time
 
 use super::wire::{seal_acknowledgement, seal_fragment, seal_probe};
 use super::{ChunkWindow, Class, Scheduler};
+use crate::codec::encoded_bytes;
 use crate::frame::FRAME_HEADER_BYTES;
 use crate::{Bulk, Inbox, NOTE_BYTES_MAX, OutboxLimits};
 
@@ -136,12 +137,45 @@ fn the_rate_recovers_after_the_path_has_become_longer() {
     assert!(used >= 90, "{used}%");
 }
 
+fn append_of(bytes: usize) -> Message {
+    let entries = vec![Entry::command(LogId::new(Term(1), Index(1)), vec![0; bytes].into())].into();
+    let (term, prev, commit) = (Term(1), LogId::default(), Index(0));
+    Message::AppendEntries(AppendEntries { term, prev, commit, entries })
+}
+
+#[test]
+fn waiting_raft_messages_share_one_budget() {
+    let mut scheduler = Scheduler::new(OutboxLimits { bytes_max: 1_000_000, reserve_bytes: 1000 });
+    scheduler.enable_flow_control(Duration::ZERO);
+    let (append, mut out, mut accepted) = (append_of(10_000), Vec::new(), 0);
+    for group in 0..300 {
+        accepted += usize::from(scheduler.push(GroupId(group), &append));
+        scheduler.flush(|| MS, &mut out);
+    }
+    let waiting = accepted * encoded_bytes(&append) - out.len();
+    assert!((990_000..1_011_000).contains(&waiting), "{waiting} bytes");
+    let urgent = Message::TimeoutNow(TimeoutNow { term: Term(1) });
+    let accepted = (0..1000).filter(|_| scheduler.push(GroupId(0), &urgent)).count();
+    assert!((900..1100).contains(&(accepted * encoded_bytes(&urgent))), "{accepted} messages");
+}
+
+#[test]
+fn little_output_is_not_copied_and_reads_no_clock() {
+    for has_flow_control in [false, true] {
+        let mut link = Link::new(1, MS, has_flow_control);
+        let scheduler = &mut link.connections[0][0].scheduler;
+        for class in [Class::Entries, Class::Requests] {
+            Bulk::Note(Bytes::new()).seal_into(scheduler.queue(class));
+            let (buffer, mut out) = (scheduler.queue(class).as_ptr(), Vec::new());
+            scheduler.flush(|| panic!("the clock was read"), &mut out);
+            assert!(out.as_ptr() == buffer && scheduler.is_empty());
+        }
+    }
+}
+
 #[test]
 fn an_append_is_repeated_only_after_its_copy_has_left() {
-    let entries =
-        vec![Entry::command(LogId::new(Term(1), Index(1)), vec![0; 100_000].into())].into();
-    let (term, prev, commit) = (Term(1), LogId::default(), Index(0));
-    let append = Message::AppendEntries(AppendEntries { term, prev, commit, entries });
+    let append = append_of(100_000);
     let mut link = Link::new(1, 10 * MS, true);
     for _ in 0..2 {
         link.saturate(&[Class::Snapshots], 200);
@@ -182,18 +216,38 @@ fn malformed_fragments_and_probes_are_errors() {
     }
 }
 
+const CHUNK: u64 = 64 << 10;
+
+/// Returns the numbers of the chunks that fill the window.
+fn take_all(window: &mut ChunkWindow) -> Vec<u64> {
+    let next = || window.has_room(1 << 40).then(|| window.take(MS) / CHUNK);
+    Vec::from_iter(std::iter::from_fn(next))
+}
+
+#[test]
+fn a_dropped_chunk_and_those_behind_it_are_repeated_once() {
+    let mut window = ChunkWindow::new(CHUNK as usize);
+    assert_eq!(take_all(&mut window), [0]);
+    assert!(!window.acknowledge(0, MS));
+    assert_eq!(take_all(&mut window), [0]);
+    assert!(window.acknowledge(10 * CHUNK, MS));
+    assert_eq!(take_all(&mut window), [10, 11, 12, 13]);
+    for repeated in [&[10, 11, 12, 13][..], &[], &[], &[]] {
+        assert!(!window.acknowledge(10 * CHUNK, MS));
+        assert_eq!(take_all(&mut window), repeated);
+    }
+    // If the repetition was needless, its replies must not cause another.
+    assert!(window.acknowledge(14 * CHUNK, 2 * MS) && !take_all(&mut window).is_empty());
+    assert!(!window.acknowledge(14 * CHUNK, 2 * MS) && take_all(&mut window).is_empty());
+}
+
 #[test]
 fn chunks_resume_where_the_receiver_says_and_stop_while_it_is_silent() {
-    const CHUNK: u64 = 64 << 10;
-    let take_all = |window: &mut ChunkWindow| {
-        let next = || window.has_room(1 << 40).then(|| window.take(MS) / CHUNK);
-        Vec::from_iter(std::iter::from_fn(next))
-    };
     let mut window = ChunkWindow::new(CHUNK as usize);
     assert_eq!(take_all(&mut window), [0]);
     assert!(window.acknowledge(10 * CHUNK, MS));
     assert_eq!(take_all(&mut window), [10, 11, 12, 13]);
-    assert!(!window.acknowledge(10 * CHUNK, MS) && take_all(&mut window).is_empty());
+    assert!(take_all(&mut window).is_empty());
     for _ in 0..20 {
         assert!(window.acknowledge(window.in_flight().end, 2 * MS));
         take_all(&mut window);

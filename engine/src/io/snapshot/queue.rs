@@ -5,47 +5,67 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 
 use crate::shard::SnapshotJob;
 
 /// The number of waiting chunks at which more are dropped; 64 MiB at the usual size. The senders'
 /// windows stay below it unless the disk hangs.
+/// As many dropped chunks wait without their data, because their replies make the senders repeat
+/// them.
 ///
 /// Local jobs are never dropped: a missing chunk would corrupt the snapshot, and they are few
 /// because each waits for an earlier result.
 pub(super) const CHUNKS_MAX: usize = 1024;
 
+/// The numbers of waiting chunks.
+#[derive(Default)]
+struct ChunkCounts {
+    with_data: AtomicUsize,
+    dropped: AtomicUsize,
+}
+
+impl ChunkCounts {
+    fn of(&self, data: &[u8]) -> &AtomicUsize {
+        if data.is_empty() { &self.dropped } else { &self.with_data }
+    }
+}
+
 pub(super) struct JobSender {
     jobs: Sender<SnapshotJob>,
-    chunk_count: Arc<AtomicUsize>,
+    counts: Arc<ChunkCounts>,
 }
 
 pub(super) struct JobReceiver {
     jobs: Receiver<SnapshotJob>,
-    chunk_count: Arc<AtomicUsize>,
+    counts: Arc<ChunkCounts>,
     local: VecDeque<SnapshotJob>,
     chunks: VecDeque<SnapshotJob>,
     was_local: bool,
 }
 
 pub(super) fn new() -> (JobSender, JobReceiver) {
-    let ((sender, jobs), chunk_count) = (unbounded(), Arc::default());
-    let sender = JobSender { jobs: sender, chunk_count: Arc::clone(&chunk_count) };
+    let ((sender, jobs), counts) = (unbounded(), Arc::default());
+    let sender = JobSender { jobs: sender, counts: Arc::clone(&counts) };
     let (local, chunks) = Default::default();
-    (sender, JobReceiver { jobs, chunk_count, local, chunks, was_local: false })
+    (sender, JobReceiver { jobs, counts, local, chunks, was_local: false })
 }
 
 impl JobSender {
     /// Returns false if the worker has stopped, or for a peer's chunk if the queue is full.
-    pub(super) fn send(&self, job: SnapshotJob) -> bool {
-        if matches!(job, SnapshotJob::Keep { .. }) {
-            if self.chunk_count.load(Ordering::Relaxed) >= CHUNKS_MAX {
-                return false;
-            }
-            self.chunk_count.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn send(&self, mut job: SnapshotJob) -> bool {
+        let SnapshotJob::Keep { piece, .. } = &mut job else { return self.jobs.send(job).is_ok() };
+        let has_room = |data: &[u8]| self.counts.of(data).load(Ordering::Relaxed) < CHUNKS_MAX;
+        let is_kept = has_room(&piece.data);
+        if !is_kept {
+            piece.data = Bytes::new();
         }
-        self.jobs.send(job).is_ok()
+        if !has_room(&piece.data) {
+            return false;
+        }
+        self.counts.of(&piece.data).fetch_add(1, Ordering::Relaxed);
+        self.jobs.send(job).is_ok() && is_kept
     }
 }
 
@@ -69,7 +89,9 @@ impl JobReceiver {
         if self.was_local {
             return Some(self.local.pop_front());
         }
-        self.chunk_count.fetch_sub(1, Ordering::Relaxed);
+        if let Some(SnapshotJob::Keep { piece, .. }) = self.chunks.front() {
+            self.counts.of(&piece.data).fetch_sub(1, Ordering::Relaxed);
+        }
         Some(self.chunks.pop_front())
     }
 

@@ -99,6 +99,20 @@ fn a_flood_of_pieces_from_peers_takes_no_job_of_the_shard() {
 }
 
 #[test]
+fn the_reply_to_a_dropped_chunk_asks_for_it_again() {
+    let ((_temp, mut files), (sender, mut receiver)) = (files(), queue::new());
+    assert!((0..queue::CHUNKS_MAX).all(|_| sender.send(keep(2, 1, 0))));
+    assert!(!sender.send(keep(2, 1, 0)) && !sender.send(keep(2, 1, 100)));
+    let jobs = std::iter::from_fn(|| receiver.next(Some(Duration::ZERO)).flatten());
+    let events = Vec::from_iter(jobs.flat_map(|job| files.work(job)));
+    assert!(matches!(
+        &events[queue::CHUNKS_MAX..],
+        [SnapshotEvent::Kept { next: Some(0), .. }, SnapshotEvent::Kept { next: Some(100), .. }]
+    ));
+    assert!(sender.send(keep(2, 1, 100)));
+}
+
+#[test]
 fn a_piece_that_is_too_large_fails_its_snapshot_and_nothing_else() {
     let (_temp, mut files) = files();
     for (index, bytes) in [(7, wal::snapshot::PIECE_BYTES_MAX + 1), (8, 10)] {
