@@ -169,7 +169,7 @@ impl Host {
         from: PeerShard,
         bytes: &[u8],
     ) {
-        let received = self.shard.receive_large_replies(from, bytes);
+        let received = self.with_shard(|shard, io| shard.receive_large_replies(from, bytes, io));
         self.check_stream(socket, from, received);
     }
 

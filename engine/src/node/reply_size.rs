@@ -5,37 +5,46 @@ use std::time::Duration;
 use crate::api::admin::SNAPSHOT_PART_BYTES;
 use crate::api::cut::REPLY_BYTES_MAX;
 
-/// The time that a reply may take beyond two round trips. Forwarded requests wait behind it.
+/// The time that a reply may take beyond two round trips. Other large replies wait behind it.
 const TIME_MAX: Duration = Duration::from_millis(10);
+/// The requests that use the default size after a failure.
+const PAUSE_REQUESTS: u32 = 64;
 
 /// Doubles while the round trip takes most of a request's time, and halves on a slow link.
 #[derive(Debug)]
 pub(super) struct ReplySize {
     bytes: usize,
     shortest_time: Duration,
-    is_enabled: bool,
+    /// The requests until the size may grow again.
+    paused_for: u32,
 }
 
 impl ReplySize {
     pub(super) const fn new() -> Self {
-        Self { bytes: SNAPSHOT_PART_BYTES, shortest_time: Duration::MAX, is_enabled: true }
+        Self { bytes: SNAPSHOT_PART_BYTES, shortest_time: Duration::MAX, paused_for: 0 }
     }
 
     /// Returns the size to ask for, or `None` for the default.
     pub(super) fn bytes(&self) -> Option<usize> {
-        (self.is_enabled && self.bytes > SNAPSHOT_PART_BYTES).then_some(self.bytes)
+        (self.bytes > SNAPSHOT_PART_BYTES).then_some(self.bytes)
     }
 
     pub(super) fn record(&mut self, time: Duration) {
-        self.shortest_time = self.shortest_time.min(time);
+        if self.paused_for > 0 {
+            self.paused_for -= 1;
+            return;
+        }
+        // A delay at the smallest size is a queue of others, which each request has to pass.
+        self.shortest_time = self.bytes().map_or(time, |_| self.shortest_time.min(time));
         let is_fast = time <= 2 * self.shortest_time + TIME_MAX;
         let bytes = if is_fast { 2 * self.bytes } else { self.bytes / 2 };
         self.bytes = bytes.clamp(SNAPSHOT_PART_BYTES, REPLY_BYTES_MAX);
     }
 
-    /// Uses the default from now on. Nodes before release 0.1.3 refuse a request with a size.
+    /// Uses the default for a while. Call it when a request with a size fails: the cause may be
+    /// temporary, or a node before release 0.1.3, which refuses all of them.
     pub(super) fn disable(&mut self) {
-        self.is_enabled = false;
+        (self.bytes, self.paused_for) = (SNAPSHOT_PART_BYTES, PAUSE_REQUESTS);
     }
 }
 
@@ -55,5 +64,19 @@ mod tests {
             (0..20).map(request).max().unwrap()
         };
         assert_eq!([largest(50, 125_000), largest(1, 12_500)], [REPLY_BYTES_MAX, 512 << 10]);
+    }
+
+    #[test]
+    fn the_size_recovers_from_a_failure_and_from_a_lasting_delay() {
+        let after = |size: &mut ReplySize, requests: u32, millis: u64| {
+            (0..requests).for_each(|_| size.record(Duration::from_millis(millis)));
+            size.bytes()
+        };
+        let mut size = ReplySize::new();
+        size.disable();
+        assert_eq!(after(&mut size, PAUSE_REQUESTS, 1), None);
+        assert_eq!(after(&mut size, 6, 1), Some(REPLY_BYTES_MAX));
+        assert_eq!(after(&mut size, 6, 2000), None);
+        assert_eq!(after(&mut size, 6, 2000), Some(REPLY_BYTES_MAX));
     }
 }

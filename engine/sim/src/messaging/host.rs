@@ -130,7 +130,7 @@ impl Cluster {
 
     pub(crate) fn receive_large_replies(&mut self, host: &mut Host, from: PeerShard, bytes: &[u8]) {
         self.bandwidth.iter_mut().for_each(Bandwidth::count_large_replies);
-        let received = host.shard.receive_large_replies(from, bytes);
+        let received = host.with_shard(|shard, io| shard.receive_large_replies(from, bytes, io));
         let from = from.node();
         self.require(received.map_err(|error| format!("Whole Frames: {error} from node {from}")));
     }

@@ -78,8 +78,9 @@ impl<S: Storage> BareShard<S> {
         &mut self,
         from: PeerShard,
         bytes: &[u8],
+        io: &mut impl ShardIo,
     ) -> Result<(), ForwardingError> {
-        self.shard.receive_large_replies(from, bytes)
+        self.shard.receive_large_replies(from, bytes, &mut Bridge(io))
     }
 
     /// Like [`BareShard::receive_forwarding`], for one shard of a node.

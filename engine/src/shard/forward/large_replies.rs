@@ -5,20 +5,23 @@
 
 use bytes::{Bytes, BytesMut};
 use multi_raft::PeerShard;
-use raft_core::Storage;
+use raft_core::{GroupId, Storage};
 
 use super::origin::ATTEMPT_TIMEOUTS;
 use super::wire::{Body, ForwardingError, Record};
 use super::{CONGESTED_BYTES, Link};
 use crate::api::codec::consume;
-use crate::api::cut::is_address;
-use crate::api::reply::Forwarded;
-use crate::shard::Shard;
+use crate::api::cut::{CutRequest, is_address};
+use crate::api::reply::{Access, Forwarded};
+use crate::api::request::{Op, RequestError};
+use crate::shard::proposals::BUSY_RETRY;
+use crate::shard::{Effects, Shard};
 
 /// A reply of this size takes over a millisecond at 100 Mbit/s.
 const LARGE_BYTES: usize = 16 << 10;
 /// The largest part of the stream that is handed to a peer connection at once.
 const CHUNK_BYTES: usize = 64 << 10;
+const BUSY: RequestError = RequestError::Busy { retry_after: BUSY_RETRY };
 
 #[derive(Debug)]
 pub(super) struct LargeReplies {
@@ -41,22 +44,36 @@ impl LargeReplies {
     }
 }
 
+/// Whether a request asks for a part of a snapshot or log. The replies to other requests for a
+/// shard address never wait in this stream: a cut pauses writes until they arrive.
+#[inline]
+pub(super) fn reads_cut_data(group: GroupId, op: &Op) -> bool {
+    let Op::Read(request) = op else { return false };
+    is_address(group)
+        && matches!(
+            CutRequest::decode(request),
+            Some((_, CutRequest::Part { .. } | CutRequest::Entries { .. }))
+        )
+}
+
 impl Link {
     /// Queues a large reply or postpones its read. Returns false for any other reply.
     #[inline]
     pub(super) fn divert_large_reply(&mut self, to: &Forwarded, reply: &Bytes) -> bool {
         let is_large = |stream: &&mut LargeReplies| reply.len() >= stream.reply_bytes_min;
         let Some(stream) = self.large_replies.as_mut().filter(is_large) else { return false };
-        let (group, id) = (to.group, to.id);
-        // A request for a shard address has a short timeout, and is not repeated.
-        if is_address(group) {
-            return false;
-        }
-        if to.access.is_read() && stream.output.len() > stream.output_bytes_max {
-            Record { group, id, body: Body::Postponed }.encode(&mut self.output);
-        } else {
-            Record { group, id, body: Body::Outcome(Ok(reply.clone())) }.encode(&mut stream.output);
-        }
+        let is_full = stream.output.len() > stream.output_bytes_max;
+        let refusal = match to.access {
+            // Clients that keep the stream full must not make a backup fail.
+            Access::CutData => stream.is_congested().then_some(Body::Outcome(Err(BUSY))),
+            _ if is_address(to.group) => return false,
+            access => (access.is_read() && is_full).then_some(Body::Postponed),
+        };
+        let (body, output) = match refusal {
+            Some(body) => (body, &mut self.output),
+            None => (Body::Outcome(Ok(reply.clone())), &mut stream.output),
+        };
+        Record { group: to.group, id: to.id, body }.encode(output);
         true
     }
 }
@@ -102,28 +119,35 @@ impl<S: Storage> Shard<S> {
         &mut self,
         peer: PeerShard,
         bytes: &[u8],
+        io: &mut impl Effects,
     ) -> Result<(), ForwardingError> {
-        self.decode_large_replies(peer, bytes).inspect_err(|_| self.close_forwarding(peer))
+        self.decode_large_replies(peer, bytes, io).inspect_err(|_| self.close_forwarding(peer))
     }
 
     fn decode_large_replies(
         &mut self,
         peer: PeerShard,
         bytes: &[u8],
+        io: &mut impl Effects,
     ) -> Result<(), ForwardingError> {
         let backlog_until = self.after_timeouts(ATTEMPT_TIMEOUTS);
         let Ok(place) = self.forwarding.place_of(peer) else { return Ok(()) };
         let Some(link) = &mut self.forwarding.links[place].1 else { return Ok(()) };
         let input = &mut link.large_replies.as_mut().ok_or(ForwardingError::Malformed)?.input;
         input.extend_from_slice(bytes);
+        let mut relayed = Vec::new();
         while let Some(Record { group, id, body }) = Record::take(input)? {
             let Body::Outcome(outcome) = body else { return Err(ForwardingError::Malformed) };
-            self.forwarding.origin.record_outcome(group, id, outcome);
+            match is_address(group) {
+                true => relayed.push((id, outcome)),
+                false => self.forwarding.origin.record_outcome(group, id, outcome),
+            }
         }
         consume(input, 0);
         if bytes.len() >= CHUNK_BYTES {
             link.backlog_until = backlog_until;
         }
+        relayed.into_iter().for_each(|(id, outcome)| self.finish_relay(id, outcome, io));
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ use bytes::BytesMut;
 use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
-use self::large_replies::LargeReplies;
+use self::large_replies::{LargeReplies, reads_cut_data};
 use self::origin::{ATTEMPT_TIMEOUTS, Origin};
 use self::relay::Relays;
 pub(super) use self::relay::Requester;
@@ -241,6 +241,7 @@ impl<S: Storage> Shard<S> {
                     }
                     self.metrics.messaging().forwarded_served.add(1);
                     let access = match (Access::of(&op), confirmed) {
+                        _ if reads_cut_data(group, &op) => Access::CutData,
                         (Access::Read, Some(it)) if it == (self.resolve(group), id) => {
                             Access::ConfirmedRead
                         }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
+use super::large_replies::reads_cut_data;
 use super::wire::{Body, Record};
 use crate::api::protocol::PipelineId;
 use crate::api::reply::ReplyTo;
@@ -16,6 +17,8 @@ use crate::shard::{Effects, Shard};
 
 /// How long a reply may take, in election timeouts.
 const REPLY_TIMEOUTS: u64 = 2;
+/// How often that time starts again for the data of a cut, while other large replies arrive.
+const EXTENSIONS_MAX: u8 = 15;
 
 /// Who gets the outcome of a relayed request.
 #[derive(Debug)]
@@ -30,6 +33,7 @@ struct Relayed {
     node: NodeId,
     address: GroupId,
     deadline: Tick,
+    extensions_left: u8,
     to: Requester,
     /// The outcome if no reply arrives.
     if_lost: RequestError,
@@ -53,7 +57,7 @@ impl Relays {
 
     pub(super) fn peer_lost(&mut self, lost: PeerShard) {
         for relayed in self.pending.values_mut().filter(|it| lost.serves(it.node, it.address)) {
-            relayed.deadline = Tick(0);
+            (relayed.deadline, relayed.extensions_left) = (Tick(0), 0);
         }
     }
 }
@@ -80,11 +84,13 @@ impl<S: Storage> Shard<S> {
         let Some(link) = link.filter(|link| !link.is_congested()) else {
             return self.reply_relayed(to, Err(RequestError::Stopped), io);
         };
-        let body =
-            Body::Request { op: Op::Read(request), pipeline: PipelineId::FIRST, follows: false };
+        let op = Op::Read(request);
+        let extensions_left = if reads_cut_data(address, &op) { EXTENSIONS_MAX } else { 0 };
+        let body = Body::Request { op, pipeline: PipelineId::FIRST, follows: false };
         Record { group: address, id, body }.encode(&mut link.output);
         self.forwarding.relays.last_id = id;
-        self.forwarding.relays.pending.insert(id, Relayed { node, address, deadline, to, if_lost });
+        let relayed = Relayed { node, address, deadline, extensions_left, to, if_lost };
+        self.forwarding.relays.pending.insert(id, relayed);
     }
 
     pub(super) fn finish_relay(&mut self, id: u64, outcome: Outcome, io: &mut impl Effects) {
@@ -100,11 +106,18 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Fails the relayed requests whose deadline is not after `now`.
+    /// Fails or extends the relayed requests whose deadline is not after `now`.
     pub(super) fn expire_relays(&mut self, now: Tick, io: &mut impl Effects) {
         let due = self.forwarding.relays.pending.iter().filter(|(_, it)| it.deadline <= now);
-        for (id, error) in Vec::from_iter(due.map(|(id, it)| (*id, it.if_lost))) {
-            self.finish_relay(id, Err(error), io);
+        for id in Vec::from_iter(due.map(|(id, _)| *id)) {
+            let Some(mut late) = self.forwarding.relays.pending.remove(&id) else { continue };
+            if late.extensions_left > 0 && self.backlog_until(late.node, late.address) > now {
+                late.extensions_left -= 1;
+                late.deadline = self.after_timeouts(REPLY_TIMEOUTS);
+                self.forwarding.relays.pending.insert(id, late);
+            } else {
+                self.reply_relayed(late.to, Err(late.if_lost), io);
+            }
         }
     }
 

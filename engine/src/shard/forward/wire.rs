@@ -219,6 +219,14 @@ mod tests {
     }
 
     #[test]
+    fn the_format_of_a_postponement_does_not_change() {
+        let mut wire = BytesMut::new();
+        record(Body::Postponed).encode(&mut wire);
+        assert_eq!(wire, [0x07_0000_0000, 7, 9].map(u64::to_le_bytes).as_flattened());
+        assert_eq!(Record::take(&mut wire), Ok(Some(record(Body::Postponed))));
+    }
+
+    #[test]
     fn a_malformed_header_is_an_error() {
         for (offset, value) in [(3, 9), (4, 0), (4, REPLY), (4, ERROR), (5, 2), (6, 0)] {
             let mut input = BytesMut::from(GOLDEN);

@@ -17,6 +17,8 @@ use crate::shard::{Effects, Shard};
 const READERS_MAX: usize = 32;
 /// The retry delay for reads over that limit.
 const READ_RETRY: Duration = Duration::from_millis(50);
+/// The bytes that the pending reads may collect. They share them equally.
+const COLLECTED_BYTES_MAX: usize = 8 << 20;
 
 /// A request for one or more consecutive chunks of a snapshot file.
 pub(super) struct Reader {
@@ -86,7 +88,9 @@ impl<S: Storage> Shard<S> {
             return self.reply(reader.to, Err(RequestError::Refused(AdminError::NoSnapshot)), io);
         };
         reader.data.extend_from_slice(&chunk);
-        if chunk.len() == SNAPSHOT_PART_BYTES && reader.data.len() < reader.wanted_bytes {
+        let share = COLLECTED_BYTES_MAX / (self.snapshots.readers.len() + 1);
+        let wants_more = reader.data.len() < reader.wanted_bytes.min(share);
+        if chunk.len() == SNAPSHOT_PART_BYTES && wants_more {
             return self.read_next_chunk(reader, io);
         }
         self.reply(reader.to, Ok(reader.data.into()), io);

@@ -2,14 +2,17 @@
 //! stream until a test delivers it.
 
 use bytes::Bytes;
-use raft_core::NodeId;
+use raft_core::{Index, NodeId};
 
-use super::cluster::{Cluster, GROUP, Member};
+use super::cluster::{Cluster, GROUP, Member, caller};
 use super::forward::{connect, connected};
 use super::pipeline::{count, write};
+use crate::api::admin::SNAPSHOT_PART_BYTES;
+use crate::api::cut::{CutRequest, REPLY_BYTES_MAX, address};
 use crate::api::protocol::Ticket;
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
+use crate::shard::{OPERATOR, SnapshotEvent};
 
 /// A read whose reply has two bytes, and is therefore large here.
 const READ: Op = Op::Read(Bytes::from_static(b"twice"));
@@ -60,8 +63,9 @@ fn deliver(cluster: &mut Cluster) {
         bytes.extend_from_slice(chunk);
         true
     });
+    let Member { shard, world, .. } = &mut cluster.members[2];
     for part in bytes.chunks(7) {
-        cluster.members[2].shard.receive_large_replies(NodeId(1).into(), part).unwrap();
+        shard.receive_large_replies(NodeId(1).into(), part, world).unwrap();
     }
     cluster.settle();
 }
@@ -162,4 +166,60 @@ fn a_postponed_read_ends_as_busy_at_its_deadline() {
     cluster.pass(20);
     let origin = &cluster.members[2].shard;
     assert_eq!((origin.requests, origin.next_forwarding()), (0, None));
+}
+
+fn part_of(bytes: usize) -> CutRequest {
+    CutRequest::Part { group: GROUP, snapshot: Index(5), offset: 0, bytes: Some(bytes) }
+}
+
+/// Submits a request for node 1 on the member at `place`.
+fn ask_for_cut(cluster: &mut Cluster, place: usize, ticket: u64, request: CutRequest) {
+    let Member { shard, world, .. } = &mut cluster.members[place];
+    let op = Op::Read(request.encode(NodeId(1)));
+    shard.request(Request::new(address(0, 1), op, caller(ticket, false)), world);
+    cluster.pass(1);
+}
+
+/// Completes reads of the snapshot file on node 1.
+fn read_chunks(cluster: &mut Cluster, count: usize) {
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    let (to, group, index, file_bytes) = (OPERATOR, GROUP, Index(5), 1 << 30);
+    for _ in 0..count {
+        let data = Some(vec![0; SNAPSHOT_PART_BYTES].into());
+        let event = SnapshotEvent::ToSend { to, group, index, file_bytes, offset: 0, data };
+        shard.snapshot_news(event, world);
+    }
+}
+
+fn reply_bytes(cluster: &Cluster, place: usize, ticket: u64) -> Option<usize> {
+    cluster.outcome(place, ticket).map(|outcome| outcome.as_ref().unwrap().len())
+}
+
+#[test]
+fn only_the_data_of_a_cut_waits_in_the_stream_and_outlasts_its_timeout_there() {
+    let mut cluster = with_stream(0);
+    forward(&mut cluster, Client::A, 1, READ);
+    ask_for_cut(&mut cluster, 2, 2, part_of(2 * SNAPSHOT_PART_BYTES));
+    read_chunks(&mut cluster, 2);
+    ask_for_cut(&mut cluster, 2, 3, CutRequest::Probe);
+    assert!(reply_bytes(&cluster, 2, 3) >= Some(2));
+    // Only the start of the stream arrives within three election timeouts.
+    let [leader, _, Member { shard, world, .. }] = &mut cluster.members[..] else { panic!() };
+    let mut is_first = true;
+    leader.shard.flush_large_replies(|_, chunk| {
+        std::mem::take(&mut is_first)
+            && shard.receive_large_replies(NodeId(1).into(), chunk, world).is_ok()
+    });
+    cluster.pass(300);
+    assert_eq!(reply_bytes(&cluster, 2, 2), None);
+    deliver(&mut cluster);
+    assert_eq!(reply_bytes(&cluster, 2, 2), Some(2 * SNAPSHOT_PART_BYTES));
+}
+
+#[test]
+fn many_readers_of_a_cut_get_shorter_replies() {
+    let mut cluster = connected();
+    (0..32).for_each(|ticket| ask_for_cut(&mut cluster, 0, ticket, part_of(REPLY_BYTES_MAX)));
+    read_chunks(&mut cluster, 4 * 32);
+    assert_eq!(reply_bytes(&cluster, 0, 0), Some(4 * SNAPSHOT_PART_BYTES));
 }
