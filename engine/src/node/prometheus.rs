@@ -12,7 +12,7 @@ use net::prometheus::{Kind, describe, sample};
 use crate::api::view::NodeView;
 use crate::telemetry::histogram::Durations;
 use crate::telemetry::metrics::{MetricInfo, PeerMetrics, ShardMetrics, field_name};
-use crate::telemetry::transfers::{SnapshotTransfer, TransferPhase};
+use crate::telemetry::transfers::TransferPhase;
 
 /// The exported bucket bounds, as `n` in 2^n microseconds.
 const SHOWN_BUCKETS: std::ops::Range<u32> = 0..24;
@@ -76,7 +76,7 @@ impl Metrics {
         let mut listed = self.view.transfers();
         // Every group creates snapshots, and would get series of its own.
         listed.retain(|transfer| transfer.phase != TransferPhase::Creating);
-        transfers(&mut page, &listed);
+        net::transfers::render_gauges(&mut page, "flaredb", &listed);
         page
     }
 }
@@ -108,29 +108,6 @@ impl Series {
             sample(page, &self.name, labels, value);
         }
     }
-}
-
-fn transfers(page: &mut String, transfers: &[SnapshotTransfer]) {
-    let mut gauge = |name, help, value: fn(&SnapshotTransfer) -> Option<u64>| {
-        describe(page, name, Kind::Gauge, help);
-        for (transfer, value) in transfers.iter().filter_map(|it| Some((it, value(it)?))) {
-            let (group, phase) = (transfer.group.number(), transfer.phase.name());
-            let peer = transfer.peer.map(|peer| peer.to_string()).unwrap_or_default();
-            sample(page, name, &[("group", &group), ("phase", &phase), ("peer", &peer)], value);
-        }
-    };
-    gauge("flaredb_transfer_done_bytes", "Bytes of a snapshot transfer that are done.", |it| {
-        Some(it.bytes)
-    });
-    gauge("flaredb_transfer_size_bytes", "Size of the snapshot of a transfer.", |it| {
-        it.total_bytes
-    });
-    gauge("flaredb_transfer_bytes_per_second", "Recent rate of a snapshot transfer.", |it| {
-        Some(it.bytes_per_second)
-    });
-    gauge("flaredb_transfer_remaining_seconds", "Time left in the phase of a transfer.", |it| {
-        Some(it.remaining()?.as_secs_f64().ceil() as u64)
-    });
 }
 
 fn stages(page: &mut String, shards: &[Arc<ShardMetrics>]) {

@@ -76,6 +76,7 @@ pub struct RaftNode<M: StateMachine> {
     status: watch::Receiver<NodeStatus>,
     health: watch::Receiver<NodeHealth>,
     cluster: net::identity::ClusterIdentity,
+    transfers: net::transfers::TransferTable,
     /// Closes once the node's thread has released its resources.
     exited: watch::Receiver<()>,
 }
@@ -87,6 +88,7 @@ impl<M: StateMachine> Clone for RaftNode<M> {
             status: self.status.clone(),
             health: self.health.clone(),
             cluster: self.cluster.clone(),
+            transfers: self.transfers.clone(),
             exited: self.exited.clone(),
         }
     }
@@ -145,8 +147,9 @@ impl<M: StateMachine> RaftNode<M> {
             LocalSet::new().block_on(&runtime, async move {
                 match Host::open(config, options, Arc::new(make), answer, taken).await {
                     Ok((host, status, health)) => {
+                        let shared = (host.cluster_identity(), host.snapshot_transfers());
                         // If the caller is gone, so are all handles, and `run` returns at once.
-                        let _ = reply_tx.send(Ok((status, health, host.cluster_identity())));
+                        let _ = reply_tx.send(Ok((status, health, shared)));
                         host.run().await;
                     }
                     Err(error) => drop(reply_tx.send(Err(error))),
@@ -158,8 +161,8 @@ impl<M: StateMachine> RaftNode<M> {
         };
         thread::Builder::new().name(name).spawn(run).map_err(StartError::Thread)?;
         let gone = || StartError::Thread(std::io::Error::other("it exited during startup"));
-        let (status, health, cluster) = started.await.map_err(|_| gone())??;
-        Ok(Self { requests, status, health, cluster, exited })
+        let (status, health, (cluster, transfers)) = started.await.map_err(|_| gone())??;
+        Ok(Self { requests, status, health, cluster, transfers, exited })
     }
 
     /// Returns the random UUID that tells this group from others with the same cluster ID. It is
@@ -168,6 +171,12 @@ impl<M: StateMachine> RaftNode<M> {
     #[must_use]
     pub fn cluster_uuid(&self) -> Option<u128> {
         self.cluster.state().uuid()
+    }
+
+    /// Returns the progress of the snapshots that this node is sending, receiving or restoring.
+    #[must_use]
+    pub fn transfers(&self) -> Vec<net::SnapshotTransfer> {
+        self.transfers.list()
     }
 
     /// Replicates a command and returns the state machine's reply, once the command is durable on a

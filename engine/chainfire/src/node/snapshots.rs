@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use net::{Answer, Bulk, PIECE_BYTES_MAX, Piece};
+use net::transfers::TransferTable;
+use net::{Answer, Bulk, PIECE_BYTES_MAX, Piece, TransferPhase};
 use raft_core::{GroupId, Index, InstallSnapshot, LogId, NodeId, SnapshotMeta};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -78,6 +79,8 @@ impl From<io::Error> for LoadError {
 pub(crate) struct SnapshotDir {
     path: PathBuf,
     group: GroupId,
+    /// The progress of the files that are being sent, received or restored.
+    transfers: TransferTable,
 }
 
 impl SnapshotDir {
@@ -89,12 +92,12 @@ impl SnapshotDir {
                 fs::remove_file(path)?;
             }
         }
-        Ok(Self { path, group })
+        Ok(Self::at(path, group))
     }
 
     /// Refers to the directory without creating or cleaning it, for read-only use.
     pub(crate) fn at(path: PathBuf, group: GroupId) -> Self {
-        Self { path, group }
+        Self { path, group, transfers: TransferTable::default() }
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -148,9 +151,12 @@ impl SnapshotDir {
         if file.group() != self.group || !file.meta().is_valid() {
             return Err(LoadError::Mismatch);
         }
+        let total = fs::metadata(path).ok().map(|it| it.len());
+        let progress = self.transfers.begin(self.group, TransferPhase::Restoring, None, total);
         let (mut machine, mut chunk) = (make(), Vec::new());
         while file.next(&mut chunk)? {
             machine.restore_chunk(&chunk)?;
+            progress.add(chunk.len() as u64);
         }
         Ok((file.meta().clone(), machine))
     }
@@ -269,6 +275,10 @@ impl<M: StateMachine> Snapshots<M> {
         SnapshotFile { last, path: self.dir.file(last) }
     }
 
+    pub(crate) fn transfers(&self) -> TransferTable {
+        self.dir.transfers.clone()
+    }
+
     /// Starts writing a snapshot. [`SnapshotEvent::Written`] reports the outcome.
     pub(crate) fn take(&self, meta: SnapshotMeta) -> SnapshotJob {
         let (chunks, mut chunks_rx) = mpsc::channel::<Option<Vec<u8>>>(CHUNK_QUEUE_MAX);
@@ -303,7 +313,7 @@ impl<M: StateMachine> Snapshots<M> {
         let (acks, acks_rx) = mpsc::unbounded_channel();
         self.sending.insert(to, acks);
         let (path, events) = (self.dir.file(message.snapshot.last), self.events.clone());
-        let group = self.dir.group;
+        let dir = self.dir.clone();
         spawn_blocking(move || {
             let progress = || drop(events.send(SnapshotEvent::Sending { to, alive: true }));
             if let Err(error) = verify(&path, progress) {
@@ -312,7 +322,7 @@ impl<M: StateMachine> Snapshots<M> {
                 let _ = events.send(SnapshotEvent::Sending { to, alive: false });
                 return;
             }
-            let sent = send(&path, group, to, has_window, &message, acks_rx, &events);
+            let sent = send(&dir, to, has_window, &message, acks_rx, &events);
             match sent {
                 Ok(()) => {}
                 // The host cancelled this transfer and may have started another.

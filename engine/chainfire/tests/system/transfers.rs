@@ -6,6 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use test_support::slow_links::SlowLinks;
+use test_support::wait::wait_for;
 
 use crate::support::cluster::Cluster;
 use crate::support::cluster::Kind::ChainFire;
@@ -56,6 +57,12 @@ fn assert_catches_up_by_snapshot(cluster: &Cluster, member: usize, before: Optio
     assert!(fs::metadata(received.unwrap()).unwrap().len() > STATE_BYTES as u64);
 }
 
+fn shows_progress(cluster: &Cluster, member: usize, phase: &str) -> bool {
+    let (_, page) = cluster.page(member, "/metrics");
+    let mut samples = page.lines().filter(|line| line.starts_with("chainfire_transfer_done_bytes"));
+    samples.any(|line| line.contains(phase))
+}
+
 #[test]
 fn a_transfer_completes_after_kills_of_its_receiver_and_its_sender() {
     let mut cluster = Cluster::prepare(ChainFire, 3, "");
@@ -75,10 +82,15 @@ fn a_transfer_completes_after_kills_of_its_receiver_and_its_sender() {
         assert_eq!(newest_snapshot(cluster, receiver), None);
     };
     receive_a_part(&mut cluster);
+    wait_for("both sides show the transfer", || {
+        shows_progress(&cluster, receiver, "receiving")
+            && [leader, other].iter().any(|member| shows_progress(&cluster, *member, "sending"))
+    });
     cluster.kill(receiver);
     receive_a_part(&mut cluster);
     let sender = if cluster.is_leader(other) { other } else { leader };
     cluster.kill(sender);
     links.resume();
     assert_catches_up_by_snapshot(&cluster, receiver, None);
+    wait_for("the transfer has ended", || !shows_progress(&cluster, receiver, "receiving"));
 }

@@ -8,8 +8,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use net::flow::ChunkWindow;
-use net::{Answer, Bulk, PIECE_BYTES_MAX, Piece};
-use raft_core::{GroupId, InstallSnapshot, NodeId, SnapshotMeta};
+use net::{Answer, Bulk, PIECE_BYTES_MAX, Piece, TransferPhase};
+use raft_core::{InstallSnapshot, NodeId, SnapshotMeta};
 use tokio::sync::mpsc;
 use wal::snapshot::{FileError, FileReader};
 
@@ -31,16 +31,18 @@ pub(super) fn verify(path: &Path, progress: impl Fn()) -> Result<(), FileError> 
 /// Sends a file. Closing `acks` cancels the transfer. A peer of an earlier release queues few
 /// chunks, so without `has_window` only one is in flight.
 pub(super) fn send<M>(
-    path: &Path,
-    group: GroupId,
+    dir: &SnapshotDir,
     to: NodeId,
     has_window: bool,
     message: &InstallSnapshot,
     mut acks: mpsc::UnboundedReceiver<Answer>,
     events: &mpsc::UnboundedSender<SnapshotEvent<M>>,
 ) -> io::Result<()> {
-    let (file, started) = (File::open(path)?, Instant::now());
+    let (file, started) = (File::open(dir.file(message.snapshot.last))?, Instant::now());
     let (file_bytes, mut window) = (file.metadata()?.len(), ChunkWindow::new(PIECE_BYTES_MAX));
+    let group = dir.group;
+    let mut progress =
+        dir.transfers.begin(group, TransferPhase::Sending, Some(to), Some(file_bytes));
     while window.stored() < file_bytes {
         let has_room = window.has_room(file_bytes) && (has_window || window.in_flight().is_empty());
         if has_room && acks.is_empty() && !acks.is_closed() {
@@ -56,8 +58,13 @@ pub(super) fn send<M>(
         let ack = acks.blocking_recv().ok_or(io::ErrorKind::ConnectionAborted)?;
         if ack.last == message.snapshot.last {
             let stored = ack.next.ok_or(io::ErrorKind::ConnectionRefused)?;
+            let in_flight = window.in_flight();
             if window.acknowledge(stored, started.elapsed()) {
                 let _ = events.send(SnapshotEvent::Sending { to, alive: true });
+            }
+            match (in_flight.start..=in_flight.end).contains(&stored) {
+                true => progress.add(stored - in_flight.start),
+                false => progress = progress.resumed_at(stored),
             }
         }
     }
@@ -74,13 +81,16 @@ pub(super) fn receive<M: StateMachine>(
     events: &mpsc::UnboundedSender<SnapshotEvent<M>>,
 ) -> Result<(), LoadError> {
     let mut file = SyncingFile { file: create_private(temp_path)?, unflushed: 0 };
-    let mut held = 0;
+    let (mut held, mut progress) = (0, None);
     let (term, snapshot) = loop {
         let interrupted = io::Error::from(io::ErrorKind::Interrupted);
         let chunk: Piece = chunks.blocking_recv().ok_or(interrupted)?;
         if chunk.offset == held {
             file.write_all(&chunk.data)?;
             held += chunk.data.len() as u64;
+            let (phase, total) = (TransferPhase::Receiving, Some(chunk.file_bytes));
+            let begin = || dir.transfers.begin(dir.group, phase, Some(from), total);
+            progress.get_or_insert_with(begin).add(chunk.data.len() as u64);
         }
         let ack = Answer { group: dir.group, last: chunk.snapshot.last, next: Some(held) };
         let _ = events.send(SnapshotEvent::Bulk(from, Bulk::Answer(ack)));
@@ -88,6 +98,7 @@ pub(super) fn receive<M: StateMachine>(
             break (chunk.term, chunk.snapshot);
         }
     };
+    drop(progress);
     let (found, machine) = dir.load(temp_path, make)?;
     if found != snapshot {
         return Err(LoadError::Mismatch);
