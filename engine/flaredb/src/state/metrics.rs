@@ -1,5 +1,7 @@
 //! The metrics that the server adds to the engine's. One declaration serves `INFO` and Prometheus.
 
+use std::time::Duration;
+
 use engine::prometheus::{Kind, describe, sample};
 use engine::{ClusterHealth, Counter, GroupHealth, GroupId, NodeId, NodeView};
 
@@ -115,6 +117,15 @@ metrics! {
     handoffs_throttled = Gauge(|server, view| sum_handoffs(server, view, |h| h.throttled.into()));
     /// Bytes copied so far by the running slot handoffs from groups led by this node.
     handoff_copied_bytes = Gauge(|server, view| sum_handoffs(server, view, |h| h.copied_bytes));
+    /// Recent rate of the running slot handoffs from groups led by this node.
+    handoff_bytes_per_second = Gauge(|server, view| {
+        led_handoffs(server, view).iter().map(|(_, rate)| rate).sum()
+    });
+    /// Longest estimated time left of the advancing slot handoffs from groups led by this node.
+    handoff_remaining_seconds = Gauge(|server, view| {
+        let handoffs = led_handoffs(server, view).into_iter();
+        handoffs.filter_map(|(job, rate)| job.remaining_seconds(rate)).max().unwrap_or(0)
+    });
     /// Unfinished cross-slot transactions whose coordinator has a replica on this node.
     transactions_open = Gauge(|server, _| server.transaction_stats().open),
         INFO "transactions_open" after "protocol_errors";
@@ -157,9 +168,14 @@ metrics! {
 
 /// Only the source's leader reports a handoff, so that a sum over nodes counts it once.
 fn sum_handoffs(server: &Server, view: &NodeView, value: fn(&OutgoingInfo) -> u64) -> u64 {
-    let is_led = |state: &&Ownership| view.leader(GroupId(state.group)) == Some(view.node());
-    let active = server.active_handoffs();
-    active.iter().filter(is_led).filter_map(|state| state.outgoing.as_ref()).map(value).sum()
+    led_handoffs(server, view).iter().map(|(job, _)| value(job)).sum()
+}
+
+/// Returns the handoffs from the groups that this node leads, each with its bytes per second.
+fn led_handoffs(server: &Server, view: &NodeView) -> Vec<(OutgoingInfo, u64)> {
+    let is_led = |state: &Ownership| view.leader(GroupId(state.group)) == Some(view.node());
+    let led = server.active_handoffs().into_iter().filter(is_led);
+    led.filter_map(|it| Some((it.outgoing?, server.handoff_rate(GroupId(it.group))))).collect()
 }
 
 impl Metric {
@@ -176,6 +192,16 @@ impl Metric {
 }
 
 impl Server {
+    /// Call it a few times per second, with a monotonic time.
+    pub(crate) fn measure_handoff_rates(&self, now_ms: u64) {
+        self.ownership.measure_copy_rates(Duration::from_millis(now_ms));
+    }
+
+    /// Returns the recent bytes per second of the handoff from a local replica.
+    pub(crate) fn handoff_rate(&self, group: GroupId) -> u64 {
+        self.ownership.copy_rate(group)
+    }
+
     /// Returns the counters of one shard.
     pub(crate) fn counters(&self, shard: usize) -> &Counters {
         &self.counters[shard % self.counters.len()]

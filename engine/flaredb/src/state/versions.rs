@@ -86,8 +86,8 @@ impl Server {
 
     /// Lets the handoffs of an idle node use a wide window, if every node understands that.
     pub(crate) fn set_idle(&self, is_idle: bool, view: &NodeView) {
-        self.ownership
-            .allow_wide_handoffs(is_idle && self.command_version(view) >= WIDE_HANDOFF_VERSION);
+        let is_allowed = is_idle && self.command_version(view) >= WIDE_HANDOFF_VERSION;
+        self.ownership.allow_wide_handoffs(is_allowed.then_some(view.shards().len()));
     }
 
     /// The length to which a command may extend a string.

@@ -1,7 +1,5 @@
 //! Human-readable formatting of counts, sizes and durations.
 
-use engine::TransferPhase;
-
 use crate::server::http::ownership::HandoffStats;
 use crate::server::http::state::HotKey;
 use crate::server::http::transfers::TransferStats;
@@ -52,11 +50,14 @@ pub(super) fn age(seconds: u64) -> String {
     }
 }
 
-/// A handoff: `group 1 -> 4: copying, 40%, 3.20 MiB, slots 100-199`.
+/// A handoff: `group 1 -> 4: copying, 40%, 3.20 MiB at 1.00 MiB/s, 5s left, slots 100-199`.
 pub(super) fn handoff(handoff: &HandoffStats) -> String {
-    let HandoffStats { from, to, percent, .. } = handoff;
+    let HandoffStats { from, to, percent, slots, .. } = handoff;
     let (phase, copied) = (handoff.phase(), bytes(handoff.copied_bytes));
-    format!("group {from} -> {to}: {phase}, {percent}%, {copied}, slots {}", handoff.slots)
+    let rate = handoff.bytes_per_second.map(|rate| format!(" at {}/s", bytes(rate)));
+    let left = handoff.remaining_seconds.map(|seconds| format!(", {} left", age(seconds)));
+    let [rate, left] = [rate, left].map(Option::unwrap_or_default);
+    format!("group {from} -> {to}: {phase}, {percent}%, {copied}{rate}{left}, slots {slots}")
 }
 
 /// Describes the first `limit` transfers in one line each, and counts the rest in another.
@@ -65,16 +66,8 @@ pub(super) fn transfer_lines(all: &[TransferStats], limit: usize) -> impl Iterat
     all.iter().take(limit).map(transfer).chain(rest)
 }
 
-/// A transfer: `group 7 on node 1: sending to node 3, 120 MiB of 512 MiB at 98.0 MiB/s, 4s left`.
-fn transfer(transfer: &TransferStats) -> String {
-    let TransferStats { node, group, phase, .. } = transfer;
-    let direction = if phase == TransferPhase::Sending.name() { "to" } else { "from" };
-    let peer = transfer.peer.map(|peer| format!(" {direction} node {peer}"));
-    let total = transfer.total_bytes.map(|total| format!(" of {}", bytes(total)));
-    let left = transfer.remaining_seconds.map(|seconds| format!(", {} left", age(seconds)));
-    let [peer, total, left] = [peer, total, left].map(Option::unwrap_or_default);
-    let (done, rate) = (bytes(transfer.bytes), bytes(transfer.bytes_per_second));
-    format!("group {group} on node {node}: {phase}{peer}, {done}{total} at {rate}/s{left}")
+fn transfer(TransferStats { node, group, description, .. }: &TransferStats) -> String {
+    format!("group {group} on node {node}: {description}")
 }
 
 /// Describes a hot key in one line.

@@ -367,10 +367,22 @@ mod tests {
         assert!(overview(&[&follower, &old_state(1)]).handoffs.is_empty());
     }
 
+    #[test]
+    fn a_handoff_shows_its_rate_and_remaining_time() {
+        let mut state = old_state(1);
+        state["handoffs"] = json!([{
+            "from": 1, "to": 2, "slots": [[5, 9]], "percent": 50, "copied_bytes": 8,
+            "bytes_per_second": 2, "remaining_seconds": 4, "throttled": false, "released": false
+        }]);
+        let text = status::text(&overview(&[&state]));
+        assert!(text.contains("copying, 50%, 8 B at 2 B/s, 4s left, slots 5-9"), "{text}");
+    }
+
     fn sending(group: u64) -> Value {
         json!({
             "node": 1, "group": group, "phase": "sending", "peer": 2, "bytes": 3072,
-            "total_bytes": 9216, "bytes_per_second": 2048, "remaining_seconds": 3
+            "total_bytes": 9216, "bytes_per_second": 2048, "remaining_seconds": 3,
+            "description": "sending to node 2"
         })
     }
 
@@ -386,19 +398,26 @@ mod tests {
         let (mut sender, mut receiver) = (old_state(1), old_state(2));
         sender["transfers"] = json!([sending(7)]);
         receiver["transfers"] = json!([
-            { "node": 2, "group": 1, "phase": "creating", "bytes": 5, "bytes_per_second": 4 },
+            {
+                "node": 2, "group": 1, "phase": "creating", "bytes": 5, "bytes_per_second": 4,
+                "description": "creating"
+            },
             {
                 "node": 2, "group": 7, "phase": "receiving", "peer": 1, "bytes": 5,
-                "total_bytes": 9216, "bytes_per_second": 0, "remaining_seconds": null
+                "total_bytes": 9216, "bytes_per_second": 0, "remaining_seconds": null,
+                "description": "receiving from node 1"
             },
-            { "node": 2, "group": 8, "phase": "new", "bytes": 5, "bytes_per_second": 4, "new": 1 }
+            {
+                "node": 2, "group": 8, "phase": "new", "bytes": 5, "bytes_per_second": 4, "new": 1,
+                "description": "new"
+            }
         ]);
         let overview = overview(&[&receiver, &sender, &old_state(3)]);
         let lines = [
-            "group 7 on node 1: sending to node 2, 3.00 KiB of 9.00 KiB at 2.00 KiB/s, 3s left\n",
-            "group 7 on node 2: receiving from node 1, 5 B of 9.00 KiB at 0 B/s\n",
-            "group 8 on node 2: new, 5 B at 4 B/s\n",
-            "group 1 on node 2: creating, 5 B at 4 B/s\n",
+            "group 7 on node 1: sending to node 2\n",
+            "group 7 on node 2: receiving from node 1\n",
+            "group 8 on node 2: new\n",
+            "group 1 on node 2: creating\n",
         ];
         let (status, top) = (status::text(&overview), top::text(&overview, COLUMNS).unwrap());
         assert!(status.contains(&lines.join("  ")), "{status}");

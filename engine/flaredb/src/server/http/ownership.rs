@@ -58,6 +58,10 @@ pub(crate) struct HandoffStats {
     pub(crate) slots: Ranges,
     pub(crate) percent: u8,
     pub(crate) copied_bytes: u64,
+    /// The rate over the last few seconds. Older nodes omit this.
+    pub(crate) bytes_per_second: Option<u64>,
+    /// An estimate. `None` below one percent, or without progress.
+    pub(crate) remaining_seconds: Option<u64>,
     /// Writes to the slots are slowed down, so that the copy can catch up.
     pub(crate) throttled: bool,
     /// The source has stopped serving the slots and waits for the target.
@@ -65,14 +69,17 @@ pub(crate) struct HandoffStats {
 }
 
 impl HandoffStats {
-    fn of(ownership: &Ownership) -> Option<Self> {
+    fn of(ownership: &Ownership, server: &Server) -> Option<Self> {
         let job = ownership.outgoing.as_ref()?;
+        let rate = server.handoff_rate(GroupId(ownership.group));
         Some(Self {
             from: GroupId(ownership.group).number(),
             to: GroupId(job.to).number(),
             slots: job.slots.ranges().iter().copied().collect(),
             percent: job.percent,
             copied_bytes: job.copied_bytes,
+            bytes_per_second: Some(rate),
+            remaining_seconds: job.remaining_seconds(rate),
             throttled: job.throttled,
             released: job.released,
         })
@@ -121,7 +128,7 @@ impl fmt::Display for TransactionState {
 
 /// Returns the handoffs whose source has a replica on this node.
 pub(crate) fn handoffs(server: &Server) -> Vec<HandoffStats> {
-    server.active_handoffs().iter().filter_map(HandoffStats::of).collect()
+    server.active_handoffs().iter().filter_map(|it| HandoffStats::of(it, server)).collect()
 }
 
 /// Returns the slots of each group number in this node's slot table.

@@ -18,6 +18,8 @@ pub(crate) struct TransferStats {
     pub(crate) bytes_per_second: u64,
     /// The time left in this phase, rounded up. `None` without a total or without progress.
     pub(crate) remaining_seconds: Option<u64>,
+    /// The phase and its progress as text, which the tools print.
+    pub(crate) description: String,
 }
 
 /// Returns the transfers of this node.
@@ -31,6 +33,7 @@ pub(super) fn list(view: &NodeView) -> Vec<TransferStats> {
         total_bytes: transfer.total_bytes,
         bytes_per_second: transfer.bytes_per_second,
         remaining_seconds: transfer.remaining().map(|time| time.as_secs_f64().ceil() as u64),
+        description: transfer.to_string(),
     };
     view.transfers().into_iter().map(stats).collect()
 }

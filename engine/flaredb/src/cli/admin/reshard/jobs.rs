@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use engine::GroupId;
+use engine::{GroupId, RateMeter};
 
 use super::client::{Client, rejection};
 use super::error::ReshardError;
@@ -20,10 +20,28 @@ struct Tracker {
     started: bool,
     /// The last progress message.
     progress: String,
+    /// The rate and the remaining time, which also change without progress.
+    estimate: String,
+    meter: RateMeter,
+    created: Instant,
     done: bool,
 }
 
 impl Tracker {
+    fn new(job: &Job) -> Self {
+        let (progress, estimate, meter) = Default::default();
+        let created = Instant::now();
+        Self { job: *job, started: false, progress, estimate, meter, created, done: false }
+    }
+
+    fn update_estimate(&mut self, outgoing: &OutgoingInfo) {
+        self.meter.record(self.created.elapsed(), outgoing.copied_bytes);
+        let rate = self.meter.bytes_per_second();
+        let left = outgoing.remaining_seconds(rate).map(|seconds| format!(", {seconds} s left"));
+        let mib = rate as f64 / f64::from(1 << 20);
+        self.estimate = format!(", {mib:.1} MiB/s{}", left.unwrap_or_default());
+    }
+
     /// Polls the source, and starts the job if necessary. Returns whether there was progress.
     fn poll(&mut self, client: &mut Client<'_>) -> Result<bool, ReshardError> {
         let Job { from, retire, .. } = self.job;
@@ -37,6 +55,7 @@ impl Tracker {
             JobState::Done => Ok(self.finish()),
             JobState::Running(outgoing) => {
                 self.note_started();
+                self.update_estimate(outgoing);
                 let progress = describe(from, outgoing);
                 let before = std::mem::replace(&mut self.progress, progress);
                 Ok(before != self.progress)
@@ -106,9 +125,7 @@ fn start(client: &mut Client<'_>, job: Job) -> Result<bool, ReshardError> {
 /// # Errors
 /// Returns the first failure, after the other jobs have ended.
 pub(super) fn run(client: &mut Client<'_>, jobs: &[Job]) -> Result<(), ReshardError> {
-    let tracker =
-        |job: &Job| Tracker { job: *job, started: false, progress: String::new(), done: false };
-    let mut trackers: Vec<Tracker> = jobs.iter().map(tracker).collect();
+    let mut trackers: Vec<Tracker> = jobs.iter().map(Tracker::new).collect();
     let mut poller = client.poller();
     let mut last_printed = Instant::now();
     let mut result = Ok(());
@@ -132,7 +149,7 @@ pub(super) fn run(client: &mut Client<'_>, jobs: &[Job]) -> Result<(), ReshardEr
         if last_printed.elapsed() > PROGRESS_INTERVAL {
             last_printed = Instant::now();
             for tracker in trackers.iter().filter(|tracker| !tracker.progress.is_empty()) {
-                println!("{}", tracker.progress);
+                println!("{}{}", tracker.progress, tracker.estimate);
             }
         }
         if !poller.wait() {

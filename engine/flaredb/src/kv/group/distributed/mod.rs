@@ -177,16 +177,17 @@ impl Kv {
     /// the window of a handoff.
     fn mail_admission(&self, packet: &Bytes, unix_ms: u64) -> Admission {
         let stamped = |operation| Admission::default().propose(wrap(operation, unix_ms, packet));
-        let mut operation = None;
+        let (mut operation, mut widens) = (None, false);
         for (_, message) in self.mailbox.peek(packet).into_iter().flatten() {
             // A later command version has a higher operation code.
             let is_early = Transactions::is_early_message(TAG, &message);
             let own = if is_early { entry::WATCH_MAIL } else { entry::STAMPED_MAIL };
             let tagged = message.starts_with(TAG).then_some(own);
             operation = operation.max(announcement::operation_of(&message).or(tagged));
+            widens = widens || operation.is_none() && self.wants_wider_window(&message);
         }
-        let widening = || self.wants_wider_window(packet).then_some(entry::WIDENING_MAIL);
-        operation.or_else(widening).map_or_else(Admission::default, stamped)
+        let widening = widens.then_some(entry::WIDENING_MAIL);
+        operation.or(widening).map_or_else(Admission::default, stamped)
     }
 
     /// Notes the locks that a proposed entry may ask for, and requests its early ones.

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
+use engine::{GroupId, RateMeter, shard_of};
 use serde::{Deserialize, Serialize};
 
 use crate::kv::format::answer::{bulk, error};
@@ -94,6 +96,15 @@ pub struct OutgoingInfo {
     pub percent: u8,
 }
 
+impl OutgoingInfo {
+    /// Estimates the time that the copy still takes at a rate, from the part that is done.
+    pub(crate) fn remaining_seconds(&self, bytes_per_second: u64) -> Option<u64> {
+        let total = self.copied_bytes.saturating_mul(100).checked_div(self.percent.into())?;
+        let bytes = total.saturating_sub(self.copied_bytes);
+        (bytes_per_second > 0).then(|| bytes.div_ceil(bytes_per_second))
+    }
+}
+
 /// Slots that a group is receiving.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -156,23 +167,33 @@ impl Inspect {
     }
 }
 
+/// The published state of a replica that is busy with a handoff or retired.
+#[derive(Debug, Default)]
+struct Active {
+    /// It ends with the replica.
+    report: Weak<Ownership>,
+    mail_bytes: usize,
+    copy_rate: RateMeter,
+}
+
 /// What the replicas of a node publish about ownership.
 #[derive(Debug)]
 pub(crate) struct NodeOwnership {
     table: CacheAligned<SlotTable>,
     /// The replicas that are busy with a handoff or retired, by group number.
-    active: Mutex<BTreeMap<u64, Weak<Ownership>>>,
+    active: Mutex<BTreeMap<u64, Active>>,
     transactions: TransactionTotals,
     /// A local replica holds or has held a collection.
     has_collections: AtomicBool,
-    /// The node has little other work, and all nodes support the wide window of a handoff.
-    allows_wide_handoffs: AtomicBool,
+    /// The node's shard count, while it has little other work and all nodes support the wide window
+    /// of a handoff.
+    idle_shards: Mutex<Option<usize>>,
     waiters: Arc<Waiters>,
     pub(crate) exchange: crate::register::Exchange,
     /// The latest version of the user table that a local replica has applied.
     pub(crate) users_version: Mutex<crate::kv::group::users::Version>,
     /// Only for the groups that have keys outside database 0. Each applied batch updates it.
-    pub(crate) databases: Striped<BTreeMap<engine::GroupId, DatabaseTotals>>,
+    pub(crate) databases: Striped<BTreeMap<GroupId, DatabaseTotals>>,
     pub(crate) events: crate::kv::group::events::NodeEvents,
     pub(crate) memory: crate::kv::group::memory::NodeMemory,
 }
@@ -184,7 +205,7 @@ impl NodeOwnership {
             active: Mutex::default(),
             transactions: TransactionTotals::default(),
             has_collections: AtomicBool::new(false),
-            allows_wide_handoffs: AtomicBool::new(false),
+            idle_shards: Mutex::default(),
             waiters: Arc::default(),
             exchange: Default::default(),
             users_version: Mutex::default(),
@@ -206,12 +227,36 @@ impl NodeOwnership {
         &self.waiters
     }
 
-    pub(super) fn allows_wide_handoffs(&self) -> bool {
-        self.allows_wide_handoffs.load(Relaxed)
+    /// Whether the node is idle, and the other replicas on the shard of `group` have less mail than
+    /// `bytes_max`. Followers count, because they hold the same mail as their leaders.
+    pub(super) fn allows_wide_handoff(&self, group: GroupId, bytes_max: usize) -> bool {
+        let Some(shards) = *lock(&self.idle_shards) else { return false };
+        let is_neighbour = |number: u64| {
+            number != group.number() && shard_of(GroupId(number), shards) == shard_of(group, shards)
+        };
+        let active = lock(&self.active);
+        let others = active.iter().filter(|(number, _)| is_neighbour(**number));
+        others.map(|(_, other)| other.mail_bytes).sum::<usize>() < bytes_max
     }
 
-    pub(crate) fn allow_wide_handoffs(&self, is_allowed: bool) {
-        self.allows_wide_handoffs.store(is_allowed, Relaxed);
+    /// Allows wide handoffs on a node with this many shards, or none.
+    pub(crate) fn allow_wide_handoffs(&self, shards: Option<usize>) {
+        *lock(&self.idle_shards) = shards;
+    }
+
+    /// Updates the rates of the running handoffs. `now` is a monotonic time.
+    pub(crate) fn measure_copy_rates(&self, now: Duration) {
+        for active in lock(&self.active).values_mut() {
+            match active.report.upgrade().as_ref().and_then(|it| it.outgoing.as_ref()) {
+                Some(job) => active.copy_rate.record(now, job.copied_bytes),
+                None => active.copy_rate = RateMeter::default(),
+            }
+        }
+    }
+
+    /// Returns the bytes per second of the handoff from `group`.
+    pub(crate) fn copy_rate(&self, group: GroupId) -> u64 {
+        lock(&self.active).get(&group.number()).map_or(0, |it| it.copy_rate.bytes_per_second())
     }
 
     pub(crate) fn has_collections(&self) -> bool {
@@ -224,8 +269,8 @@ impl NodeOwnership {
 
     pub(crate) fn active(&self) -> Vec<Ownership> {
         let mut active = lock(&self.active);
-        active.retain(|_, report| report.strong_count() > 0);
-        active.values().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone).collect()
+        active.retain(|_, it| it.report.strong_count() > 0);
+        active.values().filter_map(|it| it.report.upgrade()).map(Arc::unwrap_or_clone).collect()
     }
 }
 
@@ -350,7 +395,8 @@ impl Kv {
             active.remove(&self.group.number());
             self.report = None;
         } else {
-            active.insert(self.group.number(), Arc::downgrade(&report));
+            let own = active.entry(self.group.number()).or_default();
+            (own.report, own.mail_bytes) = (Arc::downgrade(&report), self.mailbox.pending_bytes());
             self.report = Some(report);
         }
     }

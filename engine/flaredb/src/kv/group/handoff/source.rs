@@ -1,6 +1,5 @@
 //! The source's side of a handoff.
 
-use bytes::Bytes;
 use engine::GroupId;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +18,12 @@ const WINDOW: u32 = 6;
 /// in the mailbox.
 const WIDE_WINDOW: u32 = 256;
 const WIDE_WINDOW_BYTES: usize = 24 << 20;
+/// No window widens while the other replicas of its shard have this much mail, so that all of them
+/// together stay near 32 MiB.
+const OTHER_MAIL_BYTES_MAX: usize = 8 << 20;
+/// The batches that one widening adds, during which its shard does nothing else. The window can
+/// still grow, because the largest mail packet holds 68 full ones.
+const WIDENING_BATCHES_MAX: u32 = 90;
 /// Writes are throttled after this many batches in a row have left changes unsent.
 const LAG_MAX: u32 = 8;
 /// Writes are throttled until the release after this many batches of nothing but changes.
@@ -228,14 +233,13 @@ impl Kv {
         self.handoffs().outgoing = Some(out);
     }
 
-    /// Whether the leader should log a packet as one that widens the window. The choice depends on
-    /// its node's load, so it must be a part of the entry.
-    pub(in crate::kv) fn wants_wider_window(&self, packet: &Bytes) -> bool {
-        let is_ack =
-            |(_, bytes): (_, Bytes)| matches!(take_value(&bytes), Some((Message::Ack { .. }, _)));
+    /// Whether the leader should log the packet of `message` as one that widens the window. The
+    /// choice depends on its node's load, so it must be a part of the entry.
+    pub(in crate::kv) fn wants_wider_window(&self, message: &[u8]) -> bool {
+        let Some(node) = &self.node else { return false };
         self.outgoing().is_some_and(|out| out.unacknowledged >= WINDOW)
-            && self.node.as_ref().is_some_and(|node| node.allows_wide_handoffs())
-            && self.mailbox.peek(packet).is_some_and(|mut messages| messages.any(is_ack))
+            && matches!(take_value(message), Some((Message::Ack { .. }, _)))
+            && node.allows_wide_handoff(self.group, OTHER_MAIL_BYTES_MAX)
     }
 
     /// Applies a packet, and doubles the batches in flight. Other acknowledgements then send no
@@ -249,7 +253,8 @@ impl Kv {
         let messages = self.mailbox.receive(packet, reply)?;
         self.receive_mail(messages);
         if let Some(out) = self.handoffs().outgoing.take_if(|out| out.unacknowledged >= WINDOW) {
-            self.send_batches_up_to((2 * in_flight).min(WIDE_WINDOW), out);
+            let window = (2 * in_flight).min(out.unacknowledged + WIDENING_BATCHES_MAX);
+            self.send_batches_up_to(window.min(WIDE_WINDOW), out);
         }
         Some(())
     }

@@ -1,5 +1,8 @@
 //! Handoffs at the numbers of `docs/LIMITS.md`, and just above them.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use super::*;
 use crate::kv::group::handoff::NodeOwnership;
 
@@ -101,15 +104,70 @@ fn a_job_fails_when_its_release_has_waited_10_seconds_for_locks() {
     }
 }
 
-#[test]
-fn the_window_is_wide_only_while_the_leader_has_no_other_work() {
+/// Starts a handoff of 1,200 batches from group 1, and returns the node of its leader.
+fn long_handoff() -> (Cluster, Arc<NodeOwnership>) {
     let mut cluster = Cluster::new();
-    let node = std::sync::Arc::new(NodeOwnership::new(SlotMap::new(1)));
+    let node = Arc::new(NodeOwnership::new(SlotMap::new(1)));
     cluster.group(1).node = Some(node.clone());
     (0..1200).for_each(|n| drop(cluster.apply(1, &set(&format!("key{n}"), &[0; 512], 1))));
     cluster.start(1, 2, SlotRange::ALL, false);
-    let windows = [false, true, true, true, true, true, true, true, false].map(|is_idle| {
-        node.allow_wide_handoffs(is_idle);
+    (cluster, node)
+}
+
+/// Delivers the batches, and returns the entry for their acknowledgements if it widens the window.
+fn widening_entry(cluster: &mut Cluster) -> Option<Bytes> {
+    cluster.deliver(1, 2, usize::MAX);
+    let [acks, _] = mail::packets(cluster.group(2), 2, 1, usize::MAX).unwrap();
+    cluster.group(1).admit(&Op::Write(acks), 1).command().cloned()
+}
+
+#[test]
+fn a_widening_adds_at_most_90_batches_up_to_256() {
+    let (mut cluster, node) = long_handoff();
+    node.allow_wide_handoffs(Some(1));
+    let entry = widening_entry(&mut cluster).unwrap();
+    for batches in [12, 24, 48, 96, 186, 256, 256] {
+        cluster.apply(1, &entry);
+        assert_eq!(batches_in_flight(&mut cluster), batches);
+    }
+}
+
+#[test]
+fn no_window_widens_beside_8_mib_of_other_mail_on_its_shard() {
+    let (mut cluster, node) = long_handoff();
+    let other = cluster.group(3);
+    other.node = Some(node.clone());
+    other.use_mail();
+    other.mailbox.send_large(GroupId(2), &vec![0; 8 << 20]).unwrap();
+    other.publish_report();
+    for (shards, widens) in [(2, false), (3, true)] {
+        node.allow_wide_handoffs(Some(shards));
+        assert_eq!(widening_entry(&mut cluster).is_some(), widens);
+    }
+}
+
+#[test]
+fn the_node_measures_the_rate_of_a_handoff() {
+    let (mut cluster, node) = long_handoff();
+    let [before, mut job] = [1, 2].map(|seconds| {
+        cluster.round();
+        cluster.group(1).publish_report();
+        node.measure_copy_rates(Duration::from_secs(seconds));
+        cluster.group(1).ownership().outgoing.unwrap()
+    });
+    let rate = node.copy_rate(GroupId(1));
+    assert!(rate > 0 && rate == job.copied_bytes - before.copied_bytes, "{rate}");
+    for (percent, rate, seconds) in [(25, 100, Some(30)), (25, 0, None), (0, 100, None)] {
+        (job.copied_bytes, job.percent) = (1000, percent);
+        assert_eq!(job.remaining_seconds(rate), seconds);
+    }
+}
+
+#[test]
+fn the_window_is_wide_only_while_the_leader_has_no_other_work() {
+    let (mut cluster, node) = long_handoff();
+    let windows = [false, true, true, true, true, true, false].map(|is_idle| {
+        node.allow_wide_handoffs(is_idle.then_some(1));
         cluster.deliver(1, 2, usize::MAX);
         let [acks, _] = mail::packets(cluster.group(2), 2, 1, usize::MAX).unwrap();
         if let Some(entry) = cluster.group(1).admit(&Op::Write(acks.clone()), 1).command() {
@@ -124,7 +182,7 @@ fn the_window_is_wide_only_while_the_leader_has_no_other_work() {
         assert_eq!(leader.digest(), follower.digest());
         batches_in_flight(&mut cluster)
     });
-    assert_eq!(windows, [6, 12, 24, 48, 96, 192, 256, 256, 6]);
+    assert_eq!(windows, [6, 12, 24, 48, 96, 96, 6]);
     cluster.settle();
     assert_eq!(cluster.group(2).contents().count(), 1200);
 }
