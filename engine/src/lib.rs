@@ -99,6 +99,8 @@ pub use io::identity::{check_data_directory, key_groups_of, shards_of};
 pub use io::runtime::SmallIoPages;
 #[doc(hidden)]
 pub use net::prometheus;
+#[doc(hidden)]
+pub use net::transfers::RateMeter;
 pub use net::shard_counts_fit;
 pub use net::{
     BindError, BlockingStream, ClientTls, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles,

@@ -48,6 +48,8 @@ pub mod prometheus;
 #[doc(hidden)]
 pub mod relay;
 pub mod session;
+#[doc(hidden)]
+pub mod transfers;
 
 mod backoff;
 mod beats;
@@ -87,6 +89,8 @@ pub use session::{
     REVERSE_DIAL_WAIT, Session, SessionEvent, encode_hello, in_time, read_hello, validate,
 };
 pub use tls::{ClientTls, ClientTlsFiles, NodeTls, Secure, Tls, TlsError, TlsFiles};
+#[doc(inline)]
+pub use transfers::{SnapshotTransfer, TransferPhase};
 pub use uring::{
     DIALED_KEEPALIVE, DIALED_SILENCE_MAX, SocketEvent, SocketId, SocketLimits, Sockets,
     bind_listener,

@@ -61,6 +61,8 @@ pub(crate) enum Access {
     Read,
     /// A read whose origin has confirmed this node's leadership.
     ConfirmedRead,
+    /// A read of the snapshot or the log of a cut.
+    CutData,
 }
 
 impl Access {

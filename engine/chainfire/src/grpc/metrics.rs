@@ -103,5 +103,6 @@ pub(super) fn render(shared: &Shared) -> String {
         describe(&mut text, name, kind, help);
         sample(&mut text, name, &[], value);
     }
+    net::transfers::render_gauges(&mut text, "chainfire", &shared.node.transfers());
     text
 }

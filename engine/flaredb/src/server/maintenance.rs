@@ -81,6 +81,7 @@ impl Maintenance {
         // A node may be added before any command here has asked for the version.
         server.note_command_version(view);
         server.repeat_event_classes();
+        server.measure_handoff_rates(now_ms);
         server.set_idle(self.measure_idleness(view), view);
         let mut wanted = Vec::new();
         if let Some(group) = self.next_gossip(server, view, now_ms) {

@@ -8,6 +8,7 @@ mod autopilot;
 mod backup;
 mod bad_input;
 mod bulk_reads;
+mod bulk_traffic;
 mod chaos;
 mod cli;
 mod client_tls;

@@ -42,6 +42,16 @@ pub(super) struct Attempt {
     pub(super) is_overtaken: bool,
 }
 
+impl Attempt {
+    /// Whether this is a read whose repetition cannot see a later write of its caller. `later` are
+    /// the requests in flight behind it.
+    fn is_repeatable<'a>(&self, mut later: impl Iterator<Item = &'a Self>) -> bool {
+        matches!(self.request.op, Op::Read(_))
+            && !self.is_overtaken
+            && !later.any(|it| it.request.is_own_write_for(&self.request))
+    }
+}
+
 /// Groups, request IDs and outcomes. `None` announces that the outcome is deferred.
 pub(super) type Outcomes = VecDeque<(GroupId, u64, Option<Outcome>)>;
 
@@ -106,7 +116,6 @@ impl Stream {
         }
         let index = self.sent.binary_search_by_key(&id, |attempt| attempt.id).ok()?;
         let attempt = self.sent.remove(index)?;
-        let is_own_write = |later: &Attempt| later.request.is_own_write_for(&attempt.request);
         let is_write = matches!(attempt.request.op, Op::Write(_));
         if is_write && matches!(outcome, Ok(_) | Err(RequestError::Uncertain { .. })) {
             for earlier in self.sent.range_mut(..index) {
@@ -122,9 +131,8 @@ impl Stream {
                 return Some(attempt.request);
             }
             (Err(error), _) if error.is_retryable() => *error,
-            // A repeated read must not see a later write of its caller.
-            (Err(RequestError::Uncertain { .. }), Op::Read(_))
-                if !attempt.is_overtaken && !self.sent.range(index..).any(is_own_write) =>
+            (Err(RequestError::Uncertain { .. }), _)
+                if attempt.is_repeatable(self.sent.range(index..)) =>
             {
                 RequestError::NoLeader
             }
@@ -146,9 +154,7 @@ impl Stream {
         let Ok(index) = self.sent.binary_search_by_key(&id, |attempt| attempt.id) else {
             return false;
         };
-        let Attempt { request, is_overtaken, .. } = &self.sent[index];
-        let has_write = self.sent.range(index..).any(|it| it.request.is_own_write_for(request));
-        if has_write || *is_overtaken || !matches!(request.op, Op::Read(_)) {
+        if !self.sent[index].is_repeatable(self.sent.range(index + 1..)) {
             return false;
         }
         let due = self.next_repetition().unwrap_or(Tick(now.0 + BACKOFF_TICKS_MAX));

@@ -1,6 +1,7 @@
 //! Snapshot scheduling and log compaction.
 
 use net::Bulk;
+use net::transfers::TransferTable;
 use raft_core::{Index, SnapshotMeta, SnapshotStatus};
 
 use super::Host;
@@ -8,6 +9,10 @@ use crate::node::snapshots::{SnapshotEvent, SnapshotFile};
 use crate::node::state_machine::StateMachine;
 
 impl<M: StateMachine> Host<M> {
+    pub(crate) fn snapshot_transfers(&self) -> TransferTable {
+        self.io.snapshots.transfers()
+    }
+
     /// Advances the snapshot in progress, or begins one if it is due.
     pub(super) fn advance_snapshot(&mut self) {
         let applied = self.replica.applied_bytes();
