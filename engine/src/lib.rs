@@ -101,6 +101,8 @@ pub use io::runtime::SmallIoPages;
 #[doc(hidden)]
 pub use net::prometheus;
 pub use net::shard_counts_fit;
+#[doc(hidden)]
+pub use net::transfers::RateMeter;
 pub use net::{
     BindError, BlockingStream, ClientTls, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles,
     bind_listener,

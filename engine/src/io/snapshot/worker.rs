@@ -68,9 +68,8 @@ impl Worker {
                         left = report(event);
                     }
                 }
-                if foreground.is_busy(Instant::now()) {
-                    thread::sleep(pace::rest_after(elsewhere + begun.elapsed()));
-                }
+                let ratio = foreground.pause_ratio(Instant::now());
+                thread::sleep(pace::rest_after(elsewhere + begun.elapsed(), ratio));
             }
         })?;
         Ok(Self { jobs: Some(sender), ended, thread: Some(thread), dir: path })
@@ -373,6 +372,10 @@ impl Files {
     ) -> Result<(u64, Option<Arrived>), FileError> {
         let Piece { group, term, snapshot: meta, file_bytes, offset, data } = piece;
         let last = meta.last;
+        if offset == 0 && data.is_empty() {
+            // The queue has dropped the first chunk, without which the file cannot be identified.
+            return Ok((0, None));
+        }
         let known = |c: &Receiving| {
             (c.from, c.last, c.file_bytes) == (from, last, file_bytes)
                 && (offset != 0 || c.first_chunk == data)

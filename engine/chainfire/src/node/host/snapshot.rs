@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use net::Bulk;
+use net::transfers::TransferTable;
 use raft_core::{Index, SnapshotMeta, SnapshotStatus};
 
 use super::Host;
@@ -45,6 +46,10 @@ impl SnapshotFailures {
 }
 
 impl<M: StateMachine> Host<M> {
+    pub(crate) fn snapshot_transfers(&self) -> TransferTable {
+        self.io.snapshots.transfers()
+    }
+
     /// Advances the snapshot in progress, or begins one if it is due.
     pub(super) fn advance_snapshot(&mut self) {
         let applied = self.replica.applied_bytes();
