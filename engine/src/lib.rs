@@ -82,6 +82,7 @@ pub use api::report::{GroupReport, PeerReport, ShardReport};
 pub use api::request::{Op, Outcome, RequestError};
 pub use api::sessions::Sessions;
 pub use api::sessions::client::SessionError;
+pub use api::splits::Splits;
 pub use api::staging::{Staged, Staging};
 pub use api::state_machine::{Admission, StateMachine};
 pub use api::transactions::{
@@ -145,6 +146,10 @@ struct OnDisk;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/RESTORING.md")]
 struct Restoring;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/SPLITTING.md")]
+struct Splitting;
 
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]

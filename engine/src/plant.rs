@@ -71,6 +71,22 @@ pub enum Plant {
     PartialCommandApplied,
     /// A snapshot does not restore the parts of a command.
     PartsNotRestored,
+    /// The part of a split replaces the state of a child that has started from a snapshot.
+    LatePartReplacesChild,
+    /// A child starts without a state if its parent has skipped the split by a snapshot.
+    SkippedSplitStartsEmpty,
+    /// A parent in memory takes a snapshot before the part of its split is durable.
+    SnapshotBeforeHandover,
+    /// A parent on disk does not offer its parts again after a restart.
+    HandoverNotResumed,
+    /// A split is accepted although the parent's voters are no longer the child's.
+    SplitIgnoresVoters,
+    /// A cut does not require a child that has not started yet.
+    CutOmitsWaitingChild,
+    /// A parent deletes a part that its child still needs.
+    PartDeletedByParent,
+    /// A child inherits the sessions of its parent without their last writes.
+    ChildForgetsWrites,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -9,6 +9,9 @@ use raft_core::{GroupId, Index};
 use super::apply_batch::ApplyBatch;
 use super::disk_space::DiskSpace;
 use super::mailbox::Mailbox;
+use super::splits::Splits;
+
+pub(crate) const NO_ADOPTION: &str = "a split needs `DiskStore::adopt_part`; implement it";
 
 /// The result of a [`DiskStateMachine`].
 pub type MachineResult<T = ()> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -101,6 +104,12 @@ pub trait DiskStateMachine: 'static {
         None
     }
 
+    /// Returns the embedded [`Splits`], if this state machine can split. Its store must then
+    /// implement [`DiskStore::adopt_part`] and [`DiskStore::discard_part`].
+    fn splits(&self) -> Option<&Splits> {
+        None
+    }
+
     /// Like [`StateMachine::timer_command`](crate::StateMachine::timer_command).
     fn timer_command(&self) -> Option<Bytes> {
         None
@@ -126,6 +135,24 @@ pub trait DiskStore: Send + Sync + 'static {
     /// database. Its state machine is not open, and there may be no state.
     fn destroy(&self, group: GroupId) -> MachineResult {
         let _ = group;
+        Ok(())
+    }
+
+    /// Atomically makes the part that a [split](Splits::apply) has detached for `child` the state
+    /// of that group. Its applied index must be that of the split's entry. Does nothing if there is
+    /// no such part, or no longer.
+    ///
+    /// The child's state machine is not open. It is opened in `dir` and synced next, so this change
+    /// need not be durable.
+    fn adopt_part(&self, child: GroupId, dir: &Path) -> MachineResult {
+        let _ = (child, dir);
+        Err(NO_ADOPTION.into())
+    }
+
+    /// Deletes the part that was detached for `child`, unless it was adopted or there is none. This
+    /// need not be durable. The child may be running with a state that it has got by snapshot.
+    fn discard_part(&self, child: GroupId) -> MachineResult {
+        let _ = child;
         Ok(())
     }
 

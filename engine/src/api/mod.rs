@@ -31,6 +31,7 @@ pub(crate) mod request;
 pub(crate) mod seeding;
 pub(crate) mod sessions;
 pub(crate) mod slice;
+pub(crate) mod splits;
 pub(crate) mod staging;
 pub(crate) mod state_machine;
 pub(crate) mod transactions;

@@ -5,6 +5,7 @@ use raft_core::{ConfState, GroupId, Index, LogId, NodeId, SnapshotMeta, Term};
 
 use super::codec::{put_nodes, take_nodes};
 use super::cut::{put_words, take_words};
+use super::splits::request::SplitOp;
 
 /// The kind of these requests among those to a [shard address](super::cut).
 const KIND: u64 = 15;
@@ -14,7 +15,7 @@ pub(crate) const UPLOAD_PART_BYTES: usize = 256 << 10;
 /// Identifies the existing state from which a group starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Seed {
-    /// The group's log begins after this entry.
+    /// The group's log begins after this entry, or after a later one for the child of a split.
     pub(crate) last: LogId,
     /// Tells apart different states with the same last entry.
     pub(crate) fingerprint: u64,
@@ -65,6 +66,7 @@ pub(crate) enum SeedingOp {
     Invite(Vec<NodeId>),
     /// Cuts the replica off from its group for good, and has it apply its whole log.
     Seal,
+    Split(SplitOp),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,6 +96,7 @@ impl SeedingRequest {
                 put_nodes(&mut out, nodes);
             }
             SeedingOp::Seal => out.put_u64_le(6),
+            SeedingOp::Split(op) => op.put(&mut out),
         }
         out.into()
     }
@@ -116,7 +119,7 @@ impl SeedingRequest {
             }
             5 => SeedingOp::Invite(take_nodes(&mut rest)?),
             6 => SeedingOp::Seal,
-            _ => return None,
+            code => SeedingOp::Split(SplitOp::take(code, &mut rest)?),
         };
         rest.is_empty().then_some(Self { node: NodeId(node), group: GroupId(group), op })
     }
@@ -234,7 +237,7 @@ mod tests {
     #[test]
     fn invalid_requests_are_rejected() {
         let invalid: [&[u64]; 5] =
-            [&[7], &[1, 0], &[3, 4, 0, 77, 1, 2], &[3, 4, 9, 77, 0], &[4, 77, 17, 10, 5]];
+            [&[12], &[1, 0], &[3, 4, 0, 77, 1, 2], &[3, 4, 9, 77, 0], &[4, 77, 17, 10, 5]];
         for words in invalid {
             assert_eq!(SeedingRequest::decode(&request_bytes(words)), None, "{words:?}");
         }

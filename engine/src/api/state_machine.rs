@@ -10,6 +10,7 @@ use super::evaluation::EvaluationBatch;
 use super::mailbox::Mailbox;
 use super::read_progress::ReadProgress;
 use super::request::Op;
+use super::splits::Splits;
 use super::staging::Staging;
 
 /// The size of a snapshot chunk, in bytes. Processing one takes well under a millisecond, even with
@@ -31,6 +32,7 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// | Rolling upgrades | `command_version` |
 /// | Messages and transactions | `mailbox`, `timer_command`, `is_settled` |
 /// | Commands larger than a log entry | `staging`, `timer_command` |
+/// | Splits | `splits`, `take_part`, and those for log compaction |
 /// | Decisions on the leader | `defers_replies`, `admit`, `proposed`, `evaluate`, `is_final` |
 /// | Wall-clock time | `next_deadline`, `deadline_command`, `restamp` |
 /// | State that other threads see | `installed` |
@@ -150,6 +152,18 @@ pub trait StateMachine: 'static {
     /// Returns the embedded [`Staging`], if this state machine accepts commands that are larger
     /// than a log entry.
     fn staging(&self) -> Option<&Staging> {
+        None
+    }
+
+    /// Returns the embedded [`Splits`], if this state machine can split.
+    fn splits(&self) -> Option<&Splits> {
+        None
+    }
+
+    /// Gives up the part that the last batch has [detached](Splits::apply) for `child`. It becomes
+    /// that group's state machine, perhaps on another shard. Returns `None` for an earlier split.
+    fn take_part(&mut self, child: GroupId) -> Option<Box<dyn StateMachine + Send>> {
+        let _ = child;
         None
     }
 

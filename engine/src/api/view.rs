@@ -15,6 +15,7 @@ use raft_core::{GroupId, NodeId};
 
 use super::log_sync::LogSync;
 use super::read_mostly::ReadMostly;
+use super::splits::parts::DetachedParts;
 use crate::telemetry::events::EventBus;
 use crate::telemetry::metrics::ShardMetrics;
 use crate::telemetry::transfers::{SnapshotTransfer, TransferTable};
@@ -92,6 +93,7 @@ pub struct NodeView {
     started: Instant,
     events: EventBus,
     transfers: TransferTable,
+    detached_parts: DetachedParts,
 }
 
 impl NodeView {
@@ -129,6 +131,7 @@ impl NodeView {
             started: Instant::now(),
             events: EventBus::default(),
             transfers: TransferTable::default(),
+            detached_parts: DetachedParts::default(),
         }
     }
 
@@ -149,6 +152,10 @@ impl NodeView {
     #[must_use]
     pub fn transfers(&self) -> Vec<SnapshotTransfer> {
         self.transfers.list()
+    }
+
+    pub(crate) fn detached_parts(&self) -> &DetachedParts {
+        &self.detached_parts
     }
 
     pub(crate) fn transfer_table(&self) -> TransferTable {

@@ -6,6 +6,7 @@ mod export;
 mod progress;
 mod recover;
 mod restore;
+mod split;
 mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};

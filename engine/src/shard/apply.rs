@@ -247,9 +247,9 @@ impl<S: Storage> Shard<S> {
                 continue;
             }
             let mut batch = ApplyBatch::within(self.slice, &rest[..count], &mut self.replies);
-            let Some(has_garbage) = self.panics.guard(group, || {
+            let Some((has_garbage, can_split)) = self.panics.guard(group, || {
                 replica.machine.apply(&mut batch);
-                replica.machine.free_garbage()
+                (replica.machine.free_garbage(), replica.machine.splits().is_some())
             }) else {
                 // The group's entries wait in the backlog until the replica stops.
                 self.slice = Slice::Spent;
@@ -266,6 +266,9 @@ impl<S: Storage> Shard<S> {
                 self.reply_to_applied(group, applied, io);
             } else if self.replies.has_deferrals() {
                 self.reply_to_applied(group, &[], io);
+            }
+            if can_split {
+                self.notice_splits(group);
             }
         }
         rest.len()

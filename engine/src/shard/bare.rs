@@ -8,6 +8,7 @@ mod disk;
 mod node_table;
 mod peer_shards;
 mod repair;
+mod split;
 mod stalls;
 
 use std::rc::Rc;
@@ -31,6 +32,7 @@ use crate::api::state_machine::StateMachine;
 use crate::api::view::{GroupSpec, NodeView};
 
 pub use self::repair::{IncarnationHistory, Incarnations, REPAIR_TAG};
+pub use self::split::SplitRequests;
 pub use super::config::{ticks_asleep, ticks_per_turn};
 pub use super::disk::{
     DiskRecovery, DiskReport, DiskRunner, DiskTask, ReplicaFiles, disk_placeholder,

@@ -49,8 +49,8 @@ pub(super) fn packet_bytes_max(entry_bytes_max: usize) -> usize {
 /// A sending and a receiving group.
 type Pair = (GroupId, GroupId);
 
-/// A mailbox packet, a timer command or a request of a cut. Submit it as a forwarded write on the
-/// shard of `group`, and report the outcome with `ticket` to the shard that produced it.
+/// A mailbox packet, a timer command or a request of a cut or split. Submit it as a forwarded write
+/// on the shard of `group`, and report the outcome with `ticket` to the shard that produced it.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct MailPacket {
@@ -151,6 +151,7 @@ impl<S: Storage> Shard<S> {
     /// Takes the next packet that is due. Call it after each turn, until it returns `None`.
     pub(crate) fn take_mail(&mut self) -> Option<MailPacket> {
         let packet = self.take_cut_packet().or_else(|| self.take_timer_packet());
+        let packet = packet.or_else(|| self.take_offer_packet());
         if let Some(packet) = packet.or_else(|| self.take_deadline_packet()) {
             return Some(packet);
         }
@@ -231,7 +232,7 @@ impl<S: Storage> Shard<S> {
             return self.cut_outcome(ticket, outcome);
         }
         let Some((pair @ (from, to), data_offset)) = self.mail.in_flight.remove(&ticket) else {
-            return;
+            return self.offer_outcome(ticket, outcome);
         };
         let Some(mut progress) = self.mail.progress.remove(&pair) else { return };
         progress.in_flight -= 1;

@@ -267,6 +267,7 @@ impl<S: Storage> Shard<S> {
         applied: LogId,
         machine: Box<dyn StateMachine>,
     ) {
+        self.forget_splits(group);
         self.replicas.insert(Replica {
             id: group,
             machine,

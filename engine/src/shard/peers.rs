@@ -67,18 +67,20 @@ impl<S: Storage> Shard<S> {
             self.step_unknown(group, from, message);
             return false;
         }
-        if matches!(message, Message::PreVote(_) | Message::RequestVote(_)) {
+        let asks_for_vote = matches!(message, Message::PreVote(_) | Message::RequestVote(_));
+        if asks_for_vote {
             self.check_membership(group, from);
         }
+        let expects_part = self.hold_for_part(group, from, message);
         if let Some(replica) = self.replica(group).filter(|r| r.stopped) {
             // A stopped replica only tracks the leader, for redirects and repair.
             if matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_)) {
                 replica.leader = Some(from);
                 self.view.note_leader(group, Some(from));
-                if !self.request_rebuild(group, from) {
+                if !self.request_rebuild(group, from) && !expects_part {
                     self.request_snapshot(group, from);
                 }
-            } else if matches!(message, Message::PreVote(_) | Message::RequestVote(_)) {
+            } else if asks_for_vote && !expects_part {
                 self.request_snapshot(group, from);
             }
             return false;

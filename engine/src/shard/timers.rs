@@ -42,6 +42,7 @@ impl<S: Storage> Shard<S> {
             self.sleepers.front().map(|(at, _)| *at),
             self.next_forwarding(),
             self.mail.next_deadline(),
+            self.next_part_offer(),
             self.deferred.next_deadline(),
             self.cuts.next_deadline().map(|at| at.max(self.now)),
         ])

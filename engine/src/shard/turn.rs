@@ -27,6 +27,7 @@ impl<S: Storage> Shard<S> {
         if !self.prepare_poll(io) {
             return false;
         }
+        self.campaign_in_children();
         self.advance_forwarding(io);
         self.evaluate(io);
         self.request_read_indexes(io);

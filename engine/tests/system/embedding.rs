@@ -22,6 +22,8 @@ mod server;
 mod shared_database;
 mod slow_database;
 mod slow_restore;
+mod split;
+mod split_store;
 #[path = "../../examples/range_store/store.rs"]
 mod store;
 mod transactions;

@@ -164,6 +164,20 @@ impl Sessions {
         Request::decode(request).filter(|it| it.kind == WRITE).map(|it| it.command)
     }
 
+    /// Returns the table for the child of a [split](crate::Splits). With it, the child recognizes
+    /// the retry of a write that the parent has applied. Its log continues the parent's indexes, so
+    /// its new sessions get other IDs.
+    #[must_use]
+    pub fn for_child(&self) -> Self {
+        let mut child = self.clone();
+        if Plant::ChildForgetsWrites.is_enabled() {
+            let sequence = RECORD_HEADER_BYTES - 8..RECORD_HEADER_BYTES;
+            child.records.values_mut().for_each(|record| record[sequence.clone()].fill(0));
+        }
+        child.changed.clear();
+        child
+    }
+
     /// Replaces a session's record, and evicts others if the table is full.
     fn store(&mut self, session: u64, header: [u64; 3], reply: &[u8]) {
         let mut record = self.remove(session).unwrap_or_default();

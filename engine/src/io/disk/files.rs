@@ -112,6 +112,20 @@ impl<S: DiskStore> Files<S> {
         self.shared.lock.get().map_or(Ok(()), |_| Err(SHUTTING_DOWN.into()))
     }
 
+    /// Returns the state machine's directory, and creates it if it is new.
+    fn data_dir(&self) -> MachineResult<PathBuf> {
+        self.acquire()?;
+        let data = self.dir.join("data");
+        if !data.exists() {
+            if self.dir.join(CHECKPOINT).exists() {
+                return Err("its directory `data` is missing".into());
+            }
+            fs::create_dir_all(&data)?;
+            sync(&self.shared.path)?;
+        }
+        Ok(data)
+    }
+
     fn read_snapshot(
         &self,
         index: Index,
@@ -142,15 +156,7 @@ impl<S: DiskStore> ReplicaFiles for Files<S> {
     type Machine = S::Machine;
 
     fn open(&mut self) -> MachineResult<S::Machine> {
-        self.acquire()?;
-        let data = self.dir.join("data");
-        if !data.exists() {
-            if self.dir.join(CHECKPOINT).exists() {
-                return Err("its directory `data` is missing".into());
-            }
-            fs::create_dir_all(&data)?;
-            sync(&self.shared.path)?;
-        }
+        let data = self.data_dir()?;
         self.database.store().open(self.group, &data)
     }
 
@@ -201,6 +207,16 @@ impl<S: DiskStore> ReplicaFiles for Files<S> {
 
     fn commit_applied(&mut self, machine: &mut S::Machine) -> MachineResult {
         Self::commit_all(&[self], &mut [machine])
+    }
+
+    fn adopt_part(&mut self) -> MachineResult {
+        self.last_change.set(None);
+        self.database.store().adopt_part(self.group, &self.data_dir()?)
+    }
+
+    fn discard_part(&mut self, child: GroupId) -> MachineResult {
+        self.acquire()?;
+        self.database.store().discard_part(child)
     }
 
     fn sync_machine(&mut self, machine: &mut S::Machine) -> MachineResult {

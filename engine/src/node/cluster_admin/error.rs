@@ -38,7 +38,9 @@ pub enum ClusterAdminError {
     #[error(transparent)]
     Unfinished(#[from] Unfinished),
     /// This node runs a release before 0.1.3, which lacks the operation.
-    #[error("node {0} cannot export, restore or recover groups; upgrade it to 0.1.3 or later")]
+    #[error(
+        "node {0} cannot split, export, restore or recover groups; upgrade it to 0.1.3 or later"
+    )]
     Outdated(NodeId),
     /// While a node runs a release before 0.1.3, creating a group needs every node.
     #[error(
@@ -86,6 +88,18 @@ pub enum ClusterAdminError {
          or shut it down to recover without it"
     )]
     SurvivorStopped(NodeId, GroupId),
+    /// The state machine of this group on this node does not use [`Splits`](crate::Splits).
+    #[error(
+        "cannot split group {1}: its state machine on node {0} does not support splits; implement \
+         `splits` and call `Splits::apply`, or upgrade that node"
+    )]
+    SplitUnsupported(NodeId, GroupId),
+    /// This group is unchanged, and the new group's number is free again.
+    #[error(
+        "group {0} was not split: its state machine has refused, or its voters have changed; check \
+         the argument and try again"
+    )]
+    SplitRefused(GroupId),
     /// The timeout has expired while the call waited for the given condition.
     #[error(
         "group {0}: timed out waiting for {1}; check the nodes' log output and repeat the call"
@@ -115,6 +129,11 @@ impl ClusterAdminError {
     /// Whether a node has not responded.
     pub(super) fn is_silence(&self) -> bool {
         matches!(self, Self::Unreachable(_)) || self.request_error() == Some(RequestError::LOST)
+    }
+
+    /// Whether an entry may or may not have been applied.
+    pub(super) fn is_uncertain(&self) -> bool {
+        matches!(self.request_error(), Some(RequestError::Uncertain { .. }))
     }
 
     /// Whether a node has attempted a step, and failed.

@@ -9,7 +9,7 @@ mod export;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raft_core::{GroupId, Index, LogId, Role, Storage, Tick};
+use raft_core::{GroupId, Index, LogId, Role, Storage, Term, Tick};
 
 use self::coordinator::Coordinator;
 pub(super) use self::coordinator::is_cut_ticket;
@@ -19,6 +19,7 @@ use super::{Effects, Shard};
 use crate::api::cut::{LeaderReport, ReplicaReport};
 use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
+use crate::plant::Plant;
 
 /// A pin ends this long after its last renewal, in election timeouts.
 const PIN_TIMEOUTS: u64 = 60;
@@ -135,7 +136,14 @@ impl<S: Storage> Shard<S> {
     /// Reports the running replicas. One counts as the leader if it leads in the term of its
     /// `position`.
     pub(super) fn report_replicas(&self, position: impl Fn(&Replica) -> Option<LogId>) -> Bytes {
-        ReplicaReport::encode_all(self.replicas().filter(|r| !r.stopped).filter_map(|replica| {
+        ReplicaReport::encode_all(self.replicas().filter_map(|replica| {
+            if replica.stopped {
+                // The child of a split may own keys before it runs, so a cut must not omit it.
+                let is_required = self.awaits_first_state(replica.id)
+                    && !Plant::CutOmitsWaitingChild.is_enabled();
+                let report = ReplicaReport { group: replica.id, term: Term(0), leader: None };
+                return is_required.then_some(report);
+            }
             let core = self.raft.replica(replica.id)?;
             let leads = |at: &LogId| core.role() == Role::Leader && core.term() == at.term;
             let leader = position(replica).filter(leads).map(|at| LeaderReport {

@@ -1,8 +1,8 @@
 //! The storage that a [runner](super::runner) uses, real or simulated.
 
-use raft_core::Index;
+use raft_core::{GroupId, Index};
 
-use crate::api::disk_machine::{DiskStateMachine, MachineResult};
+use crate::api::disk_machine::{DiskStateMachine, MachineResult, NO_ADOPTION};
 
 /// The files of one replica. All changes are durable when a method returns.
 pub trait ReplicaFiles {
@@ -44,6 +44,18 @@ pub trait ReplicaFiles {
     /// Like [`DiskStore::commit_applied`](crate::DiskStore::commit_applied), for one group.
     fn commit_applied(&mut self, machine: &mut Self::Machine) -> MachineResult {
         let _ = machine;
+        Ok(())
+    }
+
+    /// Calls [`DiskStore::adopt_part`](crate::DiskStore::adopt_part) for this replica. The next
+    /// sync makes that durable.
+    fn adopt_part(&mut self) -> MachineResult {
+        Err(NO_ADOPTION.into())
+    }
+
+    /// See [`DiskStore::discard_part`](crate::DiskStore::discard_part).
+    fn discard_part(&mut self, child: GroupId) -> MachineResult {
+        let _ = child;
         Ok(())
     }
 

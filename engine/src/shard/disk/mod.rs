@@ -13,6 +13,7 @@ mod recovery;
 mod requests;
 mod runner;
 mod space;
+mod split;
 mod stalls;
 mod task;
 
@@ -324,6 +325,7 @@ impl<S: Storage> Shard<S> {
         if let Some(summary) = task.summary.take() {
             (replica.machine, disk.lacks_summary) = (summary, false);
             self.schedule_own_commands(group);
+            self.notice_splits(group);
         }
         while let Some(output) = task.outputs.pop_front() {
             match output {

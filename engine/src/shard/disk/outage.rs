@@ -122,7 +122,7 @@ impl<S: Storage> Shard<S> {
         let disk = self.disk.watch(group);
         left.append(&mut disk.jobs);
         left.retain(|job| match job {
-            Job::Open { .. } => is_opening,
+            Job::Open { .. } | Job::Adopt(_) => is_opening,
             job => matches!(job, Job::Destroy),
         });
         disk.jobs = left;
@@ -270,6 +270,7 @@ impl<S: Storage> Shard<S> {
     fn end_outage(&mut self, group: GroupId) {
         tracing::info!(%group, "state machine has space again");
         self.disk.outages.remove(group);
+        self.repeat_handovers(group);
         self.disk.enqueue(group);
     }
 }

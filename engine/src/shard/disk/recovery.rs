@@ -29,6 +29,12 @@ impl DiskRecovery {
         Self { snapshot: SnapshotMeta::default(), applied, summary: None, must_restore: false }
     }
 
+    /// Returns the checkpoint, if the state is not empty and has applied nothing since.
+    pub(super) fn exact_checkpoint(&self) -> Option<SnapshotMeta> {
+        let is_exact = self.applied > Index(0) && self.applied == self.snapshot.last.index;
+        is_exact.then(|| self.snapshot.clone())
+    }
+
     /// Fails if the state is ahead of a log that ends at `end`.
     pub(super) fn check_log_end(&self, end: Index) -> Result<(), String> {
         let applied = self.applied;
@@ -82,7 +88,7 @@ impl<S: Storage> Shard<S> {
         disk.jobs.push_back(Job::Open { has_log });
     }
 
-    fn placeholder(&self, group: GroupId) -> Box<dyn StateMachine> {
+    pub(super) fn placeholder(&self, group: GroupId) -> Box<dyn StateMachine> {
         let Some(machines) = &self.snapshots.machines else {
             unreachable!("the constructor is set before a state is opened");
         };
@@ -103,6 +109,9 @@ impl<S: Storage> Shard<S> {
     ) {
         let waiting = self.disk.opening.remove(&group).zip(self.inactive_log(group));
         let Some((newest_file, (_, log))) = waiting else { return };
+        if self.awaits_first_state(group) {
+            return self.finish_first_open(group, opened, io);
+        }
         let mut state = match opened {
             Ok(state) => state,
             Err(cause) => return self.fail_open(group, &cause),
@@ -173,6 +182,10 @@ impl<S: Storage> Shard<S> {
             // Cannot fail: the group exists.
             let _ = self.raft.applied(group, Applied(recovery.applied));
         }
+        if Plant::HandoverNotResumed.is_enabled() {
+            return self.skip_handovers(group);
+        }
+        self.notice_splits(group);
     }
 
     /// Destroys the state that a destroyed replica has left behind at a crash.

@@ -10,6 +10,7 @@ use crate::api::apply_batch::{ApplyBatch, Replies};
 use crate::api::disk_machine::DiskStateMachine;
 use crate::api::mailbox::Mailbox;
 use crate::api::slice::Slice;
+use crate::api::splits::Splits;
 use crate::api::state_machine::StateMachine;
 
 /// A shard keeps this many tasks and batches for reuse, if their buffers are this small.
@@ -56,6 +57,10 @@ pub(super) enum Job {
     Reopen,
     /// Applies the commands that a reopened state lacks, up to this index.
     Replay(Box<[Entry]>, Index),
+    /// Opens the part of a split as the first state, with this checkpoint.
+    Adopt(Box<SnapshotMeta>),
+    /// Deletes the part for this child, unless it was adopted.
+    Discard(GroupId),
     Destroy,
 }
 
@@ -67,6 +72,7 @@ impl Job {
             Self::Open { has_log } => Some(Self::Open { has_log: *has_log }),
             Self::Create { is_new_group } => Some(Self::Create { is_new_group: *is_new_group }),
             Self::Restore(meta) => Some(Self::Restore(meta.clone())),
+            Self::Adopt(meta) => Some(Self::Adopt(meta.clone())),
             Self::Destroy => Some(Self::Destroy),
             _ => None,
         }
@@ -76,10 +82,10 @@ impl Job {
     pub(super) fn outlasts_outage(&self) -> bool {
         match self {
             Self::Open { .. } | Self::Create { .. } | Self::Restore(_) | Self::Destroy => true,
-            Self::Apply(_) | Self::Digest(_) | Self::Barrier(_) => true,
+            Self::Apply(_) | Self::Digest(_) | Self::Barrier(_) | Self::Adopt(_) => true,
             Self::Read(..) | Self::CancelReads | Self::Ping(_) | Self::Checkpoint(_) => false,
             Self::BeginExport(_) | Self::ExportChunks(_) | Self::EndExport => false,
-            Self::Reopen | Self::Replay(..) => false,
+            Self::Reopen | Self::Replay(..) | Self::Discard(_) => false,
         }
     }
 
@@ -216,6 +222,7 @@ impl DiskReport {
 pub(super) struct Summary {
     command_version: fn(&[u8]) -> u8,
     mailbox: Option<Mailbox>,
+    splits: Option<Splits>,
     timer_command: Option<Bytes>,
     is_settled: bool,
 }
@@ -225,6 +232,7 @@ impl Summary {
         Box::new(Self {
             command_version: M::command_version,
             mailbox: machine.and_then(M::mailbox).cloned(),
+            splits: machine.and_then(M::splits).cloned(),
             timer_command: machine.and_then(M::timer_command),
             is_settled: machine.is_none_or(M::is_settled),
         })
@@ -266,6 +274,10 @@ impl StateMachine for Summary {
 
     fn mailbox(&self) -> Option<&Mailbox> {
         self.mailbox.as_ref()
+    }
+
+    fn splits(&self) -> Option<&Splits> {
+        self.splits.as_ref()
     }
 
     fn timer_command(&self) -> Option<Bytes> {

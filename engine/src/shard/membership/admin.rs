@@ -8,6 +8,7 @@ use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage, Ter
 use super::Ack;
 use super::catalogue::Record;
 use super::control::ControlMessage;
+use super::seeding::NOT_NOW;
 use crate::api::admin::{AdminError, AdminOp, DRAINING};
 use crate::api::nodes::NodeRecord;
 use crate::api::reply::ReplyTo;
@@ -61,6 +62,9 @@ impl<S: Storage> Shard<S> {
             }
             AdminOp::Change { epoch: Some(epoch), .. } if self.has_changed(here, epoch) => {
                 self.reply(to, Err(RequestError::Refused(AdminError::Changed)), io);
+            }
+            AdminOp::Change { .. } if self.may_be_splitting(here) => {
+                self.reply(to, Err(NOT_NOW), io);
             }
             AdminOp::Change { change, .. } => match self.raft.propose_conf_change(here, &change) {
                 Ok(id) => self.await_outcome(here, id, to),

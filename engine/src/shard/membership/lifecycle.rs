@@ -15,6 +15,7 @@ use crate::shard::{Effects, Shard};
 impl<S: Storage> Shard<S> {
     /// Removes a stopped replica. Its state machine is freed incrementally.
     pub(in crate::shard) fn remove_replica(&mut self, group: GroupId) {
+        self.forget_splits(group);
         if let Some(replica) = self.replicas.remove(group) {
             self.snapshots.retire(replica.machine);
             self.metrics.groups.set(self.metrics.groups.read().saturating_sub(1));

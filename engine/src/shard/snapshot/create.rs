@@ -54,7 +54,9 @@ impl<S: Storage> Shard<S> {
         }
         let Some(group) = self.snapshot_awaiting_chunk() else { return false };
         let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
-        let more = self.replicas.get_mut(group).filter(|r| !r.stopped).and_then(|replica| {
+        let is_adopting = self.is_adopting(group);
+        let replica = self.replicas.get_mut(group).filter(|it| !it.stopped || is_adopting);
+        let more = replica.and_then(|replica| {
             let fill = |chunk: &mut _| replica.machine.snapshot_chunk(CHUNK_BYTES, chunk);
             self.panics.query(group, || require_chunk(&mut chunk, fill))
         });
@@ -105,6 +107,12 @@ impl<S: Storage> Shard<S> {
     }
 
     fn begin_snapshot(&mut self, group: GroupId, io: &mut impl Effects) {
+        if self.is_adopting(group) {
+            return self.save_part(group, io);
+        }
+        if self.must_replay_split(group) {
+            return self.snapshot_after_handover(group);
+        }
         let is_useful = self.is_snapshot_useful(group);
         let Some(replica) = self.replicas.get_mut(group).filter(|_| is_useful) else { return };
         let last = replica.applied;
@@ -151,7 +159,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Whether a snapshot of `group` is being written.
-    pub(super) fn is_being_snapshotted(&self, group: GroupId) -> bool {
+    pub(in crate::shard) fn is_being_snapshotted(&self, group: GroupId) -> bool {
         self.snapshots.creating.as_ref().is_some_and(|creating| creating.group == group)
     }
 
@@ -190,6 +198,10 @@ impl<S: Storage> Shard<S> {
         self.view.events().publish(Event::SnapshotTaken { group, last: meta.last });
         if self.disk.is_enabled() {
             return self.finish_export(group, bytes, io);
+        }
+        if self.is_adopting(group) {
+            self.start_from_saved_part(group, meta, io);
+            return self.schedule_next_snapshot(group, bytes);
         }
         if self.is_reloading(group) {
             // It was read before the panic, and its file displaces an older one.

@@ -103,8 +103,9 @@ impl<S: Storage> Shard<S> {
     pub(super) fn stage_next(&mut self, io: &mut impl Effects) {
         // A paused core would accept the snapshot only after its state machine has been discarded.
         while self.snapshots.staging.is_none() && !self.is_founding() {
+            let must_wait = |group| self.disk.is_restoring(group) || self.must_replay_split(group);
+            let next = self.snapshots.arrived.iter().position(|arrived| !must_wait(arrived.group));
             let queue = &mut self.snapshots.arrived;
-            let next = queue.iter().position(|arrived| !self.disk.is_restoring(arrived.group));
             let Some(arrived) = next.and_then(|place| queue.remove(place)) else {
                 return;
             };
@@ -238,6 +239,7 @@ impl<S: Storage> Shard<S> {
         self.snapshots.replacements.remove(&group);
         self.abort_snapshot(group, io);
         self.fail_deferred(group, io);
+        self.notice_splits(group);
         io.keep_snapshot(group, meta);
         io.snapshot(SnapshotJob::Installed { group, index: meta.last.index });
         true

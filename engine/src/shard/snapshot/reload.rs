@@ -60,7 +60,8 @@ impl<S: Storage> Shard<S> {
 
     /// Whether a replica that does not run is about to, because it is being opened or reloaded.
     pub(in crate::shard) fn is_starting(&self, group: GroupId) -> bool {
-        self.disk.is_opening(group) || !self.failed && self.is_reloading(group)
+        self.disk.is_opening(group)
+            || !self.failed && (self.is_reloading(group) || self.is_adopting(group))
     }
 
     pub(super) fn is_reloading(&self, group: GroupId) -> bool {

@@ -20,6 +20,8 @@ mod replay;
 mod seeding;
 mod seeding_cluster;
 mod snapshots;
+mod split;
+mod split_cluster;
 mod versions;
 
 use super::membership::catalogue::Catalogue;

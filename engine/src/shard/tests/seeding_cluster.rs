@@ -24,15 +24,15 @@ use crate::shard::{
 
 /// The durable data of a node, which has one replica at a time.
 #[derive(Default)]
-struct Disk {
-    records: Vec<Entry>,
-    log: MemStorage,
-    snapshot: SnapshotMeta,
+pub(super) struct Disk {
+    pub(super) records: Vec<Entry>,
+    pub(super) log: MemStorage,
+    pub(super) snapshot: SnapshotMeta,
     /// The only chunk of the latest snapshot file.
-    file: Vec<u8>,
+    pub(super) file: Vec<u8>,
 }
 
-struct Log(Rc<RefCell<Disk>>, InitialState);
+pub(super) struct Log(pub(super) Rc<RefCell<Disk>>, pub(super) InitialState);
 
 impl Storage for Log {
     fn initial_state(&self) -> Result<InitialState, StorageError> {

@@ -12,6 +12,7 @@ use crate::api::disk_space::as_out_of_space;
 use crate::api::slice::Slice;
 use crate::plant::Plant;
 use crate::shard::disk::files::ReplicaFiles;
+use crate::shard::disk::recovery::DiskRecovery;
 use crate::shard::disk::task::{Batch, DiskReport, DiskTask, Job, Output, Summary, Task};
 
 /// A task ends once its replies exceed this many bytes.
@@ -104,7 +105,10 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         let was_empty = std::mem::take(&mut self.is_summary_empty);
         let summary = catch_failure(|| {
             let is_empty = Summary::is_empty(machine);
-            Ok((is_empty, (!is_empty || !was_empty).then(|| Summary::of(Some(machine)))))
+            let splits = machine.splits().map_or(0, |splits| splits.verdicts().len());
+            let has_split = std::mem::replace(&mut self.summarized_splits, splits) != splits;
+            let may_differ = !is_empty || !was_empty || has_split;
+            Ok((is_empty, may_differ.then(|| Summary::of(Some(machine)))))
         });
         self.is_summary_stale = summary.is_err();
         (self.is_summary_empty, task.summary) = summary.unwrap_or_else(|cause| {
@@ -190,12 +194,9 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     fn run_other(&mut self, job: Job, slice: Slice) -> MachineResult<Option<Output>> {
         Ok(Some(match job {
             Job::Apply(_) | Job::Read(..) => unreachable!("the caller runs these"),
-            Job::Open { has_log } => match self.open(has_log) {
-                Err(cause) if self.has_lacked_space(&cause) => {
-                    return Err(as_out_of_space(cause).into());
-                }
-                opened => Output::Opened(opened.map(Box::new)),
-            },
+            Job::Open { has_log } => self.run_opening(|runner| runner.open(has_log))?,
+            Job::Adopt(meta) => self.run_opening(|runner| runner.attempt(|it| it.adopt(&meta)))?,
+            Job::Discard(child) => return self.files.discard_part(child).map(|()| None),
             Job::Reopen => Output::Reached(self.reopen()?),
             Job::Replay(entries, last) => self.replay(&entries).map(|()| Output::Reached(last))?,
             Job::CancelReads => {
@@ -231,6 +232,17 @@ impl<F: ReplicaFiles> DiskRunner<F> {
             }
             Job::Destroy => return self.destroy().map(|()| None),
         }))
+    }
+
+    /// Only a lack of space fails the job, which is then repeated.
+    fn run_opening(
+        &mut self,
+        open: impl FnOnce(&mut Self) -> Result<DiskRecovery, String>,
+    ) -> MachineResult<Output> {
+        match open(self) {
+            Err(cause) if self.has_lacked_space(&cause) => Err(as_out_of_space(cause).into()),
+            opened => Ok(Output::Opened(opened.map(Box::new))),
+        }
     }
 
     /// Applies a prefix of `entries`, and moves the others back into the task, which then ends.

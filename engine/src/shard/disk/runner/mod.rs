@@ -51,6 +51,8 @@ pub struct DiskRunner<F: ReplicaFiles> {
     is_summary_stale: bool,
     /// The shard is known to have an [empty](Summary::is_empty) summary.
     is_summary_empty: bool,
+    /// The number of verdicts on splits in the shard's summary.
+    summarized_splits: usize,
 }
 
 impl<F: ReplicaFiles> DiskRunner<F> {
@@ -67,6 +69,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
             uncommitted: None,
             is_summary_stale: false,
             is_summary_empty: false,
+            summarized_splits: 0,
         }
     }
 
@@ -134,6 +137,27 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         let applied = self.machine.insert(self.files.open()?).applied_index();
         self.checkpoint(&SnapshotMeta::default())?;
         Ok(DiskRecovery::new(SnapshotMeta::default(), applied, self.first_summary()))
+    }
+
+    /// Opens the part of a split, which an earlier attempt may have adopted. The result has no
+    /// checkpoint if there is no part.
+    fn adopt(&mut self, meta: &SnapshotMeta) -> MachineResult<DiskRecovery> {
+        self.discard();
+        self.files.adopt_part()?;
+        let applied = self.machine.insert(self.files.open()?).applied_index();
+        if applied == Index(0) && !Plant::SkippedSplitStartsEmpty.is_enabled() {
+            self.discard();
+            return Ok(DiskRecovery::without_checkpoint(applied));
+        }
+        let split = meta.last.index;
+        if applied > Index(0) && applied != split {
+            return Err(
+                format!("`applied_index` returns {applied} after a split at {split}").into()
+            );
+        }
+        self.checkpoint(meta)?;
+        self.is_summary_empty = false;
+        Ok(DiskRecovery::new(meta.clone(), applied, self.first_summary()))
     }
 
     fn first_summary(&mut self) -> Box<Summary> {
@@ -239,7 +263,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
 
     /// Replaces the state with that of a snapshot file. The state at index zero is empty.
     fn replace(&mut self, meta: &SnapshotMeta) -> MachineResult {
-        self.is_summary_stale = true;
+        (self.is_summary_stale, self.is_summary_empty) = (true, false);
         if meta.last.index > Index(0) {
             self.files.verify_snapshot(meta.last.index)?;
         }

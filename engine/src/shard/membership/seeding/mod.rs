@@ -3,9 +3,11 @@
 //!
 //! - `create`: replicas that start from existing state, and the upload of that state.
 //! - `seal`: makes a surviving replica the source of a recovery.
+//! - `split`: gives a new group a part of the state of another.
 
 mod create;
 mod seal;
+mod split;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -22,7 +24,8 @@ use crate::shard::{Effects, Shard};
 
 /// The election timeouts for which a claim lasts.
 const CLAIM_TIMEOUTS: u64 = 10;
-const NOT_NOW: RequestError = RequestError::Busy { retry_after: Duration::from_millis(10) };
+pub(super) const NOT_NOW: RequestError =
+    RequestError::Busy { retry_after: Duration::from_millis(10) };
 
 #[derive(Debug, Default)]
 pub(super) struct Seeding {
@@ -30,6 +33,8 @@ pub(super) struct Seeding {
     claims: BTreeMap<GroupId, (u64, Tick)>,
     /// The callers whose parts the snapshot worker is storing, in the order of their jobs.
     uploads: VecDeque<ReplyTo>,
+    parents: split::Parents,
+    children: split::Children,
 }
 
 impl<S: Storage> Shard<S> {
@@ -58,6 +63,7 @@ impl<S: Storage> Shard<S> {
                 return self.reply_when_durable(to, Ok(state.encode()), io);
             }
             SeedingOp::Upload(part) => return self.upload(group, part, to, io),
+            SeedingOp::Split(op) => return self.split_request(group, op, to, io),
             SeedingOp::Claim(token) => self.claim_group_id(group, token),
             SeedingOp::Create(seed) => {
                 self.create_seeded(group, seed, io).map_err(RequestError::Refused)

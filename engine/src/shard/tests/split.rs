@@ -1,0 +1,194 @@
+//! Splits in memory. Each hazard runs without and with its planted bug.
+
+use raft_core::{ConfChange, Index, LogId, NodeId, Term};
+
+use super::split_cluster::{CHILD, Nodes, PARENT, VOTERS};
+use crate::api::admin::AdminOp;
+use crate::api::cut::ReplicaReport;
+use crate::api::request::RequestError;
+use crate::api::sessions::Sessions;
+use crate::api::sessions::client::SessionClient;
+use crate::plant::Plant;
+use crate::plant_switch;
+use crate::shard::bare::SplitRequests;
+
+/// Far less than an election timeout.
+const BRIEFLY: u64 = 15;
+/// Enough for elections, and for a child to give up on its part.
+const LONG: u64 = 3000;
+
+fn reserve(nodes: &mut Nodes, voters: &[NodeId], letter: &'static str) -> SplitRequests {
+    let split = SplitRequests::new(PARENT, CHILD, voters, letter.into());
+    for voter in voters {
+        nodes.call(voter.0, |view| split.reserve(view)).unwrap();
+    }
+    split
+}
+
+fn propose(nodes: &mut Nodes, split: &SplitRequests) -> bool {
+    SplitRequests::verdict(&nodes.call(1, |view| split.propose(view)).unwrap()).unwrap()
+}
+
+fn split_at_c(nodes: &mut Nodes) -> SplitRequests {
+    let split = reserve(nodes, &VOTERS, "c");
+    assert!(propose(nodes, &split));
+    nodes.pass(BRIEFLY);
+    split
+}
+
+#[track_caller]
+fn holds_unless(plant: Plant, scenario: impl Fn(&mut Nodes) -> bool) {
+    assert!(scenario(&mut Nodes::new()));
+    plant_switch::set(Some(plant));
+    let is_missed = scenario(&mut Nodes::new());
+    plant_switch::clear();
+    assert!(!is_missed, "{plant:?} was not detected");
+}
+
+#[test]
+fn both_halves_take_writes_without_a_copy_or_a_timeout() {
+    let mut nodes = Nodes::new();
+    let split = split_at_c(&mut nodes);
+    assert!(nodes.shard(1, CHILD).replica(CHILD).unwrap().leading);
+    nodes.write(PARENT, "c");
+    nodes.write(CHILD, "e");
+    assert!(propose(&mut nodes, &split), "a repetition gets the verdict, and has no effect");
+    nodes.restart();
+    nodes.pass(LONG);
+    assert_eq!(nodes.texts(PARENT), ["abc"; 3]);
+    assert_eq!(nodes.texts(CHILD), ["cde"; 3]);
+    assert!(nodes.copies().is_empty());
+}
+
+#[test]
+fn a_request_for_a_vote_waits_for_the_part() {
+    let mut nodes = Nodes::new();
+    nodes.lose_messages_to(&[(3, PARENT), (3, CHILD)]);
+    nodes.lose_offers_on(&[2]);
+    split_at_c(&mut nodes);
+    assert_eq!(nodes.texts(CHILD), ["cd", "-", "-"]);
+    nodes.lose_offers_on(&[]);
+    nodes.pass(2 * BRIEFLY);
+    assert!(nodes.shard(1, CHILD).replica(CHILD).unwrap().leading);
+    assert!(nodes.copies().is_empty());
+}
+
+#[test]
+fn a_child_that_has_started_from_a_snapshot_ignores_its_part() {
+    holds_unless(Plant::LatePartReplacesChild, |nodes| {
+        nodes.lose_offers_on(&[3]);
+        split_at_c(nodes);
+        nodes.write(CHILD, "e");
+        nodes.pass(LONG);
+        assert_eq!(nodes.texts(CHILD), ["cde"; 3]);
+        nodes.lose_offers_on(&[]);
+        nodes.pass(LONG);
+        nodes.texts(CHILD) == ["cde"; 3]
+    });
+}
+
+#[test]
+fn a_child_gets_a_snapshot_if_its_parent_has_skipped_the_split() {
+    holds_unless(Plant::SkippedSplitStartsEmpty, |nodes| {
+        nodes.lose_messages_to(&[(3, PARENT), (3, CHILD)]);
+        split_at_c(nodes);
+        for text in ["x", "y"] {
+            nodes.write(PARENT, text);
+            nodes.shard(1, PARENT).want_snapshot(PARENT);
+            nodes.pass(BRIEFLY);
+        }
+        nodes.lose_messages_to(&[(3, CHILD)]);
+        nodes.pass(LONG);
+        assert!(nodes.copies().contains(&PARENT));
+        assert_eq!(nodes.texts(PARENT), ["abxy"; 3]);
+        nodes.lose_messages_to(&[]);
+        nodes.pass(LONG);
+        nodes.texts(CHILD) == ["cd"; 3]
+    });
+}
+
+#[test]
+fn a_crash_before_the_adoption_replays_the_split() {
+    holds_unless(Plant::SnapshotBeforeHandover, |nodes| {
+        nodes.lose_offers_on(&[1, 2, 3]);
+        split_at_c(nodes);
+        (1..=3).for_each(|node| nodes.shard(node, PARENT).want_snapshot(PARENT));
+        nodes.pass(BRIEFLY);
+        nodes.restart();
+        nodes.lose_offers_on(&[]);
+        nodes.pass(LONG);
+        nodes.texts(PARENT) == ["ab"; 3] && nodes.texts(CHILD) == ["cd"; 3]
+    });
+}
+
+#[test]
+fn a_parent_keeps_the_part_until_the_child_has_it() {
+    holds_unless(Plant::PartDeletedByParent, |nodes| {
+        split_at_c(nodes);
+        nodes.texts(CHILD) == ["cd"; 3]
+    });
+}
+
+#[test]
+fn a_split_is_refused_if_the_child_has_other_voters() {
+    holds_unless(Plant::SplitIgnoresVoters, |nodes| {
+        let split = reserve(nodes, &VOTERS[..2], "c");
+        !propose(nodes, &split)
+    });
+}
+
+#[test]
+fn a_refusal_by_the_state_machine_is_final() {
+    let mut nodes = Nodes::new();
+    let split = reserve(&mut nodes, &VOTERS, "x");
+    let query = |nodes: &mut Nodes| {
+        SplitRequests::verdict(&nodes.call(1, |view| split.query(view)).unwrap())
+    };
+    assert_eq!(query(&mut nodes), None);
+    assert!(!propose(&mut nodes, &split));
+    nodes.write(PARENT, "x");
+    assert!(!propose(&mut nodes, &split));
+    assert_eq!(query(&mut nodes), Some(false));
+    nodes.pass(BRIEFLY);
+    assert_eq!(nodes.texts(PARENT), ["abcdx"; 3]);
+}
+
+#[test]
+fn membership_changes_and_snapshots_wait_for_the_handover() {
+    let mut nodes = Nodes::new();
+    nodes.lose_offers_on(&[1]);
+    split_at_c(&mut nodes);
+    nodes.shard(1, PARENT).want_snapshot(PARENT);
+    for (ticks, must_wait) in [(BRIEFLY, true), (LONG, false)] {
+        nodes.pass(ticks);
+        let change = nodes.admin(1, AdminOp::Change { change: ConfChange::Leave, epoch: None });
+        assert_eq!(matches!(change, Err(RequestError::Busy { .. })), must_wait);
+        assert_eq!(nodes.shard(1, PARENT).replica(PARENT).unwrap().snapshot == Index(0), must_wait);
+        nodes.lose_offers_on(&[]);
+    }
+}
+
+#[test]
+fn a_cut_learns_of_a_child_that_has_not_started() {
+    holds_unless(Plant::CutOmitsWaitingChild, |nodes| {
+        nodes.lose_offers_on(&[1, 2, 3]);
+        split_at_c(nodes);
+        let reports = nodes.shard(1, CHILD).report_replicas(|replica| Some(replica.applied));
+        ReplicaReport::decode_all(&reports).unwrap().iter().any(|report| report.group == CHILD)
+    });
+}
+
+#[test]
+fn a_child_recognizes_a_write_that_its_parent_has_applied() {
+    holds_unless(Plant::ChildForgetsWrites, |_| {
+        let id = |index| LogId::new(Term(1), Index(index));
+        let (mut parent, mut client) = (Sessions::new(b"S"), SessionClient::new(b"S", 7));
+        let mut opened = Vec::new();
+        client.begin_write();
+        parent.apply(id(1), &client.request(b"add"), &mut opened, |_, _| ());
+        client.receive(Ok(opened.into()));
+        let write = client.request(b"add");
+        assert!(parent.apply(id(2), &write, &mut Vec::new(), |_, _| ()).is_some());
+        parent.for_child().apply(id(5), &write, &mut Vec::new(), |_, _| ()).is_none()
+    });
+}
