@@ -180,6 +180,11 @@ impl DiskStateMachine for Store {
         Ok(Some(state << 32 ^ self.sessions.digest()))
     }
 
+    /// Keeps reads working on a full disk. No command deletes, so none may use the reserve.
+    fn reserve_filter() -> Option<fn(&[u8]) -> bool> {
+        Some(|_| false)
+    }
+
     fn mailbox(&self) -> Option<&Mailbox> {
         Some(&self.mailbox)
     }

@@ -86,13 +86,15 @@ pub trait DiskStateMachine: 'static {
         0
     }
 
-    /// Returns whether a command is accepted although only the [reserve](DiskSpace) of the disks is
-    /// left. Return `true` for deletions, and for the small commands that they depend on, such as
-    /// the opening of a session or the mail of a transaction. It runs on the shard's thread.
+    /// Turns the [reserve](DiskSpace) on. While only that is left of the disks, a command is
+    /// refused unless the returned function accepts it. With `None`, writes go on until they fail.
+    ///
+    /// Accept deletions, and the small commands that they depend on, such as the opening of a
+    /// session or the mail of a transaction. The function runs on the shard's thread, and gets the
+    /// same bytes as `apply`.
     #[must_use]
-    fn may_use_reserve(command: &[u8]) -> bool {
-        let _ = command;
-        false
+    fn reserve_filter() -> Option<fn(&[u8]) -> bool> {
+        None
     }
 
     /// Like [`StateMachine::mailbox`](crate::StateMachine::mailbox). Store [`Mailbox::encode`] with
@@ -145,8 +147,9 @@ pub trait DiskStore: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the room that the state machines have left. Each shard asks 20 times a second,
-    /// beside any other call. The default measures `dir`, which holds the replicas' directories.
+    /// Returns the room that the state machines have left. The default measures `dir`, which holds
+    /// the replicas' directories. It is called beside any other call: after a failed write and,
+    /// with a [reserve](DiskStateMachine::reserve_filter), 1 to 20 times a second by each shard.
     ///
     /// Implement it for a database on another disk, for one that reuses deleted pages without
     /// shrinking its file, or to choose the reserve.
@@ -155,14 +158,15 @@ pub trait DiskStore: Send + Sync + 'static {
     }
 
     /// Returns whether a shared database that has just lacked space is unusable until it is
-    /// [reopened](Self::reopen), as redb is.
+    /// [reopened](Self::reopen), as redb is. A failed sync may have lost changes, so after one,
+    /// `false` stops the replicas until the node restarts.
     fn needs_reopen(&self) -> bool {
         false
     }
 
     /// Closes and opens a shared database after a lack of space, if it
-    /// [needs that](Self::needs_reopen) or a sync has failed. All its state machines have been
-    /// dropped, and it may lose what was not synced. After an error, it is called again later.
+    /// [needs that](Self::needs_reopen). All its state machines have been dropped, and it may lose
+    /// what was not synced. After an error, it is called again later.
     fn reopen(&self) -> MachineResult {
         Ok(())
     }

@@ -18,7 +18,7 @@ const NO_SPACE_TEXTS: [&str; 3] =
 /// The room that a database has left. Returned by [`DiskStore::space`](crate::DiskStore::space).
 ///
 /// While less than the *reserve* is free, the disk counts as full. The reserve takes the writes in
-/// flight, and [deletions](crate::DiskStateMachine::may_use_reserve).
+/// flight, and [deletions](crate::DiskStateMachine::reserve_filter).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskSpace {
     free_bytes: u64,

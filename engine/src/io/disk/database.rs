@@ -5,9 +5,9 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock, Weak};
 
-use super::lock;
+use super::{Wake, lock};
 use crate::api::disk_machine::{DiskStateMachine, DiskStore, MachineResult};
 use crate::api::disk_space::{DiskSpace, is_out_of_space};
 use crate::shard::disk::catch_failure;
@@ -23,9 +23,11 @@ pub(super) struct Database<S> {
     last_change: AtomicU64,
     last_durable: AtomicU64,
     /// Locked during a sync. A failed one may have lost the changes of any group, so all later ones
-    /// fail too. One that has only lacked space sets `must_reopen` instead.
+    /// fail too. After a lack of space, the store may ask for `must_reopen` instead.
     last_sync: Mutex<Result<(), String>>,
     must_reopen: AtomicBool,
+    /// These are woken when `must_reopen` changes.
+    shards: Mutex<Vec<Weak<Wake>>>,
     /// The replicas that have an open state machine or a running task. Locked during a reopening.
     users: Mutex<usize>,
     /// The parent of the replicas' directories, once a shard has started.
@@ -42,6 +44,7 @@ impl<S: DiskStore> Database<S> {
             last_durable: 0.into(),
             last_sync: Mutex::new(Ok(())),
             must_reopen: false.into(),
+            shards: Mutex::default(),
             users: Mutex::new(0),
             dir: OnceLock::new(),
         }
@@ -72,8 +75,8 @@ impl<S: DiskStore> Database<S> {
             let covered = self.last_change.load(SeqCst);
             match catch_failure(|| machine.sync()) {
                 Ok(()) => self.last_durable.store(covered, SeqCst),
-                Err(cause) if self.has_lacked_space(&cause) => {
-                    self.must_reopen.store(true, SeqCst);
+                Err(cause) if self.has_lacked_space(&cause) && self.needs_reopen() => {
+                    self.set_must_reopen(true);
                     return Err(cause.into());
                 }
                 Err(cause) => *last_sync = Err(cause),
@@ -83,7 +86,8 @@ impl<S: DiskStore> Database<S> {
     }
 
     /// Every shard passes the same directory.
-    pub(super) fn set_dir(&self, dir: &Path) {
+    pub(super) fn add_shard(&self, dir: &Path, wake: Weak<Wake>) {
+        lock(&self.shards).push(wake);
         self.dir.get_or_init(|| dir.to_owned());
     }
 
@@ -101,14 +105,25 @@ impl<S: DiskStore> Database<S> {
         is_out_of_space(cause) || self.must_reopen() || self.is_exhausted()
     }
 
-    /// Records the failed write of a user. Returns whether it has lacked space.
+    fn needs_reopen(&self) -> bool {
+        self.must_reopen() || catch_failure(|| Ok(self.store.needs_reopen())).unwrap_or(true)
+    }
+
+    /// Records the failed write of a user. Returns whether it can succeed once there is space.
     pub(super) fn note_failure(&self, cause: &str) -> bool {
-        let has_lacked_space = self.has_lacked_space(cause);
-        let needs_reopen = || catch_failure(|| Ok(self.store.needs_reopen())).unwrap_or(true);
-        if has_lacked_space && self.is_shared && needs_reopen() {
-            self.must_reopen.store(true, SeqCst);
+        let can_resume = self.has_lacked_space(cause) && lock(&self.last_sync).is_ok();
+        if can_resume && self.is_shared && self.needs_reopen() {
+            self.set_must_reopen(true);
         }
-        has_lacked_space
+        can_resume
+    }
+
+    fn set_must_reopen(&self, must_reopen: bool) {
+        if self.must_reopen.swap(must_reopen, SeqCst) != must_reopen {
+            for wake in lock(&self.shards).iter().filter_map(Weak::upgrade) {
+                wake();
+            }
+        }
     }
 
     pub(super) fn must_reopen(&self) -> bool {
@@ -125,7 +140,7 @@ impl<S: DiskStore> Database<S> {
         let mut users = lock(&self.users);
         if *users == 0 && self.must_reopen() {
             catch_failure(|| self.store.reopen())?;
-            self.must_reopen.store(false, SeqCst);
+            self.set_must_reopen(false);
         }
         self.check_usable()?;
         *users += 1;

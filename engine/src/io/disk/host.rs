@@ -7,7 +7,7 @@ use raft_core::GroupId;
 
 use super::database::Database;
 use super::readers::{ReadQueue, ReaderPool};
-use crate::api::disk_machine::{DiskStore, ReadView};
+use crate::api::disk_machine::{DiskStateMachine, DiskStore, ReadView};
 use crate::shard::disk::RunnerHost;
 
 pub(super) struct ReplicaHost<S: DiskStore> {
@@ -61,7 +61,7 @@ impl<S: DiskStore> RunnerHost for ReplicaHost<S> {
     }
 
     fn is_disk_exhausted(&self) -> bool {
-        self.database.is_exhausted()
+        S::Machine::reserve_filter().is_some() && self.database.is_exhausted()
     }
 }
 

@@ -99,7 +99,7 @@ pub(crate) trait DiskWorkers {
     /// Whether a shared database waits for all its state machines to close.
     fn must_reopen(&self) -> bool;
 
-    fn reserve_filter(&self) -> ReserveFilter;
+    fn reserve_filter(&self) -> Option<ReserveFilter>;
 
     fn skip_final_sync(&mut self);
 }
@@ -132,7 +132,8 @@ impl<T> Reports<T> {
 }
 
 struct Workers<S: DiskStore> {
-    space: SpaceMonitor,
+    /// `None` if the store has no reserve.
+    space: Option<SpaceMonitor>,
     database: Arc<Database<S>>,
     dir: Arc<StateDir>,
     /// `None` while the group has a task.
@@ -156,15 +157,17 @@ impl<S: DiskStore> Workers<S> {
         dir: StateDir,
         wake: Wake,
     ) -> io::Result<Self> {
-        database.set_dir(dir.path());
         let wake = Arc::new(wake);
+        database.add_shard(dir.path(), Arc::downgrade(&wake));
         let reports = Reports::<Finished<S>>::new(&wake);
         let reads = Reports::<FinishedRead>::new(&wake);
         let committer =
             database.is_shared().then(|| Committer::start(&spawner, Arc::clone(&reports)));
         let committer = committer.transpose()?.map(Arc::new);
+        let space = S::Machine::reserve_filter()
+            .map(|_| SpaceMonitor::start(&spawner, Arc::clone(&database), wake));
         Ok(Self {
-            space: SpaceMonitor::start(&spawner, Arc::clone(&database), wake)?,
+            space: space.transpose()?,
             readers: Arc::new(readers::start_pool(spawner.clone(), Arc::clone(&reads))?),
             reads,
             spare_reads: Vec::new(),
@@ -239,6 +242,7 @@ impl<S: DiskStore> DiskWorkers for Workers<S> {
 
     fn submit(&mut self) {
         if !self.unsubmitted.is_empty() {
+            self.space.iter().for_each(SpaceMonitor::request_measurement);
             self.committer.iter().for_each(|it| it.expect(self.unsubmitted.len()));
             self.pool.submit(&mut self.unsubmitted);
         }
@@ -263,15 +267,15 @@ impl<S: DiskStore> DiskWorkers for Workers<S> {
     }
 
     fn is_space_low(&self) -> bool {
-        self.space.is_low()
+        self.space.as_ref().is_some_and(SpaceMonitor::is_low)
     }
 
     fn must_reopen(&self) -> bool {
         self.database.must_reopen()
     }
 
-    fn reserve_filter(&self) -> ReserveFilter {
-        <S::Machine as DiskStateMachine>::may_use_reserve
+    fn reserve_filter(&self) -> Option<ReserveFilter> {
+        S::Machine::reserve_filter()
     }
 
     fn skip_final_sync(&mut self) {

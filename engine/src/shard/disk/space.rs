@@ -13,7 +13,7 @@ use crate::shard::{Effects, Shard};
 /// After a skipped checkpoint, no export begins for this many election timeouts.
 const EXPORT_RETRY_TIMEOUTS: u64 = 10;
 
-/// See [`DiskStateMachine::may_use_reserve`](crate::DiskStateMachine::may_use_reserve).
+/// See [`DiskStateMachine::reserve_filter`](crate::DiskStateMachine::reserve_filter).
 pub(crate) type ReserveFilter = fn(&[u8]) -> bool;
 
 /// What a shard knows about the space of its database, and of those of its peers.
@@ -52,8 +52,8 @@ impl DiskMachines {
 }
 
 impl<S: Storage> Shard<S> {
-    pub(crate) fn set_reserve_filter(&mut self, may_use_reserve: ReserveFilter) {
-        self.disk.space.may_use_reserve = Some(may_use_reserve);
+    pub(crate) fn set_reserve_filter(&mut self, may_use_reserve: Option<ReserveFilter>) {
+        self.disk.space.may_use_reserve = may_use_reserve;
     }
 
     /// Reports whether the database has less than its reserve left, and whether it waits for all
@@ -68,11 +68,12 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Whether a request is a write that may not use the reserve.
+    /// Whether a request is a write that may not use the reserve. Without a filter, any write may
+    /// be the deletion that frees space.
     pub(in crate::shard) fn needs_space(&self, group: GroupId, op: &Op) -> bool {
         let Op::Write(command) = op else { return false };
         let filter = self.disk.space.may_use_reserve;
-        filter.and_then(|filter| self.panics.query(group, || filter(command))) != Some(true)
+        filter.is_some_and(|filter| self.panics.query(group, || filter(command)) != Some(true))
     }
 
     /// Whether a group that this shard leads has no room for writes.

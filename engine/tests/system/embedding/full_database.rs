@@ -1,11 +1,13 @@
 //! On-disk state machines whose disks are nearly or completely full.
 
 use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-use engine::{BusyCause, Event, Outcome, RequestError};
+use engine::{BusyCause, DiskSpace, DiskStore, Event, MachineResult, Outcome, RequestError};
 use test_support::disks::{Disk, Format};
 
-use super::database::{self, count, count_to, wait_for_counts};
+use super::database::{self, Database, count, count_to, wait_for_counts};
 use super::faults::fault;
 use super::range::{Command, Reply};
 use super::store::Store;
@@ -92,8 +94,8 @@ fn a_majority_on_its_reserve_refuses_writes_but_serves_reads_and_deletions() {
         assert!(is_refused(write.wait()) && deletion.wait().is_ok());
     }
     volumes.iter().for_each(|volume| volume.with(|state| state.is_low = false));
-    client.write(GROUP, "").wait().unwrap();
     (1..=3).for_each(|node| wait_for_report(cluster.engine(node), false));
+    client.write(GROUP, "").wait().unwrap();
 }
 
 #[test]
@@ -119,6 +121,68 @@ fn a_reopened_shared_database_gets_back_the_unsynced_writes_of_all_shards() {
         assert_eq!(volume.count(GROUP), expected, "{method}");
         assert!(!volume.with(|state| state.was_closed_in_use));
     }
+}
+
+/// A shared database on a nearly full disk. It has no reserve, and cannot be reopened.
+#[derive(Clone, Default)]
+struct PlainStore {
+    database: Database,
+    was_measured: Arc<AtomicBool>,
+}
+
+impl DiskStore for PlainStore {
+    type Machine = database::Counter;
+
+    fn open(&self, group: GroupId, dir: &Path) -> MachineResult<Self::Machine> {
+        self.database.open(group, dir)
+    }
+
+    fn shares_database(&self) -> bool {
+        true
+    }
+
+    fn space(&self, _: &Path) -> MachineResult<DiskSpace> {
+        self.was_measured.store(true, SeqCst);
+        Ok(DiskSpace::new(500_000, 1 << 30))
+    }
+}
+
+fn start_plain() -> (Cluster, PlainStore) {
+    let store = PlainStore::default();
+    let shared = store.clone();
+    let build = move |config| Engine::builder(config).disk_state_machine(shared.clone());
+    (Cluster::with_size(1, 1, build), store)
+}
+
+#[test]
+fn a_store_without_a_reserve_takes_writes_on_a_nearly_full_disk() {
+    let (cluster, store) = start_plain();
+    cluster.client(1).write(GROUP, "").wait().unwrap();
+    assert_eq!(metric(cluster.engine(1), "disk_full"), 0);
+    assert!(!store.was_measured.load(SeqCst));
+}
+
+#[test]
+fn without_a_reserve_a_group_takes_writes_while_another_lacks_space() {
+    let (cluster, [_, database, ..]) = database::start_with(1, 2, Engine::builder);
+    let client = cluster.client(1);
+    database.on("apply", |group| if group == GROUP { no_space() } else { Ok(()) });
+    assert!(client.write(GROUP, "").wait().is_err());
+    wait_for_report(cluster.engine(1), true);
+    client.write(GroupId(2), "").wait().unwrap();
+}
+
+#[test]
+fn a_failed_sync_is_final_for_a_shared_database_that_cannot_be_reopened() {
+    let (cluster, store) = start_plain();
+    let client = cluster.client(1);
+    client.write(GROUP, "").wait().unwrap();
+    // Like `fsync`, it reports the loss of its pages only once.
+    let has_failed = AtomicBool::new(false);
+    let sync = move |_| if has_failed.swap(true, SeqCst) { Ok(()) } else { no_space() };
+    store.database.on("sync", sync);
+    drop(client.admin_step(GROUP, AdminStep::snapshot(engine::Index(1))));
+    assert!(wait_for("the fault", || fault(&cluster, 1)).contains("No space left"));
 }
 
 fn put(client: &Client, key: usize) -> Outcome {

@@ -43,6 +43,10 @@ pub(super) struct Counter {
     reader: Arc<Volume>,
 }
 
+fn is_deletion(command: &[u8]) -> bool {
+    command == b"delete"
+}
+
 pub(super) fn no_space() -> MachineResult {
     Err(io::Error::from_raw_os_error(libc::ENOSPC).into())
 }
@@ -122,15 +126,14 @@ impl DiskStateMachine for Counter {
 
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
         while let Some((id, command, _)) = batch.next_entry() {
-            let count =
-                if Self::may_use_reserve(command) { self.row.1 - 1 } else { self.row.1 + 1 };
+            let count = if is_deletion(command) { self.row.1 - 1 } else { self.row.1 + 1 };
             self.row = (id.index.0, count);
         }
         Ok(())
     }
 
-    fn may_use_reserve(command: &[u8]) -> bool {
-        command == b"delete"
+    fn reserve_filter() -> Option<fn(&[u8]) -> bool> {
+        Some(is_deletion)
     }
 
     fn read(&mut self, _: &[u8], _: &mut Vec<u8>) -> MachineResult {

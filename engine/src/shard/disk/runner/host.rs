@@ -29,6 +29,6 @@ pub(crate) trait RunnerHost: Send {
     /// Reports a failed write to the acquired database. Returns whether it has lacked space.
     fn note_failure(&mut self, cause: &str) -> bool;
 
-    /// Whether the disk has used up its reserve too.
+    /// Whether the store has a reserve, and has used that up too.
     fn is_disk_exhausted(&self) -> bool;
 }
