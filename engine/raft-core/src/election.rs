@@ -48,6 +48,15 @@ impl<S: Storage> RaftCore<S> {
         self.role == Role::Leader || self.leader.is_some() && self.timers.now().0 < heard
     }
 
+    /// Whether this follower is quiesced, or its leader has made contact within the minimum
+    /// election timeout before `now`. Unlike [`RaftCore::leader`], this also expires on a learner.
+    #[must_use]
+    pub fn hears_leader(&self, now: Tick) -> bool {
+        let until = self.leader_heard.0.saturating_add(self.config.election_timeout_ticks);
+        let is_following = self.role != Role::Leader && self.leader.is_some();
+        is_following && (self.quiet.follower_quiesced || now.0 < until)
+    }
+
     /// Starts an election now, as if the election timeout had expired.
     ///
     /// Does nothing on a leader, on a replica that cannot be elected, during snapshot installation,

@@ -129,18 +129,33 @@ pub(crate) enum Stage {
     Waiting = 0,
     /// It is opening its state, or restoring the snapshot that it has waited for.
     Loading = 1,
-    /// It runs, and does not lead.
+    /// It runs, and hears from no leader.
     Running = 2,
     Leading = 3,
     Sealed = 4,
     Stopped = 5,
+    /// It runs, and hears from a leader.
+    Following = 6,
 }
 
 impl Stage {
+    /// Whether the replica takes part in its group.
+    pub(crate) fn takes_part(self) -> bool {
+        matches!(self, Self::Running | Self::Following | Self::Leading)
+    }
+
     fn decode(number: u64) -> Option<Self> {
-        [Self::Waiting, Self::Loading, Self::Running, Self::Leading, Self::Sealed, Self::Stopped]
-            .into_iter()
-            .find(|stage| *stage as u64 == number)
+        [
+            Self::Waiting,
+            Self::Loading,
+            Self::Running,
+            Self::Leading,
+            Self::Sealed,
+            Self::Stopped,
+            Self::Following,
+        ]
+        .into_iter()
+        .find(|stage| *stage as u64 == number)
     }
 }
 

@@ -33,6 +33,7 @@ pub struct Client {
     #[expect(clippy::redundant_allocation, reason = "the two reference counts differ")]
     writes: Arc<Arc<()>>,
     forward: bool,
+    opened_at: Instant,
 }
 
 /// A request in flight. Get its outcome with [`Pending::wait`] or `.await`. Dropping it does not
@@ -90,8 +91,13 @@ impl Future for Pending {
 }
 
 impl Client {
-    pub(crate) fn new(mesh: Mesh, view: Arc<NodeView>) -> Self {
-        Self { mesh, view, writes: Arc::default(), forward: false }
+    pub(crate) fn new(mesh: Mesh, view: Arc<NodeView>, opened_at: Instant) -> Self {
+        Self { mesh, view, writes: Arc::default(), forward: false, opened_at }
+    }
+
+    /// Returns the node's uptime without the time that it took to open its data.
+    pub(super) fn time_since_open(&self) -> Duration {
+        self.opened_at.elapsed()
     }
 
     /// Returns a client whose writes and reads reach the group's leader on any node, even if this

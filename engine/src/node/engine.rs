@@ -35,12 +35,22 @@ pub struct Engine {
     cpus: Vec<ShardCpu>,
     _watchdog: Option<net::Watchdog>,
     identity_agent: Option<Agent>,
+    /// The time at which all shards had opened their data.
+    opened_at: Instant,
 }
 
 impl Engine {
     /// Creates a node whose shards are not [running](Engine::spawn) yet.
     pub(super) fn new(view: Arc<NodeView>, mesh: Mesh, cpus: Vec<ShardCpu>) -> Self {
-        Self { view, mesh, threads: Vec::new(), cpus, _watchdog: None, identity_agent: None }
+        Self {
+            view,
+            mesh,
+            threads: Vec::new(),
+            cpus,
+            _watchdog: None,
+            identity_agent: None,
+            opened_at: Instant::now(),
+        }
     }
 
     /// Returns this node's view of the cluster.
@@ -72,7 +82,7 @@ impl Engine {
     /// Returns a client that submits requests from any thread.
     #[must_use]
     pub fn client(&self) -> Client {
-        Client::new(self.mesh.clone(), Arc::clone(&self.view))
+        Client::new(self.mesh.clone(), Arc::clone(&self.view), self.opened_at)
     }
 
     /// Queues `task` to run on a shard's thread. Returns `false` if the shard is unknown, stopped
@@ -248,6 +258,7 @@ impl Engine {
         let (own, view) = (own_hello(0, &config, identity), Arc::clone(&self.view));
         let watchdog = watchdog::start(&config, &own, tls, view, self.mesh.clone());
         self._watchdog = Some(watchdog.map_err(no_thread)?);
+        self.opened_at = Instant::now();
         Ok(())
     }
 }

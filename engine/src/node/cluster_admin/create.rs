@@ -2,13 +2,14 @@
 
 use raft_core::{ConfState, GroupId, Index, NodeId};
 
-use super::survey::{ask_each, require_quorum};
+use super::survey::require_quorum;
 use super::{ClusterAdmin, ClusterAdminError, Result};
 use crate::api::admin_step::{AdminStep, AdminStepError};
 use crate::api::cut::encode;
 use crate::api::report::GroupReport;
 use crate::api::request::RequestError;
 use crate::api::seeding::SeedingOp;
+use crate::api::view::GroupSpec;
 
 /// Returns the claim of a group with these sorted voters. Calls with equal arguments share it.
 pub(super) fn claim(voters: &[NodeId], fingerprint: Option<u64>) -> SeedingOp {
@@ -41,7 +42,7 @@ impl ClusterAdmin {
         self.retry(|| {
             let destroy = |node| self.run(node, group, AdminStep::destroy_group());
             destroy(self.client.view().node())?;
-            ask_each(&self.all_nodes(), destroy).map(drop)
+            self.ask_each(&self.all_nodes(), destroy).map(drop)
         })
     }
 
@@ -53,7 +54,7 @@ impl ClusterAdmin {
         sorted: &[NodeId],
     ) -> Result<(GroupId, bool)> {
         let nodes = self.all_nodes();
-        let ids = ask_each(&nodes, |node| self.run(node, number, AdminStep::generation()))?;
+        let ids = self.ask_each(&nodes, |node| self.run(node, number, AdminStep::generation()))?;
         let group = ids.values().copied().fold(number, GroupId::max);
         let responding = Vec::from_iter(ids.into_keys());
         require_quorum(sorted, &responding)?;
@@ -131,11 +132,12 @@ impl ClusterAdmin {
         Ok(conf.voters)
     }
 
-    /// Fails if this node has heard of such a group on a node that does not respond.
+    /// Fails if this node has heard of this or a later generation on a node that does not respond.
     pub(super) fn check_not_listed(&self, group: GroupId, responding: &[NodeId]) -> Result {
-        let listed = self.client.view().with_group(group, |spec| spec.replicas.clone());
-        let listed = listed.unwrap_or_default();
-        let may_have_it = |node: &NodeId| listed.contains(node) && !responding.contains(node);
+        let listed = self.client.view().with_group(group, GroupSpec::clone);
+        let Some(listed) = listed.filter(|spec| spec.id >= group) else { return Ok(()) };
+        let may_have_it =
+            |node: &NodeId| listed.replicas.contains(node) && !responding.contains(node);
         match self.all_nodes().into_iter().find(may_have_it) {
             Some(node) => Err(ClusterAdminError::Unreachable(node)),
             None => Ok(()),

@@ -2,12 +2,13 @@
 //! file, destroys the group, and restores the file as the next generation.
 
 use std::fmt;
+use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Instant;
 
 use raft_core::{GroupId, Index, LogId, NodeId};
-use wal::snapshot::FileError;
+use wal::snapshot::{FileError, FileReader};
 
 use super::progress::Progress;
 use super::restore::Restore;
@@ -63,9 +64,9 @@ impl ClusterAdmin {
     /// partition, so **make sure that the missing nodes are down**. When they return, they delete
     /// their old replicas.
     ///
-    /// The state is saved to `path` first, which replaces any file there. **For a while, that file
-    /// is the only copy:** put it on a durable disk, and after an error or a crash repeat the call
-    /// with the same arguments. It may be deleted once the call has succeeded.
+    /// The state is saved to `path` first, which must not hold a snapshot of another group. **For a
+    /// while, that file is the only copy:** put it on a durable disk, and after an error or a crash
+    /// repeat the call with the same arguments. Delete it once the call has succeeded.
     pub fn recover_group(
         &self,
         group: GroupId,
@@ -93,7 +94,7 @@ impl ClusterAdmin {
     ) -> Result<VerifiedFile> {
         self.retry(|| self.confirm_loss(group, voters))?;
         // A wrong path must fail before a replica is sealed.
-        PartialFile::create(path).map_err(|it| ClusterAdminError::of_file(path, it))?;
+        check_target(group, path)?;
         loop {
             let file = self.retry_with_progress(|it| self.try_export_survivor(group, path, it))?;
             // Replicas may have returned meanwhile.
@@ -148,6 +149,24 @@ fn successor(group: GroupId) -> Result<GroupId> {
     group.next_generation().ok_or(ClusterAdminError::Usage("the group is in its last generation"))
 }
 
+/// Fails unless the state of `group` may be saved to `path`.
+fn check_target(group: GroupId, path: &Path) -> Result {
+    match File::open(path).map_err(FileError::Io).and_then(FileReader::new) {
+        Ok(existing) if existing.group() != group => {
+            let cause = format!(
+                "it may be the only copy of group {}; choose another path, or delete the file if \
+                 that group's recovery has succeeded",
+                existing.group()
+            );
+            Err(ClusterAdminError::File(path.to_owned(), cause))
+        }
+        Err(FileError::Io(error)) if error.kind() != ErrorKind::NotFound => {
+            Err(ClusterAdminError::of_file(path, error))
+        }
+        _ => PartialFile::create(path).map(drop).map_err(|it| ClusterAdminError::of_file(path, it)),
+    }
+}
+
 /// Opens the file that an earlier call has saved before it destroyed the group.
 fn open_saved(group: GroupId, path: &Path) -> Result<VerifiedFile> {
     match VerifiedFile::open(path) {
@@ -170,8 +189,7 @@ fn choose_survivor(survey: &Survey, group: GroupId) -> Result<(NodeId, &ReplicaS
     if replicas.values().any(|replica| replica.stage == Stage::Loading) {
         return Err(ClusterAdminError::Stalled(group, "a replica to load its state"));
     }
-    let has_state =
-        |it: &ReplicaSummary| matches!(it.stage, Stage::Running | Stage::Leading | Stage::Sealed);
+    let has_state = |it: &ReplicaSummary| it.stage.takes_part() || it.stage == Stage::Sealed;
     let best =
         replicas.iter().max_by_key(|(_, it)| (it.last, has_state(it), it.stage == Stage::Sealed));
     let (&node, &survivor) = best.ok_or(ClusterAdminError::NoSurvivor(group))?;
@@ -183,7 +201,8 @@ fn choose_survivor(survey: &Survey, group: GroupId) -> Result<(NodeId, &ReplicaS
     if is_majority(voters, is_alive) && (outgoing.is_empty() || is_majority(outgoing, is_alive)) {
         return Err(ClusterAdminError::HasQuorum(group));
     }
-    if replicas.values().any(|replica| replica.stage == Stage::Leading) {
+    // A follower may reach nodes that the caller cannot.
+    if replicas.values().any(|it| matches!(it.stage, Stage::Leading | Stage::Following)) {
         let awaited = "its leader to step down, which it does only without a quorum";
         return Err(ClusterAdminError::Stalled(group, awaited));
     }
@@ -199,7 +218,7 @@ mod tests {
 
     use super::*;
     use crate::api::seeding::NumberState;
-    use crate::api::seeding::Stage::{Leading, Running, Sealed, Stopped, Waiting};
+    use crate::api::seeding::Stage::{Following, Leading, Running, Sealed, Stopped, Waiting};
 
     const GROUP: GroupId = GroupId(7);
 
@@ -235,6 +254,7 @@ mod tests {
 
         assert!(matches!(choose(3, &[(Running, 2, 9), (Running, 1, 1)]), Err(HasQuorum(_))));
         assert!(matches!(choose(3, &[(Running, 2, 9), (Waiting, 2, 9)]), Err(HasQuorum(_))));
+        assert!(matches!(choose(3, &[(Following, 2, 9)]), Err(Stalled(..))));
         assert!(matches!(choose(3, &[(Leading, 2, 9)]), Err(Stalled(..))));
         assert!(matches!(choose(3, &[(Running, 2, 8), (Stopped, 2, 9)]), Err(SurvivorStopped(..))));
         assert!(matches!(choose(3, &[(Running, 0, 0)]), Err(NoSurvivor(_))));

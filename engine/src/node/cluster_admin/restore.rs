@@ -46,7 +46,7 @@ impl ClusterAdmin {
             let survey = self.survey(group, &self.all_nodes())?;
             let current = survey.current();
             if survey.replicas(current).is_empty() {
-                self.check_not_listed(group, &survey.nodes())?;
+                self.check_not_listed(current, &survey.nodes())?;
             } else if current < group {
                 return Err(ClusterAdminError::Exists(current));
             }
@@ -95,6 +95,9 @@ impl<'a> Restore<'a> {
         let (admin, group) = (self.admin, self.group);
         let mut survey = admin.survey(group, &admin.all_nodes())?;
         if !voters_to_seed(&survey, group, &self.seed)?.is_empty() {
+            if survey.replicas(group).is_empty() {
+                admin.check_not_listed(group, &survey.nodes())?;
+            }
             self.claim(&survey.nodes())?;
             survey = admin.survey(group, &survey.nodes())?;
         }
@@ -116,20 +119,24 @@ impl<'a> Restore<'a> {
         }
         require_quorum(&self.seed.voters, &survey.nodes())?;
         let replicas = survey.replicas(group);
-        let (mut ready, mut waiting, mut is_loading) = (Vec::new(), Vec::new(), false);
+        let (mut ready, mut waiting, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut is_loading = false;
         for (&node, replica) in &replicas {
             admin.record_transfers(node, group, progress);
             match replica.stage {
-                Stage::Running | Stage::Leading if replica.applied >= base.index => {
-                    ready.push(node)
-                }
+                stage if stage.takes_part() && replica.applied >= base.index => ready.push(node),
                 _ if replica.seed.as_ref() != Some(&self.seed) => {}
-                Stage::Running | Stage::Leading | Stage::Loading => is_loading = true,
-                Stage::Waiting if self.uploaded_to != Some(node) => waiting.push(node),
-                Stage::Waiting | Stage::Sealed | Stage::Stopped => {
-                    return Err(admin.replica_failure(node, group));
+                Stage::Running | Stage::Following | Stage::Leading | Stage::Loading => {
+                    is_loading = true;
                 }
+                Stage::Waiting if self.uploaded_to != Some(node) => waiting.push(node),
+                Stage::Waiting | Stage::Sealed | Stage::Stopped => failed.push(node),
             }
+        }
+        let can_finish =
+            !ready.is_empty() && is_majority(&self.seed.voters, |node| !failed.contains(node));
+        if let Some(node) = failed.first().filter(|_| !can_finish) {
+            return Err(admin.replica_failure(*node, group));
         }
         let has_leader = replicas.values().any(|replica| replica.stage == Stage::Leading);
         if has_leader && is_majority(&self.seed.voters, |node| ready.contains(node)) {

@@ -13,6 +13,9 @@ use crate::api::request::RequestError;
 use crate::api::seeding::{NumberState, ReplicaSummary, SeedingOp, SeedingRequest};
 use crate::node::client::Pending;
 
+/// The time in which running peers connect to a node that has started: twice their longest backoff.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The replies of the nodes that respond.
 pub(super) struct Survey(BTreeMap<NodeId, NumberState>);
 
@@ -43,21 +46,6 @@ impl Survey {
     }
 }
 
-/// Returns the replies of those of `nodes` that respond.
-pub(super) fn ask_each<T>(
-    nodes: &[NodeId],
-    ask: impl Fn(NodeId) -> Result<T>,
-) -> Result<BTreeMap<NodeId, T>> {
-    let mut replies = BTreeMap::new();
-    for node in nodes {
-        match ask(*node) {
-            Err(error) if error.is_silence() => {}
-            reply => _ = replies.insert(*node, reply?),
-        }
-    }
-    Ok(replies)
-}
-
 pub(super) fn is_majority(voters: &[NodeId], counts: impl Fn(&NodeId) -> bool) -> bool {
     2 * voters.iter().copied().filter(counts).count() > voters.len()
 }
@@ -77,8 +65,26 @@ impl ClusterAdmin {
         self.client.view().nodes().iter().map(|node| node.id).collect()
     }
 
+    /// Returns the replies of those of `nodes` that respond. Just after this node's start, silence
+    /// does not mean that a peer is down, so all must respond.
+    pub(super) fn ask_each<T>(
+        &self,
+        nodes: &[NodeId],
+        ask: impl Fn(NodeId) -> Result<T>,
+    ) -> Result<BTreeMap<NodeId, T>> {
+        let is_connecting = self.client.time_since_open() < CONNECT_TIMEOUT;
+        let mut replies = BTreeMap::new();
+        for node in nodes {
+            match ask(*node) {
+                Err(error) if error.is_silence() && !is_connecting => {}
+                reply => _ = replies.insert(*node, reply?),
+            }
+        }
+        Ok(replies)
+    }
+
     pub(super) fn survey(&self, group: GroupId, nodes: &[NodeId]) -> Result<Survey> {
-        let states = ask_each(nodes, |node| {
+        let states = self.ask_each(nodes, |node| {
             let state = NumberState::decode(&self.ask(node, group, SeedingOp::Inspect)?);
             state.ok_or(ClusterAdminError::Step(node, AdminStepError::MalformedReply))
         })?;

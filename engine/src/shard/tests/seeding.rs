@@ -10,7 +10,7 @@ use crate::api::admin::{AdminError, AdminOp};
 use crate::api::cut::{CutRequest, address};
 use crate::api::report::GroupReport;
 use crate::api::request::{Op, Outcome, RequestError};
-use crate::api::seeding::{Seed, SeedingOp, SeedingRequest, UploadPart};
+use crate::api::seeding::{NumberState, Seed, SeedingOp, SeedingRequest, Stage, UploadPart};
 
 const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// Enough ticks for a few elections and snapshot requests.
@@ -124,6 +124,20 @@ fn only_an_invited_voter_gets_a_replica_without_automatic_repair() {
     assert!(nodes.greets_third_with(1, INVITATION));
     nodes.pass(10);
     assert!(!nodes.greets_third_with(1, INVITATION), "the node has confirmed its replica");
+}
+
+#[test]
+fn a_follower_reports_whether_it_hears_from_a_leader() {
+    let (mut nodes, leader) = running_group();
+    let follower = leader % 3 + 1;
+    let stage = |nodes: &mut Nodes| {
+        let reply = ask(nodes, follower, GROUP, SeedingOp::Inspect).unwrap();
+        NumberState::decode(&reply).unwrap().replica.unwrap().stage
+    };
+    assert_eq!(stage(&mut nodes), Stage::Following);
+    nodes.crash(&[leader, follower % 3 + 1]);
+    nodes.pass(SETTLE_TICKS);
+    assert_eq!(stage(&mut nodes), Stage::Running);
 }
 
 #[test]

@@ -18,11 +18,13 @@ const NEW: GroupId = GroupId(7);
 struct Length {
     bytes: usize,
     unsaved: usize,
+    panics: bool,
 }
 
 impl StateMachine for Length {
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
         while let Some((_, command, _)) = batch.next_entry() {
+            assert!(!self.panics, "a planted fault");
             self.bytes += command.len();
         }
     }
@@ -153,11 +155,57 @@ fn a_recovery_in_memory_resumes_from_its_file() {
     FOUNDERS[1..].iter().for_each(|node| cluster.nodes.kill(*node));
     let without_file = admin.recover_group(NEIGHBOUR, &FOUNDERS[..1], dir.path().join("other"));
     assert!(matches!(without_file, Err(ClusterAdminError::Destroyed(NEIGHBOUR))));
+    for wrong in [path.as_path(), dir.path()] {
+        let refused = admin.recover_group(GROUP, &FOUNDERS[..1], wrong);
+        assert!(matches!(refused, Err(ClusterAdminError::File(..))), "{refused:?}");
+    }
     for group in [NEIGHBOUR, GROUP] {
         let recovery = admin.recover_group(group, &FOUNDERS[..1], &path).unwrap();
+        fs::remove_file(&path).unwrap();
         assert_eq!(Some(recovery.group), group.next_generation());
         wait_for_length(&cluster, 1, recovery.group, 3);
     }
+}
+
+#[test]
+fn a_repeated_recovery_starts_no_second_history_while_the_new_voters_are_down() {
+    let (mut cluster, dir) = (start(), temp_dir());
+    let (admin, path) = (admin(&cluster, 1), save(&dir, vec![0]));
+    admin.destroy_group(GROUP).unwrap();
+    let next = admin.recover_group(GROUP, &FOUNDERS[2..], &path).unwrap().group;
+    let client = cluster.client(1);
+    wait_for("the announcement", || client.view().with_group(next, |it| it.id) == Some(next));
+    cluster.nodes.kill(NodeId(3));
+    let impatient = client.cluster_admin(Duration::from_secs(3));
+    let refused = impatient.recover_group(GROUP, &FOUNDERS[..1], &path);
+    assert!(matches!(refused, Err(ClusterAdminError::Unreachable(NodeId(3)))), "{refused:?}");
+}
+
+#[test]
+fn a_node_that_has_just_started_waits_for_its_peers_to_name_the_generation() {
+    let mut cluster = start();
+    cluster.stop(3);
+    admin(&cluster, 1).create_group(NEW.number(), &FOUNDERS[..2]).unwrap();
+    admin(&cluster, 1).destroy_group(NEW).unwrap();
+    cluster.start(3);
+    let group = admin(&cluster, 3).create_group(NEW.number(), &FOUNDERS[2..]).unwrap();
+    assert_eq!(Some(group), NEW.next_generation());
+}
+
+#[test]
+fn a_restore_succeeds_although_a_minority_has_failed() {
+    let cluster = Cluster::new(|node, builder| {
+        builder.state_machine(move |_| Box::new(Length { panics: node == 3, ..Length::default() }))
+    });
+    let (admin, dir) = (admin(&cluster, 1), temp_dir());
+    let path = save(&dir, vec![0]);
+    admin.restore_group(NEW, &FOUNDERS, &path).unwrap();
+    (1..=3).for_each(|node| wait_for_length(&cluster, node, NEW, 1));
+    wait_for("a write", || cluster.client(1).write(NEW, "x").wait().is_ok());
+    wait_for("the fault", || {
+        admin.observe().unwrap()[&NEW].reports.get(&NodeId(3)).is_some_and(|it| it.stopped)
+    });
+    assert_eq!(admin.restore_group(NEW, &FOUNDERS, &path).unwrap(), NEW);
 }
 
 #[test]

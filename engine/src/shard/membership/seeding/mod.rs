@@ -95,6 +95,7 @@ impl<S: Storage> Shard<S> {
     fn replica_summary(&self, group: GroupId) -> Option<ReplicaSummary> {
         let replica = self.replicas.get(group)?;
         let has_arrived = self.pending_snapshots().any(|arrived| arrived.group == group);
+        let core = self.raft.replica(group);
         let stage = if self.is_starting(group) {
             Stage::Loading
         } else if self.needs_snapshot(group) {
@@ -105,10 +106,11 @@ impl<S: Storage> Shard<S> {
             Stage::Sealed
         } else if replica.leading {
             Stage::Leading
+        } else if core.is_some_and(|core| core.hears_leader(self.now)) {
+            Stage::Following
         } else {
             Stage::Running
         };
-        let core = self.raft.replica(group);
         let conf = core.map(|core| core.conf().clone()).unwrap_or_default();
         let last = core.map(|core| core.status().last).or_else(|| {
             let (_, log) = self.inactive_log(group)?;
