@@ -81,6 +81,8 @@ impl Ranges {
             assert!(started.elapsed() < TIMEOUT, "no split: {:?}", split.join());
             parent_pause = parent_pause.max(written_at.elapsed());
             written_at = Instant::now();
+            // These writes count as logged bytes too.
+            thread::sleep(Duration::from_millis(1));
         }
         parent_pause = parent_pause.max(written_at.elapsed());
         assert!(self.write(child, key, b"new").is_empty());
