@@ -119,6 +119,14 @@ impl<S: Storage> MultiRaft<S> {
         self.notify(group, RaftCore::handle_campaign)
     }
 
+    /// Starts the first election in `group`; see [`RaftCore::handle_campaign_without_pre_vote`].
+    ///
+    /// # Errors
+    /// [`UnknownGroup`] if the group has no local replica.
+    pub fn campaign_without_pre_vote(&mut self, group: GroupId) -> Result<(), UnknownGroup> {
+        self.notify(group, RaftCore::handle_campaign_without_pre_vote)
+    }
+
     /// Commits a replica's whole log without a quorum. See [`RaftCore::force_commit`] for the
     /// conditions.
     ///

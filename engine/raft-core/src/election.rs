@@ -68,6 +68,18 @@ impl<S: Storage> RaftCore<S> {
         }
     }
 
+    /// Like [`RaftCore::handle_campaign`], but saves the round trip of the pre-vote. Use it only
+    /// for the first election of a group: the new term could depose a leader.
+    pub fn handle_campaign_without_pre_vote(&mut self) {
+        let is_free = !self.stopped && self.role != Role::Leader && !self.is_lease_bound();
+        if is_free && self.may_campaign() {
+            self.leader = None;
+            self.reset_election_timer();
+            self.request_votes(false);
+            self.finish_input();
+        }
+    }
+
     /// Schedules an election for tick `at`, unless a leader makes contact first. Use it to start
     /// elections early and stagger them when a node is known to be down.
     ///

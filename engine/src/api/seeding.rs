@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn invalid_requests_are_rejected() {
         let invalid: [&[u64]; 5] =
-            [&[12], &[1, 0], &[3, 4, 0, 77, 1, 2], &[3, 4, 9, 77, 0], &[4, 77, 17, 10, 5]];
+            [&[14], &[1, 0], &[3, 4, 0, 77, 1, 2], &[3, 4, 9, 77, 0], &[4, 77, 17, 10, 5]];
         for words in invalid {
             assert_eq!(SeedingRequest::decode(&request_bytes(words)), None, "{words:?}");
         }

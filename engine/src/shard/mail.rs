@@ -151,7 +151,8 @@ impl<S: Storage> Shard<S> {
     /// Takes the next packet that is due. Call it after each turn, until it returns `None`.
     pub(crate) fn take_mail(&mut self) -> Option<MailPacket> {
         let packet = self.take_cut_packet().or_else(|| self.take_timer_packet());
-        let packet = packet.or_else(|| self.take_offer_packet());
+        let packet =
+            packet.or_else(|| self.take_offer_packet()).or_else(|| self.take_cancellation());
         if let Some(packet) = packet.or_else(|| self.take_deadline_packet()) {
             return Some(packet);
         }
@@ -232,6 +233,7 @@ impl<S: Storage> Shard<S> {
             return self.cut_outcome(ticket, outcome);
         }
         let Some((pair @ (from, to), data_offset)) = self.mail.in_flight.remove(&ticket) else {
+            self.cancellation_outcome(ticket, outcome);
             return self.offer_outcome(ticket, outcome);
         };
         let Some(mut progress) = self.mail.progress.remove(&pair) else { return };

@@ -268,6 +268,8 @@ impl<S: Storage> Shard<S> {
         machine: Box<dyn StateMachine>,
     ) {
         self.forget_splits(group);
+        // Requests may have waited for the child of a split to start.
+        let parked = self.replica(group).map(|inactive| std::mem::take(&mut inactive.parked));
         self.replicas.insert(Replica {
             id: group,
             machine,
@@ -284,7 +286,7 @@ impl<S: Storage> Shard<S> {
             writes: Queue::default(),
             reads_open: VecDeque::new(),
             reads_asked: Queue::default(),
-            parked: Queue::default(),
+            parked: parked.unwrap_or_default(),
             transfer_waiters: Queue::default(),
         });
         self.metrics.groups.add(1);

@@ -59,6 +59,9 @@ impl<S: Storage> Shard<S> {
             let elsewhere = leader.filter(|leader| self.view.is_connected(*leader));
             let error = match elsewhere {
                 Some(leader) => RequestError::NotLeader { leader },
+                None if self.expects_part(group) && !matches!(op, Op::ReadHere(_)) => {
+                    return self.park(group, op, to, until, io);
+                }
                 None if self.is_starting(group) => RequestError::Replaying,
                 None => RequestError::Stopped,
             };

@@ -43,6 +43,7 @@ impl<S: Storage> Shard<S> {
             self.next_forwarding(),
             self.mail.next_deadline(),
             self.next_part_offer(),
+            self.next_cancellation(),
             self.deferred.next_deadline(),
             self.cuts.next_deadline().map(|at| at.max(self.now)),
         ])

@@ -28,6 +28,7 @@ impl<S: Storage> Shard<S> {
             return false;
         }
         self.campaign_in_children();
+        self.destroy_refused_children(io);
         self.advance_forwarding(io);
         self.evaluate(io);
         self.request_read_indexes(io);

@@ -39,12 +39,17 @@ pub(crate) enum SplitOp {
     /// To the parent's leader: replies with the verdict on this child, or with nothing.
     Query(GroupId),
     /// To the child: creates a replica that waits for its part. There must be no verdict yet.
-    Reserve(Seed),
+    Reserve { parent: GroupId, seed: Seed },
     /// To the parent's leader, once it and a majority have reserved the child: replies with the
     /// verdict.
     Propose { child: GroupId, seed: Seed, argument: Bytes },
     /// To the child, from its own node. It gets `Busy` until the adoption has ended.
     Offer(Offer),
+    /// To the child, on any node. It gets `Busy` unless the child is known to have committed an
+    /// entry after this index, or to be destroyed.
+    Confirm(Index),
+    /// To the parent's leader: refuses the split unless it has a verdict, and replies with that.
+    Cancel { child: GroupId, fingerprint: u64 },
 }
 
 impl SplitOp {
@@ -52,8 +57,8 @@ impl SplitOp {
         match self {
             Self::Check => out.put_u64_le(7),
             Self::Query(child) => put_words(out, [8, child.0]),
-            Self::Reserve(seed) => {
-                out.put_u64_le(9);
+            Self::Reserve { parent, seed } => {
+                put_words(out, [9, parent.0]);
                 seed.put(out);
             }
             Self::Propose { child, seed, argument } => {
@@ -65,6 +70,8 @@ impl SplitOp {
                 put_words(out, [11, *ticket, *fingerprint, entry.term.0, entry.index.0]);
                 out.put_u64_le(u64::from(*campaigns));
             }
+            Self::Confirm(index) => put_words(out, [12, index.0]),
+            Self::Cancel { child, fingerprint } => put_words(out, [13, child.0, *fingerprint]),
         }
     }
 
@@ -73,7 +80,10 @@ impl SplitOp {
         match code {
             7 => Some(Self::Check),
             8 => take_words(rest).map(|[child]| Self::Query(GroupId(child))),
-            9 => Seed::take(rest).map(Self::Reserve),
+            9 => {
+                let [parent] = take_words(rest)?;
+                Some(Self::Reserve { parent: GroupId(parent), seed: Seed::take(rest)? })
+            }
             10 => {
                 let [child] = take_words(rest)?;
                 let seed = Seed::take(rest)?;
@@ -85,6 +95,11 @@ impl SplitOp {
                 let entry = LogId::new(Term(term), Index(index));
                 let offer = Offer { ticket, fingerprint, entry, campaigns: campaigns == 1 };
                 (term > 0 && index > 0 && campaigns <= 1).then_some(Self::Offer(offer))
+            }
+            12 => take_words(rest).map(|[index]| Self::Confirm(Index(index))),
+            13 => {
+                let [child, fingerprint] = take_words(rest)?;
+                Some(Self::Cancel { child: GroupId(child), fingerprint })
             }
             _ => None,
         }
@@ -103,12 +118,14 @@ mod tests {
         let (child, entry) = (GroupId(3), LogId::new(Term(4), Index(9)));
         let seed = Seed { fingerprint: 77, ..reservation(GroupId(7), b"", &[NodeId(2)]) };
         let offer = Offer { ticket: 6, fingerprint: 77, entry, campaigns: true };
-        let fixtures: [(&[u64], SplitOp); 5] = [
+        let fixtures: [(&[u64], SplitOp); 7] = [
             (&[7], SplitOp::Check),
             (&[8, 3], SplitOp::Query(child)),
-            (&[9, 1, 1, 77, 1, 2], SplitOp::Reserve(seed.clone())),
+            (&[9, 5, 1, 1, 77, 1, 2], SplitOp::Reserve { parent: GroupId(5), seed: seed.clone() }),
             (&[10, 3, 1, 1, 77, 1, 2, 5], SplitOp::Propose { child, seed, argument: encode([5]) }),
             (&[11, 6, 77, 4, 9, 1], SplitOp::Offer(offer)),
+            (&[12, 9], SplitOp::Confirm(Index(9))),
+            (&[13, 3, 77], SplitOp::Cancel { child, fingerprint: 77 }),
         ];
         for (words, op) in fixtures {
             let op = SeedingOp::Split(op);

@@ -116,7 +116,8 @@ impl ClusterAdmin {
         let (present, absent): (Vec<NodeId>, Vec<NodeId>) =
             seed.voters.iter().copied().partition(|node| responding.contains(node));
         for node in &present {
-            self.ask(*node, child, SeedingOp::Split(SplitOp::Reserve(seed.clone())))?;
+            let op = SplitOp::Reserve { parent: parent.group, seed: seed.clone() };
+            self.ask(*node, child, SeedingOp::Split(op))?;
         }
         self.invite(child, &present, &absent)?;
         Ok(seed)

@@ -166,6 +166,11 @@ impl TestCluster {
         self.network.separate(nodes);
     }
 
+    /// Delays all traffic between nodes by half of `round_trip` in each direction.
+    pub fn set_round_trip(&self, round_trip: Duration) {
+        self.network.set_latency(round_trip / 2);
+    }
+
     /// Ends the partition.
     pub fn heal(&self) {
         self.network.separate(&[]);

@@ -3,11 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak, mpsc};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use raft_core::NodeId;
+
+const READ_BYTES: usize = 64 << 10;
+/// The reads that one direction of a delayed connection holds, before the sender must wait.
+const DELAYED_READS_MAX: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Network {
@@ -27,6 +32,8 @@ struct State {
     running: BTreeMap<NodeId, SocketAddr>,
     /// These nodes reach only each other.
     separated: BTreeSet<NodeId>,
+    /// The delay in each direction.
+    latency: Duration,
     connections: Vec<Weak<Connection>>,
 }
 
@@ -65,6 +72,10 @@ impl Network {
         state.running.remove(&node);
         let connections = state.connections.iter().filter_map(Weak::upgrade);
         connections.filter(|it| it.nodes.contains(&node)).for_each(|it| it.close());
+    }
+
+    pub(super) fn set_latency(&self, latency: Duration) {
+        self.shared.lock().latency = latency;
     }
 
     pub(super) fn separate(&self, nodes: &[NodeId]) {
@@ -131,13 +142,47 @@ impl Shared {
     /// Copies one direction. As with real packet loss, a partition delays both data and the close.
     fn copy(&self, connection: &Connection, from: usize) {
         let (mut source, mut sink) = (&connection.sockets[from], &connection.sockets[1 - from]);
-        let mut buffer = vec![0; 64 << 10];
+        let mut buffer = vec![0; READ_BYTES];
         loop {
             let bytes = source.read(&mut buffer).unwrap_or(0);
-            drop(self.wait_for_path(connection.nodes));
+            let latency = self.wait_for_path(connection.nodes).latency;
+            if !latency.is_zero() {
+                return self.copy_delayed(connection, from, buffer, bytes);
+            }
             if bytes == 0 || sink.write_all(&buffer[..bytes]).is_err() {
                 return connection.close();
             }
         }
+    }
+
+    /// Continues a copy of which `buffer` has the next `bytes`. A second thread writes, so that the
+    /// delays of successive reads overlap.
+    fn copy_delayed(
+        &self,
+        connection: &Connection,
+        from: usize,
+        mut buffer: Vec<u8>,
+        mut bytes: usize,
+    ) {
+        let (mut source, mut sink) = (&connection.sockets[from], &connection.sockets[1 - from]);
+        let (sender, receiver) = mpsc::sync_channel::<(Instant, Vec<u8>)>(DELAYED_READS_MAX);
+        thread::scope(|scope| {
+            scope.spawn(move || {
+                for (due, data) in receiver {
+                    thread::sleep(due.saturating_duration_since(Instant::now()));
+                    drop(self.wait_for_path(connection.nodes));
+                    if data.is_empty() || sink.write_all(&data).is_err() {
+                        return connection.close();
+                    }
+                }
+            });
+            loop {
+                let due = Instant::now() + self.lock().latency;
+                if sender.send((due, buffer[..bytes].to_vec())).is_err() || bytes == 0 {
+                    break;
+                }
+                bytes = source.read(&mut buffer).unwrap_or(0);
+            }
+        });
     }
 }

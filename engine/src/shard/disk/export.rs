@@ -241,7 +241,8 @@ impl<S: Storage> Shard<S> {
             batch.messages.retain(|(group, message)| {
                 let Message::InstallSnapshot(install) = message else { return true };
                 let index = install.snapshot.last.index;
-                if !self.admit_transfer(*group)
+                if self.has_dependent_child(*group)
+                    || !self.admit_transfer(*group)
                     || self.request_export(*group, Index(0), io) != Some(index)
                 {
                     self.report_snapshot(*group, batch.to, SnapshotStatus::Failed);

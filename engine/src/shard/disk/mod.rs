@@ -226,7 +226,7 @@ impl DiskMachines {
     /// Drops the remaining jobs of a stopped replica's task, except those that free resources.
     #[cold]
     fn requeue_cleanup(&mut self, group: GroupId, mut left: VecDeque<Job>) {
-        left.retain(|job| matches!(job, Job::EndExport | Job::Destroy));
+        left.retain(|job| matches!(job, Job::EndExport | Job::Discard(_) | Job::Destroy));
         let replica = self.enqueue(group);
         left.append(&mut replica.jobs);
         replica.jobs = left;
@@ -389,7 +389,8 @@ impl<S: Storage> Shard<S> {
         self.disk.paused.remove(&group);
         self.disk.held_transfers.remove(&group);
         let replica = self.disk.enqueue(group);
-        replica.jobs = replica.export.take().map(|_| Job::EndExport).into_iter().collect();
+        replica.jobs.retain(|job| matches!(job, Job::Discard(_)));
+        replica.jobs.extend(replica.export.take().map(|_| Job::EndExport));
         replica.lacks_state |= std::mem::take(&mut replica.is_restoring);
         self.disk.unapplied_bytes -= replica.unapplied.abandon();
     }

@@ -6,6 +6,7 @@ use bytes::BufMut;
 use raft_core::{GroupId, NodeId};
 
 use crate::api::codec::{put_nodes, take_nodes};
+use crate::api::cut::take_words;
 use crate::api::seeding::Seed;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub(crate) enum Annotation {
     Sealed,
     /// These voters may have missed the group's creation. Replaces the earlier list.
     Invites(Vec<NodeId>),
+    /// The seeded replica was reserved for a split of this group.
+    ChildOf(GroupId),
 }
 
 impl Annotation {
@@ -26,12 +29,14 @@ impl Annotation {
             Self::Seeded(_) => 10,
             Self::Sealed => 11,
             Self::Invites(_) => 12,
+            Self::ChildOf(_) => 13,
         });
         out.put_u64_le(group.0);
         match self {
             Self::Seeded(seed) => seed.put(out),
             Self::Sealed => {}
             Self::Invites(nodes) => put_nodes(out, nodes),
+            Self::ChildOf(parent) => out.put_u64_le(parent.0),
         }
     }
 
@@ -41,6 +46,7 @@ impl Annotation {
             10 => Seed::take(rest).map(Self::Seeded),
             11 => Some(Self::Sealed),
             12 => take_nodes(rest).map(Self::Invites),
+            13 => take_words(rest).map(|[parent]| Self::ChildOf(GroupId(parent))),
             _ => None,
         }
     }
@@ -52,6 +58,7 @@ pub(super) struct Annotations {
     seeds: BTreeMap<GroupId, Seed>,
     sealed: BTreeSet<GroupId>,
     invitees: BTreeMap<GroupId, Vec<NodeId>>,
+    parents: BTreeMap<GroupId, GroupId>,
 }
 
 impl Annotations {
@@ -61,6 +68,7 @@ impl Annotations {
             Annotation::Sealed => _ = self.sealed.insert(group),
             Annotation::Invites(nodes) if nodes.is_empty() => _ = self.invitees.remove(&group),
             Annotation::Invites(nodes) => _ = self.invitees.insert(group, nodes),
+            Annotation::ChildOf(parent) => _ = self.parents.insert(group, parent),
         }
     }
 
@@ -68,6 +76,7 @@ impl Annotations {
         self.seeds.remove(&group);
         self.sealed.remove(&group);
         self.invitees.remove(&group);
+        self.parents.remove(&group);
     }
 
     /// Returns the annotations of a replica, starting with its seed.
@@ -75,11 +84,16 @@ impl Annotations {
         let seeded = self.seed(group).cloned().map(Annotation::Seeded);
         let sealed = self.is_sealed(group).then_some(Annotation::Sealed);
         let invites = self.invitees.get(&group).cloned().map(Annotation::Invites);
-        [seeded, sealed, invites].into_iter().flatten()
+        let child_of = self.parent(group).map(Annotation::ChildOf);
+        [seeded, sealed, invites, child_of].into_iter().flatten()
     }
 
     pub(super) fn seed(&self, group: GroupId) -> Option<&Seed> {
         self.seeds.get(&group)
+    }
+
+    pub(super) fn parent(&self, child: GroupId) -> Option<GroupId> {
+        self.parents.get(&child).copied()
     }
 
     #[inline]
@@ -116,6 +130,7 @@ mod tests {
             (Annotation::Seeded(seed), 10u8, encode([7, 4, 9, 77, 1, 2])),
             (Annotation::Sealed, 11, encode([7])),
             (Annotation::Invites(vec![NodeId(3)]), 12, encode([7, 1, 3])),
+            (Annotation::ChildOf(GroupId(5)), 13, encode([7, 5])),
         ] {
             let record = Record::Annotated { group: GROUP, annotation };
             let bytes = [&[kind][..], &words[..]].concat();

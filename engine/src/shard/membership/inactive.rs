@@ -89,6 +89,7 @@ impl<S: Storage> Shard<S> {
     ) {
         self.membership.inactive.insert(group, inactive);
         self.add(group, false, LogId::default(), machine);
+        self.watch_reservation(group);
         if let Some(replica) = self.replica(group) {
             replica.stopped = true;
         }

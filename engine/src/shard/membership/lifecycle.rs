@@ -187,7 +187,7 @@ impl<S: Storage> Shard<S> {
                 Ack::Reply(to, outcome) => self.reply(to, outcome, io),
                 Ack::Forget(group) => {
                     io.snapshot(SnapshotJob::Forget { group });
-                    self.disk.destroy(group);
+                    self.destroy_state_after_handovers(group);
                 }
                 Ack::GiveUp(through) => io.compact(CATALOGUE, through),
                 Ack::RollbackRecorded => self.rollback_recorded(),

@@ -36,6 +36,14 @@ fn split_at_c(nodes: &mut Nodes) -> SplitRequests {
     split
 }
 
+/// Checks whether node 1 holds back membership changes, and the snapshot that is due.
+#[track_caller]
+fn assert_parent_waits(nodes: &mut Nodes, must_wait: bool) {
+    let change = nodes.admin(1, AdminOp::Change { change: ConfChange::Leave, epoch: None });
+    assert_eq!(matches!(change, Err(RequestError::Busy { .. })), must_wait);
+    assert_eq!(nodes.shard(1, PARENT).replica(PARENT).unwrap().snapshot == Index(0), must_wait);
+}
+
 #[track_caller]
 fn holds_unless(plant: Plant, scenario: impl Fn(&mut Nodes) -> bool) {
     assert!(scenario(&mut Nodes::new()));
@@ -58,6 +66,75 @@ fn both_halves_take_writes_without_a_copy_or_a_timeout() {
     assert_eq!(nodes.texts(PARENT), ["abc"; 3]);
     assert_eq!(nodes.texts(CHILD), ["cde"; 3]);
     assert!(nodes.copies().is_empty());
+}
+
+#[test]
+fn a_write_waits_for_the_child_for_less_than_four_round_trips() {
+    const LATENCY: u64 = 15;
+    for down in [&[][..], &[(3, PARENT), (3, CHILD)]] {
+        let mut nodes = Nodes::new();
+        nodes.lose_messages_to(down);
+        nodes.set_latency(LATENCY);
+        let split = reserve(&mut nodes, &VOTERS, "c");
+        assert!(propose(&mut nodes, &split));
+        let split_at = nodes.now();
+        nodes.write(CHILD, "e");
+        let ticks = nodes.now() - split_at;
+        assert!(ticks < 4 * 2 * LATENCY, "{ticks} ticks");
+    }
+}
+
+#[test]
+fn a_parent_waits_until_a_majority_of_the_child_has_its_state() {
+    // In the second case, the parent's leader has no child.
+    for reserved in [[1, 2], [2, 3]] {
+        let mut nodes = Nodes::new();
+        let split = SplitRequests::new(PARENT, CHILD, &VOTERS, "c".into());
+        for node in reserved {
+            nodes.call(node, |view| split.reserve(view)).unwrap();
+        }
+        nodes.lose_messages_to(&[(1, CHILD), (2, CHILD), (3, CHILD)]);
+        assert!(propose(&mut nodes, &split));
+        nodes.shard(1, PARENT).want_snapshot(PARENT);
+        for must_wait in [true, false] {
+            nodes.pass(LONG);
+            assert_parent_waits(&mut nodes, must_wait);
+            nodes.lose_messages_to(&[]);
+        }
+    }
+}
+
+#[test]
+fn a_corrupt_child_does_not_hold_up_its_parent() {
+    let mut nodes = Nodes::new();
+    let split = reserve(&mut nodes, &VOTERS, "c");
+    nodes.corrupt_child(1);
+    assert!(propose(&mut nodes, &split));
+    nodes.shard(1, PARENT).want_snapshot(PARENT);
+    nodes.pass(LONG);
+    assert_eq!(nodes.texts(CHILD), ["-", "cd", "cd"]);
+    assert_parent_waits(&mut nodes, false);
+}
+
+#[test]
+fn an_abandoned_reservation_is_cancelled() {
+    for restarts in [false, true] {
+        let mut nodes = Nodes::new();
+        let split = reserve(&mut nodes, &VOTERS, "c");
+        if restarts {
+            nodes.restart();
+        }
+        nodes.pass(3 * LONG);
+        for node in 1..=3 {
+            let shard = nodes.shard(node, CHILD);
+            assert!(shard.replica(CHILD).is_none());
+            assert!(shard.view.groups().iter().all(|spec| spec.id != CHILD), "a cut requires it");
+        }
+        let leader = nodes.shard(1, PARENT).view.leader(PARENT).unwrap();
+        let late = nodes.call(leader.0, |view| split.propose(view)).unwrap();
+        assert_eq!(SplitRequests::verdict(&late), Some(false));
+        assert_eq!(nodes.texts(PARENT), ["abcd"; 3]);
+    }
 }
 
 #[test]
@@ -161,9 +238,7 @@ fn membership_changes_and_snapshots_wait_for_the_handover() {
     nodes.shard(1, PARENT).want_snapshot(PARENT);
     for (ticks, must_wait) in [(BRIEFLY, true), (LONG, false)] {
         nodes.pass(ticks);
-        let change = nodes.admin(1, AdminOp::Change { change: ConfChange::Leave, epoch: None });
-        assert_eq!(matches!(change, Err(RequestError::Busy { .. })), must_wait);
-        assert_eq!(nodes.shard(1, PARENT).replica(PARENT).unwrap().snapshot == Index(0), must_wait);
+        assert_parent_waits(&mut nodes, must_wait);
         nodes.lose_offers_on(&[]);
     }
 }

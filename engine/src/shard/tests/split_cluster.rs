@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use raft_core::{
     Config, Entry, GroupId, HardState, Index, InitialState, LogId, Message, NodeId, NodeMessage,
-    SnapshotMeta, Tick,
+    SnapshotMeta, Storage, Tick,
 };
 
 use super::cluster::caller;
@@ -16,8 +16,9 @@ use crate::api::admin::AdminOp;
 use crate::api::apply_batch::ApplyBatch;
 use crate::api::config::EngineConfig;
 use crate::api::error::RestoreError;
-use crate::api::reply::{ReplyTo, Request};
+use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Op, Outcome};
+use crate::api::seeding::SeedingRequest;
 use crate::api::splits::Splits;
 use crate::api::state_machine::StateMachine;
 use crate::api::view::{NodeSpec, NodeView, shard_of};
@@ -100,6 +101,8 @@ struct World {
     writing: Option<(GroupId, SnapshotMeta)>,
     events: Vec<SnapshotEvent>,
     outcomes: Vec<Outcome>,
+    /// With the place of each packet in `Nodes::packets`.
+    mail_outcomes: Vec<(u64, Outcome)>,
 }
 
 impl Effects for World {
@@ -124,8 +127,13 @@ impl Effects for World {
         self.position += 1;
         Persisted::At(self.position)
     }
-    fn reply(&mut self, _: ReplyTo, outcome: Outcome) {
-        self.outcomes.push(outcome);
+    fn reply(&mut self, to: ReplyTo, outcome: Outcome) {
+        match to {
+            ReplyTo::Shard { caller: Caller::Mail { ticket }, .. } => {
+                self.mail_outcomes.push((ticket, outcome));
+            }
+            _ => self.outcomes.push(outcome),
+        }
     }
     fn snapshot(&mut self, job: SnapshotJob) {
         match job {
@@ -148,10 +156,12 @@ impl Effects for World {
     }
     fn compact(&mut self, _: GroupId, _: Index) {}
     fn delete(&mut self, group: GroupId) -> Persisted {
-        panic!("a replica of group {group} was destroyed");
+        assert_eq!(self.disk.borrow().log.last_index(), Index(0), "group {group} has lost its log");
+        self.position += 1;
+        Persisted::At(self.position)
     }
     fn drop_snapshot(&mut self, group: GroupId) {
-        panic!("a replica of group {group} has dropped its snapshot");
+        assert!(self.disk.borrow().file.is_empty(), "group {group} has dropped its snapshot");
     }
     fn send_control(&mut self, to: NodeId, note: &ControlMessage) -> bool {
         self.notes.push((to, note.clone()));
@@ -193,6 +203,12 @@ pub(super) struct Nodes {
     deaf: Vec<(u64, GroupId)>,
     /// The group of each snapshot that has crossed the network.
     copies: Vec<GroupId>,
+    /// The sender and the ticket of each packet.
+    packets: Vec<(u64, GroupId, u64)>,
+    /// The ticks for which a Raft message travels.
+    latency: u64,
+    /// By time of arrival, sender and group.
+    in_transit: BTreeMap<(u64, u64, GroupId), Vec<(NodeId, Message)>>,
 }
 
 impl Nodes {
@@ -236,6 +252,22 @@ impl Nodes {
         self.deaf = replicas.to_vec();
     }
 
+    pub(super) fn set_latency(&mut self, ticks: u64) {
+        self.latency = ticks;
+    }
+
+    pub(super) fn now(&self) -> u64 {
+        self.now
+    }
+
+    /// Makes a reserved replica one whose log was found to be corrupt.
+    pub(super) fn corrupt_child(&mut self, node: u64) {
+        let shard = self.shard(node, CHILD);
+        let (_, log) = shard.inactive_log(CHILD).unwrap();
+        let inactive = InactiveReplica::new(NodeId(node), Default::default(), &log, true);
+        shard.add_inactive(CHILD, inactive, empty_machine(CHILD));
+    }
+
     pub(super) fn copies(&self) -> &[GroupId] {
         &self.copies
     }
@@ -248,27 +280,33 @@ impl Nodes {
         &mut self.host(node, group).0
     }
 
-    /// Runs all nodes. A message or a write takes at most one tick.
+    /// Runs all nodes. A write, and by default a message, takes at most one tick.
     pub(super) fn pass(&mut self, ticks: u64) {
         for _ in 0..ticks {
             self.now += 1;
             for node in 1..=3 {
                 self.turn(node, PARENT);
-                self.deliver_offers(node);
+                self.deliver_mail(node, PARENT);
                 self.turn(node, CHILD);
+                self.deliver_mail(node, CHILD);
             }
         }
     }
 
-    fn deliver_offers(&mut self, node: u64) {
-        while let Some(packet) = self.shard(node, PARENT).take_mail() {
+    fn deliver_mail(&mut self, node: u64, group: GroupId) {
+        while let Some(packet) = self.shard(node, group).take_mail() {
             if !self.without_offers.contains(&node) {
-                let (shard, world) = self.host(node, packet.group);
-                let op = Op::Write(packet.command);
-                shard.request(Request::new(packet.group, op, caller(2, false)), world);
-                let outcome = world.outcomes.pop().unwrap();
-                self.shard(node, PARENT).mail_outcome(packet.ticket, &outcome);
+                let caller = Caller::Mail { ticket: self.packets.len() as u64 };
+                self.packets.push((node, group, packet.ticket));
+                let receiver = SeedingRequest::decode(&packet.command).unwrap().node;
+                let (shard, world) = self.host(receiver.0, packet.group);
+                let to = ReplyTo::Shard { shard: 0, caller };
+                shard.request(Request::new(packet.group, Op::Write(packet.command), to), world);
             }
+        }
+        for (place, outcome) in std::mem::take(&mut self.host(node, group).1.mail_outcomes) {
+            let (node, group, ticket) = self.packets[place as usize];
+            self.shard(node, group).mail_outcome(ticket, &outcome);
         }
     }
 
@@ -285,7 +323,8 @@ impl Nodes {
             (std::mem::take(&mut world.messages), std::mem::take(&mut world.notes));
         let file = world.disk.borrow().file.clone();
         messages.retain(|(to, _)| !self.deaf.contains(&(to.0, group)));
-        for (to, message) in messages {
+        self.in_transit.insert((now.0 + self.latency, node, group), messages);
+        for (to, message) in self.in_transit.remove(&(now.0, node, group)).unwrap_or_default() {
             let (shard, world) = self.host(to.0, group);
             match message {
                 Message::InstallSnapshot(install) => {

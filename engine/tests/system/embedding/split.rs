@@ -1,9 +1,10 @@
 //! Splits of a group on a shared database. `TEST_SCALE=256` makes the measured one 1 GiB.
+//! `TEST_ROUND_TRIP_MS` sets the delay between its nodes.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
-use engine::{Bytes, ClusterAdminError, Engine, EngineConfig, GroupId};
+use engine::{AdminStep, Bytes, Client, ClusterAdminError, Engine, EngineConfig, GroupId, NodeId};
 use tempfile::TempDir;
 use test_support::settings::scaled;
 use test_support::temp_dir;
@@ -11,7 +12,7 @@ use test_support::wait::{TIMEOUT, wait_for};
 
 use super::split_store::{Fault, MOVED, Store, put};
 use super::{Cluster, GROUP, NEIGHBOUR};
-use crate::support::{ask, metric};
+use crate::support::{Count, ask, metric};
 
 /// It is not on the shard of [`GROUP`].
 const DISTANT: GroupId = GroupId(2);
@@ -19,6 +20,30 @@ const VALUE_BYTES: usize = 64 << 10;
 
 fn value(key: u64) -> Vec<u8> {
     vec![key as u8; VALUE_BYTES]
+}
+
+/// Writes a key until `is_done`, and once more. Follows it to `child` if it moves. Returns the
+/// longest time between two acknowledgements, and the key's last owner.
+fn write_continuously(
+    client: Client,
+    key: u64,
+    child: GroupId,
+    is_done: impl Fn() -> bool,
+) -> (Duration, GroupId) {
+    let (clients, mut owner) = ([client.forwarding()], GROUP);
+    let (mut longest_gap, mut written_at) = (Duration::ZERO, Instant::now());
+    loop {
+        let is_last = is_done();
+        while ask(&clients, |it| it.write(owner, put(key, b"new")).wait()) == MOVED {
+            assert_ne!(owner, child, "key {key} has no owner");
+            owner = child;
+        }
+        longest_gap = longest_gap.max(written_at.elapsed());
+        written_at = Instant::now();
+        if is_last {
+            return (longest_gap, owner);
+        }
+    }
 }
 
 struct Ranges {
@@ -65,33 +90,51 @@ impl Ranges {
         }
     }
 
-    /// Splits while `key`, which moves, is being written. Nodes from 1 to `running` are up.
+    /// Returns the median time of a request from node 1 to node 2 that needs no disk.
+    fn measure_round_trip(&self) -> Duration {
+        let client = self.cluster.client(1);
+        let mut times = [(); 5].map(|()| {
+            let started = Instant::now();
+            client.admin_step(GROUP, AdminStep::status().on(NodeId(2))).wait().unwrap();
+            started.elapsed()
+        });
+        times.sort_unstable();
+        times[2]
+    }
+
+    /// Splits while key 0 and `key`, which moves, are being written.
+    /// Nodes from 1 to `running` are up.
     fn measure_split(&self, running: u64, child: GroupId, at: u64, key: u64) {
         let total = |name: &str| -> u64 {
             (1..=running).map(|node| metric(self.cluster.engine(node), name)).sum()
         };
         let names = ["wal_payload_bytes", "snapshot_bytes_sent"];
+        let millis = std::env::var("TEST_ROUND_TRIP_MS").map_or(10, |it| it.parse().unwrap());
+        self.cluster.make_leader(1, GROUP);
+        self.cluster.nodes.set_round_trip(Duration::from_millis(millis));
+        let round_trip = self.measure_round_trip();
+        let longest_sync = || self.stores.iter().map(Store::take_longest_sync).max().unwrap();
+        longest_sync();
         let before = names.map(total);
-        let client = self.cluster.client(1);
-        let admin = client.cluster_admin(TIMEOUT);
+        let admin = self.cluster.client(1).cluster_admin(TIMEOUT);
         let split = thread::spawn(move || admin.split_group(GROUP, child.0, &put(at, b"")));
-        let (started, mut parent_pause) = (Instant::now(), Duration::ZERO);
-        let mut written_at = started;
-        while self.write(GROUP, key, b"old") != MOVED {
-            assert!(started.elapsed() < TIMEOUT, "no split: {:?}", split.join());
-            parent_pause = parent_pause.max(written_at.elapsed());
-            written_at = Instant::now();
-            // These writes count as logged bytes too.
-            thread::sleep(Duration::from_millis(1));
-        }
-        parent_pause = parent_pause.max(written_at.elapsed());
-        assert!(self.write(child, key, b"new").is_empty());
-        let child_pause = written_at.elapsed();
+        let [(parent_gap, low_owner), (child_gap, high_owner)] = thread::scope(|scope| {
+            let writers = [0, key].map(|key| {
+                let (client, split) = (self.cluster.client(1), &split);
+                scope.spawn(move || write_continuously(client, key, child, || split.is_finished()))
+            });
+            writers.map(|writer| writer.join().unwrap())
+        });
+        self.cluster.nodes.set_round_trip(Duration::ZERO);
         assert_eq!(split.join().unwrap().unwrap(), child);
+        assert_eq!([low_owner, high_owner], [GROUP, child]);
         let [logged, copied] = [0, 1].map(|place: usize| total(names[place]) - before[place]);
+        let commit = longest_sync();
+        let target = round_trip * 5 + commit;
         println!(
-            "{running} nodes, child {child}: logged {logged} bytes; longest time between writes \
-             {parent_pause:?} in the parent, {child_pause:?} for a key that moves"
+            "{running} nodes, child {child}: logged {logged} bytes, including the writes; longest \
+             gap {parent_gap:?} in the parent, {child_gap:?} for a key that moves; round trip \
+             {round_trip:?}, slowest database commit {commit:?}, target {target:?}"
         );
         assert!(logged < 1_000_000, "the split has logged {logged} bytes");
         assert_eq!(copied, 0);
@@ -138,6 +181,33 @@ fn a_restart_finishes_an_interrupted_adoption() {
     assert_eq!(ranges.split(DISTANT, 2).unwrap(), DISTANT);
     ranges.wait_for_reply(GROUP, 3, MOVED);
     ranges.wait_for_rows(4);
+}
+
+#[test]
+fn destroying_both_groups_during_a_handover_leaves_no_rows() {
+    let ranges = Ranges::new(4);
+    ranges.stores.iter().for_each(|store| store.set_fault(Some(Fault::BeforeCommit)));
+    let admin = ranges.cluster.client(1).cluster_admin(Duration::from_millis(500));
+    wait_for("the failed adoptions", || {
+        assert!(admin.split_group(GROUP, DISTANT.0, &put(2, b"")).is_err());
+        ranges.stores.iter().all(Store::has_tried_adoption)
+    });
+    let admin = ranges.cluster.client(1).cluster_admin(TIMEOUT);
+    admin.destroy_group(GROUP).unwrap();
+    admin.destroy_group(DISTANT).unwrap();
+    ranges.wait_for_rows(0);
+}
+
+#[test]
+fn a_state_machine_without_splits_is_left_unchanged() {
+    let cluster = Cluster::with_size(1, 1, |config| {
+        Engine::builder(config).state_machine(|_| Box::new(Count::default()))
+    });
+    let client = cluster.client(1);
+    let error = client.cluster_admin(TIMEOUT).split_group(GROUP, DISTANT.0, b"m").unwrap_err();
+    assert!(matches!(error, ClusterAdminError::SplitUnsupported(NodeId(1), GROUP)), "{error}");
+    assert!(client.admin_step(DISTANT, AdminStep::status()).wait().is_err());
+    assert_eq!(client.write(GROUP, "first").wait().unwrap()[..], 1u64.to_be_bytes());
 }
 
 #[test]

@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use engine::{
     ApplyBatch, DiskStateMachine, DiskStore, GroupId, Index, MachineResult, SnapshotChunks, Splits,
@@ -101,13 +102,14 @@ pub(super) struct Store {
     next_namespace: Arc<AtomicU64>,
     fault: Arc<Mutex<Option<Fault>>>,
     adoptions: Arc<AtomicU64>,
+    longest_sync_micros: Arc<AtomicU64>,
 }
 
 impl Store {
     pub(super) fn create(file: &Path) -> MachineResult<Self> {
         let database = Arc::new(Database::builder().set_cache_size(32 << 20).create(file)?);
-        let (next_namespace, fault, adoptions) = Default::default();
-        let store = Self { database, next_namespace, fault, adoptions };
+        let (next_namespace, fault, adoptions, longest_sync_micros) = Default::default();
+        let store = Self { database, next_namespace, fault, adoptions, longest_sync_micros };
         store.write(Durability::Immediate, |changes| {
             changes.open_table(STATES)?;
             changes.open_table(ROWS)?;
@@ -126,6 +128,11 @@ impl Store {
 
     pub(super) fn count_rows(&self) -> u64 {
         self.database.begin_read().unwrap().open_table(ROWS).unwrap().len().unwrap()
+    }
+
+    /// Returns the duration of the slowest `sync` since the last call.
+    pub(super) fn take_longest_sync(&self) -> Duration {
+        Duration::from_micros(self.longest_sync_micros.swap(0, SeqCst))
     }
 
     fn fail_at(&self, point: Fault) -> MachineResult {
@@ -248,7 +255,10 @@ impl DiskStateMachine for Range {
     }
 
     fn sync(&mut self) -> MachineResult {
-        self.store.write(Durability::Immediate, |_| Ok(()))
+        let started = Instant::now();
+        self.store.write(Durability::Immediate, |_| Ok(()))?;
+        self.store.longest_sync_micros.fetch_max(started.elapsed().as_micros() as u64, SeqCst);
+        Ok(())
     }
 
     /// The header comes first, so that `destroy` finds the rows of an interrupted restore.

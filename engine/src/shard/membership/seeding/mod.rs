@@ -35,6 +35,7 @@ pub(super) struct Seeding {
     uploads: VecDeque<ReplyTo>,
     parents: split::Parents,
     children: split::Children,
+    reservations: split::Reservations,
 }
 
 impl<S: Storage> Shard<S> {

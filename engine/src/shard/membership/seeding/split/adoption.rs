@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{GroupId, Index, Message, NodeId, Role, SnapshotMeta, Storage, Tick};
+use raft_core::{GroupId, Index, Message, NodeId, SnapshotMeta, Storage, Tick};
 
 use super::{PART_MISSING, PART_UNNEEDED};
 use crate::api::admin::AdminError;
@@ -59,6 +59,7 @@ impl Children {
 impl<S: Storage> Shard<S> {
     pub(super) fn reserve_child(
         &mut self,
+        parent: GroupId,
         child: GroupId,
         seed: Seed,
         io: &mut impl Effects,
@@ -66,6 +67,7 @@ impl<S: Storage> Shard<S> {
         self.create_seeded(child, seed, io)?;
         if self.awaits_first_state(child) {
             self.membership.seeding.children.waiting.entry(child).or_default();
+            self.record_reservation(parent, child, io);
         }
         Ok(())
     }
@@ -74,6 +76,20 @@ impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn awaits_first_state(&self, group: GroupId) -> bool {
         self.membership.annotations.seed(group).is_some()
             && self.inactive_log(group).is_some_and(|(_, log)| log.last_index() == Index(0))
+    }
+
+    /// Whether a reserved replica may start at any moment, so that requests should wait for it.
+    pub(in crate::shard) fn expects_part(&self, group: GroupId) -> bool {
+        let child = self.membership.seeding.children.waiting.get(&group);
+        !self.failed
+            && child.is_some_and(|it| !matches!(it.stage, Stage::Missing(_) | Stage::Failed))
+    }
+
+    /// Whether a child has committed an entry after that of its split, and so has its state on a
+    /// majority, or was destroyed.
+    pub(super) fn is_independent(&self, child: GroupId, split: Index) -> bool {
+        self.replicas.get(child).is_some_and(|it| it.applied.index > split)
+            || self.first_live_generation(child) > child
     }
 
     /// Handles a message for a replica that does not run. Returns whether that expects a part, and
@@ -105,7 +121,7 @@ impl<S: Storage> Shard<S> {
         let seed = self.membership.annotations.seed(child);
         let Some(seed) = seed.filter(|seed| seed.fingerprint == offer.fingerprint) else {
             // A restored parent may name an ID whose part now comes from another split.
-            return if self.awaits_first_state(child) { Err(NOT_NOW) } else { Ok(PART_UNNEEDED) };
+            return Ok(if self.awaits_first_state(child) { PART_MISSING } else { PART_UNNEEDED });
         };
         let meta = SnapshotMeta { last: offer.entry, ..seed.meta() };
         if !self.awaits_first_state(child) {
@@ -113,9 +129,14 @@ impl<S: Storage> Shard<S> {
                 self.place_part(child, offer, &meta);
             }
             // Until its log is reset, a restart may make an on-disk replica wait again.
-            let core = self.raft.replica(child);
+            let runs = self.replicas.get(child).is_some_and(|it| !it.stopped);
+            let core = self.raft.replica(child).filter(|_| runs);
             let lacks_log = core.is_some_and(|core| core.storage().last_index() == Index(0));
             return if lacks_log { Err(NOT_NOW) } else { Ok(PART_UNNEEDED) };
+        }
+        if !self.needs_snapshot(child) && !self.is_starting(child) {
+            // Its log is corrupt or was rolled back. Only a rebuild from its peers repairs that.
+            return Ok(PART_UNNEEDED);
         }
         let known = self.membership.seeding.children.waiting.get(&child);
         if known.is_some_and(|it| matches!(it.stage, Stage::Missing(of) if of == offer.ticket)) {
@@ -233,9 +254,11 @@ impl<S: Storage> Shard<S> {
     #[inline]
     pub(in crate::shard) fn campaign_in_children(&mut self) {
         self.membership.seeding.children.campaigns.retain(|&(group, until)| {
-            let follows = self.raft.replica(group).is_some_and(|it| it.role() == Role::Follower);
-            let is_leaderless = self.replicas.get(group).is_some_and(|it| it.leader.is_none());
-            follows && is_leaderless && self.now < until && self.raft.campaign(group).is_ok()
+            // Any election raises the term above that of the split's entry.
+            let core = self.raft.replica(group);
+            let is_first =
+                core.is_some_and(|it| it.term() == it.storage().snapshot_meta().last.term);
+            is_first && self.now < until && self.raft.campaign_without_pre_vote(group).is_ok()
         });
     }
 }

@@ -2,15 +2,14 @@
 //!
 //! A *handover* begins when a split appears in the parent's state, by an entry, a snapshot or a
 //! restart. It repeats an offer to the child's shard until that no longer needs the part.
+//! It then asks the nodes in turn to *confirm* that a majority of the child has its state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::{GroupId, LogId, Storage, Tick};
 
-use super::PART_UNNEEDED;
-use crate::api::cut::address;
+use super::{CONFIRMED, PART_UNNEEDED};
 use crate::api::request::Outcome;
-use crate::api::seeding::{SeedingOp, SeedingRequest};
 use crate::api::splits::Verdict;
 use crate::api::splits::request::{Offer, SplitOp};
 use crate::plant::Plant;
@@ -20,14 +19,26 @@ use crate::shard::mail::MailPacket;
 /// Tells offers from the other packets that take the same way through the host.
 const TICKET_FLAG: u64 = 1 << 59;
 /// The pause between offers doubles this many times, from one tick.
-const BACKOFF_DOUBLINGS: u32 = 7;
+const BACKOFF_DOUBLINGS: usize = 7;
 
 #[derive(Debug)]
 struct Handover {
     parent: GroupId,
     child: GroupId,
     offer: Offer,
-    doublings: u32,
+    stage: Stage,
+    needs_confirmation: bool,
+    /// The packets sent in this stage.
+    attempts: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Offering,
+    /// With `discards`, a part that is left is deleted afterwards.
+    Confirming {
+        discards: bool,
+    },
 }
 
 /// The splits of a shard's groups.
@@ -46,6 +57,8 @@ pub(in crate::shard::membership) struct Parents {
     last_ticket: u64,
     /// The parents whose snapshots became due during a handover.
     postponed_snapshots: BTreeSet<GroupId>,
+    /// The destroyed parents whose runners may still have to discard a part.
+    postponed_destructions: BTreeSet<GroupId>,
 }
 
 impl Parents {
@@ -63,7 +76,12 @@ impl Parents {
     }
 
     pub(super) fn is_handing_over(&self, group: GroupId) -> bool {
-        self.tickets.range((group, GroupId(0))..=(group, GroupId(u64::MAX))).next().is_some()
+        self.handovers_of(group).next().is_some()
+    }
+
+    fn handovers_of(&self, group: GroupId) -> impl Iterator<Item = &Handover> {
+        let tickets = self.tickets.range((group, GroupId(0))..=(group, GroupId(u64::MAX)));
+        tickets.filter_map(|(_, ticket)| self.handovers.get(ticket))
     }
 }
 
@@ -116,7 +134,18 @@ impl<S: Storage> Shard<S> {
             parents.handovers.remove(&earlier);
         }
         let offer = Offer { ticket, fingerprint, entry, campaigns };
-        parents.handovers.insert(ticket, Handover { parent, child, offer, doublings: 0 });
+        // A split before the log's start is old. In a restored cluster, its child may not exist.
+        let core = self.raft.replica(parent);
+        let needs_confirmation = core.is_some_and(|it| it.term_at(entry.index.prev()).is_some());
+        let handover = Handover {
+            parent,
+            child,
+            offer,
+            stage: Stage::Offering,
+            needs_confirmation,
+            attempts: 0,
+        };
+        parents.handovers.insert(ticket, handover);
         parents.timers.insert((self.now, ticket));
         if Plant::PartDeletedByParent.is_enabled() {
             self.discard_part(parent, child, fingerprint);
@@ -128,35 +157,67 @@ impl<S: Storage> Shard<S> {
         self.membership.seeding.parents.timers.first().map(|(at, _)| self.now.max(*at))
     }
 
-    /// Takes the next offer that is due.
+    /// Takes the next offer or request for a confirmation that is due.
     pub(in crate::shard) fn take_offer_packet(&mut self) -> Option<MailPacket> {
         while self.next_part_offer()? <= self.now {
             let parents = &mut self.membership.seeding.parents;
             let (_, ticket) = parents.timers.pop_first()?;
             let Some(handover) = parents.handovers.get_mut(&ticket) else { continue };
-            parents.timers.insert((Tick(self.now.0 + (1u64 << handover.doublings)), ticket));
-            handover.doublings = BACKOFF_DOUBLINGS.min(handover.doublings + 1);
-            let op = SeedingOp::Split(SplitOp::Offer(handover.offer));
-            let command = SeedingRequest { node: self.node, group: handover.child, op }.encode();
-            let group = address(self.view.shard_of(handover.child), self.shards as usize);
-            return Some(MailPacket { ticket, group, command });
+            let Handover { child, offer, stage, attempts, .. } = *handover;
+            handover.attempts += 1;
+            let pause = 1u64 << attempts.min(BACKOFF_DOUBLINGS);
+            parents.timers.insert((Tick(self.now.0 + pause), ticket));
+            if stage == Stage::Offering {
+                return Some(self.split_packet(ticket, self.node, child, SplitOp::Offer(offer)));
+            }
+            // This node usually knows, so it gets every other request.
+            let nodes = self.view.nodes();
+            let other = nodes.get(attempts / 2 % nodes.len().max(1)).filter(|_| attempts % 2 == 1);
+            let node = other.map_or(self.node, |other| other.id);
+            let op = SplitOp::Confirm(offer.entry.index);
+            return Some(self.split_packet(ticket, node, child, op));
         }
         None
     }
 
-    /// Handles the outcome of a packet, if that was an offer.
+    /// Handles the outcome of a packet, if that belongs to a handover.
     pub(in crate::shard) fn offer_outcome(&mut self, ticket: u64, outcome: &Outcome) {
-        let Ok(reply) = outcome else { return };
         let parents = &mut self.membership.seeding.parents;
-        let Some(Handover { parent, child, offer, .. }) = parents.handovers.remove(&ticket) else {
+        let Some(handover) = parents.handovers.get_mut(&ticket) else { return };
+        match outcome.as_deref() {
+            Ok(CONFIRMED) => handover.needs_confirmation = false,
+            Ok(reply) if handover.stage == Stage::Offering => {
+                handover.stage = Stage::Confirming { discards: reply == PART_UNNEEDED };
+                handover.attempts = 0;
+            }
+            _ => {}
+        }
+        let Handover { parent, child, offer, stage, needs_confirmation, .. } = *handover;
+        let Stage::Confirming { discards } = stage else { return };
+        if needs_confirmation && self.replicas.get(parent).is_some() {
             return;
-        };
+        }
+        parents.handovers.remove(&ticket);
         parents.tickets.remove(&(parent, child));
+        let is_destroyed = parents.postponed_destructions.remove(&parent);
         if parents.postponed_snapshots.remove(&parent) {
             self.want_snapshot(parent);
         }
-        if reply[..] == *PART_UNNEEDED {
+        if discards {
             self.discard_part(parent, child, offer.fingerprint);
+        }
+        if is_destroyed {
+            self.destroy_state_after_handovers(parent);
+        }
+    }
+
+    /// Destroys the on-disk state of a replica with a durable tombstone, once it has no parts.
+    pub(in crate::shard) fn destroy_state_after_handovers(&mut self, group: GroupId) {
+        let parents = &mut self.membership.seeding.parents;
+        if parents.is_handing_over(group) {
+            parents.postponed_destructions.insert(group);
+        } else {
+            self.disk.destroy(group);
         }
     }
 
@@ -165,16 +226,23 @@ impl<S: Storage> Shard<S> {
         if let Some(part) = self.view.detached_parts().take(child, fingerprint) {
             self.snapshots.retire(part);
         }
-        if self.disk.is_enabled() && self.replicas.get(parent).is_some_and(|it| !it.stopped) {
+        if self.disk.contains(parent) {
             self.disk.discard_part(parent, child);
         }
     }
 
-    /// Whether a part exists only in memory, so that a restart must replay its split. The parent
-    /// may then neither take nor install a snapshot.
+    /// Whether a child may still need this group's parts. No follower may then skip the split by a
+    /// snapshot. A sealed replica has no followers, and its recovery must not wait for the child's.
+    pub(in crate::shard) fn has_dependent_child(&self, parent: GroupId) -> bool {
+        let mut handovers = self.membership.seeding.parents.handovers_of(parent);
+        handovers.any(|it| it.stage == Stage::Offering || !self.is_sealed(parent))
+    }
+
+    /// Whether a part may exist only in memory, so that a restart must replay its split. The
+    /// parent may then neither take nor install a snapshot.
     pub(in crate::shard) fn must_replay_split(&self, parent: GroupId) -> bool {
         !self.disk.is_enabled()
-            && self.membership.seeding.parents.is_handing_over(parent)
+            && self.has_dependent_child(parent)
             && !Plant::SnapshotBeforeHandover.is_enabled()
     }
 

@@ -3,27 +3,36 @@
 //! - `propose`: the parent's leader logs the split.
 //! - `handover`: each replica of the parent offers the detached part to the child on its node.
 //! - `adoption`: the child's replica makes that part durable, and starts from it.
+//! - `reservation`: a child whose caller has disappeared cancels the split.
 //!
-//! Nothing here is durable. After a restart, the parent's state leads to the same offers again.
+//! Handovers are not durable. After a restart, the parent's state leads to the same offers again.
 
 mod adoption;
 mod handover;
 mod propose;
+mod reservation;
 
 use bytes::Bytes;
-use raft_core::{GroupId, Storage};
+use raft_core::{GroupId, NodeId, Storage};
 
 pub(super) use self::adoption::Children;
 pub(super) use self::handover::Parents;
+pub(super) use self::reservation::Reservations;
+use super::NOT_NOW;
+use crate::api::cut::address_on;
 use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
+use crate::api::seeding::{SeedingOp, SeedingRequest};
 use crate::api::splits::request::SplitOp;
+use crate::shard::mail::MailPacket;
 use crate::shard::{Effects, Shard};
 
 /// The reply to an offer if the child has adopted the part, or never will.
 const PART_UNNEEDED: &[u8] = &[1];
 /// The reply if the child still waits for a state, but has found no part.
 const PART_MISSING: &[u8] = &[0];
+/// The reply to [`SplitOp::Confirm`].
+const CONFIRMED: &[u8] = &[2];
 
 impl<S: Storage> Shard<S> {
     pub(super) fn split_request(
@@ -42,20 +51,35 @@ impl<S: Storage> Shard<S> {
                 let entry = self.splits_of(group).map(|splits| splits.query_entry(child));
                 self.propose_split_entry(group, entry, to, io);
             }
-            SplitOp::Reserve(seed) => match self.reserve_child(group, seed, io) {
-                Ok(()) if self.failed => self.reply(to, Err(RequestError::LOST), io),
-                Ok(()) => self.reply_when_durable(to, Ok(Bytes::new()), io),
-                Err(why) => self.reply(to, Err(RequestError::Refused(why)), io),
-            },
+            SplitOp::Reserve { parent, seed } => {
+                match self.reserve_child(parent, group, seed, io) {
+                    Ok(()) if self.failed => self.reply(to, Err(RequestError::LOST), io),
+                    Ok(()) => self.reply_when_durable(to, Ok(Bytes::new()), io),
+                    Err(why) => self.reply(to, Err(RequestError::Refused(why)), io),
+                }
+            }
             SplitOp::Propose { child, seed, argument } => {
                 let entry = self.deciding_entry(group, child, &seed, &argument);
                 self.propose_split_entry(group, entry, to, io);
+            }
+            SplitOp::Cancel { child, fingerprint } => {
+                let entry = self.splits_of(group).map(|it| it.refusal_entry(child, fingerprint));
+                self.propose_split_entry(group, entry, to, io);
+            }
+            SplitOp::Confirm(split) => {
+                let reply = self.is_independent(group, split).then_some(CONFIRMED);
+                self.reply(to, reply.map(Bytes::from_static).ok_or(NOT_NOW), io);
             }
             SplitOp::Offer(offer) => {
                 let outcome = self.receive_offer(group, offer).map(Bytes::from_static);
                 self.reply(to, outcome, io);
             }
         }
+    }
+
+    fn split_packet(&self, ticket: u64, node: NodeId, group: GroupId, op: SplitOp) -> MailPacket {
+        let command = SeedingRequest { node, group, op: SeedingOp::Split(op) }.encode();
+        MailPacket { ticket, group: address_on(node, group, &self.view), command }
     }
 
     /// Call it when a replica is replaced or removed. Its handovers continue.
