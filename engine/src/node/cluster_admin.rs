@@ -169,7 +169,7 @@ impl ClusterAdmin {
         let mut reports = Vec::new();
         for node in self.client.view().nodes().iter() {
             match self.reports(node.id) {
-                Err(error) if error.may_pass() => {}
+                Err(error) if error.is_retryable() => {}
                 shards => reports.extend(shards?),
             }
         }

@@ -11,7 +11,7 @@ use wal::alias::require_chunk;
 use wal::snapshot::{FileError, FileReader, FileWriter};
 
 use crate::api::cut::CutGroup;
-use crate::api::disk_machine::{DiskStateMachine, MachineResult};
+use crate::api::disk_machine::{DiskStateMachine, DiskStore, MachineResult};
 use crate::api::seeding::{Seed, UPLOAD_PART_BYTES, UploadPart};
 use crate::api::state_machine::{CHUNK_BYTES, StateMachine};
 
@@ -62,14 +62,17 @@ impl CutGroup {
     }
 
     /// Like [`CutGroup::save`], for [`CutReader::read_on_disk`](crate::CutReader::read_on_disk).
+    /// `store` has opened `machine`, and first commits the changes that it has staged.
     ///
     /// # Errors
-    /// If the snapshot fails, or the file cannot be written.
-    pub fn save_on_disk(
+    /// If the commit or the snapshot fails, or the file cannot be written.
+    pub fn save_on_disk<S: DiskStore>(
         &self,
-        machine: &mut impl DiskStateMachine,
+        store: &S,
+        machine: &mut S::Machine,
         path: impl AsRef<Path>,
     ) -> MachineResult {
+        store.commit_applied(&mut [machine])?;
         write_snapshot_file(path, self.group, self.last, machine.snapshot()?)
     }
 }

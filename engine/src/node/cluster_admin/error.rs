@@ -141,7 +141,10 @@ impl ClusterAdminError {
         self.request_error() == Some(RequestError::Refused(AdminError::NotMade))
     }
 
-    pub(super) fn may_pass(&self) -> bool {
+    /// Returns whether the cause may end by itself, as when a call times out without a leader.
+    /// Repeat the call with the same arguments then.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
         match self.request_error() {
             Some(RequestError::Refused(why)) => {
                 matches!(why, AdminError::Life | AdminError::Deleting | AdminError::NoSnapshot)
@@ -168,6 +171,6 @@ mod tests {
         let refusal = RequestError::UnknownGroup(address(0, 1));
         let error = ClusterAdminError::of_request(NodeId(2), refusal);
         assert!(matches!(error, ClusterAdminError::Outdated(NodeId(2))));
-        assert!(!error.may_pass() && !error.is_silence());
+        assert!(!error.is_retryable() && !error.is_silence());
     }
 }

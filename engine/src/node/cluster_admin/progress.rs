@@ -38,7 +38,9 @@ impl ClusterAdmin {
         let mut progress = Progress { highest: BTreeMap::new(), advanced_at: Instant::now() };
         loop {
             match attempt(&mut progress) {
-                Err(error) if error.may_pass() && progress.advanced_at.elapsed() < self.timeout => {
+                Err(error)
+                    if error.is_retryable() && progress.advanced_at.elapsed() < self.timeout =>
+                {
                     std::thread::sleep(POLL_INTERVAL);
                 }
                 result => return result,

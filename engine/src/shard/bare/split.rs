@@ -37,7 +37,8 @@ impl SplitRequests {
     /// Creates the child's replica. A majority that includes the parent's leader must confirm it.
     #[must_use]
     pub fn reserve(&self, view: &NodeView) -> (GroupId, Op) {
-        request(self.child, SeedingOp::Split(SplitOp::Reserve(self.seed.clone())), view)
+        let op = SplitOp::Reserve { parent: self.parent, seed: self.seed.clone() };
+        request(self.child, SeedingOp::Split(op), view)
     }
 
     /// Has a reserved replica invite the voters that have none.

@@ -125,7 +125,7 @@ fn the_backup_of_a_cut_is_restored_into_a_new_cluster_without_logging_its_keys()
     };
     let mut state = CutReader::new(&cut, &mut client).read_on_disk(at, open).unwrap();
     assert_eq!(state.digest().unwrap(), Some(digest));
-    at.save_on_disk(&mut state, &backup).unwrap();
+    at.save_on_disk(&Store::open, &mut state, &backup).unwrap();
     drop(source);
 
     let mut target = Nodes::start();
