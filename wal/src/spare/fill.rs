@@ -11,7 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::signals::{FillPacer, Signals};
-use crate::arena::Blocks;
+use crate::arena::{Blocks, HUGE_BYTES};
 use crate::disk::Access;
 
 /// The bytes of the first segment that are zero-filled on open, before the load is known.
@@ -66,14 +66,17 @@ pub(super) fn fill(
     signals: &Signals,
 ) -> io::Result<bool> {
     // A concurrent append queues behind each write, but a buffered write also costs a flush.
-    let zeros = Blocks::zeroed(if access == Access::Buffered { 1 << 20 } else { 256 << 10 });
+    let paced_bytes = if access == Access::Buffered { 1 << 20 } else { 256 << 10 };
+    let zeros = Blocks::zeroed(HUGE_BYTES);
     let (mut at, mut pacer) = (range.start, FillPacer::new(signals));
     while at < range.end && (at < required || signals.wants_zeros()) {
         if signals.is_stopped() {
             return Err(io::ErrorKind::Interrupted.into());
         }
         let begun = Instant::now();
-        let len = zeros.len().min((range.end - at) as usize);
+        let is_awaited = at < required && signals.is_urgent();
+        let wanted = if is_awaited { required - at } else { paced_bytes };
+        let len = zeros.len().min(wanted.min(range.end - at) as usize);
         file.write_all_at(&zeros.bytes()[..len], at)?;
         at += len as u64;
         if at < range.end && !signals.is_urgent() {
