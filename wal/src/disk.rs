@@ -22,7 +22,7 @@ use crate::op::{SegmentId, SyncMethod};
 use crate::record::{BLOCK_BYTES, whole_blocks};
 use crate::recover::{Medium, Survey, recover};
 use crate::salvage::{self, BadBlock};
-use crate::uring::ReadAhead;
+use crate::uring::{HEADROOM_BYTES, ReadAhead};
 
 /// How long to wait for a killed process to release the lock. The kernel tears down its ring, which
 /// holds the files, after the process exits, and that can be slow on a busy machine.
@@ -234,6 +234,22 @@ impl SegmentDir {
 }
 
 impl SegmentDir {
+    /// Passes the buffer of this range to `consume` if it was read ahead. Returns whether it was.
+    fn consume_ahead(
+        &mut self,
+        segment: SegmentId,
+        offset: u64,
+        len: usize,
+        consume: impl FnOnce(&mut Blocks),
+    ) -> bool {
+        let Some(ahead) = &mut self.ahead else { return false };
+        let is_read = ahead.read(segment, offset, len, consume).unwrap_or(false);
+        if is_read {
+            self.read_ahead();
+        }
+        is_read
+    }
+
     /// Queues read-ahead for the expected segments. A failure to open is reported by the later
     /// read.
     fn read_ahead(&mut self) {
@@ -266,10 +282,10 @@ impl Medium for SegmentDir {
     }
 
     fn read(&mut self, segment: SegmentId, offset: u64, out: &mut [u8]) -> Result<(), OpenError> {
-        let ahead = self.ahead.as_mut();
+        let len = out.len();
+        let copy = |slot: &mut Blocks| out.copy_from_slice(&slot.bytes()[HEADROOM_BYTES..][..len]);
         // A failed read-ahead is repeated below, which reports the error.
-        if ahead.is_some_and(|ahead| ahead.read(segment, offset, out).unwrap_or(false)) {
-            self.read_ahead();
+        if self.consume_ahead(segment, offset, len, copy) {
             return Ok(());
         }
         let path = path_of(&self.dir, segment);
@@ -282,6 +298,16 @@ impl Medium for SegmentDir {
         }
         self.bad.extend(bad.into_iter().map(|at| (segment, at)));
         Ok(())
+    }
+
+    fn swap_read(
+        &mut self,
+        segment: SegmentId,
+        offset: u64,
+        len: usize,
+        buffer: &mut Blocks,
+    ) -> bool {
+        self.consume_ahead(segment, offset, len, |slot| std::mem::swap(slot, buffer))
     }
 
     fn read_ahead(&mut self, segments: &[(SegmentId, u64)]) {

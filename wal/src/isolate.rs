@@ -168,6 +168,17 @@ impl Medium for PatchedMedium<'_> {
         Ok(())
     }
 
+    fn swap_read(
+        &mut self,
+        segment: SegmentId,
+        offset: u64,
+        len: usize,
+        buffer: &mut Blocks,
+    ) -> bool {
+        let is_patched = self.patches.iter().any(|(of, _, _)| *of == segment);
+        !is_patched && self.medium.swap_read(segment, offset, len, buffer)
+    }
+
     fn read_ahead(&mut self, segments: &[(SegmentId, u64)]) {
         self.medium.read_ahead(segments);
     }

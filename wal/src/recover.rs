@@ -7,6 +7,7 @@
 //! segment, or a later batch whose `durable_seq` covers it.
 
 use crate::alias::forward;
+use crate::arena::Blocks;
 use crate::error::OpenError;
 use crate::index::LogIndex;
 use crate::op::SegmentId;
@@ -17,6 +18,9 @@ use crate::writer::Tail;
 mod heads;
 mod replay;
 mod scan;
+mod search;
+#[cfg(test)]
+mod tests;
 mod window;
 
 use heads::Heads;
@@ -44,6 +48,19 @@ pub trait Medium {
     /// chunks of [`READ_BYTES`]. The medium may read ahead.
     fn read_ahead(&mut self, segments: &[(SegmentId, u64)]) {
         self.expect(segments);
+    }
+
+    /// Reads without a copy, if these `len` bytes were read ahead: exchanges `buffer` for one that
+    /// holds them from position [`READ_BYTES`] on. Otherwise it returns false, as the default does,
+    /// and the caller uses [`Medium::read`].
+    fn swap_read(
+        &mut self,
+        _segment: SegmentId,
+        _offset: u64,
+        _len: usize,
+        _buffer: &mut Blocks,
+    ) -> bool {
+        false
     }
 
     /// Returns the segment last passed to [`crate::log::Log::newest_recorded`], or zero if that is

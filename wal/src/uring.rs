@@ -35,7 +35,7 @@ mod support;
 mod tests;
 mod view;
 
-pub(crate) use ahead::ReadAhead;
+pub(crate) use ahead::{HEADROOM_BYTES, ReadAhead};
 pub use driver::{Driver, DriverError};
 pub use fixed::Registered;
 pub(crate) use queue::{Queue, Write};

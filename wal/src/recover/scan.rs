@@ -1,5 +1,8 @@
 //! Reads segments batch by batch and verifies every byte.
 
+use std::ops::Range;
+
+use super::search::HeaderSearch;
 use super::window::Window;
 use super::{Leftover, Medium, READ_BYTES, TornTail};
 use crate::arena::Blocks;
@@ -24,8 +27,11 @@ pub(super) type Sink<'a> = &'a mut dyn FnMut(VerifiedBatch<'_>) -> Result<(), In
 pub(super) struct Scan<'a> {
     medium: &'a mut dyn Medium,
     window: Window,
-    /// The newest segment, which is read first and needed again last.
+    /// The batches of the newest segment, which are read first and needed again last. While they
+    /// are in `window`, this is the sliding window.
     kept: Window,
+    /// Whether the rest of the newest segment has been searched.
+    is_tail_checked: bool,
     pub(super) tail: Tail,
     pub(super) epoch: u64,
     pub(super) bytes: u64,
@@ -41,6 +47,7 @@ impl<'a> Scan<'a> {
             medium,
             window: Window::none(),
             kept: Window::none(),
+            is_tail_checked: false,
             tail: Tail::default(),
             epoch: 0,
             bytes: 0,
@@ -71,14 +78,14 @@ impl<'a> Scan<'a> {
     /// Keeps the newest segment in memory for later, if it was the last one read.
     pub(super) fn keep(&mut self) {
         if self.window.whole().is_some() {
-            self.kept = std::mem::replace(&mut self.window, Window::none());
+            std::mem::swap(&mut self.window, &mut self.kept);
         }
     }
 
     /// Points the window at `segment`.
     fn load(&mut self, segment: SegmentId, bytes: u64, slides: bool) {
         if self.kept.whole() == Some(segment) {
-            self.window = std::mem::replace(&mut self.kept, Window::none());
+            std::mem::swap(&mut self.window, &mut self.kept);
         }
         self.window.load(segment, bytes, slides);
     }
@@ -169,31 +176,52 @@ impl<'a> Scan<'a> {
         fault: Option<Fault>,
         header: &SegmentHeader,
     ) -> Result<(), OpenError> {
-        if fault.is_none() {
+        if fault.is_none() || self.is_tail_checked {
             return Ok(());
         }
         let Tail { segment, end, batch_seq, .. } = self.tail;
         let all = header.segment_bytes;
-        self.window.fill(self.medium, (0, all), all)?;
-        let rest = self.window.bytes(end, all);
         let due = batch_seq + 1;
-        let in_segment =
-            |batch: &BatchHeader| batch.salt == header.salt && batch.epoch == header.epoch;
-        let proof = later_batches(rest, due, in_segment).any(|batch| {
+        let (mut has_batch, mut proof) = (false, false);
+        let mut visit = |batch: &BatchHeader| {
+            let in_segment = batch.salt == header.salt && batch.epoch == header.epoch;
             let beyond = batch.batch_seq > due;
             let far = batch.batch_seq.saturating_sub(due) > IN_FLIGHT_MAX as u64;
-            beyond && (batch.durable_seq >= due || far)
-        });
+            has_batch |= in_segment;
+            proof |= in_segment && beyond && (batch.durable_seq >= due || far);
+            in_segment
+        };
+        let mut search = HeaderSearch::new(due, &mut visit);
+        let in_memory = self.window.bytes(end, all);
+        search.feed(in_memory);
+        self.search(segment, end + in_memory.len() as u64..all, &mut search)?;
+        let is_blank = search.is_zero();
         if proof {
             return Err(OpenError::Corrupt(self.damage(fault)));
         }
         // Stale batches in a recycled file are not a sign of a torn write.
-        let has_torn_write = match header.compat & RECYCLED {
-            0 => !is_zero(rest),
-            _ => later_batches(rest, due, in_segment).next().is_some(),
-        };
+        let has_torn_write = if header.compat & RECYCLED == 0 { !is_blank } else { has_batch };
         if has_torn_write && self.flags != flags::CLOSE {
             self.torn_tail = Some(TornTail { segment, offset: end, batch_seq: due });
+        }
+        self.is_tail_checked = true;
+        Ok(())
+    }
+
+    /// Feeds `range` to `search` through the sliding window.
+    fn search(
+        &mut self,
+        segment: SegmentId,
+        range: Range<u64>,
+        search: &mut HeaderSearch<'_>,
+    ) -> Result<(), OpenError> {
+        let Range { start, end } = range;
+        self.keep();
+        self.window.load(segment, end - start, true);
+        self.window.seek(start);
+        for at in range.step_by(READ_BYTES) {
+            self.window.fill(self.medium, (at, at + READ_BYTES as u64), end)?;
+            search.feed(self.window.bytes(at, end));
         }
         Ok(())
     }
@@ -221,20 +249,22 @@ impl<'a> Scan<'a> {
         if blank && self.is_rest_zero(segment, whole)? {
             return Ok(Leftover { segment, bytes, clean });
         }
-        self.load(segment, whole, false);
-        self.window.fill(self.medium, (0, whole), whole)?;
-        let due = self.tail.batch_seq + 1;
-        let proof = |batch: BatchHeader| {
-            batch.epoch >= self.epoch && batch.durable_seq >= due && batch.batch_seq > due
+        let (due, epoch, mut proof) = (self.tail.batch_seq + 1, self.epoch, false);
+        let mut visit = |batch: &BatchHeader| {
+            proof |= batch.epoch >= epoch && batch.durable_seq >= due && batch.batch_seq > due;
+            true
         };
-        let found = self.window.bytes(0, whole);
-        if newer && later_batches(found, due, |_| true).any(proof) {
+        let mut search = HeaderSearch::new(due, &mut visit);
+        self.medium.read_ahead(&[(segment, whole)]);
+        self.search(segment, 0..whole, &mut search)?;
+        let clean = clean && newer && search.is_zero();
+        if newer && proof {
             return Err(match self.torn_tail {
                 Some(_) => OpenError::Corrupt(self.damage(None)),
                 None => OpenError::DamagedHeader { segment },
             });
         }
-        Ok(Leftover { segment, bytes, clean: clean && newer && is_zero(found) })
+        Ok(Leftover { segment, bytes, clean })
     }
 
     /// Returns whether the first block of every later chunk is zero. The rest is not read.
@@ -263,30 +293,6 @@ impl<'a> Scan<'a> {
 fn wanted(header: &SegmentHeader, end: Option<&LiveSegment>) -> u64 {
     let all = header.segment_bytes;
     end.map_or(all, |end| end.end.next_multiple_of(BLOCK_BYTES as u64).min(all))
-}
-
-/// Iterates over the intact batch headers at block boundaries that match `wanted`. Their bodies are
-/// skipped, because a payload may look like a header. A header older than `due` is a misdirected
-/// write, so the blocks after it are not its body and are still scanned.
-fn later_batches(
-    bytes: &[u8],
-    due: u64,
-    wanted: impl Fn(&BatchHeader) -> bool,
-) -> impl Iterator<Item = BatchHeader> {
-    let mut at = 0;
-    std::iter::from_fn(move || {
-        while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
-            let header = BatchHeader::read(rest).filter(BatchHeader::is_intact).filter(&wanted);
-            let belongs = header.filter(|header| header.batch_seq >= due);
-            let len = belongs.map_or(0, |header| header.total_len as usize);
-            at +=
-                len.next_multiple_of(BLOCK_BYTES).clamp(BLOCK_BYTES, bytes.len().max(BLOCK_BYTES));
-            if header.is_some() {
-                return header;
-            }
-        }
-        None
-    })
 }
 
 /// Converts an index error in the batch at offset `batch`.

@@ -8,12 +8,18 @@ use std::rc::Rc;
 
 use io_uring::{IoUring, opcode, types};
 
-use crate::arena::{Blocks, HUGE_BYTES};
+use crate::arena::Blocks;
 use crate::op::SegmentId;
 use crate::recover::READ_BYTES;
 
 /// The number of reads in flight, enough to keep a disk busy.
 const DEPTH: u32 = 4;
+
+/// The free bytes before a read in its buffer, for the start of a batch that continues in the read.
+pub(crate) const HEADROOM_BYTES: usize = READ_BYTES;
+
+/// The size of a buffer: one huge page. With small pages the reads would wait for each other.
+const SLOT_BYTES: usize = HEADROOM_BYTES + READ_BYTES;
 
 /// A read that is in flight or has completed.
 struct PendingRead {
@@ -47,9 +53,7 @@ impl ReadAhead {
     /// Allocates the buffers and a ring. Fails if io_uring is unavailable.
     pub(crate) fn new() -> io::Result<Self> {
         let ring = IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(DEPTH)?;
-        // Twice the read size, to get huge pages. With small pages the reads would wait for each
-        // other.
-        let slots = (0..DEPTH).map(|_| Blocks::zeroed(READ_BYTES.max(HUGE_BYTES))).collect();
+        let slots = (0..DEPTH).map(|_| Blocks::zeroed(SLOT_BYTES)).collect();
         let free = (0..DEPTH as usize).collect();
         Ok(Self { ring, slots, free, reads: VecDeque::new(), queued: VecDeque::new() })
     }
@@ -76,16 +80,18 @@ impl ReadAhead {
         self.drain()
     }
 
-    /// Fills `out` if it matches the next pending read. Returns whether it did.
+    /// If the range is that of the next pending read, passes its buffer to `consume`, which may
+    /// replace it. Returns whether it did.
     pub(crate) fn read(
         &mut self,
         segment: SegmentId,
         offset: u64,
-        out: &mut [u8],
+        len: usize,
+        consume: impl FnOnce(&mut Blocks),
     ) -> io::Result<bool> {
         let first = self.reads.front();
         let expected = first.is_some_and(|pending| {
-            (pending.segment, pending.offset, pending.len) == (segment, offset, out.len())
+            (pending.segment, pending.offset, pending.len) == (segment, offset, len)
         });
         if !expected {
             return Ok(false);
@@ -99,7 +105,10 @@ impl ReadAhead {
         };
         let whole = usize::try_from(result).is_ok_and(|read| read == len);
         if whole {
-            out.copy_from_slice(&self.slots[slot].bytes()[..len]);
+            consume(&mut self.slots[slot]);
+            if self.slots[slot].len() < SLOT_BYTES {
+                self.slots[slot] = Blocks::zeroed(SLOT_BYTES);
+            }
         }
         self.free.push(slot);
         self.start()?;
@@ -116,7 +125,7 @@ impl ReadAhead {
                 continue;
             }
             let (segment, offset, file) = (queued.segment, queued.next, Rc::clone(&queued.file));
-            let bytes = &mut self.slots[slot].bytes_mut()[..len];
+            let bytes = &mut self.slots[slot].bytes_mut()[HEADROOM_BYTES..][..len];
             let read =
                 opcode::Read::new(types::Fd(file.as_raw_fd()), bytes.as_mut_ptr(), len as u32);
             let read = read.offset(offset).build().user_data(slot as u64);
