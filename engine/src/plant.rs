@@ -87,6 +87,12 @@ pub enum Plant {
     PartDeletedByParent,
     /// A child inherits the sessions of its parent without their last writes.
     ChildForgetsWrites,
+    /// A state machine does not get the entries that its full database has lost.
+    OutageSkipsReplay,
+    /// A replica that still waits for its first state starts without one after a restart.
+    SeededReplicaStartsEmpty,
+    /// The survivor of a group does not commit the rest of its log.
+    SealCommitsNothing,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -7,11 +7,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use engine::bare::{BareShard, Origin, disk_placeholder};
-use engine::{EngineConfig, GroupSpec, NodeSpec, NodeView, StateMachine};
+use engine::{EngineConfig, GroupSpec, NodeSpec, NodeView, StartError, StateMachine};
 use flaredb::kv::{COMMAND_VERSION, Kv};
 use flaredb::slots::SlotRange;
 use net::{Hello, PROTOCOL_VERSION};
-use raft_core::{ConfState, GroupId, HardState, Index, NodeId, SnapshotMeta};
+use raft_core::{BootError, ConfState, GroupId, HardState, Index, NodeId, SnapshotMeta};
 use wal::log::Log;
 use wal::writer::Setup;
 
@@ -28,6 +28,7 @@ use crate::on_disk::{DiskMachine, Loss, Runners};
 use crate::plant::Plant;
 use crate::reshard::NodeContext;
 use crate::snapshots::{Newest, SnapshotStore, SnapshotWorker};
+use crate::splits::SplitNode;
 
 pub(crate) const CLUSTER: u128 = 0xC1;
 
@@ -39,18 +40,22 @@ pub(crate) fn learn_versions(view: &NodeView) {
 }
 
 impl Node {
-    /// Starts the shard from its disk. The resharding workload supplies `context`.
+    /// Starts the shard from its disk. The resharding workload supplies `context`, and the split
+    /// workload `splits`.
     pub(crate) fn boot(
         &mut self,
         now: Nanos,
         plan: &Plan,
         plant: Option<Plant>,
         context: Option<&NodeContext>,
+        splits: Option<&SplitNode>,
         is_on_disk: bool,
     ) -> Result<(), String> {
         let (log, next_segment) = self.open_log(plan, plant)?;
         let config = config(self.id(), plan);
-        let view = context.map_or_else(|| new_view(self.id(), plan), NodeContext::view);
+        let shared_view = context.map(NodeContext::view).or(splits.map(SplitNode::view));
+        let reports_peers = shared_view.is_none() || self.shard == 0;
+        let view = shared_view.unwrap_or_else(|| new_view(self.id(), plan));
         // Every start after time zero is a restart.
         if now > 0 {
             learn_versions(&view);
@@ -59,11 +64,13 @@ impl Node {
         shard.share_beats(&config, self.incarnation);
         let (applied, clock_ms) = (AppliedList::default(), Rc::new(Cell::new(self.wall_ms(now))));
         let (mut terms, newest) = (BTreeMap::new(), Newest::default());
-        let mut make = match context {
-            Some(context) => context.machines(&applied),
-            None => self.machines(&applied, &clock_ms, plan, plant),
+        let mut make = match (context, splits) {
+            (Some(context), _) => context.machines(&applied),
+            (_, Some(splits)) => splits.machines(),
+            _ => self.machines(&applied, &clock_ms, plan, plant),
         };
-        let mut runners = is_on_disk.then(|| Runners::new(&self.store, Rc::clone(&make)));
+        let mut runners = is_on_disk
+            .then(|| Runners::new(&self.store, Rc::clone(&make), splits.map(SplitNode::runners)));
         if is_on_disk {
             shard.use_disk_machines();
             // Lets the queues fill up in some runs.
@@ -74,13 +81,18 @@ impl Node {
         shard.set_machines(Rc::clone(&make));
         let catalogue = self.load_catalogue(&log, &config, plant)?;
         shard.remember(&catalogue);
+        let stored = splits.into_iter().flat_map(SplitNode::stored_groups);
+        for group in stored.filter(|group| catalogue.is_dead(*group)) {
+            shard.destroy_leftover_state(group);
+        }
         for origin in catalogue.origins() {
             let group = origin.group;
             let mut machine = make(group);
             // Ignore a snapshot whose installation did not get as far as the empty log.
             let begun = origin.conf.voters.len() < 2 || log.last(group) > Index(0);
             let storage = self.storage(&log, origin, &newest, plant);
-            let loss = Loss::choose(now, group).filter(|_| !plan.faults.is_empty());
+            let loss =
+                Loss::choose(now, group).filter(|_| !plan.faults.is_empty() && splits.is_none());
             terms.insert(group, log.terms(group));
             let spec = GroupSpec { id: group, replicas: initial_voters(origin, &config) };
             // A disk is replaced at a fixed time, by which every log must have an entry.
@@ -103,8 +115,17 @@ impl Node {
                 }
                 newest.borrow_mut().insert(group, meta);
             }
-            let created = shard.create(&spec, &config, storage, machine);
-            created.map_err(|error| self.cannot_start(&error))?;
+            match shard.create(&spec, &config, storage, machine) {
+                // A seeded replica still waits for its first state.
+                Err(StartError::Group { error: BootError::SnapshotGap { .. }, .. })
+                    if log.last(group) == Index(0) =>
+                {
+                    let storage = self.storage(&log, origin, &newest, plant);
+                    let added = shard.add_without_snapshot(group, &storage, make(group));
+                    added.map_err(|error| self.cannot_start(&error))?;
+                }
+                created => created.map_err(|error| self.cannot_start(&error))?,
+            }
             if let Some(state) = state {
                 let store = self.store.borrow();
                 let files = store.list().filter(|(of, _)| *of == group).map(|(_, last)| last.index);
@@ -123,7 +144,7 @@ impl Node {
             shuffle: Shuffle::default(),
             stale_replies: StaleReplies::default(),
             view,
-            reports_peers: context.is_none() || self.shard == 0,
+            reports_peers,
             store: Rc::clone(&self.store),
             newest,
             worker: SnapshotWorker::default(),

@@ -29,6 +29,7 @@ use crate::repair::Repair;
 use crate::reshard::Reshard;
 use crate::rng::Rng;
 use crate::snapshots::SnapshotStore;
+use crate::splits::Splits;
 use crate::stalls::Stalls;
 use crate::strangers::Strangers;
 use crate::trace::Trace;
@@ -63,6 +64,7 @@ pub(crate) struct Cluster {
     pub(crate) operator: Operator,
     pub(crate) messaging: Messaging,
     pub(crate) reshard: Reshard,
+    pub(crate) splits: Splits,
     pub(crate) oracle: Oracle,
     pub(crate) trace: Trace,
     pub(crate) next_ticket: u64,
@@ -95,7 +97,9 @@ impl Cluster {
         let mut rng = Rng::new(seed);
         let mut plan = Plan::draw(&mut rng, options);
         let machine_faults = MachineFaults::new(scenario, &mut plan, &mut rng);
-        if scenario.has_transactions() {
+        if scenario.splits {
+            plan.use_splits(&mut rng);
+        } else if scenario.has_transactions() {
             plan.use_transactions(&mut rng);
             if scenario.has_scripts() {
                 plan.use_scripts();
@@ -116,6 +120,7 @@ impl Cluster {
         }
         let degraded = Degraded::new(scenario, &mut plan, &mut rng);
         let repair = Repair::new(scenario, &mut plan, &mut rng);
+        let splits = Splits::new(scenario, repair.loses_disks(), &mut plan, &mut rng);
         let strangers = Strangers::new(scenario, &plan, &mut rng);
         let cores = (scenario.cores || scenario.cores_plant.is_some())
             .then(|| Cores::new(&mut plan, scenario.cores_plant, Rng::new(rng.next())));
@@ -163,11 +168,12 @@ impl Cluster {
             cores,
             has_short_turns: scenario.short_turns,
             has_follower_reads: scenario.has_follower_reads(),
-            is_on_disk: scenario.is_on_disk() && plan.reshard.is_none(),
+            is_on_disk: scenario.is_on_disk() && plan.reshard.is_none() || splits.is_on_disk(),
             lifecycle: Lifecycle::new(plan.groups),
             operator: Operator::default(),
             messaging: Messaging::default(),
             reshard: Reshard::default(),
+            splits,
             oracle: Oracle::default(),
             trace: Trace::new(options.trace_from, options.until),
             next_ticket: 0,
@@ -221,6 +227,7 @@ impl Cluster {
         self.start_machine_faults();
         self.start_messaging();
         self.start_reshard();
+        self.start_splits();
         while let Some((at, event)) = self.queue.pop() {
             if self.failure.is_some() || self.ended || at > self.until {
                 return;
@@ -337,9 +344,12 @@ impl Cluster {
     pub(crate) fn finish_turn(&mut self, place: usize, output: TurnOutput) {
         let node = place % self.plan.nodes;
         let mut removed = Vec::new();
+        self.check_ranges();
         for observation in output.observations {
-            if let Observation::Tombstoned { group } = observation {
-                removed.push(group);
+            match observation {
+                Observation::Installed { group, .. } if self.splits.is_abandoned(group) => continue,
+                Observation::Tombstoned { group } => removed.push(group),
+                _ => {}
             }
             let checked =
                 self.repair.observe(node, &observation).and(self.oracle.observe(node, observation));
@@ -359,6 +369,9 @@ impl Cluster {
         for group in host.shard.raft().groups() {
             let Some(replica) = host.shard.raft().replica(group) else { continue };
             violations.extend(self.oracle.check_not_removed(node, group, replica.term()).err());
+            if self.splits.is_abandoned(group) {
+                continue;
+            }
             let stopped = host.shard.has_stopped(group) && !host.shard.has_failed();
             let lost = self.beyond.as_ref().is_some_and(|beyond| beyond.lost)
                 || self.machine_faults.as_ref().is_some_and(|it| it.is_faulty(node));

@@ -42,7 +42,11 @@ impl Cluster {
                 None => self.disk_done(node, starts, op),
             },
             Event::Segment { node, starts } => self.create_segment(node, starts),
-            Event::DiskTask { node, starts, group } => self.run_disk_task(node, starts, group),
+            Event::DiskTask { node, starts, group } => {
+                self.watch_database(node);
+                self.run_disk_task(node, starts, group);
+                self.watch_database(node);
+            }
             Event::SnapshotJob { node, starts } => self.run_snapshot_job(node, starts),
             Event::Request { node, client, ticket, group, action } => {
                 self.request(node, client, ticket, group, action);
@@ -54,6 +58,7 @@ impl Cluster {
             Event::LatePacket { node, group, command } => self.inject_packet(node, group, command),
             Event::CloseChannels => self.close_channels(),
             Event::Reshard(event) => self.reshard_event(event),
+            Event::Splits(event) => self.split_event(event),
             Event::ChangeMembers => self.change_members(),
             Event::Operate => self.operate(),
             Event::AdminRequest { node, ticket, group, op } => {
@@ -73,7 +78,8 @@ impl Cluster {
             Event::LastingFault => self.begin_lasting_fault(),
             Event::ProbeRound => self.probe_round(),
             Event::EndFault(fault) => self.end_fault(fault),
-            Event::Start { node } if self.reshard.keeps_down(node) => {}
+            Event::Start { node }
+                if self.reshard.keeps_down(node) || self.splits.keeps_down(node) => {}
             Event::Start { node } => self.start(node),
             Event::Heal => self.heal(),
             Event::StopClients => self.quiet = true,
@@ -210,6 +216,7 @@ impl Cluster {
         self.trace.note(self.now, &[2, node as u64], || format!("node {} starts", node + 1));
         self.change_cores(node);
         self.start_server(node);
+        self.start_split_node(node);
         for place in self.plan.places(node) {
             match self.start_shard(place) {
                 Ok(()) => self.wake(place, self.now),
@@ -237,7 +244,8 @@ impl Cluster {
         let ours = |group: &GroupId| shard_of(*group, plan.shards) == node.shard;
         self.oracle.record_restart(node.node, |group| ours(&group), &node.store.borrow());
         let before = node.log.clone();
-        node.boot(now, &plan, plant, self.reshard.context(node.node), self.is_on_disk)?;
+        let (context, splits) = (self.reshard.context(node.node), self.splits.node(node.node));
+        node.boot(now, &plan, plant, context, splits, self.is_on_disk)?;
         let checked = node.check_recovery(before.as_deref());
         let healed = self.healed.is_some();
         if let Some(host) = &mut node.host {

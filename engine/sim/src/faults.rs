@@ -176,12 +176,13 @@ pub(crate) struct Plan {
     pub(crate) new_disk: bool,
     pub(crate) messaging: Option<MessagingPlan>,
     pub(crate) reshard: Option<ReshardPlan>,
+    pub(crate) has_splits: bool,
 }
 
 impl Plan {
     /// Whether the nodes support request forwarding.
     pub(crate) fn has_forwarding(&self) -> bool {
-        self.messaging.is_some() || self.reshard.is_some()
+        self.messaging.is_some() || self.reshard.is_some() || self.has_splits
     }
 
     /// The places of the shards of a node, in order of shard.
@@ -234,6 +235,7 @@ impl Plan {
             new_disk: false,
             messaging: None,
             reshard: None,
+            has_splits: false,
         };
         // Derived from an earlier draw, because another draw would change the run of every seed.
         if plan.write_nanos / 1000 % 2 == 1 {

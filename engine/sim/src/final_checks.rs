@@ -72,11 +72,7 @@ impl Cluster {
                 leaders += u32::from(replica.role() == Role::Leader);
                 peers.extend(replica.peers());
                 let applied = replica.status().applied;
-                let digest = match &host.runners {
-                    Some(runners) => runners.digest(group),
-                    None => host.shard.machine(group).map(|machine| machine.digest()),
-                };
-                states.push((applied, digest));
+                states.push((applied, host.digest(group)));
             }
             if leaders != 1 {
                 violations.push(format!("Recovery: group {group} has {leaders} leaders"));

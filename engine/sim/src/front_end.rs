@@ -14,6 +14,7 @@ use crate::operator::is_admin;
 use crate::plant::Plant;
 use crate::queue::Event;
 use crate::reshard::is_reshard;
+use crate::splits::is_of_splits;
 use crate::workload::{Action, Command};
 
 /// A read that waits for the group's clock.
@@ -79,6 +80,9 @@ impl Cluster {
         }
         if is_reshard(ticket) {
             return self.reshard_outcome(ticket, outcome);
+        }
+        if is_of_splits(ticket) {
+            return self.split_outcome(ticket, outcome);
         }
         if is_admin(ticket) {
             let at = self.client_delay();

@@ -212,6 +212,10 @@ impl Cluster {
         if self.plan.reshard.is_some() {
             return self.await_settled();
         }
+        if self.plan.has_splits {
+            // That workload ends the run itself.
+            return;
+        }
         self.create_missing_groups();
         let served = self.now + (self.plan.recovery_ms + SERVE_MS) * NANOS_PER_MS;
         self.queue.push(served, Event::StopClients);

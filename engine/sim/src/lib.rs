@@ -63,6 +63,7 @@ mod reshard;
 mod rng;
 mod scenario;
 mod snapshots;
+mod splits;
 mod stalls;
 mod strangers;
 mod trace;
@@ -87,6 +88,7 @@ pub use reshard::{
 };
 pub use reshard::{COLLECTION_PLANT_SEEDS, CollectionCounts};
 pub use scenario::{Scenario, ScenarioReport};
+pub use splits::{SplitCounts, SplitPlant};
 pub use stalls::StallPlant;
 pub use strangers::{StrangerCounts, StrangerPlant};
 
@@ -112,6 +114,7 @@ pub const INVARIANTS: &[(&str, &[&str])] = &[
     ("With --degraded", degraded::INVARIANTS),
     ("With --machine-faults", machine_faults::INVARIANTS),
     ("With --bandwidth", bandwidth::INVARIANTS),
+    ("With --splits", splits::INVARIANTS),
 ];
 
 /// Settings of a run. The default is a complete run without a planted bug or a text trace.

@@ -129,6 +129,9 @@ struct ScenarioArgs {
     /// With --reshard or --transactions, make log entries so small that most writes are staged.
     #[arg(long)]
     staging: bool,
+    /// Split groups in place and recover them, with repairs, cuts and full databases.
+    #[arg(long, conflicts_with_all = NOT_WITH_SPLITS)]
+    splits: bool,
 }
 
 impl ScenarioArgs {
@@ -146,6 +149,7 @@ impl ScenarioArgs {
         scenario.on_disk = self.on_disk;
         scenario.machine_faults = self.machine_faults;
         scenario.staging = self.staging;
+        scenario.splits = self.splits;
         scenario.follower_reads = self.follower_reads;
         let scenario = scenario
             .with_repair(self.repair)
@@ -158,8 +162,26 @@ impl ScenarioArgs {
     }
 }
 
+/// The flags that do not apply to the split workload.
+const NOT_WITH_SPLITS: [&str; 13] = [
+    "messaging",
+    "reshard",
+    "transactions",
+    "autopilot",
+    "combined",
+    "cores",
+    "strangers",
+    "stalls",
+    "degraded",
+    "bandwidth",
+    "follower_reads",
+    "machine_faults",
+    "staging",
+];
+
 /// The flags whose scenarios inject faults of their own.
-const OWN_FAULTS: [&str; 5] = ["reshard", "transactions", "repair", "autopilot", "combined"];
+const OWN_FAULTS: [&str; 6] =
+    ["splits", "reshard", "transactions", "repair", "autopilot", "combined"];
 
 #[derive(Debug, Args)]
 struct RunArgs {

@@ -168,6 +168,14 @@ impl Host {
         self.shard.raft().replica(group).is_some_and(|replica| replica.role() == Role::Leader)
     }
 
+    /// Returns the digest of a replica's state, in memory or on disk.
+    pub(crate) fn digest(&mut self, group: GroupId) -> Option<u64> {
+        match &self.runners {
+            Some(runners) => runners.digest(group),
+            None => self.shard.machine(group).map(|machine| machine.digest()),
+        }
+    }
+
     /// Sets the deadlines of new snapshot transfers, and fails those that have timed out.
     pub(crate) fn check_snapshot_timeouts(&mut self, clock: Nanos) {
         for until in self.sending.values_mut().filter(|until| **until == Nanos::MAX) {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use clap::ValueEnum;
-use engine::bare::{DiskRecovery, DiskRunner, DiskTask, ReplicaFiles};
+use engine::bare::{DiskRecovery, DiskReport, DiskRunner, DiskTask, ReplicaFiles};
 use engine::{
     ApplyBatch, DiskStateMachine, Entry, GroupId, Index, MachineResult, Mailbox, Replies,
     SnapshotChunks, StateMachine,
@@ -21,6 +21,7 @@ use crate::node::Input;
 use crate::queue::Event;
 use crate::rng::Rng;
 use crate::snapshots::SnapshotStore;
+use crate::splits::SharedRunners;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// A batch that ends at a multiple of this index becomes durable without a sync.
@@ -133,6 +134,16 @@ impl Files {
         self.injector.borrow_mut().as_mut().map(|it| it.choose(method)).unwrap_or_default()
     }
 
+    /// Creates the directory, unless the node crashes first.
+    pub(crate) fn touch(&self) -> MachineResult {
+        self.write(|_| ())
+    }
+
+    pub(crate) fn read_snapshot(&self, index: Index) -> MachineResult<Vec<Vec<u8>>> {
+        let store = self.store.borrow();
+        Ok(store.find(self.group, index).ok_or("the snapshot file is missing")?.chunks.clone())
+    }
+
     fn write(&self, change: impl FnOnce(&mut DurableState)) -> MachineResult {
         self.crash_at.set(self.crash_at.get().saturating_sub(1));
         if self.crash_at.get() == 0 {
@@ -148,7 +159,7 @@ impl ReplicaFiles for Files {
 
     fn open(&mut self) -> MachineResult<DiskMachine> {
         self.inject(Method::Open).result()?;
-        self.write(|_| ())?;
+        self.touch()?;
         let (store, mut state) = (self.store.borrow(), (self.machines)(self.group));
         let DurableState { applied, chunks, .. } = &store.states[&self.group];
         chunks.iter().try_for_each(|chunk| state.restore_chunk(chunk))?;
@@ -158,7 +169,7 @@ impl ReplicaFiles for Files {
     fn destroy(&mut self, _calls_hook: bool) -> MachineResult {
         self.write(|state| state.checkpoint = None)?;
         self.inject(Method::Destroy).result()?;
-        self.write(|_| ())?;
+        self.touch()?;
         self.store.borrow_mut().states.remove(&self.group);
         Ok(())
     }
@@ -172,10 +183,9 @@ impl ReplicaFiles for Files {
     }
 
     fn restore(&self, index: Index, machine: &mut DiskMachine) -> MachineResult {
-        let store = self.store.borrow();
-        let file = store.find(self.group, index).ok_or("the snapshot file is missing")?;
+        let chunks = self.read_snapshot(index)?;
         self.has_restored.set(true);
-        file.chunks.iter().try_for_each(|chunk| machine.restore(chunk))
+        chunks.iter().try_for_each(|chunk| machine.restore(chunk))
     }
 
     fn shares_database(&self) -> bool {
@@ -265,11 +275,17 @@ impl DiskStateMachine for DiskMachine {
 pub(crate) struct Runners {
     files: Files,
     runners: BTreeMap<GroupId, DiskRunner<Files>>,
+    /// The split workload uses these instead.
+    shared: Option<SharedRunners>,
     tasks: BTreeMap<GroupId, DiskTask>,
 }
 
 impl Runners {
-    pub(crate) fn new(store: &Rc<RefCell<SnapshotStore>>, machines: MachineFactory) -> Self {
+    pub(crate) fn new(
+        store: &Rc<RefCell<SnapshotStore>>,
+        machines: MachineFactory,
+        shared: Option<SharedRunners>,
+    ) -> Self {
         let (store, crash_at) = (Rc::clone(store), Rc::new(Cell::new(u64::MAX)));
         let files = Files {
             group: GroupId(0),
@@ -279,7 +295,7 @@ impl Runners {
             has_restored: Rc::default(),
             injector: Rc::default(),
         };
-        Self { files, runners: BTreeMap::new(), tasks: BTreeMap::new() }
+        Self { files, runners: BTreeMap::new(), shared, tasks: BTreeMap::new() }
     }
 
     /// Opens a state. Also returns the snapshot that its replica starts from. If `loss` keeps
@@ -314,7 +330,18 @@ impl Runners {
         self.runners.entry(group).or_insert_with(create)
     }
 
+    fn run(&mut self, task: DiskTask) -> DiskReport {
+        let group = task.group();
+        match &mut self.shared {
+            Some(shared) => shared.run(task, Files { group, ..self.files.clone() }),
+            None => self.of(group).run(task),
+        }
+    }
+
     pub(crate) fn digest(&self, group: GroupId) -> Option<u64> {
+        if let Some(shared) = &self.shared {
+            return shared.digest(group);
+        }
         Some(self.runners.get(&group)?.machine()?.state.digest())
     }
 }
@@ -354,7 +381,7 @@ impl Cluster {
             .files
             .injector
             .replace(faults.and_then(|it| it.injector(node.node, self.now, &mut self.rng)));
-        let report = runners.of(group).run(task);
+        let report = runners.run(task);
         self.trace.note(self.now, &[41, place as u64, group.0], || {
             format!("node {} ends a task: {report:?}", self.plan.name(place))
         });

@@ -140,6 +140,12 @@ impl Oracle {
         self.top.get(&group).copied().unwrap_or_default()
     }
 
+    /// Records that the log of a new group begins after `last`.
+    pub(crate) fn record_seed(&mut self, group: GroupId, last: LogId) {
+        self.chosen.insert((group, last.index), last.term);
+        self.top.insert(group, last);
+    }
+
     pub(crate) fn committed(&self) -> usize {
         self.chosen.len()
     }

@@ -12,6 +12,7 @@ use crate::faults::ActiveFault;
 use crate::network::Side;
 use crate::repair::RepairEvent;
 use crate::reshard::ReshardEvent;
+use crate::splits::SplitEvent;
 use crate::stalls::StallEvent;
 use crate::strangers::StrangerEvent;
 use crate::workload::Action;
@@ -59,6 +60,8 @@ pub(crate) enum Event {
     CloseChannels,
     /// An event of the resharding workload.
     Reshard(ReshardEvent),
+    /// An event of the split workload.
+    Splits(SplitEvent),
     /// The operator chooses a membership change.
     ChangeMembers,
     /// The operator submits its next steps, and polls the nodes.

@@ -47,6 +47,7 @@ use self::counts::Count;
 pub use self::counts::ReshardCounts;
 use self::crashes::Crashes;
 pub use self::cuts::CutPlant;
+pub(crate) use self::cuts::release_of_cut;
 use self::final_checks::Phase;
 use self::history::History;
 use self::host::Servers;

@@ -81,6 +81,11 @@ pub struct Scenario {
     pub bandwidth: bool,
     /// The bug to plant in flow control, if any. Implies `bandwidth`.
     pub bandwidth_plant: Option<crate::BandwidthPlant>,
+    /// Split groups in place and recover them, instead of the other workloads. Of the other
+    /// settings, only `repair`, `on_disk`, `short_turns`, leases and the trace apply.
+    pub splits: bool,
+    /// The bug to plant in that workload, if any. Implies `splits`.
+    pub split_plant: Option<crate::SplitPlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -105,6 +110,8 @@ pub struct ScenarioReport {
     pub collections: crate::CollectionCounts,
     /// The statistics of flow control; all zero without [`Scenario::bandwidth`].
     pub bandwidth: crate::BandwidthCounts,
+    /// The statistics of the split workload; all zero without it.
+    pub splits: crate::SplitCounts,
 }
 
 impl ScenarioReport {
@@ -220,11 +227,23 @@ impl Scenario {
             .or(self.degraded_plant.and_then(crate::DegradedPlant::in_engine))
             .or(self.stall_plant.and_then(crate::StallPlant::in_engine))
             .or(self.repair_plant.and_then(crate::RepairPlant::in_engine))
+            .or(self.split_plant.and_then(crate::SplitPlant::in_engine))
+    }
+
+    /// Returns the split workload, with those settings that apply to it.
+    fn only_splits(self) -> Self {
+        let Self { repair, on_disk, short_turns, split_plant, .. } = self;
+        let Options { leases, trace_from, until, .. } = self.options;
+        let options = Options { leases, trace_from, until, ..Options::default() };
+        Self { splits: true, repair, on_disk, short_turns, split_plant, ..options.into() }
     }
 
     /// Like [`run`](crate::run), for this scenario.
     #[must_use]
-    pub fn run(self, seed: u64) -> ScenarioReport {
+    pub fn run(mut self, seed: u64) -> ScenarioReport {
+        if self.splits || self.split_plant.is_some() {
+            self = self.only_splits();
+        }
         let cuts = self.cuts || self.cut_plant.is_some();
         let autopilot = self.autopilot || self.autopilot_plant.is_some();
         let reshard = self.reshard || cuts || autopilot || self.has_collections();
@@ -253,6 +272,7 @@ impl Scenario {
         }
         let (messaging, reshard) = (cluster.messaging.counts.clone(), cluster.reshard.counts());
         let transactions = cluster.reshard.transaction_counts();
+        let splits = cluster.splits.counts();
         let repair = cluster.repair.counts;
         let strangers = cluster.strangers.as_ref().map(|it| it.counts).unwrap_or_default();
         let cores = cluster.cores.as_ref().map(|cores| cores.counts).unwrap_or_default();
@@ -267,6 +287,7 @@ impl Scenario {
             strangers,
             collections,
             bandwidth,
+            splits,
             report,
         }
     }

@@ -16,9 +16,12 @@ use crate::Nanos;
 use crate::on_disk::DurableState;
 use crate::plant::Plant;
 use crate::rng::Rng;
+use crate::splits::Tables;
 
 /// The maximum number of snapshot bytes in one frame.
 pub(crate) const PART_BYTES: usize = 50_000;
+/// The sender of the file of a restore.
+pub(crate) const UPLOADER: NodeId = NodeId(0);
 
 /// A stored snapshot, in the chunks that the state machine produced.
 #[derive(Clone, Debug)]
@@ -60,6 +63,8 @@ pub(crate) struct SnapshotStore {
     kept: BTreeMap<GroupId, Vec<Snapshot>>,
     /// The directories of on-disk state machines.
     pub(crate) states: BTreeMap<GroupId, DurableState>,
+    /// On shard 0, the database that the node's groups share in the split workload.
+    pub(crate) database: Tables,
     /// For a planted bug: recovery does not fall back to an older snapshot.
     pub(crate) newest_only: bool,
 }
@@ -245,7 +250,8 @@ impl SnapshotWorker {
     ) -> Vec<SnapshotEvent> {
         let Piece { group, term, snapshot: meta, file_bytes, offset, data } = piece;
         let key = (group, from, meta.last);
-        if offset == 0 {
+        // An upload gets a reply also if a restart has lost its first part.
+        if offset == 0 || from == UPLOADER && !self.receiving.contains_key(&key) {
             self.receiving.insert(key, Vec::new());
         }
         let Some(file) = self.receiving.get_mut(&key) else { return Vec::new() };
@@ -255,7 +261,7 @@ impl SnapshotWorker {
             file.extend_from_slice(&data);
         }
         let mut events = Vec::new();
-        if self.acknowledges {
+        if self.acknowledges || from == UPLOADER {
             let next = Some(file.len() as u64);
             events.push(SnapshotEvent::Kept { from, group, last: meta.last, next });
         }

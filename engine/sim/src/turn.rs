@@ -24,6 +24,7 @@ use crate::messaging::{MessagingPlant, Submission};
 use crate::node::{Host, Input, TICK};
 use crate::plant::Plant;
 use crate::queue::Event;
+use crate::snapshots::UPLOADER;
 use crate::stalls::StallPlant;
 use crate::{NANOS_PER_MS, Nanos};
 
@@ -122,7 +123,9 @@ impl Cluster {
                 Input::Bytes { conn, bytes } => {
                     self.receive_bytes(host, conn, &bytes, clock);
                 }
-                Input::Snapshot(SnapshotEvent::Kept { from, group, last, next }) => {
+                Input::Snapshot(SnapshotEvent::Kept { from, group, last, next })
+                    if from != UPLOADER =>
+                {
                     let answer = Bulk::Answer(Answer { group, last, next });
                     host.links.push_in_class(
                         |peer| peer.serves(from, group),

@@ -8,6 +8,8 @@ mod disk;
 mod node_table;
 mod peer_shards;
 mod repair;
+#[cfg(feature = "planted-bugs")]
+mod seeding;
 mod split;
 mod stalls;
 
@@ -32,6 +34,8 @@ use crate::api::state_machine::StateMachine;
 use crate::api::view::{GroupSpec, NodeView};
 
 pub use self::repair::{IncarnationHistory, Incarnations, REPAIR_TAG};
+#[cfg(feature = "planted-bugs")]
+pub use self::seeding::RestoreRequests;
 pub use self::split::SplitRequests;
 pub use super::config::{ticks_asleep, ticks_per_turn};
 pub use super::disk::{

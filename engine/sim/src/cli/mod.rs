@@ -63,6 +63,7 @@ bug_families! {
     Degraded(sim::DegradedPlant) => degraded_plant,
     Stranger(sim::StrangerPlant) => stranger_plant,
     Bandwidth(sim::BandwidthPlant) => bandwidth_plant,
+    Split(sim::SplitPlant) => split_plant,
 }
 
 impl Bug {
@@ -83,6 +84,7 @@ impl Bug {
             Self::Degraded(_) => DegradedPlant::SEEDS,
             Self::Stranger(_) => sim::StrangerPlant::SEEDS,
             Self::Bandwidth(_) => sim::BandwidthPlant::SEEDS,
+            Self::Split(_) => sim::SplitPlant::SEEDS,
             Self::Autopilot(_) => sim::AUTOPILOT_PLANT_SEEDS,
             _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
             _ => sim::RESHARD_PLANT_SEEDS,

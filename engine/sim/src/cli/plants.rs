@@ -52,6 +52,7 @@ pub(super) fn scenario(plant: Bug) -> Scenario {
     baseline.degraded = matches!(plant, Bug::Degraded(_));
     baseline.strangers = matches!(plant, Bug::Stranger(_));
     baseline.bandwidth = matches!(plant, Bug::Bandwidth(_));
+    baseline.splits = matches!(plant, Bug::Split(_));
     baseline.stalls = matches!(plant, Bug::Stall(_));
     baseline.on_disk = matches!(plant, Bug::Disk(_));
     baseline.machine_faults = matches!(plant, Bug::Disk(it) if it.needs_machine_faults());

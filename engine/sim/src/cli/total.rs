@@ -23,6 +23,7 @@ pub(super) struct Total {
     transactions: TransactionCounts,
     collections: sim::CollectionCounts,
     bandwidth: sim::BandwidthCounts,
+    splits: sim::SplitCounts,
     /// Corrupted shards, emptied directories, rolled-back directories and lost majorities.
     losses: [u64; 4],
     /// Strangers, those at a first start, those during an upgrade, and their connections.
@@ -40,6 +41,7 @@ impl Total {
         self.transactions.merge(&ran.transactions);
         self.collections.merge(&ran.collections);
         self.bandwidth.merge(&ran.bandwidth);
+        self.splits.merge(&ran.splits);
         let RepairCounts { corrupted, emptied, rolled_back, majorities, .. } = ran.repair;
         let losses = [corrupted, emptied, rolled_back, majorities];
         self.losses.iter_mut().zip(losses).for_each(|(sum, count)| *sum += count);
@@ -109,6 +111,9 @@ impl fmt::Display for Total {
         }
         if self.bandwidth != sim::BandwidthCounts::default() {
             write!(f, "{}", self.bandwidth)?;
+        }
+        if self.splits != sim::SplitCounts::default() {
+            write!(f, "{}", self.splits)?;
         }
         if self.losses != [0; 4] {
             let [corrupted, emptied, rolled_back, majorities] = self.losses;

@@ -14,6 +14,11 @@ impl Repair {
         self.tainted.contains(&(node, group)) || running.is_some_and(|run| run.is_rolled_back())
     }
 
+    /// Whether a node has lost its replica of a group, and has not rebuilt it yet.
+    pub(crate) fn is_missing(&self, node: usize, group: GroupId) -> bool {
+        self.missing.contains(&(node, group))
+    }
+
     /// A replica that has lost data neither votes nor acknowledges until it is replaced.
     pub(crate) fn observe(&mut self, node: usize, observation: &Observation) -> CheckResult {
         match observation {
@@ -56,7 +61,7 @@ impl Cluster {
         })
     }
 
-    pub(super) fn has_full_redundancy(&self) -> bool {
+    pub(crate) fn has_full_redundancy(&self) -> bool {
         self.groups().into_iter().all(|group| self.is_redundant(group))
     }
 
@@ -66,7 +71,9 @@ impl Cluster {
             let mut replicas = self.all_nodes().into_iter().filter_map(|n| self.healthy(n, group));
             replicas.all(|replica| !(1..3).contains(&replica.conf().voters.len()))
         };
-        let is_stable = self.lifecycle.creating.is_empty() && self.lifecycle.destroying.is_empty();
+        let is_stable = self.lifecycle.creating.is_empty()
+            && self.lifecycle.destroying.is_empty()
+            && self.splits.tolerates_loss();
         is_stable && self.groups().into_iter().all(is_large) && self.new_groups_tolerate_loss()
     }
 
@@ -83,7 +90,10 @@ impl Cluster {
         let mut hosted = hosts.flat_map(|host| host.shard.raft().groups());
         // A state machine that opens slowly also keeps a founding member without entries, and so
         // does a stranger at its address.
-        self.plan.reshard.is_none() && !self.is_on_disk && self.strangers.is_none()
+        self.plan.reshard.is_none()
+            && !self.plan.has_splits
+            && !self.is_on_disk
+            && self.strangers.is_none()
             || hosted.all(|group| self.lifecycle.has(group))
                 && self.groups().into_iter().all(is_replicated)
     }

@@ -166,7 +166,10 @@ impl Cluster {
         self.repair.nodes[node].witnessed.clear();
         let is_quarantined = self.repair.plant != Some(RepairPlant::QuarantineRestartsEmpty);
         let disk = Disk { is_quarantined, ..Disk::default() };
-        self.replace_shard(place, "is corrupt", (disk, SnapshotStore::default()));
+        // The quarantine leaves a shared database in place.
+        let mut store = SnapshotStore::default();
+        store.database = shard.store.borrow().database.clone();
+        self.replace_shard(place, "is corrupt", (disk, store));
     }
 
     fn empty(&mut self, node: usize) {

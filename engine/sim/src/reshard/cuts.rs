@@ -135,6 +135,11 @@ fn encode(words: &[u64]) -> Bytes {
     words.iter().flat_map(|word| word.to_le_bytes()).collect()
 }
 
+/// Returns the request that unpins the replicas of the cut in `reply`.
+pub(crate) fn release_of_cut(reply: &[u8]) -> (GroupId, Op) {
+    (Cut::request(0).0, Op::Read(encode(&[0, PIN_ALL, words(reply)[1], 0, 0])))
+}
+
 impl Reshard {
     pub(crate) fn enable_cuts(&mut self, plant: Option<CutPlant>) {
         let cuts = &mut self.ownership.borrow_mut().cuts;
@@ -203,8 +208,8 @@ impl Cluster {
             Err(what) => return self.fail(what),
         }
         if self.reshard.context(node).is_some() {
-            let release = encode(&[0, PIN_ALL, words(&reply)[1], 0, 0]);
-            self.forward_from(node, Cut::request(0).0, Op::Read(release), Caller::Operator);
+            let (address, release) = release_of_cut(&reply);
+            self.forward_from(node, address, release, Caller::Operator);
         }
     }
 }

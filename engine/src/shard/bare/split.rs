@@ -60,7 +60,7 @@ impl SplitRequests {
     }
 }
 
-fn request(group: GroupId, op: SeedingOp, view: &NodeView) -> (GroupId, Op) {
+pub(super) fn request(group: GroupId, op: SeedingOp, view: &NodeView) -> (GroupId, Op) {
     let node = view.node();
     (address_on(node, group, view), Op::Read(SeedingRequest { node, group, op }.encode()))
 }

@@ -11,6 +11,7 @@ use raft_core::{Entry, EntryKind, GroupId, Index, Storage, StorageError, Tick};
 
 use super::BATCH_ENTRIES_MIN;
 use super::task::Job;
+use crate::plant::Plant;
 use crate::shard::{Effects, Shard};
 
 /// The first pause is one election timeout. It doubles this many times.
@@ -210,7 +211,7 @@ impl<S: Storage> Shard<S> {
         let queued = self.disk.replicas[&group].jobs.iter().flat_map(Job::entries).next();
         let applied = self.replicas.get(group)?.applied.index;
         let last = queued.map_or(applied, |first| first.id.index.prev());
-        if reached >= last {
+        if reached >= last || Plant::OutageSkipsReplay.is_enabled() {
             self.end_outage(group);
             return None;
         }

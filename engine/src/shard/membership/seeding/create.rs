@@ -15,6 +15,7 @@ use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
 use crate::api::seeding::{Seed, Stage, UploadPart};
 use crate::api::view::GroupSpec;
+use crate::plant::Plant;
 use crate::shard::membership::annotations::Annotation;
 use crate::shard::{Effects, InactiveReplica, NO_TERM, OPERATOR, Shard, SnapshotJob};
 
@@ -58,7 +59,7 @@ impl<S: Storage> Shard<S> {
         snapshot: Index,
     ) -> Result<(), StartError> {
         match self.membership.annotations.seed(group) {
-            Some(seed) if snapshot == Index(0) => {
+            Some(seed) if snapshot == Index(0) && !Plant::SeededReplicaStartsEmpty.is_enabled() => {
                 let error = BootError::SnapshotGap { snapshot, first: seed.last.index.next() };
                 Err(StartError::Group { group, error })
             }

@@ -9,6 +9,7 @@ use raft_core::{GroupId, Index, Storage};
 use super::NOT_NOW;
 use crate::api::admin::AdminError;
 use crate::api::request::RequestError;
+use crate::plant::Plant;
 use crate::shard::membership::Ack;
 use crate::shard::membership::annotations::Annotation;
 use crate::shard::{Effects, Shard};
@@ -64,7 +65,7 @@ impl<S: Storage> Shard<S> {
 
     /// Commits the whole log of a replica whose seal is durable.
     pub(in crate::shard) fn commit_sealed(&mut self, group: GroupId) {
-        if self.is_sealed(group) && !self.failed {
+        if self.is_sealed(group) && !self.failed && !Plant::SealCommitsNothing.is_enabled() {
             // Fails only for an inactive replica, which has no core.
             let _ = self.raft.force_commit(group);
         }

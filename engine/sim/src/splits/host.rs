@@ -1,0 +1,165 @@
+//! The host's part in splits: what the shards of a node share, and the routes of requests.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use engine::bare::{MailPacket, RequestOptions};
+use engine::{GroupId, NodeView, Op, Outcome, RequestError};
+
+use super::database::{Database, Name};
+use super::range::{Applier, FIRST_GROUP, MemoryRange, Range};
+use super::{Count, SharedRunners, SplitEvent, Splits};
+use crate::boot::new_view;
+use crate::cluster::Cluster;
+use crate::machine::MachineFactory;
+use crate::messaging::Submission;
+use crate::node::Input;
+use crate::{NANOS_PER_MS, Nanos};
+
+/// Set in the tickets of this workload.
+const TICKET: u64 = 1 << 60;
+
+pub(crate) fn is_of_splits(ticket: u64) -> bool {
+    ticket & TICKET != 0
+}
+
+/// The receiver of an outcome.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Caller {
+    Client { client: usize, group: GroupId, sent: Nanos },
+    Job { group: GroupId, serial: u64 },
+    Mail { place: usize, ticket: u64 },
+    Cut { node: usize, started: Nanos },
+    Nobody,
+}
+
+/// The state that the shards of one process share.
+pub(crate) struct SplitNode {
+    /// It carries the parts in memory.
+    view: Arc<NodeView>,
+    database: Rc<Database>,
+    applier: Applier,
+}
+
+impl SplitNode {
+    pub(crate) fn view(&self) -> Arc<NodeView> {
+        Arc::clone(&self.view)
+    }
+
+    pub(crate) fn machines(&self) -> MachineFactory {
+        let applier = self.applier.clone();
+        Rc::new(move |group| Box::new(MemoryRange::new(applier.of(group), Range::new(group))))
+    }
+
+    pub(crate) fn runners(&self) -> SharedRunners {
+        SharedRunners::new(Rc::clone(&self.database), self.applier.clone())
+    }
+
+    /// Returns the groups that have a state in the database.
+    pub(crate) fn stored_groups(&self) -> impl Iterator<Item = GroupId> {
+        self.database.tables().names().into_iter().filter_map(|name| match name {
+            Name::State(group) => Some(group),
+            Name::Part(_) => None,
+        })
+    }
+}
+
+impl Splits {
+    pub(crate) fn node(&self, node: usize) -> Option<&SplitNode> {
+        self.nodes.get(&node)
+    }
+
+    pub(crate) fn note_crash(&mut self, node: usize) {
+        self.nodes.remove(&node);
+        self.count_during_split(Count::CrashesDuringSplits);
+    }
+}
+
+impl Cluster {
+    pub(crate) fn start_split_node(&mut self, node: usize) {
+        if !self.plan.has_splits {
+            return;
+        }
+        let (ledger, plant) = (self.splits.ledger.clone(), self.splits.plant);
+        let shared = SplitNode {
+            view: new_view(self.nodes[node].id(), &self.plan),
+            database: Rc::new(Database::open(&self.nodes[node].store)),
+            applier: Applier { node, group: FIRST_GROUP, ledger, plant },
+        };
+        self.splits.nodes.insert(node, shared);
+    }
+
+    pub(super) fn fill_database(&mut self, node: usize) {
+        if self.splits.has_outages {
+            self.trace.note(self.now, &[91, node as u64], || {
+                format!("FAULT the database of node {} is full", node + 1)
+            });
+            let until = self.now + self.rng.below(1500 * NANOS_PER_MS);
+            self.splits.full_until.insert(node, until.min(self.plan.faults_for));
+        }
+    }
+
+    /// Updates the state of a shard's database, and tells all shards of its node. Call it before
+    /// and after each task.
+    pub(crate) fn watch_database(&mut self, place: usize) {
+        let node = place % self.plan.nodes;
+        let Some(SplitNode { database, .. }) = self.splits.node(node) else { return };
+        database.set_full(self.splits.full_until.get(&node).is_some_and(|end| self.now < *end));
+        if database.try_reopen() {
+            self.splits.count(Count::Outages);
+            self.splits.count_during_split(Count::OutagesDuringSplits);
+        }
+        let must_reopen = database.must_reopen();
+        for place in self.plan.places(node) {
+            let Some(host) = &mut self.nodes[place].host else { continue };
+            host.shard.set_must_reopen(must_reopen);
+            if must_reopen {
+                self.wake(place, self.now);
+            }
+        }
+    }
+
+    /// Submits a request on a node. It gets no outcome if the node crashes.
+    pub(super) fn call(&mut self, node: usize, (group, op): (GroupId, Op), caller: Caller) {
+        self.splits.last_ticket += 1;
+        let ticket = TICKET | self.splits.last_ticket;
+        self.splits.callers.insert(ticket, caller);
+        if self.splits.node(node).is_none() {
+            return self.split_outcome(ticket, Err(RequestError::Stopped));
+        }
+        let options = RequestOptions::default().forward(!matches!(caller, Caller::Job { .. }));
+        let submission = Submission { ticket, group, op, options };
+        self.push_input(self.plan.place_of(node, group), Input::Submit(submission));
+    }
+
+    pub(crate) fn split_outcome(&mut self, ticket: u64, outcome: Outcome) {
+        let Some(caller) = self.splits.callers.remove(&ticket) else { return };
+        self.trace.note(self.now, &[92, ticket, outcome.is_ok().into()], || {
+            format!("{caller:?} gets {outcome:?}")
+        });
+        match caller {
+            Caller::Client { client, group, sent } => {
+                self.finish_range_request(client, (group, sent), outcome);
+            }
+            Caller::Job { group, serial } => self.finish_step(group, serial, outcome),
+            Caller::Mail { place, ticket } => {
+                self.push_input(place, Input::MailOutcome { ticket, outcome });
+            }
+            Caller::Cut { node, started } => self.finish_cut(node, started, outcome),
+            Caller::Nobody => {}
+        }
+    }
+
+    /// Delays the offer of a part, or a request of a cut.
+    pub(crate) fn send_split_mail(&mut self, place: usize, packet: MailPacket) {
+        let event = SplitEvent::Mail { place, starts: self.nodes[place].starts, packet };
+        self.splits_within(self.splits.mail_delay_ms, event);
+    }
+
+    pub(super) fn deliver_mail(&mut self, place: usize, starts: u64, packet: MailPacket) {
+        if self.nodes[place].starts == starts {
+            let caller = Caller::Mail { place, ticket: packet.ticket };
+            self.call(place % self.plan.nodes, (packet.group, Op::Write(packet.command)), caller);
+        }
+    }
+}
