@@ -13,6 +13,7 @@ mod regressions;
 mod repair;
 mod seeds;
 mod smoke;
+mod splits;
 
 mod example {
     include!("example.rs");
