@@ -75,6 +75,8 @@ pub(crate) enum SplitEvent {
     Fault(Fault, usize),
     /// The database of a node has no space for a while.
     FillDatabase(usize),
+    /// A node loses its data, if every group can bear that.
+    LoseDisk(usize),
     /// The run ends if the cluster has settled.
     Settle,
 }
@@ -85,7 +87,7 @@ pub(crate) struct Splits {
     is_on_disk: bool,
     has_outages: bool,
     has_recovery: bool,
-    /// The longest delay of a packet between two shards.
+    /// The longest delay of the offer of a part.
     mail_delay_ms: u64,
     plant: Option<SplitPlant>,
     ledger: SharedLedger,
@@ -120,7 +122,7 @@ impl Plan {
         self.shards = [1, 2, 2, 3][rng.index(4)];
         (self.groups, self.clients, self.objects) = (1, 0, Vec::new());
         self.member_change_ms = None;
-        self.faults_for = rng.between(5000, 9000) * NANOS_PER_MS;
+        self.faults_for = rng.between(4000, 7000) * NANOS_PER_MS;
         self.segment_bytes = 64 << 10;
         self.snapshot_log_bytes = [100, 300, 1000, 20_000][rng.index(4)];
     }
@@ -144,7 +146,7 @@ impl Splits {
         Self {
             is_on_disk,
             has_outages: is_on_disk && rng.one_in(2),
-            has_recovery: rng.one_in(3),
+            has_recovery: rng.one_in(2),
             mail_delay_ms: [1, 1, 20, 200][rng.index(4)],
             plant: scenario.split_plant,
             ..Self::default()
@@ -161,7 +163,16 @@ impl Splits {
 
     /// Whether the groups that are being created would keep a quorum if a disk were lost.
     pub(crate) fn tolerates_loss(&self) -> bool {
-        self.recovery.is_none() && self.pending.values().all(Split::reserves_all_voters)
+        self.recovery.is_none() && self.pending.values().all(Split::tolerates_loss)
+    }
+
+    pub(crate) fn note_loss(&mut self) {
+        self.count_during_split(Count::LossesDuringSplits);
+        self.pending.values_mut().for_each(Split::note_loss);
+    }
+
+    pub(crate) fn is_pending(&self, child: GroupId) -> bool {
+        self.pending.contains_key(&child)
     }
 
     pub(crate) fn counts(&self) -> SplitCounts {
@@ -203,6 +214,7 @@ impl Cluster {
             SplitEvent::Operate => self.operate_ranges(),
             SplitEvent::Fault(fault, node) => self.inject(fault, node),
             SplitEvent::FillDatabase(node) => self.fill_database(node),
+            SplitEvent::LoseDisk(node) => self.lose_if_tolerated(node),
         }
     }
 

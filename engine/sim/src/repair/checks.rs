@@ -94,7 +94,7 @@ impl Cluster {
             && !self.plan.has_splits
             && !self.is_on_disk
             && self.strangers.is_none()
-            || hosted.all(|group| self.lifecycle.has(group))
+            || hosted.all(|group| self.lifecycle.has(group) || self.splits.is_pending(group))
                 && self.groups().into_iter().all(is_replicated)
     }
 

@@ -114,7 +114,16 @@ impl Cluster {
         self.repair.backup = Some(Backup { node, incarnation, file, cluster_file, shards });
     }
 
+    /// Makes a node lose data now, if the cluster has recovered from the last loss.
+    pub(crate) fn lose_if_tolerated(&mut self, node: usize) {
+        let is_ready = self.repair.is_automatic && self.repair.backup.is_none();
+        if is_ready && self.has_full_redundancy() && self.is_witnessed() && self.tolerates_loss() {
+            self.lose(node, false);
+        }
+    }
+
     fn lose(&mut self, node: usize, is_worst_case: bool) {
+        self.splits.note_loss();
         let is_silent = self.rng.one_in(2);
         self.kill(node, is_silent);
         if let Some(backup) = self.repair.backup.take() {

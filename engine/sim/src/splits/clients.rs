@@ -41,7 +41,8 @@ impl Cluster {
         }
         self.splits_within(THINK_MS_MAX, SplitEvent::Client(client));
         let Client { request, sent, .. } = self.splits.clients[client];
-        if sent.is_some_and(|sent| self.now < sent + TIMEOUT) {
+        let is_done = request.is_none() && self.healed.is_some() && self.unserved_key().is_none();
+        if is_done || sent.is_some_and(|sent| self.now < sent + TIMEOUT) {
             return;
         }
         let request = request.unwrap_or_else(|| self.draw_range_request(client));

@@ -10,9 +10,11 @@ crate::counts::counts! {
         WithAbsentVoter "with an absent voter",
         RefusedForVoters "refused after a membership change",
         RefusedForTransaction "refused for a transaction",
+        Cancelled "cancelled by the child",
     }
     "meanwhile" {
         CrashesDuringSplits "crashes",
+        LossesDuringSplits "lost disks",
         CutsDuringSplits "cuts requested",
         RepairsDuringSplits "splits during a repair",
         OutagesDuringSplits "databases reopened",

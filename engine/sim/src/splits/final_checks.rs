@@ -7,8 +7,8 @@ use crate::queue::Event;
 use crate::{NANOS_PER_MS, Nanos};
 
 const POLL_INTERVAL: Nanos = 200 * NANOS_PER_MS;
-/// A child waits ten election timeouts for its part, and an outage pauses for up to eight.
-const SETTLE_TIMEOUT: Nanos = 40_000 * NANOS_PER_MS;
+/// A reserved child tries to cancel its split every 30 election timeouts.
+const SETTLE_TIMEOUT: Nanos = 60_000 * NANOS_PER_MS;
 
 impl Cluster {
     pub(super) fn settle_splits(&mut self) {

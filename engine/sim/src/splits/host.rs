@@ -18,6 +18,8 @@ use crate::{NANOS_PER_MS, Nanos};
 
 /// Set in the tickets of this workload.
 const TICKET: u64 = 1 << 60;
+/// Set in the tickets of the engine's packets for a cut.
+const CUT_PACKET: u64 = 1 << 63;
 
 pub(crate) fn is_of_splits(ticket: u64) -> bool {
     ticket & TICKET != 0
@@ -152,8 +154,9 @@ impl Cluster {
 
     /// Delays the offer of a part, or a request of a cut.
     pub(crate) fn send_split_mail(&mut self, place: usize, packet: MailPacket) {
+        let delay_ms = if packet.ticket & CUT_PACKET == 0 { self.splits.mail_delay_ms } else { 1 };
         let event = SplitEvent::Mail { place, starts: self.nodes[place].starts, packet };
-        self.splits_within(self.splits.mail_delay_ms, event);
+        self.splits_within(delay_ms, event);
     }
 
     pub(super) fn deliver_mail(&mut self, place: usize, starts: u64, packet: MailPacket) {

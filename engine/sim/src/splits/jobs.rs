@@ -84,7 +84,7 @@ impl Cluster {
         let (has_timed_out, mut steps) =
             (job.in_flight.take().is_some(), std::mem::take(&mut job.steps));
         if has_timed_out || steps.is_empty() {
-            let is_split = self.splits.pending.contains_key(&group);
+            let is_split = self.splits.is_pending(group);
             let planned = if is_split { self.plan_split(group) } else { self.plan_recovery() };
             steps = planned.unwrap_or_default().into();
         }
@@ -124,6 +124,7 @@ impl Cluster {
             _ => {}
         }
         let pause_ms = match steps.front().map(|step| step.kind) {
+            Some(Kind::Propose) if self.orphan_split(group) => return self.pause_job(group, 1),
             Some(Kind::Propose) => self.disturb_reservation(group),
             Some(_) => 2,
             None => RETRY_MS_MAX,

@@ -21,12 +21,19 @@ pub(super) struct Split {
     voters: Vec<NodeId>,
     requests: SplitRequests,
     has_absent_voter: bool,
+    has_lost_disk: bool,
+    /// The caller has died after the reservation.
+    is_orphaned: bool,
     is_accepted: bool,
 }
 
 impl Split {
-    pub(super) fn reserves_all_voters(&self) -> bool {
-        !self.has_absent_voter
+    pub(super) fn tolerates_loss(&self) -> bool {
+        !self.has_absent_voter && !self.has_lost_disk
+    }
+
+    pub(super) fn note_loss(&mut self) {
+        self.has_lost_disk = true;
     }
 }
 
@@ -53,17 +60,28 @@ impl Cluster {
             format!("SPLIT group {parent} at key {at} into group {child} on {voters:?}")
         });
         let requests = SplitRequests::new(parent, child, &voters, vec![at].into());
-        let split = Split { parent, voters, requests, has_absent_voter: false, is_accepted: false };
+        let split = Split {
+            parent,
+            voters,
+            requests,
+            has_absent_voter: false,
+            has_lost_disk: false,
+            is_orphaned: false,
+            is_accepted: false,
+        };
         splits.pending.insert(child, split);
         self.begin_job(child);
     }
 
     pub(super) fn plan_split(&mut self, child: GroupId) -> Option<Vec<Step>> {
-        let Split { parent, voters, requests, is_accepted, .. } =
+        let Split { parent, voters, requests, is_accepted, is_orphaned, .. } =
             self.splits.pending.get(&child)?.clone();
-        if is_accepted {
+        if is_accepted || is_orphaned {
             if self.finish_job(child) {
                 self.splits.pending.remove(&child);
+            } else if is_orphaned && self.has_no_replica(child) {
+                self.splits.count(Count::Cancelled);
+                self.end_refused_split(child);
             }
             return None;
         }
@@ -86,16 +104,35 @@ impl Cluster {
         let Some(is_accepted) = SplitRequests::verdict(reply) else { return false };
         if is_accepted {
             self.splits.pending.entry(child).and_modify(|split| split.is_accepted = true);
-        } else if let Some(Split { parent, voters, .. }) = self.splits.pending.remove(&child) {
+        } else if let Some(Split { parent, voters, .. }) = self.splits.pending.get(&child).cloned()
+        {
             if self.stable_members(parent).is_some_and(|(_, current)| current != voters) {
                 self.splits.count(Count::RefusedForVoters);
             }
-            self.splits.jobs.remove(&child);
-            self.splits.refused.push(child);
-            self.lifecycle.destroyed += 1;
+            self.end_refused_split(child);
             self.lifecycle.destroying.insert(child, self.all_nodes());
         }
         true
+    }
+
+    fn end_refused_split(&mut self, child: GroupId) {
+        self.splits.pending.remove(&child);
+        self.splits.jobs.remove(&child);
+        self.splits.refused.push(child);
+        self.lifecycle.destroyed += 1;
+    }
+
+    /// Whether all nodes run, and none has even a waiting replica of a group.
+    fn has_no_replica(&mut self, group: GroupId) -> bool {
+        let mut hosts = self.nodes.iter_mut().map(|node| node.host.as_mut());
+        hosts.all(|host| host.is_some_and(|host| host.shard.machine(group).is_none()))
+    }
+
+    /// Rarely lets the caller die before it proposes the split. Returns whether it has died.
+    pub(super) fn orphan_split(&mut self, child: GroupId) -> bool {
+        let dies = self.healed.is_none() && self.rng.one_in(80);
+        self.splits.pending.entry(child).and_modify(|split| split.is_orphaned = dies);
+        dies
     }
 
     /// Often disturbs a split just before its entry. Returns the longest delay of that, in ms.
@@ -149,6 +186,7 @@ impl Cluster {
             3 | 4 => self.splits_within(3, SplitEvent::FillDatabase(node)),
             5..=7 => self.request_cut(),
             8 => self.move_group(parent),
+            9 | 10 => self.splits_within(within_ms, SplitEvent::LoseDisk(node)),
             _ => {}
         }
     }
