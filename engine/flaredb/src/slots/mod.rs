@@ -64,14 +64,16 @@ pub fn slot_of(key: &[u8]) -> u16 {
 /// CRC-16/XMODEM: polynomial 0x1021, starting at 0, four bytes per step.
 #[must_use]
 pub fn crc16(bytes: &[u8]) -> u16 {
-    let mut words = bytes.chunks_exact(4);
-    let crc = words.by_ref().fold(0, |crc: u16, word| {
-        let [high, low] = crc.to_be_bytes();
-        let word = [word[3], word[2], word[1] ^ low, word[0] ^ high];
-        (0..4).fold(0, |sum, zeros| sum ^ TABLES[zeros][usize::from(word[zeros])])
-    });
+    let (mut crc, mut rest) = (0u16, bytes);
+    while let [a, b, c, d, tail @ ..] = rest {
+        crc = TABLES[3][(*a ^ (crc >> 8) as u8) as usize]
+            ^ TABLES[2][(*b ^ crc as u8) as usize]
+            ^ TABLES[1][*c as usize]
+            ^ TABLES[0][*d as usize];
+        rest = tail;
+    }
     let extend = |crc: u16, byte: &u8| (crc << 8) ^ TABLES[0][usize::from((crc >> 8) as u8 ^ byte)];
-    words.remainder().iter().fold(crc, extend)
+    rest.iter().fold(crc, extend)
 }
 
 /// The CRC of each byte, followed by no zero byte and by up to three.

@@ -42,6 +42,24 @@ fn weight(group: &GroupState) -> u64 {
     group.bytes.max(WEIGHT_MIN)
 }
 
+/// The first candidate of the lowest rank among those that fit. `fits` costs more than `rank`, so
+/// it is called only for a candidate that would be the best so far.
+fn best_fit<R: Ord>(
+    mut candidates: impl Iterator<Item = usize>,
+    rank: impl Fn(&usize) -> R,
+    fits: impl Fn(&usize) -> bool,
+) -> Option<usize> {
+    let mut best = candidates.find(&fits)?;
+    let mut best_rank = rank(&best);
+    for candidate in candidates {
+        let candidate_rank = rank(&candidate);
+        if candidate_rank < best_rank && fits(&candidate) {
+            (best, best_rank) = (candidate, candidate_rank);
+        }
+    }
+    Some(best)
+}
+
 impl<'a> Layout<'a> {
     pub(super) fn new(observation: &'a Observation, record: &'a Record) -> Self {
         let mut zones = BTreeMap::new();
@@ -144,8 +162,15 @@ impl<'a> Layout<'a> {
     fn replacement(&self, group: usize, from: usize) -> Option<usize> {
         let bytes = self.observation.groups[group].bytes;
         let fits = |node: &usize| !self.voters[group].contains(node) && self.accepts(*node, bytes);
-        let rank = |to: &usize| (self.neighbours(group, *to, from), self.nodes[*to].load);
-        (0..self.nodes.len()).filter(fits).min_by_key(rank)
+        let mut voters_by_zone = vec![0usize; self.nodes.len()];
+        for voter in self.voters[group].iter().filter(|voter| **voter != from) {
+            voters_by_zone[self.nodes[*voter].zone] += 1;
+        }
+        let rank = |to: &usize| {
+            let node = &self.nodes[*to];
+            (voters_by_zone[node.zone], node.load)
+        };
+        best_fit(0..self.nodes.len(), rank, fits)
     }
 
     fn note(&mut self, group: usize, problem: &'static str) {
@@ -322,7 +347,7 @@ impl<'a> Layout<'a> {
         // Moving the home group may move the coordinator, which restarts its timers.
         let rank =
             |g: &usize| (may_be_home(GroupId(groups[*g].id)), weight(&groups[*g]).abs_diff(ideal));
-        self.groups_on(from).filter(fits).min_by_key(rank)
+        best_fit(self.groups_on(from), rank, fits)
     }
 
     /// Returns the planned moves and the warnings.

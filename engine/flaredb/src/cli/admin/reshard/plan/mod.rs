@@ -67,8 +67,19 @@ pub(super) fn new_number(initial: usize, cores: usize, used: &BTreeSet<u64>) -> 
     for number in used {
         groups_by_core[shard_of(GroupId(*number), cores)] += 1;
     }
-    let free = (initial as u64 + 1..=GROUP_NUMBER_MAX).filter(|number| !used.contains(number));
-    free.min_by_key(|number| groups_by_core[shard_of(GroupId(*number), cores)])
+    let (first, fewest) = (initial as u64 + 1, *groups_by_core.iter().min()?);
+    let mut taken = used.range(first..).copied().peekable();
+    let (mut best, mut best_groups) = (None, usize::MAX);
+    for number in (first..=GROUP_NUMBER_MAX).filter(|number| taken.next_if_eq(number).is_none()) {
+        let groups = groups_by_core[shard_of(GroupId(number), cores)];
+        if groups == fewest {
+            return Some(number);
+        }
+        if groups < best_groups {
+            (best, best_groups) = (Some(number), groups);
+        }
+    }
+    best
 }
 
 /// Returns the voter that should lead a new group: one that is not draining and leads the fewest

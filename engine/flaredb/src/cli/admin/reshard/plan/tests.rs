@@ -113,10 +113,10 @@ fn a_new_group_goes_to_the_core_with_the_fewest_groups() {
     assert_eq!(number(3, 1, &[3, 5]), Some(4), "initial numbers are not reused, others are");
     assert_eq!(number(4, 2, &[1, 2, 3]), Some(6));
     assert_eq!(number(4, 4, &[1, 2, 4]), Some(7));
-    let mut all: Vec<u64> = (1..=GROUP_NUMBER_MAX).collect();
-    assert_eq!(number(3, 2, &all), None);
-    all.pop();
-    assert_eq!(number(3, 2, &all), Some(GROUP_NUMBER_MAX));
+    let mut all: BTreeSet<u64> = (1..=GROUP_NUMBER_MAX).collect();
+    assert_eq!(new_number(3, 2, &all), None);
+    all.pop_last();
+    assert_eq!(new_number(3, 2, &all), Some(GROUP_NUMBER_MAX));
 }
 
 #[test]
