@@ -8,6 +8,7 @@
     reason = "shared by tests that use parts of it"
 )]
 
+pub mod commands;
 pub mod dump;
 pub mod mail;
 pub mod one_node;

@@ -2,7 +2,6 @@
 
 mod batches;
 mod blocking;
-mod boundaries;
 mod collections;
 mod databases;
 mod groups;
@@ -11,7 +10,6 @@ mod limits;
 mod resend;
 mod round_trips;
 mod scripts;
-mod sizes;
 mod values;
 mod work;
 

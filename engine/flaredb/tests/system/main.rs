@@ -19,6 +19,7 @@ mod cores;
 mod corruption;
 mod counting;
 mod crash;
+mod cross_slot;
 mod data_types;
 mod deployment;
 mod differential;

@@ -3,7 +3,7 @@
 
 use engine::{GroupId, Op};
 
-use super::work::{exec, fill};
+use crate::common::commands::{exec, fill};
 use crate::common::{Client, Host, OTHER, settings};
 
 fn standalone() -> (Host, Client) {

@@ -3,24 +3,8 @@
 use engine::{Op, StateMachine};
 
 use super::two_groups;
-use crate::common::{Client, Host, OTHER};
-
-/// Sends a command with `count` times `words`, in which `#` stands for a number.
-pub(super) fn fill(host: &mut Host, client: &mut Client, command: &str, words: &str, count: usize) {
-    for first in (0..count).step_by(2000) {
-        let numbers = first..count.min(first + 2000);
-        let words = numbers.map(|n| format!(" {}", words.replace('#', &n.to_string())));
-        assert!(
-            !client.text(host, &format!("{command}{}", String::from_iter(words))).starts_with('-')
-        );
-    }
-}
-
-/// Returns the reply to EXEC.
-pub(super) fn exec(host: &mut Host, client: &mut Client, commands: &[&str]) -> String {
-    client.send(host, format!("MULTI\r\n{}\r\n", commands.join("\r\n")).as_bytes());
-    client.text(host, "EXEC")
-}
+use crate::common::commands::{exec, fill};
+use crate::common::{Host, OTHER};
 
 fn key_counts(host: &Host) -> Vec<u64> {
     host.groups.iter().map(|kv| kv.contents().count() as u64).collect()

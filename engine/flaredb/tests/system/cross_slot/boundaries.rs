@@ -8,7 +8,7 @@ mod upgrade;
 use flaredb::Settings;
 use flaredb::resp::reply::Reply;
 
-use super::work::{exec, fill};
+use crate::common::commands::{exec, fill};
 use crate::common::{Client, Host, settings, show};
 
 const MIB: usize = 1 << 20;

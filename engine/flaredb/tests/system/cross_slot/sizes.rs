@@ -6,7 +6,7 @@ use engine::{GroupId, StateMachine};
 use flaredb::Settings;
 use flaredb::kv::Write;
 
-use super::work::fill;
+use crate::common::commands::fill;
 use crate::common::{Client, Host, OTHER, settings};
 
 const MIB: usize = 1 << 20;
