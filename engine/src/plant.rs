@@ -93,6 +93,8 @@ pub enum Plant {
     SeededReplicaStartsEmpty,
     /// The survivor of a group does not commit the rest of its log.
     SealCommitsNothing,
+    /// A cut does not require a child whose shards do not respond.
+    CutOmitsSilentChild,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -85,6 +85,8 @@ pub(crate) struct Repair {
     tainted: BTreeSet<(usize, GroupId)>,
     /// The replicas that were lost and do not run again yet.
     missing: BTreeSet<(usize, GroupId)>,
+    /// Replicas that may have been created on a lost directory before its node noticed the loss.
+    suspect: BTreeSet<(usize, GroupId)>,
     pub(crate) counts: RepairCounts,
 }
 

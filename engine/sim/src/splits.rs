@@ -171,6 +171,10 @@ impl Splits {
         self.pending.values_mut().for_each(Split::note_loss);
     }
 
+    pub(crate) fn pending_children(&self) -> impl Iterator<Item = GroupId> {
+        self.pending.keys().copied()
+    }
+
     pub(crate) fn is_pending(&self, child: GroupId) -> bool {
         self.pending.contains_key(&child)
     }

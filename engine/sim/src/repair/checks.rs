@@ -11,7 +11,9 @@ impl Repair {
     /// Whether a node has a reason to stop its replica of a group.
     pub(crate) fn may_stop(&self, node: usize, group: GroupId) -> bool {
         let running = self.nodes.get(node).and_then(|state| state.running.as_ref());
-        self.tainted.contains(&(node, group)) || running.is_some_and(|run| run.is_rolled_back())
+        self.tainted.contains(&(node, group))
+            || self.suspect.contains(&(node, group))
+            || running.is_some_and(|run| run.is_rolled_back())
     }
 
     /// Whether a node has lost its replica of a group, and has not rebuilt it yet.
@@ -35,6 +37,7 @@ impl Repair {
                         node + 1
                     ));
                 }
+                self.suspect.remove(&(node, *group));
                 self.counts.rebuilt += u64::from(self.missing.remove(&(node, *group)));
             }
             _ => {}
@@ -44,6 +47,22 @@ impl Repair {
 }
 
 impl Cluster {
+    /// Call it before a crash. A node that notices a loss also stops the children that it has
+    /// reserved since its start, and they stay stopped in its next run.
+    pub(crate) fn note_stopped_children(&mut self, node: usize) {
+        if !self.plan.has_splits {
+            return;
+        }
+        for group in self.groups().into_iter().chain(self.splits.pending_children()) {
+            let host = self.nodes[self.plan.place_of(node, group)].host.as_ref();
+            if self.repair.may_stop(node, group)
+                && host.is_some_and(|it| it.shard.has_stopped(group))
+            {
+                self.repair.suspect.insert((node, group));
+            }
+        }
+    }
+
     /// The replica of a group on a node, if it runs and has lost nothing.
     fn healthy(&self, node: NodeId, group: GroupId) -> Option<&RaftCore<GroupStorage>> {
         let node = node.0 as usize - 1;

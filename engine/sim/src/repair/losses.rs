@@ -220,7 +220,8 @@ impl Cluster {
         let is_here = |group: GroupId| self.plan.place_of(node, group) == place;
         self.oracle.record_lost_shard(node, is_here);
         let configured = (1..=self.plan.groups).map(GroupId);
-        for group in configured.chain(self.groups()).filter(|group| is_here(*group)) {
+        let all = configured.chain(self.groups()).chain(self.splits.pending_children());
+        for group in all.filter(|group| is_here(*group)) {
             self.repair.tainted.insert((node, group));
             self.repair.missing.insert((node, group));
         }

@@ -19,6 +19,8 @@ pub enum SplitPlant {
     SplitIgnoresVoters,
     /// A cut does not require a child that has not started yet.
     CutOmitsWaitingChild,
+    /// A cut does not require a child whose shards do not respond.
+    CutOmitsSilentChild,
     /// A state machine accepts a split during a transaction.
     SplitIgnoresTransaction,
     /// A parent deletes a part that its child still needs.
@@ -39,7 +41,7 @@ pub enum SplitPlant {
 
 impl SplitPlant {
     /// The seed budget: a seed in `0..SEEDS` must detect each bug.
-    pub const SEEDS: u64 = 400;
+    pub const SEEDS: u64 = 2000;
 
     pub(crate) fn in_engine(self) -> Option<Plant> {
         Some(match self {
@@ -49,6 +51,7 @@ impl SplitPlant {
             Self::HandoverNotResumed => Plant::HandoverNotResumed,
             Self::SplitIgnoresVoters => Plant::SplitIgnoresVoters,
             Self::CutOmitsWaitingChild => Plant::CutOmitsWaitingChild,
+            Self::CutOmitsSilentChild => Plant::CutOmitsSilentChild,
             Self::PartDeletedByParent => Plant::PartDeletedByParent,
             Self::ChildForgetsWrites => Plant::ChildForgetsWrites,
             Self::OutageSkipsReplay => Plant::OutageSkipsReplay,

@@ -140,8 +140,10 @@ impl Cluster {
         let split = self.splits.pending.get(&child).filter(|_| self.healed.is_none());
         let Some(Split { parent, voters, .. }) = split else { return 1 };
         let (parent, voter) = (*parent, index_of(voters[self.rng.index(voters.len())]));
+        // A sole voter can move away from all reserved replicas.
+        let is_alone = voters.len() == 1;
         match self.rng.below(10) {
-            0 => {
+            choice @ (0 | 4 | 5) if choice == 0 || is_alone => {
                 self.move_group(parent);
                 return 2000;
             }

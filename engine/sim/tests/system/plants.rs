@@ -6,8 +6,8 @@ use std::fmt::Debug;
 use sim::{
     AUTOPILOT_PLANT_SEEDS, AutopilotPlant, BandwidthPlant, CORES_PLANT_SEEDS, CoresPlant, CutPlant,
     DegradedPlant, DiskPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, RepairPlant,
-    ReshardPlant, Scenario, StallPlant, StrangerPlant, TRANSACTION_PLANT_SEEDS, TransactionPlant,
-    run, run_elsewhere,
+    ReshardPlant, Scenario, SplitPlant, StallPlant, StrangerPlant, TRANSACTION_PLANT_SEEDS,
+    TransactionPlant, run, run_elsewhere,
 };
 
 use crate::seeds;
@@ -349,5 +349,30 @@ fn bugs_under_lasting_faults_are_found() {
         let mut scenario = Scenario::default();
         scenario.degraded_plant = Some(plant);
         assert_found(plant, scenario, DegradedPlant::SEEDS, invariant);
+    }
+}
+
+#[test]
+fn split_bugs_are_found() {
+    for (plant, invariant) in [
+        (SplitPlant::LatePartReplacesChild, "Equal States"),
+        (SplitPlant::SkippedSplitStartsEmpty, "Equal States"),
+        (SplitPlant::SnapshotBeforeHandover, "Recovery"),
+        (SplitPlant::HandoverNotResumed, "Recovery"),
+        (SplitPlant::SplitIgnoresVoters, "Recovery"),
+        (SplitPlant::CutOmitsWaitingChild, "Cut Covers Keys"),
+        (SplitPlant::CutOmitsSilentChild, "Cut Covers Keys"),
+        (SplitPlant::SplitIgnoresTransaction, "One Owner"),
+        (SplitPlant::PartDeletedByParent, "Recovery"),
+        (SplitPlant::RestoreReusesNamespace, "One Owner"),
+        (SplitPlant::DestroyIgnoresBounds, "Writes Kept"),
+        (SplitPlant::ChildForgetsWrites, "Write Once"),
+        (SplitPlant::OutageSkipsReplay, "Writes Kept"),
+        (SplitPlant::SeededReplicaStartsEmpty, "Recovery"),
+        (SplitPlant::SealCommitsNothing, "Recovery"),
+    ] {
+        let mut scenario = Scenario::default();
+        scenario.split_plant = Some(plant);
+        assert_found(plant, scenario, SplitPlant::SEEDS, invariant);
     }
 }

@@ -93,3 +93,11 @@ fn a_leader_with_a_slow_database_is_replaced() {
 fn a_script_that_waits_for_locks_gets_its_own_reply() {
     assert_eq!(Scenario::default().combined().run(5).report.failure, None);
 }
+
+/// A cut lacked the keys of a child whose shard was silent while that of its parent responded.
+#[test]
+fn a_cut_does_not_omit_the_silent_child_of_a_split() {
+    for seed in [257, 759] {
+        assert_eq!(crate::splits::scenario().run(seed).report.failure, None, "seed {seed}");
+    }
+}

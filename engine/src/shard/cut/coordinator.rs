@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use raft_core::{GroupId, LogId, NodeId, Storage, Tick};
+use raft_core::{GroupId, LogId, NodeId, Storage, Term, Tick};
 
 use crate::api::cut::{
     Cut, CutError, CutGroup, CutRequest, MODULUS_MAX, ReplicaReport, TakeOptions, address,
@@ -263,7 +263,9 @@ fn positions(
         if !leader.is_settled {
             return Err(CutError::Unsettled(group));
         }
-        let others = replicas.iter().map(|(other, _)| *other).filter(|other| *other != node);
+        // A report in term 0 stands for no state.
+        let holders = replicas.iter().filter(|(_, report)| report.term > Term(0));
+        let others = holders.map(|(other, _)| *other).filter(|other| *other != node);
         let replicas = [node].into_iter().chain(others).collect();
         groups.push(CutGroup { group, last: LogId::new(term, leader.index), replicas });
     }
@@ -272,7 +274,7 @@ fn positions(
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{Index, Term};
+    use raft_core::Index;
 
     use super::*;
     use crate::api::cut::LeaderReport;

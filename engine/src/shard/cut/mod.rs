@@ -134,15 +134,18 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Reports the running replicas. One counts as the leader if it leads in the term of its
-    /// `position`.
+    /// `position`. The child of a split is reported in term 0 by its parent, and while it waits for
+    /// its state, so that no cut omits its keys.
     pub(super) fn report_replicas(&self, position: impl Fn(&Replica) -> Option<LogId>) -> Bytes {
-        ReplicaReport::encode_all(self.replicas().filter_map(|replica| {
+        let required = |group| {
+            let report = ReplicaReport { group, term: Term(0), leader: None };
+            (!Plant::CutOmitsWaitingChild.is_enabled()).then_some(report)
+        };
+        let children =
+            self.existing_children().filter(|_| !Plant::CutOmitsSilentChild.is_enabled());
+        let replicas = self.replicas().filter_map(|replica| {
             if replica.stopped {
-                // The child of a split may own keys before it runs, so a cut must not omit it.
-                let is_required = self.awaits_first_state(replica.id)
-                    && !Plant::CutOmitsWaitingChild.is_enabled();
-                let report = ReplicaReport { group: replica.id, term: Term(0), leader: None };
-                return is_required.then_some(report);
+                return required(replica.id).filter(|_| self.awaits_first_state(replica.id));
             }
             let core = self.raft.replica(replica.id)?;
             let leads = |at: &LogId| core.role() == Role::Leader && core.term() == at.term;
@@ -153,7 +156,8 @@ impl<S: Storage> Shard<S> {
                 voters: [core.conf().voters.clone(), core.conf().voters_outgoing.clone()],
             });
             Some(ReplicaReport { group: replica.id, term: core.term(), leader })
-        }))
+        });
+        ReplicaReport::encode_all(replicas.chain(children.filter_map(required)))
     }
 
     pub(super) fn renew_pin(&mut self, cut: u64, keep: bool) {
