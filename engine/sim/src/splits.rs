@@ -29,7 +29,7 @@ pub use self::counts::SplitCounts;
 pub(crate) use self::database::Tables;
 use self::host::Caller;
 pub(crate) use self::host::{SplitNode, is_of_splits};
-use self::jobs::Job;
+use self::jobs::{Job, index_of};
 use self::ledger::SharedLedger;
 pub use self::plant::SplitPlant;
 use self::recovery::Recovery;
@@ -50,7 +50,8 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "Writes Kept: A group's state has every write to its keys, also after a split, a full database \
      or a recovery. A read sees every acknowledged write.",
     "Write Once: A write that is repeated, at any group, is applied once.",
-    "Cut Covers Keys: A cut of all groups has each key once.",
+    "Cut Covers Keys: A cut has each key once, unless a group is both unknown to its coordinator \
+     and without a replica on a node that responds.",
     "Recovery: After healing, every split and recovery ends, and every group takes a write.",
 ];
 
@@ -267,12 +268,23 @@ impl Cluster {
         self.call(node, (address, Op::Read(request)), Caller::Cut { node, started: self.now });
     }
 
+    /// Whether the guarantee of a cut extends to a group: its coordinator knows the group, or a
+    /// node that has responded has a replica.
+    fn must_cover(&self, cut: &Cut, coordinator: usize, group: GroupId) -> bool {
+        let host = |node| self.nodes[self.plan.place_of(node, group)].host.as_ref();
+        let responding = cut.groups().iter().flat_map(|at| &at.replicas);
+        let mut shards = responding.filter_map(|node| Some(&host(index_of(*node))?.shard));
+        host(coordinator).is_some_and(|it| it.view.with_group(group, |_| ()).is_some())
+            || shards.any(|it| it.raft().replica(group).is_some() || it.has_stopped(group))
+    }
+
     fn finish_cut(&mut self, node: usize, started: Nanos, outcome: Outcome) {
         let Ok(reply) = outcome else { return };
         let Ok(cut) = Cut::parse(&reply) else { return };
         self.trace.note(self.now, &[90], || format!("CUT by node {}: {cut:?}", node + 1));
         // During a recovery, only its file has the keys of the group.
-        if self.splits.recovery.is_none() && started > self.splits.recovered_at {
+        let meets_recovery = self.splits.recovery.is_some() || started <= self.splits.recovered_at;
+        if !meets_recovery && self.groups().into_iter().all(|it| self.must_cover(&cut, node, it)) {
             self.splits.cuts.push((self.now, cut));
         }
         self.call(node, release_of_cut(&reply), Caller::Nobody);
