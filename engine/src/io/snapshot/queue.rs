@@ -63,7 +63,8 @@ impl JobSender {
         let has_room =
             |data: &[u8]| is_upload || self.counts.of(data).load(Ordering::Relaxed) < CHUNKS_MAX;
         let is_kept = has_room(&piece.data);
-        if !is_kept {
+        // A first chunk gets no reply without its data, which identifies the file.
+        if !is_kept && piece.offset > 0 {
             piece.data = Bytes::new();
         }
         if !has_room(&piece.data) {

@@ -372,10 +372,6 @@ impl Files {
     ) -> Result<(u64, Option<Arrived>), FileError> {
         let Piece { group, term, snapshot: meta, file_bytes, offset, data } = piece;
         let last = meta.last;
-        if offset == 0 && data.is_empty() {
-            // The queue has dropped the first chunk, without which the file cannot be identified.
-            return Ok((0, None));
-        }
         let known = |c: &Receiving| {
             (c.from, c.last, c.file_bytes) == (from, last, file_bytes)
                 && (offset != 0 || c.first_chunk == data)

@@ -105,10 +105,7 @@ fn the_reply_to_a_dropped_chunk_asks_for_it_again() {
     assert!(!sender.send(keep(2, 1, 0)) && !sender.send(keep(2, 1, 100)));
     let jobs = std::iter::from_fn(|| receiver.next(Some(Duration::ZERO)).flatten());
     let events = Vec::from_iter(jobs.flat_map(|job| files.work(job)));
-    assert!(matches!(
-        &events[queue::CHUNKS_MAX..],
-        [SnapshotEvent::Kept { next: Some(0), .. }, SnapshotEvent::Kept { next: Some(100), .. }]
-    ));
+    assert!(matches!(&events[queue::CHUNKS_MAX..], [SnapshotEvent::Kept { next: Some(100), .. }]));
     assert!(sender.send(keep(2, 1, 100)));
 }
 
