@@ -192,6 +192,8 @@ fn who_was_away_too_long_gets_a_snapshot() {
     let mut engines: Vec<Engine> = (1..=3).map(|n| start(&cluster, n, &seen)).collect();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     (1..=3).for_each(|group| write(&clients, group, 1, 10));
+    // A replica that has never had an entry could not vote for a successor of node 3.
+    (1..=3).for_each(|group| wait_for_equal_replicas(&seen, group));
     engines.pop().unwrap().shutdown();
     let clients = &clients[..2];
     for round in 0..8 {
@@ -259,6 +261,7 @@ fn a_snapshot_that_the_log_does_not_know_of_stands_for_nothing() {
     let engines: Vec<Engine> = (1..=3).map(start).collect();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     write(&clients, 1, 1, 300);
+    wait_for_equal_replicas(&seen, 1);
     let snapshots = ["snapshots_taken", "snapshots_installed"];
     wait_for("a snapshot", || snapshots.iter().any(|s| metric(&engines[2], s) > 0));
     engines.into_iter().for_each(Engine::shutdown);
@@ -282,6 +285,8 @@ fn a_group_without_a_snapshot_it_needs_is_left_out_until_its_leader_sends_one() 
     let mut engines: Vec<Engine> = (1..=3).map(|n| start(&cluster, n, &seen)).collect();
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     (1..=2).for_each(|group| write(&clients, group, 1, 10));
+    // A replica that has never had an entry could not vote for a successor of node 3.
+    (1..=2).for_each(|group| wait_for_equal_replicas(&seen, group));
     engines.pop().unwrap().shutdown();
     let clients = &clients[..2];
     (0..8).for_each(|round| write(clients, 1, round, 100));

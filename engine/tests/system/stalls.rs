@@ -159,6 +159,9 @@ fn an_entry_that_takes_seconds_causes_no_election_with_tls_and_leases() {
 #[test]
 fn a_hung_shard_loses_its_leaders() {
     let cluster = Cluster::start(|_, _| {});
+    // A replica that knows its leader may still lack an entry, and then cannot vote.
+    cluster.write(1, 1).wait().unwrap();
+    cluster.await_slow(1);
     let (hung, shared) = cluster.leader(1);
     let node = hung.view().node();
     shared.hangs.store(true, Relaxed);

@@ -196,7 +196,12 @@ fn the_example_is_linearizable_through_faults() {
     nodes.start(&[1, 2, 3]);
     report("started");
     nodes.call(3, "split 3");
-    nodes.call(3, "get 3");
+    // A read waits for the local replica, which needs an entry to vote once node 2 is wiped.
+    for node in [3, 1] {
+        for key in ["3", "7", "0"] {
+            nodes.call(node, &format!("get {key}"));
+        }
+    }
     report("split twice");
 
     nodes.kill(&[2]);

@@ -4,13 +4,13 @@
 //! has every kind of fault.
 
 use std::collections::BTreeMap;
-use std::env;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::{self, sleep};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use std::{env, fs, io};
 
 use engine::{EngineConfig, NodeId, NodeSpec};
 use tempfile::TempDir;
@@ -30,10 +30,16 @@ const NODES: [u64; 4] = [1, 2, 3, 4];
 const PLACEMENT: &[&[u64]] = &[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]];
 const GROUPS: [u64; 3] = [1, 2, 3];
 const TRANSFERS_PER_PIPELINE: u64 = 6;
+/// A file in the test's directory. Once it exists, each node logs the cluster's health.
+const FAILURE_FILE: &str = "failed";
+const HEALTH_PREFIX: &str = "health after the failure:";
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node until it fails or is killed.
 fn run_node(settings: &str) -> ! {
+    tracing_subscriber::fmt().with_ansi(false).with_writer(io::stderr).init();
     let lines = Vec::from_iter(settings.lines());
+    let dir = Path::new(lines[1]);
     let nodes = Vec::from_iter((1..).zip(lines[2..].chunks(2)).map(|(id, addrs)| NodeSpec {
         id: NodeId(id),
         peer_addr: addrs[0].parse().unwrap(),
@@ -45,9 +51,16 @@ fn run_node(settings: &str) -> ! {
         snapshot_log_bytes: 16 << 10,
         // Splits the larger messages, so that crashes and snapshots find them half delivered.
         entry_bytes_max: 4096,
-        ..config(lines[0].parse().unwrap(), &nodes, PLACEMENT, Path::new(lines[1]))
+        ..config(lines[0].parse().unwrap(), &nodes, PLACEMENT, dir)
     });
+    let mut has_reported = false;
     while engine.is_running() {
+        if !has_reported && dir.join(FAILURE_FILE).exists() {
+            // One write, because the test kills this process once it sees the prefix.
+            let line = format!("{HEALTH_PREFIX} {:?}", engine.client().health(HEALTH_TIMEOUT));
+            eprintln!("{line}");
+            has_reported = true;
+        }
         sleep(Duration::from_millis(20));
     }
     std::process::exit(1)
@@ -73,10 +86,36 @@ struct Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.load.stop.store(true, Relaxed);
+        if thread::panicking() {
+            self.report_failure();
+        }
     }
 }
 
 impl Cluster {
+    /// Makes the running nodes log their health, and prints the logs of the killed ones. Each
+    /// [`Process`] prints its own log when it is dropped.
+    fn report_failure(&self) {
+        if let Err(error) = fs::write(self.dir.path().join(FAILURE_FILE), "") {
+            eprintln!("failed to ask the nodes for their health: {error}");
+        }
+        // A paused node never reports.
+        let deadline = Instant::now() + 3 * HEALTH_TIMEOUT;
+        let has_reported = |process: &Process| process.output().contains(HEALTH_PREFIX);
+        while !self.processes.values().all(has_reported) && Instant::now() < deadline {
+            sleep(Duration::from_millis(20));
+        }
+        for node in NODES.into_iter().filter(|node| !self.processes.contains_key(node)) {
+            let log = fs::read_to_string(self.log(node)).unwrap_or_default();
+            eprintln!("--- node {node} (killed)\n{log}");
+        }
+        eprintln!("acknowledged transfers by group: {:?}", self.load.acknowledged);
+    }
+
+    fn log(&self, node: u64) -> PathBuf {
+        self.dir.path().join(format!("{node}.log"))
+    }
+
     fn start(&mut self, nodes: &[u64]) {
         let addrs = |n: &NodeSpec| format!("{}\n{}\n", n.peer_addr, n.client_addr.unwrap());
         let addrs = String::from_iter(self.nodes.iter().map(addrs));
@@ -84,7 +123,7 @@ impl Cluster {
             let mut command = Command::new(env::current_exe().unwrap());
             command.args(test_support::own_arguments());
             command.env(NODE_VARIABLE, format!("{node}\n{}\n{addrs}", self.dir.path().display()));
-            let log = self.dir.path().join(format!("{node}.log"));
+            let log = self.log(*node);
             self.processes.insert(*node, Process::spawn_appending(command, &log));
         }
         self.wait("startup", |c| nodes.iter().all(|node| c.snapshots(*node).is_some()));
@@ -108,6 +147,7 @@ impl Cluster {
         }
     }
 
+    #[track_caller]
     fn wait(&mut self, name: &str, mut holds: impl FnMut(&Self) -> bool) {
         wait_for(name, || {
             self.assert_running();
@@ -116,10 +156,24 @@ impl Cluster {
     }
 
     /// Waits until every group has acknowledged `count` more transfers.
+    #[track_caller]
     fn progress(&mut self, count: u64) {
         let counts = |c: &Self| c.load.acknowledged.each_ref().map(|count| count.load(Relaxed));
         let before = counts(self);
         self.wait("progress", |c| counts(c).iter().zip(before).all(|(now, b)| *now >= b + count));
+    }
+
+    /// Waits until every replica has applied a transfer. A group makes progress without a late
+    /// founder, which [cannot vote](engine::ReplicaFault::CannotVote) before it has an entry.
+    fn wait_for_first_entries(&mut self) {
+        for (group, replicas) in GROUPS.into_iter().zip(PLACEMENT) {
+            for node in *replicas {
+                self.wait(&format!("node {node} has an entry of group {group}"), |cluster| {
+                    let reply = cluster.ask(*node, group, LOCAL_READ);
+                    reply.is_some_and(|reply| !Statement::parse(&reply).debits().is_empty())
+                });
+            }
+        }
     }
 
     fn ask(&self, node: u64, group: u64, kind: u64) -> Option<Vec<u8>> {
@@ -264,6 +318,7 @@ fn transfers_arrive_once_and_in_order_despite_kills_and_pauses() {
             thread::spawn(move || run_client(&node, group, &load))
         }))
     });
+    cluster.wait_for_first_entries();
     cluster.progress(50);
     let (rounds, mut rng) = (scaled(1_u32), Rng::new(seed(1)));
     (0..rounds).for_each(|_| cluster.inject_faults(&mut rng));
