@@ -196,12 +196,9 @@ fn the_example_is_linearizable_through_faults() {
     nodes.start(&[1, 2, 3]);
     report("started");
     nodes.call(3, "split 3");
-    // A read waits for the local replica, which needs an entry to vote once node 2 is wiped.
-    for node in [3, 1] {
-        for key in ["3", "7", "0"] {
-            nodes.call(node, &format!("get {key}"));
-        }
-    }
+    nodes.call(3, "get 3");
+    // Waits for all replicas. One without an entry could not vote for a successor of node 2.
+    nodes.call(3, "check");
     report("split twice");
 
     nodes.kill(&[2]);
