@@ -50,8 +50,8 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "Writes Kept: A group's state has every write to its keys, also after a split, a full database \
      or a recovery. A read sees every acknowledged write.",
     "Write Once: A write that is repeated, at any group, is applied once.",
-    "Cut Covers Keys: A cut has each key once, unless a group is both unknown to its coordinator \
-     and without a replica on a node that responds.",
+    "Cut Covers Keys: A cut has each key once, unless a group is unknown to its coordinator, to \
+     the nodes that respond, and to the tables of splits in the cut.",
     "Recovery: After healing, every split and recovery ends, and every group takes a write.",
 ];
 
@@ -268,14 +268,15 @@ impl Cluster {
         self.call(node, (address, Op::Read(request)), Caller::Cut { node, started: self.now });
     }
 
-    /// Whether the guarantee of a cut extends to a group: its coordinator knows the group, or a
-    /// node that has responded has a replica.
+    /// Whether the guarantee of a cut extends to a group: its coordinator knows the group, a
+    /// node that has responded has a replica, or the cut has one of its ancestors.
     fn must_cover(&self, cut: &Cut, coordinator: usize, group: GroupId) -> bool {
         let host = |node| self.nodes[self.plan.place_of(node, group)].host.as_ref();
         let responding = cut.groups().iter().flat_map(|at| &at.replicas);
         let mut shards = responding.filter_map(|node| Some(&host(index_of(*node))?.shard));
         host(coordinator).is_some_and(|it| it.view.with_group(group, |_| ()).is_some())
             || shards.any(|it| it.raft().replica(group).is_some() || it.has_stopped(group))
+            || self.splits.ledger.lock().has_ancestor_in(cut, group)
     }
 
     fn finish_cut(&mut self, node: usize, started: Nanos, outcome: Outcome) {

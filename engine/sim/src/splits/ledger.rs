@@ -198,6 +198,14 @@ impl Ledger {
         ))
     }
 
+    /// Whether a chain of splits leads from a group of the cut to this generation of a group.
+    pub(super) fn has_ancestor_in(&self, cut: &Cut, group: GroupId) -> bool {
+        self.splits.iter().find(|split| split.child == group).is_some_and(|split| {
+            cut.groups().iter().any(|at| at.group.number() == split.parent.number())
+                || self.has_ancestor_in(cut, split.parent)
+        })
+    }
+
     /// Returns a key that is not in exactly one group of a cut, and its groups.
     pub(super) fn miscovered_key(&self, cut: &Cut) -> Option<(Key, Vec<GroupId>)> {
         let holders = |key| {

@@ -14,11 +14,15 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft_core::{GroupId, LogId, NodeId, Storage, Term, Tick};
 
+use super::search::Search;
 use crate::api::cut::{
     Cut, CutError, CutGroup, CutRequest, MODULUS_MAX, ReplicaReport, TakeOptions, address,
+    address_on,
 };
 use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
+use crate::api::seeding::{SeedingOp, SeedingRequest};
+use crate::api::view::shard_of;
 use crate::shard::mail::MailPacket;
 use crate::shard::{Effects, Shard};
 
@@ -57,6 +61,8 @@ struct Attempt {
     /// The participants that have failed in this round.
     failed: Vec<Participant>,
     reports: Vec<(NodeId, ReplicaReport)>,
+    /// Extends the round. `awaited` then has its requests.
+    search: Option<Search>,
 }
 
 #[derive(Debug, Default)]
@@ -94,6 +100,9 @@ impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn cut_outcome(&mut self, ticket: u64, outcome: &Outcome) {
         let Some(attempt) = &mut self.cuts.coordinator.running else { return };
         let Some(from) = attempt.awaited.remove(&ticket) else { return };
+        if let Some(search) = &mut attempt.search {
+            return search.note_reply(from.0, outcome.as_deref().unwrap_or_default());
+        }
         match outcome.as_ref().ok().and_then(|reply| ReplicaReport::decode_all(reply)) {
             Some(reports) => attempt.reports.extend(reports.into_iter().map(|r| (from.0, r))),
             None => attempt.failed.push(from),
@@ -173,6 +182,7 @@ impl<S: Storage> Shard<S> {
             awaited: BTreeMap::new(),
             failed: Vec::new(),
             reports: Vec::new(),
+            search: None,
         };
         self.begin_cut_round(attempt, Round::Probe);
     }
@@ -205,9 +215,40 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    /// Asks the shards that have responded in this round about the children.
+    fn begin_search(&mut self, mut attempt: Attempt, search: Search) {
+        attempt.deadline = self.after_timeouts(1);
+        let (coordinator, view) = (&mut self.cuts.coordinator, &self.view);
+        for child in search.children() {
+            for &(node, shard) in &attempt.participants {
+                let is_owner = shard == shard_of(child, view.shards_of(node));
+                if !is_owner || attempt.failed.contains(&(node, shard)) {
+                    continue;
+                }
+                coordinator.last_ticket += 1;
+                let ticket = TICKET_FLAG | coordinator.last_ticket;
+                let request = SeedingRequest { node, group: child, op: SeedingOp::Inspect };
+                let (group, command) = (address_on(node, child, view), request.encode());
+                coordinator.outgoing.push_back(MailPacket { ticket, group, command });
+                attempt.awaited.insert(ticket, (node, shard));
+            }
+        }
+        attempt.search = Some(search);
+        coordinator.running = Some(attempt);
+    }
+
     fn end_cut_round(&mut self, mut attempt: Attempt, io: &mut impl Effects) {
-        let mut failed = std::mem::take(&mut attempt.failed);
-        failed.extend(attempt.awaited.values());
+        let silent = std::mem::take(&mut attempt.awaited);
+        if let Some(search) = attempt.search.take() {
+            attempt.reports.retain(|(_, report)| !search.is_gone(report.group));
+        } else {
+            attempt.failed.extend(silent.into_values());
+            let nodes = self.view.nodes().len();
+            if let Some(search) = Search::new(&attempt.reports, nodes) {
+                return self.begin_search(attempt, search);
+            }
+        }
+        let failed = std::mem::take(&mut attempt.failed);
         let reports = std::mem::take(&mut attempt.reports);
         let result = match (attempt.round, failed.first()) {
             (Round::Probe, _) => {

@@ -5,6 +5,7 @@
 
 mod coordinator;
 mod export;
+mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -142,7 +143,7 @@ impl<S: Storage> Shard<S> {
             (!Plant::CutOmitsWaitingChild.is_enabled()).then_some(report)
         };
         let children =
-            self.existing_children().filter(|_| !Plant::CutOmitsSilentChild.is_enabled());
+            self.accepted_children().filter(|_| !Plant::CutOmitsSilentChild.is_enabled());
         let replicas = self.replicas().filter_map(|replica| {
             if replica.stopped {
                 return required(replica.id).filter(|_| self.awaits_first_state(replica.id));

@@ -4,8 +4,8 @@ use raft_core::{ConfChange, Index, LogId, NodeId, Term};
 
 use super::split_cluster::{CHILD, Nodes, PARENT, VOTERS};
 use crate::api::admin::AdminOp;
-use crate::api::cut::ReplicaReport;
-use crate::api::request::RequestError;
+use crate::api::cut::{Cut, CutError, ReplicaReport};
+use crate::api::request::{Op, RequestError};
 use crate::api::sessions::Sessions;
 use crate::api::sessions::client::SessionClient;
 use crate::plant::Plant;
@@ -42,6 +42,16 @@ fn assert_parent_waits(nodes: &mut Nodes, must_wait: bool) {
     let change = nodes.admin(1, AdminOp::Change { change: ConfChange::Leave, epoch: None });
     assert_eq!(matches!(change, Err(RequestError::Busy { .. })), must_wait);
     assert_eq!(nodes.shard(1, PARENT).replica(PARENT).unwrap().snapshot == Index(0), must_wait);
+}
+
+/// Takes two snapshots of the parent on each node, which removes the split from its log.
+fn compact_parent(nodes: &mut Nodes) {
+    for text in ["x", "y"] {
+        nodes.write(PARENT, text);
+        nodes.pass(LONG);
+        (1..=3).for_each(|node| nodes.shard(node, PARENT).want_snapshot(PARENT));
+        nodes.pass(BRIEFLY);
+    }
 }
 
 #[track_caller]
@@ -251,6 +261,28 @@ fn a_cut_learns_of_a_child_that_has_not_started() {
         let reports = nodes.shard(1, CHILD).report_replicas(|replica| Some(replica.applied));
         ReplicaReport::decode_all(&reports).unwrap().iter().any(|report| report.group == CHILD)
     });
+}
+
+#[test]
+fn a_cut_omits_a_child_only_if_it_is_destroyed_or_on_no_node() {
+    let groups_in_cut = |nodes: &mut Nodes| {
+        let (address, request) = Cut::request(0);
+        let reply = nodes.call(1, |_| (address, Op::Read(request))).unwrap();
+        Cut::parse(&reply).map(|cut| Vec::from_iter(cut.groups().iter().map(|at| at.group)))
+    };
+    let mut nodes = Nodes::new();
+    split_at_c(&mut nodes);
+    compact_parent(&mut nodes);
+    nodes.restart_without_child();
+    nodes.pass(LONG);
+    assert_eq!(groups_in_cut(&mut nodes), Ok(vec![PARENT]));
+
+    nodes.lose_packets_to(3, CHILD);
+    assert_eq!(groups_in_cut(&mut nodes), Err(CutError::NoLeader(CHILD)));
+
+    let destroy = AdminOp::Drop { epoch: Index(u64::MAX), gone: true };
+    nodes.call(2, |_| (CHILD, Op::Admin(Box::new(destroy)))).unwrap();
+    assert_eq!(groups_in_cut(&mut nodes), Ok(vec![PARENT]));
 }
 
 #[test]

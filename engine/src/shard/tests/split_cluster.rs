@@ -15,6 +15,7 @@ use super::seeding_cluster::{Disk, Log};
 use crate::api::admin::AdminOp;
 use crate::api::apply_batch::ApplyBatch;
 use crate::api::config::EngineConfig;
+use crate::api::cut::CutRequest;
 use crate::api::error::RestoreError;
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Op, Outcome};
@@ -154,7 +155,13 @@ impl Effects for World {
     fn keep_snapshot(&mut self, _: GroupId, meta: &SnapshotMeta) {
         self.disk.borrow_mut().snapshot = meta.clone();
     }
-    fn compact(&mut self, _: GroupId, _: Index) {}
+    fn compact(&mut self, group: GroupId, through: Index) {
+        let log = &mut self.disk.borrow_mut().log;
+        if let Some(term) = log.term_at(through).ok().filter(|_| group != CATALOGUE) {
+            let last = LogId::new(term, through);
+            log.compact(SnapshotMeta { last, ..SnapshotMeta::default() }).unwrap();
+        }
+    }
     fn delete(&mut self, group: GroupId) -> Persisted {
         assert_eq!(self.disk.borrow().log.last_index(), Index(0), "group {group} has lost its log");
         self.position += 1;
@@ -201,6 +208,8 @@ pub(super) struct Nodes {
     without_offers: Vec<u64>,
     /// The replicas that receive nothing from their peers.
     deaf: Vec<(u64, GroupId)>,
+    /// The shards that receive no packets.
+    silent: Vec<(u64, usize)>,
     /// The group of each snapshot that has crossed the network.
     copies: Vec<GroupId>,
     /// The sender and the ticket of each packet.
@@ -252,6 +261,16 @@ impl Nodes {
         self.deaf = replicas.to_vec();
     }
 
+    pub(super) fn lose_packets_to(&mut self, node: u64, group: GroupId) {
+        self.silent.push((node, shard_of(group, SHARDS)));
+    }
+
+    /// Restarts all nodes without a trace of the child, as after a restore of only the parent.
+    pub(super) fn restart_without_child(&mut self) {
+        self.shards.retain(|(_, shard), _| *shard != shard_of(CHILD, SHARDS));
+        self.restart();
+    }
+
     pub(super) fn set_latency(&mut self, ticks: u64) {
         self.latency = ticks;
     }
@@ -298,7 +317,13 @@ impl Nodes {
             if !self.without_offers.contains(&node) {
                 let caller = Caller::Mail { ticket: self.packets.len() as u64 };
                 self.packets.push((node, group, packet.ticket));
-                let receiver = SeedingRequest::decode(&packet.command).unwrap().node;
+                let receiver = match SeedingRequest::decode(&packet.command) {
+                    Some(request) => request.node,
+                    None => CutRequest::decode(&packet.command).unwrap().0,
+                };
+                if self.silent.contains(&(receiver.0, shard_of(packet.group, SHARDS))) {
+                    continue;
+                }
                 let (shard, world) = self.host(receiver.0, packet.group);
                 let to = ReplyTo::Shard { shard: 0, caller };
                 shard.request(Request::new(packet.group, Op::Write(packet.command), to), world);

@@ -238,17 +238,16 @@ impl<S: Storage> Shard<S> {
         handovers.any(|it| it.stage == Stage::Offering || !self.is_sealed(parent))
     }
 
-    /// Returns the children of this shard's groups, as far as this node knows them to exist. The
-    /// table of splits also names those that were destroyed, or belong to another cluster.
-    pub(in crate::shard) fn existing_children(&self) -> impl Iterator<Item = GroupId> {
+    /// Returns the children of this shard's groups, including those that no longer exist.
+    pub(in crate::shard) fn accepted_children(&self) -> impl Iterator<Item = GroupId> {
         let parents = &self.membership.seeding.parents;
         let tables = parents.seen.keys().filter_map(|parent| self.splits_of(*parent).ok());
         let accepted = tables.flat_map(|splits| splits.verdicts()).filter(|it| it.is_accepted);
-        let is_listed = |child: &GroupId| {
-            self.view.with_group(*child, |listed| listed.id >= *child) == Some(true)
-        };
+        // After a recovery, a later generation has the keys.
+        let latest =
+            |child: GroupId| self.view.with_group(child, |it| it.id.max(child)).unwrap_or(child);
         let in_handover = parents.handovers.values().map(|handover| handover.child);
-        accepted.map(|verdict| verdict.child).filter(is_listed).chain(in_handover)
+        accepted.map(|verdict| latest(verdict.child)).chain(in_handover)
     }
 
     /// Whether a part may exist only in memory, so that a restart must replay its split. The
