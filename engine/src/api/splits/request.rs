@@ -45,9 +45,9 @@ pub(crate) enum SplitOp {
     Propose { child: GroupId, seed: Seed, argument: Bytes },
     /// To the child, from its own node. It gets `Busy` until the adoption has ended.
     Offer(Offer),
-    /// To the child, on any node. It gets `Busy` unless the child is known to have committed an
-    /// entry after this index, or to be destroyed.
-    Confirm(Index),
+    /// To the child, on any node. It gets `Busy` while a reserved replica is not known to have
+    /// committed an entry after `split`.
+    Confirm { split: Index, fingerprint: u64 },
     /// To the parent's leader: refuses the split unless it has a verdict, and replies with that.
     Cancel { child: GroupId, fingerprint: u64 },
 }
@@ -70,7 +70,7 @@ impl SplitOp {
                 put_words(out, [11, *ticket, *fingerprint, entry.term.0, entry.index.0]);
                 out.put_u64_le(u64::from(*campaigns));
             }
-            Self::Confirm(index) => put_words(out, [12, index.0]),
+            Self::Confirm { split, fingerprint } => put_words(out, [12, split.0, *fingerprint]),
             Self::Cancel { child, fingerprint } => put_words(out, [13, child.0, *fingerprint]),
         }
     }
@@ -96,7 +96,10 @@ impl SplitOp {
                 let offer = Offer { ticket, fingerprint, entry, campaigns: campaigns == 1 };
                 (term > 0 && index > 0 && campaigns <= 1).then_some(Self::Offer(offer))
             }
-            12 => take_words(rest).map(|[index]| Self::Confirm(Index(index))),
+            12 => {
+                let [split, fingerprint] = take_words(rest)?;
+                Some(Self::Confirm { split: Index(split), fingerprint })
+            }
             13 => {
                 let [child, fingerprint] = take_words(rest)?;
                 Some(Self::Cancel { child: GroupId(child), fingerprint })
@@ -124,7 +127,7 @@ mod tests {
             (&[9, 5, 1, 1, 77, 1, 2], SplitOp::Reserve { parent: GroupId(5), seed: seed.clone() }),
             (&[10, 3, 1, 1, 77, 1, 2, 5], SplitOp::Propose { child, seed, argument: encode([5]) }),
             (&[11, 6, 77, 4, 9, 1], SplitOp::Offer(offer)),
-            (&[12, 9], SplitOp::Confirm(Index(9))),
+            (&[12, 9, 77], SplitOp::Confirm { split: Index(9), fingerprint: 77 }),
             (&[13, 3, 77], SplitOp::Cancel { child, fingerprint: 77 }),
         ];
         for (words, op) in fixtures {

@@ -4,10 +4,12 @@ use raft_core::{ConfChange, Index, LogId, NodeId, Term};
 
 use super::split_cluster::{CHILD, Nodes, PARENT, VOTERS};
 use crate::api::admin::AdminOp;
-use crate::api::cut::{Cut, CutError, ReplicaReport};
+use crate::api::cut::{Cut, CutError, ReplicaReport, address_on};
 use crate::api::request::{Op, RequestError};
+use crate::api::seeding::{SeedingOp, SeedingRequest};
 use crate::api::sessions::Sessions;
 use crate::api::sessions::client::SessionClient;
+use crate::api::splits::request::SplitOp;
 use crate::plant::Plant;
 use crate::plant_switch;
 use crate::shard::bare::SplitRequests;
@@ -112,6 +114,32 @@ fn a_parent_waits_until_a_majority_of_the_child_has_its_state() {
             nodes.lose_messages_to(&[]);
         }
     }
+}
+
+#[test]
+fn a_hold_outlasts_compaction_and_a_restart() {
+    // The parent then compacts its log during a handover, as it does on disk.
+    plant_switch::set(Some(Plant::SnapshotBeforeHandover));
+    let holds = |nodes: &mut Nodes| {
+        nodes.pass(LONG);
+        [1, 2, 3].map(|node| nodes.shard(node, PARENT).has_dependent_child(PARENT))
+    };
+    let mut nodes = Nodes::new();
+    nodes.lose_messages_to(&[(1, CHILD), (2, CHILD), (3, CHILD)]);
+    split_at_c(&mut nodes);
+    compact_parent(&mut nodes);
+    nodes.restart();
+    assert_eq!(holds(&mut nodes), [true; 3]);
+    nodes.lose_messages_to(&[]);
+    assert_eq!(holds(&mut nodes), [false; 3]);
+
+    nodes.restart_without_child();
+    assert_eq!(holds(&mut nodes), [false; 3], "a restored parent waits for no child");
+    let op = SeedingOp::Split(SplitOp::Confirm { split: Index(9), fingerprint: 77 });
+    let request = SeedingRequest { node: NodeId(2), group: CHILD, op }.encode();
+    let reply = nodes.call(2, |view| (address_on(NodeId(2), CHILD, view), Op::Write(request)));
+    assert_eq!(reply.unwrap()[..], [3, 2, 0, 0, 0, 0, 0, 0, 0]);
+    plant_switch::clear();
 }
 
 #[test]

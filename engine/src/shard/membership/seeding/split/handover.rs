@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_core::{GroupId, LogId, Storage, Tick};
+use raft_core::{GroupId, LogId, NodeId, Storage, Tick};
 
-use super::{CONFIRMED, PART_UNNEEDED};
+use super::{CONFIRMED, NOT_RESERVED, PART_UNNEEDED};
+use crate::api::cut::take_words;
 use crate::api::request::Outcome;
 use crate::api::splits::Verdict;
 use crate::api::splits::request::{Offer, SplitOp};
@@ -28,6 +29,10 @@ struct Handover {
     offer: Offer,
     stage: Stage,
     needs_confirmation: bool,
+    /// The split precedes the log, so it may stem from a backup of only the parent.
+    is_old: bool,
+    /// The nodes that have replied without a reserved replica.
+    unreserved: BTreeSet<NodeId>,
     /// The packets sent in this stage.
     attempts: usize,
 }
@@ -134,17 +139,19 @@ impl<S: Storage> Shard<S> {
             parents.handovers.remove(&earlier);
         }
         let offer = Offer { ticket, fingerprint, entry, campaigns };
-        // A split before the log's start is old. In a restored cluster, its child may not exist.
         let core = self.raft.replica(parent);
-        let needs_confirmation = core.is_some_and(|it| it.term_at(entry.index.prev()).is_some());
+        let is_old = core.is_none_or(|it| it.term_at(entry.index.prev()).is_none());
         let handover = Handover {
             parent,
             child,
             offer,
             stage: Stage::Offering,
-            needs_confirmation,
+            needs_confirmation: !(is_old && self.snapshots_await_handovers()),
+            is_old,
+            unreserved: BTreeSet::new(),
             attempts: 0,
         };
+        let parents = &mut self.membership.seeding.parents;
         parents.handovers.insert(ticket, handover);
         parents.timers.insert((self.now, ticket));
         if Plant::PartDeletedByParent.is_enabled() {
@@ -174,7 +181,7 @@ impl<S: Storage> Shard<S> {
             let nodes = self.view.nodes();
             let other = nodes.get(attempts / 2 % nodes.len().max(1)).filter(|_| attempts % 2 == 1);
             let node = other.map_or(self.node, |other| other.id);
-            let op = SplitOp::Confirm(offer.entry.index);
+            let op = SplitOp::Confirm { split: offer.entry.index, fingerprint: offer.fingerprint };
             return Some(self.split_packet(ticket, node, child, op));
         }
         None
@@ -186,6 +193,9 @@ impl<S: Storage> Shard<S> {
         let Some(handover) = parents.handovers.get_mut(&ticket) else { return };
         match outcome.as_deref() {
             Ok(CONFIRMED) => handover.needs_confirmation = false,
+            Ok([NOT_RESERVED, node @ ..]) => {
+                handover.unreserved.extend(take_words(&mut &node[..]).map(|[id]| NodeId(id)));
+            }
             Ok(reply) if handover.stage == Stage::Offering => {
                 handover.stage = Stage::Confirming { discards: reply == PART_UNNEEDED };
                 handover.attempts = 0;
@@ -194,21 +204,37 @@ impl<S: Storage> Shard<S> {
         }
         let Handover { parent, child, offer, stage, needs_confirmation, .. } = *handover;
         let Stage::Confirming { discards } = stage else { return };
-        if needs_confirmation && self.replicas.get(parent).is_some() {
+        let is_unconfirmed = needs_confirmation && self.replicas.get(parent).is_some();
+        if is_unconfirmed && !self.has_no_reservation(ticket) {
             return;
         }
+        let parents = &mut self.membership.seeding.parents;
         parents.handovers.remove(&ticket);
         parents.tickets.remove(&(parent, child));
         let is_destroyed = parents.postponed_destructions.remove(&parent);
         if parents.postponed_snapshots.remove(&parent) {
             self.want_snapshot(parent);
         }
-        if discards {
+        // If the reserved replicas were lost, this part may be the only copy.
+        if discards && !is_unconfirmed {
             self.discard_part(parent, child, offer.fingerprint);
         }
         if is_destroyed {
             self.destroy_state_after_handovers(parent);
         }
+    }
+
+    /// Whether the child of an old split is missing on a majority of the parent's voters, and on
+    /// all connected nodes. Waiting for every node would prevent replacing a dead one.
+    fn has_no_reservation(&self, ticket: u64) -> bool {
+        let handover = self.membership.seeding.parents.handovers.get(&ticket);
+        let Some(handover) = handover.filter(|it| it.is_old) else { return false };
+        let Some(core) = self.raft.replica(handover.parent) else { return false };
+        let (voters, nodes) = (&core.conf().voters, self.view.nodes());
+        let lacks_child = |node: NodeId| handover.unreserved.contains(&node);
+        let is_up = |node: &NodeId| *node == self.node || self.view.is_connected(*node);
+        2 * voters.iter().filter(|node| lacks_child(**node)).count() > voters.len()
+            && nodes.iter().map(|node| node.id).filter(is_up).all(lacks_child)
     }
 
     /// Destroys the on-disk state of a replica with a durable tombstone, once it has no parts.
@@ -253,9 +279,12 @@ impl<S: Storage> Shard<S> {
     /// Whether a part may exist only in memory, so that a restart must replay its split. The
     /// parent may then neither take nor install a snapshot.
     pub(in crate::shard) fn must_replay_split(&self, parent: GroupId) -> bool {
-        !self.disk.is_enabled()
-            && self.has_dependent_child(parent)
-            && !Plant::SnapshotBeforeHandover.is_enabled()
+        self.snapshots_await_handovers() && self.has_dependent_child(parent)
+    }
+
+    /// Whether a snapshot proves that the handovers before it have ended. A checkpoint does not.
+    fn snapshots_await_handovers(&self) -> bool {
+        !self.disk.is_enabled() && !Plant::SnapshotBeforeHandover.is_enabled()
     }
 
     /// Makes the parent's snapshot due again when a handover ends.

@@ -33,6 +33,8 @@ const PART_UNNEEDED: &[u8] = &[1];
 const PART_MISSING: &[u8] = &[0];
 /// The reply to [`SplitOp::Confirm`].
 const CONFIRMED: &[u8] = &[2];
+/// Begins the reply to [`SplitOp::Confirm`] of a node without a reserved replica. Its ID follows.
+const NOT_RESERVED: u8 = 3;
 
 impl<S: Storage> Shard<S> {
     pub(super) fn split_request(
@@ -66,9 +68,16 @@ impl<S: Storage> Shard<S> {
                 let entry = self.splits_of(group).map(|it| it.refusal_entry(child, fingerprint));
                 self.propose_split_entry(group, entry, to, io);
             }
-            SplitOp::Confirm(split) => {
-                let reply = self.is_independent(group, split).then_some(CONFIRMED);
-                self.reply(to, reply.map(Bytes::from_static).ok_or(NOT_NOW), io);
+            SplitOp::Confirm { split, fingerprint } => {
+                let seed = self.membership.annotations.seed(group);
+                let outcome = if self.is_independent(group, split) {
+                    Ok(Bytes::from_static(CONFIRMED))
+                } else if seed.is_some_and(|seed| seed.fingerprint == fingerprint) {
+                    Err(NOT_NOW)
+                } else {
+                    Ok([NOT_RESERVED].into_iter().chain(self.node.0.to_le_bytes()).collect())
+                };
+                self.reply(to, outcome, io);
             }
             SplitOp::Offer(offer) => {
                 let outcome = self.receive_offer(group, offer).map(Bytes::from_static);
