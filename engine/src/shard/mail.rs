@@ -22,8 +22,8 @@ use crate::api::state_machine::StateMachine;
 const PACKET_BYTES_MAX: usize = 256 << 10;
 /// A backlog of more packets than this is sent in staged commands, which saves round trips.
 const BACKLOG_PACKETS: u64 = 8;
-/// The size of such a command, in packets.
-const STAGED_PACKETS: usize = 32;
+/// The size of such a command, in packets. With their headers, its parts fill three windows.
+const STAGED_PACKETS: usize = 3 * super::staging::WINDOW_PARTS - 1;
 /// The packets in flight for one outbox of a pipelined mailbox. Any other has one.
 const WINDOW: u8 = 4;
 /// While more bytes than this are in flight, the next packet waits instead of repeating them.

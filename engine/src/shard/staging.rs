@@ -19,7 +19,7 @@ use crate::api::staging::Staging;
 
 /// The unapplied parts of all groups of a shard. This leaves room for other entries in the WAL and
 /// on the peer connections.
-const WINDOW_PARTS: usize = 10;
+pub(super) const WINDOW_PARTS: usize = 12;
 /// A command is refused if no part can be proposed for this many election timeouts.
 const STALL_TIMEOUTS: u64 = 4;
 
