@@ -22,7 +22,7 @@ const WIDE_WINDOW_BYTES: usize = 24 << 20;
 /// together stay near 32 MiB.
 const OTHER_MAIL_BYTES_MAX: usize = 8 << 20;
 /// The batches that one widening adds, during which its shard does nothing else. The window can
-/// still grow, because the largest mail packet holds 68 full ones.
+/// still grow, because the largest mail packet holds 74 full ones.
 const WIDENING_BATCHES_MAX: u32 = 90;
 /// Writes are throttled after this many batches in a row have left changes unsent.
 const LAG_MAX: u32 = 8;
