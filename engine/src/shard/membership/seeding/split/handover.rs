@@ -273,7 +273,7 @@ impl<S: Storage> Shard<S> {
         let latest =
             |child: GroupId| self.view.with_group(child, |it| it.id.max(child)).unwrap_or(child);
         let in_handover = parents.handovers.values().map(|handover| handover.child);
-        accepted.map(|verdict| latest(verdict.child)).chain(in_handover)
+        accepted.map(move |verdict| latest(verdict.child)).chain(in_handover)
     }
 
     /// Whether a part may exist only in memory, so that a restart must replay its split. The
