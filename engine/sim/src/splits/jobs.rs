@@ -116,7 +116,8 @@ impl Cluster {
         match (kind, outcome) {
             (_, Err(_)) => steps.clear(),
             (Some(Kind::Query | Kind::Propose), Ok(reply)) => {
-                if self.receive_verdict(group, &reply) {
+                let is_decided = self.receive_verdict(group, &reply);
+                if is_decided {
                     steps.clear();
                 }
             }
