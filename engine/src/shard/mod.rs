@@ -257,6 +257,7 @@ impl<S: Storage> Shard<S> {
                 replica.stopped = true;
             }
         }
+        self.notice_splits(group);
         Ok(())
     }
 
