@@ -7,6 +7,8 @@ pub(crate) mod client;
 #[cfg(feature = "server")]
 pub(crate) mod cluster;
 #[cfg(feature = "server")]
+pub(crate) mod released_data;
+#[cfg(feature = "server")]
 pub(crate) mod server;
 
 use std::collections::BTreeMap;

@@ -6,6 +6,7 @@ mod addresses;
 mod auth;
 mod certificates;
 mod concurrency;
+mod data;
 mod degraded;
 mod deployment;
 mod etcd;
