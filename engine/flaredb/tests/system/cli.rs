@@ -135,7 +135,7 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
             let expected = match (key.as_str(), default) {
                 ("cores", "auto") => cores.to_string(),
                 (_, "2 x cores x nodes") => (2 * cores * 3).to_string(),
-                (_, "none" | "no limit") => format!("({default})"),
+                (_, "none" | "no limit" | "all allowed") => format!("({default})"),
                 _ => default.to_owned(),
             };
             let actual = effective(&mut check(dir.path(), ""), &key);
@@ -145,6 +145,7 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
             "nodes" => "1=[::1]:1/db-1.test:2",
             _ if words[1] == "<ADDR>" => "[::1]:3",
             "cores" | "groups" => "1",
+            "cpus" => "0",
             _ => default.filter(|default| !["none", "no limit"].contains(default)).unwrap_or("1"),
         };
         let actual = effective(check(dir.path(), "").env(tag("[env: ").unwrap(), value), &key);
