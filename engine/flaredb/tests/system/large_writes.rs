@@ -188,7 +188,8 @@ fn values_stay_whole_through_kills_a_split_a_repair_and_a_backup() {
 fn a_full_disk_refuses_a_write_between_its_parts() {
     let dir = test_support::temp_dir();
     let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 256 << 20) else { return };
-    let cluster = prepare("large-full", 1, MIB).with_shared_disk(&disk, 1).started();
+    // The allocated segments hold the first window of parts, but not the whole value.
+    let cluster = prepare("large-full", 1, 2 * MIB).with_shared_disk(&disk, 1).started();
     let leader = cluster.groups(1).unwrap()[&1].leader as usize;
     let mut client = connect(cluster.client(leader));
     assert_eq!(client.call(&["SET", "a", "small"]).unwrap().text(), "OK");
