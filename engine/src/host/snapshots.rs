@@ -72,8 +72,7 @@ impl Host {
                         self.metrics.peers_refused.add(1);
                         tracing::debug!(%group, %from, "snapshot chunk rejected");
                     } else if self.shard.is_stale_term(group, piece.term) {
-                        // Reject a deposed leader: two concurrent senders would keep resetting each
-                        // other's transfer.
+                        // Reject a deposed leader, which would displace its successor's transfer.
                         let last = piece.snapshot.last;
                         let answer = Bulk::Answer(Answer { group, last, next: None });
                         self.peers.push_bulk(from, &answer);

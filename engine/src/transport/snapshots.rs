@@ -237,10 +237,16 @@ impl Transfers {
             return self.answered_late(from, answer, now);
         };
         match answer.next {
+            // The peer keeps one partial file per group. Starting again would discard that of the
+            // other sender in turn, without end, and block the queues of both.
+            Some(offset) if offset < window.stored() => {
+                tracing::info!(%group, to = %from, "the peer has discarded a partial snapshot");
+                self.note_refusal(from, group, now);
+                self.fail_first(from);
+            }
             Some(offset) if offset < *file_bytes => {
                 let before = window.stored();
                 if !window.acknowledge(offset, now - self.started) {
-                    progress.take_if(|_| offset < before);
                     return;
                 }
                 *until = now + ANSWER_WAIT;

@@ -1,8 +1,15 @@
 //! Snapshot transfers in simulated time: where they resume, and when they wait or are abandoned.
 
+use std::sync::{Arc, mpsc};
+
 use raft_core::ConfState;
+use wal::snapshot::FileWriter;
 
 use super::*;
+use crate::api::view::NodeView;
+use crate::io::snapshot::dir::SnapshotDir;
+use crate::io::snapshot::worker::Worker;
+use crate::shard::{NO_TERM, SnapshotEvent};
 
 const TO: NodeId = NodeId(2);
 const GROUP: GroupId = GroupId(1);
@@ -256,4 +263,74 @@ fn a_peer_without_flow_control_gets_a_small_window() {
     transfers.begin(TO, GROUP, &install(9), false, now);
     let largest = round_trips(&mut transfers, &mut now, 8).into_iter().max();
     assert_eq!(largest, Some(OLD_PEER_BYTES_MAX));
+}
+
+/// Completes the reads that are due from valid files of four chunks. Returns the sent chunks.
+fn send_from_files(transfers: &mut Transfers, now: Instant) -> Vec<Piece> {
+    transfers.advance_to(now);
+    for action in transfers.take_actions() {
+        let Action::Job(SnapshotJob::Read { to, group, index, offset }) = action else { continue };
+        let mut writer = FileWriter::new(Vec::new(), group, &install(index.0).snapshot).unwrap();
+        writer.piece(&vec![7; 3 * CHUNK_BYTES]).unwrap();
+        let file = writer.finish().unwrap();
+        let data = file[offset as usize..].chunks(CHUNK_BYTES).next().map(Bytes::copy_from_slice);
+        transfers.read(to, (group, index), file.len() as u64, offset, data, now);
+    }
+    let chunk = |action| match action {
+        Action::Send(_, Bulk::Piece(piece)) => Some(piece),
+        _ => None,
+    };
+    transfers.take_actions().into_iter().filter_map(chunk).collect()
+}
+
+/// An inactive replica has asked a candidate for a snapshot, and later the leader.
+#[test]
+fn two_senders_of_one_group_deliver_it_and_the_snapshots_behind_it() {
+    let (temp, (sink, events)) = (tempfile::tempdir().unwrap(), mpsc::channel());
+    let dir = SnapshotDir::open(temp.path().to_owned()).unwrap();
+    let view = Arc::new(NodeView::new(TO, 1, Vec::new(), Vec::new(), 1, None));
+    let report = move |event| sink.send(event).err().map(|unsent| unsent.0);
+    let receiver = Worker::start("snap".into(), dir, 1 << 20, view, report).unwrap();
+    let mut senders = [(3, NO_TERM, 8), (1, Term(1), 9)].map(|(node, term, index)| {
+        // At one chunk per second, the two senders alternate.
+        let (mut transfers, now) = (Transfers::new(CHUNK_BYTES as u64), Instant::now());
+        for group in [GROUP, GroupId(10 + node)] {
+            transfers.begin(TO, group, &InstallSnapshot { term, ..install(index) }, true, now);
+        }
+        (NodeId(node), transfers)
+    });
+    let (mut now, mut arrived) = (Instant::now(), Vec::new());
+    for _ in 0..30 {
+        now += Duration::from_secs(1);
+        for (from, transfers) in &mut senders {
+            for piece in send_from_files(transfers, now) {
+                assert!(receiver.send(SnapshotJob::Keep { from: *from, piece }));
+                loop {
+                    match *events.recv_timeout(test_support::wait::TIMEOUT).unwrap() {
+                        SnapshotEvent::Arrived(file) => arrived.push(file.group.0),
+                        SnapshotEvent::Kept { group, last, next, .. } => {
+                            break transfers.answered(TO, &Answer { group, last, next }, now);
+                        }
+                        event => panic!("{event:?}"),
+                    }
+                }
+            }
+        }
+    }
+    arrived.sort_unstable();
+    assert_eq!(arrived, [1, 11, 13]);
+}
+
+#[test]
+fn a_transfer_whose_part_was_discarded_fails_and_backs_off() {
+    let (mut transfers, mut now) = (Transfers::new(u64::MAX), Instant::now());
+    transfers.begin(TO, GROUP, &install(9), true, now);
+    round_trips(&mut transfers, &mut now, 2);
+    send_all(&mut transfers, now);
+    transfers.answered(TO, &answer(9, Some(0)), now);
+    assert_eq!(told(&mut transfers), [SnapshotStatus::Failed]);
+    for (at, chunks) in [(now, 0), (now + RETRY_FIRST, 1)] {
+        transfers.begin(TO, GROUP, &install(9), true, at);
+        assert_eq!(send_all(&mut transfers, at).len(), chunks);
+    }
 }

@@ -58,6 +58,11 @@ pub(super) fn send<M>(
         let ack = acks.blocking_recv().ok_or(io::ErrorKind::ConnectionAborted)?;
         if ack.last == message.snapshot.last {
             let stored = ack.next.ok_or(io::ErrorKind::ConnectionRefused)?;
+            // By starting again, a deposed leader and its successor would displace each other's
+            // transfers without end.
+            if stored < window.stored() {
+                return Err(io::Error::other("the peer has discarded its partial file"));
+            }
             let in_flight = window.in_flight();
             if window.acknowledge(stored, started.elapsed()) {
                 let _ = events.send(SnapshotEvent::Sending { to, alive: true });
@@ -107,4 +112,29 @@ pub(super) fn receive<M: StateMachine>(
     let message = InstallSnapshot { term, snapshot: Box::new(snapshot) };
     let _ = events.send(SnapshotEvent::Received { from, message, machine });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{ConfState, GroupId, Index, LogId, Term};
+
+    use super::*;
+
+    #[test]
+    fn a_displaced_transfer_does_not_start_again() {
+        let (temp, group, to) = (tempfile::tempdir().unwrap(), GroupId(1), NodeId(2));
+        let dir = SnapshotDir::at(temp.path().to_owned(), group);
+        let last = LogId::new(Term(1), Index(9));
+        std::fs::write(dir.file(last), [0; 100]).unwrap();
+        let snapshot = Box::new(SnapshotMeta { last, conf: ConfState::of_voters([to]) });
+        let message = InstallSnapshot { term: Term(1), snapshot };
+        for (offsets, succeeds) in [([50, 50, 100], true), ([50, 0, 100], false)] {
+            let (peer, acks) = mpsc::unbounded_channel();
+            for offset in offsets {
+                peer.send(Answer { group, last, next: Some(offset) }).unwrap();
+            }
+            let sent = send::<()>(&dir, to, true, &message, acks, &mpsc::unbounded_channel().0);
+            assert_eq!(sent.is_ok(), succeeds, "{offsets:?}: {sent:?}");
+        }
+    }
 }
