@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use raft_core::{GroupId, LogId, NodeId};
 
 use crate::shard::{OPERATOR, SnapshotJob};
 
@@ -19,6 +19,17 @@ use crate::shard::{OPERATOR, SnapshotJob};
 /// because each waits for an earlier result.
 pub(super) const CHUNKS_MAX: usize = 1024;
 
+/// An entry of the queue.
+pub(super) enum Task {
+    Job(SnapshotJob),
+    /// A peer's chunk found no room, and only gets a reply.
+    DroppedChunk {
+        from: NodeId,
+        group: GroupId,
+        last: LogId,
+    },
+}
+
 /// The numbers of waiting chunks.
 #[derive(Default)]
 struct ChunkCounts {
@@ -27,21 +38,26 @@ struct ChunkCounts {
 }
 
 impl ChunkCounts {
-    fn of(&self, data: &[u8]) -> &AtomicUsize {
-        if data.is_empty() { &self.dropped } else { &self.with_data }
+    /// Returns the count that includes `task`, if that is a chunk.
+    fn of(&self, task: &Task) -> Option<&AtomicUsize> {
+        match task {
+            Task::Job(SnapshotJob::Keep { .. }) => Some(&self.with_data),
+            Task::DroppedChunk { .. } => Some(&self.dropped),
+            Task::Job(_) => None,
+        }
     }
 }
 
 pub(super) struct JobSender {
-    jobs: Sender<SnapshotJob>,
+    jobs: Sender<Task>,
     counts: Arc<ChunkCounts>,
 }
 
 pub(super) struct JobReceiver {
-    jobs: Receiver<SnapshotJob>,
+    jobs: Receiver<Task>,
     counts: Arc<ChunkCounts>,
-    local: VecDeque<SnapshotJob>,
-    chunks: VecDeque<SnapshotJob>,
+    local: VecDeque<Task>,
+    chunks: VecDeque<Task>,
     was_local: bool,
 }
 
@@ -54,31 +70,36 @@ pub(super) fn new() -> (JobSender, JobReceiver) {
 
 impl JobSender {
     /// Returns false if the worker has stopped, or for a peer's chunk if the queue is full.
-    pub(super) fn send(&self, mut job: SnapshotJob) -> bool {
-        let SnapshotJob::Keep { from, piece } = &mut job else {
-            return self.jobs.send(job).is_ok();
-        };
-        // The shard limits the parts of uploads, and waits for the result of each.
-        let is_upload = *from == OPERATOR;
-        let has_room =
-            |data: &[u8]| is_upload || self.counts.of(data).load(Ordering::Relaxed) < CHUNKS_MAX;
-        let is_kept = has_room(&piece.data);
-        // A first chunk gets no reply without its data, which identifies the file.
-        if !is_kept && piece.offset > 0 {
-            piece.data = Bytes::new();
+    pub(super) fn send(&self, job: SnapshotJob) -> bool {
+        let is_full = |count: &AtomicUsize| count.load(Ordering::Relaxed) >= CHUNKS_MAX;
+        match job {
+            // The shard limits the parts of uploads, and waits for the result of each.
+            SnapshotJob::Keep { from, piece }
+                if from != OPERATOR && is_full(&self.counts.with_data) =>
+            {
+                // A first chunk gets no reply without its data, which identifies the file.
+                if piece.offset > 0 && !is_full(&self.counts.dropped) {
+                    let (group, last) = (piece.group, piece.snapshot.last);
+                    self.push(Task::DroppedChunk { from, group, last });
+                }
+                false
+            }
+            job => self.push(Task::Job(job)),
         }
-        if !has_room(&piece.data) {
-            return false;
+    }
+
+    fn push(&self, task: Task) -> bool {
+        if let Some(count) = self.counts.of(&task) {
+            count.fetch_add(1, Ordering::Relaxed);
         }
-        self.counts.of(&piece.data).fetch_add(1, Ordering::Relaxed);
-        self.jobs.send(job).is_ok() && is_kept
+        self.jobs.send(task).is_ok()
     }
 }
 
 impl JobReceiver {
     /// Returns the next job, or `None` once the shard has stopped. Returns `Some(None)` after
     /// `timeout`.
-    pub(super) fn next(&mut self, timeout: Option<Duration>) -> Option<Option<SnapshotJob>> {
+    pub(super) fn next(&mut self, timeout: Option<Duration>) -> Option<Option<Task>> {
         if self.local.is_empty() && self.chunks.is_empty() {
             match self.jobs.recv_timeout(timeout.unwrap_or(Duration::MAX)) {
                 Ok(job) => self.sort(job),
@@ -95,22 +116,23 @@ impl JobReceiver {
         if self.was_local {
             return Some(self.local.pop_front());
         }
-        if let Some(SnapshotJob::Keep { piece, .. }) = self.chunks.front() {
-            self.counts.of(&piece.data).fetch_sub(1, Ordering::Relaxed);
+        if let Some(count) = self.chunks.front().and_then(|task| self.counts.of(task)) {
+            count.fetch_sub(1, Ordering::Relaxed);
         }
         Some(self.chunks.pop_front())
     }
 
-    fn sort(&mut self, job: SnapshotJob) {
-        match job {
-            SnapshotJob::Keep { .. } => self.chunks.push_back(job),
-            _ => self.local.push_back(job),
+    fn sort(&mut self, task: Task) {
+        match self.counts.of(&task) {
+            Some(_) => self.chunks.push_back(task),
+            None => self.local.push_back(task),
         }
     }
 }
 
 /// Such a job keeps its place among the chunks, because they may create the same files.
-fn deletes_files(job: &SnapshotJob) -> bool {
+fn deletes_files(task: &Task) -> bool {
+    let Task::Job(job) = task else { return false };
     matches!(
         job,
         SnapshotJob::Forget { .. } | SnapshotJob::Reject { .. } | SnapshotJob::Installed { .. }

@@ -18,7 +18,7 @@ use wal::snapshot::{FileError, FileReader, FileWriter};
 use super::dir::{SnapshotDir, Unfinished};
 use super::outgoing::Outgoing;
 use super::pace;
-use super::queue::{self, JobSender};
+use super::queue::{self, JobSender, Task};
 use super::writeback::{UNWRITTEN_MAX, WritebackFile};
 use crate::api::view::{NodeView, shard_of};
 use crate::io::foreground::Foreground;
@@ -51,17 +51,17 @@ impl Worker {
             let mut foreground = Foreground::new(view.shards());
             let mut files = Files::new(dir, bytes_max, view);
             // Jobs that are still queued at shutdown are discarded.
-            while let Some(job) = receiver.next(files.next_removal()) {
+            while let Some(task) = receiver.next(files.next_removal()) {
                 if over.load(Ordering::Relaxed) {
                     break;
                 }
                 let begun = Instant::now();
-                let elsewhere = match job {
-                    Some(SnapshotJob::Load { took, .. }) => took,
+                let elsewhere = match task {
+                    Some(Task::Job(SnapshotJob::Load { took, .. })) => took,
                     _ => Duration::ZERO,
                 };
                 files.remove_part();
-                for event in job.into_iter().flat_map(|job| files.work(job)) {
+                for event in task.into_iter().flat_map(|task| files.run(task)) {
                     let mut left = report(Box::new(event));
                     while let Some(event) = left.take().filter(|_| !over.load(Ordering::Relaxed)) {
                         thread::sleep(Duration::from_millis(1));
@@ -192,6 +192,18 @@ impl Files {
         match retired {
             Ok(indexes) => self.retired.extend(indexes.into_iter().map(|index| (group, index))),
             Err(error) => warn(group, &error),
+        }
+    }
+
+    fn run(&mut self, task: Task) -> Vec<SnapshotEvent> {
+        match task {
+            Task::Job(job) => self.work(job),
+            Task::DroppedChunk { from, group, last } => {
+                let known =
+                    self.receiving.get(&group).filter(|it| (it.from, it.last) == (from, last));
+                let next = Some(known.map_or(0, |it| it.file.bytes()));
+                vec![SnapshotEvent::Kept { from, group, last, next }]
+            }
         }
     }
 
@@ -357,7 +369,9 @@ impl Files {
             Ok((next, arrived)) => (Some(next), arrived),
             Err(error) => {
                 warn(group, &error);
-                self.forget(group);
+                if self.receiving.get(&group).is_some_and(|it| it.from == from) {
+                    self.forget(group);
+                }
                 (None, None)
             }
         };

@@ -104,7 +104,7 @@ fn the_reply_to_a_dropped_chunk_asks_for_it_again() {
     assert!((0..queue::CHUNKS_MAX).all(|_| sender.send(keep(2, 1, 0))));
     assert!(!sender.send(keep(2, 1, 0)) && !sender.send(keep(2, 1, 100)));
     let jobs = std::iter::from_fn(|| receiver.next(Some(Duration::ZERO)).flatten());
-    let events = Vec::from_iter(jobs.flat_map(|job| files.work(job)));
+    let events = Vec::from_iter(jobs.flat_map(|task| files.run(task)));
     assert!(matches!(&events[queue::CHUNKS_MAX..], [SnapshotEvent::Kept { next: Some(100), .. }]));
     assert!(sender.send(keep(2, 1, 100)));
 }
@@ -315,7 +315,10 @@ fn local_jobs_pass_the_chunks_of_peers_unless_they_delete_files() {
     });
     jobs.for_each(|job| assert!(sender.send(job)));
     let jobs = std::iter::from_fn(|| receiver.next(Some(Duration::ZERO))?);
-    let letters = String::from_iter(jobs.flat_map(|job| format!("{job:?}").chars().next()));
+    let letters = String::from_iter(jobs.flat_map(|task| match task {
+        Task::Job(job) => format!("{job:?}").chars().next(),
+        Task::DroppedChunk { .. } => Some('D'),
+    }));
     assert_eq!(letters, "AKAKKFKK");
 }
 
@@ -325,4 +328,14 @@ fn two_shards_of_a_peer_do_not_discard_each_others_files() {
     files.view.note_shards(NodeId(2), 2);
     (1..=3).for_each(|group| drop(files.work(keep(2, group, 0))));
     assert_eq!(Vec::from_iter(files.receiving.keys().map(|group| group.0)), [2, 3]);
+}
+
+#[test]
+fn a_refused_sender_leaves_the_partial_file_of_another() {
+    let (_temp, mut files) = files();
+    files.work(keep(2, 1, 0));
+    files.bytes_max = 1;
+    assert!(matches!(files.work(keep(3, 1, 0))[..], [SnapshotEvent::Kept { next: None, .. }]));
+    let events = files.work(keep(2, 1, 50));
+    assert!(matches!(events[..], [SnapshotEvent::Kept { next: Some(100), .. }]), "{events:?}");
 }
