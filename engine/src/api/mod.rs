@@ -23,6 +23,7 @@ pub(crate) mod messenger;
 pub(crate) mod nodes;
 pub(crate) mod panics;
 pub(crate) mod protocol;
+pub(crate) mod quorum;
 mod read_mostly;
 pub(crate) mod read_progress;
 pub(crate) mod reply;

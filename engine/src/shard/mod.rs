@@ -84,6 +84,7 @@ use crate::api::config::EngineConfig;
 use crate::api::cut::is_address;
 use crate::api::error::StartError;
 use crate::api::protocol::TIMER;
+use crate::api::quorum::is_majority;
 use crate::api::reply::{ReplyTo, Request};
 use crate::api::request::{Op, Outcome};
 use crate::api::slice::Slice;
@@ -353,10 +354,7 @@ impl<S: Storage> Shard<S> {
     /// Campaigns in the leaderless groups that prefer this node and have a connected quorum. This
     /// cannot disrupt a leader, because its followers reject the pre-vote.
     pub(crate) fn campaign_where_preferred(&mut self, connected: impl Fn(NodeId) -> bool) {
-        let quorum_up = |r: &Replica| {
-            let voters = self.voters(r.id);
-            2 * voters.iter().filter(|m| connected(**m)).count() > voters.len()
-        };
+        let quorum_up = |r: &Replica| is_majority(self.voters(r.id), |node| connected(*node));
         let wanted: Vec<GroupId> = self
             .replicas()
             .filter(|r| r.preferred && r.leader.is_none() && !r.stopped && quorum_up(r))

@@ -12,8 +12,9 @@ use wal::snapshot::{FileError, FileReader};
 
 use super::progress::Progress;
 use super::restore::Restore;
-use super::survey::{Survey, is_majority, require_quorum};
+use super::survey::{Survey, require_quorum};
 use super::{ClusterAdmin, ClusterAdminError, Result};
+use crate::api::quorum::is_majority;
 use crate::api::seeding::{ReplicaSummary, SeedingOp, Stage};
 use crate::node::snapshot_file::{PartialFile, VerifiedFile};
 use crate::placement::POLL_INTERVAL;

@@ -11,10 +11,11 @@ use raft_core::{GroupId, NodeId};
 
 use super::create::claim;
 use super::progress::Progress;
-use super::survey::{Survey, is_majority, require_quorum};
+use super::survey::{Survey, require_quorum};
 use super::{ClusterAdmin, ClusterAdminError, Result, check_thread};
 use crate::api::admin_step::{AdminStep, AdminStepError};
 use crate::api::cut::take_words;
+use crate::api::quorum::is_majority;
 use crate::api::seeding::{ReplicaSummary, Seed, SeedingOp, SeedingRequest, Stage};
 use crate::node::snapshot_file::VerifiedFile;
 

@@ -9,6 +9,7 @@ use raft_core::{GroupId, NodeId};
 use super::{ClusterAdmin, ClusterAdminError, Result};
 use crate::api::admin_step::AdminStepError;
 use crate::api::cut::address_on;
+use crate::api::quorum::is_majority;
 use crate::api::request::RequestError;
 use crate::api::seeding::{NumberState, ReplicaSummary, SeedingOp, SeedingRequest};
 use crate::node::client::Pending;
@@ -44,10 +45,6 @@ impl Survey {
         let all = self.0.iter().filter_map(|(node, state)| Some((*node, state.replica.as_ref()?)));
         all.filter(|(_, replica)| replica.group == group).collect()
     }
-}
-
-pub(super) fn is_majority(voters: &[NodeId], counts: impl Fn(&NodeId) -> bool) -> bool {
-    2 * voters.iter().copied().filter(counts).count() > voters.len()
 }
 
 /// Fails unless a majority of `voters` is among `responding`.

@@ -19,6 +19,7 @@ use crate::api::cut::{
     Cut, CutError, CutGroup, CutRequest, MODULUS_MAX, ReplicaReport, TakeOptions, address,
     address_on,
 };
+use crate::api::quorum::is_majority;
 use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
 use crate::api::seeding::{SeedingOp, SeedingRequest};
@@ -289,12 +290,11 @@ fn positions(
         let replicas = &replicas[replicas.partition_point(|(_, report)| report.group < group)..];
         let confirmed = replicas.iter().find_map(|(node, report)| {
             let leader = report.leader.as_ref()?;
-            let follows = |voter: &&NodeId| {
-                replicas.iter().any(|(node, other)| node == *voter && other.term == report.term)
+            let follows = |voter: &NodeId| {
+                replicas.iter().any(|(node, other)| node == voter && other.term == report.term)
             };
-            let is_quorum = |voters: &Vec<NodeId>| {
-                voters.is_empty() || 2 * voters.iter().filter(follows).count() > voters.len()
-            };
+            let is_quorum =
+                |voters: &Vec<NodeId>| voters.is_empty() || is_majority(voters, follows);
             leader.voters.iter().all(is_quorum).then_some((*node, report.term, leader))
         });
         if partial && confirmed.is_none() {

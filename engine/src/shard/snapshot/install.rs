@@ -12,9 +12,19 @@ use crate::shard::replica::Replica;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
 
-/// A state machine being restored from a received snapshot.
+/// Where a snapshot that is to be restored comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// A peer or an upload.
+    Received,
+    /// The replica's own file.
+    Reload,
+}
+
+/// A state machine being restored from a snapshot.
 pub(super) struct Staging {
     arrived: Arrived,
+    source: Source,
     machine: Box<dyn StateMachine>,
     /// All chunks are restored, and the snapshot was offered to the core.
     complete: bool,
@@ -22,8 +32,8 @@ pub(super) struct Staging {
 
 impl Staging {
     /// Returns the snapshot while its restore is incomplete.
-    pub(super) fn unfinished(&self) -> Option<&Arrived> {
-        Some(&self.arrived).filter(|_| !self.complete)
+    pub(super) fn unfinished(&self) -> Option<(&Arrived, Source)> {
+        Some((&self.arrived, self.source)).filter(|_| !self.complete)
     }
 
     /// Whether a chunk of this snapshot is expected. Events of an aborted restore may arrive late.
@@ -58,7 +68,7 @@ impl<S: Storage> Shard<S> {
                             io.snapshot(SnapshotJob::Load { group, index, first: false, took });
                         }
                         // The replica's own file may be the only copy of its state.
-                        Err(error) if staging.arrived.from == self.node => {
+                        Err(error) if staging.source == Source::Reload => {
                             tracing::error!(
                                 %group, %index, %error,
                                 "replica not reloaded: its snapshot failed to restore. It \
@@ -89,7 +99,7 @@ impl<S: Storage> Shard<S> {
             }
             SnapshotEvent::Arrived(arrived) => {
                 self.disk.note_file(arrived.group, arrived.meta.last.index);
-                self.snapshots.arrived.push_back(arrived);
+                self.snapshots.arrived.push_back((arrived, Source::Received));
                 self.stage_next(io);
             }
             SnapshotEvent::ToSend { to: OPERATOR, data, .. } => self.give_part(data, io),
@@ -104,9 +114,9 @@ impl<S: Storage> Shard<S> {
         // A paused core would accept the snapshot only after its state machine has been discarded.
         while self.snapshots.staging.is_none() && !self.is_founding() {
             let must_wait = |group| self.disk.is_restoring(group) || self.must_replay_split(group);
-            let next = self.snapshots.arrived.iter().position(|arrived| !must_wait(arrived.group));
+            let next = self.snapshots.arrived.iter().position(|(it, _)| !must_wait(it.group));
             let queue = &mut self.snapshots.arrived;
-            let Some(arrived) = next.and_then(|place| queue.remove(place)) else {
+            let Some((arrived, source)) = next.and_then(|place| queue.remove(place)) else {
                 return;
             };
             let (group, index) = (arrived.group, arrived.meta.last.index);
@@ -122,7 +132,8 @@ impl<S: Storage> Shard<S> {
                 self.offer_snapshot(&arrived);
             } else if let Some(machines) = &self.snapshots.machines {
                 let machine = machines(group);
-                self.snapshots.staging = Some(Staging { arrived, machine, complete: false });
+                self.snapshots.staging =
+                    Some(Staging { arrived, source, machine, complete: false });
                 if self.disk.is_enabled() {
                     self.staged(io);
                     continue;
@@ -136,8 +147,8 @@ impl<S: Storage> Shard<S> {
     /// Offers a fully restored snapshot to the core, or starts an inactive replica with it.
     fn staged(&mut self, io: &mut impl Effects) {
         if let Some(mut staging) = self.snapshots.staging.take() {
-            let Arrived { from, group, .. } = staging.arrived;
-            if from == self.node {
+            let group = staging.arrived.group;
+            if staging.source == Source::Reload {
                 self.panics.guard(group, || staging.machine.installed());
                 return self.finish_reload(group, staging.machine, io);
             }
@@ -163,7 +174,7 @@ impl<S: Storage> Shard<S> {
 
     /// Discards the pending snapshot work of a replica that is being destroyed or unloaded.
     pub(in crate::shard) fn unstage_group(&mut self, group: GroupId, io: &mut impl Effects) {
-        self.snapshots.arrived.retain(|arrived| arrived.group != group);
+        self.snapshots.arrived.retain(|(arrived, _)| arrived.group != group);
         self.snapshots.replacements.remove(&group);
         self.snapshots.reloads.cancel(group);
         self.clear_snapshot_failure(group);

@@ -24,7 +24,7 @@ use raft_core::{GroupId, Storage, Tick};
 
 use self::create::Creating;
 use self::failures::Failures;
-use self::install::Staging;
+use self::install::{Source, Staging};
 use self::jobs::Arrived;
 use self::reload::Reloads;
 use self::replace::Replacements;
@@ -48,7 +48,7 @@ pub(crate) struct Snapshots {
     replacements: Replacements,
     failures: Failures,
     reloads: Reloads,
-    arrived: VecDeque<Arrived>,
+    arrived: VecDeque<(Arrived, Source)>,
     staging: Option<Staging>,
     /// Received snapshots that failed to restore, to be reported to their senders.
     refused: Vec<Arrived>,
@@ -75,6 +75,11 @@ impl Snapshots {
             retired: VecDeque::new(),
             readers: VecDeque::new(),
         }
+    }
+
+    fn pending(&self) -> impl Iterator<Item = (&Arrived, Source)> {
+        let waiting = self.arrived.iter().map(|(arrived, source)| (arrived, *source));
+        self.staging.iter().filter_map(Staging::unfinished).chain(waiting)
     }
 
     /// Queues a state machine to be freed incrementally.
@@ -116,11 +121,9 @@ impl<S: Storage> Shard<S> {
         next.filter(|_| !self.failed)
     }
 
-    /// The snapshots that are being restored or wait for their turn. The sender of a replica's own
-    /// snapshot is this node.
+    /// The snapshots that are being restored or wait for their turn, including those of reloads.
     pub(crate) fn pending_snapshots(&self) -> impl Iterator<Item = &Arrived> {
-        let Snapshots { staging, arrived, .. } = &self.snapshots;
-        staging.iter().filter_map(Staging::unfinished).chain(arrived)
+        self.snapshots.pending().map(|(arrived, _)| arrived)
     }
 
     /// Takes the received snapshots that failed to restore since the last call.

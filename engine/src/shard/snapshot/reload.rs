@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use raft_core::{GroupId, HardState, Index, InitialState, Status, Storage, Tick};
 
+use super::install::Source;
 use super::jobs::{Arrived, NO_TERM};
 use crate::api::state_machine::StateMachine;
 use crate::shard::{Effects, InactiveReplica, Persisted, Shard};
@@ -66,7 +67,10 @@ impl<S: Storage> Shard<S> {
 
     pub(super) fn is_reloading(&self, group: GroupId) -> bool {
         self.snapshots.reloads.positions.contains_key(&group)
-            || self.pending_snapshots().any(|it| it.group == group && it.from == self.node)
+            || self
+                .snapshots
+                .pending()
+                .any(|(it, from)| it.group == group && from == Source::Reload)
     }
 
     /// Advances the replicas that are in the first step.
@@ -129,7 +133,7 @@ impl<S: Storage> Shard<S> {
         }
         // Only the sender of a snapshot needs its size.
         let own = Arrived { from: self.node, term: NO_TERM, group, meta, file_bytes: 0 };
-        self.snapshots.arrived.push_front(own);
+        self.snapshots.arrived.push_front((own, Source::Reload));
         self.stage_next(io);
     }
 

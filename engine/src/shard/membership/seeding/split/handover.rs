@@ -10,6 +10,7 @@ use raft_core::{GroupId, LogId, NodeId, Storage, Tick};
 
 use super::{CONFIRMED, NOT_RESERVED, PART_UNNEEDED};
 use crate::api::cut::take_words;
+use crate::api::quorum::is_majority;
 use crate::api::request::Outcome;
 use crate::api::splits::Verdict;
 use crate::api::splits::request::{Offer, SplitOp};
@@ -233,7 +234,7 @@ impl<S: Storage> Shard<S> {
         let (voters, nodes) = (&core.conf().voters, self.view.nodes());
         let lacks_child = |node: NodeId| handover.unreserved.contains(&node);
         let is_up = |node: &NodeId| *node == self.node || self.view.is_connected(*node);
-        2 * voters.iter().filter(|node| lacks_child(**node)).count() > voters.len()
+        is_majority(voters, |node| lacks_child(*node))
             && nodes.iter().map(|node| node.id).filter(is_up).all(lacks_child)
     }
 
