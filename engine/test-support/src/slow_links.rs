@@ -1,4 +1,4 @@
-//! TCP relays on loopback that act as links of 100 Mbit/s with deep buffers.
+//! TCP relays on loopback that act as links of 100 Mbit/s with deep buffers, or only add a delay.
 //!
 //! Each direction of each connection has that rate. Nothing is dropped: a full buffer blocks the
 //! sender. A node advertises the address of its relay, and binds another one with `listen_peer`.
@@ -34,6 +34,8 @@ struct Limits {
 
 #[derive(Debug, Default)]
 struct Shared {
+    /// The time that a byte takes in each direction, after its transmission.
+    delay: Duration,
     limits: Mutex<Limits>,
     budget_changed: Condvar,
     delivered_bytes: AtomicUsize,
@@ -70,7 +72,19 @@ impl SlowLinks {
     /// Listens on the advertised peer addresses.
     #[must_use]
     pub fn start(peers: &[SocketAddr]) -> Self {
-        let (shared, targets) = (Arc::new(Shared::default()), addresses(peers.len()));
+        Self::listen(peers, Shared::default())
+    }
+
+    /// Like [`Self::start`], but the links have a round-trip time and no rate limit.
+    #[must_use]
+    pub fn with_round_trip(peers: &[SocketAddr], round_trip: Duration) -> Self {
+        let links = Self::listen(peers, Shared { delay: round_trip / 2, ..Shared::default() });
+        links.lift_rate_limit();
+        links
+    }
+
+    fn listen(peers: &[SocketAddr], shared: Shared) -> Self {
+        let (shared, targets) = (Arc::new(shared), addresses(peers.len()));
         let mut listeners = Vec::new();
         for (peer, &target) in peers.iter().zip(&targets) {
             let listener = TcpListener::bind(peer).unwrap();
@@ -78,6 +92,12 @@ impl SlowLinks {
             listeners.push((listener, thread::spawn(move || accept(&accepting, target, &shared))));
         }
         Self { shared, targets, listeners }
+    }
+
+    /// Returns the address that each node must bind.
+    #[must_use]
+    pub fn targets(&self) -> &[SocketAddr] {
+        &self.targets
     }
 
     /// Returns each node's line of configuration.
@@ -150,10 +170,11 @@ fn fill_buffer(mut from: TcpStream, buffer: &SyncSender<Chunk>, shared: &Shared)
             Ok(0) | Err(_) => return,
             Ok(count) => count,
         };
+        due = due.max(Instant::now());
         if !shared.limits().is_rate_lifted {
-            due = due.max(Instant::now()) + BYTE_TIME * count as u32;
+            due += BYTE_TIME * count as u32;
         }
-        if buffer.send((due, bytes[..count].to_vec())).is_err() {
+        if buffer.send((due + shared.delay, bytes[..count].to_vec())).is_err() {
             return;
         }
     }
