@@ -6,9 +6,9 @@
 #![expect(clippy::unwrap_used, reason = "test code")]
 
 mod names;
-#[path = "../../examples/range_store/range.rs"]
+#[path = "range_store/range.rs"]
 mod range;
-#[path = "../../examples/range_store/store.rs"]
+#[path = "range_store/store.rs"]
 mod store;
 
 use std::collections::BTreeMap;

@@ -3,9 +3,12 @@
 
 Usage: generate.py COMMIT BIN_DIR
 
-BIN_DIR contains flaredb, chainfire, bench, sim and range_store built from COMMIT. Output goes to
-tests/compat/COMMIT/ in each of the five crates. The config.toml files there are inputs: this script
-checks that they set every key of the release. Needs Python 3.11, GNU tar, fallocate and faketime.
+BIN_DIR contains flaredb, chainfire, bench, sim and range_store_fixture built from COMMIT. The last
+is an example of `engine`; up to 56e57234 it is called range_store, and must be renamed.
+
+Output goes to tests/compat/COMMIT/ in each of the five crates. The config.toml files there are
+inputs: this script checks that they set every key of the release. Needs Python 3.11, GNU tar,
+fallocate and faketime.
 """
 
 import sys
@@ -30,7 +33,7 @@ def main(commit, binaries):
     if commit not in EARLY_RELEASES:
         out = ROOT / "engine/tests/compat" / commit
         out.mkdir(exist_ok=True)
-        with Cluster(Path(binaries).resolve() / "range_store") as cluster:
+        with Cluster(Path(binaries).resolve() / "range_store_fixture") as cluster:
             record_range_store(cluster, out)
 
 

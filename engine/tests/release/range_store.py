@@ -1,4 +1,4 @@
-"""Record the fixtures of the on-disk example, `engine/examples/range_store`."""
+"""Record the fixtures of the released on-disk example, `engine/tests/compat/range_store`."""
 
 import contextlib
 import re

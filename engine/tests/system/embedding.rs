@@ -11,20 +11,20 @@ mod last_copy;
 mod on_disk;
 mod placement;
 mod processes;
-#[path = "../../examples/range_store/range.rs"]
+#[path = "../compat/range_store/range.rs"]
 mod range;
 mod read_views;
 mod reload;
 mod seeding;
 mod seeding_processes;
-#[path = "../../examples/range_store/server.rs"]
+#[path = "../compat/range_store/server.rs"]
 mod server;
 mod shared_database;
 mod slow_database;
 mod slow_restore;
 mod split;
 mod split_store;
-#[path = "../../examples/range_store/store.rs"]
+#[path = "../compat/range_store/store.rs"]
 mod store;
 mod transactions;
 mod volume;

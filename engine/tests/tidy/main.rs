@@ -148,7 +148,13 @@ fn named_in_code(text: &str, word: &str) -> bool {
 
 fn may_name_glommio(path: &str) -> bool {
     // Examples and tests use the re-export, as embedders do.
-    let allowed = ["engine/src/io/runtime/", "engine/demo/", "engine/examples/", "engine/tests/"];
+    let allowed = [
+        "engine/src/io/runtime/",
+        "engine/demo/",
+        "engine/examples/",
+        "engine/ranges/examples/",
+        "engine/tests/",
+    ];
     allowed.iter().any(|directory| path.starts_with(directory))
 }
 

@@ -1,4 +1,4 @@
-//! The example's redb store, with probes that count its calls and inject faults.
+//! The released example's redb store, with probes that count its calls and inject faults.
 
 use std::fs;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The example as real processes, through kills, splits, a wiped node and a replacement.
+//! The released example as real processes, through kills, splits, a wiped node and a replacement.
 //!
 //! `RANGE_STORE_MEGABYTES` sets the size of the state. The peak memory of each node must then stay
 //! below a tenth of that. A large state also needs `TEST_SCALE`, which extends the waits.

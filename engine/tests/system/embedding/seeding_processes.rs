@@ -1,4 +1,5 @@
-//! Restores and recovers the example's store on real processes. The test's own process is node 1.
+//! Restores and recovers the released example's store on real processes. The test's own process
+//! is node 1.
 //!
 //! `TEST_SCALE` is the size of the state in megabytes.
 

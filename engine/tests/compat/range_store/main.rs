@@ -1,5 +1,5 @@
-//! A range-sharded key-value store on redb, with splits and node replacement. `docs/ON-DISK.md`
-//! shows how to run it.
+//! The released example `range_store`: a range-sharded key-value store on redb that uses only
+//! `engine`. It is a fixture for the engine's on-disk formats, and for its system tests.
 //!
 //! `store` is the on-disk state machine, `range` its commands, and `server` the node.
 
