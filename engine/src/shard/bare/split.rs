@@ -1,4 +1,4 @@
-//! The requests of a split, for a simulator that takes the place of `ClusterAdmin`.
+//! The requests of a split, for pure code that takes the place of `ClusterAdmin`.
 
 use bytes::Bytes;
 use raft_core::{GroupId, NodeId};
@@ -18,40 +18,60 @@ pub struct SplitRequests {
     child: GroupId,
     seed: Seed,
     argument: Bytes,
+    receiver: Option<NodeId>,
 }
 
 impl SplitRequests {
     /// `voters` are the parent's, in ascending order.
     #[must_use]
     pub fn new(parent: GroupId, child: GroupId, voters: &[NodeId], argument: Bytes) -> Self {
-        Self { parent, child, seed: reservation(parent, &argument, voters), argument }
+        Self {
+            parent,
+            child,
+            seed: reservation(parent, &argument, voters),
+            argument,
+            receiver: None,
+        }
+    }
+
+    /// Addresses the requests to `node`, instead of the node of `view`. They then need forwarding.
+    #[must_use]
+    pub fn on(self, node: NodeId) -> Self {
+        Self { receiver: Some(node), ..self }
     }
 
     /// Asks the parent's leader for an earlier [verdict](Self::verdict). If there is one, no other
     /// request may follow.
     #[must_use]
     pub fn query(&self, view: &NodeView) -> (GroupId, Op) {
-        request(self.parent, SeedingOp::Split(SplitOp::Query(self.child)), view)
+        self.request(self.parent, SeedingOp::Split(SplitOp::Query(self.child)), view)
     }
 
     /// Creates the child's replica. A majority that includes the parent's leader must confirm it.
     #[must_use]
     pub fn reserve(&self, view: &NodeView) -> (GroupId, Op) {
         let op = SplitOp::Reserve { parent: self.parent, seed: self.seed.clone() };
-        request(self.child, SeedingOp::Split(op), view)
+        self.request(self.child, SeedingOp::Split(op), view)
     }
 
     /// Has a reserved replica invite the voters that have none.
     #[must_use]
     pub fn invite(&self, absent: &[NodeId], view: &NodeView) -> (GroupId, Op) {
-        request(self.child, SeedingOp::Invite(absent.to_vec()), view)
+        self.request(self.child, SeedingOp::Invite(absent.to_vec()), view)
     }
 
     /// Has the parent's leader log the split, and reply with the [verdict](Self::verdict).
     #[must_use]
     pub fn propose(&self, view: &NodeView) -> (GroupId, Op) {
-        let Self { parent, child, seed, argument } = self.clone();
-        request(parent, SeedingOp::Split(SplitOp::Propose { child, seed, argument }), view)
+        let Self { parent, child, seed, argument, .. } = self.clone();
+        self.request(parent, SeedingOp::Split(SplitOp::Propose { child, seed, argument }), view)
+    }
+
+    /// Has the parent's leader refuse the split unless it is decided, and reply with the verdict.
+    #[must_use]
+    pub fn cancel(&self, view: &NodeView) -> (GroupId, Op) {
+        let op = SplitOp::Cancel { child: self.child, fingerprint: self.seed.fingerprint };
+        self.request(self.parent, SeedingOp::Split(op), view)
     }
 
     /// Returns whether the split was accepted, or `None` if it is undecided.
@@ -59,9 +79,16 @@ impl SplitRequests {
     pub fn verdict(mut reply: &[u8]) -> Option<bool> {
         Verdict::take(&mut reply).map(|verdict| verdict.is_accepted)
     }
+
+    fn request(&self, group: GroupId, op: SeedingOp, view: &NodeView) -> (GroupId, Op) {
+        request_on(self.receiver.unwrap_or(view.node()), group, op, view)
+    }
 }
 
 pub(super) fn request(group: GroupId, op: SeedingOp, view: &NodeView) -> (GroupId, Op) {
-    let node = view.node();
+    request_on(view.node(), group, op, view)
+}
+
+fn request_on(node: NodeId, group: GroupId, op: SeedingOp, view: &NodeView) -> (GroupId, Op) {
     (address_on(node, group, view), Op::Read(SeedingRequest { node, group, op }.encode()))
 }
