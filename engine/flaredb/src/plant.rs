@@ -2,6 +2,8 @@
 //!
 //! Without the `planted-bugs` feature no bug can be enabled, and the checks compile to nothing.
 
+#[cfg(feature = "planted-bugs")]
+pub use autopilot::plant::AutopilotPlant;
 use engine::plant_switch;
 
 /// A deliberate bug in handoffs or transactions.
@@ -82,24 +84,6 @@ pub enum Plant {
     PartsNotRestored,
     /// A slot table keeps its cached digest after a change.
     StaleTableDigest,
-}
-
-/// A deliberate bug in the autopilot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-#[non_exhaustive]
-pub enum AutopilotPlant {
-    /// A move removes the old voter before it adds the new one.
-    RemoveBeforeAdd,
-    /// The record accepts a write that was planned for an earlier version.
-    StalePlannerUnfenced,
-    /// A split takes a group number without regard to the earlier splits.
-    GroupNumberIssuedTwice,
-    /// Balancing also makes moves that do not narrow the gap between two nodes.
-    EndlessRebalancing,
-    /// A node counts as dead as soon as it is absent.
-    GraceIgnored,
-    /// The decoder of a compact report swaps the outgoing voters and the learners.
-    MemberListsSwapped,
 }
 
 /// A deliberate bug that the simulator's collection workload must detect.
@@ -192,7 +176,7 @@ macro_rules! impl_is_enabled {
     )*};
 }
 
-impl_is_enabled!(Plant, AutopilotPlant, CollectionPlant, ScriptPlant, PubSubPlant, UserPlant);
+impl_is_enabled!(Plant, CollectionPlant, ScriptPlant, PubSubPlant, UserPlant);
 
 /// Enables one bug, or none, on the calling thread.
 #[cfg(feature = "planted-bugs")]

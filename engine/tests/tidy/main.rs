@@ -22,6 +22,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("wal", &["raft-core", "flaredb-checksum"]),
     ("net", &["raft-core", "flaredb-checksum"]),
     ("engine", &["raft-core", "multi-raft", "wal", "net", "linearizability"]),
+    ("autopilot", &["engine"]),
     ("engine-demo", &["engine"]),
     // For process tests and the simulator.
     ("linearizability", &[]),
@@ -29,7 +30,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     // Any crate's tests may import it.
     ("test-support", &[]),
     ("flaredb-lua", &[]),
-    ("flaredb", &["engine", "wal", "server-common", "flaredb-lua", "linearizability"]),
+    ("flaredb", &["engine", "autopilot", "wal", "server-common", "flaredb-lua", "linearizability"]),
     // The engine only for the optional adapter; itself to enable that feature in its tests.
     (
         "chainfire",

@@ -1,18 +1,29 @@
 //! The coordinator's part in splits and merges. The groups run the handoff themselves.
 
-use engine::{GroupId, NodeId, Op};
+use autopilot::Reshard;
+use autopilot::coordinator::Condition;
+use autopilot::host::Resharder;
+use autopilot::message::Command;
+use autopilot::planner::{Observation, Plan, Proposal};
+use engine::{GroupId, NodeId, NodeView, Op, Outcome};
+use serde::{Deserialize, Serialize};
 
-use super::coordinator::{Condition, Context};
-use super::message::Command;
-use super::planner::{Observation, Proposal};
-use super::record::Reshard;
+use super::host::from_json;
 use crate::kv::handoff::Inspect;
 use crate::placement::plan::Seen;
 use crate::placement::split::{SlotBytes, SlotBytesPage, split_point};
-use crate::slots::{SLOTS, SlotRange};
+use crate::slots::{SLOTS, SlotRange, SlotSet};
 
 /// A split or merge fails if its handoff does not run for this long.
 const IDLE_MS: u64 = 15_000;
+
+type Context<'a> = autopilot::coordinator::Context<'a, Handoffs>;
+
+/// An order for the leader of a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Step {
+    Handoff { to: u64, range: SlotRange, retire: bool },
+}
 
 /// A split that is not recorded yet: its slot and its group's generation are still unknown.
 #[derive(Debug)]
@@ -25,20 +36,28 @@ struct Preparation {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Resharder {
+pub(super) struct Handoffs {
     preparation: Option<Preparation>,
     /// The source and target of the handoff that was last seen running.
     started: Option<(u64, u64)>,
 }
 
-impl Resharder {
-    pub(super) fn next_read(&self) -> Option<(GroupId, Op)> {
-        let Preparation { from, cursor, .. } = self.preparation.as_ref()?;
-        Some((*from, Op::Read(Inspect::SlotBytes((*cursor)?).encode())))
+impl Resharder for Handoffs {
+    type Keys = SlotSet;
+    type Step = Step;
+    type Request = ();
+
+    /// Reads the next page of the sizes of a group that is about to be split.
+    fn requests(&self, _: &NodeView) -> Vec<((), GroupId, Op)> {
+        let Some(Preparation { from, cursor: Some(cursor), .. }) = self.preparation else {
+            return Vec::new();
+        };
+        vec![((), from, Op::Read(Inspect::SlotBytes(cursor).encode()))]
     }
 
-    /// Takes the reply to [`Resharder::next_read`]. A wrong size can only make a split uneven.
-    pub(super) fn read(&mut self, page: Option<SlotBytesPage>) {
+    /// Takes that page. A wrong size can only make a split uneven.
+    fn outcome(&mut self, (): (), outcome: Outcome) {
+        let page = outcome.ok().and_then(|reply| from_json::<SlotBytesPage>(&reply));
         let (Some(preparation), Some(page)) = (&mut self.preparation, page) else {
             self.preparation = None;
             return;
@@ -50,16 +69,16 @@ impl Resharder {
     }
 
     /// Records a merge at once, and a split when it has been prepared.
-    pub(super) fn propose(
+    fn propose(
         &mut self,
         context: &mut Context<'_>,
-        proposal: Option<Proposal>,
-        observation: &Observation,
+        plan: &Plan,
+        observation: &Observation<SlotSet>,
     ) {
         let earlier = self.preparation.take();
-        let reshard = match proposal {
+        let reshard = match plan.reshard {
             None => return,
-            Some(Proposal::Merge { from, to }) => Reshard { from, to, split: None },
+            Some(Proposal::Merge { from, to }) => Reshard::new(from, to, None),
             Some(Proposal::Split { from, number }) => {
                 let (sizes, cursor) = (SlotBytes::new(), Some(0));
                 let new = Preparation { from: GroupId(from), number, sizes, cursor };
@@ -77,7 +96,7 @@ impl Resharder {
     }
 
     /// Orders the next steps of the running split or merge, and of the failed splits.
-    pub(super) fn conduct(&mut self, context: &mut Context<'_>, all_accounted_for: bool) {
+    fn conduct(&mut self, context: &mut Context<'_>, all_accounted_for: bool) {
         let observer = context.observer;
         if let Some(preparation) = &self.preparation {
             for node in observer.present() {
@@ -92,7 +111,7 @@ impl Resharder {
                 && all_accounted_for
                 && context.next.dead.is_empty()
                 && context.has_lasted(Condition::NeverCreated(id), IDLE_MS);
-            if is_gone || usage.is_some_and(|usage| !usage.slots.is_empty() && !usage.is_busy) {
+            if is_gone || usage.is_some_and(|usage| !usage.keys.is_empty() && !usage.is_busy) {
                 context.next.abandoned.remove(&id);
             } else if let (None, Some(report)) = (seen.leader(), seen.reports.values().next()) {
                 // Only a group with a leader can retire.
@@ -113,7 +132,9 @@ impl Resharder {
         let how = if has_succeeded { "finished" } else { "failed or was cancelled" };
         context.events.push(format!("{reshard}: {how}"));
     }
+}
 
+impl Handoffs {
     /// Returns whether `reshard` has succeeded, or `None` while it runs.
     fn advance(&mut self, context: &mut Context<'_>, reshard: &Reshard) -> Option<bool> {
         let (observer, ids) = (context.observer, (reshard.from, reshard.to));
@@ -137,9 +158,9 @@ impl Resharder {
                 return None;
             }
             // An empty group that is not busy has yet to retire.
-            if usage.slots.intersection(&range.into()).is_empty() && (usage.is_busy || !retire) {
+            if usage.keys.intersection(&range.into()).is_empty() && (usage.is_busy || !retire) {
                 let usage = target.leader().and_then(|(leader, _)| observer.usage(leader, to));
-                if retire || usage.is_some_and(|usage| !usage.slots.is_empty()) {
+                if retire || usage.is_some_and(|usage| !usage.keys.is_empty()) {
                     return Some(true);
                 }
                 // The target's report is late, or an operator has moved the slots elsewhere.
@@ -152,7 +173,8 @@ impl Resharder {
                 create(context, to, &target, voters);
             }
             if target.leader().is_some_and(|(_, report)| report.established) {
-                context.order(leader, from, Command::Handoff { to: to.0, range, retire });
+                let handoff = Step::Handoff { to: to.0, range, retire };
+                context.order(leader, from, Command::Reshard(handoff));
             }
         }
         // The nodes destroy a retired group by themselves.
@@ -164,13 +186,13 @@ impl Resharder {
 fn prepared(
     preparation: &Preparation,
     context: &Context<'_>,
-    observation: &Observation,
+    observation: &Observation<SlotSet>,
 ) -> Option<Reshard> {
     let to =
         context.observer.next_id(preparation.number).filter(|_| preparation.cursor.is_none())?;
     let source = observation.groups.iter().find(|group| group.id == preparation.from.0)?;
-    let slot = split_point(&source.slots, &preparation.sizes)?;
-    Some(Reshard { from: source.id, to: to.0, split: Some((slot, source.voters.clone())) })
+    let slot = split_point(&source.keys, &preparation.sizes)?;
+    Some(Reshard::new(source.id, to.0, Some((slot, source.voters.clone()))))
 }
 
 /// Orders the missing replicas of a new group, and its first election.

@@ -128,3 +128,44 @@ fn the_planner_keeps_its_released_paths() {
     assert_eq!(Conductor::new(goals).round(seen), Round::default());
     assert!(matches!(Seen::default().towards(&Goal::default()), Step::Wait(_)));
 }
+
+#[test]
+fn the_record_of_the_autopilot_keeps_its_released_paths_fields_and_traits() {
+    use std::fmt::Debug;
+    use std::panic::{RefUnwindSafe, UnwindSafe};
+
+    use flaredb::autopilot::{Move, Policy, Reason, Record, Reshard};
+
+    fn parse<T>(text: &str) -> T
+    where
+        T: Clone + Debug + Eq + serde::Serialize + serde::de::DeserializeOwned,
+        T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe,
+    {
+        serde_json::from_str(text).unwrap()
+    }
+
+    let record: Record = parse(&Record::default().encode());
+    assert_eq!((Record::parse(""), record.running()), (Ok(record.clone()), 0));
+    let Record { holds, last_number, moves_done, splits_done, merges_done, .. } = record;
+    assert_eq!([holds, last_number, moves_done, splits_done, merges_done], [0_u64; 5]);
+    let Record { zones, dead, moves, abandoned, .. } = &record;
+    assert_eq!([zones.len(), dead.len(), moves.len(), abandoned.len()], [0; 4]);
+    assert_eq!((record.enabled, record.is_balancing, record.reshard), (false, false, None));
+
+    let Policy { grace_ms, cooldown_ms, tolerance_percent, .. } = parse("{}");
+    assert_eq!([grace_ms, cooldown_ms, tolerance_percent], [600_000_u64, 600_000, 20]);
+    let Policy { split_bytes, split_ops, merge_bytes, min_groups, .. } = record.policy;
+    assert_eq!([split_bytes, split_ops, merge_bytes, min_groups], [1 << 30, 200_000, 64 << 20, 0]);
+    assert_eq!(record.policy, Policy::default());
+
+    let change: Move = parse(r#"{"add":4,"remove":[1],"voters":3,"reason":"Zones"}"#);
+    assert_eq!(change.to_string(), "move the replica from node 1 to node 4 (zones)");
+    assert_eq!((change.add, change.remove, change.voters), (Some(4), [1].into(), 3));
+    assert_eq!([change.reason; 2], [Reason::Zones; 2]);
+    let reasons: [Reason; 4] = parse(r#"["DeadNode","Repair","Cleanup","Balance"]"#);
+    assert_eq!(reasons, [Reason::DeadNode, Reason::Repair, Reason::Cleanup, Reason::Balance]);
+
+    let reshard: Reshard = parse(r#"{"from":2,"to":9,"split":[100,[3]]}"#);
+    assert_eq!(reshard.to_string(), "group 2: split at slot 100 into group 9");
+    assert_eq!((reshard.from, reshard.to, reshard.split), (2, 9, Some((100_u16, vec![3]))));
+}

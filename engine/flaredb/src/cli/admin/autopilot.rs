@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
+use autopilot::message::Report;
+use autopilot::observer::Observer;
+use autopilot::planner::{self, Observation, Proposal, Status};
 use clap::{Args, Subcommand};
 use engine::GroupId;
 
@@ -11,11 +14,10 @@ use super::error::AdminError;
 use super::plan::Step;
 use super::remote::{AskError, Cluster, Me, Remote};
 use super::reshard::Resharder;
-use crate::autopilot::observer::Observer;
-use crate::autopilot::planner::{self, Observation, Proposal, Status};
-use crate::autopilot::{Policy, Record, Report};
+use crate::autopilot::{Policy, Record, check_policy};
 use crate::cli::load;
 use crate::register::HeartbeatReply;
+use crate::slots::SlotSet;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between renewals of a hold, which lasts five seconds.
@@ -67,16 +69,15 @@ pub(super) struct Settings {
 impl Settings {
     fn apply(&self, old: &Policy) -> Result<Policy, AskError> {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let policy = Policy {
-            grace_ms: self.grace.map_or(old.grace_ms, millis),
-            cooldown_ms: self.cooldown.map_or(old.cooldown_ms, millis),
-            tolerance_percent: self.tolerance.unwrap_or(old.tolerance_percent),
-            split_bytes: self.split_bytes.unwrap_or(old.split_bytes),
-            split_ops: self.split_ops.unwrap_or(old.split_ops),
-            merge_bytes: self.merge_bytes.unwrap_or(old.merge_bytes),
-            min_groups: self.min_groups.unwrap_or(old.min_groups),
-        };
-        policy.check().map(|()| policy).map_err(AskError::Refused)
+        let mut policy = old.clone();
+        policy.grace_ms = self.grace.map_or(old.grace_ms, millis);
+        policy.cooldown_ms = self.cooldown.map_or(old.cooldown_ms, millis);
+        policy.tolerance_percent = self.tolerance.unwrap_or(old.tolerance_percent);
+        policy.split_bytes = self.split_bytes.unwrap_or(old.split_bytes);
+        policy.split_ops = self.split_ops.unwrap_or(old.split_ops);
+        policy.merge_bytes = self.merge_bytes.unwrap_or(old.merge_bytes);
+        policy.min_groups = self.min_groups.unwrap_or(old.min_groups);
+        check_policy(&policy).map(|()| policy).map_err(AskError::Refused)
     }
 }
 
@@ -130,9 +131,9 @@ impl Session {
             AutopilotCommand::Status => print_status(cluster, &current(self)?, initial_groups),
             AutopilotCommand::Plan(settings) => {
                 check_versions(cluster)?;
-                let record = current(self)?;
+                let mut record = current(self)?;
                 let policy = settings.apply(&record.policy)?;
-                let record = Record { enabled: true, holds: 0, policy, ..record };
+                (record.enabled, record.holds, record.policy) = (true, 0, policy);
                 print_plan(cluster, &record, initial_groups);
             }
         }
@@ -178,7 +179,7 @@ impl Session {
         self.update(|record| {
             record.enabled = false;
             if now {
-                abandoned = running(record);
+                abandoned = record.changes();
                 let split = record.reshard.take().filter(|reshard| reshard.split.is_some());
                 record.abandoned.extend(split.map(|split| split.to));
                 record.moves.clear();
@@ -198,7 +199,7 @@ impl Session {
     ) -> Result<(), AskError> {
         let (mut left, mut progressed) = (0, Instant::now());
         loop {
-            let changes = running(&poll(self)?);
+            let changes = poll(self)?.changes();
             let Some(first) = changes.first() else { return Ok(()) };
             if std::mem::replace(&mut left, changes.len()) != left {
                 println!("waiting for {left} running changes of the autopilot");
@@ -289,20 +290,14 @@ fn check_second_home(cluster: &mut Cluster) -> Result<(), AskError> {
     Ok(())
 }
 
-fn running(record: &Record) -> Vec<String> {
-    let moves = record.moves.iter();
-    let moves = moves.map(|(id, change)| format!("group {}: {change}", GroupId(*id).number()));
-    moves.chain(record.reshard.iter().map(ToString::to_string)).collect()
-}
-
 /// Polls every node, as its heartbeat would, and describes the cluster as if it had long been so.
 fn observe(
-    observer: &mut Observer,
+    observer: &mut Observer<SlotSet>,
     cluster: &mut Cluster,
     record: &Record,
     initial_groups: usize,
     now_ms: u64,
-) -> Observation {
+) -> Observation<SlotSet> {
     for node in cluster.nodes() {
         let Ok(replicas) = cluster.ask(node, &["GROUPS"]) else { continue };
         let usage = cluster.ask(node, &["AUTOPILOT", "USAGE"]).unwrap_or_default();
@@ -387,7 +382,7 @@ fn print_plan(cluster: &mut Cluster, record: &Record, initial_groups: usize) {
         node.status = Status::Dead;
     }
     let plan = planner::plan(&observation, record, usize::MAX);
-    running(record).iter().for_each(|change| println!("running: {change}"));
+    record.changes().iter().for_each(|change| println!("running: {change}"));
     let number = |id: u64| GroupId(id).number();
     plan.moves.iter().for_each(|(id, change)| println!("group {}: {change}", number(*id)));
     match plan.reshard {

@@ -383,7 +383,7 @@ impl StateMachine for Kv {
             parts => hash(self.handoff_digest(), parts),
         };
         let state =
-            state ^ self.register.digest() ^ self.users.as_ref().map_or(0, |it| it.digest());
+            state ^ self.register_digest() ^ self.users.as_ref().map_or(0, |it| it.digest());
         self.partitions.iter().fold(state, |sum, p| sum.rotate_left(1).wrapping_add(p.digest()))
     }
 

@@ -159,24 +159,23 @@ impl Kv {
     }
 }
 
-impl Register {
-    /// Encodes an entry that stores this value if the register still has this version.
-    pub(crate) fn compare_and_set(&self) -> Bytes {
-        encode(entry::REGISTER, self)
-    }
+/// Encodes an entry that stores the value of `write` if the register still has its version.
+pub(crate) fn register_entry(write: &Register) -> Bytes {
+    encode(entry::REGISTER, write)
+}
 
-    /// Encodes a query that delivers the report of `node` and returns a `HeartbeatReply`. With an
-    /// empty report it only reads the register.
-    pub(crate) fn heartbeat(node: NodeId, report: &[u8]) -> Bytes {
-        codec::encode(query::HEARTBEAT, 0, &[Operand::Varint(node.0), Operand::Raw(report)])
-    }
-
-    pub(in crate::kv) fn digest(&self) -> u64 {
-        if self.is_set() { hash(self.version, self.value.as_bytes()) } else { 0 }
-    }
+/// Encodes a query that delivers the report of `node` and returns a `HeartbeatReply`, as JSON in a
+/// bulk string. With an empty report it only reads the register.
+pub(crate) fn heartbeat_query(node: NodeId, report: &[u8]) -> Bytes {
+    codec::encode(query::HEARTBEAT, 0, &[Operand::Varint(node.0), Operand::Raw(report)])
 }
 
 impl Kv {
+    pub(in crate::kv) fn register_digest(&self) -> u64 {
+        let Register { version, value } = &self.register;
+        if self.register.is_set() { hash(*version, value.as_bytes()) } else { 0 }
+    }
+
     pub(in crate::kv) fn apply_register(&mut self, write: Register, reply: &mut Vec<u8>) {
         if self.ownership().retiring {
             return error(reply, "ERR group 1 is being merged into another group");
@@ -190,14 +189,14 @@ impl Kv {
 
     pub(in crate::kv) fn publish_register(&self) {
         if let Some(node) = self.node.as_ref().filter(|_| self.register.is_set()) {
-            node.exchange.publish(self.group, &self.register);
+            node.exchange.agent.publish(self.group, &self.register);
         }
     }
 
     pub(in crate::kv) fn answer_heartbeat(&self, operands: &[u8], out: &mut Vec<u8>) -> Option<()> {
         let mut reader = Reader(operands);
         let (from, exchange) = (NodeId(reader.varint()?), &self.node.as_ref()?.exchange);
-        let reply = exchange.heartbeat(&self.register, from, reader.rest());
+        let reply = exchange.agent.heartbeat(&self.register, from, reader.rest());
         bulk(out, &serde_json::to_vec(&reply).ok()?);
         Some(())
     }

@@ -37,6 +37,7 @@ use engine::{GroupId, Messages};
 use serde::{Deserialize, Serialize};
 
 pub use control::Control;
+pub(crate) use control::{heartbeat_query, register_entry};
 pub use report::{IncomingInfo, OutgoingInfo, Ownership, PartitionInfo};
 pub(crate) use report::{Inspect, NodeOwnership};
 pub(super) use snapshot::GroupSnapshot;

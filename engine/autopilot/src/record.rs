@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use engine::placement::goals::Goal;
 use engine::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
-
-use crate::placement::goals::Goal;
 
 /// The settings of the autopilot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,14 +43,16 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// Rejects settings under which the autopilot would undo its own changes.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Rejects settings under which the autopilot would undo its own changes. The error uses the
+    /// caller's names for three of the settings.
+    #[doc(hidden)]
+    pub fn check(&self, [tolerance, merge_bytes, split_bytes]: [&str; 3]) -> Result<(), String> {
         if !(2..=1000).contains(&self.tolerance_percent) {
-            return Err(format!("--tolerance is {}; expected 2 to 1000", self.tolerance_percent));
+            return Err(format!("{tolerance} is {}; expected 2 to 1000", self.tolerance_percent));
         }
         if self.split_bytes > 0 && self.merge_bytes > self.split_bytes / 4 {
             return Err(format!(
-                "--merge-bytes ({}) must be at most a quarter of --split-bytes ({}), or the halves \
+                "{merge_bytes} ({}) must be at most a quarter of {split_bytes} ({}), or the halves \
                  of a split could be merged again",
                 self.merge_bytes, self.split_bytes
             ));
@@ -90,11 +91,11 @@ pub struct Move {
     pub reason: Reason,
     /// The index of the configuration from which `add` may be removed, to rebuild its replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) removal_epoch: Option<u64>,
+    pub(crate) removal_epoch: Option<u64>,
 }
 
 impl Move {
-    pub(super) fn new(
+    pub(crate) fn new(
         add: Option<u64>,
         remove: BTreeSet<u64>,
         voters: usize,
@@ -103,22 +104,51 @@ impl Move {
         Self { add, remove, voters, reason, removal_epoch: None }
     }
 
-    pub(crate) fn goal(&self) -> Goal {
+    #[doc(hidden)]
+    pub fn goal(&self) -> Goal {
         let without = self.remove.iter().copied().map(NodeId).collect();
         Goal { with: self.add.into_iter().map(NodeId).collect(), without }
     }
 }
 
-/// A split or merge. Group IDs include the generation.
+/// A merge, or a split that copies slots. Group IDs include the generation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Reshard {
-    /// The group that gives slots away.
+    /// The group that gives keys away.
     pub from: u64,
     /// The group that receives them.
     pub to: u64,
     /// For a split, the first slot that moves and the voters of the new group `to`.
     pub split: Option<(u16, Vec<u64>)>,
+}
+
+impl Reshard {
+    #[doc(hidden)]
+    pub fn new(from: u64, to: u64, split: Option<(u16, Vec<u64>)>) -> Self {
+        Self { from, to, split }
+    }
+}
+
+/// A split in place. Group IDs include the generation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Split {
+    /// The group that is split.
+    pub parent: u64,
+    /// The new group.
+    pub child: u64,
+    /// The first key of the new group.
+    pub key: Vec<u8>,
+    /// The voters of both groups, in ascending order.
+    pub voters: Vec<u64>,
+}
+
+impl Split {
+    #[doc(hidden)]
+    pub fn new(parent: u64, child: u64, key: Vec<u8>, voters: Vec<u64>) -> Self {
+        Self { parent, child, key, voters }
+    }
 }
 
 /// The value of the register in the home group, stored as JSON.
@@ -154,6 +184,15 @@ pub struct Record {
     pub splits_done: u64,
     /// The number of finished merges.
     pub merges_done: u64,
+    /// The running splits in place. The Redis server has none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub splits: Vec<Split>,
+    /// The nodes that get no replicas, even after a restart.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub drained: BTreeSet<u64>,
+    /// The unfinished operation, such as a restore, until whose end no new change starts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub paused_by: Option<String>,
 }
 
 impl Record {
@@ -171,17 +210,33 @@ impl Record {
     /// Returns the JSON form.
     #[must_use]
     pub fn encode(&self) -> String {
-        super::to_json(self)
+        crate::to_json(self)
     }
 
     /// Returns the number of running moves, splits and merges.
     #[must_use]
     pub fn running(&self) -> usize {
-        self.moves.len() + usize::from(self.reshard.is_some())
+        self.moves.len() + self.splits.len() + usize::from(self.reshard.is_some())
+    }
+
+    /// Describes each running move, split and merge.
+    #[must_use]
+    pub fn changes(&self) -> Vec<String> {
+        let moves = self.moves.iter();
+        let moves = moves.map(|(id, change)| format!("group {}: {change}", GroupId(*id).number()));
+        let splits = self.splits.iter().map(ToString::to_string);
+        moves.chain(splits).chain(self.reshard.iter().map(ToString::to_string)).collect()
+    }
+
+    /// Whether a group takes part in a running split or merge.
+    pub(crate) fn is_resharding(&self, id: u64) -> bool {
+        self.reshard.as_ref().is_some_and(|job| [job.from, job.to].contains(&id))
+            || self.splits.iter().any(|split| [split.parent, split.child].contains(&id))
     }
 
     /// Whether the nodes send heartbeats.
-    pub(crate) fn is_active(&self) -> bool {
+    #[must_use]
+    pub fn is_active(&self) -> bool {
         self.enabled || self.running() > 0
     }
 }
@@ -214,9 +269,26 @@ impl fmt::Display for Reshard {
     }
 }
 
+impl fmt::Display for Split {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [parent, child] = [self.parent, self.child].map(|id| GroupId(id).number());
+        write!(f, "group {parent}: split into group {child}")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn splits_and_drained_nodes_are_stored_only_if_there_are_any() {
+        assert!(Record::default().encode().ends_with(r#""merges_done":0}"#));
+        let splits = vec![Split::new(2, 3, b"k".into(), vec![1])];
+        let record = Record { splits, drained: [4].into(), ..Record::default() };
+        let end = r#""splits":[{"parent":2,"child":3,"key":[107],"voters":[1]}],"drained":[4]}"#;
+        assert!(record.encode().ends_with(end));
+        assert_eq!(Record::parse(&record.encode()), Ok(record));
+    }
 
     #[test]
     fn a_stored_record_keeps_parsing() {

@@ -5,23 +5,22 @@
 
 use std::collections::BTreeMap;
 
-use engine::{ConfStep, GroupId, NodeId, NodeView, Op, Term};
+use engine::placement::conductor::Conductor;
+use engine::placement::goals::Goals;
+use engine::placement::plan::{Seen, Step};
+use engine::{ConfStep, GroupId, NodeId, NodeView, Term};
 
-use super::backoff::Backoffs;
-use super::message::{Command, Orders};
-use super::observer::{ABSENT_MS, Observer};
-use super::planner::{self, Observation, SETTLE_MS, Status};
-use super::record::{Move, Record};
-use super::reshard::Resharder;
-use super::version_for;
-use super::wire::Parsed;
-use crate::placement::conductor::Conductor;
-use crate::placement::goals::Goals;
-use crate::placement::plan::{Seen, Step};
-use crate::placement::split::SlotBytesPage;
+use crate::backoff::Backoffs;
+use crate::host::{Cluster, Resharder};
+use crate::message::{Command, Orders};
+use crate::observer::{ABSENT_MS, Observer};
+use crate::planner::{self, Observation, SETTLE_MS, Status};
 use crate::plant::AutopilotPlant;
-use crate::register::home;
+use crate::record::{Move, Record};
+use crate::wire::Parsed;
 
+/// Released log filters name this target.
+const LOG_TARGET: &str = "flaredb::autopilot::coordinator";
 /// The most moves that run at once. The conductor limits how many of them transfer state.
 const MOVES_MAX: usize = 16;
 /// The shortest interval between two plans.
@@ -35,7 +34,7 @@ const HOLD_MS: u64 = 5000;
 
 /// A state that must last before the coordinator acts on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Condition {
+pub enum Condition {
     Held(u64),
     MoveDone(u64),
     MoveObsolete(u64),
@@ -51,39 +50,45 @@ struct Timers {
 }
 
 /// The inputs and outputs of one round.
-pub(super) struct Context<'a> {
-    pub(super) observer: &'a Observer,
+pub struct Context<'a, R: Resharder> {
+    pub observer: &'a Observer<R::Keys>,
     /// The record with this round's changes.
-    pub(super) next: Record,
+    pub next: Record,
     /// Log messages, for when `next` has been stored.
-    pub(super) events: Vec<String>,
-    orders: BTreeMap<NodeId, Orders>,
+    pub events: Vec<String>,
+    orders: BTreeMap<NodeId, Orders<R::Step>>,
     timers: &'a mut Timers,
     now_ms: u64,
 }
 
-impl Context<'_> {
+impl<R: Resharder> Context<'_, R> {
+    /// Returns the monotonic time of this round.
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
     /// Notes that `condition` is true. Returns whether it has been for `duration_ms`.
-    pub(super) fn has_lasted(&mut self, condition: Condition, duration_ms: u64) -> bool {
+    pub fn has_lasted(&mut self, condition: Condition, duration_ms: u64) -> bool {
         let since = self.timers.earlier.get(&condition).copied().unwrap_or(self.now_ms);
         self.timers.current.insert(condition, since);
         self.now_ms - since >= duration_ms
     }
 
     /// Returns the orders for `node`, which makes it report more often. `None` if it is absent.
-    pub(super) fn orders(&mut self, node: NodeId) -> Option<&mut Orders> {
+    pub fn orders(&mut self, node: NodeId) -> Option<&mut Orders<R::Step>> {
         let basis = self.observer.stamp(node)?;
-        Some(self.orders.entry(node).or_insert_with(|| Orders { basis, ..Orders::default() }))
+        let empty = Orders { basis, commands: Vec::new(), probe: None };
+        Some(self.orders.entry(node).or_insert(empty))
     }
 
-    pub(super) fn order(&mut self, node: NodeId, group: GroupId, command: Command) {
+    pub fn order(&mut self, node: NodeId, group: GroupId, command: Command<R::Step>) {
         if let Some(orders) = self.orders(node) {
             orders.commands.push((group.0, command));
         }
     }
 
     /// Asks for frequent reports from the nodes that host a group.
-    pub(super) fn watch(&mut self, seen: &Seen) {
+    pub fn watch(&mut self, seen: &Seen) {
         for node in seen.reports.keys() {
             self.orders(*node);
         }
@@ -159,17 +164,17 @@ fn is_removal(step: &Step, node: NodeId) -> bool {
 }
 
 /// The result of one round.
-pub(super) struct Round {
-    pub(super) orders: BTreeMap<NodeId, Orders>,
+pub(crate) struct Round<R: Resharder> {
+    pub(crate) orders: BTreeMap<NodeId, Orders<R::Step>>,
     /// The record to store, if it has changed.
-    pub(super) record: Option<Record>,
+    pub(crate) record: Option<Record>,
 }
 
 /// The state of one period in which this node leads the home group.
 #[derive(Debug, Default)]
-pub(super) struct Coordinator {
-    observer: Observer,
-    resharder: Resharder,
+pub(crate) struct Coordinator<R: Resharder> {
+    observer: Observer<R::Keys>,
+    resharder: R,
     backoffs: Backoffs,
     timers: Timers,
     started: u64,
@@ -185,40 +190,35 @@ pub(super) struct Coordinator {
     warnings: Vec<String>,
 }
 
-impl Coordinator {
-    pub(super) fn new(now_ms: u64) -> Self {
+impl<R: Resharder> Coordinator<R> {
+    pub(crate) fn new(now_ms: u64) -> Self {
         Self { started: now_ms, last_round: now_ms, ..Self::default() }
     }
 
-    pub(super) fn last_round(&self) -> u64 {
+    pub(crate) fn last_round(&self) -> u64 {
         self.last_round
     }
 
-    pub(super) fn receive(&mut self, node: NodeId, report: Parsed, now_ms: u64) {
+    pub(crate) fn receive(&mut self, node: NodeId, report: Parsed<R::Keys>, now_ms: u64) {
         self.last_seen.insert(node.0, now_ms);
         self.observer.receive(node, report, now_ms);
     }
 
     /// Reports whether the record of the last [`Round`] is known to be stored.
-    pub(super) fn stored(&mut self, is_stored: bool) {
+    pub(crate) fn stored(&mut self, is_stored: bool) {
         for event in self.events.drain(..).filter(|_| is_stored) {
-            tracing::info!("autopilot: {event}");
+            tracing::info!(target: LOG_TARGET, "autopilot: {event}");
         }
     }
 
-    /// Returns the read whose reply [`Coordinator::read`] expects.
-    pub(super) fn next_read(&self) -> Option<(GroupId, Op)> {
-        self.resharder.next_read()
-    }
-
-    pub(super) fn read(&mut self, page: Option<SlotBytesPage>) {
-        self.resharder.read(page);
+    pub(crate) fn resharder(&mut self) -> &mut R {
+        &mut self.resharder
     }
 
     /// Restarts the grace periods if another leader may have received heartbeats. Returns the time
     /// until which this node is known to have led.
-    fn note_leadership(&mut self, view: &NodeView) -> u64 {
-        let term = home(view).and_then(|home| self.observer.leading_term(view.node(), home));
+    fn note_leadership(&mut self, view: &NodeView, home: Option<GroupId>) -> u64 {
+        let term = home.and_then(|home| self.observer.leading_term(view.node(), home));
         if std::mem::replace(&mut self.term, term) != term || term.is_none() {
             self.last_seen.clear();
         }
@@ -226,17 +226,17 @@ impl Coordinator {
     }
 
     /// Returns the orders for `record`, and its successor if `can_store` is set.
-    pub(super) fn round(
+    pub(crate) fn round(
         &mut self,
         record: &Record,
         view: &NodeView,
-        initial_groups: usize,
+        cluster: &Cluster,
         can_store: bool,
         now_ms: u64,
-    ) -> Round {
+    ) -> Round<R> {
         self.last_round = now_ms;
         self.observer.expire(now_ms);
-        let leading_until = self.note_leadership(view);
+        let leading_until = self.note_leadership(view, cluster.home);
         self.timers.earlier = std::mem::take(&mut self.timers.current);
         let members = Vec::from_iter(view.nodes().iter().map(|node| node.id));
         let all_accounted_for = members
@@ -245,7 +245,7 @@ impl Coordinator {
         let has_waited = all_accounted_for || now_ms >= self.started + ABSENT_MS;
         let observation = (can_store && has_waited && now_ms >= self.next_plan).then(|| {
             self.next_plan = now_ms + PLAN_INTERVAL_MS;
-            self.observer.observe(members.iter().copied(), record, initial_groups, now_ms)
+            self.observer.observe(members.iter().copied(), record, cluster.initial_groups, now_ms)
         });
         let mut context = Context {
             observer: &self.observer,
@@ -263,21 +263,22 @@ impl Coordinator {
         if let Some(mut observation) = observation {
             note_nodes(&mut context, &observation, &mut self.last_seen, leading_until);
             self.backoffs.apply(&mut observation, record, now_ms);
-            let mut warnings = Vec::from_iter(outdated_node(view));
+            self.resharder.restrict(&mut observation);
+            let mut warnings = Vec::from_iter(outdated_node(view, cluster.required_version));
             if warnings.is_empty() {
                 let plan = planner::plan(&observation, record, MOVES_MAX.saturating_sub(running));
                 // A move that has ended in this round needs no revision.
-                for (id, change) in plan.moves {
+                for (id, change) in plan.moves.iter().cloned() {
                     if context.next.moves.contains_key(&id) == record.moves.contains_key(&id) {
                         context.start_move(id, change);
                     }
                 }
                 context.next.is_balancing = plan.is_balancing;
-                self.resharder.propose(&mut context, plan.reshard, &observation);
+                self.resharder.propose(&mut context, &plan, &observation);
                 warnings = plan.warnings;
             }
             for warning in warnings.iter().filter(|warning| !self.warnings.contains(warning)) {
-                tracing::warn!("autopilot: {warning}");
+                tracing::warn!(target: LOG_TARGET, "autopilot: {warning}");
             }
             self.warnings = warnings;
         }
@@ -291,9 +292,9 @@ impl Coordinator {
 }
 
 /// Updates the zones and the dead nodes of the record.
-fn note_nodes(
-    context: &mut Context<'_>,
-    observation: &Observation,
+fn note_nodes<R: Resharder>(
+    context: &mut Context<'_, R>,
+    observation: &Observation<R::Keys>,
     last_seen: &mut BTreeMap<u64, u64>,
     leading_until: u64,
 ) {
@@ -315,8 +316,8 @@ fn note_nodes(
 }
 
 /// A running node of an older version sends no heartbeats, and must not be taken for dead.
-fn outdated_node(view: &NodeView) -> Option<String> {
-    let is_old = |id| view.command_version(id).is_some_and(|version| version < version_for(view));
+fn outdated_node(view: &NodeView, required: u8) -> Option<String> {
+    let is_old = |id| view.command_version(id).is_some_and(|version| version < required);
     let node =
         view.nodes().iter().map(|n| n.id).find(|id| view.is_connected(*id) && is_old(*id))?;
     Some(format!("paused: node {node} runs an older version; upgrade it"))
@@ -327,18 +328,19 @@ mod tests {
     use engine::GroupSpec;
 
     use super::*;
-    use crate::autopilot::message::{Report, Role, Stamp};
-    use crate::autopilot::{Policy, Reason};
+    use crate::message::{Report, Role, Stamp};
+    use crate::testing::MovesOnly;
+    use crate::{Policy, Reason};
 
     /// Runs a round on node 1, which leads group 1 in `term`. The first nodes of three report, each
     /// with whether its replica has stopped.
     fn round(
-        coordinator: &mut Coordinator,
+        coordinator: &mut Coordinator<MovesOnly>,
         record: &Record,
         term: u64,
         stopped: &[u8],
         at_ms: u64,
-    ) -> Round {
+    ) -> Round<MovesOnly> {
         for (node, stopped) in (1..).zip(stopped) {
             let leads = u8::from(node == 1);
             let replicas = format!(
@@ -353,7 +355,8 @@ mod tests {
         }
         let group = GroupSpec { id: GroupId(1), replicas: [1, 2, 3].map(NodeId).into() };
         let view = NodeView::new(NodeId(1), 1, Vec::new(), vec![group], 1, None);
-        coordinator.round(record, &view, 1, true, at_ms)
+        let cluster = Cluster { home: Some(GroupId(1)), initial_groups: 1, required_version: 0 };
+        coordinator.round(record, &view, &cluster, true, at_ms)
     }
 
     #[test]

@@ -1,19 +1,18 @@
-//! The two encodings of a [`Report`]: JSON, and a compact one from [`COMPACT_VERSION`] on.
+//! The two encodings of a [`Report`]: JSON, and a compact one.
 
 use engine::{AdminStep, ConfState, GroupId, GroupReport, Index, NodeId, PeerReport, Term};
 use serde::{Deserialize, Serialize};
 
-use super::message::Report;
+use crate::host::{Keys, ReportFormat};
+use crate::message::Report;
 use crate::plant::AutopilotPlant;
 
-/// The command version that every node needs before compact reports are sent.
-const COMPACT_VERSION: u8 = 14;
 /// The first byte of a compact report, which continues in the `postcard` format.
 const COMPACT: u8 = 1;
 
 /// A report with parsed replicas, and whether the node is draining.
-pub(crate) type Parsed = Report<(Vec<GroupReport>, bool)>;
-type Compact = Report<(Vec<Row>, bool)>;
+pub(crate) type Parsed<K> = Report<K, (Vec<GroupReport>, bool)>;
+type Compact<K> = Report<K, (Vec<Row>, bool)>;
 
 /// A [`GroupReport`]. `commit`, `applied` and the matched indexes count back from `last`.
 #[derive(Serialize, Deserialize)]
@@ -83,86 +82,37 @@ impl Row {
     }
 }
 
-impl<R> Report<R> {
-    fn convert<T>(self, convert: impl FnOnce(R) -> Option<T>) -> Option<Report<T>> {
+impl<K, R> Report<K, R> {
+    fn convert<T>(self, convert: impl FnOnce(R) -> Option<T>) -> Option<Report<K, T>> {
         let Self { stamp, replicas, usage, next_id } = self;
         Some(Report { stamp, replicas: convert(replicas)?, usage, next_id })
     }
 }
 
-impl Report {
-    pub(crate) fn parse(self) -> Option<Parsed> {
+impl<K: Keys> Report<K> {
+    /// Parses the text about the replicas.
+    pub fn parse(self) -> Option<Parsed<K>> {
         let parse = |text: String| AdminStep::groups().decode(Ok(text.into())).ok();
         self.convert(|text| parse(text).map(|shards| (shards.groups, shards.draining)))
     }
 
-    /// Encodes the report for a cluster of this command version.
-    pub(super) fn encode(self, command_version: u8) -> Option<Vec<u8>> {
-        if command_version < COMPACT_VERSION {
+    /// Returns the bytes for a heartbeat, or `None` if that text is malformed.
+    pub fn encode(self, format: ReportFormat) -> Option<Vec<u8>> {
+        if format == ReportFormat::Json {
             return serde_json::to_vec(&self).ok();
         }
-        let compact: Compact = self
+        let compact: Compact<K> = self
             .parse()?
             .convert(|(all, drains)| Some((all.iter().map(Row::of).collect(), drains)))?;
         postcard::to_extend(&compact, vec![COMPACT]).ok()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Parsed> {
+    /// Decodes either format.
+    pub fn decode(bytes: &[u8]) -> Option<Parsed<K>> {
         let [COMPACT, rest @ ..] = bytes else {
             return serde_json::from_slice::<Self>(bytes).ok()?.parse();
         };
-        let report: Compact = postcard::from_bytes(rest).ok()?;
+        let report: Compact<K> = postcard::from_bytes(rest).ok()?;
         report.convert(|(all, drains)| Some((all.into_iter().map(Row::expand).collect(), drains)))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::autopilot::message::{GroupUsage, Stamp};
-    use crate::slots::SlotRange;
-
-    fn usage(bytes: u64, lookups: u64, first: u16) -> GroupUsage {
-        let slots = SlotRange { first, last: first + 1 }.into();
-        GroupUsage { bytes, lookups, slots, is_sending: false, is_busy: true }
-    }
-
-    #[test]
-    fn both_encodings_carry_the_same_report_and_the_compact_bytes_do_not_change() {
-        let [json, compact] = [13, 14].map(|version| {
-            let replicas = "group=5 leads=1 leader=1 established=1 stopped=0 term=7 commit=42 \
-                            applied=40 last=43 epoch=12 voters=1,2 outgoing=3 learners=4 demoted=6 \
-                            leaving=1 peers=2:41:1:0\ndraining";
-            let (stamp, replicas) = (Stamp { process: 8, at_ms: 9 }, replicas.to_owned());
-            let mut report = Report { stamp, replicas, next_id: Some(6), ..Report::default() };
-            (report.usage.zone, report.usage.cores) = (Some("z".into()), 4);
-            report.usage.groups.insert(5, usage(16, 17, 18));
-            report.encode(version).unwrap()
-        });
-        let (row, usage) = ("050b01070c2b01030201020103010401060102020100", "0510110112130001");
-        assert_eq!(hex::encode(&compact), format!("01080901{row}0101017a040001{usage}0106"));
-        assert!(json.starts_with(br#"{"stamp":{"process":8,"at_ms":9},"replicas":"group=5 "#));
-        let decoded = |bytes| format!("{:?}", Report::decode(bytes).unwrap());
-        assert_eq!(decoded(&compact), decoded(&json));
-        assert!((0..compact.len()).all(|end| Report::decode(&compact[..end]).is_none()));
-    }
-
-    #[test]
-    fn a_busy_replica_takes_an_eighth_of_the_bytes() {
-        let sizes = [13, 14].map(|version| {
-            let mut report: Report = Report::default();
-            for group in 9000..9300 {
-                let leads = u8::from(group % 3 == 0);
-                let peers = "72:50000000:1:1,73:49999990:1:1".repeat(leads.into());
-                report.replicas += &format!(
-                    "group={group} leads={leads} leader=71 established={leads} stopped=0 term=20 \
-                     commit=50000000 applied=49999990 last=50000010 epoch=1000 voters=71,72,73 \
-                     outgoing= learners= demoted= leaving=0 peers={peers}\n"
-                );
-                report.usage.groups.insert(group / 3 * 3, usage(1 << 29, 1 << 30, 9000));
-            }
-            report.encode(version).unwrap().len() / 300
-        });
-        assert_eq!(sizes, [232, 30]);
     }
 }

@@ -2,34 +2,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engine::placement::plan::Seen;
 use engine::{GroupId, GroupReport, NodeId, Term};
 
-use super::message::{GroupUsage, Stamp, Usage};
-use super::planner::{GroupState, NodeState, Observation, Status};
-use super::record::Record;
-use super::wire::Parsed;
-use crate::placement::plan::Seen;
-use crate::slots::SlotSet;
+use crate::host::Keys;
+use crate::message::{GroupUsage, Stamp, Usage};
+use crate::planner::{GroupState, NodeState, Observation, Status};
+use crate::record::Record;
+use crate::wire::Parsed;
 
 /// A node is absent if it has not reported for this long.
-pub(super) const ABSENT_MS: u64 = 3000;
+pub(crate) const ABSENT_MS: u64 = 3000;
 
 /// The latest report of a node.
 #[derive(Debug)]
-struct Received {
+struct Received<K> {
     at_ms: u64,
     stamp: Stamp,
     replicas: BTreeMap<GroupId, GroupReport>,
     is_draining: bool,
-    usage: Usage,
+    usage: Usage<K>,
     next_id: Option<u64>,
 }
 
 /// The state that is kept for a group between observations.
 #[derive(Debug, Default)]
-struct History {
-    /// The configuration index, whether it is busy, the slots, and the broken and stray replicas.
-    shape: (u64, bool, SlotSet, [Vec<u64>; 2]),
+struct History<K> {
+    /// The configuration index, whether it is busy, the keys, and the broken and stray replicas.
+    shape: (u64, bool, K, [Vec<u64>; 2]),
     changed_at: u64,
     /// The leader, its operation count and the time, at the start of the current rate interval.
     sample: Option<(NodeId, u64, u64)>,
@@ -38,45 +38,45 @@ struct History {
 
 /// The reports of the present nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Observer {
-    present: BTreeMap<NodeId, Received>,
-    groups: BTreeMap<GroupId, History>,
+pub struct Observer<K> {
+    present: BTreeMap<NodeId, Received<K>>,
+    groups: BTreeMap<GroupId, History<K>>,
 }
 
-impl Observer {
-    pub(crate) fn receive(&mut self, node: NodeId, report: Parsed, at_ms: u64) {
+impl<K: Keys> Observer<K> {
+    pub fn receive(&mut self, node: NodeId, report: Parsed<K>, at_ms: u64) {
         let Parsed { stamp, replicas: (replicas, is_draining), usage, next_id } = report;
         let replicas = replicas.into_iter().map(|report| (report.group, report)).collect();
         self.present.insert(node, Received { at_ms, stamp, replicas, is_draining, usage, next_id });
     }
 
     /// Forgets the reports that are too old.
-    pub(super) fn expire(&mut self, now_ms: u64) {
+    pub(crate) fn expire(&mut self, now_ms: u64) {
         self.present.retain(|_, received| now_ms < received.at_ms + ABSENT_MS);
     }
 
-    pub(super) fn present(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn present(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.present.keys().copied()
     }
 
-    pub(super) fn stamp(&self, node: NodeId) -> Option<Stamp> {
+    pub(crate) fn stamp(&self, node: NodeId) -> Option<Stamp> {
         Some(self.present.get(&node)?.stamp)
     }
 
     /// Returns the term in which `node` led `group` at its latest report.
-    pub(super) fn leading_term(&self, node: NodeId, group: GroupId) -> Option<Term> {
+    pub(crate) fn leading_term(&self, node: NodeId, group: GroupId) -> Option<Term> {
         let report = self.present.get(&node)?.replicas.get(&group)?;
         report.leads.then_some(report.term)
     }
 
     /// Returns the ID for a new group with this number, once every present node has been asked.
-    pub(super) fn next_id(&self, number: u64) -> Option<GroupId> {
-        let id = |from: &Received| from.next_id.map(GroupId).filter(|id| id.number() == number);
+    pub fn next_id(&self, number: u64) -> Option<GroupId> {
+        let id = |from: &Received<K>| from.next_id.map(GroupId).filter(|id| id.number() == number);
         self.present.values().map(id).collect::<Option<Vec<_>>>()?.into_iter().max()
     }
 
     /// Returns the state of one group. A leader that is known to be deposed does not count as one.
-    pub(crate) fn seen(&self, group: GroupId) -> Seen {
+    pub fn seen(&self, group: GroupId) -> Seen {
         let mut seen = Seen::default();
         for (node, received) in &self.present {
             seen.reachable.insert(*node);
@@ -90,18 +90,18 @@ impl Observer {
     }
 
     /// Returns what `leader` reports about the contents of `group`.
-    pub(super) fn usage(&self, leader: NodeId, group: GroupId) -> Option<&GroupUsage> {
+    pub fn usage(&self, leader: NodeId, group: GroupId) -> Option<&GroupUsage<K>> {
         self.present.get(&leader)?.usage.groups.get(&group.number())
     }
 
     /// Describes the cluster, whose nodes are `members` and any that a group or a move names.
-    pub(crate) fn observe(
+    pub fn observe(
         &mut self,
         members: impl Iterator<Item = NodeId>,
         record: &Record,
         initial_groups: usize,
         now_ms: u64,
-    ) -> Observation {
+    ) -> Observation<K> {
         let mut ids: BTreeSet<u64> = members.map(|node| node.0).collect();
         // The target of a move may have been removed from the cluster since.
         ids.extend(record.moves.values().filter_map(|change| change.add));
@@ -137,7 +137,8 @@ impl Observer {
             let zone = record.zones.get(&id).cloned();
             return NodeState { id, status, zone, cores: 0, memory_limit: 0 };
         };
-        let status = if *is_draining { Status::Draining } else { Status::Up };
+        let is_draining = *is_draining || record.drained.contains(&id);
+        let status = if is_draining { Status::Draining } else { Status::Up };
         let Usage { cores, memory_limit, .. } = *usage;
         NodeState { id, status, zone: usage.zone.clone(), cores, memory_limit }
     }
@@ -146,7 +147,7 @@ impl Observer {
         &self,
         id: GroupId,
         reports: &[(NodeId, &GroupReport)],
-    ) -> (GroupState, Option<Progress>) {
+    ) -> (GroupState<K>, Option<Progress>) {
         let numbers = |nodes: &[NodeId]| Vec::from_iter(nodes.iter().map(|node| node.0));
         let led = leader_of(reports).filter(|(_, report)| report.established);
         let Some((leader, report, usage)) =
@@ -167,12 +168,11 @@ impl Observer {
             broken: broken.map(|node| node.0).collect(),
             strays: hosts.chain(conf.learners.iter().copied()).map(|node| node.0).collect(),
             bytes: usage.bytes,
-            slots: usage.slots.clone(),
+            keys: usage.keys.clone(),
             is_busy: usage.is_busy || conf.is_joint(),
-            ops_per_second: None,
-            quiet_ms: 0,
+            ..GroupState::default()
         };
-        let ops = usage.lookups + report.commit.0;
+        let ops = usage.lookups + if K::COUNTS_ENTRIES { report.commit.0 } else { 0 };
         (state, Some(Progress { leader, epoch: report.epoch.0, ops }))
     }
 }
@@ -185,11 +185,11 @@ struct Progress {
     ops: u64,
 }
 
-impl History {
+impl<K: Keys> History<K> {
     /// Notes `state`, and fills in the fields that depend on earlier observations.
-    fn update(&mut self, state: &mut GroupState, now: Progress, interval_ms: u64, now_ms: u64) {
+    fn update(&mut self, state: &mut GroupState<K>, now: Progress, interval_ms: u64, now_ms: u64) {
         let replicas = [state.broken.clone(), state.strays.clone()];
-        let shape = (now.epoch, state.is_busy, state.slots.clone(), replicas);
+        let shape = (now.epoch, state.is_busy, state.keys.clone(), replicas);
         if shape != self.shape {
             *self = Self { shape, changed_at: now_ms, ..Self::default() };
         }

@@ -2,117 +2,97 @@
 
 use std::collections::BTreeMap;
 
-use engine::{AdminOp, ConfChange, ConfStep, GroupId, Index, NodeId, NodeView, Op};
+use engine::placement::plan::Step;
+use engine::{AdminOp, ConfChange, ConfStep, Index, NodeId, Op};
 use serde::{Deserialize, Serialize};
-
-use crate::kv::handoff::Control;
-use crate::placement::plan::Step;
-use crate::slots::{SlotRange, SlotSet};
-use crate::state::Server;
 
 /// The resources of a node, and what its replicas use.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Usage {
-    pub(crate) zone: Option<String>,
-    pub(crate) cores: u64,
+pub struct Usage<K> {
+    pub zone: Option<String>,
+    pub cores: u64,
     /// Zero for no limit.
-    pub(crate) memory_limit: u64,
+    pub memory_limit: u64,
     /// The groups that the node leads, by number.
-    pub(crate) groups: BTreeMap<u64, GroupUsage>,
+    pub groups: BTreeMap<u64, GroupUsage<K>>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct GroupUsage {
-    pub(crate) bytes: u64,
+pub struct GroupUsage<K> {
+    pub bytes: u64,
     /// Key lookups since the node started.
-    pub(crate) lookups: u64,
-    pub(crate) slots: SlotSet,
-    /// The group is giving slots away.
-    pub(crate) is_sending: bool,
-    /// The group is giving away, receiving or sweeping slots, or has retired.
-    pub(crate) is_busy: bool,
-}
-
-impl Usage {
-    pub(crate) fn of(server: &Server, view: &NodeView) -> Self {
-        let mut groups = BTreeMap::new();
-        for (group, gauges) in server.led(view).filter_map(|id| Some((id, server.gauges(id)?))) {
-            let (bytes, lookups) = (gauges.bytes.read(), gauges.hits.read() + gauges.misses.read());
-            groups.insert(group.number(), GroupUsage { bytes, lookups, ..GroupUsage::default() });
-        }
-        // Before the slots, so that a job that has ended is never shown with its slots unmoved.
-        for state in server.active_handoffs() {
-            let Some(usage) = groups.get_mut(&GroupId(state.group).number()) else { continue };
-            usage.is_sending = state.outgoing.is_some();
-            usage.is_busy =
-                usage.is_sending || !state.incoming.is_empty() || state.sweeping || state.retiring;
-        }
-        for assignment in server.slot_table().assignments().iter() {
-            let Some(usage) = groups.get_mut(&assignment.group) else { continue };
-            usage.slots = usage.slots.union(&assignment.slots.into());
-        }
-        Self {
-            zone: server.exchange().zone.get().cloned(),
-            cores: view.shards().len() as u64,
-            memory_limit: server.memory_limit().unwrap_or(0),
-            groups,
-        }
-    }
+    pub lookups: u64,
+    #[serde(rename = "slots")]
+    pub keys: K,
+    /// The group is giving keys away.
+    pub is_sending: bool,
+    /// The group is giving away, receiving or sweeping keys, or has retired.
+    pub is_busy: bool,
 }
 
 /// Identifies a report: the run of its node, and that node's monotonic time.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Stamp {
-    pub(crate) process: u64,
-    pub(crate) at_ms: u64,
+pub struct Stamp {
+    pub process: u64,
+    pub at_ms: u64,
 }
 
 /// The state of one node. Its compact encoding fixes the fields and their order, at every level.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Report<R = String> {
-    pub(crate) stamp: Stamp,
+pub struct Report<K, R = String> {
+    pub stamp: Stamp,
     /// The replies of all shards to [`AdminOp::Groups`].
-    pub(crate) replicas: R,
-    pub(crate) usage: Usage,
+    pub replicas: R,
+    pub usage: Usage<K>,
     /// The ID that the number in [`Orders::probe`] would be created with on this node.
-    pub(crate) next_id: Option<u64>,
+    pub next_id: Option<u64>,
 }
 
 /// The coordinator's orders for one node. A node that gets orders reports more often.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Orders {
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Orders<S> {
     /// The node's latest report when the orders were planned.
-    pub(super) basis: Stamp,
+    pub(crate) basis: Stamp,
     /// Group IDs, each with a step.
-    pub(super) commands: Vec<(u64, Command)>,
+    pub(crate) commands: Vec<(u64, Command<S>)>,
     /// A group number that a split is about to take.
-    pub(super) probe: Option<u64>,
+    pub probe: Option<u64>,
 }
 
 /// One step for one group. Each is safe to repeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Command {
+pub enum Command<S> {
     Join,
-    Drop { epoch: u64 },
+    Drop {
+        epoch: u64,
+    },
     Leave,
-    Transfer { to: u64 },
-    Change { epoch: u64, steps: Vec<(Role, u64)> },
-    Create { voters: Vec<u64> },
+    Transfer {
+        to: u64,
+    },
+    Change {
+        epoch: u64,
+        steps: Vec<(Role, u64)>,
+    },
+    Create {
+        voters: Vec<u64>,
+    },
     Campaign,
-    Handoff { to: u64, range: SlotRange, retire: bool },
+    #[serde(untagged)]
+    Reshard(S),
 }
 
 /// The role that a membership change gives a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Role {
+pub enum Role {
     Voter,
     Learner,
     Removed,
 }
 
-impl Command {
+impl<S> Command<S> {
     /// Returns the node that executes `step`, and its command.
-    pub(super) fn of(step: Step) -> Option<(NodeId, Self)> {
+    pub(crate) fn of(step: Step) -> Option<(NodeId, Self)> {
         let role = |step: &ConfStep| match step {
             ConfStep::AddVoter(node) => (Role::Voter, node.0),
             ConfStep::AddLearner(node) => (Role::Learner, node.0),
@@ -130,14 +110,14 @@ impl Command {
         })
     }
 
-    /// Returns the request, for a cluster of this command version.
-    pub(super) fn op(&self, command_version: u8) -> Op {
+    /// Returns the request. `reshard` translates the step of a split or merge.
+    pub(crate) fn op(&self, reshard: impl FnOnce(&S) -> Option<Op>) -> Option<Op> {
         let step = |(role, node): &(Role, u64)| match role {
             Role::Voter => ConfStep::AddVoter(NodeId(*node)),
             Role::Learner => ConfStep::AddLearner(NodeId(*node)),
             Role::Removed => ConfStep::Remove(NodeId(*node)),
         };
-        Op::Admin(Box::new(match *self {
+        Some(Op::Admin(Box::new(match *self {
             Self::Join => AdminOp::Join,
             Self::Drop { epoch } => AdminOp::Drop { epoch: Index(epoch), gone: false },
             Self::Leave => AdminOp::Change { change: ConfChange::Leave, epoch: None },
@@ -150,11 +130,7 @@ impl Command {
                 AdminOp::Create(voters.iter().copied().map(NodeId).collect())
             }
             Self::Campaign => AdminOp::Campaign,
-            Self::Handoff { to, range, retire } => {
-                let (to, batch_bytes) = (GroupId(to), Control::BATCH_BYTES);
-                let start = Control::Start { to, range, retire, batch_bytes };
-                return Op::Write(start.encode_for(command_version));
-            }
-        }))
+            Self::Reshard(ref step) => return reshard(step),
+        })))
     }
 }

@@ -1,10 +1,14 @@
+mod in_place;
 mod scale;
 
 use super::*;
-use crate::autopilot::backoff::Backoffs;
-use crate::autopilot::observer::Observer;
-use crate::autopilot::record::{Policy, Reason, Reshard};
-use crate::slots::SlotRange;
+use crate::backoff::Backoffs;
+use crate::observer::Observer;
+use crate::record::{Policy, Reason, Reshard};
+use crate::testing::Interval;
+
+type GroupState = super::GroupState<Interval>;
+type Observation = super::Observation<Interval>;
 
 const MIB: u64 = 1 << 20;
 
@@ -12,16 +16,15 @@ fn node(id: u64, zone: Option<&str>) -> NodeState {
     NodeState { id, status: Status::Up, zone: zone.map(Into::into), cores: 1, memory_limit: 0 }
 }
 
-/// A healthy group with ten slots, if its number leaves any.
+/// A healthy group with ten keys.
 fn group(id: u64, voters: &[u64], bytes: u64) -> GroupState {
-    let range = (id < 1600).then(|| SlotRange { first: id as u16 * 10, last: id as u16 * 10 + 9 });
     GroupState {
         id,
         has_leader: true,
         voters: voters.to_vec(),
         bytes,
         ops_per_second: Some(0),
-        slots: range.into_iter().collect(),
+        keys: Interval(id * 10..id * 10 + 10),
         quiet_ms: u64::MAX,
         ..GroupState::default()
     }
@@ -73,6 +76,8 @@ fn nothing_starts_while_it_is_off_or_held() {
     assert_eq!(moves(&observation, &enabled()).len(), 6);
     assert!(moves(&observation, &Record::default()).is_empty());
     assert!(moves(&observation, &Record { holds: 1, ..enabled() }).is_empty());
+    let paused = Record { paused_by: Some("a restore".into()), ..enabled() };
+    assert!(moves(&observation, &paused).is_empty());
 }
 
 #[test]
@@ -148,7 +153,7 @@ fn a_move_whose_target_fails_is_reversed_even_while_it_is_off() {
 fn a_target_that_has_left_the_cluster_is_observed_as_absent() {
     let change = Move::new(Some(4), [1].into(), 3, Reason::DeadNode);
     let record = Record { moves: [(1, change)].into(), ..enabled() };
-    let nodes = Observer::default().observe(std::iter::empty(), &record, 1, 0).nodes;
+    let nodes = Observer::<Interval>::default().observe(std::iter::empty(), &record, 1, 0).nodes;
     assert!(matches!(nodes[..], [NodeState { id: 4, status: Status::Absent, .. }]), "{nodes:?}");
 }
 
@@ -198,10 +203,10 @@ fn large_and_hot_groups_are_split_after_the_cooldown() {
     assert_eq!(proposal(large, &Record { last_number: 20, ..enabled() }), split(21));
     assert_eq!(proposal(|group| group.ops_per_second = Some(200_001), &enabled()), split(9));
     assert_eq!(proposal(|g| (g.bytes, g.quiet_ms) = (1025 * MIB, 599_999), &enabled()), None);
-    let one_slot = |group: &mut GroupState| {
-        (group.bytes, group.slots) = (1025 * MIB, SlotRange { first: 50, last: 50 }.into());
+    let one_key = |group: &mut GroupState| {
+        (group.bytes, group.keys) = (1025 * MIB, Interval(50..51));
     };
-    assert_eq!(proposal(one_slot, &enabled()), None);
+    assert_eq!(proposal(one_key, &enabled()), None);
     let reshard = Some(Reshard { from: 2, to: 3, split: None });
     assert_eq!(proposal(large, &Record { reshard, ..enabled() }), None);
 }

@@ -5,19 +5,24 @@
 
 use std::collections::BTreeMap;
 
-use super::planner::{Observation, Status};
-use super::record::Record;
+use crate::planner::{Observation, Status};
+use crate::record::Record;
 
 const BACKOFF_MIN_MS: u64 = 5000;
 const BACKOFF_MAX_MS: u64 = 600_000;
 
 /// The end and the length of each node's latest backoff.
 #[derive(Debug, Default)]
-pub(super) struct Backoffs(BTreeMap<u64, (u64, u64)>);
+pub(crate) struct Backoffs(BTreeMap<u64, (u64, u64)>);
 
 impl Backoffs {
     /// Notes the failed targets of `record`, and shows the nodes that must wait as draining.
-    pub(super) fn apply(&mut self, observation: &mut Observation, record: &Record, now_ms: u64) {
+    pub(crate) fn apply<K>(
+        &mut self,
+        observation: &mut Observation<K>,
+        record: &Record,
+        now_ms: u64,
+    ) {
         self.0.retain(|_, (until, _)| now_ms < *until + BACKOFF_MAX_MS);
         for node in &mut observation.nodes {
             let (until, length) = self.0.get(&node.id).copied().unwrap_or_default();

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::GroupId;
 
 use super::{GroupState, Observation, SETTLE_MS, Status};
-use crate::autopilot::record::{Move, Reason, Record};
+use crate::host::Keys;
 use crate::plant::AutopilotPlant;
-use crate::register::may_be_home;
+use crate::record::{Move, Reason, Record};
 
 /// A smaller replica counts as this large, so that small groups are balanced by their number.
 const WEIGHT_MIN: u64 = 64 << 10;
@@ -26,8 +26,8 @@ struct Node {
 }
 
 /// Nodes and groups are named by their index in the observation.
-pub(super) struct Layout<'a> {
-    pub(super) observation: &'a Observation,
+pub(super) struct Layout<'a, K> {
+    pub(super) observation: &'a Observation<K>,
     pub(super) record: &'a Record,
     nodes: Vec<Node>,
     voters: Vec<Vec<usize>>,
@@ -38,7 +38,7 @@ pub(super) struct Layout<'a> {
     problems: BTreeMap<&'static str, Vec<u64>>,
 }
 
-fn weight(group: &GroupState) -> u64 {
+fn weight<K>(group: &GroupState<K>) -> u64 {
     group.bytes.max(WEIGHT_MIN)
 }
 
@@ -60,8 +60,8 @@ fn best_fit<R: Ord>(
     Some(best)
 }
 
-impl<'a> Layout<'a> {
-    pub(super) fn new(observation: &'a Observation, record: &'a Record) -> Self {
+impl<'a, K: Keys> Layout<'a, K> {
+    pub(super) fn new(observation: &'a Observation<K>, record: &'a Record) -> Self {
         let mut zones = BTreeMap::new();
         let nodes = observation.nodes.iter().enumerate().map(|(index, node)| {
             let zone = node.zone.as_ref().map_or(index, |name| *zones.entry(name).or_insert(index));
@@ -70,7 +70,6 @@ impl<'a> Layout<'a> {
         let (nodes, voters) = (nodes.collect(), vec![Vec::new(); observation.groups.len()]);
         let (is_free, moves, problems) = (Vec::new(), Vec::new(), BTreeMap::new());
         let mut layout = Self { observation, record, nodes, voters, is_free, moves, problems };
-        let resharded = record.reshard.as_ref().map_or([0; 2], |job| [job.from, job.to]);
         for (group, state) in observation.groups.iter().enumerate() {
             let running = record.moves.get(&state.id);
             let stays = |id: &u64| running.is_none_or(|change| !change.remove.contains(id));
@@ -83,7 +82,7 @@ impl<'a> Layout<'a> {
                 && state.broken.is_empty()
                 && state.strays.is_empty()
                 && layout.voters[group].iter().all(is_present);
-            let is_changing = running.is_some() || state.is_busy || resharded.contains(&state.id);
+            let is_changing = running.is_some() || state.is_busy || record.is_resharding(state.id);
             layout.is_free.push(is_healthy && !is_changing);
         }
         layout
@@ -107,6 +106,27 @@ impl<'a> Layout<'a> {
 
     pub(super) fn is_free(&self, group: usize) -> bool {
         self.is_free[group]
+    }
+
+    /// Whether a group has a leader, a working majority, and no running or planned change.
+    pub(super) fn can_split_in_place(&self, group: usize) -> bool {
+        let state = &self.observation.groups[group];
+        let is_moving = self.record.moves.contains_key(&state.id)
+            || self.moves.iter().any(|(id, _)| *id == state.id);
+        let is_changing = is_moving || state.is_busy || self.record.is_resharding(state.id);
+        state.has_leader && !is_changing && 2 * self.working_voters(group) > state.voters.len()
+    }
+
+    fn working_voters(&self, group: usize) -> usize {
+        let broken = &self.observation.groups[group].broken;
+        let nodes = self.voters[group].iter().map(|node| &self.observation.nodes[*node]);
+        let present = nodes.filter(|node| matches!(node.status, Status::Up | Status::Draining));
+        present.filter(|node| !broken.contains(&node.id)).count()
+    }
+
+    /// Keeps the rest of the plan away from a group.
+    pub(super) fn occupy(&mut self, group: usize) {
+        self.is_free[group] = false;
     }
 
     /// The number of planned moves.
@@ -210,7 +230,8 @@ impl<'a> Layout<'a> {
     pub(super) fn restore_replicas(&mut self, limit: usize) {
         let (mut damaged, mut untidy) = (Vec::new(), Vec::new());
         for (group, state) in self.observation.groups.iter().enumerate() {
-            if !state.has_leader {
+            let may_be_new_or_retired = K::SPLITS_IN_PLACE && self.record.is_resharding(state.id);
+            if !state.has_leader && !may_be_new_or_retired {
                 self.note(group, "have no leader; the autopilot never forces a quorum");
             }
             if !state.has_leader || self.is_free[group] || self.record.moves.contains_key(&state.id)
@@ -220,8 +241,7 @@ impl<'a> Layout<'a> {
             let is_broken = |node: usize| state.broken.contains(&self.observation.nodes[node].id);
             let is_settled = state.quiet_ms >= SETTLE_MS;
             let voters = || self.voters[group].iter().copied();
-            let is_present = |node| matches!(self.status(node), Status::Up | Status::Draining);
-            let working = voters().filter(|node| is_present(*node) && !is_broken(*node)).count();
+            let working = self.working_voters(group);
             // A broken replica first: its repair needs no other node.
             let lost = voters().find(|node| is_settled && is_broken(*node));
             match lost.or_else(|| voters().find(|node| self.status(*node) == Status::Dead)) {
@@ -345,8 +365,9 @@ impl<'a> Layout<'a> {
                 && self.accepts(to, groups[*group].bytes)
         };
         // Moving the home group may move the coordinator, which restarts its timers.
-        let rank =
-            |g: &usize| (may_be_home(GroupId(groups[*g].id)), weight(&groups[*g]).abs_diff(ideal));
+        let rank = |g: &usize| {
+            (K::may_be_home(GroupId(groups[*g].id)), weight(&groups[*g]).abs_diff(ideal))
+        };
         best_fit(self.groups_on(from), rank, fits)
     }
 

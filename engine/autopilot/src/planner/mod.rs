@@ -1,7 +1,8 @@
 //! Chooses the moves, splits and merges for an observed cluster. A pure function.
 //!
 //! In order of priority, it redirects moves whose target has failed, restores lost replicas,
-//! spreads voters over zones, balances bytes, and splits or merges one group.
+//! spreads voters over zones, balances bytes, and splits or merges one group. Splits in place copy
+//! nothing, so they come right after the repairs, several at a time, and also while a node is down.
 
 mod layout;
 mod sizes;
@@ -11,16 +12,16 @@ mod tests;
 use std::collections::BTreeSet;
 
 use self::layout::Layout;
-use super::record::{Move, Record};
-use crate::slots::SlotSet;
+use crate::host::Keys;
+use crate::record::{Move, Record};
 
 /// A broken or stray replica must stay so for this long. Reports differ in age, and a replica may
 /// recover by itself.
-pub(super) const SETTLE_MS: u64 = 3000;
+pub(crate) const SETTLE_MS: u64 = 3000;
 
 /// The state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Status {
+pub enum Status {
     Up,
     /// Draining, or its disk is full. It gets no replicas.
     Draining,
@@ -30,64 +31,82 @@ pub(crate) enum Status {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct NodeState {
-    pub(crate) id: u64,
-    pub(crate) status: Status,
-    pub(crate) zone: Option<String>,
-    pub(crate) cores: u64,
+pub struct NodeState {
+    pub id: u64,
+    pub status: Status,
+    pub zone: Option<String>,
+    pub cores: u64,
     /// Zero for no limit.
-    pub(crate) memory_limit: u64,
+    pub memory_limit: u64,
 }
 
 /// A group as its leader reports it. Without a leader, only the voters are known.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct GroupState {
-    pub(crate) id: u64,
-    pub(crate) has_leader: bool,
-    pub(crate) voters: Vec<u64>,
+pub struct GroupState<K> {
+    pub id: u64,
+    pub has_leader: bool,
+    pub voters: Vec<u64>,
     /// The voters whose node is present and has no working replica.
-    pub(crate) broken: Vec<u64>,
+    pub broken: Vec<u64>,
     /// The learners, and the nodes that have a replica without being members.
-    pub(crate) strays: Vec<u64>,
-    pub(crate) bytes: u64,
+    pub strays: Vec<u64>,
+    pub bytes: u64,
     /// `None` until it has been measured.
-    pub(crate) ops_per_second: Option<u64>,
-    pub(crate) slots: SlotSet,
+    pub ops_per_second: Option<u64>,
+    pub keys: K,
     /// A handoff or a joint configuration is in progress.
-    pub(crate) is_busy: bool,
-    /// How long its members, replicas and slots have been unchanged.
-    pub(crate) quiet_ms: u64,
+    pub is_busy: bool,
+    /// How long its members, replicas and keys have been unchanged.
+    pub quiet_ms: u64,
+    /// A recent attempt to split it in place has failed.
+    pub is_split_deferred: bool,
+    /// A recent attempt to merge it away has failed.
+    pub is_merge_deferred: bool,
 }
 
 /// The cluster at one time.
 #[derive(Clone, Debug)]
-pub(crate) struct Observation {
+pub struct Observation<K> {
     /// In ascending order of ID.
-    pub(crate) nodes: Vec<NodeState>,
-    pub(crate) groups: Vec<GroupState>,
-    pub(crate) initial_groups: u64,
+    pub nodes: Vec<NodeState>,
+    pub groups: Vec<GroupState<K>>,
+    pub initial_groups: u64,
 }
 
 /// A split or merge to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Proposal {
+pub enum Proposal {
     Split { from: u64, number: u64 },
     Merge { from: u64, to: u64 },
 }
 
+/// A split in place to start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SplitProposal {
+    pub parent: u64,
+    pub child: u64,
+    pub voters: Vec<u64>,
+    /// Its size calls for the split.
+    pub is_large: bool,
+    /// Its load calls for the split.
+    pub is_hot: bool,
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct Plan {
+pub struct Plan {
     /// New moves, and replacements for running ones, by group ID.
-    pub(crate) moves: Vec<(u64, Move)>,
-    pub(crate) reshard: Option<Proposal>,
+    pub moves: Vec<(u64, Move)>,
+    pub reshard: Option<Proposal>,
+    /// In ascending order of the new groups.
+    pub splits: Vec<SplitProposal>,
     /// The next value of [`Record::is_balancing`].
-    pub(crate) is_balancing: bool,
+    pub is_balancing: bool,
     /// Problems that need an operator.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// Returns what to start in addition to the changes in `record`, with at most `limit` new moves.
-pub(crate) fn plan(observation: &Observation, record: &Record, limit: usize) -> Plan {
+pub fn plan<K: Keys>(observation: &Observation<K>, record: &Record, limit: usize) -> Plan {
     let mut plan = Plan { is_balancing: record.is_balancing, ..Plan::default() };
     if let Some(warning) = outage(observation) {
         plan.warnings.push(warning);
@@ -95,9 +114,12 @@ pub(crate) fn plan(observation: &Observation, record: &Record, limit: usize) -> 
     }
     let mut layout = Layout::new(observation, record);
     layout.redirect_moves();
-    if record.enabled && record.holds == 0 {
+    if record.enabled && record.holds == 0 && record.paused_by.is_none() {
         let redirected = layout.moves();
         layout.restore_replicas(redirected.saturating_add(limit));
+        if K::SPLITS_IN_PLACE {
+            plan.splits = sizes::split_in_place(&mut layout);
+        }
         // An absent node may return or be replaced, and either changes what is best.
         if observation.nodes.iter().all(|node| node.status != Status::Absent) {
             // Keep room for repairs.
@@ -113,7 +135,7 @@ pub(crate) fn plan(observation: &Observation, record: &Record, limit: usize) -> 
 
 /// Returns a warning if over a third of the nodes are missing, unless that is the loss of one zone.
 /// The cause is then more likely the network, and copying everything would only add load.
-fn outage(observation: &Observation) -> Option<String> {
+fn outage<K: Keys>(observation: &Observation<K>) -> Option<String> {
     let is_missing = |node: &&NodeState| matches!(node.status, Status::Absent | Status::Dead);
     let (mut missing, present): (Vec<_>, Vec<_>) = observation.nodes.iter().partition(is_missing);
     missing.retain(|node| observation.groups.iter().any(|group| group.voters.contains(&node.id)));
@@ -126,7 +148,8 @@ fn outage(observation: &Observation) -> Option<String> {
     (3 * missing > all && !is_one_zone).then(|| {
         format!(
             "paused: {missing} of {all} nodes are absent; start them, or move their replicas with \
-             `flaredb admin node drain`"
+             `{}`",
+            K::DRAIN_COMMAND
         )
     })
 }
