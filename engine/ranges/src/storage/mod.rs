@@ -1,0 +1,128 @@
+//! The ordered database that holds all ranges of a node.
+//!
+//! [`DiskStorage`] is the default, and [`MemoryStorage`] is for tests. To use another database,
+//! implement [`Storage`] and test it with [`check`].
+//!
+//! ```
+//! use ranges::storage::{DiskStorage, Storage};
+//!
+//! let dir = tempfile::tempdir()?;
+//! let storage = DiskStorage::open(dir.path(), 64 << 20)?;
+//! storage.write(vec![(b"colour".to_vec(), Some(b"red".to_vec()))])?;
+//! let before = storage.snapshot()?;
+//! storage.delete_range(b"a", b"z")?;
+//! storage.sync()?;
+//! assert_eq!(before.get(b"colour")?, Some(b"red".to_vec()));
+//! assert_eq!(storage.snapshot()?.get(b"colour")?, None);
+//! # Ok::<(), std::io::Error>(())
+//! ```
+
+mod check;
+mod disk;
+mod memory;
+
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use check::check;
+pub use disk::DiskStorage;
+pub use memory::MemoryStorage;
+
+const KEY_BYTES_MAX: usize = 16 << 10;
+const VALUE_BYTES_MAX: usize = 32 << 20;
+
+/// A key and its new value, or `None` to delete it.
+type Change = (Vec<u8>, Option<Vec<u8>>);
+
+/// A key and its value.
+pub type Pair = (Vec<u8>, Vec<u8>);
+
+/// The pairs of a key range, in ascending order of their keys.
+pub type Pairs<'a> = Box<dyn Iterator<Item = io::Result<Pair>> + 'a>;
+
+/// An ordered key-value database. Many threads call it at once, and it may block.
+///
+/// Keys have 1 byte to 16 KiB, and are compared as bytes. Values have up to 32 MiB.
+pub trait Storage: Send + Sync + 'static {
+    /// Applies changes atomically. `None` deletes a key, and no key appears twice.
+    ///
+    /// They need not be durable. But if a crash undoes a call, it must also undo every call that
+    /// began after that one had returned.
+    fn write(&self, changes: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> io::Result<()>;
+
+    /// Pins a state that has all completed writes. It is called for each batch of requests, so it
+    /// must be quick.
+    fn snapshot(&self) -> io::Result<Box<dyn Snapshot>>;
+
+    /// Deletes the keys from `start` up to but excluding `end`. This need not be atomic, and no
+    /// other call writes those keys meanwhile.
+    fn delete_range(&self, start: &[u8], end: &[u8]) -> io::Result<()>;
+
+    /// Makes all completed writes durable.
+    fn sync(&self) -> io::Result<()>;
+
+    /// Returns the size of the database's files, in bytes.
+    fn disk_bytes(&self) -> io::Result<u64>;
+
+    /// Returns whether the database is unusable after a full disk until it is
+    /// [reopened](Self::reopen).
+    fn needs_reopen(&self) -> bool {
+        false
+    }
+
+    /// Closes the database and opens it again. No snapshot exists, and writes since the last sync
+    /// may be lost as in a crash.
+    fn reopen(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A state of a [`Storage`] that later writes do not change.
+pub trait Snapshot: Send + Sync {
+    /// Returns the value of a key.
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
+
+    /// Returns the pairs from `start` up to but excluding `end`, lazily. `start` is below `end`.
+    /// Other calls on this snapshot may occur while the iterator exists.
+    fn range(&self, start: &[u8], end: &[u8]) -> Pairs<'_>;
+}
+
+fn validate(changes: &[Change]) -> io::Result<()> {
+    for (key, value) in changes {
+        let (key, value) = (key.len(), value.as_ref().map_or(0, Vec::len));
+        if key == 0 || key > KEY_BYTES_MAX || value > VALUE_BYTES_MAX {
+            let message = format!(
+                "cannot store a key of {key} bytes with a value of {value} bytes; use keys of 1 \
+                 to {KEY_BYTES_MAX} bytes and values of at most {VALUE_BYTES_MAX}"
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
+        }
+    }
+    Ok(())
+}
+
+/// Deletes a range with ordinary writes of up to `batch_keys` keys each.
+fn delete_in_batches(
+    storage: &impl Storage,
+    start: &[u8],
+    end: &[u8],
+    batch_keys: usize,
+) -> io::Result<()> {
+    let mut start = start.to_vec();
+    while start.as_slice() < end {
+        let batch = storage
+            .snapshot()?
+            .range(&start, end)
+            .take(batch_keys)
+            .map(|pair| Ok((pair?.0, None)))
+            .collect::<io::Result<Vec<Change>>>()?;
+        let Some((last, _)) = batch.last() else { break };
+        start.clone_from(last);
+        storage.write(batch)?;
+    }
+    Ok(())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
