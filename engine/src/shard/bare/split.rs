@@ -85,6 +85,7 @@ impl SplitRequests {
     }
 }
 
+#[cfg(feature = "planted-bugs")]
 pub(super) fn request(group: GroupId, op: SeedingOp, view: &NodeView) -> (GroupId, Op) {
     request_on(view.node(), group, op, view)
 }

@@ -1,0 +1,156 @@
+//! The queue from the threads of callers to one router.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::task::Waker;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::counters::{Count, Counters};
+use crate::error::{Error, Failure};
+use crate::router::{Completion, Operation, Output, Router};
+use crate::sync::{catch_panic, lock};
+
+/// The memory of a router's unfinished operations. Further ones are refused.
+const IN_FLIGHT_BYTES_MAX: u64 = 128 << 20;
+/// The memory of an operation in addition to two copies of its request.
+const OVERHEAD_BYTES: u64 = 2 << 10;
+/// A router takes this many operations at a time, because it shares its thread with Raft.
+const DELIVERED_MAX: usize = 512;
+
+pub(super) type Reply = Result<Output, Error<Bytes>>;
+
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    state: Mutex<State>,
+    in_flight_bytes: AtomicU64,
+    counters: Arc<Counters>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    operations: VecDeque<(Operation, Duration, Caller)>,
+    waker: Option<Waker>,
+    is_closed: bool,
+}
+
+impl Queue {
+    /// Queues an operation with a request of `bytes`, or refuses it.
+    pub(super) fn push(
+        self: &Arc<Self>,
+        operation: Result<(Operation, usize), Failure>,
+        timeout: Duration,
+    ) -> oneshot::Receiver<Reply> {
+        let bytes = OVERHEAD_BYTES + operation.as_ref().map_or(0, |(_, bytes)| 2 * *bytes as u64);
+        let is_full = self.in_flight_bytes.fetch_add(bytes, Relaxed) > IN_FLIGHT_BYTES_MAX;
+        let (reply, receiver) = oneshot::channel();
+        let caller = Caller { reply, queue: Arc::clone(self), bytes };
+        let mut state = lock(&self.state);
+        let failure = match operation {
+            Err(failure) => failure,
+            Ok(_) if state.is_closed => Failure::Stopped,
+            Ok(_) if is_full => Failure::Overloaded,
+            Ok((operation, _)) => {
+                state.operations.push_back((operation, timeout, caller));
+                let waker = state.waker.take();
+                drop(state);
+                waker.into_iter().for_each(Waker::wake);
+                return receiver;
+            }
+        };
+        caller.reply(Err(failure.into()));
+        receiver
+    }
+
+    pub(super) fn counters(&self) -> &Arc<Counters> {
+        &self.counters
+    }
+}
+
+/// Receives the result of one operation.
+#[derive(Debug)]
+pub struct Caller {
+    reply: oneshot::Sender<Reply>,
+    queue: Arc<Queue>,
+    bytes: u64,
+}
+
+impl Caller {
+    /// Completes the caller's future.
+    pub fn complete(self, completion: Completion) {
+        self.reply(completion.into_result());
+    }
+
+    /// Returns whether the caller has dropped its future.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        self.reply.is_closed()
+    }
+
+    fn reply(self, reply: Reply) {
+        let count = match &reply {
+            Ok(_) => Count::Succeeded,
+            Err(Error::Rejected { .. }) => Count::Rejected,
+            Err(Error::Failed(Failure::Panicked(_))) => Count::Panicked,
+            Err(Error::Failed(Failure::Overloaded)) => Count::Overloaded,
+            Err(Error::Failed(_)) => Count::Failed,
+        };
+        self.queue.counters.add(count);
+        self.queue.in_flight_bytes.fetch_sub(self.bytes, Relaxed);
+        if let Err(message) = catch_panic(|| drop(self.reply.send(reply))) {
+            tracing::error!(message, "a caller's waker panicked");
+        }
+    }
+}
+
+/// The router's end of the queue. Once it is dropped, operations fail with `Stopped`.
+#[derive(Debug, Default)]
+pub struct Inbox(Arc<Queue>);
+
+impl Inbox {
+    pub(super) fn queue(&self) -> Arc<Queue> {
+        Arc::clone(&self.0)
+    }
+
+    /// Moves up to 512 new operations to `router`.
+    pub fn deliver(&self, router: &mut Router<Caller>) {
+        self.deliver_as(router, |caller, _| caller);
+    }
+
+    /// Like [`Inbox::deliver`], but `wrap` gets each caller with its timeout.
+    pub fn deliver_as<T>(
+        &self,
+        router: &mut Router<T>,
+        mut wrap: impl FnMut(Caller, Duration) -> T,
+    ) {
+        let delivered: Vec<_> = {
+            let operations = &mut lock(&self.0.state).operations;
+            operations.drain(..operations.len().min(DELIVERED_MAX)).collect()
+        };
+        for (operation, timeout, caller) in delivered {
+            router.submit(operation, timeout, wrap(caller, timeout));
+        }
+    }
+
+    /// Wakes `waker` once there is an operation.
+    pub(super) fn notify(&self, waker: &Waker) {
+        let mut state = lock(&self.0.state);
+        if state.operations.is_empty() {
+            state.waker.get_or_insert_with(|| waker.clone());
+        } else {
+            waker.wake_by_ref();
+        }
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        let closed = State { is_closed: true, ..State::default() };
+        let state = std::mem::replace(&mut *lock(&self.0.state), closed);
+        for (_, _, caller) in state.operations {
+            caller.reply(Err(Failure::Stopped.into()));
+        }
+    }
+}

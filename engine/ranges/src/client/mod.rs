@@ -1,0 +1,222 @@
+//! Typed requests from any thread.
+
+pub(crate) mod inbox;
+mod pending;
+mod task;
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::{Engine, TaskError};
+use serde::Serialize;
+
+use self::inbox::{Inbox, Queue};
+use self::pending::{Decoder, all_replies, one_reply, page};
+pub use self::pending::{Page, Pending};
+pub(crate) use self::task::is_shard_thread;
+use self::task::{RouterTask, router_of_thread};
+use crate::bounds::{KeyRange, copy};
+use crate::counters::COUNTERS;
+use crate::error::Failure;
+use crate::limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, STEPS_MAX, check_size};
+use crate::request_id::RequestId;
+use crate::router::Operation;
+use crate::service::Service;
+use crate::wire::{Class, Step, StepKind, encode_typed};
+
+/// An operation and the size of its request.
+type Encoded = Result<(Operation, usize), Failure>;
+
+/// Sends requests to any key of the cluster, from any thread or shard. Cheap to clone.
+///
+/// A request is linearizable, and is applied at most once. The client repeats it through failovers,
+/// splits and merges until its timeout. It starts with the call, not with the first poll. Requests
+/// that are in flight together take effect in any order.
+pub struct Client<S> {
+    /// One for each shard.
+    queues: Arc<[Arc<Queue>]>,
+    timeout: Duration,
+    service: PhantomData<fn() -> S>,
+}
+
+impl<S: Service> Client<S> {
+    /// Applies a command to a key.
+    pub fn write(&self, key: impl AsRef<[u8]>, command: S::Command) -> Pending<S::Reply, S::Error> {
+        self.submit(Self::commands(None, [(key, command)]), one_reply)
+    }
+
+    /// Runs a query on a key.
+    pub fn read(&self, key: impl AsRef<[u8]>, query: S::Query) -> Pending<S::Reply, S::Error> {
+        self.submit(Self::queries([(key, query)]), one_reply)
+    }
+
+    /// Applies commands to keys of any ranges atomically: if one fails, none is applied. The replies
+    /// have the order of the commands. Those for one key run in that order too.
+    pub fn write_many<K: AsRef<[u8]>>(
+        &self,
+        commands: impl IntoIterator<Item = (K, S::Command)>,
+    ) -> Pending<Vec<S::Reply>, S::Error> {
+        self.submit(Self::commands(None, commands), all_replies)
+    }
+
+    /// Runs queries on keys of any ranges at one instant. The replies have their order.
+    pub fn read_many<K: AsRef<[u8]>>(
+        &self,
+        queries: impl IntoIterator<Item = (K, S::Query)>,
+    ) -> Pending<Vec<S::Reply>, S::Error> {
+        self.submit(Self::queries(queries), all_replies)
+    }
+
+    /// Like [`Client::write`], for a caller that may repeat the request on any node. Of all calls
+    /// with this ID and key, one is applied or rejected, and the others get its result.
+    pub fn write_with_id(
+        &self,
+        id: RequestId,
+        key: impl AsRef<[u8]>,
+        command: S::Command,
+    ) -> Pending<S::Reply, S::Error> {
+        self.submit(Self::commands(Some(id), [(key, command)]), one_reply)
+    }
+
+    /// Like [`Client::write_many`], under an ID as for [`Client::write_with_id`]. A repetition must
+    /// have the same keys.
+    pub fn write_many_with_id<K: AsRef<[u8]>>(
+        &self,
+        id: RequestId,
+        commands: impl IntoIterator<Item = (K, S::Command)>,
+    ) -> Pending<Vec<S::Reply>, S::Error> {
+        self.submit(Self::commands(Some(id), commands), all_replies)
+    }
+
+    /// Runs a query on the first keys of `range` that have rows: `limit` of them, or about 4 MiB.
+    ///
+    /// It sees every write that was acknowledged before the call. It is no snapshot, and may see a
+    /// part of a concurrent [`Client::write_many`].
+    pub fn scan(
+        &self,
+        range: impl Into<KeyRange>,
+        query: S::Query,
+        limit: usize,
+    ) -> Pending<Page<S::Reply>, S::Error> {
+        self.submit(Self::encode_scan(range.into(), &query, limit), page)
+    }
+
+    /// Returns a client whose requests end after `timeout`.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
+    }
+
+    /// Starts a router on each shard of `engine`.
+    pub(crate) fn start(
+        engine: &Engine,
+        timeout: Duration,
+        retention: Duration,
+    ) -> Result<Self, TaskError> {
+        let mut queues = Vec::new();
+        for shard in 0..engine.view().shards().len() {
+            let inbox = Inbox::default();
+            queues.push(inbox.queue());
+            engine.spawn_on(shard, move |shard| RouterTask::new(&shard, inbox, retention))?;
+        }
+        Ok(Self { queues: queues.into(), timeout, service: PhantomData })
+    }
+
+    /// For the simulator: returns a client whose operations wait in the inbox.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn detached(timeout: Duration) -> (Self, Inbox) {
+        let inbox = Inbox::default();
+        (Self { queues: [inbox.queue()].into(), timeout, service: PhantomData }, inbox)
+    }
+
+    /// Returns the name, the help text and the value of each counter.
+    pub(crate) fn counters(&self) -> Vec<(&'static str, &'static str, u64)> {
+        let total = |index| self.queues.iter().map(|queue| queue.counters().get(index)).sum();
+        (0..).zip(COUNTERS).map(|(index, (name, help))| (name, help, total(index))).collect()
+    }
+
+    fn submit<T>(&self, operation: Encoded, decode: Decoder<T>) -> Pending<T, S::Error> {
+        let is_write = operation.as_ref().is_ok_and(|(operation, _)| operation.is_write());
+        let queue = &self.queues[router_of_thread(self.queues.len())];
+        Pending::new(queue.push(operation, self.timeout), decode, is_write)
+    }
+
+    fn commands<K: AsRef<[u8]>>(
+        id: Option<RequestId>,
+        commands: impl IntoIterator<Item = (K, S::Command)>,
+    ) -> Encoded {
+        Self::encode_steps(StepKind::Command, id, commands, |command| Class {
+            version: S::command_version(command),
+            may_use_reserve: S::frees_space(command),
+        })
+    }
+
+    fn queries<K: AsRef<[u8]>>(queries: impl IntoIterator<Item = (K, S::Query)>) -> Encoded {
+        Self::encode_steps(StepKind::Query, None, queries, Self::class_of_query)
+    }
+
+    fn class_of_query(query: &S::Query) -> Class {
+        Class { version: S::query_version(query), may_use_reserve: true }
+    }
+
+    fn encode_steps<K: AsRef<[u8]>, I: Serialize>(
+        kind: StepKind,
+        id: Option<RequestId>,
+        inputs: impl IntoIterator<Item = (K, I)>,
+        class_of: fn(&I) -> Class,
+    ) -> Encoded {
+        let (mut steps, mut class, mut bytes) = (Vec::with_capacity(1), Class::INTERNAL, 0);
+        for (position, (key, input)) in inputs.into_iter().enumerate() {
+            if position == STEPS_MAX {
+                return Err(Failure::TooLarge(format!("the request has over {STEPS_MAX} keys")));
+            }
+            let Class { version, may_use_reserve } = Self::supported(class_of(&input))?;
+            class.version = class.version.max(version);
+            class.may_use_reserve &= may_use_reserve;
+            let key = key.as_ref();
+            check_size("a key", key.len(), KEY_BYTES_MAX).map_err(Failure::TooLarge)?;
+            let input = encode_typed("request", &input).map_err(Failure::Malformed)?;
+            bytes += key.len() + input.len();
+            check_size("the request", bytes, REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
+            steps.push(Step { position, key: copy(key), kind, input: input.into() });
+        }
+        bytes += size_of_val(&steps[..]);
+        Ok((Operation::Steps { steps, id, class }, bytes))
+    }
+
+    fn encode_scan(range: KeyRange, query: &S::Query, limit: usize) -> Encoded {
+        let class = Self::supported(Self::class_of_query(query))?;
+        // A page can end just above the longest key.
+        let longest = range.start().len().max(range.end().map_or(0, |end| end.len()));
+        check_size("a bound of the scan", longest, KEY_BYTES_MAX + 1).map_err(Failure::TooLarge)?;
+        let query = encode_typed("query", query).map_err(Failure::Malformed)?;
+        let bytes = query.len();
+        check_size("the query", bytes, REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
+        Ok((Operation::Scan { range, query: query.into(), limit, class }, bytes))
+    }
+
+    fn supported(class: Class) -> Result<Class, Failure> {
+        if class.version > S::VERSION {
+            let (needed, own) = (class.version, S::VERSION);
+            return Err(Failure::TooNew(format!(
+                "the request has version {needed}, but `Service::VERSION` is {own}; raise it"
+            )));
+        }
+        Ok(class)
+    }
+}
+
+impl<S> Clone for Client<S> {
+    fn clone(&self) -> Self {
+        Self { queues: Arc::clone(&self.queues), ..*self }
+    }
+}
+
+impl<S> fmt::Debug for Client<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").field("timeout", &self.timeout).finish_non_exhaustive()
+    }
+}

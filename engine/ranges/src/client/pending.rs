@@ -1,0 +1,95 @@
+//! The typed results of requests.
+
+use std::future::Future;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::inbox::Reply;
+use super::task::is_shard_thread;
+use crate::bounds::KeyRange;
+use crate::error::{Error, Failure};
+use crate::router::Output;
+use crate::wire::decode_typed;
+
+/// A part of the result of [`Client::scan`](crate::Client::scan).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Page<R> {
+    /// Keys in ascending order, each with the reply to the query.
+    pub items: Vec<(Vec<u8>, R)>,
+    /// The range to scan next, which may have no keys. `None` if the scan is complete.
+    pub rest: Option<KeyRange>,
+}
+
+pub(super) type Decoder<T> = fn(Output) -> Result<T, String>;
+
+/// A request in flight. Get its result with [`Pending::wait`], or with `.await` on any runtime.
+///
+/// Dropping it cancels the request, unless that is too late: a write may then still be applied.
+#[derive(Debug)]
+#[must_use = "dropping it cancels the request"]
+pub struct Pending<T, E> {
+    receiver: oneshot::Receiver<Reply>,
+    decode: Decoder<T>,
+    is_write: bool,
+    error: PhantomData<fn() -> E>,
+}
+
+impl<T, E: DeserializeOwned> Pending<T, E> {
+    pub(super) fn new(
+        receiver: oneshot::Receiver<Reply>,
+        decode: Decoder<T>,
+        is_write: bool,
+    ) -> Self {
+        Self { receiver, decode, is_write, error: PhantomData }
+    }
+
+    /// Blocks until the request ends, at the latest at the client's timeout.
+    ///
+    /// # Errors
+    /// The error of the request. On a shard's thread, [`Failure::WouldBlock`] at once.
+    pub fn wait(self) -> Result<T, Error<E>> {
+        if is_shard_thread() && !self.receiver.has_message() {
+            return Err(Failure::WouldBlock.into());
+        }
+        futures_lite::future::block_on(self)
+    }
+}
+
+impl<T, E: DeserializeOwned> Future for Pending<T, E> {
+    type Output = Result<T, Error<E>>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Poll::Ready(match ready!(Pin::new(&mut self.receiver).poll(context)) {
+            Ok(Ok(output)) => Ok((self.decode)(output).map_err(Failure::MalformedReply)?),
+            Ok(Err(Error::Rejected { position, error })) => {
+                let error = decode_typed("error", &error).map_err(Failure::Malformed)?;
+                Err(Error::Rejected { position, error })
+            }
+            Ok(Err(Error::Failed(failure))) => Err(failure.into()),
+            Err(_) if self.is_write => Err(Failure::Uncertain.into()),
+            Err(_) => Err(Failure::Stopped.into()),
+        })
+    }
+}
+
+pub(super) fn one_reply<R: DeserializeOwned>(output: Output) -> Result<R, String> {
+    match &output.replies[..] {
+        [reply] => decode_typed("reply", reply),
+        _ => Err("the request ID was first used for another request".to_owned()),
+    }
+}
+
+pub(super) fn all_replies<R: DeserializeOwned>(output: Output) -> Result<Vec<R>, String> {
+    output.replies.iter().map(|reply| decode_typed("reply", reply)).collect()
+}
+
+pub(super) fn page<R: DeserializeOwned>(output: Output) -> Result<Page<R>, String> {
+    let items = output.keys.into_iter().zip(output.replies);
+    let items = items.map(|(key, reply)| Ok((key.into(), decode_typed("reply", &reply)?)));
+    Ok(Page { items: items.collect::<Result<_, String>>()?, rest: output.rest })
+}

@@ -1,0 +1,86 @@
+//! The errors of requests. They serialize, so that a front end can pass them on.
+
+use serde::{Deserialize, Serialize};
+
+/// The reason that a request has no reply. `E` is [`Service::Error`](crate::Service::Error).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error<E> {
+    /// The service returned an error. Nothing was applied.
+    #[error("the service rejected the request: {error:?}")]
+    Rejected {
+        /// The index of the command or query in a request on several keys, and otherwise zero.
+        position: usize,
+        /// The service's error.
+        error: E,
+    },
+    /// The request failed for another reason.
+    #[error(transparent)]
+    Failed(#[from] Failure),
+}
+
+impl<E> Error<E> {
+    /// Returns whether the request may have taken effect, or may still do so. Repeat it then only
+    /// under its [`RequestId`](crate::RequestId).
+    pub fn may_have_been_applied(&self) -> bool {
+        matches!(self, Self::Failed(failure) if failure.may_have_been_applied())
+    }
+}
+
+/// A failure that does not come from the service's logic. Unless stated, nothing was applied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Failure {
+    /// A command, query, reply or row cannot be encoded or decoded.
+    #[error("{0}")]
+    Malformed(String),
+    /// The service panicked, with this message.
+    #[error("the service panicked: {0}")]
+    Panicked(String),
+    /// A key, value, request or reply exceeds its limit.
+    #[error("{0}; divide it into smaller ones")]
+    TooLarge(String),
+    /// A node runs a [version](crate::Service::VERSION) that lacks this command or query.
+    #[error("{0}")]
+    TooNew(String),
+    /// A request ID is malformed, or its time is in the future.
+    #[error("invalid request ID: {0}")]
+    InvalidId(String),
+    /// This node has too many requests in flight.
+    #[error("too many requests are in flight on this node; retry later")]
+    Overloaded,
+    /// The disks of a range are full.
+    #[error("the disks are full; add space or delete data")]
+    DiskFull,
+    /// The request timed out, with this cause.
+    #[error("the request timed out and was not applied: {0}")]
+    Unavailable(String),
+    /// This node has stopped.
+    #[error("this node has stopped; send the request to another")]
+    Stopped,
+    /// A write timed out after it was sent, or its node stopped. **It may have been applied.**
+    #[error("the write got no reply in time; it may have been applied")]
+    Uncertain,
+    /// The request ID is older than the retention of replies. **An earlier request with it may have
+    /// been applied.**
+    #[error("the request ID has expired; an earlier request with it may have been applied")]
+    Expired,
+    /// The reply does not decode on this node. **The request may have been applied.**
+    #[error("{0}; the request may have been applied")]
+    MalformedReply(String),
+    /// [`Pending::wait`](crate::Pending::wait) was called on a shard. **It may have been applied.**
+    #[error("`wait` would block a shard's thread; use `.await`. The request may have been applied")]
+    WouldBlock,
+}
+
+impl Failure {
+    /// Returns whether the request may have taken effect, or may still do so.
+    #[must_use]
+    pub fn may_have_been_applied(&self) -> bool {
+        matches!(self, Self::Uncertain | Self::Expired | Self::MalformedReply(_) | Self::WouldBlock)
+    }
+
+    pub(crate) fn unexpected_reply() -> Self {
+        Self::MalformedReply("a range sent an unexpected reply".to_owned())
+    }
+}

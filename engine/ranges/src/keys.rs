@@ -1,0 +1,155 @@
+//! The keys of the database. `docs/FORMATS.md` has the format.
+//!
+//! A range stores *items*: rows, locks, receipts and samples. An item has a [`Space`] and a *path*,
+//! which is its key in a form that keeps the order, and then its name. Paths are equal on all
+//! replicas. In the database, a node puts a *namespace* before each, so that two of its replicas at
+//! different points of their logs can hold the same key.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::bounds::Bounds;
+use crate::plant::Plant;
+
+/// The length of the space and the namespace in a database key.
+pub(crate) const PREFIX_BYTES: usize = 1 + 8;
+
+/// In a path, one of these follows each zero byte up to the end of the key.
+const END_OF_KEY: u8 = 1;
+const ESCAPED_ZERO: u8 = 0xff;
+
+/// The kind of an item, and the first byte of its database key. Zero is for metadata.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Space {
+    Rows = 1,
+    Locks = 2,
+    Receipts = 3,
+    Samples = 4,
+}
+
+impl Space {
+    pub(crate) const REPLICATED: [Self; 3] = [Self::Rows, Self::Locks, Self::Receipts];
+    pub(crate) const ALL: [Self; 4] = [Self::Rows, Self::Locks, Self::Receipts, Self::Samples];
+
+    fn database_key(self, namespace: u64, path: &[u8]) -> Vec<u8> {
+        [&[self as u8][..], &namespace.to_be_bytes(), path].concat()
+    }
+}
+
+pub(crate) fn path(key: &[u8], name: &[u8]) -> Vec<u8> {
+    let mut path = Vec::with_capacity(key.len() + name.len() + 16);
+    for byte in key {
+        path.push(*byte);
+        if *byte == 0 {
+            path.push(ESCAPED_ZERO);
+        }
+    }
+    path.extend([0, END_OF_KEY]);
+    path.extend(name);
+    path
+}
+
+/// Returns the lowest path of `key`.
+pub(crate) fn first_path(key: impl AsRef<[u8]>) -> Vec<u8> {
+    path(key.as_ref(), &[])
+}
+
+/// Returns the key and the name of a path.
+pub(crate) fn parse_path(mut path: &[u8]) -> (Bytes, &[u8]) {
+    let mut key = Vec::with_capacity(path.len());
+    loop {
+        match path {
+            [0, END_OF_KEY, name @ ..] | name @ [] => return (key.into(), name),
+            [byte @ 0, _, rest @ ..] | [byte, rest @ ..] => {
+                key.push(*byte);
+                path = rest;
+            }
+        }
+    }
+}
+
+/// The namespaces of one replica's items. No two layouts of a node overlap.
+///
+/// A split divides a layout and moves no item. A merge adds a segment in a new namespace.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Layout {
+    /// The first path and the namespace of each segment, in ascending order.
+    segments: Vec<(Vec<u8>, u64)>,
+    end: Option<Vec<u8>>,
+    /// The last namespace has never had a path beyond `end`.
+    can_grow: bool,
+}
+
+impl Layout {
+    /// `namespace` must be unused.
+    pub(crate) fn new(bounds: &Bounds, namespace: u64) -> Self {
+        let segments = vec![(first_path(bounds.start()), namespace)];
+        Self { segments, end: bounds.end().map(first_path), can_grow: true }
+    }
+
+    fn namespace_of(&self, path: &[u8]) -> u64 {
+        let after = self.segments.partition_point(|(start, _)| start[..] <= *path);
+        assert!(after > 0, "a range uses only its own keys");
+        self.segments[after - 1].1
+    }
+
+    pub(crate) fn database_key(&self, space: Space, path: &[u8]) -> Vec<u8> {
+        space.database_key(self.namespace_of(path), path)
+    }
+
+    /// Returns the nonempty intervals of database keys for the paths from `start` to `end`.
+    pub(crate) fn intervals(
+        &self,
+        space: Space,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut intervals = Vec::new();
+        for (index, (first, namespace)) in self.segments.iter().enumerate() {
+            let following = self.segments.get(index + 1).map(|(first, _)| &first[..]);
+            let start = start.max(first);
+            let end = match following.or(self.end.as_deref()).into_iter().chain(end).min() {
+                Some(end) if end <= start => continue,
+                Some(end) => space.database_key(*namespace, end),
+                None => space.database_key(namespace + 1, &[]),
+            };
+            intervals.push((space.database_key(*namespace, start), end));
+        }
+        intervals
+    }
+
+    /// Ends the layout at `key`, and returns the rest.
+    pub(crate) fn split_off(&mut self, key: &[u8]) -> Self {
+        let at = first_path(key);
+        let mut segments = vec![(at.clone(), self.namespace_of(&at))];
+        segments.extend(self.segments.iter().filter(|(start, _)| *start > at).cloned());
+        self.segments.retain(|(start, _)| *start < at);
+        Self { segments, end: self.end.replace(at), can_grow: std::mem::take(&mut self.can_grow) }
+    }
+
+    /// Adds the keys that follow.
+    pub(crate) fn append(&mut self, following: &Bounds, new_namespace: impl FnOnce() -> u64) {
+        if !self.can_grow && !Plant::MergeSharesNamespace.is_enabled() {
+            self.segments.push((first_path(following.start()), new_namespace()));
+        }
+        self.end = following.end().map(first_path);
+        self.can_grow = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_sort_by_key_and_then_by_name() {
+        let words: [&[u8]; 9] =
+            [b"", b"\0", b"\0\0", b"\0\x01", b"\0\xff", b"\x01", b"a", b"a\0", b"\xff"];
+        let mut paths = Vec::new();
+        for (key, name) in words.iter().flat_map(|key| words.map(|name| (*key, name))) {
+            assert_eq!(parse_path(&path(key, name)), (Bytes::from(key), name));
+            paths.push(path(key, name));
+        }
+        assert!(paths.is_sorted_by(|a, b| a < b));
+    }
+}

@@ -1,0 +1,84 @@
+//! Hosts a service on a sharded, replicated and ordered key space on disk.
+//!
+//! Implement [`Service`], the logic of one key, and start a [`Node`] with it on each machine. The
+//! nodes divide the keys into *ranges*, each a Raft group of the [`engine`], and split, merge, move
+//! and repair them. A [`Client`] on any node reaches any key. [`kv`] is a ready-made service.
+//!
+//! ```
+#![doc = include_str!("../examples/accounts.rs")]
+//! ```
+//!
+//! The manual is `docs/RANGES.md`.
+//!
+//! # Source layout
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `node` | Configuration, startup, administration and backups |
+//! | `placement`, `home` | The autopilot's splits and merges, and its record |
+//! | `client` | Typed calls from any thread, and the task that runs a router on each shard |
+//! | `router` | Batches, redirects, retries, transactions and merges, without I/O |
+//! | `machine` | The state machine of a range |
+//! | `rows`, `view`, `keys` | The place of a key's data in the database |
+//! | `wire` | Log entries, queries and replies |
+//! | [`storage`] | The database |
+
+#[cfg(panic = "abort")]
+compile_error!("`ranges` needs `panic = \"unwind\"`, or one bad command would stop every replica");
+
+mod bounds;
+mod client;
+mod counters;
+mod error;
+mod home;
+mod keys;
+pub mod kv;
+mod limits;
+mod machine;
+mod node;
+mod placement;
+#[cfg(feature = "planted-bugs")]
+#[doc(hidden)]
+pub mod plant;
+#[cfg(not(feature = "planted-bugs"))]
+mod plant;
+mod registry;
+mod request_id;
+mod router;
+mod rows;
+mod service;
+pub mod storage;
+mod sync;
+mod view;
+mod wire;
+
+pub use bounds::KeyRange;
+/// The type of the values of [`kv`].
+pub use bytes::Bytes;
+pub use client::{Client, Page, Pending};
+/// The engine that runs the ranges.
+pub use engine;
+pub use error::{Error, Failure};
+pub use limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
+pub use node::*;
+pub use placement::Placement;
+pub use request_id::RequestId;
+pub use rows::Rows;
+pub use service::Service;
+
+/// The parts of a node without I/O, for the simulator. Not part of the API.
+#[doc(hidden)]
+pub mod bare {
+    pub use crate::bounds::{Bounds, FIRST_RANGE, HOME};
+    pub use crate::client::inbox::{Caller, Inbox};
+    pub use crate::machine::{Machine, Store};
+    pub use crate::placement::{Agent, is_stored, parse_record, read_record, write_record};
+    pub use crate::registry::{RangeInfo, Registry};
+    pub use crate::router::{Completion, Router};
+    pub use crate::wire::{Entry, Query, decode};
+}
+
+/// Runs the examples of the manual as doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/RANGES-OPERATIONS.md")]
+struct Operations;

@@ -1,0 +1,25 @@
+//! Size limits. They decide the outcome of log entries, so a change needs a new entry format.
+
+/// The longest key, and the longest name of a row.
+pub const KEY_BYTES_MAX: usize = 4 << 10;
+/// The largest value of a row.
+pub const VALUE_BYTES_MAX: usize = 2 << 20;
+/// The largest request: its keys and its encoded commands or queries together.
+pub const REQUEST_BYTES_MAX: usize = 3 << 20;
+
+/// The most commands or queries in one request.
+pub(crate) const STEPS_MAX: usize = 16_384;
+/// The rows that one request may write in one range. Its replies have the same limit.
+pub(crate) const OUTPUT_BYTES_MAX: usize = 16 << 20;
+/// The payload of a log entry. It leaves room for headers within the engine's 4 MiB.
+pub(crate) const ENTRY_BYTES_MAX: usize = 7 << 19;
+/// What a row counts in addition to its key, name and value.
+pub(crate) const ROW_OVERHEAD_BYTES: usize = 16;
+
+/// Fails with a description if `subject` has more bytes than `limit`.
+pub(crate) fn check_size(subject: &str, bytes: usize, limit: usize) -> Result<(), String> {
+    if bytes > limit {
+        return Err(format!("{subject} has {bytes} bytes, and the limit is {limit}"));
+    }
+    Ok(())
+}

@@ -1,0 +1,150 @@
+//! Applies log entries.
+
+use std::io;
+
+use engine::{GroupId, LogId};
+
+use super::receipts::{Receipt, ReceiptName};
+use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Metadata};
+use crate::bounds::{Bounds, copy};
+use crate::keys::Space;
+use crate::limits::{KEY_BYTES_MAX, OUTPUT_BYTES_MAX};
+use crate::plant::Plant;
+use crate::storage::Snapshot;
+use crate::view::View;
+use crate::wire::{self, BatchHeader, BatchReply, Class, Entry, Request, Response, SPLIT_PREFIX};
+
+/// A state machine during one call of `apply`.
+pub(super) struct Applier<'a> {
+    pub(super) machine: &'a mut Machine,
+    snapshot: &'a dyn Snapshot,
+    /// The size of the rows that the current batch has written.
+    pub(super) written_bytes: usize,
+}
+
+impl<'a> Applier<'a> {
+    pub(super) fn new(machine: &'a mut Machine, snapshot: &'a dyn Snapshot) -> Self {
+        Self { machine, snapshot, written_bytes: 0 }
+    }
+
+    pub(super) fn view(&self) -> View<'_> {
+        self.machine.items.view(self.snapshot)
+    }
+
+    /// Fails only if the database does. A malformed entry gets an empty reply.
+    pub(super) fn apply(&mut self, id: LogId, entry: &[u8], reply: &mut Vec<u8>) -> io::Result<()> {
+        self.machine.progress.applied = id.index.0;
+        if entry.starts_with(SPLIT_PREFIX) {
+            self.apply_split(id, entry, reply);
+            return Ok(());
+        }
+        let mut body = Class::of(entry).map_or(&[][..], |(_, body)| body);
+        match wire::take(&mut body) {
+            Some(Entry::Batch(header)) => reply.extend(self.apply_once(&header, body)?),
+            Some(Entry::Release(release)) => {
+                self.continue_merge(release)?;
+                wire::append(reply, &self.machine.descriptor.in_transit);
+            }
+            Some(Entry::Absorb(page)) => {
+                let is_absorbed = self.absorb(page)?;
+                wire::append(reply, &(is_absorbed, &self.machine.descriptor.bounds));
+            }
+            Some(Entry::Home(command)) => {
+                let store = self.machine.store.clone();
+                let state = &mut self.machine.descriptor_mut().home;
+                store.registry().home().apply(state, &command, reply);
+            }
+            Some(Entry::RetireIfEmpty) => wire::append(reply, &self.retire_if_empty()?),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Applies a batch unless it has a receipt, and returns its encoded reply.
+    fn apply_once(&mut self, header: &BatchHeader, requests: &[u8]) -> io::Result<Vec<u8>> {
+        if !self.machine.descriptor.owns(&header.anchor) {
+            return Ok(wire::encode(&BatchReply::Moved(self.machine.descriptor.bounds.clone())));
+        }
+        let name = ReceiptName::Batch { router: header.router, slot: header.slot };
+        let receipt = self.receipt(&header.anchor, name)?;
+        let is_stale = match receipt.filter(|_| !Plant::BatchReceiptIgnored.is_enabled()) {
+            Some(Receipt::Batch { sequence, reply }) if sequence == header.sequence => {
+                return Ok(reply.into());
+            }
+            Some(Receipt::Batch { sequence, .. }) => sequence > header.sequence,
+            _ => false,
+        };
+        let expiry = &self.machine.progress.expiry;
+        if is_stale || expiry.may_have_expired(header.issued_ms) {
+            return Ok(wire::encode(&BatchReply::Expired(expiry.horizon_ms())));
+        }
+        self.machine.progress.reservations.expire(header.unix_ms);
+        let reply = wire::encode(&self.serve_batch(requests, header.unix_ms)?);
+        let receipt = Receipt::Batch { sequence: header.sequence, reply: copy(&reply) };
+        self.store_receipt(&header.anchor, name, Some(header.issued_ms), &receipt)?;
+        self.sweep_receipts(header.unix_ms, header.retention_ms)?;
+        Ok(reply)
+    }
+
+    fn serve_batch(&mut self, mut requests: &[u8], unix_ms: u64) -> io::Result<BatchReply> {
+        let (mut responses, mut bounds, mut reply_bytes) = (Vec::new(), None, 0);
+        self.written_bytes = 0;
+        while reply_bytes < BATCH_REPLY_BYTES && self.written_bytes < OUTPUT_BYTES_MAX {
+            let Some(request) = wire::take::<Request>(&mut requests) else { break };
+            let response = match request.key().filter(|key| self.machine.descriptor.owns(key)) {
+                Some(key) => {
+                    self.machine.gauges.count_operation(key);
+                    self.serve(request, unix_ms)?
+                }
+                None => {
+                    bounds.clone_from(&self.machine.descriptor.bounds);
+                    Response::Moved
+                }
+            };
+            reply_bytes += wire::encoded_size(&response);
+            responses.push(response);
+        }
+        Ok(BatchReply::Served { responses, bounds })
+    }
+
+    fn apply_split(&mut self, id: LogId, entry: &[u8], reply: &mut Vec<u8>) {
+        let mut splits = self.machine.splits.clone();
+        splits.apply(id, entry, reply, |child, key| self.detach(child, key));
+        let mut encoded = Vec::new();
+        splits.encode(&mut encoded);
+        self.machine.descriptor_mut().splits = Some(encoded.into());
+        self.machine.splits = splits;
+    }
+
+    /// Sets the keys from `key` on aside for `child`. Returns `false` to refuse the split.
+    fn detach(&mut self, child: GroupId, key: &[u8]) -> bool {
+        let machine = &mut *self.machine;
+        let Descriptor { bounds: Some(bounds), in_transit: None, .. } = machine.descriptor_mut()
+        else {
+            return false;
+        };
+        if key.len() > KEY_BYTES_MAX || !bounds.can_split_at(key) {
+            return false;
+        }
+        let bounds = Some(bounds.split_off(copy(key), child));
+        let part = Metadata {
+            layout: machine.items.split_off(key),
+            descriptor: Descriptor { bounds, ..Descriptor::default() },
+            progress: machine.progress.clone(),
+        };
+        machine.detached.push((child, part));
+        true
+    }
+
+    fn retire_if_empty(&mut self) -> io::Result<bool> {
+        let is_empty = self.machine.descriptor.bounds == Some(Bounds::default())
+            && self.machine.items.locks().is_empty()
+            && self.view().range(Space::Rows, &[], None).next().transpose()?.is_none();
+        if is_empty {
+            let descriptor = self.machine.descriptor_mut();
+            descriptor.bounds = None;
+            descriptor.is_retired = true;
+        }
+        Ok(self.machine.descriptor.is_retired)
+    }
+}

@@ -1,0 +1,56 @@
+//! Runs the steps of a request, without changing the range.
+
+use std::io;
+
+use bytes::Bytes;
+
+use crate::limits::{OUTPUT_BYTES_MAX, check_size};
+use crate::rows::Rows;
+use crate::service::EncodedService;
+use crate::view::{Changes, View};
+use crate::wire::{Fault, Step, StepError, StepKind};
+
+/// The results of steps that have all succeeded.
+#[derive(Default)]
+pub(super) struct Executed<'a> {
+    pub(super) replies: Vec<Bytes>,
+    /// Each key, with its changed rows by path.
+    pub(super) changes: Vec<(&'a Bytes, Changes)>,
+    pub(super) written_bytes: usize,
+}
+
+/// Runs `steps`, which are sorted by key, until one fails.
+pub(super) fn execute<'a>(
+    service: &dyn EncodedService,
+    view: View<'_>,
+    steps: &'a [Step],
+) -> io::Result<Result<Executed<'a>, StepError>> {
+    let (mut executed, mut reply_bytes) = (Executed::default(), 0);
+    for steps in steps.chunk_by(|a, b| a.key == b.key) {
+        let key = &steps[0].key;
+        let mut rows = Rows::new(view, key, executed.written_bytes);
+        for step in steps {
+            let reply = rows.run(|rows| {
+                let reply = match step.kind {
+                    StepKind::Command => service.run_command(key, &step.input, rows)?,
+                    StepKind::QueryIfExists if rows.scan(..).next().is_none() => return Ok(None),
+                    _ => service.run_query(key, &step.input, rows)?,
+                };
+                reply_bytes += reply.len();
+                check_reply_size(reply_bytes).map(|()| Some(reply))
+            });
+            match reply? {
+                Ok(reply) => executed.replies.extend(reply),
+                Err(fault) => return Ok(Err(StepError { position: step.position, fault })),
+            }
+        }
+        let (changes, written_bytes) = rows.finish();
+        executed.changes.push((key, changes));
+        executed.written_bytes = written_bytes;
+    }
+    Ok(Ok(executed))
+}
+
+pub(super) fn check_reply_size(bytes: usize) -> Result<(), Fault> {
+    check_size("the reply", bytes, OUTPUT_BYTES_MAX).map_err(Fault::TooLarge)
+}

@@ -1,0 +1,116 @@
+//! A range's part in merges: it *releases* its first keys as a page, and the preceding range
+//! *absorbs* them. Only the keys of one page are unavailable at a time.
+//!
+//! A range absorbs a page only while its link names the page's start and source. That link never
+//! returns, because starts only rise and group numbers are not reused. So repetitions do nothing.
+
+use std::io;
+
+use bytes::Bytes;
+use engine::GroupId;
+
+use super::apply::Applier;
+use super::receipts::horizon_if_expired;
+use crate::bounds::{Bounds, successor};
+use crate::keys::{Space, first_path, parse_path};
+use crate::limits::{ENTRY_BYTES_MAX, ROW_OVERHEAD_BYTES};
+use crate::plant::Plant;
+use crate::wire::{MergePage, Release, ReleaseCause};
+
+impl Applier<'_> {
+    pub(super) fn continue_merge(&mut self, release: Release) -> io::Result<()> {
+        let descriptor = &self.machine.descriptor;
+        let is_due = match (&release.cause, &descriptor.in_transit, &descriptor.bounds) {
+            (ReleaseCause::Begin(key), None, Some(own)) => !key.is_empty() && key == own.start(),
+            (ReleaseCause::Absorbed(key), Some(page), _) => key == page.bounds.start(),
+            _ => false,
+        };
+        if !is_due {
+            return Ok(());
+        }
+        let descriptor = self.machine.descriptor_mut();
+        descriptor.in_transit = None;
+        descriptor.is_retired = descriptor.bounds.is_none();
+        descriptor.bounds.clone().map_or(Ok(()), |bounds| self.release_page(bounds, &release))
+    }
+
+    /// Returns the end of the next page, or `None` if all keys fit. A page has up to `page_bytes`
+    /// in each space, or one key.
+    fn page_end(&self, bounds: &Bounds, page_bytes: usize) -> io::Result<Option<Bytes>> {
+        let (start, mut ends) = (first_path(bounds.start()), Vec::new());
+        for space in Space::REPLICATED {
+            let mut bytes = 0;
+            for item in self.view().range(space, &start, None) {
+                let (path, value) = item?;
+                // The text of an error in a receipt may differ between builds of the service.
+                let value_bytes = if space == Space::Receipts { 0 } else { value.len() };
+                bytes += ROW_OVERHEAD_BYTES + path.len() + value_bytes;
+                if bytes > page_bytes {
+                    ends.push(parse_path(&path).0.max(successor(bounds.start())));
+                    break;
+                }
+            }
+        }
+        Ok(ends.into_iter().min().filter(|end| bounds.can_split_at(end)))
+    }
+
+    /// Moves the first keys into a page. The merge ends early if that would not fit a log entry.
+    fn release_page(&mut self, mut bounds: Bounds, release: &Release) -> io::Result<()> {
+        let group = self.machine.group;
+        let end = self.page_end(&bounds, release.page_bytes)?;
+        let rest = end.map(|end| bounds.split_off(end, group));
+        let (start, end) = (first_path(bounds.start()), bounds.end().map(first_path));
+        let horizon_ms = self.machine.progress.expiry.horizon_ms();
+        let mut page = MergePage { source: group.number(), bounds, horizon_ms, items: Vec::new() };
+        let (mut released, mut bytes) = (Vec::new(), 0);
+        for space in Space::REPLICATED {
+            for item in self.view().range(space, &start, end.as_deref()) {
+                let (path, value) = item?;
+                released.push((space, path.clone()));
+                if space == Space::Receipts {
+                    if let Some(raised) = horizon_if_expired(&value, release.expire_before_ms)? {
+                        page.horizon_ms = page.horizon_ms.max(raised);
+                        continue;
+                    }
+                }
+                bytes += ROW_OVERHEAD_BYTES + path.len() + value.len();
+                if bytes > ENTRY_BYTES_MAX {
+                    return Ok(());
+                }
+                page.items.push((space, path.into(), value.into()));
+            }
+        }
+        for (space, path) in released {
+            self.machine.items.set(space, &path, None)?;
+        }
+        let descriptor = self.machine.descriptor_mut();
+        descriptor.bounds = rest;
+        descriptor.in_transit = Some(page);
+        Ok(())
+    }
+
+    /// Returns whether the page has been absorbed, now or earlier. Only the owner of the keys just
+    /// below it can tell.
+    pub(super) fn absorb(&mut self, page: MergePage) -> io::Result<bool> {
+        let (machine, start) = (&mut *self.machine, page.bounds.start());
+        let Some(mut own) = machine.descriptor.bounds.clone().filter(|own| own.reaches(start))
+        else {
+            return Ok(false);
+        };
+        if (own.end(), own.next()) != (Some(start), Some(GroupId(page.source))) {
+            return Ok(true);
+        }
+        machine.items.append(&page.bounds, || machine.store.new_namespace());
+        own.append(page.bounds);
+        machine.descriptor_mut().bounds = Some(own);
+        machine.progress.expiry.raise_horizon(page.horizon_ms);
+        for (space, path, value) in page.items {
+            let is_dropped = space == Space::Locks && Plant::MergeDropsLocks.is_enabled()
+                || space == Space::Receipts && Plant::MergeDropsReceipts.is_enabled();
+            if !is_dropped {
+                machine.items.set(space, &path, Some(value.into()))?;
+            }
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,209 @@
+//! The state machine of a range.
+//!
+//! # Invariants
+//! - Rows, locks and receipts are stored under keys, and go wherever their keys go.
+//! - A key belongs to one range, or is in the page that a merging range has released.
+//! - A receipt is deleted only with a rise of the horizon, which also goes with the keys.
+
+mod apply;
+mod execute;
+mod items;
+mod merge;
+mod read;
+mod receipts;
+mod snapshot;
+mod store;
+mod transactions;
+
+use std::sync::Arc;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use engine::{
+    ApplyBatch, DiskStateMachine, GroupId, Index, MachineResult, ReadView, SnapshotChunks, Splits,
+};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use self::apply::Applier;
+use self::items::Items;
+use self::read::Reader;
+use self::receipts::Expiry;
+pub use self::store::Store;
+use self::transactions::Reservations;
+use crate::bounds::Bounds;
+use crate::keys::Layout;
+use crate::registry::{Gauges, RangeInfo};
+use crate::wire::{self, Class, MergePage, SPLIT_PREFIX};
+
+/// A batch ends once its replies have this size. Its other requests are sent again.
+const BATCH_REPLY_BYTES: usize = 1 << 20;
+
+/// The replicated state that rarely changes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Descriptor {
+    bounds: Option<Bounds>,
+    /// The released keys of a merge, until they are known to be absorbed.
+    in_transit: Option<MergePage>,
+    is_retired: bool,
+    /// The encoded [`Splits`], once there has been one.
+    splits: Option<Bytes>,
+    /// In the home group: the autopilot's record.
+    home: Bytes,
+}
+
+impl Descriptor {
+    fn owns(&self, key: &[u8]) -> bool {
+        self.bounds.as_ref().is_some_and(|bounds| bounds.contains(key))
+    }
+}
+
+/// The replicated state that is written with every commit.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Progress {
+    applied: u64,
+    expiry: Expiry,
+    reservations: Reservations,
+}
+
+/// All state of a replica except its items. Also the part that a split has detached.
+#[derive(Debug, Serialize, Deserialize)]
+struct Metadata {
+    layout: Layout,
+    descriptor: Descriptor,
+    progress: Progress,
+}
+
+/// One replica of a range, or of the home group.
+pub struct Machine {
+    store: Store,
+    group: GroupId,
+    /// Shared with read views.
+    descriptor: Arc<Descriptor>,
+    /// The database has the current descriptor and layout.
+    is_descriptor_stored: bool,
+    progress: Progress,
+    items: Items,
+    splits: Splits,
+    /// The parts that the next commit stores, by child.
+    detached: Vec<(GroupId, Metadata)>,
+    gauges: Arc<Gauges>,
+    /// A restore has read the first chunk.
+    is_restoring: bool,
+}
+
+impl Machine {
+    fn open(store: Store, group: GroupId, metadata: Metadata) -> MachineResult<Self> {
+        let Metadata { layout, descriptor, progress } = metadata;
+        let mut splits = Splits::new(SPLIT_PREFIX);
+        if let Some(encoded) = &descriptor.splits {
+            splits.restore(encoded)?;
+        }
+        let machine = Self {
+            group,
+            descriptor: Arc::new(descriptor),
+            is_descriptor_stored: false,
+            progress,
+            items: Items::open(&*store.storage().snapshot()?, layout, store.sample_bytes())?,
+            splits,
+            detached: Vec::new(),
+            gauges: store.registry().register(group),
+            is_restoring: false,
+            store,
+        };
+        machine.gauges.publish(machine.info());
+        Ok(machine)
+    }
+
+    /// Returns the bounds, the size and the load of the replica.
+    #[must_use]
+    pub fn info(&self) -> RangeInfo {
+        RangeInfo {
+            bounds: self.descriptor.bounds.clone(),
+            bytes: self.items.estimated_bytes(),
+            operations: self.gauges.operations(),
+            locks: self.items.locks().len() as u64,
+            is_merging: self.descriptor.in_transit.is_some(),
+            is_retired: self.descriptor.is_retired,
+        }
+    }
+
+    fn descriptor_mut(&mut self) -> &mut Descriptor {
+        self.is_descriptor_stored = false;
+        Arc::make_mut(&mut self.descriptor)
+    }
+}
+
+impl DiskStateMachine for Machine {
+    fn applied_index(&self) -> Index {
+        Index(self.progress.applied)
+    }
+
+    fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
+        let snapshot = self.store.storage().snapshot()?;
+        let mut applier = Applier::new(self, &*snapshot);
+        while let Some((id, entry, reply)) = batch.next_entry() {
+            applier.apply(id, entry, reply)?;
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) -> MachineResult {
+        Ok(Reader::pin(self)?.read(query, reply)?)
+    }
+
+    fn read_view(&mut self) -> MachineResult<Option<ReadView>> {
+        let reader = Reader::pin(self)?;
+        Ok(Some(Box::new(move |query, reply| Ok(reader.read(query, reply)?))))
+    }
+
+    fn sync(&mut self) -> MachineResult {
+        Ok(self.store.storage().sync()?)
+    }
+
+    fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {
+        snapshot::export(self)
+    }
+
+    fn restore(&mut self, chunk: &[u8]) -> MachineResult {
+        snapshot::restore(self, chunk)
+    }
+
+    fn digest(&mut self) -> MachineResult<Option<u64>> {
+        let mut checksum = 0;
+        for chunk in snapshot::export(self)? {
+            checksum = crc32c::crc32c_append(checksum, &chunk?);
+        }
+        Ok(Some(checksum.into()))
+    }
+
+    fn command_version(command: &[u8]) -> u8 {
+        match Class::of(command) {
+            Some((class, _)) => class.version,
+            None if command.is_empty() || command.starts_with(SPLIT_PREFIX) => 0,
+            None => u8::MAX,
+        }
+    }
+
+    fn reserve_filter() -> Option<fn(&[u8]) -> bool> {
+        Some(|command| Class::of(command).is_none_or(|(class, _)| class.may_use_reserve))
+    }
+
+    fn splits(&self) -> Option<&Splits> {
+        Some(&self.splits)
+    }
+}
+
+impl fmt::Debug for Machine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Machine").field("group", &self.group).finish_non_exhaustive()
+    }
+}
+
+/// Decodes the start of a value from the database.
+fn decode_stored<T: DeserializeOwned>(mut bytes: &[u8]) -> io::Result<T> {
+    wire::take(&mut bytes).ok_or_else(|| {
+        let message = format!("the database has a corrupt {}", std::any::type_name::<T>());
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    })
+}

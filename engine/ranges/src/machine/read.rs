@@ -1,0 +1,166 @@
+//! Serves queries from a pinned state, on any thread.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::execute::{check_reply_size, execute};
+use super::items::{Locks, median};
+use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Store, decode_stored};
+use crate::bounds::{Bounds, KeyRange, successor};
+use crate::keys::{Layout, Space, first_path, parse_path};
+use crate::limits::ROW_OVERHEAD_BYTES;
+use crate::plant::Plant;
+use crate::registry::Gauges;
+use crate::rows::Rows;
+use crate::storage::Snapshot;
+use crate::view::View;
+use crate::wire::{self, BatchReply, Class, Query, Request, Response, Step, StepError};
+
+/// A scan returns at most this many keys per request, so that no read runs for long.
+const SCAN_KEYS_MAX: usize = 1024;
+/// After this many further rows of one key, a scan seeks to the next key.
+const SKIPPED_ROWS_MAX: usize = 8;
+/// The smaller half of a split gets at least one of this many parts.
+const SPLIT_PARTS: u64 = 8;
+
+pub(super) struct Reader {
+    snapshot: Box<dyn Snapshot>,
+    store: Store,
+    descriptor: Arc<Descriptor>,
+    layout: Arc<Layout>,
+    locks: Arc<Locks>,
+    gauges: Arc<Gauges>,
+}
+
+impl Reader {
+    pub(super) fn pin(machine: &Machine) -> io::Result<Self> {
+        let ignores_locks = Plant::ReadIgnoresLocks.is_enabled();
+        Ok(Self {
+            snapshot: machine.store.storage().snapshot()?,
+            store: machine.store.clone(),
+            descriptor: Arc::clone(&machine.descriptor),
+            layout: Arc::clone(machine.items.layout()),
+            locks: if ignores_locks { Arc::default() } else { Arc::clone(machine.items.locks()) },
+            gauges: Arc::clone(&machine.gauges),
+        })
+    }
+
+    fn view(&self) -> View<'_> {
+        View::new(&*self.snapshot, &self.layout)
+    }
+
+    /// Fails only if the database does. A malformed query gets an empty reply.
+    pub(super) fn read(&self, query: &[u8], reply: &mut Vec<u8>) -> io::Result<()> {
+        let Some((class, mut body)) = Class::of(query) else { return Ok(()) };
+        match wire::take(&mut body) {
+            Some(Query::Batch) => {
+                let served = self.serve_batch(class, body)?;
+                reply.reserve(wire::encoded_size(&served));
+                wire::append(reply, &served);
+            }
+            Some(Query::Describe) => wire::append(reply, &self.gauges.info()),
+            Some(Query::SplitKey { by_load }) => wire::append(reply, &self.split_key(by_load)?),
+            Some(Query::Home(query)) => {
+                self.store.registry().home().read(&self.descriptor.home, &query, reply);
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn serve_batch(&self, class: Class, mut requests: &[u8]) -> io::Result<BatchReply> {
+        let Some(own) = &self.descriptor.bounds else { return Ok(BatchReply::Moved(None)) };
+        if class.version > self.store.service().version() {
+            return Ok(BatchReply::TooNew);
+        }
+        let (mut responses, mut bounds, mut reply_bytes) = (Vec::new(), None, 0);
+        while reply_bytes < BATCH_REPLY_BYTES {
+            let Some(request) = wire::take::<Request>(&mut requests) else { break };
+            let key = request.key().filter(|key| own.contains(key));
+            let response = match (key.inspect(|key| self.gauges.count_operation(key)), &request) {
+                (Some(_), Request::Run(run)) => self.run(own, &run.steps)?,
+                (Some(_), Request::Scan { range, query, limit }) => {
+                    self.scan(own, range, query, *limit)?
+                }
+                _ => {
+                    bounds = Some(own.clone());
+                    Response::Moved
+                }
+            };
+            reply_bytes += wire::encoded_size(&response);
+            responses.push(response);
+        }
+        Ok(BatchReply::Served { responses, bounds })
+    }
+
+    /// The holder of a lock may have committed, so its key must be read through the log.
+    fn run(&self, own: &Bounds, steps: &[Step]) -> io::Result<Response> {
+        if steps.iter().any(|step| !own.contains(&step.key) || self.locks.contains_key(&step.key)) {
+            return Ok(Response::Locked { replies: Vec::new(), conflict: None });
+        }
+        let executed = execute(self.store.service(), self.view(), steps)?;
+        Ok(Response::Finished(executed.map(|executed| executed.replies)))
+    }
+
+    /// Runs a query on each key, up to the end of this range or its first locked key.
+    fn scan(
+        &self,
+        own: &Bounds,
+        range: &KeyRange,
+        query: &[u8],
+        limit: usize,
+    ) -> io::Result<Response> {
+        let locked = self.locks.range::<Bytes, _>(range.start()..).map(|(key, _)| key).next();
+        let end = [range.end(), own.end(), locked].into_iter().flatten().min();
+        let end_path = end.map(first_path);
+        let seek =
+            |key: &Bytes| self.view().range(Space::Rows, &first_path(key), end_path.as_deref());
+        let mut stored = seek(range.start());
+        let (mut items, mut bytes, mut skipped) = (Vec::<(Bytes, Bytes)>::new(), 0, 0);
+        while let Some(row) = stored.next().transpose()? {
+            let (key, _) = parse_path(&row.0);
+            if items.last().is_some_and(|(last, _)| *last == key) {
+                skipped += 1;
+                if skipped == SKIPPED_ROWS_MAX {
+                    stored = seek(&successor(&key));
+                }
+                continue;
+            }
+            if items.len() >= limit.min(SCAN_KEYS_MAX) || bytes >= BATCH_REPLY_BYTES {
+                // A key that is created below `key` in the meantime must not be skipped.
+                let next = items.last().map_or(key, |(last, _)| successor(last));
+                return Ok(Response::Scanned { items, next: Some(next), is_locked: false });
+            }
+            let reply = Rows::new(self.view(), &key, 0).with_prefetched(row).run(|rows| {
+                let reply = self.store.service().run_query(&key, query, rows)?;
+                check_reply_size(reply.len()).map(|()| reply)
+            });
+            let reply = match reply? {
+                Ok(reply) => reply,
+                Err(fault) => return Ok(Response::Finished(Err(StepError { position: 0, fault }))),
+            };
+            bytes += ROW_OVERHEAD_BYTES + key.len() + reply.len();
+            items.push((key, reply));
+            skipped = 0;
+        }
+        let is_locked = locked.is_some() && locked == end;
+        Ok(Response::Scanned { items, next: end.cloned(), is_locked })
+    }
+
+    fn split_key(&self, by_load: bool) -> io::Result<Option<Bytes>> {
+        let mut weighted = Vec::new();
+        if by_load {
+            let keys = self.gauges.recent_keys().into_iter();
+            weighted.extend(keys.filter(|key| self.descriptor.owns(key)).map(|key| (key, 1)));
+            weighted.sort_unstable();
+        } else {
+            for sample in self.view().range(Space::Samples, &[], None) {
+                let (path, weight) = sample?;
+                weighted.push((parse_path(&path).0, decode_stored(&weight)?));
+            }
+        }
+        Ok(median(&weighted, SPLIT_PARTS))
+    }
+}

@@ -1,0 +1,77 @@
+//! Snapshots: a chunk with the replicated metadata, and then chunks of items.
+
+use std::sync::Arc;
+
+use engine::{DiskStore, MachineResult, SnapshotChunks};
+
+use super::{Descriptor, Machine, Progress};
+use crate::keys::{Layout, Space, parse_path};
+use crate::storage::Snapshot;
+use crate::view::View;
+use crate::wire::{self, FORMAT, Item};
+
+const CHUNK_BYTES: usize = 512 << 10;
+const MALFORMED: &str = "the snapshot of a range is malformed or from a newer version";
+
+/// The items that have not been exported yet.
+struct Export {
+    snapshot: Box<dyn Snapshot>,
+    layout: Arc<Layout>,
+    spaces: &'static [Space],
+    /// The next path in the first of `spaces`.
+    cursor: Vec<u8>,
+}
+
+impl Export {
+    fn next_chunk(&mut self) -> MachineResult<Option<Vec<u8>>> {
+        let (view, mut chunk) = (View::new(&*self.snapshot, &self.layout), Vec::new());
+        while let Some((space, later)) = self.spaces.split_first() {
+            for item in view.range(*space, &std::mem::take(&mut self.cursor), None) {
+                let (path, value) = item?;
+                if chunk.len() >= CHUNK_BYTES {
+                    self.cursor = path;
+                    return Ok(Some(chunk));
+                }
+                let item: Item = (*space, path.into(), value.into());
+                wire::append(&mut chunk, &item);
+            }
+            self.spaces = later;
+        }
+        Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
+    }
+}
+
+/// Returns chunks that are equal on all replicas.
+pub(super) fn export(machine: &Machine) -> MachineResult<SnapshotChunks> {
+    let header = wire::encode(&(FORMAT, &*machine.descriptor, &machine.progress));
+    let mut export = Export {
+        snapshot: machine.store.storage().snapshot()?,
+        layout: Arc::clone(machine.items.layout()),
+        spaces: if machine.descriptor.bounds.is_some() { &Space::REPLICATED } else { &[] },
+        cursor: Vec::new(),
+    };
+    let items = std::iter::from_fn(move || export.next_chunk().transpose());
+    Ok(Box::new(std::iter::once(Ok(header)).chain(items)))
+}
+
+fn decode_header(chunk: &[u8]) -> MachineResult<(Descriptor, Progress)> {
+    Ok(chunk.strip_prefix(&[FORMAT]).and_then(wire::decode).ok_or(MALFORMED)?)
+}
+
+/// The layout is stored before any item, so that an interrupted restore can be destroyed.
+pub(super) fn restore(machine: &mut Machine, mut chunk: &[u8]) -> MachineResult {
+    let store = machine.store.clone();
+    if machine.is_restoring {
+        while !chunk.is_empty() {
+            let is_own = |(_, path, _): &Item| machine.descriptor.owns(&parse_path(path).0);
+            let (space, path, value) = wire::take(&mut chunk).filter(is_own).ok_or(MALFORMED)?;
+            machine.items.set(space, &path, Some(value.into()))?;
+        }
+    } else {
+        let (descriptor, progress) = decode_header(chunk)?;
+        let metadata = store.in_new_namespace(descriptor, progress);
+        *machine = Machine::open(store.clone(), machine.group, metadata)?;
+        machine.is_restoring = true;
+    }
+    store.commit_applied(&mut [machine])
+}

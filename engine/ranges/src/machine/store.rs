@@ -1,0 +1,294 @@
+//! The metadata of a node's replicas in its database: commits, parts of splits, and deletions.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::{fmt, io};
+
+use engine::{DiskStore, GroupId, MachineResult};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{Descriptor, Machine, Metadata, Progress, decode_stored};
+use crate::bounds::{Bounds, FIRST_RANGE};
+use crate::keys::{Layout, Space};
+use crate::registry::Registry;
+use crate::service::{EncodedService, Service};
+use crate::storage::Storage;
+use crate::sync::lock;
+use crate::wire::{self, FORMAT};
+
+/// A range of the split size has this many samples, which gives its size within about 3%.
+const SAMPLES_PER_RANGE: u64 = 1024;
+const SAMPLE_BYTES_MAX: u64 = 1 << 20;
+
+type Change = (Vec<u8>, Option<Vec<u8>>);
+
+/// The kinds of metadata. A record's key is a zero, its kind and its ID.
+#[derive(Clone, Copy)]
+enum Record {
+    /// The format, and the last namespace that was taken. Its ID is zero.
+    Node = 0,
+    /// By group: the layout and the descriptor.
+    Descriptor = 1,
+    /// By group.
+    Progress = 2,
+    /// By child: the metadata that a split has detached.
+    Part = 3,
+    /// A layout whose items are being deleted. Its ID is an otherwise unused namespace.
+    Garbage = 4,
+}
+
+impl Record {
+    fn key(self, id: u64) -> Vec<u8> {
+        [&[0, self as u8][..], &id.to_be_bytes()].concat()
+    }
+
+    fn put(self, id: u64, value: &impl Serialize) -> Change {
+        (self.key(id), Some(wire::encode(value)))
+    }
+
+    fn delete(self, id: u64) -> Change {
+        (self.key(id), None)
+    }
+}
+
+/// Opens the replicas of a node. Cheap to clone.
+#[derive(Clone)]
+pub struct Store(Arc<Shared>);
+
+struct Shared {
+    service: Arc<dyn EncodedService>,
+    storage: Arc<dyn Storage>,
+    registry: Arc<Registry>,
+    sample_bytes: u64,
+    last_namespace: AtomicU64,
+    /// Held from reading a record with a layout until the write that changes it.
+    layouts: Mutex<()>,
+}
+
+impl Store {
+    /// Opens the store in `storage`. `split_bytes` sets the precision of the size estimates.
+    ///
+    /// # Errors
+    /// If the database fails, or is from a newer version.
+    pub fn new<S: Service>(
+        service: Arc<S>,
+        storage: Arc<dyn Storage>,
+        split_bytes: u64,
+    ) -> io::Result<Self> {
+        let sample_bytes = match split_bytes {
+            0 => SAMPLE_BYTES_MAX,
+            bytes => (bytes / SAMPLES_PER_RANGE).clamp(1, SAMPLE_BYTES_MAX),
+        };
+        let (registry, last_namespace, layouts) = Default::default();
+        let shared = Shared { service, storage, registry, sample_bytes, last_namespace, layouts };
+        let store = Self(Arc::new(shared));
+        store.recover().map(|()| store)
+    }
+
+    fn recover(&self) -> io::Result<()> {
+        let (format, last_namespace) = self.get(Record::Node, 0)?.unwrap_or((FORMAT, 0));
+        if format != FORMAT {
+            let message = format!("the database has format {format}; upgrade this program");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
+        self.0.last_namespace.fetch_max(last_namespace, Relaxed);
+        // A node must start on a full disk.
+        if let Err(error) = self.delete_garbage(self.layouts(Record::Garbage)?) {
+            tracing::warn!(%error, "failed to delete a removed replica; retrying at the next start");
+        }
+        Ok(())
+    }
+
+    /// Returns the open replicas.
+    #[must_use]
+    pub fn registry(&self) -> &Arc<Registry> {
+        &self.0.registry
+    }
+
+    /// Returns the database.
+    #[must_use]
+    pub fn storage(&self) -> &Arc<dyn Storage> {
+        &self.0.storage
+    }
+
+    pub(super) fn service(&self) -> &dyn EncodedService {
+        &*self.0.service
+    }
+
+    pub(super) fn sample_bytes(&self) -> u64 {
+        self.0.sample_bytes
+    }
+
+    /// The counter is stored with the layout that has the result.
+    pub(super) fn new_namespace(&self) -> u64 {
+        self.0.last_namespace.fetch_add(1, Relaxed) + 1
+    }
+
+    pub(super) fn in_new_namespace(&self, descriptor: Descriptor, progress: Progress) -> Metadata {
+        let layout = descriptor.bounds.as_ref().map(|it| Layout::new(it, self.new_namespace()));
+        Metadata { layout: layout.unwrap_or_default(), descriptor, progress }
+    }
+
+    /// Checks that each item in the database has exactly one owner. No other call may run.
+    ///
+    /// # Errors
+    /// A description of the first violation.
+    pub fn check_disjoint(&self) -> MachineResult {
+        let mut intervals = vec![(vec![u8::MAX], vec![u8::MAX])];
+        for kind in [Record::Descriptor, Record::Part, Record::Garbage] {
+            for (_, layout) in self.layouts(kind)? {
+                intervals.extend(Space::ALL.iter().flat_map(|it| layout.intervals(*it, &[], None)));
+            }
+        }
+        intervals.sort_unstable();
+        let (snapshot, mut covered) = (self.storage().snapshot()?, vec![Space::Rows as u8]);
+        for (start, end) in intervals {
+            if start < covered {
+                return Err(format!("the items from {start:?} have two owners").into());
+            }
+            if covered < start && snapshot.range(&covered, &start).next().is_some() {
+                return Err(format!("an item after {covered:?} has no owner").into());
+            }
+            covered = end;
+        }
+        Ok(())
+    }
+
+    /// Decodes the start of a record.
+    fn get<T: DeserializeOwned>(&self, kind: Record, id: u64) -> io::Result<Option<T>> {
+        self.storage().snapshot()?.get(&kind.key(id))?.map(|it| decode_stored(&it)).transpose()
+    }
+
+    /// Returns the keys of all records of a kind, and the layouts that they start with.
+    fn layouts(&self, kind: Record) -> io::Result<Vec<(Vec<u8>, Layout)>> {
+        let snapshot = self.storage().snapshot()?;
+        let records = snapshot.range(&kind.key(0), &kind.key(u64::MAX));
+        records.map(|it| it.and_then(|(key, value)| Ok((key, decode_stored(&value)?)))).collect()
+    }
+
+    /// Writes changes that include layouts. The items of the `replaced` records are deleted, also
+    /// if the node crashes meanwhile.
+    fn write_layouts(
+        &self,
+        mut changes: Vec<Change>,
+        replaced: &[(Record, u64)],
+    ) -> io::Result<()> {
+        let guard = lock(&self.0.layouts);
+        let mut garbage = Vec::new();
+        for (kind, id) in replaced {
+            if let Some(layout) = self.get::<Layout>(*kind, *id)? {
+                let id = self.new_namespace();
+                changes.push(Record::Garbage.put(id, &layout));
+                garbage.push((Record::Garbage.key(id), layout));
+            }
+        }
+        changes.push(Record::Node.put(0, &(FORMAT, self.0.last_namespace.load(Relaxed))));
+        self.storage().write(changes)?;
+        drop(guard);
+        self.delete_garbage(garbage)
+    }
+
+    fn delete_garbage(&self, garbage: Vec<(Vec<u8>, Layout)>) -> io::Result<()> {
+        for (record, layout) in garbage {
+            for (start, end) in Space::ALL.iter().flat_map(|it| layout.intervals(*it, &[], None)) {
+                self.storage().delete_range(&start, &end)?;
+            }
+            self.storage().write(vec![(record, None)])?;
+        }
+        Ok(())
+    }
+}
+
+impl DiskStore for Store {
+    type Machine = Machine;
+
+    fn open(&self, group: GroupId, _: &Path) -> MachineResult<Machine> {
+        let progress = self.get(Record::Progress, group.0)?;
+        let metadata = match (self.get(Record::Descriptor, group.0)?, progress) {
+            (Some((layout, descriptor)), Some(progress)) => {
+                Metadata { layout, descriptor, progress }
+            }
+            (None, None) => {
+                let bounds = (group == FIRST_RANGE).then(Bounds::default);
+                let descriptor = Descriptor { bounds, ..Descriptor::default() };
+                self.in_new_namespace(descriptor, Progress::default())
+            }
+            _ => return Err("the database has only a part of the range's metadata".into()),
+        };
+        Machine::open(self.clone(), group, metadata)
+    }
+
+    fn commit_applied(&self, machines: &mut [&mut Machine]) -> MachineResult {
+        let (mut changes, mut parts, mut has_layouts) = (Vec::new(), Vec::new(), false);
+        for machine in machines.iter_mut() {
+            let GroupId(group) = machine.group;
+            changes.extend(machine.items.take_staged());
+            changes.push(Record::Progress.put(group, &machine.progress));
+            if !std::mem::replace(&mut machine.is_descriptor_stored, true) {
+                let record = (&**machine.items.layout(), &*machine.descriptor);
+                changes.push(Record::Descriptor.put(group, &record));
+                has_layouts = true;
+            }
+            for (GroupId(child), part) in machine.detached.drain(..) {
+                changes.push(Record::Part.put(child, &part));
+                parts.push((Record::Part, child));
+            }
+        }
+        match has_layouts {
+            true => self.write_layouts(changes, &parts)?,
+            false => self.storage().write(changes)?,
+        }
+        machines.iter().for_each(|machine| machine.gauges.publish(machine.info()));
+        Ok(())
+    }
+
+    fn destroy(&self, GroupId(group): GroupId) -> MachineResult {
+        let changes = vec![Record::Descriptor.delete(group), Record::Progress.delete(group)];
+        self.write_layouts(changes, &[(Record::Descriptor, group)])?;
+        Ok(self.storage().sync()?)
+    }
+
+    fn adopt_part(&self, GroupId(child): GroupId, _: &Path) -> MachineResult {
+        let _guard = lock(&self.0.layouts);
+        if let Some(Metadata { layout, descriptor, progress }) = self.get(Record::Part, child)? {
+            let mut changes = vec![
+                Record::Descriptor.put(child, &(layout, descriptor)),
+                Record::Progress.put(child, &progress),
+                Record::Part.delete(child),
+            ];
+            // An interrupted restore of the child has left items, which the next start deletes.
+            if let Some(layout) = self.get::<Layout>(Record::Descriptor, child)? {
+                let id = self.new_namespace();
+                changes
+                    .extend([Record::Garbage.put(id, &layout), Record::Node.put(0, &(FORMAT, id))]);
+            }
+            self.storage().write(changes)?;
+        }
+        Ok(())
+    }
+
+    fn discard_part(&self, GroupId(child): GroupId) -> MachineResult {
+        Ok(self.write_layouts(vec![Record::Part.delete(child)], &[(Record::Part, child)])?)
+    }
+
+    fn shares_database(&self) -> bool {
+        true
+    }
+
+    fn needs_reopen(&self) -> bool {
+        self.storage().needs_reopen()
+    }
+
+    fn reopen(&self) -> MachineResult {
+        self.storage().reopen()?;
+        Ok(self.recover()?)
+    }
+}
+
+impl fmt::Debug for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Store").finish_non_exhaustive()
+    }
+}

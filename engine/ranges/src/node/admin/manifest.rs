@@ -1,0 +1,103 @@
+//! The file that lists the ranges of a backup. It is written last, so it marks a complete backup.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use engine::GROUP_NUMBER_MAX;
+use serde::{Deserialize, Serialize};
+
+use super::{AdminError, Result};
+
+const FILE: &str = "manifest.json";
+const PARTIAL_FILE: &str = "manifest.partial";
+const FORMAT: u64 = 1;
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    format: u64,
+    pub(super) unix_ms: u64,
+    pub(super) service_version: u8,
+    /// The highest group number that the cluster had used.
+    pub(super) last_number: u64,
+    pub(super) ranges: Vec<SavedRange>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SavedRange {
+    pub(super) group: u64,
+    /// The total length of the snapshot's chunks.
+    pub(super) bytes: u64,
+    /// The checksum of those chunks, which tells the file from one of another backup.
+    pub(super) crc32c: u32,
+}
+
+impl Manifest {
+    pub(super) fn new(unix_ms: u64, service_version: u8, last_number: u64) -> Self {
+        Self { format: FORMAT, unix_ms, service_version, last_number, ranges: Vec::new() }
+    }
+
+    pub(super) fn read(dir: &Path) -> Result<Self> {
+        let path = dir.join(FILE);
+        let text = fs::read(&path).map_err(|error| {
+            AdminError::backup(&path, format!("{error}; name the directory of a finished backup"))
+        })?;
+        Self::parse(&text).map_err(|cause| AdminError::backup(&path, cause))
+    }
+
+    fn parse(text: &[u8]) -> Result<Self, String> {
+        let malformed = |error| format!("it is malformed ({error}); use another copy");
+        let value: serde_json::Value = serde_json::from_slice(text).map_err(malformed)?;
+        if let Some(format) = value["format"].as_u64().filter(|format| *format != FORMAT) {
+            return Err(format!("it has format {format}, not {FORMAT}; upgrade this node"));
+        }
+        let manifest: Self = serde_json::from_value(value).map_err(malformed)?;
+        let highest = manifest.ranges.iter().map(|range| range.group).max().unwrap_or(0);
+        if !(highest..=GROUP_NUMBER_MAX).contains(&manifest.last_number) {
+            return Err("its group numbers are out of range; use another copy".into());
+        }
+        Ok(manifest)
+    }
+
+    /// Durably completes the backup. The contents of the other files must be durable.
+    pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
+        let (partial, sync) = (dir.join(PARTIAL_FILE), |path: &Path| File::open(path)?.sync_all());
+        fs::write(&partial, serde_json::to_vec(self)?)?;
+        sync(&partial)?;
+        sync(dir)?;
+        fs::rename(partial, dir.join(FILE))?;
+        sync(dir)?;
+        sync(&dir.join(".."))
+    }
+}
+
+pub(super) fn range_path(dir: &Path, group: u64) -> PathBuf {
+    dir.join(format!("range-{group}.snapshot"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FIXTURE: &str = concat!(
+        r#"{"format":1,"unix_ms":5,"service_version":6,"last_number":7,"#,
+        r#""ranges":[{"group":2,"bytes":8,"crc32c":9}]}"#
+    );
+
+    #[test]
+    fn the_format_is_stable() {
+        let (dir, mut manifest) = (tempfile::tempdir().unwrap(), Manifest::new(5, 6, 7));
+        manifest.ranges.push(SavedRange { group: 2, bytes: 8, crc32c: 9 });
+        manifest.write(dir.path()).unwrap();
+        assert_eq!(fs::read_to_string(dir.path().join("manifest.json")).unwrap(), FIXTURE);
+        assert_eq!(Manifest::read(dir.path()).unwrap(), manifest);
+    }
+
+    #[test]
+    fn a_later_format_is_told_from_corruption() {
+        let error = |text: &str| Manifest::parse(text.as_bytes()).unwrap_err();
+        assert!(error(r#"{"format":2}"#).contains("upgrade"));
+        assert!(error(&FIXTURE[..40]).contains("malformed"));
+        assert!(error(&FIXTURE.replace(":7", ":1")).contains("out of range"));
+    }
+}

@@ -1,0 +1,225 @@
+//! Changes and inspects the whole cluster, from a thread that may block.
+
+mod backup;
+mod manifest;
+mod range_file;
+mod record;
+mod restore;
+mod status;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use engine::{AdminStep, Bytes, ClusterAdmin, ClusterAdminError, Engine, GroupId, NodeId, Op};
+
+pub use self::backup::Progress;
+use self::record::Await;
+pub use self::status::{NodeStatus, RangeCheck, RangeStatus, Status};
+use super::agent::submit;
+use super::config::node_spec;
+use super::{AdminError, Config};
+use crate::limits::KEY_BYTES_MAX;
+use crate::machine::Store;
+use crate::service::Service;
+use crate::storage::Storage;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+type Result<T = (), E = AdminError> = std::result::Result<T, E>;
+
+/// Creates the service's store on a scratch database.
+type NewStore = dyn Fn(Arc<dyn Storage>) -> io::Result<Store> + Send + Sync;
+
+/// Administers the whole cluster through one node. Cheap to clone.
+///
+/// Every call blocks, so it is refused on a shard's thread. It fails after
+/// [`Config::admin_timeout_ms`] without progress. After an error or a crash, repeat it on any node.
+#[derive(Clone)]
+pub struct Admin {
+    client: engine::Client,
+    config: Arc<Config>,
+    timeout: Duration,
+    service_version: u8,
+    new_store: Arc<NewStore>,
+    is_stopped: Arc<AtomicBool>,
+}
+
+impl Admin {
+    pub(super) fn new<S: Service>(
+        engine: &Engine,
+        config: Config,
+        service: Arc<S>,
+        is_stopped: Arc<AtomicBool>,
+    ) -> Self {
+        let split_bytes = config.placement.split_bytes;
+        Self {
+            client: engine.client().forwarding(),
+            timeout: Duration::from_millis(config.admin_timeout_ms),
+            config: Arc::new(config),
+            service_version: S::VERSION,
+            new_store: Arc::new(move |storage| Store::new(service.clone(), storage, split_bytes)),
+            is_stopped,
+        }
+    }
+
+    /// Returns an `Admin` whose calls fail after `timeout` without progress.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
+    }
+
+    /// Adds a node that runs with [`Config::join`], or ends the drain of a member. Ranges with
+    /// fewer than [`Config::replicas`] voters get one there. The autopilot balances the others.
+    pub fn add_node(&self, node: u64, address: SocketAddr) -> Result {
+        self.check_caller()?;
+        self.cluster().add_node(&node_spec(node, address))?;
+        self.change_record(|record| _ = record.drained.remove(&node))?;
+        self.set_draining(node, false)?;
+        let lacking_voters = || {
+            let groups = self.client.view().groups();
+            let lacking = groups.iter().filter(|it| it.replicas.len() < self.config.replicas);
+            Vec::from_iter(lacking.map(|group| group.id))
+        };
+        if lacking_voters().is_empty() {
+            return Ok(());
+        }
+        self.holding(Await::AllChanges, || {
+            let add = |group| self.cluster().change_replicas(group, Some(NodeId(node)), None);
+            Ok(lacking_voters().into_iter().try_for_each(add)?)
+        })
+    }
+
+    /// Moves every replica of a node, which may be down, to the other nodes. It gets no new ones
+    /// until it is [added](Self::add_node) again.
+    pub fn drain_node(&self, node: u64) -> Result {
+        self.holding(Await::AllChanges, || {
+            self.exclude_drained()?;
+            self.cluster().drain_node(NodeId(node))?;
+            self.change_record(|record| _ = record.drained.insert(node))
+        })
+    }
+
+    /// Adds node `new`, which runs with [`Config::join`], moves the replicas of `old` to it, and
+    /// removes `old`, which may be down.
+    pub fn replace_node(&self, old: u64, new: u64, address: SocketAddr) -> Result {
+        self.holding(Await::AllChanges, || {
+            self.change_record(|record| _ = record.drained.remove(&new))?;
+            self.set_draining(new, false)?;
+            self.exclude_drained()?;
+            Ok(self.cluster().replace_node(NodeId(old), &node_spec(new, address))?)
+        })
+    }
+
+    /// Removes a node that has no replicas from the cluster.
+    pub fn remove_node(&self, node: u64) -> Result {
+        self.holding(Await::AllChanges, || Ok(self.cluster().remove_node(NodeId(node))?))
+    }
+
+    /// Makes `key` the first key of a range, for example before a bulk load. The autopilot may
+    /// merge small ranges again after its cooldown.
+    pub fn split_at(&self, key: impl AsRef<[u8]>) -> Result {
+        let key = key.as_ref();
+        if key.len() > KEY_BYTES_MAX {
+            return Err(AdminError::Refused(format!(
+                "cannot split at a key of {} bytes; the limit is {KEY_BYTES_MAX}",
+                key.len()
+            )));
+        }
+        self.holding(Await::AllChanges, || self.retry(|| self.try_split(key)))
+    }
+
+    fn try_split(&self, key: &[u8]) -> Result {
+        let owner = self.describe_ranges().into_iter().find_map(|(group, info)| {
+            Some((group, info?.bounds.filter(|bounds| bounds.contains(key))?))
+        });
+        let (parent, bounds) = owner.ok_or_else(|| unavailable("no range serves the key"))?;
+        if bounds.start()[..] == *key {
+            return Ok(());
+        }
+        let record = self.update_record(|record| {
+            record::check_not_paused(record, "split")?;
+            record.last_number = self.last_number(record) + 1;
+            Ok(())
+        })?;
+        match self.cluster().split_group(parent, record.last_number, key) {
+            Err(error @ ClusterAdminError::SplitRefused(_)) => Err(unavailable(error)),
+            split => Ok(split.map(drop)?),
+        }
+    }
+
+    /// Keeps the engine from choosing a drained node as the target of another drain.
+    fn exclude_drained(&self) -> Result {
+        let (_, record) = self.retry(|| self.read_record())?;
+        record.drained.iter().try_for_each(|node| self.set_draining(*node, true))
+    }
+
+    /// Sets the engine's flag, which ends with the process. So a node that is down needs none.
+    fn set_draining(&self, node: u64, is_draining: bool) -> Result {
+        let (view, node) = (self.client.view(), NodeId(node));
+        self.retry(|| {
+            for shard in (0..view.shards_of(node) as u64).filter(|_| view.is_connected(node)) {
+                self.step(node, GroupId(shard), AdminStep::drain(is_draining))?;
+            }
+            Ok(())
+        })
+    }
+
+    fn cluster(&self) -> ClusterAdmin {
+        self.client.cluster_admin(self.timeout)
+    }
+
+    /// Returns the time after which a group or node that has not replied counts as unavailable.
+    fn reply_timeout(&self) -> Duration {
+        Duration::from_millis(3 * self.config.election_timeout_ms).min(self.timeout)
+    }
+
+    fn request(&self, group: GroupId, op: Op) -> Result<Bytes> {
+        let outcome = submit(&self.client, group, op).wait_timeout(self.reply_timeout());
+        let number = group.number();
+        outcome
+            .ok_or_else(|| unavailable(format!("group {number} does not reply")))?
+            .map_err(|error| unavailable(format!("group {number}: {error}")))
+    }
+
+    fn step<T>(&self, node: NodeId, group: GroupId, step: AdminStep<T>) -> Result<T> {
+        let pending = self.client.admin_step(group, step.on(node));
+        pending
+            .wait_timeout(self.reply_timeout())
+            .ok_or_else(|| unavailable(format!("node {node} does not reply")))?
+            .map_err(|error| unavailable(format!("node {node}: {error}")))
+    }
+
+    /// Repeats `attempt` while it fails with [`AdminError::Unavailable`], until the timeout.
+    fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+        let started = Instant::now();
+        loop {
+            self.check_caller()?;
+            match attempt() {
+                Err(AdminError::Unavailable(_)) if started.elapsed() < self.timeout => {}
+                result => return result,
+            }
+            std::thread::sleep(RETRY_INTERVAL);
+        }
+    }
+
+    fn check_caller(&self) -> Result {
+        if crate::client::is_shard_thread() {
+            let cause = "`Admin` would block a shard's thread; call it from another thread";
+            return Err(AdminError::Refused(cause.into()));
+        }
+        if self.is_stopped.load(Ordering::Acquire) { Err(AdminError::Stopped) } else { Ok(()) }
+    }
+}
+
+impl std::fmt::Debug for Admin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Admin").field("node", &self.config.node).finish_non_exhaustive()
+    }
+}
+
+fn unavailable(cause: impl ToString) -> AdminError {
+    AdminError::Unavailable(cause.to_string())
+}

@@ -1,0 +1,124 @@
+//! Access to the autopilot's record, and the hold that keeps the autopilot away from a call.
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use autopilot::Record;
+
+use super::{Admin, AdminError, Result, unavailable};
+use crate::bounds::{FIRST_RANGE, HOME};
+use crate::placement::{self, Placement};
+
+/// A hold lasts five seconds, and the pins of a cut last at least six.
+const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The running changes of the autopilot that must end before a call begins.
+#[derive(Clone, Copy)]
+pub(super) enum Await {
+    AllChanges,
+    SplitsAndMerges,
+}
+
+impl Admin {
+    /// Returns the placement settings that are in force.
+    pub fn placement(&self) -> Result<Placement> {
+        self.retry(|| Ok(Placement::of(&self.read_record()?.1)))
+    }
+
+    /// Replaces the placement settings of the whole cluster. They outlast restarts. Changes that
+    /// have begun continue, even if this turns the autopilot off.
+    pub fn set_placement(&self, placement: Placement) -> Result {
+        let invalid = |cause| AdminError::Refused(format!("invalid placement: {cause}"));
+        placement.validate().map_err(invalid)?;
+        self.change_record(|record| placement.apply_to(record))
+    }
+
+    pub(super) fn read_record(&self) -> Result<(u64, Record)> {
+        let reply = self.request(HOME, placement::read_record())?;
+        let (version, mut record) = placement::parse_record(&reply).ok_or_else(|| {
+            AdminError::Refused("cannot read the autopilot's record; upgrade this node".into())
+        })?;
+        if version == 0 {
+            // The first writer stores the initial settings.
+            self.config.placement.apply_to(&mut record);
+        }
+        Ok((version, record))
+    }
+
+    /// Applies `change` to the latest record, and returns the stored result. After a lost reply, it
+    /// is applied again.
+    pub(super) fn update_record(&self, change: impl Fn(&mut Record) -> Result) -> Result<Record> {
+        self.retry(|| {
+            let (version, mut record) = self.read_record()?;
+            change(&mut record)?;
+            let reply = self.request(HOME, placement::write_record(version, &record))?;
+            let stored = placement::is_stored(&reply).then_some(record);
+            stored.ok_or_else(|| unavailable("the autopilot's record keeps changing"))
+        })
+    }
+
+    pub(super) fn change_record(&self, change: impl Fn(&mut Record)) -> Result {
+        let updated = self.update_record(|record| {
+            change(record);
+            Ok(())
+        });
+        updated.map(drop)
+    }
+
+    /// Returns the highest group number that has been used.
+    pub(super) fn last_number(&self, record: &Record) -> u64 {
+        let known = self.client.view().groups().last().map_or(FIRST_RANGE, |group| group.id);
+        record.last_number.max(known.number())
+    }
+
+    /// Runs `work` while the autopilot starts no change. The hold expires by itself, because other
+    /// callers may share it.
+    pub(super) fn holding<T>(&self, awaited: Await, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let hold = |record: &mut Record| record.holds += 1;
+        self.change_record(hold)?;
+        let renewer = self.with_timeout(self.reply_timeout());
+        let renew = || {
+            if let Err(error) = renewer.change_record(hold) {
+                tracing::debug!(%error, "failed to renew the hold on the autopilot");
+            }
+        };
+        renewing(renew, || self.await_changes(awaited).and_then(|()| work()))
+    }
+
+    /// Each change that ends restarts the timeout.
+    fn await_changes(&self, awaited: Await) -> Result {
+        let mut left = usize::MAX;
+        while left > 0 {
+            left = self.retry(|| {
+                let (_, record) = self.read_record()?;
+                let running = match awaited {
+                    Await::AllChanges => record.running(),
+                    Await::SplitsAndMerges => record.running() - record.moves.len(),
+                };
+                let stalled = || unavailable(format!("the autopilot still runs {running} changes"));
+                (running < left).then_some(running).ok_or_else(stalled)
+            })?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn check_not_paused(record: &Record, action: &str) -> Result {
+    let Some(operation) = &record.paused_by else { return Ok(()) };
+    Err(AdminError::Refused(format!(
+        "cannot {action}: {operation} is unfinished; repeat that call, or start a new cluster"
+    )))
+}
+
+/// Runs `work`, while another thread calls `renew` every [`RENEW_INTERVAL`].
+pub(super) fn renewing<T>(mut renew: impl FnMut() + Send, work: impl FnOnce() -> T) -> T {
+    std::thread::scope(|scope| {
+        let (_working, finished) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while finished.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                renew();
+            }
+        });
+        work()
+    })
+}

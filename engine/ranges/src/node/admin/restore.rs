@@ -1,0 +1,211 @@
+//! Replaces the one empty range of a new cluster with the ranges of a backup.
+//!
+//! The autopilot's record names the backup from the first change to the last. That keeps the
+//! restored ranges as they are after an interruption, and lets only the same backup continue.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use engine::{AdminStep, GroupId, NodeId, Op};
+
+use super::manifest::{Manifest, SavedRange, range_path};
+use super::range_file::{covers_all_keys, inspect};
+use super::record::{Await, check_not_paused};
+use super::{Admin, AdminError, Progress, Result, unavailable};
+use crate::bounds::FIRST_RANGE;
+use crate::wire::{self, Entry};
+
+/// The time in which the nodes of a new cluster report their zones.
+const ZONES_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The zone of each node.
+type Zones = BTreeMap<NodeId, Option<String>>;
+
+impl Admin {
+    /// Checks that a backup is complete and intact, and that this node's version can restore it.
+    /// Reads all its files, and changes nothing.
+    pub fn verify_backup(&self, dir: impl AsRef<Path>) -> Result {
+        self.verified_manifest(dir.as_ref()).map(drop)
+    }
+
+    /// [Verifies](Self::verify_backup) a backup on this machine, loads it into this cluster, and
+    /// returns the totals. The cluster may have any size, but must be new, with all nodes running.
+    ///
+    /// After an interruption, repeat the call with the same backup. Start clients once it succeeds.
+    pub fn restore(
+        &self,
+        dir: impl AsRef<Path>,
+        mut report: impl FnMut(Progress),
+    ) -> Result<Progress> {
+        let dir = dir.as_ref();
+        let manifest = self.verified_manifest(dir)?;
+        self.retry(|| self.check_versions(manifest.service_version))?;
+        self.holding(Await::AllChanges, || self.begin_restore(&manifest))?;
+        let mut plan = spread(&manifest.ranges, &self.zones()?, self.config.replicas);
+        // Routers find all ranges through the first, so requests wait until the others exist.
+        plan.sort_by_key(|(range, _)| Reverse(range.group));
+        let mut progress = Progress { ranges: plan.len(), ..Progress::default() };
+        report(progress);
+        let existing = self.cluster().observe()?;
+        for (range, planned) in plan {
+            self.check_caller()?;
+            // An interrupted call may have chosen other voters.
+            let earlier = existing
+                .iter()
+                .filter(|(id, _)| id.number() == range.group && **id != FIRST_RANGE)
+                .flat_map(|(_, seen)| seen.reports.values().map(|report| &report.conf.voters))
+                .find(|voters| !voters.is_empty());
+            let (voters, path) = (earlier.unwrap_or(&planned), range_path(dir, range.group));
+            self.cluster().restore_group(GroupId(range.group), voters, path)?;
+            progress.add_range(range.bytes);
+            report(progress);
+        }
+        self.change_record(|record| {
+            record.last_number = record.last_number.max(manifest.last_number);
+            record.paused_by = None;
+        })?;
+        Ok(progress)
+    }
+
+    fn verified_manifest(&self, dir: &Path) -> Result<Manifest> {
+        self.check_caller()?;
+        let (manifest, mut bounds) = (Manifest::read(dir)?, Vec::new());
+        if manifest.service_version > self.service_version {
+            return Err(outdated(self.client.view().node(), manifest.service_version));
+        }
+        for range in &manifest.ranges {
+            let path = range_path(dir, range.group);
+            let corrupt = |cause| AdminError::backup(&path, format!("{cause}; use another copy"));
+            let (found, info) = inspect(self, dir, range.group).map_err(corrupt)?;
+            let owned = info.bounds.filter(|_| found == *range);
+            let owned = owned.ok_or_else(|| corrupt("it does not match the manifest".into()))?;
+            bounds.push((range.group, owned));
+        }
+        if !covers_all_keys(bounds) {
+            let cause = "its ranges do not cover all keys; use another copy";
+            return Err(AdminError::backup(dir, cause));
+        }
+        Ok(manifest)
+    }
+
+    /// Fails unless every peer runs, with at least this version of the service.
+    fn check_versions(&self, needed: u8) -> Result {
+        let view = self.client.view();
+        for node in view.nodes().iter().map(|node| node.id).filter(|node| *node != view.node()) {
+            let version = view.command_version(node).filter(|_| view.is_connected(node));
+            if version.ok_or_else(|| unavailable(format!("node {node} is down")))? < needed {
+                return Err(outdated(node, needed));
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the restore, and removes the cluster's empty range.
+    fn begin_restore(&self, manifest: &Manifest) -> Result {
+        let checksum = manifest.ranges.iter().fold(0, |all, range| all ^ range.crc32c);
+        let name = Some(format!("the restore of backup {}-{checksum:08x}", manifest.unix_ms));
+        self.update_record(|record| {
+            if record.paused_by != name {
+                check_not_paused(record, "restore another backup")?;
+                if self.last_number(record) > FIRST_RANGE.number() || !self.has_initial_range()? {
+                    return Err(AdminError::NotEmpty);
+                }
+                record.paused_by.clone_from(&name);
+            }
+            Ok(())
+        })?;
+        let is_retired = self.retry(|| {
+            if !self.has_initial_range()? {
+                return Ok(true);
+            }
+            let reply = self.request(FIRST_RANGE, Op::Write(Entry::RetireIfEmpty.encode()))?;
+            Ok(wire::decode(&reply) == Some(true))
+        })?;
+        if !is_retired {
+            self.change_record(|record| record.paused_by = None)?;
+            return Err(AdminError::NotEmpty);
+        }
+        self.cluster().destroy_group(FIRST_RANGE)?;
+        // A range remembers its children. Unless those that were merged away are known to be
+        // destroyed, a later backup would fail whenever a node is down.
+        let saved = BTreeSet::from_iter(manifest.ranges.iter().map(|range| range.group));
+        let used = FIRST_RANGE.number()..=manifest.last_number;
+        for number in used.filter(|number| !saved.contains(number)) {
+            self.cluster().destroy_group(GroupId(number))?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether no node has destroyed the range with which the cluster was founded.
+    fn has_initial_range(&self) -> Result<bool> {
+        for node in self.client.view().nodes().iter() {
+            if self.step(node.id, FIRST_RANGE, AdminStep::generation())? != FIRST_RANGE {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// If this node has a zone, waits a little for those of all nodes.
+    fn zones(&self) -> Result<Zones> {
+        let nodes = self.client.view().nodes();
+        let read = |needs_all: bool| {
+            let (_, record) = self.read_record()?;
+            if needs_all && record.enabled && record.zones.len() < nodes.len() {
+                return Err(unavailable("a node has reported no zone"));
+            }
+            Ok(nodes.iter().map(|node| (node.id, record.zones.get(&node.id.0).cloned())).collect())
+        };
+        let complete = self.with_timeout(ZONES_TIMEOUT).retry(|| read(self.config.zone.is_some()));
+        complete.or_else(|_| self.retry(|| read(false)))
+    }
+}
+
+fn outdated(node: NodeId, needed: u8) -> AdminError {
+    AdminError::Refused(format!(
+        "cannot restore: the backup needs version {needed} of the service; upgrade node {node}"
+    ))
+}
+
+/// Chooses the voters of each range: in as many zones as possible, and then on the emptiest nodes.
+fn spread(ranges: &[SavedRange], zones: &Zones, replicas: usize) -> Vec<(SavedRange, Vec<NodeId>)> {
+    let mut plan = Vec::from_iter(ranges.iter().map(|range| (*range, Vec::new())));
+    plan.sort_by_key(|(range, _)| Reverse(range.bytes));
+    let mut held = BTreeMap::from_iter(zones.keys().map(|node| (*node, 0)));
+    for (range, voters) in &mut plan {
+        while voters.len() < replicas {
+            let in_zone_of = |node: &NodeId| {
+                let zone = &zones[node];
+                voters.iter().filter(|voter| zone.is_some() && zones[*voter] == *zone).count()
+            };
+            let free = held.iter_mut().filter(|(node, _)| !voters.contains(*node));
+            let best = free.min_by_key(|(node, bytes)| (in_zone_of(node), **bytes));
+            let Some((node, bytes)) = best else { break };
+            *bytes += range.bytes;
+            voters.push(*node);
+        }
+    }
+    plan
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the number of voters that each node gets of ten equal ranges.
+    fn counts(zones: &[Option<&str>]) -> Vec<usize> {
+        let ranges = Vec::from_iter((2..12).map(|group| SavedRange { group, bytes: 9, crc32c: 0 }));
+        let zones = (1..).map(NodeId).zip(zones.iter().map(|it| it.map(String::from))).collect();
+        let plan = spread(&ranges, &zones, 3);
+        zones.keys().map(|node| plan.iter().filter(|(_, it)| it.contains(node)).count()).collect()
+    }
+
+    #[test]
+    fn voters_are_spread_over_zones_and_then_over_nodes() {
+        assert_eq!(counts(&[None]), [10]);
+        assert_eq!(counts(&[None; 5]), [6; 5]);
+        assert_eq!(counts(&["a", "a", "b", "b", "c"].map(Some)), [5, 5, 5, 5, 10]);
+    }
+}

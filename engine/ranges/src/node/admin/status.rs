@@ -1,0 +1,232 @@
+//! The status of a cluster, and the comparison of its replicas.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use autopilot::Record;
+use engine::{ClusterHealth, GroupId, GroupSpec, Op};
+use serde::{Deserialize, Serialize};
+
+use super::record::Await;
+use super::{Admin, Result};
+use crate::bounds::HOME;
+use crate::placement::Placement;
+use crate::registry::RangeInfo;
+use crate::wire::{self, Query};
+
+/// The ranges that are asked at once. More could overflow the queue of a shard.
+const DESCRIBE_WINDOW: usize = 1024;
+
+/// A cluster as one node sees it. Its parts are not read at one instant, so during a split or a
+/// merge the ranges may overlap or leave a gap. `Display` prints a line for each node and range.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Status {
+    /// The members, in ascending order of ID.
+    pub nodes: Vec<NodeStatus>,
+    /// The ranges in key order, after those whose bounds are unknown.
+    pub ranges: Vec<RangeStatus>,
+    /// The settings in force, or `None` if the autopilot's group does not reply.
+    pub placement: Option<Placement>,
+    /// A description of each move, split and merge that is running.
+    pub changes: Vec<String>,
+    /// The conditions that need an operator if they last. Empty in a healthy cluster.
+    pub warnings: Vec<String>,
+}
+
+/// A member of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeStatus {
+    /// The node's ID.
+    pub id: u64,
+    /// Its peer address.
+    pub address: SocketAddr,
+    /// The zone that it last reported to the autopilot.
+    pub zone: Option<String>,
+    /// Whether the reporting node is connected to it.
+    pub is_up: bool,
+    /// Whether it has been drained, and gets no replicas.
+    pub is_drained: bool,
+    /// The number of ranges in which it votes.
+    pub ranges: usize,
+    /// The estimated size of their rows.
+    pub bytes: u64,
+}
+
+/// A range. Without a leader, its bounds and size are those of the local replica, if there is one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RangeStatus {
+    /// The number of its Raft group.
+    pub group: u64,
+    /// Its first key, or `None` if its bounds and size are unknown.
+    pub start: Option<Vec<u8>>,
+    /// The first key of the next range, if there is one.
+    pub end: Option<Vec<u8>>,
+    /// The estimated size of its rows.
+    pub bytes: u64,
+    /// Its leader, or `None` if none has replied.
+    pub leader: Option<u64>,
+    /// The nodes of its voters.
+    pub voters: Vec<u64>,
+}
+
+/// The comparison of one range's replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RangeCheck {
+    /// The number of its Raft group.
+    pub group: u64,
+    /// The checksum of each node's replica at one log index.
+    pub digests: BTreeMap<u64, u64>,
+    /// The nodes that were not compared, each with the reason.
+    pub unchecked: BTreeMap<u64, String>,
+}
+
+impl RangeCheck {
+    /// Returns whether two replicas differ, as after a service that is not deterministic.
+    #[must_use]
+    pub fn has_diverged(&self) -> bool {
+        self.digests.values().min() != self.digests.values().max()
+    }
+
+    /// Returns whether all replicas were compared, and are equal.
+    #[must_use]
+    pub fn is_ok(&self) -> bool {
+        self.unchecked.is_empty() && !self.has_diverged()
+    }
+}
+
+impl Admin {
+    /// Describes the nodes and ranges. Those that are down delay it by some election timeouts, but
+    /// it fails only if this node has stopped, or on a shard's thread.
+    pub fn status(&self) -> Result<Status> {
+        self.check_caller()?;
+        let record = self.read_record().ok().map(|(_, record)| record);
+        let ranges = self.describe_ranges().into_iter();
+        let mut ranges = Vec::from_iter(ranges.filter_map(|(id, it)| self.range_status(id, it)));
+        ranges.sort_by(|a, b| a.start.cmp(&b.start));
+        let view = self.client.view();
+        let nodes = Vec::from_iter(view.nodes().iter().map(|node| {
+            let held = || ranges.iter().filter(|range| range.voters.contains(&node.id.0));
+            NodeStatus {
+                id: node.id.0,
+                address: node.peer_addr,
+                zone: record.as_ref().and_then(|record| record.zones.get(&node.id.0).cloned()),
+                is_up: view.is_connected(node.id),
+                is_drained: record.as_ref().is_some_and(|it| it.drained.contains(&node.id.0)),
+                ranges: held().count(),
+                bytes: held().map(|range| range.bytes).sum(),
+            }
+        }));
+        Ok(Status {
+            warnings: warnings(&nodes, &self.client.health(self.reply_timeout()), record.as_ref()),
+            placement: record.as_ref().map(Placement::of),
+            changes: record.as_ref().map(Record::changes).unwrap_or_default(),
+            nodes,
+            ranges,
+        })
+    }
+
+    /// Compares the replicas of every range, one range at a time. Requests to a range wait while
+    /// its rows are read. Fails if a range has no leader.
+    pub fn check(&self) -> Result<Vec<RangeCheck>> {
+        let compare = |group: GroupId| {
+            let found = self.cluster().compare_replicas(group)?;
+            Ok(RangeCheck {
+                group: group.number(),
+                digests: found.digests.into_iter().map(|(node, it)| (node.0, it)).collect(),
+                unchecked: found.unchecked.into_iter().map(|(node, it)| (node.0, it)).collect(),
+            })
+        };
+        self.holding(Await::SplitsAndMerges, || {
+            let mut ranges = self.describe_ranges();
+            ranges.retain(|_, info| !info.as_ref().is_some_and(|info| info.is_retired));
+            ranges.into_keys().map(compare).collect()
+        })
+    }
+
+    /// Asks the leader of every known range. One that does not reply has `None`.
+    pub(super) fn describe_ranges(&self) -> BTreeMap<GroupId, Option<RangeInfo>> {
+        let (view, mut ranges) = (self.client.view(), BTreeMap::new());
+        for groups in view.groups().chunks(DESCRIBE_WINDOW) {
+            let groups = groups.iter().map(|it| it.id).filter(|it| it.number() != HOME.number());
+            let ask = |group| (group, self.client.read(group, Query::Describe.encode()));
+            let started = Instant::now();
+            for (group, pending) in Vec::from_iter(groups.map(ask)) {
+                let left = self.reply_timeout().saturating_sub(started.elapsed());
+                let info = pending.wait_timeout(left).and_then(|it| wire::decode(&it.ok()?));
+                ranges.insert(group, info);
+            }
+        }
+        ranges.retain(|group, _| view.with_group(*group, |it| it.id) == Some(*group));
+        ranges
+    }
+
+    /// Returns `None` for a range that has been merged away.
+    fn range_status(&self, group: GroupId, of_leader: Option<RangeInfo>) -> Option<RangeStatus> {
+        let view = self.client.view();
+        let voters = view.with_group(group, GroupSpec::clone)?.replicas;
+        let leader = view.leader(group).filter(|_| of_leader.is_some());
+        let info = of_leader.or_else(|| {
+            wire::decode(&self.request(group, Op::ReadHere(Query::Describe.encode())).ok()?)
+        });
+        if info.as_ref().is_some_and(|info| info.is_retired) {
+            return None;
+        }
+        let bounds = info.as_ref().and_then(|info| info.bounds.as_ref());
+        Some(RangeStatus {
+            group: group.number(),
+            start: bounds.map(|bounds| bounds.start().to_vec()),
+            end: bounds.and_then(|bounds| Some(bounds.end()?.to_vec())),
+            bytes: info.as_ref().map_or(0, |info| info.bytes),
+            leader: leader.map(|node| node.0),
+            voters: voters.iter().map(|node| node.0).collect(),
+        })
+    }
+}
+
+fn warnings(nodes: &[NodeStatus], health: &ClusterHealth, record: Option<&Record>) -> Vec<String> {
+    let down = Vec::from_iter(nodes.iter().filter(|node| !node.is_up).map(|node| node.id));
+    let mut warnings = Vec::from_iter(down.iter().map(|node| format!("node {node} is down")));
+    warnings.extend(health.full_disks.iter().map(|node| format!("node {node} has a full disk")));
+    for group in &health.groups {
+        let number = group.group.number();
+        if group.leader.is_none() || !group.has_quorum {
+            warnings.push(format!("group {number} has no leader with a quorum"));
+        }
+        for (node, fault) in group.voter_faults.iter().filter(|(it, _)| !down.contains(&it.0)) {
+            warnings.push(format!("group {number}: the replica on node {node} is {fault}"));
+        }
+    }
+    if let Some(operation) = record.and_then(|record| record.paused_by.as_ref()) {
+        warnings.push(format!("{operation} is unfinished; repeat it unless it is running"));
+    }
+    warnings
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for NodeStatus { id, address, zone, is_up, is_drained, ranges, bytes } in &self.nodes {
+            let zone = zone.as_ref().map(|zone| format!(" in {zone}")).unwrap_or_default();
+            let state = if *is_up { "up" } else { "down" };
+            write!(f, "node {id} at {address}{zone}: {state}, {ranges} ranges, {bytes} bytes")?;
+            writeln!(f, "{}", if *is_drained { ", drained" } else { "" })?;
+        }
+        for RangeStatus { group, start, end, bytes, leader, voters } in &self.ranges {
+            let quote = |key: &Vec<u8>| format!("\"{}\"", key.escape_ascii());
+            let start = start.as_ref().map_or("?".to_owned(), quote);
+            let end = end.as_ref().map(quote).unwrap_or_default();
+            let leader = leader.map_or("no leader".to_owned(), |node| format!("leader {node}"));
+            writeln!(
+                f,
+                "range {group} {start}..{end}: {bytes} bytes, voters {voters:?}, {leader}"
+            )?;
+        }
+        self.changes.iter().try_for_each(|change| writeln!(f, "running: {change}"))?;
+        self.warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))
+    }
+}

@@ -1,0 +1,134 @@
+//! The startup sequence of a node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::{Engine, EngineBuilder, EngineConfig};
+
+use super::agent::AgentThread;
+use super::{Admin, Config, Node, Parts, StartError};
+use crate::client::Client;
+use crate::machine::Store;
+use crate::service::Service;
+use crate::storage::{DiskStorage, Storage};
+
+/// The default database within the data directory. The engine leaves unknown names there alone.
+const DATABASE_DIR: &str = "database";
+/// The size of a log entry that the engine must accept.
+const ENTRY_BYTES: usize = 4 << 20;
+/// The smallest WAL segment that takes such an entry.
+pub(super) const SEGMENT_BYTES_MIN: u64 = 4 * ENTRY_BYTES as u64;
+
+/// Configures and starts a node. Created by [`Node::builder`].
+#[must_use = "call `start`"]
+pub struct NodeBuilder<S> {
+    config: Config,
+    service: Arc<S>,
+    storage: Option<Arc<dyn Storage>>,
+    engine_config: EngineConfig,
+    hooks: Vec<Box<dyn FnOnce(EngineBuilder) -> EngineBuilder + Send>>,
+}
+
+/// A node whose database is open, and whose engine has yet to start.
+pub(super) struct Opened<S> {
+    config: Config,
+    service: Arc<S>,
+    store: Store,
+}
+
+impl<S: Service> NodeBuilder<S> {
+    pub(super) fn new(config: Config, service: Arc<S>) -> Self {
+        let engine_config = config.engine_config(S::VERSION);
+        Self { config, service, storage: None, engine_config, hooks: Vec::new() }
+    }
+
+    /// Keeps the rows in `storage` instead of the default database. It belongs to the data
+    /// directory: keep, copy and delete them together.
+    pub fn storage(self, storage: impl Storage) -> Self {
+        Self { storage: Some(Arc::new(storage)), ..self }
+    }
+
+    /// Changes the engine's settings, such as its limits or read leases. Leave the nodes, the
+    /// groups, the data directory and the command version as they are.
+    pub fn engine_config(mut self, adjust: impl FnOnce(&mut EngineConfig)) -> Self {
+        adjust(&mut self.engine_config);
+        self
+    }
+
+    /// Changes the engine's builder before the start, for example to choose its CPUs.
+    pub fn engine_builder(
+        mut self,
+        adjust: impl FnOnce(EngineBuilder) -> EngineBuilder + Send + 'static,
+    ) -> Self {
+        self.hooks.push(Box::new(adjust));
+        self
+    }
+
+    /// Starts the node, like [`Node::start`].
+    ///
+    /// # Errors
+    /// A [`StartError`] with the cause. Nothing is left running.
+    pub fn start(self) -> Result<Node<S>, StartError> {
+        let (builder, opened) = self.open()?;
+        let engine = builder.start()?;
+        Ok(Node { parts: opened.attach(&engine)?, engine })
+    }
+
+    pub(super) fn open(self) -> Result<(EngineBuilder, Opened<S>), StartError> {
+        self.validate()?;
+        let Self { config, service, storage, engine_config, hooks } = self;
+        let failed = |error| StartError::Storage(config.data.clone(), error);
+        let storage = match storage {
+            Some(storage) => storage,
+            None => {
+                let dir = config.data.join(DATABASE_DIR);
+                Arc::new(DiskStorage::open(&dir, config.cache_bytes).map_err(failed)?)
+            }
+        };
+        let store = Store::new(Arc::clone(&service), storage, config.placement.split_bytes)
+            .map_err(failed)?;
+        let mut builder = Engine::builder(engine_config).auto_repair(config.auto_repair);
+        if let Some(address) = config.listen {
+            // Without a protocol, the engine binds no client address.
+            builder = builder.listen_on(address, address);
+        }
+        let builder = hooks.into_iter().fold(builder, |builder, adjust| adjust(builder));
+        Ok((builder.disk_state_machine(store.clone()), Opened { config, service, store }))
+    }
+
+    fn validate(&self) -> Result<(), StartError> {
+        self.config.validate()?;
+        self.engine_config.validate()?;
+        if S::VERSION == u8::MAX {
+            return Err(StartError::Config("`Service::VERSION` is 255; expected 0 to 254".into()));
+        }
+        if self.engine_config.effective_entry_bytes_max() < ENTRY_BYTES {
+            return Err(StartError::Config(format!(
+                "the engine must accept entries of {ENTRY_BYTES} bytes; keep `entry_bytes_max`, \
+                 and set `segment_bytes` to at least {SEGMENT_BYTES_MIN}"
+            )));
+        }
+        engine::check_data_directory(&self.config.data)
+            .map_err(|error| StartError::Config(error.to_string()))
+    }
+}
+
+impl<S: Service> Opened<S> {
+    /// Starts the routers and the autopilot.
+    pub(super) fn attach(self, engine: &Engine) -> Result<Parts<S>, StartError> {
+        let Self { config, service, store } = self;
+        let [timeout, retention] =
+            [config.request_timeout_ms, config.retention_ms].map(Duration::from_millis);
+        let client = Client::start(engine, timeout, retention)?;
+        let agent = AgentThread::start(engine, &config, Arc::clone(store.registry()))
+            .map_err(StartError::Thread)?;
+        let admin = Admin::new(engine, config, service, agent.stop_flag());
+        Ok(Parts { _agent: agent, client, admin, store })
+    }
+}
+
+impl<S> std::fmt::Debug for NodeBuilder<S> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeBuilder").field("config", &self.config).finish_non_exhaustive()
+    }
+}

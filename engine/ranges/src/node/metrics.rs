@@ -1,0 +1,53 @@
+//! A node's metrics in the Prometheus text format.
+
+use engine::Engine;
+use engine::prometheus::{Kind, describe, sample};
+
+use super::Parts;
+use crate::registry::RangeInfo;
+use crate::service::Service;
+
+const ENGINE_PREFIX: &str = "flaredb_";
+
+pub(super) fn render<S: Service>(prefix: &str, engine: &Engine, parts: &Parts<S>) -> String {
+    let prefix = valid_prefix(prefix);
+    let mut page = engine.metrics().render().replace(ENGINE_PREFIX, &prefix);
+    let mut add = |name: &str, kind, help: &str, value: u64| {
+        let name = format!("{prefix}{name}");
+        describe(&mut page, &name, kind, help);
+        sample(&mut page, &name, &[], value);
+    };
+    for (name, help, value) in parts.client.counters() {
+        add(&format!("router_{name}_total"), Kind::Counter, help, value);
+    }
+    let ranges = parts.store.registry().ranges();
+    let sum = |of: fn(&RangeInfo) -> u64| ranges.iter().map(|(_, info)| of(info)).sum();
+    for (name, help, value) in [
+        ("ranges", "Ranges with a replica on this node.", ranges.len() as u64),
+        ("ranges_merging", "Local ranges that are being merged.", sum(|it| it.is_merging.into())),
+        ("range_bytes", "Estimated bytes of rows in the local ranges.", sum(|it| it.bytes)),
+        ("range_locks", "Locked keys in the local ranges.", sum(|it| it.locks)),
+    ] {
+        add(name, Kind::Gauge, help, value);
+    }
+    if let Ok(bytes) = parts.store.storage().disk_bytes() {
+        add("database_bytes", Kind::Gauge, "Size of the database's files, in bytes.", bytes);
+    }
+    page
+}
+
+/// Returns a valid start of a metric name that ends with an underscore.
+fn valid_prefix(prefix: &str) -> String {
+    let prefix = prefix.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+    let lead = if prefix.starts_with(|c: char| c.is_ascii_digit()) { "_" } else { "" };
+    format!("{lead}{}_", prefix.trim_end_matches('_'))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn any_prefix_gives_valid_names() {
+        let prefixes = ["bank", "bank_", "my-bank", "9p"].map(super::valid_prefix);
+        assert_eq!(prefixes, ["bank_", "bank_", "my_bank_", "_9p_"]);
+    }
+}

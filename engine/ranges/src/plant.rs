@@ -1,0 +1,42 @@
+//! Planted bugs, which verify that the simulator detects real defects.
+//!
+//! Without the `planted-bugs` feature, the checks compile to nothing.
+
+/// A deliberate bug.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[cfg_attr(not(feature = "planted-bugs"), expect(unreachable_pub))]
+pub enum Plant {
+    /// A repeated batch is applied again.
+    BatchReceiptIgnored,
+    /// The requests of a batch in doubt are sent in new batches after a redirect.
+    RedirectEndsDoubt,
+    /// A request is applied although its receipt may have expired.
+    HorizonIgnored,
+    /// A read does not wait for a lock.
+    ReadIgnoresLocks,
+    /// A transaction commits after a waiter has aborted it.
+    CommitAfterAbort,
+    /// A waiter takes a stale lock for aborted, without asking its last key.
+    StaleLockDropped,
+    /// A range serves the keys beyond its end.
+    EndIgnored,
+    /// A merge leaves the locks behind.
+    MergeDropsLocks,
+    /// A merge leaves the receipts behind.
+    MergeDropsReceipts,
+    /// A range absorbs keys into a namespace that it shares with their former owner.
+    MergeSharesNamespace,
+}
+
+/// Enables one bug, or none, on the calling thread.
+#[cfg(feature = "planted-bugs")]
+pub fn set(plant: Option<Plant>) {
+    engine::plant_switch::set(plant);
+}
+
+impl Plant {
+    pub(crate) fn is_enabled(self) -> bool {
+        cfg!(feature = "planted-bugs") && engine::plant_switch::is_enabled(&self)
+    }
+}

@@ -1,0 +1,98 @@
+//! The sizes and the load of a node's replicas, for the autopilot and the metrics.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, Weak};
+
+use bytes::Bytes;
+use engine::GroupId;
+use serde::{Deserialize, Serialize};
+
+use crate::bounds::{Bounds, HOME};
+use crate::home::Home;
+use crate::sync::lock;
+
+/// One operation in this many records its key. A prime, so that periodic clients are sampled fairly.
+const KEY_SAMPLE_INTERVAL: u64 = 13;
+const RECENT_KEYS_MAX: usize = 128;
+
+/// The state of one replica of a range.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RangeInfo {
+    /// Its keys, unless it has none.
+    pub bounds: Option<Bounds>,
+    /// The estimated size of its rows.
+    pub bytes: u64,
+    /// The requests that it has served or applied since it was opened.
+    pub operations: u64,
+    /// The number of locked keys.
+    pub locks: u64,
+    /// Some of its former keys may not have reached the preceding range.
+    pub is_merging: bool,
+    /// It has given up all its keys for good, and its group can be destroyed.
+    pub is_retired: bool,
+}
+
+/// The part of a replica that other threads read. Not replicated.
+#[derive(Debug, Default)]
+pub(crate) struct Gauges {
+    info: Mutex<RangeInfo>,
+    operations: AtomicU64,
+    recent_keys: Mutex<VecDeque<Bytes>>,
+}
+
+impl Gauges {
+    pub(crate) fn publish(&self, info: RangeInfo) {
+        *lock(&self.info) = info;
+    }
+
+    pub(crate) fn info(&self) -> RangeInfo {
+        RangeInfo { operations: self.operations(), ..lock(&self.info).clone() }
+    }
+
+    pub(crate) fn operations(&self) -> u64 {
+        self.operations.load(Relaxed)
+    }
+
+    pub(crate) fn count_operation(&self, key: &Bytes) {
+        if self.operations.fetch_add(1, Relaxed) % KEY_SAMPLE_INTERVAL == 0 {
+            let mut keys = lock(&self.recent_keys);
+            keys.truncate(RECENT_KEYS_MAX - 1);
+            keys.push_front(key.clone());
+        }
+    }
+
+    pub(crate) fn recent_keys(&self) -> Vec<Bytes> {
+        lock(&self.recent_keys).iter().cloned().collect()
+    }
+}
+
+/// The open replicas of a node.
+#[derive(Debug, Default)]
+pub struct Registry {
+    replicas: Mutex<BTreeMap<GroupId, Weak<Gauges>>>,
+    home: Home,
+}
+
+impl Registry {
+    /// Lists a replica until its gauges are dropped.
+    pub(crate) fn register(&self, group: GroupId) -> Arc<Gauges> {
+        let gauges = Arc::default();
+        if group.number() != HOME.number() {
+            lock(&self.replicas).insert(group, Arc::downgrade(&gauges));
+        }
+        gauges
+    }
+
+    /// Returns the ranges as this node has applied them.
+    pub fn ranges(&self) -> Vec<(GroupId, RangeInfo)> {
+        let mut replicas = lock(&self.replicas);
+        replicas.retain(|_, gauges| gauges.strong_count() > 0);
+        replicas.iter().filter_map(|(group, it)| Some((*group, it.upgrade()?.info()))).collect()
+    }
+
+    pub(crate) fn home(&self) -> &Home {
+        &self.home
+    }
+}

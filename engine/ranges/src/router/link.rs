@@ -1,0 +1,192 @@
+//! The interface between a router and its jobs.
+//!
+//! A job is an async function that the router polls itself, one job at a time. To wait, it leaves a
+//! [`Wait`] in the shared state and suspends. The router leaves an [`Event`] there to resume it.
+
+use std::cell::{RefCell, RefMut};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use engine::{GroupId, Op, Outcome, RequestError};
+use futures_lite::future;
+
+use super::Completion;
+use super::table::RangeTable;
+use crate::counters::{Count, Counters};
+use crate::error::Failure;
+use crate::limits::{ENTRY_BYTES_MAX, check_size};
+use crate::wire::{self, Attempt, Class, Request, Response};
+
+/// The pause after a range has refused a request.
+pub(super) const RETRY_MS: u64 = 10;
+/// The cause of a timeout.
+pub(super) const LOCKED: &str = "other requests kept one of its keys locked";
+/// This many redirects are followed without a pause. More mean that the key is in transit.
+const PROMPT_REDIRECTS: u64 = 3;
+
+/// Requests share a batch only if they have the same route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Route {
+    pub(super) class: Class,
+    pub(super) is_logged: bool,
+}
+
+impl Route {
+    pub(super) const INTERNAL: Self = Self { class: Class::INTERNAL, is_logged: true };
+}
+
+/// An encoded request for the owner of `key`.
+#[derive(Debug)]
+pub(super) struct Call {
+    pub(super) key: Bytes,
+    pub(super) route: Route,
+    pub(super) request: Bytes,
+    pub(super) was_redirected: bool,
+}
+
+/// The reason that a job is suspended.
+#[derive(Debug)]
+pub(super) enum Wait {
+    /// For a place in a batch, and then its response.
+    Call(Call),
+    /// For the outcome of a request of its own.
+    Request(GroupId, Op),
+    /// For this many milliseconds.
+    Sleep(u64),
+    /// For the older waiters of a key.
+    Turn,
+}
+
+#[derive(Debug)]
+pub(super) enum Event {
+    Ready,
+    Response(Response),
+    Outcome(Outcome),
+    /// The call had no effect, and may succeed after a pause.
+    Refused(RequestError),
+    Failed(Failure),
+    /// The job's deadline has passed, and its call has had no effect.
+    TimedOut,
+}
+
+/// The state that a router shares with its jobs.
+#[derive(Debug, Default)]
+pub(super) struct Shared {
+    /// Differs between all routers, also those of earlier processes.
+    pub(super) router: u64,
+    pub(super) retention_ms: u64,
+    pub(super) now_ms: u64,
+    pub(super) unix_ms: u64,
+    /// The highest wall-clock time or horizon so far.
+    pub(super) issued_ms: u64,
+    pub(super) counters: Arc<Counters>,
+    pub(super) table: RangeTable,
+    /// The ID of the running job's next wait.
+    pub(super) wait_id: u64,
+    pub(super) wait: Option<Wait>,
+    pub(super) event: Option<Event>,
+    pub(super) completion: Option<Completion>,
+    /// The waits that have ended.
+    pub(super) woken: Vec<(u64, Event)>,
+    /// The attempts that want to lock each contended key, and their waits for a turn.
+    lines: BTreeMap<Bytes, BTreeMap<Attempt, Option<u64>>>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Link(Rc<RefCell<Shared>>);
+
+impl Link {
+    pub(super) fn new(router: u64, retention_ms: u64) -> Self {
+        Self(Rc::new(RefCell::new(Shared { router, retention_ms, ..Shared::default() })))
+    }
+
+    pub(super) fn shared(&self) -> RefMut<'_, Shared> {
+        self.0.borrow_mut()
+    }
+
+    /// Replies to the job's caller. The job then gets a new deadline, to clean up.
+    pub(super) fn complete(&self, completion: Completion) {
+        self.shared().completion = Some(completion);
+    }
+
+    async fn suspend(&self, wait: Wait) -> Event {
+        self.shared().wait = Some(wait);
+        future::yield_now().await;
+        self.shared().event.take().unwrap_or(Event::Ready)
+    }
+
+    /// Pauses, unless `ms` is zero. Fails with `cause` at the job's deadline.
+    pub(super) async fn sleep(&self, ms: u64, cause: &str) -> Result<(), Failure> {
+        if ms > 0 && matches!(self.suspend(Wait::Sleep(ms)).await, Event::TimedOut) {
+            return Err(Failure::Unavailable(cause.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Has the owner of the request's first key serve it once. Only after a failure that
+    /// [may have been applied](Failure::may_have_been_applied) is its effect unknown.
+    pub(super) async fn call(&self, route: Route, request: Request) -> Result<Response, Failure> {
+        let key = request.key().cloned().unwrap_or_default();
+        let encoded = Bytes::from(wire::encode(&request));
+        drop(request);
+        check_size("the request with its replies", encoded.len(), ENTRY_BYTES_MAX)
+            .map_err(Failure::TooLarge)?;
+        let (mut redirects, mut cause) = (0, std::borrow::Cow::from("its range did not reply"));
+        loop {
+            let (key, request) = (key.clone(), encoded.clone());
+            let call = Call { key, route, request, was_redirected: redirects > 0 };
+            let pause_ms = match self.suspend(Wait::Call(call)).await {
+                Event::Response(Response::Moved) => {
+                    self.shared().counters.add(Count::Redirects);
+                    redirects += 1;
+                    u64::saturating_sub(redirects, PROMPT_REDIRECTS).min(RETRY_MS)
+                }
+                Event::Response(response) => return Ok(response),
+                Event::Refused(error) => {
+                    cause = error.to_string().into();
+                    RETRY_MS
+                }
+                Event::Failed(failure) => return Err(failure),
+                Event::TimedOut => return Err(Failure::Unavailable(cause.into_owned())),
+                Event::Ready | Event::Outcome(_) => 0,
+            };
+            self.sleep(pause_ms, &cause).await?;
+        }
+    }
+
+    /// Sends a request to one group, outside any batch.
+    pub(super) async fn request(&self, group: GroupId, op: Op) -> Result<Outcome, Failure> {
+        match self.suspend(Wait::Request(group, op)).await {
+            Event::Outcome(outcome) => Ok(outcome),
+            _ => Err(Failure::Uncertain),
+        }
+    }
+
+    /// Joins the line for a key, and waits for this router's older attempts to leave it. So a key
+    /// gets one request for its lock at a time from each router. Returns whether it has waited.
+    pub(super) async fn await_turn(&self, key: &Bytes, attempt: Attempt) -> Result<bool, Failure> {
+        let must_wait = {
+            let shared = &mut *self.shared();
+            let line = shared.lines.entry(key.clone()).or_default();
+            let must_wait = line.keys().next().is_some_and(|first| *first < attempt);
+            line.insert(attempt, must_wait.then_some(shared.wait_id));
+            must_wait
+        };
+        if must_wait && matches!(self.suspend(Wait::Turn).await, Event::TimedOut) {
+            return Err(Failure::Unavailable(LOCKED.to_owned()));
+        }
+        Ok(must_wait)
+    }
+
+    pub(super) fn leave_line(&self, key: &Bytes, attempt: Attempt) {
+        let shared = &mut *self.shared();
+        let Some(line) = shared.lines.get_mut(key) else { return };
+        line.remove(&attempt);
+        match line.values_mut().next() {
+            Some(wait) => shared.woken.extend(wait.take().map(|id| (id, Event::Ready))),
+            None => _ = shared.lines.remove(key),
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Carries the pages of a merge from a range to the preceding one. Each step is safe to repeat, so
+//! several nodes may do this at once.
+
+use engine::{GroupId, Op, RequestError};
+
+use super::link::{Link, RETRY_MS};
+use crate::bounds::Bounds;
+use crate::error::Failure;
+use crate::wire::{self, Entry, MergePage, Release, ReleaseCause};
+
+/// Returns once `source` has no page in transit.
+pub(super) async fn run(
+    link: &Link,
+    source: GroupId,
+    mut cause: ReleaseCause,
+    page_bytes: usize,
+) -> Result<(), Failure> {
+    loop {
+        let retention_ms = link.shared().retention_ms;
+        let expire_before_ms = link.shared().unix_ms.saturating_sub(retention_ms);
+        let entry = Entry::Release(Release { cause: cause.clone(), page_bytes, expire_before_ms });
+        match link.request(source, Op::Write(entry.encode())).await? {
+            Ok(reply) => {
+                let page = wire::decode::<Option<MergePage>>(&reply);
+                let Some(page) = page.ok_or_else(Failure::unexpected_reply)? else { return Ok(()) };
+                cause = ReleaseCause::Absorbed(page.bounds.start().clone());
+                deliver(link, page).await?;
+            }
+            // It has retired, and was destroyed.
+            Err(RequestError::UnknownGroup(_)) => return Ok(()),
+            Err(error) => link.sleep(RETRY_MS, &error.to_string()).await?,
+        }
+    }
+}
+
+async fn deliver(link: &Link, page: MergePage) -> Result<(), Failure> {
+    let start = page.bounds.start().clone();
+    let entry = Entry::Absorb(page).encode();
+    loop {
+        let target = link.shared().table.owner_before(&start);
+        if let Ok(reply) = link.request(target, Op::Write(entry.clone())).await? {
+            let (is_absorbed, bounds): (bool, Option<Bounds>) =
+                wire::decode(&reply).ok_or_else(Failure::unexpected_reply)?;
+            link.shared().table.learn(target, bounds.as_ref());
+            if is_absorbed {
+                return Ok(());
+            }
+        }
+        link.sleep(RETRY_MS, "the preceding range did not take the keys").await?;
+    }
+}

@@ -1,0 +1,303 @@
+//! Turns the operations of clients into requests for ranges. It performs no I/O, so the simulator
+//! runs it too.
+//!
+//! Each operation is a *job*: an async function in `transaction`, `scan` or `merge`. A job makes
+//! one *call* at a time, and the calls for one range share a *batch*.
+
+mod batches;
+mod jobs;
+mod link;
+mod merge;
+mod scan;
+mod table;
+mod transaction;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use engine::{GroupId, NodeView, Op, Outcome, RequestError};
+
+use self::batches::{Batch, Batcher};
+use self::jobs::{JobFuture, Jobs};
+use self::link::{Event, Link, Wait};
+use crate::bounds::{HOME, KeyRange};
+use crate::counters::{COUNTERS, Counters};
+use crate::error::{Error, Failure};
+use crate::registry::RangeInfo;
+use crate::request_id::RequestId;
+use crate::wire::{self, Class, Query, ReleaseCause, Step, StepKind};
+
+/// After a redirect, a router asks the groups that it does not know for their bounds, at most this
+/// often. Following the links alone would take a round trip per range, and need each to be up.
+const DISCOVERY_INTERVAL_MS: u64 = 500;
+const MERGE_TIMEOUT_MS: u64 = 60_000;
+const MERGE_PAGE_BYTES: usize = 256 << 10;
+
+/// An encoded request of a client.
+#[derive(Debug)]
+pub(crate) enum Operation {
+    /// All steps are commands, or all are queries.
+    Steps {
+        steps: Vec<Step>,
+        id: Option<RequestId>,
+        class: Class,
+    },
+    Scan {
+        range: KeyRange,
+        query: Bytes,
+        limit: usize,
+        class: Class,
+    },
+}
+
+impl Operation {
+    pub(crate) fn is_write(&self) -> bool {
+        let Self::Steps { steps, .. } = self else { return false };
+        steps.iter().any(|step| step.kind == StepKind::Command)
+    }
+}
+
+/// The encoded replies of an operation.
+#[derive(Debug, Default)]
+pub(crate) struct Output {
+    pub(crate) replies: Vec<Bytes>,
+    /// For a scan: the key of each reply, and the keys that it has not reached.
+    pub(crate) keys: Vec<Bytes>,
+    pub(crate) rest: Option<KeyRange>,
+}
+
+impl Output {
+    fn of_replies(replies: Vec<Bytes>) -> Self {
+        Self { replies, ..Self::default() }
+    }
+}
+
+/// The result of an operation or a merge.
+#[derive(Debug)]
+pub struct Completion(Result<Output, Error<Bytes>>);
+
+impl Completion {
+    fn new(result: Result<Output, Error<Bytes>>) -> Self {
+        Self(result)
+    }
+
+    /// Returns the failure, unless the service has replied or rejected the request.
+    #[must_use]
+    pub fn failure(&self) -> Option<&Failure> {
+        match &self.0 {
+            Err(Error::Failed(failure)) => Some(failure),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn into_result(self) -> Result<Output, Error<Bytes>> {
+        self.0
+    }
+}
+
+/// The use of an outcome.
+enum Purpose {
+    Batch(Batch),
+    /// It ends the wait with this ID.
+    Job(u64),
+    Discovery,
+}
+
+/// Routes operations, and repeats them through failovers, splits and merges. `T` identifies their
+/// callers. Call [`Router::poll`] after any other input.
+pub struct Router<T> {
+    link: Link,
+    jobs: Jobs<T>,
+    batcher: Batcher,
+    /// The jobs that the next poll starts, with their timeouts in milliseconds.
+    submitted: Vec<(JobFuture, u64, T)>,
+    in_flight: BTreeMap<u64, (GroupId, Purpose)>,
+    last_ticket: u64,
+    requests: Vec<(u64, GroupId, Op)>,
+    /// The groups that are being asked for their bounds.
+    discovering: BTreeSet<GroupId>,
+    needs_discovery: bool,
+    next_discovery_ms: u64,
+    merge_page_bytes: usize,
+}
+
+impl<T> Router<T> {
+    /// Creates a router. `nonce` must be unique among all routers of the cluster, past and present.
+    /// Its writes make ranges delete the receipts that are older than `retention`.
+    #[must_use]
+    pub fn new(nonce: u64, retention: Duration) -> Self {
+        let link = Link::new(nonce, millis(retention));
+        Self {
+            jobs: Jobs::new(link.clone()),
+            link,
+            batcher: Batcher::default(),
+            submitted: Vec::new(),
+            in_flight: BTreeMap::new(),
+            last_ticket: 0,
+            requests: Vec::new(),
+            discovering: BTreeSet::new(),
+            needs_discovery: false,
+            next_discovery_ms: 0,
+            merge_page_bytes: MERGE_PAGE_BYTES,
+        }
+    }
+
+    pub(crate) fn submit(&mut self, operation: Operation, timeout: Duration, caller: T) {
+        let link = self.link.clone();
+        let job: JobFuture = match operation {
+            Operation::Steps { steps, id, class } => {
+                Box::pin(transaction::run(link, steps, id, class))
+            }
+            Operation::Scan { range, query, limit, class } => Box::pin(async move {
+                link.complete(Completion(scan::run(&link, range, query, limit, class).await));
+            }),
+        };
+        self.needs_discovery |= self.last_ticket == 0;
+        self.submitted.push((job, millis(timeout), caller));
+    }
+
+    /// Continues the merge of `group` into the preceding range, for up to a minute. With `start`,
+    /// it also begins one, if that is the first key of the range.
+    pub fn merge(&mut self, group: GroupId, start: Option<Bytes>, caller: T) {
+        let (link, page_bytes) = (self.link.clone(), self.merge_page_bytes);
+        let cause = start.map_or(ReleaseCause::Resume, ReleaseCause::Begin);
+        let job = Box::pin(async move {
+            let result = merge::run(&link, group, cause, page_bytes).await;
+            link.complete(Completion(result.map(|()| Output::default()).map_err(Error::from)));
+        });
+        self.needs_discovery = true;
+        self.submitted.push((job, MERGE_TIMEOUT_MS, caller));
+    }
+
+    /// Makes the pages of later merges smaller than the default of 256 KiB.
+    pub fn limit_merge_pages(&mut self, bytes: u64) {
+        self.merge_page_bytes = bytes.min(MERGE_PAGE_BYTES as u64) as usize;
+    }
+
+    /// Returns the requests to submit with forwarding, each with a ticket for [`Router::outcome`].
+    /// `now_ms` is a monotonic time.
+    pub fn poll(&mut self, view: &NodeView, now_ms: u64, unix_ms: u64) -> Vec<(u64, GroupId, Op)> {
+        self.set_clocks(now_ms, unix_ms);
+        for (job, timeout_ms, caller) in self.submitted.drain(..) {
+            self.jobs.start(job, timeout_ms, caller);
+        }
+        for id in self.jobs.run() {
+            match self.jobs.wait(id) {
+                Some(Wait::Call(call)) => self.batcher.enqueue(id, call, &self.link.shared()),
+                Some(Wait::Request(group, op)) => self.send(*group, op.clone(), Purpose::Job(id)),
+                _ => {}
+            }
+        }
+        let batches = self.batcher.flush(&mut self.jobs, &self.link.shared());
+        for (group, batch) in batches {
+            self.send(group, batch.op(), Purpose::Batch(batch));
+        }
+        if self.needs_discovery && now_ms >= self.next_discovery_ms {
+            self.needs_discovery = false;
+            self.next_discovery_ms = now_ms + DISCOVERY_INTERVAL_MS;
+            for group in view.groups().iter().map(|spec| GroupId(spec.id.number())) {
+                if group != HOME && self.link.shared().table.start_of(group).is_none() {
+                    self.discover(group);
+                }
+            }
+        }
+        std::mem::take(&mut self.requests)
+    }
+
+    /// Reports the outcome of a request from [`Router::poll`].
+    pub fn outcome(&mut self, ticket: u64, outcome: Outcome) {
+        let Some((group, purpose)) = self.in_flight.remove(&ticket) else { return };
+        if let (Err(error), Purpose::Batch(_) | Purpose::Job(_)) = (&outcome, &purpose) {
+            self.suspect(group, *error);
+        }
+        let shared = &mut *self.link.shared();
+        match purpose {
+            Purpose::Batch(batch) => {
+                self.needs_discovery |= self.batcher.receive(group, batch, outcome, shared);
+            }
+            Purpose::Job(id) => shared.woken.push((id, Event::Outcome(outcome))),
+            Purpose::Discovery => {
+                self.discovering.remove(&group);
+                match outcome.map(|reply| wire::decode::<RangeInfo>(&reply)) {
+                    Ok(Some(info)) => shared.table.learn(group, info.bounds.as_ref()),
+                    Err(RequestError::UnknownGroup(_)) => shared.table.learn(group, None),
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    /// Returns the operations that have ended.
+    pub fn take_finished(&mut self) -> Vec<(T, Completion)> {
+        self.jobs.take_finished()
+    }
+
+    /// Returns the time of the next poll if no input arrives. `None` if there is no work.
+    #[must_use]
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        self.jobs.next_timer_ms().into_iter().chain(self.batcher.next_timer_ms()).min()
+    }
+
+    /// Makes the operations of some callers time out. A commit that was sent still takes effect.
+    pub fn cancel_where(&mut self, is_cancelled: impl FnMut(&T) -> bool) {
+        self.jobs.cancel_where(is_cancelled);
+    }
+
+    /// Returns the name and the value of each counter.
+    #[must_use]
+    pub fn counters(&self) -> Vec<(&'static str, u64)> {
+        let counters = &self.link.shared().counters;
+        (0..).zip(COUNTERS).map(|(index, (name, _))| (name, counters.get(index))).collect()
+    }
+
+    pub(crate) fn with_counters(self, counters: Arc<Counters>) -> Self {
+        self.link.shared().counters = counters;
+        self
+    }
+
+    fn set_clocks(&self, now_ms: u64, unix_ms: u64) {
+        let mut shared = self.link.shared();
+        shared.now_ms = now_ms;
+        shared.unix_ms = unix_ms;
+        shared.issued_ms = shared.issued_ms.max(unix_ms);
+    }
+
+    fn send(&mut self, group: GroupId, op: Op, purpose: Purpose) {
+        self.last_ticket += 1;
+        self.in_flight.insert(self.last_ticket, (group, purpose));
+        self.requests.push((self.last_ticket, group, op));
+    }
+
+    fn discover(&mut self, group: GroupId) {
+        if self.discovering.insert(group) {
+            self.send(group, Op::Read(Query::Describe.encode()), Purpose::Discovery);
+        }
+    }
+
+    /// A group has failed a request. Its keys may have gone to a new range or to the preceding one.
+    fn suspect(&mut self, group: GroupId, error: RequestError) {
+        if error.busy_cause().is_some() {
+            return;
+        }
+        self.needs_discovery = true;
+        let Some(start) = self.link.shared().table.start_of(group).cloned() else { return };
+        if matches!(error, RequestError::UnknownGroup(_)) {
+            return self.link.shared().table.learn(group, None);
+        }
+        let preceding = self.link.shared().table.owner_before(&start);
+        self.discover(preceding);
+    }
+}
+
+impl<T> fmt::Debug for Router<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Router").field("in_flight", &self.in_flight.len()).finish_non_exhaustive()
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

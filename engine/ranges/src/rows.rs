@@ -1,0 +1,150 @@
+//! The rows of one key, as a service sees them.
+
+use std::cell::OnceCell;
+use std::{fmt, io};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::bounds::{KeyRange, successor};
+use crate::keys::{Space, first_path, parse_path, path};
+use crate::limits::{
+    KEY_BYTES_MAX, OUTPUT_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX, check_size,
+};
+use crate::storage::Pair;
+use crate::sync::catch_panic;
+use crate::view::{Changes, View, overlay};
+use crate::wire::{Fault, decode_typed, encode_typed};
+
+/// The rows of one key: values by name, in ascending order of their names. The empty name is valid.
+/// A key exists while it has a row.
+///
+/// No method returns an error. If a value is too large or the database fails, the method unwinds
+/// out of the service, whose changes are discarded.
+pub struct Rows<'a> {
+    view: View<'a>,
+    key: &'a [u8],
+    /// The path and the value of a row that a scan has read already.
+    prefetched: Option<Pair>,
+    /// By path.
+    changes: Changes,
+    /// Includes the rows of the request's earlier keys.
+    written_bytes: usize,
+    fault: OnceCell<Fault>,
+    storage_error: OnceCell<io::Error>,
+}
+
+impl<'a> Rows<'a> {
+    /// Returns the value of a row.
+    pub fn get(&self, name: impl AsRef<[u8]>) -> Option<Vec<u8>> {
+        let path = self.path_of(name.as_ref());
+        match (self.changes.get(&path), &self.prefetched) {
+            (Some(value), _) => value.clone(),
+            (None, Some((prefetched, value))) if *prefetched == path => Some(value.clone()),
+            _ => self.read(|| self.view.get(Space::Rows, &path)),
+        }
+    }
+
+    /// Creates or replaces a row.
+    pub fn put(&mut self, name: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) {
+        self.change(name.as_ref(), Some(value.into()));
+    }
+
+    /// Deletes a row, if it exists.
+    pub fn delete(&mut self, name: impl AsRef<[u8]>) {
+        self.change(name.as_ref(), None);
+    }
+
+    /// Returns the value that [`Rows::store`] has written. The request fails with
+    /// [`Malformed`](crate::Failure::Malformed) if the row does not decode as `T`.
+    pub fn load<T: DeserializeOwned>(&self, name: impl AsRef<[u8]>) -> Option<T> {
+        Some(self.require(decode_typed("row", &self.get(name)?), Fault::Malformed))
+    }
+
+    /// Like [`Rows::put`], for a value that is encoded with postcard.
+    pub fn store<T: Serialize + ?Sized>(&mut self, name: impl AsRef<[u8]>, value: &T) {
+        self.put(name, self.require(encode_typed("row", value), Fault::Malformed));
+    }
+
+    /// Returns the names and values of the rows in a range of names, lazily and in order.
+    pub fn scan(&self, names: impl Into<KeyRange>) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+        let names = names.into();
+        // No name is this long, so further bytes change no comparison.
+        let bound = |name: &[u8]| path(self.key, &name[..name.len().min(KEY_BYTES_MAX + 1)]);
+        let end = names.end().map_or_else(|| first_path(successor(self.key)), |end| bound(end));
+        let start = bound(names.start()).min(end.clone());
+        let stored = self.view.range(Space::Rows, &start, Some(&end));
+        let mut pairs = overlay(stored, self.changes.range(start..end));
+        let rows = std::iter::from_fn(move || self.read(|| pairs.next().transpose()));
+        rows.map(|(path, value)| (parse_path(&path).1.to_vec(), value))
+    }
+
+    pub(crate) fn new(view: View<'a>, key: &'a [u8], written_bytes: usize) -> Self {
+        let (prefetched, changes, fault, storage_error) = Default::default();
+        Self { view, key, prefetched, changes, written_bytes, fault, storage_error }
+    }
+
+    pub(crate) fn with_prefetched(self, row: Pair) -> Self {
+        Self { prefetched: Some(row), ..self }
+    }
+
+    /// Runs the service. The outer error is local to this node; the inner one is deterministic.
+    pub(crate) fn run<T>(
+        &mut self,
+        service: impl FnOnce(&mut Self) -> Result<T, Fault>,
+    ) -> io::Result<Result<T, Fault>> {
+        let result = catch_panic(|| service(self));
+        if let Some(error) = self.storage_error.take() {
+            return Err(error);
+        }
+        Ok(match (self.fault.take(), result) {
+            (Some(fault), _) => Err(fault),
+            (None, Err(message)) => Err(Fault::Panicked(message)),
+            (None, Ok(result)) => result,
+        })
+    }
+
+    /// Returns the changes, and the bytes that the request has written so far.
+    pub(crate) fn finish(self) -> (Changes, usize) {
+        (self.changes, self.written_bytes)
+    }
+
+    fn change(&mut self, name: &[u8], value: Option<Vec<u8>>) {
+        let path = self.path_of(name);
+        let value_bytes = value.as_ref().map_or(0, Vec::len);
+        self.require(check_size("a value", value_bytes, VALUE_BYTES_MAX), Fault::TooLarge);
+        self.written_bytes += ROW_OVERHEAD_BYTES + path.len() + value_bytes;
+        let fits = check_size("the set of written rows", self.written_bytes, OUTPUT_BYTES_MAX);
+        self.require(fits, Fault::TooLarge);
+        self.changes.insert(path, value);
+    }
+
+    fn path_of(&self, name: &[u8]) -> Vec<u8> {
+        self.require(check_size("a row name", name.len(), KEY_BYTES_MAX), Fault::TooLarge);
+        path(self.key, name)
+    }
+
+    fn require<T>(&self, result: Result<T, String>, fault: fn(String) -> Fault) -> T {
+        result.unwrap_or_else(|cause| abort(&self.fault, fault(cause)))
+    }
+
+    /// A panic of the database must not pass for one of the service, which every replica has.
+    fn read<T>(&self, read: impl FnOnce() -> io::Result<T>) -> T {
+        let panicked = |message| Err(io::Error::other(format!("the database panicked: {message}")));
+        let result = catch_panic(read).unwrap_or_else(panicked);
+        result.unwrap_or_else(|error| abort(&self.storage_error, error))
+    }
+}
+
+/// Unwinds to [`Rows::run`], without a panic message. A service that went on with wrong rows could
+/// loop for ever. The cause is kept in `first_cause`, because the service may catch the unwinding.
+fn abort<E>(first_cause: &OnceCell<E>, cause: E) -> ! {
+    first_cause.get_or_init(|| cause);
+    std::panic::resume_unwind(Box::new(()))
+}
+
+impl fmt::Debug for Rows<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Rows").field("key", &self.key).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,359 @@
+//! Log entries, queries and their replies, in postcard. The order of fields and variants is a part
+//! of the format; see `docs/FORMATS.md`.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::bounds::{Bounds, KeyRange};
+use crate::keys::Space;
+use crate::request_id::RequestId;
+
+/// The first byte of an entry, a query and a snapshot.
+pub(crate) const FORMAT: u8 = 1;
+/// The first byte of the entries of [`engine::Splits`].
+pub(crate) const SPLIT_PREFIX: &[u8] = &[0];
+
+/// The properties that the engine needs to admit an entry. They follow the format byte.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Class {
+    /// The service's version that it needs.
+    pub(crate) version: u8,
+    /// It is accepted while the disks are nearly full.
+    pub(crate) may_use_reserve: bool,
+}
+
+impl Class {
+    /// For entries that do not run the service, and that others may be waiting for.
+    pub(crate) const INTERNAL: Self = Self { version: 0, may_use_reserve: true };
+
+    /// Encodes an entry or a query.
+    pub(crate) fn frame(self, body: &impl Serialize) -> Vec<u8> {
+        encode(&(FORMAT, self, body))
+    }
+
+    /// Returns the class of an entry or a query, and its body.
+    pub(crate) fn of(framed: &[u8]) -> Option<(Self, &[u8])> {
+        postcard::take_from_bytes(framed.strip_prefix(&[FORMAT])?).ok()
+    }
+}
+
+/// A log entry.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Entry {
+    /// Followed by the requests of the batch.
+    Batch(BatchHeader),
+    /// To the source of a merge. Replies with the page that is in transit, if any.
+    Release(Release),
+    /// Replies whether the page has an owner again, and with the bounds of the receiver.
+    Absorb(MergePage),
+    /// A command for the autopilot's record.
+    Home(Bytes),
+    /// Retires a range that has all keys and no data. Replies whether the range is retired.
+    RetireIfEmpty,
+}
+
+impl Entry {
+    /// Returns the command for the log.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        Class::INTERNAL.frame(self).into()
+    }
+}
+
+/// A read.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Query {
+    /// Followed by the requests of the batch.
+    Batch,
+    /// Replies with the range's `RangeInfo`.
+    Describe,
+    /// Replies with a key that divides the range about evenly, if there is one.
+    SplitKey {
+        /// Divide the recent requests instead of the bytes.
+        by_load: bool,
+    },
+    /// A query for the autopilot's record.
+    Home(Bytes),
+}
+
+impl Query {
+    /// Returns the query for the engine.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        Class::INTERNAL.frame(self).into()
+    }
+}
+
+/// Identifies a logged batch. It is the same in each repetition.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct BatchHeader {
+    /// The key under which the receipt is stored. Only its owner applies the batch.
+    pub(crate) anchor: Bytes,
+    pub(crate) router: u64,
+    /// A router has one batch at a time for each anchor and slot. It replaces the earlier receipt.
+    pub(crate) slot: u32,
+    pub(crate) sequence: u64,
+    /// The time of the receipt. Unlike `unix_ms`, it never falls within a router.
+    pub(crate) issued_ms: u64,
+    /// The router's wall clock.
+    pub(crate) unix_ms: u64,
+    pub(crate) retention_ms: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum BatchReply {
+    /// The responses to the first requests; the others must be sent again. `bounds` is set if a key
+    /// has moved.
+    Served { responses: Vec<Response>, bounds: Option<Bounds> },
+    /// The range does not own the anchor, or has no keys at all.
+    Moved(Option<Bounds>),
+    /// The batch is older than this horizon, or than its slot's receipt. It was not applied now.
+    Expired(u64),
+    /// The leader's service lacks the version of these queries.
+    TooNew,
+}
+
+/// A part of a batch. Each is routed by its first key.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    Run(Run),
+    /// Never logged.
+    Scan {
+        range: KeyRange,
+        query: Bytes,
+        limit: usize,
+    },
+    /// At an attempt's last key: aborts it unless it has committed.
+    Resolve {
+        key: Bytes,
+        attempt: Attempt,
+    },
+    /// Ends an attempt's locks and reservations, for as many sorted keys as the range owns.
+    Unlock {
+        keys: Vec<Bytes>,
+        attempt: Attempt,
+        has_committed: bool,
+    },
+    /// At an attempt's last key: deletes the record of its commit, once it has no locks.
+    Forget {
+        key: Bytes,
+        attempt: Attempt,
+    },
+    /// At a request's last key: makes an error the outcome of its ID, unless that has one.
+    Reject {
+        key: Bytes,
+        id: RequestId,
+        error: StepError,
+    },
+}
+
+impl Request {
+    pub(crate) fn key(&self) -> Option<&Bytes> {
+        match self {
+            Self::Run(run) => run.steps.first().map(|step| &step.key),
+            Self::Scan { range, .. } => Some(range.start()),
+            Self::Unlock { keys, .. } => keys.first(),
+            Self::Resolve { key, .. } | Self::Forget { key, .. } | Self::Reject { key, .. } => {
+                Some(key)
+            }
+        }
+    }
+}
+
+/// The next steps of a transaction. The range commits them if they are the last ones, and all their
+/// keys are its own and unlocked. Otherwise it locks as many keys as it can, in order.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Run {
+    pub(crate) attempt: Attempt,
+    /// In ascending order of key.
+    pub(crate) steps: Vec<Step>,
+    /// The transaction's last key, if more steps follow.
+    pub(crate) last_key: Option<Bytes>,
+    /// Earlier steps have locked their keys.
+    pub(crate) holds_locks: bool,
+    /// With the last steps: the caller's ID, and the replies of the earlier steps.
+    pub(crate) receipt: Option<(RequestId, Vec<Bytes>)>,
+}
+
+/// One command or query of a request.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Step {
+    /// Its index in the caller's request.
+    pub(crate) position: usize,
+    pub(crate) key: Bytes,
+    pub(crate) kind: StepKind,
+    pub(crate) input: Bytes,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum StepKind {
+    Command,
+    Query,
+    /// A scan's query for a locked key, as the only step. A key without rows gives no reply.
+    QueryIfExists,
+}
+
+/// One attempt at a transaction. A lower one is older, and gets a contended lock first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Attempt {
+    /// The time of the first attempt.
+    pub(crate) started_ms: u64,
+    pub(crate) router: u64,
+    pub(crate) serial: u64,
+    /// The number of aborted attempts before this one.
+    pub(crate) aborts: u32,
+}
+
+/// The owner of a lock.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Holder {
+    pub(crate) attempt: Attempt,
+    /// The key at which the attempt commits or is aborted.
+    pub(crate) last_key: Bytes,
+    pub(crate) locked_ms: u64,
+}
+
+/// The reason that a key could not be locked.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Conflict {
+    /// `None` if the key is only reserved.
+    pub(crate) holder: Option<Holder>,
+    /// The key is now reserved for this attempt.
+    pub(crate) is_next: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Response {
+    /// The range does not own the first key.
+    Moved,
+    /// The transaction has committed, with the replies of these steps, or a step has failed.
+    Finished(Verdict),
+    /// The keys of the first steps are locked, with these replies. An unlogged read has none.
+    Locked {
+        replies: Vec<Bytes>,
+        conflict: Option<Conflict>,
+    },
+    /// The caller's ID has this outcome, for all steps.
+    Recorded(Verdict),
+    /// The caller's ID is older than the horizon.
+    Expired,
+    /// The attempt can never commit. The next one must not start before the horizon.
+    Aborted {
+        horizon_ms: u64,
+    },
+    Resolved {
+        has_committed: bool,
+    },
+    /// This many keys were handled.
+    Cleaned(usize),
+    /// Keys with their replies, and the key at which to continue.
+    Scanned {
+        items: Vec<(Bytes, Bytes)>,
+        next: Option<Bytes>,
+        is_locked: bool,
+    },
+}
+
+/// The replies of steps in the order of their keys, or the first error.
+pub(crate) type Verdict = Result<Vec<Bytes>, StepError>;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct StepError {
+    pub(crate) position: usize,
+    pub(crate) fault: Fault,
+}
+
+/// A failure that every replica has in the same way.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Fault {
+    Rejected(Bytes),
+    Malformed(String),
+    Panicked(String),
+    TooLarge(String),
+}
+
+/// Asks a range for the next page of its merge.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Release {
+    pub(crate) cause: ReleaseCause,
+    pub(crate) page_bytes: usize,
+    /// Older receipts are deleted instead of moved.
+    pub(crate) expire_before_ms: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum ReleaseCause {
+    /// Begins a merge, if the range starts at this key.
+    Begin(Bytes),
+    /// Only asks for the page in transit.
+    Resume,
+    /// The page that starts at this key has been absorbed.
+    Absorbed(Bytes),
+}
+
+/// Keys in transit from the start of a range to the end of the preceding one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct MergePage {
+    /// The number of the group that has released them.
+    pub(crate) source: u64,
+    pub(crate) bounds: Bounds,
+    pub(crate) horizon_ms: u64,
+    pub(crate) items: Vec<Item>,
+}
+
+/// The space, path and value of an item.
+pub(crate) type Item = (Space, Bytes, Bytes);
+
+/// Appends one of this crate's own types.
+pub(crate) fn append(out: &mut Vec<u8>, value: &impl Serialize) {
+    let written = postcard::to_io(value, out);
+    assert!(written.is_ok(), "the types of this crate always serialize");
+}
+
+/// Encodes one of this crate's own types.
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(encoded_size(value));
+    append(&mut out, value);
+    out
+}
+
+pub(crate) fn encoded_size(value: &impl Serialize) -> usize {
+    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or(0)
+}
+
+/// Decodes a reply, or returns `None` if it is malformed.
+#[must_use]
+pub fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Option<T> {
+    take(&mut bytes).filter(|_| bytes.is_empty())
+}
+
+/// Decodes the value at the start of `bytes`, and advances past it.
+pub(crate) fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
+    let value;
+    (value, *bytes) = postcard::take_from_bytes(bytes).ok()?;
+    Some(value)
+}
+
+/// Encodes a value of the service. `subject` names it in the error.
+pub(crate) fn encode_typed<T: Serialize + ?Sized>(
+    subject: &str,
+    value: &T,
+) -> Result<Vec<u8>, String> {
+    postcard::to_stdvec(value)
+        .map_err(|error| format!("failed to encode the {subject} with postcard: {error}"))
+}
+
+/// Decodes a value of the service. `subject` names it in the error.
+pub(crate) fn decode_typed<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<T, String> {
+    let cause = match postcard::take_from_bytes(bytes) {
+        Ok((value, [])) => return Ok(value),
+        Ok(_) => "it is longer than its type",
+        Err(postcard::Error::WontImplement) => "postcard cannot read untagged or flattened types",
+        Err(postcard::Error::DeserializeUnexpectedEnd) => "it is shorter than its type",
+        Err(_) => "it is not a value of its type",
+    };
+    Err(format!("failed to decode the {subject}: {cause}"))
+}
