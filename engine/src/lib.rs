@@ -134,11 +134,7 @@ pub use telemetry::transfers::{SnapshotTransfer, TransferPhase};
 pub use wal::OnCorruption;
 pub use wal::scrub::ScrubConfig;
 
-/// Runs the examples of the guide as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/GUIDE.md")]
-struct Guide;
-
+/// Runs the examples of the manual as doctests. The crate `ranges` runs those of the guide.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/ON-DISK.md")]
 struct OnDisk;
@@ -150,10 +146,6 @@ struct Restoring;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/SPLITTING.md")]
 struct Splitting;
-
-#[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
-struct Readme;
 
 // Names of earlier releases.
 #[doc(hidden)]

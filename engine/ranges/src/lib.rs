@@ -82,3 +82,15 @@ pub mod bare {
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/RANGES-OPERATIONS.md")]
 struct Operations;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/RANGES.md")]
+struct Manual;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/GUIDE.md")]
+struct Guide;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../README.md")]
+struct Readme;

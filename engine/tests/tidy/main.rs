@@ -23,6 +23,11 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("net", &["raft-core", "flaredb-checksum"]),
     ("engine", &["raft-core", "multi-raft", "wal", "net", "linearizability"]),
     ("autopilot", &["engine"]),
+    // Its doctests include the guide to the lower crates.
+    (
+        "ranges",
+        &["raft-core", "multi-raft", "wal", "net", "engine", "autopilot", "linearizability"],
+    ),
     ("engine-demo", &["engine"]),
     // For process tests and the simulator.
     ("linearizability", &[]),
@@ -37,7 +42,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         &["raft-core", "wal", "net", "engine", "server-common", "linearizability", "chainfire"],
     ),
     ("sim", &["raft-core", "multi-raft", "wal", "net", "engine", "flaredb", "linearizability"]),
-    ("bench", &["raft-core", "multi-raft", "wal", "net", "engine", "flaredb"]),
+    ("bench", &["raft-core", "multi-raft", "wal", "net", "engine", "ranges", "flaredb"]),
     ("bench-cost", &["engine", "flaredb"]),
 ];
 
@@ -49,6 +54,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("glommio", &["engine"]),
     ("io-uring", &["engine", "wal", "net"]),
     ("tokio", &["chainfire", "flaredb", "server-common", "test-support"]),
+    ("lsm-tree", &["ranges"]),
     ("memmap2", &["wal"]),
     ("rustls", &["net"]),
     ("raft", &["bench", "raft-differential"]),
@@ -148,12 +154,14 @@ fn named_in_code(text: &str, word: &str) -> bool {
 }
 
 fn may_name_glommio(path: &str) -> bool {
-    // Examples and tests use the re-export, as embedders do.
+    // All but the first use the re-export, as embedders do.
     let allowed = [
         "engine/src/io/runtime/",
+        "bench/src/suites/ycsb/",
         "engine/demo/",
         "engine/examples/",
         "engine/ranges/examples/",
+        "engine/ranges/src/client/task.rs",
         "engine/tests/",
     ];
     allowed.iter().any(|directory| path.starts_with(directory))
