@@ -114,6 +114,12 @@ impl Inbox {
         Arc::clone(&self.0)
     }
 
+    /// Returns whether no operation is waiting.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        lock(&self.0.state).operations.is_empty()
+    }
+
     /// Moves up to 512 new operations to `router`.
     pub fn deliver(&self, router: &mut Router<Caller>) {
         self.deliver_as(router, |caller, _| caller);
