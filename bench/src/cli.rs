@@ -9,7 +9,7 @@ use crate::machine::Machine;
 use crate::report::{self, CompareArgs, Report};
 use crate::suites::{
     all, catchup, cluster, core, cost, deployed, faults, limits, reshard, scale, shards, txn,
-    types, wal,
+    types, wal, ycsb,
 };
 
 const EXAMPLES: &str = "Examples:
@@ -35,7 +35,7 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Suite {
-    /// Run every suite and write an HTML and JSON report.
+    /// Run the main suites and write an HTML and JSON report.
     All(all::AllArgs),
     /// Compare two saved results and report regressions.
     Compare(CompareArgs),
@@ -59,6 +59,8 @@ pub(crate) enum Suite {
     Txn(WithJson<txn::TxnArgs>),
     /// Measure the write rate, memory and stalls of lists, sets and sorted sets, against Redis.
     Types(WithJson<types::TypesArgs>),
+    /// Measure YCSB A, B and E on the crate `ranges`, against etcd and an unreplicated database.
+    Ycsb(WithJson<ycsb::YcsbArgs>),
     /// Measure single-node throughput through the library API, by shard count.
     Shards(WithJson<shards::ShardsArgs>),
     /// Measure the consensus core in one thread, without I/O.
@@ -72,6 +74,12 @@ pub(crate) enum Suite {
     /// Run one node (child process of `scale`, `idle` and `failover`).
     #[command(hide = true)]
     Node(scale::NodeArgs),
+    /// Run one node of `ranges` (child process of `ycsb`).
+    #[command(hide = true)]
+    YcsbNode(ycsb::NodeArgs),
+    /// Serve the database without replication (child process of `ycsb`).
+    #[command(hide = true)]
+    YcsbDatabase(ycsb::ServerArgs),
     /// Open one log and print timings as JSON (child process of `wal`).
     #[command(hide = true)]
     WalOpen(wal::OpenArgs),
@@ -118,6 +126,7 @@ impl Suite {
             Self::Reshard(suite) => suite.run(reshard::run),
             Self::Txn(suite) => suite.run(txn::run),
             Self::Types(suite) => suite.run(types::run),
+            Self::Ycsb(suite) => suite.run(ycsb::run),
             Self::Shards(suite) => suite.run(shards::run),
             Self::Core(suite) => suite.run(core::run),
             Self::Wal(suite) => suite.run(wal::run),
@@ -128,6 +137,8 @@ impl Suite {
             Self::Idle(suite) => suite.run(scale::idle),
             Self::Failover(suite) => suite.run(scale::failover),
             Self::Node(args) => scale::node(args).map(no_report),
+            Self::YcsbNode(args) => ycsb::node(args).map(no_report),
+            Self::YcsbDatabase(args) => ycsb::unreplicated(args).map(no_report),
             Self::WalOpen(args) => wal::open(args).map(no_report),
             Self::CoreBare(args) => core::bare(args).map(no_report),
         }

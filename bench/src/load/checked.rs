@@ -70,6 +70,7 @@ impl Resp {
                 Some(length) => return Ok(Some((length, None))),
                 None => (None, 1),
             },
+            Op::Insert | Op::Scan => unreachable!("no suite sends {op:?} to Redis"),
         };
         if let Some(expected) = expected.filter(|expected| input.starts_with(expected)) {
             return Ok(Some((expected.len(), None)));
@@ -152,6 +153,7 @@ impl Wire for Resp {
                 command(&[b"EXPIRE", keys[0], b"3600"], out);
                 command(&[b"EXEC"], out);
             }
+            Op::Insert | Op::Scan => unreachable!("no suite sends {op:?} to Redis"),
         }
         self.in_flight.push_back(op);
     }

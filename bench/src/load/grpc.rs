@@ -1,15 +1,16 @@
 //! Minimal etcd client for load generation: gRPC over HTTP/2 without TLS.
 //!
 //! Response headers are not decoded. A unary call succeeded if its response has a DATA frame. The
-//! response to a Txn must also report success and two results.
+//! response to a Txn must also report success and two results, and records are checked in full.
 
+use super::records::{Records, Request};
 use super::wire::{Decoded, Op, Wire};
 use crate::error::BenchError;
 
 const FRAME_HEADER_BYTES: usize = 9;
 /// HTTP/2's default maximum frame size.
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// The flow-control window of the connection.
+/// The flow-control window of the connection, and of each stream.
 const WINDOW_BYTES: u32 = 1 << 30;
 
 const DATA: u8 = 0;
@@ -20,6 +21,12 @@ const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 
+const SETTING_INITIAL_WINDOW: [u8; 2] = [0, 4];
+
+const PUT: &str = "/etcdserverpb.KV/Put";
+/// Linearizable unless a request says otherwise.
+const RANGE: &str = "/etcdserverpb.KV/Range";
+
 const FLAG_ACK: u8 = 1;
 const FLAG_END_STREAM: u8 = 1;
 const FLAG_END_HEADERS: u8 = 4;
@@ -29,8 +36,9 @@ const FLAG_END_HEADERS: u8 = 4;
 pub(crate) struct Grpc {
     value: Vec<u8>,
     next_stream: u32,
-    /// Streams of Txn calls, and their response so far.
-    transactions: Vec<(u32, Vec<u8>)>,
+    records: Option<Records>,
+    /// The streams whose response is checked, each with its response so far.
+    checked: Vec<(u32, Expected, Vec<u8>)>,
     /// Streams that have received data but no trailers.
     answered: Vec<u32>,
     /// Bytes received since the server's window was last opened.
@@ -40,7 +48,8 @@ pub(crate) struct Grpc {
 impl Wire for Grpc {
     fn handshake(&mut self, out: &mut Vec<u8>) {
         out.extend_from_slice(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
-        frame(SETTINGS, 0, 0, &[], out);
+        let setting = [&SETTING_INITIAL_WINDOW[..], &WINDOW_BYTES.to_be_bytes()].concat();
+        frame(SETTINGS, 0, 0, &setting, out);
         frame(WINDOW_UPDATE, 0, 0, &WINDOW_BYTES.to_be_bytes(), out);
     }
 
@@ -48,23 +57,29 @@ impl Wire for Grpc {
         let stream = self.next_stream;
         self.next_stream += 2;
         let mut message = Vec::new();
-        let method = match op {
-            Op::Set => {
+        let method = match (&mut self.records, op) {
+            (Some(records), _) => {
+                let request = records.request(op, keys[0]);
+                let method = encode_request(&request, &mut message);
+                self.checked.push((stream, Expected::Records(request), Vec::new()));
+                method
+            }
+            (None, Op::Set) => {
                 message = self.put(keys[0]);
-                "/etcdserverpb.KV/Put"
+                PUT
             }
-            Op::Get => {
+            (None, Op::Get) => {
                 bytes_field(1, keys[0], &mut message);
-                "/etcdserverpb.KV/Range"
+                RANGE
             }
-            Op::SetPair => {
+            (None, Op::SetPair) => {
                 // Field 2 is both `RequestOp.request_put` and `TxnRequest.success`.
                 for key in keys {
                     let mut request = Vec::new();
                     bytes_field(2, &self.put(key), &mut request);
                     bytes_field(2, &request, &mut message);
                 }
-                self.transactions.push((stream, Vec::new()));
+                self.checked.push((stream, Expected::TxnSuccess, Vec::new()));
                 "/etcdserverpb.KV/Txn"
             }
             _ => unreachable!("no suite sends {op:?} to etcd"),
@@ -89,6 +104,23 @@ impl Wire for Grpc {
     }
 }
 
+/// The content that a response must have.
+#[derive(Debug)]
+enum Expected {
+    TxnSuccess,
+    Records(Request),
+}
+
+impl Expected {
+    fn check(&self, response: &[u8]) -> Result<(), String> {
+        let wrong = || format!("wrong reply: {}", response.escape_ascii());
+        match self {
+            Self::TxnSuccess => is_txn_success(response).then_some(()).ok_or_else(wrong),
+            Self::Records(request) => request.check(&key_values(response).ok_or_else(wrong)?),
+        }
+    }
+}
+
 /// The header of a frame.
 #[derive(Clone, Copy, Debug)]
 struct Header {
@@ -100,7 +132,18 @@ struct Header {
 impl Grpc {
     /// `value` is written by every put.
     pub(super) fn new(value: Vec<u8>) -> Self {
-        Self { value, next_stream: 1, transactions: Vec::new(), answered: Vec::new(), received: 0 }
+        Self {
+            value,
+            next_stream: 1,
+            records: None,
+            checked: Vec::new(),
+            answered: Vec::new(),
+            received: 0,
+        }
+    }
+
+    pub(super) fn with_records(records: Records) -> Self {
+        Self { records: Some(records), ..Self::new(Vec::new()) }
     }
 
     /// Returns a `PutRequest`.
@@ -124,12 +167,12 @@ impl Grpc {
             format!("{what}: {text}")
         };
         let refused = |what| Err(BenchError::Reply(describe(what)));
-        let transaction = self.transactions.iter().position(|(id, _)| *id == stream);
+        let checked = self.checked.iter().position(|(id, ..)| *id == stream);
         match kind {
             DATA => {
                 self.open_window(payload.len() as u32, out);
-                if let Some(place) = transaction {
-                    self.transactions[place].1.extend_from_slice(payload);
+                if let Some(place) = checked {
+                    self.checked[place].2.extend_from_slice(payload);
                 }
                 if !self.answered.contains(&stream) {
                     self.answered.push(stream);
@@ -137,14 +180,12 @@ impl Grpc {
                 Ok(None)
             }
             HEADERS if flags & FLAG_END_STREAM != 0 => {
-                let response = transaction.map(|place| self.transactions.swap_remove(place).1);
+                let call = checked.map(|place| self.checked.swap_remove(place));
                 let Some(place) = self.answered.iter().position(|&s| s == stream) else {
                     return Ok(Some(Err(describe("gRPC call failed"))));
                 };
                 self.answered.swap_remove(place);
-                let wrong = response.filter(|response| !is_txn_success(response));
-                let wrong = wrong.map(|bytes| format!("wrong reply: {}", bytes.escape_ascii()));
-                Ok(Some(wrong.map_or(Ok(()), Err)))
+                Ok(Some(call.map_or(Ok(()), |(_, expected, response)| expected.check(&response))))
             }
             SETTINGS if flags & FLAG_ACK == 0 => {
                 frame(SETTINGS, FLAG_ACK, 0, &[], out);
@@ -237,16 +278,71 @@ fn is_txn_success(response: &[u8]) -> bool {
     succeeded && responses == 2
 }
 
+/// Appends a `PutRequest` or a `RangeRequest`, and returns its method.
+fn encode_request(request: &Request, message: &mut Vec<u8>) -> &'static str {
+    const LIMIT: u8 = 3 << 3;
+    match request {
+        Request::Put { key, value } => {
+            bytes_field(1, key, message);
+            bytes_field(2, value, message);
+            PUT
+        }
+        Request::Get { key } => {
+            bytes_field(1, key, message);
+            RANGE
+        }
+        Request::Scan { start, end, limit } => {
+            bytes_field(1, start, message);
+            bytes_field(2, end, message);
+            message.push(LIMIT);
+            varint(*limit, message);
+            RANGE
+        }
+    }
+}
+
+/// Returns the keys and values in a framed `RangeResponse` or `PutResponse`.
+fn key_values(response: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
+    let (mut rest, mut pairs) = (response.get(5..)?, Vec::new());
+    while let Some(mut pair) = take_bytes_field(2, &mut rest) {
+        pairs.push((take_bytes_field(1, &mut pair)?, take_bytes_field(5, &mut pair)?));
+    }
+    Some(pairs)
+}
+
+/// Skips to the next length-delimited field with this number. etcd's other fields are varints.
+fn take_bytes_field<'a>(number: usize, message: &mut &'a [u8]) -> Option<&'a [u8]> {
+    loop {
+        let (tag, length) = (take_varint(message)?, take_varint(message)?);
+        if tag & 7 == 2 {
+            let (bytes, rest) = message.split_at_checked(length)?;
+            *message = rest;
+            if tag >> 3 == number {
+                return Some(bytes);
+            }
+        }
+    }
+}
+
+fn take_varint(message: &mut &[u8]) -> Option<usize> {
+    let (bytes, rest) = message.split_at(1 + message.iter().position(|byte| *byte < 0x80)?);
+    *message = rest;
+    Some(bytes.iter().rfold(0, |number, byte| number << 7 | usize::from(byte & 0x7f)))
+}
+
 /// Appends a length-delimited protobuf field.
 fn bytes_field(number: u8, bytes: &[u8], message: &mut Vec<u8>) {
     message.push(number << 3 | 2);
-    let mut length = bytes.len();
-    while length >= 0x80 {
-        message.push(length as u8 | 0x80);
-        length >>= 7;
-    }
-    message.push(length as u8);
+    varint(bytes.len(), message);
     message.extend_from_slice(bytes);
+}
+
+fn varint(mut number: usize, message: &mut Vec<u8>) {
+    while number >= 0x80 {
+        message.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    message.push(number as u8);
 }
 
 #[cfg(test)]
@@ -296,6 +392,14 @@ mod tests {
         assert_eq!(errors(&[&header[..], succeeded, put, put].concat()), 0);
         assert_eq!(errors(&[&header[..], succeeded, put].concat()), 1);
         assert_eq!(errors(&[&header[..], put, put].concat()), 1);
+    }
+
+    #[test]
+    fn keys_and_values_are_found_among_other_fields() {
+        let (header, count) = (b"\0\0\0\0\x1c\x0a\x02\x18\x07", b"\x20\x02");
+        let pair = b"\x12\x09\x0a\x01k\x10\xac\x02\x2a\x01v";
+        let response = [&header[..], pair, pair, count].concat();
+        assert_eq!(key_values(&response).unwrap(), [(&b"k"[..], &b"v"[..]); 2]);
     }
 
     #[test]

@@ -14,6 +14,8 @@ mod grpc;
 mod keys;
 mod nats;
 mod prepared;
+mod record_wire;
+mod records;
 mod resp;
 mod serial;
 mod slots;
@@ -41,7 +43,9 @@ pub(crate) use elements::Elements;
 pub(crate) use keys::{Keys, key};
 pub(crate) use nats::{STREAMS, request as nats_request};
 pub(crate) use prepared::Prepared;
-pub(crate) use resp::{Connection, Reply, call, command};
+pub(crate) use record_wire::decode_request;
+pub(crate) use records::{RECORD_BYTES, Request, requests};
+pub(crate) use resp::{Connection, Reply, call, command, parse};
 pub(crate) use serial::{SerialClient, run_serial};
 pub(crate) use slots::{SLOTS, slot};
 pub(crate) use socket::connect;
@@ -52,7 +56,7 @@ pub(crate) use workload::{Access, Shape, Workload, sample_keys};
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A load thread that uses more than this share of a core may be the bottleneck.
 const CLIENT_BUSY: f64 = 0.9;
-/// The time limit and client count of [`fill`].
+/// The time limit of [`fill`], to which each key adds a millisecond, and its client count.
 const FILL_TIMEOUT: Duration = Duration::from_secs(120);
 const FILL_CLIENTS: usize = 16;
 /// How often [`run_until`] checks its condition.
@@ -121,6 +125,8 @@ pub(crate) struct Plan {
     /// The key distribution.
     pub(crate) access: Access,
     pub(crate) value_bytes: usize,
+    /// Whether the values are [`records`], in place of one constant value.
+    pub(crate) has_records: bool,
     pub(crate) keys: Keys,
     /// What a failed operation does to the run.
     pub(crate) on_error: OnError,
@@ -139,6 +145,7 @@ impl Plan {
             prepared: None,
             access: shape.workload.access(),
             value_bytes,
+            has_records: false,
             keys,
             on_error: OnError::Stop,
             threads: 1,
@@ -284,14 +291,15 @@ fn check_client(cores: f64, threads: usize) -> Result<(), BenchError> {
 /// As [`run`], and if it takes too long.
 pub(crate) fn fill(target: &Target, plan: &Plan) -> Result<(), BenchError> {
     let from = Instant::now();
-    let window = Window { from, until: from + FILL_TIMEOUT };
+    let timeout = FILL_TIMEOUT + Duration::from_millis(plan.keys.count());
+    let window = Window { from, until: from + timeout };
     let shape = Shape::closed_loop(Workload::Fill, FILL_CLIENTS, 16);
     let plan = Plan { shape, access: Access::Uniform, ..plan.clone() };
     let keys = plan.keys.count();
     let written =
         client::drive(target, &plan, 0, 1, window, &AtomicBool::new(false))?.latency.len();
     if written < keys {
-        let seconds = FILL_TIMEOUT.as_secs();
+        let seconds = timeout.as_secs();
         let what = format!("only {written} of {keys} keys were written within {seconds} s");
         return Err(BenchError::Reply(what));
     }

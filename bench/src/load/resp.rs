@@ -85,7 +85,7 @@ fn number(digits: &[u8]) -> Result<usize, BenchError> {
 }
 
 /// Returns the first reply and its length, or `None` if it is incomplete.
-pub(super) fn parse(input: &[u8], depth: usize) -> Result<Option<(Reply, usize)>, BenchError> {
+pub(crate) fn parse(input: &[u8], depth: usize) -> Result<Option<(Reply, usize)>, BenchError> {
     let Some(end) = line_end(input) else {
         return Ok(None);
     };

@@ -6,6 +6,8 @@ use super::checked::Resp;
 use super::grpc::Grpc;
 use super::nats::Publisher;
 use super::prepared::PreparedWire;
+use super::record_wire::RecordWire;
+use super::records::Records;
 use super::waitaof::WaitAof;
 use super::{Plan, Workload};
 
@@ -40,6 +42,10 @@ pub(crate) enum Op {
     SetGet,
     /// Increment a counter and set its expiry, atomically.
     RateLimit,
+    /// Write a new key next to a random one. Only with [`Plan::has_records`], like the following.
+    Insert,
+    /// Read up to 100 records in key order.
+    Scan,
 }
 
 impl Op {
@@ -60,6 +66,8 @@ impl Op {
             Self::TaggedScript => "script in one slot",
             Self::SetGet => "SET and GET",
             Self::RateLimit => "INCR and EXPIRE",
+            Self::Insert => "insert",
+            Self::Scan => "scan",
         }
     }
 }
@@ -111,7 +119,10 @@ pub(crate) fn wire(protocol: Protocol, plan: &Plan, client: usize) -> Box<dyn Wi
     let value = vec![b'x'; plan.value_bytes];
     // YCSB D may read a key before its insert has been applied.
     let resp = || Resp::new(&value, plan.shape.workload == Workload::YcsbD, client);
+    let records = || Records::new(plan.keys.count());
     match protocol {
+        Protocol::Resp if plan.has_records => Box::new(RecordWire::new(records())),
+        Protocol::Etcd if plan.has_records => Box::new(Grpc::with_records(records())),
         Protocol::Resp => Box::new(resp()),
         // In a closed loop, the requests of one client keep the offsets current for all.
         Protocol::RespWaitAof => {

@@ -40,7 +40,7 @@ impl fmt::Display for Shape {
     }
 }
 
-/// The mix of operations. YCSB E is missing because it scans ranges, which hash slots do not allow.
+/// The mix of operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Workload {
@@ -56,6 +56,9 @@ pub(crate) enum Workload {
     YcsbC,
     /// 95 % reads of recent keys, 5 % inserts.
     YcsbD,
+    /// 95 % scans, 5 % inserts. Only `bench ycsb` has it, because hash slots allow no scans.
+    #[value(skip)]
+    YcsbE,
     /// 50 % reads, 50 % read-modify-writes.
     YcsbF,
     /// Write every key once, and stop.
@@ -77,6 +80,10 @@ pub(crate) enum Access {
     Zipf,
     /// One key gets half of the operations.
     Hot,
+    /// YCSB's scrambled Zipfian: ten billion ranks are hashed onto the keys, so the tail is
+    /// heavier than that of `Zipf`.
+    #[value(skip)]
+    Scrambled,
 }
 
 const ZIPF_EXPONENT: f64 = 0.99;
@@ -93,6 +100,7 @@ impl Workload {
             Self::YcsbB => "YCSB B",
             Self::YcsbC => "YCSB C",
             Self::YcsbD => "YCSB D",
+            Self::YcsbE => "YCSB E",
             Self::YcsbF => "YCSB F",
             Self::Fill => "fill",
             Self::Only(op) => op.title(),
@@ -101,7 +109,7 @@ impl Workload {
 
     /// Returns whether it reads keys, which must then exist.
     pub(crate) fn reads(self) -> bool {
-        let is_ycsb = self.access() == Access::Zipf;
+        let is_ycsb = self.access() != Access::Uniform;
         is_ycsb || matches!(self, Self::Get | Self::Only(Op::Get | Op::GetPair))
     }
 
@@ -114,6 +122,7 @@ impl Workload {
     pub(crate) fn access(self) -> Access {
         match self {
             Self::YcsbA | Self::YcsbB | Self::YcsbC | Self::YcsbD | Self::YcsbF => Access::Zipf,
+            Self::YcsbE => Access::Scrambled,
             _ => Access::Uniform,
         }
     }
@@ -176,6 +185,8 @@ impl Chooser {
             Workload::YcsbB if percent < 5 => (Op::Set, self.key()),
             Workload::YcsbD if percent < 5 => (Op::Set, self.new_key()),
             Workload::YcsbD => (Op::Get, self.next.saturating_sub(self.step + self.rank())),
+            Workload::YcsbE if percent < 5 => (Op::Insert, self.random() % self.keys),
+            Workload::YcsbE => (Op::Scan, self.key()),
             Workload::YcsbF => {
                 let key = self.key();
                 *pending_write = (percent < 50).then_some(key);
@@ -201,15 +212,41 @@ impl Chooser {
         match self.access {
             Access::Hot if even => 0,
             Access::Zipf => self.rank().wrapping_mul(SCATTER) % self.keys.max(1),
+            Access::Scrambled => fnv1a(scrambled_rank(self.fraction())) % self.keys.max(1),
             Access::Uniform | Access::Hot => self.random() % self.keys.max(1),
         }
     }
 
     /// Draws a popularity rank; 0 is the most popular.
     fn rank(&mut self) -> u64 {
-        let at = (self.random() % (1 << 40)) as f64 / (1_u64 << 40) as f64;
+        let at = self.fraction();
         self.zipf_cdf.partition_point(|share| *share <= at) as u64
     }
+
+    /// Draws a uniform number below 1.
+    fn fraction(&mut self) -> f64 {
+        (self.random() % (1 << 40)) as f64 / (1_u64 << 40) as f64
+    }
+}
+
+/// Returns the rank at a quantile of [`Access::Scrambled`]. The first two ranks have their exact
+/// weights, and the others follow the integral of the weights.
+fn scrambled_rank(quantile: f64) -> u64 {
+    const RANKS: f64 = 1e10;
+    const TOTAL_WEIGHT: f64 = 26.469;
+    let (weight, first_two) = (quantile * TOTAL_WEIGHT, 1.0 + 0.5_f64.powf(ZIPF_EXPONENT));
+    if weight < first_two {
+        return weight as u64;
+    }
+    let power = 1.0 - ZIPF_EXPONENT;
+    let (low, high) = (2_f64.powf(power), RANKS.powf(power));
+    let share = (weight - first_two) / (TOTAL_WEIGHT - first_two);
+    (low + share * (high - low)).powf(1.0 / power) as u64
+}
+
+fn fnv1a(number: u64) -> u64 {
+    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    number.to_le_bytes().into_iter().fold(0xcbf2_9ce4_8422_2325, step)
 }
 
 #[cfg(test)]
@@ -223,7 +260,8 @@ mod tests {
     }
 
     fn writes(all: &[(Op, u64)]) -> f64 {
-        all.iter().filter(|(op, _)| *op == Op::Set).count() as f64 / all.len() as f64
+        all.iter().filter(|(op, _)| matches!(op, Op::Set | Op::Insert)).count() as f64
+            / all.len() as f64
     }
 
     #[test]
@@ -235,6 +273,7 @@ mod tests {
             (Workload::YcsbB, 0.05),
             (Workload::YcsbC, 0.0),
             (Workload::YcsbD, 0.05),
+            (Workload::YcsbE, 0.05),
             (Workload::YcsbF, 1.0 / 3.0),
         ] {
             let found = writes(&chosen(workload, workload.access(), 40_000));
@@ -261,6 +300,7 @@ mod tests {
         };
         assert!(most(Access::Uniform) < 0.01);
         assert!((0.1..0.2).contains(&most(Access::Zipf)), "{}", most(Access::Zipf));
+        assert!((0.034..0.044).contains(&most(Access::Scrambled)));
         assert!((0.48..0.52).contains(&most(Access::Hot)));
     }
 

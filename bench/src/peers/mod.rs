@@ -6,6 +6,7 @@ pub(crate) mod flaredb;
 pub(crate) mod metrics;
 mod nats;
 mod peer;
+mod ranges;
 mod redis;
 mod setup;
 
@@ -84,6 +85,7 @@ impl Cluster {
             Peer::Nats => nats::start(self),
             Peer::Etcd => etcd::start(self),
             Peer::Chainfire => etcd::start_chainfire(self),
+            Peer::Ranges | Peer::Unreplicated => ranges::start(self),
         }?;
         Ok(())
     }

@@ -36,6 +36,12 @@ pub(crate) enum Peer {
     /// Two Valkey primaries with replicas. The first owns all slots.
     #[value(skip)]
     ValkeyCluster,
+    /// Three processes with the key-value service of the crate `ranges`.
+    #[value(skip)]
+    Ranges,
+    /// One process with the same database and front end.
+    #[value(skip)]
+    Unreplicated,
 }
 
 impl Peer {
@@ -57,19 +63,30 @@ impl Peer {
             Self::Nats => "NATS JetStream",
             Self::Etcd => "etcd",
             Self::ValkeyCluster => "Valkey",
+            Self::Ranges => "ranges",
+            Self::Unreplicated => "unreplicated",
         }
     }
 
     /// Returns its role in comparisons.
     pub(crate) fn role(self) -> Role {
         match self {
-            Self::Flaredb | Self::FlaredbSingle | Self::Chainfire => Role::Ours,
+            Self::Flaredb | Self::FlaredbSingle | Self::Chainfire | Self::Ranges => Role::Ours,
+            Self::Unreplicated => Role::Limit,
             _ => Role::Peer,
         }
     }
 
     pub(crate) fn who(self) -> Who<'static> {
         (self.role(), self.name())
+    }
+
+    /// Returns its default number of nodes.
+    pub(crate) fn nodes(self) -> usize {
+        match self {
+            Self::FlaredbSingle | Self::Redis | Self::RedisEverysec | Self::Unreplicated => 1,
+            _ => 3,
+        }
     }
 
     pub(crate) fn is_flaredb(self) -> bool {
@@ -89,6 +106,7 @@ impl Peer {
             }
             Self::Nats => ("nats-server", "apt-get install nats-server (2.10 or later)"),
             Self::Etcd => ("etcd", "apt-get install etcd-server"),
+            Self::Ranges | Self::Unreplicated => ("bench", "cargo build --release -p bench"),
         }
     }
 

@@ -29,6 +29,27 @@ pub(crate) struct Setup {
     pub(crate) has_standalone: bool,
     /// Whether they open the HTTP port that serves their metrics.
     pub(crate) has_metrics: bool,
+    /// Extra arguments for [`Peer::Ranges`] and [`Peer::Unreplicated`].
+    pub(crate) arguments: Vec<String>,
+}
+
+impl Setup {
+    /// Returns the default setup of a system, without a delay. FlareDB runs as `flaredb dev`.
+    pub(crate) fn new(peer: Peer, dir: &Path) -> Self {
+        Self {
+            peer,
+            program: None,
+            dir: dir.to_owned(),
+            nodes: peer.nodes(),
+            spare_nodes: 0,
+            link: None,
+            has_gids: false,
+            flaredb: FlaredbMode::Dev(Vec::new()),
+            has_standalone: false,
+            has_metrics: false,
+            arguments: Vec::new(),
+        }
+    }
 }
 
 /// How FlareDB runs. Other systems ignore it.
@@ -58,21 +79,10 @@ impl ServerArgs {
         &self.dir
     }
 
-    /// Returns the default setup of a system, without a delay. FlareDB runs as `flaredb dev`.
+    /// Applies these options to [`Setup::new`].
     pub(crate) fn setup(&self, peer: Peer) -> Setup {
-        let is_single = matches!(peer, Peer::FlaredbSingle | Peer::Redis | Peer::RedisEverysec);
-        Setup {
-            peer,
-            program: self.flaredb.clone().filter(|_| peer.is_flaredb()),
-            dir: self.dir.clone(),
-            nodes: if is_single { 1 } else { 3 },
-            spare_nodes: 0,
-            link: None,
-            has_gids: false,
-            flaredb: FlaredbMode::Dev(Vec::new()),
-            has_standalone: false,
-            has_metrics: false,
-        }
+        let program = self.flaredb.clone().filter(|_| peer.is_flaredb());
+        Setup { program, ..Setup::new(peer, &self.dir) }
     }
 
     /// Returns a setup in which `flaredb dev` has one core per node.

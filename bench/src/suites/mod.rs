@@ -15,3 +15,4 @@ pub(crate) mod transfers;
 pub(crate) mod txn;
 pub(crate) mod types;
 pub(crate) mod wal;
+pub(crate) mod ycsb;

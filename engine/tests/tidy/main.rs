@@ -41,7 +41,20 @@ const IMPORTS: &[(&str, &[&str])] = &[
         "chainfire",
         &["raft-core", "wal", "net", "engine", "server-common", "linearizability", "chainfire"],
     ),
-    ("sim", &["raft-core", "multi-raft", "wal", "net", "engine", "flaredb", "linearizability"]),
+    (
+        "sim",
+        &[
+            "raft-core",
+            "multi-raft",
+            "wal",
+            "net",
+            "engine",
+            "autopilot",
+            "ranges",
+            "flaredb",
+            "linearizability",
+        ],
+    ),
     ("bench", &["raft-core", "multi-raft", "wal", "net", "engine", "ranges", "flaredb"]),
     ("bench-cost", &["engine", "flaredb"]),
 ];

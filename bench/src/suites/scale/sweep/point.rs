@@ -57,6 +57,7 @@ impl Point {
             Access::Uniform => "uniform",
             Access::Zipf => "Zipfian",
             Access::Hot => "hot",
+            Access::Scrambled => "scrambled",
         }
     }
 }

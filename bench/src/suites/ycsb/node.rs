@@ -1,0 +1,112 @@
+//! The child process that runs one node of `ranges`, and the harness's control of it.
+
+use std::io::{self, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::time::Duration;
+
+use clap::Args;
+use engine::{ShardHandle, glommio};
+use ranges::kv::{Get, KeyValue};
+use ranges::{Admin, Client, Config, Node, Placement, Status};
+
+use super::server::{PendingReply, ServerArgs, encode, serve};
+use crate::error::{BenchError, Context};
+use crate::load::{Request, connect};
+use crate::peers::Cluster;
+
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Arguments of `bench ycsb-node`.
+#[derive(Debug, Args)]
+pub(crate) struct NodeArgs {
+    /// Node ID, starting at 1.
+    #[arg(long)]
+    id: u64,
+    /// Peer address of each node in ID order (repeatable).
+    #[arg(long = "peer")]
+    peers: Vec<SocketAddr>,
+    /// Address on which to accept peers.
+    #[arg(long)]
+    listen_peer: SocketAddr,
+    /// Address on which to report the status and accept placement settings.
+    #[arg(long)]
+    control: SocketAddr,
+    #[command(flatten)]
+    server: ServerArgs,
+}
+
+/// Runs until the process is killed.
+pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
+    run_node(args).context("running a node")
+}
+
+fn run_node(args: &NodeArgs) -> io::Result<()> {
+    let control = TcpListener::bind(args.control)?;
+    let mut config = Config::new(args.id, &args.server.dir, (1..).zip(args.peers.clone()));
+    config.listen = Some(args.listen_peer);
+    config.cache_bytes = args.server.cache_bytes;
+    let node = Node::start(config, KeyValue).map_err(io::Error::other)?;
+    let (address, client) = (args.server.listen, node.client());
+    let listeners = node.engine().spawn_on_each(move |shard| listen(shard, address, client));
+    for listener in listeners.map_err(io::Error::other)? {
+        listener.wait().map_err(io::Error::other)??;
+    }
+    control.incoming().try_for_each(|stream| serve_control(stream?, &node.admin()))
+}
+
+/// Opens this shard's listener on the port that all shards share.
+async fn listen(
+    shard: ShardHandle,
+    address: SocketAddr,
+    client: Client<KeyValue>,
+) -> io::Result<()> {
+    let listener = glommio::net::TcpListener::bind(address)?;
+    shard.clone().spawn(async move {
+        while let Ok(stream) = listener.accept().await {
+            let client = client.clone();
+            shard.spawn(serve(stream, move |request| submit(&client, request)));
+        }
+    });
+    Ok(())
+}
+
+fn submit(client: &Client<KeyValue>, request: Request) -> PendingReply {
+    match request {
+        Request::Put { key, value } => reply(client.put(key, value), |_| encode([])),
+        Request::Get { key } => {
+            reply(client.get(&key), move |value| encode(value.as_deref().map(|it| [&key[..], it])))
+        }
+        Request::Scan { start, end, limit } => reply(client.scan(start..end, Get, limit), |page| {
+            let records = page.items.iter();
+            encode(records.map(|(key, value)| [&key[..], value.as_deref().unwrap_or_default()]))
+        }),
+    }
+}
+
+fn reply<T, E: ToString>(
+    pending: impl Future<Output = Result<T, E>> + 'static,
+    encode: impl FnOnce(T) -> Vec<u8> + 'static,
+) -> PendingReply {
+    Box::pin(async { pending.await.map(encode).map_err(|it| io::Error::other(it.to_string())) })
+}
+
+/// Replies to one call of [`control`].
+fn serve_control(mut stream: TcpStream, admin: &Admin) -> io::Result<()> {
+    if let Some(placement) = serde_json::from_str(&io::read_to_string(&stream)?)? {
+        admin.set_placement(placement).map_err(io::Error::other)?;
+    }
+    stream.write_all(&serde_json::to_vec(&admin.status().map_err(io::Error::other)?)?)
+}
+
+/// Applies new placement settings, if any, and returns the status of the cluster.
+pub(super) fn control(
+    cluster: &Cluster,
+    placement: Option<Placement>,
+) -> Result<Status, BenchError> {
+    let mut stream = connect(cluster.network().nodes()[0].http, CONTROL_TIMEOUT)?;
+    let reply = stream
+        .write_all(&serde_json::to_vec(&placement)?)
+        .and_then(|()| stream.shutdown(Shutdown::Write))
+        .and_then(|()| io::read_to_string(stream));
+    Ok(serde_json::from_str(&reply.context("asking a node for its status")?)?)
+}
