@@ -17,8 +17,6 @@ use crate::router::Router;
 const CHECK_INTERVAL_MS: u64 = 250;
 /// The longest pause while an outcome is awaited.
 const BUSY_PAUSE_MS: u64 = 10;
-/// A merge has no receipts, so the value does not matter.
-const RETENTION: Duration = Duration::from_secs(60);
 
 /// Who awaits the outcome of a request, and under which ticket.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,7 +56,7 @@ impl Agent {
     ) -> Self {
         Self {
             autopilot: autopilot::agent::Agent::new(process),
-            router: Router::new(process, RETENTION),
+            router: merge_router(&configured, Duration::from_millis(u64::MAX)),
             registry,
             configured,
             zone,
@@ -69,6 +67,12 @@ impl Agent {
             last_ticket: 0,
             requests: Vec::new(),
         }
+    }
+
+    /// Lets merges drop the receipts that are older than this. By default they move them all.
+    #[must_use]
+    pub fn with_retention(self, retention: Duration) -> Self {
+        Self { router: merge_router(&self.configured, retention), ..self }
     }
 
     /// Returns the requests to submit with forwarding, each with a ticket for [`Agent::outcome`].
@@ -153,4 +157,14 @@ impl Agent {
             }
         }
     }
+}
+
+/// Returns a router for merges only. Those create no receipts, so it needs no unique nonce.
+fn merge_router(configured: &Placement, retention: Duration) -> Router<GroupId> {
+    let mut router = Router::new(0, retention);
+    if configured.merge_bytes > 0 {
+        // With the small thresholds of a test, a merge still has several pages.
+        router.limit_merge_pages(configured.merge_bytes.div_ceil(4));
+    }
+    router
 }
