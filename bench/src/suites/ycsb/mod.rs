@@ -80,7 +80,7 @@ pub(crate) struct YcsbArgs {
     #[arg(long, default_value_t = 1)]
     threads: usize,
     /// Duration of each measurement, in milliseconds.
-    #[arg(long, default_value_t = 3_000, value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 2_500, value_parser = value_parser!(u32).range(1..))]
     millis: u32,
     /// Number of rounds.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
