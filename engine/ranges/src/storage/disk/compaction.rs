@@ -11,6 +11,7 @@ use lsm_tree::compaction::{Choice, CompactionStrategy, Input};
 use lsm_tree::level_manifest::LevelManifest;
 use lsm_tree::{AbstractTree, Config, KeyRange, Segment, SegmentId, SeqNo};
 
+use super::checksums::{is_corruption, verify_segment};
 use super::database::Database;
 use super::directory::segment_files;
 use super::to_io;
@@ -45,7 +46,14 @@ pub(super) fn run(database: &Database) -> io::Result<()> {
         };
         let (tree, step) = (database.tree(), Arc::new(step));
         let first_output = tree.get_next_segment_id();
-        tree.compact(step.clone(), database.discard_threshold(step.newest())).map_err(to_io)?;
+        match step.verify_inputs() {
+            Ok(()) => {
+                let threshold = database.discard_threshold(step.newest());
+                tree.compact(step.clone(), threshold).map_err(to_io)?;
+            }
+            Err(error) if is_corruption(&error) => return Err(error),
+            Err(error) => tracing::warn!(%error, "failed to read a segment"),
+        }
         // The library reports success even if it could not read or write a segment. Rarely, it also
         // declines a step because a flush has just put a segment between the inputs.
         if step.is_done(&levels(database)) {
@@ -123,6 +131,11 @@ impl Step {
         let deleted = tombstones(&self.inputs);
         let values = entries(&self.inputs) - deleted;
         (bytes(&self.inputs) as f64 * ratio(values.saturating_sub(deleted), values)) as u64
+    }
+
+    /// Rewriting would give corrupt blocks valid checksums.
+    fn verify_inputs(&self) -> io::Result<()> {
+        if self.is_move { Ok(()) } else { self.inputs.iter().try_for_each(verify_segment) }
     }
 
     fn is_done(&self, levels: &[Vec<Segment>]) -> bool {
@@ -243,8 +256,33 @@ impl Planner {
     }
 
     fn can_run(&self, step: &Step) -> bool {
+        let keeps_versions = step.newest() >= self.watermark;
         // In the last level, the library drops a tombstone even if it keeps the deleted value.
-        let may_revive_keys = step.target == self.last && step.newest() >= self.watermark;
-        !may_revive_keys && step.output_bytes() < self.free_bytes
+        let may_revive_keys = step.target == self.last && keeps_versions;
+        let output_bytes = if keeps_versions { bytes(&step.inputs) } else { step.output_bytes() };
+        // Half stays free for the WAL and for flushes. A fixed margin would also hold back the
+        // small steps that free a nearly full disk.
+        let has_space = step.is_move || output_bytes < self.free_bytes / 2;
+        !may_revive_keys && has_space
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{DiskStorage, Storage};
+
+    #[test]
+    fn a_merge_leaves_half_of_the_free_space_and_a_move_needs_none() {
+        let dir = test_support::temp_dir();
+        let storage = DiskStorage::open(&dir, 0).unwrap();
+        storage.write(vec![(vec![1], Some(vec![1; 1000]))]).unwrap();
+        storage.sync().unwrap();
+        let database = storage.database().unwrap();
+        let inputs = levels(&database).remove(0);
+        let planner = |free_bytes| Planner { free_bytes, ..Planner::new(&database).unwrap() };
+        assert!(planner(3 * bytes(&inputs)).step(&inputs, 0, 2).is_some());
+        assert!(planner(2 * bytes(&inputs)).step(&inputs, 0, 2).is_none());
+        assert!(planner(0).step(&inputs, 2, 3).unwrap().is_move);
     }
 }

@@ -5,12 +5,14 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
-use std::{io, thread};
+use std::{io, iter, thread};
 
 use lsm_tree::{AbstractTree, SegmentId, SeqNo, Tree};
 
+use super::checksums::{self, catch_malformed, is_corruption, verify_value};
+use super::descriptors::{Descriptors, file_limit};
 use super::directory::Directory;
 use super::{copy, describe, to_io};
 use crate::storage::{Change, KEY_BYTES_MAX, Pairs, Snapshot, lock};
@@ -43,6 +45,9 @@ pub(super) struct Database {
     /// Signalled when a flush is due, begins or ends, and when the database stops.
     changed: Condvar,
     readers: Mutex<Readers>,
+    descriptors: Descriptors,
+    /// The reason why reads fail.
+    corruption: OnceLock<io::Error>,
     /// Dropped after the tree.
     directory: Directory,
 }
@@ -76,8 +81,9 @@ impl Database {
     pub(super) fn open(dir: &Path, cache_bytes: u64) -> io::Result<Self> {
         let directory = Directory::lock(dir)?;
         let memtable_bytes_max = (cache_bytes / 8).clamp(MEMTABLE_BYTES_MIN, MEMTABLE_BYTES_MAX);
+        let descriptors = Descriptors::new(file_limit());
         // The block cache counts only keys and values, and small rows take four times that.
-        let tree = directory.open_tree(cache_bytes / 4)?;
+        let tree = directory.open_tree(cache_bytes / 4, descriptors.table())?;
         let next = tree.get_highest_persisted_seqno().map_or(0, |last| last + 1);
         Ok(Self {
             tree,
@@ -85,6 +91,8 @@ impl Database {
             state: Mutex::new(State { next, durable: next, ..State::default() }),
             changed: Condvar::new(),
             readers: Mutex::new(Readers { visible: next, snapshots: BTreeMap::new() }),
+            descriptors,
+            corruption: OnceLock::new(),
             directory,
         })
     }
@@ -115,7 +123,38 @@ impl Database {
         self.changed.notify_all();
     }
 
-    pub(super) fn write(&self, changes: Vec<Change>) -> io::Result<()> {
+    /// Stops the database after an error. Corruption also stops reads, so that leaders move away.
+    pub(super) fn fail(&self, operation: &str, error: &io::Error) {
+        let error = describe(operation, self.directory.path(), error);
+        tracing::error!(%error, "the database has stopped");
+        if is_corruption(&error) {
+            self.corruption.get_or_init(|| copy(&error));
+        }
+        self.stop(error);
+    }
+
+    fn check_readable(&self) -> io::Result<()> {
+        self.corruption.get().map_or(Ok(()), |error| Err(copy(error)))
+    }
+
+    /// Runs one call that may read from segments.
+    fn read<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.check_readable()?;
+        let _permit = self.descriptors.acquire();
+        catch_malformed(call).map_err(|error| {
+            if is_corruption(&error) {
+                self.fail("read", &error);
+            }
+            describe("read", self.directory.path(), &error)
+        })
+    }
+
+    pub(super) fn write(&self, mut changes: Vec<Change>) -> io::Result<()> {
+        for (key, value) in &mut changes {
+            if let Some(value) = value {
+                checksums::append(key, value);
+            }
+        }
         let mut state = self.wait_until(Duration::MAX, |state| !self.is_memtable_full(state))?;
         if changes.is_empty() {
             return Ok(());
@@ -149,12 +188,13 @@ impl Database {
         self.wait_until(Duration::MAX, |state| state.durable >= target).map(drop)
     }
 
-    pub(super) fn snapshot(self: Arc<Self>) -> Box<dyn Snapshot> {
+    pub(super) fn snapshot(self: Arc<Self>) -> io::Result<Box<dyn Snapshot>> {
+        self.check_readable()?;
         let mut readers = lock(&self.readers);
         let seqno = readers.visible;
         *readers.snapshots.entry(seqno).or_default() += 1;
         drop(readers);
-        Box::new(Pinned { database: self, seqno })
+        Ok(Box::new(Pinned { database: self, seqno }))
     }
 
     /// Returns the *watermark*: every open or future snapshot sees the batches below it.
@@ -254,23 +294,27 @@ struct Pinned {
     seqno: SeqNo,
 }
 
-impl Pinned {
-    fn read_error(&self, error: lsm_tree::Error) -> io::Error {
-        describe("read", self.database.directory.path(), &to_io(error))
-    }
-}
-
 impl Snapshot for Pinned {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let value = self.database.tree.get(shorten(key), Some(self.seqno));
-        Ok(value.map_err(|error| self.read_error(error))?.map(|value| value.to_vec()))
+        self.database.read(|| {
+            let stored = self.database.tree.get(shorten(key), Some(self.seqno)).map_err(to_io)?;
+            stored.map(|stored| verify_value(key, &stored)).transpose()
+        })
     }
 
     fn range(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
-        let pairs = self.database.tree.range(shorten(start)..shorten(end), Some(self.seqno), None);
-        Box::new(pairs.map(|pair| match pair {
-            Ok((key, value)) => Ok((key.to_vec(), value.to_vec())),
-            Err(error) => Err(self.read_error(error)),
+        let keys = shorten(start)..shorten(end);
+        let mut remaining = Some(self.database.tree.range(keys, Some(self.seqno), None));
+        Box::new(iter::from_fn(move || {
+            // An error ends the iteration.
+            let mut pairs = remaining.take()?;
+            let pair = self.database.read(|| {
+                let Some(pair) = pairs.next() else { return Ok(None) };
+                let (key, stored) = pair.map_err(to_io)?;
+                Ok(Some((key.to_vec(), verify_value(&key, &stored)?)))
+            });
+            remaining = pair.is_ok().then_some(pairs);
+            pair.transpose()
         }))
     }
 }

@@ -18,11 +18,6 @@ const NEW_TREE: &str = "tree.new";
 /// More than any disk fills. It is stored when a database is created.
 const LEVELS: u8 = 16;
 
-const DESCRIPTORS_MAX: usize = 600;
-
-/// This many threads can read from one segment at once.
-const DESCRIPTORS_PER_SEGMENT: usize = 3;
-
 /// A directory that is locked until this is dropped.
 pub(super) struct Directory {
     path: PathBuf,
@@ -47,7 +42,11 @@ impl Directory {
         &self.path
     }
 
-    pub(super) fn open_tree(&self, block_cache_bytes: u64) -> io::Result<Tree> {
+    pub(super) fn open_tree(
+        &self,
+        block_cache_bytes: u64,
+        descriptors: FileDescriptorTable,
+    ) -> io::Result<Tree> {
         let (path, new) = (self.path.join(TREE), self.path.join(NEW_TREE));
         if !path.try_exists()? {
             // The library cannot open a tree whose creation was interrupted.
@@ -63,7 +62,6 @@ impl Directory {
         // A killed process may not have synced its last rename.
         self.handle.sync_all()?;
         File::open(&path)?.sync_all()?;
-        let descriptors = FileDescriptorTable::new(DESCRIPTORS_MAX, DESCRIPTORS_PER_SEGMENT);
         Config::new(path)
             .use_cache(Arc::new(Cache::with_capacity_bytes(block_cache_bytes)))
             .descriptor_table(Arc::new(descriptors))

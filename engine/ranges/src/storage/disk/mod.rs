@@ -4,8 +4,10 @@
 //! merges segments. There is no journal, because the Raft log has every write since the last sync.
 //! See `docs/decisions/0170-default-database.md`.
 
+mod checksums;
 mod compaction;
 mod database;
+mod descriptors;
 mod directory;
 #[cfg(test)]
 mod tests;
@@ -25,6 +27,7 @@ const DELETE_BATCH_KEYS: usize = 512;
 ///
 /// Dropping it loses the writes since the last [`sync`](Storage::sync), as a crash may. The space
 /// of deleted and overwritten values returns in the background, once no older snapshot exists.
+/// Once it finds corruption, reads and writes fail with [`io::ErrorKind::InvalidData`].
 pub struct DiskStorage {
     dir: PathBuf,
     cache_bytes: u64,
@@ -36,7 +39,7 @@ impl DiskStorage {
     /// Opens the database in `dir`, or creates both.
     ///
     /// Its memory stays within `cache_bytes`, plus 64 MiB, 2 bytes per stored key, and the values
-    /// in use. It starts two threads, and keeps up to about 600 files open.
+    /// in use. It starts two threads, and uses up to a quarter of the limit on open files.
     ///
     /// # Errors
     /// [`ResourceBusy`](io::ErrorKind::ResourceBusy) if the database is open in any process, or a
@@ -65,7 +68,7 @@ impl Storage for DiskStorage {
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Snapshot>> {
-        Ok(self.database()?.snapshot())
+        self.database()?.snapshot()
     }
 
     fn delete_range(&self, start: &[u8], end: &[u8]) -> io::Result<()> {
@@ -114,9 +117,7 @@ impl Running {
             let result = catch_unwind(AssertUnwindSafe(|| run(&database)))
                 .unwrap_or_else(|_| Err(io::Error::other("its thread panicked")));
             if let Err(error) = result {
-                let error = describe(job, database.directory().path(), &error);
-                tracing::error!(%error, "the database refuses writes until it is reopened");
-                database.stop(error);
+                database.fail(job, &error);
             }
         })?;
         self.threads.push(thread);
@@ -149,10 +150,10 @@ fn to_io(error: lsm_tree::Error) -> io::Error {
     match error {
         Error::Io(error)
         | Error::Encode(EncodeError::Io(error))
-        | Error::Decode(DecodeError::Io(error)) => error,
-        other => io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("a file is corrupt or missing ({other:?}); replace this node"),
-        ),
+        | Error::Decode(DecodeError::Io(error)) => match error.kind() {
+            io::ErrorKind::UnexpectedEof => checksums::corruption(error),
+            _ => error,
+        },
+        other => checksums::corruption(format!("{other:?}")),
     }
 }

@@ -1,5 +1,6 @@
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::fs::symlink;
 use std::sync::atomic::Ordering::SeqCst;
 
 use lsm_tree::AbstractTree;
@@ -94,16 +95,87 @@ fn a_failed_compaction_deletes_only_its_output() {
     let storage = DiskStorage::open(&dir, 0).unwrap();
     let files = || directory::segment_files(dir.path()).unwrap();
     let flush = |key| storage.write(vec![put(key, key)]).and_then(|()| storage.sync()).unwrap();
-    flush(1);
-    let first = files().remove(0).1;
-    let contents = fs::read(&first).unwrap();
-    fs::write(&first, "").unwrap();
-    (2..=6).for_each(flush);
+    // The output is segment 8, which cannot be written through a dangling link.
+    symlink("missing/file", dir.path().join("tree/segments/8")).unwrap();
+    (1..=6).for_each(flush);
     let next_id = Arc::clone(&storage.database().unwrap().tree().segment_id_counter);
-    wait_for("a compaction to begin", || next_id.load(SeqCst) > 6);
+    wait_for("a compaction to begin", || next_id.load(SeqCst) > 7);
     drop(storage);
     assert_eq!(files().len(), 6);
-    fs::write(&first, contents).unwrap();
     let snapshot = DiskStorage::open(&dir, 0).unwrap().snapshot().unwrap();
     assert_eq!(values(&*snapshot), [1, 2, 3, 4, 5, 6]);
+}
+
+/// Returns a database with one segment, in which a bit of the first `pattern` is flipped.
+fn corrupted(dir: &Path, pattern: &[u8]) -> DiskStorage {
+    let storage = DiskStorage::open(dir, 0).unwrap();
+    let row = (b"key".to_vec(), Some(b"value".to_vec()));
+    storage.write(vec![put(1, 10), row, (b"deleted".to_vec(), None)]).unwrap();
+    storage.sync().unwrap();
+    let segment = directory::segment_files(dir).unwrap().remove(0).1;
+    let mut contents = fs::read(&segment).unwrap();
+    let start = contents.windows(pattern.len()).position(|it| it == pattern).unwrap();
+    contents[start + pattern.len() - 1] ^= 1;
+    fs::write(segment, contents).unwrap();
+    storage
+}
+
+fn assert_stopped(storage: &DiskStorage) {
+    for result in [storage.write(vec![put(2, 20)]), storage.sync(), storage.snapshot().map(drop)] {
+        let error = result.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidData);
+        assert!(error.to_string().contains("empty data directory"), "{error}");
+    }
+}
+
+#[test]
+fn reading_a_corrupt_value_stops_the_database() {
+    let dir = temp_dir();
+    let storage = corrupted(dir.path(), b"value");
+    let snapshot = storage.snapshot().unwrap();
+    assert_eq!(snapshot.get(&[1]).unwrap(), Some(vec![10]));
+    assert_eq!(snapshot.get(b"key").unwrap_err().kind(), ErrorKind::InvalidData);
+    assert_eq!(snapshot.get(&[1]).unwrap_err().kind(), ErrorKind::InvalidData);
+    assert_stopped(&storage);
+}
+
+#[test]
+fn scanning_a_corrupt_block_stops_the_database() {
+    // A key, a value, its length, and a byte of the header at which the library panics.
+    for pattern in [&b"key"[..], b"value", b"key\x09", b"LSM\x02\0\0"] {
+        let dir = temp_dir();
+        let storage = corrupted(dir.path(), pattern);
+        let snapshot = storage.snapshot().unwrap();
+        assert_eq!(snapshot.range(&[0], &[255]).filter(Result::is_err).count(), 1);
+        assert_stopped(&storage);
+    }
+}
+
+#[test]
+fn compaction_stops_at_a_corrupt_tombstone() {
+    let dir = temp_dir();
+    let storage = corrupted(dir.path(), b"deleted");
+    wait_for("a compaction", || {
+        storage.write(vec![put(2, 20)]).and_then(|()| storage.sync()).is_err()
+    });
+    assert_stopped(&storage);
+    assert!(dir.path().join("tree/segments/1").exists());
+}
+
+/// Every later version must open these files, so never regenerate them.
+#[test]
+fn the_database_of_0_1_3_opens() {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/database-0.1.3");
+    let dir = temp_dir();
+    fs::create_dir_all(dir.path().join("tree/segments")).unwrap();
+    for file in ["tree/manifest", "tree/levels", "tree/segments/1", "tree/segments/2"] {
+        fs::copy(fixture.join(file), dir.path().join(file)).unwrap();
+    }
+    let storage = DiskStorage::open(&dir, 0).unwrap();
+    // The second segment overwrites key 1 and deletes key 2.
+    assert_eq!(values(&*storage.snapshot().unwrap()), [11, b'5']);
+    let stored = storage.database().unwrap().tree().get("1234", None).unwrap().unwrap();
+    assert_eq!(&*stored, b"56789\x83\x92\x06\xe3");
+    storage.write(vec![put(1, 12)]).unwrap();
+    assert_eq!(storage.snapshot().unwrap().get(&[1]).unwrap(), Some(vec![12]));
 }
