@@ -52,7 +52,7 @@ pub trait Service: Send + Sync + 'static {
     ) -> Result<Self::Reply, Self::Error>;
 
     /// Returns the [version](Self::VERSION) that introduced a command. It fails with
-    /// [`TooNew`](crate::Failure::TooNew) until all nodes of its range have that version.
+    /// [`TooNew`](crate::Failure::TooNew) until all nodes have that version.
     fn command_version(command: &Self::Command) -> u8 {
         let _ = command;
         0

@@ -148,6 +148,12 @@ pub(crate) enum Request {
         id: RequestId,
         error: StepError,
     },
+    /// Ends all locks of a resolved attempt in the range of `key`.
+    UnlockAll {
+        key: Bytes,
+        attempt: Attempt,
+        has_committed: bool,
+    },
 }
 
 impl Request {
@@ -156,9 +162,10 @@ impl Request {
             Self::Run(run) => run.steps.first().map(|step| &step.key),
             Self::Scan { range, .. } => Some(range.start()),
             Self::Unlock { keys, .. } => keys.first(),
-            Self::Resolve { key, .. } | Self::Forget { key, .. } | Self::Reject { key, .. } => {
-                Some(key)
-            }
+            Self::Resolve { key, .. }
+            | Self::Forget { key, .. }
+            | Self::Reject { key, .. }
+            | Self::UnlockAll { key, .. } => Some(key),
         }
     }
 }
@@ -188,6 +195,12 @@ pub(crate) struct Step {
     pub(crate) input: Bytes,
 }
 
+impl Step {
+    pub(crate) fn is_command(&self) -> bool {
+        self.kind == StepKind::Command
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum StepKind {
     Command,
@@ -214,6 +227,8 @@ pub(crate) struct Holder {
     /// The key at which the attempt commits or is aborted.
     pub(crate) last_key: Bytes,
     pub(crate) locked_ms: u64,
+    /// It changes the rows of this key. Otherwise a read need not wait.
+    pub(crate) writes: bool,
 }
 
 /// The reason that a key could not be locked.
@@ -257,6 +272,17 @@ pub(crate) enum Response {
     },
 }
 
+impl Response {
+    /// Returns the text of a failed step. It may differ between builds of a program.
+    pub(crate) fn error_text(&mut self) -> Option<&mut String> {
+        let Self::Finished(Err(error)) = self else { return None };
+        match &mut error.fault {
+            Fault::Rejected(_) => None,
+            Fault::Malformed(text) | Fault::Panicked(text) | Fault::TooLarge(text) => Some(text),
+        }
+    }
+}
+
 /// The replies of steps in the order of their keys, or the first error.
 pub(crate) type Verdict = Result<Vec<Bytes>, StepError>;
 
@@ -280,8 +306,7 @@ pub(crate) enum Fault {
 pub struct Release {
     pub(crate) cause: ReleaseCause,
     pub(crate) page_bytes: usize,
-    /// Older receipts are deleted instead of moved.
-    pub(crate) expire_before_ms: u64,
+    pub(crate) unix_ms: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -300,8 +325,18 @@ pub struct MergePage {
     /// The number of the group that has released them.
     pub(crate) source: u64,
     pub(crate) bounds: Bounds,
-    pub(crate) horizon_ms: u64,
+    /// The service's version that the rows need.
+    pub(crate) version: u8,
+    pub(crate) horizons: Horizons,
     pub(crate) items: Vec<Item>,
+}
+
+/// Times above those of all receipts that have expired. A router can move its own time past a
+/// horizon and a caller cannot, so a node with a wrong clock must not raise that of callers.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Horizons {
+    pub(crate) routers_ms: u64,
+    pub(crate) callers_ms: u64,
 }
 
 /// The space, path and value of an item.

@@ -38,7 +38,10 @@ impl<'a> Applier<'a> {
             self.apply_split(id, entry, reply);
             return Ok(());
         }
-        let mut body = Class::of(entry).map_or(&[][..], |(_, body)| body);
+        let Some((class, mut body)) = Class::of(entry) else { return Ok(()) };
+        if class.version > self.machine.descriptor.version {
+            self.machine.descriptor_mut().version = class.version;
+        }
         match wire::take(&mut body) {
             Some(Entry::Batch(header)) => reply.extend(self.apply_once(&header, body)?),
             Some(Entry::Release(release)) => {
@@ -76,22 +79,34 @@ impl<'a> Applier<'a> {
         };
         let expiry = &self.machine.progress.expiry;
         if is_stale || expiry.may_have_expired(header.issued_ms) {
-            return Ok(wire::encode(&BatchReply::Expired(expiry.horizon_ms())));
+            return Ok(wire::encode(&BatchReply::Expired(expiry.horizons().routers_ms)));
         }
         self.machine.progress.reservations.expire(header.unix_ms);
-        let reply = wire::encode(&self.serve_batch(requests, header.unix_ms)?);
-        let receipt = Receipt::Batch { sequence: header.sequence, reply: copy(&reply) };
+        self.machine.progress.expiry.set_retention(header.retention_ms);
+        let (mut reply, error_texts) = self.serve_batch(requests, header.unix_ms)?;
+        let stored = wire::encode(&reply).into();
+        let receipt = Receipt::Batch { sequence: header.sequence, reply: stored };
         self.store_receipt(&header.anchor, name, Some(header.issued_ms), &receipt)?;
-        self.sweep_receipts(header.unix_ms, header.retention_ms)?;
-        Ok(reply)
+        self.sweep_receipts(header.unix_ms)?;
+        if let BatchReply::Served { responses, .. } = &mut reply {
+            let emptied = responses.iter_mut().filter_map(Response::error_text);
+            emptied.zip(error_texts).for_each(|(empty, text)| *empty = text);
+        }
+        Ok(wire::encode(&reply))
     }
 
-    fn serve_batch(&mut self, mut requests: &[u8], unix_ms: u64) -> io::Result<BatchReply> {
+    /// Returns the texts of errors apart from the reply, because the state must not depend on them.
+    fn serve_batch(
+        &mut self,
+        mut requests: &[u8],
+        unix_ms: u64,
+    ) -> io::Result<(BatchReply, Vec<String>)> {
+        let mut error_texts = Vec::new();
         let (mut responses, mut bounds, mut reply_bytes) = (Vec::new(), None, 0);
         self.written_bytes = 0;
         while reply_bytes < BATCH_REPLY_BYTES && self.written_bytes < OUTPUT_BYTES_MAX {
             let Some(request) = wire::take::<Request>(&mut requests) else { break };
-            let response = match request.key().filter(|key| self.machine.descriptor.owns(key)) {
+            let mut response = match request.key().filter(|key| self.machine.descriptor.owns(key)) {
                 Some(key) => {
                     self.machine.gauges.count_operation(key);
                     self.serve(request, unix_ms)?
@@ -101,10 +116,11 @@ impl<'a> Applier<'a> {
                     Response::Moved
                 }
             };
+            error_texts.extend(response.error_text().map(std::mem::take));
             reply_bytes += wire::encoded_size(&response);
             responses.push(response);
         }
-        Ok(BatchReply::Served { responses, bounds })
+        Ok((BatchReply::Served { responses, bounds }, error_texts))
     }
 
     fn apply_split(&mut self, id: LogId, entry: &[u8], reply: &mut Vec<u8>) {
@@ -129,7 +145,11 @@ impl<'a> Applier<'a> {
         let bounds = Some(bounds.split_off(copy(key), child));
         let part = Metadata {
             layout: machine.items.split_off(key),
-            descriptor: Descriptor { bounds, ..Descriptor::default() },
+            descriptor: Descriptor {
+                bounds,
+                version: machine.descriptor.version,
+                ..Descriptor::default()
+            },
             progress: machine.progress.clone(),
         };
         machine.detached.push((child, part));

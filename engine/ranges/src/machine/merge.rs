@@ -10,7 +10,6 @@ use bytes::Bytes;
 use engine::GroupId;
 
 use super::apply::Applier;
-use super::receipts::horizon_if_expired;
 use crate::bounds::{Bounds, successor};
 use crate::keys::{Space, first_path, parse_path};
 use crate::limits::{ENTRY_BYTES_MAX, ROW_OVERHEAD_BYTES};
@@ -28,6 +27,7 @@ impl Applier<'_> {
         if !is_due {
             return Ok(());
         }
+        self.sweep_receipts(release.unix_ms)?;
         let descriptor = self.machine.descriptor_mut();
         descriptor.in_transit = None;
         descriptor.is_retired = descriptor.bounds.is_none();
@@ -42,9 +42,7 @@ impl Applier<'_> {
             let mut bytes = 0;
             for item in self.view().range(space, &start, None) {
                 let (path, value) = item?;
-                // The text of an error in a receipt may differ between builds of the service.
-                let value_bytes = if space == Space::Receipts { 0 } else { value.len() };
-                bytes += ROW_OVERHEAD_BYTES + path.len() + value_bytes;
+                bytes += ROW_OVERHEAD_BYTES + path.len() + value.len();
                 if bytes > page_bytes {
                     ends.push(parse_path(&path).0.max(successor(bounds.start())));
                     break;
@@ -60,19 +58,17 @@ impl Applier<'_> {
         let end = self.page_end(&bounds, release.page_bytes)?;
         let rest = end.map(|end| bounds.split_off(end, group));
         let (start, end) = (first_path(bounds.start()), bounds.end().map(first_path));
-        let horizon_ms = self.machine.progress.expiry.horizon_ms();
-        let mut page = MergePage { source: group.number(), bounds, horizon_ms, items: Vec::new() };
-        let (mut released, mut bytes) = (Vec::new(), 0);
+        let mut page = MergePage {
+            source: group.number(),
+            bounds,
+            version: self.machine.descriptor.version,
+            horizons: self.machine.progress.expiry.horizons(),
+            items: Vec::new(),
+        };
+        let mut bytes = 0;
         for space in Space::REPLICATED {
             for item in self.view().range(space, &start, end.as_deref()) {
                 let (path, value) = item?;
-                released.push((space, path.clone()));
-                if space == Space::Receipts {
-                    if let Some(raised) = horizon_if_expired(&value, release.expire_before_ms)? {
-                        page.horizon_ms = page.horizon_ms.max(raised);
-                        continue;
-                    }
-                }
                 bytes += ROW_OVERHEAD_BYTES + path.len() + value.len();
                 if bytes > ENTRY_BYTES_MAX {
                     return Ok(());
@@ -80,8 +76,8 @@ impl Applier<'_> {
                 page.items.push((space, path.into(), value.into()));
             }
         }
-        for (space, path) in released {
-            self.machine.items.set(space, &path, None)?;
+        for (space, path, _) in &page.items {
+            self.machine.items.set(*space, path, None)?;
         }
         let descriptor = self.machine.descriptor_mut();
         descriptor.bounds = rest;
@@ -103,7 +99,7 @@ impl Applier<'_> {
         machine.items.append(&page.bounds, || machine.store.new_namespace());
         own.append(page.bounds);
         machine.descriptor_mut().bounds = Some(own);
-        machine.progress.expiry.raise_horizon(page.horizon_ms);
+        machine.progress.expiry.raise_horizons(page.horizons);
         for (space, path, value) in page.items {
             let is_dropped = space == Space::Locks && Plant::MergeDropsLocks.is_enabled()
                 || space == Space::Receipts && Plant::MergeDropsReceipts.is_enabled();

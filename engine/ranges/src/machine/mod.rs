@@ -46,6 +46,8 @@ struct Descriptor {
     /// The released keys of a merge, until they are known to be absorbed.
     in_transit: Option<MergePage>,
     is_retired: bool,
+    /// The highest version of the service that has used these keys.
+    version: u8,
     /// The encoded [`Splits`], once there has been one.
     splits: Option<Bytes>,
     /// In the home group: the autopilot's record.
@@ -95,6 +97,11 @@ pub struct Machine {
 impl Machine {
     fn open(store: Store, group: GroupId, metadata: Metadata) -> MachineResult<Self> {
         let Metadata { layout, descriptor, progress } = metadata;
+        let (needed, own) = (descriptor.version, store.service().version());
+        if needed > own {
+            let cause = format!("its rows need version {needed} of the service, and this is {own}");
+            return Err(format!("{cause}; upgrade this node").into());
+        }
         let mut splits = Splits::new(SPLIT_PREFIX);
         if let Some(encoded) = &descriptor.splits {
             splits.restore(encoded)?;

@@ -97,7 +97,8 @@ impl Reader {
 
     /// The holder of a lock may have committed, so its key must be read through the log.
     fn run(&self, own: &Bounds, steps: &[Step]) -> io::Result<Response> {
-        if steps.iter().any(|step| !own.contains(&step.key) || self.locks.contains_key(&step.key)) {
+        let is_locked = |key| self.locks.get::<Bytes>(key).is_some_and(|holder| holder.writes);
+        if steps.iter().any(|step| !own.contains(&step.key) || is_locked(&step.key)) {
             return Ok(Response::Locked { replies: Vec::new(), conflict: None });
         }
         let executed = execute(self.store.service(), self.view(), steps)?;
@@ -112,7 +113,8 @@ impl Reader {
         query: &[u8],
         limit: usize,
     ) -> io::Result<Response> {
-        let locked = self.locks.range::<Bytes, _>(range.start()..).map(|(key, _)| key).next();
+        let mut locks = self.locks.range::<Bytes, _>(range.start()..);
+        let locked = locks.find(|(_, holder)| holder.writes).map(|(key, _)| key);
         let end = [range.end(), own.end(), locked].into_iter().flatten().min();
         let end_path = end.map(first_path);
         let seek =

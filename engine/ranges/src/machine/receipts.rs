@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::apply::Applier;
 use super::decode_stored;
-use crate::keys::{Space, path};
+use crate::keys::{Space, parse_path, path};
 use crate::plant::Plant;
 use crate::request_id::RequestId;
-use crate::wire::{self, Attempt, Verdict};
+use crate::wire::{self, Attempt, Horizons, Verdict};
 
 /// A range that takes writes sweeps this often, or after [`SWEEP_AFTER_RECEIPTS`] new receipts.
 const SWEEP_INTERVAL_MS: u64 = 10_000;
@@ -22,7 +22,7 @@ const SWEEP_AFTER_RECEIPTS: usize = 64;
 const SWEEP_RATIO: usize = 4;
 
 /// The name of a receipt under its key.
-#[derive(Clone, Copy, Serialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) enum ReceiptName {
     Batch { router: u64, slot: u32 },
     Request(RequestId),
@@ -40,7 +40,9 @@ pub(super) enum Receipt {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Expiry {
-    horizon_ms: u64,
+    horizons: Horizons,
+    /// That of the latest batch.
+    retention_ms: Option<u64>,
     /// The path at which the next sweep begins.
     cursor: Bytes,
     swept_ms: u64,
@@ -49,23 +51,35 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    pub(super) fn horizon_ms(&self) -> u64 {
-        self.horizon_ms
+    pub(super) fn horizons(&self) -> Horizons {
+        self.horizons
     }
 
+    /// For the time of a batch or an attempt.
     pub(super) fn may_have_expired(&self, issued_ms: u64) -> bool {
-        issued_ms < self.horizon_ms && !Plant::HorizonIgnored.is_enabled()
+        issued_ms < self.horizons.routers_ms && !Plant::HorizonIgnored.is_enabled()
     }
 
-    pub(super) fn raise_horizon(&mut self, horizon_ms: u64) {
-        self.horizon_ms = self.horizon_ms.max(horizon_ms);
+    pub(super) fn id_may_have_expired(&self, id: RequestId) -> bool {
+        id.unix_ms() < self.horizons.callers_ms && !Plant::HorizonIgnored.is_enabled()
     }
-}
 
-/// If a stored receipt is older than `before_ms`, returns the horizon that allows its deletion.
-pub(super) fn horizon_if_expired(receipt: &[u8], before_ms: u64) -> io::Result<Option<u64>> {
-    let issued_ms: Option<u64> = decode_stored(receipt)?;
-    Ok(issued_ms.filter(|issued_ms| *issued_ms < before_ms).map(|issued_ms| issued_ms + 1))
+    pub(super) fn raise_horizons(&mut self, other: Horizons) {
+        self.horizons.routers_ms = self.horizons.routers_ms.max(other.routers_ms);
+        self.horizons.callers_ms = self.horizons.callers_ms.max(other.callers_ms);
+    }
+
+    pub(super) fn set_retention(&mut self, retention_ms: u64) {
+        self.retention_ms = Some(retention_ms);
+    }
+
+    fn note_expired(&mut self, name: ReceiptName, issued_ms: u64) {
+        let horizon_ms = match name {
+            ReceiptName::Request(_) => &mut self.horizons.callers_ms,
+            ReceiptName::Batch { .. } | ReceiptName::Attempt(_) => &mut self.horizons.routers_ms,
+        };
+        *horizon_ms = (issued_ms + 1).max(*horizon_ms);
+    }
 }
 
 impl ReceiptName {
@@ -102,15 +116,20 @@ impl Applier<'_> {
 
     /// Deletes some expired receipts, if a sweep is due. Writes pay for it, so an idle range does
     /// no work.
-    pub(super) fn sweep_receipts(&mut self, unix_ms: u64, retention_ms: u64) -> io::Result<()> {
-        let Expiry { horizon_ms, ref cursor, swept_ms, new_receipts } =
-            self.machine.progress.expiry;
+    pub(super) fn sweep_receipts(&mut self, unix_ms: u64) -> io::Result<()> {
+        let current = &self.machine.progress.expiry;
+        let Expiry { retention_ms: Some(retention_ms), ref cursor, swept_ms, new_receipts, .. } =
+            *current
+        else {
+            return Ok(());
+        };
         let is_due = new_receipts >= SWEEP_AFTER_RECEIPTS
             || unix_ms.abs_diff(swept_ms) >= SWEEP_INTERVAL_MS.min(retention_ms);
         if !is_due {
             return Ok(());
         }
-        let mut expiry = Expiry { horizon_ms, swept_ms: unix_ms, ..Expiry::default() };
+        let mut expiry =
+            Expiry { cursor: Bytes::new(), swept_ms: unix_ms, new_receipts: 0, ..*current };
         let mut expired = Vec::new();
         for (examined, receipt) in self.view().range(Space::Receipts, cursor, None).enumerate() {
             let (path, receipt) = receipt?;
@@ -118,9 +137,9 @@ impl Applier<'_> {
                 expiry.cursor = path.into();
                 break;
             }
-            let before_ms = unix_ms.saturating_sub(retention_ms);
-            if let Some(horizon_ms) = horizon_if_expired(&receipt, before_ms)? {
-                expiry.raise_horizon(horizon_ms);
+            let is_expired = |issued_ms: &u64| *issued_ms < unix_ms.saturating_sub(retention_ms);
+            if let Some(issued_ms) = decode_stored::<Option<u64>>(&receipt)?.filter(is_expired) {
+                expiry.note_expired(decode_stored(parse_path(&path).1)?, issued_ms);
                 expired.push(path);
             }
         }

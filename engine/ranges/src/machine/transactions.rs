@@ -85,6 +85,12 @@ impl Applier<'_> {
                     .try_for_each(|key| self.unlock(key, attempt, has_committed))?;
                 Ok(Response::Cleaned(owned))
             }
+            Request::UnlockAll { attempt, has_committed, .. } => {
+                let held =
+                    self.machine.items.locks().iter().filter(|(_, it)| it.attempt == attempt);
+                let keys = held.map(|(key, _)| key.clone()).collect();
+                self.serve(Request::Unlock { keys, attempt, has_committed }, unix_ms)
+            }
             Request::Forget { key, attempt } => {
                 self.delete_receipt(&key, ReceiptName::Attempt(attempt))?;
                 Ok(Response::Cleaned(1))
@@ -115,7 +121,7 @@ impl Applier<'_> {
             }
         }
         let last_key = run.last_key.as_ref().unwrap_or(&last.key).clone();
-        let holder = Holder { attempt: run.attempt, last_key, locked_ms: unix_ms };
+        let holder = Holder { attempt: run.attempt, last_key, locked_ms: unix_ms, writes: false };
         self.lock(&run.steps[..owned], &holder)
     }
 
@@ -125,7 +131,7 @@ impl Applier<'_> {
             if expiry.may_have_expired(run.attempt.started_ms)
                 || self.receipt(last_key, ReceiptName::Attempt(run.attempt))?.is_some()
             {
-                return Ok(Some(Response::Aborted { horizon_ms: expiry.horizon_ms() }));
+                return Ok(Some(Response::Aborted { horizon_ms: expiry.horizons().routers_ms }));
             }
         }
         run.receipt.as_ref().map_or(Ok(None), |(id, _)| self.earlier_outcome(last_key, *id))
@@ -136,7 +142,7 @@ impl Applier<'_> {
         if let Some(Receipt::Request(verdict)) = self.receipt(key, ReceiptName::Request(id))? {
             return Ok(Some(Response::Recorded(verdict)));
         }
-        Ok(self.machine.progress.expiry.may_have_expired(id.unix_ms()).then_some(Response::Expired))
+        Ok(self.machine.progress.expiry.id_may_have_expired(id).then_some(Response::Expired))
     }
 
     fn record_outcome(&mut self, key: &[u8], id: RequestId, verdict: Verdict) -> io::Result<()> {
@@ -157,7 +163,7 @@ impl Applier<'_> {
         for (path, value) in changes.into_iter().flat_map(|(_, rows)| rows) {
             self.machine.items.set(Space::Rows, &path, value)?;
         }
-        if run.holds_locks {
+        if run.holds_locks && run.steps.iter().any(Step::is_command) {
             // It must outlast every lock, so it does not expire.
             let name = ReceiptName::Attempt(run.attempt);
             self.store_receipt(last_key, name, None, &Receipt::Committed)?;
@@ -180,8 +186,9 @@ impl Applier<'_> {
             Err(error) => return Ok(Response::Finished(Err(error))),
         };
         for (key, rows) in changes {
+            let holder = Holder { writes: !rows.is_empty(), ..holder.clone() };
             let rows = rows.into_iter().map(|(path, value)| (path.into(), value.map(Bytes::from)));
-            let lock = Lock { holder: holder.clone(), changes: rows.collect() };
+            let lock = Lock { holder, changes: rows.collect() };
             self.machine.items.set(Space::Locks, &first_path(key), Some(wire::encode(&lock)))?;
         }
         let reservations = &mut self.machine.progress.reservations;

@@ -3,6 +3,7 @@
 //! A job is an async function that the router polls itself, one job at a time. To wait, it leaves a
 //! [`Wait`] in the shared state and suspends. The router leaves an [`Event`] there to resume it.
 
+use std::borrow::Cow;
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -128,12 +129,23 @@ impl Link {
     /// Has the owner of the request's first key serve it once. Only after a failure that
     /// [may have been applied](Failure::may_have_been_applied) is its effect unknown.
     pub(super) async fn call(&self, route: Route, request: Request) -> Result<Response, Failure> {
+        self.call_until(route, request, |_| false).await?.ok_or_else(Failure::unexpected_reply)
+    }
+
+    /// Like [`Link::call`], but returns `None` after a refusal for which `gives_up` is true. The
+    /// request has then had no effect.
+    pub(super) async fn call_until(
+        &self,
+        route: Route,
+        request: Request,
+        gives_up: impl Fn(&RequestError) -> bool,
+    ) -> Result<Option<Response>, Failure> {
         let key = request.key().cloned().unwrap_or_default();
         let encoded = Bytes::from(wire::encode(&request));
         drop(request);
         check_size("the request with its replies", encoded.len(), ENTRY_BYTES_MAX)
             .map_err(Failure::TooLarge)?;
-        let (mut redirects, mut cause) = (0, std::borrow::Cow::from("its range did not reply"));
+        let (mut redirects, mut cause) = (0, Cow::from("its range did not reply"));
         loop {
             let (key, request) = (key.clone(), encoded.clone());
             let call = Call { key, route, request, was_redirected: redirects > 0 };
@@ -143,7 +155,8 @@ impl Link {
                     redirects += 1;
                     u64::saturating_sub(redirects, PROMPT_REDIRECTS).min(RETRY_MS)
                 }
-                Event::Response(response) => return Ok(response),
+                Event::Response(response) => return Ok(Some(response)),
+                Event::Refused(error) if gives_up(&error) => return Ok(None),
                 Event::Refused(error) => {
                     cause = error.to_string().into();
                     RETRY_MS
@@ -189,4 +202,10 @@ impl Link {
             None => _ = shared.lines.remove(key),
         }
     }
+}
+
+/// Returns whether forwarding has tried for seconds, and found no working leader.
+pub(super) fn is_outage(error: &RequestError) -> bool {
+    error.is_retryable()
+        && !matches!(error, RequestError::Busy { .. } | RequestError::UnknownGroup(_))
 }

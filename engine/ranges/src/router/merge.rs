@@ -1,12 +1,13 @@
 //! Carries the pages of a merge from a range to the preceding one. Each step is safe to repeat, so
 //! several nodes may do this at once.
 
+use bytes::Bytes;
 use engine::{GroupId, Op, RequestError};
 
 use super::link::{Link, RETRY_MS};
 use crate::bounds::Bounds;
 use crate::error::Failure;
-use crate::wire::{self, Entry, MergePage, Release, ReleaseCause};
+use crate::wire::{self, Class, Entry, MergePage, Release, ReleaseCause};
 
 /// Returns once `source` has no page in transit.
 pub(super) async fn run(
@@ -16,9 +17,8 @@ pub(super) async fn run(
     page_bytes: usize,
 ) -> Result<(), Failure> {
     loop {
-        let retention_ms = link.shared().retention_ms;
-        let expire_before_ms = link.shared().unix_ms.saturating_sub(retention_ms);
-        let entry = Entry::Release(Release { cause: cause.clone(), page_bytes, expire_before_ms });
+        let unix_ms = link.shared().unix_ms;
+        let entry = Entry::Release(Release { cause: cause.clone(), page_bytes, unix_ms });
         match link.request(source, Op::Write(entry.encode())).await? {
             Ok(reply) => {
                 let page = wire::decode::<Option<MergePage>>(&reply);
@@ -35,7 +35,8 @@ pub(super) async fn run(
 
 async fn deliver(link: &Link, page: MergePage) -> Result<(), Failure> {
     let start = page.bounds.start().clone();
-    let entry = Entry::Absorb(page).encode();
+    let class = Class { version: page.version, ..Class::INTERNAL };
+    let entry = Bytes::from(class.frame(&Entry::Absorb(page)));
     loop {
         let target = link.shared().table.owner_before(&start);
         if let Ok(reply) = link.request(target, Op::Write(entry.clone())).await? {

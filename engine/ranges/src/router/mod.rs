@@ -28,7 +28,7 @@ use crate::counters::{COUNTERS, Counters};
 use crate::error::{Error, Failure};
 use crate::registry::RangeInfo;
 use crate::request_id::RequestId;
-use crate::wire::{self, Class, Query, ReleaseCause, Step, StepKind};
+use crate::wire::{self, Class, Query, ReleaseCause, Step};
 
 /// After a redirect, a router asks the groups that it does not know for their bounds, at most this
 /// often. Following the links alone would take a round trip per range, and need each to be up.
@@ -56,7 +56,32 @@ pub(crate) enum Operation {
 impl Operation {
     pub(crate) fn is_write(&self) -> bool {
         let Self::Steps { steps, .. } = self else { return false };
-        steps.iter().any(|step| step.kind == StepKind::Command)
+        steps.iter().any(Step::is_command)
+    }
+
+    /// Fails if any node is known to lack its version, because keys can move to every node.
+    fn check_version(&self, view: &NodeView) -> Result<(), Failure> {
+        let (Self::Steps { class, .. } | Self::Scan { class, .. }) = self;
+        if class.version <= view.lowest_peer_command_version() {
+            return Ok(());
+        }
+        let is_old = |node| view.command_version(node).is_some_and(|it| it < class.version);
+        match view.nodes().iter().map(|it| it.id).find(|id| *id != view.node() && is_old(*id)) {
+            Some(node) => Err(Failure::TooNew(RequestError::TooNew { node }.to_string())),
+            None => Ok(()),
+        }
+    }
+
+    fn into_job(self, link: Link, view: &NodeView) -> JobFuture {
+        if let Err(failure) = self.check_version(view) {
+            return Box::pin(async move { link.complete(Completion(Err(failure.into()))) });
+        }
+        match self {
+            Self::Steps { steps, id, class } => Box::pin(transaction::run(link, steps, id, class)),
+            Self::Scan { range, query, limit, class } => Box::pin(async move {
+                link.complete(Completion(scan::run(&link, range, query, limit, class).await));
+            }),
+        }
     }
 }
 
@@ -112,8 +137,9 @@ pub struct Router<T> {
     link: Link,
     jobs: Jobs<T>,
     batcher: Batcher,
-    /// The jobs that the next poll starts, with their timeouts in milliseconds.
-    submitted: Vec<(JobFuture, u64, T)>,
+    /// The next poll starts these operations, which have timeouts, and these merges.
+    submitted: Vec<(Operation, Duration, T)>,
+    merges: Vec<(JobFuture, T)>,
     in_flight: BTreeMap<u64, (GroupId, Purpose)>,
     last_ticket: u64,
     requests: Vec<(u64, GroupId, Op)>,
@@ -135,6 +161,7 @@ impl<T> Router<T> {
             link,
             batcher: Batcher::default(),
             submitted: Vec::new(),
+            merges: Vec::new(),
             in_flight: BTreeMap::new(),
             last_ticket: 0,
             requests: Vec::new(),
@@ -146,17 +173,8 @@ impl<T> Router<T> {
     }
 
     pub(crate) fn submit(&mut self, operation: Operation, timeout: Duration, caller: T) {
-        let link = self.link.clone();
-        let job: JobFuture = match operation {
-            Operation::Steps { steps, id, class } => {
-                Box::pin(transaction::run(link, steps, id, class))
-            }
-            Operation::Scan { range, query, limit, class } => Box::pin(async move {
-                link.complete(Completion(scan::run(&link, range, query, limit, class).await));
-            }),
-        };
         self.needs_discovery |= self.last_ticket == 0;
-        self.submitted.push((job, millis(timeout), caller));
+        self.submitted.push((operation, timeout, caller));
     }
 
     /// Continues the merge of `group` into the preceding range, for up to a minute. With `start`,
@@ -169,7 +187,7 @@ impl<T> Router<T> {
             link.complete(Completion(result.map(|()| Output::default()).map_err(Error::from)));
         });
         self.needs_discovery = true;
-        self.submitted.push((job, MERGE_TIMEOUT_MS, caller));
+        self.merges.push((job, caller));
     }
 
     /// Makes the pages of later merges smaller than the default of 256 KiB.
@@ -181,8 +199,11 @@ impl<T> Router<T> {
     /// `now_ms` is a monotonic time.
     pub fn poll(&mut self, view: &NodeView, now_ms: u64, unix_ms: u64) -> Vec<(u64, GroupId, Op)> {
         self.set_clocks(now_ms, unix_ms);
-        for (job, timeout_ms, caller) in self.submitted.drain(..) {
-            self.jobs.start(job, timeout_ms, caller);
+        for (operation, timeout, caller) in self.submitted.drain(..) {
+            self.jobs.start(operation.into_job(self.link.clone(), view), millis(timeout), caller);
+        }
+        for (job, caller) in self.merges.drain(..) {
+            self.jobs.start(job, MERGE_TIMEOUT_MS, caller);
         }
         for id in self.jobs.run() {
             match self.jobs.wait(id) {
@@ -214,6 +235,7 @@ impl<T> Router<T> {
             self.suspect(group, *error);
         }
         let shared = &mut *self.link.shared();
+        shared.table.set_down(group, outcome.as_ref().is_err_and(link::is_outage));
         match purpose {
             Purpose::Batch(batch) => {
                 self.needs_discovery |= self.batcher.receive(group, batch, outcome, shared);

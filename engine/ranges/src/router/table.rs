@@ -1,6 +1,6 @@
 //! A router's cache of the owners of keys. Any entry may be stale, because ranges check each key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use bytes::Bytes;
@@ -13,6 +13,8 @@ use crate::bounds::{Bounds, FIRST_RANGE};
 pub(super) struct RangeTable {
     by_start: BTreeMap<Bytes, GroupId>,
     starts: BTreeMap<GroupId, Bytes>,
+    /// The groups that had no leader for their latest request.
+    down: BTreeSet<GroupId>,
 }
 
 impl RangeTable {
@@ -37,6 +39,18 @@ impl RangeTable {
 
     pub(super) fn start_of(&self, group: GroupId) -> Option<&Bytes> {
         self.starts.get(&group)
+    }
+
+    pub(super) fn is_down(&self, key: &[u8]) -> bool {
+        !self.down.is_empty() && self.down.contains(&self.owner(key))
+    }
+
+    pub(super) fn set_down(&mut self, group: GroupId, is_down: bool) {
+        if is_down {
+            self.down.insert(group);
+        } else {
+            self.down.remove(&group);
+        }
     }
 
     /// Notes the keys that a group has, or that it has none.

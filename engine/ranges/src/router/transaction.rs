@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 
-use super::link::{LOCKED, Link, Route};
+use super::link::{LOCKED, Link, Route, is_outage};
 use super::{Completion, Output};
-use crate::bounds::is_before;
+use crate::bounds::{KeyRange, is_before};
 use crate::counters::Count;
 use crate::error::{Error, Failure};
 use crate::plant::Plant;
@@ -33,6 +33,7 @@ pub(super) async fn run(link: Link, steps: Vec<Step>, id: Option<RequestId>, cla
     let mut transaction = Transaction::new(&link, steps, id, class);
     let result = transaction.run().await.map(|replies| transaction.in_callers_order(replies));
     link.complete(Completion::new(result.map(Output::of_replies)));
+    transaction.drop_payloads();
     // After a failure, the next waiter for each key releases its lock.
     let _ = transaction.clean_up().await;
 }
@@ -101,11 +102,9 @@ impl<'a> Transaction<'a> {
     pub(super) async fn run(&mut self) -> Result<Vec<Bytes>, Error<Bytes>> {
         let result = self.decide().await;
         self.stop_waiting();
-        let writes = self.steps.iter().any(|step| step.kind == StepKind::Command);
-        let is_in_doubt = writes && self.commit == Commit::Unknown;
         match result {
             Ok(verdict) => verdict.map_err(Error::from),
-            Err(Failure::Uncertain) if !is_in_doubt => {
+            Err(Failure::Uncertain) if self.commit != Commit::Unknown => {
                 Err(Failure::Unavailable("a range did not reply".to_owned()).into())
             }
             Err(failure) => Err(failure.into()),
@@ -131,9 +130,10 @@ impl<'a> Transaction<'a> {
             }
         }
         loop {
+            self.await_later_ranges().await?;
             match self.send_next_steps().await? {
                 Response::Finished(Ok(replies)) => {
-                    self.commit = Commit::Yes;
+                    self.note_commit(Commit::Yes);
                     return Ok(Ok(self.replies.iter().cloned().chain(replies).collect()));
                 }
                 Response::Finished(Err(error)) => return self.reject(error).await,
@@ -152,6 +152,35 @@ impl<'a> Transaction<'a> {
                 response => return recorded(response),
             }
         }
+    }
+
+    /// Queries have no commit record, and release their locks as after an abort.
+    fn note_commit(&mut self, commit: Commit) {
+        if self.steps.iter().any(Step::is_command) {
+            self.commit = commit;
+        }
+    }
+
+    /// Before the first lock, waits for the ranges that are known to be down. Their outage would
+    /// otherwise spread to the locked keys.
+    async fn await_later_ranges(&self) -> Result<(), Failure> {
+        if !self.replies.is_empty() || self.blocked.is_some() {
+            return Ok(());
+        }
+        for Step { key, .. } in &self.steps[1..] {
+            if self.link.shared().table.is_down(key) {
+                let range = KeyRange::new(key.clone(), Some(key.clone()));
+                let probe = Request::Scan { range, query: Bytes::new(), limit: 0 };
+                self.link.call(Route { is_logged: false, ..Route::INTERNAL }, probe).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Frees the memory that the client no longer counts once it has the reply.
+    fn drop_payloads(&mut self) {
+        self.steps.iter_mut().for_each(|step| step.input = Bytes::new());
+        self.replies.fill(Bytes::new());
     }
 
     fn last_key(&self) -> Bytes {
@@ -175,21 +204,29 @@ impl<'a> Transaction<'a> {
     async fn send_next_steps(&mut self) -> Result<Response, Failure> {
         let run = self.next_run();
         let (sent, may_commit) = (self.replies.len() + run.steps.len(), run.last_key.is_none());
-        let result = self.link.call(self.route, Request::Run(run)).await;
-        match &result {
-            Ok(_) => self.touched = self.replies.len(),
+        let (holds_locks, position) = (run.holds_locks, run.steps[0].position);
+        let gives_up = |error: &_| holds_locks && is_outage(error);
+        match self.link.call_until(self.route, Request::Run(run), gives_up).await {
+            Ok(response) => {
+                self.touched = self.replies.len();
+                // If the range is down, the attempt releases its locks and starts again.
+                Ok(response.unwrap_or(Response::Aborted { horizon_ms: 0 }))
+            }
+            Err(Failure::TooLarge(cause)) => {
+                Ok(Response::Finished(Err(StepError { position, fault: Fault::TooLarge(cause) })))
+            }
             Err(failure) if failure.may_have_been_applied() => {
                 // A single step locks nothing.
                 if self.steps.len() > 1 {
                     self.touched = sent;
                 }
                 if may_commit {
-                    self.commit = Commit::Unknown;
+                    self.note_commit(Commit::Unknown);
                 }
+                Err(failure)
             }
-            Err(_) => {}
+            Err(failure) => Err(failure),
         }
-        result
     }
 
     /// A repeated request may fail because its first run has succeeded, so its receipt decides.
@@ -221,11 +258,7 @@ impl<'a> Transaction<'a> {
             return Ok(());
         }
         if let Some(holder) = conflict.holder.filter(|it| blocked.is_overdue(it, self.link)) {
-            let has_committed = !Plant::StaleLockDropped.is_enabled()
-                && resolve(self.link, holder.last_key, holder.attempt).await?;
-            self.link.shared().counters.add(Count::ResolvedLocks);
-            let keys = [blocked.key.clone()];
-            return unlock(self.link, &keys, holder.attempt, has_committed).await;
+            return release_overdue(self.link, blocked.key.clone(), holder).await;
         }
         blocked.polls += 1;
         let prompt_polls = if conflict.is_next { PROMPT_POLLS } else { 1 };
@@ -247,9 +280,9 @@ impl<'a> Transaction<'a> {
         }
         let (link, attempt, key) = (self.link, self.attempt, self.last_key());
         let has_committed = match self.commit {
-            Commit::Unknown if !self.replies.is_empty() => {
-                resolve(link, key.clone(), attempt).await?
-            }
+            Commit::Unknown if !self.replies.is_empty() => resolution(
+                link.call(Route::INTERNAL, Request::Resolve { key: key.clone(), attempt }).await?,
+            )?,
             commit => commit == Commit::Yes,
         };
         let mut keys = Vec::from_iter(self.steps[..self.touched].iter().map(|it| it.key.clone()));
@@ -283,9 +316,25 @@ impl Blocked {
     }
 }
 
-/// Returns whether an attempt has committed. If not, it never will.
-async fn resolve(link: &Link, key: Bytes, attempt: Attempt) -> Result<bool, Failure> {
-    match link.call(Route::INTERNAL, Request::Resolve { key, attempt }).await? {
+/// Aborts a holder unless it has committed, and ends its locks in the range of `key`.
+async fn release_overdue(link: &Link, key: Bytes, holder: Holder) -> Result<(), Failure> {
+    let Holder { attempt, last_key, .. } = holder;
+    let mut has_committed = false;
+    if !Plant::StaleLockDropped.is_enabled() {
+        let resolve = Request::Resolve { key: last_key, attempt };
+        match link.call_until(Route::INTERNAL, resolve, is_outage).await? {
+            Some(response) => has_committed = resolution(response)?,
+            // The holder may have met this outage too, and released the lock.
+            None => return link.sleep(PAUSE_MS_MAX, LOCKED).await,
+        }
+    }
+    link.shared().counters.add(Count::ResolvedLocks);
+    link.call(Route::INTERNAL, Request::UnlockAll { key, attempt, has_committed }).await.map(drop)
+}
+
+/// Returns whether a resolved attempt has committed. If not, it never will.
+fn resolution(response: Response) -> Result<bool, Failure> {
+    match response {
         Response::Resolved { has_committed } => Ok(has_committed),
         _ => Err(Failure::unexpected_reply()),
     }
@@ -319,11 +368,13 @@ fn recorded(response: Response) -> Result<Verdict, Failure> {
 
 impl From<StepError> for Error<Bytes> {
     fn from(StepError { position, fault }: StepError) -> Self {
-        match fault {
-            Fault::Rejected(error) => Self::Rejected { position, error },
-            Fault::Malformed(cause) => Failure::Malformed(cause).into(),
-            Fault::Panicked(message) => Failure::Panicked(message).into(),
-            Fault::TooLarge(cause) => Failure::TooLarge(cause).into(),
-        }
+        // A receipt keeps no text.
+        let or = |text: String, general: &str| if text.is_empty() { general.into() } else { text };
+        Self::Failed(match fault {
+            Fault::Rejected(error) => return Self::Rejected { position, error },
+            Fault::Malformed(text) => Failure::Malformed(or(text, "a value does not fit its type")),
+            Fault::Panicked(text) => Failure::Panicked(or(text, "see the nodes' log output")),
+            Fault::TooLarge(text) => Failure::TooLarge(or(text, "a row or reply is too large")),
+        })
     }
 }
