@@ -1,0 +1,56 @@
+//! A key-value server on `ranges`. `README.md` in this directory shows how to run it.
+//!
+//! `service` is the replicated logic, `data` serves clients on every core, and `admin` serves
+//! operators on threads that may block.
+
+mod admin;
+mod data;
+mod service;
+
+use std::net::{SocketAddr, TcpListener};
+use std::process::ExitCode;
+use std::{env, fs};
+
+use ranges::Node;
+use serde::Deserialize;
+
+type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Settings {
+    client_address: SocketAddr,
+    admin_address: SocketAddr,
+    ranges: ranges::Config,
+}
+
+/// Runs a node until the process is killed.
+pub(crate) fn run(path: &str) -> Result {
+    tracing_subscriber::fmt::init();
+    let text = fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))?;
+    let Settings { client_address, admin_address, ranges } = toml::from_str(&text)?;
+    let operators = TcpListener::bind(admin_address)
+        .map_err(|error| format!("cannot listen on {admin_address}: {error}"))?;
+
+    let node = Node::start(ranges, service::Store)?;
+    let client = node.client();
+    let listen = move |shard| data::listen(shard, client_address, client);
+    for task in node.engine().spawn_on_each(listen)? {
+        task.wait()?.map_err(|error| format!("cannot listen on {client_address}: {error}"))?;
+    }
+    println!("serving clients on {client_address} and operators on {admin_address}");
+    admin::listen(&operators, &node);
+    Ok(())
+}
+
+fn main() -> ExitCode {
+    let result = match &Vec::from_iter(env::args())[..] {
+        [_, path] => run(path),
+        _ => Err("usage: range_store CONFIG.toml".into()),
+    };
+    if let Err(error) = result {
+        eprintln!("{error}");
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}

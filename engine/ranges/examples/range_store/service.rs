@@ -1,0 +1,66 @@
+//! The logic of one key.
+
+use bytes::Bytes;
+use ranges::{Rows, Service};
+use serde::{Deserialize, Serialize};
+
+/// The name of the only row under each key.
+const VALUE: &str = "value";
+
+pub(crate) struct Store;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Command {
+    Put(Bytes),
+    /// Replies with the new value.
+    Append(Bytes),
+    Swap {
+        old: Bytes,
+        new: Bytes,
+    },
+    Delete,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Get;
+
+impl Service for Store {
+    type Command = Command;
+    type Query = Get;
+    type Reply = Option<Bytes>;
+    type Error = String;
+
+    fn apply(
+        &self,
+        key: &[u8],
+        command: Command,
+        rows: &mut Rows<'_>,
+    ) -> Result<Self::Reply, String> {
+        match command {
+            Command::Put(value) => rows.put(VALUE, value),
+            Command::Append(suffix) => {
+                let mut value = rows.get(VALUE).unwrap_or_default();
+                value.extend_from_slice(&suffix);
+                rows.put(VALUE, value.clone());
+                return Ok(Some(value.into()));
+            }
+            Command::Swap { old, new } => {
+                if rows.get(VALUE).is_none_or(|value| value != old) {
+                    // An error undoes the request on all its keys.
+                    return Err(format!("{} does not have the expected value", key.escape_ascii()));
+                }
+                rows.put(VALUE, new);
+            }
+            Command::Delete => rows.delete(VALUE),
+        }
+        Ok(None)
+    }
+
+    fn read(&self, _: &[u8], _: Get, rows: &Rows<'_>) -> Result<Self::Reply, String> {
+        Ok(rows.get(VALUE).map(Bytes::from))
+    }
+
+    fn frees_space(command: &Command) -> bool {
+        matches!(command, Command::Delete)
+    }
+}

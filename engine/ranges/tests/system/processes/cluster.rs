@@ -1,0 +1,135 @@
+//! Processes of the example, with a delay between them. Each is a copy of the test's binary.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+use std::{env, fs, thread};
+
+use ranges::Status;
+use tempfile::TempDir;
+use test_support::ports::{address, addresses};
+use test_support::process::{Process, peak_bytes};
+use test_support::slow_links::SlowLinks;
+use test_support::wait::wait_for;
+
+use super::connection::Connection;
+
+/// The path of the configuration, in a node's process.
+const CONFIG_VARIABLE: &str = "RANGE_STORE_CONFIG";
+const NODES_MAX: usize = 5;
+const ROUND_TRIP: Duration = Duration::from_millis(2);
+/// A status costs a read of every range.
+const STATUS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Every test calls this first. In a node's process, it never returns.
+pub(super) fn serve_if_node() {
+    if let Ok(path) = env::var(CONFIG_VARIABLE) {
+        panic!("the node has stopped: {:?}", super::range_store::run(&path));
+    }
+}
+
+struct Node {
+    process: Process,
+    client: SocketAddr,
+    admin: SocketAddr,
+}
+
+pub(super) struct Cluster {
+    nodes: BTreeMap<usize, Node>,
+    founders: usize,
+    /// Further lines of the table `[ranges]`.
+    settings: String,
+    peers: Vec<SocketAddr>,
+    links: SlowLinks,
+    dir: TempDir,
+}
+
+impl Cluster {
+    pub(super) fn start(founders: usize, settings: String) -> Self {
+        let (peers, dir) = (addresses(NODES_MAX), test_support::temp_dir());
+        let links = SlowLinks::with_round_trip(&peers, ROUND_TRIP);
+        let mut cluster = Self { nodes: BTreeMap::new(), founders, settings, peers, links, dir };
+        (1..=founders).for_each(|id| cluster.spawn(id));
+        (1..=founders).for_each(|id| cluster.wait_for_start(id));
+        cluster.wait_until("the cluster is healthy", |status| status.warnings.is_empty());
+        cluster
+    }
+
+    /// Starts a further node, adds it to the cluster, and returns its client address.
+    pub(super) fn add(&mut self, id: usize) -> SocketAddr {
+        self.spawn(id);
+        self.wait_for_start(id);
+        self.admin(&format!("add {id} {}", self.peers[id - 1])).unwrap();
+        self.nodes[&id].client
+    }
+
+    fn spawn(&mut self, id: usize) {
+        let (client, admin, data) = (address(), address(), self.dir.path().join(id.to_string()));
+        let peers = (1..=id.max(self.founders)).zip(&self.peers);
+        let peers = Vec::from_iter(peers.map(|(id, peer)| format!("{id} = '{peer}'"))).join(", ");
+        let (listen, join) = (self.links.targets()[id - 1], id > self.founders);
+        let config = format!(
+            "client_address = '{client}'
+            admin_address = '{admin}'
+            [ranges]
+            node = {id}
+            data = {data:?}
+            nodes = {{ {peers} }}
+            listen = '{listen}'
+            join = {join}
+            {}",
+            self.settings
+        );
+        let path = data.with_extension("toml");
+        fs::write(&path, config).unwrap();
+        let mut command = Command::new(env::current_exe().unwrap());
+        command.args(test_support::own_arguments()).env(CONFIG_VARIABLE, path).env("NO_COLOR", "1");
+        command.env("RUST_LOG", env::var("RUST_LOG").as_deref().unwrap_or("info"));
+        let process = Process::spawn(command, &data.with_extension("log"));
+        self.nodes.insert(id, Node { process, client, admin });
+    }
+
+    fn wait_for_start(&mut self, id: usize) {
+        self.nodes.get_mut(&id).unwrap().process.wait_for_output("serving clients");
+    }
+
+    /// Sends SIGKILL, and returns the node's client address.
+    pub(super) fn kill(&mut self, id: usize) -> SocketAddr {
+        let mut node = self.nodes.remove(&id).unwrap();
+        node.process.kill();
+        node.client
+    }
+
+    /// Returns the client addresses of the running nodes.
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        self.nodes.values().map(|node| node.client).collect()
+    }
+
+    /// Returns the peak resident memory of each running node since its start.
+    pub(super) fn peak_bytes(&self) -> BTreeMap<usize, u64> {
+        self.nodes.iter().map(|(id, node)| (*id, peak_bytes(node.process.pid()))).collect()
+    }
+
+    /// Sends a command to the admin port of the first running node.
+    pub(super) fn admin(&self, request: &str) -> Result<Vec<u8>, String> {
+        Connection::open(self.nodes.values().next().unwrap().admin).call(request)
+    }
+
+    pub(super) fn status(&self) -> Status {
+        serde_json::from_slice(&self.admin("status").unwrap()).unwrap()
+    }
+
+    /// Waits for a status that `accepts`, in which every range has a leader.
+    #[track_caller]
+    pub(super) fn wait_until(&self, what: &str, accepts: impl Fn(&Status) -> bool) -> Status {
+        wait_for(what, || {
+            let status = self.status();
+            if status.ranges.iter().all(|range| range.leader.is_some()) && accepts(&status) {
+                return Ok(status);
+            }
+            thread::sleep(STATUS_INTERVAL);
+            Err(status.to_string())
+        })
+    }
+}
