@@ -13,6 +13,8 @@ mod read;
 mod receipts;
 mod snapshot;
 mod store;
+#[cfg(test)]
+mod tests;
 mod transactions;
 
 use std::sync::Arc;

@@ -1,0 +1,209 @@
+//! One history with every kind of entry, whose bytes are the fixture of range format 1.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::path::Path;
+
+use engine::{DiskStore, LogId, Replies, Term};
+
+use super::*;
+use crate::bounds::copy;
+use crate::request_id::RequestId;
+use crate::rows::Rows;
+use crate::service::Service;
+use crate::storage::MemoryStorage;
+use crate::wire::{
+    Attempt, BatchHeader, BatchReply, Entry, Fault, Query, Release, ReleaseCause, Request,
+    Response, Run, Step, StepError, StepKind,
+};
+
+const LEFT: u64 = 2;
+const RIGHT: u64 = 3;
+
+/// It panics with its own text, as different builds of a program do.
+struct Sums<const VERSION: u8>(&'static str);
+
+impl<const VERSION: u8> Service for Sums<VERSION> {
+    type Command = u8;
+    type Query = u8;
+    type Reply = u8;
+    type Error = ();
+
+    const VERSION: u8 = VERSION;
+
+    fn apply(&self, key: &[u8], added: u8, rows: &mut Rows<'_>) -> Result<u8, ()> {
+        assert!(added > 0, "{}", self.0);
+        let sum = self.read(key, added, rows)?;
+        rows.store("sum", &sum);
+        Ok(sum)
+    }
+
+    fn read(&self, _: &[u8], added: u8, rows: &Rows<'_>) -> Result<u8, ()> {
+        Ok(rows.load("sum").unwrap_or(0) + added)
+    }
+}
+
+fn store(service: impl Service) -> Store {
+    Store::new(Arc::new(service), Arc::new(MemoryStorage::default()), 1).unwrap()
+}
+
+/// A node that opens its replica again for each entry, and keeps a transcript.
+struct History {
+    store: Store,
+    index: u64,
+    transcript: String,
+}
+
+impl History {
+    fn open(&self, group: u64) -> Machine {
+        self.store.open(GroupId(group), Path::new("")).unwrap()
+    }
+
+    fn note(&mut self, kind: &str, bytes: &[u8]) {
+        writeln!(self.transcript, "{kind} {}", bytes.escape_ascii()).unwrap();
+    }
+
+    fn apply(&mut self, group: u64, entry: &[u8]) -> Vec<u8> {
+        self.index += 1;
+        let entries = [engine::Entry::command(LogId::new(Term(1), Index(self.index)), copy(entry))];
+        let (mut machine, mut replies) = (self.open(group), Replies::default());
+        machine.apply(&mut ApplyBatch::new(&entries, &mut replies)).unwrap();
+        self.store.commit_applied(&mut [&mut machine]).unwrap();
+        self.store.check_disjoint().unwrap();
+        self.note("entry", entry);
+        self.note("reply", replies.reply(0));
+        replies.reply(0).to_vec()
+    }
+
+    fn call(&mut self, group: u64, request: Request) -> Response {
+        let header = BatchHeader {
+            anchor: request.key().unwrap().clone(),
+            router: 7,
+            slot: 1,
+            sequence: self.index,
+            issued_ms: 101,
+            unix_ms: 100,
+            retention_ms: 50,
+        };
+        let class = Class { version: 1, may_use_reserve: false };
+        only_response(&self.apply(group, &class.frame(&(Entry::Batch(header), request))))
+    }
+
+    fn split(&mut self, child: u64, key: &str) {
+        self.apply(LEFT, &[&[0, 1, 1][..], &child.to_le_bytes(), &[0; 8], key.as_bytes()].concat());
+    }
+
+    fn release(&mut self, cause: ReleaseCause) -> Option<MergePage> {
+        let entry = Entry::Release(Release { cause, page_bytes: 30, unix_ms: 100 });
+        wire::decode(&self.apply(RIGHT, &entry.encode())).unwrap()
+    }
+
+    fn sums(&mut self) -> BTreeMap<Bytes, u8> {
+        let scan = Request::Scan { range: (..).into(), query: copy([0]), limit: 9 };
+        let (query, mut reply) = (Class::INTERNAL.frame(&(Query::Batch, scan)), Vec::new());
+        self.open(LEFT).read(&query, &mut reply).unwrap();
+        self.note("query", &query);
+        self.note("reply", &reply);
+        let Response::Scanned { items, .. } = only_response(&reply) else { panic!("no page") };
+        items.into_iter().map(|(key, sum)| (key, sum[0])).collect()
+    }
+
+    fn note_state(&mut self) {
+        self.open(LEFT).snapshot().unwrap().for_each(|chunk| self.note("chunk", &chunk.unwrap()));
+        for pair in self.store.storage().snapshot().unwrap().range(&[0], &[255]) {
+            let (key, value) = pair.unwrap();
+            self.note("key", &key);
+            self.note("value", &value);
+        }
+    }
+}
+
+fn only_response(reply: &[u8]) -> Response {
+    match wire::decode(reply) {
+        Some(BatchReply::Served { mut responses, .. }) => responses.remove(0),
+        other => panic!("not served: {other:?}"),
+    }
+}
+
+fn attempt(serial: u64) -> Attempt {
+    Attempt { started_ms: 99, router: 7, serial, aborts: 0 }
+}
+
+fn add(serial: u64, key: &str, added: u8) -> Run {
+    let step = Step { position: 0, key: copy(key), kind: StepKind::Command, input: copy([added]) };
+    let attempt = attempt(serial);
+    Run { attempt, steps: vec![step], last_key: None, holds_locks: false, receipt: None }
+}
+
+/// Attempt 1 commits and attempt 2 is aborted, while a split and a merge move their locks.
+fn history(panic_text: &'static str) -> History {
+    let store = store(Sums::<1>(panic_text));
+    let mut node = History { store, index: 0, transcript: String::new() };
+    let (z, id) = (copy("z"), RequestId::new(98, 5));
+    for (serial, key) in [(1, "n\0"), (2, "p"), (3, "p")] {
+        node.call(LEFT, Request::Run(Run { last_key: Some(z.clone()), ..add(serial, key, 4) }));
+    }
+    node.call(LEFT, Request::Run(add(4, "a", 0)));
+    node.split(RIGHT, "m");
+    node.note_state();
+    node.store.adopt_part(GroupId(RIGHT), Path::new("")).unwrap();
+    let receipt = Some((id, vec![copy([4])]));
+    node.call(RIGHT, Request::Run(Run { holds_locks: true, receipt, ..add(1, "z", 6) }));
+    node.call(RIGHT, Request::Resolve { key: z.clone(), attempt: attempt(2) });
+
+    let (mut cause, mut pages) = (ReleaseCause::Begin(copy("m")), Vec::new());
+    while let Some(page) = node.release(cause) {
+        cause = ReleaseCause::Absorbed(page.bounds.start().clone());
+        pages.push(Entry::Absorb(page).encode());
+        node.apply(LEFT, &pages[pages.len() - 1]);
+    }
+    assert!(pages.len() > 1 && node.open(RIGHT).info().is_retired);
+    node.store.destroy(GroupId(RIGHT)).unwrap();
+
+    let late = node.call(LEFT, Request::Run(Run { holds_locks: true, ..add(2, "z", 1) }));
+    assert!(matches!(late, Response::Aborted { .. }), "{late:?}");
+    let error = StepError { position: 1, fault: Fault::Rejected(Bytes::new()) };
+    let repeated = node.call(LEFT, Request::Reject { key: z.clone(), id, error });
+    assert!(matches!(repeated, Response::Recorded(Ok(_))), "{repeated:?}");
+    let keys = vec![copy("n\0")];
+    node.call(LEFT, Request::Unlock { keys, attempt: attempt(1), has_committed: true });
+    node.call(
+        LEFT,
+        Request::UnlockAll { key: z.clone(), attempt: attempt(2), has_committed: false },
+    );
+    node.call(LEFT, Request::Forget { key: z.clone(), attempt: attempt(1) });
+    assert_eq!(node.sums(), [(copy("n\0"), 4), (z, 6)].into());
+    assert_eq!(node.apply(LEFT, &Entry::RetireIfEmpty.encode()), [0]);
+
+    // A late page finds the same boundary, but another neighbour.
+    node.split(RIGHT + 1, "m");
+    node.apply(LEFT, &pages[0]);
+    assert_eq!(node.open(LEFT).info().bounds.unwrap().end().unwrap(), "m");
+    node.note_state();
+    node
+}
+
+#[test]
+fn the_format_is_stable() {
+    let transcript = history("zero").transcript;
+    assert!(transcript == include_str!("format-1.txt"), "the bytes are now:\n{transcript}");
+}
+
+#[test]
+fn the_state_does_not_depend_on_the_text_of_a_panic() {
+    let [one, other] = ["short", "a longer text"].map(history);
+    assert!(other.transcript.contains("a longer text"));
+    assert_eq!(one.open(LEFT).digest().unwrap(), other.open(LEFT).digest().unwrap());
+}
+
+#[test]
+fn only_a_service_with_the_version_of_the_rows_restores_them() {
+    let node = history("zero");
+    let restore = |store: Store| {
+        let mut machine = store.open(GroupId(LEFT), Path::new(""))?;
+        node.open(LEFT).snapshot()?.try_for_each(|chunk| machine.restore(&chunk?))?;
+        machine.digest()
+    };
+    assert_eq!(restore(store(Sums::<1>(""))).unwrap(), node.open(LEFT).digest().unwrap());
+    assert!(restore(store(Sums::<0>(""))).unwrap_err().to_string().contains("upgrade this node"));
+}
