@@ -19,6 +19,11 @@ use crate::wire::{self, Entry};
 
 /// The time in which the nodes of a new cluster report their zones.
 const ZONES_TIMEOUT: Duration = Duration::from_secs(5);
+/// The ranges that are restored at once, so that their transfers and elections overlap.
+const PARALLEL_RANGES: usize = 4;
+
+/// A range and its voters.
+type PlacedRange = (SavedRange, Vec<NodeId>);
 
 /// The zone of each node.
 type Zones = BTreeMap<NodeId, Option<String>>;
@@ -43,30 +48,56 @@ impl Admin {
         let manifest = self.verified_manifest(dir)?;
         self.retry(|| self.check_versions(manifest.service_version))?;
         self.holding(Await::AllChanges, || self.begin_restore(&manifest))?;
-        let mut plan = spread(&manifest.ranges, &self.zones()?, self.config.replicas);
-        // Routers find all ranges through the first, so requests wait until the others exist.
-        plan.sort_by_key(|(range, _)| Reverse(range.group));
+        let plan = self.plan_voters(&manifest)?;
         let mut progress = Progress { ranges: plan.len(), ..Progress::default() };
         report(progress);
-        let existing = self.cluster().observe()?;
-        for (range, planned) in plan {
-            self.check_caller()?;
-            // An interrupted call may have chosen other voters.
-            let earlier = existing
-                .iter()
-                .filter(|(id, _)| id.number() == range.group && **id != FIRST_RANGE)
-                .flat_map(|(_, seen)| seen.reports.values().map(|report| &report.conf.voters))
-                .find(|voters| !voters.is_empty());
-            let (voters, path) = (earlier.unwrap_or(&planned), range_path(dir, range.group));
-            self.cluster().restore_group(GroupId(range.group), voters, path)?;
-            progress.add_range(range.bytes);
-            report(progress);
+        // Routers find all ranges through the first, so requests wait until the others exist.
+        let (first, others) = plan.split_at(1);
+        for batch in others.rchunks(PARALLEL_RANGES).chain([first]) {
+            self.restore_ranges(dir, batch)?;
+            for (range, _) in batch {
+                progress.add_range(range.bytes);
+                report(progress);
+            }
         }
         self.change_record(|record| {
             record.last_number = record.last_number.max(manifest.last_number);
             record.paused_by = None;
         })?;
         Ok(progress)
+    }
+
+    /// Returns the ranges in ascending order of group. Those that an interrupted call has created
+    /// keep their voters.
+    fn plan_voters(&self, manifest: &Manifest) -> Result<Vec<PlacedRange>> {
+        let mut plan = spread(&manifest.ranges, &self.zones()?, self.config.replicas);
+        plan.sort_by_key(|(range, _)| range.group);
+        let existing = self.cluster().observe()?;
+        for (range, voters) in &mut plan {
+            let earlier = existing
+                .iter()
+                .filter(|(id, _)| id.number() == range.group && **id != FIRST_RANGE)
+                .flat_map(|(_, seen)| seen.reports.values().map(|report| &report.conf.voters))
+                .find(|voters| !voters.is_empty());
+            if let Some(earlier) = earlier {
+                voters.clone_from(earlier);
+            }
+        }
+        Ok(plan)
+    }
+
+    fn restore_ranges(&self, dir: &Path, ranges: &[PlacedRange]) -> Result {
+        self.check_caller()?;
+        std::thread::scope(|scope| {
+            let threads = Vec::from_iter(ranges.iter().map(|(range, voters)| {
+                let (group, path) = (GroupId(range.group), range_path(dir, range.group));
+                scope.spawn(move || self.cluster().restore_group(group, voters, path))
+            }));
+            for thread in threads {
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            }
+            Ok(())
+        })
     }
 
     fn verified_manifest(&self, dir: &Path) -> Result<Manifest> {
@@ -170,7 +201,7 @@ fn outdated(node: NodeId, needed: u8) -> AdminError {
 }
 
 /// Chooses the voters of each range: in as many zones as possible, and then on the emptiest nodes.
-fn spread(ranges: &[SavedRange], zones: &Zones, replicas: usize) -> Vec<(SavedRange, Vec<NodeId>)> {
+fn spread(ranges: &[SavedRange], zones: &Zones, replicas: usize) -> Vec<PlacedRange> {
     let mut plan = Vec::from_iter(ranges.iter().map(|range| (*range, Vec::new())));
     plan.sort_by_key(|(range, _)| Reverse(range.bytes));
     let mut held = BTreeMap::from_iter(zones.keys().map(|node| (*node, 0)));
