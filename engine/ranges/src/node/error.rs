@@ -14,10 +14,7 @@ pub enum StartError {
     #[error("invalid configuration: {0}")]
     Config(String),
     /// The database of the node with this data directory is unusable.
-    #[error(
-        "failed to open the database of {0:?}: {1}; check that the directory is writable, and that \
-         no other node uses it"
-    )]
+    #[error("failed to open the database of {0:?}: {1}")]
     Storage(PathBuf, io::Error),
     /// The engine did not start.
     #[error(transparent)]

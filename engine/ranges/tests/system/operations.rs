@@ -5,7 +5,8 @@ mod backups;
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use engine::NodeId;
+use engine::{NodeId, Op};
+use ranges::bare::{FIRST_RANGE, HOME, is_stored, parse_record, read_record, write_record};
 use ranges::kv::KeyValue;
 use ranges::storage::MemoryStorage;
 use ranges::{
@@ -48,6 +49,19 @@ fn wait_for_status(
     })
 }
 
+/// Records the rebuilding of a replica, as the autopilot does when a node's disk fails.
+fn record_repair(cluster: &TestCluster<KeyValue>, node: u64) {
+    let client = cluster.engine(1).client().forwarding();
+    let repair = serde_json::json!({"add": node, "remove": [], "voters": 3, "reason": "Repair"});
+    wait_for("the stored record", || {
+        let Op::Read(query) = read_record() else { unreachable!() };
+        let (version, mut record) = parse_record(&client.read(HOME, query).wait().ok()?)?;
+        record.moves.insert(FIRST_RANGE.0, serde_json::from_value(repair.clone()).unwrap());
+        let Op::Write(command) = write_record(version, &record) else { unreachable!() };
+        is_stored(&client.write(HOME, command).wait().ok()?).then_some(())
+    });
+}
+
 fn has_voters(status: &Status, voters: &[u64]) -> bool {
     status.warnings.is_empty() && status.ranges.iter().all(|range| range.voters == voters)
 }
@@ -60,8 +74,9 @@ fn a_node_starts_again_while_its_old_handles_exist() {
     let (client, admin) = (node.client(), node.admin());
     fill(&client);
     let mut placement = admin.placement().unwrap();
-    placement.grace_ms = 12_345;
+    (placement.enabled, placement.grace_ms) = (false, 12_345);
     admin.set_placement(placement).unwrap();
+    admin.split_at("m").unwrap();
     assert!(matches!(Node::start(config.clone(), KeyValue), Err(StartError::Storage(..))));
     node.shutdown();
 
@@ -111,6 +126,7 @@ fn nodes_are_added_replaced_drained_and_removed() {
     assert!(admin.remove_node(3).unwrap_err().to_string().contains("drain"));
 
     cluster.kill(2);
+    record_repair(&cluster, 2);
     cluster.start(4).unwrap();
     admin.replace_node(2, 4, cluster.address(4).unwrap()).unwrap();
     cluster.start(5).unwrap();

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use engine::{AdminStep, Bytes, ClusterAdmin, ClusterAdminError, Engine, GroupId, NodeId, Op};
+use autopilot::Split;
+use engine::{AdminStep, Bytes, ClusterAdmin, Engine, GroupId, NodeId, Op};
 
 pub use self::backup::Progress;
-use self::record::Await;
 pub use self::status::{NodeStatus, RangeCheck, RangeStatus, Status};
 use super::agent::submit;
 use super::config::node_spec;
@@ -86,7 +86,7 @@ impl Admin {
         if lacking_voters().is_empty() {
             return Ok(());
         }
-        self.holding(Await::AllChanges, || {
+        self.changing(|| {
             let add = |group| self.cluster().change_replicas(group, Some(NodeId(node)), None);
             Ok(lacking_voters().into_iter().try_for_each(add)?)
         })
@@ -95,7 +95,7 @@ impl Admin {
     /// Moves every replica of a node, which may be down, to the other nodes. It gets no new ones
     /// until it is [added](Self::add_node) again.
     pub fn drain_node(&self, node: u64) -> Result {
-        self.holding(Await::AllChanges, || {
+        self.changing(|| {
             self.exclude_drained()?;
             self.cluster().drain_node(NodeId(node))?;
             self.change_record(|record| _ = record.drained.insert(node))
@@ -105,7 +105,7 @@ impl Admin {
     /// Adds node `new`, which runs with [`Config::join`], moves the replicas of `old` to it, and
     /// removes `old`, which may be down.
     pub fn replace_node(&self, old: u64, new: u64, address: SocketAddr) -> Result {
-        self.holding(Await::AllChanges, || {
+        self.changing(|| {
             self.change_record(|record| _ = record.drained.remove(&new))?;
             self.set_draining(new, false)?;
             self.exclude_drained()?;
@@ -115,7 +115,7 @@ impl Admin {
 
     /// Removes a node that has no replicas from the cluster.
     pub fn remove_node(&self, node: u64) -> Result {
-        self.holding(Await::AllChanges, || Ok(self.cluster().remove_node(NodeId(node))?))
+        self.changing(|| Ok(self.cluster().remove_node(NodeId(node))?))
     }
 
     /// Makes `key` the first key of a range, for example before a bulk load. The autopilot may
@@ -128,10 +128,15 @@ impl Admin {
                 key.len()
             )));
         }
-        self.holding(Await::AllChanges, || self.retry(|| self.try_split(key)))
+        self.changing(|| self.retry(|| self.try_split(key)))
     }
 
+    /// Records the split unless it is done. The autopilot then finishes it, also without a caller.
     fn try_split(&self, key: &[u8]) -> Result {
+        let (version, mut record) = self.read_record()?;
+        if !record.splits.is_empty() || record.reshard.is_some() {
+            return Err(unavailable(record.changes().join("; ")));
+        }
         let owner = self.describe_ranges().into_iter().find_map(|(group, info)| {
             Some((group, info?.bounds.filter(|bounds| bounds.contains(key))?))
         });
@@ -139,15 +144,14 @@ impl Admin {
         if bounds.start()[..] == *key {
             return Ok(());
         }
-        let record = self.update_record(|record| {
-            record::check_not_paused(record, "split")?;
-            record.last_number = self.last_number(record) + 1;
-            Ok(())
-        })?;
-        match self.cluster().split_group(parent, record.last_number, key) {
-            Err(error @ ClusterAdminError::SplitRefused(_)) => Err(unavailable(error)),
-            split => Ok(split.map(drop)?),
-        }
+        let voters = self.client.view().with_group(parent, |group| group.replicas.clone());
+        let voters = voters.ok_or_else(|| unavailable("the key's range has been merged"))?;
+        let mut voters = Vec::from_iter(voters.iter().map(|node| node.0));
+        voters.sort_unstable();
+        record.last_number = self.last_number(&record) + 1;
+        record.splits.push(Split::new(parent.0, record.last_number, key.to_vec(), voters));
+        self.write_record(version, &record)?;
+        Err(unavailable("the split has not finished"))
     }
 
     /// Keeps the engine from choosing a drained node as the target of another drain.

@@ -4,6 +4,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use autopilot::Record;
+use engine::NodeId;
 
 use super::{Admin, AdminError, Result, unavailable};
 use crate::bounds::{FIRST_RANGE, HOME};
@@ -15,6 +16,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The running changes of the autopilot that must end before a call begins.
 #[derive(Clone, Copy)]
 pub(super) enum Await {
+    /// Except the moves to nodes that are down, which may be waiting for this very call.
     AllChanges,
     SplitsAndMerges,
 }
@@ -45,24 +47,27 @@ impl Admin {
         Ok((version, record))
     }
 
-    /// Applies `change` to the latest record, and returns the stored result. After a lost reply, it
-    /// is applied again.
-    pub(super) fn update_record(&self, change: impl Fn(&mut Record) -> Result) -> Result<Record> {
+    /// Applies `change` to the latest record. After a lost reply, it is applied again.
+    pub(super) fn update_record(&self, change: impl Fn(&mut Record) -> Result) -> Result {
         self.retry(|| {
             let (version, mut record) = self.read_record()?;
             change(&mut record)?;
-            let reply = self.request(HOME, placement::write_record(version, &record))?;
-            let stored = placement::is_stored(&reply).then_some(record);
-            stored.ok_or_else(|| unavailable("the autopilot's record keeps changing"))
+            self.write_record(version, &record)
         })
     }
 
+    /// Stores `record` if the stored one still has this version.
+    pub(super) fn write_record(&self, version: u64, record: &Record) -> Result {
+        let reply = self.request(HOME, placement::write_record(version, record))?;
+        let stored = placement::is_stored(&reply).then_some(());
+        stored.ok_or_else(|| unavailable("the autopilot's record keeps changing"))
+    }
+
     pub(super) fn change_record(&self, change: impl Fn(&mut Record)) -> Result {
-        let updated = self.update_record(|record| {
+        self.update_record(|record| {
             change(record);
             Ok(())
-        });
-        updated.map(drop)
+        })
     }
 
     /// Returns the highest group number that has been used.
@@ -85,14 +90,24 @@ impl Admin {
         renewing(renew, || self.await_changes(awaited).and_then(|()| work()))
     }
 
+    /// Runs `work`, which changes groups, under a hold. That must not happen during a restore.
+    pub(super) fn changing(&self, work: impl FnOnce() -> Result) -> Result {
+        self.holding(Await::AllChanges, || {
+            self.retry(|| check_not_paused(&self.read_record()?.1, "change the cluster"))?;
+            work()
+        })
+    }
+
     /// Each change that ends restarts the timeout.
     fn await_changes(&self, awaited: Await) -> Result {
         let mut left = usize::MAX;
         while left > 0 {
             left = self.retry(|| {
                 let (_, record) = self.read_record()?;
+                let targets = record.moves.values().filter_map(|change| change.add);
+                let stuck = targets.filter(|node| !self.client.view().is_connected(NodeId(*node)));
                 let running = match awaited {
-                    Await::AllChanges => record.running(),
+                    Await::AllChanges => record.running() - stuck.count(),
                     Await::SplitsAndMerges => record.running() - record.moves.len(),
                 };
                 let stalled = || unavailable(format!("the autopilot still runs {running} changes"));

@@ -159,11 +159,16 @@ impl Admin {
             return Err(AdminError::NotEmpty);
         }
         self.cluster().destroy_group(FIRST_RANGE)?;
+        if self.client.view().groups().iter().any(|group| group.id > FIRST_RANGE) {
+            // An earlier call has got as far as restoring a range.
+            return Ok(());
+        }
         // A range remembers its children. Unless those that were merged away are known to be
         // destroyed, a later backup would fail whenever a node is down.
         let saved = BTreeSet::from_iter(manifest.ranges.iter().map(|range| range.group));
         let used = FIRST_RANGE.number()..=manifest.last_number;
         for number in used.filter(|number| !saved.contains(number)) {
+            self.check_caller()?;
             self.cluster().destroy_group(GroupId(number))?;
         }
         Ok(())

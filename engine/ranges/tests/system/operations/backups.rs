@@ -88,6 +88,7 @@ fn a_backup_and_a_restore_survive_the_loss_of_a_node() {
     wait_for_status(&target, 2, |status| status.to_string().contains("is unfinished"));
     let admin = target.admin(2);
     assert!(admin.restore(&other, |_| {}).unwrap_err().to_string().contains("another backup"));
+    assert!(admin.drain_node(1).unwrap_err().to_string().contains("is unfinished"));
 
     let crash_at_end = |progress: Progress| {
         if progress.ranges_done == progress.ranges {
