@@ -60,7 +60,10 @@ pub use client::{Client, Page, Pending};
 pub use engine;
 pub use error::{Error, Failure};
 pub use limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
-pub use node::*;
+pub use node::{
+    Admin, AdminError, Config, Node, NodeBuilder, NodeStatus, Progress, RangeCheck, RangeStatus,
+    StartError, Status, TestCluster, Tls,
+};
 pub use placement::Placement;
 pub use request_id::RequestId;
 pub use rows::Rows;
