@@ -24,53 +24,67 @@ use crate::links::PeerLinks;
 use crate::machine::{AppliedList, Machine, MachineFactory};
 use crate::messaging::{MessagingState, StaleReplies};
 use crate::node::{Host, Node, STORE};
-use crate::on_disk::{DiskMachine, Loss, Runners};
+use crate::on_disk::{DiskMachine, Loss, Runners, SharedRunners};
 use crate::plant::Plant;
 use crate::reshard::NodeContext;
 use crate::snapshots::{Newest, SnapshotStore, SnapshotWorker};
-use crate::splits::SplitNode;
 
 pub(crate) const CLUSTER: u128 = 0xC1;
 
+/// The state that the shards of a process share, in a workload with one database per node.
+pub(crate) trait SharedNode {
+    fn view(&self) -> Arc<NodeView>;
+
+    /// Returns the factory of state machines, if they can also be in memory.
+    fn machines(&self) -> Option<MachineFactory> {
+        None
+    }
+
+    fn runners(&self) -> Box<dyn SharedRunners>;
+
+    /// Returns the groups that have a state in the database.
+    fn stored_groups(&self) -> Vec<GroupId>;
+}
+
 /// Stands for the table of all nodes' versions, which a node stores and sends to each new peer.
-pub(crate) fn learn_versions(view: &NodeView) {
+pub(crate) fn learn_versions(view: &NodeView, plan: &Plan) {
+    let version = plan.service.map_or(COMMAND_VERSION, |it| it.command_version());
     for node in view.nodes().iter().filter(|node| node.id != view.node()) {
-        view.note_command_version(node.id, COMMAND_VERSION);
+        view.note_command_version(node.id, version);
     }
 }
 
 impl Node {
-    /// Starts the shard from its disk. The resharding workload supplies `context`, and the split
-    /// workload `splits`.
+    /// Starts the shard from its disk. The resharding workload supplies `context`.
     pub(crate) fn boot(
         &mut self,
         now: Nanos,
         plan: &Plan,
         plant: Option<Plant>,
         context: Option<&NodeContext>,
-        splits: Option<&SplitNode>,
+        shared: Option<&dyn SharedNode>,
         is_on_disk: bool,
     ) -> Result<(), String> {
         let (log, next_segment) = self.open_log(plan, plant)?;
         let config = config(self.id(), plan);
-        let shared_view = context.map(NodeContext::view).or(splits.map(SplitNode::view));
+        let shared_view = context.map(NodeContext::view).or(shared.map(SharedNode::view));
         let reports_peers = shared_view.is_none() || self.shard == 0;
         let view = shared_view.unwrap_or_else(|| new_view(self.id(), plan));
         // Every start after time zero is a restart.
         if now > 0 {
-            learn_versions(&view);
+            learn_versions(&view, plan);
         }
         let mut shard = BareShard::new(self.shard, &config, Arc::clone(&view));
         shard.share_beats(&config, self.incarnation);
         let (applied, clock_ms) = (AppliedList::default(), Rc::new(Cell::new(self.wall_ms(now))));
         let (mut terms, newest) = (BTreeMap::new(), Newest::default());
-        let mut make = match (context, splits) {
+        let mut make = match (context, shared.and_then(SharedNode::machines)) {
             (Some(context), _) => context.machines(&applied),
-            (_, Some(splits)) => splits.machines(),
+            (_, Some(machines)) => machines,
             _ => self.machines(&applied, &clock_ms, plan, plant),
         };
         let mut runners = is_on_disk
-            .then(|| Runners::new(&self.store, Rc::clone(&make), splits.map(SplitNode::runners)));
+            .then(|| Runners::new(&self.store, Rc::clone(&make), shared.map(SharedNode::runners)));
         if is_on_disk {
             shard.use_disk_machines();
             // Lets the queues fill up in some runs.
@@ -81,7 +95,7 @@ impl Node {
         shard.set_machines(Rc::clone(&make));
         let catalogue = self.load_catalogue(&log, &config, plant)?;
         shard.remember(&catalogue);
-        let stored = splits.into_iter().flat_map(SplitNode::stored_groups);
+        let stored = shared.into_iter().flat_map(SharedNode::stored_groups);
         for group in stored.filter(|group| catalogue.is_dead(*group)) {
             shard.destroy_leftover_state(group);
         }
@@ -92,7 +106,7 @@ impl Node {
             let begun = origin.conf.voters.len() < 2 || log.last(group) > Index(0);
             let storage = self.storage(&log, origin, &newest, plant);
             let loss =
-                Loss::choose(now, group).filter(|_| !plan.faults.is_empty() && splits.is_none());
+                Loss::choose(now, group).filter(|_| !plan.faults.is_empty() && shared.is_none());
             terms.insert(group, log.terms(group));
             let spec = GroupSpec { id: group, replicas: initial_voters(origin, &config) };
             // A disk is replaced at a fixed time, by which every log must have an entry.
@@ -345,6 +359,9 @@ fn config(node: NodeId, plan: &Plan) -> EngineConfig {
             GroupSpec { id: GroupId(group), replicas }
         })
         .collect();
+    if let Some(service) = plan.service {
+        service.configure(&mut config);
+    }
     config
 }
 

@@ -28,6 +28,7 @@ use crate::queue::{Event, Queue};
 use crate::repair::Repair;
 use crate::reshard::Reshard;
 use crate::rng::Rng;
+use crate::service::ServiceHost;
 use crate::snapshots::SnapshotStore;
 use crate::splits::Splits;
 use crate::stalls::Stalls;
@@ -65,10 +66,11 @@ pub(crate) struct Cluster {
     pub(crate) messaging: Messaging,
     pub(crate) reshard: Reshard,
     pub(crate) splits: Splits,
+    pub(crate) service: Option<ServiceHost>,
     pub(crate) oracle: Oracle,
     pub(crate) trace: Trace,
     pub(crate) next_ticket: u64,
-    /// The counters of the report. [`Self::report`] fills in its other fields.
+    /// The counters of the report. [`Self::take_report`] adds those of the oracle.
     pub(crate) stats: Report,
     /// The WAL operation at which a node crashes, as counted by [`Report::log_operations`].
     dies_at: Option<u64>,
@@ -84,6 +86,8 @@ pub(crate) struct Cluster {
     pub(crate) machine_faults: Option<MachineFaults>,
     /// When the faults ended.
     pub(crate) healed: Option<Nanos>,
+    /// The time of the latest task of an on-disk state machine that a fault has delayed.
+    pub(crate) stalled_until: Nanos,
     pub(crate) quiet: bool,
     /// For each group, the start time of the operation that succeeded last.
     pub(crate) served: BTreeMap<GroupId, Nanos>,
@@ -93,9 +97,12 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new(seed: u64, scenario: Scenario) -> Self {
-        let options = scenario.options;
         let mut rng = Rng::new(seed);
-        let mut plan = Plan::draw(&mut rng, options);
+        Self::with_plan(seed, scenario, Plan::draw(&mut rng, scenario.options), rng)
+    }
+
+    pub(crate) fn with_plan(seed: u64, scenario: Scenario, mut plan: Plan, mut rng: Rng) -> Self {
+        let options = scenario.options;
         let machine_faults = MachineFaults::new(scenario, &mut plan, &mut rng);
         if scenario.splits {
             plan.use_splits(&mut rng);
@@ -174,6 +181,7 @@ impl Cluster {
             messaging: Messaging::default(),
             reshard: Reshard::default(),
             splits,
+            service: None,
             oracle: Oracle::default(),
             trace: Trace::new(options.trace_from, options.until),
             next_ticket: 0,
@@ -189,6 +197,7 @@ impl Cluster {
             bandwidth,
             machine_faults,
             healed: None,
+            stalled_until: 0,
             quiet: false,
             served: BTreeMap::new(),
             failure: None,
@@ -228,17 +237,23 @@ impl Cluster {
         self.start_messaging();
         self.start_reshard();
         self.start_splits();
-        while let Some((at, event)) = self.queue.pop() {
-            if self.failure.is_some() || self.ended || at > self.until {
-                return;
-            }
-            self.now = at;
-            self.stats.events += 1;
-            if self.stats.events > EVENTS_MAX {
-                return self.fail(format!("Progress: the run exceeded {EVENTS_MAX} events"));
-            }
-            self.handle_event(event);
+        while self.process_event() {}
+    }
+
+    /// Processes the next event. Returns false instead if the run has ended.
+    pub(crate) fn process_event(&mut self) -> bool {
+        let Some((at, event)) = self.queue.pop() else { return false };
+        if self.failure.is_some() || self.ended || at > self.until {
+            return false;
         }
+        self.now = at;
+        self.stats.events += 1;
+        if self.stats.events > EVENTS_MAX {
+            self.fail(format!("Progress: the run exceeded {EVENTS_MAX} events"));
+            return false;
+        }
+        self.handle_event(event);
+        true
     }
 
     pub(crate) fn fail(&mut self, what: String) {
@@ -438,22 +453,22 @@ impl Cluster {
         current.map(Node::id).chain(lost.map(|disk| disk.node)).collect()
     }
 
-    pub(crate) fn report(self) -> Report {
+    pub(crate) fn take_report(&mut self) -> Report {
         Report {
             seed: self.seed,
             hash: self.trace.hash(),
             simulated: self.now,
-            elections: self.oracle.elections,
-            installs: self.oracle.installs,
-            committed: self.oracle.committed() as u64,
-            checked: self.oracle.checked,
-            configurations: self.oracle.configurations,
-            buried: self.oracle.buried,
-            destroyed: self.lifecycle.destroyed,
-            lost: self.beyond.is_some_and(|beyond| beyond.lost),
-            failure: self.failure,
-            trace: self.trace.into_lines(),
-            ..self.stats
+            elections: self.stats.elections + self.oracle.elections,
+            installs: self.stats.installs + self.oracle.installs,
+            committed: self.stats.committed + self.oracle.committed() as u64,
+            checked: self.stats.checked + self.oracle.checked,
+            configurations: self.stats.configurations + self.oracle.configurations,
+            buried: self.stats.buried + self.oracle.buried,
+            destroyed: self.stats.destroyed + self.lifecycle.destroyed,
+            lost: self.beyond.as_ref().is_some_and(|beyond| beyond.lost),
+            failure: self.failure.take(),
+            trace: self.trace.take_lines(),
+            ..std::mem::take(&mut self.stats)
         }
     }
 }

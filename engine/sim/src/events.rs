@@ -6,6 +6,7 @@ use crate::NANOS_PER_MS;
 use engine::{GroupId, shard_of};
 
 use crate::bandwidth::Bandwidth;
+use crate::boot::SharedNode;
 use crate::cluster::Cluster;
 use crate::cores::CoresPlant;
 use crate::disk::{PendingWrite, Stage};
@@ -46,6 +47,7 @@ impl Cluster {
                 self.watch_database(node);
                 self.run_disk_task(node, starts, group);
                 self.watch_database(node);
+                self.follow_ledger();
             }
             Event::SnapshotJob { node, starts } => self.run_snapshot_job(node, starts),
             Event::Request { node, client, ticket, group, action } => {
@@ -59,6 +61,7 @@ impl Cluster {
             Event::CloseChannels => self.close_channels(),
             Event::Reshard(event) => self.reshard_event(event),
             Event::Splits(event) => self.split_event(event),
+            Event::Service(event) => self.service_event(event),
             Event::ChangeMembers => self.change_members(),
             Event::Operate => self.operate(),
             Event::AdminRequest { node, ticket, group, op } => {
@@ -79,7 +82,9 @@ impl Cluster {
             Event::ProbeRound => self.probe_round(),
             Event::EndFault(fault) => self.end_fault(fault),
             Event::Start { node }
-                if self.reshard.keeps_down(node) || self.splits.keeps_down(node) => {}
+                if self.reshard.keeps_down(node)
+                    || self.splits.keeps_down(node)
+                    || self.is_absent(node) => {}
             Event::Start { node } => self.start(node),
             Event::Heal => self.heal(),
             Event::StopClients => self.quiet = true,
@@ -217,6 +222,7 @@ impl Cluster {
         self.change_cores(node);
         self.start_server(node);
         self.start_split_node(node);
+        self.start_service(node);
         for place in self.plan.places(node) {
             match self.start_shard(place) {
                 Ok(()) => self.wake(place, self.now),
@@ -244,8 +250,11 @@ impl Cluster {
         let ours = |group: &GroupId| shard_of(*group, plan.shards) == node.shard;
         self.oracle.record_restart(node.node, |group| ours(&group), &node.store.borrow());
         let before = node.log.clone();
-        let (context, splits) = (self.reshard.context(node.node), self.splits.node(node.node));
-        node.boot(now, &plan, plant, context, splits, self.is_on_disk)?;
+        let shared = match &self.service {
+            Some(service) => service.shared_node(node.node),
+            None => self.splits.node(node.node).map(|it| it as &dyn SharedNode),
+        };
+        node.boot(now, &plan, plant, self.reshard.context(node.node), shared, self.is_on_disk)?;
         let checked = node.check_recovery(before.as_deref());
         let healed = self.healed.is_some();
         if let Some(host) = &mut node.host {

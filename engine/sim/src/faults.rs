@@ -7,6 +7,7 @@ use crate::messaging::MessagingPlan;
 use crate::plant::Plant;
 use crate::reshard::ReshardPlan;
 use crate::rng::Rng;
+use crate::service::ServicePlan;
 use crate::workload::{KINDS, Kind};
 use crate::{NANOS_PER_MS, Nanos, Options};
 
@@ -177,12 +178,18 @@ pub(crate) struct Plan {
     pub(crate) messaging: Option<MessagingPlan>,
     pub(crate) reshard: Option<ReshardPlan>,
     pub(crate) has_splits: bool,
+    pub(crate) service: Option<ServicePlan>,
 }
 
 impl Plan {
     /// Whether the nodes support request forwarding.
     pub(crate) fn has_forwarding(&self) -> bool {
-        self.messaging.is_some() || self.reshard.is_some() || self.has_splits
+        self.messaging.is_some() || self.reshard.is_some() || self.splits_groups()
+    }
+
+    /// Whether groups split in place.
+    pub(crate) fn splits_groups(&self) -> bool {
+        self.has_splits || self.service.is_some()
     }
 
     /// The places of the shards of a node, in order of shard.
@@ -236,6 +243,7 @@ impl Plan {
             messaging: None,
             reshard: None,
             has_splits: false,
+            service: None,
         };
         // Derived from an earlier draw, because another draw would change the run of every seed.
         if plan.write_nanos / 1000 % 2 == 1 {

@@ -57,13 +57,15 @@ impl Cluster {
     /// the violations.
     pub(crate) fn convergence_violations(&mut self) -> Vec<String> {
         let mut violations = Vec::new();
+        let absent = Vec::from_iter((0..self.plan.nodes).filter(|node| self.is_absent(*node)));
         for group in self.groups() {
             if !self.must_recover(group) {
                 continue;
             }
             let mut states = Vec::new();
             let (mut leaders, mut peers) = (0, Vec::new());
-            for node in self.nodes.iter_mut().filter(|node| self.plan.uses(node)) {
+            let used = self.nodes.iter_mut().filter(|node| self.plan.uses(node));
+            for node in used.filter(|node| !absent.contains(&node.node)) {
                 let Some(host) = &mut node.host else {
                     violations.push(format!("Recovery: node {} is not running", node.node + 1));
                     continue;

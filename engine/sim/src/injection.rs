@@ -212,8 +212,8 @@ impl Cluster {
         if self.plan.reshard.is_some() {
             return self.await_settled();
         }
-        if self.plan.has_splits {
-            // That workload ends the run itself.
+        if self.plan.splits_groups() {
+            // These workloads end the run themselves.
             return;
         }
         self.create_missing_groups();

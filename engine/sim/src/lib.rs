@@ -18,6 +18,8 @@
 //! can also replace the clients with Redis connections, move slots between groups, and run
 //! transactions across them.
 //!
+//! A [`Simulation`] runs your own [`ranges::Service`] and workload under the same faults.
+//!
 //! In the source, a *turn* is one iteration of a shard's loop, a *place* is the index of a shard
 //! among those of all nodes, and a *plant* is a deliberate bug that the checks must detect.
 //!
@@ -57,11 +59,13 @@ mod operator;
 mod oracle;
 mod plant;
 mod queue;
+mod range_workload;
 mod repair;
 mod requests;
 mod reshard;
 mod rng;
 mod scenario;
+mod service;
 mod snapshots;
 mod splits;
 mod stalls;
@@ -81,6 +85,7 @@ pub use flaredb::plant::{AutopilotPlant, CollectionPlant, Plant as ReshardPlant,
 pub use messaging::{MessagingCounts, MessagingPlant};
 pub use on_disk::DiskPlant;
 pub use plant::Plant;
+pub use range_workload::RangePlant;
 pub use repair::{RepairCounts, RepairPlant};
 pub use reshard::{
     AUTOPILOT_PLANT_SEEDS, CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, TRANSACTION_PLANT_SEEDS,
@@ -88,6 +93,7 @@ pub use reshard::{
 };
 pub use reshard::{COLLECTION_PLANT_SEEDS, CollectionCounts};
 pub use scenario::{Scenario, ScenarioReport};
+pub use service::{Backup, ServiceCounts, Simulation, Task, World};
 pub use splits::{SplitCounts, SplitPlant};
 pub use stalls::StallPlant;
 pub use strangers::{StrangerCounts, StrangerPlant};
@@ -115,6 +121,8 @@ pub const INVARIANTS: &[(&str, &[&str])] = &[
     ("With --machine-faults", machine_faults::INVARIANTS),
     ("With --bandwidth", bandwidth::INVARIANTS),
     ("With --splits", splits::INVARIANTS),
+    ("With --ranges, and in the simulation of any service", service::INVARIANTS),
+    ("With --ranges", range_workload::INVARIANTS),
 ];
 
 /// Settings of a run. The default is a complete run without a planted bug or a text trace.
@@ -221,6 +229,13 @@ pub fn panic_into_reports() {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         PANICKED_AT.set(place);
     }));
+}
+
+/// Returns the message of a caught panic, and its location if the hook has recorded one.
+fn describe_panic(panic: &(dyn std::any::Any + Send)) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
+    format!("{} {}", text.unwrap_or_default(), PANICKED_AT.take())
 }
 
 /// Runs one seed and returns its report. A panic during the run is reported as a [`Failure`].

@@ -132,6 +132,10 @@ struct ScenarioArgs {
     /// Split groups in place and recover them, with repairs, cuts and full databases.
     #[arg(long, conflicts_with_all = NOT_WITH_SPLITS)]
     splits: bool,
+    /// Run a service on `ranges` through splits, growth, a dead node, merges and a restore.
+    #[arg(long, conflicts_with_all = NOT_WITH_SPLITS)]
+    #[arg(conflicts_with_all = ["splits", "repair", "short_turns"])]
+    ranges: bool,
 }
 
 impl ScenarioArgs {
@@ -150,6 +154,7 @@ impl ScenarioArgs {
         scenario.machine_faults = self.machine_faults;
         scenario.staging = self.staging;
         scenario.splits = self.splits;
+        scenario.ranges = self.ranges;
         scenario.follower_reads = self.follower_reads;
         let scenario = scenario
             .with_repair(self.repair)
@@ -180,8 +185,8 @@ const NOT_WITH_SPLITS: [&str; 13] = [
 ];
 
 /// The flags whose scenarios inject faults of their own.
-const OWN_FAULTS: [&str; 6] =
-    ["splits", "reshard", "transactions", "repair", "autopilot", "combined"];
+const OWN_FAULTS: [&str; 7] =
+    ["ranges", "splits", "reshard", "transactions", "repair", "autopilot", "combined"];
 
 #[derive(Debug, Args)]
 struct RunArgs {

@@ -21,7 +21,6 @@ use crate::node::Input;
 use crate::queue::Event;
 use crate::rng::Rng;
 use crate::snapshots::SnapshotStore;
-use crate::splits::SharedRunners;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// A batch that ends at a multiple of this index becomes durable without a sync.
@@ -271,12 +270,20 @@ impl DiskStateMachine for DiskMachine {
     }
 }
 
+/// The state machines of a running shard, in a workload with one database per node.
+pub(crate) trait SharedRunners {
+    /// `directory` has the checkpoint and the snapshot files of the task's replica.
+    fn run(&mut self, task: DiskTask, directory: Files) -> DiskReport;
+
+    fn digest(&self, group: GroupId) -> Option<u64>;
+}
+
 /// The on-disk state machines of a running shard.
 pub(crate) struct Runners {
     files: Files,
     runners: BTreeMap<GroupId, DiskRunner<Files>>,
-    /// The split workload uses these instead.
-    shared: Option<SharedRunners>,
+    /// If set, these replace `runners`.
+    shared: Option<Box<dyn SharedRunners>>,
     tasks: BTreeMap<GroupId, DiskTask>,
 }
 
@@ -284,7 +291,7 @@ impl Runners {
     pub(crate) fn new(
         store: &Rc<RefCell<SnapshotStore>>,
         machines: MachineFactory,
-        shared: Option<SharedRunners>,
+        shared: Option<Box<dyn SharedRunners>>,
     ) -> Self {
         let (store, crash_at) = (Rc::clone(store), Rc::new(Cell::new(u64::MAX)));
         let files = Files {
@@ -360,6 +367,7 @@ impl Cluster {
             } else if self.healed.is_none() && self.rng.one_in(100) {
                 let pause_ms = if self.rng.one_in(30) { 12_000 } else { self.rng.below(500) };
                 at = (at + pause_ms * NANOS_PER_MS).min(self.plan.faults_for).max(at);
+                self.stalled_until = self.stalled_until.max(at);
             }
             assert!(runners.tasks.insert(group, task).is_none(), "group {group} has two tasks");
             self.queue.push(at, Event::DiskTask { node: place, starts: node.starts, group });

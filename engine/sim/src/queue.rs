@@ -12,6 +12,7 @@ use crate::faults::ActiveFault;
 use crate::network::Side;
 use crate::repair::RepairEvent;
 use crate::reshard::ReshardEvent;
+use crate::service::ServiceEvent;
 use crate::splits::SplitEvent;
 use crate::stalls::StallEvent;
 use crate::strangers::StrangerEvent;
@@ -62,6 +63,8 @@ pub(crate) enum Event {
     Reshard(ReshardEvent),
     /// An event of the split workload.
     Splits(SplitEvent),
+    /// An event of a simulated service.
+    Service(ServiceEvent),
     /// The operator chooses a membership change.
     ChangeMembers,
     /// The operator submits its next steps, and polls the nodes.
@@ -115,6 +118,11 @@ impl Queue {
     pub(crate) fn push(&mut self, at: Nanos, event: Event) {
         self.events.insert((at, self.next), event);
         self.next += 1;
+    }
+
+    /// Returns the time of the next event.
+    pub(crate) fn next_at(&self) -> Option<Nanos> {
+        self.events.first_key_value().map(|((at, _), _)| *at)
     }
 
     pub(crate) fn pop(&mut self) -> Option<(Nanos, Event)> {

@@ -102,11 +102,11 @@ impl Repair {
     /// Returns the state for `scenario`, and adapts `plan` if the scenario includes repair.
     pub(crate) fn new(scenario: Scenario, plan: &mut Plan, rng: &mut Rng) -> Self {
         let is_wanted = scenario.repair || scenario.repair_plant.is_some();
-        if !is_wanted && !scenario.has_strangers() && !plan.has_splits {
+        if !is_wanted && !scenario.has_strangers() && !plan.splits_groups() {
             return Self::default();
         }
         // These workloads have their own sizes, and end only when every group serves.
-        let is_alone = plan.reshard.is_none() && !plan.has_splits;
+        let is_alone = plan.reshard.is_none() && !plan.splits_groups();
         if is_alone {
             plan.nodes = plan.nodes.max(3);
             plan.member_change_ms =

@@ -5,8 +5,8 @@ use std::thread;
 
 use crate::cluster::Cluster;
 use crate::{
-    CoresCounts, CoresPlant, CutPlant, MessagingCounts, MessagingPlant, Options, PANICKED_AT,
-    Report, ReshardCounts, ReshardPlant, TransactionCounts, TransactionPlant,
+    CoresCounts, CoresPlant, CutPlant, MessagingCounts, MessagingPlant, Options, Report,
+    ReshardCounts, ReshardPlant, TransactionCounts, TransactionPlant,
 };
 
 /// [`Options`] together with the optional workloads. Create it with `Scenario::from(options)`.
@@ -86,6 +86,11 @@ pub struct Scenario {
     pub splits: bool,
     /// The bug to plant in that workload, if any. Implies `splits`.
     pub split_plant: Option<crate::SplitPlant>,
+    /// Run a service on the crate `ranges`, instead of the other workloads. Of the other settings,
+    /// only leases and the trace apply.
+    pub ranges: bool,
+    /// The bug to plant in that crate or service, if any. Implies `ranges`.
+    pub range_plant: Option<crate::RangePlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -112,6 +117,8 @@ pub struct ScenarioReport {
     pub bandwidth: crate::BandwidthCounts,
     /// The statistics of the split workload; all zero without it.
     pub splits: crate::SplitCounts,
+    /// The statistics of a [`Simulation`](crate::Simulation); empty in other runs.
+    pub service: crate::ServiceCounts,
 }
 
 impl ScenarioReport {
@@ -241,6 +248,9 @@ impl Scenario {
     /// Like [`run`](crate::run), for this scenario.
     #[must_use]
     pub fn run(mut self, seed: u64) -> ScenarioReport {
+        if self.ranges || self.range_plant.is_some() {
+            return crate::range_workload::run(seed, self.options, self.range_plant);
+        }
         if self.splits || self.split_plant.is_some() {
             self = self.only_splits();
         }
@@ -265,10 +275,7 @@ impl Scenario {
         let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
         engine::plant_switch::clear();
         if let Err(panic) = ended {
-            let text = panic.downcast_ref::<String>().cloned();
-            let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
-            let place = PANICKED_AT.take();
-            cluster.fail(format!("panic: {} {place}", text.unwrap_or_default()));
+            cluster.fail(format!("panic: {}", crate::describe_panic(&*panic)));
         }
         let (messaging, reshard) = (cluster.messaging.counts.clone(), cluster.reshard.counts());
         let transactions = cluster.reshard.transaction_counts();
@@ -277,7 +284,7 @@ impl Scenario {
         let strangers = cluster.strangers.as_ref().map(|it| it.counts).unwrap_or_default();
         let cores = cluster.cores.as_ref().map(|cores| cores.counts).unwrap_or_default();
         let bandwidth = cluster.bandwidth.take().map(|it| it.counts).unwrap_or_default();
-        let (collections, report) = (cluster.reshard.collection_counts(), cluster.report());
+        let (collections, report) = (cluster.reshard.collection_counts(), cluster.take_report());
         ScenarioReport {
             cores,
             messaging,
@@ -288,6 +295,7 @@ impl Scenario {
             collections,
             bandwidth,
             splits,
+            service: crate::ServiceCounts::default(),
             report,
         }
     }

@@ -35,7 +35,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    fn new(meta: SnapshotMeta, chunks: Vec<Vec<u8>>) -> Self {
+    pub(crate) fn new(meta: SnapshotMeta, chunks: Vec<Vec<u8>>) -> Self {
         Self { meta, checksum: crate::hash(&chunks.concat()), chunks, corruption: None }
     }
 

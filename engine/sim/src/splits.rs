@@ -27,14 +27,13 @@ use self::clients::{CLIENTS, Client};
 use self::counts::Count;
 pub use self::counts::SplitCounts;
 pub(crate) use self::database::Tables;
-use self::host::Caller;
-pub(crate) use self::host::{SplitNode, is_of_splits};
+use self::host::SplitNode;
+pub(crate) use self::host::{Caller, is_of_splits};
 use self::jobs::{Job, index_of};
 use self::ledger::SharedLedger;
 pub use self::plant::SplitPlant;
 use self::recovery::Recovery;
 use self::split::Split;
-pub(crate) use self::store::SharedRunners;
 use crate::cluster::Cluster;
 use crate::faults::{Fault, Plan};
 use crate::operator::Purpose;
@@ -136,6 +135,11 @@ impl Splits {
         plan: &mut Plan,
         rng: &mut Rng,
     ) -> Self {
+        if plan.service.is_some() {
+            // A simulated service uses only the routes of requests and mail.
+            let mail_delay_ms = [1, 1, 20, 200][rng.index(4)];
+            return Self { is_on_disk: true, mail_delay_ms, ..Self::default() };
+        }
         if !plan.has_splits {
             return Self::default();
         }

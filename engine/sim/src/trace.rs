@@ -21,8 +21,8 @@ impl Trace {
         self.hash
     }
 
-    pub(crate) fn into_lines(self) -> Vec<String> {
-        self.lines
+    pub(crate) fn take_lines(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.lines)
     }
 
     fn mix(&mut self, word: u64) {
@@ -34,6 +34,11 @@ impl Trace {
     pub(crate) fn note(&mut self, now: Nanos, words: &[u64], text: impl FnOnce() -> String) {
         self.mix(now);
         words.iter().for_each(|word| self.mix(*word));
+        self.print(now, text);
+    }
+
+    /// Records a line without changing the hash.
+    pub(crate) fn print(&mut self, now: Nanos, text: impl FnOnce() -> String) {
         if now >= self.from && now <= self.until {
             let (ms, rest) = (now / NANOS_PER_MS, now % NANOS_PER_MS / 1000);
             self.lines.push(format!("{ms:>7}.{rest:03} ms  {}", text()));

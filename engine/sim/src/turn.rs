@@ -196,7 +196,7 @@ impl Cluster {
             }
             host.report_lost_messages(peer);
             host.note_connected(peer, true);
-            learn_versions(&host.view);
+            learn_versions(&host.view, &self.plan);
             host.shard.peer_shard_up(peer, self.plan.has_forwarding());
             host.shard.enable_read_terms(peer);
             if let Some(bandwidth) = &self.bandwidth {

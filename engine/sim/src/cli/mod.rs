@@ -64,6 +64,7 @@ bug_families! {
     Stranger(sim::StrangerPlant) => stranger_plant,
     Bandwidth(sim::BandwidthPlant) => bandwidth_plant,
     Split(sim::SplitPlant) => split_plant,
+    Range(sim::RangePlant) => range_plant,
 }
 
 impl Bug {
@@ -85,6 +86,7 @@ impl Bug {
             Self::Stranger(_) => sim::StrangerPlant::SEEDS,
             Self::Bandwidth(_) => sim::BandwidthPlant::SEEDS,
             Self::Split(_) => sim::SplitPlant::SEEDS,
+            Self::Range(_) => sim::RangePlant::SEEDS,
             Self::Autopilot(_) => sim::AUTOPILOT_PLANT_SEEDS,
             _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
             _ => sim::RESHARD_PLANT_SEEDS,

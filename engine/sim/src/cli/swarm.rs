@@ -29,7 +29,7 @@ pub(crate) fn run_seed(args: &RunArgs) -> ExitCode {
 
 pub(crate) fn run_seeds(args: &SwarmArgs, beyond: bool) -> ExitCode {
     let flags = &args.flags;
-    let repairs = flags.repair || flags.combined || flags.strangers || flags.splits;
+    let repairs = flags.repair || flags.combined || flags.strangers || flags.splits || flags.ranges;
     if beyond && (repairs || matches!(flags.plant, Some(Bug::Repair(_)))) {
         eprintln!("error: `sim beyond` does not support repair; use `sim swarm --repair`");
         return ExitCode::from(2);

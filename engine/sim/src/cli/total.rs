@@ -24,6 +24,7 @@ pub(super) struct Total {
     collections: sim::CollectionCounts,
     bandwidth: sim::BandwidthCounts,
     splits: sim::SplitCounts,
+    service: sim::ServiceCounts,
     /// Corrupted shards, emptied directories, rolled-back directories and lost majorities.
     losses: [u64; 4],
     /// Strangers, those at a first start, those during an upgrade, and their connections.
@@ -42,6 +43,7 @@ impl Total {
         self.collections.merge(&ran.collections);
         self.bandwidth.merge(&ran.bandwidth);
         self.splits.merge(&ran.splits);
+        self.service.merge(&ran.service);
         let RepairCounts { corrupted, emptied, rolled_back, majorities, .. } = ran.repair;
         let losses = [corrupted, emptied, rolled_back, majorities];
         self.losses.iter_mut().zip(losses).for_each(|(sum, count)| *sum += count);
@@ -115,6 +117,7 @@ impl fmt::Display for Total {
         if self.splits != sim::SplitCounts::default() {
             write!(f, "{}", self.splits)?;
         }
+        write!(f, "{}", self.service)?;
         if self.losses != [0; 4] {
             let [corrupted, emptied, rolled_back, majorities] = self.losses;
             write!(f, "lost disks  {corrupted} corrupted, {emptied} emptied, ")?;

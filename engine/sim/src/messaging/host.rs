@@ -140,7 +140,7 @@ impl Cluster {
         while let Some(packet) = self.nodes[place].host.as_mut().and_then(|h| h.shard.take_mail()) {
             match self.plan.reshard {
                 Some(_) => self.send_handoff_mail(place, packet),
-                None if self.plan.has_splits => self.send_split_mail(place, packet),
+                None if self.plan.splits_groups() => self.send_split_mail(place, packet),
                 None => self.send_packet(place, &packet),
             }
         }

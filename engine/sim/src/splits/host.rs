@@ -8,12 +8,15 @@ use engine::{GroupId, NodeView, Op, Outcome, RequestError};
 
 use super::database::{Database, Name};
 use super::range::{Applier, FIRST_GROUP, MemoryRange, Range};
-use super::{Count, SharedRunners, SplitEvent, Splits};
-use crate::boot::new_view;
+use super::store::RangeRunners;
+use super::{Count, SplitEvent, Splits};
+use crate::boot::{SharedNode, new_view};
 use crate::cluster::Cluster;
 use crate::machine::MachineFactory;
 use crate::messaging::Submission;
 use crate::node::Input;
+use crate::on_disk::SharedRunners;
+use crate::service::Recipient;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// Set in the tickets of this workload.
@@ -27,11 +30,12 @@ pub(crate) fn is_of_splits(ticket: u64) -> bool {
 
 /// The receiver of an outcome.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Caller {
+pub(crate) enum Caller {
     Client { client: usize, group: GroupId, sent: Nanos },
     Job { group: GroupId, serial: u64 },
     Mail { place: usize, ticket: u64 },
     Cut { node: usize, started: Nanos },
+    Service(Recipient),
     Nobody,
 }
 
@@ -43,26 +47,26 @@ pub(crate) struct SplitNode {
     applier: Applier,
 }
 
-impl SplitNode {
-    pub(crate) fn view(&self) -> Arc<NodeView> {
+impl SharedNode for SplitNode {
+    fn view(&self) -> Arc<NodeView> {
         Arc::clone(&self.view)
     }
 
-    pub(crate) fn machines(&self) -> MachineFactory {
+    fn machines(&self) -> Option<MachineFactory> {
         let applier = self.applier.clone();
-        Rc::new(move |group| Box::new(MemoryRange::new(applier.of(group), Range::new(group))))
+        Some(Rc::new(move |group| Box::new(MemoryRange::new(applier.of(group), Range::new(group)))))
     }
 
-    pub(crate) fn runners(&self) -> SharedRunners {
-        SharedRunners::new(Rc::clone(&self.database), self.applier.clone())
+    fn runners(&self) -> Box<dyn SharedRunners> {
+        Box::new(RangeRunners::new(Rc::clone(&self.database), self.applier.clone()))
     }
 
-    /// Returns the groups that have a state in the database.
-    pub(crate) fn stored_groups(&self) -> impl Iterator<Item = GroupId> {
-        self.database.tables().names().into_iter().filter_map(|name| match name {
+    fn stored_groups(&self) -> Vec<GroupId> {
+        let group = |name| match name {
             Name::State(group) => Some(group),
             Name::Part(_) => None,
-        })
+        };
+        self.database.tables().names().into_iter().filter_map(group).collect()
     }
 }
 
@@ -122,11 +126,11 @@ impl Cluster {
     }
 
     /// Submits a request on a node. It gets no outcome if the node crashes.
-    pub(super) fn call(&mut self, node: usize, (group, op): (GroupId, Op), caller: Caller) {
+    pub(crate) fn call(&mut self, node: usize, (group, op): (GroupId, Op), caller: Caller) {
         self.splits.last_ticket += 1;
         let ticket = TICKET | self.splits.last_ticket;
         self.splits.callers.insert(ticket, caller);
-        if self.splits.node(node).is_none() {
+        if self.nodes[node].host.is_none() {
             return self.split_outcome(ticket, Err(RequestError::Stopped));
         }
         let options = RequestOptions::default().forward(!matches!(caller, Caller::Job { .. }));
@@ -148,6 +152,7 @@ impl Cluster {
                 self.push_input(place, Input::MailOutcome { ticket, outcome });
             }
             Caller::Cut { node, started } => self.finish_cut(node, started, outcome),
+            Caller::Service(recipient) => self.service_outcome(recipient, outcome),
             Caller::Nobody => {}
         }
     }

@@ -10,7 +10,7 @@ use engine::{GroupId, NodeId, NodeView, Op, Outcome};
 use super::SplitEvent;
 use super::host::Caller;
 use crate::NANOS_PER_MS;
-use crate::boot::new_view;
+use crate::boot::{SharedNode, new_view};
 use crate::cluster::Cluster;
 use crate::queue::Event;
 

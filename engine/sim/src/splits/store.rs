@@ -9,7 +9,7 @@ use engine::{ApplyBatch, DiskStateMachine, GroupId, Index, MachineResult, Snapsh
 use super::database::{Database, Head, Name, Tables};
 use super::range::{Applier, Range};
 use super::{Count, SplitPlant};
-use crate::on_disk::Files;
+use crate::on_disk::{Files, SharedRunners};
 
 /// The storage of one replica. Its directory has only the checkpoint.
 #[derive(Clone)]
@@ -147,18 +147,20 @@ impl DiskStateMachine for DiskRange {
 }
 
 /// The ranges of a running shard.
-pub(crate) struct SharedRunners {
+pub(super) struct RangeRunners {
     database: Rc<Database>,
     applier: Applier,
     runners: BTreeMap<GroupId, DiskRunner<Store>>,
 }
 
-impl SharedRunners {
+impl RangeRunners {
     pub(super) fn new(database: Rc<Database>, applier: Applier) -> Self {
         Self { database, applier, runners: BTreeMap::new() }
     }
+}
 
-    pub(crate) fn run(&mut self, task: DiskTask, directory: Files) -> DiskReport {
+impl SharedRunners for RangeRunners {
+    fn run(&mut self, task: DiskTask, directory: Files) -> DiskReport {
         let group = task.group();
         let runner = self.runners.entry(group).or_insert_with(|| {
             let (database, applier) = (Rc::clone(&self.database), self.applier.of(group));
@@ -168,7 +170,7 @@ impl SharedRunners {
         runner.run(task)
     }
 
-    pub(crate) fn digest(&self, group: GroupId) -> Option<u64> {
+    fn digest(&self, group: GroupId) -> Option<u64> {
         Some(self.runners.get(&group)?.machine()?.load().digest())
     }
 }

@@ -12,6 +12,7 @@ mod plants;
 mod regressions;
 mod repair;
 mod seeds;
+mod services;
 mod smoke;
 mod splits;
 

@@ -5,9 +5,9 @@ use std::fmt::Debug;
 
 use sim::{
     AUTOPILOT_PLANT_SEEDS, AutopilotPlant, BandwidthPlant, CORES_PLANT_SEEDS, CoresPlant, CutPlant,
-    DegradedPlant, DiskPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, RepairPlant,
-    ReshardPlant, Scenario, SplitPlant, StallPlant, StrangerPlant, TRANSACTION_PLANT_SEEDS,
-    TransactionPlant, run, run_elsewhere,
+    DegradedPlant, DiskPlant, MessagingPlant, Options, Plant, RESHARD_PLANT_SEEDS, RangePlant,
+    RepairPlant, ReshardPlant, Scenario, SplitPlant, StallPlant, StrangerPlant,
+    TRANSACTION_PLANT_SEEDS, TransactionPlant, run, run_elsewhere,
 };
 
 use crate::seeds;
@@ -374,5 +374,19 @@ fn split_bugs_are_found() {
         let mut scenario = Scenario::default();
         scenario.split_plant = Some(plant);
         assert_found(plant, scenario, SplitPlant::SEEDS, invariant);
+    }
+}
+
+#[test]
+fn range_bugs_are_found() {
+    for &plant in <RangePlant as clap::ValueEnum>::value_variants() {
+        let invariant = match plant {
+            RangePlant::ServiceKeepsState => "Deterministic Service",
+            RangePlant::MergeSharesNamespace | RangePlant::EndIgnored => "One Owner",
+            _ => "Workload",
+        };
+        let mut scenario = Scenario::default();
+        scenario.range_plant = Some(plant);
+        assert_found(plant, scenario, RangePlant::SEEDS, invariant);
     }
 }

@@ -1,0 +1,90 @@
+//! The `--ranges` workload, which uses only the public API of [`Simulation`].
+//!
+//! Its service keeps `lists`. The `clients` append to a few *hot* keys and read all keys, and the
+//! `history` of that must be strictly serializable. The other keys are *cold*: each is loaded with
+//! one large element, so that ranges split, and is later deleted, so that they merge.
+
+mod clients;
+mod history;
+mod lists;
+mod plant;
+
+use std::time::Duration;
+
+use self::clients::Clients;
+use self::lists::{Command, Lists};
+pub use self::plant::RangePlant;
+use crate::{Options, ScenarioReport, Simulation, World};
+
+/// The assertions of this workload.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Workload: The history is strictly serializable, with the restored backup as one read. All \
+     calls with one request ID have one result, and scans return each key once and in order. Ranges \
+     split after the load, and merge after the deletion.",
+];
+
+/// The number of ranges that the load must lead to.
+const LOADED_RANGES: usize = 3;
+/// The time for a split or merge that is due. It includes the minute of faults.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(crate) fn run(seed: u64, options: Options, plant: Option<RangePlant>) -> ScenarioReport {
+    let has_state = plant == Some(RangePlant::ServiceKeepsState);
+    let mut simulation = Simulation::new(move || Lists::new(has_state))
+        .spare_nodes(2)
+        .options(options)
+        .placement(|placement| {
+            placement.split_bytes = 6000;
+            placement.merge_bytes = 1500;
+            placement.min_ranges = 2;
+        });
+    let has_short_retention = seed % 3 == 1;
+    if has_short_retention {
+        simulation = simulation.retention(Duration::from_secs(1));
+    }
+    ranges::plant::set(plant.and_then(RangePlant::in_ranges));
+    let report = simulation.run(seed, |world| operate(world, has_short_retention));
+    ranges::plant::set(None);
+    report
+}
+
+async fn operate(world: World<Lists>, has_short_retention: bool) {
+    let pause = async || world.sleep(Duration::from_millis(500 + world.random(3000))).await;
+    let clients = Clients::new(world.clone(), has_short_retention);
+    clients.change_cold_keys(Command::Load).await;
+    clients.start();
+    await_ranges(&world, |count| count >= LOADED_RANGES).await;
+    pause().await;
+    world.add_node();
+    world.add_node();
+    pause().await;
+    world.kill_node(1 + world.random(4));
+    pause().await;
+
+    let (started, earlier_writes) = (world.now(), clients.writes_with_ids());
+    let backup = world.backup().await;
+    let backup_time = started..world.now();
+
+    clients.change_cold_keys(Command::Delete).await;
+    pause().await;
+    clients.stop().await;
+    world.heal().await;
+    await_ranges(&world, |count| count < LOADED_RANGES).await;
+    clients.check().await;
+
+    world.restore(&backup, [1, 2, 3, 3][world.random(4) as usize]).await;
+    clients.continue_from_backup(backup_time, earlier_writes).await;
+    clients.start();
+    pause().await;
+    clients.stop().await;
+    world.heal().await;
+    clients.check().await;
+}
+
+async fn await_ranges(world: &World<Lists>, is_wanted: impl Fn(usize) -> bool) {
+    let deadline = world.now() + PLACEMENT_TIMEOUT;
+    while !is_wanted(world.range_count()) {
+        assert!(world.now() < deadline, "the number of ranges stays {}", world.range_count());
+        world.sleep(Duration::from_millis(100)).await;
+    }
+}

@@ -1,0 +1,53 @@
+//! The planted bugs of the `--ranges` workload.
+
+use clap::ValueEnum;
+use ranges::plant::Plant;
+
+/// A deliberate bug in the crate `ranges`, or in a service on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[non_exhaustive]
+pub enum RangePlant {
+    /// A repeated batch is applied again.
+    BatchReceiptIgnored,
+    /// The requests of a batch in doubt are sent in new batches after a redirect.
+    RedirectEndsDoubt,
+    /// A request is applied although its receipt may have expired.
+    HorizonIgnored,
+    /// A read does not wait for a lock.
+    ReadIgnoresLocks,
+    /// A transaction commits after a waiter has aborted it.
+    CommitAfterAbort,
+    /// A waiter takes a stale lock for aborted, without asking its last key.
+    StaleLockDropped,
+    /// A range serves the keys beyond its end.
+    EndIgnored,
+    /// A merge leaves the locks behind.
+    MergeDropsLocks,
+    /// A merge leaves the receipts behind.
+    MergeDropsReceipts,
+    /// A range absorbs keys into a namespace that it shares with their former owner.
+    MergeSharesNamespace,
+    /// The service stores a counter that it keeps in memory, so it is not deterministic.
+    ServiceKeepsState,
+}
+
+impl RangePlant {
+    /// The seed budget: a seed in `0..SEEDS` must detect each bug.
+    pub const SEEDS: u64 = 200;
+
+    pub(super) fn in_ranges(self) -> Option<Plant> {
+        Some(match self {
+            Self::BatchReceiptIgnored => Plant::BatchReceiptIgnored,
+            Self::RedirectEndsDoubt => Plant::RedirectEndsDoubt,
+            Self::HorizonIgnored => Plant::HorizonIgnored,
+            Self::ReadIgnoresLocks => Plant::ReadIgnoresLocks,
+            Self::CommitAfterAbort => Plant::CommitAfterAbort,
+            Self::StaleLockDropped => Plant::StaleLockDropped,
+            Self::EndIgnored => Plant::EndIgnored,
+            Self::MergeDropsLocks => Plant::MergeDropsLocks,
+            Self::MergeDropsReceipts => Plant::MergeDropsReceipts,
+            Self::MergeSharesNamespace => Plant::MergeSharesNamespace,
+            Self::ServiceKeepsState => return None,
+        })
+    }
+}

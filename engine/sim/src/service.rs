@@ -1,0 +1,288 @@
+//! Runs any [`ranges::Service`] and its workload in the simulator.
+//!
+//! `simulation` and `world` are the public API. The `runtime` alternates between the events of the
+//! cluster and the tasks of the workload. Each node runs a `process` with the production router and
+//! agent, and a `store` whose states the `ledger` compares. `recovery` has the checks after
+//! healing, and `backup` models the operator's backup and restore.
+
+mod backup;
+mod counts;
+mod executor;
+mod ledger;
+mod process;
+mod recovery;
+mod runtime;
+mod simulation;
+mod store;
+mod world;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use engine::{EngineConfig, GroupId, NodeId, Op, Outcome};
+use ranges::bare::{FIRST_RANGE, Inbox};
+
+pub use self::backup::Backup;
+pub use self::counts::ServiceCounts;
+use self::ledger::{Change, Ledger};
+use self::process::Process;
+pub(crate) use self::process::Recipient;
+use self::simulation::Settings;
+pub use self::simulation::Simulation;
+use self::store::Database;
+pub use self::world::{Task, World};
+use crate::boot::{SharedNode, learn_versions, new_view};
+use crate::cluster::Cluster;
+use crate::faults::{Fault, Plan};
+use crate::queue::Event;
+use crate::rng::Rng;
+use crate::splits::Caller;
+use crate::{NANOS_PER_MS, Nanos};
+
+/// The invariants of every simulated service.
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Deterministic Service: The replicas of a range have equal digests at equal indexes.",
+    "One Owner: No two ranges have the same key, and after healing every key has a range. In a \
+     node's database, each row belongs to exactly one replica or part.",
+    "Requests End: Every request ends within its timeout.",
+    "Recovery: After healing, every merge ends, dead nodes are replaced, and no request times out.",
+    "Entry Size: Each log entry fits the simulated WAL.",
+    "Workload: The workload ends, and none of its assertions fails.",
+];
+
+/// The faults end by themselves after this time.
+const FAULTS_MAX: Nanos = 60_000 * NANOS_PER_MS;
+/// The longest pause between two merges that the autopilot has not asked for.
+const MERGE_INTERVAL_MS: u64 = 6000;
+
+/// The part of the plan that the nodes are configured from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ServicePlan {
+    /// The number of nodes in the node table. The later ones are spares.
+    members: usize,
+    command_version: u8,
+}
+
+impl ServicePlan {
+    pub(crate) fn command_version(self) -> u8 {
+        self.command_version
+    }
+
+    pub(crate) fn configure(self, config: &mut EngineConfig) {
+        config.command_version = self.command_version;
+        config.nodes.truncate(self.members);
+        for group in &mut config.groups {
+            group.replicas = (1..=group.replicas.len() as u64).map(NodeId).collect();
+        }
+    }
+}
+
+/// An event of a simulated service.
+#[derive(Clone, Debug)]
+pub(crate) enum ServiceEvent {
+    /// The router and the agent of a node run, unless this was rescheduled.
+    Poll(usize),
+    /// A request gets an outcome other than that of its shard.
+    Outcome(Recipient, Outcome),
+    /// A write arrives, possibly after its sender has given up.
+    LateWrite(GroupId, Op),
+    /// A random range begins to merge.
+    Merge,
+    Fault(Fault, usize),
+    Heal,
+}
+
+/// The state of a simulated service in one cluster.
+pub(crate) struct ServiceHost {
+    settings: Settings,
+    /// These two are by node, and outlast its processes.
+    databases: Vec<Database>,
+    inboxes: Vec<Inbox>,
+    processes: BTreeMap<usize, Process>,
+    /// The time of each node's next poll.
+    polls: BTreeMap<usize, Nanos>,
+    /// The nodes that were killed for good.
+    dead: BTreeSet<usize>,
+    ledger: Rc<RefCell<Ledger>>,
+    /// The receivers of the operator's requests.
+    replies: Vec<Option<oneshot::Sender<Outcome>>>,
+    has_skewed_clocks: bool,
+    /// During the faults, the outcome of one write in this many is lost.
+    loss_interval: u64,
+    /// The faults have ended, and the cluster was found to serve.
+    has_recovered: bool,
+    counts: ServiceCounts,
+}
+
+impl ServiceHost {
+    pub(crate) fn shared_node(&self, node: usize) -> Option<&dyn SharedNode> {
+        Some(self.processes.get(&node)?)
+    }
+}
+
+impl Cluster {
+    /// Returns a cluster without faults, whose nodes start at `now`. Each node has an inbox.
+    fn for_service(seed: u64, settings: Settings, inboxes: Vec<Inbox>, now: Nanos) -> Self {
+        let mut rng = Rng::new(seed.wrapping_add(now));
+        let mut plan = Plan::draw(&mut rng, settings.options);
+        let Settings { nodes: members, command_version, .. } = settings;
+        plan.service = Some(ServicePlan { members, command_version });
+        (plan.nodes, plan.replicas) = (inboxes.len(), members.min(3));
+        plan.shards = [1, 1, 2][rng.index(3)];
+        (plan.groups, plan.clients, plan.objects) = (FIRST_RANGE.number(), 0, Vec::new());
+        plan.member_change_ms = None;
+        plan.pause_ms = plan.pause_ms.max(1500);
+        plan.segment_bytes = 4 * settings.entry_bytes.next_power_of_two() as u64;
+        plan.snapshot_log_bytes = [2000, 8000, 100_000][rng.index(3)];
+        let host = ServiceHost {
+            databases: inboxes.iter().map(|_| Database::default()).collect(),
+            inboxes,
+            processes: BTreeMap::new(),
+            polls: BTreeMap::new(),
+            dead: BTreeSet::new(),
+            ledger: Rc::default(),
+            replies: Vec::new(),
+            has_skewed_clocks: rng.one_in(2),
+            loss_interval: [10, 30, 300][rng.index(3)],
+            has_recovered: false,
+            counts: ServiceCounts::default(),
+            settings,
+        };
+        let mut cluster = Self::with_plan(seed, host.settings.options.into(), plan, rng);
+        let has_skewed_clocks = host.has_skewed_clocks;
+        (cluster.service, cluster.now, cluster.healed) = (Some(host), now, Some(now));
+        cluster.count("clusters", "with skewed clocks", has_skewed_clocks);
+        (0..members).for_each(|node| cluster.queue.push(now, Event::Start { node }));
+        cluster
+    }
+
+    fn service(&self) -> &ServiceHost {
+        self.service.as_ref().unwrap_or_else(|| unreachable!("the run has a service"))
+    }
+
+    fn service_mut(&mut self) -> &mut ServiceHost {
+        self.service.as_mut().unwrap_or_else(|| unreachable!("the run has a service"))
+    }
+
+    fn count(&mut self, area: &'static str, label: &'static str, value: impl Into<u64>) {
+        self.service_mut().counts.add(area, label, value.into());
+    }
+
+    /// Adds a line to the trace and its hash.
+    fn note(&mut self, text: String) {
+        self.trace.note(self.now, &[100, crate::hash(text.as_bytes())], || text);
+    }
+
+    /// Schedules an event at a random time within `ms`.
+    fn service_within(&mut self, ms: u64, event: ServiceEvent) {
+        let at = self.now + self.rng.below(ms * NANOS_PER_MS);
+        self.queue.push(at, Event::Service(event));
+    }
+
+    fn begin_faults(&mut self) {
+        (self.healed, self.plan.faults_for) = (None, self.now + FAULTS_MAX);
+        self.queue.push(self.now + 1000 * NANOS_PER_MS, Event::Fault);
+        self.queue.push(self.plan.faults_for, Event::Service(ServiceEvent::Heal));
+        self.service_within(MERGE_INTERVAL_MS, ServiceEvent::Merge);
+    }
+
+    pub(crate) fn service_event(&mut self, event: ServiceEvent) {
+        match event {
+            ServiceEvent::Poll(node) => self.poll_service(node),
+            ServiceEvent::Outcome(recipient, outcome) => self.service_outcome(recipient, outcome),
+            ServiceEvent::LateWrite(group, op) => {
+                let node = self.draw_member();
+                self.call(node, (group, op), Caller::Nobody);
+            }
+            _ if self.healed.is_some() => {}
+            ServiceEvent::Merge => {
+                self.service_within(MERGE_INTERVAL_MS, ServiceEvent::Merge);
+                self.merge_any_range();
+            }
+            ServiceEvent::Fault(fault, node) => self.inject(fault, node),
+            ServiceEvent::Heal => self.heal(),
+        }
+    }
+
+    /// Whether a node of a simulated service has not been added yet, or is dead for good.
+    pub(crate) fn is_absent(&self, node: usize) -> bool {
+        let is_absent = |it: ServicePlan| node >= it.members || self.service().dead.contains(&node);
+        self.plan.service.is_some_and(is_absent)
+    }
+
+    fn living_members(&self) -> Vec<usize> {
+        (0..self.plan.nodes).filter(|node| !self.is_absent(*node)).collect()
+    }
+
+    /// Returns a random node that runs, if there is one.
+    fn draw_member(&mut self) -> usize {
+        let choice = self.rng.index(self.service().processes.len());
+        self.service().processes.keys().nth(choice).copied().unwrap_or(0)
+    }
+
+    /// Starts the next spare node. All nodes learn of it at once.
+    fn add_member(&mut self) -> Option<NodeId> {
+        let plan = self.plan.service.as_mut().filter(|it| it.members < self.plan.nodes)?;
+        let node = plan.members;
+        plan.members += 1;
+        let id = self.nodes[node].id();
+        let table = new_view(id, &self.plan).nodes();
+        for view in self.service().processes.values().map(Process::view) {
+            view.note_nodes(table.to_vec());
+            learn_versions(&view, &self.plan);
+        }
+        self.queue.push(self.now, Event::Start { node });
+        self.note(format!("OPERATOR adds node {id}"));
+        self.count("clusters", "nodes added", true);
+        Some(id)
+    }
+
+    fn kill_for_good(&mut self, node: usize) {
+        self.note(format!("OPERATOR loses node {} for good", node + 1));
+        self.count("clusters", "nodes killed for good", true);
+        self.service_mut().dead.insert(node);
+        self.service_mut().has_recovered = false;
+        self.kill(node, true);
+    }
+
+    /// Reacts to what the last task of a state machine has changed.
+    pub(crate) fn follow_ledger(&mut self) {
+        let Some(service) = &self.service else { return };
+        let changes = service.ledger.borrow_mut().take_changes();
+        for change in changes {
+            self.note(format!("RANGE {change:?}"));
+            match change {
+                Change::Violation(what) => self.fail(what),
+                Change::Split { child, entry, .. } => {
+                    self.oracle.record_seed(child, entry);
+                    self.lifecycle.active.insert(child.number(), child);
+                    self.count("ranges", "splits", true);
+                    self.disturb_ranges(6);
+                }
+                Change::Bounds { is_merging: true, has_given_locks, .. } => {
+                    self.count("ranges", "pages of merges", true);
+                    self.count("ranges", "pages with locks", has_given_locks);
+                    self.disturb_ranges(20);
+                }
+                Change::Bounds { has_given_locks, .. } => {
+                    self.count("ranges", "splits with locks", has_given_locks);
+                }
+                Change::Retired(group) => {
+                    self.lifecycle.active.remove(&group.number());
+                    self.lifecycle.destroyed += 1;
+                    self.count("ranges", "merges", group != FIRST_RANGE);
+                }
+            }
+        }
+    }
+
+    /// Aims a fault at one in `interval` steps of splits or merges.
+    fn disturb_ranges(&mut self, interval: u64) {
+        if self.rng.one_in(interval) {
+            let fault = [Fault::Kill, Fault::Power, Fault::Isolate][self.rng.index(3)];
+            let node = self.draw_member();
+            self.service_within(10, ServiceEvent::Fault(fault, node));
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Compares the states of all replicas, and follows the owners of keys.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Buf;
+use engine::{DiskStateMachine, GroupId, Index, LogId, Splits, Term};
+use ranges::bare::{Bounds, FIRST_RANGE, Machine, RangeInfo};
+
+use crate::oracle::CheckResult;
+
+/// Something that the first replica of a range has applied.
+#[derive(Debug)]
+#[expect(dead_code, reason = "some fields are only for the trace")]
+pub(super) enum Change {
+    Split { parent: GroupId, child: GroupId, entry: LogId },
+    Bounds { group: GroupId, bounds: Option<Bounds>, is_merging: bool, has_given_locks: bool },
+    Retired(GroupId),
+    Violation(String),
+}
+
+#[derive(Default)]
+pub(super) struct Ledger {
+    /// The digest of each state, and the first node that had it.
+    digests: BTreeMap<(GroupId, Index), (u64, usize)>,
+    /// The latest state that any replica has reached.
+    latest: BTreeMap<GroupId, (Index, RangeInfo)>,
+    /// The children of the splits that were reported.
+    children: BTreeSet<GroupId>,
+    changes: Vec<Change>,
+}
+
+impl Ledger {
+    pub(super) fn take_changes(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.changes)
+    }
+
+    pub(super) fn require(&mut self, checked: CheckResult) {
+        self.changes.extend(checked.err().map(Change::Violation));
+    }
+
+    /// Ignores the splits that a restored range remembers.
+    pub(super) fn skip_splits_up_to(&mut self, last_number: u64) {
+        self.children.extend((1..=last_number).map(GroupId));
+    }
+
+    pub(super) fn compare(&mut self, node: usize, (group, index): (GroupId, Index), digest: u64) {
+        let (expected, first) = *self.digests.entry((group, index)).or_insert((digest, node));
+        if digest != expected {
+            let (node, first) = (node + 1, first + 1);
+            self.require(Err(format!(
+                "Deterministic Service: after entry {index} of group {group}, node {node} has \
+                 other rows or replies than node {first} had. The service is not deterministic: \
+                 `apply` and `read` must use only their arguments, and no clock, random number, \
+                 hash map order or state of their own"
+            )));
+        }
+    }
+
+    pub(super) fn observe(&mut self, group: GroupId, machine: &Machine) {
+        let (index, info) = (machine.applied_index(), machine.info());
+        if self.latest.get(&group).is_some_and(|(latest, _)| *latest >= index) {
+            return;
+        }
+        let (_, old) = self.latest.insert(group, (index, info.clone())).unwrap_or_default();
+        let RangeInfo { bounds, is_merging, .. } = info;
+        if bounds != old.bounds {
+            for (child, entry) in machine.splits().into_iter().flat_map(accepted_splits) {
+                if self.children.insert(child) {
+                    self.changes.push(Change::Split { parent: group, child, entry });
+                }
+            }
+            let has_given_locks = info.locks < old.locks;
+            self.changes.push(Change::Bounds { group, bounds, is_merging, has_given_locks });
+            self.require(self.check_disjoint());
+        }
+        if info.is_retired && !old.is_retired {
+            self.changes.push(Change::Retired(group));
+        }
+    }
+
+    /// Returns the ranges that have keys, in the order of those.
+    pub(super) fn owners(&self) -> Vec<(GroupId, Bounds)> {
+        let owned = self.latest.iter().filter_map(|(id, it)| Some((*id, it.1.bounds.clone()?)));
+        let mut owners = Vec::from_iter(owned);
+        owners.sort_by(|a, b| a.1.start().cmp(b.1.start()));
+        owners
+    }
+
+    /// A range gives keys up before another gets them, so the latest states never overlap.
+    fn check_disjoint(&self) -> CheckResult {
+        let owners = self.owners();
+        let overlaps =
+            |left: &Bounds, right: &Bounds| left.end().is_none_or(|it| it > right.start());
+        match owners.windows(2).find(|pair| overlaps(&pair[0].1, &pair[1].1)) {
+            Some(pair) => Err(format!("One Owner: two ranges overlap: {pair:?}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that no merge is running, and that each key has an owner.
+    pub(super) fn check_complete(&self) -> CheckResult {
+        if let Some((group, _)) = self.latest.iter().find(|(_, (_, info))| info.is_merging) {
+            return Err(format!("Recovery: the merge of group {group} has not ended"));
+        }
+        let owners = self.owners();
+        // No state has been seen before the first write.
+        if owners.is_empty() && !self.latest.contains_key(&FIRST_RANGE) || is_chain(&owners) {
+            return Ok(());
+        }
+        Err(format!("One Owner: some keys have no range, or a link is wrong: {owners:?}"))
+    }
+}
+
+/// Whether these sorted ranges have all keys, and each names the next.
+pub(super) fn is_chain(ranges: &[(GroupId, Bounds)]) -> bool {
+    let mut next = Some((FIRST_RANGE, bytes::Bytes::new()));
+    for (group, bounds) in ranges {
+        if next != Some((GroupId(group.number()), bounds.start().clone())) {
+            return false;
+        }
+        next = bounds.next().zip(bounds.end().cloned());
+    }
+    next.is_none()
+}
+
+/// Returns the child and the entry of each accepted split. `FORMATS.md` has the table's format.
+fn accepted_splits(splits: &Splits) -> Vec<(GroupId, LogId)> {
+    const HEADER_BYTES: usize = 9;
+    const VERDICT_BYTES: usize = 40;
+    let mut table = Vec::new();
+    splits.encode(&mut table);
+    let parse = |mut verdict: &[u8]| {
+        let [child, _, term, index, accepted] = [(); 5].map(|()| verdict.get_u64_le());
+        (accepted == 1).then(|| (GroupId(child), LogId::new(Term(term), Index(index))))
+    };
+    table[HEADER_BYTES..].chunks(VERDICT_BYTES).filter_map(parse).collect()
+}

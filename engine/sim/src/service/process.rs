@@ -1,0 +1,295 @@
+//! The router and the placement agent of a running node, and the checks of its clients' requests.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::{GroupId, LogId, NodeView, Op, Outcome, RequestError};
+use ranges::Failure;
+use ranges::bare::{self, Agent, Completion, Inbox, Router};
+
+use super::ServiceEvent;
+use super::store::NodeStore;
+use crate::boot::{SharedNode, new_view};
+use crate::cluster::Cluster;
+use crate::node::WALL_START_MS;
+use crate::on_disk::SharedRunners;
+use crate::oracle::CheckResult;
+use crate::queue::Event;
+use crate::splits::Caller;
+use crate::{NANOS_PER_MS, Nanos};
+
+/// The default timeout of clients. After healing, it must be enough.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
+/// A node that is down fails its requests after this time.
+const REFUSAL_DELAY: Nanos = 50 * NANOS_PER_MS;
+/// The longest time until a write with a lost outcome arrives, and until its sender gives up.
+const LOSS_DELAY_MS: u64 = 1500;
+
+/// The sender of a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Recipient {
+    Router { process: u64, ticket: u64 },
+    Agent { process: u64, ticket: u64 },
+    Operator(usize),
+}
+
+/// A request of a client.
+struct Request {
+    caller: bare::Caller,
+    /// Its entry in [`Process::deadlines`].
+    deadline: (u64, u64),
+    must_succeed: bool,
+}
+
+pub(super) struct Process {
+    id: u64,
+    view: Arc<NodeView>,
+    store: NodeStore,
+    /// A merge has no request.
+    router: Router<Option<Request>>,
+    agent: Agent,
+    agent_due_ms: u64,
+    /// The deadline in milliseconds and the number of each unfinished request.
+    deadlines: BTreeSet<(u64, u64)>,
+    requests: u64,
+}
+
+impl SharedNode for Process {
+    fn view(&self) -> Arc<NodeView> {
+        Arc::clone(&self.view)
+    }
+
+    fn runners(&self) -> Box<dyn SharedRunners> {
+        self.store.runners()
+    }
+
+    fn stored_groups(&self) -> Vec<GroupId> {
+        self.store.groups()
+    }
+}
+
+impl Process {
+    pub(super) fn store(&self) -> &NodeStore {
+        &self.store
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.router.next_deadline_ms().is_none()
+    }
+
+    /// Returns the number of new requests.
+    fn accept(&mut self, inbox: &Inbox, now_ms: u64, has_recovered: bool) -> u64 {
+        let before = self.requests;
+        inbox.deliver_as(&mut self.router, |caller, timeout| {
+            self.requests += 1;
+            let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+            let deadline = (now_ms.saturating_add(timeout_ms), self.requests);
+            self.deadlines.insert(deadline);
+            Some(Request { caller, deadline, must_succeed: has_recovered && timeout >= TIMEOUT })
+        });
+        self.router.cancel_where(|it| it.as_ref().is_some_and(|it| it.caller.has_left()));
+        self.requests - before
+    }
+
+    fn poll(&mut self, now_ms: u64, unix_ms: u64) -> Vec<(Recipient, GroupId, Op)> {
+        let (process, mut sent) = (self.id, Vec::new());
+        for (ticket, group, op) in self.router.poll(&self.view, now_ms, unix_ms) {
+            sent.push((Recipient::Router { process, ticket }, group, op));
+        }
+        if now_ms >= self.agent_due_ms {
+            for (ticket, group, op) in self.agent.poll(&self.view, now_ms, unix_ms) {
+                sent.push((Recipient::Agent { process, ticket }, group, op));
+            }
+            self.agent_due_ms = now_ms + self.agent.pause_ms(now_ms);
+        }
+        sent
+    }
+
+    fn take_finished(&mut self) -> Vec<(Request, Completion)> {
+        let finished = self.router.take_finished().into_iter();
+        let requests = finished.filter_map(|(request, completion)| Some((request?, completion)));
+        requests.inspect(|(request, _)| _ = self.deadlines.remove(&request.deadline)).collect()
+    }
+
+    /// No request is overdue, and the router will wake in time for the next deadline.
+    fn check_deadlines(&self, now_ms: u64) -> CheckResult {
+        let Some(&(due_ms, _)) = self.deadlines.first() else { return Ok(()) };
+        if now_ms < due_ms && self.router.next_deadline_ms().is_some_and(|at| at <= due_ms) {
+            return Ok(());
+        }
+        Err(format!("Requests End: a request on node {} outlasts its timeout", self.view.node()))
+    }
+}
+
+impl Cluster {
+    /// Called before the shards of a node start.
+    pub(crate) fn start_service(&mut self, node: usize) {
+        let Some(service) = &mut self.service else { return };
+        let (id, settings) = (self.rng.next(), &service.settings);
+        let database = service.databases[node].clone();
+        let store = NodeStore::open(node, database, settings, Rc::clone(&service.ledger));
+        let registry = Arc::clone(store.store().registry());
+        let agent = Agent::new(self.rng.next(), settings.placement.clone(), None, registry);
+        let mut router = Router::new(id, settings.retention);
+        router.limit_merge_pages([300, 1000, 4000][self.rng.index(3)]);
+        let process = Process {
+            id,
+            view: new_view(self.nodes[node].id(), &self.plan),
+            store,
+            router,
+            agent,
+            agent_due_ms: 0,
+            deadlines: BTreeSet::new(),
+            requests: 0,
+        };
+        service.processes.insert(node, process);
+        self.poll_service_soon(node);
+    }
+
+    /// The requests of the node's clients fail, and its database loses unsynced writes.
+    pub(crate) fn stop_service(&mut self, node: usize) {
+        let Some(service) = &mut self.service else { return };
+        let Some(process) = service.processes.remove(&node) else { return };
+        service.databases[node].crash(self.rng.next());
+        for (name, value) in process.router.counters() {
+            service.counts.add("routers", name, value);
+        }
+    }
+
+    pub(super) fn unix_ms(&self, node: usize) -> u64 {
+        match self.service().has_skewed_clocks {
+            true => self.nodes[node].wall_ms(self.now),
+            false => WALL_START_MS + self.now / NANOS_PER_MS,
+        }
+    }
+
+    /// Call it after the workload has run.
+    pub(super) fn notice_requests(&mut self) {
+        for node in 0..self.plan.nodes {
+            if !self.service().inboxes[node].is_empty() {
+                self.poll_service_soon(node);
+            }
+        }
+    }
+
+    fn poll_service_soon(&mut self, node: usize) {
+        let runs = self.service().processes.contains_key(&node);
+        let delay = if runs { self.rng.between(1000, 100_000) } else { REFUSAL_DELAY };
+        self.poll_service_at(node, self.now + delay);
+    }
+
+    fn poll_service_at(&mut self, node: usize, at: Nanos) {
+        let planned = self.service_mut().polls.entry(node).or_insert(Nanos::MAX);
+        if at < *planned {
+            *planned = at;
+            self.queue.push(at, Event::Service(ServiceEvent::Poll(node)));
+        }
+    }
+
+    pub(super) fn poll_service(&mut self, node: usize) {
+        let (now, unix_ms) = (self.now, self.unix_ms(node));
+        let Some(service) = self.service.as_mut().filter(|it| it.polls.get(&node) == Some(&now))
+        else {
+            return;
+        };
+        service.polls.remove(&node);
+        let (inbox, clock) = (&service.inboxes[node], &self.nodes[node]);
+        let Some(process) = service.processes.get_mut(&node) else {
+            // Dropping the callers fails their requests.
+            return inbox.deliver(&mut Router::new(0, TIMEOUT));
+        };
+        if clock.paused_until > now {
+            // Healing may end the pause early.
+            return self.poll_service_at(node, clock.paused_until.min(now + REFUSAL_DELAY));
+        }
+        let now_ms = clock.clock(now) / NANOS_PER_MS;
+        self.stats.operations += process.accept(inbox, now_ms, service.has_recovered);
+        let (sent, finished) = (process.poll(now_ms, unix_ms), process.take_finished());
+        let due_ms =
+            process.router.next_deadline_ms().unwrap_or(u64::MAX).min(process.agent_due_ms);
+        let (due, checked) = (clock.when(due_ms * NANOS_PER_MS), process.check_deadlines(now_ms));
+        self.poll_service_at(node, due.max(now + 1000));
+        self.require(checked);
+        sent.into_iter().for_each(|request| self.send_for_service(node, request));
+        for (request, completion) in finished {
+            self.finish_service_request(node, request, completion);
+        }
+    }
+
+    fn finish_service_request(&mut self, node: usize, request: Request, completion: Completion) {
+        let failure = completion.failure();
+        self.stats.answered += u64::from(!failure.is_some_and(Failure::may_have_been_applied));
+        if request.must_succeed && self.service().has_recovered && !request.caller.has_left() {
+            self.count("clusters", "requests after healing", true);
+            if let Some(failure @ (Failure::Unavailable(_) | Failure::Uncertain)) = failure {
+                self.fail(format!("Recovery: on node {} after healing, {failure}", node + 1));
+            }
+        }
+        request.caller.complete(completion);
+    }
+
+    fn send_for_service(&mut self, node: usize, (recipient, group, op): (Recipient, GroupId, Op)) {
+        self.trace.note(self.now, &[101, node as u64, group.0], || {
+            format!("node {} {recipient:?} sends to group {group}: {op:?}", node + 1)
+        });
+        if let Op::Write(entry) = &op {
+            let (bytes, limit) = (entry.len(), self.service().settings.entry_bytes);
+            if bytes > limit {
+                return self.fail(format!(
+                    "Entry Size: a log entry has {bytes} bytes, but the limit is {limit}; raise \
+                     `Simulation::entry_bytes`"
+                ));
+            }
+            if self.healed.is_none() && self.rng.one_in(self.service().loss_interval) {
+                return self.lose_outcome(recipient, group, op);
+            }
+        }
+        self.call(node, (group, op), Caller::Service(recipient));
+    }
+
+    /// Failovers alone leave too few writes in doubt to meet a split or a merge.
+    fn lose_outcome(&mut self, recipient: Recipient, group: GroupId, op: Op) {
+        self.count("clusters", "lost outcomes", true);
+        let delay_ms = [1, 1, LOSS_DELAY_MS][self.rng.index(3)];
+        self.service_within(delay_ms, ServiceEvent::LateWrite(group, op));
+        let outcome = Err(RequestError::Uncertain { id: LogId::default() });
+        self.service_within(LOSS_DELAY_MS, ServiceEvent::Outcome(recipient, outcome));
+    }
+
+    pub(crate) fn service_outcome(&mut self, recipient: Recipient, outcome: Outcome) {
+        let service = self.service_mut();
+        let (id, ticket) = match recipient {
+            Recipient::Router { process, ticket } | Recipient::Agent { process, ticket } => {
+                (process, ticket)
+            }
+            // The operator may have given up.
+            Recipient::Operator(request) => {
+                return drop(service.replies[request].take().map(|reply| reply.send(outcome)));
+            }
+        };
+        let Some((&node, process)) = service.processes.iter_mut().find(|(_, it)| it.id == id)
+        else {
+            return;
+        };
+        if matches!(recipient, Recipient::Agent { .. }) {
+            process.agent.outcome(ticket, outcome);
+            process.agent_due_ms = 0;
+        } else {
+            process.router.outcome(ticket, outcome);
+        }
+        self.poll_service_soon(node);
+    }
+
+    /// Any node may merge any range at any time. So ranges merge under every workload.
+    pub(super) fn merge_any_range(&mut self) {
+        let (node, owners) = (self.draw_member(), self.service().ledger.borrow().owners());
+        let choice = 1 + self.rng.index(owners.len().saturating_sub(1));
+        let Some((group, bounds)) = owners.get(choice) else { return };
+        let Some(process) = self.service_mut().processes.get_mut(&node) else { return };
+        process.router.merge(*group, Some(bounds.start().clone()), None);
+        self.note(format!("FAULT node {} merges group {group}", node + 1));
+        self.poll_service_soon(node);
+    }
+}

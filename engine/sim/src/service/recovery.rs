@@ -1,0 +1,139 @@
+//! Ends the faults, and checks that the cluster recovers and converges.
+
+use engine::{GroupId, Op};
+use ranges::bare::{HOME, Query, parse_record, read_record};
+
+use super::ServiceEvent;
+use super::runtime::Runtime;
+use crate::cluster::Cluster;
+use crate::oracle::CheckResult;
+use crate::{NANOS_PER_MS, Nanos};
+
+const RETRY_INTERVAL: Nanos = 200 * NANOS_PER_MS;
+/// A reserved child tries to cancel its split every 30 election timeouts.
+const RECOVERY_TIMEOUT: Nanos = 90_000 * NANOS_PER_MS;
+
+impl Runtime {
+    /// Repeats `attempt` until it succeeds. If it still fails long after the faults have ended, its
+    /// error ends the run.
+    pub(super) async fn eventually<T>(&self, attempt: impl AsyncFn() -> Result<T, String>) -> T {
+        let started = self.now();
+        loop {
+            let violation = match attempt().await {
+                Ok(value) => return value,
+                Err(violation) => violation,
+            };
+            let (healed, now) = (self.healed(), self.now());
+            self.cluster().trace.note(now, &[102], || format!("OPERATOR waits: {violation}"));
+            if healed.is_some_and(|at| now > at.max(started) + RECOVERY_TIMEOUT) {
+                self.cluster().fail(violation);
+            }
+            self.sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    fn healed(&self) -> Option<Nanos> {
+        self.cluster().healed
+    }
+
+    pub(super) async fn heal(&self) {
+        self.cluster().service_event(ServiceEvent::Heal);
+        self.eventually(async || {
+            self.cluster().check_service_recovered()?;
+            self.probe_groups().await
+        })
+        .await;
+        self.cluster().note("OPERATOR sees that the cluster has recovered".to_owned());
+        self.cluster().service_mut().has_recovered = true;
+    }
+
+    /// Every node must reach every group, also if the workload sends nothing more.
+    async fn probe_groups(&self) -> CheckResult {
+        let nodes = self.cluster().living_members();
+        let groups = self.cluster().groups();
+        for (node, group) in nodes.into_iter().flat_map(|n| groups.iter().map(move |g| (n, *g))) {
+            let request = (GroupId(group.number()), Op::Read(Query::Describe.encode()));
+            if let Err(error) = self.call(node, request).await {
+                return Err(format!(
+                    "Recovery: node {} cannot read group {group}: {error}",
+                    node + 1
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Cancels the other tasks, heals the cluster, and runs the final checks.
+    pub(super) async fn settle(&self) {
+        self.executor().cancel_spawned();
+        self.heal().await;
+        let record = self
+            .eventually(async || {
+                let (_, record) = self.read_record().await?;
+                if record.running() > 0 {
+                    return Err(format!("Recovery: these never end: {:?}", record.changes()));
+                }
+                self.cluster().check_service_converged().map(|()| record)
+            })
+            .await;
+        let mut cluster = self.cluster();
+        cluster.count("autopilot", "automatic moves", record.moves_done);
+        cluster.count("autopilot", "automatic merges", record.merges_done);
+        let added = cluster.service().settings.nodes..;
+        let replicas = cluster.groups().into_iter().flat_map(|group| cluster.replicas_of(group));
+        let on_added = replicas.filter(|node| added.contains(node)).count();
+        cluster.count("autopilot", "replicas on added nodes", on_added as u64);
+        cluster.service().processes.values().for_each(|process| process.store().check_rows());
+        cluster.follow_ledger();
+    }
+
+    pub(super) async fn read_record(&self) -> Result<(u64, autopilot::Record), String> {
+        let node = self.cluster().draw_member();
+        let outcome = self.call(node, (HOME, read_record())).await;
+        let stored = outcome.as_deref().ok().and_then(parse_record).filter(|it| it.0 > 0);
+        stored.ok_or_else(|| format!("Recovery: the autopilot has no record: {outcome:?}"))
+    }
+}
+
+impl Cluster {
+    pub(super) fn check_service_recovered(&self) -> CheckResult {
+        let (service, living) = (self.service(), self.living_members());
+        let can_replace = service.settings.placement.enabled && living.len() >= self.plan.replicas;
+        for group in self.groups() {
+            let leader = self.leader_of(group).and_then(|node| self.replica_at(node, group));
+            let conf = leader.ok_or(format!("Recovery: group {group} has no leader"))?.conf();
+            let nodes = conf.voters.iter().map(|voter| voter.0 as usize - 1);
+            let mut needed = nodes.filter(|node| can_replace || living.contains(node));
+            if conf.voters.len() < self.plan.replicas
+                || needed.any(|node| self.replica_at(node, group).is_none())
+            {
+                return Err(format!("Recovery: group {group} lacks a replica: {conf:?}"));
+            }
+        }
+        if self.now < self.stalled_until {
+            return Err("Recovery: a state machine is still stalled".to_owned());
+        }
+        service.ledger.borrow().check_complete()
+    }
+
+    fn check_service_converged(&mut self) -> CheckResult {
+        self.check_service_recovered()?;
+        for (node, process) in &self.service().processes {
+            if !process.is_idle() {
+                return Err(format!("Requests End: the router of node {} stays busy", node + 1));
+            }
+            let stored = process.store().groups();
+            if let Some(group) = stored.iter().find(|it| self.replica_at(*node, **it).is_none()) {
+                return Err(format!("The Dead Stay Dead: node {} stores group {group}", node + 1));
+            }
+        }
+        for host in self.nodes.iter().filter_map(|node| node.host.as_ref()) {
+            if let Some(ticket) = host.pending.keys().next() {
+                let node = host.view.node();
+                return Err(format!("One Answer: request {ticket} at node {node} got no reply"));
+            }
+        }
+        let violations = [self.membership_violations(), self.convergence_violations()];
+        violations.into_iter().flatten().next().map_or(Ok(()), Err)
+    }
+}

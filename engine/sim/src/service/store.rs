@@ -1,0 +1,181 @@
+//! The production store of a node, on simulated files, with checks of its states.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::rc::Rc;
+
+use engine::bare::{DiskReport, DiskRunner, DiskTask, ReplicaFiles};
+use engine::{DiskStateMachine, DiskStore, GroupId, Index, MachineResult};
+use ranges::bare::{Bounds, Machine, Store};
+use ranges::storage::MemoryStorage;
+
+use super::ledger::Ledger;
+use super::simulation::Settings;
+use crate::on_disk::{Files, SharedRunners};
+
+/// The durable state of a node's ranges. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct Database {
+    storage: MemoryStorage,
+    /// The groups that have a directory.
+    groups: Rc<RefCell<BTreeSet<GroupId>>>,
+}
+
+impl Database {
+    pub(super) fn crash(&self, choice: u64) {
+        self.storage.lose_unsynced(choice);
+    }
+}
+
+/// The store of one process.
+#[derive(Clone)]
+pub(super) struct NodeStore {
+    node: usize,
+    store: Store,
+    database: Database,
+    ledger: Rc<RefCell<Ledger>>,
+    /// The digest of each open replica.
+    digests: Rc<RefCell<BTreeMap<GroupId, u64>>>,
+}
+
+impl NodeStore {
+    pub(super) fn open(
+        node: usize,
+        database: Database,
+        settings: &Settings,
+        ledger: Rc<RefCell<Ledger>>,
+    ) -> Self {
+        let store = settings.open_store(database.storage.clone());
+        Self { node, store, database, ledger, digests: Rc::default() }
+    }
+
+    pub(super) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    pub(super) fn groups(&self) -> Vec<GroupId> {
+        self.database.groups.borrow().iter().copied().collect()
+    }
+
+    pub(super) fn runners(&self) -> Box<dyn SharedRunners> {
+        Box::new(Runners { shared: self.clone(), runners: BTreeMap::new() })
+    }
+
+    pub(super) fn check_rows(&self) {
+        let explain =
+            |error| format!("One Owner: in the database of node {}, {error}", self.node + 1);
+        self.ledger.borrow_mut().require(self.store.check_disjoint().map_err(explain));
+    }
+}
+
+/// The storage of one replica. Its directory has only the checkpoint.
+struct Replica {
+    group: GroupId,
+    directory: Files,
+    shared: NodeStore,
+    /// Its keys at the last check of the database.
+    bounds: Option<Bounds>,
+}
+
+impl Replica {
+    fn take_digest(&self, machine: &mut Machine) -> MachineResult<u64> {
+        let digest = machine.digest()?.ok_or("a range has no digest")?;
+        self.shared.digests.borrow_mut().insert(self.group, digest);
+        Ok(digest)
+    }
+
+    fn observe(&self, machine: &mut Machine) -> MachineResult {
+        let (digest, index) = (self.take_digest(machine)?, machine.applied_index());
+        let mut ledger = self.shared.ledger.borrow_mut();
+        ledger.compare(self.shared.node, (self.group, index), digest);
+        ledger.observe(self.group, machine);
+        Ok(())
+    }
+}
+
+impl ReplicaFiles for Replica {
+    type Machine = Machine;
+
+    fn open(&mut self) -> MachineResult<Machine> {
+        self.directory.touch()?;
+        self.shared.database.groups.borrow_mut().insert(self.group);
+        let mut machine = self.shared.store.open(self.group, Path::new(""))?;
+        // It is not compared, because a crash may have interrupted its restore.
+        self.take_digest(&mut machine)?;
+        self.shared.check_rows();
+        Ok(machine)
+    }
+
+    fn destroy(&mut self, calls_hook: bool) -> MachineResult {
+        self.directory.destroy(calls_hook)?;
+        if calls_hook {
+            self.shared.store.destroy(self.group)?;
+            self.shared.database.groups.borrow_mut().remove(&self.group);
+            self.shared.check_rows();
+        }
+        Ok(())
+    }
+
+    fn read_checkpoint(&self) -> MachineResult<Option<Vec<u8>>> {
+        self.directory.read_checkpoint()
+    }
+
+    fn write_checkpoint(&mut self, checkpoint: &[u8]) -> MachineResult {
+        self.directory.write_checkpoint(checkpoint)
+    }
+
+    fn restore(&self, index: Index, machine: &mut Machine) -> MachineResult {
+        self.directory.read_snapshot(index)?.iter().try_for_each(|chunk| machine.restore(chunk))
+    }
+
+    fn shares_database(&self) -> bool {
+        self.shared.store.shares_database()
+    }
+
+    fn commit_applied(&mut self, machine: &mut Machine) -> MachineResult {
+        self.shared.store.commit_applied(&mut [machine])?;
+        let bounds = machine.info().bounds;
+        if bounds != self.bounds {
+            self.bounds = bounds;
+            self.shared.check_rows();
+        }
+        self.observe(machine)
+    }
+
+    fn adopt_part(&mut self) -> MachineResult {
+        self.shared.database.groups.borrow_mut().insert(self.group);
+        self.shared.store.adopt_part(self.group, Path::new(""))
+    }
+
+    fn discard_part(&mut self, child: GroupId) -> MachineResult {
+        self.shared.store.discard_part(child)
+    }
+
+    fn sync_machine(&mut self, machine: &mut Machine) -> MachineResult {
+        self.directory.touch()?;
+        self.shared.check_rows();
+        self.observe(machine)?;
+        machine.sync()
+    }
+}
+
+struct Runners {
+    shared: NodeStore,
+    runners: BTreeMap<GroupId, DiskRunner<Replica>>,
+}
+
+impl SharedRunners for Runners {
+    fn run(&mut self, task: DiskTask, directory: Files) -> DiskReport {
+        let group = task.group();
+        let runner = self.runners.entry(group).or_insert_with(|| {
+            DiskRunner::new(Replica { group, directory, shared: self.shared.clone(), bounds: None })
+        });
+        runner.run(task)
+    }
+
+    fn digest(&self, group: GroupId) -> Option<u64> {
+        self.runners.get(&group)?.machine()?;
+        self.shared.digests.borrow().get(&group).copied()
+    }
+}

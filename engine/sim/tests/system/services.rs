@@ -1,0 +1,134 @@
+//! The simulation of a user's service, the `--ranges` workload, and the examples of their manual.
+
+use std::panic::catch_unwind;
+use std::time::Duration;
+
+use ranges::kv::KeyValue;
+use ranges::{Rows, Service};
+use sim::{Scenario, ServiceCounts, Simulation, World};
+
+mod bank {
+    include!("bank.rs");
+
+    #[test]
+    fn the_example_passes() {
+        main();
+    }
+
+    #[test]
+    fn a_small_workload_gets_splits_and_merges() {
+        let counts = Simulation::new(|| Bank).check(0..3, workload);
+        assert!(counts.get("splits") > 0 && counts.get("merges") > 0, "{counts}");
+    }
+}
+
+mod test_cluster {
+    include!("test_cluster.rs");
+
+    #[test]
+    fn the_example_passes() {
+        main().unwrap();
+    }
+}
+
+fn scenario() -> Scenario {
+    let mut scenario = Scenario::default();
+    scenario.ranges = true;
+    scenario
+}
+
+#[test]
+fn the_manual_has_the_tested_examples() {
+    let manual = include_str!("../../../docs/RANGES-TESTING.md");
+    assert!(manual.contains(include_str!("bank.rs")));
+    assert!(manual.contains(include_str!("test_cluster.rs")));
+}
+
+#[test]
+fn ranges_are_safe_with_each_ingredient() {
+    let mut counts = ServiceCounts::default();
+    for seed in 0..20 {
+        let run = scenario().run(seed);
+        assert_eq!(run.report.failure, None, "see `sim run --ranges --seed {seed}`");
+        for label in ["splits", "merges", "nodes added", "nodes killed for good", "restores"] {
+            assert!(run.service.get(label) > 0, "seed {seed} has no {label}");
+        }
+        counts.merge(&run.service);
+    }
+    let expected = "reads, writes, rejected writes, multi-key reads, multi-key writes, scans, \
+        repeated IDs, expired IDs, cancelled, uncertain, with skewed clocks, automatic merges, \
+        replicas on added nodes, backups during faults, locks in backups, pages with locks, \
+        splits with locks, repeated_batches, redirects, resolved_locks, requests after healing";
+    for label in expected.split(", ") {
+        assert!(counts.get(label) > 0, "no run has {label}:\n{counts}");
+    }
+}
+
+#[test]
+fn a_run_with_ranges_is_deterministic() {
+    for seed in 0..2 {
+        let (first, second) = (scenario().run(seed), scenario().run_elsewhere(seed));
+        assert_eq!(first.report.hash, second.report.hash, "seed {seed}");
+    }
+}
+
+#[test]
+fn an_assertion_in_a_task_fails_with_the_seed() {
+    let workload = async |world: World<KeyValue>| {
+        world.spawn(async { panic!("too few pears") });
+        world.sleep(Duration::from_secs(1)).await;
+    };
+    let panic = catch_unwind(|| Simulation::new(|| KeyValue).check(7..9, workload)).unwrap_err();
+    let message = panic.downcast_ref::<String>().unwrap();
+    assert!(message.contains("Workload: too few pears") && message.ends_with("SIM_SEED=7"));
+}
+
+#[test]
+fn a_workload_that_never_ends_fails() {
+    let run = Simulation::new(|| KeyValue).nodes(1).run(0, |_| std::future::pending());
+    assert!(run.report.failure.unwrap().what.contains("has not ended"));
+}
+
+#[test]
+fn a_large_value_needs_a_higher_entry_limit() {
+    let workload = async |world: World<KeyValue>| {
+        world.heal().await;
+        world.client().put("key", vec![1; 100_000]).await.unwrap();
+    };
+    let failure = Simulation::new(|| KeyValue).run(0, workload).report.failure.unwrap();
+    assert!(failure.what.ends_with("raise `Simulation::entry_bytes`"), "{failure:?}");
+    Simulation::new(|| KeyValue).entry_bytes(200_000).check(0..1, workload);
+}
+
+/// Its rows are equal on all replicas, but its replies are not.
+struct Dice;
+
+impl Service for Dice {
+    type Command = ();
+    type Query = ();
+    type Reply = ranges::RequestId;
+    type Error = ();
+    const VERSION: u8 = 200;
+
+    fn apply(&self, key: &[u8], (): (), rows: &mut Rows<'_>) -> Result<Self::Reply, ()> {
+        self.read(key, (), rows)
+    }
+
+    fn read(&self, _: &[u8], (): (), _: &Rows<'_>) -> Result<Self::Reply, ()> {
+        Ok(ranges::RequestId::random())
+    }
+
+    fn command_version((): &()) -> u8 {
+        Self::VERSION
+    }
+}
+
+#[test]
+fn a_random_reply_is_reported_as_nondeterminism() {
+    let run = Simulation::new(|| Dice).run(0, async |world| {
+        world.heal().await;
+        world.client().write("key", ()).await.unwrap();
+    });
+    let failure = run.report.failure.unwrap();
+    assert!(failure.what.contains("The service is not deterministic"), "{failure:?}");
+}
