@@ -56,7 +56,7 @@ impl Agent {
     ) -> Self {
         Self {
             autopilot: autopilot::agent::Agent::new(process),
-            router: merge_router(&configured, Duration::from_millis(u64::MAX)),
+            router: merge_router(&configured),
             registry,
             configured,
             zone,
@@ -67,12 +67,6 @@ impl Agent {
             last_ticket: 0,
             requests: Vec::new(),
         }
-    }
-
-    /// Lets merges drop the receipts that are older than this. By default they move them all.
-    #[must_use]
-    pub fn with_retention(self, retention: Duration) -> Self {
-        Self { router: merge_router(&self.configured, retention), ..self }
     }
 
     /// Returns the requests to submit with forwarding, each with a ticket for [`Agent::outcome`].
@@ -159,9 +153,9 @@ impl Agent {
     }
 }
 
-/// Returns a router for merges only. Those create no receipts, so it needs no unique nonce.
-fn merge_router(configured: &Placement, retention: Duration) -> Router<GroupId> {
-    let mut router = Router::new(0, retention);
+/// Returns a router for merges only. Those create no receipts, so it needs no nonce or retention.
+fn merge_router(configured: &Placement) -> Router<GroupId> {
+    let mut router = Router::new(0, Duration::ZERO);
     if configured.merge_bytes > 0 {
         // With the small thresholds of a test, a merge still has several pages.
         router.limit_merge_pages(configured.merge_bytes.div_ceil(4));

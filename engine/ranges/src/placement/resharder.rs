@@ -11,7 +11,7 @@ use autopilot::message::{Command, GroupUsage};
 use autopilot::planner::{Observation, Plan, Proposal, SplitProposal};
 use autopilot::{Reshard, Split};
 use bytes::Bytes;
-use engine::{GroupId, NodeId, NodeView, Op, Outcome};
+use engine::{GROUP_NUMBER_MAX, GroupId, NodeId, NodeView, Op, Outcome};
 use serde::{Deserialize, Serialize};
 
 use super::split::{Attempt, Stage};
@@ -24,7 +24,9 @@ const IDLE_MS: u64 = 5000;
 const DESTROY_MS: u64 = 1000;
 /// A range that could not be split is left alone for this long.
 const SPLIT_RETRY_MS: u64 = 3000;
-/// The same for a merge. It is longer, because a failing merge holds up all others.
+/// Each refusal in a row doubles that time, up to this one, because it uses up a group number.
+const SPLIT_RETRY_MAX_MS: u64 = 600_000;
+/// A range that could not be merged is left alone for this long. A failing merge holds up others.
 const MERGE_RETRY_MS: u64 = 30_000;
 
 type Context<'a> = autopilot::coordinator::Context<'a, RangeResharder>;
@@ -101,6 +103,8 @@ pub(super) struct RangeResharder {
     /// The ranges whose last split has failed, each with the time of the next try.
     deferred_splits: BTreeMap<u64, u64>,
     deferred_merges: BTreeMap<u64, u64>,
+    /// The ranges whose last split was refused, each with the length of its deferral.
+    refusal_delays: BTreeMap<u64, u64>,
 }
 
 impl Resharder for RangeResharder {
@@ -119,11 +123,12 @@ impl Resharder for RangeResharder {
             match self.advance_split(context, &split, all_accounted_for) {
                 None => context.next.splits.push(split),
                 Some(true) => {
+                    self.refusal_delays.remove(&split.parent);
                     context.next.splits_done += 1;
                     context.events.push(format!("{split}: finished"));
                 }
                 Some(false) => {
-                    self.deferred_splits.insert(split.parent, now_ms + SPLIT_RETRY_MS);
+                    self.defer_refused_split(split.parent, now_ms);
                     context.events.push(format!("{split}: failed"));
                 }
             }
@@ -146,9 +151,11 @@ impl Resharder for RangeResharder {
     }
 
     fn restrict(&mut self, observation: &mut Observation<Span>) {
+        // A group without a leader may be a child that still needs its parent.
+        let lacks_leader = observation.groups.iter().any(|group| !group.has_leader);
         for group in &mut observation.groups {
             group.is_split_deferred = self.deferred_splits.contains_key(&group.id);
-            group.is_merge_deferred = self.deferred_merges.contains_key(&group.id);
+            group.is_merge_deferred = lacks_leader || self.deferred_merges.contains_key(&group.id);
         }
     }
 
@@ -192,6 +199,15 @@ impl Resharder for RangeResharder {
 }
 
 impl RangeResharder {
+    /// Rounds repeat this call until the record is stored, so it changes no running deferral.
+    fn defer_refused_split(&mut self, parent: u64, now_ms: u64) {
+        self.deferred_splits.entry(parent).or_insert_with(|| {
+            let delay_ms = self.refusal_delays.entry(parent).or_default();
+            *delay_ms = (2 * *delay_ms).clamp(SPLIT_RETRY_MS, SPLIT_RETRY_MAX_MS);
+            now_ms + *delay_ms
+        });
+    }
+
     /// Searches the key of a split, and records the split once that is known.
     fn prepare_split(&mut self, context: &mut Context<'_>, proposal: &SplitProposal) {
         let SplitProposal { parent, child, is_large, is_hot, .. } = *proposal;
@@ -210,6 +226,12 @@ impl RangeResharder {
                 context.events.push(format!("{split}: started"));
                 context.next.splits.push(split);
                 context.next.last_number = child;
+                if child > GROUP_NUMBER_MAX / 10 * 9 {
+                    tracing::warn!(
+                        "splits have used {child} of {GROUP_NUMBER_MAX} group numbers, and stop \
+                         after the last; raise split_bytes and split_ops, or disable merges"
+                    );
+                }
             }
         }
     }
@@ -282,7 +304,29 @@ fn led<'a>(context: &Context<'a>, id: u64) -> Option<(NodeId, &'a GroupUsage<Spa
 
 #[cfg(test)]
 mod tests {
+    use autopilot::planner::GroupState;
+
     use super::*;
+
+    #[test]
+    fn nothing_merges_while_a_group_has_no_leader() {
+        for has_leader in [false, true] {
+            let group = |id, has_leader| GroupState { id, has_leader, ..GroupState::default() };
+            let groups = vec![group(3, true), group(4, has_leader)];
+            let mut observation = Observation { nodes: Vec::new(), groups, initial_groups: 2 };
+            RangeResharder::default().restrict(&mut observation);
+            assert_eq!(observation.groups[0].is_merge_deferred, !has_leader);
+        }
+    }
+
+    #[test]
+    fn each_refusal_doubles_the_delay_once() {
+        let mut resharder = RangeResharder::default();
+        for delay_ms in [3000, 6000, 12_000] {
+            (0..2).for_each(|now_ms| resharder.defer_refused_split(2, now_ms));
+            assert_eq!(resharder.deferred_splits.remove(&2), Some(delay_ms));
+        }
+    }
 
     #[test]
     fn spans_keep_their_bytes() {
