@@ -31,19 +31,19 @@ impl<E> Error<E> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {
-    /// A command, query, reply or row cannot be encoded or decoded.
+    /// A command, query, reply or row cannot be encoded or decoded, or a scan has a limit of zero.
     #[error("{0}")]
     Malformed(String),
     /// The service panicked, with this message.
     #[error("the service panicked: {0}")]
     Panicked(String),
     /// A key, value, request or reply exceeds its limit.
-    #[error("{0}; divide it into smaller ones")]
+    #[error("{0}")]
     TooLarge(String),
     /// A node runs a [version](crate::Service::VERSION) that lacks this command or query.
     #[error("{0}")]
     TooNew(String),
-    /// A request ID is malformed, or its time is in the future.
+    /// A request ID is malformed, has a time in the future, or was first used with other keys.
     #[error("invalid request ID: {0}")]
     InvalidId(String),
     /// This node has too many requests in flight.

@@ -58,10 +58,15 @@ impl<'a> Rows<'a> {
     /// Returns the value that [`Rows::store`] has written. The request fails with
     /// [`Malformed`](crate::Failure::Malformed) if the row does not decode as `T`.
     pub fn load<T: DeserializeOwned>(&self, name: impl AsRef<[u8]>) -> Option<T> {
-        Some(self.require(decode_typed("row", &self.get(name)?), Fault::Malformed))
+        let decoded = decode_typed("row", &self.get(&name)?).map_err(|cause| {
+            let (key, name) = (self.key.escape_ascii(), name.as_ref().escape_ascii());
+            format!("{cause} (key \"{key}\", row \"{name}\")")
+        });
+        Some(self.require(decoded, Fault::Malformed))
     }
 
-    /// Like [`Rows::put`], for a value that is encoded with postcard.
+    /// Like [`Rows::put`], for a value that is encoded with postcard. That cannot read serde's
+    /// `untagged`, `tag`, `flatten` or `skip_serializing_if` back.
     pub fn store<T: Serialize + ?Sized>(&mut self, name: impl AsRef<[u8]>, value: &T) {
         self.put(name, self.require(encode_typed("row", value), Fault::Malformed));
     }

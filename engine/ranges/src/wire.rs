@@ -145,7 +145,7 @@ pub(crate) enum Request {
     /// At a request's last key: makes an error the outcome of its ID, unless that has one.
     Reject {
         key: Bytes,
-        id: RequestId,
+        id: CallerId,
         error: StepError,
     },
     /// Ends all locks of a resolved attempt in the range of `key`.
@@ -182,7 +182,22 @@ pub(crate) struct Run {
     /// Earlier steps have locked their keys.
     pub(crate) holds_locks: bool,
     /// With the last steps: the caller's ID, and the replies of the earlier steps.
-    pub(crate) receipt: Option<(RequestId, Vec<Bytes>)>,
+    pub(crate) receipt: Option<(CallerId, Vec<Bytes>)>,
+}
+
+/// A caller's ID, with a checksum of its request's keys. The commands may differ between
+/// repetitions, for example in a time that a front end adds.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct CallerId {
+    pub(crate) request: RequestId,
+    pub(crate) keys: u32,
+}
+
+impl CallerId {
+    pub(crate) fn new(request: RequestId, steps: &[Step]) -> Self {
+        let add = |checksum, step: &Step| crc32c::crc32c_append(checksum, &encode(&step.key));
+        Self { request, keys: steps.iter().fold(0, add) }
+    }
 }
 
 /// One command or query of a request.
@@ -270,6 +285,8 @@ pub(crate) enum Response {
         next: Option<Bytes>,
         is_locked: bool,
     },
+    /// The caller's ID was first used with other keys.
+    IdReused,
 }
 
 impl Response {
@@ -390,5 +407,5 @@ pub(crate) fn decode_typed<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> 
         Err(postcard::Error::DeserializeUnexpectedEnd) => "it is shorter than its type",
         Err(_) => "it is not a value of its type",
     };
-    Err(format!("failed to decode the {subject}: {cause}"))
+    Err(format!("failed to decode the {subject} as `{}`: {cause}", std::any::type_name::<T>()))
 }

@@ -189,6 +189,9 @@ impl<S: Service> Client<S> {
 
     fn encode_scan(range: KeyRange, query: &S::Query, limit: usize) -> Encoded {
         let class = Self::supported(Self::class_of_query(query))?;
+        if limit == 0 {
+            return Err(Failure::Malformed("the limit of a scan must be at least 1".to_owned()));
+        }
         // A page can end just above the longest key.
         let longest = range.start().len().max(range.end().map_or(0, |end| end.len()));
         check_size("a bound of the scan", longest, KEY_BYTES_MAX + 1).map_err(Failure::TooLarge)?;

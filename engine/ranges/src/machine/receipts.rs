@@ -33,7 +33,7 @@ pub(super) enum ReceiptName {
 #[derive(Serialize, Deserialize)]
 pub(super) enum Receipt {
     Batch { sequence: u64, reply: Bytes },
-    Request(Verdict),
+    Request { keys: u32, verdict: Verdict },
     Committed,
     Aborted,
 }

@@ -139,7 +139,7 @@ fn add(serial: u64, key: &str, added: u8) -> Run {
 fn history(panic_text: &'static str) -> History {
     let store = store(Sums::<1>(panic_text));
     let mut node = History { store, index: 0, transcript: String::new() };
-    let (z, id) = (copy("z"), RequestId::new(98, 5));
+    let (z, id) = (copy("z"), wire::CallerId::new(RequestId::new(98, 5), &add(1, "z", 6).steps));
     for (serial, key) in [(1, "n\0"), (2, "p"), (3, "p")] {
         node.call(LEFT, Request::Run(Run { last_key: Some(z.clone()), ..add(serial, key, 4) }));
     }

@@ -17,9 +17,8 @@ use super::execute::{Executed, execute};
 use super::receipts::{Receipt, ReceiptName};
 use crate::keys::{Space, first_path};
 use crate::plant::Plant;
-use crate::request_id::RequestId;
 use crate::wire::{
-    self, Attempt, Conflict, Holder, Request, Response, Run, Step, StepError, Verdict,
+    self, Attempt, CallerId, Conflict, Holder, Request, Response, Run, Step, StepError, Verdict,
 };
 
 /// A reservation ends if its waiter does not ask again for this long.
@@ -138,16 +137,31 @@ impl Applier<'_> {
     }
 
     /// Returns the response for a caller's ID that has an outcome, or may have had one.
-    fn earlier_outcome(&self, key: &[u8], id: RequestId) -> io::Result<Option<Response>> {
-        if let Some(Receipt::Request(verdict)) = self.receipt(key, ReceiptName::Request(id))? {
-            return Ok(Some(Response::Recorded(verdict)));
+    fn earlier_outcome(&self, key: &[u8], id: CallerId) -> io::Result<Option<Response>> {
+        let receipt = self.receipt(key, ReceiptName::Request(id.request))?;
+        if let Some(Receipt::Request { keys, verdict }) = receipt {
+            return Ok(Some(if keys == id.keys {
+                Response::Recorded(verdict)
+            } else {
+                Response::IdReused
+            }));
         }
-        Ok(self.machine.progress.expiry.id_may_have_expired(id).then_some(Response::Expired))
+        Ok(self
+            .machine
+            .progress
+            .expiry
+            .id_may_have_expired(id.request)
+            .then_some(Response::Expired))
     }
 
-    fn record_outcome(&mut self, key: &[u8], id: RequestId, verdict: Verdict) -> io::Result<()> {
-        let receipt = Receipt::Request(verdict);
-        self.store_receipt(key, ReceiptName::Request(id), Some(id.unix_ms()), &receipt)
+    fn record_outcome(&mut self, key: &[u8], id: CallerId, verdict: Verdict) -> io::Result<()> {
+        let receipt = Receipt::Request { keys: id.keys, verdict };
+        self.store_receipt(
+            key,
+            ReceiptName::Request(id.request),
+            Some(id.request.unix_ms()),
+            &receipt,
+        )
     }
 
     fn execute<'s>(&mut self, steps: &'s [Step]) -> io::Result<Result<Executed<'s>, StepError>> {

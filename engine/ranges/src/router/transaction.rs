@@ -13,8 +13,8 @@ use crate::error::{Error, Failure};
 use crate::plant::Plant;
 use crate::request_id::RequestId;
 use crate::wire::{
-    Attempt, Class, Conflict, Fault, Holder, Request, Response, Run, Step, StepError, StepKind,
-    Verdict,
+    Attempt, CallerId, Class, Conflict, Fault, Holder, Request, Response, Run, Step, StepError,
+    StepKind, Verdict,
 };
 
 /// A waiter aborts a holder after this long. Each abort doubles the time of the next attempt.
@@ -25,7 +25,7 @@ const PROMPT_POLLS: u64 = 8;
 const PAUSE_MS_MAX: u64 = 16;
 /// Each poll logs the request again, so a large one waits longer.
 const POLL_BYTES_PER_MS: usize = 16 << 10;
-/// A caller's clock may be this far ahead of the node's.
+/// A caller's clock may differ this much from the node's.
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
 /// The job of a request on one or more keys.
@@ -59,7 +59,7 @@ pub(super) struct Transaction<'a> {
     link: &'a Link,
     /// In ascending order of key.
     steps: Vec<Step>,
-    id: Option<RequestId>,
+    id: Option<CallerId>,
     route: Route,
     attempt: Attempt,
     commit: Commit,
@@ -77,6 +77,7 @@ impl<'a> Transaction<'a> {
         id: Option<RequestId>,
         class: Class,
     ) -> Self {
+        let id = id.map(|id| CallerId::new(id, &steps));
         steps.sort_by(|a, b| a.key.cmp(&b.key));
         let shared = link.shared();
         let attempt = Attempt {
@@ -113,11 +114,7 @@ impl<'a> Transaction<'a> {
 
     async fn decide(&mut self) -> Result<Verdict, Failure> {
         let Some(first) = self.steps.first() else { return Ok(Ok(Vec::new())) };
-        let latest_ms = self.link.shared().unix_ms + CLOCK_SKEW_MS_MAX;
-        if self.id.is_some_and(|id| id.unix_ms() > latest_ms) {
-            let cause = "its time is over a minute ahead of this node's clock";
-            return Err(Failure::InvalidId(cause.to_owned()));
-        }
+        self.id.map_or(Ok(()), |id| check_time(self.link, id.request))?;
         if first.kind == StepKind::Query {
             let run = self.next_run();
             if run.last_key.is_none() {
@@ -357,11 +354,23 @@ async fn unlock(
     Ok(())
 }
 
+/// A range would accept an old ID until its first receipt expires, so tests would miss the mistake.
+fn check_time(link: &Link, id: RequestId) -> Result<(), Failure> {
+    let shared = link.shared();
+    if id.unix_ms() > shared.unix_ms + CLOCK_SKEW_MS_MAX {
+        let cause = "its time is over a minute ahead of this node's clock";
+        return Err(Failure::InvalidId(cause.to_owned()));
+    }
+    let age_ms = shared.unix_ms.saturating_sub(id.unix_ms() + CLOCK_SKEW_MS_MAX);
+    if age_ms > shared.retention_ms { Err(Failure::Expired) } else { Ok(()) }
+}
+
 /// Returns the outcome of a caller's ID.
 fn recorded(response: Response) -> Result<Verdict, Failure> {
     match response {
         Response::Recorded(verdict) => Ok(verdict),
         Response::Expired => Err(Failure::Expired),
+        Response::IdReused => Err(Failure::InvalidId("it was first used with other keys".into())),
         _ => Err(Failure::unexpected_reply()),
     }
 }

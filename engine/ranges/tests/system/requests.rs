@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use ranges::{
     Bytes, Client, Config, Error, Failure, KEY_BYTES_MAX, KeyRange, Node, REQUEST_BYTES_MAX,
@@ -126,11 +126,16 @@ fn a_request_id_has_one_outcome_on_all_nodes_and_after_a_split() {
         cluster.split_at(key).unwrap();
     }
     assert_eq!(transfer(2, late).wait(), Ok(vec![5, 2]));
-    let future = transfer(1, RequestId::new(u64::MAX, 1)).wait();
-    assert!(matches!(future, Err(Error::Failed(Failure::InvalidId(_)))), "{future:?}");
+    let client = cluster.client(1);
+    let reused = client.write_many_with_id(late, [("z", Add(5)), ("b", Add(1))]);
+    for invalid in [reused.wait(), transfer(1, RequestId::new(u64::MAX, 1)).wait()] {
+        assert!(matches!(invalid, Err(Error::Failed(Failure::InvalidId(_)))), "{invalid:?}");
+    }
+    assert_eq!(transfer(1, RequestId::new(1000, 1)).wait(), Err(Failure::Expired.into()));
 
     // Further IDs make the range delete the old one's receipt.
-    let (client, old) = (cluster.client(1), RequestId::new(1, 1));
+    let now_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    let old = RequestId::new(now_ms - 601_000, 1);
     wait_for("the receipt to expire", || {
         let others = [(); 64].map(|()| client.write_with_id(RequestId::random(), "a", Add(0)));
         others.into_iter().for_each(|other| assert!(other.wait().is_ok()));
@@ -156,6 +161,7 @@ fn a_scan_returns_each_key_once_across_ranges_and_pages() {
         }
         found
     };
+    assert!(matches!(client.scan(.., (), 0).wait(), Err(Error::Failed(Failure::Malformed(_)))));
     for limit in [1, 3, usize::MAX] {
         assert_eq!(scan(KeyRange::all(), limit), keys);
         assert_eq!(scan(KeyRange::prefix("a"), limit), keys[2..5]);
