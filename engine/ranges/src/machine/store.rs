@@ -71,7 +71,7 @@ impl Store {
     /// Opens the store in `storage`. `split_bytes` sets the precision of the size estimates.
     ///
     /// # Errors
-    /// If the database fails, or is from a newer version.
+    /// If the database fails, or needs a newer version of this crate or of the service.
     pub fn new<S: Service>(
         service: Arc<S>,
         storage: Arc<dyn Storage>,
@@ -84,7 +84,24 @@ impl Store {
         let (registry, last_namespace, layouts) = Default::default();
         let shared = Shared { service, storage, registry, sample_bytes, last_namespace, layouts };
         let store = Self(Arc::new(shared));
-        store.recover().map(|()| store)
+        store.recover()?;
+        store.check_service_version()?;
+        Ok(store)
+    }
+
+    /// A downgraded node must not start, or a rolling rollback would go on to stop every replica.
+    fn check_service_version(&self) -> io::Result<()> {
+        let ranges = self.records::<(Layout, Descriptor)>(Record::Descriptor)?;
+        let needed = ranges.iter().map(|(_, (_, it))| it.version).max().unwrap_or(0);
+        let own = self.service().version();
+        if needed > own {
+            let message = format!(
+                "its ranges need `Service::VERSION` {needed}, but this program has {own}; run \
+                 version {needed} or later"
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
+        Ok(())
     }
 
     fn recover(&self) -> io::Result<()> {
@@ -95,8 +112,8 @@ impl Store {
         }
         self.0.last_namespace.fetch_max(last_namespace, Relaxed);
         // A node must start on a full disk.
-        if let Err(error) = self.delete_garbage(self.layouts(Record::Garbage)?) {
-            tracing::warn!(%error, "failed to delete a removed replica; retrying at the next start");
+        if let Err(error) = self.delete_garbage(self.records(Record::Garbage)?) {
+            tracing::warn!(%error, "failed to delete a removed replica; the next start retries");
         }
         Ok(())
     }
@@ -138,7 +155,7 @@ impl Store {
     pub fn check_disjoint(&self) -> MachineResult {
         let mut intervals = vec![(vec![u8::MAX], vec![u8::MAX])];
         for kind in [Record::Descriptor, Record::Part, Record::Garbage] {
-            for (_, layout) in self.layouts(kind)? {
+            for (_, layout) in self.records::<Layout>(kind)? {
                 intervals.extend(Space::ALL.iter().flat_map(|it| layout.intervals(*it, &[], None)));
             }
         }
@@ -161,8 +178,8 @@ impl Store {
         self.storage().snapshot()?.get(&kind.key(id))?.map(|it| decode_stored(&it)).transpose()
     }
 
-    /// Returns the keys of all records of a kind, and the layouts that they start with.
-    fn layouts(&self, kind: Record) -> io::Result<Vec<(Vec<u8>, Layout)>> {
+    /// Returns the keys of all records of a kind, each with the decoded start of its value.
+    fn records<T: DeserializeOwned>(&self, kind: Record) -> io::Result<Vec<(Vec<u8>, T)>> {
         let snapshot = self.storage().snapshot()?;
         let records = snapshot.range(&kind.key(0), &kind.key(u64::MAX));
         records.map(|it| it.and_then(|(key, value)| Ok((key, decode_stored(&value)?)))).collect()

@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use engine::{Client, Engine, GroupId, Op, Pending};
 
-use super::{Config, unix_ms};
+use super::Config;
 use crate::placement::Agent;
 use crate::registry::Registry;
+use crate::request_id::unix_ms;
 
 /// Runs an [`Agent`] until it is dropped.
 pub(super) struct AgentThread {

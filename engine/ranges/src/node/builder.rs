@@ -1,5 +1,6 @@
 //! The startup sequence of a node.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,7 +71,7 @@ impl<S: Service> NodeBuilder<S> {
     /// A [`StartError`] with the cause. Nothing is left running.
     pub fn start(self) -> Result<Node<S>, StartError> {
         let (builder, opened) = self.open()?;
-        let engine = builder.start()?;
+        let engine = builder.start().map_err(|error| name_settings(&opened.config, error))?;
         Ok(Node { parts: opened.attach(&engine)?, engine })
     }
 
@@ -80,10 +81,7 @@ impl<S: Service> NodeBuilder<S> {
         let failed = |error| StartError::Storage(config.data.clone(), error);
         let storage = match storage {
             Some(storage) => storage,
-            None => {
-                let dir = config.data.join(DATABASE_DIR);
-                Arc::new(DiskStorage::open(&dir, config.cache_bytes).map_err(failed)?)
-            }
+            None => Arc::new(open_database(&config).map_err(failed)?),
         };
         let store = Store::new(Arc::clone(&service), storage, config.placement.split_bytes)
             .map_err(failed)?;
@@ -110,6 +108,46 @@ impl<S: Service> NodeBuilder<S> {
         }
         engine::check_data_directory(&self.config.data)
             .map_err(|error| StartError::Config(error.to_string()))
+    }
+}
+
+/// Opens the default database. Replaces a lost one only if other nodes can fill it again.
+fn open_database(config: &Config) -> io::Result<DiskStorage> {
+    let dir = config.data.join(DATABASE_DIR);
+    if has_run(config) && !dir.try_exists()? {
+        let can_repair = config.auto_repair && config.nodes.len() > 1 && config.replicas > 1;
+        if !can_repair {
+            let message = format!(
+                "`{DATABASE_DIR}/` is missing, but the node has run before; put it back, or \
+                 restore a backup into a new cluster. If other nodes have replicas, list them in \
+                 `nodes` and set `auto_repair`"
+            );
+            return Err(io::Error::new(io::ErrorKind::NotFound, message));
+        }
+        tracing::warn!(?dir, "the database is missing; rebuilding it from the other nodes");
+    }
+    DiskStorage::open(&dir, config.cache_bytes)
+}
+
+fn has_run(config: &Config) -> bool {
+    engine::shards_of(&config.data).is_some()
+}
+
+/// The engine knows only a hash of the cluster's name, so its error cannot name the setting.
+fn name_settings(config: &Config, error: engine::StartError) -> StartError {
+    let Config { node, cluster, data, .. } = config;
+    match error {
+        engine::StartError::Foreign { found, .. } if has_run(config) => {
+            let setting = match found.starts_with(&format!("node {node} ")) {
+                true => format!("`cluster` is {cluster:?}"),
+                false => format!("`node` is {node}"),
+            };
+            StartError::Config(format!(
+                "{setting}, but the data directory {data:?} was created with another value; set \
+                 that value, or correct `data`"
+            ))
+        }
+        error => error.into(),
     }
 }
 

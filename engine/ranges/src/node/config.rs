@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use engine::{EngineConfig, GroupSpec, NodeId, NodeSpec, TlsFiles};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::error::StartError;
 use crate::bounds::{FIRST_RANGE, HOME};
@@ -25,7 +25,9 @@ pub struct Config {
     /// The data directory, which is created if it is missing.
     pub data: PathBuf,
     /// The peer address of each node, including this one. It must be equal on all nodes that found
-    /// a cluster. Nodes that are added later need not be listed on the others.
+    /// a cluster. Nodes that are added later need not be listed on the others. Host names are not
+    /// supported.
+    #[serde(deserialize_with = "deserialize_nodes")]
     pub nodes: BTreeMap<u64, SocketAddr>,
     /// The name of the cluster, which can never change. Default: `ranges`.
     pub cluster: String,
@@ -143,8 +145,8 @@ impl Config {
             }
             if has_peers && (address.ip().is_unspecified() || address.port() == 0) {
                 return Err(format!(
-                    "`nodes` has {address} for node {id}, which its peers cannot dial; name a \
-                     host and a port, and put a wildcard into `listen`"
+                    "`nodes` has {address} for node {id}, which its peers cannot dial; give an \
+                     IP address and a port, and put a wildcard into `listen`"
                 ));
             }
         }
@@ -203,6 +205,13 @@ impl Config {
     }
 }
 
+fn deserialize_nodes<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<u64, SocketAddr>, D::Error> {
+    let rule = "`nodes` takes an IP address and a port for each ID, and no host names";
+    BTreeMap::deserialize(deserializer).map_err(|it| de::Error::custom(format!("{rule}: {it}")))
+}
+
 pub(super) fn node_spec(id: u64, peer_addr: SocketAddr) -> NodeSpec {
     NodeSpec { id: NodeId(id), peer_addr, client_addr: None }
 }
@@ -227,6 +236,7 @@ mod tests {
             ("nodes", json!({"2": "127.0.0.1:1"})),
             ("nodes", json!({"1": "127.0.0.1:1", "2": "127.0.0.1:1"})),
             ("nodes", json!({"1": "0.0.0.0:1", "2": "127.0.0.1:2"})),
+            ("nodes", json!({"1": "localhost:1"})),
             ("join", json!(true)),
             ("data", json!("")),
             ("replicas", json!(0)),

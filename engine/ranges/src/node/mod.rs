@@ -8,8 +8,6 @@ mod error;
 mod metrics;
 mod test_cluster;
 
-use std::time::UNIX_EPOCH;
-
 use engine::Engine;
 
 pub use self::admin::{Admin, NodeStatus, Progress, RangeCheck, RangeStatus, Status};
@@ -87,8 +85,4 @@ impl<S: Service> std::fmt::Debug for Node<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Node").field("id", &self.engine.view().node()).finish_non_exhaustive()
     }
-}
-
-fn unix_ms() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use engine::{Engine, EngineConfig, NodeId};
@@ -13,6 +13,7 @@ use super::builder::{Opened, SEGMENT_BYTES_MIN};
 use super::{Admin, Config, NodeBuilder, Parts, StartError};
 use crate::client::Client;
 use crate::service::Service;
+use crate::sync::lock;
 
 type Result<T = (), E = Box<dyn Error + Send + Sync>> = std::result::Result<T, E>;
 
@@ -62,7 +63,7 @@ impl<S: Service> TestCluster<S> {
                 // This builder fails, because it has no state machine.
                 Err(error) => (Engine::builder(given), Err(error)),
             };
-            shared.lock().unwrap_or_else(PoisonError::into_inner).push((node, opened));
+            lock(&shared).push((node, opened));
             builder
         });
         let opened = take_opened(&starting)?;
@@ -177,6 +178,5 @@ fn test_config(given: &EngineConfig) -> Config {
 }
 
 fn take_opened<S>(starting: &Starting<S>) -> Result<Vec<(NodeId, Opened<S>)>> {
-    let mut starting = starting.lock().unwrap_or_else(PoisonError::into_inner);
-    starting.drain(..).map(|(node, opened)| Ok((node, opened?))).collect()
+    lock(starting).drain(..).map(|(node, opened)| Ok((node, opened?))).collect()
 }

@@ -4,7 +4,8 @@ use std::ops::Bound::{Excluded, Included};
 use std::sync::{Arc, Mutex};
 use std::{fmt, io, mem};
 
-use super::{Change, Pairs, Snapshot, Storage, delete_in_batches, lock, validate};
+use super::{Change, Pairs, Snapshot, Storage, delete_in_batches, validate};
+use crate::sync::lock;
 
 /// Small, so that simulated crashes often interrupt the deletion of a range.
 const DELETE_BATCH_KEYS: usize = 4;

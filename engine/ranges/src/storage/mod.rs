@@ -22,7 +22,6 @@ mod disk;
 mod memory;
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use check::check;
 pub use disk::DiskStorage;
@@ -121,8 +120,4 @@ fn delete_in_batches(
         storage.write(batch)?;
     }
     Ok(())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

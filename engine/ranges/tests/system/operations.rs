@@ -4,6 +4,7 @@ mod backups;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
 
 use engine::{NodeId, Op};
 use ranges::bare::{FIRST_RANGE, HOME, is_stored, parse_record, read_record, write_record};
@@ -49,6 +50,14 @@ fn wait_for_status(
     })
 }
 
+fn wait_for_status_text(node: &Node<KeyValue>, parts: &[&str]) {
+    let admin = node.admin().with_timeout(Duration::from_millis(500));
+    wait_for("the expected status", || {
+        let text = admin.status().unwrap().to_string();
+        if parts.iter().all(|part| text.contains(part)) { Ok(()) } else { Err(text) }
+    });
+}
+
 /// Records the rebuilding of a replica, as the autopilot does when a node's disk fails.
 fn record_repair(cluster: &TestCluster<KeyValue>, node: u64) {
     let client = cluster.engine(1).client().forwarding();
@@ -80,6 +89,15 @@ fn a_node_starts_again_while_its_old_handles_exist() {
     assert!(matches!(Node::start(config.clone(), KeyValue), Err(StartError::Storage(..))));
     node.shutdown();
 
+    let refusal = |config: &Config| Node::start(config.clone(), KeyValue).unwrap_err().to_string();
+    let mut renamed = config.clone();
+    renamed.cluster = "other".into();
+    assert!(refusal(&renamed).contains(r#"`cluster` is "other""#));
+    let (database, aside) = (config.data.join("database"), dir.path().join("aside"));
+    std::fs::rename(&database, &aside).unwrap();
+    assert!(refusal(&config).contains("`database/` is missing"));
+    std::fs::rename(aside, database).unwrap();
+
     let node = Node::start(config, KeyValue).unwrap();
     assert_filled(&node.client());
     assert_eq!(node.admin().placement().unwrap().grace_ms, 12_345);
@@ -108,6 +126,28 @@ fn a_node_on_another_storage_has_all_metrics_under_its_prefix() {
     let admin = node.admin();
     let on_shard = node.engine().spawn_on(0, |_| async move { admin.status() }).unwrap();
     assert!(matches!(on_shard.wait().unwrap(), Err(AdminError::Refused(_))));
+
+    // An empty storage is filled from the log, but the log of a split's child lacks its rows.
+    node.shutdown();
+    let node = builder().start().unwrap();
+    assert_filled(&node.client());
+    node.admin().split_at("m").unwrap();
+    node.shutdown();
+    let parts = ["range 3: the replica on node 1 is stopped: ", "range 3 ?..: unknown size"];
+    wait_for_status_text(&builder().start().unwrap(), &parts);
+}
+
+#[test]
+fn the_status_of_a_new_cluster_names_the_missing_founder() {
+    let dir = temp_dir();
+    let addresses = [1, 2, 3].map(|id| (id, test_support::ports::address()));
+    let nodes = [1, 2].map(|id| {
+        let mut config = Config::new(id, dir.path().join(id.to_string()), addresses);
+        config.cores = 1;
+        Node::start(config, KeyValue).unwrap()
+    });
+    let second = format!("node 2 at {}: up", addresses[1].1);
+    wait_for_status_text(&nodes[0], &["waits for founder 3", &second, "service version 0"]);
 }
 
 #[test]

@@ -259,4 +259,11 @@ fn a_new_command_is_refused_until_the_last_node_is_upgraded() {
         new.push(Node::start(config(id), Counters).unwrap());
     }
     assert_eq!(wait_for("the new command", || new[0].client().write("a", Double).wait().ok()), 10);
+    let nodes = new[0].admin().status().unwrap().nodes;
+    assert!(nodes.iter().all(|node| node.service_version == Some(1)), "{nodes:?}");
+
+    wait_for("equal replicas", || new[0].admin().check().unwrap()[0].is_ok());
+    new.remove(0).shutdown();
+    let error = Node::start(config(1), Counters::<0>).unwrap_err().to_string();
+    assert!(error.contains("need `Service::VERSION` 1, but this program has 0"), "{error}");
 }

@@ -13,7 +13,7 @@ use super::range_file::{RangeWriter, covers_all_keys, inspect};
 use super::record::{Await, check_not_paused, renewing};
 use super::{Admin, AdminError, Result, unavailable};
 use crate::bounds::HOME;
-use crate::node::unix_ms;
+use crate::request_id::unix_ms;
 
 /// Exists while a backup is written, and keeps other callers out of its directory.
 const LOCK_FILE: &str = "INCOMPLETE";

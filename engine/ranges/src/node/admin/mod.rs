@@ -21,6 +21,7 @@ pub use self::status::{NodeStatus, RangeCheck, RangeStatus, Status};
 use super::agent::submit;
 use super::config::node_spec;
 use super::{AdminError, Config};
+use crate::bounds::HOME;
 use crate::limits::KEY_BYTES_MAX;
 use crate::machine::Store;
 use crate::service::Service;
@@ -182,10 +183,10 @@ impl Admin {
 
     fn request(&self, group: GroupId, op: Op) -> Result<Bytes> {
         let outcome = submit(&self.client, group, op).wait_timeout(self.reply_timeout());
-        let number = group.number();
+        let name = group_name(group);
         outcome
-            .ok_or_else(|| unavailable(format!("group {number} does not reply")))?
-            .map_err(|error| unavailable(format!("group {number}: {error}")))
+            .ok_or_else(|| unavailable(format!("{name} does not reply")))?
+            .map_err(|error| unavailable(format!("{name}: {error}")))
     }
 
     fn step<T>(&self, node: NodeId, group: GroupId, step: AdminStep<T>) -> Result<T> {
@@ -221,6 +222,13 @@ impl Admin {
 impl std::fmt::Debug for Admin {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Admin").field("node", &self.config.node).finish_non_exhaustive()
+    }
+}
+
+fn group_name(group: GroupId) -> String {
+    match group.number() {
+        number if number == HOME.number() => format!("the autopilot's group {number}"),
+        number => format!("range {number}"),
     }
 }
 

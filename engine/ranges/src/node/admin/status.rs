@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Instant;
 
 use autopilot::Record;
-use engine::{ClusterHealth, GroupId, GroupSpec, Op};
+use engine::{AdminStep, GroupId, GroupSpec, NodeId, Op, ReplicaFault};
 use serde::{Deserialize, Serialize};
 
 use super::record::Await;
-use super::{Admin, Result};
+use super::{Admin, Result, group_name};
 use crate::bounds::HOME;
 use crate::placement::Placement;
 use crate::registry::RangeInfo;
@@ -46,13 +46,16 @@ pub struct NodeStatus {
     pub address: SocketAddr,
     /// The zone that it last reported to the autopilot.
     pub zone: Option<String>,
-    /// Whether the reporting node is connected to it.
+    /// Whether the reporting node is connected to it. Until the cluster has formed, whether its
+    /// peer port is open.
     pub is_up: bool,
+    /// Its last known [`Service::VERSION`](crate::Service::VERSION).
+    pub service_version: Option<u8>,
     /// Whether it has been drained, and gets no replicas.
     pub is_drained: bool,
     /// The number of ranges in which it votes.
     pub ranges: usize,
-    /// The estimated size of their rows.
+    /// The estimated size of their rows, as far as it is known.
     pub bytes: u64,
 }
 
@@ -110,20 +113,31 @@ impl Admin {
         let mut ranges = Vec::from_iter(ranges.filter_map(|(id, it)| self.range_status(id, it)));
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
         let view = self.client.view();
+        // The nodes of a new cluster do not connect until they have agreed on its UUID.
+        let is_forming = record.is_none() && view.cluster_uuid().is_none();
+        let listens = |address| TcpStream::connect_timeout(&address, self.reply_timeout()).is_ok();
         let nodes = Vec::from_iter(view.nodes().iter().map(|node| {
             let held = || ranges.iter().filter(|range| range.voters.contains(&node.id.0));
             NodeStatus {
                 id: node.id.0,
                 address: node.peer_addr,
                 zone: record.as_ref().and_then(|record| record.zones.get(&node.id.0).cloned()),
-                is_up: view.is_connected(node.id),
+                is_up: view.is_connected(node.id) || is_forming && listens(node.peer_addr),
+                service_version: match node.id == view.node() {
+                    true => Some(self.service_version),
+                    false => view.command_version(node.id),
+                },
                 is_drained: record.as_ref().is_some_and(|it| it.drained.contains(&node.id.0)),
                 ranges: held().count(),
                 bytes: held().map(|range| range.bytes).sum(),
             }
         }));
+        let down = Vec::from_iter(nodes.iter().filter(|node| !node.is_up).map(|node| node.id));
         Ok(Status {
-            warnings: warnings(&nodes, &self.client.health(self.reply_timeout()), record.as_ref()),
+            warnings: match is_forming {
+                true => vec![self.forming_warning(&down)],
+                false => self.warnings(&down, record.as_ref()),
+            },
             placement: record.as_ref().map(Placement::of),
             changes: record.as_ref().map(Record::changes).unwrap_or_default(),
             nodes,
@@ -187,44 +201,71 @@ impl Admin {
             voters: voters.iter().map(|node| node.0).collect(),
         })
     }
-}
 
-fn warnings(nodes: &[NodeStatus], health: &ClusterHealth, record: Option<&Record>) -> Vec<String> {
-    let down = Vec::from_iter(nodes.iter().filter(|node| !node.is_up).map(|node| node.id));
-    let mut warnings = Vec::from_iter(down.iter().map(|node| format!("node {node} is down")));
-    warnings.extend(health.full_disks.iter().map(|node| format!("node {node} has a full disk")));
-    for group in &health.groups {
-        let number = group.group.number();
-        if group.leader.is_none() || !group.has_quorum {
-            warnings.push(format!("group {number} has no leader with a quorum"));
-        }
-        for (node, fault) in group.voter_faults.iter().filter(|(it, _)| !down.contains(&it.0)) {
-            warnings.push(format!("group {number}: the replica on node {node} is {fault}"));
+    /// Says why this node is not part of a cluster yet.
+    fn forming_warning(&self, down: &[u64]) -> String {
+        let check = "check that `cluster`, `nodes` and `tls` agree with the other nodes";
+        match down {
+            _ if self.config.join => {
+                format!("this node has not joined; call `add_node`, and {check}")
+            }
+            [] => format!("the cluster has not formed; {check}"),
+            [node] => format!("the new cluster waits for founder {node} to start"),
+            nodes => format!("the new cluster waits for founders {nodes:?} to start"),
         }
     }
-    if let Some(operation) = record.and_then(|record| record.paused_by.as_ref()) {
-        warnings.push(format!("{operation} is unfinished; repeat it unless it is running"));
+
+    fn warnings(&self, down: &[u64], record: Option<&Record>) -> Vec<String> {
+        let health = self.client.health(self.reply_timeout());
+        let mut warnings = Vec::from_iter(down.iter().map(|node| format!("node {node} is down")));
+        warnings.extend(health.full_disks.iter().map(|it| format!("node {it} has a full disk")));
+        for group in &health.groups {
+            let name = group_name(group.group);
+            if group.leader.is_none() || !group.has_quorum {
+                warnings.push(format!("{name} has no leader with a quorum"));
+            }
+            for (node, fault) in group.voter_faults.iter().filter(|(it, _)| !down.contains(&it.0)) {
+                let fault = self.describe_fault(*node, group.group, *fault);
+                warnings.push(format!("{name}: the replica on node {node} is {fault}"));
+            }
+        }
+        if let Some(operation) = record.and_then(|record| record.paused_by.as_ref()) {
+            warnings.push(format!("{operation} is unfinished; repeat it unless it is running"));
+        }
+        warnings
     }
-    warnings
+
+    fn describe_fault(&self, node: NodeId, group: GroupId, fault: ReplicaFault) -> String {
+        match (fault == ReplicaFault::Stopped).then(|| self.step(node, group, AdminStep::fault())) {
+            Some(Ok(Some(cause))) => format!("{fault}: {cause}"),
+            _ => fault.to_string(),
+        }
+    }
 }
 
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for NodeStatus { id, address, zone, is_up, is_drained, ranges, bytes } in &self.nodes {
+        let size = |bytes: u64, is_known| match is_known {
+            true => format!("{bytes} bytes"),
+            false => "unknown size".to_owned(),
+        };
+        for node @ NodeStatus { id, address, zone, ranges, .. } in &self.nodes {
             let zone = zone.as_ref().map(|zone| format!(" in {zone}")).unwrap_or_default();
-            let state = if *is_up { "up" } else { "down" };
-            write!(f, "node {id} at {address}{zone}: {state}, {ranges} ranges, {bytes} bytes")?;
-            writeln!(f, "{}", if *is_drained { ", drained" } else { "" })?;
+            let state = if node.is_up { "up" } else { "down" };
+            let version = node.service_version.map_or("unknown".to_owned(), |it| it.to_string());
+            let mut held = self.ranges.iter().filter(|range| range.voters.contains(id));
+            let size = size(node.bytes, held.all(|range| range.start.is_some()));
+            let drained = if node.is_drained { ", drained" } else { "" };
+            write!(f, "node {id} at {address}{zone}: {state}, {ranges} ranges, {size}")?;
+            writeln!(f, ", service version {version}{drained}")?;
         }
         for RangeStatus { group, start, end, bytes, leader, voters } in &self.ranges {
+            let size = size(*bytes, start.is_some());
             let quote = |key: &Vec<u8>| format!("\"{}\"", key.escape_ascii());
             let start = start.as_ref().map_or("?".to_owned(), quote);
             let end = end.as_ref().map(quote).unwrap_or_default();
             let leader = leader.map_or("no leader".to_owned(), |node| format!("leader {node}"));
-            writeln!(
-                f,
-                "range {group} {start}..{end}: {bytes} bytes, voters {voters:?}, {leader}"
-            )?;
+            writeln!(f, "range {group} {start}..{end}: {size}, voters {voters:?}, {leader}")?;
         }
         self.changes.iter().try_for_each(|change| writeln!(f, "running: {change}"))?;
         self.warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))

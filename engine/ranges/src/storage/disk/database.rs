@@ -15,7 +15,8 @@ use super::checksums::{self, catch_malformed, is_corruption, verify_value};
 use super::descriptors::{Descriptors, file_limit};
 use super::directory::Directory;
 use super::{copy, describe, to_io};
-use crate::storage::{Change, KEY_BYTES_MAX, Pairs, Snapshot, lock};
+use crate::storage::{Change, KEY_BYTES_MAX, Pairs, Snapshot};
+use crate::sync::lock;
 
 const MEMTABLE_BYTES_MIN: u64 = 256 << 10;
 

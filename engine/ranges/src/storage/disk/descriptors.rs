@@ -8,7 +8,7 @@ use std::sync::{Condvar, Mutex, PoisonError};
 
 use lsm_tree::descriptor_table::FileDescriptorTable;
 
-use crate::storage::lock;
+use crate::sync::lock;
 
 const USUAL_FILE_LIMIT: usize = 1024;
 

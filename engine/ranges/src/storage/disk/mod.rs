@@ -19,7 +19,8 @@ use std::thread::{self, JoinHandle};
 use std::{fmt, io};
 
 use self::database::Database;
-use super::{Change, Snapshot, Storage, delete_in_batches, lock, validate};
+use super::{Change, Snapshot, Storage, delete_in_batches, validate};
+use crate::sync::lock;
 
 const DELETE_BATCH_KEYS: usize = 512;
 
