@@ -8,7 +8,7 @@ use engine::{GroupId, NodeView, Op, Outcome};
 
 use super::host::{LocalNode, destroy, leads};
 use super::resharder::RangeResharder;
-use super::{Placement, write_record};
+use super::{Placement, parse_record, read_record, write_record};
 use crate::bounds::HOME;
 use crate::registry::Registry;
 use crate::router::Router;
@@ -25,6 +25,8 @@ enum Sender {
     Router(u64),
     /// The next check repeats the request to this group if it has had no effect.
     Check(GroupId),
+    /// Reads the record, to learn whether this retired range can be destroyed.
+    Retired(GroupId),
 }
 
 /// Does all placement for one node. The caller supplies time and submits the requests.
@@ -100,6 +102,13 @@ impl Agent {
                 self.autopilot.outcome::<LocalNode<'_>>(ticket, outcome);
             }
             Some(Sender::Router(ticket)) => self.router.outcome(ticket, outcome),
+            Some(Sender::Retired(group)) => {
+                // A recorded split may have reserved a child, which needs the parent's verdict.
+                let stored = outcome.ok().and_then(|reply| parse_record(&reply));
+                if stored.is_some_and(|(_, it)| it.splits.iter().all(|it| it.parent != group.0)) {
+                    self.request_unless_in_flight(Sender::Check(group), group, destroy());
+                }
+            }
             Some(Sender::Check(_)) | None => {}
         }
     }
@@ -119,9 +128,9 @@ impl Agent {
         self.requests.push((self.last_ticket, group, op));
     }
 
-    fn request_unless_in_flight(&mut self, group: GroupId, op: Op) {
-        if !self.in_flight.values().any(|sender| *sender == Sender::Check(group)) {
-            self.request(Sender::Check(group), group, op);
+    fn request_unless_in_flight(&mut self, sender: Sender, group: GroupId, op: Op) {
+        if !self.in_flight.values().any(|other| *other == sender) {
+            self.request(sender, group, op);
         }
     }
 
@@ -136,7 +145,8 @@ impl Agent {
     /// Writes the first record, continues interrupted merges, and destroys retired ranges.
     fn check(&mut self, view: &NodeView) {
         if self.autopilot.record_version() == 0 && leads(view, HOME) {
-            self.request_unless_in_flight(HOME, write_record(0, &self.configured.first_record()));
+            let write = write_record(0, &self.configured.first_record());
+            self.request_unless_in_flight(Sender::Check(HOME), HOME, write);
         }
         let retired_earlier = std::mem::take(&mut self.retired);
         for (group, info) in self.registry.ranges() {
@@ -144,7 +154,7 @@ impl Agent {
                 self.retired.insert(group);
                 // The delay lets the range answer the requests that it has already logged.
                 if retired_earlier.contains(&group) {
-                    self.request_unless_in_flight(group, destroy());
+                    self.request_unless_in_flight(Sender::Retired(group), HOME, read_record());
                 }
             } else if info.is_merging && leads(view, group) && self.merging.insert(group) {
                 self.router.merge(group, None, group);

@@ -6,20 +6,27 @@ use autopilot::Split;
 use engine::bare::SplitRequests;
 use engine::{GroupId, NodeId, NodeView, Op, Outcome};
 
+use crate::registry::RangeInfo;
+use crate::wire;
+
 /// The request that an attempt is sending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     Query,
+    /// A parent that has retired before the split was recorded may be destroyed at any time, so it
+    /// gets no child. One that retires later is kept until the split has left the record.
+    Describe,
     Reserve,
     Invite,
     Propose,
-    /// Replaces the last two stages if too few voters have reserved the child.
+    /// Replaces the later stages if the parent has retired, or too few voters have reserved.
     Cancel,
 }
 
 #[derive(Debug)]
 pub(super) struct Attempt {
     requests: SplitRequests,
+    parent: GroupId,
     leader: NodeId,
     voters: BTreeSet<NodeId>,
     /// The reachable voters, without those whose reservation has failed.
@@ -37,7 +44,16 @@ impl Attempt {
         let requests = SplitRequests::new(parent, child, &voters, split.key.clone().into());
         let voters = BTreeSet::from_iter(voters);
         let (present, awaited) = (&voters & reachable, [leader].into());
-        Self { requests, leader, voters, present, stage: Stage::Query, awaited, verdict: None }
+        Self {
+            requests,
+            parent,
+            leader,
+            voters,
+            present,
+            stage: Stage::Query,
+            awaited,
+            verdict: None,
+        }
     }
 
     /// Returns whether the parent has accepted the split, once that is known.
@@ -55,6 +71,7 @@ impl Attempt {
             let requests = self.requests.clone().on(*node);
             let (address, op) = match self.stage {
                 Stage::Query => requests.query(view),
+                Stage::Describe => (self.parent, Op::Read(wire::Query::Describe.encode())),
                 Stage::Reserve => requests.reserve(view),
                 Stage::Invite => {
                     requests.invite(&Vec::from_iter(&self.voters - &self.present), view)
@@ -74,6 +91,11 @@ impl Attempt {
         match (stage, outcome) {
             (Stage::Reserve | Stage::Invite, Ok(_)) => {}
             (Stage::Reserve, Err(_)) => _ = self.present.remove(&node),
+            (Stage::Describe, Ok(reply)) => {
+                if wire::decode::<RangeInfo>(&reply).is_some_and(|info| info.is_retired) {
+                    self.present.clear();
+                }
+            }
             (_, Ok(reply)) => self.verdict = SplitRequests::verdict(&reply),
             (_, Err(error)) => {
                 tracing::debug!(?stage, %node, %error, "step of a split failed; retrying");
@@ -91,7 +113,8 @@ impl Attempt {
         (self.stage, self.awaited) = match self.stage {
             Stage::Propose | Stage::Cancel => return,
             _ if !has_quorum => (Stage::Cancel, leader),
-            Stage::Query => (Stage::Reserve, present),
+            Stage::Query => (Stage::Describe, leader),
+            Stage::Describe => (Stage::Reserve, present),
             Stage::Reserve if present != self.voters => (Stage::Invite, present),
             Stage::Reserve | Stage::Invite => (Stage::Propose, leader),
         };
@@ -103,7 +126,7 @@ mod tests {
     use bytes::Bytes;
     use engine::RequestError;
 
-    use super::Stage::{Cancel, Invite, Propose, Query, Reserve};
+    use super::Stage::{Cancel, Describe, Invite, Propose, Query, Reserve};
     use super::*;
 
     /// Returns the stages of an attempt whose leader is node 1 of 3, if these requests fail.
@@ -123,11 +146,21 @@ mod tests {
 
     #[test]
     fn a_split_is_proposed_only_after_a_majority_with_the_leader_has_reserved_it() {
-        assert_eq!(stages(&[]), [Query, Reserve, Propose]);
+        assert_eq!(stages(&[]), [Query, Describe, Reserve, Propose]);
         assert_eq!(stages(&[(Query, 1)]), [Query]);
-        assert_eq!(stages(&[(Reserve, 3)]), [Query, Reserve, Invite, Propose]);
-        assert_eq!(stages(&[(Reserve, 3), (Invite, 1)]), [Query, Reserve, Invite]);
-        assert_eq!(stages(&[(Reserve, 1)]), [Query, Reserve, Cancel]);
-        assert_eq!(stages(&[(Reserve, 2), (Reserve, 3)]), [Query, Reserve, Cancel]);
+        assert_eq!(stages(&[(Reserve, 3)]), [Query, Describe, Reserve, Invite, Propose]);
+        assert_eq!(stages(&[(Reserve, 3), (Invite, 1)]), [Query, Describe, Reserve, Invite]);
+        assert_eq!(stages(&[(Reserve, 1)]), [Query, Describe, Reserve, Cancel]);
+        assert_eq!(stages(&[(Reserve, 2), (Reserve, 3)]), [Query, Describe, Reserve, Cancel]);
+    }
+
+    #[test]
+    fn a_retired_parent_gets_no_child() {
+        let (split, node) = (Split::new(2, 3, b"k".into(), vec![1]), NodeId(1));
+        let mut attempt = Attempt::new(&split, node, &[node].into());
+        let retired = RangeInfo { is_retired: true, ..RangeInfo::default() };
+        attempt.outcome(Query, node, Ok(Bytes::new()));
+        attempt.outcome(Describe, node, Ok(wire::encode(&retired).into()));
+        assert_eq!(attempt.stage, Cancel);
     }
 }
