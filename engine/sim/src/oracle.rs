@@ -11,6 +11,8 @@ use crate::snapshots::SnapshotStore;
 
 mod members;
 
+pub(crate) use self::members::is_quorum;
+
 /// The invariants of every run. `final_checks` has those that apply at the end.
 pub(crate) const INVARIANTS: &[&str] = &[
     "Election Safety: A group has at most one leader per term.",

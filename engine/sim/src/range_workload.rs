@@ -25,17 +25,18 @@ pub(crate) const INVARIANTS: &[&str] = &[
 
 /// The number of ranges that the load must lead to.
 const LOADED_RANGES: usize = 3;
-/// The time for a split or merge that is due. It includes the minute of faults.
+/// The time for a split or merge that is due.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) fn run(seed: u64, options: Options, plant: Option<RangePlant>) -> ScenarioReport {
     let has_state = plant == Some(RangePlant::ServiceKeepsState);
     let mut simulation = Simulation::new(move || Lists::new(has_state))
         .spare_nodes(2)
+        .faults_for(Duration::from_secs(5 + seed % 10))
         .options(options)
         .placement(|placement| {
-            placement.split_bytes = 6000;
-            placement.merge_bytes = 1500;
+            placement.split_bytes = 4400;
+            placement.merge_bytes = 1100;
             placement.min_ranges = 2;
         });
     let has_short_retention = seed % 3 == 1;
@@ -49,7 +50,7 @@ pub(crate) fn run(seed: u64, options: Options, plant: Option<RangePlant>) -> Sce
 }
 
 async fn operate(world: World<Lists>, has_short_retention: bool) {
-    let pause = async || world.sleep(Duration::from_millis(500 + world.random(3000))).await;
+    let pause = async || world.sleep(Duration::from_millis(world.random(2000))).await;
     let clients = Clients::new(world.clone(), has_short_retention);
     clients.change_cold_keys(Command::Load).await;
     clients.start();
@@ -58,9 +59,10 @@ async fn operate(world: World<Lists>, has_short_retention: bool) {
     world.add_node();
     world.add_node();
     pause().await;
-    world.kill_node(1 + world.random(4));
+    world.kill_node(1 + world.random(4)).await;
     pause().await;
 
+    clients.send_burst();
     let (started, earlier_writes) = (world.now(), clients.writes_with_ids());
     let backup = world.backup().await;
     let backup_time = started..world.now();

@@ -19,6 +19,7 @@ mod world;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
+use std::time::Duration;
 
 use engine::{EngineConfig, GroupId, NodeId, Op, Outcome};
 use ranges::bare::{FIRST_RANGE, Inbox};
@@ -38,7 +39,7 @@ use crate::faults::{Fault, Plan};
 use crate::queue::Event;
 use crate::rng::Rng;
 use crate::splits::Caller;
-use crate::{NANOS_PER_MS, Nanos};
+use crate::{NANOS_PER_MS, Nanos, Scenario};
 
 /// The invariants of every simulated service.
 pub(crate) const INVARIANTS: &[&str] = &[
@@ -51,10 +52,12 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "Workload: The workload ends, and none of its assertions fails.",
 ];
 
-/// The faults end by themselves after this time.
-const FAULTS_MAX: Nanos = 60_000 * NANOS_PER_MS;
 /// The longest pause between two merges that the autopilot has not asked for.
 const MERGE_INTERVAL_MS: u64 = 6000;
+
+fn nanos(duration: Duration) -> Nanos {
+    Nanos::try_from(duration.as_nanos()).unwrap_or(Nanos::MAX)
+}
 
 /// The part of the plan that the nodes are configured from.
 #[derive(Clone, Copy, Debug)]
@@ -129,7 +132,7 @@ impl Cluster {
         let Settings { nodes: members, command_version, .. } = settings;
         plan.service = Some(ServicePlan { members, command_version });
         (plan.nodes, plan.replicas) = (inboxes.len(), members.min(3));
-        plan.shards = [1, 1, 2][rng.index(3)];
+        plan.shards = [1, 1, 1, 2][rng.index(4)];
         (plan.groups, plan.clients, plan.objects) = (FIRST_RANGE.number(), 0, Vec::new());
         plan.member_change_ms = None;
         plan.pause_ms = plan.pause_ms.max(1500);
@@ -149,7 +152,9 @@ impl Cluster {
             counts: ServiceCounts::default(),
             settings,
         };
-        let mut cluster = Self::with_plan(seed, host.settings.options.into(), plan, rng);
+        // Only health checks notice a dead peer with which a node shares no group.
+        let scenario = Scenario { degraded: true, ..host.settings.options.into() };
+        let mut cluster = Self::with_plan(seed, scenario, plan, rng);
         let has_skewed_clocks = host.has_skewed_clocks;
         (cluster.service, cluster.now, cluster.healed) = (Some(host), now, Some(now));
         cluster.count("clusters", "with skewed clocks", has_skewed_clocks);
@@ -181,8 +186,9 @@ impl Cluster {
     }
 
     fn begin_faults(&mut self) {
-        (self.healed, self.plan.faults_for) = (None, self.now + FAULTS_MAX);
-        self.queue.push(self.now + 1000 * NANOS_PER_MS, Event::Fault);
+        self.healed = None;
+        self.plan.faults_for = self.now.saturating_add(nanos(self.service().settings.faults_for));
+        self.queue.push(self.now + 500 * NANOS_PER_MS, Event::Fault);
         self.queue.push(self.plan.faults_for, Event::Service(ServiceEvent::Heal));
         self.service_within(MERGE_INTERVAL_MS, ServiceEvent::Merge);
     }

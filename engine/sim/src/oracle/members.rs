@@ -9,7 +9,7 @@ use raft_core::{ConfState, GroupId, NodeId, Term};
 use super::{CheckResult, Oracle};
 
 /// Whether these nodes are a quorum. A joint configuration needs a majority of both halves.
-fn is_quorum(conf: &ConfState, nodes: &BTreeSet<NodeId>) -> bool {
+pub(crate) fn is_quorum(conf: &ConfState, nodes: &BTreeSet<NodeId>) -> bool {
     let most = |voters: &Vec<NodeId>| {
         let inside = voters.iter().filter(|id| nodes.contains(id)).count();
         voters.is_empty() || 2 * inside > voters.len()

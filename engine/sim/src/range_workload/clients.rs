@@ -40,8 +40,8 @@ pub(super) struct Clients {
 
 /// Returns the bytes of a key. Some keys are prefixes of others, and some have a zero byte.
 fn name(key: Key) -> Vec<u8> {
-    let suffix: &[u8] = [&[][..], &[0], &[u8::MAX]][key as usize % 3];
-    [&[b'a' + (key / 3) as u8], suffix].concat()
+    let suffix: &[u8] = [&[][..], &[0], &[0, 0], &[u8::MAX]][key as usize % 4];
+    [&[b'a' + (key / 4) as u8], suffix].concat()
 }
 
 fn named(commands: &Commands) -> impl Iterator<Item = (Vec<u8>, Command)> {
@@ -67,17 +67,24 @@ impl Clients {
         })
     }
 
-    /// Sends requests in bursts, so that they contend for keys and share batches.
     pub(super) fn start(self: &Rc<Self>) {
         self.is_running.set(true);
         self.spawn(async |this| {
             while this.is_running.get() {
-                for _ in 0..=this.world.random(BURST_MAX) {
-                    this.spawn(async |this| this.send_any_request().await);
+                // Most bugs need a fault, and requests are the main cost of a run.
+                if this.world.has_faults() || this.one_in(4) {
+                    this.send_burst();
                 }
                 this.sleep_up_to(PAUSE_MS_MAX).await;
             }
         });
+    }
+
+    /// Sends several requests at once, so that they contend for keys and share batches.
+    pub(super) fn send_burst(self: &Rc<Self>) {
+        for _ in 0..=self.world.random(BURST_MAX) {
+            self.spawn(async |this| this.send_any_request().await);
+        }
     }
 
     /// Returns when all requests have ended.

@@ -8,9 +8,9 @@ use ranges::Error;
 
 use super::lists::{Command, LOADED, List};
 
-pub(super) const KEYS: Key = 28;
+pub(super) const KEYS: Key = 18;
 /// One key in this many is hot.
-pub(super) const HOT_INTERVAL: Key = 4;
+pub(super) const HOT_INTERVAL: Key = 3;
 /// The deletion of a cold key counts as the append of this element.
 pub(super) const DELETED: Element = LOADED + 1;
 

@@ -20,11 +20,11 @@ impl NodeState {
     }
 
     /// Starts a run whose incarnation comes from the clock.
-    fn begin_run(&mut self, now: u64, shards: usize, is_automatic: bool) {
+    fn begin_run(&mut self, now: u64, shards: usize, awaits_peers: bool) {
         self.incarnation = now.max(self.incarnation + 1);
         let stored = self.read_file().and_then(|text| IncarnationHistory::decode(text.as_bytes()));
         self.is_first_run = stored.is_none();
-        let mut history = stored.unwrap_or_else(|| match is_automatic {
+        let mut history = stored.unwrap_or_else(|| match awaits_peers {
             true => IncarnationHistory::founding(),
             false => IncarnationHistory::since(self.incarnation),
         });
@@ -76,7 +76,9 @@ impl Cluster {
         let shard = &mut self.nodes[place];
         let Some(state) = self.repair.nodes.get_mut(shard.node) else { return };
         if shard.shard == 0 {
-            state.begin_run(self.now, self.plan.shards_of(place), self.repair.is_automatic);
+            // A simulated service loses no disk, and its added nodes start as with `join`.
+            let awaits_peers = self.repair.is_automatic && self.plan.service.is_none();
+            state.begin_run(self.now, self.plan.shards_of(place), awaits_peers);
         }
         let (Some(host), Some(running)) = (&mut shard.host, &state.running) else { return };
         host.shard.enable_repair(Arc::clone(running), self.repair.is_automatic);

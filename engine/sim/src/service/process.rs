@@ -133,7 +133,7 @@ impl Cluster {
         let registry = Arc::clone(store.store().registry());
         let agent = Agent::new(self.rng.next(), settings.placement.clone(), None, registry);
         let mut router = Router::new(id, settings.retention);
-        router.limit_merge_pages([300, 1000, 4000][self.rng.index(3)]);
+        router.limit_merge_pages([500, 4000, 4000][self.rng.index(3)]);
         let process = Process {
             id,
             view: new_view(self.nodes[node].id(), &self.plan),
@@ -252,10 +252,11 @@ impl Cluster {
     /// Failovers alone leave too few writes in doubt to meet a split or a merge.
     fn lose_outcome(&mut self, recipient: Recipient, group: GroupId, op: Op) {
         self.count("clusters", "lost outcomes", true);
-        let delay_ms = [1, 1, LOSS_DELAY_MS][self.rng.index(3)];
+        let delay_ms = if self.rng.one_in(4) { LOSS_DELAY_MS } else { 1 };
         self.service_within(delay_ms, ServiceEvent::LateWrite(group, op));
         let outcome = Err(RequestError::Uncertain { id: LogId::default() });
-        self.service_within(LOSS_DELAY_MS, ServiceEvent::Outcome(recipient, outcome));
+        let delay_ms = if self.rng.one_in(4) { LOSS_DELAY_MS } else { 100 };
+        self.service_within(delay_ms, ServiceEvent::Outcome(recipient, outcome));
     }
 
     pub(crate) fn service_outcome(&mut self, recipient: Recipient, outcome: Outcome) {

@@ -6,7 +6,7 @@ use ranges::bare::{HOME, Query, parse_record, read_record};
 use super::ServiceEvent;
 use super::runtime::Runtime;
 use crate::cluster::Cluster;
-use crate::oracle::CheckResult;
+use crate::oracle::{CheckResult, is_quorum};
 use crate::{NANOS_PER_MS, Nanos};
 
 const RETRY_INTERVAL: Nanos = 200 * NANOS_PER_MS;
@@ -87,6 +87,24 @@ impl Runtime {
         cluster.follow_ledger();
     }
 
+    /// Waits until the cluster can lose a node. A voter that has missed a split has no replica of
+    /// the child, and gets one only from a leader.
+    pub(super) async fn await_redundancy(&self, node: usize) {
+        self.eventually(async || {
+            if let Some(split) = self.read_record().await?.1.splits.first() {
+                return Err(format!("Recovery: this never ends: {split}"));
+            }
+            let cluster = self.cluster();
+            match cluster.groups().into_iter().find(|group| !cluster.can_lose(*group, node)) {
+                Some(group) => {
+                    Err(format!("Workload: group {group} cannot lose node {}", node + 1))
+                }
+                None => Ok(()),
+            }
+        })
+        .await;
+    }
+
     pub(super) async fn read_record(&self) -> Result<(u64, autopilot::Record), String> {
         let node = self.cluster().draw_member();
         let outcome = self.call(node, (HOME, read_record())).await;
@@ -96,6 +114,16 @@ impl Runtime {
 }
 
 impl Cluster {
+    /// Whether the other replicas that have entries are a quorum.
+    fn can_lose(&self, group: GroupId, lost: usize) -> bool {
+        let others = (0..self.plan.nodes).filter(|node| *node != lost);
+        let replicas =
+            others.filter_map(|it| Some((self.nodes[it].id(), self.replica_at(it, group)?)));
+        let replicas = Vec::from_iter(replicas.filter(|(_, it)| it.status().durable.0 > 0));
+        let nodes = replicas.iter().map(|(node, _)| *node).collect();
+        !replicas.is_empty() && replicas.iter().all(|(_, it)| is_quorum(it.conf(), &nodes))
+    }
+
     pub(super) fn check_service_recovered(&self) -> CheckResult {
         let (service, living) = (self.service(), self.living_members());
         let can_replace = service.settings.placement.enabled && living.len() >= self.plan.replicas;

@@ -25,6 +25,7 @@ pub(super) struct Settings {
     pub(super) nodes: usize,
     pub(super) spare_nodes: usize,
     pub(super) placement: Placement,
+    pub(super) faults_for: Duration,
     pub(super) retention: Duration,
     pub(super) entry_bytes: usize,
     pub(super) options: Options,
@@ -57,7 +58,7 @@ impl<S: Service> Simulation<S> {
         placement.split_bytes = 4096;
         placement.merge_bytes = 16;
         placement.min_ranges = 4;
-        placement.grace_ms = 5000;
+        placement.grace_ms = 3000;
         placement.cooldown_ms = 500;
         let settings = Settings {
             open_store: Arc::new(move |storage, split_bytes| {
@@ -67,6 +68,7 @@ impl<S: Service> Simulation<S> {
             nodes: 3,
             spare_nodes: 0,
             placement,
+            faults_for: Duration::from_secs(60),
             retention: Duration::from_secs(600),
             entry_bytes: 32 << 10,
             options: Options::default(),
@@ -87,7 +89,7 @@ impl<S: Service> Simulation<S> {
     }
 
     /// Changes the thresholds. By default, ranges split at 4 KiB, and at 64 bytes while there are
-    /// fewer than four. A node is replaced after 5 seconds.
+    /// fewer than four. A node is replaced after 3 seconds.
     ///
     /// # Panics
     /// If the result is [invalid](Placement::validate).
@@ -97,6 +99,13 @@ impl<S: Service> Simulation<S> {
         if let Err(error) = self.settings.placement.validate() {
             panic!("invalid placement: {error}");
         }
+        self
+    }
+
+    /// Sets how long the faults last, unless the workload [heals](World::heal) them earlier.
+    /// Default: one minute.
+    pub fn faults_for(mut self, duration: Duration) -> Self {
+        self.settings.faults_for = duration;
         self
     }
 

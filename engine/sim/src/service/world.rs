@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use ranges::{Client, RequestId, Service};
 
-use super::Backup;
 use super::process::TIMEOUT;
 use super::runtime::Runtime;
 use super::simulation::Settings;
+use super::{Backup, nanos};
 use crate::cluster::Cluster;
 use crate::{Nanos, ScenarioReport};
 
@@ -85,8 +85,7 @@ impl<S: Service> World<S> {
     /// Waits in simulated time.
     pub async fn sleep(&self, duration: Duration) {
         // Time must pass, or a loop of sleeps would stop the cluster.
-        let nanos = Nanos::try_from(duration.as_nanos()).unwrap_or(Nanos::MAX).max(1000);
-        self.runtime.sleep(nanos).await;
+        self.runtime.sleep(nanos(duration).max(1000)).await;
     }
 
     /// Starts a concurrent task. It runs whether or not its result is awaited.
@@ -97,10 +96,15 @@ impl<S: Service> World<S> {
     }
 
     /// Ends the faults, and waits until the cluster has recovered. From then on, the run fails if a
-    /// request with at least the default timeout times out. Without this call, the faults end after
-    /// a minute.
+    /// request with at least the default timeout times out.
     pub async fn heal(&self) {
         self.runtime.heal().await;
+    }
+
+    /// Returns whether faults are still being injected.
+    #[must_use]
+    pub fn has_faults(&self) -> bool {
+        self.runtime.cluster().healed.is_none()
     }
 
     /// Returns the number of ranges that have keys.
@@ -121,16 +125,17 @@ impl<S: Service> World<S> {
         node.0
     }
 
-    /// Kills a node for good. Before the next one, [heal](Self::heal), so that its replicas have
-    /// been replaced.
+    /// Kills a node for good, as soon as no split is running and every group has a majority of its
+    /// replicas on other nodes.
     ///
     /// # Panics
     /// If it is not a living node of the cluster.
-    #[track_caller]
-    pub fn kill_node(&self, node: u64) {
-        let (mut cluster, index) = (self.runtime.cluster(), (node as usize).wrapping_sub(1));
-        assert!(!cluster.is_absent(index), "cannot kill node {node}: it is unknown or dead");
-        cluster.kill_for_good(index);
+    pub async fn kill_node(&self, node: u64) {
+        let index = (node as usize).wrapping_sub(1);
+        let is_absent = self.runtime.cluster().is_absent(index);
+        assert!(!is_absent, "cannot kill node {node}: it is unknown or dead");
+        self.runtime.await_redundancy(index).await;
+        self.runtime.cluster().kill_for_good(index);
     }
 
     /// Takes a backup, in as many attempts as the faults require.
