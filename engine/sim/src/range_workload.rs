@@ -19,8 +19,8 @@ use crate::{Options, ScenarioReport, Simulation, World};
 /// The assertions of this workload.
 pub(crate) const INVARIANTS: &[&str] = &[
     "Workload: The history is strictly serializable, with the restored backup as one read. All \
-     calls with one request ID have one result, and scans return each key once and in order. Ranges \
-     split after the load, and merge after the deletion.",
+     calls with one request ID have one result, and scans return each key once and in order. \
+     Ranges split after the load, and merge after the deletion.",
 ];
 
 /// The number of ranges that the load must lead to.

@@ -91,7 +91,8 @@ pub(crate) enum ServiceEvent {
     /// A write arrives, possibly after its sender has given up.
     LateWrite(GroupId, Op),
     /// A random range begins to merge.
-    Merge,
+    MergeAny,
+    Merge(GroupId),
     Fault(Fault, usize),
     Heal,
 }
@@ -190,7 +191,7 @@ impl Cluster {
         self.plan.faults_for = self.now.saturating_add(nanos(self.service().settings.faults_for));
         self.queue.push(self.now + 500 * NANOS_PER_MS, Event::Fault);
         self.queue.push(self.plan.faults_for, Event::Service(ServiceEvent::Heal));
-        self.service_within(MERGE_INTERVAL_MS, ServiceEvent::Merge);
+        self.service_within(MERGE_INTERVAL_MS, ServiceEvent::MergeAny);
     }
 
     pub(crate) fn service_event(&mut self, event: ServiceEvent) {
@@ -202,10 +203,15 @@ impl Cluster {
                 self.call(node, (group, op), Caller::Nobody);
             }
             _ if self.healed.is_some() => {}
-            ServiceEvent::Merge => {
-                self.service_within(MERGE_INTERVAL_MS, ServiceEvent::Merge);
-                self.merge_any_range();
+            ServiceEvent::MergeAny => {
+                self.service_within(MERGE_INTERVAL_MS, ServiceEvent::MergeAny);
+                let owners = self.service().ledger.borrow().owners();
+                let choice = 1 + self.rng.index(owners.len().saturating_sub(1));
+                if let Some((group, _)) = owners.get(choice) {
+                    self.merge_range(*group);
+                }
             }
+            ServiceEvent::Merge(group) => self.merge_range(group),
             ServiceEvent::Fault(fault, node) => self.inject(fault, node),
             ServiceEvent::Heal => self.heal(),
         }

@@ -257,6 +257,9 @@ impl Cluster {
         let outcome = Err(RequestError::Uncertain { id: LogId::default() });
         let delay_ms = if self.rng.one_in(4) { LOSS_DELAY_MS } else { 100 };
         self.service_within(delay_ms, ServiceEvent::Outcome(recipient, outcome));
+        if delay_ms == LOSS_DELAY_MS && self.rng.one_in(3) {
+            self.service_within(20, ServiceEvent::Merge(group));
+        }
     }
 
     pub(crate) fn service_outcome(&mut self, recipient: Recipient, outcome: Outcome) {
@@ -284,10 +287,9 @@ impl Cluster {
     }
 
     /// Any node may merge any range at any time. So ranges merge under every workload.
-    pub(super) fn merge_any_range(&mut self) {
+    pub(super) fn merge_range(&mut self, group: GroupId) {
         let (node, owners) = (self.draw_member(), self.service().ledger.borrow().owners());
-        let choice = 1 + self.rng.index(owners.len().saturating_sub(1));
-        let Some((group, bounds)) = owners.get(choice) else { return };
+        let Some((group, bounds)) = owners.iter().skip(1).find(|it| it.0 == group) else { return };
         let Some(process) = self.service_mut().processes.get_mut(&node) else { return };
         process.router.merge(*group, Some(bounds.start().clone()), None);
         self.note(format!("FAULT node {} merges group {group}", node + 1));

@@ -150,8 +150,13 @@ impl Cluster {
             if !process.is_idle() {
                 return Err(format!("Requests End: the router of node {} stays busy", node + 1));
             }
-            let stored = process.store().groups();
-            if let Some(group) = stored.iter().find(|it| self.replica_at(*node, **it).is_none()) {
+            let is_left = |group: &GroupId| {
+                let host = self.nodes[self.plan.place_of(*node, *group)].host.as_ref();
+                host.is_some_and(|host| host.shard.has_stopped(*group))
+                    || self.replica_at(*node, *group).is_none()
+                        && process.store().has_leftover(*group)
+            };
+            if let Some(group) = process.store().groups().into_iter().find(is_left) {
                 return Err(format!("The Dead Stay Dead: node {} stores group {group}", node + 1));
             }
         }

@@ -58,6 +58,12 @@ impl NodeStore {
         self.database.groups.borrow().iter().copied().collect()
     }
 
+    /// Whether the database has a state of a group that has no replica. A crash during the creation
+    /// of a replica leaves only an empty directory.
+    pub(super) fn has_leftover(&self, group: GroupId) -> bool {
+        !self.store.open(group, Path::new("")).is_ok_and(|it| it.applied_index() == Index(0))
+    }
+
     pub(super) fn runners(&self) -> Box<dyn SharedRunners> {
         Box::new(Runners { shared: self.clone(), runners: BTreeMap::new() })
     }

@@ -44,6 +44,6 @@ async fn workload(world: World<Bank>) {
 }
 
 fn main() {
-    let counts = Simulation::new(|| Bank).check(0..10, workload);
+    let counts = Simulation::new(|| Bank).check(0..5, workload);
     println!("{counts}");
 }

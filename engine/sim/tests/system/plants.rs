@@ -381,8 +381,8 @@ fn split_bugs_are_found() {
 fn range_bugs_are_found() {
     for &plant in <RangePlant as clap::ValueEnum>::value_variants() {
         let invariant = match plant {
-            RangePlant::ServiceKeepsState => "Deterministic Service",
-            RangePlant::MergeSharesNamespace | RangePlant::EndIgnored => "One Owner",
+            RangePlant::ServiceKeepsState | RangePlant::EndIgnored => "Deterministic Service",
+            RangePlant::MergeSharesNamespace => "One Owner",
             _ => "Workload",
         };
         let mut scenario = Scenario::default();

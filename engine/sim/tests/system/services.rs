@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ranges::kv::KeyValue;
 use ranges::{Rows, Service};
-use sim::{Scenario, ServiceCounts, Simulation, World};
+use sim::{Scenario, Simulation, World};
 
 mod bank {
     include!("bank.rs");
@@ -46,22 +46,23 @@ fn the_manual_has_the_tested_examples() {
 
 #[test]
 fn ranges_are_safe_with_each_ingredient() {
-    let mut counts = ServiceCounts::default();
-    for seed in 0..20 {
+    let expected = "reads, writes, rejected writes, multi-key reads, multi-key writes, scans, \
+        repeated IDs, expired IDs, cancelled, uncertain, with skewed clocks, automatic merges, \
+        replicas on added nodes, backups during faults, locks in backups, pages with locks, \
+        splits with locks, repeated_batches, redirects, resolved_locks, requests after healing";
+    let mut missing = Vec::from_iter(expected.split(", "));
+    for seed in 0..100 {
         let run = scenario().run(seed);
         assert_eq!(run.report.failure, None, "see `sim run --ranges --seed {seed}`");
         for label in ["splits", "merges", "nodes added", "nodes killed for good", "restores"] {
             assert!(run.service.get(label) > 0, "seed {seed} has no {label}");
         }
-        counts.merge(&run.service);
+        missing.retain(|label| run.service.get(label) == 0);
+        if missing.is_empty() {
+            return;
+        }
     }
-    let expected = "reads, writes, rejected writes, multi-key reads, multi-key writes, scans, \
-        repeated IDs, expired IDs, cancelled, uncertain, with skewed clocks, automatic merges, \
-        replicas on added nodes, backups during faults, locks in backups, pages with locks, \
-        splits with locks, repeated_batches, redirects, resolved_locks, requests after healing";
-    for label in expected.split(", ") {
-        assert!(counts.get(label) > 0, "no run has {label}:\n{counts}");
-    }
+    panic!("no run has {missing:?}");
 }
 
 #[test]
