@@ -22,6 +22,9 @@ use crate::wire::{self, Query};
 const IDLE_MS: u64 = 5000;
 /// The child of a refused split is ordered destroyed for this long, which spans two heartbeats.
 const DESTROY_MS: u64 = 1000;
+/// A split waits this long for a voter's report, which a new coordinator may not have yet. A voter
+/// that is left out needs a snapshot of the child.
+const REPORT_WAIT_MS: u64 = 1000;
 /// A range that could not be split is left alone for this long.
 const SPLIT_RETRY_MS: u64 = 3000;
 /// Each refusal in a row doubles that time, up to this one, because it uses up a group number.
@@ -263,9 +266,13 @@ impl RangeResharder {
                 (child.reports.is_empty() && context.has_lasted(idle, DESTROY_MS)).then_some(false)
             }
             None => {
-                if let Some((leader, _)) = parent.leader() {
-                    let new = || Attempt::new(split, leader, &parent.reachable);
-                    self.attempts.entry(split.child).or_insert_with(new);
+                let has_reported = |node: &u64| parent.reachable.contains(&NodeId(*node));
+                let may_start = !self.attempts.contains_key(&split.child)
+                    && (split.voters.iter().all(has_reported)
+                        || context.has_lasted(idle, REPORT_WAIT_MS));
+                if let Some((leader, _)) = parent.leader().filter(|_| may_start) {
+                    let attempt = Attempt::new(split, leader, &parent.reachable);
+                    self.attempts.insert(split.child, attempt);
                 }
                 let is_parent_gone = parent.reports.is_empty() && all_accounted_for;
                 (is_parent_gone && context.has_lasted(idle, IDLE_MS)).then_some(false)
