@@ -1,6 +1,7 @@
 //! The example `range_store` as real processes, through the life of a cluster.
 //!
-//! The cluster holds 16 MiB times `TEST_SCALE`, which is five times the cache of a node.
+//! The cluster holds 16 MiB times `TEST_SCALE`, which is five times the cache of a node. Replicas
+//! move at a low priority, so a large run needs a machine with idle CPU time.
 
 mod bulk;
 mod cluster;
@@ -174,6 +175,9 @@ fn a_cluster_splits_grows_repairs_merges_and_is_restored_under_load() {
     let backup_time = started..Instant::now();
     run.end_phase("backup");
     run.delete_and_merge(&bulk);
+    let lock_waits = run.cluster.metric("router_lock_waits_total");
+    println!("{lock_waits} waits for a lock");
+    assert!(lock_waits > 0, "no requests have contended");
     let original = run.finish();
 
     // The backup came from five members, of which four were running.

@@ -12,6 +12,7 @@ use super::connection::Connection;
 pub(super) const VALUE_BYTES: u64 = 16 << 10;
 /// A request covers one batch of adjacent keys. The deletion leaves the first key of each.
 const BATCH_KEYS: u64 = 16;
+const CONNECTIONS_PER_NODE: usize = 4;
 /// Values are slices of a random pool, which far exceeds the window of a database's compression.
 const POOL_BYTES: u64 = 8 << 20;
 /// A prime, so that multiplying by it permutes the numbers below a smaller modulus.
@@ -88,12 +89,12 @@ impl Bulk {
     }
 }
 
-/// Visits the batches in a scattered order, with one connection to each node.
+/// Visits the batches in a scattered order, through all nodes.
 fn for_each_batch(nodes: &[SocketAddr], visit: impl Fn(&mut Connection, Range<u64>) + Sync) {
     let (count, next) = (key_count() / BATCH_KEYS, AtomicU64::new(0));
     let take = || Some(next.fetch_add(1, Relaxed)).filter(|&index| index < count);
     thread::scope(|scope| {
-        for address in nodes {
+        for address in nodes.iter().flat_map(|node| [node; CONNECTIONS_PER_NODE]) {
             scope.spawn(|| {
                 let mut connection = Connection::open(*address);
                 while let Some(index) = take() {

@@ -1,6 +1,7 @@
 //! Processes of the example, with a delay between them. Each is a copy of the test's binary.
 
 use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use ranges::Status;
 use tempfile::TempDir;
 use test_support::ports::{address, addresses};
 use test_support::process::{Process, peak_bytes};
+use test_support::settings::scaled;
 use test_support::slow_links::SlowLinks;
 use test_support::wait::wait_for;
 
@@ -19,8 +21,6 @@ use super::connection::Connection;
 const CONFIG_VARIABLE: &str = "RANGE_STORE_CONFIG";
 const NODES_MAX: usize = 5;
 const ROUND_TRIP: Duration = Duration::from_millis(2);
-/// A status costs a read of every range.
-const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Every test calls this first. In a node's process, it never returns.
 pub(super) fn serve_if_node() {
@@ -116,6 +116,19 @@ impl Cluster {
         Connection::open(self.nodes.values().next().unwrap().admin).call(request)
     }
 
+    /// Returns the sum of a metric without labels over the running nodes.
+    pub(super) fn metric(&self, name: &str) -> u64 {
+        let prefix = format!("range_store_{name} ");
+        let of_node = |node: &Node| {
+            let mut stream = test_support::connect(node.admin);
+            stream.write_all(b"metrics\n").unwrap();
+            let lines = BufReader::new(stream).lines().map(Result::unwrap);
+            let value = |line: String| line.strip_prefix(&prefix)?.parse::<u64>().ok();
+            lines.take_while(|line| line != "ok").find_map(value).unwrap()
+        };
+        self.nodes.values().map(of_node).sum()
+    }
+
     pub(super) fn status(&self) -> Status {
         serde_json::from_slice(&self.admin("status").unwrap()).unwrap()
     }
@@ -128,7 +141,8 @@ impl Cluster {
             if status.ranges.iter().all(|range| range.leader.is_some()) && accepts(&status) {
                 return Ok(status);
             }
-            thread::sleep(STATUS_INTERVAL);
+            // A status costs a read of every range.
+            thread::sleep(Duration::from_millis(scaled(200).min(2000)));
             Err(status.to_string())
         })
     }

@@ -13,15 +13,13 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use linearizability::list_append::{History, Outcome, Summary, Transaction};
-use test_support::settings::{Rng, seed};
+use test_support::settings::{Rng, scaled, seed};
 use test_support::wait::wait_for;
 
 use super::bulk;
 use super::connection::{Connection, Pairs};
 
 const CLIENTS_PER_NODE: usize = 2;
-/// The pause of a client between its requests.
-const PAUSE: Duration = Duration::from_millis(100);
 const WINDOW_LISTS: u64 = 32;
 const CONTENDED_LISTS: u64 = 2;
 /// The window moves by one list after this many requests.
@@ -165,9 +163,16 @@ impl Shared {
             self.record(transaction, &reply.map(|pairs| parse(&lists, pairs)).unwrap_or_default());
             is_connected = !error.as_ref().is_some_and(|error| error.starts_with("disconnected"));
             self.samples.lock().unwrap().push(Sample { node, time: started..ended, error });
-            thread::sleep(PAUSE);
+            thread::sleep(pause_after(ended - started));
         }
     }
+}
+
+/// Clients slow down with the cluster. On a machine with few CPUs, they would otherwise starve the
+/// snapshots, which have a low priority.
+fn pause_after(latency: Duration) -> Duration {
+    let [min, max] = [100, scaled(400).min(2000)].map(Duration::from_millis);
+    (10 * latency).clamp(min, max)
 }
 
 /// Chooses one list for half of the requests, and up to three for the others.
