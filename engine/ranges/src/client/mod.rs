@@ -119,7 +119,9 @@ impl<S: Service> Client<S> {
         for shard in 0..engine.view().shards().len() {
             let inbox = Inbox::default();
             queues.push(inbox.queue());
-            engine.spawn_on(shard, move |shard| RouterTask::new(&shard, inbox, retention))?;
+            let reader = engine.client().forwarding();
+            engine
+                .spawn_on(shard, move |shard| RouterTask::new(&shard, reader, inbox, retention))?;
         }
         Ok(Self { queues: queues.into(), timeout, service: PhantomData })
     }

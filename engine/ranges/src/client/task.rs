@@ -37,6 +37,8 @@ pub(super) fn router_of_thread(routers: usize) -> usize {
 /// Runs until the node shuts down.
 pub(super) struct RouterTask {
     shard: ShardHandle,
+    /// It never writes, so its reads do not wait for the router's writes in flight.
+    reader: engine::Client,
     inbox: Inbox,
     router: Router<Caller>,
     outcomes: Rc<RefCell<Vec<(u64, Outcome)>>>,
@@ -46,12 +48,18 @@ pub(super) struct RouterTask {
 }
 
 impl RouterTask {
-    pub(super) fn new(shard: &ShardHandle, inbox: Inbox, retention: Duration) -> Self {
+    pub(super) fn new(
+        shard: &ShardHandle,
+        reader: engine::Client,
+        inbox: Inbox,
+        retention: Duration,
+    ) -> Self {
         SHARD.set(Some(shard.shard()));
         let counters = inbox.queue().counters().clone();
         Self {
             shard: shard.forwarding(),
             router: Router::new(random(), retention).with_counters(counters),
+            reader,
             inbox,
             outcomes: Rc::default(),
             timer: None,
@@ -67,7 +75,10 @@ impl RouterTask {
         };
         match op {
             Op::Write(command) => self.shard.write(group, command, then),
-            Op::Read(query) | Op::ReadHere(query) => self.shard.read(group, query, then),
+            Op::Read(query) | Op::ReadHere(query) => {
+                let pending = self.reader.read(group, query);
+                self.shard.spawn(async move { then(pending.await) });
+            }
             Op::Admin(step) => self.shard.admin(group, *step, then),
         }
     }

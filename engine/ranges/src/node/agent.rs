@@ -1,4 +1,4 @@
-//! The thread that gives the autopilot its time, and submits its requests.
+//! The thread that gives the autopilot its time, and submits its requests. It also trims the heap.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use engine::{Client, Engine, GroupId, Op, Pending};
 
 use super::Config;
+use super::memory::Trimmer;
 use crate::placement::Agent;
 use crate::registry::Registry;
 use crate::request_id::unix_ms;
@@ -30,11 +31,13 @@ impl AgentThread {
     ) -> io::Result<Self> {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let (client, flag) = (engine.client().forwarding(), Arc::clone(&is_stopped));
-        let Config { node, placement, zone, .. } = config.clone();
+        let Config { node, placement, zone, cache_bytes, .. } = config.clone();
         let process = RandomState::new().hash_one(node);
-        let thread = thread::Builder::new()
-            .name(format!("n{node}-autopilot"))
-            .spawn(move || run(Agent::new(process, placement, zone, registry), &client, &flag))?;
+        let thread =
+            thread::Builder::new().name(format!("n{node}-autopilot")).spawn(move || {
+                let agent = Agent::new(process, placement, zone, registry);
+                run(agent, Trimmer::new(cache_bytes), &client, &flag);
+            })?;
         Ok(Self { is_stopped, thread: Some(thread) })
     }
 
@@ -63,7 +66,7 @@ impl Wake for Unpark {
     }
 }
 
-fn run(mut agent: Agent, client: &Client, is_stopped: &AtomicBool) {
+fn run(mut agent: Agent, mut trimmer: Trimmer, client: &Client, is_stopped: &AtomicBool) {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let (started, mut in_flight) = (Instant::now(), Vec::new());
     while !is_stopped.load(Ordering::Acquire) {
@@ -71,6 +74,7 @@ fn run(mut agent: Agent, client: &Client, is_stopped: &AtomicBool) {
         for (ticket, group, op) in agent.poll(client.view(), now_ms, unix_ms()) {
             in_flight.push((ticket, submit(client, group, op)));
         }
+        trimmer.poll(now_ms);
         let submitted = in_flight.len();
         in_flight.retain_mut(|(ticket, pending)| {
             let polled = Pin::new(pending).poll(&mut Context::from_waker(&waker));

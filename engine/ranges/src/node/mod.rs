@@ -5,6 +5,7 @@ mod agent;
 mod builder;
 mod config;
 mod error;
+mod memory;
 mod metrics;
 mod test_cluster;
 

@@ -46,7 +46,7 @@ fn wait_for_status(
 ) -> Status {
     wait_for("the expected status", || {
         let status = cluster.admin(node).status().unwrap();
-        if accepts(&status) { Ok(status) } else { Err(status) }
+        if accepts(&status) { Ok(status) } else { Err(status.to_string()) }
     })
 }
 

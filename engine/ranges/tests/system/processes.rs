@@ -21,8 +21,8 @@ use self::bulk::Bulk;
 use self::cluster::{Cluster, serve_if_node};
 use self::workload::{Lists, Workload};
 
-/// The resident memory that a node may use beyond its cache, for each core.
-const ALLOWANCE_BYTES_PER_CORE: u64 = 64 << 20;
+/// The resident memory that a node may use beyond its cache, with up to four cores.
+const ALLOWANCE_BYTES: u64 = 256 << 20;
 
 fn data_bytes() -> u64 {
     bulk::key_count() * bulk::VALUE_BYTES
@@ -149,7 +149,7 @@ impl Run {
         for sample in samples.iter().filter(|sample| Some(sample.node) != self.killed) {
             assert!(sample.error.is_none(), "a request has failed: {sample:?}");
         }
-        let limit = cache_bytes() + cores() * ALLOWANCE_BYTES_PER_CORE;
+        let limit = cache_bytes() + ALLOWANCE_BYTES;
         assert!(peaks.values().all(|peak| (1..=limit).contains(peak)), "limit {limit}: {peaks:?}");
         self.phase_started = Instant::now();
     }
