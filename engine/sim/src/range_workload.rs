@@ -17,11 +17,10 @@ pub use self::plant::RangePlant;
 use crate::{Options, ScenarioReport, Simulation, World};
 
 /// The assertions of this workload.
-pub(crate) const INVARIANTS: &[&str] = &[
-    "Workload: The history is strictly serializable, with the restored backup as one read. All \
+pub(crate) const INVARIANTS: &[&str] =
+    &["Workload: The history is strictly serializable, with the restored backup as one read. All \
      calls with one request ID have one result, and scans return each key once and in order. \
-     Ranges split after the load, and merge after the deletion.",
-];
+     Ranges split after the load, and merge after the deletion."];
 
 /// The number of ranges that the load must lead to.
 const LOADED_RANGES: usize = 3;
@@ -54,7 +53,7 @@ async fn operate(world: World<Lists>, has_short_retention: bool) {
     let clients = Clients::new(world.clone(), has_short_retention);
     clients.change_cold_keys(Command::Load).await;
     clients.start();
-    await_ranges(&world, |count| count >= LOADED_RANGES).await;
+    assert!(await_ranges(&world, |count| count >= LOADED_RANGES).await, "ranges do not split");
     pause().await;
     world.add_node();
     world.add_node();
@@ -71,7 +70,13 @@ async fn operate(world: World<Lists>, has_short_retention: bool) {
     pause().await;
     clients.stop().await;
     world.heal().await;
-    await_ranges(&world, |count| count < LOADED_RANGES).await;
+    let have_merged = || await_ranges(&world, |count| count < LOADED_RANGES);
+    if !have_merged().await {
+        // If its router has left its locks behind, the deletion frees space only after a read.
+        world.count("deletions finished by a read");
+        clients.check().await;
+        assert!(have_merged().await, "ranges do not merge");
+    }
     clients.check().await;
 
     world.restore(&backup, [1, 2, 3, 3][world.random(4) as usize]).await;
@@ -83,10 +88,11 @@ async fn operate(world: World<Lists>, has_short_retention: bool) {
     clients.check().await;
 }
 
-async fn await_ranges(world: &World<Lists>, is_wanted: impl Fn(usize) -> bool) {
+/// Returns false if the number of ranges is still not as wanted at the timeout.
+async fn await_ranges(world: &World<Lists>, is_wanted: impl Fn(usize) -> bool) -> bool {
     let deadline = world.now() + PLACEMENT_TIMEOUT;
-    while !is_wanted(world.range_count()) {
-        assert!(world.now() < deadline, "the number of ranges stays {}", world.range_count());
+    while !is_wanted(world.range_count()) && world.now() < deadline {
         world.sleep(Duration::from_millis(100)).await;
     }
+    is_wanted(world.range_count())
 }
