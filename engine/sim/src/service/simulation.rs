@@ -173,6 +173,8 @@ impl<S: Service> Simulation<S> {
 
 impl<S> fmt::Debug for Simulation<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Simulation").field("nodes", &self.settings.nodes).finish_non_exhaustive()
+        f.debug_struct(std::any::type_name::<Self>())
+            .field("nodes", &self.settings.nodes)
+            .finish_non_exhaustive()
     }
 }

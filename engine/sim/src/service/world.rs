@@ -181,7 +181,7 @@ impl<S> Clone for World<S> {
 
 impl<S> fmt::Debug for World<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("World").finish_non_exhaustive()
+        f.debug_struct(std::any::type_name::<Self>()).finish_non_exhaustive()
     }
 }
 
