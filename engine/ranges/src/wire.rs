@@ -323,6 +323,8 @@ pub(crate) enum Fault {
 pub struct Release {
     pub(crate) cause: ReleaseCause,
     pub(crate) page_bytes: usize,
+    /// The lowest version of the service on any node. Newer rows might find no owner.
+    pub(crate) version_max: u8,
     pub(crate) unix_ms: u64,
 }
 
@@ -348,11 +350,12 @@ pub struct MergePage {
     pub(crate) items: Vec<Item>,
 }
 
-/// Times above those of all receipts that have expired. A router can move its own time past a
-/// horizon and a caller cannot, so a node with a wrong clock must not raise that of callers.
+/// For each kind of receipt, a time above those of all that have expired. They are separate so that
+/// the batches of a node with a wrong clock neither abort transactions nor expire callers' IDs.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Horizons {
-    pub(crate) routers_ms: u64,
+    pub(crate) batches_ms: u64,
+    pub(crate) attempts_ms: u64,
     pub(crate) callers_ms: u64,
 }
 

@@ -78,8 +78,8 @@ impl<'a> Applier<'a> {
             _ => false,
         };
         let expiry = &self.machine.progress.expiry;
-        if is_stale || expiry.may_have_expired(header.issued_ms) {
-            return Ok(wire::encode(&BatchReply::Expired(expiry.horizons().routers_ms)));
+        if is_stale || expiry.may_have_expired(name, header.issued_ms) {
+            return Ok(wire::encode(&BatchReply::Expired(expiry.horizons().batches_ms)));
         }
         self.machine.progress.reservations.expire(header.unix_ms);
         self.machine.progress.expiry.set_retention(header.retention_ms);

@@ -31,7 +31,8 @@ impl Applier<'_> {
         let descriptor = self.machine.descriptor_mut();
         descriptor.in_transit = None;
         descriptor.is_retired = descriptor.bounds.is_none();
-        descriptor.bounds.clone().map_or(Ok(()), |bounds| self.release_page(bounds, &release))
+        let rest = descriptor.bounds.clone().filter(|_| descriptor.version <= release.version_max);
+        rest.map_or(Ok(()), |bounds| self.release_page(bounds, &release))
     }
 
     /// Returns the end of the next page, or `None` if all keys fit. A page has up to `page_bytes`

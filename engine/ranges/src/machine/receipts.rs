@@ -55,17 +55,14 @@ impl Expiry {
         self.horizons
     }
 
-    /// For the time of a batch or an attempt.
-    pub(super) fn may_have_expired(&self, issued_ms: u64) -> bool {
-        issued_ms < self.horizons.routers_ms && !Plant::HorizonIgnored.is_enabled()
-    }
-
-    pub(super) fn id_may_have_expired(&self, id: RequestId) -> bool {
-        id.unix_ms() < self.horizons.callers_ms && !Plant::HorizonIgnored.is_enabled()
+    /// Returns whether a missing receipt with this time may have existed.
+    pub(super) fn may_have_expired(&self, name: ReceiptName, issued_ms: u64) -> bool {
+        issued_ms < *name.horizon(&mut self.horizons()) && !Plant::HorizonIgnored.is_enabled()
     }
 
     pub(super) fn raise_horizons(&mut self, other: Horizons) {
-        self.horizons.routers_ms = self.horizons.routers_ms.max(other.routers_ms);
+        self.horizons.batches_ms = self.horizons.batches_ms.max(other.batches_ms);
+        self.horizons.attempts_ms = self.horizons.attempts_ms.max(other.attempts_ms);
         self.horizons.callers_ms = self.horizons.callers_ms.max(other.callers_ms);
     }
 
@@ -74,15 +71,20 @@ impl Expiry {
     }
 
     fn note_expired(&mut self, name: ReceiptName, issued_ms: u64) {
-        let horizon_ms = match name {
-            ReceiptName::Request(_) => &mut self.horizons.callers_ms,
-            ReceiptName::Batch { .. } | ReceiptName::Attempt(_) => &mut self.horizons.routers_ms,
-        };
+        let horizon_ms = name.horizon(&mut self.horizons);
         *horizon_ms = (issued_ms + 1).max(*horizon_ms);
     }
 }
 
 impl ReceiptName {
+    fn horizon(self, horizons: &mut Horizons) -> &mut u64 {
+        match self {
+            Self::Batch { .. } => &mut horizons.batches_ms,
+            Self::Attempt(_) => &mut horizons.attempts_ms,
+            Self::Request(_) => &mut horizons.callers_ms,
+        }
+    }
+
     fn path(self, key: &[u8]) -> Vec<u8> {
         path(key, &wire::encode(&self))
     }

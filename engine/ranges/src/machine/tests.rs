@@ -94,7 +94,7 @@ impl History {
     }
 
     fn release(&mut self, cause: ReleaseCause) -> Option<MergePage> {
-        let entry = Entry::Release(Release { cause, page_bytes: 30, unix_ms: 100 });
+        let entry = Entry::Release(Release { cause, page_bytes: 30, version_max: 1, unix_ms: 100 });
         wire::decode(&self.apply(RIGHT, &entry.encode())).unwrap()
     }
 
@@ -151,6 +151,9 @@ fn history(panic_text: &'static str) -> History {
     node.call(RIGHT, Request::Run(Run { holds_locks: true, receipt, ..add(1, "z", 6) }));
     node.call(RIGHT, Request::Resolve { key: z.clone(), attempt: attempt(2) });
 
+    let cause = ReleaseCause::Begin(copy("m"));
+    let with_old_node = Release { cause, page_bytes: 30, version_max: 0, unix_ms: 100 };
+    assert_eq!(node.apply(RIGHT, &Entry::Release(with_old_node).encode()), [0]);
     let (mut cause, mut pages) = (ReleaseCause::Begin(copy("m")), Vec::new());
     while let Some(page) = node.release(cause) {
         cause = ReleaseCause::Absorbed(page.bounds.start().clone());

@@ -127,10 +127,11 @@ impl Applier<'_> {
     fn refusal_to_commit(&self, run: &Run, last_key: &[u8]) -> io::Result<Option<Response>> {
         if run.holds_locks && !Plant::CommitAfterAbort.is_enabled() {
             let expiry = &self.machine.progress.expiry;
-            if expiry.may_have_expired(run.attempt.started_ms)
-                || self.receipt(last_key, ReceiptName::Attempt(run.attempt))?.is_some()
+            let name = ReceiptName::Attempt(run.attempt);
+            if expiry.may_have_expired(name, run.attempt.started_ms)
+                || self.receipt(last_key, name)?.is_some()
             {
-                return Ok(Some(Response::Aborted { horizon_ms: expiry.horizons().routers_ms }));
+                return Ok(Some(Response::Aborted { horizon_ms: expiry.horizons().attempts_ms }));
             }
         }
         run.receipt.as_ref().map_or(Ok(None), |(id, _)| self.earlier_outcome(last_key, *id))
@@ -138,20 +139,16 @@ impl Applier<'_> {
 
     /// Returns the response for a caller's ID that has an outcome, or may have had one.
     fn earlier_outcome(&self, key: &[u8], id: CallerId) -> io::Result<Option<Response>> {
-        let receipt = self.receipt(key, ReceiptName::Request(id.request))?;
-        if let Some(Receipt::Request { keys, verdict }) = receipt {
+        let name = ReceiptName::Request(id.request);
+        if let Some(Receipt::Request { keys, verdict }) = self.receipt(key, name)? {
             return Ok(Some(if keys == id.keys {
                 Response::Recorded(verdict)
             } else {
                 Response::IdReused
             }));
         }
-        Ok(self
-            .machine
-            .progress
-            .expiry
-            .id_may_have_expired(id.request)
-            .then_some(Response::Expired))
+        let expiry = &self.machine.progress.expiry;
+        Ok(expiry.may_have_expired(name, id.request.unix_ms()).then_some(Response::Expired))
     }
 
     fn record_outcome(&mut self, key: &[u8], id: CallerId, verdict: Verdict) -> io::Result<()> {

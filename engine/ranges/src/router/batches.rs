@@ -9,7 +9,7 @@ use bytes::Bytes;
 use engine::{BusyCause, GroupId, Op, Outcome, RequestError};
 
 use super::jobs::Jobs;
-use super::link::{Call, Event, RETRY_MS, Route, Shared};
+use super::link::{Call, Event, RETRY_MS, Route, Shared, is_outage};
 use crate::counters::Count;
 use crate::error::Failure;
 use crate::plant::Plant;
@@ -194,6 +194,13 @@ impl Batcher {
                 shared.issued_ms = shared.issued_ms.max(*horizon_ms);
             }
             Err(RequestError::Uncertain { .. }) => batch.is_in_doubt = batch.receipt.is_some(),
+            Err(error) if is_outage(error) => {
+                // They may hold locks, and batches in doubt keep their places for the whole outage.
+                let queued = self.queues.get_mut(&batch.queue).map(|queue| queue.calls.drain(..));
+                shared
+                    .woken
+                    .extend(queued.into_iter().flatten().map(|id| (id, Event::Refused(*error))));
+            }
             _ => {}
         }
         if batch.is_in_doubt && matches!(reply, Err(_) | Ok(Some(BatchReply::Moved(_)))) {

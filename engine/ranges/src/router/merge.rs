@@ -15,10 +15,12 @@ pub(super) async fn run(
     source: GroupId,
     mut cause: ReleaseCause,
     page_bytes: usize,
+    version_max: u8,
 ) -> Result<(), Failure> {
     loop {
         let unix_ms = link.shared().unix_ms;
-        let entry = Entry::Release(Release { cause: cause.clone(), page_bytes, unix_ms });
+        let entry =
+            Entry::Release(Release { cause: cause.clone(), page_bytes, version_max, unix_ms });
         match link.request(source, Op::Write(entry.encode())).await? {
             Ok(reply) => {
                 let page = wire::decode::<Option<MergePage>>(&reply);

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{GroupId, NodeView, Op, Outcome, RequestError};
+use engine::{GroupId, NodeId, NodeView, Op, Outcome, RequestError};
 
 use self::batches::{Batch, Batcher};
 use self::jobs::{JobFuture, Jobs};
@@ -65,9 +65,8 @@ impl Operation {
         if class.version <= view.lowest_peer_command_version() {
             return Ok(());
         }
-        let is_old = |node| view.command_version(node).is_some_and(|it| it < class.version);
-        match view.nodes().iter().map(|it| it.id).find(|id| *id != view.node() && is_old(*id)) {
-            Some(node) => Err(Failure::TooNew(RequestError::TooNew { node }.to_string())),
+        match oldest_peer(view).filter(|(version, _)| *version < class.version) {
+            Some((_, node)) => Err(Failure::TooNew(RequestError::TooNew { node }.to_string())),
             None => Ok(()),
         }
     }
@@ -139,7 +138,7 @@ pub struct Router<T> {
     batcher: Batcher,
     /// The next poll starts these operations, which have timeouts, and these merges.
     submitted: Vec<(Operation, Duration, T)>,
-    merges: Vec<(JobFuture, T)>,
+    merges: Vec<(GroupId, ReleaseCause, T)>,
     in_flight: BTreeMap<u64, (GroupId, Purpose)>,
     last_ticket: u64,
     requests: Vec<(u64, GroupId, Op)>,
@@ -180,14 +179,9 @@ impl<T> Router<T> {
     /// Continues the merge of `group` into the preceding range, for up to a minute. With `start`,
     /// it also begins one, if that is the first key of the range.
     pub fn merge(&mut self, group: GroupId, start: Option<Bytes>, caller: T) {
-        let (link, page_bytes) = (self.link.clone(), self.merge_page_bytes);
         let cause = start.map_or(ReleaseCause::Resume, ReleaseCause::Begin);
-        let job = Box::pin(async move {
-            let result = merge::run(&link, group, cause, page_bytes).await;
-            link.complete(Completion(result.map(|()| Output::default()).map_err(Error::from)));
-        });
         self.needs_discovery = true;
-        self.merges.push((job, caller));
+        self.merges.push((group, cause, caller));
     }
 
     /// Makes the pages of later merges smaller than the default of 256 KiB.
@@ -202,7 +196,13 @@ impl<T> Router<T> {
         for (operation, timeout, caller) in self.submitted.drain(..) {
             self.jobs.start(operation.into_job(self.link.clone(), view), millis(timeout), caller);
         }
-        for (job, caller) in self.merges.drain(..) {
+        for (group, cause, caller) in self.merges.drain(..) {
+            let (link, page_bytes) = (self.link.clone(), self.merge_page_bytes);
+            let version_max = oldest_peer(view).map_or(u8::MAX, |(version, _)| version);
+            let job = Box::pin(async move {
+                let result = merge::run(&link, group, cause, page_bytes, version_max).await;
+                link.complete(Completion(result.map(|()| Output::default()).map_err(Error::from)));
+            });
             self.jobs.start(job, MERGE_TIMEOUT_MS, caller);
         }
         for id in self.jobs.run() {
@@ -318,6 +318,13 @@ impl<T> fmt::Debug for Router<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Router").field("in_flight", &self.in_flight.len()).finish_non_exhaustive()
     }
+}
+
+/// Returns the lowest known version of the service on another node, and that node.
+fn oldest_peer(view: &NodeView) -> Option<(u8, NodeId)> {
+    let nodes = view.nodes();
+    let peers = nodes.iter().map(|node| node.id).filter(|id| *id != view.node());
+    peers.filter_map(|id| Some((view.command_version(id)?, id))).min()
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -203,7 +203,12 @@ impl<'a> Transaction<'a> {
         let (sent, may_commit) = (self.replies.len() + run.steps.len(), run.last_key.is_none());
         let (holds_locks, position) = (run.holds_locks, run.steps[0].position);
         let gives_up = |error: &_| holds_locks && is_outage(error);
-        match self.link.call_until(self.route, Request::Run(run), gives_up).await {
+        let is_futile = holds_locks && self.link.shared().table.is_down(&run.steps[0].key);
+        let result = match is_futile {
+            true => Ok(None),
+            false => self.link.call_until(self.route, Request::Run(run), gives_up).await,
+        };
+        match result {
             Ok(response) => {
                 self.touched = self.replies.len();
                 // If the range is down, the attempt releases its locks and starts again.

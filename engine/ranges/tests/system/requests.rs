@@ -267,3 +267,28 @@ fn a_new_command_is_refused_until_the_last_node_is_upgraded() {
     let error = Node::start(config(1), Counters::<0>).unwrap_err().to_string();
     assert!(error.contains("need `Service::VERSION` 1, but this program has 0"), "{error}");
 }
+
+#[test]
+fn a_request_that_waits_for_a_dead_range_releases_its_other_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = TestCluster::with_config(dir.path(), 3, Counters::<0>, |config| {
+        config.placement.enabled = false;
+        config.election_timeout_ms = 300;
+    })
+    .unwrap();
+    cluster.split_at("m").unwrap();
+    let client = cluster.client(1).with_timeout(Duration::from_secs(600));
+    client.write_many([("a", Add(1)), ("z", Add(1))]).wait().unwrap();
+    let engine = cluster.engine(1).client();
+    let last = engine.view().groups().last().unwrap().id;
+    let admin = engine.cluster_admin(Duration::from_secs(60));
+    admin.change_replicas(last, None, Some(engine::NodeId(2))).unwrap();
+    cluster.kill(3);
+    wait_for("the range to lose its leader", || engine.view().leader(last).is_none());
+
+    let waiting = [(); 8].map(|()| client.write_many([("a", Add(1)), ("z", Add(1))]));
+    assert_eq!(cluster.client(1).write("a", Add(10)).wait(), Ok(11));
+    cluster.start(3).unwrap();
+    waiting.into_iter().for_each(|pending| assert!(pending.wait().is_ok()));
+    assert_eq!(counts(&client), [19, 9]);
+}
