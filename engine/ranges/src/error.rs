@@ -59,7 +59,7 @@ pub enum Failure {
     #[error("this node has stopped; send the request to another")]
     Stopped,
     /// A write timed out after it was sent, or its node stopped. **It may have been applied.**
-    #[error("the write got no reply in time; it may have been applied")]
+    #[error("the outcome of the write is unknown; it may have been applied")]
     Uncertain,
     /// The request ID is older than the retention of replies. **An earlier request with it may have
     /// been applied.**

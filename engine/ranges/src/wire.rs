@@ -77,6 +77,8 @@ pub enum Query {
     },
     /// A query for the autopilot's record.
     Home(Bytes),
+    /// Replies with the oldest holders of locks, each with one of its keys.
+    Holders,
 }
 
 impl Query {

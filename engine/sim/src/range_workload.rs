@@ -53,7 +53,7 @@ async fn operate(world: World<Lists>, has_short_retention: bool) {
     let clients = Clients::new(world.clone(), has_short_retention);
     clients.change_cold_keys(Command::Load).await;
     clients.start();
-    assert!(await_ranges(&world, |count| count >= LOADED_RANGES).await, "ranges do not split");
+    await_ranges(&world, |count| count >= LOADED_RANGES).await;
     pause().await;
     world.add_node();
     world.add_node();
@@ -70,13 +70,7 @@ async fn operate(world: World<Lists>, has_short_retention: bool) {
     pause().await;
     clients.stop().await;
     world.heal().await;
-    let have_merged = || await_ranges(&world, |count| count < LOADED_RANGES);
-    if !have_merged().await {
-        // If its router has left its locks behind, the deletion frees space only after a read.
-        world.count("deletions finished by a read");
-        clients.check().await;
-        assert!(have_merged().await, "ranges do not merge");
-    }
+    await_ranges(&world, |count| count < LOADED_RANGES).await;
     clients.check().await;
 
     world.restore(&backup, [1, 2, 3, 3][world.random(4) as usize]).await;
@@ -88,11 +82,10 @@ async fn operate(world: World<Lists>, has_short_retention: bool) {
     clients.check().await;
 }
 
-/// Returns false if the number of ranges is still not as wanted at the timeout.
-async fn await_ranges(world: &World<Lists>, is_wanted: impl Fn(usize) -> bool) -> bool {
+async fn await_ranges(world: &World<Lists>, is_wanted: impl Fn(usize) -> bool) {
     let deadline = world.now() + PLACEMENT_TIMEOUT;
-    while !is_wanted(world.range_count()) && world.now() < deadline {
+    while !is_wanted(world.range_count()) {
+        assert!(world.now() < deadline, "the number of ranges stays {}", world.range_count());
         world.sleep(Duration::from_millis(100)).await;
     }
-    is_wanted(world.range_count())
 }

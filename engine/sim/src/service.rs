@@ -49,7 +49,7 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "Requests End: Every request ends within its timeout.",
     "Recovery: After healing, every merge ends, dead nodes are replaced, and no request times out.",
     "Entry Size: Each log entry fits the simulated WAL.",
-    "Workload: The workload ends, and none of its assertions fails.",
+    "Workload: The workload ends, none of its assertions fails, and the service never panics.",
 ];
 
 /// The longest pause between two merges that the autopilot has not asked for.

@@ -1,5 +1,6 @@
 //! Serves queries from a pinned state, on any thread.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -22,6 +23,7 @@ use crate::wire::{self, BatchReply, Class, Query, Request, Response, Step, StepE
 const SCAN_KEYS_MAX: usize = 1024;
 /// After this many further rows of one key, a scan seeks to the next key.
 const SKIPPED_ROWS_MAX: usize = 8;
+const HOLDERS_MAX: usize = 256;
 /// The smaller half of a split gets at least one of this many parts.
 const SPLIT_PARTS: u64 = 8;
 
@@ -64,6 +66,11 @@ impl Reader {
             Some(Query::SplitKey { by_load }) => wire::append(reply, &self.split_key(by_load)?),
             Some(Query::Home(query)) => {
                 self.store.registry().home().read(&self.descriptor.home, &query, reply);
+            }
+            Some(Query::Holders) => {
+                let by_age =
+                    BTreeMap::from_iter(self.locks.iter().map(|lock| (lock.1.attempt, lock)));
+                wire::append(reply, &Vec::from_iter(by_age.into_values().take(HOLDERS_MAX)));
             }
             None => {}
         }

@@ -29,15 +29,21 @@ enum Sender {
     Retired(GroupId),
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Duty {
+    Merge(GroupId),
+    Locks(GroupId),
+}
+
 /// Does all placement for one node. The caller supplies time and submits the requests.
 pub struct Agent {
     autopilot: autopilot::agent::Agent<RangeResharder>,
-    router: Router<GroupId>,
+    router: Router<Duty>,
     registry: Arc<Registry>,
     configured: Placement,
     zone: Option<String>,
-    /// The ranges whose merges the router drives.
-    merging: BTreeSet<GroupId>,
+    /// The jobs that the router runs.
+    duties: BTreeSet<Duty>,
     /// The ranges that were retired at the last check.
     retired: BTreeSet<GroupId>,
     next_check_ms: u64,
@@ -47,7 +53,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Creates the agent of a starting node. `process` must differ between runs of the node.
+    /// Creates the agent of a starting node. `process` must be unique, like the nonce of a router.
     /// `configured` applies only if the cluster has no record yet.
     #[must_use]
     pub fn new(
@@ -58,11 +64,11 @@ impl Agent {
     ) -> Self {
         Self {
             autopilot: autopilot::agent::Agent::new(process),
-            router: merge_router(&configured),
+            router: router(process, &configured),
             registry,
             configured,
             zone,
-            merging: BTreeSet::new(),
+            duties: BTreeSet::new(),
             retired: BTreeSet::new(),
             next_check_ms: 0,
             in_flight: BTreeMap::new(),
@@ -89,8 +95,8 @@ impl Agent {
         for (ticket, group, op) in self.router.poll(view, now_ms, unix_ms) {
             self.request(Sender::Router(ticket), group, op);
         }
-        for (group, _) in self.router.take_finished() {
-            self.merging.remove(&group);
+        for (duty, _) in self.router.take_finished() {
+            self.duties.remove(&duty);
         }
         std::mem::take(&mut self.requests)
     }
@@ -137,8 +143,8 @@ impl Agent {
     fn begin_merge(&mut self, group: GroupId) {
         let range = self.registry.ranges().into_iter().find(|(id, _)| *id == group);
         let Some(bounds) = range.and_then(|(_, info)| info.bounds) else { return };
-        if self.merging.insert(group) {
-            self.router.merge(group, Some(bounds.start().clone()), group);
+        if self.duties.insert(Duty::Merge(group)) {
+            self.router.merge(group, Some(bounds.start().clone()), Duty::Merge(group));
         }
     }
 
@@ -150,22 +156,28 @@ impl Agent {
         }
         let retired_earlier = std::mem::take(&mut self.retired);
         for (group, info) in self.registry.ranges() {
+            if info.locks > 0 && leads(view, group) && self.duties.insert(Duty::Locks(group)) {
+                self.router.release_abandoned_locks(group, Duty::Locks(group));
+            }
             if info.is_retired {
                 self.retired.insert(group);
                 // The delay lets the range answer the requests that it has already logged.
                 if retired_earlier.contains(&group) {
                     self.request_unless_in_flight(Sender::Retired(group), HOME, read_record());
                 }
-            } else if info.is_merging && leads(view, group) && self.merging.insert(group) {
-                self.router.merge(group, None, group);
+            } else if info.is_merging
+                && leads(view, group)
+                && self.duties.insert(Duty::Merge(group))
+            {
+                self.router.merge(group, None, Duty::Merge(group));
             }
         }
     }
 }
 
-/// Returns a router for merges only. Those create no receipts, so it needs no nonce or retention.
-fn merge_router(configured: &Placement) -> Router<GroupId> {
-    let mut router = Router::new(0, Duration::ZERO);
+/// Returns a router that leaves the expiry of receipts to those of the clients.
+fn router(nonce: u64, configured: &Placement) -> Router<Duty> {
+    let mut router = Router::new(nonce, Duration::MAX);
     if configured.merge_bytes > 0 {
         // With the small thresholds of a test, a merge still has several pages.
         router.limit_merge_pages(configured.merge_bytes.div_ceil(4));

@@ -4,6 +4,7 @@
 //! Each operation is a *job*: an async function in `transaction`, `scan` or `merge`. A job makes
 //! one *call* at a time, and the calls for one range share a *batch*.
 
+mod abandoned;
 mod batches;
 mod jobs;
 mod link;
@@ -33,7 +34,7 @@ use crate::wire::{self, Class, Query, ReleaseCause, Step};
 /// After a redirect, a router asks the groups that it does not know for their bounds, at most this
 /// often. Following the links alone would take a round trip per range, and need each to be up.
 const DISCOVERY_INTERVAL_MS: u64 = 500;
-const MERGE_TIMEOUT_MS: u64 = 60_000;
+const MAINTENANCE_TIMEOUT_MS: u64 = 60_000;
 const MERGE_PAGE_BYTES: usize = 256 << 10;
 
 /// An encoded request of a client.
@@ -122,6 +123,12 @@ impl Completion {
     }
 }
 
+/// A job of the placement agent, for one range.
+enum Maintenance {
+    Merge(ReleaseCause),
+    Locks,
+}
+
 /// The use of an outcome.
 enum Purpose {
     Batch(Batch),
@@ -136,9 +143,9 @@ pub struct Router<T> {
     link: Link,
     jobs: Jobs<T>,
     batcher: Batcher,
-    /// The next poll starts these operations, which have timeouts, and these merges.
+    /// The next poll starts these operations, which have timeouts, and this maintenance.
     submitted: Vec<(Operation, Duration, T)>,
-    merges: Vec<(GroupId, ReleaseCause, T)>,
+    maintenance: Vec<(GroupId, Maintenance, T)>,
     in_flight: BTreeMap<u64, (GroupId, Purpose)>,
     last_ticket: u64,
     requests: Vec<(u64, GroupId, Op)>,
@@ -160,7 +167,7 @@ impl<T> Router<T> {
             link,
             batcher: Batcher::default(),
             submitted: Vec::new(),
-            merges: Vec::new(),
+            maintenance: Vec::new(),
             in_flight: BTreeMap::new(),
             last_ticket: 0,
             requests: Vec::new(),
@@ -181,7 +188,12 @@ impl<T> Router<T> {
     pub fn merge(&mut self, group: GroupId, start: Option<Bytes>, caller: T) {
         let cause = start.map_or(ReleaseCause::Resume, ReleaseCause::Begin);
         self.needs_discovery = true;
-        self.merges.push((group, cause, caller));
+        self.maintenance.push((group, Maintenance::Merge(cause), caller));
+    }
+
+    /// Watches the locks of `group` for 20 seconds, and ends those that stay.
+    pub(crate) fn release_abandoned_locks(&mut self, group: GroupId, caller: T) {
+        self.maintenance.push((group, Maintenance::Locks, caller));
     }
 
     /// Makes the pages of later merges smaller than the default of 256 KiB.
@@ -196,14 +208,19 @@ impl<T> Router<T> {
         for (operation, timeout, caller) in self.submitted.drain(..) {
             self.jobs.start(operation.into_job(self.link.clone(), view), millis(timeout), caller);
         }
-        for (group, cause, caller) in self.merges.drain(..) {
+        for (group, work, caller) in self.maintenance.drain(..) {
             let (link, page_bytes) = (self.link.clone(), self.merge_page_bytes);
             let version_max = oldest_peer(view).map_or(u8::MAX, |(version, _)| version);
             let job = Box::pin(async move {
-                let result = merge::run(&link, group, cause, page_bytes, version_max).await;
+                let result = match work {
+                    Maintenance::Merge(cause) => {
+                        merge::run(&link, group, cause, page_bytes, version_max).await
+                    }
+                    Maintenance::Locks => abandoned::release(&link, group).await,
+                };
                 link.complete(Completion(result.map(|()| Output::default()).map_err(Error::from)));
             });
-            self.jobs.start(job, MERGE_TIMEOUT_MS, caller);
+            self.jobs.start(job, MAINTENANCE_TIMEOUT_MS, caller);
         }
         for id in self.jobs.run() {
             match self.jobs.wait(id) {

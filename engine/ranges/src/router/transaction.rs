@@ -319,7 +319,11 @@ impl Blocked {
 }
 
 /// Aborts a holder unless it has committed, and ends its locks in the range of `key`.
-async fn release_overdue(link: &Link, key: Bytes, holder: Holder) -> Result<(), Failure> {
+pub(super) async fn release_overdue(
+    link: &Link,
+    key: Bytes,
+    holder: Holder,
+) -> Result<(), Failure> {
     let Holder { attempt, last_key, .. } = holder;
     let mut has_committed = false;
     if !Plant::StaleLockDropped.is_enabled() {

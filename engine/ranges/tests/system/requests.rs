@@ -292,3 +292,23 @@ fn a_request_that_waits_for_a_dead_range_releases_its_other_keys() {
     waiting.into_iter().for_each(|pending| assert!(pending.wait().is_ok()));
     assert_eq!(counts(&client), [19, 9]);
 }
+
+#[test]
+fn the_locks_of_a_dead_node_end_without_a_request() {
+    use ranges::bare::{FIRST_RANGE, Query, RangeInfo, decode};
+
+    let (_dir, mut cluster) = start();
+    let engine = cluster.engine(2).client();
+    let locks = || {
+        let reply = engine.read_stale(FIRST_RANGE, Query::Describe.encode()).wait().unwrap();
+        decode::<RangeInfo>(&reply).unwrap().locks
+    };
+    cluster.set_round_trip(Duration::from_millis(300));
+    let _pending = [(); 9].map(|()| cluster.client(1).write_many([("a", Add(1)), ("z", Add(1))]));
+    wait_for("a lock", || locks() == 1);
+    cluster.kill(1);
+    cluster.set_round_trip(Duration::ZERO);
+    wait_for("the lock to end", || locks() == 0);
+    let counts = counts(&cluster.client(2));
+    assert_eq!(counts[0], counts[1]);
+}

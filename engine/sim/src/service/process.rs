@@ -221,6 +221,9 @@ impl Cluster {
     fn finish_service_request(&mut self, node: usize, request: Request, completion: Completion) {
         let failure = completion.failure();
         self.stats.answered += u64::from(!failure.is_some_and(Failure::may_have_been_applied));
+        if let Some(failure @ Failure::Panicked(_)) = failure {
+            self.fail(format!("Workload: {failure}"));
+        }
         if request.must_succeed && self.service().has_recovered && !request.caller.has_left() {
             self.count("clusters", "requests after healing", true);
             if let Some(failure @ (Failure::Unavailable(_) | Failure::Uncertain)) = failure {
