@@ -12,7 +12,7 @@ use crate::bounds::{Bounds, HOME};
 use crate::home::Home;
 use crate::sync::lock;
 
-/// One operation in this many records its key. A prime, so that periodic clients are sampled fairly.
+/// One operation in this many records its key. A prime, to sample periodic clients fairly.
 const KEY_SAMPLE_INTERVAL: u64 = 13;
 const RECENT_KEYS_MAX: usize = 128;
 

@@ -11,8 +11,8 @@ use crate::wire::{Fault, decode_typed, encode_typed};
 /// The logic of a key: commands change its [`Rows`], and queries read them.
 ///
 /// Every replica runs the same calls, so both methods must be **deterministic**: no clock, random
-/// number, I/O, mutable field or order of a `HashMap`. Put such values into the command. The methods
-/// run on a thread pool, and a panic fails only its request.
+/// number, I/O, mutable field or order of a `HashMap`. Put such values into the command. The
+/// methods run on a thread pool, and a panic fails only its request.
 ///
 /// The four types are encoded with postcard, which stores neither names nor types. Add variants at
 /// the end of an enum, and change nothing else.

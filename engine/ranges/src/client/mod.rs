@@ -52,8 +52,8 @@ impl<S: Service> Client<S> {
         self.submit(Self::queries([(key, query)]), one_reply)
     }
 
-    /// Applies commands to keys of any ranges atomically: if one fails, none is applied. The replies
-    /// have the order of the commands. Those for one key run in that order too.
+    /// Applies commands to keys of any ranges atomically: if one fails, none is applied. The
+    /// replies have the order of the commands. Those for one key run in that order too.
     pub fn write_many<K: AsRef<[u8]>>(
         &self,
         commands: impl IntoIterator<Item = (K, S::Command)>,

@@ -1,7 +1,8 @@
 //! The staged changes of a replica's items, and the indexes of them that it keeps in memory.
 //!
 //! The size of a range is estimated from a *sample* of its rows, which the hash of a path selects
-//! in proportion to the row's size. So a write need not read the old row, and a split scans nothing.
+//! in proportion to the row's size. So a write need not read the old row, and a split scans
+//! nothing.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -79,7 +80,7 @@ impl Items {
         std::mem::take(&mut self.staged)
     }
 
-    /// Stages the new value of an item, or its deletion. The value of a lock starts with its holder.
+    /// Stages the new value of an item, or its deletion. A lock's value starts with its holder.
     pub(super) fn set(
         &mut self,
         space: Space,
