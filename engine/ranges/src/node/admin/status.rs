@@ -156,7 +156,8 @@ impl Admin {
                 unchecked: found.unchecked.into_iter().map(|(node, it)| (node.0, it)).collect(),
             })
         };
-        self.holding(Await::SplitsAndMerges, || {
+        // A replica that is moved away meanwhile would count as unchecked.
+        self.holding(Await::AllChanges, || {
             let mut ranges = self.describe_ranges();
             ranges.retain(|_, info| !info.as_ref().is_some_and(|info| info.is_retired));
             ranges.into_keys().map(compare).collect()
