@@ -123,6 +123,23 @@ fn many_writers_wait_their_turn_in_bounded_memory() {
 }
 
 #[test]
+fn a_large_request_overtakes_slow_uploads() {
+    let cluster = prepare("large-slow", 1, 16 * MIB).started();
+    let (addr, request) = (cluster.standalone_addr(1), command(&["SET", "a", &value(1)]));
+    let (head, rest) = request.split_at(1000);
+    let mut slow = [(); 2].map(|()| connect(addr));
+    for client in &mut slow {
+        // The reply shows that the node has seen the length of the value.
+        client.send(&[&b"PING\r\n"[..], head].concat()).unwrap();
+        assert_eq!(client.receive().unwrap().text(), "PONG");
+    }
+    assert_eq!(connect(addr).call(&["SET", "b", &"v".repeat(MIB)]).unwrap().text(), "OK");
+    assert_eq!(core_number(cluster.client(1), "clients_cut_off"), 0);
+    slow[0].send(rest).unwrap();
+    assert_eq!(slow[0].receive().unwrap().text(), "OK");
+}
+
+#[test]
 fn values_stay_whole_through_kills_a_split_a_repair_and_a_backup() {
     let mut cluster = prepare("large-faults", 1, 16 * MIB).started();
     let mut last = 1;

@@ -248,17 +248,18 @@ impl Connections {
         }
     }
 
-    /// Evicts a client that does not use its reservation, and feeds the next one that gets memory.
+    /// Feeds the next connection that gets memory. If none does, evicts a client that has stalled.
     #[cold]
     fn grant_reservations(&mut self, io: &mut ClientIo<'_>) {
         let shared = &mut self.shared;
+        shared.reservations.trim(io.now);
+        let ready = shared.reservations.next_ready();
+        if let Some(connection) = ready.and_then(|key| self.by_key.get_mut(&key)) {
+            return connection.feed(shared, io);
+        }
         let stalled = shared.reservations.next_stall().filter(|(at, _)| *at <= io.now);
         if let Some(connection) = stalled.and_then(|(_, key)| self.by_key.get_mut(&key)) {
             connection.evict_stalled(shared, io.sockets);
-        }
-        let ready = shared.reservations.next_ready();
-        if let Some(connection) = ready.and_then(|key| self.by_key.get_mut(&key)) {
-            connection.feed(shared, io);
         }
     }
 
@@ -275,6 +276,7 @@ impl Connections {
         let stall = self.shared.reservations.next_stall();
         let deadlines = [self.shared.paused.first(), self.shared.timers.first(), stall.as_ref()];
         let worker = self.worker.as_ref().and_then(Worker::timer);
-        deadlines.into_iter().flatten().map(|(at, _)| *at).chain(worker).min()
+        let trim = self.shared.reservations.next_trim();
+        deadlines.into_iter().flatten().map(|(at, _)| *at).chain(worker).chain(trim).min()
     }
 }

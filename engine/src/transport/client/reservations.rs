@@ -2,6 +2,10 @@
 //!
 //! Connections get it in the order in which they ask. The oldest reservation may always grow, so
 //! there is no deadlock. The total exceeds the budget by at most two requests.
+//!
+//! A request first gets its whole size, so that fast clients do not fill the budget with incomplete
+//! requests. If others wait for a slow client, its reservation is *trimmed*: from then on it covers
+//! only the bytes that have arrived.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -11,17 +15,31 @@ pub(super) const UNRESERVED_BYTES_MAX: usize = 512 << 10;
 /// While others wait, a client must send this much in each period.
 const PROGRESS_BYTES: u64 = 64 << 10;
 const PROGRESS_PERIOD: Duration = Duration::from_secs(5);
+/// How long a client may keep others waiting with bytes that it has not sent.
+const TRIM_AFTER: Duration = Duration::from_millis(250);
+/// The room of a trimmed reservation for its next receive.
+const RECEIVE_BYTES: usize = 64 << 10;
 
 /// A place in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReservationId(u64);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Reservation {
     connection: u64,
     bytes: usize,
     /// While the client is awaited: its input so far, and the deadline for more.
     progress: Option<(u64, Instant)>,
+    received_bytes: usize,
+    /// Set when the client is first awaited.
+    trim_at: Option<Instant>,
+    is_trimmed: bool,
+}
+
+impl Reservation {
+    fn bytes_max(&self) -> usize {
+        if self.is_trimmed { self.received_bytes + RECEIVE_BYTES } else { usize::MAX }
+    }
 }
 
 /// The reservations of a shard.
@@ -53,7 +71,7 @@ impl Reservations {
     pub(super) fn open(&mut self, connection: u64) -> ReservationId {
         self.last_id += 1;
         let id = ReservationId(self.last_id);
-        self.all.insert(id, Reservation { connection, bytes: 0, progress: None });
+        self.all.insert(id, Reservation { connection, ..Reservation::default() });
         id
     }
 
@@ -62,9 +80,37 @@ impl Reservations {
         self.waiting.remove(&id);
     }
 
-    /// Raises a reservation to `bytes`. Returns false if it must wait.
+    /// Records how many bytes of the request have arrived.
+    pub(super) fn note_received(&mut self, id: ReservationId, bytes: usize) {
+        self.all.entry(id).and_modify(|reservation| reservation.received_bytes = bytes);
+    }
+
+    /// Trims the reservations whose time is over. Call it while some connection waits.
+    pub(super) fn trim(&mut self, now: Instant) {
+        let granted = self.all.values_mut().take_while(|reservation| reservation.bytes > 0);
+        for reservation in granted.filter(|it| it.trim_at.is_some_and(|at| at <= now)) {
+            reservation.is_trimmed = true;
+            let unused = reservation.bytes.saturating_sub(reservation.bytes_max());
+            reservation.bytes -= unused;
+            self.bytes -= unused;
+        }
+    }
+
+    /// While some connection waits: the time at which the next reservation is trimmed.
+    #[inline]
+    pub(super) fn next_trim(&self) -> Option<Instant> {
+        self.has_waiters().then(|| self.first_trim())?
+    }
+
+    #[cold]
+    fn first_trim(&self) -> Option<Instant> {
+        let granted = self.all.values().take_while(|reservation| reservation.bytes > 0);
+        granted.filter(|it| !it.is_trimmed).filter_map(|it| it.trim_at).min()
+    }
+
+    /// Raises a reservation for a request of `bytes`. Returns false if it must wait.
     pub(super) fn grow(&mut self, id: ReservationId, bytes: usize) -> bool {
-        let growth = bytes.saturating_sub(self.bytes_of(id));
+        let growth = bytes.min(self.all[&id].bytes_max()).saturating_sub(self.bytes_of(id));
         if growth > 0 && !self.may_grow(id) {
             self.waiting.insert(id);
             return false;
@@ -98,7 +144,10 @@ impl Reservations {
 
     /// Records the client's total input, or `None` if the connection does not wait for the client.
     pub(super) fn note_input(&mut self, id: ReservationId, total: Option<u64>, now: Instant) {
-        let Some(Reservation { progress, .. }) = self.all.get_mut(&id) else { return };
+        let Some(Reservation { progress, trim_at, .. }) = self.all.get_mut(&id) else { return };
+        if total.is_some() {
+            trim_at.get_or_insert(now + TRIM_AFTER);
+        }
         *progress = total.map(|total| {
             let unchanged = progress.filter(|(before, _)| total < before + PROGRESS_BYTES);
             unchanged.unwrap_or((total, now + PROGRESS_PERIOD))
@@ -151,5 +200,24 @@ mod tests {
         assert_eq!(all.next_stall(), Some((start + 6 * second, 1)));
         all.note_input(a, None, start + second);
         assert_eq!(all.next_stall(), None);
+    }
+
+    #[test]
+    fn a_slow_client_holds_only_the_bytes_that_it_has_sent() {
+        const MIB: usize = 1 << 20;
+        let (mut all, start) = (Reservations::new(16 * MIB), Instant::now());
+        let [slow, fast] = [1, 2].map(|connection| all.open(connection));
+        all.note_received(slow, MIB);
+        assert!(all.grow(slow, 16 * MIB));
+        all.note_input(slow, Some(0), start);
+        assert_eq!(all.next_trim(), None);
+        assert!(!all.grow(fast, 8 * MIB));
+        all.trim(start);
+        assert_eq!((all.next_ready(), all.next_trim()), (None, Some(start + TRIM_AFTER)));
+        all.trim(start + TRIM_AFTER);
+        assert_eq!((all.next_ready(), all.next_trim()), (Some(2), None));
+        all.note_received(slow, 2 * MIB);
+        assert!(all.grow(slow, 16 * MIB) && all.grow(fast, 8 * MIB));
+        assert_eq!(all.bytes(), 10 * MIB + RECEIVE_BYTES);
     }
 }

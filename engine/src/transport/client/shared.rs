@@ -138,6 +138,15 @@ impl Shared {
         }
     }
 
+    /// Logs that a large request waits for its reservation.
+    pub(super) fn note_memory_wait(&mut self, peer: SocketAddr, now: Instant) {
+        const MESSAGE: &str = "a large request waits for the memory of earlier ones; see \
+                               limits.core_client_input_bytes_max";
+        if self.log_limiter.allow(peer.ip(), MESSAGE, now) {
+            tracing::info!(%peer, "{MESSAGE}");
+        }
+    }
+
     /// Takes a connection whose pause has ended.
     pub(super) fn take_due(&mut self, now: Instant) -> Option<u64> {
         self.paused.first().filter(|(until, _)| *until <= now)?;

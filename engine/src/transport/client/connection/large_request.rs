@@ -12,6 +12,8 @@ use crate::transport::client::reservations::{ReservationId, UNRESERVED_BYTES_MAX
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LargeRequest {
     id: ReservationId,
+    /// The connection's total input before this request.
+    start: u64,
     is_received: bool,
     /// Its share of `Shared::reserved_in_flight`.
     bytes_in_flight: usize,
@@ -65,7 +67,12 @@ impl Connection {
             }
         }
         let all = &mut shared.reservations;
-        let id = self.large.as_ref().map_or_else(|| all.open(self.key), |large| large.id);
+        let total = self.stats.total_input_bytes.read();
+        let (id, start) = match &self.large {
+            Some(large) => (large.id, large.start),
+            None => (all.open(self.key), total.saturating_sub(self.unread as u64)),
+        };
+        all.note_received(id, total.saturating_sub(start) as usize);
         let before = all.bytes_of(id);
         let is_pending = !all.grow(id, if is_receiving { expected } else { 0 });
         let bytes = all.bytes_of(id);
@@ -74,9 +81,12 @@ impl Connection {
             input.reserve(bytes - before + UNRESERVED_BYTES_MAX);
         }
         let awaits_client = is_receiving && !(is_pending || call.full || self.awaits_outcome());
-        all.note_input(id, awaits_client.then(|| self.stats.total_input_bytes.read()), now);
+        all.note_input(id, awaits_client.then_some(total), now);
+        if is_pending {
+            shared.note_memory_wait(*self.peer, now);
+        }
         let bytes_in_flight = if self.bytes > LARGE_BYTES { self.bytes.min(bytes) } else { 0 };
-        let large = LargeRequest { id, is_received: !is_receiving, bytes_in_flight };
+        let large = LargeRequest { id, start, is_received: !is_receiving, bytes_in_flight };
         shared.reserved_in_flight += bytes_in_flight;
         match &mut self.large {
             Some(old) => {
