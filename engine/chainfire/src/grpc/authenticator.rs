@@ -247,8 +247,8 @@ impl Shared {
             if !has_leader && !must_catch_up {
                 return Ok(());
             }
-            if let Err(error) = self.node.read(|_| ()).await {
-                return if must_catch_up { Err(error.into()) } else { Ok(()) };
+            if let Err(error) = self.read(false, |_| ()).await {
+                return if must_catch_up { Err(error) } else { Ok(()) };
             }
         }
         is_confirmed.store(true, Ordering::Relaxed);

@@ -31,7 +31,7 @@ fn records(machine: &Machine) -> Records {
 }
 
 async fn members(shared: &Shared) -> Result<(Option<ResponseHeader>, Vec<Member>), GrpcError> {
-    Ok(describe(shared, shared.node.read(records).await?))
+    Ok(describe(shared, shared.read(false, records).await?))
 }
 
 fn describe(

@@ -67,7 +67,7 @@ pub(super) async fn time_to_live(
         machine.store.auth().rights(&caller)?.lease(READ, lease.as_ref().filter(|_| keys))?;
         Ok::<_, AuthError>((machine.store.revision(), left.zip(lease)))
     };
-    let (revision, found) = context.node.read(read).await??;
+    let (revision, found) = context.read(false, read).await??;
     let header = context.header_at(revision);
     Ok(match found {
         Some((left, lease)) => {

@@ -141,7 +141,7 @@ impl Shared {
         if serializable {
             return Ok(self.node.local(move |machine| read(machine)).await?);
         }
-        Ok(self.node.read(read).await?)
+        self.node.read(read).await.map_err(|error| status::read_failure(error, self.has_leader()))
     }
 
     /// Runs a linearizable read if a quorum is available, and otherwise a local one.

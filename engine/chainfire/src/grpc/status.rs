@@ -115,6 +115,15 @@ impl From<ReadError> for GrpcError {
     }
 }
 
+/// Converts the error of a linearizable read, which can also time out behind a busy leader.
+pub(super) fn read_failure(error: ReadError, has_leader: bool) -> GrpcError {
+    if error == ReadError::NotConfirmed && has_leader {
+        GrpcError::new(Code::Unavailable, "etcdserver: request timed out")
+    } else {
+        error.into()
+    }
+}
+
 impl From<ChangeError> for GrpcError {
     fn from(error: ChangeError) -> Self {
         let text = match error {
