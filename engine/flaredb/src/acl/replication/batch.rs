@@ -148,8 +148,9 @@ impl Replicator {
         };
         let is_over = |batch: &mut Batch| {
             let waited_ms = (now_ms + TIMEOUT_MS).saturating_sub(batch.deadline_ms);
+            // Before the first change there is no table to spread, and nodes send no reports.
             now_ms >= batch.deadline_ms
-                || batch.committed.is_some_and(|it| is_spread(it, waited_ms))
+                || batch.committed.is_some_and(|it| !it.is_set() || is_spread(it, waited_ms))
         };
         let Some(batch) = self.batch.take_if(is_over) else { return };
         let cause = batch.obstacle;

@@ -338,3 +338,18 @@ fn joining_nodes_do_not_confirm_each_other_and_a_sole_member_confirms_itself() {
         assert_eq!(matches!(replicator.current().1, Standing::Confirmed(_)), is_confirmed);
     }
 }
+
+#[test]
+fn a_change_without_effect_awaits_no_reports_before_the_first_user() {
+    let (peers, io) = (vec![NodeId(1), NodeId(2)], &mut Io::default());
+    let cluster = Cluster { connected: peers.clone(), peers, has_home: true, ..Cluster::default() };
+    let stored = Stored { phase: Phase::NoUsers, ..Stored::default() };
+    let mut replicator = Replicator::new((NodeId(0), 0), stored, None);
+    let change = Change::Delete(vec![b"nobody".to_vec()]);
+    let proposal = Proposal::new(change, ConnectionWaker::default());
+    replicator.propose(Arc::clone(&proposal));
+    replicator.poll(&cluster, 0, io);
+    replicator.outcome(Outcome::Table(Table::default()), &cluster, 0);
+    replicator.poll(&cluster, 0, io);
+    assert_eq!(proposal.result(), Some(&Ok(Some(0))));
+}
