@@ -6,8 +6,8 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use super::{
-    Args, Collection, Command, Contents, Db, DbMut, Error, EventRule, Id, Kind, Reply, Result,
-    double, list,
+    Args, Collection, Command, Contents, Db, DbMut, Error, EventRule, Id, Kind, Meter, Reply,
+    Result, double, list,
 };
 use crate::kv::partition::read::ANSWER_BYTES_MAX;
 use crate::kv::partition::work;
@@ -122,6 +122,16 @@ impl<'a> Sort<'a> {
         start..usize::try_from(count).map_or(len, |count| start.saturating_add(count).min(len))
     }
 
+    /// Whether the result for `len` elements is too long, with the same error in any order.
+    fn is_too_long(&self, len: usize, meter: &Meter) -> bool {
+        let selected = self.ranks(len).len();
+        let values = selected.saturating_mul(self.gets.len().max(1));
+        let stores_too_many =
+            self.destination.is_some() && meter.check_changes(values as u64, 0).is_err();
+        // With GET, the size of the selected elements can cause another error first.
+        values > VALUES_MAX || stores_too_many && (self.gets.is_empty() || selected == len)
+    }
+
     /// Sorts elements, and applies LIMIT.
     pub(in crate::kv) fn select<'e>(
         &self,
@@ -230,6 +240,7 @@ fn elements_from(
     })
 }
 
+/// Returns the result. One that will be refused for its length is not sorted.
 fn values<'a>(db: &Db<'a>, sort: &Sort<'_>, args: &Args<'_>) -> Result<Vec<Option<Value<'a>>>> {
     let Some(collection) = db.get_any(args.at(1))? else { return Ok(Vec::new()) };
     let (len, _) = elements_from(collection, 0)?;
@@ -246,7 +257,13 @@ fn values<'a>(db: &Db<'a>, sort: &Sort<'_>, args: &Args<'_>) -> Result<Vec<Optio
     meter.check_visits(count, bytes as u64)?;
     meter.charge(work::VISIT * count + work::of_bytes(bytes));
     let lookup = &mut |_: &[u8], _: Option<&[u8]>| Err(NEEDS_LOOKUPS);
-    if !is_ordered {
+    if !is_ordered && !sort.has_weights() && sort.is_too_long(len, meter) {
+        // The error and the charged work are replicated, so only the sorting may be skipped.
+        if !sort.is_alphabetic && !sort.keeps_order {
+            elements.iter().try_for_each(|element| parse_score(element).map(drop))?;
+        }
+        elements.truncate(sort.ranks(len).len());
+    } else if !is_ordered {
         elements = sort.select(elements.into_iter(), lookup)?;
     } else if sort.is_descending {
         elements.reverse();
@@ -277,4 +294,38 @@ fn write(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     }
     reply.integer(owned.len() as i64);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::partition::Partition;
+    use crate::kv::partition::types::Limits;
+    use crate::kv::partition::types::args::Context;
+
+    fn args(line: &str) -> Args<'_> {
+        let context = Context { stamp: 1, parameter: 0, sees_groups: false };
+        Args::new(line.split(' ').map(str::as_bytes), context, Limits::ORIGINAL)
+    }
+
+    #[test]
+    fn a_result_that_is_too_long_to_store_is_not_sorted() {
+        let (mut partition, mut elements) = (Partition::scratch(1, 1), vec![vec![b'a']; 100_001]);
+        elements[0] = vec![b'z'];
+        let mut db = DbMut::new(&mut partition);
+        list::fill(&mut db.replace(b"l", Kind::List), &elements);
+        let first_and_work = |line: &str| -> Result<(u8, u64)> {
+            let args = args(line);
+            let all = values(&db.view(), &Sort::parse(args.from(2), true)?, &args)?;
+            Ok((all[0].as_ref().unwrap()[0], args.meter().work()))
+        };
+        let (_, work) = first_and_work("sort l alpha").unwrap();
+        assert_eq!(first_and_work("sort l alpha store d"), Ok((b'z', work)));
+        assert_eq!(first_and_work("sort l alpha limit 0 100000 store d").unwrap().0, b'a');
+        assert_eq!(first_and_work("sort l store d"), Err(NOT_NUMERIC));
+
+        let mut out = Vec::new();
+        Reply::build(&mut out, false, |reply| write(&mut db, &args("sort l alpha store d"), reply));
+        assert!(out.starts_with(b"-ERR the command would store") && !db.view().exists(b"d"));
+    }
 }
