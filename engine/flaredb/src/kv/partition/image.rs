@@ -23,15 +23,48 @@ const ORDERED_HASH: u8 = 3;
 /// Later than any deadline that a command can set.
 const PLACEHOLDER_DEADLINE: u64 = u64::MAX - (1 << 60);
 
+/// The image of a hash, divided before its first field.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::kv) struct HashImage<'a> {
+    pub(in crate::kv) header: &'a [u8],
+    pub(in crate::kv) fields: &'a [u8],
+    pub(in crate::kv) count: usize,
+    /// Some field has a deadline.
+    pub(in crate::kv) has_ttl: bool,
+}
+
+impl<'a> HashImage<'a> {
+    /// Returns `None` for the image of any other value.
+    pub(in crate::kv) fn of(image: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader(image);
+        match reader.varint().and_then(|_| reader.u8())? {
+            HASH => {}
+            ORDERED_HASH => _ = reader.bytes()?,
+            _ => return None,
+        }
+        let (header, fields) = image.split_at(image.len() - reader.0.len());
+        let mut hash = Self { header, fields, count: 0, has_ttl: false };
+        while !reader.is_empty() {
+            let (deadline, ..) = (reader.varint()?, reader.bytes()?, reader.bytes()?);
+            hash.count += 1;
+            hash.has_ttl |= deadline > 0;
+        }
+        Some(hash)
+    }
+}
+
 /// Returns the number of fields in the image of a hash, and 0 for any other image.
 pub(in crate::kv) fn image_fields(image: &[u8]) -> usize {
-    let mut reader = Reader(image);
-    match reader.varint().and_then(|_| reader.u8()) {
-        Some(HASH) => {}
-        Some(ORDERED_HASH) => _ = reader.bytes(),
-        _ => return 0,
-    }
-    std::iter::from_fn(|| Some((reader.varint()?, reader.bytes()?, reader.bytes()?))).count()
+    HashImage::of(image).map_or(0, |hash| hash.count)
+}
+
+/// Returns the start of a name as a number that sorts like it. Comparing these loads no records,
+/// which are scattered in memory.
+fn sort_prefix(name: &[u8]) -> u128 {
+    let mut prefix = [0; 16];
+    let length = name.len().min(prefix.len());
+    prefix[..length].copy_from_slice(&name[..length]);
+    u128::from_be_bytes(prefix)
 }
 
 impl Partition {
@@ -108,11 +141,12 @@ impl Partition {
             if bytes > bytes_max {
                 return None;
             }
-            fields.push(record);
+            fields.push((sort_prefix(field(record)), record));
         }
         // Replicas may store fields in different orders, and an image is replicated state.
-        fields.sort_unstable_by_key(|record| field(record));
-        for record in fields {
+        fields.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| field(a.1).cmp(field(b.1))));
+        out.reserve(bytes - out.len());
+        for (_, record) in fields {
             put_varint(&mut out, date(record));
             put_bytes(&mut out, field(record));
             put_bytes(&mut out, record.value());
