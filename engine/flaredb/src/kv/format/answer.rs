@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::codec::{Reader, put_bytes, put_varint};
-use super::record::{Record, SHARED};
+use super::record::Record;
+use super::shared_record::SHARED;
 
 const STATUS: u8 = b'+';
 const ERROR: u8 = b'-';

@@ -14,6 +14,7 @@ pub(crate) mod ordered;
 pub mod query;
 pub(super) mod record;
 pub(super) mod script_call;
+mod shared_record;
 pub(super) mod versions;
 
 pub use answer::{Answer, Items};

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use engine::Prefetcher;
 
 use super::kind::Kind;
+use super::shared_record::{DEADLINE_BYTES, SharedRecord};
 
 /// The bytes between the header and page 0 of a collection.
 pub(in crate::kv) const PREFIX_BYTES: usize = 5;
@@ -26,9 +27,6 @@ const CACHE_LINE_BYTES: usize = 64;
 /// The cache lines of a record that are preloaded. The hardware prefetcher loads the rest.
 const TOUCHED_LINES_MAX: usize = 8;
 
-/// The first byte of a record that replies can share without copying. It is also the type byte of
-/// such a reply.
-pub(super) const SHARED: u8 = b'@';
 /// The minimum size of a shared record. Shorter ones are cheap to copy.
 const SHARED_BYTES_MIN: usize = 16 << 10;
 
@@ -40,8 +38,7 @@ pub(crate) struct Record(Memory);
 #[derive(Clone, Debug)]
 enum Memory {
     Own(Box<[u8]>),
-    /// [`SHARED`], followed by the record.
-    Shared(Box<Bytes>),
+    Shared(Box<SharedRecord>),
 }
 
 const _: () = assert!(
@@ -131,10 +128,10 @@ impl Record {
         let header = Self::header_bytes(key.len(), deadline.is_some(), hash);
         let length = header + key.len() + value.len() + tail.len();
         let shared = is_shared(length, hash);
-        let mut bytes = Vec::with_capacity(length + usize::from(shared));
-        if shared {
-            bytes.push(SHARED);
-        }
+        let mut bytes = match shared {
+            true => SharedRecord::buffer(length, deadline.is_some()),
+            false => Vec::with_capacity(length),
+        };
         let short = if long { LONG_KEY } else { key.len() };
         bytes.push(u8::from(deadline.is_some()) | (short as u8) << 1);
         if long {
@@ -147,12 +144,8 @@ impl Record {
         bytes.extend_from_slice(key);
         bytes.extend_from_slice(value);
         bytes.extend_from_slice(tail);
-        Self::of(bytes, shared)
-    }
-
-    fn of(bytes: Vec<u8>, shared: bool) -> Self {
         Self(if shared {
-            Memory::Shared(Box::new(bytes.into()))
+            Memory::Shared(Box::new(SharedRecord::new(bytes.into(), deadline.is_some())))
         } else {
             Memory::Own(bytes.into_boxed_slice())
         })
@@ -172,17 +165,36 @@ impl Record {
         if !is_valid || hash && !is_hash_or_collection(&packed[value..]) {
             return None;
         }
-        let shared = is_shared(packed.len(), hash);
-        let bytes = if shared { [&[SHARED], packed].concat() } else { packed.to_vec() };
-        Some(Self::of(bytes, shared))
+        Some(Self(match is_shared(packed.len(), hash) {
+            true => Memory::Shared(Box::new(SharedRecord::from_packed(packed))),
+            false => Memory::Own(packed.into()),
+        }))
     }
 
     /// Moves the bytes to a new allocation, unless a reply shares them.
     pub(crate) fn reallocate(&mut self) {
+        match &mut self.0 {
+            Memory::Own(bytes) => *bytes = Box::from(&bytes[..]),
+            Memory::Shared(shared) => shared.reallocate(),
+        }
+    }
+
+    /// Returns a hash of the whole record. Versions in log entries depend on its exact value.
+    pub(in crate::kv) fn fingerprint(&self) -> u64 {
+        let compute = |packed: &[u8]| super::hash(1, packed);
         match &self.0 {
-            Memory::Own(bytes) => *self = Self::of(bytes.to_vec(), false),
-            Memory::Shared(bytes) if bytes.is_unique() => *self = Self::of(bytes.to_vec(), true),
-            Memory::Shared(_) => {}
+            Memory::Own(_) => compute(self.packed()),
+            Memory::Shared(shared) => shared.fingerprint(compute),
+        }
+    }
+
+    /// Sets or removes the deadline. A long string is copied only while it is shared.
+    pub(in crate::kv) fn set_deadline(&mut self, deadline: Option<u64>) {
+        let offset = offsets(self.packed()).0;
+        let stays_shared = self.packed().len() >= SHARED_BYTES_MIN + DEADLINE_BYTES;
+        match &mut self.0 {
+            Memory::Shared(shared) if stays_shared => shared.set_deadline(offset, deadline),
+            _ => *self = self.moved(self.key(), deadline),
         }
     }
 
@@ -190,7 +202,7 @@ impl Record {
     pub(crate) fn shared(&self) -> Option<Bytes> {
         match &self.0 {
             Memory::Own(_) => None,
-            Memory::Shared(bytes) => Some(Bytes::clone(bytes)),
+            Memory::Shared(shared) => Some(shared.reply()),
         }
     }
 
@@ -257,17 +269,11 @@ impl Record {
         if !is_shared(start + len, false) {
             return edit(self.resize_value(len));
         }
-        let mut bytes = match &mut self.0 {
-            Memory::Shared(bytes) => Vec::from(std::mem::take(&mut **bytes)),
-            Memory::Own(bytes) => [&[SHARED], &bytes[..]].concat(),
-        };
-        bytes.reserve_exact((1 + start + len).saturating_sub(bytes.len()));
-        bytes.resize(1 + start + len, 0);
-        edit(&mut bytes[1 + start..]);
-        match &mut self.0 {
-            Memory::Shared(shared) => **shared = bytes.into(),
-            Memory::Own(_) => *self = Self::of(bytes, true),
+        if let Memory::Own(bytes) = &self.0 {
+            self.0 = Memory::Shared(Box::new(SharedRecord::from_packed(bytes)));
         }
+        let Memory::Shared(shared) = &mut self.0 else { unreachable!("just copied") };
+        shared.edit(start, start + len, edit);
     }
 
     /// Whether the value is a hash or a collection, not a string.
@@ -327,7 +333,7 @@ impl Record {
     pub(crate) fn packed(&self) -> &[u8] {
         match &self.0 {
             Memory::Own(bytes) => bytes,
-            Memory::Shared(bytes) => &bytes[1..],
+            Memory::Shared(shared) => shared.packed(),
         }
     }
 }
@@ -375,6 +381,7 @@ fn offsets(packed: &[u8]) -> (usize, usize, usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kv::format::shared_record::SHARED;
 
     #[test]
     fn a_long_string_is_changed_in_place_unless_a_reply_shares_it() {

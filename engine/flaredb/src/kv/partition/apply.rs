@@ -332,7 +332,7 @@ impl Partition {
     fn write_at(&mut self, found: Lookup<'_>, offset: usize, part: &[u8]) -> usize {
         let end = offset + part.len();
         let Some(len) = self.value(found).map(|old| old.len().max(end)) else {
-            self.replace(found, Record::new(found.key, &vec![0; offset], part, None));
+            self.add(found.place, Record::new(found.key, &vec![0; offset], part, None));
             return end;
         };
         self.edit_string(found, len, |bytes| bytes[offset..end].copy_from_slice(part));
@@ -401,19 +401,13 @@ impl Partition {
     fn set_deadline(&mut self, found: Lookup<'_>, deadline: Option<u64>) {
         if deadline.is_some_and(|d| d <= self.clock.now) {
             self.take(found.place, found.key);
-        } else if let Some(record) = self.record(found) {
-            self.replace(found, record.moved(found.key, deadline));
+        } else if let Some(location) = found.location {
+            self.note_write(found.place, found.key);
+            let record = self.table.get_mut(location);
+            let size = record.packed().len();
+            record.set_deadline(deadline);
+            self.record_bytes = self.record_bytes - size + record.packed().len();
+            self.index_deadline((found.place, found.key), found.deadline, deadline);
         }
-    }
-
-    /// Puts a record in place of the one its key has, if it has one.
-    fn replace(&mut self, Lookup { key, place, location, .. }: Lookup<'_>, record: Record) {
-        self.note_write(place, key);
-        let Some(location) = location else { return self.add(place, record) };
-        let old = self.table.get_mut(location);
-        let (before, after) = (old.deadline(), record.deadline());
-        self.record_bytes = self.record_bytes - old.packed().len() + record.packed().len();
-        *old = record;
-        self.index_deadline((place, key), before, after);
     }
 }

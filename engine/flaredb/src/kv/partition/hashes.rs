@@ -175,13 +175,17 @@ impl Partition {
         if !when.allows(before, after) {
             return 0;
         }
-        // The same name may come a million times, and its value may be long.
-        if after == before && after.is_none_or(|at| at > self.clock.now) {
-            return 1;
+        if after.is_some_and(|at| at <= self.clock.now) {
+            head.fields -= u64::from(self.remove_field(head.hash, name));
+            return 2;
         }
-        let (fields, record) = (head.fields, record.clone());
-        self.set_field(head, name, record.value(), after);
-        if head.fields < fields { 2 } else { 1 }
+        // The same name may come a million times.
+        if after != before {
+            self.track(|tracker| tracker.field_written(head.hash, name));
+            self.fields.set_deadline(head.hash, name, after);
+            head.has_ttl |= after.is_some();
+        }
+        1
     }
 
     pub(in crate::kv) fn hash_remove(&mut self, key: &[u8], fields: List<'_>) -> Applied<usize> {

@@ -149,11 +149,27 @@ impl Fields {
             *record = Record::new(&name, value, b"", deadline);
         }
         self.bytes = self.bytes - size + record.packed().len();
-        if before != deadline {
-            self.unindex_deadline(hash, place, before);
-            deadline.iter().for_each(|at| self.ttl_index.add(hash, *at, place));
-        }
+        self.move_deadline(hash, place, before, deadline);
         false
+    }
+
+    /// Sets or removes the deadline of a field, if the field exists.
+    pub(in crate::kv) fn set_deadline(&mut self, hash: u64, field: &[u8], deadline: Option<u64>) {
+        let name = name(hash, field);
+        let place = self.table.place(&name);
+        let Some(record) = self.table.find_mut(place, &name) else { return };
+        let (size, before) = (record.packed().len(), record.deadline());
+        record.set_deadline(deadline);
+        self.bytes = self.bytes - size + record.packed().len();
+        self.move_deadline(hash, place, before, deadline);
+    }
+
+    #[inline]
+    fn move_deadline(&mut self, hash: u64, place: u64, before: Option<u64>, after: Option<u64>) {
+        if before != after {
+            self.unindex_deadline(hash, place, before);
+            after.iter().for_each(|at| self.ttl_index.add(hash, *at, place));
+        }
     }
 
     /// Removes a field's deadline, if it had one, from the TTL index. Another field at the same

@@ -240,3 +240,25 @@ fn prefetching_reaches_the_record_and_ends_for_any_command() {
     let record = table.find(table.place(b"k7"), b"k7").unwrap();
     assert_eq!(LAST.get(), record.packed().as_ptr().addr());
 }
+
+#[test]
+fn a_long_string_or_field_is_not_copied_by_reads_or_by_changes_of_its_expiry() {
+    let (mut kv, value) = (kv(), vec![b'v'; 100_000]);
+    one(&mut kv, set(b"k", &value, Life::Forever, 1));
+    one(&mut kv, fields(b"h", 1, &value));
+    let addresses = |kv: &mut Kv| {
+        let field = Query::HashField { key: b"h", field: b"0", ask: FieldAsk::Value };
+        [Query::Get(b"k"), field].map(|query| {
+            let reply = kv.read_shared(&query.encode(1), &mut Vec::new()).unwrap();
+            assert_eq!(Answer::decode(&reply), Some(Answer::Bulk(&value)));
+            reply.as_ptr_range().end
+        })
+    };
+    let (before, when) = (addresses(&mut kv), ExpireIf::default());
+    for life in [Life::In(100), Life::In(200), Life::Forever] {
+        one(&mut kv, Write::Expire { key: b"k", life, when }.encode(1));
+        let names = std::iter::once(&b"0"[..]);
+        one(&mut kv, hash_expire(1, b"h", names, life, when, FieldAnswer::Fate));
+        assert_eq!(addresses(&mut kv), before);
+    }
+}

@@ -154,7 +154,12 @@ impl Partition {
     }
 
     /// A live field of the hash with this head.
-    fn field_at(&self, times: Times, head: Option<Head>, field: &[u8]) -> Option<&Record> {
+    pub(super) fn field_at(
+        &self,
+        times: Times,
+        head: Option<Head>,
+        field: &[u8],
+    ) -> Option<&Record> {
         let record = self.fields.get(head?.hash, field);
         record.filter(|record| record.lives_at(times.clock))
     }

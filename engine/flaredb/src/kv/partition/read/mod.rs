@@ -20,7 +20,7 @@ use crate::kv::format::answer::{
 };
 use crate::kv::format::glob::TOO_HARD;
 use crate::kv::format::kind::Kind;
-use crate::kv::format::query::{KeyFilter, KeyKind, LifeUnit, Only, Query};
+use crate::kv::format::query::{FieldAsk, KeyFilter, KeyKind, LifeUnit, Only, Query};
 use crate::kv::format::record::{Head, Record};
 use crate::slots::{SlotRange, SlotSet, slot_of};
 
@@ -97,14 +97,19 @@ impl Partition {
         };
         let stamp = self.clock.at(stamp);
         let asked = Times { clock: self.clock.now, stamp };
-        if let Query::Get(key) = query {
-            if let Ok(record) = self.string_at(asked, key) {
-                let shared = record.and_then(Record::shared);
-                if shared.is_none() {
-                    bulk_or_nil(reply, record.map(Record::value));
-                }
-                return shared;
+        let whole_value = match query {
+            Query::Get(key) => self.string_at(asked, key).ok(),
+            Query::HashField { key, field, ask: FieldAsk::Value } => {
+                self.head_at(asked, key).ok().map(|head| self.field_at(asked, head, field))
             }
+            _ => None,
+        };
+        if let Some(record) = whole_value {
+            let shared = record.and_then(Record::shared);
+            if shared.is_none() {
+                bulk_or_nil(reply, record.map(Record::value));
+            }
+            return shared;
         }
         if let Query::Recent(query) = query {
             if self.clock.now < stamp {
