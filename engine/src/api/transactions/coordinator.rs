@@ -100,7 +100,7 @@ impl Open {
 }
 
 impl Transactions {
-    fn take(&mut self, id: u64) -> Option<Open> {
+    pub(super) fn take(&mut self, id: u64) -> Option<Open> {
         self.released.remove(&id);
         self.open.remove(&id)
     }
@@ -156,7 +156,7 @@ impl Transactions {
     pub(super) fn advance(&mut self, state: &mut impl Participant, id: u64, mut open: Open) {
         let votes =
             open.all(|step| if let Step::Locked { vote } = step { Some(vote) } else { None });
-        if let Some(votes) = votes {
+        if let Some(votes) = votes.filter(|_| !open.is_suspended()) {
             let decision = state.decide(&open.plan.0, &votes);
             return self.carry_out(state, id, open, decision);
         }
@@ -203,7 +203,11 @@ impl Transactions {
         mut open: Open,
         decision: Decision,
     ) {
-        let Decision { work, reply, keeps_locks } = decision;
+        let Decision { work, reply, keeps_locks, suspends } = decision;
+        if suspends {
+            self.completed.extend(open.caller.take().map(|caller| (caller.into(), reply)));
+            return self.store(id, open);
+        }
         let Some(work) = work else { return self.abort(state, id, open, reply) };
         assert_eq!(work.len(), open.branches.len(), "a commit has work for each part");
         if work.iter().any(|work| work.len() > Limits::of(id).payload_bytes) {
@@ -228,7 +232,13 @@ impl Transactions {
     }
 
     /// Ends a transaction without effect. Without a `reply`, the caller may retry.
-    fn abort(&mut self, state: &mut impl Participant, id: u64, open: Open, reply: Option<Bytes>) {
+    pub(super) fn abort(
+        &mut self,
+        state: &mut impl Participant,
+        id: u64,
+        open: Open,
+        reply: Option<Bytes>,
+    ) {
         for branch in open.branches.iter().filter(|branch| branch.step != Step::Idle) {
             self.send(state, GroupId(branch.group), id, Body::Release);
         }
@@ -251,7 +261,9 @@ impl Transactions {
             }
             self.renewed.extend(open.caller.filter(|_| !open.age.is_blocked()).map(LogId::from));
             let is_planted = open.committed && Plant::AbortAfterCommit.is_enabled();
-            if open.age.is_timed_out() && !open.committed || is_planted {
+            // It must end before the requests that wait for it time out.
+            let is_abandoned = open.is_suspended() && open.age.is_blocked();
+            if open.age.is_timed_out() && !open.committed || is_abandoned || is_planted {
                 self.abort(state, id, open, None);
             } else {
                 self.store(id, open);

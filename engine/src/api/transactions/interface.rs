@@ -89,20 +89,29 @@ pub struct Decision {
     pub(super) work: Option<Vec<Bytes>>,
     pub(super) reply: Option<Bytes>,
     pub(super) keeps_locks: bool,
+    pub(super) suspends: bool,
 }
 
 impl Decision {
     /// Ends the transaction without effect, with this reply.
     #[must_use]
     pub fn abort(reply: Bytes) -> Self {
-        Self { work: None, reply: Some(reply), keeps_locks: false }
+        Self { work: None, reply: Some(reply), keeps_locks: false, suspends: false }
+    }
+
+    /// Replies without any effect, and keeps all locks until the transaction is
+    /// [resumed](crate::Transactions::resume) or [cancelled](crate::Transactions::cancel). The
+    /// second timer command aborts it. Every node must run version 0.1.3 or later.
+    #[must_use]
+    pub fn suspend(reply: Bytes) -> Self {
+        Self { suspends: true, ..Self::abort(reply) }
     }
 
     /// Commits. `work` has one item for the [`Participant::commit`] of each part, in the order of
     /// the votes.
     #[must_use]
     pub fn commit(work: Vec<Bytes>) -> Self {
-        Self { work: Some(work), reply: None, keeps_locks: false }
+        Self { work: Some(work), reply: None, keeps_locks: false, suspends: false }
     }
 
     /// Replies at the commit point, two log commits sooner. The locks keep later requests from

@@ -62,6 +62,10 @@ impl Queue {
         Self { first, later: VecDeque::new() }
     }
 
+    fn push_front(&mut self, number: u64) {
+        self.later.push_front(std::mem::replace(&mut self.first, number));
+    }
+
     /// Removes a request. Returns the first of the remaining ones.
     fn remove(&mut self, number: u64) -> Option<u64> {
         if self.first == number {
@@ -200,6 +204,28 @@ impl Locks {
             "the indexes name only existing requests"
         );
         Some(request)
+    }
+
+    /// Whether a request is granted, and could have `keys` instead without overtaking another.
+    pub(super) fn can_replace(&self, number: u64, keys: &[Blob]) -> bool {
+        self.get(number).granted
+            && keys.iter().all(|key| self.first_for(&key.0).is_none_or(|first| first == number))
+    }
+
+    /// Puts a request in the place of one of the same transaction, after [`Locks::can_replace`].
+    pub(super) fn replace(&mut self, number: u64, mut request: Request) {
+        let Some(old) = self.remove(number) else { unreachable!("it is granted") };
+        for key in request.keys().iter().take_while(|_| self.is_indexed) {
+            let queue = self.queues.entry(key.clone());
+            queue.and_modify(|it| it.push_front(number)).or_insert_with(|| Queue::new(number));
+        }
+        if let Owner::Transaction { id, .. } = request.owner {
+            self.by_transaction.insert(id, number);
+        }
+        request.age = old.age;
+        self.requests.insert(number, request);
+        debug_assert!(self.is_grantable(number));
+        self.candidates.insert(number);
     }
 
     /// Grants the oldest request that no longer has to wait, and returns its number.

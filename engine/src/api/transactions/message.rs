@@ -69,6 +69,13 @@ pub(super) enum Body {
         keys: Vec<Blob>,
         input: Blob,
     },
+    /// A `Lock` that keeps the place of the transaction's granted request, if it can.
+    Relock {
+        attempt: u32,
+        #[serde(deserialize_with = "shared")]
+        keys: Vec<Blob>,
+        input: Blob,
+    },
 }
 
 /// What a participant does after the work of a commit.

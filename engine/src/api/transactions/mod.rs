@@ -14,6 +14,7 @@ mod locks;
 mod message;
 mod participant;
 mod snapshot;
+mod suspension;
 #[cfg(test)]
 mod tests;
 
@@ -182,18 +183,8 @@ impl Transactions {
         plan: Bytes,
         mut parts: Vec<Part>,
     ) {
-        parts.sort_unstable_by_key(|part| part.group.0);
-        assert!(!parts.is_empty(), "a transaction has at least one part");
-        assert!(parts.is_sorted_by(|a, b| a.group.0 < b.group.0), "a group has at most one part");
-        let (mailbox, limits) = (state.mailbox(), number.map_or(Limits::FORMAT_1, Limits::of));
-        let is_acceptable = |part: &Part| {
-            let backlog = mailbox.unacknowledged(part.group);
-            !mailbox.is_closed(part.group)
-                && backlog.end - backlog.start <= limits.backlog_bytes
-                && part.bytes() <= limits.payload_bytes
-        };
-        let is_acceptable = parts.iter().all(is_acceptable);
-        let Some(caller) = self.accept(entry, is_acceptable) else { return };
+        let limits = number.map_or(Limits::FORMAT_1, Limits::of);
+        let Some(caller) = self.accept_parts(state, entry, limits, &mut parts) else { return };
         let branches = parts.into_iter().map(|part| {
             let is_requested = is_early && number.is_some() && self.is_asked_early(&part);
             let branch = Branch::new(part);
@@ -240,6 +231,27 @@ impl Transactions {
         };
         self.locks.push(Request::new(Owner::Command(caller), target, Blob(command)));
         self.settle(state);
+    }
+
+    /// Sorts the parts of a transaction, and accepts its entry if their groups can take them.
+    fn accept_parts(
+        &mut self,
+        state: &mut impl Participant,
+        entry: LogId,
+        limits: Limits,
+        parts: &mut [Part],
+    ) -> Option<Caller> {
+        parts.sort_unstable_by_key(|part| part.group.0);
+        assert!(!parts.is_empty(), "a transaction has at least one part");
+        assert!(parts.is_sorted_by(|a, b| a.group.0 < b.group.0), "a group has at most one part");
+        let mailbox = state.mailbox();
+        let is_acceptable = |part: &Part| {
+            let backlog = mailbox.unacknowledged(part.group);
+            !mailbox.is_closed(part.group)
+                && backlog.end - backlog.start <= limits.backlog_bytes
+                && part.bytes() <= limits.payload_bytes
+        };
+        self.accept(entry, parts.iter().all(is_acceptable))
     }
 
     /// Defers the reply to an entry, or refuses the entry.
@@ -312,9 +324,9 @@ impl Transactions {
 
     /// Like [`Transactions::claim`], for a message from [`Mailbox::peek`](crate::Mailbox::peek).
     pub fn claim_message(&mut self, entry: LogId, message: &[u8]) {
-        if let Some(Message {
-            body: Body::Lock { keys, .. } | Body::EarlyLock { keys, .. }, ..
-        }) = self.decode(message)
+        let Some(Message { body, .. }) = self.decode(message) else { return };
+        if let Body::Lock { keys, .. } | Body::EarlyLock { keys, .. } | Body::Relock { keys, .. } =
+            body
         {
             self.claim(entry, Scope::Keys(&Vec::from_iter(keys.iter().map(|key| &key.0[..]))));
         }
@@ -430,6 +442,9 @@ impl Transactions {
         match message.body {
             Body::Lock { attempt, keys, input } => self.on_lock(state, id, attempt, keys, input),
             Body::EarlyLock { keys, input } => self.on_early_lock(state, id, keys, input),
+            Body::Relock { attempt, keys, input } => {
+                self.on_relock(state, id, attempt, keys, input)
+            }
             Body::Release => self.on_release(state, id),
             Body::Commit { work, mode } => self.on_commit(state, id, &work.0, mode),
             response => self.on_response(state, from, message.id, response),

@@ -5,6 +5,8 @@ use crate::api::mailbox::Mailbox;
 
 /// The name of a transaction that replies at its decision.
 const REPLIES_EARLY: u8 = b'!';
+/// The name of one that is suspended instead.
+const SUSPENDS: u8 = b'?';
 
 /// Appends the plan of each transaction, and each command, to a log.
 struct Journal {
@@ -23,7 +25,11 @@ impl Participant for Journal {
 
     fn decide(&mut self, plan: &[u8], votes: &[Option<&[u8]>]) -> Decision {
         let decision = Decision::commit(vec![Bytes::copy_from_slice(plan); votes.len()]);
-        if plan == [REPLIES_EARLY] { decision.with_reply(Bytes::new()) } else { decision }
+        match plan {
+            [REPLIES_EARLY] => decision.with_reply(Bytes::new()),
+            [SUSPENDS] => Decision::suspend(Bytes::new()),
+            _ => decision,
+        }
     }
 
     fn commit(&mut self, work: &[u8]) -> Bytes {
@@ -352,4 +358,54 @@ fn the_keys_of_a_sole_request_are_locked_before_and_after_others_arrive() {
         locks.remove(1);
         assert_eq!((locks.keys(), held(&locks)), (0, [false; 3]));
     }
+}
+
+/// Group 0 has suspended a transaction on `key` in groups 0 to 2, and `w` waits in each of them.
+fn suspended() -> (Groups, TransactionId) {
+    let mut groups = Groups::new();
+    groups.begin(0, SUSPENDS, &[0, 1, 2], "key");
+    groups.settle();
+    assert_eq!(groups.reply(0, SUSPENDS), Some(Some(&[][..])));
+    (0..3).for_each(|group| groups.enqueue(group, b'w', Scope::Keys(&[b"key"])));
+    let (id, _) = groups.0[0].0.undecided().next().unwrap();
+    (groups, id)
+}
+
+#[test]
+fn a_resumed_transaction_keeps_its_place_unless_a_new_key_is_taken() {
+    for (is_taken, expected) in [(false, "rw"), (true, "wor")] {
+        let (mut groups, id) = suspended();
+        if is_taken {
+            groups.enqueue(1, b'o', Scope::Keys(&[b"key", b"new"]));
+        }
+        let part = |group| Part::new(GroupId(group), vec!["key".into(), "new".into()], "".into());
+        let (all, state) = &mut groups.0[0];
+        all.resume(state, id, entry(b'r'), "r".into(), [0, 1, 3].map(part).into());
+        groups.settle();
+        assert_eq!([0, 1, 2, 3].map(|group| groups.log(group)), ["rw", expected, "w", "r"]);
+        assert!(groups.is_idle());
+    }
+}
+
+#[test]
+fn a_suspended_transaction_ends_when_it_is_cancelled_or_at_the_second_timer() {
+    for is_cancelled in [true, false] {
+        let (mut groups, id) = suspended();
+        groups.timer(0);
+        let (all, state) = &mut groups.0[0];
+        assert!(all.is_suspended(id) && state.log.is_empty());
+        if is_cancelled {
+            all.cancel(state, id, Bytes::new())
+        } else {
+            all.on_timer(state)
+        }
+        groups.settle();
+        assert!(groups.is_idle() && (0..3).all(|group| groups.log(group) == "w"));
+    }
+}
+
+#[test]
+fn the_format_of_a_relock_does_not_change() {
+    let body = Body::Relock { attempt: 2, keys: vec![Blob("k".into())], input: Blob("i".into()) };
+    assert_eq!(Groups::new().0[0].0.encode_message(5, body), b"T\x05\x08\x02\x01\x01k\x01i");
 }
