@@ -167,6 +167,7 @@ pub struct ProtocolContext<'a> {
     pub(crate) submitted_bytes: usize,
     pub(crate) closing: &'a mut bool,
     pub(crate) dismissed: bool,
+    pub(crate) is_input_closed: bool,
     pub(crate) held: bool,
     pub(crate) view: &'a NodeView,
     pub(crate) unix_micros: u64,
@@ -197,6 +198,7 @@ impl<'a> ProtocolContext<'a> {
             submitted_bytes: 0,
             closing,
             dismissed: false,
+            is_input_closed: false,
             held: false,
             view,
             unix_micros: unix_ms * 1000,
@@ -218,6 +220,19 @@ impl<'a> ProtocolContext<'a> {
     #[must_use]
     pub fn with_waker(self, waker: ConnectionWaker) -> Self {
         Self { waker: Some(waker), ..self }
+    }
+
+    /// For tests: sets the result of [`ProtocolContext::is_input_closed`].
+    #[must_use]
+    pub fn with_input_closed(self, is_input_closed: bool) -> Self {
+        Self { is_input_closed, ..self }
+    }
+
+    /// In [`Protocol::on_wake`]: returns whether the client is known to have closed or half-closed
+    /// the connection, which TCP does not tell apart. A paused socket is not read, and hides it.
+    #[must_use]
+    pub fn is_input_closed(&self) -> bool {
+        self.is_input_closed
     }
 
     /// Returns the waker of this connection.

@@ -299,6 +299,12 @@ impl Sockets {
         self.get(id).is_some_and(|socket| socket.has_more)
     }
 
+    /// Returns whether the end of stream has been received.
+    #[must_use]
+    pub fn is_input_closed(&self, id: SocketId) -> bool {
+        self.get(id).is_some_and(|socket| socket.eof)
+    }
+
     /// Returns the output buffer. The next [`Self::submit`] sends the bytes appended to it. Returns
     /// `None` if the socket no longer exists, is closing or is being released.
     pub fn output(&mut self, id: SocketId) -> Option<&mut Vec<u8>> {

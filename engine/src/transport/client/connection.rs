@@ -261,6 +261,7 @@ impl Connection {
         let (requests_max, bytes_max) = shared.limits.of_connection(alone);
         let Some(mut input) = io.sockets.input(self.socket).map(std::mem::take) else { return };
         let unsent = io.sockets.pending_output(self.socket);
+        let is_input_closed = is_woken && io.sockets.is_input_closed(self.socket);
         let Some(output) = io.sockets.output(self.socket) else { return };
         let mut closing = self.closing;
         let (input_before, output_before) = (input.len(), output.len());
@@ -275,6 +276,7 @@ impl Connection {
             forwarded: Vec::new(),
             closing: &mut closing,
             dismissed: false,
+            is_input_closed,
             held: false,
             view: io.view,
             unix_micros: io.unix_micros,
