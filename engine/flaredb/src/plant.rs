@@ -122,6 +122,10 @@ pub enum ScriptPlant {
     AnswersNotCompared,
     /// A transaction runs in place although its keys are in several partitions or in a handoff.
     AlwaysInPlace,
+    /// A script loses its locks after a conflict, so that other clients can starve it. Only the
+    /// check of progress on hot keys finds it, which the command line does not run.
+    #[value(skip)]
+    LocksNotKept,
 }
 
 /// A deliberate bug that the simulation of pub/sub, a unit test, must detect.

@@ -14,6 +14,8 @@ use crate::slots::{SlotRange, SlotSet};
 
 /// A page looks at no fewer keys, because each takes a round trip.
 const COUNT_MIN: u64 = 100;
+/// How many listed keys are copied before a script uses them, by the runs that have lacked one.
+const PREFETCHED_KEYS: [usize; 4] = [0, 0, 1024, usize::MAX];
 
 /// A call that reads the keyspace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,6 +72,18 @@ impl Listing {
         listing
     }
 
+    /// The database of the names in its result, if it is a KEYS or a SCAN.
+    fn database(&self) -> Option<Database> {
+        match &self.kind {
+            Kind::Keys { pattern, .. } => Some(Database::split(pattern).0),
+            Kind::Page { query, .. } => match Query::decode(query)? {
+                (_, Query::Scan { pattern, .. }) => Some(Database::split(pattern).0),
+                _ => None,
+            },
+            Kind::Size(_) | Kind::Random(..) => None,
+        }
+    }
+
     fn bytes(&self) -> usize {
         let own = match &self.kind {
             Kind::Keys { pattern, .. } => pattern.len(),
@@ -96,6 +110,9 @@ pub(super) struct Listings {
     missing: BTreeSet<Listing>,
     /// How many more pages may be fetched before the script asks for them.
     pages_ahead: usize,
+    /// The index into [`PREFETCHED_KEYS`].
+    misses: usize,
+    has_stopped_prefetching: bool,
     bytes: usize,
 }
 
@@ -128,6 +145,36 @@ impl Listings {
             }
         }
         self.results.insert(listing, result);
+    }
+
+    /// Adds listed keys to the `used` ones of a run that had the `copied` ones, up to `limit` in
+    /// all. A script that fails at each missing key would otherwise find only one with each run.
+    pub(super) fn prefetch(&mut self, used: &mut Vec<Vec<u8>>, copied: &[Vec<u8>], limit: usize) {
+        if self.results.is_empty() || self.has_stopped_prefetching {
+            return;
+        }
+        let results = self
+            .results
+            .iter()
+            .filter_map(|(call, result)| call.database().zip(result.as_ref().ok()));
+        let listed = Vec::from_iter(results.flat_map(|(database, listed)| {
+            listed.keys.iter().map(move |name| database.qualify(name))
+        }));
+        let [mut known, copied] =
+            [&used[..], copied].map(|keys| BTreeSet::from_iter(keys.iter().map(Vec::as_slice)));
+        if listed.iter().any(|key| known.contains(&key[..]) && !copied.contains(&key[..])) {
+            self.misses = (self.misses + 1).min(PREFETCHED_KEYS.len() - 1);
+        }
+        let count = PREFETCHED_KEYS[self.misses].min(limit.saturating_sub(used.len()));
+        let unused = listed.iter().filter(|key| known.insert(&key[..])).take(count);
+        used.append(&mut unused.map(|key| key.to_vec()).collect());
+    }
+
+    /// Call it if a read was too large. Returns whether prefetched keys may be the cause.
+    pub(super) fn stop_prefetching(&mut self) -> bool {
+        let is_active = PREFETCHED_KEYS[std::mem::take(&mut self.misses)] > 0;
+        self.has_stopped_prefetching |= is_active;
+        is_active
     }
 
     /// The approximate memory of the results.

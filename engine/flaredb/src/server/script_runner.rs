@@ -81,7 +81,7 @@ impl ScriptRunner {
         lock(self.listings.as_ref().unwrap_or_else(|| unreachable!("a request has listings")))
     }
 
-    pub(super) fn server(&self) -> &Server {
+    pub(super) fn server(&self) -> &Arc<Server> {
         &self.server
     }
 

@@ -13,6 +13,7 @@ mod node_messages;
 mod notifications;
 pub(crate) mod peers;
 mod per_core;
+pub(crate) mod permits;
 pub(crate) mod process;
 pub(crate) mod pubsub;
 pub(crate) mod scans;
@@ -92,6 +93,7 @@ pub struct Server {
     counters: Vec<metrics::Counters>,
     cores: Vec<per_core::PerCore>,
     hints: sequencing::Hints,
+    transaction_permits: permits::SharedQueues,
     has_fast_transactions: AtomicBool,
     groups: Groups,
     ownership: Arc<NodeOwnership>,
@@ -149,6 +151,7 @@ impl Server {
                 .collect(),
             counters: (0..settings.shards.max(1)).map(|_| metrics::Counters::default()).collect(),
             hints: sequencing::Hints::default(),
+            transaction_permits: Arc::default(),
             has_fast_transactions: true.into(),
             cores: (0..settings.shards.max(1)).map(|_| per_core::PerCore::default()).collect(),
             groups: Groups::new(slots.groups()),

@@ -11,6 +11,7 @@ use super::sessions::NodeSessions;
 pub(super) struct PerCore {
     pub(super) sessions: Mutex<NodeSessions>,
     pub(super) inbox: Inbox,
+    pub(super) batch_permits: super::permits::SharedQueues,
     pub(super) key_samples: [super::hot_keys::CoreSamples; 2],
 }
 

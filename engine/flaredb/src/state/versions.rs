@@ -7,7 +7,7 @@ use engine::{NodeId, NodeView};
 use super::Server;
 use crate::kv::{
     COLLECTION_VERSION, COMMAND_VERSION, EXCERPT_VERSION, EXTENDED_BEGIN_VERSION, GROUPS_VERSION,
-    LARGE_VERSION, RELEASE_0_1_1, TRANSACTION_VERSION, WIDE_HANDOFF_VERSION,
+    LARGE_VERSION, RELEASE_0_1_1, SCRIPT_LOCKS_VERSION, TRANSACTION_VERSION, WIDE_HANDOFF_VERSION,
 };
 
 /// The highest `value_bytes_max` before command version 14.
@@ -82,6 +82,11 @@ impl Server {
     /// Whether every node understands staged entries and the limits for large values.
     pub(crate) fn supports_large_values(&self, view: &NodeView) -> bool {
         self.node_without(LARGE_VERSION, view).is_none()
+    }
+
+    /// Whether every node lets scripts keep their locks, and runs moves and pops in batches.
+    pub(crate) fn supports_script_locks(&self, view: &NodeView) -> bool {
+        self.node_without(SCRIPT_LOCKS_VERSION, view).is_none()
     }
 
     /// Lets the handoffs of an idle node use a wide window, if every node understands that.

@@ -7,6 +7,7 @@ mod databases;
 mod groups;
 mod keyspace;
 mod limits;
+mod permits;
 mod resend;
 mod round_trips;
 mod scripts;

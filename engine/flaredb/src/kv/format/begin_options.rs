@@ -2,12 +2,16 @@
 //!
 //! They precede the operands of a plain begin entry: a zero byte, with which no plain one starts,
 //! and [`BeginOptions`] in the postcard format. The order of the fields is a part of the format.
+//!
+//! In command version 15, the zero byte may be followed by the byte 2 and a script's ID (8 bytes,
+//! little-endian). The other options start with 0 or 1.
 
 use serde::{Deserialize, Serialize};
 
-use super::codec::put_value;
+use super::codec::{Reader, put_value};
 
 const MARK: u8 = 0;
+const SCRIPT: u8 = 2;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BeginOptions<'a> {
@@ -27,6 +31,9 @@ pub(crate) struct BeginOptions<'a> {
     pub(crate) waiting_since: Option<u64>,
     /// It has the higher size limits.
     pub(crate) is_large: bool,
+    /// The ID of the script for which it keeps its locks if a watched key has changed.
+    #[serde(skip)]
+    pub(crate) script: Option<u64>,
 }
 
 /// A request in a batch whose reply is cached in a session of its own node.
@@ -51,13 +58,28 @@ pub(crate) struct Sequence {
 impl<'a> BeginOptions<'a> {
     /// Separates the options, if there are any, from the other operands.
     pub(in crate::kv) fn split(operands: &'a [u8]) -> (Option<Self>, &'a [u8]) {
-        let decoded =
-            operands.strip_prefix(&[MARK]).and_then(|it| postcard::take_from_bytes(it).ok());
-        decoded.map_or((None, operands), |(options, rest)| (Some(options), rest))
+        let script = Self::script_of(operands);
+        let options = match script {
+            Some(_) => operands.get(2 + size_of::<u64>()..),
+            None => operands.strip_prefix(&[MARK]),
+        };
+        match options.and_then(|it| postcard::take_from_bytes(it).ok()) {
+            Some((options, rest)) => (Some(Self { script, ..options }), rest),
+            None => (None, operands),
+        }
+    }
+
+    /// Decodes only [`BeginOptions::script`].
+    pub(in crate::kv) fn script_of(operands: &[u8]) -> Option<u64> {
+        Reader(operands.strip_prefix(&[MARK, SCRIPT])?).u64()
     }
 
     pub(in crate::kv) fn encode(&self, out: &mut Vec<u8>) {
         out.push(MARK);
+        if let Some(id) = self.script {
+            out.push(SCRIPT);
+            out.extend_from_slice(&id.to_le_bytes());
+        }
         put_value(out, self);
     }
 
@@ -82,6 +104,7 @@ mod tests {
             delegates: vec![Delegate { key: b"d", sequence, block: Some(2) }],
             waiting_since: Some(9),
             is_large: true,
+            script: None,
         };
         let mut bytes = Vec::new();
         options.encode(&mut bytes);
@@ -89,5 +112,10 @@ mod tests {
         bytes.push(7);
         assert_eq!(BeginOptions::split(&bytes), (Some(options), &[7][..]));
         assert_eq!(BeginOptions::split(&[1, 7]), (None, &[1, 7][..]));
+
+        let (options, mut bytes) = (BeginOptions { script: Some(9), ..Default::default() }, vec![]);
+        options.encode(&mut bytes);
+        assert_eq!(hex::encode(&bytes), "0002090000000000000000000000000000");
+        assert_eq!(BeginOptions::split(&bytes), (Some(options), &[][..]));
     }
 }

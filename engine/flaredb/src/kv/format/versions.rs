@@ -64,3 +64,6 @@ pub(crate) const LARGE_VERSION: u8 = 14;
 
 /// The command version that introduced the wide window of a handoff.
 pub(crate) const WIDE_HANDOFF_VERSION: u8 = 15;
+
+/// The command version that introduced scripts that keep their locks after a conflict.
+pub(crate) const SCRIPT_LOCKS_VERSION: u8 = 15;

@@ -19,6 +19,7 @@ use crate::kv::format::{Answer, Query, Write};
 use crate::kv::partition::checked::{checked, may_reply_long};
 use crate::kv::partition::keys::Keys;
 use crate::kv::partition::request::{Decoded, Envelope, step_of};
+use crate::kv::partition::types::AcrossSlots;
 use crate::kv::partition::verdict::Verdict;
 use crate::kv::partition::work::{
     BATCH_WORK_MAX, WorkLimit, has_variable_work, may_work_long, metered,
@@ -61,6 +62,17 @@ impl Shape {
             shape.may_reply_long |= may_reply_long(step);
         }
         (keys > 0).then_some(shape)
+    }
+
+    /// Returns the shape of a move or a pop across slots. Several in one transaction would copy
+    /// their whole collections, so they count as scripts, and their batch runs on excerpts. Every
+    /// sequencer needs command version 15 for that.
+    pub(crate) fn of_move_or_pop(op: &Op, keys: usize) -> Option<Self> {
+        use AcrossSlots::{MoveLast, MoveMember, MoveNamedEnd, Pop};
+        let Decoded::Collection(operation) = Decoded::of(step_of(op))? else { return None };
+        let shape = Self { requests: 1, keys, bytes: op.bytes(), ..Self::default() };
+        matches!(operation.command().across_slots, MoveLast | MoveMember | MoveNamedEnd | Pop)
+            .then_some(Self { scripts: 1, writes: true, ..shape })
     }
 
     /// Whether these requests can be one batch. Without [checked entries](crate::kv::checked), a

@@ -183,7 +183,7 @@ impl Kv {
         let is_full =
             |group| memory.is_on_full_peer(group) || group == self.group && memory.is_full();
         let (request, key) = match header(entry)? {
-            (entry::BEGIN | entry::EXTENDED_BEGIN, _, operands) => {
+            (entry::BEGIN | entry::EXTENDED_BEGIN | entry::SCRIPT_BEGIN, _, operands) => {
                 let (_, plain) = BeginOptions::split(operands);
                 let Step::Write(request) = Step::decode(Reader(plain).bytes()?)? else {
                     return None;

@@ -100,7 +100,6 @@ pub struct Kv {
     report_due: bool,
     /// The slots that this replica has marked as throttled in the node's slot table.
     throttled: Option<SlotSet>,
-    reservations: script::Reservations,
     /// Without it, scripts fail.
     script_runner: Option<Box<dyn script::Runner>>,
     /// The autopilot's record. Only its home group has one.
@@ -186,7 +185,6 @@ impl Kv {
             report: None,
             report_due: false,
             throttled: None,
-            reservations: script::Reservations::default(),
             script_runner: None,
             register: Register::default(),
             users: None,
@@ -340,7 +338,12 @@ impl StateMachine for Kv {
             Op::Read(query) if self.applied.0 == 0 && KeysQuery::decode(query).is_some() => {
                 Admission::default().propose(Write::AdvanceClock.encode(unix_ms))
             }
-            Op::Read(query) if query.get(1) == Some(&query::READ_KEYS_UNCONFIRMED) => {
+            Op::Read(query)
+                if matches!(
+                    query.get(1),
+                    Some(&(query::READ_KEYS_UNCONFIRMED | query::READ_LOCKED_KEYS))
+                ) =>
+            {
                 Admission::default().may_be_stale()
             }
             _ => self.admission(op, unix_ms),

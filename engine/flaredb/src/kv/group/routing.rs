@@ -277,10 +277,6 @@ impl Kv {
             self.answer_poll(stamp, operands, reply).unwrap_or_else(|| error(reply, UNKNOWN_QUERY));
             return None;
         }
-        if let Some((query::RELEASE, _, operands)) = header(data) {
-            self.reservations.release(operands, reply);
-            return None;
-        }
         self.route_query(data, reply)
     }
 

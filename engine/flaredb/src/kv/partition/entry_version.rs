@@ -33,7 +33,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::GROUPS_MAIL, query::EXCERPT),
     (entry::DATABASES_MAIL, query::IN_DATABASE),
     (entry::LARGE_COPY, query::WATCH),
-    (entry::WIDENING_MAIL, query::WATCH),
+    (entry::RELOCK_MAIL, query::WATCH),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
@@ -61,7 +61,7 @@ pub(in crate::kv) fn of_entry(bytes: &[u8]) -> u8 {
         entry::BEGIN => {
             of_request(bytes).max(header(bytes).map(|it| CopyFlags::split(it.2).1.version()))
         }
-        entry::EXTENDED_BEGIN => of_request(bytes),
+        entry::EXTENDED_BEGIN | entry::SCRIPT_BEGIN => of_request(bytes),
         entry::PART => engine::Staging::new(entry::PART_PREFIX).command_version(bytes),
         entry::LOGGED_READ => header(bytes).map(|(.., query)| of_query(query)),
         entry::COLLECTION if *version == VERSION => Operation::version(bytes).or(Some(LATER)),

@@ -3,7 +3,7 @@
 //! | operand | meaning |
 //! |---|---|
 //! | Key, length-prefixed | |
-//! | Two varints and a byte | The request's [`Claim`]. A logged query ignores it |
+//! | Two varints and a byte | Ignored. With zeros, no leader before 0.1.3 refuses the query |
 //! | Types (1 byte) | A value of one of these types is returned whole |
 //! | Size (varint) | So is a value of up to this many bytes |
 //! | List of names, length-prefixed | The fields or pages to return of any other value |
@@ -22,7 +22,7 @@ use super::Partition;
 use super::request::Decoded;
 use super::types::{FIXED_PAGES, Operation};
 use crate::kv::format::answer::{bulk, error};
-use crate::kv::format::codec::Operand::{Byte, Prefixed, Varint};
+use crate::kv::format::codec::Operand::{Byte, Prefixed, Raw, Varint};
 use crate::kv::format::codec::{Reader, header, listing, put_bytes, put_varint};
 use crate::kv::format::entry::Step;
 use crate::kv::format::kind::Kind;
@@ -30,16 +30,6 @@ use crate::kv::format::query::EXCERPT;
 use crate::kv::format::record::Record;
 use crate::kv::format::{Answer, List};
 use crate::slots::slot_of;
-
-/// Identifies a request to the leaders. The lowest claim has priority.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Claim {
-    /// When the request began, by the clock of its node, so that all leaders agree on the order.
-    pub(crate) since_ms: u64,
-    pub(crate) id: u64,
-    /// Otherwise the request only respects the reservations of others.
-    pub(crate) reserves: bool,
-}
 
 /// The size of one excerpt, and of all those of a request.
 pub(in crate::kv) const EXCERPT_BYTES_MAX: usize = super::read::ANSWER_BYTES_MAX;
@@ -74,7 +64,6 @@ impl Types {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::kv) struct ExcerptQuery<'a> {
     key: &'a [u8],
-    claim: Claim,
     whole: Types,
     small_bytes: usize,
     names: List<'a>,
@@ -84,7 +73,6 @@ pub(in crate::kv) struct ExcerptQuery<'a> {
 impl<'a> ExcerptQuery<'a> {
     pub(in crate::kv) fn encode(
         key: &[u8],
-        claim: Claim,
         whole: Types,
         small_bytes: usize,
         names: &BTreeSet<Vec<u8>>,
@@ -94,9 +82,7 @@ impl<'a> ExcerptQuery<'a> {
         names.iter().for_each(|name| put_bytes(&mut list, name));
         let head = [
             Prefixed(key),
-            Varint(claim.since_ms),
-            Varint(claim.id),
-            Byte(claim.reserves.into()),
+            Raw(&[0; 3]),
             Byte(whole.0),
             Varint(small_bytes as u64),
             Prefixed(&list),
@@ -104,26 +90,23 @@ impl<'a> ExcerptQuery<'a> {
         listing(EXCERPT, 0, &head, steps.iter().map(Vec::as_slice))
     }
 
-    /// Encodes the query for a whole value. It ignores reservations.
+    /// Encodes the query for a whole value.
     pub(in crate::kv) fn encode_whole(key: &[u8]) -> Bytes {
-        Self::encode(key, Claim::default(), Types::ALL, 0, &BTreeSet::new(), &[])
+        Self::encode(key, Types::ALL, 0, &BTreeSet::new(), &[])
     }
 
     /// Like [`ExcerptQuery::encode_whole`], for a value of up to `bytes_max`.
     pub(in crate::kv) fn encode_small(key: &[u8], bytes_max: usize) -> Bytes {
-        Self::encode(key, Claim::default(), Types::NONE, bytes_max, &BTreeSet::new(), &[])
+        Self::encode(key, Types::NONE, bytes_max, &BTreeSet::new(), &[])
     }
 
     pub(in crate::kv) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (EXCERPT, _, operands) = header(bytes)? else { return None };
         let mut reader = Reader(operands);
+        let key = reader.bytes()?;
+        let _ignored = (reader.varint()?, reader.varint()?, reader.u8()?);
         Some(Self {
-            key: reader.bytes()?,
-            claim: Claim {
-                since_ms: reader.varint()?,
-                id: reader.varint()?,
-                reserves: reader.u8()? != 0,
-            },
+            key,
             whole: Types(reader.u8()?),
             small_bytes: usize::try_from(reader.varint()?).ok()?.min(EXCERPT_BYTES_MAX),
             names: Reader(reader.bytes()?).list()?,
@@ -133,10 +116,6 @@ impl<'a> ExcerptQuery<'a> {
 
     pub(in crate::kv) fn key(&self) -> &'a [u8] {
         self.key
-    }
-
-    pub(in crate::kv) fn claim(&self) -> Claim {
-        self.claim
     }
 
     pub(in crate::kv) fn has_steps(&self) -> bool {
@@ -193,8 +172,8 @@ impl Partition {
         let trace = self.fields.trace.take().unwrap_or_default();
         self.roll_back(savepoint);
         let names = query.names.iter().map(<[u8]>::to_vec).chain(trace.names(head.hash));
-        let ExcerptQuery { key, claim, whole, small_bytes, .. } = query;
-        Some(ExcerptQuery::encode(key, claim, whole, small_bytes, &names.collect(), &[]))
+        let ExcerptQuery { key, whole, small_bytes, .. } = query;
+        Some(ExcerptQuery::encode(key, whole, small_bytes, &names.collect(), &[]))
     }
 
     /// Answers an excerpt query at the group clock. Its steps are ignored.

@@ -2,20 +2,32 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::task::Poll;
 
 use engine::{GroupSpec, NodeView, ProtocolContext, Ticket};
 
 use super::Connection;
 use crate::kv::hash;
-use crate::state::sequencing::{Input, QueueId, Run, ScriptCost, Waiter};
+use crate::state::permits::Permit;
+use crate::state::sequencing::{Input, QueueId, Run, ScriptCost, ScriptUsage, Settled, Waiter};
 
 /// A connection whose own run has failed stays out of the queues for this long, in milliseconds.
 const EXCLUSION_MS: u64 = 1000;
 
+/// A run for a sequencer.
+#[derive(Debug)]
+struct SharedRun {
+    /// The ticket of its first command.
+    first: Ticket,
+    permit: Permit,
+    /// Set while it waits for the permit.
+    unsent: Option<Input>,
+    waiter: Arc<Waiter>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Membership {
-    /// While a sequencer has a run: the ticket of its first command, and the place for its result.
-    waiter: Option<(Ticket, Arc<Waiter>)>,
+    run: Option<Box<SharedRun>>,
     /// Its batch has failed, so the next run goes alone.
     is_excluded: bool,
     failed_ms: u64,
@@ -25,7 +37,7 @@ pub(super) struct Membership {
 
 impl Membership {
     pub(super) fn is_member(&self) -> bool {
-        self.waiter.is_some()
+        self.run.is_some()
     }
 
     /// Notes the slots that a script has used. The next one with this declared slot is expected to
@@ -109,17 +121,31 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) {
         let waiter = Arc::new(Waiter::new(context.waker()));
-        self.server.send_to_sequencer(self.shard, Input::Run(id, run, Arc::downgrade(&waiter)));
-        let earlier = self.membership.waiter.replace((first, waiter));
-        assert!(earlier.is_none(), "a connection has one run across groups at a time");
+        let permit =
+            self.server.batch_permit(self.shard, &run.slots, context.waker(), context.unix_ms());
+        let unsent = Some(Input::Run(id, run, Arc::downgrade(&waiter)));
+        assert!(!self.membership.is_member(), "a connection has one run across groups at a time");
+        self.membership.run = Some(Box::new(SharedRun { first, permit, unsent, waiter }));
+        self.poll_queue(context);
     }
 
-    /// Takes the result of the connection's run, if it has come.
+    /// Sends the connection's run once it has its permit, and takes its result once that has come.
     pub(super) fn poll_queue(&mut self, context: &mut ProtocolContext<'_>) {
-        let result =
-            self.membership.waiter.as_ref().and_then(|(first, it)| Some((*first, it.take()?)));
-        if let Some((first, settled)) = result {
-            self.membership.waiter = None;
+        let Some(run) = &mut self.membership.run else { return };
+        let settled = match run.unsent.is_some().then(|| run.permit.poll(context)) {
+            None => run.waiter.take(),
+            Some(Poll::Pending) => None,
+            Some(Poll::Ready(Ok(()))) => {
+                let input = run.unsent.take().into_iter();
+                return input.for_each(|input| self.server.send_to_sequencer(self.shard, input));
+            }
+            Some(Poll::Ready(Err(error))) => {
+                Some(Settled { outcome: Some(Err(error)), scripts: ScriptUsage::default() })
+            }
+        };
+        if let Some(settled) = settled {
+            let first = run.first;
+            self.membership.run = None;
             self.finish_run(first, settled, true, context);
         }
     }

@@ -76,7 +76,7 @@ impl Connection {
         let (node, client) = (context.view().node().0, self.session.id);
         let id = WaiterId { since: self.blocking.since, node, client };
         let waiter = Waiter::new(id, context.waker(), Arc::clone(self.server.waiters()));
-        let job = BlockingJob::new(command, waiter, context.unix_ms());
+        let job = BlockingJob::new(command, waiter, context.waker(), context.unix_ms());
         self.blocking.groups = groups;
         self.start_job(Job::Blocking(Box::new(job)), self.ticket(), context);
     }

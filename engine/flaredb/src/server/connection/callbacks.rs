@@ -109,7 +109,8 @@ impl Protocol for Connection {
         self.poll_user_change(context);
         self.wake_pubsub(context);
         self.wake_job(context);
-        if self.membership.is_member() {
+        if self.has_delegated_write() {
+            self.poll_permits(context);
             self.poll_queue(context);
             self.start_forwarded(context);
             self.advance(context);
@@ -117,7 +118,7 @@ impl Protocol for Connection {
     }
 
     fn has_delegated_write(&self) -> bool {
-        self.membership.is_member()
+        self.membership.is_member() || self.jobs.awaits_permit()
     }
 
     fn pipeline(&self) -> Option<PipelineId> {

@@ -22,6 +22,7 @@ use crate::kv::later;
 use crate::kv::request::Envelope;
 use crate::server::job::{Job, without_redirect};
 use crate::slots::{Route, SlotList};
+use crate::state::permits::OVERLOADED;
 use crate::state::sequencing::{Run, ScriptCost, Settled};
 
 /// Parsing pauses while this many commands or bytes wait.
@@ -62,8 +63,8 @@ pub(super) struct Forwarded {
     has_unshaped: bool,
     flights: Vec<Flight>,
     slow_scripts: SlowScripts,
-    /// A run has failed so that later commands could overtake it or its retry.
-    is_order_broken: bool,
+    /// A run has failed so that later commands could overtake it or its retry. They get this error.
+    refusal: Option<RequestError>,
     /// The number and the size of the commands without an outcome.
     count: usize,
     bytes: usize,
@@ -115,7 +116,10 @@ impl Connection {
                 first.shape = Shape::of(&first.op, 1);
             }
         }
-        let shape = if is_unshaped { None } else { Shape::of(&op, keys) };
+        let mut shape = if is_unshaped { None } else { Shape::of(&op, keys) };
+        if shape.is_none() && slots.len() > 1 && self.batches_moves(context.view()) {
+            shape = Shape::of_move_or_pop(&op, keys);
+        }
         let writes = matches!(op, Op::Write(_));
         let orders_per_key = self.session.orders_per_key();
         let command = Command { ticket: self.ticket(), op, slots, shape, orders_per_key };
@@ -123,6 +127,11 @@ impl Connection {
         self.forwarded.bytes += command.op.bytes();
         self.forwarded.count += 1;
         self.forwarded.waiting.push_back(command);
+    }
+
+    /// In a batch, the memory limit would not see that SMOVE adds data to a full node.
+    fn batches_moves(&self, view: &NodeView) -> bool {
+        self.server.supports_script_locks(view) && !self.server.is_any_node_full()
     }
 
     pub(super) fn groups_of<'s>(&self, slots: impl IntoIterator<Item = &'s u16>) -> Vec<GroupId> {
@@ -272,10 +281,9 @@ impl Connection {
         let flight = self.forwarded.flights.swap_remove(place);
         self.settle_flight(flight, settled, spans_groups, context);
         // The client may see a failure only once all runs have ended.
-        if self.forwarded.flights.is_empty() && std::mem::take(&mut self.forwarded.is_order_broken)
-        {
+        if let Some(error) = self.forwarded.refusal.take_if(|_| self.forwarded.flights.is_empty()) {
             while let Some(command) = self.forwarded.waiting.pop_front() {
-                self.settle(command, Err(RequestError::NoLeader), context);
+                self.settle(command, Err(error), context);
             }
         }
     }
@@ -300,7 +308,8 @@ impl Connection {
         let is_too_large = layout.is_some()
             && replies.is_none()
             && matches!(outcome, Ok(_) | Err(RequestError::TooLarge | RequestError::TooNew { .. }));
-        if is_too_large || outcome.is_err() {
+        // Outside the batches, it would add to an overload.
+        if is_too_large || outcome.as_ref().is_err_and(|error| *error != OVERLOADED) {
             self.membership.note_failure(context.unix_ms());
         }
         if is_too_large {
@@ -315,8 +324,13 @@ impl Connection {
         for command in commands {
             self.settle(command, replies.next().map_or_else(|| outcome.clone(), Ok), context);
         }
-        self.forwarded.is_order_broken |= outcome
-            .is_err_and(|it| it.is_retryable() || matches!(it, RequestError::Uncertain { .. }));
+        self.forwarded.refusal = match outcome {
+            Err(OVERLOADED) => Some(OVERLOADED),
+            Err(it) if it.is_retryable() || matches!(it, RequestError::Uncertain { .. }) => {
+                Some(RequestError::NoLeader)
+            }
+            _ => self.forwarded.refusal,
+        };
     }
 
     fn settle(&mut self, command: Command, outcome: Outcome, context: &mut ProtocolContext<'_>) {

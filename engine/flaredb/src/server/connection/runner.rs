@@ -43,6 +43,12 @@ impl Connection {
         }
     }
 
+    pub(super) fn poll_permits(&mut self, context: &mut ProtocolContext<'_>) {
+        while let Some(refusal) = self.jobs.poll_permits(context) {
+            self.drive(refusal, context);
+        }
+    }
+
     fn drive(&mut self, event: (usize, Event), context: &mut ProtocolContext<'_>) {
         let Some(Finished { job, owner, outcome, round, report, .. }) =
             self.jobs.drive(event, &self.server, context)

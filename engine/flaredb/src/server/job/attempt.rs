@@ -6,12 +6,11 @@ use smallvec::SmallVec;
 
 use super::{Cluster, Delegates, EAGER_MS, Next, Outcomes, Requests, WAIT_MS_MAX};
 use crate::kv::distributed::{
-    BeginOptions, BudgetCheck, CopyFlags, Delegate, Plan, ReadBudget, ReadRound, rerouted,
-    take_lock_wait,
+    BeginOptions, BudgetCheck, CopyFlags, Delegate, Freshness, Plan, ReadBudget, ReadRound,
+    rerouted, take_lock_wait,
 };
 use crate::kv::entry::UNSTAGED_BYTES_MAX;
 use crate::kv::handoff::Inspect;
-use crate::kv::script::is_reserved;
 use crate::kv::{Answer, Query, WATCH_VERSION, Write, changed_reply, failure, query, routing};
 use crate::slots::SlotList;
 
@@ -37,25 +36,51 @@ enum Phase {
     Pause,
 }
 
+/// How a read across groups ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReadMode {
+    /// With values from one instant, for which it takes locks if need be.
+    Atomic,
+    /// Likewise, but with the reply `Changed` where it would have to take locks.
+    WithoutLocks,
+    /// Like `WithoutLocks`, but after one round, which [`Attempt::confirm`] can confirm.
+    FirstRound,
+}
+
+/// How a request runs as a distributed transaction.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CommitOptions {
+    /// The key that locates the coordinator and the session, unless that is the first. With it,
+    /// the request gets an extended begin entry. Delegates and scripts need one.
+    pub(super) locator: Option<Bytes>,
+    pub(super) delegates: Delegates,
+    /// Instead of waiting for a lock, it ends with the reply `Changed`.
+    pub(super) yields: bool,
+    /// The ID of the script that keeps the locks after a conflict.
+    pub(super) script: Option<u64>,
+    /// That script already has locks, which this transaction takes over.
+    pub(super) has_locks: bool,
+    /// It gets no session of this node, because it has exceeded the limits of one.
+    pub(super) skips_session: bool,
+}
+
+impl CommitOptions {
+    pub(super) fn of(delegates: Delegates) -> Self {
+        Self { locator: delegates.first().map(|it| it.key.clone()), delegates, ..Self::default() }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Attempt {
     op: Op,
     slots: SlotList,
-    /// It goes to one group as it is, not as a distributed transaction.
-    is_single: bool,
     writes: bool,
-    /// A read replies `Changed` where it would have to take locks.
-    avoids_locks: bool,
-    /// A read replies after one round, which [`Attempt::confirm`] can confirm.
-    is_unconfirmed: bool,
-    /// A deposed leader may serve the first round of a read.
-    may_be_stale: bool,
     /// The request has a session that the node has added, so no reply is cached for it yet.
     has_own_session: bool,
-    /// The key that locates the coordinator and the session, unless that is the first.
-    locator: Option<Bytes>,
-    delegates: Delegates,
-    yields: bool,
+    options: CommitOptions,
+    read_mode: ReadMode,
+    /// That of the first round of a read.
+    freshness: Freshness,
     budget: ReadBudget,
     /// The owners of `slots` in the current attempt.
     routes: SmallVec<[(u16, GroupId); 1]>,
@@ -65,27 +90,15 @@ pub(super) struct Attempt {
 
 impl Attempt {
     /// `slots` are those of the request's keys, and not empty.
-    pub(super) fn new(
-        op: Op,
-        slots: SlotList,
-        writes: bool,
-        avoids_locks: bool,
-        unix_ms: u64,
-    ) -> Self {
-        // A batch of reads has the form of a write.
-        let is_single = slots.len() == 1 && writes == matches!(op, Op::Write(_));
+    pub(super) fn new(op: Op, slots: SlotList, writes: bool, unix_ms: u64) -> Self {
         Self {
             op,
             slots,
-            is_single,
             writes,
-            avoids_locks,
-            is_unconfirmed: false,
-            may_be_stale: true,
             has_own_session: false,
-            locator: None,
-            delegates: Vec::new(),
-            yields: false,
+            options: CommitOptions::default(),
+            read_mode: ReadMode::Atomic,
+            freshness: Freshness::MayBeStale,
             budget: ReadBudget::default(),
             routes: SmallVec::new(),
             phase: Phase::Pause,
@@ -97,31 +110,33 @@ impl Attempt {
         Self { has_own_session: true, ..self }
     }
 
-    pub(super) fn yielding(self, yields: bool) -> Self {
-        Self { yields, ..self }
+    pub(super) fn with_options(self, options: CommitOptions) -> Self {
+        Self { options, ..self }
     }
 
-    /// With a `locator`, the request gets an extended begin entry. Delegates need one.
-    pub(super) fn located_at(self, locator: Option<Bytes>, delegates: Delegates) -> Self {
-        Self { is_single: self.is_single && locator.is_none(), locator, delegates, ..self }
+    pub(super) fn reading(self, read_mode: ReadMode, freshness: Freshness) -> Self {
+        Self { read_mode, freshness, ..self }
     }
 
-    /// Makes a read without locks reply after one round, with values from different times.
-    pub(super) fn unconfirmed(self, may_be_stale: bool) -> Self {
-        Self { is_unconfirmed: true, may_be_stale, ..self }
-    }
-
-    /// Whether such a reply may have missed writes that had ended before the read began.
+    /// Whether the reply of a first round may have missed writes that had ended before it began.
     pub(super) fn may_be_stale(&self) -> bool {
-        self.may_be_stale && matches!(self.phase, Phase::Read(Some(_)))
+        self.freshness != Freshness::Current && matches!(self.phase, Phase::Read(Some(_)))
+    }
+
+    /// Whether it goes to one group as it is, not as a distributed transaction.
+    fn is_single(&self) -> bool {
+        // A batch of reads has the form of a write.
+        self.slots.len() == 1
+            && self.writes == matches!(self.op, Op::Write(_))
+            && self.options.locator.is_none()
     }
 
     /// After such a reply, sends the second round, unless the reply is atomic. The next reply is
     /// atomic, or `Changed`. It differs from the first if the read had to start over.
     pub(super) fn confirm(&mut self, cluster: Cluster<'_>) -> Option<Next> {
         let Phase::Read(Some(_)) = self.phase else { return None };
-        self.is_unconfirmed = false;
-        Some(Next::Send(queries(&self.plan(), &self.budget, false, cluster)))
+        self.read_mode = ReadMode::WithoutLocks;
+        Some(Next::Send(self.later_queries(cluster)))
     }
 
     /// Sends the request on the current routes. No earlier round has had any effect.
@@ -140,7 +155,7 @@ impl Attempt {
             }
             self.routes.push((slot, route.group()));
         }
-        if self.is_single {
+        if self.is_single() {
             return self.send(Phase::Single, self.routes[0].1, self.op.clone());
         }
         // Mail is addressed to one generation of a group.
@@ -160,14 +175,17 @@ impl Attempt {
             let requests = to_groups(&plan, plan.watch_queries(cluster.unix_ms));
             self.phase = Phase::Watch;
             return Next::Send(requests);
-        } else if plan.is_read_only() {
+        } else if plan.is_read_only() && self.options.script.is_none() {
             let budget = ReadBudget::new(&plan);
             // A read of one group has no second round.
-            let may_be_stale = self.may_be_stale
-                && plan.groups().len() > 1
-                && cluster.server.supports_extended_begin(cluster.view);
-            let requests = queries(&plan, &budget, may_be_stale, cluster);
-            (self.budget, self.may_be_stale) = (budget, may_be_stale);
+            let is_confirmed =
+                plan.groups().len() > 1 && cluster.server.supports_extended_begin(cluster.view);
+            let freshness = match self.freshness {
+                Freshness::MayBeStale if !is_confirmed => Freshness::Current,
+                other => other,
+            };
+            let requests = queries(&plan, &budget, freshness, cluster);
+            (self.budget, self.freshness) = (budget, freshness);
             return self.read(requests, None);
         }
         // A client's retry must get its cached reply, whatever the keys hold now.
@@ -268,9 +286,7 @@ impl Attempt {
         replies: Vec<Bytes>,
         cluster: Cluster<'_>,
     ) -> Next {
-        if let Some(refusal) = replies.iter().find(|it| self.avoids_locks && is_reserved(it)) {
-            return Next::Finish(Ok(refusal.clone()));
-        } else if let Some(refusal) = replies.iter().find(|it| ReadRound::is_refusal(it)) {
+        if let Some(refusal) = replies.iter().find(|it| ReadRound::is_refusal(it)) {
             return self.exceed_limit(refusal.clone(), cluster);
         } else if replies.iter().any(|it| ReadRound::is_retry(it)) {
             return self.start(cluster);
@@ -278,37 +294,46 @@ impl Attempt {
         match self.budget.check(&replies) {
             BudgetCheck::Proceed => {}
             BudgetCheck::Repeat => {
-                return self.read(queries(&self.plan(), &self.budget, false, cluster), None);
+                return self.read(self.later_queries(cluster), None);
             }
             BudgetCheck::TooLong => {
                 return self.exceed_limit(failure(self.plan().too_long()), cluster);
             }
         }
         match (ReadRound::new(replies), earlier) {
-            (Some(round), None) if !round.is_atomic() && self.is_unconfirmed => {
+            (Some(round), None) if !round.is_atomic() && self.read_mode == ReadMode::FirstRound => {
                 let reply = round.reply(&self.plan());
                 self.phase = Phase::Read(Some(round));
                 Next::Finish(Ok(reply))
             }
             (Some(round), None) if !round.is_atomic() => {
-                self.read(queries(&self.plan(), &self.budget, false, cluster), Some(round))
+                self.read(self.later_queries(cluster), Some(round))
             }
             (Some(round), earlier) if earlier.as_ref().is_none_or(|e| round.confirms(e)) => {
                 drop(earlier);
                 Next::Finish(Ok(round.reply(&self.plan())))
             }
-            _ if self.avoids_locks => Next::Finish(Ok(changed_reply())),
+            _ if self.read_mode != ReadMode::Atomic => Next::Finish(Ok(changed_reply())),
             _ => self.begin(self.begin_request(&self.plan(), cluster)),
         }
     }
 
     /// Ends a read with the error of a limit, or repeats it if its values may be stale.
     fn exceed_limit(&mut self, error: Bytes, cluster: Cluster<'_>) -> Next {
-        if !std::mem::take(&mut self.may_be_stale) {
+        if self.freshness != Freshness::MayBeStale {
             return Next::Finish(Ok(error));
         }
-        self.budget = ReadBudget::new(&self.plan());
-        self.read(queries(&self.plan(), &self.budget, false, cluster), None)
+        (self.budget, self.freshness) = (ReadBudget::new(&self.plan()), Freshness::Current);
+        self.read(self.later_queries(cluster), None)
+    }
+
+    /// The requests of a round of reads that is not the first.
+    fn later_queries(&self, cluster: Cluster<'_>) -> Requests {
+        let freshness = match self.freshness {
+            Freshness::MayBeStale => Freshness::Current,
+            other => other,
+        };
+        queries(&self.plan(), &self.budget, freshness, cluster)
     }
 
     fn plan(&self) -> Plan<'_> {
@@ -324,27 +349,30 @@ impl Attempt {
     /// Returns the coordinator and the entry that begins the transaction there.
     fn begin_request(&self, plan: &Plan<'_>, cluster: Cluster<'_>) -> (GroupId, Bytes) {
         let Cluster { server, shard, view, unix_ms, .. } = cluster;
-        let (locator, spans_groups) = (self.locator.as_deref(), plan.groups().len() > 1);
+        let CommitOptions { yields, script, has_locks, .. } = self.options;
+        let (locator, spans_groups) = (self.options.locator.as_deref(), plan.groups().len() > 1);
         let coordinator =
             locator.map_or(plan.coordinator(), |key| plan.groups()[plan.part_of(key)]);
         let is_extended = locator.is_some() || spans_groups && server.supports_extended_begin(view);
-        let delegates = self.delegates.iter().map(|it| Delegate {
+        let delegates = self.options.delegates.iter().map(|it| Delegate {
             key: &it.key[..],
             sequence: it.sequence,
             block: it.block,
         });
+        let joins_queues = spans_groups && !has_locks;
         let is_fast = server.has_fast_transactions();
         // A request that must be staged needs that version anyway.
         let is_large = self.op.bytes() > UNSTAGED_BYTES_MAX
             || plan.may_be_large(&self.op) && server.supports_large_values(view);
         let options = (is_extended || is_large).then(|| BeginOptions {
-            locks_early: is_fast && spans_groups && self.may_lock_early(coordinator, cluster),
+            locks_early: is_fast && joins_queues && self.may_lock_early(coordinator, cluster),
             replies_early: is_fast,
-            yields: self.yields && is_extended,
+            yields: yields && is_extended,
             locator,
             delegates: delegates.collect(),
             waiting_since: None,
             is_large,
+            script,
         });
         let mut entry = Plan::begin(options.as_ref(), &self.op, &self.routes, unix_ms);
         if plan.fetches() {
@@ -355,6 +383,10 @@ impl Attempt {
             entry = CopyFlags::new(version, !spans_groups).append(&entry);
         }
         server.counters(shard).cross_group_transactions.add(spans_groups.into());
+        // A request that waits for a leader must not take the permits of those that can run.
+        let has_leader = |it: &GroupId| view.leader(*it).is_some_and(|it| view.is_connected(it));
+        cluster.report.borrow_mut().needs_permit =
+            joins_queues && plan.groups().iter().all(has_leader);
         (coordinator, entry)
     }
 
@@ -393,10 +425,10 @@ impl Attempt {
 fn queries(
     plan: &Plan<'_>,
     budget: &ReadBudget,
-    may_be_stale: bool,
+    freshness: Freshness,
     cluster: Cluster<'_>,
 ) -> Requests {
-    to_groups(plan, ReadRound::queries(plan, budget, may_be_stale, cluster.unix_ms))
+    to_groups(plan, ReadRound::queries(plan, budget, freshness, cluster.unix_ms))
 }
 
 fn to_groups(plan: &Plan<'_>, queries: Vec<Bytes>) -> Requests {

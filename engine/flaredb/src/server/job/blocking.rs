@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use engine::{GroupId, Op, Outcome, RequestError};
+use engine::{ConnectionWaker, GroupId, Op, Outcome, RequestError};
 
 use super::{Cluster, KeyedJob, Next, Outcomes, WAIT_MS_MAX};
 use crate::kv::blocking::{
@@ -17,6 +17,7 @@ use crate::kv::handoff::Inspect;
 use crate::kv::request::Envelope;
 use crate::kv::{changed_reply, failure};
 use crate::slots::slot_of;
+use crate::state::permits::Permit;
 
 /// The interval between polls. They renew the registrations, and cover lost wake-ups.
 const POLL_MS: u64 = 1000;
@@ -39,7 +40,7 @@ enum Phase {
     Idle { until_ms: u64 },
     /// Nothing is in flight. Attempts after this time.
     Due { until_ms: u64 },
-    /// Nothing is in flight. Attempts when it has its turn at this slot.
+    /// Nothing is in flight. Attempts when it has its permit. The slot is that of its first key.
     Queued { slot: u16 },
     /// Each group with the positions of its keys.
     Poll(Vec<(GroupId, Vec<usize>)>),
@@ -59,6 +60,9 @@ enum Purpose {
 pub(crate) struct BlockingJob {
     command: BlockingCommand,
     waiter: Waiter,
+    waker: ConnectionWaker,
+    /// For an attempt across groups.
+    permit: Option<Permit>,
     phase: Phase,
     /// When the current round began.
     round_ms: u64,
@@ -77,7 +81,12 @@ pub(crate) struct BlockingJob {
 }
 
 impl BlockingJob {
-    pub(crate) fn new(command: BlockingCommand, waiter: Waiter, now_ms: u64) -> Self {
+    pub(crate) fn new(
+        command: BlockingCommand,
+        waiter: Waiter,
+        waker: ConnectionWaker,
+        now_ms: u64,
+    ) -> Self {
         // The clock is rounded down, and a timeout must not be early.
         let deadline_ms =
             command.timeout_ms().map(|ms| now_ms.saturating_add(ms).saturating_add(1));
@@ -88,6 +97,8 @@ impl BlockingJob {
         Self {
             command,
             waiter,
+            waker,
+            permit: None,
             phase,
             round_ms: now_ms,
             attempted_ms: now_ms,
@@ -144,12 +155,10 @@ impl BlockingJob {
             Phase::Queued { slot }
                 if cluster.view.leader(cluster.table.group_of(slot)).is_none() =>
             {
-                self.waiter.end_turn();
+                self.permit = None;
                 self.poll(cluster)
             }
-            Phase::Queued { slot } if !self.waiter.request_turn(slot) => Next::Wait,
-            Phase::Queued { .. } => self.attempt(Purpose::Take, cluster),
-            Phase::Due { .. } => self.attempt(Purpose::Take, cluster),
+            Phase::Queued { .. } | Phase::Due { .. } => self.attempt(Purpose::Take, cluster),
             Phase::Idle { until_ms } if is_due(until_ms) && !self.is_woken => self.poll(cluster),
             Phase::Idle { .. } if self.is_woken => self.attempt(Purpose::Take, cluster),
             Phase::Idle { .. } => Next::Wait,
@@ -272,14 +281,20 @@ impl BlockingJob {
         let is_elsewhere =
             |slot: &u16| cluster.table.group_of(*slot) != cluster.table.group_of(first);
         if self.command.is_read() || !slots.iter().any(is_elsewhere) {
-            self.waiter.end_turn();
-        } else if !self.waiter.request_turn(first) {
+            self.permit = None;
+        } else if !self.acquire_permit(&op, cluster) {
             self.phase = Phase::Queued { slot: first };
             return Next::Wait;
         }
         let mut job = Box::new(KeyedJob::new(op, slots, !self.command.is_read()));
         let next = job.start(cluster);
         self.run(job, purpose, next, cluster)
+    }
+
+    fn acquire_permit(&mut self, op: &Op, Cluster { server, unix_ms, .. }: Cluster<'_>) -> bool {
+        let request =
+            || server.transaction_permit(&Envelope::of_op(op).keys(), self.waker.clone(), unix_ms);
+        self.permit.get_or_insert_with(request).try_acquire()
     }
 
     fn run(
@@ -299,7 +314,7 @@ impl BlockingJob {
     }
 
     fn after_attempt(&mut self, purpose: Purpose, outcome: Outcome, cluster: Cluster<'_>) -> Next {
-        self.waiter.end_turn();
+        self.permit = None;
         match outcome {
             Err(error) if error.is_retryable() => {
                 let must_attempt = self.command.attempts_first() && !self.was_empty;

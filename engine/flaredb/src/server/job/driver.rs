@@ -1,12 +1,14 @@
 //! Drives the [`Job`]s of a connection or a sequencer: sends their requests and reports outcomes.
 
 use std::cell::RefCell;
+use std::task::Poll;
 use std::time::Duration;
 
 use engine::{Op, Outcome, ProtocolContext, Ticket};
 
-use super::{Cluster, Event, Job, Next, Outgoing, Report, Round};
+use super::{Cluster, Event, Job, Next, Outgoing, Report, Requests, Round};
 use crate::state::Server;
+use crate::state::permits::Permit;
 
 /// The top bits of a job's ticket. The others hold a round number and the index of a request.
 const TICKET_TAG: u64 = 0b10;
@@ -21,6 +23,8 @@ pub(crate) fn is_job(ticket: Ticket) -> bool {
 #[derive(Debug)]
 pub(in crate::server) struct Jobs<T> {
     shard: usize,
+    /// The members of a sequencer's batches already have permits.
+    takes_permits: bool,
     running: Vec<Running<T>>,
     /// The number of the latest round of any job.
     round_number: u32,
@@ -34,6 +38,15 @@ struct Running<T> {
     round: Round,
     rounds: u64,
     report: Report,
+    permit: Option<Box<JobPermit>>,
+}
+
+/// The permit that a job keeps from its first transaction across groups to its end.
+#[derive(Debug)]
+struct JobPermit {
+    permit: Permit,
+    /// The round that waits for it.
+    unsent: Requests,
 }
 
 /// A job that has ended.
@@ -53,11 +66,51 @@ impl<T> Running<T> {
         let round = u64::from(self.round_number) << INDEX_BITS;
         Ticket(TICKET_TAG << TICKET_TAG_SHIFT | round | index as u64)
     }
+
+    fn send(&self, requests: Requests, context: &mut ProtocolContext<'_>) {
+        for (index, (group, op)) in requests.into_iter().enumerate() {
+            context.forward(group, op, self.ticket(index));
+        }
+    }
+
+    fn awaits_permit(&self) -> bool {
+        self.permit.as_ref().is_some_and(|it| !it.unsent.is_empty())
+    }
+
+    /// Sends the round that waits for the permit if it can. Returns its outcome if it is refused.
+    fn poll_permit(&mut self, context: &mut ProtocolContext<'_>) -> Option<Event> {
+        let JobPermit { permit, unsent } = self.permit.as_deref_mut()?;
+        let Poll::Ready(result) = permit.poll(context) else { return None };
+        let requests = std::mem::take(unsent);
+        if let Err(error) = result {
+            self.permit = None;
+            return Some(Event::Outcome(0, Err(error)));
+        }
+        self.send(requests, context);
+        None
+    }
 }
 
 impl<T> Jobs<T> {
     pub(in crate::server) fn new(shard: usize) -> Self {
-        Self { shard, running: Vec::new(), round_number: 0 }
+        Self { shard, takes_permits: true, running: Vec::new(), round_number: 0 }
+    }
+
+    pub(in crate::server) fn of_sequencer(shard: usize) -> Self {
+        Self { takes_permits: false, ..Self::new(shard) }
+    }
+
+    pub(in crate::server) fn awaits_permit(&self) -> bool {
+        self.running.iter().any(Running::awaits_permit)
+    }
+
+    /// Continues the jobs that have got their permits. Returns the event of one that is refused.
+    pub(in crate::server) fn poll_permits(
+        &mut self,
+        context: &mut ProtocolContext<'_>,
+    ) -> Option<(usize, Event)> {
+        let mut waiting = self.running.iter_mut().enumerate().filter(|(_, it)| it.awaits_permit());
+        waiting.find_map(|(place, running)| Some((place, running.poll_permit(context)?)))
     }
 
     /// The job that runs alone, if there is one.
@@ -79,7 +132,15 @@ impl<T> Jobs<T> {
         assert!(self.exclusive().is_none(), "parsing pauses for an exclusive job");
         self.round_number = self.round_number.wrapping_add(1);
         let (round_number, (round, rounds, report)) = (self.round_number, Default::default());
-        self.running.push(Running { job, owner, round_number, round, rounds, report });
+        self.running.push(Running {
+            job,
+            owner,
+            round_number,
+            round,
+            rounds,
+            report,
+            permit: None,
+        });
         (self.running.len() - 1, Event::Start)
     }
 
@@ -120,12 +181,19 @@ impl<T> Jobs<T> {
             self.round_number = self.round_number.wrapping_add(1);
             (running.round_number, running.rounds) = (self.round_number, running.rounds + 1);
         }
+        let needs_permit = std::mem::take(&mut running.report.needs_permit)
+            && self.takes_permits
+            && running.permit.is_none();
         match next {
-            Next::Send(requests) => {
-                for (index, (group, op)) in requests.into_iter().enumerate() {
-                    context.forward(group, op, running.ticket(index));
+            Next::Send(unsent) => match needs_permit.then(|| running.job.keys()).flatten() {
+                Some(keys) => {
+                    let permit = server.transaction_permit(&keys, context.waker(), unix_ms);
+                    running.permit = Some(Box::new(JobPermit { permit, unsent }));
+                    let refusal = running.poll_permit(context)?;
+                    return self.drive((place, refusal), server, context);
                 }
-            }
+                None => running.send(unsent, context),
+            },
             Next::Continue(requests) => {
                 for Outgoing { index, group, op, is_forwarded } in requests {
                     match is_forwarded {

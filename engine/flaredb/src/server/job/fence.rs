@@ -26,7 +26,7 @@ impl FenceJob {
 
     pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
         let (slot, entry) = self.lease.fence(cluster.unix_ms);
-        let attempt = Attempt::new(Op::Write(entry), smallvec![slot], true, false, cluster.unix_ms);
+        let attempt = Attempt::new(Op::Write(entry), smallvec![slot], true, cluster.unix_ms);
         cluster.server.counters(cluster.shard).write_fences.add(1);
         let next = self.attempt.insert(attempt).start(cluster);
         self.follow(next, cluster)

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use engine::{Op, Outcome, RequestError};
 
-use super::attempt::Attempt;
-use super::{Cluster, Delegates, FenceJob, Next, Outcomes};
+use super::attempt::{Attempt, CommitOptions};
+use super::{Cluster, FenceJob, Next, Outcomes};
 use crate::kv::Answer;
 use crate::kv::request::Envelope;
 use crate::kv::resend::{Resend, exceeds_session, is_session_error};
@@ -32,8 +32,7 @@ pub(crate) struct KeyedJob {
     slots: SlotList,
     writes: bool,
     is_batch: bool,
-    delegates: Delegates,
-    yields: bool,
+    options: CommitOptions,
     /// `None` before the start and after the end.
     stage: Option<Stage>,
     resends: u8,
@@ -47,8 +46,7 @@ impl KeyedJob {
             slots,
             writes,
             is_batch: false,
-            delegates: Vec::new(),
-            yields: false,
+            options: CommitOptions::default(),
             stage: None,
             resends: 0,
         }
@@ -60,17 +58,25 @@ impl KeyedJob {
         Self { is_batch, ..self }
     }
 
-    pub(in crate::server) fn with_delegates(mut self, delegates: Delegates) -> Self {
-        if let Some(slot) = delegates.first().map(|first| slot_of(&first.key)) {
+    pub(super) fn with_options(mut self, options: CommitOptions) -> Self {
+        if let Some(slot) = options.locator.as_deref().map(slot_of) {
             if let Err(place) = self.slots.binary_search(&slot) {
                 self.slots.insert(place, slot);
             }
         }
-        Self { delegates, ..self }
+        Self { options, ..self }
     }
 
     pub(super) fn set_yields(&mut self, yields: bool) {
-        self.yields = yields;
+        self.options.yields = yields;
+    }
+
+    pub(super) fn skips_session(&self) -> bool {
+        self.options.skips_session
+    }
+
+    pub(super) fn keys(&self) -> Vec<&[u8]> {
+        Envelope::of_op(&self.op).keys()
     }
 
     /// Sends the request. No earlier attempt has had any effect, or ever will.
@@ -79,34 +85,17 @@ impl KeyedJob {
             return self.send_plain(true, cluster);
         };
         let key = match Resend::of(entry) {
-            Resend::AfterFence(key) => entry.slice_ref(key),
+            Resend::AfterFence(key) if !self.options.skips_session => entry.slice_ref(key),
             resend => return self.send_plain(resend == Resend::Freely, cluster),
         };
         let Cluster { server, shard, view, unix_ms, .. } = cluster;
-        let locator = self.locator(entry, cluster);
+        let locator = self.options.locator.clone().or_else(|| led_key(entry, &self.slots, cluster));
         let lease = server.lease(shard, locator.clone().unwrap_or(key), view.node(), unix_ms);
         let mut attempt =
             self.attempt(Op::Write(lease.wrap(entry)), locator, cluster).with_own_session();
         let next = attempt.start(cluster);
         self.stage = Some(Stage::Numbered(attempt, lease));
         self.follow(next, cluster)
-    }
-
-    /// Returns the key that locates the coordinator, unless that is the first. If this node leads
-    /// its group, the transaction saves a round trip.
-    fn locator(
-        &self,
-        entry: &Bytes,
-        Cluster { server, table, view, .. }: Cluster<'_>,
-    ) -> Option<Bytes> {
-        if let Some(first) = self.delegates.first() {
-            return Some(first.key.clone());
-        }
-        let is_led = |slot| view.leader(table.group_of(slot)) == Some(view.node());
-        let has_choice = self.slots.len() > 1 && !self.slots.iter().copied().all(is_led);
-        let keys = (has_choice && server.supports_extended_begin(view))
-            .then(|| Envelope::of_entry(entry).keys())?;
-        keys.into_iter().find(|key| is_led(slot_of(key))).map(|key| entry.slice_ref(key))
     }
 
     /// Continues with the outcomes of the last round, in the order of its requests.
@@ -122,13 +111,13 @@ impl KeyedJob {
     }
 
     fn attempt(&self, op: Op, locator: Option<Bytes>, cluster: Cluster<'_>) -> Attempt {
-        Attempt::new(op, self.slots.clone(), self.writes, false, cluster.unix_ms)
-            .located_at(locator, self.delegates.clone())
-            .yielding(self.yields)
+        Attempt::new(op, self.slots.clone(), self.writes, cluster.unix_ms)
+            .with_options(CommitOptions { locator, ..self.options.clone() })
     }
 
     fn send_plain(&mut self, is_harmless: bool, cluster: Cluster<'_>) -> Next {
-        let locator = self.delegates.first().map(|first| first.key.clone());
+        self.options.skips_session |= !is_harmless;
+        let locator = self.options.locator.clone();
         let mut attempt = self.attempt(self.op.clone(), locator, cluster);
         let next = attempt.start(cluster);
         self.stage = Some(Stage::Plain { attempt, is_harmless });
@@ -175,6 +164,20 @@ impl KeyedJob {
             false => self.start(cluster),
         }
     }
+}
+
+/// Returns a key of a group that this node leads, unless it leads none or all of `slots`. With that
+/// group as its coordinator, a transaction saves a round trip.
+pub(super) fn led_key(
+    entry: &Bytes,
+    slots: &[u16],
+    Cluster { server, table, view, .. }: Cluster<'_>,
+) -> Option<Bytes> {
+    let is_led = |slot| view.leader(table.group_of(slot)) == Some(view.node());
+    let has_choice = slots.len() > 1 && !slots.iter().copied().all(is_led);
+    let keys = (has_choice && server.supports_extended_begin(view))
+        .then(|| Envelope::of_entry(entry).keys())?;
+    keys.into_iter().find(|key| is_led(slot_of(key))).map(|key| entry.slice_ref(key))
 }
 
 /// Whether a write had no effect, and might succeed without its session.

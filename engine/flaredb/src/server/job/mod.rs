@@ -1,9 +1,12 @@
 //! Jobs: the state machines of commands that take several round trips. They perform no I/O; a
 //! `driver` sends their requests and reports the outcomes.
+//!
+//! A *run* is the commands that a connection or a sequencer submits together, and it has one job.
+//! That makes an *attempt*, and another one if the first certainly had no effect. An attempt has
+//! *rounds*: requests that are in flight together.
 
 mod attempt;
 mod blocking;
-mod contention;
 mod driver;
 mod fan_out;
 mod fence;
@@ -17,6 +20,7 @@ use std::sync::Arc;
 use engine::{GroupId, Index, LogId, NodeView, Op, Outcome, ProtocolContext, RequestError, Term};
 use smallvec::SmallVec;
 
+use self::attempt::CommitOptions;
 pub(super) use self::blocking::BlockingJob;
 pub(super) use self::driver::{Finished, Jobs, is_job};
 pub(super) use self::fan_out::{FanOut, Request};
@@ -63,6 +67,8 @@ pub(super) struct Cluster<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Report {
     pub(super) spans_groups: bool,
+    /// Its next request joins lock queues in several groups. The driver resets it.
+    pub(super) needs_permit: bool,
     /// It has waited for a lock, or another client has made its scripts run again.
     pub(super) is_contended: bool,
     pub(super) script_cost: ScriptCost,
@@ -120,7 +126,10 @@ impl Job {
     ) -> Self {
         let is_batch = run.shape.requests() > 1 || !delegates.is_empty();
         match run.op {
-            Op::Write(entry) if Envelope::of_entry(&entry).has_script() => {
+            Op::Write(entry)
+                if is_batch && run.shape.has_scripts()
+                    || Envelope::of_entry(&entry).has_script() =>
+            {
                 let origin = [context.view().node().0, origin[0], origin[1]];
                 let id = hash(context.unix_micros(), origin.map(u64::to_le_bytes).as_flattened());
                 let job = ScriptJob::new(entry, id, is_batch, server, context.unix_ms());
@@ -129,7 +138,7 @@ impl Job {
             op => {
                 let writes = if is_batch { run.shape.writes() } else { matches!(op, Op::Write(_)) };
                 let job = KeyedJob::new(op, run.slots, writes).with_batch(is_batch);
-                Self::Keyed(Box::new(job.with_delegates(delegates)))
+                Self::Keyed(Box::new(job.with_options(CommitOptions::of(delegates))))
             }
         }
     }
@@ -141,6 +150,15 @@ impl Job {
             Self::Keyed(job) => job.set_yields(yields),
             Self::Script(job) => job.set_yields(yields),
             Self::Blocking(_) | Self::FanOut(_) | Self::Fence(_) => {}
+        }
+    }
+
+    /// The keys of its permit. A blocking command gets that by itself, because it has a timeout.
+    fn keys(&self) -> Option<Vec<&[u8]>> {
+        match self {
+            Self::Keyed(job) => Some(job.keys()),
+            Self::Script(job) => job.commit_keys(),
+            Self::Blocking(_) | Self::FanOut(_) | Self::Fence(_) => None,
         }
     }
 

@@ -58,7 +58,7 @@ impl Sequencer {
     #[must_use]
     pub fn new(shard: usize, server: Arc<Server>) -> Self {
         let (queues, jobs, (delegations, waits, pairs)) =
-            (Queues::new(), Jobs::new(shard), Default::default());
+            (Queues::new(), Jobs::of_sequencer(shard), Default::default());
         Self { server, shard, queues, jobs, delegations, waits, pairs }
     }
 
@@ -176,6 +176,7 @@ impl Protocol for Sequencer {
         for input in self.server.take_sequencer_inputs(self.shard, || context.waker()) {
             match input {
                 Input::Run(queue, run, waiter) => self.route(queue, run, waiter, 0, context),
+                Input::Forward(group, op) => context.forward(group, op, Ticket::NOBODY),
                 Input::Message(node, header, payload) => {
                     self.receive(node, header, payload, context)
                 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use bytes::Bytes;
-use engine::{ConnectionWaker, NodeId, Op, Outcome};
+use engine::{ConnectionWaker, GroupId, NodeId, Op, Outcome};
 
 pub(crate) use self::hints::{Anchor, Hint, Hints, Subject};
 pub(super) use self::wire::TAG;
@@ -101,6 +101,8 @@ pub(crate) enum Input {
     Run(QueueId, Run, Weak<Waiter>),
     /// From a sequencer of another node, with the payload.
     Message(NodeId, Header, Bytes),
+    /// A request to forward for a connection that has closed. Nobody needs its outcome.
+    Forward(GroupId, Op),
 }
 
 /// Each connection of the cluster has at most one run in any inbox or queue.

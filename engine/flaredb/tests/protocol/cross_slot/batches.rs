@@ -107,6 +107,41 @@ fn waiting_connections_share_one_transaction() {
 }
 
 #[test]
+fn a_core_has_256_requests_for_one_slot_at_its_sequencer() {
+    let (mut host, _) = two_groups();
+    let mut worker = Worker::start(&host);
+    let mut clients = Vec::from_iter((0..258).map(|_| send(&mut host, TRANSFER)));
+    worker.call(&host, None);
+    worker.step(&mut host);
+    host.unix_ms += 5000;
+    assert!(replies(&mut host, &mut clients[257]).contains("-OVERLOADED"));
+    assert_eq!(replies(&mut host, &mut clients[255]), transferred(256));
+    let queued = replies(&mut host, &mut clients[256]);
+    worker.call(&host, None);
+    worker.step(&mut host);
+    assert_eq!(queued + &replies(&mut host, &mut clients[256]), transferred(257));
+}
+
+#[test]
+fn the_sequencer_releases_the_locks_of_a_script_whose_client_has_left() {
+    let (mut host, mut other) = two_groups();
+    let mut worker = Worker::start(&host);
+    // With MULTI, its connection runs it.
+    let script = "redis.call('set', 'bar', redis.call('incr', 'foo'))";
+    let mut client = send(&mut host, &format!("MULTI\r\nEVAL \"{script}\" 2 foo bar\r\nEXEC"));
+    while matches!(client.requests[0].1, Op::Read(_)) {
+        client.step(&mut host);
+    }
+    other.text(&mut host, "INCR foo");
+    client.step(&mut host);
+    drop(client);
+    assert!(host.groups[1].is_locked(b"foo"));
+    worker.call(&host, None);
+    worker.step(&mut host);
+    assert!(!host.groups[1].is_locked(b"foo"));
+}
+
+#[test]
 fn a_batch_takes_effect_once_if_a_member_closes_and_its_outcome_is_lost() {
     for is_applied in [true, false] {
         let (mut host, mut reader) = two_groups();

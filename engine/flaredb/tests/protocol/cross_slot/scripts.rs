@@ -1,7 +1,7 @@
 //! Scripts whose keys are in several slots. With two groups, `b` and `c` are in the first, and `a`
 //! and `d` in the second.
 
-mod turns;
+mod locks;
 
 use bytes::Bytes;
 use engine::{GroupId, Op, StateMachine};
@@ -322,6 +322,41 @@ fn keys_and_scan_see_all_groups_and_the_writes_of_the_script() {
         until cursor == '0' return n";
     assert_eq!(session.eval(scan, ""), ":3001");
     assert!(session.eval("return redis.call('scan', 5)", "").contains("cursor"));
+}
+
+#[test]
+fn a_sum_over_listed_keys_takes_a_fixed_number_of_reads() {
+    let mut session = Session::new(2);
+    let count = test_support::settings::scaled(2000_usize).min(100_000);
+    session.fill("MSET", "key:# 2", count);
+    let sum = "local sum, keys = 0, redis.call('keys', 'key:*') table.sort(keys)
+        for _, key in ipairs(keys) do sum = sum + redis.call('get', key) end return sum";
+    assert_eq!(session.eval(sum, ""), format!(":{}", 2 * count));
+    assert!(session.read_bytes < 150 * count, "{} bytes", session.read_bytes);
+    // A script that uses one of them copies no others.
+    assert_eq!(session.eval("return redis.call('get', redis.call('keys', '*')[1])", ""), "'2'");
+    assert!(session.read_bytes < 15 * count, "{} bytes", session.read_bytes);
+}
+
+#[test]
+fn moves_and_pops_across_groups_share_a_batch_and_copy_only_excerpts() {
+    let mut session = Session::new(2);
+    session.fill("RPUSH a", "job#", 20_000);
+    session.call("SADD c member");
+    let pipeline = "RPOPLPUSH a b\r\nLMOVE a b LEFT RIGHT\r\nSMOVE c d member\r\nRPOPLPUSH b d\r\n\
+                    LMPOP 2 none b RIGHT\r\nRPOPLPUSH none a\r\n";
+    session.client.feed(&session.host, pipeline.as_bytes());
+    assert_eq!(
+        session.finish(),
+        "'job19999' 'job0' :1 -WRONGTYPE Operation against a key holding the wrong kind of value \
+         ['b' ['job0']] nil"
+    );
+    assert!(session.writes == 1 && session.read_bytes < 30_000, "{} bytes", session.read_bytes);
+    assert_eq!(session.call("LRANGE b 0 -1"), "['job19999']");
+
+    session.host.view.note_command_version(OTHER, 14);
+    session.client.feed(&session.host, b"RPOPLPUSH a b\r\nRPOPLPUSH a b\r\n");
+    assert_eq!((&*session.finish(), session.writes), ("'job19998' 'job19997'", 1 + 2));
 }
 
 #[test]

@@ -89,6 +89,12 @@ pub(in crate::kv) const PART: u8 = 55;
 pub(in crate::kv) const LARGE_COPY: u8 = 56;
 /// A mailbox packet after which the source of a handoff doubles its batches in flight.
 pub(in crate::kv) const WIDENING_MAIL: u8 = 57;
+/// `EXTENDED_BEGIN` whose options name a script.
+pub(in crate::kv) const SCRIPT_BEGIN: u8 = 58;
+/// Aborts the undecided transactions of a script.
+pub(in crate::kv) const UNLOCK: u8 = 59;
+/// `STAMPED_MAIL` that announces messages of command version 15.
+pub(in crate::kv) const RELOCK_MAIL: u8 = 60;
 
 /// The first bytes of every [`PART`].
 pub(in crate::kv) const PART_PREFIX: &[u8] = &[super::codec::VERSION, PART];

@@ -43,8 +43,7 @@ pub(in crate::kv) const COLLECTION: u8 = 28;
 pub(in crate::kv) const EXCERPT: u8 = 29;
 // The poll of a blocked client. It is never logged, so it has no command version.
 pub(in crate::kv) const POLL: u8 = 30;
-// Releases the reservations of a script. It is never logged.
-pub(in crate::kv) const RELEASE: u8 = 31;
+// 31 is reserved: releases before 0.1.3 send it, and ignore the reply.
 // `READ_KEYS` with a limit on its reply. It is never logged.
 pub(in crate::kv) const READ_KEYS_WITHIN: u8 = 32;
 // Reads the user table. It is never logged.
@@ -55,6 +54,8 @@ pub(in crate::kv) const IN_DATABASE: u8 = 34;
 pub(in crate::kv) const WATCH: u8 = 35;
 // `READ_KEYS_WITHIN` for a first round, which a deposed leader may serve. It is never logged.
 pub(in crate::kv) const READ_KEYS_UNCONFIRMED: u8 = 36;
+// `READ_KEYS_UNCONFIRMED` that also reads locked keys. It is never logged.
+pub(in crate::kv) const READ_LOCKED_KEYS: u8 = 37;
 
 /// A read, borrowed from the query's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

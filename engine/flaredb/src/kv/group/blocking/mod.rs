@@ -11,7 +11,6 @@
 mod command;
 mod node;
 mod table;
-mod turns;
 
 pub(crate) use self::command::BlockingCommand;
 use self::node::SharedTable;

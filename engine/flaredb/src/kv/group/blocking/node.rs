@@ -10,7 +10,6 @@ use engine::{ConnectionWaker, GroupId, Messenger, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::table::{WaiterId, WaiterTable};
-use super::turns::Turns;
 use crate::kv::format::codec::{put_value, take_value};
 use crate::sync::{Striped, lock};
 
@@ -59,8 +58,6 @@ pub(crate) struct Waiters {
     clients: Striped<BTreeMap<u64, Client>>,
     /// By group number. A replica owns its table.
     tables: Mutex<BTreeMap<u64, Weak<Mutex<WaiterTable>>>>,
-    /// By slot.
-    turns: Striped<Turns>,
     messenger: OnceLock<Messenger>,
 }
 
@@ -166,15 +163,13 @@ impl Registrations {
 #[derive(Debug)]
 pub(crate) struct Waiter {
     registrations: Registrations,
-    /// The slot in whose [`Turns`] it is.
-    turn: Option<u16>,
 }
 
 impl Waiter {
     pub(crate) fn new(id: WaiterId, waker: ConnectionWaker, node: Arc<Waiters>) -> Self {
         let client = Client { waiter: id, waker, signals: Signals::default(), is_blocked: false };
         node.clients.lock(id.client).insert(id.client, client);
-        Self { registrations: Registrations { id, node, polled: Vec::new() }, turn: None }
+        Self { registrations: Registrations { id, node, polled: Vec::new() } }
     }
 
     pub(crate) fn id(&self) -> WaiterId {
@@ -201,27 +196,6 @@ impl Waiter {
         });
     }
 
-    /// Returns whether it may attempt a command across groups whose first key is in `slot`.
-    /// Otherwise its connection is woken when it may.
-    pub(crate) fn request_turn(&mut self, slot: u16) -> bool {
-        let Registrations { id, node, .. } = &self.registrations;
-        let mut turns = node.turns.lock(slot.into());
-        if self.turn.replace(slot).is_none() {
-            turns.join(slot, id.client);
-        }
-        turns.has_turn(slot, id.client)
-    }
-
-    /// Gives up its turn, or its wait for one.
-    pub(crate) fn end_turn(&mut self) {
-        let Registrations { id, node, .. } = &self.registrations;
-        let next =
-            self.turn.take().and_then(|slot| node.turns.lock(slot.into()).leave(slot, id.client));
-        if let Some(next) = next {
-            node.clients.lock(next).entry(next).and_modify(|client| client.waker.wake());
-        }
-    }
-
     pub(crate) fn note_polled(&mut self, group: GroupId, leader: NodeId) {
         if !self.registrations.polled.contains(&(group.number(), leader)) {
             self.registrations.polled.push((group.number(), leader));
@@ -231,7 +205,6 @@ impl Waiter {
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        self.end_turn();
         self.clients().remove(&self.registrations.id.client);
         self.registrations.cancel();
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::limits::Limits;
 use super::plan::{FETCH_VALUE, KEYS_MAX, Plan};
-use super::read::{UNLIMITED, encode_read};
+use super::read::{Freshness, UNLIMITED, encode_read};
 use super::trial::STEP_BYTES;
 use crate::kv::format::Answer;
 use crate::kv::format::answer::{failure, is_error};
@@ -86,7 +86,7 @@ impl Plan<'_> {
             queries[self.part_of(key)].push(ExcerptQuery::encode_whole(key));
         }
         let encode = |all: &Vec<Bytes>| {
-            encode_read(stamp, 0, None, false, all.iter().map(|query| &query[..]))
+            encode_read(stamp, 0, None, Freshness::Current, all.iter().map(|query| &query[..]))
         };
         queries.iter().any(|all| !all.is_empty()).then(|| queries.iter().map(encode).collect())
     }

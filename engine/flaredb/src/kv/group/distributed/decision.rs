@@ -12,6 +12,7 @@ use super::fetch::Fetched;
 use super::participant::{CHANGED, Data, ECHO, HALF, OVER_WORK_LIMIT, POP, READY, Runner, STORE};
 use super::plan::Plan;
 use super::probe::Decider;
+use super::script_locks::SUSPENDED;
 use super::trial::ReplySizes;
 use crate::kv::format::answer::{WAITED, changed_reply, failure};
 use crate::kv::format::begin_options::{BeginOptions, Sequence};
@@ -21,7 +22,7 @@ use crate::kv::group::batch::Layout;
 use crate::kv::partition::Partition;
 use crate::kv::partition::sessions::Numbered;
 use crate::kv::partition::work::{TOO_MUCH_WORK, WorkMeter};
-use crate::plant::Plant;
+use crate::plant::{Plant, ScriptPlant};
 use crate::slots::slot_of;
 
 /// Only the sequencer sees it. The other requests of the batch then run separately.
@@ -54,7 +55,13 @@ impl Data<'_> {
             return Decision::abort(failure(DELEGATE_REFUSED));
         }
         if votes.contains(&Some(&[CHANGED])) {
-            if plan.is_script() {
+            if plan.is_script() && plan.options.script.is_some() {
+                let reply = self.with_lock_wait(plan, failure(SUSPENDED));
+                return match ScriptPlant::LocksNotKept.is_enabled() {
+                    true => Decision::abort(reply),
+                    false => Decision::suspend(reply),
+                };
+            } else if plan.is_script() {
                 return Decision::abort(self.with_lock_wait(plan, plan.changed_reply().into()));
             }
             return Decision::abort(self.conclude(plan, plan.changed_reply().into()));

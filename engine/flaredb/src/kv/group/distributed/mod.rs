@@ -7,11 +7,12 @@
 //! | entry | operands |
 //! |---|---|
 //! | begin | The request as a length-prefixed step, slot and group ID varints, optional flags |
-//! | extended begin | [Options](BeginOptions), then the same |
+//! | extended begin, script begin | [Options](BeginOptions), then the same |
 //! | stamped mail | A mailbox packet. Its receiver judges keys by its own leader's clock |
 //! | announced mail | The same, if the packet has an [announcement](super::announcement) |
 //! | logged read | A query that has to wait for locks, or that of a `WATCH` |
 //! | timer | None |
+//! | unlock | The ID of a [script](script_locks) (8 bytes) |
 
 mod budget;
 mod cut;
@@ -23,6 +24,7 @@ mod participant;
 mod plan;
 mod probe;
 mod read;
+mod script_locks;
 mod trial;
 mod watch;
 
@@ -39,15 +41,16 @@ use self::participant::Data;
 pub(crate) use self::participant::{has_fetched_too_much, rerouted};
 pub(crate) use self::plan::{KEYS_MAX, Plan, is_over_limit};
 pub(super) use self::probe::run_by_key;
-pub(crate) use self::read::ReadRound;
+pub(crate) use self::read::{Freshness, ReadRound};
 pub(super) use self::read::{KeysQuery, WriteIndex};
+pub(crate) use self::script_locks::{is_suspended, lock_entry, unlock_entry};
 use super::{Kv, announcement};
-use crate::kv::format::answer::error;
+use crate::kv::format::answer::{error, status};
 pub(crate) use crate::kv::format::begin_options::{BeginOptions, Delegate};
 use crate::kv::format::codec::{Operand, Reader, VERSION, encode, header, put_bytes, put_varint};
 pub(crate) use crate::kv::format::copy_flags::CopyFlags;
 use crate::kv::format::versions::{
-    CHECKED_VERSION, EXCERPT_VERSION, EXTENDED_BEGIN_VERSION, LARGE_VERSION,
+    CHECKED_VERSION, EXCERPT_VERSION, EXTENDED_BEGIN_VERSION, LARGE_VERSION, SCRIPT_LOCKS_VERSION,
 };
 use crate::kv::format::{Query, entry, query};
 use crate::kv::partition::apply::UNKNOWN_ENTRY;
@@ -65,7 +68,9 @@ const SHARED_BYTES_MIN: usize = 32 << 10;
 #[inline]
 pub(super) fn is_distributed(data: &[u8]) -> bool {
     data.get(1).is_some_and(|it| {
-        matches!(it, entry::BEGIN..=entry::TIMER | &entry::EXTENDED_BEGIN) || is_stamped_mail(*it)
+        matches!(*it, entry::BEGIN..=entry::TIMER | entry::EXTENDED_BEGIN)
+            || matches!(*it, entry::SCRIPT_BEGIN | entry::UNLOCK)
+            || is_stamped_mail(*it)
     })
 }
 
@@ -199,7 +204,7 @@ impl Kv {
         let group = self.group;
         let all = self.transactions.get_or_insert_with(|| Box::new(Transactions::new(group, TAG)));
         match header(command) {
-            Some((entry::BEGIN | entry::EXTENDED_BEGIN, _, operands)) => {
+            Some((entry::BEGIN | entry::EXTENDED_BEGIN | entry::SCRIPT_BEGIN, _, operands)) => {
                 let Some(plan) = Plan::decode(operands) else { return };
                 all.claim(id, Scope::Keys(&plan.keys_in(group)));
                 if plan.options.locks_early {
@@ -235,7 +240,7 @@ impl Kv {
     ) -> Option<()> {
         let (operation, stamp, operands) = header(data)?;
         match operation {
-            entry::BEGIN | entry::EXTENDED_BEGIN => {
+            entry::BEGIN | entry::EXTENDED_BEGIN | entry::SCRIPT_BEGIN => {
                 let (unflagged, flags) = CopyFlags::split(operands);
                 let is_apart = flags.is_in_place() && {
                     let keys = Plan::decode(unflagged).map(|plan| plan.keys_in(self.group));
@@ -259,7 +264,9 @@ impl Kv {
                     self.transact(|all, data| all.begin_early(data, id, operands.clone(), parts));
                     return Some(());
                 }
+                let suspended = plan.options.script.and_then(|it| self.suspended_transaction(it));
                 let versions = [
+                    suspended.map(|_| SCRIPT_LOCKS_VERSION),
                     plan.votes_with_answers.then_some(EXTENDED_BEGIN_VERSION),
                     plan.options.is_large.then_some(LARGE_VERSION),
                     plan.limit.map(|_| CHECKED_VERSION),
@@ -272,10 +279,17 @@ impl Kv {
                         self.announce_version(*group, version);
                     }
                 }
-                self.transact(|all, data| match plan.options.is_large {
-                    true => all.begin_large(data, id, operands.clone(), parts),
-                    false => all.begin(data, id, operands.clone(), parts),
+                // A script's next plan may be larger than this one.
+                let is_large = plan.options.is_large || plan.options.script.is_some();
+                self.transact(|all, data| match suspended {
+                    Some(suspended) => all.resume(data, suspended, id, operands.clone(), parts),
+                    None if is_large => all.begin_large(data, id, operands.clone(), parts),
+                    None => all.begin(data, id, operands.clone(), parts),
                 });
+            }
+            entry::UNLOCK => {
+                self.unlock(Reader(operands).u64()?);
+                status(reply, "OK");
             }
             _ if is_stamped_mail(operation) => {
                 let messages = self.mailbox.receive(operands, reply)?;
@@ -286,7 +300,7 @@ impl Kv {
             entry::TIMER => {
                 self.transact(|all, data| all.on_timer(data));
                 self.report_due = true;
-                crate::kv::format::answer::status(reply, "OK");
+                status(reply, "OK");
             }
             _ if self.queue_if_locked(id, stamp, data) => {}
             entry::LOGGED_READ => {

@@ -132,7 +132,11 @@ impl<'a> Plan<'a> {
         routes: &[(u16, GroupId)],
         stamp: u64,
     ) -> Bytes {
-        let operation = if options.is_some() { entry::EXTENDED_BEGIN } else { entry::BEGIN };
+        let operation = match options {
+            Some(BeginOptions { script: Some(_), .. }) => entry::SCRIPT_BEGIN,
+            Some(_) => entry::EXTENDED_BEGIN,
+            None => entry::BEGIN,
+        };
         let mut out = start(operation, stamp, op.bytes() + 64 + 4 * routes.len());
         options.into_iter().for_each(|options| options.encode(&mut out));
         put_bytes(&mut out, &step_of(op).encode());

@@ -44,19 +44,32 @@ const IDLE_ENTRIES: u64 = 1 << 16;
 /// The limit of the query that has none, which is the only one that older versions know.
 pub(super) const UNLIMITED: usize = usize::MAX;
 
+/// Which writes a round of reads may miss.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    Current,
+    /// Those of a later leader. A second round or a commit must validate the values.
+    MayBeStale,
+    /// Also those of the holder of a lock, and expiries. A commit must validate the values.
+    IgnoresLocks,
+}
+
 pub(super) fn encode_read<'q>(
     stamp: u64,
     limit: usize,
     work_max: Option<u32>,
-    may_be_stale: bool,
+    freshness: Freshness,
     queries: impl Iterator<Item = &'q [u8]> + Clone,
 ) -> Bytes {
-    if limit == UNLIMITED && work_max.is_none() && !may_be_stale {
+    if limit == UNLIMITED && work_max.is_none() && freshness == Freshness::Current {
         return listing(query::READ_KEYS, stamp, &[], queries);
     }
     let limits = [limit as u64, work_max.unwrap_or(TRANSACTION_WORK_MAX).into()];
-    let operation =
-        if may_be_stale { query::READ_KEYS_UNCONFIRMED } else { query::READ_KEYS_WITHIN };
+    let operation = match freshness {
+        Freshness::Current => query::READ_KEYS_WITHIN,
+        Freshness::MayBeStale => query::READ_KEYS_UNCONFIRMED,
+        Freshness::IgnoresLocks => query::READ_LOCKED_KEYS,
+    };
     listing(operation, stamp, &limits.map(Operand::Varint), queries)
 }
 
@@ -66,6 +79,7 @@ pub(in crate::kv) struct KeysQuery<'a> {
     stamp: u64,
     limit: usize,
     work_max: u32,
+    ignores_locks: bool,
     queries: &'a [u8],
 }
 
@@ -75,12 +89,13 @@ impl<'a> KeysQuery<'a> {
         let mut reader = Reader(operands);
         let (limit, work_max) = match operation {
             query::READ_KEYS => (UNLIMITED, TRANSACTION_WORK_MAX),
-            query::READ_KEYS_WITHIN | query::READ_KEYS_UNCONFIRMED => {
+            query::READ_KEYS_WITHIN | query::READ_KEYS_UNCONFIRMED | query::READ_LOCKED_KEYS => {
                 (reader.varint()?.try_into().ok()?, reader.varint()?.try_into().ok()?)
             }
             _ => return None,
         };
-        Some(Self { stamp, limit, work_max, queries: reader.rest() })
+        let ignores_locks = operation == query::READ_LOCKED_KEYS;
+        Some(Self { stamp, limit, work_max, ignores_locks, queries: reader.rest() })
     }
 }
 
@@ -124,10 +139,6 @@ impl WriteIndex {
 
 impl Kv {
     pub(in crate::kv) fn read_keys(&mut self, query: KeysQuery<'_>, reply: &mut Vec<u8>) {
-        let KeysQuery { stamp, queries, .. } = query;
-        if Reader(queries).list().is_some_and(|all| !self.reservations.admit(all, stamp, reply)) {
-            return;
-        }
         let start = reply.len();
         let Err(cause) = self.try_read_keys(query, reply) else { return };
         reply.truncate(start);
@@ -141,7 +152,7 @@ impl Kv {
 
     fn try_read_keys(
         &mut self,
-        KeysQuery { stamp, limit, work_max, queries }: KeysQuery<'_>,
+        KeysQuery { stamp, limit, work_max, ignores_locks, queries }: KeysQuery<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), NoAnswers> {
         // A replica that was just restored does not know its log index.
@@ -162,7 +173,8 @@ impl Kv {
             let index = self.owner(slot).ok_or(NoAnswers::Moved)?;
             if needs_locks && limit == UNLIMITED {
                 break;
-            } else if self.is_locked(key) && !Plant::ReadIgnoresLock.is_enabled() {
+            } else if self.is_locked(key) && !ignores_locks && !Plant::ReadIgnoresLock.is_enabled()
+            {
                 needs_locks = true;
                 continue;
             }
@@ -177,7 +189,9 @@ impl Kv {
                 meter.begin(partition, Step::Read(query)).or(Err(NoAnswers::TooMuchWork))?;
                 let stamped = partition.name_used_pages(query);
                 let stamped = with_stamp(stamped.unwrap_or_else(|| query.to_vec().into()), stamp);
-                if work_max > BATCH_WORK_MAX {
+                if ignores_locks {
+                    partition.answer_now(&stamped, &mut answer);
+                } else if work_max > BATCH_WORK_MAX {
                     shared = partition.answer(&stamped, &mut answer);
                 } else if partition.answer_step(&stamped, None, &mut answer).is_some() {
                     // A long read exceeds the limit of a batch. Sent alone, it can run in steps.
@@ -213,11 +227,11 @@ impl Kv {
 pub(crate) struct ReadRound(Vec<Bytes>);
 
 impl ReadRound {
-    /// The query for each group of a read-only plan. A round that `may_be_stale` must be confirmed.
+    /// The query for each group of a read-only plan.
     pub(crate) fn queries(
         plan: &Plan<'_>,
         budget: &ReadBudget,
-        may_be_stale: bool,
+        freshness: Freshness,
         stamp: u64,
     ) -> Vec<Bytes> {
         let mut queries = vec![Vec::new(); plan.groups().len()];
@@ -233,7 +247,7 @@ impl ReadRound {
                     stamp,
                     *limit,
                     plan.work_max.map(WorkLimit::units),
-                    may_be_stale,
+                    freshness,
                     all.iter().copied(),
                 )
             })
@@ -290,8 +304,10 @@ mod tests {
 
     #[test]
     fn the_format_of_a_first_round_does_not_change() {
-        let query = encode_read(1, 5, Some(6), true, [&b"q"[..]].into_iter());
+        let query = encode_read(1, 5, Some(6), Freshness::MayBeStale, [&b"q"[..]].into_iter());
         assert_eq!(hex::encode(&query), "0124010000000000000005060171");
         assert_eq!(KeysQuery::decode(&query).map(|it| (it.limit, it.work_max)), Some((5, 6)));
+        let query = encode_read(1, 5, Some(6), Freshness::IgnoresLocks, [&b"q"[..]].into_iter());
+        assert_eq!(hex::encode(&query), "0125010000000000000005060171");
     }
 }

@@ -20,7 +20,7 @@ use crate::slots::slot_of;
 pub(super) const HEAD_STEPS: usize = 2;
 
 /// The versions of keys, as WATCH compares them.
-pub(super) type Versions = BTreeMap<Vec<u8>, [u8; 8]>;
+pub(crate) type Versions = BTreeMap<Vec<u8>, [u8; 8]>;
 
 /// What a request has read and written.
 #[derive(Debug, Default)]

@@ -122,11 +122,16 @@ impl Kv {
         let bytes_max = request.effects_bytes_max().min(batch.command_bytes_max());
         let mut store = Store::new(partition, scope, bytes_max);
         store.locate_at(first_key);
-        let verdict = match &self.script_runner {
+        let mut verdict = match &self.script_runner {
             Some(runner) => store.evaluate(request, &**runner, batch.view()),
             None => Verdict::aborted(NO_RUNNER),
         };
         let (once, effects) = (request.envelope().once(), store.into_effects());
+        // Its node then queues for the locks. The locks of other such scripts do not count, because
+        // these would keep each other from returning to the leader, where they share batches.
+        if request.is_starving && self.is_locked_across_groups(|it| effects.used.contains_key(it)) {
+            verdict = Verdict::NeedsKeys(effects.used.keys().cloned().collect());
+        }
         let encode = |verdict: &Verdict| {
             let entry = effects.entry(verdict, request, stamp);
             entry.unwrap_or_else(|| unreachable!("the store has a first key"))

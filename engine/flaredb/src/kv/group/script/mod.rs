@@ -8,7 +8,7 @@
 //! The result is an ordinary transaction, the *effects entry*. It watches every key that the
 //! request has used. Its first step is the [`Verdict`] with the client's reply, and the other steps
 //! are the writes. If a watched key has changed in a way that matters (`checks`), it has no effect
-//! and the request is run again.
+//! and the request is run again, under the locks of that transaction.
 
 mod effects;
 mod guesses;
@@ -16,7 +16,6 @@ mod leader;
 mod needs;
 mod replay;
 mod request;
-mod reservations;
 mod scratch;
 mod sort;
 mod store;
@@ -28,16 +27,14 @@ use std::time::Duration;
 
 use engine::NodeView;
 
+pub(crate) use self::effects::Versions;
 pub(crate) use self::guesses::Guesses;
 pub(crate) use self::needs::Needs;
 pub(super) use self::request::is_evaluated;
 pub(crate) use self::request::{KeyLimit, Request};
-pub(super) use self::reservations::Reservations;
-pub(crate) use self::reservations::is_reserved;
 pub(crate) use self::scratch::{Evaluated, Scratch};
 pub(crate) use self::store::{Additions, Store};
 pub(crate) use crate::kv::format::script_call::{ScriptCall, is_call};
-pub(crate) use crate::kv::partition::excerpt::Claim;
 use crate::kv::partition::request::Envelope;
 pub(crate) use crate::kv::partition::verdict::{Message, Verdict};
 

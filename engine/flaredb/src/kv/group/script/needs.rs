@@ -11,7 +11,7 @@ use super::Guesses;
 use crate::kv::format::entry::{Presence, SetAnswer, Step};
 use crate::kv::format::{Query, Write};
 use crate::kv::partition::Partition;
-use crate::kv::partition::excerpt::{Claim, ExcerptQuery, Types};
+use crate::kv::partition::excerpt::{ExcerptQuery, Types};
 use crate::kv::partition::request::Decoded;
 use crate::kv::partition::types::FIXED_PAGES;
 use crate::kv::storage::page_trace::{CAN_STOP, completes};
@@ -152,12 +152,11 @@ impl Needs {
         !std::mem::replace(self, new).is_cautious
     }
 
-    pub(super) fn query(&self, key: &[u8], claim: Claim, is_logged: bool) -> Bytes {
+    pub(super) fn query(&self, key: &[u8], is_logged: bool) -> Bytes {
         let none = KeyNeeds::default();
         let KeyNeeds { whole, names, steps } = self.by_key.get(key).unwrap_or(&none);
         ExcerptQuery::encode(
             key,
-            claim,
             *whole,
             self.small_bytes(),
             names,

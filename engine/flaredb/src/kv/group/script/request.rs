@@ -15,6 +15,9 @@ use crate::resp::parser::COMMAND_BYTES_MAX;
 const REQUEST: u8 = 255;
 /// The same for a batch. Its leader needs command version 14.
 const BATCH_REQUEST: u8 = 251;
+/// The same two for a request that is starving. Its leader needs command version 15.
+const STARVING_REQUEST: u8 = 250;
+const STARVING_BATCH: u8 = 249;
 
 const BATCH_KEYS_MAX: usize = 2500;
 /// With its routes, the effects entry of a batch fits into a log entry of any release.
@@ -23,7 +26,7 @@ const BATCH_BYTES_MAX: usize = UNSTAGED_BYTES_MAX - (64 << 10);
 /// Whether an entry is a request for the leader's evaluation.
 #[inline]
 pub(in crate::kv) fn is_evaluated(entry: &[u8]) -> bool {
-    matches!(entry.get(1), Some(&(REQUEST | BATCH_REQUEST)))
+    matches!(entry.get(1), Some(&(REQUEST | STARVING_BATCH..=BATCH_REQUEST)))
 }
 
 /// The limit on the keys of a request across slots.
@@ -48,6 +51,8 @@ pub(crate) struct Request<'a> {
     pub(crate) entry: &'a [u8],
     /// Its calls were sent separately. It has low limits, past which they run one at a time.
     pub(crate) is_batch: bool,
+    /// It keeps having conflicts. If the leader finds its keys locked, it reports them as missing.
+    pub(crate) is_starving: bool,
 }
 
 impl<'a> Request<'a> {
@@ -67,17 +72,38 @@ impl<'a> Request<'a> {
 
     /// Encodes the request for the leader of the slot of `first_key`.
     pub(crate) fn encode(&self, first_key: &[u8]) -> Bytes {
-        let operation = if self.is_batch { BATCH_REQUEST } else { REQUEST };
+        let operation = match (self.is_batch, self.is_starving) {
+            (false, false) => REQUEST,
+            (true, false) => BATCH_REQUEST,
+            (false, true) => STARVING_REQUEST,
+            (true, true) => STARVING_BATCH,
+        };
         encode(operation, 0, &[Fixed(self.id as i64), Prefixed(first_key), Raw(self.entry)])
     }
 
     /// Returns the request and its first key.
     pub(in crate::kv) fn decode(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let (operation @ (REQUEST | BATCH_REQUEST), _, operands) = header(bytes)? else {
-            return None;
-        };
+        let (operation, _, operands) = header(bytes).filter(|_| is_evaluated(bytes))?;
+        let is_batch = matches!(operation, BATCH_REQUEST | STARVING_BATCH);
+        let is_starving = matches!(operation, STARVING_REQUEST | STARVING_BATCH);
         let mut reader = Reader(operands);
         let (id, first_key) = (reader.u64()?, reader.bytes()?);
-        Some((Self { id, entry: reader.rest(), is_batch: operation == BATCH_REQUEST }, first_key))
+        Some((Self { id, entry: reader.rest(), is_batch, is_starving }, first_key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_format_of_a_starving_request_does_not_change() {
+        for (is_batch, operation) in [(false, "fa"), (true, "f9")] {
+            let bytes = Request { id: 9, entry: b"e", is_batch, is_starving: true }.encode(b"k");
+            let expected = format!("01{operation}00000000000000000900000000000000016b65");
+            assert_eq!(hex::encode(&bytes), expected);
+            let (decoded, _) = Request::decode(&bytes).unwrap();
+            assert_eq!((decoded.is_batch, decoded.is_starving), (is_batch, true));
+        }
     }
 }

@@ -15,7 +15,7 @@ use crate::kv::format::entry::{self, Step};
 use crate::kv::format::query::{self, LifeUnit};
 use crate::kv::format::{Answer, Query, Write};
 use crate::kv::partition::Partition;
-use crate::kv::partition::excerpt::{Claim, EXCERPT_BYTES_MAX, Excerpt};
+use crate::kv::partition::excerpt::{EXCERPT_BYTES_MAX, Excerpt};
 use crate::kv::partition::image::image_fields;
 use crate::kv::partition::request::{Envelope, Mutation};
 use crate::kv::partition::transaction::restored;
@@ -36,6 +36,7 @@ pub(crate) struct Scratch {
     /// Set if the copies are excerpts.
     parts: Option<Parts>,
     numbers_messages: bool,
+    ignored_locks: bool,
 }
 
 /// The result of an evaluation on copies.
@@ -56,15 +57,9 @@ impl Evaluated {
 
 impl Scratch {
     /// Encodes the transaction that reads excerpts of `keys`. It may take locks if `is_logged`.
-    pub(crate) fn read(
-        keys: &[Vec<u8>],
-        needs: &Needs,
-        claim: Claim,
-        is_logged: bool,
-        stamp: u64,
-    ) -> Bytes {
+    pub(crate) fn read(keys: &[Vec<u8>], needs: &Needs, is_logged: bool, stamp: u64) -> Bytes {
         let steps = keys.iter().flat_map(|key| {
-            [query::versions(stamp, [&key[..]].into_iter()), needs.query(key, claim, is_logged)]
+            [query::versions(stamp, [&key[..]].into_iter()), needs.query(key, is_logged)]
         });
         transaction_of(steps, stamp)
     }
@@ -103,7 +98,13 @@ impl Scratch {
                 parts.add_large(&mut partition, key, (omitted > 0).then_some(needs));
             }
         }
-        Some(Self { partition, versions, parts: Some(parts), numbers_messages: false })
+        Some(Self {
+            partition,
+            versions,
+            parts: Some(parts),
+            numbers_messages: false,
+            ignored_locks: false,
+        })
     }
 
     /// Encodes the transaction that reads the whole values of `keys`.
@@ -153,7 +154,13 @@ impl Scratch {
             partition.write_speculatively(&write, &mut answer);
             matches!(Answer::decode(&restored(answer.into()))?, Answer::Status(_)).then_some(())?;
         }
-        Some(Self { partition, versions, parts: None, numbers_messages: false })
+        Some(Self {
+            partition,
+            versions,
+            parts: None,
+            numbers_messages: false,
+            ignored_locks: false,
+        })
     }
 
     /// Ends a request with an error, unless its session has the reply to an earlier attempt.
@@ -174,6 +181,15 @@ impl Scratch {
     /// Makes each message say which script has published it. That needs command version 14.
     pub(crate) fn with_numbered_messages(self, numbers_messages: bool) -> Self {
         Self { numbers_messages, ..self }
+    }
+
+    /// If the read has `ignored_locks`, even a request without writes needs a commit.
+    pub(crate) fn with_ignored_locks(self, ignored_locks: bool) -> Self {
+        Self { ignored_locks, ..self }
+    }
+
+    pub(crate) fn versions(&self) -> &Versions {
+        &self.versions
     }
 
     /// Lets a run on excerpts continue past missing keys. It still counts as incomplete.
@@ -205,7 +221,9 @@ impl Scratch {
         let (now, effects) = (store.unix_ms(), store.into_effects());
         // A session may have the reply to an earlier attempt, which took another path.
         let commits = match verdict {
-            Verdict::Done { .. } => !effects.writes.is_empty() || once.is_some(),
+            Verdict::Done { .. } => {
+                !effects.writes.is_empty() || once.is_some() || self.ignored_locks
+            }
             Verdict::Aborted { .. } => once.is_some(),
             Verdict::NeedsKeys(_) => false,
         };

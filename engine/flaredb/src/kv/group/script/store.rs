@@ -83,7 +83,7 @@ pub(crate) struct Store<'a> {
     /// The keys that were given an absolute expiry time.
     dated: BTreeSet<Vec<u8>>,
     messages: Vec<Message>,
-    /// The index of the running script, if its messages are to have it.
+    /// The index of the running step, if its messages are to have it.
     script: Option<usize>,
     /// An upper bound on the size of the effects entry so far.
     entry_bytes: usize,
@@ -386,7 +386,6 @@ impl<'a> Store<'a> {
                 if !store.call(call, runner, &mut context, answer) {
                     aborted = Some(answer.clone());
                 }
-                store.script = store.script.map(|index| index + 1);
             }
             _ if store.is_independent(step) => {
                 put_reference(answer, HEAD_STEPS + store.writes.len());
@@ -405,7 +404,10 @@ impl<'a> Store<'a> {
         };
         let mut answer = Vec::new();
         match envelope.transaction() {
-            Some(_) => self.run_steps(envelope, &mut answer, run),
+            Some(_) => self.run_steps(envelope, &mut answer, |store, step, answer| {
+                run(store, step, answer);
+                store.script = store.script.map(|index| index + 1);
+            }),
             None => run(self, envelope.inner(), &mut answer),
         }
         for key in std::mem::take(&mut self.dated) {

@@ -59,7 +59,7 @@ fn call(source: &str, writes: &[Bytes]) -> Bytes {
 }
 
 fn request(entry: &[u8]) -> Bytes {
-    Request { id: 1, entry, is_batch: false }.encode(b"{t}")
+    Request { id: 1, entry, is_batch: false, is_starving: false }.encode(b"{t}")
 }
 
 /// Returns the entries to propose for the writes that the batch has taken.

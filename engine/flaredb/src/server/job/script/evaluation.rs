@@ -10,7 +10,7 @@ use engine::{Client, NodeView};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::discovery::{Permit, read_nearest};
-use super::{BATCH_RUNS_MAX, DISCOVERY_RUNS, Phase, Read, ScriptJob, UNSTABLE_RUNS};
+use super::{BATCH_RUNS_MAX, CONFLICTS_MAX, DISCOVERY_RUNS, Phase, Read, ScriptJob, UNSTABLE_RUNS};
 use crate::kv::script::{Evaluated, Guesses, Needs, Request, Scratch, Verdict};
 use crate::server::job::{Cluster, Next};
 use crate::server::script_runner::BATCH_TIME;
@@ -21,6 +21,8 @@ use crate::state::sequencing::ScriptCost;
 const BURST: Duration = Duration::from_millis(20);
 /// After this time, a run for discovery waits for no further value.
 const GUESS_TIME: Duration = Duration::from_millis(200);
+/// It has this much more for each known key, so that their number grows geometrically.
+const GUESS_TIME_PER_KEY: Duration = Duration::from_micros(100);
 
 thread_local! {
     /// When this shard will have spent as much time on other work as on evaluating copies.
@@ -77,6 +79,9 @@ impl ScriptJob {
         let Some(scratch) = timed(|| self.load(&read, &reply, cluster.view)) else {
             return self.after_large_read(&read, cluster);
         };
+        if self.incomplete_runs >= UNSTABLE_RUNS && self.may_keep_locks(cluster) {
+            self.compare_versions(&scratch);
+        }
         cluster.server.counters(cluster.shard).script_runs_on_copies.add(1);
         let discovers = self.incomplete_runs >= DISCOVERY_RUNS;
         let client = cluster.server.client().filter(|_| discovers || self.is_slow);
@@ -105,6 +110,14 @@ impl ScriptJob {
         Next::Pause
     }
 
+    /// Makes the request queue for its locks if other clients may be changing what it needs.
+    fn compare_versions(&mut self, scratch: &Scratch) {
+        let earlier = std::mem::replace(&mut self.versions, scratch.versions().clone());
+        if earlier.iter().any(|(key, old)| self.versions.get(key).is_some_and(|new| new != old)) {
+            self.conflicts = CONFLICTS_MAX;
+        }
+    }
+
     /// Repeats a run whose thread could not start, or was starved.
     pub(super) fn run_on_shard(&mut self, read: Read, reply: Bytes) -> Next {
         self.incomplete_runs = self.incomplete_runs.min(DISCOVERY_RUNS - 1);
@@ -124,7 +137,7 @@ impl ScriptJob {
 
     fn guesses(&self, client: Client) -> Guesses {
         let runner = Arc::clone(&self.runner);
-        let deadline = Instant::now() + GUESS_TIME;
+        let deadline = Instant::now() + GUESS_TIME + GUESS_TIME_PER_KEY * self.keys.len() as u32;
         Guesses::new(self.request().key_limit().copied, move |key, query| {
             read_nearest(
                 &client,
@@ -144,13 +157,15 @@ impl ScriptJob {
         // A run with guesses spends its time waiting.
         let is_timed = guesses.is_none() && self.runner.server().scripts().is_timed();
         let scratch = guesses.into_iter().fold(scratch, Scratch::with_guesses);
-        let scratch = scratch.with_numbered_messages(!self.delegates.is_empty());
+        let scratch = scratch
+            .with_numbered_messages(!self.options.delegates.is_empty())
+            .with_ignored_locks(self.options.has_locks);
         let (id, entry, first_key) = (self.id, self.entry.clone(), self.first_key.clone());
         let (runner, is_batch) = (Arc::clone(&self.runner), self.is_batch);
         move |view| {
             let (begun, checks) = (Instant::now(), runner.server().supports_0_1_1(view));
             let (evaluated, needs) = scratch.evaluate(
-                Request { id, entry: &entry, is_batch },
+                Request { id, entry: &entry, is_batch, is_starving: false },
                 first_key.as_deref(),
                 checks,
                 &*runner,
@@ -170,7 +185,13 @@ impl ScriptJob {
         self.is_slow |= is_slow;
         self.report_cost(is_slow, cluster);
         needs.into_iter().for_each(|needs| self.needs = needs);
+        if !matches!(evaluated, Evaluated::Final(Verdict::NeedsKeys(_))) {
+            self.incomplete_runs = 0;
+        }
         let confirms = evaluated.needs_atomic_read();
+        if confirms && self.options.has_locks {
+            return self.start_over(cluster);
+        }
         let Some(next) = confirms.then(|| read.attempt.confirm(cluster)).flatten() else {
             return self.settle(evaluated, cluster);
         };

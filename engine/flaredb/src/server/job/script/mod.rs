@@ -2,13 +2,15 @@
 //!
 //! While all known keys are in one group, its leader evaluates the request. Otherwise this node
 //! reads excerpts of the keys, evaluates it and commits the effects. The request is run again if it
-//! has used keys, parts of values or listings that it did not have, or after a conflict.
+//! has used keys, parts of values or listings that it did not have, or under its [`locks`]
+//! after a conflict.
 //!
 //! Each run has a new read of all keys. One round suffices, because the commit validates the keys.
 //! Only a result that is not committed needs the second round.
 
 mod discovery;
 mod evaluation;
+mod locks;
 
 use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
@@ -16,31 +18,30 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
-use engine::{GroupId, Op, RequestError};
+use engine::{Op, RequestError};
 use smallvec::smallvec;
 
 use self::evaluation::RunResult;
-use super::attempt::Attempt;
-use super::contention::Contention;
+use self::locks::{CONFLICTS_MAX, LockGuard};
+use super::attempt::{Attempt, CommitOptions, ReadMode};
 use super::listing::ListingJob;
 use super::{Cluster, Delegates, KeyedJob, Next, Outcomes};
 use crate::command::CommandError;
-use crate::kv::distributed;
+use crate::kv::distributed::{self, Freshness};
 use crate::kv::request::Envelope;
-use crate::kv::script::{
-    Evaluated, KeyLimit, Message, Needs, Request, Scratch, Verdict, is_reserved,
-};
-use crate::kv::{ANSWER_BYTES_MAX, Answer, changed_reply};
+use crate::kv::script::{Evaluated, KeyLimit, Message, Needs, Request, Scratch, Verdict, Versions};
+use crate::kv::{ANSWER_BYTES_MAX, Answer};
 use crate::server::script_runner::ScriptRunner;
-use crate::slots::{SlotList, slot_of};
+use crate::slots::slot_of;
 use crate::state::Server;
+use crate::state::permits::OVERLOADED;
 
 /// How long a request is run again, in milliseconds.
 const RETRY_MS_MAX: u64 = 20_000;
 /// A value of up to this many bytes is copied whole before the script has asked for it.
 const SMALL_BYTES: usize = 4 << 10;
 /// After this many incomplete runs in a row, the needs may depend on the time or on other clients.
-/// The clock then stands still, which also fixes random choices, and the request takes its turn.
+/// The clock then stands still, which also fixes random choices, and keys that change are locked.
 const UNSTABLE_RUNS: u64 = 2;
 /// After each further this many, larger values are copied whole.
 const WIDENING_RUNS: u64 = 6;
@@ -51,7 +52,6 @@ const BATCH_RUNS_MAX: u64 = 16;
 /// After this many, reads are linearizable, because starting over would cost too much.
 const STALE_RUNS_MAX: u64 = 6;
 
-const CONTENDED: &str = "TRYAGAIN the script's keys were contended for 20 s; nothing was changed";
 const LARGE_VALUES: &str = "ERR the values of a script across slots exceed 4 MiB or 50000 \
                             elements; nothing was changed. Give the keys one hash tag";
 const LARGE_EXCERPTS: &str = "ERR a script across groups uses more than 32 MiB of data or 1000000 \
@@ -96,8 +96,7 @@ pub(crate) struct ScriptJob {
     /// It is expected to compute for long, so it runs on a thread.
     is_slow: bool,
     /// With delegates, the job publishes nothing, and its reply is the whole verdict.
-    delegates: Delegates,
-    yields: bool,
+    options: CommitOptions,
     /// Locates the session. `None` while no key is known.
     first_key: Option<Vec<u8>>,
     /// The slots of all known keys.
@@ -106,16 +105,23 @@ pub(crate) struct ScriptJob {
     tries_first_slot: bool,
     /// A leader has lacked some of its keys, or cannot evaluate it.
     needs_copies: bool,
-    /// The distinct keys to copy: the declared ones, then those that the last run has used.
+    /// The distinct keys to copy: the declared ones, those that the last run has used, and some
+    /// that it has listed.
     keys: Vec<Vec<u8>>,
     declared_keys: usize,
     needs: Needs,
     runner: Arc<ScriptRunner>,
     phase: Phase,
-    contention: Contention,
-    /// The groups in which it may have reservations.
-    reserved: BTreeSet<GroupId>,
-    /// The runs since the last conflict, which have all lacked something.
+    /// When it began, in Unix milliseconds.
+    since_ms: u64,
+    /// The conflicts since it last queued for its locks.
+    conflicts: u64,
+    guard: Option<LockGuard>,
+    /// It has exceeded a limit under its locks, which only a read without them can confirm.
+    has_waived_locks: bool,
+    /// The versions that the last run has seen, if that came after [`UNSTABLE_RUNS`].
+    versions: Versions,
+    /// The runs in a row that have lacked something.
     incomplete_runs: u64,
     /// The time that the last run has seen, in Unix milliseconds.
     clock_ms: u64,
@@ -134,7 +140,9 @@ impl ScriptJob {
         unix_ms: u64,
     ) -> Self {
         let request = Envelope::of_entry(&entry);
-        let (mut all, evaluated) = (request.keys(), request.evaluated_keys());
+        let mut all = request.keys();
+        // The moves and pops of a batch run on copies too.
+        let evaluated = if is_batch { all.clone() } else { request.evaluated_keys() };
         if all.is_empty() && request.has_session() {
             // Each attempt may use other keys, and all must find the same session.
             all.push(b"");
@@ -156,12 +164,14 @@ impl ScriptJob {
             is_batch,
             batch_runs_max: BATCH_RUNS_MAX,
             is_slow: false,
-            delegates: Vec::new(),
-            yields: false,
+            options: CommitOptions::default(),
             runner: Arc::new(ScriptRunner::new(server)),
             phase: Phase::Backoff(0),
-            contention: Contention::new(id, unix_ms),
-            reserved: BTreeSet::new(),
+            since_ms: unix_ms,
+            conflicts: 0,
+            guard: None,
+            has_waived_locks: false,
+            versions: Versions::new(),
             incomplete_runs: 0,
             clock_ms: unix_ms,
             allows_stale_reads: true,
@@ -169,18 +179,19 @@ impl ScriptJob {
         }
     }
 
-    /// A leader's evaluation would not cache the replies of delegates, so they need copies.
     pub(super) fn with_delegates(self, delegates: Delegates) -> Self {
-        Self { needs_copies: self.needs_copies || !delegates.is_empty(), delegates, ..self }
+        Self { options: CommitOptions::of(delegates), ..self }
     }
 
     pub(super) fn set_yields(&mut self, yields: bool) {
-        self.yields = yields;
+        self.options.yields = yields;
     }
 
     /// For a batch of unrelated clients, which should not wait while one script finds its keys.
     pub(in crate::server) fn end_before_discovery(&mut self) {
-        self.batch_runs_max = DISCOVERY_RUNS - 1;
+        if Envelope::of_entry(&self.entry).has_script() {
+            self.batch_runs_max = DISCOVERY_RUNS - 1;
+        }
     }
 
     pub(in crate::server) fn set_slow(&mut self, is_slow: bool) {
@@ -197,14 +208,19 @@ impl ScriptJob {
         &self.keys[self.declared_keys..]
     }
 
+    /// The keys of the commit in flight.
+    pub(super) fn commit_keys(&self) -> Option<Vec<&[u8]>> {
+        if let Phase::Commit(job) = &self.phase { Some(job.keys()) } else { None }
+    }
+
     fn request(&self) -> Request<'_> {
-        Request { id: self.id, entry: &self.entry, is_batch: self.is_batch }
+        Request { id: self.id, entry: &self.entry, is_batch: self.is_batch, is_starving: false }
     }
 
     /// Begins an attempt. No earlier one has had any effect.
     pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
-        if self.contention.age_ms(cluster) > RETRY_MS_MAX {
-            return self.conclude(Verdict::aborted(CONTENDED), cluster);
+        if cluster.unix_ms.abs_diff(self.since_ms) > RETRY_MS_MAX {
+            return Next::Finish(Err(OVERLOADED));
         }
         let (missing, listed_bytes) = {
             let listings = self.runner.listings();
@@ -213,15 +229,20 @@ impl ScriptJob {
         if listed_bytes > ANSWER_BYTES_MAX {
             return self.abort(LARGE_LISTINGS, cluster);
         } else if let Some(listing) = missing {
+            // A leader has no listings, and a listing waits for all locks.
+            self.needs_copies = true;
+            self.release_locks(cluster);
             let mut job = Box::new(ListingJob::new(listing, cluster));
             let next = job.start(cluster);
             return self.follow(Phase::List(job), next, cluster);
         }
         let Some(first_key) = &self.first_key else { return self.evaluate_without_keys(cluster) };
-        if !self.needs_copies && (self.tries_first_slot || self.has_one_leader(cluster)) {
+        let is_starving = self.is_starving(cluster);
+        if self.runs_on_leader(cluster) {
             let is_batch = self.is_batch && cluster.server.supports_large_values(cluster.view);
-            let op = Op::Write(Request { is_batch, ..self.request() }.encode(first_key));
-            return self.commit(op, smallvec![slot_of(first_key)], cluster);
+            let op =
+                Op::Write(Request { is_batch, is_starving, ..self.request() }.encode(first_key));
+            return self.submit(KeyedJob::new(op, smallvec![slot_of(first_key)], true), cluster);
         }
         if let Some((node, is_known)) = cluster.server.node_without_transactions(cluster.view) {
             let error = CommandError::cross_slot(node, is_known);
@@ -230,9 +251,18 @@ impl ScriptJob {
             self.abort(KeyLimit::REFUSAL, cluster)
         } else if self.keys.is_empty() {
             self.evaluate_without_keys(cluster)
+        } else if is_starving {
+            self.lock(cluster)
         } else {
             self.read(cluster)
         }
+    }
+
+    fn runs_on_leader(&self, cluster: Cluster<'_>) -> bool {
+        // A leader would neither cache the replies of delegates nor take over the locks.
+        let is_possible =
+            !self.needs_copies && self.options.delegates.is_empty() && !self.options.has_locks;
+        is_possible && (self.tries_first_slot || self.has_one_leader(cluster))
     }
 
     /// Whether one leader can evaluate the request with all its known keys.
@@ -245,24 +275,28 @@ impl ScriptJob {
 
     fn read(&mut self, cluster: Cluster<'_>) -> Next {
         let Cluster { server, view, unix_ms, .. } = cluster;
-        // A logged read cannot try commands, so it would find missing pages one at a time.
-        let has_dumps = !server.may_read_excerpts(view);
-        let may_log = has_dumps || server.supports_0_1_1(view);
-        let (claim, wants_locks) = self.contention.begin_read(!self.reserved.is_empty(), cluster);
-        let takes_locks = wants_locks && may_log;
+        let has_dumps = !server.may_read_excerpts(view) && !self.options.has_locks;
+        // A request that cannot keep locks can still read under them.
+        let may_log = self.conflicts >= CONFLICTS_MAX && (has_dumps || server.supports_0_1_1(view));
+        self.conflicts %= CONFLICTS_MAX;
+        let may_be_stale = self.allows_stale_reads && self.incomplete_runs < STALE_RUNS_MAX;
+        let (mode, freshness) = if self.options.has_locks {
+            (ReadMode::FirstRound, Freshness::IgnoresLocks)
+        } else if may_log {
+            (ReadMode::Atomic, Freshness::MayBeStale)
+        } else if has_dumps {
+            (ReadMode::WithoutLocks, Freshness::MayBeStale)
+        } else if may_be_stale {
+            (ReadMode::FirstRound, Freshness::MayBeStale)
+        } else {
+            (ReadMode::FirstRound, Freshness::Current)
+        };
         let op = Op::Write(match has_dumps {
             true => Scratch::read_dumps(&self.keys, unix_ms),
-            false => Scratch::read(&self.keys, &self.needs, claim, takes_locks, unix_ms),
+            false => Scratch::read(&self.keys, &self.needs, may_log, unix_ms),
         });
         let (_, slots) = Envelope::of_op(&op).slots();
-        if claim.reserves {
-            self.reserved.extend(slots.iter().map(|slot| cluster.table.group_of(*slot)));
-        }
-        let mut attempt = Attempt::new(op, slots, false, !takes_locks, unix_ms);
-        if !takes_locks && !has_dumps {
-            attempt = attempt
-                .unconfirmed(self.allows_stale_reads && self.incomplete_runs < STALE_RUNS_MAX);
-        }
+        let mut attempt = Attempt::new(op, slots, false, unix_ms).reading(mode, freshness);
         let next = attempt.start(cluster);
         let read = Read { attempt, unix_ms, has_dumps, unconfirmed: None };
         self.follow(Phase::Read(read), next, cluster)
@@ -271,13 +305,8 @@ impl ScriptJob {
     /// Continues with the outcomes of the last round.
     pub(super) fn resume(&mut self, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
         let next = self.end_round(outcomes, cluster);
-        if matches!(next, Next::Finish(_)) || self.contention.has_given_up_turn() {
-            for group in std::mem::take(&mut self.reserved) {
-                cluster
-                    .unawaited
-                    .borrow_mut()
-                    .push((group, Op::Read(self.contention.claim(false).release())));
-            }
+        if matches!(next, Next::Finish(_)) {
+            self.release_locks(cluster);
         }
         next
     }
@@ -291,7 +320,10 @@ impl ScriptJob {
             Phase::Throttled(_, reply) => Next::Finish(Ok(reply.clone())),
             Phase::OnThread(.., thread) if !thread.is_finished() => Next::Pause,
             Phase::OnThread(..) => Next::Finish(Ok(Bytes::new())),
-            Phase::Commit(job) => job.resume(outcomes, cluster),
+            Phase::Commit(job) => {
+                self.cancel_lost_commit(&outcomes, cluster);
+                job.resume(outcomes, cluster)
+            }
         };
         self.follow(phase, next, cluster)
     }
@@ -309,21 +341,12 @@ impl ScriptJob {
                     None => self.run_on_shard(read, reply),
                 }
             }
-            (Next::Finish(Ok(reply)), Phase::Read(Read { unconfirmed: None, .. }))
-                if is_changed(&reply) && self.contention.is_eager(cluster) =>
-            {
-                let ticks = self.contention.note_lock(cluster);
-                self.back_off(ticks, cluster)
+            (Next::Finish(Ok(reply)), Phase::Commit(job)) if distributed::is_suspended(&reply) => {
+                self.options.skips_session = job.skips_session();
+                self.after_suspension(cluster)
             }
-            (Next::Finish(Ok(reply)), _) if is_changed(&reply) => {
-                let ticks = self.contention.note_conflict(cluster);
-                self.incomplete_runs = 0;
-                self.back_off(ticks, cluster)
-            }
-            (Next::Finish(Ok(reply)), Phase::Read(_)) if is_reserved(&reply) => {
-                let ticks = self.contention.note_reservation(cluster);
-                self.incomplete_runs = 0;
-                self.back_off(ticks, cluster)
+            (Next::Finish(Ok(reply)), phase) if is_changed(&reply) => {
+                self.after_conflict(matches!(phase, Phase::Commit(_)), cluster)
             }
             (Next::Finish(Ok(_)), Phase::List(job)) => {
                 let (listing, result) = job.into_result();
@@ -345,24 +368,17 @@ impl ScriptJob {
     }
 
     fn back_off(&mut self, ticks: u64, cluster: Cluster<'_>) -> Next {
-        if self.yields && cluster.report.borrow().is_contended {
-            return Next::Finish(Ok(changed_reply()));
-        }
         let Some(left) = ticks.checked_sub(1) else { return self.start(cluster) };
         self.phase = Phase::Backoff(left);
         Next::Pause
     }
 
-    fn commit(&mut self, op: Op, slots: SlotList, cluster: Cluster<'_>) -> Next {
-        let mut job = KeyedJob::new(op, slots, true).with_delegates(self.delegates.clone());
-        job.set_yields(self.yields);
-        let next = job.start(cluster);
-        self.follow(Phase::Commit(job), next, cluster)
-    }
-
     fn after_large_read(&mut self, read: &Read, cluster: Cluster<'_>) -> Next {
         if read.has_dumps {
             self.abort(LARGE_VALUES, cluster)
+        } else if self.runner.listings().stop_prefetching() {
+            self.keys.truncate(self.declared_keys);
+            self.start(cluster)
         } else if self.needs.narrow() || !self.is_batch && self.needs.become_cautious() {
             self.start(cluster)
         } else {
@@ -372,25 +388,35 @@ impl ScriptJob {
 
     /// Fails the request because of a limit that another attempt would exceed too.
     fn abort(&mut self, error: &str, cluster: Cluster<'_>) -> Next {
-        if std::mem::take(&mut self.has_stale_read) {
-            // The current values may be within the limit.
-            self.allows_stale_reads = false;
-            self.keys.truncate(self.declared_keys);
-            (self.needs, self.incomplete_runs) = (first_needs(cluster.server), 0);
-            return self.start(cluster);
+        if self.has_stale_read || self.options.has_locks {
+            return self.start_over(cluster);
         }
         let first_key = self.first_key.as_deref().unwrap_or_default();
         self.settle(Scratch::abort(self.request(), first_key, error, cluster.unix_ms), cluster)
     }
 
+    /// Repeats a request that has exceeded a limit on values that may be stale.
+    fn start_over(&mut self, cluster: Cluster<'_>) -> Next {
+        if self.options.has_locks {
+            self.release_locks(cluster);
+            // A leader has fewer limits.
+            self.needs_copies = Envelope::of_entry(&self.entry).has_command_call();
+            self.has_waived_locks = true;
+        }
+        (self.allows_stale_reads, self.has_stale_read) = (false, false);
+        self.keys.truncate(self.declared_keys);
+        (self.needs, self.incomplete_runs) = (first_needs(cluster.server), 0);
+        self.start(cluster)
+    }
+
     fn settle(&mut self, evaluated: Evaluated, cluster: Cluster<'_>) -> Next {
-        let op = match evaluated {
+        let entry = match evaluated {
             Evaluated::Final(verdict) => return self.conclude(verdict, cluster),
-            Evaluated::Commit { entry, .. } => Op::Write(entry),
+            Evaluated::Commit { entry, .. } => entry,
         };
-        match Envelope::of_op(&op).slots() {
+        match Envelope::of_entry(&entry).slots() {
             (keys, slots) if keys <= self.request().key_limit().named => {
-                self.commit(op, slots, cluster)
+                self.commit(entry, slots, cluster)
             }
             _ => self.abort(KeyLimit::REFUSAL, cluster),
         }
@@ -399,6 +425,7 @@ impl ScriptJob {
     fn after_commit(&mut self, reply: Bytes, cluster: Cluster<'_>) -> Next {
         match Verdict::of_reply(&reply) {
             Some(verdict) => {
+                self.forget_locks();
                 self.needs_copies |= matches!(verdict, Verdict::NeedsKeys(_));
                 self.conclude(verdict, cluster)
             }
@@ -413,7 +440,6 @@ impl ScriptJob {
     fn count_incomplete_run(&mut self) {
         self.incomplete_runs += 1;
         let Some(unstable) = self.incomplete_runs.checked_sub(UNSTABLE_RUNS + 1) else { return };
-        self.contention.note_unstable_run();
         if unstable % WIDENING_RUNS == WIDENING_RUNS - 1 {
             self.needs.widen();
         }
@@ -421,7 +447,7 @@ impl ScriptJob {
 
     fn conclude(&mut self, verdict: Verdict, cluster: Cluster<'_>) -> Next {
         match verdict {
-            Verdict::Done { .. } if !self.delegates.is_empty() => {
+            Verdict::Done { .. } if !self.options.delegates.is_empty() => {
                 Next::Finish(Ok(verdict.to_reply().into()))
             }
             Verdict::Done { id, answer, messages } => {
@@ -445,7 +471,10 @@ impl ScriptJob {
                 self.tries_first_slot = false;
                 self.count_incomplete_run();
                 let declared = &self.keys[..self.declared_keys];
-                self.keys = distinct(declared.iter().chain(&more).map(Vec::as_slice));
+                let mut keys = distinct(declared.iter().chain(&more).map(Vec::as_slice));
+                let limit = self.request().key_limit().copied;
+                self.runner.listings().prefetch(&mut keys, &self.keys, limit);
+                self.keys = keys;
                 self.start(cluster)
             }
         }

@@ -47,7 +47,7 @@ fn the_results_of_keys_have_32_mib() {
 
 #[test]
 fn a_script_is_retried_for_20_seconds() {
-    for (elapsed_ms, expected) in [(20_000, ":2"), (20_001, "-TRYAGAIN")] {
+    for (elapsed_ms, expected) in [(20_000, ":2"), (20_001, "-OVERLOADED")] {
         let Session(mut host, mut client) = Session::with_scripts(2, MIB);
         let script = "return redis.call('incrby', 'b', redis.call('get', 'a') or 1)";
         client.feed(&host, format!("EVAL \"{script}\" 2 a b\r\n").as_bytes());

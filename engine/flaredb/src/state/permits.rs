@@ -1,0 +1,165 @@
+//! Limits the requests of a node that queue for the same locks.
+//!
+//! A request in a lock queue is in a log, and will run even if its client has left. So only a few
+//! get a *permit* to go there. The others wait in their connections, where they cost the groups
+//! nothing and can still be refused.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
+use std::time::Duration;
+
+use engine::{ConnectionWaker, ProtocolContext, RequestError};
+use smallvec::SmallVec;
+
+use super::Server;
+use crate::kv::hash;
+use crate::sync::lock;
+
+/// The error of a request that has waited too long for its keys.
+pub(crate) const OVERLOADED: RequestError =
+    RequestError::Busy { retry_after: Duration::from_millis(50) };
+
+/// How long a request waits for its permit.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// How often it checks for a closed connection. One that is half-closed also waits this long.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Only the first keys or slots of a request count, which bounds the cost of its permit.
+const KEYS_MAX: usize = 64;
+const SLOTS_MAX: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Resource {
+    /// The hash of a key, for requests that have a transaction each. The node counts them.
+    Key(u64),
+    /// A slot, for requests that share batches. Each core counts its own.
+    Slot(u16),
+}
+
+impl Resource {
+    /// Enough to keep a lock busy, or to fill a batch of scripts.
+    fn permits(self) -> usize {
+        match self {
+            Self::Key(_) => 4,
+            Self::Slot(_) => 256,
+        }
+    }
+}
+
+/// The requests for each resource. The first ones of a queue have its permits.
+#[derive(Debug, Default)]
+pub(super) struct Queues {
+    by_resource: BTreeMap<Resource, VecDeque<(u64, ConnectionWaker)>>,
+    last_id: u64,
+}
+
+pub(super) type SharedQueues = Arc<Mutex<Queues>>;
+
+impl Server {
+    /// For a request that has a transaction of its own.
+    pub(crate) fn transaction_permit(
+        &self,
+        keys: &[&[u8]],
+        waker: ConnectionWaker,
+        unix_ms: u64,
+    ) -> Permit {
+        let keys = keys.iter().take(KEYS_MAX).map(|key| Resource::Key(hash(0, key)));
+        Permit::new(&self.transaction_permits, keys.collect(), waker, unix_ms)
+    }
+
+    /// For a request that goes to a sequencer.
+    pub(crate) fn batch_permit(
+        &self,
+        shard: usize,
+        slots: &[u16],
+        waker: ConnectionWaker,
+        unix_ms: u64,
+    ) -> Permit {
+        let slots = slots.iter().take(SLOTS_MAX).copied().map(Resource::Slot);
+        Permit::new(&self.core(shard).batch_permits, slots.collect(), waker, unix_ms)
+    }
+}
+
+/// A permit, or the wait for it. Dropping it ends either.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    queues: SharedQueues,
+    waker: ConnectionWaker,
+    id: u64,
+    /// They are acquired in ascending order, which rules out deadlock.
+    resources: SmallVec<[Resource; SLOTS_MAX]>,
+    /// It is in the queues of this many, and has all of these but perhaps the last.
+    joined: usize,
+    since_ms: u64,
+}
+
+impl Permit {
+    fn new(
+        queues: &SharedQueues,
+        mut resources: SmallVec<[Resource; SLOTS_MAX]>,
+        waker: ConnectionWaker,
+        since_ms: u64,
+    ) -> Self {
+        resources.sort_unstable();
+        resources.dedup();
+        let mut all = lock(queues);
+        all.last_id += 1;
+        Self { queues: Arc::clone(queues), waker, id: all.last_id, resources, joined: 0, since_ms }
+    }
+
+    /// Returns whether the request may begin. Otherwise call it again when the connection is woken.
+    pub(crate) fn try_acquire(&mut self) -> bool {
+        let mut queues = lock(&self.queues);
+        let rest = self.resources.iter().enumerate().skip(self.joined.saturating_sub(1));
+        for (index, resource) in rest {
+            let queue = queues.by_resource.entry(*resource).or_default();
+            if index == self.joined {
+                queue.push_back((self.id, self.waker.clone()));
+                self.joined += 1;
+            }
+            if !queue.iter().take(resource.permits()).rev().any(|(id, _)| *id == self.id) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Like [`Permit::try_acquire`], but fails if the wait is too long or the client has left.
+    pub(crate) fn poll(
+        &mut self,
+        context: &mut ProtocolContext<'_>,
+    ) -> Poll<Result<(), RequestError>> {
+        let waited = Duration::from_millis(context.unix_ms().abs_diff(self.since_ms));
+        let has_left = context.is_input_closed() && waited >= CHECK_INTERVAL;
+        if !has_left && self.try_acquire() {
+            return Poll::Ready(Ok(()));
+        } else if has_left || waited >= WAIT_MAX {
+            return Poll::Ready(Err(OVERLOADED));
+        }
+        context.wake_after(context.wake_delay().unwrap_or(Duration::MAX).min(CHECK_INTERVAL));
+        Poll::Pending
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut queues = lock(&self.queues);
+        for resource in &self.resources[..self.joined] {
+            let Entry::Occupied(mut entry) = queues.by_resource.entry(*resource) else { continue };
+            let queue = entry.get_mut();
+            let Some(place) = queue.iter().position(|(id, _)| *id == self.id) else { continue };
+            queue.remove(place);
+            if place < resource.permits() {
+                queue.get(resource.permits() - 1).inspect(|(_, waker)| waker.wake());
+            } else if let Some(newest) = (place < queue.len()).then(|| queue.pop_back()).flatten() {
+                // It has given up, so the newest request goes next. In the order of arrival, an
+                // overloaded key would serve only clients that are about to give up too.
+                queue.insert(resource.permits(), newest);
+            }
+            if queue.is_empty() {
+                entry.remove();
+            }
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Requests that wait on their node before they may queue for locks.
+
+use engine::{Protocol, ProtocolContext};
+
+use super::blocking::replies;
+use super::resend::send;
+use super::two_groups;
+use crate::common::{Client, Host};
+
+const OVERLOADED: &str = "-OVERLOADED retry_after_ms=50 reason=requests ";
+
+/// Returns the clients that have the permits of `foo`.
+fn occupy(host: &mut Host) -> [Client; 4] {
+    [0, 1, 2, 3].map(|number| send(host, &format!("COPY {{bar}}{number} foo")))
+}
+
+#[test]
+fn a_wait_for_a_permit_ends_in_overloaded_after_5_seconds() {
+    let (mut host, mut other) = two_groups();
+    let _running = occupy(&mut host);
+    let mut waiting = send(&mut host, "MSETNX bar 1 foo 1\r\nSET bar 2");
+    assert_eq!(other.text(&mut host, "MSETNX a 1 b 1"), ":1");
+    host.unix_ms += 4999;
+    assert_eq!(replies(&mut host, &mut waiting), "");
+    host.unix_ms += 1;
+    assert_eq!(replies(&mut host, &mut waiting), OVERLOADED.repeat(2));
+    assert_eq!(other.text(&mut host, "EXISTS foo bar"), ":0");
+}
+
+#[test]
+fn a_request_is_dropped_with_its_client_and_the_newest_goes_next() {
+    let (mut host, _) = two_groups();
+    let [mut running, _second, _third, _fourth] = occupy(&mut host);
+    let [mut leaving, mut older, mut newest] =
+        [1, 2, 3].map(|number| send(&mut host, &format!("MSETNX {{bar}}n{number} 1 foo 1")));
+    for (elapsed_ms, is_waiting) in [(99, true), (1, false)] {
+        host.unix_ms += elapsed_ms;
+        let (output, closed, requests) = (&mut leaving.output, &mut false, &mut Vec::new());
+        let context = ProtocolContext::new(output, requests, closed, &host.view, host.unix_ms);
+        leaving.protocol.on_wake(&mut context.with_input_closed(true));
+        assert!(requests.is_empty() && leaving.protocol.has_delegated_write() == is_waiting);
+    }
+    assert_eq!(replies(&mut host, &mut leaving), OVERLOADED);
+    assert_eq!(replies(&mut host, &mut running), ":0 ");
+    assert_eq!(replies(&mut host, &mut older), "");
+    assert_eq!(replies(&mut host, &mut newest), ":1 ");
+    assert_eq!(replies(&mut host, &mut older), ":0 ");
+}
