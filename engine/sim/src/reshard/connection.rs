@@ -144,6 +144,12 @@ impl Cluster {
         self.wake_connections();
     }
 
+    /// The client closes its end. The server's stays open, as it does while it owes a reply.
+    #[cfg(test)]
+    pub(super) fn close_input(&mut self, connection: u64) {
+        self.reshard.connections.socket(connection).unwrap().is_input_closed = true;
+    }
+
     pub(super) fn set_lag(&mut self, connection: u64, lag: Nanos) {
         self.reshard.connections.0.entry(connection).and_modify(|open| open.lag = lag);
     }
@@ -288,6 +294,7 @@ impl Cluster {
         let mut context =
             ProtocolContext::new(&mut output, &mut requests, &mut closing, &view, unix_ms)
                 .with_request_limit(limit.saturating_sub(socket.outstanding))
+                .with_input_closed(socket.is_input_closed)
                 .with_waker(socket.waker.clone());
         let (is_feeding, unread) =
             (socket.outcomes.is_empty() && !socket.is_woken, socket.input.len());

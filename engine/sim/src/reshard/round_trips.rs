@@ -1,5 +1,7 @@
 //! Counts the round trips of requests, on nodes of four cores that are 20 ms apart.
 
+mod progress;
+
 use std::collections::BTreeMap;
 
 use flaredb::resp::reply::{Reply, put_command};
@@ -29,10 +31,14 @@ struct Deployment {
 
 impl Deployment {
     fn start(nodes: usize) -> Self {
+        Self::with_seed(nodes, 1)
+    }
+
+    fn with_seed(nodes: usize, seed: u64) -> Self {
         let groups = (2 * nodes * CORES) as u64;
         let mut scenario = Scenario::default().with_transactions(true);
         scenario.scripts = true;
-        let (mut cluster, mut rng) = (Cluster::new(1, scenario), Rng::new(1));
+        let (mut cluster, mut rng) = (Cluster::new(seed, scenario), Rng::new(seed));
         let plan = &mut cluster.plan;
         (plan.nodes, plan.shards, plan.groups, plan.leases) = (nodes, CORES, groups, false);
         (plan.write_nanos, plan.snapshot_log_bytes, plan.segment_bytes) =

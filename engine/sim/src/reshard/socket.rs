@@ -12,6 +12,7 @@ pub(super) struct Socket {
     pub(super) protocol: Box<dyn Protocol>,
     is_worker: bool,
     pub(super) input: BytesMut,
+    pub(super) is_input_closed: bool,
     pub(super) outcomes: Vec<(Ticket, Outcome)>,
     pub(super) outstanding: usize,
     /// A write was submitted since the connection last had no request in flight.
@@ -37,6 +38,7 @@ impl Socket {
             protocol,
             is_worker,
             input: BytesMut::new(),
+            is_input_closed: false,
             outcomes: Vec::new(),
             outstanding: 0,
             wrote: false,
