@@ -1,4 +1,4 @@
-//! Runs a request on the copies that a read has returned.
+//! Reads copies of a request's keys, and runs it on them.
 
 use std::cell::{Cell, RefCell};
 use std::panic::AssertUnwindSafe;
@@ -6,12 +6,18 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use engine::{Client, NodeView};
+use engine::{Client, NodeView, Op};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::discovery::{Permit, read_nearest};
-use super::{BATCH_RUNS_MAX, CONFLICTS_MAX, DISCOVERY_RUNS, Phase, Read, ScriptJob, UNSTABLE_RUNS};
+use super::locks::CONFLICTS_MAX;
+use super::{
+    BATCH_RUNS_MAX, DISCOVERY_RUNS, Phase, Read, STALE_RUNS_MAX, ScriptJob, UNSTABLE_RUNS,
+};
+use crate::kv::distributed::Freshness;
+use crate::kv::request::Envelope;
 use crate::kv::script::{Evaluated, Guesses, Needs, Request, Scratch, Verdict};
+use crate::server::job::attempt::{Attempt, ReadMode};
 use crate::server::job::{Cluster, Next};
 use crate::server::script_runner::BATCH_TIME;
 use crate::slots::slot_of;
@@ -56,6 +62,35 @@ pub(super) struct RunResult {
 }
 
 impl ScriptJob {
+    pub(super) fn read(&mut self, cluster: Cluster<'_>) -> Next {
+        let Cluster { server, view, unix_ms, .. } = cluster;
+        let has_dumps = !server.may_read_excerpts(view) && !self.options.has_locks;
+        // A request that cannot keep locks can still read under them.
+        let may_log = self.conflicts >= CONFLICTS_MAX && (has_dumps || server.supports_0_1_1(view));
+        self.conflicts %= CONFLICTS_MAX;
+        let may_be_stale = self.allows_stale_reads && self.incomplete_runs < STALE_RUNS_MAX;
+        let (mode, freshness) = if self.options.has_locks {
+            (ReadMode::FirstRound, Freshness::IgnoresLocks)
+        } else if may_log {
+            (ReadMode::Atomic, Freshness::MayBeStale)
+        } else if has_dumps {
+            (ReadMode::WithoutLocks, Freshness::MayBeStale)
+        } else if may_be_stale {
+            (ReadMode::FirstRound, Freshness::MayBeStale)
+        } else {
+            (ReadMode::FirstRound, Freshness::Current)
+        };
+        let op = Op::Write(match has_dumps {
+            true => Scratch::read_dumps(&self.keys, unix_ms),
+            false => Scratch::read(&self.keys, &self.needs, may_log, unix_ms),
+        });
+        let (_, slots) = Envelope::of_op(&op).slots();
+        let mut attempt = Attempt::new(op, slots, false, unix_ms).reading(mode, freshness);
+        let next = attempt.start(cluster);
+        let read = Read { attempt, unix_ms, has_dumps, unconfirmed: None };
+        self.follow(Phase::Read(read), next, cluster)
+    }
+
     pub(super) fn after_read(
         &mut self,
         mut read: Read,

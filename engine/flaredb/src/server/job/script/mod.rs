@@ -22,12 +22,12 @@ use engine::{Op, RequestError};
 use smallvec::smallvec;
 
 use self::evaluation::RunResult;
-use self::locks::{CONFLICTS_MAX, LockGuard};
-use super::attempt::{Attempt, CommitOptions, ReadMode};
+use self::locks::LockGuard;
+use super::attempt::{Attempt, CommitOptions};
 use super::listing::ListingJob;
 use super::{Cluster, Delegates, KeyedJob, Next, Outcomes};
 use crate::command::CommandError;
-use crate::kv::distributed::{self, Freshness};
+use crate::kv::distributed;
 use crate::kv::request::Envelope;
 use crate::kv::script::{Evaluated, KeyLimit, Message, Needs, Request, Scratch, Verdict, Versions};
 use crate::kv::{ANSWER_BYTES_MAX, Answer};
@@ -271,35 +271,6 @@ impl ScriptJob {
         let first = groups.next();
         self.slots.len() == 1
             || groups.all(|it| Some(it) == first) && server.may_read_excerpts(view)
-    }
-
-    fn read(&mut self, cluster: Cluster<'_>) -> Next {
-        let Cluster { server, view, unix_ms, .. } = cluster;
-        let has_dumps = !server.may_read_excerpts(view) && !self.options.has_locks;
-        // A request that cannot keep locks can still read under them.
-        let may_log = self.conflicts >= CONFLICTS_MAX && (has_dumps || server.supports_0_1_1(view));
-        self.conflicts %= CONFLICTS_MAX;
-        let may_be_stale = self.allows_stale_reads && self.incomplete_runs < STALE_RUNS_MAX;
-        let (mode, freshness) = if self.options.has_locks {
-            (ReadMode::FirstRound, Freshness::IgnoresLocks)
-        } else if may_log {
-            (ReadMode::Atomic, Freshness::MayBeStale)
-        } else if has_dumps {
-            (ReadMode::WithoutLocks, Freshness::MayBeStale)
-        } else if may_be_stale {
-            (ReadMode::FirstRound, Freshness::MayBeStale)
-        } else {
-            (ReadMode::FirstRound, Freshness::Current)
-        };
-        let op = Op::Write(match has_dumps {
-            true => Scratch::read_dumps(&self.keys, unix_ms),
-            false => Scratch::read(&self.keys, &self.needs, may_log, unix_ms),
-        });
-        let (_, slots) = Envelope::of_op(&op).slots();
-        let mut attempt = Attempt::new(op, slots, false, unix_ms).reading(mode, freshness);
-        let next = attempt.start(cluster);
-        let read = Read { attempt, unix_ms, has_dumps, unconfirmed: None };
-        self.follow(Phase::Read(read), next, cluster)
     }
 
     /// Continues with the outcomes of the last round.
