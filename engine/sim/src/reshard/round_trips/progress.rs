@@ -184,12 +184,14 @@ fn ten_times_too_many_impatient_clients_leave_half_of_the_best_rate() {
     // These clients keep the lock busy, and none has to wait for a permit.
     let (best, _) = start().overload(UNBATCHED, 12, TIMEOUT);
     let clients = 10 * best / 3;
-    // Moves share batches, so they serve all those clients several times per timeout.
-    for (command, useful_min) in [(UNBATCHED, best / 2), ("RPOPLPUSH a b;", 10 * clients)] {
+    // Moves share batches, so they serve all those clients even within a shorter timeout.
+    for (command, timeout, useful_min) in
+        [(UNBATCHED, TIMEOUT, best / 2), ("RPOPLPUSH a b;", TIMEOUT / 3, 3 * clients)]
+    {
         let mut deployment = start();
-        let (useful, open) = deployment.overload(command, clients, TIMEOUT);
+        let (useful, open) = deployment.overload(command, clients, timeout);
         let next = deployment.run(0..1, command, 1) * RTT as f64 / NANOS_PER_MS as f64;
-        println!("{command} {clients} clients, {open} connections, {useful} of {best}, {next} ms");
+        println!("{command} {clients} clients, {open} connections, {useful} replies, {next} ms");
         assert!(useful > useful_min && open as u64 <= clients * 5 / 4 && next < 2000.0);
     }
 }
