@@ -126,6 +126,14 @@ pub trait Protocol: 'static {
         false
     }
 
+    /// Returns whether a large reply to a read may be replaced with
+    /// [`Busy`](crate::RequestError::Busy) while the shard is over its output limit. That happens
+    /// only while the connection has no write in flight. The group does not learn of it, so the
+    /// protocol itself must refuse the rest of the pipeline. The default is false.
+    fn accepts_dropped_reads(&self) -> bool {
+        false
+    }
+
     #[doc(hidden)]
     #[cfg_attr(doc, deprecated)]
     fn kept_bytes(&self) -> usize {
@@ -290,8 +298,9 @@ impl<'a> ProtocolContext<'a> {
     /// flight. Repeat this call in every `on_bytes` that should stay paused.
     ///
     /// A paused connection without requests in flight, output or [`Protocol::buffered_bytes`] waits
-    /// for a wake-up. Its socket is still read, up to the input limits, and it is dropped as soon
-    /// as the client closes or half-closes it.
+    /// for a wake-up. Its socket is still read, and it is dropped as soon as the client closes or
+    /// half-closes it. Input beyond 8 MiB, or beyond half of the shard's input limit, waits in the
+    /// socket and hides a close.
     pub fn hold(&mut self) {
         self.held = true;
     }

@@ -140,6 +140,31 @@ fn a_large_request_overtakes_slow_uploads() {
 }
 
 #[test]
+fn large_reads_are_refused_above_the_output_limit_unless_they_share_their_value() {
+    let mut cluster = prepare("large-readers", 1, 16 * MIB);
+    cluster.layout.settings = vec!["limits.core_client_output_bytes_max = 20000000\n".into(); 3];
+    let cluster = cluster.started();
+    let addr = cluster.client(cluster.groups(1).unwrap()[&1].leader as usize);
+    assert_eq!(connect(addr).call(&["HSET", "h", "f", &value(1)]).unwrap().integer(), 1);
+    assert_eq!(connect(addr).call(&["RPUSH", "l", &value(1)]).unwrap().integer(), 1);
+    for (words, is_shared) in [(["HGET", "h", "f"], true), (["LINDEX", "l", "0"], false)] {
+        // No client reads until all replies exist.
+        let clients = [(); 6].map(|()| {
+            let (before, mut client) = (info_number(addr, "keyspace_hits"), connect(addr));
+            client.send(&command(&words)).unwrap();
+            wait_for("the read is served", || info_number(addr, "keyspace_hits") > before);
+            client
+        });
+        let replies = clients.map(|mut client| client.receive().unwrap());
+        let served = replies.iter().filter(|reply| reply.error_code() != Some("OVERLOADED"));
+        let lengths = Vec::from_iter(served.map(|reply| reply.text().len()));
+        assert!(lengths.len() >= 2 && lengths.iter().all(|length| *length == VALUE_BYTES));
+        assert_eq!(lengths.len() == replies.len(), is_shared, "{words:?}");
+    }
+    assert_eq!(core_number(addr, "clients_cut_off"), 0);
+}
+
+#[test]
 fn values_stay_whole_through_kills_a_split_a_repair_and_a_backup() {
     let mut cluster = prepare("large-faults", 1, 16 * MIB).started();
     let mut last = 1;

@@ -251,6 +251,9 @@ impl Connection {
             Callback::Outcomes(outcomes) => (false, false, outcomes),
             Callback::Wake => (false, true, &mut Vec::new()),
         };
+        if shared.output_bytes > shared.limits.client_output_bytes() {
+            self.drop_large_reads(outcomes, shared);
+        }
         let bytes: usize = outcomes.iter().map(|(_, bytes, _)| bytes).sum();
         self.outstanding -= outcomes.len();
         self.bytes -= bytes;
@@ -399,27 +402,32 @@ impl Connection {
         self.note_output(sockets.pending_output(self.socket), shared);
         let limits = &shared.limits;
         let behind = self.output_bytes > limits.connection_output_bytes;
+        let unread = shared.unread - self.unread + input.len();
+        let unreserved = unread.saturating_sub(shared.reservations.bytes());
+        // Beyond this, the commands behind a pause wait in the socket.
+        let may_buffer = input.len() <= INPUT_BYTES_FREE
+            || input.len() < INPUT_BYTES_MAX && unreserved < limits.client_input_bytes() / 2;
         // Only a wake-up can end such a pause, so keep reading to notice a client that closes.
         let awaits_wakeup = self.asked_hold
             && !(consumed || full || self.paused || grant.is_pending)
             && !self.awaits_outcome()
-            && self.output_bytes == 0;
-        // Unconsumed input is then an incomplete command, or the commands behind such a pause. What
-        // exceeds the socket's input buffer can never complete.
-        let partial = feeding && !full && !behind && (!self.asked_hold || awaits_wakeup);
-        let too_long = partial && input.len() >= INPUT_BYTES_MAX + grant.bytes;
-        let unread = shared.unread - self.unread + input.len();
-        let input_exceeded = partial
-            && input.len() > INPUT_BYTES_FREE
+            && self.output_bytes == 0
+            && may_buffer;
+        // Unconsumed input is then an incomplete command.
+        let partial = feeding && !full && !behind && !self.asked_hold;
+        // A command that exceeds the socket's input buffer can never complete.
+        let too_long = !grant.is_pending && input.len() >= INPUT_BYTES_MAX + grant.bytes;
+        let over_budget = input.len() > INPUT_BYTES_FREE
             && grant.bytes == 0
-            && unread.saturating_sub(shared.reservations.bytes()) > limits.client_input_bytes();
+            && unreserved > limits.client_input_bytes();
+        let input_exceeded = partial && (too_long || over_budget);
         let output_exceeded = self.must_evict_for_output(now, shared);
         if (input_exceeded || output_exceeded) && !self.closing {
             shared.metrics.clients_evicted().add(1);
             let reason = if output_exceeded { "unsent replies" } else { "incomplete command" };
             tracing::warn!(peer = %self.peer, reason, "client evicted: buffer limit exceeded");
         }
-        let closing = closing || too_long || input_exceeded || output_exceeded;
+        let closing = closing || input_exceeded || output_exceeded;
         if closing {
             input.clear();
         }

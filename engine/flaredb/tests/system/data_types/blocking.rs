@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use test_support::resp::{Connection, Reply, connect};
+use test_support::resp::{Connection, Reply, command, connect};
 use test_support::wait::wait_for;
 
 use crate::support::client::ClusterClient;
@@ -80,6 +80,15 @@ fn blocked_clients_of_all_nodes_are_served_in_order() {
     let started = Instant::now();
     assert_eq!(call(&mut producer, "BZPOPMIN foo bar 0.05"), "nil");
     assert!(started.elapsed() >= Duration::from_millis(50));
+}
+
+#[test]
+fn a_large_command_waits_behind_a_blocked_one() {
+    let cluster = start("blocking-large");
+    let mut client = connect(cluster.standalone_addr(1));
+    let set = command(&["SET", "a", &"v".repeat(10_000_000)]);
+    client.send(&[command(&["BLPOP", "foo", "1"]), set].concat()).unwrap();
+    assert_eq!([(); 2].map(|()| receive(&mut client)), ["nil", "OK"]);
 }
 
 #[test]
