@@ -164,7 +164,7 @@ impl Shared {
         let reply = self.node.propose(entry).await.inspect_err(|_| {
             self.proposals_failed.fetch_add(1, Ordering::Relaxed);
         });
-        Ok(reply?)
+        reply.map_err(|error| status::write_failure(error, self.has_leader()))
     }
 
     /// Returns the header for a `Reply::Done`.

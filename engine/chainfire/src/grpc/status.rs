@@ -105,6 +105,14 @@ impl From<WriteError> for GrpcError {
     }
 }
 
+/// Converts the error of a write. A leader that has not taken it in time was overloaded.
+pub(super) fn write_failure(error: WriteError, has_leader: bool) -> GrpcError {
+    match error {
+        WriteError::NotTaken if has_leader => WriteError::Overloaded.into(),
+        _ => error.into(),
+    }
+}
+
 impl From<ReadError> for GrpcError {
     fn from(error: ReadError) -> Self {
         match error {
@@ -160,5 +168,20 @@ impl From<TransferError> for GrpcError {
             ),
             TransferError::Stopped => Self::new(Code::Unavailable, "etcdserver: server stopped"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_reports_no_leader_only_if_there_is_none() {
+        let write = |has_leader| write_failure(WriteError::NotTaken, has_leader).1;
+        let read = |has_leader| read_failure(ReadError::NotConfirmed, has_leader).1;
+        assert_eq!([write(false), read(false)], ["etcdserver: no leader"; 2]);
+        assert_eq!(write(true), "etcdserver: too many requests");
+        assert_eq!(read(true), "etcdserver: request timed out");
+        assert_eq!(write_failure(WriteError::Uncertain, true).1, "etcdserver: request timed out");
     }
 }

@@ -10,11 +10,10 @@ use raft_core::NodeId;
 /// any other variant a retry cannot apply it twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// The request timed out, and this node knows no leader. Not applied.
+    /// There was no leader, or the leader was overloaded, until the request timed out. Not applied.
     #[error("no leader accepted the command in time; it was not applied, retry")]
     NotTaken,
-    /// This node's queue of pending proposals (64 MiB) is full, or the leader was too busy to
-    /// accept the request before it timed out. Not applied.
+    /// This node's queue of pending proposals (64 MiB) is full. Not applied.
     #[error("too many pending proposals; the command was not applied, retry later")]
     Overloaded,
     /// The command exceeds [`crate::NodeConfig::command_bytes_max`]. Not applied.

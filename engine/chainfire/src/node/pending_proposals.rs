@@ -207,11 +207,10 @@ impl<R> PendingProposals<R> {
     }
 
     /// Fails the proposals whose deadline has passed.
-    pub(crate) fn expire(&mut self, now: Tick, has_leader: bool) {
-        let refusal = if has_leader { WriteError::Overloaded } else { WriteError::NotTaken };
+    pub(crate) fn expire(&mut self, now: Tick) {
         for pending in self.take(true) {
             if pending.deadline <= now {
-                pending.fail(refusal);
+                pending.fail(WriteError::NotTaken);
             } else {
                 self.park(pending);
             }
@@ -277,7 +276,7 @@ mod tests {
         }
         (0..2).for_each(|_| add(&mut proposals));
         assert_eq!(proposals.forwarded_bytes(), WAITING_BYTES_MAX);
-        proposals.expire(Tick(9), false);
+        proposals.expire(Tick(9));
         assert_eq!((proposals.forwarded_bytes(), proposals.waiting_bytes), (0, 0));
         let ends = receivers.iter_mut().map(|reply_rx| reply_rx.try_recv().unwrap().unwrap_err());
         let (late, full) = (WriteError::NotTaken, WriteError::Overloaded);

@@ -133,7 +133,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
     pub(crate) fn handle_time(&mut self, now: Tick) {
         self.core.handle_time(now);
         if now >= self.expire_at {
-            self.proposals.expire(now, self.core.leader().is_some());
+            self.proposals.expire(now);
             self.reads.expire(now);
             self.expire_at = Tick(now.0 + self.core.config().heartbeat_interval_ticks);
         }

@@ -94,20 +94,3 @@ fn removal_just_after_a_crash_never_loses_the_quorum() {
     assert!((0..20).all(|seed| survives(seed, false)));
     assert!(!survives(0, true), "the planted bug was not found");
 }
-
-#[test]
-fn a_write_that_times_out_in_the_queue_blames_overload_if_there_is_a_leader() {
-    let mut world = World::new(1);
-    for _ in 0..300 {
-        world.now += 1;
-        world.pass();
-    }
-    for node in &mut world.nodes {
-        let (replica, (sender, mut reply)) = (node.replica.as_mut().unwrap(), oneshot::channel());
-        let deadline = Tick(world.now + replica.core().config().heartbeat_interval_ticks);
-        replica.propose(Proposal::Command("x".into()), Responder::Reply(sender), deadline);
-        replica.handle_time(deadline);
-        assert!(replica.core().leader().is_some());
-        assert_eq!(reply.try_recv(), Ok(Err(WriteError::Overloaded)));
-    }
-}
