@@ -299,8 +299,8 @@ impl<'a> ProtocolContext<'a> {
     ///
     /// A paused connection without requests in flight, output or [`Protocol::buffered_bytes`] waits
     /// for a wake-up. Its socket is still read, and it is dropped as soon as the client closes or
-    /// half-closes it. Input beyond 8 MiB, or beyond half of the shard's input limit, waits in the
-    /// socket and hides a close.
+    /// half-closes it. It is evicted when its input reaches half of the shard's input limit, or
+    /// 8 MiB if that is more.
     pub fn hold(&mut self) {
         self.held = true;
     }

@@ -404,19 +404,20 @@ impl Connection {
         let behind = self.output_bytes > limits.connection_output_bytes;
         let unread = shared.unread - self.unread + input.len();
         let unreserved = unread.saturating_sub(shared.reservations.bytes());
-        // Beyond this, the commands behind a pause wait in the socket.
-        let may_buffer = input.len() <= INPUT_BYTES_FREE
-            || input.len() < INPUT_BYTES_MAX && unreserved < limits.client_input_bytes() / 2;
         // Only a wake-up can end such a pause, so keep reading to notice a client that closes.
         let awaits_wakeup = self.asked_hold
             && !(consumed || full || self.paused || grant.is_pending)
             && !self.awaits_outcome()
-            && self.output_bytes == 0
-            && may_buffer;
-        // Unconsumed input is then an incomplete command.
-        let partial = feeding && !full && !behind && !self.asked_hold;
-        // A command that exceeds the socket's input buffer can never complete.
-        let too_long = !grant.is_pending && input.len() >= INPUT_BYTES_MAX + grant.bytes;
+            && self.output_bytes == 0;
+        // Unconsumed input is then an incomplete command, or the commands behind such a pause.
+        let partial = feeding && !full && !behind && (!self.asked_hold || awaits_wakeup);
+        let mut input_max = INPUT_BYTES_MAX + grant.bytes;
+        if awaits_wakeup {
+            // They cannot wait in the socket, because the end of stream would wait behind them.
+            input_max = input_max.max(limits.client_input_bytes() / 2);
+            sockets.set_extra_input(self.socket, input_max - INPUT_BYTES_MAX);
+        }
+        let too_long = !grant.is_pending && input.len() >= input_max;
         let over_budget = input.len() > INPUT_BYTES_FREE
             && grant.bytes == 0
             && unreserved > limits.client_input_bytes();

@@ -92,6 +92,23 @@ fn a_large_command_waits_behind_a_blocked_one() {
 }
 
 #[test]
+fn a_blocked_client_that_leaves_much_input_behind_pops_nothing() {
+    let cluster = start("blocking-departure");
+    let addr = cluster.standalone_addr(1);
+    let set = command(&["SET", "a", &"v".repeat(10_000_000)]);
+    let (mut leaving, mut evicted) = (block(addr, "BLPOP foo 0"), block(addr, "BLPOP foo 0"));
+    leaving.send(&set).unwrap();
+    drop(leaving);
+    wait_for_blocked(addr, 1);
+    // The node may close the connection before the last byte is sent.
+    let _ = evicted.send(&set.repeat(4));
+    wait_for_blocked(addr, 0);
+    let mut producer = connect(addr);
+    assert_eq!(call(&mut producer, "RPUSH foo x"), "1");
+    assert_eq!(call(&mut producer, "EXISTS foo a"), "1");
+}
+
+#[test]
 fn a_blocked_client_is_listed_not_idle_and_can_be_unblocked() {
     let cluster = start("blocking-clients");
     let addr = cluster.standalone_addr(1);
