@@ -23,7 +23,9 @@ pub(crate) const OVERLOADED: RequestError =
 
 /// How long a request waits for its permit.
 const WAIT_MAX: Duration = Duration::from_secs(5);
-/// How often it checks for a closed connection. One that is half-closed also waits this long.
+/// A wait of this length shows an overload, which lasts for as long after each dropped request.
+const OVERLOAD_MS: u64 = 1000;
+/// How often a request checks for a closed connection. None is dropped sooner.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Only the first keys or slots of a request count, which bounds the cost of its permit.
 const KEYS_MAX: usize = 64;
@@ -47,10 +49,18 @@ impl Resource {
     }
 }
 
-/// The requests for each resource. The first ones of a queue have its permits.
+/// The requests for one resource.
+#[derive(Debug, Default)]
+struct Queue {
+    /// The first ones have the permits.
+    requests: VecDeque<(u64, ConnectionWaker)>,
+    /// When the request of a closed connection was last dropped, in Unix milliseconds.
+    dropped_ms: Option<u64>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    by_resource: BTreeMap<Resource, VecDeque<(u64, ConnectionWaker)>>,
+    by_resource: BTreeMap<Resource, Queue>,
     last_id: u64,
 }
 
@@ -113,7 +123,7 @@ impl Permit {
         let mut queues = lock(&self.queues);
         let rest = self.resources.iter().enumerate().skip(self.joined.saturating_sub(1));
         for (index, resource) in rest {
-            let queue = queues.by_resource.entry(*resource).or_default();
+            let queue = &mut queues.by_resource.entry(*resource).or_default().requests;
             if index == self.joined {
                 queue.push_back((self.id, self.waker.clone()));
                 self.joined += 1;
@@ -131,7 +141,9 @@ impl Permit {
         context: &mut ProtocolContext<'_>,
     ) -> Poll<Result<(), RequestError>> {
         let waited = Duration::from_millis(context.unix_ms().abs_diff(self.since_ms));
-        let has_left = context.is_input_closed() && waited >= CHECK_INTERVAL;
+        let has_left = context.is_input_closed()
+            && waited >= CHECK_INTERVAL
+            && self.shed_if_overloaded(context.unix_ms());
         if !has_left && self.try_acquire() {
             return Poll::Ready(Ok(()));
         } else if has_left || waited >= WAIT_MAX {
@@ -140,6 +152,22 @@ impl Permit {
         context.wake_after(context.wake_delay().unwrap_or(Duration::MAX).min(CHECK_INTERVAL));
         Poll::Pending
     }
+
+    /// Decides whether to drop the request of a closed connection. That takes an overload, because
+    /// its client may have only half-closed it, and still wait for the reply.
+    fn shed_if_overloaded(&self, now_ms: u64) -> bool {
+        let mut queues = lock(&self.queues);
+        let awaited = self.resources[..self.joined].last();
+        let Some(queue) = awaited.and_then(|it| queues.by_resource.get_mut(it)) else {
+            return false;
+        };
+        let is_recent = |at_ms: u64| now_ms.abs_diff(at_ms) < OVERLOAD_MS;
+        let is_overloaded = !is_recent(self.since_ms) || queue.dropped_ms.is_some_and(is_recent);
+        if is_overloaded {
+            queue.dropped_ms = Some(now_ms);
+        }
+        is_overloaded
+    }
 }
 
 impl Drop for Permit {
@@ -147,7 +175,7 @@ impl Drop for Permit {
         let mut queues = lock(&self.queues);
         for resource in &self.resources[..self.joined] {
             let Entry::Occupied(mut entry) = queues.by_resource.entry(*resource) else { continue };
-            let queue = entry.get_mut();
+            let queue = &mut entry.get_mut().requests;
             let Some(place) = queue.iter().position(|(id, _)| *id == self.id) else { continue };
             queue.remove(place);
             if place < resource.permits() {

@@ -14,6 +14,27 @@ fn occupy(host: &mut Host) -> [Client; 4] {
     [0, 1, 2, 3].map(|number| send(host, &format!("COPY {{bar}}{number} foo")))
 }
 
+/// Wakes a connection whose input is closed. Returns whether it still waits for its permit.
+fn waits_while_closed(host: &mut Host, client: &mut Client, elapsed_ms: u64) -> bool {
+    host.unix_ms += elapsed_ms;
+    let (output, closed, mut requests) = (&mut client.output, &mut false, Vec::new());
+    let context = ProtocolContext::new(output, &mut requests, closed, &host.view, host.unix_ms);
+    client.protocol.on_wake(&mut context.with_input_closed(true));
+    client.requests.extend(requests);
+    client.protocol.has_delegated_write()
+}
+
+#[test]
+fn a_half_closed_client_is_served_unless_its_key_is_overloaded() {
+    let (mut host, _) = two_groups();
+    let [mut running, _second, _third, _fourth] = occupy(&mut host);
+    let mut client = send(&mut host, "MSETNX bar 1 foo 1");
+    assert!(waits_while_closed(&mut host, &mut client, 500));
+    assert_eq!(replies(&mut host, &mut running), ":0 ");
+    assert!(!waits_while_closed(&mut host, &mut client, 499));
+    assert_eq!(replies(&mut host, &mut client), ":1 ");
+}
+
 #[test]
 fn a_wait_for_a_permit_ends_in_overloaded_after_5_seconds() {
     let (mut host, mut other) = two_groups();
@@ -33,13 +54,13 @@ fn a_request_is_dropped_with_its_client_and_the_newest_goes_next() {
     let [mut running, _second, _third, _fourth] = occupy(&mut host);
     let [mut leaving, mut older, mut newest] =
         [1, 2, 3].map(|number| send(&mut host, &format!("MSETNX {{bar}}n{number} 1 foo 1")));
-    for (elapsed_ms, is_waiting) in [(99, true), (1, false)] {
-        host.unix_ms += elapsed_ms;
-        let (output, closed, requests) = (&mut leaving.output, &mut false, &mut Vec::new());
-        let context = ProtocolContext::new(output, requests, closed, &host.view, host.unix_ms);
-        leaving.protocol.on_wake(&mut context.with_input_closed(true));
-        assert!(requests.is_empty() && leaving.protocol.has_delegated_write() == is_waiting);
-    }
+    assert!(waits_while_closed(&mut host, &mut leaving, 999));
+    assert!(!waits_while_closed(&mut host, &mut leaving, 1));
+    assert!(leaving.requests.is_empty());
+    // The key is now known to be overloaded.
+    let mut impatient = send(&mut host, "MSETNX bar 1 foo 1");
+    assert!(waits_while_closed(&mut host, &mut impatient, 99));
+    assert!(!waits_while_closed(&mut host, &mut impatient, 1));
     assert_eq!(replies(&mut host, &mut leaving), OVERLOADED);
     assert_eq!(replies(&mut host, &mut running), ":0 ");
     assert_eq!(replies(&mut host, &mut older), "");

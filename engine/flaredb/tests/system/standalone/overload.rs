@@ -58,8 +58,8 @@ fn requests_that_have_not_begun_are_dropped_with_their_connections() {
     let cluster = Cluster::start_standalone("departures");
     let (addr, keys) = (cluster.standalone_addr(1), cluster.key_of_each_group());
     let mut client = connect(addr);
-    // Each takes milliseconds, and shares no batch.
-    client.run(&format!("SETRANGE {} 900000 x", keys[0]));
+    // Together they would take many seconds, and they share no batch.
+    client.run(&format!("SETRANGE {} 8000000 x", keys[0]));
     let copy = format!("COPY {} {} REPLACE", keys[0], keys[1]);
     for mut leaving in Vec::from_iter((0..CLIENTS).map(|_| connect(addr))) {
         leaving.send(&commands([&copy])).unwrap();
