@@ -17,7 +17,7 @@ use crate::kv::handoff::Inspect;
 use crate::kv::request::Envelope;
 use crate::kv::{changed_reply, failure};
 use crate::slots::slot_of;
-use crate::state::permits::Permit;
+use crate::state::permits::{OVERLOADED, Permit};
 
 /// The interval between polls. They renew the registrations, and cover lost wake-ups.
 const POLL_MS: u64 = 1000;
@@ -141,6 +141,7 @@ impl BlockingJob {
         self.deadline_ms = self.deadline_ms.map(|at| at.saturating_sub(step_ms));
         let is_due = |at: u64| at <= now_ms || at > now_ms + POLL_MS;
         let is_late = self.deadline_ms.is_some_and(|at| at <= now_ms);
+        let is_overdue = self.deadline_ms.is_some_and(|at| now_ms.saturating_sub(at) > WAIT_MS_MAX);
         let has_ended = self.unblock.is_some() || is_late && self.was_empty;
         match self.phase {
             Phase::Attempt { paused_until_ms: Some(at), .. } if is_due(at) => {
@@ -148,6 +149,7 @@ impl BlockingJob {
             }
             Phase::Attempt { .. } => Next::Wait,
             _ if has_ended && !self.command.has_session() => Next::Finish(Ok(self.empty_reply())),
+            Phase::Queued { .. } if is_overdue => Next::Finish(Err(OVERLOADED)),
             Phase::Due { until_ms } if !is_due(until_ms) => Next::Wait,
             _ if has_ended => self.attempt(Purpose::Close, cluster),
             Phase::Poll(_) => Next::Wait,

@@ -67,3 +67,15 @@ fn a_request_is_dropped_with_its_client_and_the_newest_goes_next() {
     assert_eq!(replies(&mut host, &mut newest), ":1 ");
     assert_eq!(replies(&mut host, &mut older), ":0 ");
 }
+
+#[test]
+fn a_blocking_command_waits_for_its_permit_until_5_seconds_after_its_timeout() {
+    let (mut host, mut other) = two_groups();
+    assert_eq!(other.text(&mut host, "RPUSH foo x"), ":1");
+    let _running = occupy(&mut host);
+    let mut client = send(&mut host, "BLMOVE foo bar LEFT LEFT 1");
+    assert_eq!(replies(&mut host, &mut client), "");
+    host.unix_ms += 7000;
+    assert_eq!(replies(&mut host, &mut client), OVERLOADED);
+    assert_eq!(other.text(&mut host, "LLEN foo"), ":1");
+}
