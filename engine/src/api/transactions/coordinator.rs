@@ -251,8 +251,10 @@ impl Transactions {
             let Some(mut open) = self.take(id) else { continue };
             let is_bulk =
                 |it: &Branch| state.mailbox().bytes_in_transit(GroupId(it.group)) > BULK_BYTES;
-            if open.age.total < Limits::of(id).transfer_timers && open.branches.iter().any(is_bulk)
-            {
+            // A suspended transaction awaits no mail.
+            let may_transfer =
+                open.age.total < Limits::of(id).transfer_timers && !open.is_suspended();
+            if may_transfer && open.branches.iter().any(is_bulk) {
                 open.age.note_progress();
             }
             open.age.tick();

@@ -409,3 +409,18 @@ fn the_format_of_a_relock_does_not_change() {
     let body = Body::Relock { attempt: 2, keys: vec![Blob("k".into())], input: Blob("i".into()) };
     assert_eq!(Groups::new().0[0].0.encode_message(5, body), b"T\x05\x08\x02\x01\x01k\x01i");
 }
+
+#[test]
+fn bulk_mail_does_not_prolong_a_suspension() {
+    let mut groups = Groups::new();
+    let part = |group| Part::new(GroupId(group), vec!["key".into()], "".into());
+    let (all, state) = &mut groups.0[0];
+    all.begin_large(state, entry(SUSPENDS), vec![SUSPENDS].into(), [0, 1].map(part).into());
+    groups.settle();
+    let (all, state) = &mut groups.0[0];
+    state.mailbox().send_large(GroupId(1), &vec![0; 2 << 20]).unwrap();
+    for is_locked in [true, false] {
+        all.on_timer(state);
+        assert_eq!(all.is_locked(b"key"), is_locked);
+    }
+}
