@@ -126,14 +126,6 @@ pub trait Protocol: 'static {
         false
     }
 
-    /// Returns whether a large reply to a read may be replaced with
-    /// [`Busy`](crate::RequestError::Busy) while the shard is over its output limit. That happens
-    /// only while the connection has no write in flight. The group does not learn of it, so the
-    /// protocol itself must refuse the rest of the pipeline. The default is false.
-    fn accepts_dropped_reads(&self) -> bool {
-        false
-    }
-
     #[doc(hidden)]
     #[cfg_attr(doc, deprecated)]
     fn kept_bytes(&self) -> usize {
@@ -176,6 +168,7 @@ pub struct ProtocolContext<'a> {
     pub(crate) closing: &'a mut bool,
     pub(crate) dismissed: bool,
     pub(crate) is_input_closed: bool,
+    pub(crate) is_over_output_limit: bool,
     pub(crate) held: bool,
     pub(crate) view: &'a NodeView,
     pub(crate) unix_micros: u64,
@@ -207,6 +200,7 @@ impl<'a> ProtocolContext<'a> {
             closing,
             dismissed: false,
             is_input_closed: false,
+            is_over_output_limit: false,
             held: false,
             view,
             unix_micros: unix_ms * 1000,
@@ -241,6 +235,13 @@ impl<'a> ProtocolContext<'a> {
     #[must_use]
     pub fn is_input_closed(&self) -> bool {
         self.is_input_closed
+    }
+
+    /// Returns whether the unsent replies of the shard's connections exceed their limit. A protocol
+    /// should then replace a large reply with an error, if its request has had no effect.
+    #[must_use]
+    pub fn is_over_output_limit(&self) -> bool {
+        self.is_over_output_limit
     }
 
     /// Returns the waker of this connection.

@@ -17,7 +17,7 @@ use super::Server;
 use crate::kv::hash;
 use crate::sync::lock;
 
-/// The error of a request that has waited too long for its keys.
+/// The error of a request that this node refuses because of other requests.
 pub(crate) const OVERLOADED: RequestError =
     RequestError::Busy { retry_after: Duration::from_millis(50) };
 

@@ -155,6 +155,10 @@ fn large_reads_are_refused_above_the_output_limit_unless_they_share_their_value(
             wait_for("the read is served", || info_number(addr, "keyspace_hits") > before);
             client
         });
+        let mut writer = connect(addr);
+        writer.send(b"LINDEX l 0\r\nSET after 1\r\n").unwrap();
+        assert_eq!(writer.receive().unwrap().error_code(), (!is_shared).then_some("ERR"));
+        assert_eq!(writer.receive().unwrap().text(), "OK");
         let replies = clients.map(|mut client| client.receive().unwrap());
         let served = replies.iter().filter(|reply| reply.error_code() != Some("OVERLOADED"));
         let lengths = Vec::from_iter(served.map(|reply| reply.text().len()));

@@ -251,9 +251,6 @@ impl Connection {
             Callback::Outcomes(outcomes) => (false, false, outcomes),
             Callback::Wake => (false, true, &mut Vec::new()),
         };
-        if shared.output_bytes > shared.limits.client_output_bytes() {
-            self.drop_large_reads(outcomes, shared);
-        }
         let bytes: usize = outcomes.iter().map(|(_, bytes, _)| bytes).sum();
         self.outstanding -= outcomes.len();
         self.bytes -= bytes;
@@ -280,6 +277,7 @@ impl Connection {
             closing: &mut closing,
             dismissed: false,
             is_input_closed,
+            is_over_output_limit: shared.output_bytes > shared.limits.client_output_bytes(),
             held: false,
             view: io.view,
             unix_micros: io.unix_micros,

@@ -137,10 +137,6 @@ impl Protocol for Connection {
         self.has_large_reply
     }
 
-    fn accepts_dropped_reads(&self) -> bool {
-        true
-    }
-
     fn buffered_bytes(&self) -> usize {
         // The engine asks after every callback.
         let (held_back, activity) = (self.held_back_bytes(), &self.session.activity);

@@ -322,6 +322,10 @@ impl Connection {
         }
         let mut replies = replies.into_iter().flatten();
         for command in commands {
+            let place = self.place_of(command.ticket);
+            if let Some(pending) = self.queue.get_mut(place) {
+                pending.is_batched = layout.is_some();
+            }
             self.settle(command, replies.next().map_or_else(|| outcome.clone(), Ok), context);
         }
         self.forwarded.refusal = match outcome {
@@ -337,6 +341,7 @@ impl Connection {
         let Command { ticket, op, slots, .. } = command;
         self.forwarded.count -= 1;
         self.forwarded.bytes -= op.bytes();
+        let outcome = self.limit_output(ticket, outcome, context);
         if let Some(error) = self.refusal_to_fence(&outcome) {
             self.fence_groups(&self.groups_of(&slots), error);
         }

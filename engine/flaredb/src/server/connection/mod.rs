@@ -124,6 +124,8 @@ struct Pending {
     writes: bool,
     /// Its reply is dropped, because of CLIENT REPLY.
     is_muted: bool,
+    /// Its reply is a part of the reply to a batch.
+    is_batched: bool,
     state: State,
 }
 
@@ -242,6 +244,7 @@ impl Connection {
             keys,
             writes,
             is_muted,
+            is_batched: false,
             state,
         });
     }
@@ -339,6 +342,7 @@ impl Connection {
         let Some(group) = self.queue.get(place).map(|pending| pending.route.group()) else {
             return;
         };
+        let outcome = self.limit_output(ticket, outcome, context);
         let outcome = self.keep_order(place, group, outcome, context.view());
         self.finish(ticket, outcome, context);
     }

@@ -2,9 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Connection, Done, Shared};
-use crate::api::busy::BusyCause;
-use crate::api::request::RequestError;
+use super::{Connection, Shared};
 
 /// A client that is owed the reply to a write is evicted only after reading nothing for this long.
 const STALL: Duration = Duration::from_secs(5);
@@ -31,22 +29,6 @@ impl Connection {
         let unsent = self.output_bytes - self.kept;
         self.stalled.take_if(|stall| stall.0 != unsent);
         now >= self.stalled.get_or_insert_with(|| Box::new((unsent, now))).1 + STALL
-    }
-
-    /// Refuses the reads that have large replies. Their sizes were unknown when they were admitted.
-    #[cold]
-    pub(super) fn drop_large_reads(&self, outcomes: &mut [Done], shared: &Shared) {
-        // A repeated read must not see a later write of its connection.
-        if self.wrote || self.has_delegated || !self.protocol.accepts_dropped_reads() {
-            return;
-        }
-        let busy = RequestError::Busy { retry_after: BusyCause::Requests.retry_after() };
-        let bytes_max = shared.limits.connection_output_bytes;
-        for (.., outcome) in outcomes {
-            if outcome.as_ref().is_ok_and(|reply| reply.len() > bytes_max) {
-                *outcome = Err(busy);
-            }
-        }
     }
 
     pub(super) fn note_unread(&mut self, unread: usize, shared: &mut Shared) {
