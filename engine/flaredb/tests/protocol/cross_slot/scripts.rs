@@ -2,6 +2,7 @@
 //! and `d` in the second.
 
 mod locks;
+mod strings;
 
 use bytes::Bytes;
 use engine::{GroupId, Op, StateMachine};

@@ -206,7 +206,7 @@ fn sizes_in_scripts() {
     session.check(&writes, [(96, "exceed 96 MiB"), (95, ":1")]);
     session.check(&each("'getex', 'a', 'persist'"), [(56, "56 MiB"), (55, ":1")]);
     session.check(&each("'setrange', '{a}' .. i, 2^20, 'x'"), [(32, "32 MiB"), (31, ":1")]);
-    let reads = "return redis.call('strlen', 'a') + redis.call('strlen', 'b')";
+    let reads = "return redis.call('append', 'a', '') + redis.call('append', 'b', '')";
     for (bytes, expected) in [(16 * MIB, "32 MiB of data"), (16 * MIB - 99, ":33554333")] {
         session.run(&format!("SET a @16777216; SET b @{bytes}"));
         assert!(session.eval("2 a b", reads).contains(expected));

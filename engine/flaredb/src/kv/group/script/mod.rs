@@ -17,6 +17,7 @@ mod needs;
 mod replay;
 mod request;
 mod scratch;
+mod short_reads;
 mod sort;
 mod store;
 #[cfg(test)]

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::Guesses;
+use super::short_reads::{SHORT_READS_MAX, ShortAnswers, may_change_value, short_query};
 use crate::kv::format::entry::{Presence, SetAnswer, Step};
-use crate::kv::format::{Query, Write};
+use crate::kv::format::{Answer, Query, Write};
 use crate::kv::partition::Partition;
 use crate::kv::partition::excerpt::{ExcerptQuery, Types};
 use crate::kv::partition::request::Decoded;
@@ -97,12 +98,13 @@ impl<'a> Need<'a> {
     }
 }
 
-/// The operands of a key's excerpt query.
+/// The operands of a key's excerpt query, and the queries that follow it.
 #[derive(Clone, Debug, Default)]
 struct KeyNeeds {
     whole: Types,
     names: BTreeSet<Vec<u8>>,
     steps: Vec<Vec<u8>>,
+    short_reads: BTreeSet<Bytes>,
 }
 
 /// The parts of keys that a run of a request has used or missed.
@@ -152,9 +154,13 @@ impl Needs {
         !std::mem::replace(self, new).is_cautious
     }
 
+    pub(super) fn short_reads(&self, key: &[u8]) -> Vec<Bytes> {
+        self.by_key.get(key).into_iter().flat_map(|it| &it.short_reads).cloned().collect()
+    }
+
     pub(super) fn query(&self, key: &[u8], is_logged: bool) -> Bytes {
         let none = KeyNeeds::default();
-        let KeyNeeds { whole, names, steps } = self.by_key.get(key).unwrap_or(&none);
+        let KeyNeeds { whole, names, steps, .. } = self.by_key.get(key).unwrap_or(&none);
         ExcerptQuery::encode(
             key,
             *whole,
@@ -178,11 +184,22 @@ enum Copied {
     Dropped(Option<u64>),
 }
 
+/// How a [short read](super::short_reads) is served without its string.
+#[derive(Debug)]
+enum ShortRead {
+    Answered(Vec<u8>),
+    /// The next read will bring the answer.
+    Requested,
+}
+
 /// The state of one run on excerpts.
 #[derive(Debug)]
 pub(super) struct Parts {
     copied: BTreeMap<Vec<u8>, Copied>,
     needs: Needs,
+    /// For each large key that the run has not changed.
+    short_answers: BTreeMap<Vec<u8>, ShortAnswers>,
+    short_reads: usize,
     step_bytes: usize,
     is_incomplete: bool,
     guesses: Option<Guesses>,
@@ -192,7 +209,15 @@ impl Parts {
     pub(super) fn new(asked: &Needs) -> Self {
         let needs =
             Needs { is_cautious: asked.is_cautious, small: asked.small, ..Needs::default() };
-        Self { copied: BTreeMap::new(), needs, step_bytes: 0, is_incomplete: false, guesses: None }
+        Self {
+            copied: BTreeMap::new(),
+            needs,
+            short_answers: BTreeMap::new(),
+            short_reads: 0,
+            step_bytes: 0,
+            is_incomplete: false,
+            guesses: None,
+        }
     }
 
     /// Notes that the partition has a key's whole value because that is small or absent.
@@ -215,6 +240,10 @@ impl Parts {
         let names =
             asked.map(|it| it.by_key.get(key).map(|it| it.names.clone()).unwrap_or_default());
         self.copied.insert(key.to_vec(), Copied::Part(head.map(|head| head.hash), names));
+    }
+
+    pub(super) fn add_short_answers(&mut self, key: &[u8], answers: ShortAnswers) {
+        self.short_answers.insert(key.to_vec(), answers);
     }
 
     pub(super) fn set_guesses(&mut self, guesses: Guesses) {
@@ -241,7 +270,19 @@ impl Parts {
         let Some(command) = Decoded::of(step) else { return apply(partition, answer) };
         let (keys, start) = (command.keys(), answer.len());
         let is_recorded = !(self.is_incomplete && self.needs.is_cautious);
+        let short = short_query(step, command).filter(|_| is_recorded).zip(keys.first());
+        match short.and_then(|(query, key)| self.read_short(key, query)) {
+            Some(ShortRead::Answered(known)) => return answer.extend_from_slice(&known),
+            Some(ShortRead::Requested) => {
+                self.is_incomplete = true;
+                return apply(partition, answer);
+            }
+            None => {}
+        }
         keys.for_each(&mut |key| {
+            if may_change_value(step, command) {
+                self.short_answers.remove(key);
+            }
             let need = Need::of(command, key);
             if is_recorded {
                 self.record(key, &need, step);
@@ -260,6 +301,30 @@ impl Parts {
                 *copied = Copied::Replaced;
             }
         });
+    }
+
+    /// Records a short read. Returns `None` if it must run on a copy of the value instead.
+    fn read_short(&mut self, key: &[u8], query: Bytes) -> Option<ShortRead> {
+        let read = match (self.copied.get(key), self.short_answers.get(key)) {
+            _ if self.short_reads == SHORT_READS_MAX => return None,
+            (None, _) => ShortRead::Requested,
+            (Some(Copied::Part(None, Some(_))), Some(all)) if all.is_empty() => {
+                ShortRead::Requested
+            }
+            (Some(Copied::Part(None, Some(_))), Some(all)) => {
+                // Reads that depend on earlier answers would take one run each.
+                let answer = all.get(&query)?;
+                // An error may come from a limit of the whole read.
+                if matches!(Answer::decode(answer)?, Answer::Error(_)) {
+                    return None;
+                }
+                ShortRead::Answered(answer.clone())
+            }
+            _ => return None,
+        };
+        let needs = self.needs.by_key.entry(key.to_vec()).or_default();
+        self.short_reads += usize::from(needs.short_reads.insert(query));
+        Some(read)
     }
 
     fn record(&mut self, key: &[u8], need: &Need<'_>, step: Step<'_>) {

@@ -9,6 +9,7 @@ use engine::NodeView;
 use super::effects::{Effects, Versions};
 use super::needs::{Needs, Parts};
 use super::request::Request;
+use super::short_reads::ShortAnswers;
 use super::store::{Scope, Store};
 use super::{Guesses, Runner};
 use crate::kv::format::entry::{self, Step};
@@ -59,7 +60,8 @@ impl Scratch {
     /// Encodes the transaction that reads excerpts of `keys`. It may take locks if `is_logged`.
     pub(crate) fn read(keys: &[Vec<u8>], needs: &Needs, is_logged: bool, stamp: u64) -> Bytes {
         let steps = keys.iter().flat_map(|key| {
-            [query::versions(stamp, [&key[..]].into_iter()), needs.query(key, is_logged)]
+            let version = query::versions(stamp, [&key[..]].into_iter());
+            [version, needs.query(key, is_logged)].into_iter().chain(needs.short_reads(key))
         });
         transaction_of(steps, stamp)
     }
@@ -74,10 +76,15 @@ impl Scratch {
         unix_ms: u64,
     ) -> Option<Self> {
         let (mut versions, mut excerpts, mut now) = (Versions::new(), Vec::new(), unix_ms);
-        let mut answers = answers_of(reply);
+        let (mut answers, mut short_answers) = (answers_of(reply), Vec::new());
         for key in keys {
-            versions.insert(key.clone(), version_of(answers.next()??)?);
-            let excerpt = Excerpt::of(answers.next()??)?;
+            versions.insert(key.clone(), version_of(Answer::decode(answers.next()??)?)?);
+            let excerpt = Excerpt::of(Answer::decode(answers.next()??)?)?;
+            let mut short = ShortAnswers::new();
+            for query in needs.short_reads(key) {
+                short.insert(query, answers.next()??.to_vec());
+            }
+            short_answers.push(short);
             // A key that its owner has reported is alive, even if this node's clock is ahead.
             now = excerpt.expiry().map_or(now, |expiry| now.min(expiry.saturating_sub(1)));
             excerpts.push(excerpt);
@@ -88,7 +95,8 @@ impl Scratch {
             return None;
         }
         let (mut partition, mut parts) = (Partition::scratch(unix_ms, now), Parts::new(needs));
-        for (key, Excerpt { omitted, image }) in keys.iter().zip(excerpts) {
+        let copies = excerpts.into_iter().zip(short_answers);
+        for (key, (Excerpt { omitted, image }, short)) in keys.iter().zip(copies) {
             if !image.is_empty() {
                 partition.store_part(key, image, 0, omitted)?;
             }
@@ -96,6 +104,7 @@ impl Scratch {
                 parts.add_small(key);
             } else {
                 parts.add_large(&mut partition, key, (omitted > 0).then_some(needs));
+                parts.add_short_answers(key, short);
             }
         }
         Some(Self {
@@ -126,7 +135,7 @@ impl Scratch {
         mut restore: impl FnMut(&[u8], i64, &[u8]) -> Option<Bytes>,
     ) -> Option<Self> {
         let (mut versions, mut values, mut now) = (Versions::new(), Vec::new(), unix_ms);
-        let mut answers = answers_of(reply);
+        let mut answers = answers_of(reply).map(|answer| Answer::decode(answer?));
         for key in keys {
             versions.insert(key.clone(), version_of(answers.next()??)?);
             let Answer::Integer(expiry) = answers.next()?? else { return None };
@@ -242,12 +251,12 @@ fn transaction_of(queries: impl Iterator<Item = Bytes>, stamp: u64) -> Bytes {
 }
 
 /// The answers in the reply to a transaction. Any other reply has none.
-fn answers_of(reply: &[u8]) -> impl Iterator<Item = Option<Answer<'_>>> {
+fn answers_of(reply: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
     let all = match Answer::decode(reply) {
         Some(Answer::Answers(all)) => Some(all.iter()),
         _ => None,
     };
-    all.into_iter().flatten().map(|answer| Answer::decode(answer?))
+    all.into_iter().flatten()
 }
 
 fn version_of(answer: Answer<'_>) -> Option<[u8; 8]> {
