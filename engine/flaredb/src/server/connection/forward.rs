@@ -1,10 +1,10 @@
 //! Forwards commands: all those of the standalone port, and those with keys in several slots.
 //!
 //! They take effect in send order because only one [`Job`] runs at a time, and never together with
-//! a request that is not forwarded. To keep pipelines fast, a run of commands becomes one
-//! [batch](crate::kv::batch). A run that writes to several groups also shares its job with those of
-//! [other connections](super::batches). Scripts take this path on both ports, because they may have
-//! to be run again.
+//! a request that is not forwarded. To keep pipelines fast, consecutive commands form a *run*,
+//! which is sent as one [batch](crate::kv::batch). A run that writes to several groups also shares
+//! its job with those of [other connections](super::batches). Scripts take this path on both ports,
+//! because they may have to be run again.
 //!
 //! With order per key, consecutive commands that each stay in one group form separate runs for
 //! each group. These are in flight together, and take no locks.
@@ -40,6 +40,7 @@ struct Command {
     op: Op,
     /// In ascending order, and not empty.
     slots: SlotList,
+    /// Its kind and size, which decide what it can share a batch with.
     /// `None` if it must run alone, or is [unshaped](Forwarded::has_unshaped).
     shape: Option<Shape>,
     /// The connection had order per key when it sent the command.
@@ -48,7 +49,7 @@ struct Command {
 
 /// The commands of a run that has started.
 #[derive(Debug)]
-struct Flight {
+struct StartedRun {
     commands: Vec<Command>,
     /// Set if there are several.
     layout: Option<Layout>,
@@ -61,7 +62,7 @@ pub(super) struct Forwarded {
     waiting: VecDeque<Command>,
     /// The only command has one key and no script, so it needs no shape until another joins it.
     has_unshaped: bool,
-    flights: Vec<Flight>,
+    started: Vec<StartedRun>,
     slow_scripts: SlowScripts,
     /// A run has failed so that later commands could overtake it or its retry. They get this error.
     refusal: Option<RequestError>,
@@ -145,7 +146,7 @@ impl Connection {
     /// Starts the next runs, unless some are in flight.
     #[inline]
     pub(super) fn start_forwarded(&mut self, context: &mut ProtocolContext<'_>) {
-        while self.forwarded.is_busy() && self.forwarded.flights.is_empty() {
+        while self.forwarded.is_busy() && self.forwarded.started.is_empty() {
             if self.forwarded.waiting.len() == 1 {
                 let only = Vec::from_iter(self.forwarded.waiting.pop_front());
                 self.start_run(only, true, context);
@@ -252,7 +253,7 @@ impl Connection {
         };
         let (run, first, first_slot) =
             (Run { op, slots, shape }, commands[0].ticket, commands[0].slots[0]);
-        self.forwarded.flights.push(Flight { commands, layout });
+        self.forwarded.started.push(StartedRun { commands, layout });
         let cost = self.forwarded.slow_scripts.cost_of(&run.op);
         let queue = may_share
             .then(|| self.queue_for(&run, cost, first_slot, context.view(), context.unix_ms()));
@@ -276,12 +277,12 @@ impl Connection {
         spans_groups: bool,
         context: &mut ProtocolContext<'_>,
     ) {
-        let place = self.forwarded.flights.iter().position(|it| it.commands[0].ticket == first);
+        let place = self.forwarded.started.iter().position(|it| it.commands[0].ticket == first);
         let Some(place) = place else { unreachable!("a run ends once") };
-        let flight = self.forwarded.flights.swap_remove(place);
-        self.settle_flight(flight, settled, spans_groups, context);
+        let run = self.forwarded.started.swap_remove(place);
+        self.settle_run(run, settled, spans_groups, context);
         // The client may see a failure only once all runs have ended.
-        if let Some(error) = self.forwarded.refusal.take_if(|_| self.forwarded.flights.is_empty()) {
+        if let Some(error) = self.forwarded.refusal.take_if(|_| self.forwarded.started.is_empty()) {
             while let Some(command) = self.forwarded.waiting.pop_front() {
                 self.settle(command, Err(error), context);
             }
@@ -289,9 +290,9 @@ impl Connection {
     }
 
     /// Gives the commands of a run their replies, or queues them again.
-    fn settle_flight(
+    fn settle_run(
         &mut self,
-        Flight { commands, layout }: Flight,
+        StartedRun { commands, layout }: StartedRun,
         Settled { outcome, scripts }: Settled,
         spans_groups: bool,
         context: &mut ProtocolContext<'_>,

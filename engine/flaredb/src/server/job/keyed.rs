@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use engine::{Op, Outcome, RequestError};
 
-use super::attempt::{Attempt, CommitOptions};
+use super::attempt::{Attempt, CommitOptions, NodeSession};
 use super::{Cluster, FenceJob, Next, Outcomes};
 use crate::kv::Answer;
 use crate::kv::request::Envelope;
@@ -71,8 +71,8 @@ impl KeyedJob {
         self.options.yields = yields;
     }
 
-    pub(super) fn skips_session(&self) -> bool {
-        self.options.skips_session
+    pub(super) fn session(&self) -> NodeSession {
+        self.options.session
     }
 
     pub(super) fn keys(&self) -> Vec<&[u8]> {
@@ -85,14 +85,17 @@ impl KeyedJob {
             return self.send_plain(true, cluster);
         };
         let key = match Resend::of(entry) {
-            Resend::AfterFence(key) if !self.options.skips_session => entry.slice_ref(key),
+            Resend::AfterFence(key) if self.session() != NodeSession::Skipped => {
+                entry.slice_ref(key)
+            }
             resend => return self.send_plain(resend == Resend::Freely, cluster),
         };
         let Cluster { server, shard, view, unix_ms, .. } = cluster;
         let locator = self.options.locator.clone().or_else(|| led_key(entry, &self.slots, cluster));
         let lease = server.lease(shard, locator.clone().unwrap_or(key), view.node(), unix_ms);
-        let mut attempt =
-            self.attempt(Op::Write(lease.wrap(entry)), locator, cluster).with_own_session();
+        let options =
+            CommitOptions { locator, session: NodeSession::Added, ..self.options.clone() };
+        let mut attempt = self.attempt(Op::Write(lease.wrap(entry)), options, cluster);
         let next = attempt.start(cluster);
         self.stage = Some(Stage::Numbered(attempt, lease));
         self.follow(next, cluster)
@@ -110,15 +113,15 @@ impl KeyedJob {
         self.follow(next, cluster)
     }
 
-    fn attempt(&self, op: Op, locator: Option<Bytes>, cluster: Cluster<'_>) -> Attempt {
-        Attempt::new(op, self.slots.clone(), self.writes, cluster.unix_ms)
-            .with_options(CommitOptions { locator, ..self.options.clone() })
+    fn attempt(&self, op: Op, options: CommitOptions, cluster: Cluster<'_>) -> Attempt {
+        Attempt::new(op, self.slots.clone(), self.writes, cluster.unix_ms).with_options(options)
     }
 
     fn send_plain(&mut self, is_harmless: bool, cluster: Cluster<'_>) -> Next {
-        self.options.skips_session |= !is_harmless;
-        let locator = self.options.locator.clone();
-        let mut attempt = self.attempt(self.op.clone(), locator, cluster);
+        if !is_harmless {
+            self.options.session = NodeSession::Skipped;
+        }
+        let mut attempt = self.attempt(self.op.clone(), self.options.clone(), cluster);
         let next = attempt.start(cluster);
         self.stage = Some(Stage::Plain { attempt, is_harmless });
         self.follow(next, cluster)

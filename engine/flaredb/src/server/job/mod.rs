@@ -1,9 +1,15 @@
 //! Jobs: the state machines of commands that take several round trips. They perform no I/O; a
 //! `driver` sends their requests and reports the outcomes.
 //!
-//! A *run* is the commands that a connection or a sequencer submits together, and it has one job.
-//! That makes an *attempt*, and another one if the first certainly had no effect. An attempt has
-//! *rounds*: requests that are in flight together.
+//! - A *run* is the commands that a connection or a sequencer submits together, as one request.
+//! - Its *job* gets it a reply, and ensures that it takes effect at most once.
+//! - An *attempt* takes the request to the owners of its keys. The job makes another only if the
+//!   first certainly had no effect.
+//! - A *round* is the requests to groups that a job has in flight together.
+//!
+//! For example, a lone `SET` is a run of one command, and takes one attempt of one round. If its
+//! slot has moved, that attempt needs further rounds. If its leader fails, the job sends a
+//! [fence](crate::kv::resend), and makes a second attempt unless the `SET` was applied.
 
 mod attempt;
 mod blocking;

@@ -64,12 +64,12 @@ pub(super) struct RunResult {
 impl ScriptJob {
     pub(super) fn read(&mut self, cluster: Cluster<'_>) -> Next {
         let Cluster { server, view, unix_ms, .. } = cluster;
-        let has_dumps = !server.may_read_excerpts(view) && !self.options.has_locks;
+        let has_dumps = !server.may_read_excerpts(view) && !self.has_locks();
         // A request that cannot keep locks can still read under them.
         let may_log = self.conflicts >= CONFLICTS_MAX && (has_dumps || server.supports_0_1_1(view));
         self.conflicts %= CONFLICTS_MAX;
         let may_be_stale = self.allows_stale_reads && self.incomplete_runs < STALE_RUNS_MAX;
-        let (mode, freshness) = if self.options.has_locks {
+        let (mode, freshness) = if self.has_locks() {
             (ReadMode::FirstRound, Freshness::IgnoresLocks)
         } else if may_log {
             (ReadMode::Atomic, Freshness::MayBeStale)
@@ -194,7 +194,7 @@ impl ScriptJob {
         let scratch = guesses.into_iter().fold(scratch, Scratch::with_guesses);
         let scratch = scratch
             .with_numbered_messages(!self.options.delegates.is_empty())
-            .with_ignored_locks(self.options.has_locks);
+            .with_ignored_locks(self.has_locks());
         let (id, entry, first_key) = (self.id, self.entry.clone(), self.first_key.clone());
         let (runner, is_batch) = (Arc::clone(&self.runner), self.is_batch);
         move |view| {
@@ -224,7 +224,7 @@ impl ScriptJob {
             self.incomplete_runs = 0;
         }
         let confirms = evaluated.needs_atomic_read();
-        if confirms && self.options.has_locks {
+        if confirms && self.has_locks() {
             return self.start_over(cluster);
         }
         let Some(next) = confirms.then(|| read.attempt.confirm(cluster)).flatten() else {

@@ -12,8 +12,9 @@ use super::{Phase, ScriptJob};
 use crate::kv::distributed::{lock_entry, unlock_entry};
 use crate::kv::request::Envelope;
 use crate::kv::{changed_reply, hash};
+use crate::server::job::attempt::ScriptLocks;
 use crate::server::job::keyed::led_key;
-use crate::server::job::{Cluster, CommitOptions, KeyedJob, Next, Outcomes};
+use crate::server::job::{Cluster, KeyedJob, Next, Outcomes};
 use crate::slots::{SlotList, slot_of};
 use crate::state::Server;
 use crate::state::sequencing::Input;
@@ -52,6 +53,10 @@ impl Drop for LockGuard {
 }
 
 impl ScriptJob {
+    pub(super) fn has_locks(&self) -> bool {
+        self.options.script_locks.are_held()
+    }
+
     pub(super) fn may_keep_locks(&self, Cluster { server, view, .. }: Cluster<'_>) -> bool {
         !self.has_waived_locks && server.supports_script_locks(view)
     }
@@ -70,9 +75,12 @@ impl ScriptJob {
     /// Submits an effects entry.
     pub(super) fn commit(&mut self, entry: Bytes, slots: SlotList, cluster: Cluster<'_>) -> Next {
         let mut options = self.options.clone();
-        if options.has_locks || self.may_keep_locks(cluster) {
+        if self.has_locks() || self.may_keep_locks(cluster) {
             let locator = self.locator(&entry, &slots, cluster);
-            options = CommitOptions { locator: locator.clone(), script: Some(self.id), ..options };
+            options.locator.clone_from(&locator);
+            if !self.has_locks() {
+                options.script_locks = ScriptLocks::Wanted(self.id);
+            }
             self.guard.get_or_insert_with(|| {
                 let server = Arc::clone(self.runner.server());
                 LockGuard { server, shard: cluster.shard, script: self.id, locator }
@@ -99,7 +107,8 @@ impl ScriptJob {
     /// Continues after a commit that has had no effect, and has kept its locks.
     pub(super) fn after_suspension(&mut self, cluster: Cluster<'_>) -> Next {
         cluster.report.borrow_mut().is_contended = true;
-        (self.options.has_locks, self.options.yields, self.conflicts) = (true, false, 0);
+        self.options.script_locks = ScriptLocks::Held(self.id);
+        (self.options.yields, self.conflicts) = (false, 0);
         self.versions.clear();
         self.start(cluster)
     }
@@ -128,7 +137,7 @@ impl ScriptJob {
     }
 
     pub(super) fn release_locks(&mut self, cluster: Cluster<'_>) {
-        if self.options.has_locks {
+        if self.has_locks() {
             self.send_unlock(cluster);
         }
         self.forget_locks();
@@ -136,7 +145,7 @@ impl ScriptJob {
 
     /// Call it when the transaction has ended.
     pub(super) fn forget_locks(&mut self) {
-        self.options.has_locks = false;
+        self.options.script_locks = ScriptLocks::NotKept;
         if let Some(mut guard) = self.guard.take() {
             guard.locator = None;
         }

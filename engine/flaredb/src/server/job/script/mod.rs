@@ -261,7 +261,7 @@ impl ScriptJob {
     fn runs_on_leader(&self, cluster: Cluster<'_>) -> bool {
         // A leader would neither cache the replies of delegates nor take over the locks.
         let is_possible =
-            !self.needs_copies && self.options.delegates.is_empty() && !self.options.has_locks;
+            !self.needs_copies && self.options.delegates.is_empty() && !self.has_locks();
         is_possible && (self.tries_first_slot || self.has_one_leader(cluster))
     }
 
@@ -313,7 +313,7 @@ impl ScriptJob {
                 }
             }
             (Next::Finish(Ok(reply)), Phase::Commit(job)) if distributed::is_suspended(&reply) => {
-                self.options.skips_session = job.skips_session();
+                self.options.session = job.session();
                 self.after_suspension(cluster)
             }
             (Next::Finish(Ok(reply)), phase) if is_changed(&reply) => {
@@ -359,7 +359,7 @@ impl ScriptJob {
 
     /// Fails the request because of a limit that another attempt would exceed too.
     fn abort(&mut self, error: &str, cluster: Cluster<'_>) -> Next {
-        if self.has_stale_read || self.options.has_locks {
+        if self.has_stale_read || self.has_locks() {
             return self.start_over(cluster);
         }
         let first_key = self.first_key.as_deref().unwrap_or_default();
@@ -368,7 +368,7 @@ impl ScriptJob {
 
     /// Repeats a request that has exceeded a limit on values that may be stale.
     fn start_over(&mut self, cluster: Cluster<'_>) -> Next {
-        if self.options.has_locks {
+        if self.has_locks() {
             self.release_locks(cluster);
             // A leader has fewer limits.
             self.needs_copies = Envelope::of_entry(&self.entry).has_command_call();
