@@ -168,7 +168,8 @@ pub struct ProtocolContext<'a> {
     pub(crate) closing: &'a mut bool,
     pub(crate) dismissed: bool,
     pub(crate) is_input_closed: bool,
-    pub(crate) is_over_output_limit: bool,
+    pub(crate) unsent_bytes: usize,
+    pub(crate) unsent_bytes_max: usize,
     pub(crate) held: bool,
     pub(crate) view: &'a NodeView,
     pub(crate) unix_micros: u64,
@@ -200,7 +201,8 @@ impl<'a> ProtocolContext<'a> {
             closing,
             dismissed: false,
             is_input_closed: false,
-            is_over_output_limit: false,
+            unsent_bytes: 0,
+            unsent_bytes_max: usize::MAX,
             held: false,
             view,
             unix_micros: unix_ms * 1000,
@@ -241,7 +243,13 @@ impl<'a> ProtocolContext<'a> {
     /// should then replace a large reply with an error, if its request has had no effect.
     #[must_use]
     pub fn is_over_output_limit(&self) -> bool {
-        self.is_over_output_limit
+        self.exceeds_output_limit_by(1)
+    }
+
+    /// Returns whether those replies exceed `factor` times their limit.
+    #[must_use]
+    pub fn exceeds_output_limit_by(&self, factor: usize) -> bool {
+        self.unsent_bytes > self.unsent_bytes_max.saturating_mul(factor)
     }
 
     /// Returns the waker of this connection.

@@ -7,7 +7,7 @@ use super::{Call, CommandError, CommandResult, Spec};
 use crate::kv::entry::{ExpireIf, FieldAnswer, Life, hash_expire, hash_set_for};
 use crate::kv::query::{LifeUnit, hash_lives, hash_many};
 use crate::resp::number::parse_i64;
-use crate::spec::{DENY_OOM, FAST, ImportRule, Keys, Meta, READ, WRITE, tip};
+use crate::spec::{DENY_OOM, FAST, ImportRule, Keys, Meta, READ, RETURNS, WRITE, tip};
 
 /// The latest Unix time in ms at which a field may expire, as in Redis.
 pub(crate) const FIELD_DEADLINE_MAX: u64 = (1 << 46) - 1;
@@ -63,11 +63,11 @@ pub(super) const COMMANDS: &[Spec] = &[
     Meta::new("hpexpiretime", -5, Keys::FIRST, READ | FAST)
         .docs("key FIELDS numfields field ...", "Returns field expiry in Unix milliseconds.")
         .run(|call| lives(call, true, true)),
-    Meta::new("hgetdel", -5, Keys::FIRST, WRITE | FAST)
+    Meta::new("hgetdel", -5, Keys::FIRST, WRITE | FAST | RETURNS)
         .docs("key FIELDS numfields field ...", "Returns and deletes hash fields.")
         .key_use(&["RW access delete"])
         .run(hgetdel),
-    Meta::new("hgetex", -5, Keys::FIRST, WRITE | FAST)
+    Meta::new("hgetex", -5, Keys::FIRST, WRITE | FAST | RETURNS)
         .docs(
             "key [EX seconds | PX milliseconds | EXAT unix-time | PXAT unix-time | PERSIST] \
              FIELDS numfields field ...",

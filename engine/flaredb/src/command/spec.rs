@@ -185,6 +185,11 @@ impl Spec {
         keys.max(self.keys.are_movable().into())
     }
 
+    /// Whether it is a write or a script that may return stored data, as SET does only with GET.
+    pub(crate) fn returns_data(&self, args: &Args<'_>) -> bool {
+        self.has(RETURNS) && self.key_use_by.is_none_or(|key_use| key_use(args).contains("access"))
+    }
+
     pub(crate) fn publishes(&self) -> bool {
         matches!(self.role, Role::Publish(_))
     }

@@ -9,6 +9,7 @@ mod failover;
 mod groups;
 mod keyspace;
 mod notifications;
+mod output_limit;
 mod overload;
 mod routing;
 mod users;

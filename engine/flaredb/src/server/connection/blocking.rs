@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::{GroupId, Op, Outcome, ProtocolContext};
 
+use super::reply_queue::LONG_BYTES_MIN;
 use super::{Connection, State};
 use crate::command::CommandError;
 use crate::kv::blocking::{BlockingCommand, Registrations, Waiter, WaiterId};
@@ -104,6 +105,7 @@ impl Connection {
     /// Queues the reply. The wait is no latency, so the command is counted without any.
     fn end_blocking(&mut self, outcome: Outcome, context: &mut ProtocolContext<'_>) {
         self.server.client_counters(self.shard).times.record(self.trace.command, 0);
+        self.had_short_reply = outcome.as_ref().is_ok_and(|reply| reply.len() <= LONG_BYTES_MIN);
         self.waiting_bytes += outcome.as_ref().map_or(0, Bytes::len);
         self.push(0, Route::default(), 0, false, State::Known(outcome));
         self.queue.back_mut().into_iter().for_each(|reply| reply.is_muted = self.blocking.is_muted);

@@ -45,6 +45,9 @@ impl Connection {
         let Some(path) = self.route(spec, span, context) else { return };
         if spec.has(DENY_OOM) && once.is_none() && self.server.must_refuse_growth(context.view()) {
             self.reject(&CommandError::FULL, context);
+        } else if context.is_over_output_limit() && self.lacks_room_for_reply(spec, &args, context)
+        {
+            self.refuse_for_output(span, context);
         } else if self.session.transaction.is_none() || spec.has(NO_QUEUE) {
             self.invoke(spec, args, once, path, context);
         } else if once.is_some() {
@@ -196,6 +199,7 @@ impl Connection {
     ) {
         // The handler of EXEC takes the transaction.
         let exec = (spec.role == Role::Exec).then(|| self.describe_exec());
+        let is_read_only_exec = exec.is_some() && self.has_queued_only_reads();
         let (now, micros, view) = (self.now, context.unix_micros(), context.view());
         let direct = self.queue.is_empty();
         let out = if direct { context.output() } else { &mut self.scratch };
@@ -222,7 +226,11 @@ impl Connection {
                 self.trace.transform = exec.map(|(_, transform)| transform);
                 let steps = exec.map_or(0, |(steps, _)| steps);
                 self.select_at_commit(matches!(path, Path::Job));
+                let place = self.queue.len();
                 self.submit_to_slot(slot, op, steps, path, context);
+                if let Some(pending) = self.queue.get_mut(place) {
+                    pending.is_read_only_exec = is_read_only_exec;
+                }
             }
             Ok(Action::Watch(keys, op)) => {
                 self.watch(keys);

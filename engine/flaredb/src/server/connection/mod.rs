@@ -41,6 +41,7 @@ mod forward;
 mod keyspace;
 mod monitor;
 mod order;
+mod output_limit;
 mod oversized;
 mod pubsub;
 mod reply_queue;
@@ -100,6 +101,8 @@ pub struct Connection {
     waiting_bytes: usize,
     /// An unsent reply may have a value of over [`LARGE_VALUE_BYTES`].
     has_large_reply: bool,
+    /// Its last reply from a group had at most [`LONG_BYTES_MIN`] bytes.
+    had_short_reply: bool,
     scratch: Vec<u8>,
     /// Whether the client may not connect from where it is.
     denied: bool,
@@ -126,6 +129,8 @@ struct Pending {
     is_muted: bool,
     /// Its reply is a part of the reply to a batch.
     is_batched: bool,
+    /// It is an EXEC whose commands all read.
+    is_read_only_exec: bool,
     state: State,
 }
 
@@ -184,6 +189,7 @@ impl Connection {
             kept_words: Default::default(),
             waiting_bytes: 0,
             has_large_reply: false,
+            had_short_reply: false,
             scratch: Vec::new(),
             denied,
             protocol_error: false,
@@ -245,6 +251,7 @@ impl Connection {
             writes,
             is_muted,
             is_batched: false,
+            is_read_only_exec: false,
             state,
         });
     }
@@ -361,6 +368,7 @@ impl Connection {
         self.pubsub.settle(ticket, pending.writes, &outcome);
         let length = outcome.as_ref().map_or(0, Bytes::len);
         self.budget.done(pending.keys, length);
+        self.had_short_reply = outcome.is_ok() && length <= LONG_BYTES_MIN;
         if place == 0 && length <= LONG_BYTES_MIN && !is_behind(context) {
             // The fast path: nothing waits before it.
             let counters = self.server.client_counters(self.shard);

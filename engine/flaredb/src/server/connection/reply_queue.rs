@@ -4,21 +4,17 @@
 //! so queueing them does not copy them.
 
 use bytes::{Buf, Bytes};
-use engine::{Outcome, ProtocolContext, Ticket};
+use engine::{Outcome, ProtocolContext};
 
-use super::{Connection, LARGE_VALUE_BYTES, Pending, State};
+use super::{Connection, Pending, State};
 use crate::kv::{ANSWER_BYTES_MAX, Answer, Items, TOO_LONG, failure, resp_header_bytes};
 use crate::resp::Writer;
 use crate::server::render;
-use crate::state::permits::OVERLOADED;
 
 /// Nothing is added to the output while this many bytes are waiting to be sent.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
 /// A byte string longer than this leaves in pieces.
 pub(super) const LONG_BYTES_MIN: usize = 64 << 10;
-
-const REPLY_DROPPED: &str = "ERR the reply was dropped because unsent replies exceed \
-                             core_client_output_bytes_max; read again later";
 
 /// Whether the client has yet to read earlier output.
 pub(super) fn is_behind(context: &mut ProtocolContext<'_>) -> bool {
@@ -57,28 +53,6 @@ pub(super) fn within_limit(answer: Bytes) -> Bytes {
 }
 
 impl Connection {
-    /// Refuses a read with a large reply while the core is over its output limit. The size was
-    /// unknown when the read was admitted.
-    #[inline]
-    pub(super) fn limit_output(
-        &self,
-        ticket: Ticket,
-        outcome: Outcome,
-        context: &ProtocolContext<'_>,
-    ) -> Outcome {
-        let is_large = |reply: &Bytes| reply.len() > LARGE_VALUE_BYTES;
-        if !(context.is_over_output_limit() && outcome.as_ref().is_ok_and(is_large)) {
-            return outcome;
-        }
-        match self.queue.iter().skip(self.place_of(ticket)).position(|pending| pending.writes) {
-            None => Err(OVERLOADED),
-            // The reply to a write may be the only copy of the data that it has removed.
-            Some(0) => outcome,
-            // OVERLOADED would promise that the later write has not overtaken it.
-            Some(_) => Ok(failure(REPLY_DROPPED)),
-        }
-    }
-
     /// Sends the replies at the front of the queue that are known, as far as there is room.
     pub(super) fn flush(&mut self, context: &mut ProtocolContext<'_>) {
         let view = context.view();

@@ -137,6 +137,15 @@ impl Connection {
         (steps.len(), if has_names { Transform::ExecutedWithNames } else { Transform::Executed })
     }
 
+    pub(super) fn has_queued_only_reads(&self) -> bool {
+        let is_read = |queued: &Queued| match queued {
+            Queued::Step(step) => matches!(Step::decode(step), Some(Step::Read(_))),
+            Queued::Names(_) => true,
+            Queued::Command(..) => false,
+        };
+        self.session.transaction.as_ref().is_some_and(|open| open.steps.iter().all(is_read))
+    }
+
     /// The transaction is over and has done nothing.
     pub(super) fn end_transaction(&mut self) {
         self.session.transaction = None;
