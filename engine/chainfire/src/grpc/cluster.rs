@@ -9,7 +9,7 @@ use tonic::Code;
 
 use super::Shared;
 use super::lease::random;
-use super::status::GrpcError;
+use super::status::{GrpcError, change_failure};
 use crate::api::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
@@ -109,14 +109,16 @@ pub(super) async fn add(
     shared.done(What::Introduce(member.clone())).await?;
     let added = shared.node.add_learner(NodeId(id)).await;
     if let Err(error) = added {
+        let error = change_failure(error, shared.has_leader());
         // Best effort: a leftover record of a non-member is never listed.
         let _ = shared.done(What::Forget(id)).await;
-        return Err(error.into());
+        return Err(error);
     }
     let (header, members) = members(&shared).await?;
     if let Err(error) = check_unused(&members, id, &member.peer_urls) {
         // A concurrent request added the same address.
-        shared.node.remove(NodeId(id)).await?;
+        let removed = shared.node.remove(NodeId(id)).await;
+        removed.map_err(|error| change_failure(error, shared.has_leader()))?;
         let _ = shared.done(What::Forget(id)).await;
         return Err(error);
     }
@@ -141,12 +143,13 @@ pub(super) async fn remove(
         }
     }
     if let Err(error) = shared.node.remove(NodeId(request.id)).await {
+        let has_leader = shared.has_leader();
         if is_self {
             // If this fails too, the member registers again at its next start.
             let _ = shared.done(What::Introduce(member)).await;
         }
         let is_unsafe = error == ChangeError::Refused(ChangeRefusal::Behind);
-        return Err(if is_unsafe { unhealthy() } else { error.into() });
+        return Err(if is_unsafe { unhealthy() } else { change_failure(error, has_leader) });
     }
     if !is_self {
         // Best effort, and without waiting for the election that follows a leader's removal.
@@ -195,7 +198,8 @@ pub(super) async fn promote(
     request: MemberPromoteRequest,
 ) -> Result<MemberPromoteResponse, GrpcError> {
     find(&shared, request.id).await?;
-    shared.node.promote(NodeId(request.id)).await?;
+    let promoted = shared.node.promote(NodeId(request.id)).await;
+    promoted.map_err(|error| change_failure(error, shared.has_leader()))?;
     let (header, members) = members(&shared).await?;
     Ok(MemberPromoteResponse { header, members })
 }

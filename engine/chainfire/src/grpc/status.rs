@@ -132,25 +132,24 @@ pub(super) fn read_failure(error: ReadError, has_leader: bool) -> GrpcError {
     }
 }
 
-impl From<ChangeError> for GrpcError {
-    fn from(error: ChangeError) -> Self {
-        let text = match error {
-            ChangeError::Failed(error) => return error.into(),
-            ChangeError::Refused(ChangeRefusal::NotAMember) => {
-                return Self::new(Code::NotFound, "etcdserver: member not found");
-            }
-            ChangeError::Refused(ChangeRefusal::Behind) => {
-                "etcdserver: can only promote a learner member which is in sync with leader"
-            }
-            ChangeError::Refused(ChangeRefusal::Unchanged) => {
-                "etcdserver: can only promote a learner member"
-            }
-            ChangeError::Refused(ChangeRefusal::LastVoter | ChangeRefusal::TooMany) => {
-                "etcdserver: re-configuration failed due to not enough started members"
-            }
-        };
-        Self::new(Code::FailedPrecondition, text)
-    }
+/// Converts the error of a membership change.
+pub(super) fn change_failure(error: ChangeError, has_leader: bool) -> GrpcError {
+    let text = match error {
+        ChangeError::Failed(error) => return write_failure(error, has_leader),
+        ChangeError::Refused(ChangeRefusal::NotAMember) => {
+            return GrpcError::new(Code::NotFound, "etcdserver: member not found");
+        }
+        ChangeError::Refused(ChangeRefusal::Behind) => {
+            "etcdserver: can only promote a learner member which is in sync with leader"
+        }
+        ChangeError::Refused(ChangeRefusal::Unchanged) => {
+            "etcdserver: can only promote a learner member"
+        }
+        ChangeError::Refused(ChangeRefusal::LastVoter | ChangeRefusal::TooMany) => {
+            "etcdserver: re-configuration failed due to not enough started members"
+        }
+    };
+    GrpcError::new(Code::FailedPrecondition, text)
 }
 
 impl From<TransferError> for GrpcError {
@@ -179,8 +178,9 @@ mod tests {
     fn a_timeout_reports_no_leader_only_if_there_is_none() {
         let write = |has_leader| write_failure(WriteError::NotTaken, has_leader).1;
         let read = |has_leader| read_failure(ReadError::NotConfirmed, has_leader).1;
-        assert_eq!([write(false), read(false)], ["etcdserver: no leader"; 2]);
-        assert_eq!(write(true), "etcdserver: too many requests");
+        let change = |has_leader| change_failure(WriteError::NotTaken.into(), has_leader).1;
+        assert_eq!([write(false), read(false), change(false)], ["etcdserver: no leader"; 3]);
+        assert_eq!([write(true), change(true)], ["etcdserver: too many requests"; 2]);
         assert_eq!(read(true), "etcdserver: request timed out");
         assert_eq!(write_failure(WriteError::Uncertain, true).1, "etcdserver: request timed out");
     }

@@ -21,6 +21,7 @@ mod identity;
 mod library;
 mod members;
 mod mirror;
+mod overload;
 mod repair;
 mod resources;
 mod restarts;
