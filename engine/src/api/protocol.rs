@@ -12,6 +12,7 @@ use raft_core::GroupId;
 use wal::alias::forward;
 
 use super::connection_stats::ConnectionStats;
+use super::cut::follower_read;
 use super::request::{Op, Outcome};
 use super::view::NodeView;
 use super::waker::{ConnectionWaker, WakeQueue};
@@ -282,6 +283,14 @@ impl<'a> ProtocolContext<'a> {
     pub fn forward(&mut self, group: GroupId, op: Op, ticket: Ticket) {
         self.forwarded.push(self.requests.len());
         self.submit(group, op, ticket);
+    }
+
+    /// Submits a linearizable query for this node's replica, like
+    /// [`Client::read_on_follower`](crate::Client::read_on_follower). It has no order with the
+    /// connection's later requests, so await its outcome before submitting a write.
+    pub fn read_on_follower(&mut self, group: GroupId, query: impl AsRef<[u8]>, ticket: Ticket) {
+        let (address, op) = follower_read(group, query.as_ref(), self.view);
+        self.submit(address, op, ticket);
     }
 
     /// Submits a request that does nothing, and whose outcome comes at the next tick. Use it to
