@@ -1,4 +1,4 @@
-//! Runs three FlareDB nodes until standard input ends, and prints their loop iterations and frames.
+//! Runs FlareDB nodes until standard input ends, and prints their loop iterations and frames.
 //! Unlike `flaredb dev`, it can lengthen the tick, and it starts no HTTP port and no periodic
 //! threads, whose work would grow with the slowdown of valgrind.
 

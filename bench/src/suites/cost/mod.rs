@@ -17,8 +17,8 @@ use runs::Runner;
 
 /// The runs whose median decides on a suspected regression. One run can be several percent off.
 const CONFIRMING_RUNS: u64 = 5;
-/// FlareDB's default for three nodes.
-const GROUPS_PER_CORE: u64 = 6;
+/// FlareDB's default number of groups for each core of the cluster.
+const GROUPS_PER_CORE: u64 = 2;
 
 const EXAMPLES: &str = "Examples:
   bench cost --dir /var/lib/flaredb --json cost.json
@@ -28,9 +28,9 @@ const EXAMPLES: &str = "Examples:
 
 Build first: cargo build --release -p bench -p bench-cost";
 
-/// The system under test. Each runs three nodes in one process.
+/// The system under test. Its nodes, three unless stated, run in one process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ValueEnum)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 enum System {
     /// The engine with a counter as its state machine.
     Library,
@@ -42,6 +42,12 @@ enum System {
     Cluster,
     /// FlareDB with 48 unpipelined clients on the standalone port.
     Standalone,
+    /// FlareDB with pipelines of 16 on the standalone port.
+    Pipelined,
+    /// One FlareDB node of one core, with pipelines of 16 on the cluster port.
+    SingleCluster,
+    /// One FlareDB node of one core, with pipelines of 16 on the standalone port.
+    SingleStandalone,
 }
 
 impl System {
@@ -53,6 +59,24 @@ impl System {
         matches!(self, Self::Cluster | Self::Standalone)
     }
 
+    fn uses_standalone_port(self) -> bool {
+        matches!(self, Self::Standalone | Self::Pipelined | Self::SingleStandalone)
+    }
+
+    fn nodes(self) -> u64 {
+        if matches!(self, Self::SingleCluster | Self::SingleStandalone) { 1 } else { 3 }
+    }
+
+    /// The group counts to measure.
+    fn groups(self, args: &CostArgs) -> Vec<u64> {
+        let default = |cores: &u64| cores * self.nodes() * GROUPS_PER_CORE;
+        match self {
+            Self::Library | Self::Disk | Self::Flaredb => args.groups.clone(),
+            Self::SingleCluster | Self::SingleStandalone => vec![default(&1)],
+            _ => args.cores.iter().map(default).collect(),
+        }
+    }
+
     /// The requests by which a run is longer than its base.
     fn requests(self) -> u64 {
         if self.is_unpipelined() { 20_000 } else { 60_000 }
@@ -60,7 +84,10 @@ impl System {
 
     /// The cores per node that go with this many groups.
     fn cores(self, groups: u64) -> u64 {
-        if self.is_unpipelined() { groups / GROUPS_PER_CORE } else { 1 }
+        match self {
+            Self::Library | Self::Disk | Self::Flaredb => 1,
+            _ => groups / (self.nodes() * GROUPS_PER_CORE),
+        }
     }
 }
 
@@ -96,6 +123,9 @@ impl fmt::Display for Point {
             System::Flaredb => format!("FlareDB {command}, {groups} groups"),
             System::Cluster => format!("cluster {command}, {cores} cores"),
             System::Standalone => format!("standalone {command}, {cores} cores"),
+            System::Pipelined => format!("pipelined standalone {command}, {cores} cores"),
+            System::SingleCluster => format!("pipelined cluster {command}, one node"),
+            System::SingleStandalone => format!("pipelined standalone {command}, one node"),
         })
     }
 }
@@ -106,7 +136,8 @@ impl fmt::Display for Point {
 pub(crate) struct CostArgs {
     /// Systems to measure, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',')]
-    #[arg(default_value = "library,disk,flaredb,cluster,standalone")]
+    #[arg(default_value = "library,disk,flaredb,cluster,standalone,pipelined,single-cluster,\
+                           single-standalone")]
     system: Vec<System>,
     /// Requests to measure, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "write,read")]
@@ -115,7 +146,7 @@ pub(crate) struct CostArgs {
     #[arg(long, value_delimiter = ',', default_value = "6,300,3000")]
     #[arg(value_parser = value_parser!(u64).range(3..=16_384))]
     groups: Vec<u64>,
-    /// Cores per node for cluster and standalone, comma-separated.
+    /// Cores per node for cluster, standalone and pipelined, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "1,4")]
     #[arg(value_parser = value_parser!(u64).range(1..=64))]
     cores: Vec<u64>,
@@ -143,8 +174,7 @@ pub(crate) fn run(args: &CostArgs) -> Result<Report, BenchError> {
     let mut report = CostReport::default();
     for run in 1..=args.runs {
         for &system in &args.system {
-            let by_cores = Vec::from_iter(args.cores.iter().map(|cores| cores * GROUPS_PER_CORE));
-            for &groups in if system.is_unpipelined() { &by_cores } else { &args.groups } {
+            for groups in system.groups(args) {
                 let base = runner.run(system, groups, None)?;
                 for &request in &args.request {
                     let profile = runner.run(system, groups, Some(request))?;

@@ -42,7 +42,7 @@ impl Row {
     }
 
     fn cells(&self) -> Cells {
-        let mut cells = Cells::new("per request, three replicas", self.point);
+        let mut cells = Cells::new("per request, all replicas", self.point);
         for (name, count) in QUANTITIES {
             cells = cells.number(name, self.median(count));
         }

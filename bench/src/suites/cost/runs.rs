@@ -57,8 +57,9 @@ impl Runner {
         }
         let scratch = Scratch::new(&self.dir, "cost")?;
         let (counts, log) = (scratch.path().join("counts"), scratch.path().join("log"));
-        let ports = free_ports(9)?;
-        let (peers, clients, standalone) = (&ports[..3], &ports[3..6], &ports[6..]);
+        let nodes = system.nodes() as usize;
+        let ports = free_ports(3 * nodes)?;
+        let [peers, clients, standalone] = [0, 1, 2].map(|kind| &ports[kind * nodes..][..nodes]);
         let list = |ports: &[u16]| Vec::from_iter(ports.iter().map(u16::to_string)).join(",");
         let mut command = cachegrind::command(&program, &counts, system.is_unpipelined());
         command.arg(groups.to_string()).arg(TICK_MS).arg(scratch.path()).arg(list(peers));
@@ -147,7 +148,7 @@ fn load_flaredb(
         let keys = client.keys.clone();
         keys.chunks(PIPELINE).try_for_each(|keys| client.send(Request::Write, keys))
     })?;
-    if system == System::Standalone {
+    if system.uses_standalone_port() {
         for (client, &port) in clients.iter_mut().zip(standalone_ports.iter().cycle()) {
             client.connection = Connection::open(local(port), TIMEOUT)?;
             client.keys = (0..KEYS).map(key).collect();
