@@ -16,6 +16,8 @@ pub struct ApplyBatch<'a> {
     is_suspended: bool,
     /// [`ApplyBatch::end_step`] may end the batch.
     has_steps: bool,
+    /// The position of the last entry that was passed to [`ApplyBatch::repeat_entry`].
+    repeated: Option<usize>,
 }
 
 /// A batch ends once its replies exceed this many bytes. This also bounds memory on followers,
@@ -103,7 +105,15 @@ impl<'a> ApplyBatch<'a> {
     #[inline(always)]
     pub(crate) fn within(slice: Slice, entries: &'a [Entry], replies: &'a mut Replies) -> Self {
         replies.clear();
-        Self { entries, next: 0, replies, slice, is_suspended: false, has_steps: true }
+        Self {
+            entries,
+            next: 0,
+            replies,
+            slice,
+            is_suspended: false,
+            has_steps: true,
+            repeated: None,
+        }
     }
 
     /// Like [`ApplyBatch::within`], but the batch ends only after an entry.
@@ -129,7 +139,13 @@ impl<'a> ApplyBatch<'a> {
 
     /// Returns the number of entries consumed. One that the state machine ignores counts too.
     pub(crate) fn taken(&self) -> usize {
-        self.next.max(usize::from(!self.is_suspended))
+        self.next.max(usize::from(!self.is_suspended && self.repeated.is_none()))
+    }
+
+    /// Returns the entry that is partly applied, if there is one.
+    #[inline]
+    pub(crate) fn unfinished(&self) -> Option<LogId> {
+        (self.repeated == Some(self.next)).then(|| self.entries[self.next].id)
     }
 
     pub(crate) fn last_taken(&self) -> Option<LogId> {
@@ -174,6 +190,23 @@ impl<'a> ApplyBatch<'a> {
             self.is_suspended = self.slice.is_spent();
         }
         !self.is_suspended
+    }
+
+    /// Ends one step of applying the current entry, and discards its reply so far. Continue with
+    /// [`ApplyBatch::next_entry`], which returns that entry again, in this batch or a later one.
+    ///
+    /// Unlike with [`ApplyBatch::end_step`], a step may change the replicated state. Linearizable
+    /// reads, digests, cuts and new snapshots wait for the last step. Stale reads do not, and the
+    /// mail of earlier steps is sent. An on-disk state machine takes all steps in one batch.
+    ///
+    /// # Panics
+    /// Unless it follows a call of `next_entry` that has returned an entry.
+    pub fn repeat_entry(&mut self) {
+        assert!(self.replies.ends.len() < self.next, "there is no current entry to repeat");
+        self.next -= 1;
+        self.repeated = Some(self.next);
+        self.replies.bytes.truncate(self.replies.ends.last().copied().unwrap_or(0));
+        self.end_step();
     }
 
     /// Returns the next entry and the buffer to append its reply to. The reply ends at the next

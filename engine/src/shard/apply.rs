@@ -261,6 +261,9 @@ impl<S: Storage> Shard<S> {
             let applied;
             (applied, rest) = rest.split_at(batch.taken());
             self.slice = batch.slice();
+            if let Some(entry) = batch.unfinished() {
+                self.backlog.note_unfinished(group, entry.index);
+            }
             self.metrics.entries_applied.add(applied.len() as u64);
             if !replica.writes.is_empty() {
                 self.reply_to_applied(group, applied, io);

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use raft_core::{Entries, GroupId, Storage, Tick};
+use raft_core::{Entries, GroupId, Index, Storage, Tick};
 
 use super::apply::Progress;
 use super::replica::WaitingRead;
@@ -46,6 +46,8 @@ pub(super) struct Backlog {
     suspended: BTreeMap<GroupId, SuspendedRead>,
     /// The groups of these reads, oldest first.
     read_order: Vec<GroupId>,
+    /// The last entry of each group in the middle of which a slice has ended.
+    unfinished: BTreeMap<GroupId, Index>,
     overloaded_until: Tick,
 }
 
@@ -63,6 +65,16 @@ impl Backlog {
     #[inline]
     pub(super) fn contains(&self, group: GroupId) -> bool {
         !self.is_empty() && self.parts.contains_key(&group)
+    }
+
+    #[cold]
+    pub(super) fn note_unfinished(&mut self, group: GroupId, entry: Index) {
+        self.unfinished.insert(group, entry);
+    }
+
+    /// Whether the group's state includes a part of the entry after `applied`.
+    pub(super) fn is_within_entry(&self, group: GroupId, applied: Index) -> bool {
+        self.unfinished.get(&group).is_some_and(|entry| *entry > applied)
     }
 
     /// Gives a group a turn, unless it has one. Returns its waiting parts.
@@ -143,6 +155,7 @@ impl<S: Storage> Shard<S> {
                 }
             }
         }
+        self.backlog.unfinished.remove(&group);
         let _ = self.raft.pause_apply(group, self.backlog.suspended.contains_key(&group));
     }
 
@@ -201,6 +214,7 @@ impl<S: Storage> Shard<S> {
     /// as delivered, so it reports no outcome for their writes. Its delivery stays paused.
     pub(super) fn drop_backlog(&mut self, group: GroupId, io: &mut impl Effects) {
         self.finish_suspended_read(group, io);
+        self.backlog.unfinished.remove(&group);
         let parts = self.backlog.parts.remove(&group);
         for entry in parts.iter().flatten().flatten() {
             self.reply_uncertain(group, entry.id, io);

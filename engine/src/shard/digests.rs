@@ -85,6 +85,9 @@ impl<S: Storage> Shard<S> {
 
     /// The state is that of `index`. Computes its digest, if that was requested.
     fn take_digest(&mut self, group: GroupId, index: Index) {
+        if self.backlog.is_within_entry(group, index) {
+            return;
+        }
         let request = self.digests.requests.get_mut(&(group, index));
         let Some((progress @ Progress::AwaitingIndex, _)) = request else { return };
         if self.disk.is_enabled() {

@@ -1,5 +1,7 @@
 //! What a state machine provides to take part in transactions.
 
+use std::task::Poll;
+
 use bytes::Bytes;
 use raft_core::GroupId;
 
@@ -20,6 +22,12 @@ pub trait Participant {
     /// An error releases the locks, aborts the transaction and becomes its reply.
     fn prepare(&mut self, keys: &[&[u8]], input: &[u8]) -> Result<Bytes, Bytes>;
 
+    /// Like [`Participant::prepare`], for a vote that takes long. `Pending`
+    /// [pauses](crate::Transactions::is_paused) the transactions, whose next step repeats the call.
+    fn prepare_step(&mut self, keys: &[&[u8]], input: &[u8]) -> Poll<Result<Bytes, Bytes>> {
+        Poll::Ready(self.prepare(keys, input))
+    }
+
     /// On the coordinator: the transaction waits for a lock in some group. May be called several
     /// times. Returns a replacement for `plan`, for example to report the wait in the reply.
     ///
@@ -38,6 +46,11 @@ pub trait Participant {
     /// Does this group's work of a committed transaction, which cannot fail any more. It may touch
     /// only the locked keys. Returns the result for [`Participant::finish`].
     fn commit(&mut self, work: &[u8]) -> Bytes;
+
+    /// Like [`Participant::prepare_step`], for [`Participant::commit`].
+    fn commit_step(&mut self, work: &[u8]) -> Poll<Bytes> {
+        Poll::Ready(self.commit(work))
+    }
 
     /// On the coordinator: returns the reply of a committed transaction, unless its decision had
     /// one. A result is `None` if it is too large, as for votes, or if its group was destroyed.

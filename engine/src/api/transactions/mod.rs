@@ -14,6 +14,7 @@ mod locks;
 mod message;
 mod participant;
 mod snapshot;
+mod steps;
 mod suspension;
 #[cfg(test)]
 mod tests;
@@ -29,7 +30,7 @@ pub use self::interface::{Decision, Part, Participant, Scope, TransactionStats};
 use self::limits::Limits;
 use self::locks::{Locks, Owner, Request, Target};
 use self::message::{Blob, Body, Message};
-use super::apply_batch::ApplyBatch;
+use self::steps::Paused;
 
 /// A group refuses new work while it has this many transactions, or this many lock requests.
 const REQUESTS_MAX: usize = 1 << 16;
@@ -118,8 +119,9 @@ pub struct Transactions {
     locks: Locks,
     /// By coordinator: the highest transaction with early locks that has committed here.
     last_early_commits: BTreeMap<u64, u64>,
-    /// The messages of this group to itself. Empty between calls.
+    /// The messages of this group to itself. Empty between calls, unless `paused` is set.
     local: VecDeque<Message>,
+    paused: Option<Paused>,
     /// For [`Transactions::end_batch`].
     deferred: Vec<LogId>,
     completed: Vec<(LogId, Option<Bytes>)>,
@@ -148,6 +150,7 @@ impl Transactions {
             locks: Locks::default(),
             last_early_commits: BTreeMap::new(),
             local: VecDeque::new(),
+            paused: None,
             deferred: Vec::new(),
             completed: Vec::new(),
             renewed: Vec::new(),
@@ -277,6 +280,9 @@ impl Transactions {
         self.age_transactions(state);
         // The aborts may let commands run that would time out now.
         self.settle(state);
+        while self.is_paused() {
+            self.step(state);
+        }
         self.age_requests(state);
         self.settle(state);
     }
@@ -297,16 +303,6 @@ impl Transactions {
         self.last_early_commits.remove(&peer.0);
         self.forget_branches(state, peer);
         self.settle(state);
-    }
-
-    /// Hands the deferred and completed replies to the engine. Call it at the end of `apply`.
-    pub fn end_batch(&mut self, batch: &mut ApplyBatch<'_>) {
-        self.deferred.drain(..).for_each(|entry| batch.defer(entry));
-        self.completed.drain(..).for_each(|(entry, reply)| batch.complete(entry, reply));
-        self.renewed.drain(..).for_each(|entry| batch.renew(entry));
-        if let Some(applied) = batch.last_taken() {
-            self.claims.retain(|_, entry| *entry > applied.index);
-        }
     }
 
     /// On the leader: notes that a proposed entry will ask for locks. Call it from
@@ -446,21 +442,8 @@ impl Transactions {
                 self.on_relock(state, id, attempt, keys, input)
             }
             Body::Release => self.on_release(state, id),
-            Body::Commit { work, mode } => self.on_commit(state, id, &work.0, mode),
+            Body::Commit { work, mode } => self.on_commit(state, id, work, mode),
             response => self.on_response(state, from, message.id, response),
-        }
-    }
-
-    /// Takes every step that needs no other group.
-    fn settle(&mut self, state: &mut impl Participant) {
-        loop {
-            if let Some(message) = self.local.pop_front() {
-                self.handle(state, self.group, message);
-            } else if let Some(number) = self.locks.grant_next() {
-                self.on_grant(state, number);
-            } else {
-                return;
-            }
         }
     }
 

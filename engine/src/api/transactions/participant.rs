@@ -1,8 +1,11 @@
 //! A participant's side of a transaction, and the commands that wait for its locks.
 
+use std::task::Poll;
+
 use super::limits::Limits;
 use super::locks::{Owner, Request, Target};
 use super::message::{Blob, Body, CommitMode};
+use super::steps::Paused;
 use super::{Participant, TransactionId, Transactions};
 use crate::plant::Plant;
 use crate::plant_switch;
@@ -40,7 +43,11 @@ impl Transactions {
             Owner::Transaction { id, attempt } => {
                 let keys = Vec::from_iter(request.keys().iter().map(|key| &key.0[..]));
                 let limits = Limits::of(id.number);
-                let body = match state.prepare(&keys, &request.payload.0) {
+                let Poll::Ready(vote) = state.prepare_step(&keys, &request.payload.0) else {
+                    self.paused = Some(Paused::Prepare { request: number });
+                    return;
+                };
+                let body = match vote {
                     Ok(vote) => Body::Locked { attempt, vote: limits.bounded(vote) },
                     Err(reply) => {
                         self.locks.remove(number);
@@ -56,7 +63,7 @@ impl Transactions {
         &mut self,
         state: &mut impl Participant,
         id: TransactionId,
-        work: &[u8],
+        work: Blob,
         mode: CommitMode,
     ) {
         let is_held = self.locks.find(id).is_some_and(|number| self.locks.get(number).granted);
@@ -64,8 +71,14 @@ impl Transactions {
             is_held || plant_switch::has_enabled::<Plant>(),
             "{id:?} commits without its locks"
         );
-        let result =
-            is_held.then(|| state.commit(work)).and_then(|it| Limits::of(id.number).bounded(it));
+        let result = match is_held.then(|| state.commit_step(&work.0)) {
+            Some(Poll::Pending) => {
+                self.paused = Some(Paused::Commit { id, work, mode });
+                return;
+            }
+            Some(Poll::Ready(result)) => Limits::of(id.number).bounded(result),
+            None => None,
+        };
         self.note_commit(id);
         if mode != CommitMode::KeepLocks {
             self.on_release(state, id);

@@ -149,7 +149,12 @@ impl<S: Storage> Shard<S> {
                 return required(replica.id).filter(|_| self.awaits_first_state(replica.id));
             }
             let core = self.raft.replica(replica.id)?;
-            let leads = |at: &LogId| core.role() == Role::Leader && core.term() == at.term;
+            let leads = |at: &LogId| {
+                // Other groups may already have the mail of a partly applied entry.
+                core.role() == Role::Leader
+                    && core.term() == at.term
+                    && !self.backlog.is_within_entry(replica.id, at.index)
+            };
             let leader = position(replica).filter(leads).map(|at| LeaderReport {
                 index: at.index,
                 is_settled: self.panics.query(replica.id, || replica.machine.is_settled())

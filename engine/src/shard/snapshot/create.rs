@@ -47,7 +47,7 @@ impl<S: Storage> Shard<S> {
             return false;
         }
         while !self.is_writing_snapshot() {
-            let Some(group) = self.snapshots.due.pop_front() else {
+            let Some(group) = self.take_due_snapshot() else {
                 return false;
             };
             self.begin_snapshot(group, io);
@@ -69,6 +69,15 @@ impl<S: Storage> Shard<S> {
         // The snapshot may have kept deleted data alive.
         self.garbage.insert(group);
         more
+    }
+
+    /// A group whose next entry is partly applied stays in the queue.
+    fn take_due_snapshot(&mut self) -> Option<GroupId> {
+        let place = self.snapshots.due.iter().position(|group| {
+            let replica = self.replicas.get(*group);
+            replica.is_none_or(|it| !self.backlog.is_within_entry(*group, it.applied.index))
+        })?;
+        self.snapshots.due.remove(place)
     }
 
     pub(in crate::shard) fn is_writing_snapshot(&self) -> bool {

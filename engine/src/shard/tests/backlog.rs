@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::api::apply_batch::ApplyBatch;
+use crate::api::digest::DigestReply;
 use crate::api::read_progress::ReadProgress;
 use crate::api::slice::SliceLength;
 
@@ -252,4 +253,56 @@ fn an_entry_is_prepared_over_several_slices_and_applied_once() {
     for (ticket, reply) in [(1, 3), (10, 1), (2, 6)] {
         assert_eq!(cluster.outcome(0, ticket), Some(&Ok(vec![reply].into())));
     }
+}
+
+/// Applies each entry in three steps, and replies with the number of steps so far.
+#[derive(Default)]
+struct Repeating {
+    steps: u8,
+    /// The steps at the start of each snapshot.
+    snapshots: Vec<u8>,
+}
+
+impl StateMachine for Repeating {
+    fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
+        while let Some((.., reply)) = batch.next_entry() {
+            self.steps += 1;
+            reply.push(self.steps);
+            if self.steps % 3 > 0 {
+                batch.repeat_entry();
+            }
+        }
+    }
+    fn read(&mut self, _: &[u8], reply: &mut Vec<u8>) {
+        reply.push(self.steps);
+        reply.extend(&self.snapshots);
+    }
+    fn digest(&self) -> u64 {
+        self.steps.into()
+    }
+    fn begin_snapshot(&mut self) -> bool {
+        self.snapshots.push(self.steps);
+        false
+    }
+}
+
+#[test]
+fn reads_digests_and_snapshots_wait_for_a_partly_applied_entry() {
+    let mut cluster = sliced();
+    cluster.members[0].shard.replica(GROUP).unwrap().machine = Box::<Repeating>::default();
+    cluster.write(0, 1);
+    turn_until_backlog(&mut cluster, 0);
+    let shard = &mut cluster.members[0].shard;
+    let replica = shard.replica(GROUP).unwrap();
+    let applied = replica.applied.index;
+    assert_eq!(replica.machine.digest(), 1);
+    assert_eq!(shard.poll_digest(GROUP, applied), Ok(DigestReply::Pending.encode()));
+    shard.want_snapshot(GROUP);
+    cluster.read_alone(0, 10);
+    cluster.settle();
+    assert_eq!(cluster.outcome(0, 1), Some(&Ok(vec![3].into())));
+    assert_eq!(cluster.outcome(0, 10).unwrap().as_ref().unwrap()[0], 3);
+    cluster.read_alone(0, 11);
+    cluster.settle();
+    assert_eq!(cluster.outcome(0, 11), Some(&Ok(vec![3, 3].into())));
 }
