@@ -32,9 +32,9 @@ use engine::{
     RestoreError, Staged, Staging, StateMachine, TransactionStats, Transactions,
 };
 
-use self::distributed::{KeysQuery, WriteIndex};
+use self::distributed::{EntryRest, KeysQuery, Transfer, WriteIndex};
 use self::handoff::{GroupSnapshot, Handoffs, NodeOwnership, Ownership};
-use crate::kv::format::{Answer, Query, Write, codec, entry, hash, query};
+use crate::kv::format::{Answer, Query, Write, answer, codec, entry, hash, query};
 use crate::kv::partition::apply::key_to_prefetch;
 use crate::kv::partition::{Descriptor, Partition, entry_version};
 use crate::kv::storage::gauges::KvGauges;
@@ -80,6 +80,9 @@ pub struct Kv {
     proposed_term: engine::Term,
     /// The index of the partition that has a prepared removal for the next entry.
     preparing: Option<usize>,
+    /// Set while an entry is partly applied.
+    transfer: Option<Box<Transfer>>,
+    entry_rest: Option<Box<EntryRest>>,
     write_index: Option<Box<WriteIndex>>,
     /// `None` while no client waits for a key of this replica.
     waiters: Option<Box<blocking::ReplicaWaiters>>,
@@ -173,6 +176,8 @@ impl Kv {
             applied: Index(0),
             proposed_term: engine::Term(0),
             preparing: None,
+            transfer: None,
+            entry_rest: None,
             write_index: None,
             waiters: None,
             stamp: None,
@@ -240,13 +245,22 @@ impl StateMachine for Kv {
             if let Some(classes) = wanted_events {
                 self.record_events(id, classes);
             }
-            let data = match self.staging.receive(data) {
-                None => data,
-                Some(Staged::Complete(entry)) => whole.insert(entry),
-                Some(_) => continue,
-            };
-            self.apply_entry(id, data, reply);
-            self.end_preparation();
+            let reply_start = reply.len();
+            if self.transfer.is_some() {
+                self.continue_entry(reply);
+            } else {
+                let data = match self.staging.receive(data) {
+                    None => data,
+                    Some(Staged::Complete(entry)) => whole.insert(entry),
+                    Some(_) => continue,
+                };
+                self.apply_entry(id, data, reply);
+                self.end_preparation();
+            }
+            if self.transfer.is_some() {
+                self.keep_reply(&reply[reply_start..]);
+                batch.repeat_entry();
+            }
         }
         if let Some(transactions) = &mut self.transactions {
             transactions.end_batch(batch);
@@ -273,6 +287,11 @@ impl StateMachine for Kv {
     }
 
     fn read_shared(&mut self, query: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {
+        // A stale read must not see a part of an entry, so it goes to the leader.
+        if self.transfer.is_some() && query.get(1) == Some(&query::RECENT) {
+            answer::old(reply);
+            return None;
+        }
         self.answer(query, reply)
     }
 

@@ -7,8 +7,11 @@
 //! length-prefixed rest of its key's value, and its fields.
 //! Deadlines are varints: Unix milliseconds plus one, or 0 for none.
 
+mod builder;
+
 use std::sync::Arc;
 
+pub(in crate::kv) use self::builder::ImageBuilder;
 use super::field_order::order_of;
 use super::{Descriptor, Partition};
 use crate::kv::format::codec::{Reader, put_bytes, put_varint};
@@ -23,39 +26,67 @@ const ORDERED_HASH: u8 = 3;
 /// Later than any deadline that a command can set.
 const PLACEHOLDER_DEADLINE: u64 = u64::MAX - (1 << 60);
 
-/// The image of a hash, divided before its first field.
+/// The fields or pages that one step reads, merges or stores.
+pub(in crate::kv) const STEP_FIELDS: usize = 1024;
+
+/// The image of a hash or collection, divided before its first field.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::kv) struct HashImage<'a> {
+pub(in crate::kv) struct SplitImage<'a> {
     pub(in crate::kv) header: &'a [u8],
     pub(in crate::kv) fields: &'a [u8],
     pub(in crate::kv) count: usize,
+    pub(in crate::kv) is_hash: bool,
     /// Some field has a deadline.
     pub(in crate::kv) has_ttl: bool,
 }
 
-impl<'a> HashImage<'a> {
+impl<'a> SplitImage<'a> {
     /// Returns `None` for the image of any other value.
     pub(in crate::kv) fn of(image: &'a [u8]) -> Option<Self> {
         let mut reader = Reader(image);
-        match reader.varint().and_then(|_| reader.u8())? {
+        let kind = reader.varint().and_then(|_| reader.u8())?;
+        match kind {
             HASH => {}
             ORDERED_HASH => _ = reader.bytes()?,
+            COLLECTION => _ = (reader.varint()?, reader.bytes()?),
             _ => return None,
         }
         let (header, fields) = image.split_at(image.len() - reader.0.len());
-        let mut hash = Self { header, fields, count: 0, has_ttl: false };
+        let mut split =
+            Self { header, fields, count: 0, is_hash: kind != COLLECTION, has_ttl: false };
         while !reader.is_empty() {
-            let (deadline, ..) = (reader.varint()?, reader.bytes()?, reader.bytes()?);
-            hash.count += 1;
-            hash.has_ttl |= deadline > 0;
+            let (deadline, ..) = read_field(&mut reader)?;
+            split.count += 1;
+            split.has_ttl |= deadline > 0;
         }
-        Some(hash)
+        Some(split)
     }
+}
+
+/// The progress of storing an image.
+#[derive(Debug)]
+pub(in crate::kv) struct Storing {
+    /// The record of a hash or collection, until it is added after its last field.
+    record: Option<Record>,
+    shift: i64,
+    /// The position of the next field in the image.
+    offset: usize,
+}
+
+impl Storing {
+    pub(in crate::kv) fn is_done(&self) -> bool {
+        self.record.is_none()
+    }
+}
+
+/// Reads the deadline, name and value of a field.
+fn read_field<'a>(reader: &mut Reader<'a>) -> Option<(u64, &'a [u8], &'a [u8])> {
+    Some((reader.varint()?, reader.bytes()?, reader.bytes()?))
 }
 
 /// Returns the number of fields in the image of a hash, and 0 for any other image.
 pub(in crate::kv) fn image_fields(image: &[u8]) -> usize {
-    HashImage::of(image).map_or(0, |hash| hash.count)
+    SplitImage::of(image).filter(|it| it.is_hash).map_or(0, |hash| hash.count)
 }
 
 /// Returns the start of a name as a number that sorts like it. Comparing these loads no records,
@@ -112,12 +143,7 @@ impl Partition {
         bytes_max: usize,
     ) -> Option<Vec<u8>> {
         let mut out = Vec::new();
-        let date = |record: &Record| {
-            record.deadline().map_or(0, |at| {
-                self.clock.date_of(at).saturating_add_signed(shift).saturating_add(1)
-            })
-        };
-        put_varint(&mut out, date(record));
+        put_varint(&mut out, self.encode_deadline(record, shift));
         let Some(head) = record.head() else {
             out.push(STRING);
             return (out.len() + string.len() <= bytes_max).then(|| [&out, string].concat());
@@ -135,7 +161,20 @@ impl Partition {
         } else {
             out.push(HASH);
         }
-        let (mut fields, mut bytes) = (Vec::new(), out.len());
+        self.append_fields(live_fields, shift, bytes_max.saturating_sub(out.len()), &mut out)?;
+        Some(out)
+    }
+
+    /// Appends fields in the order of their names. Returns the bytes that count against the limit
+    /// of an image, or `None` if they exceed `bytes_max`.
+    fn append_fields<'r>(
+        &self,
+        live_fields: impl Iterator<Item = &'r Record>,
+        shift: i64,
+        bytes_max: usize,
+        out: &mut Vec<u8>,
+    ) -> Option<usize> {
+        let (mut fields, mut bytes) = (Vec::new(), 0);
         for record in live_fields {
             bytes += field(record).len() + record.value().len() + 3;
             if bytes > bytes_max {
@@ -145,13 +184,22 @@ impl Partition {
         }
         // Replicas may store fields in different orders, and an image is replicated state.
         fields.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| field(a.1).cmp(field(b.1))));
-        out.reserve(bytes - out.len());
+        out.reserve(bytes);
         for (_, record) in fields {
-            put_varint(&mut out, date(record));
-            put_bytes(&mut out, field(record));
-            put_bytes(&mut out, record.value());
+            put_varint(out, self.encode_deadline(record, shift));
+            put_bytes(out, field(record));
+            put_bytes(out, record.value());
         }
-        Some(out)
+        Some(bytes)
+    }
+
+    fn encode_deadline(&self, record: &Record, shift: i64) -> u64 {
+        let date = record.deadline().map(|at| self.clock.date_of(at));
+        date.map_or(0, |date| date.saturating_add_signed(shift).saturating_add(1))
+    }
+
+    fn decode_deadline(&self, encoded: u64, shift: i64) -> Option<u64> {
+        Some(self.clock.time_of(encoded.checked_sub(1)?.saturating_add_signed(shift)))
     }
 
     /// Returns an image that shows only whether the key exists, and that no real value has.
@@ -182,18 +230,29 @@ impl Partition {
         shift: i64,
         omitted: u64,
     ) -> Option<()> {
-        let (place, clock) = (self.table.place(key), self.clock);
+        let mut storing = self.begin_store(key, image, shift, omitted)?;
+        self.store_fields(&mut storing, image, usize::MAX).map(drop)
+    }
+
+    /// The start of [`Partition::store_part`], up to the first field. Returns `None` if the image
+    /// is empty or malformed.
+    pub(in crate::kv) fn begin_store(
+        &mut self,
+        key: &[u8],
+        image: &[u8],
+        shift: i64,
+        omitted: u64,
+    ) -> Option<Storing> {
+        let place = self.table.place(key);
         self.take(place, key);
         // The transaction may have created the key and removed it again.
         self.watches.note_write(place);
-        let time =
-            |date: u64| Some(clock.time_of(date.checked_sub(1)?.saturating_add_signed(shift)));
         let mut reader = Reader(image);
-        let deadline = time(reader.varint()?);
+        let deadline = self.decode_deadline(reader.varint()?, shift);
         let kind = reader.u8()?;
         if kind == STRING {
             self.put(key, reader.rest(), deadline);
-            return Some(());
+            return Some(Storing { record: None, shift, offset: image.len() });
         }
         let mut head = if kind == COLLECTION { self.new_collection() } else { self.new_hash() };
         head.fields = omitted;
@@ -203,15 +262,34 @@ impl Partition {
         } else if kind == ORDERED_HASH {
             inline = Some(reader.bytes()?);
         }
-        while !reader.is_empty() {
-            let (deadline, name, value) =
-                (time(reader.varint()?), reader.bytes()?, reader.bytes()?);
+        let record = Record::collection(key, head, inline.unwrap_or_default(), deadline);
+        Some(Storing { record: Some(record), shift, offset: image.len() - reader.0.len() })
+    }
+
+    /// Stores up to `count_max` further fields, and the key after the last one. Returns their
+    /// number, or `None` if the image is malformed.
+    pub(in crate::kv) fn store_fields(
+        &mut self,
+        storing: &mut Storing,
+        image: &[u8],
+        count_max: usize,
+    ) -> Option<usize> {
+        let Some(mut record) = storing.record.take() else { return Some(0) };
+        let (mut head, mut reader, mut count) =
+            (record.head()?, Reader(&image[storing.offset..]), 0);
+        while !reader.is_empty() && count < count_max {
+            let (deadline, name, value) = read_field(&mut reader)?;
+            let deadline = self.decode_deadline(deadline, storing.shift);
             head.fields += u64::from(self.put_field(head.hash, name, value, deadline));
             head.has_ttl |= deadline.is_some();
+            count += 1;
         }
-        if kind == COLLECTION || head.fields > 0 {
-            self.add(place, Record::collection(key, head, inline.unwrap_or_default(), deadline));
+        record.set_head(head);
+        if !reader.is_empty() {
+            (storing.record, storing.offset) = (Some(record), image.len() - reader.0.len());
+        } else if record.kind().is_some() || head.fields > 0 {
+            self.add(self.table.place(record.key()), record);
         }
-        Some(())
+        Some(count)
     }
 }

@@ -1,11 +1,14 @@
 //! The coordinator's copy of the keys that a transaction moves between slots.
 
+use std::collections::BTreeMap;
+
 use super::plan::Plan;
+use crate::kv::format::Query;
 use crate::kv::format::codec::Reader;
 use crate::kv::format::entry::{Step, Write};
 use crate::kv::partition::Partition;
-use crate::kv::partition::image::HashImage;
-use crate::kv::partition::request::Mutation;
+use crate::kv::partition::image::SplitImage;
+use crate::kv::partition::request::{Decoded, Mutation};
 use crate::kv::storage::time::STEP_MS;
 
 /// One fetched key.
@@ -22,22 +25,31 @@ struct Original<'a> {
 pub(super) struct Fetched<'a> {
     scratch: Partition,
     originals: Vec<Original<'a>>,
-    /// The encoded fields of the only hash, if they pass through without being stored in `scratch`.
-    omitted_fields: Vec<u8>,
+    /// The encoded fields or pages of all values, by their ID in `scratch`. Empty if they are
+    /// stored there instead.
+    omitted_fields: BTreeMap<u64, Vec<u8>>,
 }
 
-/// Whether only one step uses the fetched keys, and its outcome does not depend on hash fields. The
-/// plan then fetches only one value.
+/// Whether the outcome of the steps on the fetched keys depends on no field or page.
 fn ignores_fields(plan: &Plan<'_>) -> bool {
-    let mut steps = plan.steps.iter().filter(|step| plan.fetched.contains_key(step.key));
-    let (Some(step), None) = (steps.next(), steps.next()) else { return false };
-    let Some(Step::Write(entry)) = Step::decode(&step.encoded) else { return false };
-    match Mutation::decode(entry) {
-        Some((_, Mutation::Write(Write::Rename { .. }))) => true,
-        // A hash that can be fetched is within the limit of this COPY, but a meter reads it.
-        Some((_, Mutation::LargeCopy(_))) => plan.work_max.is_none(),
-        _ => false,
+    let steps = plan.steps.iter().filter(|step| plan.fetched.contains_key(step.key));
+    let steps = Vec::from_iter(steps.map(|step| Step::decode(&step.encoded)));
+    if let [Some(Step::Write(entry))] = steps[..] {
+        // A value that can be fetched is within the limit of this COPY, but a meter reads it.
+        if matches!(Mutation::decode(entry), Some((_, Mutation::LargeCopy(_)))) {
+            return plan.work_max.is_none();
+        }
     }
+    steps.into_iter().all(|step| match step.and_then(Decoded::of) {
+        Some(Decoded::Write(write)) => matches!(
+            write,
+            Write::Rename { .. } | Write::Delete(_) | Write::Expire { .. } | Write::Persist(_)
+        ),
+        Some(Decoded::Query(query)) => {
+            matches!(query, Query::Count(_) | Query::Life { .. } | Query::Kind(_))
+        }
+        _ => false,
+    })
 }
 
 impl<'a> Fetched<'a> {
@@ -56,21 +68,26 @@ impl<'a> Fetched<'a> {
                 if date.abs_diff(now) > STEP_MS { now.wrapping_sub(date) as i64 } else { 0 };
             // Every key must be as alive here as it was in its vote.
             earliest = earliest.min(date.saturating_add_signed(shift));
-            fetched.push((*key, shift, image, HashImage::of(image)));
+            fetched.push((*key, shift, image, SplitImage::of(image)));
         }
-        let hashes = fetched.iter().filter_map(|it| it.3);
+        let mut values = fetched.iter().filter_map(|it| it.3);
+        let hashes = values.clone().filter(|it| it.is_hash);
         if hashes.map(|hash| hash.count).sum::<usize>() > plan.sizes.fetched_fields {
             return None;
         }
         let mut scratch = Partition::scratch(own.descriptor.seed, earliest);
         scratch.record_events_like(own);
-        let may_omit = plan.options.is_large && ignores_fields(plan);
-        let mut omitted_fields = Vec::new();
-        let originals = fetched.into_iter().map(|(key, shift, image, hash)| {
-            if let Some(hash) = hash.filter(|hash| may_omit && !hash.has_ttl) {
-                debug_assert!(omitted_fields.is_empty(), "only one value is fetched");
-                omitted_fields = hash.fields.to_vec();
-                scratch.store_part(key, hash.header, shift, hash.count as u64);
+        // A shift changes the deadlines of fields.
+        let has_shift = fetched.iter().any(|it| it.1 != 0);
+        let must_store =
+            values.any(|it| it.has_ttl && has_shift || it.count > plan.sizes.fetched_fields);
+        let may_omit = plan.options.is_large && !must_store && ignores_fields(plan);
+        let mut omitted_fields = BTreeMap::new();
+        let originals = fetched.into_iter().map(|(key, shift, image, split)| {
+            if let Some(split) = split.filter(|_| may_omit) {
+                scratch.store_part(key, split.header, shift, split.count as u64);
+                let head = scratch.live_record(key).and_then(|record| record.head());
+                omitted_fields.extend(head.map(|head| (head.hash, split.fields.to_vec())));
             } else {
                 scratch.store_image(key, image, shift);
             }
@@ -97,8 +114,10 @@ impl<'a> Fetched<'a> {
                 return None;
             }
             let mut new = scratch.image(key, scratch.clock.now, -shift, usize::MAX)?;
-            if scratch.live_record(key).is_some_and(|record| record.has_head()) {
-                new.extend_from_slice(omitted_fields);
+            if let Some(head) = scratch.live_record(key).and_then(|record| record.head()) {
+                // A new ID is that of a copy, whose source is the only value.
+                let fields = omitted_fields.get(&head.hash).or(omitted_fields.values().next());
+                new.extend_from_slice(fields.map(Vec::as_slice).unwrap_or_default());
             }
             (written.contains(key) || Some(&new) != image.as_ref()).then_some((*key, new))
         })
@@ -111,15 +130,30 @@ mod tests {
 
     use super::*;
     use crate::kv::format::codec::{put_bytes, put_varint};
-    use crate::kv::format::entry::{HashSet, hash_set};
+    use crate::kv::format::entry::{HashSet, Life, hash_set, hash_set_for};
     use crate::kv::partition::rename::large_copy;
+    use crate::kv::partition::types::Operation;
     use crate::slots::slot_of;
 
     #[test]
     fn the_coordinator_passes_on_the_fields_of_a_renamed_or_copied_hash() {
-        let (key, to, mut owner) = (&b"a"[..], &b"b"[..], Partition::scratch(1, 1));
         let pairs = ["f", "1", "g", "2", "e", "3"].into_iter().map(str::as_bytes);
-        owner.write_speculatively(&hash_set(1, key, pairs, HashSet::Status), &mut Vec::new());
+        assert_passed_on(&hash_set(1, b"a", pairs.clone(), HashSet::Status));
+        assert_passed_on(&hash_set_for(1, b"a", pairs, Life::In(100), None));
+    }
+
+    #[test]
+    fn the_coordinator_passes_on_the_pages_of_a_collection() {
+        // The first word is the key.
+        let words = vec![&b"a"[..]; 10_000];
+        assert_passed_on(&Operation::encode_named("rpush", &words));
+    }
+
+    /// `write` creates the key `a`.
+    fn assert_passed_on(write: &[u8]) {
+        let (key, to, mut owner) = (&b"a"[..], &b"b"[..], Partition::scratch(1, 1));
+        owner.write_speculatively(write, &mut Vec::new());
+        assert_ne!(owner.fields.table.len(), 0);
         let (image, mut vote) = (owner.image(key, 1, 0, usize::MAX).unwrap(), Vec::new());
         for fetched in [&image[..], b""] {
             put_varint(&mut vote, 1);

@@ -25,6 +25,7 @@ mod plan;
 mod probe;
 mod read;
 mod script_locks;
+mod transfer;
 mod trial;
 mod watch;
 
@@ -44,6 +45,7 @@ pub(super) use self::probe::run_by_key;
 pub(crate) use self::read::{Freshness, ReadRound};
 pub(super) use self::read::{KeysQuery, WriteIndex};
 pub(crate) use self::script_locks::{is_suspended, lock_entry, unlock_entry};
+pub(super) use self::transfer::{EntryRest, Transfer};
 use super::{Kv, announcement};
 use crate::kv::format::answer::{error, status};
 pub(crate) use crate::kv::format::begin_options::{BeginOptions, Delegate};
@@ -261,7 +263,9 @@ impl Kv {
                 let parts = plan.parts(&operands);
                 if plan.options.locks_early {
                     // Its messages need no announcement: see `mail_admission`.
-                    self.transact(|all, data| all.begin_early(data, id, operands.clone(), parts));
+                    self.transact_in_steps(|all, data| {
+                        all.begin_early(data, id, operands.clone(), parts)
+                    });
                     return Some(());
                 }
                 let suspended = plan.options.script.and_then(|it| self.suspended_transaction(it));
@@ -281,7 +285,7 @@ impl Kv {
                 }
                 // A script's next plan may be larger than this one.
                 let is_large = plan.options.is_large || plan.options.script.is_some();
-                self.transact(|all, data| match suspended {
+                self.transact_in_steps(|all, data| match suspended {
                     Some(suspended) => all.resume(data, suspended, id, operands.clone(), parts),
                     None if is_large => all.begin_large(data, id, operands.clone(), parts),
                     None => all.begin(data, id, operands.clone(), parts),
@@ -295,10 +299,10 @@ impl Kv {
                 let messages = self.mailbox.receive(operands, reply)?;
                 self.advance_clocks(stamp);
                 self.use_transactions();
-                self.receive_mail(messages);
+                self.receive_mail_in_steps(messages);
             }
             entry::TIMER => {
-                self.transact(|all, data| all.on_timer(data));
+                self.transact_in_steps(|all, data| all.on_timer(data));
                 self.report_due = true;
                 status(reply, "OK");
             }
@@ -363,7 +367,7 @@ impl Kv {
         // A leader of an older version does not stamp it, and its replica drops it.
         message.starts_with(TAG)
             && self.has_transacted
-            && self.transact(|all, data| all.receive(data, from, message))
+            && self.transact_in_steps(|all, data| all.receive(data, from, message))
     }
 
     pub(super) fn forget_transactions_with(&mut self, peer: GroupId) {
@@ -381,12 +385,26 @@ impl Kv {
 
     /// Changes the transaction state, then lets a handoff react to the released locks.
     fn transact<T>(&mut self, change: impl FnOnce(&mut Transactions, &mut Data<'_>) -> T) -> T {
+        let result = self.transact_in_steps(change);
+        self.finish_transfers();
+        result
+    }
+
+    /// Like [`Kv::transact`], but may leave a [transfer] unfinished. The caller must then change no
+    /// replicated state.
+    fn transact_in_steps<T>(
+        &mut self,
+        change: impl FnOnce(&mut Transactions, &mut Data<'_>) -> T,
+    ) -> T {
         self.use_transactions();
         let mut all = self.transactions.take().unwrap_or_else(|| unreachable!("just created"));
         let result = change(&mut all, &mut Data(self));
+        debug_assert_eq!(all.is_paused(), self.transfer.is_some());
         self.transactions = Some(all);
-        self.resume_handoff();
-        self.check_target();
+        if self.transfer.is_none() {
+            self.resume_handoff();
+            self.check_target();
+        }
         result
     }
 

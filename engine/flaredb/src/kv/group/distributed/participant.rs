@@ -4,11 +4,14 @@
 //! date and image of each fetched key, then by the result of each trial. Work is a list of items:
 //! encoded steps, and the kinds below.
 
+use std::task::Poll;
+
 use bytes::Bytes;
 use engine::{Decision, GroupId, Mailbox, Participant};
 
 use super::limits::{LARGE, Limits};
 use super::plan::{FETCH_PRESENCE, FETCH_VALUE, ONE_PARTITION, Plan};
+use super::transfer::Images;
 use super::trial::{TrialLimits, is_trial};
 use crate::kv::format::answer::{ArrayWriter, REROUTE, error, failure, is_error};
 use crate::kv::format::codec::{Reader, header, put_bytes, put_varint, with_stamp};
@@ -194,6 +197,19 @@ impl Partition {
     }
 }
 
+impl Kv {
+    /// Returns the partition of a key that a commit is about to change.
+    pub(super) fn partition_to_write(&mut self, key: &[u8]) -> Option<&mut Partition> {
+        let slot = slot_of(key);
+        let index = self.owner(slot)?;
+        if let Some(writes) = self.write_index.as_mut() {
+            writes.note_slot(slot);
+        }
+        self.partitions[index].track(|tracker| tracker.begin_entry(slot));
+        Some(&mut self.partitions[index])
+    }
+}
+
 /// The data of a group, while its [`engine::Transactions`] are borrowed separately.
 pub(super) struct Data<'a>(pub(super) &'a mut Kv);
 
@@ -202,8 +218,28 @@ impl Data<'_> {
         self.0.owner(slot_of(key)).map(|index| &mut self.0.partitions[index])
     }
 
+    /// Like [`Participant::prepare`], with the images that have been built in steps.
+    fn prepare_with(
+        &mut self,
+        keys: &[&[u8]],
+        input: &[u8],
+        images: Images,
+    ) -> Result<Bytes, Bytes> {
+        let serves = |slot| self.0.owner(slot).is_some() && !self.0.is_closing(slot);
+        let vote = keys
+            .iter()
+            .all(|key| serves(slot_of(key)))
+            .then(|| self.vote(keys, input, images))
+            .flatten();
+        vote.map(Bytes::from).ok_or_else(|| {
+            let mut reply = Vec::new();
+            put_reroute(&mut reply, self.0.group);
+            reply.into()
+        })
+    }
+
     /// Checks the watched keys, runs the probes, collects the fetched keys and runs the trials.
-    fn vote(&mut self, keys: &[&[u8]], input: &[u8]) -> Option<Vec<u8>> {
+    fn vote(&mut self, keys: &[&[u8]], input: &[u8], mut images: Images) -> Option<Vec<u8>> {
         let (mut vote, mut trials) = (vec![READY], Vec::new());
         let mut limits = TrialLimits::default();
         for (key, version) in Reader(input).list()?.pairs() {
@@ -224,7 +260,10 @@ impl Data<'_> {
                 let fields = hash.and_then(|it| it.head()).map_or(0, |head| head.fields as usize);
                 let image = match version {
                     FETCH_VALUE if fields > limits.sizes().fetched_fields => None,
-                    FETCH_VALUE => partition.image(key, now, 0, room),
+                    FETCH_VALUE => match images.remove(key) {
+                        Some(built) => built.finish(room),
+                        None => partition.image(key, now, 0, room),
+                    },
                     _ => Some(partition.placeholder(key)),
                 };
                 let Some(image) = image else { return Some(vec![OVERSIZED]) };
@@ -262,14 +301,11 @@ impl Participant for Data<'_> {
     }
 
     fn prepare(&mut self, keys: &[&[u8]], input: &[u8]) -> Result<Bytes, Bytes> {
-        let serves = |slot| self.0.owner(slot).is_some() && !self.0.is_closing(slot);
-        let vote =
-            keys.iter().all(|key| serves(slot_of(key))).then(|| self.vote(keys, input)).flatten();
-        vote.map(Bytes::from).ok_or_else(|| {
-            let mut reply = Vec::new();
-            put_reroute(&mut reply, self.0.group);
-            reply.into()
-        })
+        self.prepare_with(keys, input, Images::new())
+    }
+
+    fn prepare_step(&mut self, keys: &[&[u8]], input: &[u8]) -> Poll<Result<Bytes, Bytes>> {
+        self.build_images(input).map(|images| self.prepare_with(keys, input, images))
     }
 
     fn decide(&mut self, plan: &[u8], votes: &[Option<&[u8]>]) -> Decision {
@@ -296,18 +332,14 @@ impl Participant for Data<'_> {
             if let Some(writes) = kv.write_index.as_mut() {
                 Keys::of_step(item).for_each(&mut |key| writes.note_slot(slot_of(key)));
             }
-            let answer = runner.work(item, move |key| {
-                let slot = slot_of(key);
-                let index = kv.owner(slot)?;
-                if let Some(writes) = kv.write_index.as_mut() {
-                    writes.note_slot(slot);
-                }
-                kv.partitions[index].track(|tracker| tracker.begin_entry(slot));
-                Some(&mut kv.partitions[index])
-            });
+            let answer = runner.work(item, move |key| kv.partition_to_write(key));
             answer.into_iter().for_each(|answer| answers.item(Some(answer)));
         }
         result.into()
+    }
+
+    fn commit_step(&mut self, work: &[u8]) -> Poll<Bytes> {
+        self.commit_in_steps(work)
     }
 
     fn finish(&mut self, plan: &[u8], results: &[Option<&[u8]>]) -> Bytes {

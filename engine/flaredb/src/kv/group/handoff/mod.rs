@@ -106,22 +106,28 @@ impl Kv {
         // Even a packet without a complete message changes the mailbox.
         self.use_mail();
         for (from, bytes) in messages {
-            let is_announcement = announcement::operation_of(&bytes).is_some();
-            if is_announcement || self.receive_transaction_message(from, &bytes) {
-                continue;
-            }
-            match take_value(&bytes) {
-                Some((Message::Offer(offer), _)) => self.on_offer(from, vec![offer]),
-                Some((Message::CombinedOffer(offers), _)) => self.on_offer(from, offers),
-                Some((Message::Batch(batch), items)) => self.on_batch(from, &batch, items),
-                Some((Message::Cancel, _)) => self.discard_incoming(from),
-                Some((Message::Ack { id }, _)) => self.on_ack(id),
-                Some((Message::Refuse { id, failure }, _)) => self.on_refusal(id, failure),
-                Some((Message::Owned { id }, _)) => self.on_owned(id),
-                Some((Message::Sweep { records }, _)) => self.on_sweep(records, false),
-                Some((Message::CombinedSweep { records }, _)) => self.on_sweep(records, true),
-                None => tracing::error!(group = %self.group, %from, "malformed handoff message"),
-            }
+            self.receive_message(from, &bytes);
+            self.finish_transfers();
+        }
+    }
+
+    /// Handles one message, up to the first step of a transaction's transfer.
+    pub(super) fn receive_message(&mut self, from: GroupId, bytes: &[u8]) {
+        let is_announcement = announcement::operation_of(bytes).is_some();
+        if is_announcement || self.receive_transaction_message(from, bytes) {
+            return;
+        }
+        match take_value(bytes) {
+            Some((Message::Offer(offer), _)) => self.on_offer(from, vec![offer]),
+            Some((Message::CombinedOffer(offers), _)) => self.on_offer(from, offers),
+            Some((Message::Batch(batch), items)) => self.on_batch(from, &batch, items),
+            Some((Message::Cancel, _)) => self.discard_incoming(from),
+            Some((Message::Ack { id }, _)) => self.on_ack(id),
+            Some((Message::Refuse { id, failure }, _)) => self.on_refusal(id, failure),
+            Some((Message::Owned { id }, _)) => self.on_owned(id),
+            Some((Message::Sweep { records }, _)) => self.on_sweep(records, false),
+            Some((Message::CombinedSweep { records }, _)) => self.on_sweep(records, true),
+            None => tracing::error!(group = %self.group, %from, "malformed handoff message"),
         }
     }
 

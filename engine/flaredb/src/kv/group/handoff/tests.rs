@@ -9,6 +9,7 @@ mod limits;
 #[path = "../../../../tests/common/mail.rs"]
 mod mail;
 mod model;
+mod transfers;
 mod watches;
 
 use bytes::Bytes;
