@@ -206,6 +206,18 @@ impl Mailbox {
         Some(Messages { from: GroupId(from), framed })
     }
 
+    /// Returns whether `command` is a packet whose data follows data that has not been received.
+    /// If it is not, [`Mailbox::peek`] shows every message that it can yield, even after other
+    /// packets.
+    #[must_use]
+    pub fn has_gap(&self, command: &[u8]) -> bool {
+        let packet = command.strip_prefix(self.prefix).and_then(|packet| self.parse(packet));
+        packet.is_some_and(|([from, _, offset], data)| {
+            let received = self.channels.get(&GroupId(from)).map_or(0, |it| it.received);
+            offset > received && !data.is_empty()
+        })
+    }
+
     /// The sender, acknowledged offset, data offset and data of a packet for this group.
     fn parse<'a>(&self, mut packet: &'a [u8]) -> Option<([u64; 3], &'a [u8])> {
         if packet.len() < HEADER_BYTES || packet.get_u8() != FORMAT {

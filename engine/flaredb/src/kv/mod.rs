@@ -43,6 +43,7 @@ pub(crate) use format::versions::{
 pub use format::{Answer, Items, List, Query, Write, entry, glob, query};
 pub(crate) use format::{PLACE_BITS, SCAN_BUCKET_BITS, hash};
 pub use group::distributed::CutTransactions;
+pub(crate) use group::local_reads::is_data_query;
 pub use group::{Kv, handoff};
 pub(crate) use group::{
     batch, blocking, distributed, events, memory, resend, routing, script, users,

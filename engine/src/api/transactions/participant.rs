@@ -4,13 +4,36 @@ use std::task::Poll;
 
 use super::limits::Limits;
 use super::locks::{Owner, Request, Target};
-use super::message::{Blob, Body, CommitMode};
+use super::message::{Blob, Body, CommitMode, Message};
 use super::steps::Paused;
 use super::{Participant, TransactionId, Transactions};
+use crate::api::footprint::Footprint;
 use crate::plant::Plant;
 use crate::plant_switch;
 
 impl Transactions {
+    /// Adds the keys that a mailbox message asks to lock, each as a `&[u8]`. Adds everything if the
+    /// message is not about transactions.
+    ///
+    /// A message can also change keys that were requested earlier. So
+    /// [`StateMachine::allows_local_read`](crate::StateMachine::allows_local_read) must refuse the
+    /// queries that [may wait](Transactions::may_wait).
+    pub fn message_footprint(tag: &[u8], message: &[u8], footprint: &mut Footprint) {
+        let decoded = message.strip_prefix(tag).and_then(|rest| postcard::from_bytes(rest).ok());
+        let Some(Message { body, .. }) = decoded else { return footprint.add_everything() };
+        match body {
+            Body::Lock { keys, .. } | Body::EarlyLock { keys, .. } | Body::Relock { keys, .. } => {
+                keys.iter().for_each(|key| footprint.add_key(&key.0[..]));
+            }
+            Body::Release
+            | Body::Commit { .. }
+            | Body::Queued { .. }
+            | Body::Locked { .. }
+            | Body::Refused { .. }
+            | Body::Done { .. } => {}
+        }
+    }
+
     pub(super) fn on_lock(
         &mut self,
         state: &mut impl Participant,

@@ -11,6 +11,7 @@ pub(crate) mod events;
 mod export;
 mod fragments;
 pub mod handoff;
+pub(super) mod local_reads;
 pub(crate) mod memory;
 mod publish;
 mod read_only;
@@ -28,7 +29,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{
-    Admission, ApplyBatch, GroupId, Index, LogId, Mailbox, Op, Prefetcher, ReadProgress,
+    Admission, ApplyBatch, Footprint, GroupId, Index, LogId, Mailbox, Op, Prefetcher, ReadProgress,
     RestoreError, Staged, Staging, StateMachine, TransactionStats, Transactions,
 };
 
@@ -325,6 +326,20 @@ impl StateMachine for Kv {
         // A read across groups has found a lock, which a proposed entry may release.
         let is_locked = answer.len() == 1 && Answer::decode(answer) == Some(Answer::Changed);
         Answer::is_final(answer) && !is_locked && !memory::is_out_of_memory(answer)
+    }
+
+    fn allows_local_read(&self, query: &[u8]) -> bool {
+        self.may_read_locally(query)
+    }
+
+    fn command_footprint(&self, command: &[u8], footprint: &mut Footprint) {
+        if self.add_entry(command, footprint).is_none() {
+            footprint.add_everything();
+        }
+    }
+
+    fn query_footprint(&self, query: &[u8], footprint: &mut Footprint) {
+        self.add_query(query, footprint);
     }
 
     fn restamp(&self, op: Op, unix_ms: u64) -> Op {

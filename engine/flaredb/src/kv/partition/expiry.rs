@@ -9,6 +9,18 @@ use super::Partition;
 const BATCH_MS: u64 = 100;
 
 impl Partition {
+    /// Returns the earliest deadline of a live key and its live fields, on the group clock.
+    pub(in crate::kv) fn next_deadline_of(&self, key: &[u8]) -> Option<u64> {
+        let ttl_index = &self.fields.ttl_index;
+        if self.deadlines.is_empty() && ttl_index.is_empty() {
+            return None;
+        }
+        let record = self.record_at(key, self.clock.now)?;
+        let head = record.head().filter(|head| head.has_ttl);
+        let of_fields = head.and_then(|head| ttl_index.next_expiry(head.hash, self.clock.now));
+        record.deadline().into_iter().chain(of_fields).min()
+    }
+
     /// Returns the Unix time in milliseconds from which an entry would free memory.
     pub(in crate::kv) fn next_expiry(&self) -> Option<u64> {
         if self.fields.has_garbage() {

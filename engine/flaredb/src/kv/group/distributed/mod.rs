@@ -18,6 +18,7 @@ mod budget;
 mod cut;
 mod decision;
 mod fetch;
+mod footprint;
 mod limits;
 mod merge;
 mod participant;
@@ -155,7 +156,7 @@ impl Kv {
 
     /// The lock table, unless no request can have to wait.
     #[inline]
-    fn busy_transactions(&self) -> Option<&Transactions> {
+    pub(super) fn busy_transactions(&self) -> Option<&Transactions> {
         self.transactions.as_deref().filter(|all| !all.is_idle())
     }
 

@@ -26,7 +26,7 @@ use crate::kv::format::answer::{
 };
 use crate::kv::format::codec::{Operand, Reader, header, listing, with_stamp};
 use crate::kv::format::entry::Step;
-use crate::kv::format::{Answer, query};
+use crate::kv::format::{Answer, List, query};
 use crate::kv::group::Kv;
 use crate::kv::partition::keys::Keys;
 use crate::kv::partition::work::{
@@ -96,6 +96,11 @@ impl<'a> KeysQuery<'a> {
         };
         let ignores_locks = operation == query::READ_LOCKED_KEYS;
         Some(Self { stamp, limit, work_max, ignores_locks, queries: reader.rest() })
+    }
+
+    /// The queries of its keys, unless they are malformed.
+    pub(in crate::kv) fn queries(&self) -> Option<List<'a>> {
+        Reader(self.queries).list()
     }
 }
 
