@@ -123,7 +123,7 @@ impl<'a> Envelope<'a> {
 
     /// Returns `None` unless `entry` is a transaction without a session.
     #[inline]
-    pub(in crate::kv) fn of_transaction(entry: &'a [u8]) -> Option<Self> {
+    pub(crate) fn of_transaction(entry: &'a [u8]) -> Option<Self> {
         is_transaction(*entry.get(1)?).then(|| Self::of_entry(entry))
     }
 
@@ -195,6 +195,15 @@ impl<'a> Envelope<'a> {
             Step::Write(call) if is_call(step) => Some(ScriptCall::decode(call)?.sha),
             _ => None,
         })
+    }
+
+    /// Whether it consists only of script calls that pass `test`, without a session or `WATCH`.
+    pub(crate) fn has_only_calls(&self, test: impl Fn(ScriptCall<'a>) -> bool) -> bool {
+        let passes = |step: Step<'a>| match step {
+            Step::Write(call) => ScriptCall::decode(call).is_some_and(&test),
+            Step::Read(_) | Step::Known(_) => false,
+        };
+        !self.has_session() && self.watched().next().is_none() && self.steps().all(passes)
     }
 
     /// Whether the request is the effects entry of a script.

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::Poll;
 
-use engine::{GroupSpec, NodeView, ProtocolContext, Ticket};
+use engine::{GroupSpec, NodeView, Op, ProtocolContext, Ticket};
 
 use super::Connection;
 use crate::kv::hash;
+use crate::server::job::is_local_script;
 use crate::state::permits::Permit;
 use crate::state::sequencing::{Input, QueueId, Run, ScriptCost, ScriptUsage, Settled, Waiter};
 
@@ -76,6 +77,7 @@ impl Connection {
             || expected.is_none() && run.slots.len() == 1
             || !run.shape.is_valid(self.server.supports_0_1_1(view))
             || !self.server.has_sequencer(self.shard)
+            || matches!(&run.op, Op::Write(entry) if is_local_script(entry, &self.server, view))
             || self.membership.is_excluded
             || cost == ScriptCost::Excessive
             || now_ms.abs_diff(self.membership.failed_ms) < EXCLUSION_MS

@@ -104,7 +104,9 @@ impl Connection {
     ) -> Option<Path> {
         let (slot, is_redirected) = (span.slot(), span != Span::Many && !self.session.standalone);
         // A script is redirected like other commands, and then runs as a job.
-        let is_job = !is_redirected || self.submits_script(spec);
+        let is_job = !is_redirected
+            || self.submits_script(spec)
+            || slot.is_some() && self.reads_under_lease(spec, context.view());
         if self.must_change_path(is_job) {
             self.order.drain();
             return None;

@@ -3,6 +3,9 @@
 //! Staleness is measured by the replica's group clock: every write acknowledged before that time
 //! has been applied, up to the clock skew between nodes. An idle group's clock stands still, so the
 //! leader advances it while READONLY clients read from the leader.
+//!
+//! With read leases, these reads are linearizable instead, and run like those of the standalone
+//! port.
 
 use bytes::Bytes;
 use engine::{GroupId, NodeView, Op, Outcome, ProtocolContext, RequestError, Ticket};
@@ -17,10 +20,19 @@ use crate::state::topology::remote_leader;
 impl Connection {
     /// Whether a command may be answered here although another node leads its group.
     pub(super) fn may_read_here(&self, spec: &Spec, view: &NodeView, group: GroupId) -> bool {
-        let Self { session, .. } = self;
-        let reads = session.read_only && session.transaction.is_none() && spec.has(READ);
         let has_replica = |of: &engine::GroupSpec| of.replicas.contains(&view.node());
-        reads && view.with_group(group, has_replica) == Some(true)
+        self.accepts_follower(spec) && view.with_group(group, has_replica) == Some(true)
+    }
+
+    /// Whether a command is a READONLY client's read that is served under a lease, or forwarded.
+    #[inline]
+    pub(super) fn reads_under_lease(&self, spec: &Spec, view: &NodeView) -> bool {
+        self.accepts_follower(spec) && view.uses_read_leases()
+    }
+
+    #[inline]
+    fn accepts_follower(&self, spec: &Spec) -> bool {
+        self.session.read_only && self.session.transaction.is_none() && spec.has(READ)
     }
 
     pub(super) fn staleness_max(&self) -> u64 {

@@ -4,9 +4,10 @@ use std::cell::RefCell;
 use std::task::Poll;
 use std::time::Duration;
 
-use engine::{Op, Outcome, ProtocolContext, Ticket};
+use engine::{GroupId, Op, Outcome, ProtocolContext, Ticket};
 
 use super::{Cluster, Event, Job, Next, Outgoing, Report, Requests, Round};
+use crate::kv::is_data_query;
 use crate::state::Server;
 use crate::state::permits::Permit;
 
@@ -17,6 +18,19 @@ const INDEX_BITS: u32 = 16;
 
 pub(crate) fn is_job(ticket: Ticket) -> bool {
     ticket.0 >> TICKET_TAG_SHIFT == TICKET_TAG
+}
+
+/// Sends a request to its group's leader, or to this node's replica if a lease may cover it.
+///
+/// Such a read has no order with other requests. It needs none, because a connection starts no
+/// other job on its keys until this one has ended.
+fn dispatch(group: GroupId, op: Op, ticket: Ticket, context: &mut ProtocolContext<'_>) {
+    match op {
+        Op::Read(query) if context.view().uses_read_leases() && is_data_query(&query) => {
+            context.read_on_follower(group, query, ticket);
+        }
+        op => context.forward(group, op, ticket),
+    }
 }
 
 /// Running jobs, oldest first. `T` says what each is for.
@@ -69,7 +83,7 @@ impl<T> Running<T> {
 
     fn send(&self, requests: Requests, context: &mut ProtocolContext<'_>) {
         for (index, (group, op)) in requests.into_iter().enumerate() {
-            context.forward(group, op, self.ticket(index));
+            dispatch(group, op, self.ticket(index), context);
         }
     }
 
@@ -197,7 +211,7 @@ impl<T> Jobs<T> {
             Next::Continue(requests) => {
                 for Outgoing { index, group, op, is_forwarded } in requests {
                     match is_forwarded {
-                        true => context.forward(group, op, running.ticket(index)),
+                        true => dispatch(group, op, running.ticket(index), context),
                         false => context.submit(group, op, running.ticket(index)),
                     }
                 }

@@ -32,7 +32,7 @@ pub(super) use self::driver::{Finished, Jobs, is_job};
 pub(super) use self::fan_out::{FanOut, Request};
 pub(super) use self::fence::FenceJob;
 pub(super) use self::keyed::KeyedJob;
-pub(super) use self::script::{ScriptJob, is_changed, publish_messages};
+pub(super) use self::script::{ScriptJob, is_changed, is_local_script, publish_messages};
 use crate::kv::distributed::Delegate;
 use crate::kv::hash;
 use crate::kv::request::Envelope;
@@ -67,6 +67,16 @@ pub(super) struct Cluster<'a> {
     /// Collects requests to forward whose outcomes nobody needs.
     pub(super) unawaited: &'a RefCell<Vec<(GroupId, Op)>>,
     pub(super) report: &'a RefCell<Report>,
+}
+
+impl Cluster<'_> {
+    /// Whether this node can expect to answer the reads of a group under a lease.
+    fn reads_locally(&self, group: GroupId) -> bool {
+        let view = self.view;
+        view.uses_read_leases()
+            && view.lease_obstacle().is_none()
+            && view.with_group(group, |spec| spec.replicas.contains(&view.node())) == Some(true)
+    }
 }
 
 /// The events of a job that decide how later work is routed.
@@ -138,7 +148,9 @@ impl Job {
             {
                 let origin = [context.view().node().0, origin[0], origin[1]];
                 let id = hash(context.unix_micros(), origin.map(u64::to_le_bytes).as_flattened());
-                let job = ScriptJob::new(entry, id, is_batch, server, context.unix_ms());
+                let prefers_copies = is_local_script(&entry, server, context.view());
+                let job = ScriptJob::new(entry, id, is_batch, server, context.unix_ms())
+                    .preferring_copies(prefers_copies);
                 Self::Script(Box::new(job.with_delegates(delegates)))
             }
             op => {

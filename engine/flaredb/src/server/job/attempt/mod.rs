@@ -16,6 +16,7 @@ pub(super) use self::transaction::{CommitOptions, NodeSession, ScriptLocks};
 use super::{Cluster, EAGER_MS, Next, Outcomes, Requests, WAIT_MS_MAX};
 use crate::kv::distributed::{Freshness, Plan, rerouted, take_lock_wait};
 use crate::kv::handoff::Inspect;
+use crate::kv::request::Envelope;
 use crate::kv::{Answer, Query, Write, query, routing};
 use crate::slots::SlotList;
 
@@ -123,7 +124,7 @@ impl Attempt {
             }
             self.routes.push((slot, route.group()));
         }
-        if self.is_single() {
+        if self.is_single() && !self.is_local_block(cluster) {
             return self.send(State::Submitted(Form::Single), self.routes[0].1, self.op.clone());
         }
         self.start_across_slots(cluster)
@@ -135,6 +136,18 @@ impl Attempt {
         self.slots.len() == 1
             && self.writes == matches!(self.op, Op::Write(_))
             && self.options.locator.is_none()
+    }
+
+    /// Whether it is a `MULTI` block of reads in one slot that a follower on this node can answer.
+    /// It has the form of a write, which only a leader would accept.
+    fn is_local_block(&self, cluster: Cluster<'_>) -> bool {
+        let (Cluster { server, view, .. }, group) = (cluster, self.routes[0].1);
+        view.uses_read_leases()
+            && matches!(&self.op, Op::Write(entry) if Envelope::of_transaction(entry).is_some())
+            && view.leader(group) != Some(view.node())
+            && cluster.reads_locally(group)
+            && server.node_without_transactions(view).is_none()
+            && Plan::new(&self.op, &self.routes).is_some_and(|plan| plan.is_read_only())
     }
 
     fn start_across_slots(&mut self, cluster: Cluster<'_>) -> Next {

@@ -9,6 +9,10 @@ use crate::kv::distributed::{BudgetCheck, Freshness, Plan, ReadBudget, ReadRound
 use crate::kv::{changed_reply, failure};
 use crate::server::job::{Cluster, Requests};
 
+/// With read leases, a round that finds a change becomes the first of a new pair this many times.
+/// Another local round costs much less than locks, which also send other readers to the leader.
+const LOCAL_RETRIES: u8 = 2;
+
 /// How a read across groups ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server::job) enum ReadMode {
@@ -38,11 +42,12 @@ pub(super) struct Reader {
     budget: ReadBudget,
     /// The replies of a first round that no second one has confirmed yet.
     unconfirmed: Option<ReadRound>,
+    retries_left: u8,
 }
 
 impl Reader {
     pub(super) fn new(mode: ReadMode, freshness: Freshness) -> Self {
-        Self { mode, freshness, budget: ReadBudget::default(), unconfirmed: None }
+        Self { mode, freshness, budget: ReadBudget::default(), unconfirmed: None, retries_left: 0 }
     }
 
     pub(super) fn is_unconfirmed(&self) -> bool {
@@ -62,6 +67,8 @@ impl Reader {
             self.freshness = Freshness::Current;
         }
         (self.budget, self.unconfirmed) = (ReadBudget::new(plan), None);
+        let is_local = plan.groups().iter().all(|group| cluster.reads_locally(*group));
+        self.retries_left = if is_local { LOCAL_RETRIES } else { 0 };
         self.round(plan, self.freshness, cluster.unix_ms)
     }
 
@@ -103,6 +110,11 @@ impl Reader {
             (Some(round), earlier) if earlier.as_ref().is_none_or(|e| round.confirms(e)) => {
                 drop(earlier);
                 ReadStep::Reply(round.reply(plan))
+            }
+            (Some(round), _) if self.retries_left > 0 && self.mode == ReadMode::Atomic => {
+                self.retries_left -= 1;
+                self.unconfirmed = Some(round);
+                ReadStep::Send(self.later_round(plan, unix_ms))
             }
             _ if self.mode == ReadMode::Atomic => ReadStep::Lock,
             _ => ReadStep::Reply(changed_reply()),

@@ -11,6 +11,7 @@
 mod discovery;
 mod evaluation;
 mod locks;
+mod read_only;
 
 use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
@@ -23,6 +24,7 @@ use smallvec::smallvec;
 
 use self::evaluation::RunResult;
 use self::locks::LockGuard;
+pub(crate) use self::read_only::is_local_script;
 use super::attempt::{Attempt, CommitOptions};
 use super::listing::ListingJob;
 use super::{Cluster, Delegates, KeyedJob, Next, Outcomes};
@@ -105,6 +107,8 @@ pub(crate) struct ScriptJob {
     tries_first_slot: bool,
     /// A leader has lacked some of its keys, or cannot evaluate it.
     needs_copies: bool,
+    /// It is [`read_only`], and has not exceeded a limit on copies.
+    prefers_copies: bool,
     /// The distinct keys to copy: the declared ones, those that the last run has used, and some
     /// that it has listed.
     keys: Vec<Vec<u8>>,
@@ -155,6 +159,7 @@ impl ScriptJob {
             first_key: all.first().map(|key| key.to_vec()),
             tries_first_slot,
             needs_copies: request.has_command_call(),
+            prefers_copies: false,
             declared_keys: keys.len(),
             keys,
             needs: first_needs(server),
@@ -238,7 +243,7 @@ impl ScriptJob {
         }
         let Some(first_key) = &self.first_key else { return self.evaluate_without_keys(cluster) };
         let is_starving = self.is_starving(cluster);
-        if self.runs_on_leader(cluster) {
+        if self.runs_on_leader(cluster) && !self.runs_locally(cluster) {
             let is_batch = self.is_batch && cluster.server.supports_large_values(cluster.view);
             let op =
                 Op::Write(Request { is_batch, is_starving, ..self.request() }.encode(first_key));
@@ -359,7 +364,8 @@ impl ScriptJob {
 
     /// Fails the request because of a limit that another attempt would exceed too.
     fn abort(&mut self, error: &str, cluster: Cluster<'_>) -> Next {
-        if self.has_stale_read || self.has_locks() {
+        let tries_leader = std::mem::take(&mut self.prefers_copies) && self.runs_on_leader(cluster);
+        if tries_leader || self.has_stale_read || self.has_locks() {
             return self.start_over(cluster);
         }
         let first_key = self.first_key.as_deref().unwrap_or_default();

@@ -1,0 +1,38 @@
+//! With read leases, read-only scripts run on copies from this node's replicas even if their keys
+//! are in one group. Its leader would log their result.
+//!
+//! The leader still takes over a script that meets a lock, keeps finding new keys or exceeds a
+//! limit on copies, so the setting makes no script fail.
+
+use engine::NodeView;
+
+use super::{DISCOVERY_RUNS, ScriptJob};
+use crate::kv::request::Envelope;
+use crate::server::job::Cluster;
+use crate::state::Server;
+
+/// Whether this node has read leases, and the request has only scripts that cannot write.
+pub(crate) fn is_local_script(entry: &[u8], server: &Server, view: &NodeView) -> bool {
+    let declares_no_writes = |sha: &[u8]| {
+        server.scripts().get(sha).is_some_and(|it| it.flags().unwrap_or_default().no_writes)
+    };
+    view.uses_read_leases()
+        && Envelope::of_entry(entry).has_only_calls(|call| {
+            call.is_read_only || call.source.starts_with(b"#!") && declares_no_writes(call.sha)
+        })
+}
+
+impl ScriptJob {
+    pub(in crate::server::job) fn preferring_copies(self, prefers_copies: bool) -> Self {
+        Self { prefers_copies, ..self }
+    }
+
+    /// Whether the next run is on local copies, even if a leader could evaluate the request.
+    pub(super) fn runs_locally(&self, cluster: Cluster<'_>) -> bool {
+        self.prefers_copies
+            && self.conflicts == 0
+            && self.incomplete_runs < DISCOVERY_RUNS
+            && cluster.server.may_read_excerpts(cluster.view)
+            && self.slots.iter().all(|slot| cluster.reads_locally(cluster.table.group_of(*slot)))
+    }
+}
