@@ -70,6 +70,7 @@ pub use api::error::StartError;
 pub use api::evaluation::EvaluationBatch;
 pub use api::health::{ClusterHealth, GroupHealth, ReplicaFault};
 pub use api::limits::Limits;
+pub use api::local_reader::{LocalReader, LocalReply};
 pub use api::log_sync::LogSync;
 pub use api::mailbox::{MailError, Mailbox, Messages};
 pub use api::messenger::Messenger;

@@ -17,6 +17,7 @@ pub(crate) mod evaluation;
 pub(crate) mod health;
 pub(crate) mod id_map;
 pub(crate) mod limits;
+pub(crate) mod local_reader;
 pub(crate) mod log_sync;
 pub(crate) mod mailbox;
 pub(crate) mod messenger;

@@ -13,6 +13,7 @@ use wal::alias::forward;
 
 use super::connection_stats::ConnectionStats;
 use super::cut::follower_read;
+use super::local_reader::LocalReader;
 use super::request::{Op, Outcome};
 use super::view::NodeView;
 use super::waker::{ConnectionWaker, WakeQueue};
@@ -72,6 +73,18 @@ pub trait Protocol: 'static {
     /// Called when bytes arrive. If it stopped early because of [`ProtocolContext::is_full`], it is
     /// called again once there is capacity, even without new bytes.
     fn on_bytes(&mut self, input: &mut BytesMut, context: &mut ProtocolContext<'_>);
+
+    /// Like [`Protocol::on_bytes`], which the default calls, but `reader` can answer reads at once.
+    /// The engine calls this method, except late in a shutdown.
+    fn on_bytes_with_reader(
+        &mut self,
+        input: &mut BytesMut,
+        context: &mut ProtocolContext<'_>,
+        reader: &mut dyn LocalReader,
+    ) {
+        let _ = reader;
+        self.on_bytes(input, context);
+    }
 
     /// Receives the outcome of a request. Called exactly once per [`ProtocolContext::submit`] while
     /// the connection is open, in any order.

@@ -96,6 +96,7 @@ pub trait StateMachine: 'static {
     /// To let the shard serve its other groups during a long query, do a few milliseconds of it and
     /// call [`ReadProgress::suspend`]. This method is then called again with the same arguments,
     /// before any entry is applied. The reply of such a query must be [final](Self::is_final).
+    /// Only a [`LocalReader`](crate::LocalReader) abandons a query after its first step.
     fn read_step(
         &mut self,
         query: &[u8],

@@ -353,6 +353,7 @@ impl Host {
             view: &self.view,
             now: self.work.now,
             unix_micros: self.work.unix_micros,
+            reader: if self.shutdown.refuses_requests() { None } else { Some(&mut self.shard) },
             requests: &mut self.work.requests,
         };
         act(&mut self.connections, &mut io);

@@ -4,6 +4,7 @@
 //! [`ShardIo`] instead and runs the same code for requests, reads, persistence and apply.
 
 mod disk;
+mod local_reader;
 #[cfg(feature = "planted-bugs")]
 mod node_table;
 mod peer_shards;

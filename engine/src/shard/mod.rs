@@ -23,6 +23,7 @@ mod faults;
 mod follower_reads;
 mod forward;
 mod health;
+mod immediate_reads;
 mod lag;
 pub(crate) mod layout;
 mod mail;
@@ -145,6 +146,7 @@ pub(crate) struct Shard<S: Storage> {
     stalls: stalls::Stalls,
     forwarding: Forwarding,
     follower_reads: follower_reads::FollowerReads,
+    immediate_reads: immediate_reads::ImmediateReads,
     digests: digests::Digests,
     mail: Mail,
     cuts: Cuts,
@@ -211,6 +213,7 @@ impl<S: Storage> Shard<S> {
             stalls: stalls::Stalls::default(),
             forwarding: Forwarding::default(),
             follower_reads: follower_reads::FollowerReads::default(),
+            immediate_reads: immediate_reads::ImmediateReads::default(),
             digests: digests::Digests::default(),
             mail: Mail::default(),
             cuts: Cuts::default(),

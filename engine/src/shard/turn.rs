@@ -23,6 +23,7 @@ impl<S: Storage> Shard<S> {
         }
         self.metrics.loop_iterations().add(1);
         self.read_reply_bytes = 0;
+        self.immediate_reads.renew_budget();
         self.slice = Slice::Unlimited;
         if !self.prepare_poll(io) {
             return false;

@@ -292,9 +292,14 @@ impl Connection {
         for (ticket, _, outcome) in outcomes.drain(..) {
             self.protocol.on_outcome(ticket, outcome, &mut context);
         }
+        let reads_before = shared.metrics.reads.read();
         if feeding {
             if !self.closing && unsent <= shared.limits.connection_output_bytes {
-                self.protocol.on_bytes(&mut input, &mut context);
+                let (input, context) = (&mut input, &mut context);
+                match &mut io.reader {
+                    Some(reader) => self.protocol.on_bytes_with_reader(input, context, *reader),
+                    None => self.protocol.on_bytes(input, context),
+                }
             }
             self.asked_hold = context.held;
         }
@@ -317,8 +322,14 @@ impl Connection {
         }
         shared.metrics.client_bytes_out.add(bytes_out as u64);
         self.stats.total_output_bytes.add(bytes_out as u64);
+        let immediate_reads = shared.metrics.reads.read() - reads_before;
+        let is_active = immediate_reads > 0 || !shared.submitted.is_empty();
+        if is_active {
+            shared.activity.note(self.key, io.now);
+        }
         let weight =
-            throttle::weight(bytes_in, shared.submitted.iter().map(|(_, op, _)| op), bytes_out);
+            throttle::weight(bytes_in, shared.submitted.iter().map(|(_, op, _)| op), bytes_out)
+                + immediate_reads * throttle::READ_WEIGHT;
         let backlog = Backlog {
             bytes: input.len(),
             has_more: io.sockets.has_more(self.socket),
@@ -326,7 +337,7 @@ impl Connection {
                 && input.len() > throttle::AHEAD_BYTES_MIN
                 && !shared.may_read_ahead(self.unread),
         };
-        self.reads_ahead = self.throttle(weight, backlog, shared, io);
+        self.reads_ahead = self.throttle(weight, is_active, backlog, shared, io);
         self.submit_requests(&forwarded, shared, io);
         self.stats.request_bytes.set(self.bytes as u64);
         let call = Call { feeding, consumed: bytes_in > 0, full, shard_full, closing };
@@ -342,12 +353,13 @@ impl Connection {
     fn throttle(
         &mut self,
         weight: u64,
+        is_active: bool,
         backlog: Backlog,
         shared: &mut Shared,
         io: &ClientIo<'_>,
     ) -> bool {
         let traffic = self.demand.add(weight, backlog);
-        if traffic == Traffic::Interactive && (!shared.submitted.is_empty() || self.has_delegated) {
+        if traffic == Traffic::Interactive && (is_active || self.has_delegated) {
             shared.metrics.last_interactive_micros().set(io.unix_micros);
         }
         let Traffic::Bulk { owed } = traffic else { return false };
@@ -367,7 +379,6 @@ impl Connection {
         if shared.submitted.is_empty() {
             return;
         }
-        shared.activity.note(self.key, io.now);
         self.wrote &= self.outstanding > 0;
         self.outstanding += shared.submitted.len();
         shared.outstanding += shared.submitted.len();

@@ -23,6 +23,7 @@ use self::worker::Worker;
 use crate::api::connection_stats::ConnectionStats;
 use crate::api::id_map::IdMap;
 use crate::api::limits::Limits;
+use crate::api::local_reader::LocalReader;
 use crate::api::protocol::{ConnectionInfo, Protocol, ProtocolFactory, Ticket};
 use crate::api::reply::Request;
 use crate::api::request::Outcome;
@@ -69,6 +70,8 @@ pub(crate) struct ClientIo<'a> {
     pub(crate) now: Instant,
     /// The Unix time in microseconds.
     pub(crate) unix_micros: u64,
+    /// `None` once a shutdown refuses requests.
+    pub(crate) reader: Option<&'a mut dyn LocalReader>,
     /// Collects the requests that the protocol submits.
     pub(crate) requests: &'a mut Vec<Request>,
 }

@@ -12,7 +12,7 @@ use crate::api::view::NodeView;
 /// The weight of a write in addition to its bytes: every replica logs and applies it.
 const WRITE_WEIGHT: u64 = 384;
 /// The weight of any other request in addition to its bytes.
-const READ_WEIGHT: u64 = 64;
+pub(super) const READ_WEIGHT: u64 = 64;
 /// Reply bytes per unit of weight. Replies are neither replicated nor persisted.
 const REPLY_BYTES_PER_WEIGHT: u64 = 8;
 /// The maximum weight of a burst from an interactive client.

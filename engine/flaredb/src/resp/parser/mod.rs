@@ -357,6 +357,17 @@ impl Parser {
     }
 }
 
+/// Returns the key and the length of a complete GET at the start of `input`, in the form that
+/// client libraries send. Any other input is left to the [`Parser`]. It applies no [`Limits`].
+#[inline]
+pub(crate) fn parse_get(input: &[u8]) -> Option<(&[u8], usize)> {
+    let rest = input.strip_prefix(b"*2\r\n$3\r\n")?;
+    let rest = rest.strip_prefix(b"GET\r\n$").or_else(|| rest.strip_prefix(b"get\r\n$"))?;
+    let (length, start) = length_line(rest).ok()??;
+    let (key, rest) = rest[start..].split_at_checked(usize::try_from(length).ok()?)?;
+    Some((key, input.len() - rest.strip_prefix(b"\r\n")?.len()))
+}
+
 /// The number on the line at the front, and where the next line starts; none if the line is
 /// unfinished.
 fn length_line(input: &[u8]) -> Result<Option<(i64, usize)>, ()> {

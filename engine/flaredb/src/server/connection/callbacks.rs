@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
-use engine::{Outcome, PipelineId, Protocol, ProtocolContext, Ticket};
+use engine::{LocalReader, Outcome, PipelineId, Protocol, ProtocolContext, Ticket};
 
+use super::immediate::NoReader;
 use super::routing::is_probe;
 use super::{COMMANDS_MAX, Connection};
 use crate::command::CommandError;
@@ -16,6 +17,15 @@ impl Protocol for Connection {
     }
 
     fn on_bytes(&mut self, input: &mut BytesMut, context: &mut ProtocolContext<'_>) {
+        self.on_bytes_with_reader(input, context, &mut NoReader);
+    }
+
+    fn on_bytes_with_reader(
+        &mut self,
+        input: &mut BytesMut,
+        context: &mut ProtocolContext<'_>,
+        reader: &mut dyn LocalReader,
+    ) {
         if !self.follow_users(context) {
             return input.clear();
         }
@@ -38,10 +48,19 @@ impl Protocol for Connection {
             if self.discard.is_some() {
                 break;
             }
+            if self.reads_immediately && parser.expected_bytes() == 0 {
+                let (gets, length) =
+                    self.answer_gets(&input[taken..], COMMANDS_MAX - commands, context, reader);
+                if gets > 0 {
+                    commands += gets;
+                    taken += length;
+                    continue;
+                }
+            }
             let limits = self.limits();
             match parser.next(&input[taken..], &limits) {
                 Ok(Some(length)) => {
-                    self.execute(parser.args(&input[taken..]), context);
+                    self.execute(parser.args(&input[taken..]), context, reader);
                     if self.order.is_draining() {
                         parser.postpone(length);
                         break;

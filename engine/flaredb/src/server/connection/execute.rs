@@ -1,6 +1,6 @@
 //! Executes one parsed command: admits it, routes it, invokes its handler and submits its request.
 
-use engine::{Op, ProtocolContext, RequestError};
+use engine::{LocalReader, Op, ProtocolContext, RequestError};
 
 use super::Connection;
 use super::routing::RouteCheck;
@@ -24,7 +24,12 @@ enum Path {
 
 impl Connection {
     /// Executes a command. If a step returns `None`, the command has its reply or must wait.
-    pub(super) fn execute(&mut self, mut args: Args<'_>, context: &mut ProtocolContext<'_>) {
+    pub(super) fn execute(
+        &mut self,
+        mut args: Args<'_>,
+        context: &mut ProtocolContext<'_>,
+        reader: &mut dyn LocalReader,
+    ) {
         if args.is_empty() {
             return;
         }
@@ -49,7 +54,7 @@ impl Connection {
         {
             self.refuse_for_output(span, context);
         } else if self.session.transaction.is_none() || spec.has(NO_QUEUE) {
-            self.invoke(spec, args, once, path, context);
+            self.invoke(spec, args, once, (span, path), context, reader);
         } else if once.is_some() {
             self.reject(&CommandError::NOT_ONCE, context);
         } else if own == Span::None
@@ -196,8 +201,9 @@ impl Connection {
         spec: &'static Spec,
         args: Args<'_>,
         once: Option<Once>,
-        path: Path,
+        (span, path): (Span, Path),
         context: &mut ProtocolContext<'_>,
+        reader: &mut dyn LocalReader,
     ) {
         // The handler of EXEC takes the transaction.
         let exec = (spec.role == Role::Exec).then(|| self.describe_exec());
@@ -222,7 +228,15 @@ impl Connection {
         };
         match executed {
             Ok(Action::Keyed(op) | Action::Transform(op, _)) => {
-                return self.submit_keyed(op, spec.values(args.len()), path, context);
+                let values = spec.values(args.len());
+                if let (true, Op::Read(query), None) = (direct, &op, self.trace.transform) {
+                    if !self.submits_script(spec)
+                        && self.answer_now(query, span, values, context, reader)
+                    {
+                        return;
+                    }
+                }
+                return self.submit_keyed(op, values, path, context);
             }
             Ok(Action::Slot(slot, op)) => {
                 self.trace.transform = exec.map(|(_, transform)| transform);

@@ -38,6 +38,7 @@ mod callbacks;
 mod clock;
 mod execute;
 mod forward;
+mod immediate;
 mod keyspace;
 mod monitor;
 mod order;
@@ -104,6 +105,8 @@ pub struct Connection {
     /// Its last reply from a group had at most [`LONG_BYTES_MIN`] bytes.
     had_short_reply: bool,
     scratch: Vec<u8>,
+    /// The last attempt at an [immediate] read succeeded, so it pays to look ahead for GETs.
+    reads_immediately: bool,
     /// Whether the client may not connect from where it is.
     denied: bool,
     /// Whether the client has sent input that is not a valid command.
@@ -191,6 +194,7 @@ impl Connection {
             has_large_reply: false,
             had_short_reply: false,
             scratch: Vec::new(),
+            reads_immediately: false,
             denied,
             protocol_error: false,
             closing: false,

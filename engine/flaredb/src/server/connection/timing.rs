@@ -35,6 +35,11 @@ pub(super) struct CommandTrace {
 }
 
 impl CommandTrace {
+    /// The trace of a command that is answered at once, unless [`Connection::needs_words`].
+    pub(super) fn without_words(spec: &Spec, micros: u64) -> Self {
+        Self { micros, command: spec.number, ..Self::default() }
+    }
+
     /// The time since the command was parsed.
     pub(super) fn age_ms(&self, context: &ProtocolContext<'_>) -> u64 {
         context.unix_micros().abs_diff(self.micros) / 1000
@@ -106,6 +111,14 @@ impl Connection {
         }
         let command = spec.number;
         self.trace = CommandTrace { micros, offset, words, kept_words, command, transform: None };
+    }
+
+    /// Whether the slow log or a sample of hot keys records even a command that takes no time.
+    pub(super) fn needs_words(&self) -> bool {
+        let is_sampling = |purpose| self.now < self.server.key_sample_end(purpose);
+        self.server.tuning().get(Tunable::SlowMicros) == 0
+            || is_sampling(Purpose::Status)
+            || is_sampling(Purpose::Command)
     }
 
     /// Records the latency of a command whose result has arrived.

@@ -8,7 +8,7 @@ pub use operands::{Drawn, FieldAsk, HashPart, KeyFact, KeyKind, LifeUnit, Only};
 use bytes::Bytes;
 
 use super::codec::Operand::{Byte, Fixed, Prefixed, Raw, Varint};
-use super::codec::{List, Reader, encode, header, listing};
+use super::codec::{List, Reader, VERSION, encode, header, listing};
 
 const GET: u8 = 0;
 const MANY: u8 = 1;
@@ -173,6 +173,14 @@ pub enum Query<'a> {
         /// The property to return.
         fact: KeyFact,
     },
+}
+
+/// Appends the encoding of a [`Query::Get`].
+#[inline]
+pub(crate) fn put_get(out: &mut Vec<u8>, stamp: u64, key: &[u8]) {
+    out.extend_from_slice(&[VERSION, GET]);
+    out.extend_from_slice(&stamp.to_le_bytes());
+    out.extend_from_slice(key);
 }
 
 /// Encodes a [`Query::Many`].
