@@ -265,7 +265,7 @@ impl Node {
     }
 
     fn hello(&self, plan: &Plan) -> Hello {
-        let forwarding = if plan.has_forwarding() { net::FEATURE_FORWARDING } else { 0 };
+        let forwarding = if plan.has_streams() { net::FEATURE_FORWARDING } else { 0 };
         Hello {
             protocol_version: PROTOCOL_VERSION,
             cluster_id: CLUSTER,
@@ -342,7 +342,7 @@ fn config(node: NodeId, plan: &Plan) -> EngineConfig {
     let spec = |id: &NodeId| NodeSpec { id: *id, peer_addr, client_addr: None };
     let mut config = EngineConfig::new(node, ids.iter().map(spec).collect(), "");
     config.shards = plan.shards;
-    config.read_leases = plan.leases;
+    config.read_leases = plan.uses_leases(node);
     config.segment_bytes = plan.segment_bytes;
     config.snapshot_log_bytes = plan.snapshot_log_bytes;
     if let Some(messaging) = plan.messaging {

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::{GroupSpec, NodeView};
 use flaredb::kv::session_number;
 use raft_core::{ConfState, GroupId, Index, NodeId, RaftCore, Role, Storage};
 
@@ -14,6 +13,7 @@ use crate::degraded::Degraded;
 use crate::disk::{GroupStorage, NodeLog};
 use crate::effects::TurnOutput;
 use crate::faults::{Plan, Step};
+use crate::leases::Leases;
 use crate::lifecycle::Lifecycle;
 use crate::machine_faults::MachineFaults;
 use crate::messaging::Messaging;
@@ -22,7 +22,7 @@ use crate::network::Network;
 use crate::new_disk::{LostDisk, NewDisk};
 use crate::node::{Input, Node, WALL_START_MS};
 use crate::operator::Operator;
-use crate::oracle::{CheckResult, Observation, Oracle};
+use crate::oracle::{CheckResult, Observation, Oracle, is_listed};
 use crate::plant::Plant;
 use crate::queue::{Event, Queue};
 use crate::repair::Repair;
@@ -61,6 +61,7 @@ pub(crate) struct Cluster {
     pub(crate) has_short_turns: bool,
     pub(crate) has_follower_reads: bool,
     pub(crate) is_on_disk: bool,
+    pub(crate) leases: Leases,
     pub(crate) lifecycle: Lifecycle,
     pub(crate) operator: Operator,
     pub(crate) messaging: Messaging,
@@ -154,7 +155,7 @@ impl Cluster {
         }
         let hints = vec![0; plan.groups as usize + 1];
         let mut client = |number| {
-            // Only a client that keeps reading from a deposed leader can expose a stale lease.
+            // Only a client that keeps reading from a cut-off node can expose a stale lease.
             let reads_at_home = rng.one_in(4) || plan.leases;
             let home = reads_at_home.then(|| rng.index(plan.nodes));
             let session = rng.one_in(2).then(|| session_number(WALL_START_MS, number as u64));
@@ -176,6 +177,7 @@ impl Cluster {
             has_short_turns: scenario.short_turns,
             has_follower_reads: scenario.has_follower_reads(),
             is_on_disk: scenario.is_on_disk() && plan.reshard.is_none() || splits.is_on_disk(),
+            leases: Leases::new(scenario),
             lifecycle: Lifecycle::new(plan.groups),
             operator: Operator::default(),
             messaging: Messaging::default(),
@@ -237,6 +239,7 @@ impl Cluster {
         self.start_messaging();
         self.start_reshard();
         self.start_splits();
+        self.start_leases();
         while self.process_event() {}
     }
 
@@ -471,25 +474,6 @@ impl Cluster {
             ..std::mem::take(&mut self.stats)
         }
     }
-}
-
-/// The view must list the group of every running replica, and the exact voters if the node is one.
-/// A leader's announcement may be newer than the configuration of a non-voter.
-fn is_listed(view: &NodeView, group: GroupId, conf: &ConfState) -> CheckResult {
-    let (node, voters) = (view.node(), &conf.voters);
-    let fits = |listed: &GroupSpec| {
-        let has_voters = listed.replicas.len() == voters.len()
-            && voters.iter().all(|voter| listed.replicas.contains(voter));
-        listed.id > group || listed.id == group && (has_voters || !voters.contains(&node))
-    };
-    if voters.is_empty() || view.with_group(group, fits) == Some(true) {
-        return Ok(());
-    }
-    Err(format!(
-        "View Lists Replicas: node {node} runs group {group} with voters {voters:?}, but its view \
-         has {:?}",
-        view.with_group(group, GroupSpec::clone)
-    ))
 }
 
 /// Returns the configurations under which a replica may have committed in its last turn: the

@@ -75,6 +75,7 @@ impl Cluster {
             Event::NewDisk { node } => self.replace_disk(node),
             Event::Repair(event) => self.repair_event(event),
             Event::Stranger(event) => self.stranger_event(event),
+            Event::Lease(event) => self.lease_event(event),
             Event::Stall(event) => self.stall_event(event),
             Event::Bandwidth(event) => self.bandwidth_event(event),
             Event::MachineFaults => self.advance_machine_faults(),
@@ -220,6 +221,7 @@ impl Cluster {
         }
         self.trace.note(self.now, &[2, node as u64], || format!("node {} starts", node + 1));
         self.change_cores(node);
+        self.change_lease_setting(node);
         self.start_server(node);
         self.start_split_node(node);
         self.start_service(node);

@@ -3,6 +3,7 @@
 use engine::{GroupId, shard_of};
 use wal::SyncMethod;
 
+use crate::leases::LeaseSetting;
 use crate::messaging::MessagingPlan;
 use crate::plant::Plant;
 use crate::reshard::ReshardPlan;
@@ -170,8 +171,10 @@ pub(crate) struct Plan {
     pub(crate) sync: SyncMethod,
     pub(crate) snapshot_log_bytes: u64,
     pub(crate) value_bytes_max: u64,
-    /// Leaders serve reads from their leases.
+    /// Replicas serve reads under leases.
     pub(crate) leases: bool,
+    /// The current setting of each node. Empty if all follow `leases`.
+    pub(crate) lease_settings: Vec<LeaseSetting>,
     pub(crate) write_nanos: Nanos,
     /// A disk is replaced.
     pub(crate) new_disk: bool,
@@ -182,7 +185,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Whether the nodes support request forwarding.
+    /// Whether the workload forwards requests.
     pub(crate) fn has_forwarding(&self) -> bool {
         self.messaging.is_some() || self.reshard.is_some() || self.splits_groups()
     }
@@ -232,6 +235,7 @@ impl Plan {
             faults_for: rng.between(8, 20) * 1000 * NANOS_PER_MS,
             recovery_ms: 8000,
             leases: options.leases || options.plant == Some(Plant::LeaseOutlivesStall),
+            lease_settings: Vec::new(),
             segment_bytes: 64 << 10 << rng.below(3),
             batch_bytes_max: 4096 << rng.below(6),
             depth: rng.between(1, 6) as usize,
@@ -249,9 +253,10 @@ impl Plan {
         if plan.write_nanos / 1000 % 2 == 1 {
             plan.sync = SyncMethod::Flush;
         }
-        // A paused leader is the main threat to leases, so half of all faults are pauses.
+        // Episodes add faults of their own, and need a working group to start from.
         if plan.leases {
-            plan.faults.resize(2 * plan.faults.len(), Fault::Pause);
+            plan.faults.push(Fault::Pause);
+            plan.pause_ms *= 2;
         }
         // The loss of a majority of the disks would also lose membership changes.
         if rng.one_in(2) && !options.beyond || options.members {

@@ -8,6 +8,7 @@ use flaredb::kv::{Answer, Query, Write};
 
 use crate::cluster::Cluster;
 use crate::effects::done;
+use crate::leases::is_lease_probe;
 use crate::messaging::is_messaging;
 use crate::node::{Host, Input};
 use crate::operator::is_admin;
@@ -62,9 +63,10 @@ impl Cluster {
 
     pub(crate) fn submit_request(&mut self, host: &mut Host, group: GroupId, op: Op, ticket: u64) {
         let client = (ticket % self.plan.clients as u64) as usize;
-        let options = RequestOptions::default().forward(self.forwards(client));
+        let is_local = matches!(op, Op::Read(_)) && self.reads_locally(client);
+        let options = RequestOptions::default().forward(is_local || self.forwards(client));
         let (group, op) = match &op {
-            Op::Read(query) if self.has_follower_reads && self.forwards(client) => {
+            Op::Read(query) if is_local || self.has_follower_reads && self.forwards(client) => {
                 engine::bare::follower_read(group, query, &host.view)
             }
             _ => (group, op),
@@ -83,6 +85,9 @@ impl Cluster {
         }
         if is_of_splits(ticket) {
             return self.split_outcome(ticket, outcome);
+        }
+        if is_lease_probe(ticket) {
+            return self.finish_lease_probe(ticket, outcome);
         }
         if is_admin(ticket) {
             let at = self.client_delay();

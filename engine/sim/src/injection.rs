@@ -108,9 +108,8 @@ impl Cluster {
         }
     }
 
-    /// Pauses a node. A suspension also stops its monotonic clock.
+    /// Pauses or suspends a node. In runs that test reads, it is an isolated leader.
     fn pause_node(&mut self, fault: Fault, mut node: usize, mut lasts: Nanos) {
-        let (now, plant) = (self.now, self.plant);
         let tests_reads =
             fault == Fault::Suspend && self.plan.has_forwarding() && self.rng.one_in(2);
         if self.plan.leases || tests_reads {
@@ -124,6 +123,12 @@ impl Cluster {
             // Half of the clients keep reading from that node.
             self.clients.iter_mut().step_by(2).for_each(|client| client.home = Some(node));
         }
+        self.freeze(fault, node, lasts);
+    }
+
+    /// Pauses a node. A suspension also stops its monotonic clock.
+    pub(crate) fn freeze(&mut self, fault: Fault, node: usize, lasts: Nanos) {
+        let (now, plant) = (self.now, self.plant);
         self.each_shard(node, |shard| {
             // Overlapping suspensions stop the clock only once.
             if fault == Fault::Suspend && shard.sleeps_until <= now {
@@ -147,7 +152,7 @@ impl Cluster {
     }
 
     /// Makes the node transfer the groups that it leads, or campaign in those that it does not.
-    fn disturb_leaders(&mut self, fault: Fault, node: usize, other: usize) {
+    pub(crate) fn disturb_leaders(&mut self, fault: Fault, node: usize, other: usize) {
         for group in self.groups() {
             let place = self.plan.place_of(node, group);
             let Some(host) = &mut self.nodes[place].host else { return };
@@ -164,7 +169,7 @@ impl Cluster {
     }
 
     /// Schedules the end of a temporary fault.
-    fn end_fault_after(&mut self, lasts: Nanos, fault: ActiveFault) {
+    pub(crate) fn end_fault_after(&mut self, lasts: Nanos, fault: ActiveFault) {
         self.queue.push(self.now + lasts, Event::EndFault(fault));
     }
 

@@ -45,6 +45,7 @@ mod faults;
 mod final_checks;
 mod front_end;
 mod injection;
+mod leases;
 mod lifecycle;
 mod links;
 mod machine;
@@ -82,6 +83,7 @@ pub use cores::{CORES_PLANT_SEEDS, CoresCounts, CoresPlant};
 pub use degraded::DegradedPlant;
 pub use faults::{FAULTS, Fault};
 pub use flaredb::plant::{AutopilotPlant, CollectionPlant, Plant as ReshardPlant, ScriptPlant};
+pub use leases::LeasePlant;
 pub use messaging::{MessagingCounts, MessagingPlant};
 pub use on_disk::DiskPlant;
 pub use plant::Plant;
@@ -134,7 +136,7 @@ pub struct Options {
     pub beyond: bool,
     /// Force membership changes; otherwise about half of the seeds have them.
     pub members: bool,
-    /// Serve reads from leader leases.
+    /// Read on every replica under leases, and add clock drift and faults that target them.
     pub leases: bool,
     /// Inject no fault except a crash at this WAL operation, counted from 1 across all nodes.
     /// `Some(0)` only counts the operations, in [`Report::log_operations`].

@@ -146,6 +146,20 @@ impl StateMachine for Machine {
         }
     }
 
+    fn command_footprint(&self, command: &[u8], footprint: &mut engine::Footprint) {
+        match self.messaging {
+            Some(_) => footprint.add_everything(),
+            None => self.kv.command_footprint(command, footprint),
+        }
+    }
+
+    fn query_footprint(&self, query: &[u8], footprint: &mut engine::Footprint) {
+        match self.messaging {
+            Some(_) => footprint.add_everything(),
+            None => self.kv.query_footprint(query, footprint),
+        }
+    }
+
     fn is_final(&self, answer: &[u8]) -> bool {
         self.kv.is_final(answer)
     }

@@ -69,7 +69,7 @@ struct ScenarioArgs {
     /// Force membership changes; otherwise about half of the seeds have them.
     #[arg(long)]
     members: bool,
-    /// Serve reads from leader leases.
+    /// Read on every replica under leases, and add clock drift and faults that target them.
     #[arg(long)]
     leases: bool,
     /// Also run request forwarding, pipelines and mail between groups.

@@ -123,7 +123,7 @@ impl Cluster {
 
     /// Whether new requests may be forwarded. After data loss a group may never serve again, and
     /// its requests must time out before the run ends.
-    fn may_forward(&self) -> bool {
+    pub(crate) fn may_forward(&self) -> bool {
         self.healed.is_none() || self.beyond.as_ref().is_none_or(|beyond| !beyond.lost)
     }
 

@@ -105,6 +105,8 @@ pub(crate) struct Node {
     pub(crate) incarnation: u64,
     /// The rate of its clock, in millionths of the true rate.
     pub(crate) rate: u64,
+    /// The rate of its monotonic clock, if that differs from the rate of its wall clock.
+    pub(crate) monotonic_rate: Option<u64>,
     pub(crate) wall_skew_ms: u64,
     pub(crate) paused_until: Nanos,
     /// The total length of its suspensions, including all of the current one.
@@ -252,12 +254,14 @@ impl Node {
     /// Converts the global time to the node's monotonic clock.
     pub(crate) fn clock(&self, now: Nanos) -> Nanos {
         let awake = now.saturating_sub(self.suspended);
-        (u128::from(awake) * u128::from(self.rate) / 1_000_000) as Nanos
+        let rate = self.monotonic_rate.unwrap_or(self.rate);
+        (u128::from(awake) * u128::from(rate) / 1_000_000) as Nanos
     }
 
     /// Converts a time on the node's monotonic clock to the global time.
     pub(crate) fn when(&self, clock: Nanos) -> Nanos {
-        let awake = (u128::from(clock) * 1_000_000).div_ceil(u128::from(self.rate)) as Nanos;
+        let rate = self.monotonic_rate.unwrap_or(self.rate);
+        let awake = (u128::from(clock) * 1_000_000).div_ceil(u128::from(rate)) as Nanos;
         awake + self.suspended
     }
 

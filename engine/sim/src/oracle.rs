@@ -10,8 +10,10 @@ use crate::machine::AppliedEntry;
 use crate::snapshots::SnapshotStore;
 
 mod members;
+mod view;
 
 pub(crate) use self::members::is_quorum;
+pub(crate) use self::view::is_listed;
 
 /// The invariants of every run. `final_checks` has those that apply at the end.
 pub(crate) const INVARIANTS: &[&str] = &[

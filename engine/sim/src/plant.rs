@@ -97,7 +97,7 @@ pub enum Plant {
     AnswersNotKept,
     /// A transaction does not check whether its watched keys changed.
     WatchedNotCompared,
-    /// A leader keeps using its lease after a pause.
+    /// A replica keeps using its lease after a pause.
     LeaseOutlivesStall,
     /// A node with a wiped disk votes as if its groups were new.
     EmptyDiskVotes,

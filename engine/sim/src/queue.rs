@@ -9,6 +9,7 @@ use wal::op::OpId;
 use crate::Nanos;
 use crate::bandwidth::BandwidthEvent;
 use crate::faults::ActiveFault;
+use crate::leases::LeaseEvent;
 use crate::network::Side;
 use crate::repair::RepairEvent;
 use crate::reshard::ReshardEvent;
@@ -87,6 +88,8 @@ pub(crate) enum Event {
     Repair(RepairEvent),
     /// An event of the stranger scenario.
     Stranger(StrangerEvent),
+    /// An event of the lease scenario.
+    Lease(LeaseEvent),
     /// An event of the stall scenario.
     Stall(StallEvent),
     /// An event of the bandwidth scenario.

@@ -74,6 +74,8 @@ pub const RESHARD_PLANT_SEEDS: u64 = 60;
 
 /// When the clients start. Without faults, every group has a leader by then.
 const STARTUP: Nanos = 2500 * NANOS_PER_MS;
+/// The length of the burst that [`Cluster::hurry_clients`] starts, in commit times.
+const HURRIED_COMMITS: u64 = 20;
 
 /// The resharding settings of one seed.
 #[derive(Clone, Copy, Debug)]
@@ -269,6 +271,15 @@ impl Cluster {
     /// About the time in which a group commits one entry.
     fn commit_time(&self) -> Nanos {
         2 * self.plan.write_nanos + NANOS_PER_MS
+    }
+
+    /// Makes the clients send several requests each, starting now.
+    pub(crate) fn hurry_clients(&mut self) {
+        if self.has_transactions() {
+            self.focus_clients(HURRIED_COMMITS);
+        } else if !self.has_collections() {
+            self.wake_clients();
+        }
     }
 
     pub(crate) fn start_reshard(&mut self) {

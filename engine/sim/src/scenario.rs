@@ -91,6 +91,8 @@ pub struct Scenario {
     pub ranges: bool,
     /// The bug to plant in that crate or service, if any. Implies `ranges`.
     pub range_plant: Option<crate::RangePlant>,
+    /// The bug to plant in read leases, if any. Implies [`Options::leases`].
+    pub lease_plant: Option<crate::LeasePlant>,
 }
 
 /// The outcome and statistics of a [`Scenario`].
@@ -119,6 +121,8 @@ pub struct ScenarioReport {
     pub splits: crate::SplitCounts,
     /// The statistics of a [`Simulation`](crate::Simulation); empty in other runs.
     pub service: crate::ServiceCounts,
+    /// The linearizable reads that needed no message; zero in a [`Simulation`](crate::Simulation).
+    pub local_reads: u64,
 }
 
 impl ScenarioReport {
@@ -235,6 +239,7 @@ impl Scenario {
             .or(self.stall_plant.and_then(crate::StallPlant::in_engine))
             .or(self.repair_plant.and_then(crate::RepairPlant::in_engine))
             .or(self.split_plant.and_then(crate::SplitPlant::in_engine))
+            .or(self.lease_plant.and_then(crate::LeasePlant::in_engine))
     }
 
     /// Returns the split workload, with those settings that apply to it.
@@ -248,6 +253,8 @@ impl Scenario {
     /// Like [`run`](crate::run), for this scenario.
     #[must_use]
     pub fn run(mut self, seed: u64) -> ScenarioReport {
+        self.options.leases |= self.lease_plant.is_some();
+        self.transactions |= self.lease_plant == Some(crate::LeasePlant::VoteReleasedEarly);
         if self.ranges || self.range_plant.is_some() {
             return crate::range_workload::run(seed, self.options, self.range_plant);
         }
@@ -296,6 +303,7 @@ impl Scenario {
             bandwidth,
             splits,
             service: crate::ServiceCounts::default(),
+            local_reads: cluster.local_reads(),
             report,
         }
     }

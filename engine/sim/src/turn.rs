@@ -28,7 +28,7 @@ use crate::snapshots::UPLOADER;
 use crate::stalls::StallPlant;
 use crate::{NANOS_PER_MS, Nanos};
 
-/// The length of a leader lease: a third of an election timeout.
+/// The length of a read lease: a third of an election timeout.
 const LEASE_TICKS: u64 = 26;
 /// After a turn this long, half an election timeout, a shard extends the timeouts of its peers.
 const STALL_TICKS: u64 = 40;
@@ -43,7 +43,9 @@ impl Cluster {
         let of_log = |input: &Input| matches!(input, Input::Done { .. } | Input::Segment { .. });
         let has_wal_completion = host.inputs.iter().any(of_log);
         let poisoned = self.process_inputs(place, &mut host, clock);
-        self.move_time(&mut host, clock, self.nodes[place].suspended);
+        if !self.has_outdated_clock(place) {
+            self.move_time(&mut host, clock, self.nodes[place].suspended);
+        }
         let down = host.links.advance_to(clock, &mut self.wire());
         for peer in down {
             host.link_down(peer);
@@ -197,8 +199,9 @@ impl Cluster {
             host.report_lost_messages(peer);
             host.note_connected(peer, true);
             learn_versions(&host.view, &self.plan);
-            host.shard.peer_shard_up(peer, self.plan.has_forwarding());
+            host.shard.peer_shard_up(peer, self.plan.has_streams());
             host.shard.enable_read_terms(peer);
+            host.negotiate_leases(peer, &self.plan);
             if let Some(bandwidth) = &self.bandwidth {
                 bandwidth.enable_large_replies(host, peer);
             }
@@ -386,10 +389,11 @@ impl Cluster {
 
     /// Advances Raft's time with the node's clock, by a limited number of ticks after a stall.
     fn move_time(&self, host: &mut Host, clock: Nanos, slept: Nanos) {
+        let lease_ticks = self.lease_ticks(host.view.node());
         // A suspension stops the clock, so treat it as a long stall, which expires all leases.
-        let woke = std::mem::replace(&mut host.slept, slept) < slept && self.plan.leases;
+        let woke = std::mem::replace(&mut host.slept, slept) < slept && lease_ticks > 0;
         let passed = if woke { u64::MAX } else { clock.saturating_sub(host.ticked) / TICK };
-        let step = passed.min(ticks_per_turn(self.lease_ticks()));
+        let step = passed.min(ticks_per_turn(lease_ticks));
         let has_stalled = passed > step;
         host.ticked = if has_stalled { clock } else { host.ticked + TICK * step };
         let is_planted = has_stalled && self.has_stall_plant(StallPlant::StallTakesNoTime);
@@ -400,13 +404,13 @@ impl Cluster {
         host.shard.advance_to(now);
     }
 
-    fn lease_ticks(&self) -> u64 {
-        if self.plan.leases { LEASE_TICKS } else { 0 }
+    fn lease_ticks(&self, node: NodeId) -> u64 {
+        if self.plan.uses_leases(node) { LEASE_TICKS } else { 0 }
     }
 
     /// Schedules the shard's next turn for its earliest deadline, or at once if it has work left.
     fn sleep(&mut self, place: usize, busy: bool) {
-        let asleep = ticks_asleep(self.lease_ticks());
+        let asleep = ticks_asleep(self.lease_ticks(self.nodes[place].id()));
         let node = &mut self.nodes[place];
         let Some(host) = &mut node.host else { return };
         let check = host.shard.monitor().next_deadline().map(|at| at.as_nanos() as Nanos);

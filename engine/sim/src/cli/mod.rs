@@ -65,6 +65,7 @@ bug_families! {
     Bandwidth(sim::BandwidthPlant) => bandwidth_plant,
     Split(sim::SplitPlant) => split_plant,
     Range(sim::RangePlant) => range_plant,
+    Lease(sim::LeasePlant) => lease_plant,
 }
 
 impl Bug {
@@ -87,6 +88,7 @@ impl Bug {
             Self::Bandwidth(_) => sim::BandwidthPlant::SEEDS,
             Self::Split(_) => sim::SplitPlant::SEEDS,
             Self::Range(_) => sim::RangePlant::SEEDS,
+            Self::Lease(_) => sim::LeasePlant::SEEDS,
             Self::Autopilot(_) => sim::AUTOPILOT_PLANT_SEEDS,
             _ if self.needs_transactions() => sim::TRANSACTION_PLANT_SEEDS,
             _ => sim::RESHARD_PLANT_SEEDS,
@@ -100,6 +102,7 @@ impl Bug {
             // The bugs in transactions follow the other bugs in handoffs.
             Self::Reshard(plant) => plant > ReshardPlant::NewGroupOwnsAllSlots,
             Self::Transaction(_) | Self::Script(_) => true,
+            Self::Lease(plant) => plant == sim::LeasePlant::VoteReleasedEarly,
             _ => false,
         }
     }
@@ -135,7 +138,7 @@ fn name(plant: Bug) -> String {
 pub(crate) fn planted(mut scenario: Scenario, bug: Option<Bug>) -> Scenario {
     let Some(bug) = bug else { return scenario };
     bug.plant_in(&mut scenario);
-    scenario.options.leases |= matches!(bug, Bug::Stall(_));
+    scenario.options.leases |= matches!(bug, Bug::Stall(_) | Bug::Lease(_));
     scenario.messaging |= bug == Bug::Stall(StallPlant::LaggingReplicaAccepts);
     scenario.staging |= bug.needs_staging();
     // Without scripts, few batches have several members.

@@ -39,7 +39,8 @@ pub(crate) fn search(args: &PlantsArgs) -> ExitCode {
 
 /// Returns the scenario in which a bug is searched for, without the bug.
 pub(super) fn scenario(plant: Bug) -> Scenario {
-    let leases = matches!(plant, Bug::Base(Plant::LeaseOutlivesStall) | Bug::Stall(_));
+    let leases =
+        matches!(plant, Bug::Base(Plant::LeaseOutlivesStall) | Bug::Stall(_) | Bug::Lease(_));
     let mut baseline = Scenario::from(Options { leases, ..Options::default() })
         .with_repair(matches!(plant, Bug::Repair(_)))
         .with_messaging(matches!(plant, Bug::Messaging(_)))

@@ -18,6 +18,7 @@ pub(super) struct Total {
     sum: sim::Report,
     /// The runs in which a majority lost data.
     lost: u64,
+    local_reads: u64,
     messaging: MessagingCounts,
     reshard: ReshardCounts,
     transactions: TransactionCounts,
@@ -57,6 +58,7 @@ impl Total {
         }
         self.runs_with_all_features += u64::from(ran.features().all(|(_, count)| count > 0));
         self.runs += 1;
+        self.local_reads += ran.local_reads;
         self.traces = self.traces.wrapping_add(report.hash);
         self.simulated += u128::from(report.simulated);
         sum.events += report.events;
@@ -90,6 +92,9 @@ impl fmt::Display for Total {
         writeln!(f, "simulated   {:.1} s", self.simulated as f64 / 1e9)?;
         writeln!(f, "events      {}", sum.events)?;
         writeln!(f, "operations  {} started, {} completed", sum.operations, sum.answered)?;
+        if self.local_reads > 0 {
+            writeln!(f, "local reads {}", self.local_reads)?;
+        }
         writeln!(f, "elections   {}", sum.elections)?;
         writeln!(f, "snapshots   {} installed", sum.installs)?;
         let sim::Report { wishes, configurations, buried, destroyed, .. } = sum;

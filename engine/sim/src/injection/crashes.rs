@@ -47,6 +47,7 @@ impl Cluster {
     fn kill_shard(&mut self, place: usize) {
         let shards = self.plan.shards_of(place);
         let shard = &mut self.nodes[place];
+        self.leases.keep_counts(shard);
         let Some(host) = shard.host.take() else { return };
         (shard.crash_at, shard.turn_at, shard.write_fails) = (None, None, false);
         shard.resume(self.now);

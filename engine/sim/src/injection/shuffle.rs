@@ -14,12 +14,21 @@ pub(crate) type Envelope = (NodeId, GroupId, Message);
 pub(crate) struct Shuffle {
     /// The end of the fault.
     pub(crate) until: Nanos,
+    drops_entries_until: Nanos,
     late: Vec<Envelope>,
 }
 
 impl Shuffle {
+    /// Drops every `AppendEntries` until `end`.
+    pub(crate) fn drop_entries_until(&mut self, end: Nanos) {
+        self.drops_entries_until = end;
+    }
+
     /// Takes a received message, and returns the messages to deliver now.
     pub(crate) fn pass(&mut self, now: Nanos, envelope: Envelope, rng: &mut Rng) -> Vec<Envelope> {
+        if now < self.drops_entries_until && matches!(envelope.2, Message::AppendEntries(_)) {
+            return Vec::new();
+        }
         if now >= self.until {
             let mut all = vec![envelope];
             all.append(&mut self.late);

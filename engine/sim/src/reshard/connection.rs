@@ -9,7 +9,7 @@ use engine::{ConnectionInfo, GroupId, NodeId, Outcome, Protocol, ProtocolContext
 use flaredb::resp::reply::{Reply, put_command};
 
 use super::host::{Caller, client_addr};
-use super::socket::Socket;
+use super::socket::{Socket, follower_read_group};
 use super::transactions::is_standalone;
 use super::{Count, ReshardEvent, collections};
 use crate::cluster::Cluster;
@@ -338,12 +338,14 @@ impl Cluster {
             self.trace.note(self.now, &[45, connection, group.0, ticket.0], || {
                 format!("connection {connection} {ticket:?}: group {group} {op:?} {options:?}")
             });
-            let caller = Caller::Connection { connection, group, ticket };
+            // A follower read stays in order with the other requests to its group.
+            let target = follower_read_group(group, &op, &view).unwrap_or(group);
+            let caller = Caller::Connection { connection, group: target, ticket };
             let submission = self.reshard.submission(group, op, options, caller);
             let place = self.plan.place_of(node, group);
             let event = ReshardEvent::Submit { place, process, submission };
             let hop = self.reshard_plan().hop + backoff;
-            self.transmit(connection, Channel::Requests(group.number()), hop, event);
+            self.transmit(connection, Channel::Requests(target.number()), hop, event);
         }
         if !output.is_empty() {
             let event = ReshardEvent::Output { connection, bytes: output };

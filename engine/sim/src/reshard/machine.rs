@@ -138,6 +138,18 @@ impl StateMachine for ObservedKv {
         self.kv.prefetch_reads(queries);
     }
 
+    fn allows_local_read(&self, query: &[u8]) -> bool {
+        self.kv.allows_local_read(query)
+    }
+
+    fn command_footprint(&self, command: &[u8], footprint: &mut engine::Footprint) {
+        self.kv.command_footprint(command, footprint);
+    }
+
+    fn query_footprint(&self, query: &[u8], footprint: &mut engine::Footprint) {
+        self.kv.query_footprint(query, footprint);
+    }
+
     fn is_final(&self, answer: &[u8]) -> bool {
         self.kv.is_final(answer)
     }

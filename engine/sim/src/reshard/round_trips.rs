@@ -1,5 +1,6 @@
 //! Counts the round trips of requests, on nodes of four cores that are 20 ms apart.
 
+mod leases;
 mod progress;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,10 @@ const INCREMENT_ALL: &str = "for\ti=1,#KEYS\tdo\tn=redis.call('INCR',KEYS[i])end
 /// A cluster without faults or workload. The tests are its only clients.
 struct Deployment {
     cluster: Cluster,
+    rtt: Nanos,
     last_key: u64,
+    /// The bytes that nodes have received from each other.
+    peer_bytes: usize,
     /// A connection that repeats one command while other clients run.
     background: Option<(u64, String)>,
 }
@@ -35,12 +39,16 @@ impl Deployment {
     }
 
     fn with_seed(nodes: usize, seed: u64) -> Self {
+        Self::with_scenario(nodes, seed, RTT, Scenario::default())
+    }
+
+    fn with_scenario(nodes: usize, seed: u64, rtt: Nanos, mut scenario: Scenario) -> Self {
         let groups = (2 * nodes * CORES) as u64;
-        let mut scenario = Scenario::default().with_transactions(true);
-        scenario.scripts = true;
+        (scenario.transactions, scenario.scripts) = (true, true);
         let (mut cluster, mut rng) = (Cluster::new(seed, scenario), Rng::new(seed));
         let plan = &mut cluster.plan;
-        (plan.nodes, plan.shards, plan.groups, plan.leases) = (nodes, CORES, groups, false);
+        (plan.nodes, plan.shards, plan.groups) = (nodes, CORES, groups);
+        plan.leases = scenario.options.leases;
         (plan.write_nanos, plan.snapshot_log_bytes, plan.segment_bytes) =
             (100_000, 1 << 30, 1 << 20);
         plan.faults.clear();
@@ -51,11 +59,11 @@ impl Deployment {
         cluster.lifecycle = Lifecycle::new(groups);
         cluster.network = Network::new(vec![CORES; nodes], Rng::new(rng.next()));
         for node in 0..nodes {
-            (0..nodes).for_each(|to| cluster.network.link(node, to).delay = RTT / 2);
+            (0..nodes).for_each(|to| cluster.network.link(node, to).delay = rtt / 2);
             cluster.queue.push(0, Event::Start { node });
         }
         cluster.start_clocks();
-        let mut deployment = Self { cluster, last_key: 0, background: None };
+        let mut deployment = Self { cluster, rtt, last_key: 0, peer_bytes: 0, background: None };
         deployment.wait(STARTUP);
         deployment
     }
@@ -82,6 +90,9 @@ impl Deployment {
                 self.send(connection, &command);
             }
             return Some((connection, bytes));
+        }
+        if let Event::Arrive { bytes, .. } = &event {
+            self.peer_bytes += bytes.len();
         }
         self.cluster.handle_event(event);
         None
@@ -156,7 +167,7 @@ impl Deployment {
                 self.send(connection, pipeline);
             }
         }
-        total as f64 / (RTT as usize * owed.len() * times) as f64
+        total as f64 / (self.rtt as usize * owed.len() * times) as f64
     }
 }
 

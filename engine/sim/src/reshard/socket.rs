@@ -1,11 +1,23 @@
 //! The state that the engine keeps for a client connection or a worker.
 
 use bytes::BytesMut;
-use engine::bare::RequestOptions;
-use engine::{ConnectionWaker, GroupId, Op, Outcome, Protocol, Ticket};
+use engine::bare::{RequestOptions, follower_read};
+use engine::{ConnectionWaker, GroupId, NodeView, Op, Outcome, Protocol, Ticket};
 
 use super::write_order::WriteOrder;
 use crate::Nanos;
+
+/// The offset of the group in the request of a follower read.
+const GROUP_OFFSET: usize = 16;
+
+/// Returns the group of a follower read, which is addressed to a shard, or `None` for any other
+/// request.
+pub(super) fn follower_read_group(address: GroupId, op: &Op, view: &NodeView) -> Option<GroupId> {
+    let Op::Read(request) = op else { return None };
+    let group = GroupId(u64::from_le_bytes(*request.get(GROUP_OFFSET..)?.first_chunk()?));
+    let (shard, Op::Read(header)) = follower_read(group, &[], view) else { return None };
+    (shard == address && request.starts_with(&header)).then_some(group)
+}
 
 /// The server side of a connection, or a sequencer.
 pub(super) struct Socket {

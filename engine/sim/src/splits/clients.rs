@@ -1,5 +1,6 @@
 //! Clients that read keys, and repeat each write in their sessions until it is acknowledged.
 
+use engine::bare::follower_read;
 use engine::{GroupId, Op, Outcome};
 
 use super::host::Caller;
@@ -58,7 +59,13 @@ impl Cluster {
         };
         let any = self.rng.index(self.plan.nodes);
         let node = self.leader_of(group).filter(|_| self.rng.one_in(2)).unwrap_or(any);
-        self.call(node, (group, op), Caller::Client { client, group, sent: self.now });
+        let addressed = match (&op, &self.nodes[node].host) {
+            (Op::Read(query), Some(host)) if self.plan.leases => {
+                follower_read(group, query, &host.view)
+            }
+            _ => (group, op),
+        };
+        self.call(node, addressed, Caller::Client { client, group, sent: self.now });
     }
 
     fn draw_range_request(&mut self, client: usize) -> Request {
@@ -69,7 +76,8 @@ impl Cluster {
         state.requests += 1;
         let id = (state.requests * CLIENTS + client) as WriteId;
         let is_transaction = self.healed.is_none() && self.rng.one_in(10);
-        let write = (!self.rng.one_in(5)).then_some(Write { key, id, is_transaction });
+        let is_read = self.rng.one_in(if self.plan.leases { 2 } else { 5 });
+        let write = (!is_read).then_some(Write { key, id, is_transaction });
         let seen = self.splits.clients.iter().map(|it| it.seen[usize::from(key)]).max();
         Request { key, write, started: self.now, seen: seen.unwrap_or(0) }
     }

@@ -8,6 +8,7 @@ mod cli;
 mod combinations;
 mod compat;
 mod cores;
+mod leases;
 mod plants;
 mod regressions;
 mod repair;

@@ -1,0 +1,156 @@
+//! Read leases: the setting and clock rate of each node, and the count of local reads.
+//!
+//! A lease lasts a third of an election timeout, so independent faults rarely test it. Runs with
+//! `--leases` add the compound faults of `episodes`, and check them with the requests of `probes`.
+
+mod episodes;
+mod plant;
+mod probes;
+
+use multi_raft::PeerShard;
+use raft_core::NodeId;
+
+pub(crate) use self::episodes::LeaseEvent;
+pub use self::plant::LeasePlant;
+use self::probes::Probes;
+pub(crate) use self::probes::is_lease_probe;
+use crate::cluster::Cluster;
+use crate::faults::Plan;
+use crate::node::{Host, Node};
+use crate::queue::Event;
+use crate::{NANOS_PER_MS, Nanos, Plant, Scenario};
+
+/// The rate of the slowest clock, in millionths. It is that of other runs, so that the bounds on
+/// recovery times still hold.
+const RATE_MIN: u64 = 950_000;
+/// Leases tolerate clock rates that differ by a factor of two.
+const RATE_MAX: u64 = 2 * RATE_MIN;
+/// By then the clients of every workload have started.
+const FIRST_EPISODE: Nanos = 2700 * NANOS_PER_MS;
+
+/// The part that one node takes in leases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaseSetting {
+    On,
+    Off,
+    /// Off, and its handshakes lack the feature, like those of an earlier release.
+    Unsupported,
+}
+
+/// The state of the lease scenario.
+#[derive(Debug)]
+pub(crate) struct Leases {
+    /// The user asked for leases. The resharding workload also turns them on for some seeds, but
+    /// then adds no faults.
+    is_requested: bool,
+    /// The checks of the autopilot and of strangers assume nearly equal clock rates.
+    allows_drift: bool,
+    plant: Option<LeasePlant>,
+    probes: Probes,
+    /// The local reads of the processes that have ended.
+    earlier_reads: u64,
+}
+
+impl Leases {
+    pub(crate) fn new(scenario: Scenario) -> Self {
+        let options = scenario.options;
+        let has_autopilot = scenario.autopilot || scenario.autopilot_plant.is_some();
+        Self {
+            is_requested: options.leases || options.plant == Some(Plant::LeaseOutlivesStall),
+            allows_drift: !has_autopilot && !scenario.has_strangers(),
+            plant: scenario.lease_plant,
+            probes: Probes::default(),
+            earlier_reads: 0,
+        }
+    }
+
+    /// Call it before a shard crashes.
+    pub(crate) fn keep_counts(&mut self, shard: &Node) {
+        self.earlier_reads += shard.local_reads();
+    }
+}
+
+impl Plan {
+    fn lease_setting(&self, node: NodeId) -> LeaseSetting {
+        let common = if self.leases { LeaseSetting::On } else { LeaseSetting::Off };
+        self.lease_settings.get(node.0 as usize - 1).copied().unwrap_or(common)
+    }
+
+    pub(crate) fn uses_leases(&self, node: NodeId) -> bool {
+        self.lease_setting(node) == LeaseSetting::On
+    }
+
+    /// Whether connections have forwarding streams, which also carry the messages of leases.
+    pub(crate) fn has_streams(&self) -> bool {
+        self.has_forwarding() || self.leases
+    }
+}
+
+impl Node {
+    fn local_reads(&self) -> u64 {
+        let Some(host) = &self.host else { return 0 };
+        host.view.shards()[self.shard].leases().local_reads.read()
+    }
+}
+
+impl Host {
+    /// Stands for the lease features in the handshake of a new connection.
+    pub(crate) fn negotiate_leases(&mut self, peer: PeerShard, plan: &Plan) {
+        let settings = [self.view.node(), peer.node()].map(|node| plan.lease_setting(node));
+        if plan.has_streams() && !settings.contains(&LeaseSetting::Unsupported) {
+            self.shard.enable_read_leases(peer, plan.uses_leases(peer.node()));
+        }
+    }
+}
+
+impl Cluster {
+    /// Draws the clock rates and settings, and schedules the first episode. A run without the
+    /// usual faults gets none of these.
+    pub(crate) fn start_leases(&mut self) {
+        if !self.leases.is_requested || self.plan.faults.is_empty() || self.beyond.is_some() {
+            return;
+        }
+        if self.leases.allows_drift && !self.rng.one_in(3) {
+            for node in 0..self.plan.nodes {
+                let rates = [RATE_MIN, RATE_MAX, self.rng.between(RATE_MIN, RATE_MAX)];
+                let rate = rates[self.rng.index(rates.len())];
+                for shard in self.nodes.iter_mut().filter(|shard| shard.node == node) {
+                    shard.monotonic_rate = Some(rate);
+                }
+            }
+        }
+        if self.rng.one_in(4) {
+            self.plan.lease_settings = vec![LeaseSetting::On; self.plan.nodes];
+            if self.rng.one_in(2) {
+                let node = self.rng.index(self.plan.nodes);
+                self.plan.lease_settings[node] = LeaseSetting::Unsupported;
+            }
+        }
+        self.queue.push(FIRST_EPISODE, Event::Lease(LeaseEvent::Begin));
+    }
+
+    /// In a run whose nodes differ, may upgrade a starting node or change its setting.
+    pub(crate) fn change_lease_setting(&mut self, node: usize) {
+        let Some(setting) = self.plan.lease_settings.get_mut(node) else { return };
+        if *setting != LeaseSetting::Unsupported || self.rng.one_in(3) {
+            *setting = if self.rng.one_in(4) { LeaseSetting::Off } else { LeaseSetting::On };
+        }
+        self.trace.print(self.now, || format!("node {} has leases {setting:?}", node + 1));
+    }
+
+    /// Whether a sequential client reads on any replica. The others use the lease of a leader.
+    pub(crate) fn reads_locally(&self, client: usize) -> bool {
+        self.plan.leases && client % 3 != 0 && self.may_forward()
+    }
+
+    /// For a planted bug: whether this turn follows a pause, but uses the time from before it.
+    pub(crate) fn has_outdated_clock(&self, place: usize) -> bool {
+        self.leases.plant == Some(LeasePlant::ClockBeforeSocket)
+            && self.nodes[place].paused_until == self.now
+    }
+
+    /// Returns the number of reads so far that needed no message.
+    pub(crate) fn local_reads(&self) -> u64 {
+        self.leases.earlier_reads + self.nodes.iter().map(Node::local_reads).sum::<u64>()
+    }
+}
