@@ -7,9 +7,6 @@
 //! The reader's wall clock cannot make a key disappear. If it is past a deadline that the group
 //! clock has not reached, the reply is not final, and the leader decides.
 
-#[cfg(test)]
-mod tests;
-
 use engine::Footprint;
 
 use super::Kv;

@@ -6,6 +6,7 @@ mod collections;
 mod combined;
 mod databases;
 mod limits;
+mod local_reads;
 #[path = "../../../../tests/common/mail.rs"]
 mod mail;
 mod model;
