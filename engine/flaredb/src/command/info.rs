@@ -16,6 +16,7 @@ use crate::slots::{SlotRange, SlotSet};
 use crate::state::Server;
 use crate::state::error_stats;
 use crate::state::loading::Loading;
+use crate::state::local_reads::LocalReads;
 use crate::state::process::{
     cgroup_bytes, cpu_seconds, machine_bytes, resident_bytes, resident_peak_bytes, used_bytes,
 };
@@ -283,6 +284,12 @@ impl Page<'_> {
     fn raft(&mut self) {
         self.line("proposals", self.sum(|m| &m.proposals));
         self.line("reads", self.sum(|m| &m.reads));
+        let reads = LocalReads::of(self.view);
+        for (field, value) in reads.info_fields() {
+            self.line(field, value);
+        }
+        self.line("local_reads_perc", format_args!("{:.2}", reads.local_percent()));
+        self.line("read_lease_obstacle", self.view.lease_obstacle().map_or("none", |it| it.name()));
         self.line("entries_applied", self.sum(|m| &m.entries_applied));
         self.line("elections_won", self.sum(|m| &m.elections_won));
         self.line("messages_sent", self.sum(|m| &m.messages_sent));

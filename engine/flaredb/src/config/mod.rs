@@ -124,7 +124,7 @@ pub struct Config {
     pub replicas: usize,
     /// Whether each core's thread is pinned to a CPU.
     pub pin: bool,
-    /// Whether leaders serve reads under a lease.
+    /// Whether this node's replicas serve reads under leases.
     pub read_leases: bool,
     /// WAL sync method.
     pub log_sync: LogSync,

@@ -47,7 +47,7 @@ settings! {
     pin: bool = true, boolean();
     /// CPUs to run the cores on, in order, such as 4-7 or 0,2,8-11
     cpus: Vec<usize>, cpu_list().unset("all allowed");
-    /// Serve reads under a leader lease, without a quorum round trip; assumes bounded clock drift
+    /// Serve linearizable reads from this node's own replicas; assumes bounded clock drift
     read_leases: bool = false, boolean();
     /// WAL sync method: `auto`, `dsync`, `flush` or `blocking`
     log_sync: String = "auto".into(), text("METHOD");

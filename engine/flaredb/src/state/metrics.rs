@@ -102,6 +102,10 @@ metrics! {
     groups_without_quorum = Groups(|group, _| !group.has_quorum);
     /// Groups in which this node is a voter whose replica has a fault.
     replicas_unhealthy = Groups(|group, node| group.voter_faults.contains_key(&node));
+    /// 1 if `read_leases` is on, but this node cannot get leases. `flaredb status` says why.
+    read_leases_unavailable = Gauge(|_, view| {
+        (view.uses_read_leases() && view.lease_obstacle().is_some()).into()
+    });
     /// Slots whose leader this node can reach.
     slots_served = Gauge(|server, view| Health::of(view, server.slot_table()).reachable.into());
     /// Slots released by their source group and not yet known to be served by their target.

@@ -7,6 +7,7 @@ pub(crate) mod error_stats;
 mod groups;
 pub(crate) mod hot_keys;
 pub(crate) mod loading;
+pub(crate) mod local_reads;
 pub(crate) mod memory;
 pub(crate) mod metrics;
 mod node_messages;

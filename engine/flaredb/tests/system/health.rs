@@ -7,6 +7,7 @@ mod expiry;
 mod failover;
 mod full_disks;
 mod key_names;
+mod local_reads;
 mod memory;
 mod readiness;
 mod replay;

@@ -11,6 +11,7 @@ use crate::server::http::cross_group::CrossGroupWork;
 use crate::server::http::ownership::{HandoffStats, Ranges, TransactionState};
 use crate::server::http::state::{GroupState, NodeState, StageState};
 use crate::server::http::transfers::TransferStats;
+use crate::state::local_reads::LocalReads;
 use crate::state::memory::MemoryState;
 
 /// Health and per-second activity of a cluster.
@@ -63,6 +64,7 @@ pub(super) struct NodeStats {
     pub(super) transactions: TransactionState,
     /// Since the node started.
     pub(super) cross_group: CrossGroupWork,
+    pub(super) local_reads: LocalReads,
     pub(super) cores: Vec<CoreStats>,
 }
 
@@ -202,6 +204,7 @@ fn node(before: &NodeState, now: &NodeState, seconds: f64) -> NodeStats {
         uptime_seconds: now.uptime_seconds,
         transactions: now.transactions.clone(),
         cross_group: now.cross_group,
+        local_reads: now.local_reads.clone(),
         peer_port_open: now.peer_port_open,
         memory_limit: now.memory_limit,
         memory_used: now.memory_used,

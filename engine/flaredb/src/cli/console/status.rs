@@ -92,6 +92,9 @@ pub(super) fn text(overview: &Overview) -> String {
     for node in crossing {
         let _ = writeln!(text, "  node {}: {}", node.node, node.cross_group);
     }
+    let reading = nodes.iter().filter(|node| !node.local_reads.is_empty());
+    let shares = reading.map(|node| format!("node {}: {}", node.node, node.local_reads));
+    text += &section("local reads, since each node started", shares);
     for (addr, why) in silent {
         let _ = writeln!(text, "\nno reply from {addr}: {why}");
     }

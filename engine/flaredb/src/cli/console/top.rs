@@ -336,6 +336,7 @@ mod tests {
             cgroup_limit: None,
             memory_state: Default::default(),
             cross_group: Default::default(),
+            local_reads: Default::default(),
             transactions: Default::default(),
             cores: vec![core],
         };

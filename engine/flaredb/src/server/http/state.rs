@@ -12,6 +12,7 @@ use super::ownership::{self, HandoffStats, Ranges, TransactionState};
 use super::transfers::{self, TransferStats};
 use crate::slots::{SlotRange, slot_of};
 use crate::state::hot_keys::COMMANDS;
+use crate::state::local_reads::LocalReads;
 use crate::state::memory::MemoryState;
 use crate::state::process;
 use crate::state::topology::Health;
@@ -49,6 +50,8 @@ pub(crate) struct NodeState {
     pub(crate) transactions: TransactionState,
     #[serde(default)]
     pub(crate) cross_group: CrossGroupWork,
+    #[serde(default)]
+    pub(crate) local_reads: LocalReads,
     /// Whether other machines can use the peer port without TLS.
     #[serde(default)]
     pub(crate) peer_port_open: bool,
@@ -238,6 +241,7 @@ impl NodeState {
             slots_in_transit: ownership::slots_in_transit(server),
             transactions: TransactionState::of(server),
             cross_group: CrossGroupWork::of(server),
+            local_reads: LocalReads::of(view),
             peer_port_open: source.is_peer_port_open,
             memory_limit: memory.map(|memory| memory.limit),
             memory_used: memory.map(|memory| memory.used),
