@@ -80,6 +80,11 @@ impl Plan {
         self.lease_setting(node) == LeaseSetting::On
     }
 
+    /// Whether every node uses leases throughout the run. READONLY reads are then linearizable.
+    pub(crate) fn has_leases_everywhere(&self) -> bool {
+        self.leases && self.lease_settings.is_empty()
+    }
+
     /// Whether connections have forwarding streams, which also carry the messages of leases.
     pub(crate) fn has_streams(&self) -> bool {
         self.has_forwarding() || self.leases

@@ -405,8 +405,10 @@ impl Cluster {
         let mut clock = (clocks.floor_ms(started), clocks.ceiling_ms(ended));
         let mut order = None;
         if client == READONLY_CLIENT {
-            started = clocks.stale_since(started, self.reshard_plan().staleness_ms);
-            clock.0 = 0;
+            if !self.plan.has_leases_everywhere() {
+                started = clocks.stale_since(started, self.reshard_plan().staleness_ms);
+                clock.0 = 0;
+            }
         } else if uncertain_since.is_none() && !request.is_bound() {
             order =
                 Some(Order { client, number, after: writes.get(&object).copied().unwrap_or(0) });

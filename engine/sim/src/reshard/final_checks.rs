@@ -13,8 +13,8 @@ use crate::{NANOS_PER_MS, Nanos};
 /// The invariants of resharding. `history` and `clients` check replies, and `ownership` handoffs.
 pub(crate) const INVARIANTS: &[&str] = &[
     "Linearizability: The history of each hash tag is linearizable. A FLARE.ONCE write takes \
-     effect once, a READONLY read is within its staleness bound, and FLUSHALL clears the slots \
-     that its node served.",
+     effect once, a READONLY read may be stale only without leases and within its bound, and \
+     FLUSHALL clears the slots that its node served.",
     "Pipeline Order: Within a pipeline and hash tag, writes take effect in order, even if one \
      waits for a lock, and a read sees the earlier writes and no later one. A request fails as \
      overtaken only if its slot returned to an earlier owner meanwhile.",
