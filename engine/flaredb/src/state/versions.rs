@@ -52,6 +52,7 @@ impl Server {
     pub(crate) fn note_command_version(&self, view: &NodeView) {
         let common = (GROUPS_VERSION..=COMMAND_VERSION)
             .rfind(|version| node_below(view, *version, None).is_none());
+        self.ownership.set_common_version(common.unwrap_or(0));
         self.highest_common_version.fetch_max(common.unwrap_or(0), Ordering::Relaxed);
     }
 

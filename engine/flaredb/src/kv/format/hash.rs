@@ -11,6 +11,13 @@ pub(crate) const PLACE_BITS: u32 = 48;
 /// cursor needs only these bits.
 pub(crate) const SCAN_BUCKET_BITS: u32 = 22;
 
+#[cfg(test)]
+thread_local! {
+    /// The input of all calls of [`hash`] on this thread.
+    pub(in crate::kv) static HASHED_BYTES: std::cell::Cell<usize> =
+        const { std::cell::Cell::new(0) };
+}
+
 /// Returns the position of a key in scan order.
 pub(crate) fn place(seed: u64, key: &[u8]) -> u64 {
     hash(seed, key) >> (64 - PLACE_BITS)
@@ -18,6 +25,8 @@ pub(crate) fn place(seed: u64, key: &[u8]) -> u64 {
 
 /// A 64-bit hash of these bytes.
 pub(crate) fn hash(seed: u64, bytes: &[u8]) -> u64 {
+    #[cfg(test)]
+    HASHED_BYTES.set(HASHED_BYTES.get() + bytes.len());
     let mut state = mix(seed ^ K0, (bytes.len() as u64) ^ K1);
     let mut words = bytes.chunks_exact(8);
     for word in &mut words {

@@ -2,6 +2,7 @@
 
 pub(super) mod answer;
 pub(super) mod begin_options;
+mod chunk_sum;
 pub(super) mod codec;
 pub(super) mod copy_flags;
 pub mod entry;

@@ -4,9 +4,13 @@
 //! them, so that setting or removing a deadline moves only the header. A change copies the memory
 //! if a reply or an undo journal shares it.
 
+use std::iter::once;
+use std::ops::Range;
 use std::sync::OnceLock;
 
 use bytes::{Bytes, BytesMut};
+
+use super::chunk_sum;
 
 /// The type byte of a reply that consists of a record.
 pub(super) const SHARED: u8 = b'@';
@@ -19,6 +23,8 @@ pub(super) struct SharedRecord {
     start: usize,
     /// Cached until the next change.
     fingerprint: OnceLock<u64>,
+    /// The [`chunk_sum`] of the value. Once it is known, changes keep it up to date.
+    sum: OnceLock<u64>,
 }
 
 const fn start_of(has_deadline: bool) -> usize {
@@ -36,7 +42,12 @@ impl SharedRecord {
 
     /// Takes a filled [`SharedRecord::buffer`].
     pub(super) fn new(bytes: Bytes, has_deadline: bool) -> Self {
-        Self { bytes, start: start_of(has_deadline), fingerprint: OnceLock::new() }
+        Self {
+            bytes,
+            start: start_of(has_deadline),
+            fingerprint: OnceLock::new(),
+            sum: OnceLock::new(),
+        }
     }
 
     pub(super) fn from_packed(packed: &[u8]) -> Self {
@@ -60,6 +71,11 @@ impl SharedRecord {
         *self.fingerprint.get_or_init(|| compute(self.packed()))
     }
 
+    /// Returns the chunk sum of the value, whose position in the packed record is `offset`.
+    pub(super) fn sum(&self, offset: usize) -> u64 {
+        *self.sum.get_or_init(|| chunk_sum::of_value(&self.packed()[offset..]))
+    }
+
     /// Moves the bytes to a new allocation, unless they are shared.
     pub(super) fn reallocate(&mut self) {
         if self.bytes.is_unique() {
@@ -67,12 +83,31 @@ impl SharedRecord {
         }
     }
 
-    /// Resizes the packed record to `length`, and edits it from `offset` on. New bytes are zero.
-    pub(super) fn edit(&mut self, offset: usize, length: usize, edit: impl FnOnce(&mut [u8])) {
-        let (mut bytes, first) = (Vec::from(std::mem::take(&mut self.bytes)), self.start + 1);
-        bytes.reserve_exact((first + length).saturating_sub(bytes.len()));
-        bytes.resize(first + length, 0);
-        edit(&mut bytes[first + offset..]);
+    /// Resizes the value at `offset` to `len`, and edits its `ranges`. New bytes are zero.
+    pub(super) fn edit(
+        &mut self,
+        offset: usize,
+        len: usize,
+        ranges: impl Iterator<Item = Range<usize>>,
+        edit: impl FnOnce(&mut [u8]),
+    ) {
+        let (mut bytes, first) =
+            (Vec::from(std::mem::take(&mut self.bytes)), self.start + 1 + offset);
+        let old_len = bytes.len() - first;
+        let changed = ranges.chain(once(len.min(old_len)..len.max(old_len)));
+        let chunks = self.sum.get().map(|_| chunk_sum::chunks_in(changed)).unwrap_or_default();
+        let removed = chunk_sum::of_chunks(&bytes[first..], chunks.iter().copied());
+        bytes.reserve_exact(len.saturating_sub(old_len));
+        bytes.resize(first + len, 0);
+        // The rollback of a small append keeps the room for its commit.
+        if bytes.capacity() - bytes.len() > len / 8 {
+            bytes.shrink_to_fit();
+        }
+        edit(&mut bytes[first..]);
+        if let Some(sum) = self.sum.get_mut() {
+            let added = chunk_sum::of_chunks(&bytes[first..], chunks.into_iter());
+            *sum = sum.wrapping_sub(removed).wrapping_add(added);
+        }
         (self.bytes, self.fingerprint) = (bytes.into(), OnceLock::new());
     }
 
@@ -86,7 +121,7 @@ impl SharedRecord {
         if let Some(deadline) = deadline {
             packed[offset..offset + DEADLINE_BYTES].copy_from_slice(&deadline.to_le_bytes());
         }
-        *self = Self::new(bytes.freeze(), deadline.is_some());
+        (self.bytes, self.start, self.fingerprint) = (bytes.freeze(), start, OnceLock::new());
     }
 }
 
@@ -100,7 +135,7 @@ mod tests {
     fn a_record_is_hashed_once_after_each_change() {
         let mut record = SharedRecord::from_packed(Record::new(b"k", b"v", b"", None).packed());
         assert_eq!([1, 2].map(|result| record.fingerprint(|_| result)), [1, 1]);
-        record.edit(2, 3, |value| value[0] = b'w');
+        record.edit(2, 1, once(0..1), |value| value[0] = b'w');
         assert_eq!([3, 4].map(|result| record.fingerprint(|_| result)), [3, 3]);
     }
 

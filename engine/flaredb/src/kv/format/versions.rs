@@ -67,3 +67,6 @@ pub(crate) const WIDE_HANDOFF_VERSION: u8 = 15;
 
 /// The command version that introduced scripts that keep their locks after a conflict.
 pub(crate) const SCRIPT_LOCKS_VERSION: u8 = 15;
+
+/// The command version that introduced the summed fingerprints of long strings.
+pub(in crate::kv) const SUMMED_FINGERPRINT_VERSION: u8 = 15;

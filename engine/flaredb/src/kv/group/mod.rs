@@ -402,10 +402,16 @@ impl StateMachine for Kv {
     }
 
     fn next_deadline(&self) -> Option<u64> {
+        if self.wants_summed_fingerprints() {
+            return Some(0);
+        }
         self.serving().filter_map(Partition::next_expiry).min()
     }
 
     fn deadline_command(&self, unix_ms: u64) -> Option<Bytes> {
+        if self.wants_summed_fingerprints() {
+            return Some(codec::encode(entry::SUM_FINGERPRINTS, unix_ms, &[]));
+        }
         Some(Write::AdvanceClock.encode(unix_ms))
     }
 

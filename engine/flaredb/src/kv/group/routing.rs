@@ -187,6 +187,7 @@ impl Kv {
                 self.apply_bounded_job(take_value(operands)?.0, is_combined, reply);
             }
             (entry::WIDENING_MAIL, _, packet) => self.apply_widening_mail(packet, reply)?,
+            (entry::SUM_FINGERPRINTS, ..) => self.apply_summed_fingerprints(reply),
             (entry::REGISTER, _, operands) => self.apply_register(take_value(operands)?.0, reply),
             (entry::USERS, _, operands) => self.apply_users(take_value(operands)?.0, reply),
             (entry::FLUSH_DATABASE, ..) => self.apply_flush(data, reply)?,

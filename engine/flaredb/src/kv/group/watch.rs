@@ -1,9 +1,10 @@
-//! Applies the logged read of `WATCH` to the partitions of a group.
+//! Applies the logged read of `WATCH`, and the switch of fingerprints, to a group's partitions.
 
 use super::Kv;
 use super::routing::put_moved;
 use crate::kv::format::List;
-use crate::kv::format::answer::ArrayWriter;
+use crate::kv::format::answer::{ArrayWriter, status};
+use crate::kv::format::versions::SUMMED_FINGERPRINT_VERSION;
 use crate::slots::slot_of;
 
 impl Kv {
@@ -17,5 +18,23 @@ impl Kv {
         for (key, index) in keys.iter().zip(owners) {
             versions.item(Some(&self.partitions[index].watch(key)));
         }
+    }
+
+    /// Whether the leader should propose the switch to summed fingerprints.
+    #[inline]
+    pub(super) fn wants_summed_fingerprints(&self) -> bool {
+        self.serving().any(|partition| partition.fingerprints.wants_sums())
+            && self
+                .node
+                .as_ref()
+                .is_some_and(|it| it.common_version() >= SUMMED_FINGERPRINT_VERSION)
+    }
+
+    pub(super) fn apply_summed_fingerprints(&mut self, reply: &mut Vec<u8>) {
+        // A partition that is being received will get registrations for sequential fingerprints.
+        for partition in self.partitions.iter_mut().filter(|it| it.is_serving()) {
+            partition.sum_fingerprints();
+        }
+        status(reply, "OK");
     }
 }

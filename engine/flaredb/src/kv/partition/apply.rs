@@ -1,5 +1,8 @@
 //! Applies writes to the state machine.
 
+use std::iter::once;
+use std::ops::Range;
+
 use engine::Prefetcher;
 
 use super::garbage::INDEX_FREED_PER_STEP;
@@ -12,6 +15,7 @@ use crate::kv::format::List;
 use crate::kv::format::answer::{bulk, bulk_or_nil, error, integer, nil, status};
 use crate::kv::format::entry::{ExpireIf, Life, Presence, SetAnswer, Write};
 use crate::kv::format::record::Record;
+use crate::kv::storage::journal::Undo;
 use crate::kv::storage::table::LOOK_AHEAD;
 use crate::kv::storage::table::Location;
 
@@ -335,22 +339,46 @@ impl Partition {
             self.add(found.place, Record::new(found.key, &vec![0; offset], part, None));
             return end;
         };
-        self.edit_string(found, len, |bytes| bytes[offset..end].copy_from_slice(part));
+        self.edit_string(found, len, once(offset..end), |bytes| {
+            bytes[offset..end].copy_from_slice(part);
+        });
         len
     }
 
-    /// Resizes and edits an existing string.
+    /// Resizes and edits an existing string. `edit` may change only `ranges`.
     pub(super) fn edit_string(
         &mut self,
         found: Lookup<'_>,
         len: usize,
+        ranges: impl Iterator<Item = Range<usize>> + Clone,
         edit: impl FnOnce(&mut [u8]),
     ) {
         self.note_write(found.place, found.key);
-        let record = self.table.get_mut(found.location.unwrap_or_else(|| unreachable!("exists")));
+        let location = found.location.unwrap_or_else(|| unreachable!("exists"));
+        let record =
+            self.table.get_to_edit(location, |old| Undo::of_edit(old.value(), len, ranges.clone()));
         debug_assert!(!record.has_head(), "the caller has checked the type");
         self.record_bytes = self.record_bytes - record.value().len() + len;
-        record.edit_string(len, edit);
+        record.edit_string(len, ranges, edit);
+    }
+
+    /// Reverts the last edit of a long string, even if it has expired since.
+    pub(super) fn undo_edit(&mut self, key: &[u8], undo: Undo) {
+        let place = self.table.place(key);
+        let location = self.table.locate(place, key);
+        let deadline = location.and_then(|it| self.table.get(it).deadline());
+        let found = Lookup { key, place, location, deadline, has_head: false };
+        match undo {
+            Undo::Deadline(deadline) => self.replace_deadline(found, deadline),
+            Undo::Bytes { len, parts } => {
+                let ranges = parts.iter().map(|(offset, old)| *offset..offset + old.len());
+                self.edit_string(found, len, ranges, |bytes| {
+                    for (offset, old) in &parts {
+                        bytes[*offset..offset + old.len()].copy_from_slice(old);
+                    }
+                });
+            }
+        }
     }
 
     fn set_many(&mut self, pairs: List<'_>, only_if_none: bool, reply: &mut Vec<u8>) {
@@ -401,9 +429,15 @@ impl Partition {
     fn set_deadline(&mut self, found: Lookup<'_>, deadline: Option<u64>) {
         if deadline.is_some_and(|d| d <= self.clock.now) {
             self.take(found.place, found.key);
-        } else if let Some(location) = found.location {
+        } else {
+            self.replace_deadline(found, deadline);
+        }
+    }
+
+    fn replace_deadline(&mut self, found: Lookup<'_>, deadline: Option<u64>) {
+        if let Some(location) = found.location {
             self.note_write(found.place, found.key);
-            let record = self.table.get_mut(location);
+            let record = self.table.get_to_edit(location, |_| Some(Undo::Deadline(found.deadline)));
             let size = record.packed().len();
             record.set_deadline(deadline);
             self.record_bytes = self.record_bytes - size + record.packed().len();

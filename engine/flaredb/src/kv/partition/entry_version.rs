@@ -33,7 +33,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::GROUPS_MAIL, query::EXCERPT),
     (entry::DATABASES_MAIL, query::IN_DATABASE),
     (entry::LARGE_COPY, query::WATCH),
-    (entry::RELOCK_MAIL, query::WATCH),
+    (entry::SUM_FINGERPRINTS, query::WATCH),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {

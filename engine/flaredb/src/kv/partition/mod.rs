@@ -13,6 +13,7 @@ pub(super) mod excerpt;
 pub(super) mod expiry;
 pub(super) mod export;
 pub(super) mod field_order;
+mod fingerprints;
 pub(super) mod garbage;
 pub(super) mod hashes;
 pub(super) mod image;
@@ -43,6 +44,7 @@ use self::apply::Lookup;
 use self::databases::DatabaseSizes;
 use self::events::Events;
 use self::field_order::AddedFields;
+use self::fingerprints::Fingerprints;
 use self::garbage::Garbage;
 use self::sessions::{Sessions, sum_of};
 use self::snapshot::{RestoreState, SnapshotWriter};
@@ -106,6 +108,7 @@ pub(super) struct Partition {
     pub(super) fields: Fields,
     pub(super) sessions: Sessions,
     pub(super) watches: Watches,
+    pub(super) fingerprints: Fingerprints,
     pub(super) deadlines: BTreeSet<(u64, u64)>,
     pub(super) clock: GroupClock,
     pub(super) pins: Pins,
@@ -143,6 +146,7 @@ impl Partition {
             fields: Fields::new(descriptor.seed),
             sessions: Sessions::default(),
             watches: Watches::default(),
+            fingerprints: Fingerprints::default(),
             deadlines: BTreeSet::new(),
             clock: GroupClock::default(),
             pins: Pins::default(),
@@ -236,6 +240,7 @@ impl Partition {
         let all = self.table.iter().chain(self.fields.table.iter());
         let records = all.fold(0u64, |sum, record| sum.wrapping_add(hash(0, record.packed())));
         let others = self.sessions.sum().wrapping_add(sum_of(&self.times()));
+        let others = others.wrapping_add(self.fingerprints.is_summed().into());
         let watches = self.watches.encode().map_or(0, |bytes| sum_of(&bytes));
         snapshot::digest(self.clock.now, records.wrapping_add(others).wrapping_add(watches))
     }

@@ -6,6 +6,7 @@
 //! | 6 | times | group clock offset (8), highest expired session ID (8) |
 //! | 7 | field TTL marker | empty; makes versions without field TTLs reject the snapshot |
 //! | 11 | collection marker | empty; the partition holds or has held a collection |
+//! | 20 | fingerprint marker | empty; long strings have summed fingerprints |
 //! | 16 | watches | the number of tokens issued and the registrations, in the postcard format |
 //! | 2 | keys | per record: length (4), the record in its in-memory layout |
 //! | 4 | hash fields | records, as for keys |
@@ -24,6 +25,7 @@ use bytes::Buf;
 use engine::RestoreError;
 
 use super::Partition;
+use super::fingerprints::Fingerprints;
 use super::sessions::sum_of;
 use super::watches::Watches;
 use crate::kv::format::hash::hash;
@@ -42,6 +44,7 @@ const FIELD_TTLS: u8 = 7;
 const COLLECTIONS: u8 = 11;
 const SESSION_WITH_SLOTS: u8 = 12;
 const WATCHES: u8 = 16;
+const SUMMED_FINGERPRINTS: u8 = 20;
 
 /// Bytes of a head that all have.
 const HEAD_BYTES: usize = 28;
@@ -105,6 +108,10 @@ impl Partition {
         }
         if self.had_collections {
             first.push(vec![COLLECTIONS]);
+        }
+        if self.fingerprints.is_summed() {
+            sessions_sum = sessions_sum.wrapping_add(1);
+            first.push(vec![SUMMED_FINGERPRINTS]);
         }
         if let Some(watches) = self.watches.encode() {
             sessions_sum = sessions_sum.wrapping_add(sum_of(&watches));
@@ -187,6 +194,10 @@ impl Partition {
             (FIELD_TTLS, RestoreState::Records { .. }) if rest.is_empty() => {}
             (COLLECTIONS, RestoreState::Records { .. }) if rest.is_empty() => {
                 self.had_collections = true;
+            }
+            (SUMMED_FINGERPRINTS, RestoreState::Records { sum }) if rest.is_empty() => {
+                self.fingerprints = Fingerprints::summed();
+                self.restoring = RestoreState::Records { sum: sum.wrapping_add(1) };
             }
             (WATCHES, RestoreState::Records { sum }) => {
                 self.watches = Watches::decode(rest).ok_or(RestoreError("malformed watches"))?;

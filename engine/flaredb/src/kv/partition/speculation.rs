@@ -68,8 +68,8 @@ impl Partition {
 
     /// Restores the state of `savepoint`.
     pub(in crate::kv) fn roll_back(&mut self, savepoint: Savepoint) {
-        let keys = self.table.end_journal().into_records();
-        let fields = self.fields.table.end_journal().into_records();
+        let (keys, edits) = self.table.end_journal().into_parts();
+        let (fields, _) = self.fields.table.end_journal().into_parts();
         for (name, original) in fields {
             self.fields.remove_by_name(&name);
             if let Some(record) = original {
@@ -82,6 +82,9 @@ impl Partition {
         }
         for record in keys.into_values().flatten() {
             self.add(self.table.place(record.key()), record);
+        }
+        for (key, edits) in edits {
+            edits.into_iter().rev().for_each(|undo| self.undo_edit(&key, undo));
         }
         let ended = self.watches.end_journal();
         self.watches.extend(ended);

@@ -331,7 +331,7 @@ pub(in crate::kv) fn next_batch(
         let earlier = header.counts.unwrap_or(0);
         header.counts = Some(partition.checksum_of_counts(earlier, &tracker.slots));
         batch.partition = position;
-        let watches = Vec::from_iter(partition.watches.in_slots(&tracker.slots).take(watches_left));
+        let watches = partition.watches_to_hand_off(&tracker.slots, watches_left);
         if !watches.is_empty() {
             watches_left -= watches.len();
             batch.put_value(item::WATCHES, &watches);

@@ -118,7 +118,7 @@ impl Partition {
         clock: u64,
     ) -> [u8; 8] {
         let seen = |record: &Record| match record.head().filter(|head| head.has_ttl) {
-            None => record.fingerprint(),
+            None => self.fingerprints.of(record),
             Some(head) => {
                 let mut record = record.clone();
                 record.set_head(Head { fields: 0, ..head });

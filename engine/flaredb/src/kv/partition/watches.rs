@@ -36,6 +36,13 @@ pub(in crate::kv) struct Registration {
     deadline: u64,
 }
 
+impl Registration {
+    /// Inverts the bits of the token that `bits_at` returns for the key's place.
+    pub(super) fn flip_token(&mut self, bits_at: impl FnOnce(u64) -> u64) {
+        self.token ^= bits_at(self.place);
+    }
+}
+
 /// The registrations of a partition.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Watches {
@@ -117,6 +124,10 @@ impl Watches {
             };
             self.remove(place);
         }
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Registration> {
+        self.by_place.values_mut()
     }
 
     /// Returns the registrations in `slots`, the newest first.

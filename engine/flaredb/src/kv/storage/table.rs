@@ -9,7 +9,7 @@ use std::ops::ControlFlow;
 use engine::Prefetcher;
 
 use super::cursor::Cursor;
-use super::journal::Journal;
+use super::journal::{Journal, Undo};
 use super::segment::Segment;
 use crate::kv::format::hash::{PLACE_BITS, SCAN_BUCKET_BITS, place};
 use crate::kv::format::record::Record;
@@ -118,6 +118,24 @@ impl Table {
         self.before_change(location);
         let record = self.segments[location.segment].record_mut(location.slot);
         record.unwrap_or_else(|| unreachable!("outdated location"))
+    }
+
+    /// Like [`Table::get_mut`], for a change that the result of `undo` reverts.
+    pub(crate) fn get_to_edit(
+        &mut self,
+        location: Location,
+        undo: impl FnOnce(&Record) -> Option<Undo>,
+    ) -> &mut Record {
+        // Without the journal, this saves the record only for a snapshot.
+        let journal = self.journal.take();
+        self.before_change(location);
+        self.journal = journal;
+        let record = self.segments[location.segment].record_mut(location.slot);
+        let record = record.unwrap_or_else(|| unreachable!("outdated location"));
+        if let Some(journal) = &mut self.journal {
+            journal.save_edit(record, undo);
+        }
+        record
     }
 
     /// Adds a record whose key is not in the table.

@@ -95,6 +95,8 @@ pub(in crate::kv) const SCRIPT_BEGIN: u8 = 58;
 pub(in crate::kv) const UNLOCK: u8 = 59;
 /// `STAMPED_MAIL` that announces messages of command version 15.
 pub(in crate::kv) const RELOCK_MAIL: u8 = 60;
+/// Gives the long strings of the group's serving partitions summed fingerprints.
+pub(in crate::kv) const SUM_FINGERPRINTS: u8 = 61;
 
 /// The first bytes of every [`PART`].
 pub(in crate::kv) const PART_PREFIX: &[u8] = &[super::codec::VERSION, PART];

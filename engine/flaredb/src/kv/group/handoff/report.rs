@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -185,6 +185,8 @@ pub(crate) struct NodeOwnership {
     transactions: TransactionTotals,
     /// A local replica holds or has held a collection.
     has_collections: AtomicBool,
+    /// A command version that all nodes had at the last check.
+    common_version: AtomicU8,
     /// The node's shard count, while it has little other work and all nodes support the wide window
     /// of a handoff.
     idle_shards: Mutex<Option<usize>>,
@@ -205,6 +207,7 @@ impl NodeOwnership {
             active: Mutex::default(),
             transactions: TransactionTotals::default(),
             has_collections: AtomicBool::new(false),
+            common_version: AtomicU8::new(0),
             idle_shards: Mutex::default(),
             waiters: Arc::default(),
             exchange: Default::default(),
@@ -237,6 +240,14 @@ impl NodeOwnership {
         let active = lock(&self.active);
         let others = active.iter().filter(|(number, _)| is_neighbour(**number));
         others.map(|(_, other)| other.mail_bytes).sum::<usize>() < bytes_max
+    }
+
+    pub(in crate::kv) fn common_version(&self) -> u8 {
+        self.common_version.load(Relaxed)
+    }
+
+    pub(crate) fn set_common_version(&self, version: u8) {
+        self.common_version.store(version, Relaxed);
     }
 
     /// Allows wide handoffs on a node with this many shards, or none.

@@ -7,6 +7,7 @@ mod combined;
 mod databases;
 mod limits;
 mod local_reads;
+mod long_strings;
 #[path = "../../../../tests/common/mail.rs"]
 mod mail;
 mod model;

@@ -1,5 +1,7 @@
 //! The keys that an [`Operation`](super::Operation) sees.
 
+use std::ops::Range;
+
 use super::{Collection, CollectionMut, Error, Kind, Result};
 use crate::kv::format::entry::Life;
 use crate::kv::format::record::Record;
@@ -105,15 +107,22 @@ impl<'a> DbMut<'a> {
     }
 
     /// Creates or resizes the string at a key, and edits it. The prefix and the expiry are kept,
-    /// and new bytes are zero. The key must not have another type.
-    pub(crate) fn edit_string(&mut self, key: &[u8], len: usize, edit: impl FnOnce(&mut [u8])) {
+    /// and new bytes are zero. The key must not have another type. `edit` gets the whole string,
+    /// and may change only `ranges`.
+    pub(crate) fn edit_string(
+        &mut self,
+        key: &[u8],
+        len: usize,
+        ranges: impl Iterator<Item = Range<usize>> + Clone,
+        edit: impl FnOnce(&mut [u8]),
+    ) {
         let mut found = self.0.lookup(key);
         if !found.exists() {
             self.0.put_at(found, b"", None);
             found = self.0.lookup(key);
         }
         self.0.note_string_edit();
-        self.0.edit_string(found, len, edit);
+        self.0.edit_string(found, len, ranges, edit);
     }
 
     /// Replaces the key's value with a string.

@@ -144,7 +144,9 @@ pub(super) fn write(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
     };
     reading.iter().for_each(|field| put(field.run(old).0));
     if !writing.is_empty() {
-        db.edit_string(key, len, |bytes| {
+        let changed = writing.iter().filter(|field| field.change.is_some());
+        let ranges = changed.map(|field| super::byte_range(field.offset, field.bits));
+        db.edit_string(key, len, ranges, |bytes| {
             for field in writing {
                 let (result, new) = field.run(bytes);
                 new.inspect(|new| field.put(bytes, *new));

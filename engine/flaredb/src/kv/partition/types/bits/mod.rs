@@ -72,6 +72,11 @@ fn extended_len(old: &[u8], end: u64, args: &Args<'_>) -> Result<usize> {
     }
 }
 
+/// Returns the bytes that hold `bits` bits from `offset` on.
+fn byte_range(offset: u64, bits: u64) -> Range<usize> {
+    (offset / 8) as usize..(offset + bits).div_ceil(8) as usize
+}
+
 fn bit_at(bytes: &[u8], offset: u64) -> bool {
     bytes.get((offset / 8) as usize).is_some_and(|byte| byte & (0x80 >> (offset % 8)) != 0)
 }
@@ -91,7 +96,8 @@ fn set_bit(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     let old = db.view().string(key)?.unwrap_or_default();
     let (len, was_set) = (extended_len(old, offset + 1, args)?, bit_at(old, offset));
     if len > old.len() || was_set != is_set {
-        db.edit_string(key, len, |bytes| put_bit(bytes, offset, is_set));
+        let ranges = std::iter::once(byte_range(offset, 1));
+        db.edit_string(key, len, ranges, |bytes| put_bit(bytes, offset, is_set));
     }
     reply.integer(was_set.into());
     Ok(())

@@ -5,6 +5,8 @@
 mod sketch;
 mod sparse;
 
+use std::iter::once;
+
 use self::sketch::{REGISTERS, Registers, SPARSE_BYTES_MAX, Sketch};
 use super::{Args, Command, Db, DbMut, Error, EventRule, Id, Operation, Reply, Result};
 use crate::kv::partition::work;
@@ -80,7 +82,7 @@ fn raise(
         let (len, mut values) = (dense.bytes().len(), values);
         let first = values.find(|(index, value)| *value > dense.dense_register(*index));
         let Some(first) = first else { return Ok(false) };
-        db.edit_string(key, len, |bytes| {
+        db.edit_string(key, len, once(0..len), |bytes| {
             [first].into_iter().chain(values).for_each(|it| _ = sketch::raise_dense(bytes, it));
         });
         return Ok(true);
@@ -95,7 +97,9 @@ fn raise(
     }
     if is_changed {
         sketch::invalidate_cache(&mut bytes);
-        db.edit_string(key, bytes.len(), |value| value.copy_from_slice(&bytes));
+        db.edit_string(key, bytes.len(), once(0..bytes.len()), |value| {
+            value.copy_from_slice(&bytes)
+        });
     }
     Ok(is_changed)
 }
@@ -149,7 +153,7 @@ fn merge(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     });
     if !raise(db, key, values, has_dense)? {
         let len = db.view().string(key)?.map_or(0, <[u8]>::len);
-        db.edit_string(key, len, sketch::invalidate_cache);
+        db.edit_string(key, len, once(0..len), sketch::invalidate_cache);
     }
     reply.ok();
     Ok(())
@@ -178,7 +182,9 @@ fn debug(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         reply.integer((!was_dense).into());
     }
     if !was_dense {
-        db.edit_string(args.at(2), dense.len(), |value| value.copy_from_slice(&dense));
+        db.edit_string(args.at(2), dense.len(), once(0..dense.len()), |value| {
+            value.copy_from_slice(&dense)
+        });
     }
     Ok(())
 }
