@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::Guesses;
-use super::short_reads::{SHORT_READS_MAX, ShortAnswers, may_change_value, short_query};
+use super::short_reads::{LongString, SHORT_READS_MAX, ShortRead, may_change_value, short_query};
 use crate::kv::format::entry::{Presence, SetAnswer, Step};
-use crate::kv::format::{Answer, Query, Write};
+use crate::kv::format::{Query, Write};
 use crate::kv::partition::Partition;
 use crate::kv::partition::excerpt::{ExcerptQuery, Types};
 use crate::kv::partition::request::Decoded;
@@ -184,21 +184,13 @@ enum Copied {
     Dropped(Option<u64>),
 }
 
-/// How a [short read](super::short_reads) is served without its string.
-#[derive(Debug)]
-enum ShortRead {
-    Answered(Vec<u8>),
-    /// The next read will bring the answer.
-    Requested,
-}
-
 /// The state of one run on excerpts.
 #[derive(Debug)]
 pub(super) struct Parts {
     copied: BTreeMap<Vec<u8>, Copied>,
     needs: Needs,
-    /// For each large key that the run has not changed.
-    short_answers: BTreeMap<Vec<u8>, ShortAnswers>,
+    /// For each large key that the run has not changed, except with SETBIT.
+    long_strings: BTreeMap<Vec<u8>, LongString>,
     short_reads: usize,
     step_bytes: usize,
     is_incomplete: bool,
@@ -212,7 +204,7 @@ impl Parts {
         Self {
             copied: BTreeMap::new(),
             needs,
-            short_answers: BTreeMap::new(),
+            long_strings: BTreeMap::new(),
             short_reads: 0,
             step_bytes: 0,
             is_incomplete: false,
@@ -242,8 +234,8 @@ impl Parts {
         self.copied.insert(key.to_vec(), Copied::Part(head.map(|head| head.hash), names));
     }
 
-    pub(super) fn add_short_answers(&mut self, key: &[u8], answers: ShortAnswers) {
-        self.short_answers.insert(key.to_vec(), answers);
+    pub(super) fn add_long_string(&mut self, key: &[u8], string: LongString) {
+        self.long_strings.insert(key.to_vec(), string);
     }
 
     pub(super) fn set_guesses(&mut self, guesses: Guesses) {
@@ -271,8 +263,12 @@ impl Parts {
         let (keys, start) = (command.keys(), answer.len());
         let is_recorded = !(self.is_incomplete && self.needs.is_cautious);
         let short = short_query(step, command).filter(|_| is_recorded).zip(keys.first());
-        match short.and_then(|(query, key)| self.read_short(key, query)) {
+        match short.and_then(|(query, key)| self.read_short(key, query, command)) {
             Some(ShortRead::Answered(known)) => return answer.extend_from_slice(&known),
+            Some(ShortRead::Guessed(guess)) => {
+                self.is_incomplete = true;
+                return answer.extend_from_slice(&guess);
+            }
             Some(ShortRead::Requested) => {
                 self.is_incomplete = true;
                 return apply(partition, answer);
@@ -281,7 +277,7 @@ impl Parts {
         }
         keys.for_each(&mut |key| {
             if may_change_value(step, command) {
-                self.short_answers.remove(key);
+                self.long_strings.remove(key);
             }
             let need = Need::of(command, key);
             if is_recorded {
@@ -304,22 +300,11 @@ impl Parts {
     }
 
     /// Records a short read. Returns `None` if it must run on a copy of the value instead.
-    fn read_short(&mut self, key: &[u8], query: Bytes) -> Option<ShortRead> {
-        let read = match (self.copied.get(key), self.short_answers.get(key)) {
+    fn read_short(&mut self, key: &[u8], query: Bytes, command: Decoded<'_>) -> Option<ShortRead> {
+        let read = match (self.copied.get(key), self.long_strings.get_mut(key)) {
             _ if self.short_reads == SHORT_READS_MAX => return None,
             (None, _) => ShortRead::Requested,
-            (Some(Copied::Part(None, Some(_))), Some(all)) if all.is_empty() => {
-                ShortRead::Requested
-            }
-            (Some(Copied::Part(None, Some(_))), Some(all)) => {
-                // Reads that depend on earlier answers would take one run each.
-                let answer = all.get(&query)?;
-                // An error may come from a limit of the whole read.
-                if matches!(Answer::decode(answer)?, Answer::Error(_)) {
-                    return None;
-                }
-                ShortRead::Answered(answer.clone())
-            }
+            (Some(Copied::Part(None, Some(_))), Some(string)) => string.serve(&query, command)?,
             _ => return None,
         };
         let needs = self.needs.by_key.entry(key.to_vec()).or_default();

@@ -9,7 +9,7 @@ use engine::NodeView;
 use super::effects::{Effects, Versions};
 use super::needs::{Needs, Parts};
 use super::request::Request;
-use super::short_reads::ShortAnswers;
+use super::short_reads::{LongString, ShortAnswers};
 use super::store::{Scope, Store};
 use super::{Guesses, Runner};
 use crate::kv::format::entry::{self, Step};
@@ -104,7 +104,7 @@ impl Scratch {
                 parts.add_small(key);
             } else {
                 parts.add_large(&mut partition, key, (omitted > 0).then_some(needs));
-                parts.add_short_answers(key, short);
+                parts.add_long_string(key, LongString::new(omitted, short));
             }
         }
         Some(Self {

@@ -42,3 +42,29 @@ fn a_short_read_is_validated_at_the_commit() {
     session.call("SETBIT a 5 1");
     assert_eq!(session.finish(), ":1");
 }
+
+#[test]
+fn setbit_does_not_copy_the_string() {
+    let script = "redis.call('incr', 'b')
+        return {redis.call('setbit', 'a', 800000, 0), redis.call('getbit', 'a', 800000),
+            redis.call('setbit', 'a', 5, 1), redis.call('setbit', 'a', 5, 1)}";
+    for keys in ["a b", "b d"] {
+        let mut session = with_long_string();
+        assert_eq!(session.eval(script, keys), "[:1 :0 :0 :1]");
+        assert!(session.read_bytes < 1000, "{}", session.read_bytes);
+        assert_eq!(session.call("GETBIT a 5"), ":1");
+        assert_eq!(session.call("BITCOUNT a"), ":1");
+    }
+}
+
+#[test]
+fn other_reads_see_the_bits_that_their_script_has_set() {
+    for (offset, read, expected) in [
+        (7, "('getrange', 'a', 0, 0):byte()", ":1"),
+        (7, "('bitcount', 'a')", ":2"),
+        (800_008, "('strlen', 'a')", ":100002"),
+    ] {
+        let script = format!("redis.call('setbit', 'a', {offset}, 1) return redis.call{read}");
+        assert_eq!(with_long_string().eval(&script, "a b"), expected);
+    }
+}
