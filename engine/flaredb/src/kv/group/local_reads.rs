@@ -121,10 +121,7 @@ impl Kv {
 
     pub(super) fn add_query(&self, data: &[u8], footprint: &mut Footprint) {
         for_each_command(data, |keys| match keys {
-            Keys::None | Keys::ReadsAll | Keys::WritesAll => {
-                footprint.add_everything();
-                footprint.expire_at(0);
-            }
+            Keys::None | Keys::ReadsAll | Keys::WritesAll => footprint.add_everything(),
             keys => keys.for_each(&mut |key| {
                 footprint.add_key(key);
                 if let Some(stamp) = self.expiring_stamp(key) {

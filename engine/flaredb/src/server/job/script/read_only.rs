@@ -2,7 +2,7 @@
 //! are in one group. Its leader would log their result.
 //!
 //! The leader still takes over a script that meets a lock, keeps finding new keys or exceeds a
-//! limit on copies, so the setting makes no script fail.
+//! limit on copies.
 
 use engine::NodeView;
 
