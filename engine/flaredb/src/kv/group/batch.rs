@@ -4,7 +4,6 @@
 //! transaction, so it needs no command version of its own. With slow commands it has a low
 //! [work limit](crate::kv::work), so that they run one at a time if their values are large.
 
-use std::borrow::Cow;
 use std::ops::Add;
 
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::distributed::is_over_limit;
 use crate::kv::format::answer::ArrayWriter;
+use crate::kv::format::codec::{put_bytes, start};
 use crate::kv::format::entry::{self, Step};
 use crate::kv::format::script_call::is_call;
 use crate::kv::format::{Answer, Query, Write};
@@ -144,16 +144,20 @@ pub(crate) fn merge<'a>(
     stamp: u64,
     command_version: u8,
 ) -> (Bytes, Layout) {
-    let (mut steps, mut blocks) = (Vec::new(), Vec::with_capacity(shape.requests));
+    // A step adds its length and its kind to the request.
+    let mut entry = start(entry::TRANSACTION, stamp, 1 + shape.bytes + 4 * shape.requests);
+    // No key is watched.
+    put_bytes(&mut entry, &[]);
+    let mut blocks = Vec::with_capacity(shape.requests);
     for op in requests {
         let block = Envelope::of_op(op).transaction().map(|(_, steps)| steps);
         match block {
-            Some(block) => steps.extend(block.iter().map(Cow::Borrowed)),
-            None => steps.push(step_of(op).encode().into()),
+            Some(block) => block.iter().for_each(|step| put_bytes(&mut entry, step)),
+            None => step_of(op).append_to(&mut entry),
         }
         blocks.push(block.map(|block| block.len()));
     }
-    let entry = entry::transaction(stamp, std::iter::empty(), steps.iter().map(|step| &step[..]));
+    let entry = Bytes::from(entry);
     let layout = Layout { blocks, writes: shape.writes };
     let limit = WorkLimit::new(BATCH_WORK_MAX, command_version);
     if let Some(limit) = limit.filter(|_| shape.is_slow && may_work_long(&entry)) {

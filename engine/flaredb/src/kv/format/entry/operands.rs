@@ -1,5 +1,7 @@
 //! Operands of writes: expiry, conditions, reply forms and transaction steps.
 
+use crate::kv::format::codec::put_varint;
+
 /// The expiry of a key or hash field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Life {
@@ -122,12 +124,24 @@ impl<'a> Step<'a> {
     /// Encodes the step.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let (kind, bytes) = match *self {
+        let (kind, bytes) = self.parts();
+        [&[kind][..], bytes].concat()
+    }
+
+    /// Appends the step to the entry of a transaction.
+    pub(in crate::kv) fn append_to(&self, entry: &mut Vec<u8>) {
+        let (kind, bytes) = self.parts();
+        put_varint(entry, 1 + bytes.len() as u64);
+        entry.push(kind);
+        entry.extend_from_slice(bytes);
+    }
+
+    fn parts(&self) -> (u8, &'a [u8]) {
+        match *self {
             Self::Write(bytes) => (0, bytes),
             Self::Read(bytes) => (1, bytes),
             Self::Known(bytes) => (2, bytes),
-        };
-        [&[kind][..], bytes].concat()
+        }
     }
 
     /// Decodes a step. Returns `None` if it is malformed.
