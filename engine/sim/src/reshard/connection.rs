@@ -13,6 +13,7 @@ use super::socket::{Socket, follower_read_group};
 use super::transactions::is_standalone;
 use super::{Count, ReshardEvent, collections};
 use crate::cluster::Cluster;
+use crate::node::TICK;
 use crate::{NANOS_PER_MS, Nanos};
 
 /// The longest wait of a connection for its shard's next loop iteration.
@@ -70,6 +71,7 @@ struct Awaited {
 struct Connection {
     peer: Peer,
     node: usize,
+    shard: usize,
     /// `None` after the node has crashed.
     socket: Option<Socket>,
     awaited: Option<Awaited>,
@@ -114,7 +116,7 @@ impl Cluster {
             }
             _ => flaredb::Connection::new(info, server),
         };
-        self.add_connection(id, peer, node, Box::new(protocol));
+        self.add_connection(id, peer, (node, shard), Box::new(protocol));
         Some(id)
     }
 
@@ -126,15 +128,21 @@ impl Cluster {
         for shard in 0..self.plan.shards_of(node) {
             let (id, sequencer) =
                 (self.reshard.next_id(), flaredb::Sequencer::new(shard, Arc::clone(&server)));
-            self.add_connection(id, Peer::Sequencer, node, Box::new(sequencer));
+            self.add_connection(id, Peer::Sequencer, (node, shard), Box::new(sequencer));
             self.resume_soon(id);
         }
     }
 
-    fn add_connection(&mut self, id: u64, peer: Peer, node: usize, protocol: Box<dyn Protocol>) {
+    fn add_connection(
+        &mut self,
+        id: u64,
+        peer: Peer,
+        (node, shard): (usize, usize),
+        protocol: Box<dyn Protocol>,
+    ) {
         let socket = Some(Socket::new(protocol, peer == Peer::Sequencer));
-        let connection =
-            Connection { peer, node, socket, awaited: None, lag: 0, arrivals: BTreeMap::new() };
+        let arrivals = BTreeMap::new();
+        let connection = Connection { peer, node, shard, socket, awaited: None, lag: 0, arrivals };
         self.reshard.connections.0.insert(id, connection);
     }
 
@@ -273,6 +281,15 @@ impl Cluster {
         }
     }
 
+    /// Whether reading the clock would leave the shard's time unchanged. Connections run between
+    /// turns, so only then may they read under its leases.
+    fn has_current_tick(&self, place: usize) -> bool {
+        let node = &self.nodes[place];
+        node.host.as_ref().is_some_and(|host| {
+            host.slept == node.suspended && node.clock(self.now) < host.ticked + TICK
+        })
+    }
+
     /// Makes one protocol call: with the wake-up and outcomes, or else with the input.
     pub(super) fn resume(&mut self, connection: u64) {
         let Some(node) = self.reshard.connections.0.get(&connection).map(|c| c.node) else {
@@ -288,6 +305,8 @@ impl Cluster {
         else {
             return;
         };
+        let own_place = self.reshard.connections.0[&connection].shard * self.plan.nodes + node;
+        let may_read = view.uses_read_leases() && self.has_current_tick(own_place);
         let Some(socket) = self.reshard.connections.socket(connection) else { return };
         let (mut output, mut requests, mut closing) = (Vec::new(), Vec::new(), false);
         socket.outstanding -= socket.outcomes.len();
@@ -306,7 +325,12 @@ impl Cluster {
             socket.protocol.on_outcome(ticket, outcome, &mut context);
         }
         if is_feeding {
-            socket.protocol.on_bytes(&mut socket.input, &mut context);
+            let host = self.nodes[own_place].host.as_mut().filter(|_| may_read);
+            let (protocol, input) = (&mut socket.protocol, &mut socket.input);
+            match host.map(|host| host.shard.local_reader()) {
+                Some(reader) => protocol.on_bytes_with_reader(input, &mut context, reader),
+                None => protocol.on_bytes(input, &mut context),
+            }
             (socket.asked_hold, socket.wants_input) = (context.is_held(), false);
         }
         let (is_full, forwarded) = (context.is_full(), context.forwarded().to_vec());
@@ -326,6 +350,9 @@ impl Cluster {
         let backoff = socket.round_trips.saturating_sub(FAST_ROUND_TRIPS) * 2 * NANOS_PER_MS;
         if socket.wants_input {
             self.resume_soon(connection);
+        }
+        if is_feeding && may_read {
+            self.wake(own_place, self.now + ITERATION);
         }
         if let Some(at) = timer.flatten().filter(|at| Some(*at) != old_timer) {
             self.schedule(at, ReshardEvent::Timer { connection });
