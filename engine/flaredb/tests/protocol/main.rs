@@ -11,6 +11,7 @@ mod common;
 mod cross_slot;
 mod edge_cases;
 mod hot_path;
+mod immediate_reads;
 mod long_values;
 mod pipeline_order;
 mod rdb;

@@ -28,6 +28,7 @@ mod health;
 mod hostile;
 mod http;
 mod identity;
+mod immediate_reads;
 mod inspect;
 mod large_values;
 mod large_writes;

@@ -34,6 +34,7 @@ pub(super) struct MemLog {
     pub(super) pending: Rc<Cell<u32>>,
     /// The replica starts with an empty configuration.
     pub(super) is_strange: bool,
+    pub(super) is_sole_voter: bool,
 }
 
 impl MemLog {
@@ -57,7 +58,8 @@ impl MemLog {
 
 impl Storage for MemLog {
     fn initial_state(&self) -> Result<InitialState, StorageError> {
-        let voters = (1..=3).map(NodeId).filter(|_| !self.is_strange);
+        let last = if self.is_sole_voter { 1 } else { 3 };
+        let voters = (1..=last).map(NodeId).filter(|_| !self.is_strange);
         Ok(InitialState { hard: self.hard_state(), conf: ConfState::of_voters(voters) })
     }
     fn entries(
@@ -297,6 +299,7 @@ impl Member {
             has_log_budget: false,
             leaderless_wait_ticks: 70,
             outcome_timeout_ticks: 200,
+            lease_ticks: 0,
             requests_max: 100,
             parked_bytes_max: 1 << 20,
             wal_pending_bytes_max: 1 << 20,

@@ -8,6 +8,7 @@ mod failures;
 mod follower_reads;
 mod forward;
 mod health;
+mod immediate_reads;
 mod large_replies;
 mod leaders;
 mod limits;

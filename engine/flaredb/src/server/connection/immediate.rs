@@ -94,12 +94,26 @@ impl Connection {
         self.reads_immediately = self.may_reply_now(context)
             && match span {
                 Span::One(slot) => self.local_group(slot, context).is_some_and(|group| {
-                    self.answer_from(group, query, values, context, &mut *reader)
+                    let gauges = self.server.gauges(group);
+                    let lookups = gauges.map(|it| (it.hits.read(), it.misses.read()));
+                    let is_answered = self.answer_from(group, query, values, context, reader);
+                    if let Some(lookups) = lookups.filter(|_| !is_answered) {
+                        self.restore_lookups(group, lookups);
+                    }
+                    is_answered
                 }),
                 Span::Many => self.answer_across_slots(query, context, reader),
                 Span::None => false,
             };
         self.reads_immediately
+    }
+
+    /// Takes back the keyspace hits and misses of a read that will run again as a request.
+    fn restore_lookups(&self, group: GroupId, (hits, misses): (u64, u64)) {
+        if let Some(gauges) = self.server.gauges(group) {
+            gauges.hits.set(hits);
+            gauges.misses.set(misses);
+        }
     }
 
     #[inline(always)]
