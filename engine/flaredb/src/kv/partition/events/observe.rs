@@ -67,9 +67,11 @@ impl Partition {
         }
         let operation = if let Mutation::Collection(it) = mutation { Some(it) } else { None };
         let group = operation.and_then(|operation| operation.consumer_group());
+        // For RENAME and the like, a transaction's coordinator has a collection without its pages.
+        let reads_pages = operation.is_some();
         let mut keys = SmallVec::<[Key<'_>; 2]>::new();
         mutation.keys().for_each(&mut |name| {
-            keys.push(Key { name, before: self.state_of(name, group), after: None });
+            keys.push(Key { name, before: self.state_of(name, reads_pages, group), after: None });
         });
         let edits = |partition: &Self| partition.events.as_ref().map(|it| it.string_edits);
         let (start, edits_before) = (reply.len(), edits(self));
@@ -78,7 +80,7 @@ impl Partition {
         let mut seen = std::collections::BTreeSet::new();
         let has_several = keys.len() > 1;
         for key in &mut keys {
-            key.after = self.state_of(key.name, group);
+            key.after = self.state_of(key.name, reads_pages, group);
             // A key is created or deleted once, however often it is named.
             let is_created_or_deleted = key.before.is_some() != key.after.is_some();
             if is_created_or_deleted && has_several && !seen.insert(key.name) {
@@ -102,11 +104,12 @@ impl Partition {
         }
     }
 
-    fn state_of(&self, key: &[u8], group: Option<&[u8]>) -> Option<State> {
+    fn state_of(&self, key: &[u8], reads_pages: bool, group: Option<&[u8]>) -> Option<State> {
         let record = self.live_record(key)?;
         let (head, collection) = (record.head(), self.collection(record));
         let (len, consumers) = match collection {
-            Some(collection) => collection.stream_counts(group).unwrap_or_default(),
+            Some(collection) if reads_pages => collection.stream_counts(group).unwrap_or_default(),
+            Some(_) => (0, 0),
             None => (head.map_or(0, |head| head.fields), 0),
         };
         let version = head.map(|head| (head.hash, head.version));
