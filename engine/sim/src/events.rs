@@ -216,12 +216,11 @@ impl Cluster {
 
     /// Starts all shards of a node. If one fails, the whole node stays down.
     fn start(&mut self, node: usize) {
-        if self.listens(node) || self.waits_for_disk(node) {
+        if self.listens(node) || self.waits_for_disk(node) || !self.configure_leases(node) {
             return;
         }
         self.trace.note(self.now, &[2, node as u64], || format!("node {} starts", node + 1));
         self.change_cores(node);
-        self.change_lease_setting(node);
         self.start_server(node);
         self.start_split_node(node);
         self.start_service(node);

@@ -7,6 +7,8 @@ mod episodes;
 mod plant;
 mod probes;
 
+use std::collections::BTreeMap;
+
 use multi_raft::PeerShard;
 use raft_core::NodeId;
 
@@ -25,6 +27,8 @@ use crate::{NANOS_PER_MS, Nanos, Plant, Scenario};
 const RATE_MIN: u64 = 950_000;
 /// Leases tolerate clock rates that differ by a factor of two.
 const RATE_MAX: u64 = 2 * RATE_MIN;
+/// The length of a promise on the slowest clock.
+const PROMISE: Nanos = 560 * NANOS_PER_MS;
 /// By then the clients of every workload have started.
 const FIRST_EPISODE: Nanos = 2700 * NANOS_PER_MS;
 
@@ -47,6 +51,8 @@ pub(crate) struct Leases {
     allows_drift: bool,
     plant: Option<LeasePlant>,
     probes: Probes,
+    /// The nodes that have turned leases off, and when their last promises end.
+    delayed_starts: BTreeMap<usize, Nanos>,
     /// The local reads of the processes that have ended.
     earlier_reads: u64,
 }
@@ -60,6 +66,7 @@ impl Leases {
             allows_drift: !has_autopilot && !scenario.has_strangers(),
             plant: scenario.lease_plant,
             probes: Probes::default(),
+            delayed_starts: BTreeMap::new(),
             earlier_reads: 0,
         }
     }
@@ -99,11 +106,11 @@ impl Node {
 }
 
 impl Host {
-    /// Stands for the lease features in the handshake of a new connection.
+    /// Stands for the lease feature in the handshake of a new connection.
     pub(crate) fn negotiate_leases(&mut self, peer: PeerShard, plan: &Plan) {
         let settings = [self.view.node(), peer.node()].map(|node| plan.lease_setting(node));
         if plan.has_streams() && !settings.contains(&LeaseSetting::Unsupported) {
-            self.shard.enable_read_leases(peer, plan.uses_leases(peer.node()));
+            self.shard.enable_read_leases(peer);
         }
     }
 }
@@ -134,13 +141,28 @@ impl Cluster {
         self.queue.push(FIRST_EPISODE, Event::Lease(LeaseEvent::Begin));
     }
 
-    /// In a run whose nodes differ, may upgrade a starting node or change its setting.
-    pub(crate) fn change_lease_setting(&mut self, node: usize) {
-        let Some(setting) = self.plan.lease_settings.get_mut(node) else { return };
+    /// In a run whose nodes differ, may upgrade a starting node or change its setting. Returns
+    /// whether it can start now: like a real node, it first waits if leases were turned off.
+    pub(crate) fn configure_leases(&mut self, node: usize) -> bool {
+        if let Some(&at) = self.leases.delayed_starts.get(&node) {
+            if at <= self.now {
+                self.leases.delayed_starts.remove(&node);
+            }
+            return at <= self.now;
+        }
+        let setting = self.plan.lease_settings.get_mut(node).filter(|_| self.healed.is_none());
+        let Some(setting) = setting else { return true };
+        let may_have_promised = *setting == LeaseSetting::On && self.now > 0;
         if *setting != LeaseSetting::Unsupported || self.rng.one_in(3) {
             *setting = if self.rng.one_in(4) { LeaseSetting::Off } else { LeaseSetting::On };
         }
         self.trace.print(self.now, || format!("node {} has leases {setting:?}", node + 1));
+        let must_wait = may_have_promised && *setting == LeaseSetting::Off;
+        if must_wait {
+            self.leases.delayed_starts.insert(node, self.now + PROMISE);
+            self.queue.push(self.now + PROMISE, Event::Start { node });
+        }
+        !must_wait
     }
 
     /// Whether a sequential client reads on any replica. The others use the lease of a leader.

@@ -105,7 +105,7 @@ struct ScenarioArgs {
     /// Shorthand for --repair --autopilot --cores --transactions --scripts.
     #[arg(long, conflicts_with_all = ["messaging", "collections"])]
     combined: bool,
-    /// Run short loop iterations between inputs, as busy shards do; no effect with leases.
+    /// Run short loop iterations between inputs, as busy shards do.
     #[arg(long)]
     short_turns: bool,
     /// Also stall single shards, and end time slices after a few entries or reads.

@@ -52,8 +52,7 @@ pub struct Scenario {
     pub collections: bool,
     /// The bug to plant in collections or blocking, if any. Implies `collections`.
     pub collection_plant: Option<crate::CollectionPlant>,
-    /// Run short turns between messages and between durable batches, as busy shards do. Has no
-    /// effect with leases.
+    /// Run short turns between messages and between durable batches, as busy shards do.
     pub short_turns: bool,
     /// Also stall single shards, and end time slices after a few entries or reads.
     pub stalls: bool,

@@ -42,8 +42,13 @@ impl Cluster {
         host.shard.set_unix_ms(host.clock_ms.get());
         let of_log = |input: &Input| matches!(input, Input::Done { .. } | Input::Segment { .. });
         let has_wal_completion = host.inputs.iter().any(of_log);
+        // With leases, time advances before the input is parsed, because short turns serve reads.
+        let uses_leases = self.plan.uses_leases(host.view.node());
+        if uses_leases && !self.has_outdated_clock(place) {
+            self.move_time(&mut host, clock, self.nodes[place].suspended);
+        }
         let poisoned = self.process_inputs(place, &mut host, clock);
-        if !self.has_outdated_clock(place) {
+        if !uses_leases {
             self.move_time(&mut host, clock, self.nodes[place].suspended);
         }
         let down = host.links.advance_to(clock, &mut self.wire());
@@ -176,8 +181,7 @@ impl Cluster {
     }
 
     fn maybe_short_turn(&mut self, host: &mut Host) {
-        let is_allowed = self.has_short_turns && !self.plan.leases;
-        if is_allowed
+        if self.has_short_turns
             && host.log.log.borrow().writer().poisoned().is_none()
             && self.rng.below(2) == 0
         {

@@ -52,7 +52,6 @@ fn all_features_hold_with_short_turns() {
     short.short_turns = true;
     let runs = [1, 2].map(|seed| short.run(seed).report);
     runs.iter().for_each(|run| assert_eq!(run.failure, None, "seed {}", run.seed));
-    // A seed that enables leases has no short turns.
     assert!(
         runs.iter().any(|run| run.hash != whole.run(run.seed).report.hash),
         "no short turn ran"
