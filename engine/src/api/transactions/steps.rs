@@ -78,8 +78,9 @@ mod tests {
 
     use super::*;
     use crate::api::apply_batch::Replies;
+    use crate::api::mailbox::Mailbox;
     use crate::api::slice::Slice;
-    use crate::{Decision, Mailbox, Part};
+    use crate::api::transactions::{Decision, Part};
 
     /// Takes two steps for its vote, and two for its work.
     struct Slow {
