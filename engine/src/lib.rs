@@ -68,6 +68,7 @@ pub use api::error::ForeignDirectory;
 pub use api::error::RestoreError;
 pub use api::error::StartError;
 pub use api::evaluation::EvaluationBatch;
+pub use api::footprint::Footprint;
 pub use api::health::{ClusterHealth, GroupHealth, ReplicaFault};
 pub use api::limits::Limits;
 pub use api::local_reader::{LocalReader, LocalReply};
@@ -89,6 +90,7 @@ pub use api::state_machine::{Admission, StateMachine};
 pub use api::transactions::{
     Decision, Part, Participant, Scope, TransactionId, TransactionStats, Transactions,
 };
+pub use api::view::leases::LeaseObstacle;
 pub use api::view::{GROUP_NUMBER_MAX, GroupSpec, NodeSpec, NodeView, shard_of};
 pub use api::waker::ConnectionWaker;
 /// The type of commands, queries and replies.
@@ -130,6 +132,7 @@ pub use shard::bare;
 pub use telemetry::counter::Counter;
 pub use telemetry::events::{Event, EventStream, Events, NodeEvent};
 pub use telemetry::histogram::{Durations, Histogram};
+pub use telemetry::metrics::leases::LeaseMetrics;
 pub use telemetry::metrics::{MetricInfo, PeerMetrics, PeerMetricsTable, ShardMetrics, Stages};
 pub use telemetry::transfers::{SnapshotTransfer, TransferPhase};
 pub use wal::OnCorruption;

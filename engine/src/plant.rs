@@ -95,6 +95,18 @@ pub enum Plant {
     SealCommitsNothing,
     /// A cut does not require a child whose shards do not respond.
     CutOmitsSilentChild,
+    /// A voter helps to elect a new leader while its promise to a lease holder runs.
+    VoteIgnoresPromise,
+    /// A lease counts from the arrival of its grant.
+    LeaseCountsFromGrant,
+    /// A holder reads before it has the entries that were committed before its lease.
+    LeaseSkipsCatchUp,
+    /// A read under a lease ignores the unapplied entries.
+    MissedConflict,
+    /// A leader commits entries that a lease holder has not received.
+    CommitIgnoresHolder,
+    /// A restarted node votes before the promises of its last run have expired.
+    RestartForgetsPromises,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -17,6 +17,8 @@ pub const FEATURE_NOTES: u32 = 4;
 pub const FEATURE_FORWARDING: u32 = 8;
 /// The feature bit for forwarded reads that carry the term of the sender's replica.
 pub const FEATURE_READ_TERMS: u32 = 1 << 13;
+/// Handshake feature bit: this node accepts the records of read leases, and uses no leader lease.
+pub const FEATURE_READ_LEASES: u32 = 1 << 10;
 /// Handshake feature bit: this node exchanges incarnations and helps to rebuild lost replicas.
 pub const FEATURE_REPAIR: u32 = 1 << 6;
 /// The first byte of a [`Bulk::Note`] whose other bytes continue the forwarding stream.

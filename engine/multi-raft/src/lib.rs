@@ -77,6 +77,7 @@ mod lifecycle;
 mod multi;
 mod outbox;
 mod peer_shard;
+mod promises;
 mod ready;
 mod receipts;
 mod router;

@@ -93,6 +93,7 @@ impl<S: Storage> RaftCore<S> {
             randomized_timeout: 0,
             campaign_request: NEVER,
             lease_bound_until,
+            vote_rules: Default::default(),
             quiet: Quiet::default(),
             leader_commit: Index(0),
             predecessor: LogId::default(),

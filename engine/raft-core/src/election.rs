@@ -155,7 +155,8 @@ impl<S: Storage> RaftCore<S> {
     /// Counts the self-vote, which is now durable (thesis 3.8).
     pub(crate) fn own_vote_durable(&mut self, term: Term) {
         if self.role == Role::Candidate && self.term == term {
-            if let Some(position) = self.position {
+            let counts = self.is_sole_voter() || self.vote_rules.pass_vote();
+            if let Some(position) = self.position.filter(|_| counts) {
                 self.votes.record(position, true);
             }
             self.count_votes();
@@ -208,6 +209,7 @@ impl<S: Storage> RaftCore<S> {
         self.expire_predecessor();
         self.term = term;
         self.vote = None;
+        self.vote_rules.enter_term();
         self.persist.drop_gated();
         self.persist.hard_changed();
     }
@@ -249,8 +251,10 @@ impl<S: Storage> RaftCore<S> {
             self.role = Role::Follower;
             self.reset_election_timer();
         }
-        let reply = RequestVoteReply { term: self.term, granted };
-        self.send(from, Message::RequestVoteReply(reply));
+        if !granted || self.vote_rules.pass_vote() {
+            let reply = RequestVoteReply { term: self.term, granted };
+            self.send(from, Message::RequestVoteReply(reply));
+        }
     }
 
     pub(crate) fn on_request_vote_reply(&mut self, position: usize, m: RequestVoteReply) {

@@ -12,6 +12,7 @@ use crate::ids::{Index, LogId, NodeId, Tick};
 use crate::lease::Lease;
 use crate::message::{AppendEntriesReply, AppendOutcome, Heartbeat, HeartbeatReply, Message};
 use crate::progress::Progress;
+use crate::promise::Holders;
 use crate::raft::RaftCore;
 use crate::state::Role;
 use crate::storage::Storage;
@@ -36,14 +37,17 @@ pub(crate) struct Leadership {
     pub(crate) heartbeat_due: bool,
     /// The next poll sends the commit index to followers that lack it.
     pub(crate) notice_due: bool,
+    /// Whether `holders` has any, so that a commit need not load that field.
+    pub(crate) has_holders: bool,
     /// The latest heartbeat round. A reply confirms the round that it echoes.
     pub(crate) round: u64,
     /// The last index when the heartbeat timer last fired.
     pub(crate) last_at_heartbeat: Index,
     pub(crate) lease: Lease,
+    pub(crate) holders: Holders,
 }
 
-const _: () = assert!(core::mem::offset_of!(Leadership, notice_due) < 64);
+const _: () = assert!(core::mem::offset_of!(Leadership, has_holders) < 64);
 
 /// The leader state, if any. Boxed because most replicas are followers.
 #[derive(Clone, Debug, Default)]
@@ -61,6 +65,8 @@ static NOT_LEADING: Leadership = Leadership {
     sends_due: false,
     heartbeat_due: false,
     notice_due: false,
+    has_holders: false,
+    holders: Holders::NONE,
 };
 
 impl Lead {
@@ -273,7 +279,10 @@ impl<S: Storage> RaftCore<S> {
     /// counts like any other.
     #[inline]
     pub(crate) fn maybe_commit(&mut self) {
-        let index = Index(self.quorum_value(self.log.durable.0, |p| p.matched.0));
+        let mut index = Index(self.quorum_value(self.log.durable.0, |p| p.matched.0));
+        if self.lead.has_holders {
+            index = self.limit_to_holders(index);
+        }
         if index > self.log.commit && self.log.term_at(index) == Some(self.term) {
             self.commit_own(index);
         }

@@ -112,6 +112,7 @@ mod poll;
 mod predecessor;
 mod prefetch;
 mod progress;
+mod promise;
 mod propose;
 mod proposed;
 mod quiet;

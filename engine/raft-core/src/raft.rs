@@ -14,6 +14,7 @@ use crate::log::Log;
 use crate::message::{AppendEntriesReply, AppendOutcome, Message};
 use crate::outbox::Outbox;
 use crate::persist::{Gated, Persist};
+use crate::promise::VoteRules;
 use crate::proposed::Proposed;
 use crate::quiet::Quiet;
 use crate::quorum::{Members, Votes};
@@ -63,6 +64,7 @@ pub struct RaftCore<S: Storage> {
     pub(crate) fetching: bool,
     /// The host takes no committed entries for now.
     pub(crate) is_apply_paused: bool,
+    pub(crate) vote_rules: VoteRules,
     /// When the leader last made contact. Meaningless without a leader.
     pub(crate) leader_heard: Tick,
     /// Until when a leader's lease may depend on this replica, if leases are enabled.

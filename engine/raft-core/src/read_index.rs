@@ -162,6 +162,20 @@ impl<S: Storage> RaftCore<S> {
         Ok(())
     }
 
+    /// Like [`RaftCore::handle_read`], on a leader for which [`RaftCore::lease_read_index`] has
+    /// returned an index since the read arrived. It confirms this read and all earlier ones.
+    ///
+    /// # Errors
+    /// See [`RaftCore::handle_read`].
+    pub fn handle_leased_read(&mut self, id: ReadId) -> Result<(), ReadError> {
+        self.handle_read(id)?;
+        if self.is_established() {
+            self.reads.start_round(self.lead.round, self.log.commit);
+            self.reads.confirm(self.lead.round);
+        }
+        Ok(())
+    }
+
     /// Like [`RaftCore::handle_read`], but sends no heartbeat: the host asks the followers of many
     /// groups at once, and passes the returned round to [`RaftCore::handle_round_confirmed`]. If it
     /// never does, the next heartbeat confirms the read.
@@ -208,7 +222,7 @@ impl<S: Storage> RaftCore<S> {
 
     /// Whether this replica and the nodes that agree are a quorum.
     #[inline]
-    fn is_quorum(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
+    pub(crate) fn is_quorum(&self, agrees: impl Fn(NodeId) -> bool) -> bool {
         let counts = |p| u64::from(Some(p) == self.position || agrees(self.members.id(p)));
         self.members.quorum_value(counts) == 1
     }

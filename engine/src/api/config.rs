@@ -70,9 +70,10 @@ pub struct EngineConfig {
     pub election_timeout_ticks: u64,
     /// Ticks between heartbeats. Default: 12.
     pub heartbeat_interval_ticks: u64,
-    /// Lets a leader serve reads without a quorum round for a third of an election timeout after a
-    /// quorum has acknowledged it. Safe as long as no node's clock runs twice as fast as another's.
-    /// Must be equal on all nodes. Default: `false`.
+    /// Lets every voter serve linearizable reads without a message, under a lease: leaders, and
+    /// followers with [`Client::read_on_follower`](crate::Client::read_on_follower). Writes then
+    /// wait for the followers that are being read. Safe as long as no node's clock runs twice as
+    /// fast as another's. A rolling restart changes it. Default: `false`.
     pub read_leases: bool,
     /// How long a request waits for a leader to be elected. Default: 700 ms.
     pub leaderless_wait: Duration,
@@ -97,6 +98,11 @@ pub struct EngineConfig {
     pub client_farewell: &'static [u8],
 }
 
+/// A promise outlasts its lease although its clock runs twice as fast and its first tick is partial.
+pub(crate) const fn promise_ticks(lease_ticks: u64) -> u64 {
+    2 * lease_ticks + 1
+}
+
 impl EngineConfig {
     wal::renamed_fields! {
         /// The action at startup if WAL corruption affects acknowledged data. Default:
@@ -107,9 +113,14 @@ impl EngineConfig {
         client_farewell as max_clients_reply, with_max_clients_reply: &'static [u8];
     }
 
-    /// Returns the lease length, or 0 without leases. A follower grants no vote for an election
-    /// timeout after it hears from the leader. After a stall, up to one lease plus one tick of that
-    /// passes at once. At least two leases remain, which covers clock drift.
+    /// Returns how long a lease promise lasts, or zero without leases.
+    pub(crate) fn promise_length(&self) -> Duration {
+        let ticks = if self.read_leases { promise_ticks(self.lease_ticks()) } else { 0 };
+        self.tick.saturating_mul(u32::try_from(ticks).unwrap_or(u32::MAX))
+    }
+
+    /// Returns the lease length, or 0 without leases. Its promise must end well within an election
+    /// timeout. The leader leases of releases before 0.1.3 have the same length.
     pub(crate) fn lease_ticks(&self) -> u64 {
         if self.read_leases { (self.election_timeout_ticks - 1) / 3 } else { 0 }
     }

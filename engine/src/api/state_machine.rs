@@ -7,6 +7,7 @@ use wal::alias::{forward, missing_chunk};
 use super::apply_batch::ApplyBatch;
 use super::error::RestoreError;
 use super::evaluation::EvaluationBatch;
+use super::footprint::Footprint;
 use super::mailbox::Mailbox;
 use super::read_progress::ReadProgress;
 use super::request::Op;
@@ -34,6 +35,7 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// | Commands larger than a log entry | `staging`, `timer_command` |
 /// | Splits | `splits`, `take_part`, and those for log compaction |
 /// | Decisions on the leader | `defers_replies`, `admit`, `proposed`, `evaluate`, `is_final` |
+/// | Reads under leases | `command_footprint`, `query_footprint`, `allows_local_read` |
 /// | Wall-clock time | `next_deadline`, `deadline_command`, `restamp` |
 /// | State that other threads see | `installed` |
 /// | Speed | `read_shared`, `read_step`, `prefetch_reads`, `prefetch_apply` |
@@ -131,6 +133,32 @@ pub trait StateMachine: 'static {
         true
     }
 
+    /// Returns whether any up-to-date replica may run this query now, without
+    /// [`admit`](Self::admit) and [`restamp`](Self::restamp). Return `false` if it needs the leader
+    /// or reads a locked key. Called for every local read, and again after a wait, so it should be
+    /// fast. By default, it is true unless the state machine [defers replies](Self::defers_replies).
+    fn allows_local_read(&self, query: &[u8]) -> bool {
+        let _ = query;
+        !self.defers_replies()
+    }
+
+    /// Adds the keys that `command` may change or lock. By default that is everything, so a read
+    /// under a [lease](crate::EngineConfig::read_leases) waits for all unapplied entries.
+    ///
+    /// Earlier entries may be unapplied too, so the result must hold whatever they do. `command`
+    /// may be invalid or of a newer version.
+    fn command_footprint(&self, command: &[u8], footprint: &mut Footprint) {
+        let _ = command;
+        footprint.add_everything();
+    }
+
+    /// Adds the keys on which the reply to `query` depends in the current state. By default that is
+    /// everything. Called only while entries are unapplied.
+    fn query_footprint(&self, query: &[u8], footprint: &mut Footprint) {
+        let _ = query;
+        footprint.add_everything();
+    }
+
     /// Returns a checksum of the whole state, equal on all replicas at the same log index. Called
     /// by [`ClusterAdmin::compare_replicas`](crate::ClusterAdmin::compare_replicas), and blocks the
     /// shard like a slow entry.
@@ -187,7 +215,7 @@ pub trait StateMachine: 'static {
 
     /// Returns whether this state machine implements [`StateMachine::admit`]. A new leader then
     /// takes requests only after it has applied the entries of earlier terms, and followers serve
-    /// no [linearizable reads](crate::Client::read_on_follower).
+    /// only the linearizable reads that [`StateMachine::allows_local_read`] permits.
     fn defers_replies(&self) -> bool {
         false
     }

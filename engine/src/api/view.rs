@@ -4,6 +4,8 @@
 //! Leaders are hints, stored as one atomic word per group. A stale hint causes a redirect, never a
 //! wrong reply.
 
+pub(crate) mod leases;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -94,6 +96,7 @@ pub struct NodeView {
     events: EventBus,
     transfers: TransferTable,
     detached_parts: DetachedParts,
+    leases: leases::LeaseStatus,
 }
 
 impl NodeView {
@@ -132,6 +135,7 @@ impl NodeView {
             events: EventBus::default(),
             transfers: TransferTable::default(),
             detached_parts: DetachedParts::default(),
+            leases: leases::LeaseStatus::default(),
         }
     }
 

@@ -235,6 +235,9 @@ impl Host {
         if self.peers.supports(node, net::FEATURE_READ_TERMS) {
             self.shard.enable_read_terms(peer);
         }
+        if self.peers.hello(peer).is_some_and(|it| it.features & net::FEATURE_READ_LEASES != 0) {
+            self.shard.enable_read_leases(peer);
+        }
         if self.peers.hello(peer).is_some_and(|it| it.features & FEATURE_FLOW_CONTROL != 0) {
             self.shard.enable_large_replies(peer);
         }

@@ -293,6 +293,10 @@ impl Host {
 
     fn reap(&mut self, now: Instant) {
         self.digest_completions();
+        if self.lease_ticks > 0 && self.work.suspended.has_tick_passed() {
+            // Reads are served while this input is parsed, so the clock must be read behind it.
+            self.advance_raft_time(Instant::now());
+        }
         let durable = self.wal.durable().0;
         if std::mem::replace(&mut self.work.durable, durable) != durable {
             self.work.timings.durable(durable, now, &self.metrics.stages);

@@ -332,6 +332,7 @@ pub(crate) fn own_hello(index: usize, config: &EngineConfig, identity: Identity)
             | net::FEATURE_NOTES
             | net::FEATURE_FORWARDING
             | net::FEATURE_READ_TERMS
+            | net::FEATURE_READ_LEASES
             | net::FEATURE_REPAIR
             | net::FEATURE_VERSIONS
             | net::flow::FEATURE_FLOW_CONTROL

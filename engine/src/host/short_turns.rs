@@ -9,10 +9,9 @@ use super::Host;
 pub(super) const INPUTS_PER_TURN: usize = 64;
 
 impl Host {
-    /// Whether the shard should run during the input phase. With leases it must not, because it
-    /// may serve a read only after the clock has been read behind that input.
+    /// Whether the shard should run during the input phase.
     pub(super) fn runs_during_input(&self) -> bool {
-        self.lease_ticks == 0 && self.shard.prefers_short_turns() && self.wal.poisoned().is_none()
+        self.shard.prefers_short_turns() && self.wal.poisoned().is_none()
     }
 
     /// Runs a short turn. A full turn always follows, and finds any remaining work.

@@ -76,6 +76,7 @@ impl Drop for Host {
 impl Host {
     /// Starts the shutdown. Requests are served until every shard has transferred its leaders.
     pub(super) fn begin_shutdown(&mut self, now: Instant) {
+        self.shard.stop_leases();
         self.shard.drain_leaders();
         let redirect =
             if self.shard.can_transfer_leaders() { REDIRECT_PERIOD } else { Duration::ZERO };

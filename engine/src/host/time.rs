@@ -28,7 +28,10 @@ impl Host {
     /// Advances Raft time with the monotonic clock. A stall counts as one bounded step.
     #[inline]
     pub(super) fn move_time(&mut self) {
-        if !self.is_active() || self.lease_ticks > 0 || self.work.now >= self.work.next_tick {
+        if !self.is_active()
+            || self.work.now >= self.work.next_tick
+            || self.lease_ticks > 0 && self.work.suspended.has_tick_passed()
+        {
             self.run_timers(Instant::now());
         }
         self.work.recent_turns = RECENT_TURNS_MAX.min(self.work.recent_turns + 1);
@@ -42,19 +45,31 @@ impl Host {
 
     #[inline(never)]
     fn run_timers(&mut self, now: Instant) {
+        self.advance_raft_time(now);
+        self.work.next_tick = self.work.ticked + self.tick;
+        self.peers.advance_to(now, &self.view, &mut self.sockets);
+        self.report_lost_peers();
+        self.handshakes.advance_to(now, &mut self.sockets);
+        self.watch_health(self.work.now);
+    }
+
+    pub(super) fn advance_raft_time(&mut self, now: Instant) {
         let nanos = self.tick.as_nanos().max(1);
-        let passed = now.saturating_duration_since(self.work.ticked).as_nanos() / nanos;
-        let passed = u64::try_from(passed).unwrap_or(u64::MAX);
-        // The monotonic clock stops during a system suspend, which a lease must not survive either.
-        let woke = self.lease_ticks > 0 && self.work.suspended.has_grown(suspended(), self.tick);
-        let passed = if woke { u64::MAX } else { passed };
+        let mut elapsed = now.saturating_duration_since(self.work.ticked);
+        if self.lease_ticks > 0 {
+            // The monotonic clock stops during a system suspend, which leases must count too.
+            elapsed += self.work.suspended.take_growth(suspended());
+        }
+        let passed = u64::try_from(elapsed.as_nanos() / nanos).unwrap_or(u64::MAX);
         let step = passed.min(ticks_per_turn(self.lease_ticks));
         self.work.ticked = if passed > step {
             now
         } else {
-            self.work.ticked + self.tick * u32::try_from(step).unwrap_or(u32::MAX)
+            now - (elapsed - self.tick * u32::try_from(step).unwrap_or(u32::MAX))
         };
-        self.work.next_tick = self.work.ticked + self.tick;
+        if self.lease_ticks > 0 {
+            self.work.suspended.set_next_tick(self.work.ticked + self.tick);
+        }
         self.work.recent_turns >>= step.min(ACTIVE_TURNS.into());
         let tick = Tick(self.shard.now().0 + step);
         // Time spent asleep does not count as a stall, even with a very short election timeout.
@@ -63,10 +78,6 @@ impl Host {
             self.excuse_peers(None, tick);
         }
         self.shard.advance_to(tick);
-        self.peers.advance_to(now, &self.view, &mut self.sockets);
-        self.report_lost_peers();
-        self.handshakes.advance_to(now, &mut self.sockets);
-        self.watch_health(self.work.now);
     }
 
     pub(super) fn time_to_sleep(&self, now: Instant) -> Option<Duration> {
@@ -115,30 +126,47 @@ impl Host {
     }
 }
 
-/// The total time in system suspend, as of the last check.
+/// The clock of leases, which keeps running during a system suspend.
 #[derive(Debug)]
-pub(super) struct SuspendClock(Duration);
+pub(super) struct SuspendClock {
+    /// The total time in system suspend, as of the last check.
+    total: Duration,
+    /// The next tick on `CLOCK_BOOTTIME`, or slightly earlier.
+    next_tick: Duration,
+}
 
 impl SuspendClock {
     pub(super) fn new() -> Self {
-        Self(suspended())
+        Self { total: suspended(), next_tick: Duration::ZERO }
     }
 
-    /// Whether the system was suspended since the last check. Growth of up to `least` is ignored as
-    /// the delay between two clock reads.
-    fn has_grown(&mut self, now: Duration, least: Duration) -> bool {
-        let grown = now > self.0 + least;
-        self.0 = self.0.max(now);
+    /// Whether Raft time may be out of date. It reads one clock.
+    pub(super) fn has_tick_passed(&self) -> bool {
+        read_clock(ClockId::Boottime) >= self.next_tick
+    }
+
+    fn set_next_tick(&mut self, at: Instant) {
+        let now = read_clock(ClockId::Monotonic) + self.total;
+        self.next_tick = now + at.saturating_duration_since(Instant::now());
+    }
+
+    /// Returns the time in suspend since the last call, given the current total.
+    fn take_growth(&mut self, now: Duration) -> Duration {
+        let grown = now.saturating_sub(self.total);
+        self.total = self.total.max(now);
         grown
     }
 }
 
 /// Returns the time in system suspend since boot: `CLOCK_BOOTTIME` minus `CLOCK_MONOTONIC`.
 fn suspended() -> Duration {
-    let read = |clock| Duration::try_from(clock_gettime(clock)).unwrap_or_default();
     // Reading the clocks in this order never overestimates it.
-    let all = read(ClockId::Boottime);
-    all.saturating_sub(read(ClockId::Monotonic))
+    let all = read_clock(ClockId::Boottime);
+    all.saturating_sub(read_clock(ClockId::Monotonic))
+}
+
+fn read_clock(clock: ClockId) -> Duration {
+    Duration::try_from(clock_gettime(clock)).unwrap_or_default()
 }
 
 pub(super) fn unix_micros() -> u64 {
@@ -168,12 +196,10 @@ mod tests {
     }
 
     #[test]
-    fn a_sleep_is_noticed_once() {
-        let (ms, tick) = (Duration::from_millis, Duration::from_millis(10));
-        let mut suspended = SuspendClock(ms(100));
-        assert!(!suspended.has_grown(ms(99), tick));
-        assert!(!suspended.has_grown(ms(110), tick), "time passes between two looks");
-        assert!(suspended.has_grown(ms(400), tick));
-        assert!(!suspended.has_grown(ms(400), tick));
+    fn a_suspend_is_counted_once_and_at_its_length() {
+        let ms = Duration::from_millis;
+        let mut suspended = SuspendClock { total: ms(100), next_tick: ms(0) };
+        let growth = [99, 105, 400, 400].map(|total| suspended.take_growth(ms(total)));
+        assert_eq!(growth, [0, 5, 295, 0].map(ms));
     }
 }

@@ -8,6 +8,7 @@ pub(crate) mod identity;
 pub(crate) mod incarnations;
 pub(crate) mod layout;
 pub(crate) mod log;
+pub(crate) mod promises;
 pub(crate) mod quarantine;
 pub(crate) mod ring;
 pub(crate) mod runtime;

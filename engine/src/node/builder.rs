@@ -270,6 +270,8 @@ impl EngineBuilder {
         let latest = survey.latest_incarnation().max(incarnations::latest(&config.data));
         let identity = identity::open(&config, latest, state)?;
         let repair = NodeRepair::open(&config, identity, previous, auto_repair)?;
+        crate::io::promises::change_length(&config.data, config.promise_length())
+            .map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
         log::warn_of_known_faults(&config.data);
         let log_sync = log::resolve_sync(config.log_sync, &config.data)?;
         let shard_cpus = if config.pin { cpus.assign(config.shards) } else { Vec::new() };

@@ -361,7 +361,8 @@ impl<S: Storage> BareShard<S> {
     }
 
     /// Polls Raft once and carries out its output, as the host does between the inputs of a shard
-    /// with many active groups. A full [`BareShard::turn`] must follow. Do not use it with leases.
+    /// with many active groups. A full [`BareShard::turn`] must follow. With leases, advance
+    /// the time first.
     pub fn short_turn(&mut self, io: &mut impl ShardIo) {
         self.shard.short_turn(&mut Bridge(io));
     }

@@ -22,6 +22,8 @@ pub(crate) struct ShardLimits {
     pub(super) leaderless_wait_ticks: u64,
     /// How long a proposal waits for its outcome after leadership is lost.
     pub(super) outcome_timeout_ticks: u64,
+    /// The length of a read lease; 0 without leases.
+    pub(super) lease_ticks: u64,
     /// Requests in flight.
     pub(super) requests_max: usize,
     /// Bytes of requests that wait for a leader.
@@ -62,6 +64,7 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         tick_micros: (config.tick.as_micros() as u64).max(1),
         leaderless_wait_ticks: ticks(config.leaderless_wait).max(1),
         outcome_timeout_ticks: 2 * config.election_timeout_ticks,
+        lease_ticks: config.lease_ticks(),
         requests_max: config.limits.requests,
         parked_bytes_max: config.limits.parked_bytes,
         wal_pending_bytes_max: config.limits.wal_pending_bytes(),
@@ -82,7 +85,6 @@ pub(crate) fn core_config(config: &EngineConfig, group: GroupId) -> raft_core::C
     raft_core::Config {
         election_timeout_ticks: config.election_timeout_ticks,
         heartbeat_interval_ticks: config.heartbeat_interval_ticks,
-        lease_ticks: config.lease_ticks(),
         entry_bytes_max: config.effective_entry_bytes_max(),
         uncommitted_bytes_max: config.limits.group_uncommitted_bytes,
         committed_bytes_max: config.limits.group_apply_bytes,
@@ -108,8 +110,8 @@ const TICKS_PER_TURN_MAX: u64 = 20;
 /// leases.
 ///
 /// The step must exceed a lease, so that no lease survives a stall. It must be no larger than that:
-/// messages are processed before time advances, so the step shortens a follower's promise not to
-/// vote. See `EngineConfig::lease_ticks`.
+/// messages may be processed before time advances, so the step shortens the election timeout for
+/// which a follower honours the leader lease of a release before 0.1.3.
 #[must_use]
 pub const fn ticks_per_turn(lease_ticks: u64) -> u64 {
     if lease_ticks > 0 { lease_ticks + 1 } else { TICKS_PER_TURN_MAX }

@@ -12,9 +12,6 @@ use super::Shard;
 
 /// The pause before each offer of a lagging leader is this fraction of an election timeout.
 const OFFERS_PER_TIMEOUT: u64 = 4;
-/// The pause, in election timeouts, of a leader that lacks only its lease. It serves requests,
-/// which each offer holds up.
-const LEASE_OFFER_TIMEOUTS: u64 = 32;
 
 /// The groups that elected this node while its replica was lagging.
 #[derive(Debug, Default)]
@@ -48,18 +45,6 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Call it after an offer, which voids the lease even if it is declined.
-    pub(super) fn schedule_lease_renewal(&mut self, group: GroupId) {
-        let Some(core) = self.raft.replica(group).filter(|it| it.config().lease_ticks > 0) else {
-            return;
-        };
-        let (term, at) = (core.term(), self.after_timeouts(LEASE_OFFER_TIMEOUTS));
-        let offers = &mut self.lagging_leaders.offers;
-        if !offers.iter().any(|offer| (offer.1, offer.2) == (group, term)) {
-            offers.insert((at, group, term, 1));
-        }
-    }
-
     fn next_offer(&self) -> Tick {
         Tick(self.now.0 + (self.after_timeouts(1).0 - self.now.0).div_ceil(OFFERS_PER_TIMEOUT))
     }
@@ -74,14 +59,12 @@ impl<S: Storage> Shard<S> {
     }
 
     fn offer_leadership(&mut self, group: GroupId, term: Term, mut earlier: usize) {
-        let Some(core) = self.raft.replica(group).filter(|core| core.term() == term) else {
+        if self.raft.replica(group).is_none_or(|core| core.term() != term) {
             return;
-        };
+        }
         let Some(replica) = self.replicas.get(group).filter(|r| r.leading) else { return };
-        // An offer voids the lease for the rest of the term, so the group needs a new term.
-        let has_lost_lease = earlier > 0 && core.config().lease_ticks > 0;
         let has_caught_up = replica.applied.term == term && !self.disk.is_behind(group, self.now);
-        if has_caught_up && !has_lost_lease {
+        if has_caught_up {
             return;
         }
         let targets = Vec::from_iter(self.successors(group));
@@ -90,11 +73,6 @@ impl<S: Storage> Shard<S> {
             let target = targets[earlier % targets.len()];
             earlier += usize::from(self.raft.transfer_leader(group, target).is_ok());
         }
-        let at = if has_caught_up {
-            self.after_timeouts(LEASE_OFFER_TIMEOUTS)
-        } else {
-            self.next_offer()
-        };
-        self.lagging_leaders.offers.insert((at, group, term, earlier));
+        self.lagging_leaders.offers.insert((self.next_offer(), group, term, earlier));
     }
 }

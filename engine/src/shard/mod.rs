@@ -26,6 +26,7 @@ mod health;
 mod immediate_reads;
 mod lag;
 pub(crate) mod layout;
+mod leases;
 mod mail;
 mod membership;
 mod monitor;
@@ -147,6 +148,7 @@ pub(crate) struct Shard<S: Storage> {
     forwarding: Forwarding,
     follower_reads: follower_reads::FollowerReads,
     immediate_reads: immediate_reads::ImmediateReads,
+    leases: leases::Leases,
     digests: digests::Digests,
     mail: Mail,
     cuts: Cuts,
@@ -177,6 +179,7 @@ impl<S: Storage> Shard<S> {
         let metrics = Arc::clone(&view.shards()[index]);
         let mut raft = MultiRaft::new(view.node());
         raft.set_prefetcher(prefetch::CACHE);
+        view.set_uses_read_leases(limits.lease_ticks > 0);
         Self {
             index,
             node: view.node(),
@@ -214,6 +217,7 @@ impl<S: Storage> Shard<S> {
             forwarding: Forwarding::default(),
             follower_reads: follower_reads::FollowerReads::default(),
             immediate_reads: immediate_reads::ImmediateReads::default(),
+            leases: leases::Leases::new(&limits),
             digests: digests::Digests::default(),
             mail: Mail::default(),
             cuts: Cuts::default(),
@@ -294,6 +298,7 @@ impl<S: Storage> Shard<S> {
             parked: parked.unwrap_or_default(),
             transfer_waiters: Queue::default(),
         });
+        self.bind_new_replica(group);
         self.metrics.groups.add(1);
         self.publish_group(group);
     }

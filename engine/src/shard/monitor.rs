@@ -35,6 +35,7 @@ impl<S: Storage> Shard<S> {
         let reports = self.monitor.check(now, is_lagging, self.rates.total(), segments);
         self.view.note_conditions(self.index, self.monitor.conditions(self.node));
         self.metrics.stalls().impaired.set(self.monitor.impairment().is_some().into());
+        self.update_lease_obstacle();
         reports
     }
 

@@ -54,6 +54,7 @@ impl<S: Storage> Shard<S> {
                     tracing::debug!(%group, %index, "membership changed");
                     self.view.events().publish(events::Event::Members { group, index });
                     self.publish_group(group);
+                    self.review_leases(group);
                     if self.replicas.get(group).is_some_and(|replica| replica.leading) {
                         self.preferences.note_leader(group, self.node);
                     }
@@ -108,6 +109,7 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         self.cancel_staging(group);
+        self.review_leases(group);
         let deadline = Tick(self.now.0 + self.limits.outcome_timeout_ticks);
         let last = self.raft.status(group).map(|status| status.last);
         let Some(replica) = self.replica(group).filter(|r| !r.stopped) else { return };

@@ -8,7 +8,7 @@
 //! leader since the read arrived.
 //!
 //! A forwarded read needs no round if it brings the term of its origin's replica, and that replica
-//! and the leader are a quorum.
+//! and the leader are a quorum. No read needs one while the leader has a lease.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -48,9 +48,11 @@ impl<S: Storage> Shard<S> {
         for group in groups.drain(..) {
             let Some(replica) = self.replica(group) else { continue };
             let mut reads = std::mem::take(&mut replica.reads_open);
+            let has_lease = self.uses_leases() && self.use_lease(group).is_some();
             while let Some(kind) = reads.front().map(kind_of) {
                 let id = self.new_read();
                 let started = match reads[0].reply_to {
+                    _ if has_lease => self.raft.leased_read(group, id).map(|()| false),
                     ReplyTo::Forwarded(from) if from.access == Access::ConfirmedRead => {
                         self.confirm_reads(group, from, id)
                     }
@@ -66,10 +68,13 @@ impl<S: Storage> Shard<S> {
                     self.reroute(group, reads, io);
                     break;
                 };
-                let reads = match reads.iter().position(|read| kind_of(read) != kind) {
+                let reads: VecDeque<_> = match reads.iter().position(|read| kind_of(read) != kind) {
                     Some(end) => reads.drain(..end).collect(),
                     None => std::mem::take(&mut reads),
                 };
+                if let (None, _) = kind {
+                    self.count_own_reads(reads.len(), awaits_round && !self.peers_seen.is_empty());
+                }
                 if let Some(replica) = self.replica(group) {
                     replica.reads_asked.push_back(ReadBatch {
                         id,
@@ -82,6 +87,12 @@ impl<S: Storage> Shard<S> {
         }
         groups.append(&mut self.reads_open);
         self.reads_open = groups;
+    }
+
+    pub(super) fn count_own_reads(&self, reads: usize, is_remote: bool) {
+        let metrics = self.metrics.leases();
+        let counter = if is_remote { &metrics.remote_reads } else { &metrics.local_reads };
+        counter.add(reads as u64);
     }
 
     /// Starts the batch `id`, whose origin has confirmed the read `by`. That also confirms the

@@ -28,6 +28,9 @@ impl<S: Storage> Shard<S> {
         if !self.prepare_poll(io) {
             return false;
         }
+        if self.uses_leases() {
+            self.advance_leases();
+        }
         self.campaign_in_children();
         self.destroy_refused_children(io);
         self.advance_forwarding(io);
@@ -115,6 +118,9 @@ impl<S: Storage> Shard<S> {
     #[inline(never)]
     fn carry_out(&mut self, ready: &mut MultiReady, io: &mut impl Effects) -> bool {
         self.send(ready, io);
+        if self.uses_leases() {
+            self.report_receipts(ready);
+        }
         self.mark_successors(ready, io);
         self.install_snapshots(ready, io);
         if !self.persist(ready, io) {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use raft_core::NodeId;
 
+use self::leases::LeaseMetrics;
 use super::counter::Counter;
 use super::histogram::Histogram;
 
@@ -50,7 +51,7 @@ fn declared() -> impl Iterator<Item = &'static Declaration> {
     tables
         .into_iter()
         .chain([StallMetrics::DECLARED, PeerMetrics::DECLARED, ScrubMetrics::DECLARED])
-        .chain([SnapshotMetrics::DECLARED])
+        .chain([SnapshotMetrics::DECLARED, leases::DECLARED])
         .flatten()
 }
 
@@ -372,8 +373,13 @@ metrics! {
         snapshot_failures: Counter,
         /// Replicas whose latest snapshot has failed.
         snapshots_failing: Gauge,
-    } and {}
+    } and {
+        leases: LeaseMetrics,
+    } then leases() -> LeaseMetrics
 }
+
+// Declared here because it uses the macro.
+pub(crate) mod leases;
 
 metrics! {
     /// The metrics of one shard's connection to a peer, exported as `flaredb_peer_*`.

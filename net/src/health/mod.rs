@@ -38,6 +38,8 @@ const IDLE_CHECKS: u64 = 4;
 const DISK_CURRENT_CHECKS: u64 = 3;
 /// The checks for which a shard reports that it has lagged.
 const LAG_MEMORY_CHECKS: u64 = 75;
+/// The share of lost segments, in thousandths, from which one connection counts as lossy.
+const LOSSY_PER_MILLE: u64 = 20;
 /// The distance that a node adds if not even a relay reaches it. A relayed one adds 1.
 const UNREACHABLE_DISTANCE: usize = 256;
 
@@ -319,6 +321,12 @@ impl Monitor {
     #[must_use]
     pub fn is_silent(&self, id: LinkId) -> bool {
         self.links.get(&id).into_iter().flatten().any(Link::is_silent)
+    }
+
+    /// Returns whether the connection to a peer loses so many segments that it often stalls.
+    #[must_use]
+    pub fn is_lossy(&self, id: LinkId) -> bool {
+        self.links.get(&id).into_iter().flatten().any(|it| it.loss_per_mille() >= LOSSY_PER_MILLE)
     }
 
     /// Returns the `load` of a peer's last check.

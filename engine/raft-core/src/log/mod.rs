@@ -167,6 +167,11 @@ impl Log {
         self.tail.bytes()
     }
 
+    /// The entries `from..=to`, if they are all in memory.
+    pub(crate) fn cached(&self, from: Index, to: Index) -> Option<impl Iterator<Item = &Entry>> {
+        (from >= self.tail.first() && to <= self.last_index()).then(|| self.tail.iter(from, to))
+    }
+
     /// The payload of the entries `from..=to` that are in memory.
     pub(crate) fn payload(&mut self, from: Index, to: Index) -> usize {
         self.tail.payload(from, to)

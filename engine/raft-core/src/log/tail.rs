@@ -95,6 +95,15 @@ impl Tail {
         self.newest.as_ref()
     }
 
+    /// The entries `from..=to` that are in memory.
+    pub(crate) fn iter(&self, from: Index, to: Index) -> impl Iterator<Item = &Entry> {
+        let skipped = self.older.partition_point(|chunk| chunk.last.index < from);
+        let chunks = self.older.range(skipped..).chain(&self.newest).chain(&self.open);
+        chunks
+            .take_while(move |chunk| !chunk.entries.is_empty() && chunk.first.index <= to)
+            .flat_map(move |chunk| chunk.within(from, to))
+    }
+
     pub(crate) fn truncate(&mut self, from: Index) {
         self.seal();
         while let Some(last) = self.newest.take_if(|chunk| chunk.last.index >= from) {

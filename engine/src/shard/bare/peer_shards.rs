@@ -24,6 +24,12 @@ impl<S: Storage> BareShard<S> {
         self.shard.enable_read_terms(peer);
     }
 
+    /// Reports that the peer of a new forwarding stream has `net::FEATURE_READ_LEASES`. No lease is
+    /// granted while a peer without it is connected.
+    pub fn enable_read_leases(&mut self, peer: PeerShard) {
+        self.shard.enable_read_leases(peer);
+    }
+
     /// Like [`BareShard::greet`], for one shard of a node.
     pub fn greet_peer_shard(&mut self, peer: PeerShard) {
         self.shard.greet(peer);

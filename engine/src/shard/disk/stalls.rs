@@ -244,7 +244,6 @@ impl<S: Storage> Shard<S> {
                 tracing::warn!(%group, %to, "state machine is slow or fails; offering leadership");
                 // Cannot fail: this node leads, and the target is another voter.
                 let _ = self.raft.transfer_leader(group, to);
-                self.schedule_lease_renewal(group);
             }
         }
     }

@@ -25,6 +25,7 @@ pub use self::wire::ForwardingError;
 use self::wire::{
     Body, CHUNK_BYTES, OLD_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX, RESERVED_BYTES_MIN, Record,
 };
+use super::leases::LeaseMessage;
 use super::proposals::BUSY_RETRY;
 use super::replica::Replica;
 use super::{Effects, Shard};
@@ -94,6 +95,19 @@ impl Forwarding {
         self.links.iter().flat_map(|(_, link)| link).any(|link| link.confirmed.is_some())
     }
 
+    /// Sends a message about a read lease, unless the link is down or congested.
+    pub(super) fn send_lease(
+        &mut self,
+        to: PeerShard,
+        group: GroupId,
+        id: u64,
+        message: LeaseMessage,
+    ) {
+        if let Some(link) = self.link(to).filter(|link| !link.is_congested()) {
+            Record { group, id, body: Body::Lease(message) }.encode(&mut link.output);
+        }
+    }
+
     fn session(&mut self, session: u32) -> Option<&mut Link> {
         self.links.iter_mut().find_map(|(_, link)| link.as_mut().filter(|it| it.session == session))
     }
@@ -143,6 +157,7 @@ impl<S: Storage> Shard<S> {
         };
         let (Ok(place) | Err(place)) = self.forwarding.place_of(node);
         self.forwarding.links.insert(place, (node, supported.then_some(link)));
+        self.add_lease_peer(node);
     }
 
     /// The peer of a new connection is too old to decode [`RequestError::Refused`].
@@ -161,6 +176,7 @@ impl<S: Storage> Shard<S> {
 
     pub(super) fn close_forwarding(&mut self, node: PeerShard) {
         let Ok(place) = self.forwarding.place_of(node) else { return };
+        self.remove_lease_peer(node);
         if let (_, Some(link)) = self.forwarding.links.remove(place) {
             self.forwarding.origin.peer_lost(node);
             self.forwarding.relays.peer_lost(node);
@@ -229,6 +245,7 @@ impl<S: Storage> Shard<S> {
                 Body::Outcome(outcome) => self.forwarding.origin.record_outcome(group, id, outcome),
                 Body::Deferred => self.forwarding.origin.record_deferral(group, id),
                 Body::Postponed => self.forwarding.origin.postpone(group, id, self.now),
+                Body::Lease(message) => self.receive_lease_message(node, group, id, message),
                 Body::Term(term) => {
                     let core = self.raft.replica(group);
                     let confirms = core.is_some_and(|it| it.is_confirmed_by(node.node(), term));

@@ -435,6 +435,7 @@ impl<S: Storage> Shard<S> {
             });
             if matches!(op, Op::Read(_)) {
                 self.send_term(node, group, id);
+                self.metrics.leases().remote_reads.add((node != self.node).into());
             }
             if let Some(link) = self.forwarding.link_to(node, group) {
                 Record { group, id, body: Body::Request { op, pipeline, follows } }

@@ -9,6 +9,7 @@ use crate::api::admin::AdminError;
 use crate::api::protocol::PipelineId;
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::staging::Staging;
+use crate::shard::leases::LeaseMessage;
 
 /// The largest forwarded command, query or reply.
 pub(super) const PAYLOAD_BYTES_MAX: usize = Staging::COMMAND_BYTES_MAX;
@@ -24,6 +25,7 @@ const ERROR: u8 = 4;
 const DEFERRED: u8 = 5;
 const TERM: u8 = 6;
 const POSTPONED: u8 = 7;
+const LEASE: u8 = 8;
 
 /// A peer violated the forwarding protocol. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,6 +63,8 @@ pub(super) enum Body {
     Term(Term),
     /// The reply to the read was dropped, because too many large replies are waiting.
     Postponed,
+    /// A message about the read lease with this ID.
+    Lease(LeaseMessage),
 }
 
 /// The size of a new output buffer. An idle link keeps no larger one.
@@ -70,7 +74,7 @@ pub(super) const CHUNK_BYTES: usize = 128 << 10;
 
 impl Record {
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        let words;
+        let (words, lease_words);
         let (kind, detail, pipeline, payload): (_, _, _, &[u8]) = match &self.body {
             Body::Request { op, pipeline, follows } => {
                 let (kind, data) = match op {
@@ -85,6 +89,11 @@ impl Record {
             Body::Deferred => (DEFERRED, 0, 0, &[]),
             Body::Postponed => (POSTPONED, 0, 0, &[]),
             Body::Term(term) => (TERM, 0, 0, &term.0.to_le_bytes()),
+            Body::Lease(message) => {
+                let (code, arguments) = message.encode();
+                lease_words = arguments.map(u64::to_le_bytes);
+                (LEASE, code, 0, lease_words.as_flattened())
+            }
             Body::Outcome(Ok(reply)) => (REPLY, 0, 0, reply),
             Body::Outcome(Err(error)) => {
                 let (code, first, second) = encode_error(*error);
@@ -129,6 +138,10 @@ impl Record {
             (DEFERRED, 0, None) if length == 0 => Body::Deferred,
             (POSTPONED, 0, None) if length == 0 => Body::Postponed,
             (TERM, 0, None) if length == 8 => Body::Term(Term((&payload[..]).get_u64_le())),
+            (LEASE, code, None) if length == 24 => {
+                let words = [0, 8, 16].map(|offset| (&payload[offset..]).get_u64_le());
+                Body::Lease(LeaseMessage::decode(code, words))
+            }
             (REPLY, 0, None) => Body::Outcome(Ok(payload)),
             (ERROR, code, None) if length == 16 => Body::Outcome(Err(decode_error(code, payload)?)),
             _ => return Err(ForwardingError::Malformed),
@@ -224,6 +237,27 @@ mod tests {
         record(Body::Postponed).encode(&mut wire);
         assert_eq!(wire, [0x07_0000_0000, 7, 9].map(u64::to_le_bytes).as_flattened());
         assert_eq!(Record::take(&mut wire), Ok(Some(record(Body::Postponed))));
+    }
+
+    #[test]
+    fn the_formats_of_lease_messages_do_not_change() {
+        let asked = raft_core::Tick(4);
+        let messages = [
+            (LeaseMessage::Enabled, [0, 0, 0]),
+            (LeaseMessage::Request { term: Term(3), asked }, [3, 4, 0]),
+            (LeaseMessage::Grant { asked, micros: 5, floor: Index(6) }, [4, 5, 6]),
+            (LeaseMessage::Refusal, [0, 0, 0]),
+            (LeaseMessage::Release, [0, 0, 0]),
+            (LeaseMessage::Received { index: Index(6) }, [6, 0, 0]),
+            (LeaseMessage::Unknown(7), [0, 0, 0]),
+        ];
+        for (code, (message, [first, second, third])) in (1..).zip(messages) {
+            let mut wire = BytesMut::new();
+            record(Body::Lease(message)).encode(&mut wire);
+            let words = [code << 40 | 0x08_0000_0018, 7, 9, first, second, third];
+            assert_eq!(wire, words.map(u64::to_le_bytes).as_flattened());
+            assert_eq!(Record::take(&mut wire), Ok(Some(record(Body::Lease(message)))));
+        }
     }
 
     #[test]
