@@ -5,7 +5,7 @@
 //! predate inquiries reject such a hello.
 //!
 //! A running node sends an inquiry as a *busy notice*, to say that it is alive although one of its
-//! shards is stalled.
+//! shards is stalled, and as a *join request*, to be added to the cluster.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
@@ -24,6 +24,8 @@ use crate::versions::{FEATURE_VERSIONS, NodeVersions};
 
 /// The feature bit that makes an inquiry a busy notice.
 const BUSY: u32 = 1 << 12;
+/// The feature bit that makes an inquiry a join request. In other hellos, it marks a reverse dial.
+const JOIN: u32 = 1 << 11;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long [`ask_all`] waits for the first reply, and then for the others.
 const REPLY_TIMEOUTS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_millis(250));
@@ -56,6 +58,22 @@ impl Hello {
     #[must_use]
     pub const fn is_busy_notice(&self) -> bool {
         self.shards == 0 && self.features & BUSY != 0
+    }
+
+    /// Returns the join request of the process that sends this hello.
+    const fn join_request(&self) -> Self {
+        Self {
+            features: JOIN,
+            command_version: self.command_version,
+            key_groups: self.key_groups,
+            ..Self::inquiry(self.cluster_id, self.node)
+        }
+    }
+
+    /// Returns whether this hello was sent by [`request_join`].
+    #[must_use]
+    pub const fn is_join_request(&self) -> bool {
+        self.shards == 0 && self.features & JOIN != 0
     }
 
     /// Returns this node's reply if `theirs` is an inquiry from its cluster. Send it and close the
@@ -95,6 +113,13 @@ pub fn ask_versions(
         all.merge(&versions, |_| false);
     }
     all
+}
+
+/// Asks all `peers` at once to add the node with the hello `own` to their cluster. Blocks for up to
+/// about two seconds. A peer that agrees connects later.
+pub fn request_join(own: &Hello, peers: impl IntoIterator<Item = (NodeId, SocketAddr)>, tls: &Tls) {
+    let (request, tls) = (own.join_request(), tls.clone());
+    ask_all(peers, move |peer, addr| inquire(&request, peer, addr, Some(&tls)), |_| true);
 }
 
 /// Calls `ask` for all `peers` at once, and returns the replies that arrive in time. After a reply
@@ -213,4 +238,29 @@ fn rejected() -> io::Error {
     io::Error::other(
         "it closed the connection (its cluster or TLS settings differ, or its version is older)",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_join_request_has_these_bytes_and_is_answered_as_an_inquiry() {
+        let own = Hello {
+            incarnation: 9,
+            shards: 2,
+            features: crate::FEATURE_REVERSE_DIAL,
+            command_version: 15,
+            key_groups: 12,
+            ..Hello::inquiry(7, NodeId(4))
+        };
+        let (request, mut bytes) = (own.join_request(), Vec::new());
+        encode_hello(&request, &mut bytes);
+        assert_eq!(bytes[32..40], [4, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(bytes[40..56], [0; 16]);
+        assert_eq!(bytes[56..], [0, 8, 0, 15, 12, 0, 0, 0]);
+        assert!(request.is_join_request());
+        assert!(!own.is_join_request() && !own.busy_notice().is_join_request());
+        assert!(own.reply_to_inquiry(&request, &NodeVersions::default()).is_some());
+    }
 }

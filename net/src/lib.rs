@@ -79,7 +79,7 @@ pub use frame::FRAME_BYTES_MAX;
 #[doc(inline)]
 pub use health::{Impairment, NodeCondition};
 pub use inbox::Inbox;
-pub use inquiry::{ask_versions, inquire};
+pub use inquiry::{ask_versions, inquire, request_join};
 pub use outbox::{Outbox, OutboxLimits};
 pub use pairing::{
     FEATURE_UNEQUAL_SHARDS, PEER_CONNECTIONS_MAX, connection_count, shard_counts_fit,

@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
 use std::time::Instant;
 
 use net::identity::ClusterIdentity;
@@ -57,6 +58,8 @@ pub(crate) struct Application {
     pub(crate) node_messages: Option<(Messenger, Arc<MessageHandler>)>,
     pub(crate) worker: Option<Arc<WorkerFactory>>,
     pub(crate) leaders: LeaderPolicy,
+    /// Set if this node adds the nodes that ask for it.
+    pub(crate) join_requests: Option<SyncSender<Hello>>,
 }
 
 /// The inputs of a shard's thread.
@@ -90,7 +93,8 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         view,
         mesh,
         receiver,
-        application: Application { machines, store, node_messages, worker: make_worker, leaders },
+        application:
+            Application { machines, store, node_messages, worker: make_worker, leaders, join_requests },
         listeners,
         tls,
         client_tls,
@@ -235,7 +239,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         ring,
         wal,
         sockets,
-        handshakes: Handshakes::new(cluster, tls),
+        handshakes: Handshakes::new(cluster, tls, join_requests),
         relays: Default::default(),
         worker,
         disk,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use raft_core::{GroupId, NodeId};
 
+use super::auto_join::{AutoJoin, Locator};
 use super::cluster_identity;
 use super::engine::Engine;
 use super::listeners::Listeners;
@@ -14,7 +15,7 @@ use crate::api::error::StartError;
 use crate::api::messenger::{MessageHandler, Messenger};
 use crate::api::protocol::{ConnectionInfo, Protocol, ProtocolFactory, WorkerFactory};
 use crate::api::state_machine::{MachineFactory, StateMachine};
-use crate::api::view::NodeView;
+use crate::api::view::{NodeSpec, NodeView};
 use crate::host::listener::{ClientListener, Service};
 use crate::host::mesh::Mesh;
 use crate::host::open::{Application, own_hello};
@@ -42,6 +43,7 @@ pub struct EngineBuilder {
     subscribers: Vec<Subscriber>,
     placed_by_shards: bool,
     auto_repair: bool,
+    auto_join: Option<Locator>,
     is_tls_optional: bool,
     leaders: LeaderPolicy,
     node_messages: Option<(Messenger, Arc<MessageHandler>)>,
@@ -168,6 +170,35 @@ impl EngineBuilder {
         self
     }
 
+    /// Lets nodes join without a call of [`add_node`](crate::ClusterAdmin::add_node). Set it on all
+    /// nodes. The start fails without [`EngineConfig::tls`], or if TLS is optional.
+    ///
+    /// From its start until it has connected, a node asks the nodes that it knows to add it. A
+    /// member does so if the node has a certificate for its ID, and `locate` returns its addresses.
+    /// So a removed node is added again when it restarts, unless `locate` returns `None` for it.
+    /// `locate` runs on a thread of its own, and may block.
+    ///
+    /// Start a new node with [`EngineConfig::join`]. Joining gives it no replicas.
+    ///
+    /// ```
+    /// use std::net::ToSocketAddrs;
+    /// use engine::{EngineBuilder, NodeSpec};
+    ///
+    /// fn allow_joining(builder: EngineBuilder) -> EngineBuilder {
+    ///     builder.auto_join(|id| {
+    ///         let peer_addr = format!("db-{id}.example:7100").to_socket_addrs().ok()?.next()?;
+    ///         Some(NodeSpec { id, peer_addr, client_addr: None })
+    ///     })
+    /// }
+    /// ```
+    #[must_use]
+    pub fn auto_join<F>(self, locate: F) -> Self
+    where
+        F: Fn(NodeId) -> Option<NodeSpec> + Send + Sync + 'static,
+    {
+        Self { auto_join: Some(Box::new(locate)), ..self }
+    }
+
     /// Sets whether a node with [`EngineConfig::tls`] also connects to peers without TLS. Default:
     /// `false`.
     ///
@@ -234,6 +265,7 @@ impl EngineBuilder {
             subscribers,
             placed_by_shards,
             auto_repair,
+            auto_join,
             is_tls_optional,
             leaders,
             node_messages,
@@ -248,6 +280,8 @@ impl EngineBuilder {
         ring::probe().map_err(StartError::Uring)?;
         let tls = config.tls.as_ref().map(|files| files.load_as(config.node)).transpose()?;
         let tls = tls.map(|tls| tls.optional(is_tls_optional));
+        let auto_join = auto_join.map(|locate| AutoJoin::new(locate, tls.as_ref()));
+        let (auto_join, join_requests) = auto_join.transpose()?.unzip();
         let address = cluster::check_address(&config, tls.as_ref())?;
         let survey = cluster::survey(&config, tls.as_ref(), cluster::load(&config)?.is_new());
         // Bind first, so that a port conflict leaves the data directory untouched.
@@ -302,8 +336,12 @@ impl EngineBuilder {
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
         let mut engine = Engine::new(view, mesh, shard_cpus);
         let stored = (identity, cluster_identity, repair, versions);
-        let application = Application { machines, store, node_messages, worker, leaders };
+        let application =
+            Application { machines, store, node_messages, worker, leaders, join_requests };
         engine.spawn(config, stored, receivers, &application, listeners, tls)?;
+        if let Some(auto_join) = auto_join {
+            auto_join.start(own, engine.client())?;
+        }
         address.into_iter().for_each(net::identity::AddressFile::update);
         Ok(engine)
     }
@@ -323,6 +361,7 @@ impl Engine {
             subscribers: Vec::new(),
             placed_by_shards: false,
             auto_repair: false,
+            auto_join: None,
             is_tls_optional: false,
             leaders: LeaderPolicy::default(),
             node_messages: None,

@@ -1,6 +1,7 @@
 //! A whole node as embedders see it: startup, clients, metrics and offline access. The top layer.
 
 pub(crate) mod admin;
+mod auto_join;
 pub(crate) mod builder;
 pub(crate) mod client;
 pub(crate) mod cluster_admin;

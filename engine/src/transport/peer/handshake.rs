@@ -2,10 +2,12 @@
 //!
 //! Each must send its hello and its credentials within five seconds. It then becomes a peer
 //! connection of this shard, moves to the shard that the hello names, or is rejected. A hello
-//! with zero shards is an inquiry or a busy notice, which only gets a reply, or a relay request.
+//! with zero shards is a relay request or an inquiry, which only gets a reply. Busy notices and
+//! join requests are inquiries.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::mpsc::SyncSender;
 use std::time::Instant;
 
 use bytes::BytesMut;
@@ -32,6 +34,8 @@ pub(crate) struct Handshakes {
     by_socket: BTreeMap<SocketId, PendingHandshake>,
     cluster: ClusterIdentity,
     tls: Option<Tls>,
+    /// Set if this node adds the nodes that ask for it.
+    join_requests: Option<SyncSender<Hello>>,
     log_limiter: LogLimiter<IpAddr>,
 }
 
@@ -88,8 +92,18 @@ impl PendingHandshake {
 
 impl Handshakes {
     /// Creates an empty set.
-    pub(crate) fn new(cluster: ClusterIdentity, tls: Option<Tls>) -> Self {
-        Self { by_socket: BTreeMap::new(), cluster, tls, log_limiter: LogLimiter::new() }
+    pub(crate) fn new(
+        cluster: ClusterIdentity,
+        tls: Option<Tls>,
+        join_requests: Option<SyncSender<Hello>>,
+    ) -> Self {
+        Self {
+            by_socket: BTreeMap::new(),
+            cluster,
+            tls,
+            join_requests,
+            log_limiter: LogLimiter::new(),
+        }
     }
 
     /// Starts the handshake of an accepted connection.
@@ -175,6 +189,10 @@ impl Handshakes {
         };
         sockets.output(id).into_iter().for_each(|output| output.append(&mut reply));
         sockets.close(id, true);
+        if let Some(requests) = self.join_requests.as_ref().filter(|_| hello.is_join_request()) {
+            // The sender repeats a request that finds the queue full.
+            let _ = requests.try_send(hello);
+        }
         if hello.is_busy_notice() { HandshakeEvent::Busy(hello) } else { HandshakeEvent::None }
     }
 

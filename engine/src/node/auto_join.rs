@@ -1,0 +1,148 @@
+//! Asks the cluster to add this node, and adds the nodes that ask. See decision 0176.
+
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
+use std::time::{Duration, Instant};
+
+use net::{Hello, Tls};
+use raft_core::NodeId;
+
+use super::client::Client;
+use crate::api::error::StartError;
+use crate::api::view::{NodeSpec, NodeView};
+use crate::telemetry::log_limiter::LogLimiter;
+
+/// The pause between this node's requests.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a member waits for a node that it has added, before it takes the next request.
+const ADD_TIMEOUT: Duration = Duration::from_secs(2);
+const QUEUED_REQUESTS_MAX: usize = 16;
+
+/// Returns the addresses of a node that may join.
+pub(super) type Locator = Box<dyn Fn(NodeId) -> Option<NodeSpec> + Send + Sync>;
+
+pub(super) struct AutoJoin {
+    locate: Locator,
+    tls: Tls,
+    /// The handshake has checked the cluster ID and the certificate of each.
+    requests: Receiver<Hello>,
+    log_limiter: LogLimiter<NodeId>,
+}
+
+impl AutoJoin {
+    /// Also returns the sender through which the shards pass on join requests.
+    pub(super) fn new(
+        locate: Locator,
+        tls: Option<&Tls>,
+    ) -> Result<(Self, SyncSender<Hello>), StartError> {
+        let tls = tls.filter(|tls| !tls.is_optional()).cloned().ok_or(StartError::Config(
+            "auto_join admits nodes by their certificates; set `tls`, and do not make it optional",
+        ))?;
+        let (sender, requests) = mpsc::sync_channel(QUEUED_REQUESTS_MAX);
+        Ok((Self { locate, tls, requests, log_limiter: LogLimiter::new() }, sender))
+    }
+
+    /// Starts a thread that ends after the shards. `own` is the hello of shard 0.
+    pub(super) fn start(self, own: Hello, client: Client) -> Result<(), StartError> {
+        let builder = std::thread::Builder::new().name("auto-join".into());
+        let thread = builder.spawn(move || self.run(&own, &client));
+        thread.map(drop).map_err(|error| StartError::Thread(error.to_string()))
+    }
+
+    fn run(mut self, own: &Hello, client: &Client) {
+        let mut request_at = Instant::now();
+        while !has_connected(client.view()) {
+            if Instant::now() >= request_at {
+                self.request(own, client.view());
+                request_at = Instant::now() + REQUEST_INTERVAL;
+            }
+            match self.requests.recv_timeout(request_at.saturating_duration_since(Instant::now())) {
+                Ok(request) => self.handle(&request, own, client),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+        }
+        // This process never asks again, or it would undo its own removal.
+        while let Ok(request) = self.requests.recv() {
+            self.handle(&request, own, client);
+        }
+    }
+
+    fn request(&self, own: &Hello, view: &NodeView) {
+        let nodes = view.nodes();
+        let peers = nodes.iter().filter(|peer| peer.id != own.node).flat_map(|peer| {
+            view.addrs_of(peer.id, peer.peer_addr).into_iter().map(move |addr| (peer.id, addr))
+        });
+        net::request_join(own, peers, &self.tls);
+    }
+
+    fn handle(&mut self, request: &Hello, own: &Hello, client: &Client) {
+        let (view, node) = (client.view(), request.node);
+        // A new member would change the quorum of the nodes that are still choosing the UUID.
+        if view.cluster_uuid().is_none() || view.node_spec(node).is_some() {
+            return;
+        }
+        match self.add(request, own, client) {
+            Ok(()) => tracing::info!(%node, "node added at its own request"),
+            Err(cause) => {
+                if self.log_limiter.allow(node, &cause, Instant::now()) {
+                    tracing::warn!(%node, "a node that asks to join has not joined yet: {cause}");
+                }
+            }
+        }
+    }
+
+    fn add(&self, request: &Hello, own: &Hello, client: &Client) -> Result<(), String> {
+        check_compatible(request, own)?;
+        let spec = (self.locate)(request.node).filter(|spec| spec.id == request.node);
+        let spec = spec.ok_or("its address is unknown; check that its host name resolves")?;
+        client.cluster_admin(ADD_TIMEOUT).add_node(&spec).map_err(|error| error.to_string())
+    }
+}
+
+/// Whether this node and its connected peers are a majority. One peer is not enough, because it
+/// may have been removed too.
+fn has_connected(view: &NodeView) -> bool {
+    let nodes = view.nodes();
+    let peers = || nodes.iter().filter(|node| node.id != view.node());
+    2 * peers().filter(|peer| view.is_connected(peer.id)).count() >= peers().count()
+}
+
+fn check_compatible(request: &Hello, own: &Hello) -> Result<(), String> {
+    let (theirs, ours) = (request.key_groups, own.key_groups);
+    if request.node == NodeId(0) {
+        Err("node IDs start at 1".to_owned())
+    } else if theirs != ours && theirs > 0 && ours > 0 {
+        Err(format!("it has {theirs} initial groups, and the cluster {ours}; correct its setting"))
+    } else if request.command_version < own.command_version {
+        // During an upgrade, a member that still has its version adds it.
+        Err("it runs an earlier version than this node; upgrade it".to_owned())
+    } else {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_with_other_groups_or_an_earlier_version_is_refused() {
+        let hello = |node, key_groups, command_version| Hello {
+            key_groups,
+            command_version,
+            ..Hello::inquiry(7, NodeId(node))
+        };
+        let check = |request: Hello| check_compatible(&request, &hello(1, 12, 15));
+        for request in [hello(4, 12, 15), hello(4, 0, 15), hello(4, 12, 16)] {
+            assert_eq!(check(request), Ok(()));
+        }
+        assert!(check(hello(4, 6, 15)).unwrap_err().contains("6 initial groups"));
+        assert!(check(hello(4, 12, 14)).unwrap_err().contains("earlier version"));
+        assert!(check(hello(0, 12, 15)).unwrap_err().contains("start at 1"));
+    }
+
+    #[test]
+    fn auto_join_needs_tls() {
+        assert!(matches!(AutoJoin::new(Box::new(|_| None), None), Err(StartError::Config(_))));
+    }
+}
