@@ -43,6 +43,21 @@ impl Address {
         }
     }
 
+    /// Returns the host name, unless this is an IP address.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Ip(_) => None,
+            Self::Name(name, _) => Some(name),
+        }
+    }
+
+    /// Returns the host name, or the IP address without brackets.
+    #[must_use]
+    pub fn host(&self) -> String {
+        self.name().map_or_else(|| self.literal().ip().to_string(), str::to_owned)
+    }
+
     /// Returns the port.
     #[must_use]
     pub fn port(&self) -> u16 {

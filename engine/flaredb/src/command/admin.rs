@@ -126,9 +126,16 @@ fn me(call: &mut Call<'_>) -> CommandResult {
     let groups = call.server().slots().groups();
     let peer = view.peer_addr().map(|addr| format!(" peer={addr}")).unwrap_or_default();
     let uuid = view.cluster_uuid().map(|uuid| format!(" uuid={uuid:032x}")).unwrap_or_default();
+    let hostnames: Vec<String> =
+        view.nodes().iter().filter_map(|node| call.server().names().hostname(node.id)).collect();
+    let hosts = if hostnames.is_empty() {
+        String::new()
+    } else {
+        format!(" hosts={}", hostnames.join(","))
+    };
     let text = format!(
         "node={node} cluster={cluster:032x} cores={shards} groups={groups}{peer} \
-         commands={COMMAND_VERSION}{uuid}\n"
+         commands={COMMAND_VERSION}{hosts}{uuid}\n"
     );
     call.reply_bulk(text.as_bytes())
 }

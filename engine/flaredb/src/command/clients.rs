@@ -97,6 +97,7 @@ fn client_setinfo(call: &mut Call<'_>) -> CommandResult {
     let value = checked_name(call.args.at(3)).map_err(|_| CommandError::bad_client_info(option))?;
     let text = String::from_utf8_lossy(value).into_owned();
     if call.is(2, "lib-name") {
+        call.session.awaits_ready_check = call.session.standalone && text.starts_with("ioredis");
         call.session.note(|entry| entry.lib_name = text);
     } else if call.is(2, "lib-ver") {
         call.session.note(|entry| entry.lib_ver = text);

@@ -78,20 +78,24 @@ fn myself(call: &Call<'_>) -> Endpoint {
 
 fn slots(call: &mut Call<'_>) -> CommandResult {
     let (view, owners) = (call.view, known_owners(call));
-    let mut writer = call.writer();
-    writer.array(owners.len());
+    call.writer().array(owners.len());
     for owned in owners {
         let Some(addr) = owned.endpoint.addr(view) else {
             continue;
         };
+        let hostname = call.server().names().advertised_hostname(owned.endpoint.node);
+        let (ip, mut writer) = (addr.ip().to_string(), call.writer());
         writer.array(3);
         writer.integer(i64::from(owned.first));
         writer.integer(i64::from(owned.last));
         writer.array(4);
-        writer.bulk(addr.ip().to_string().as_bytes());
+        writer.bulk(hostname.as_ref().unwrap_or(&ip).as_bytes());
         writer.integer(i64::from(addr.port()));
         writer.bulk(owned.endpoint.name(view).as_bytes());
-        writer.map(0);
+        writer.map(usize::from(hostname.is_some()));
+        if hostname.is_some() {
+            field(&mut writer, "ip", &ip);
+        }
     }
     Ok(Action::Replied)
 }
@@ -103,9 +107,11 @@ fn field(writer: &mut Writer<'_>, key: &str, value: &str) {
 
 fn shards(call: &mut Call<'_>) -> CommandResult {
     let (view, owners) = (call.view, known_owners(call));
-    let mut writer = call.writer();
-    writer.array(endpoints(view).len());
-    for (endpoint, addr) in endpoints(view) {
+    let endpoints = endpoints(view);
+    call.writer().array(endpoints.len());
+    for (endpoint, addr) in endpoints {
+        let hostname = call.server().names().advertised_hostname(endpoint.node);
+        let (ip, mut writer) = (addr.ip().to_string(), call.writer());
         let owned = owners.iter().filter(|owned| owned.endpoint == endpoint);
         writer.map(2);
         writer.bulk(b"slots");
@@ -116,12 +122,15 @@ fn shards(call: &mut Call<'_>) -> CommandResult {
         }
         writer.bulk(b"nodes");
         writer.array(1);
-        writer.map(7);
+        writer.map(7 + usize::from(hostname.is_some()));
         field(&mut writer, "id", &endpoint.name(view));
         writer.bulk(b"port");
         writer.integer(i64::from(addr.port()));
-        field(&mut writer, "ip", &addr.ip().to_string());
-        field(&mut writer, "endpoint", &addr.ip().to_string());
+        field(&mut writer, "ip", &ip);
+        field(&mut writer, "endpoint", hostname.as_ref().unwrap_or(&ip));
+        if let Some(hostname) = &hostname {
+            field(&mut writer, "hostname", hostname);
+        }
         field(&mut writer, "role", "master");
         writer.bulk(b"replication-offset");
         writer.integer(0);
@@ -146,7 +155,11 @@ fn nodes(call: &mut Call<'_>) -> CommandResult {
         let link = if up { "connected" } else { "disconnected" };
         let name = endpoint.name(view);
         // Writing to a string cannot fail.
-        let _ = write!(text, "{name} {}:{port}@{bus} {flags} - 0 0 {node} {link}", addr.ip());
+        let _ = write!(text, "{name} {}:{port}@{bus}", addr.ip());
+        if let Some(hostname) = call.server().names().advertised_hostname(node) {
+            let _ = write!(text, ",{hostname}");
+        }
+        let _ = write!(text, " {flags} - 0 0 {node} {link}");
         for owned in owners.iter().filter(|owned| owned.endpoint == endpoint) {
             let _ = match owned.first == owned.last {
                 true => write!(text, " {}", owned.first),

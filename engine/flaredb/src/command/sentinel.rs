@@ -1,12 +1,10 @@
-//! SENTINEL: the commands with which clients find a node. Each standalone port is a Sentinel, and
-//! names itself as the master unless another node would serve better.
+//! SENTINEL: the commands with which clients find a node. [`Sentinel`] decides the roles.
 
-use std::net::SocketAddr;
-
-use engine::{GroupId, NodeId};
+use engine::GroupId;
 
 use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::spec::{Keys, LOADING, Meta, NO_SCRIPT, STALE};
+use crate::state::sentinel::{Instance, Sentinel};
 use crate::state::topology::Endpoint;
 
 pub(super) const COMMANDS: &[Spec] =
@@ -21,42 +19,21 @@ const SENTINEL: &[Spec] = &[
     Meta::sub("master", 3).docs("name", "Describes that node.").run(master),
     Meta::sub("masters", 2).summary("Describes that node, in a list.").run(masters),
     Meta::sub("sentinels", 3).docs("name", "Describes the other nodes.").run(sentinels),
-    Meta::sub("replicas", 3)
-        .docs("name", "Returns no replicas: all nodes take writes.")
-        .run(replicas),
+    Meta::sub("replicas", 3).docs("name", "Describes the other nodes as replicas.").run(replicas),
     Meta::sub("slaves", 3).docs("name", "Does the same as SENTINEL REPLICAS.").run(replicas),
     Meta::sub("myid", 2).summary("Returns the ID of this node.").run(myid),
 ];
 
-type Node = (NodeId, SocketAddr);
+fn sentinel<'a>(call: &'a Call<'_>) -> Sentinel<'a> {
+    let server = call.server();
+    let reached = server.clients().get(&call.session.id).and_then(|it| it.reached_standalone_ip());
+    Sentinel::new(server, call.view, reached)
+}
 
-fn own_node(call: &Call<'_>) -> Result<Node, CommandError> {
-    let (server, id) = (call.server(), call.view.node());
-    let addr = server.standalone_addr_of(call.view, id).ok_or(CommandError::of(
+fn own_instance(call: &Call<'_>) -> Result<Instance, CommandError> {
+    sentinel(call).instance(call.view.node()).ok_or(CommandError::of(
         "ERR SENTINEL needs the standalone port; set `standalone` on this node",
-    ))?;
-    // A node that advertises loopback may still be reached from other machines.
-    let reached = server.clients().get(&call.session.id).and_then(|entry| entry.stats.local_addr);
-    let reached = reached.filter(|_| addr.ip().is_loopback() && call.session.standalone);
-    Ok((id, reached.map_or(addr, |it| SocketAddr::new(it.ip().to_canonical(), it.port()))))
-}
-
-fn other_nodes(call: &Call<'_>) -> Vec<Node> {
-    let (view, nodes) = (call.view, call.view.nodes());
-    let others = nodes.iter().map(|node| node.id).filter(|id| *id != view.node());
-    others.filter_map(|id| Some((id, call.server().standalone_addr_of(view, id)?))).collect()
-}
-
-/// Returns `None` if the client should ask the next Sentinel. Only an impaired node names a peer:
-/// the peers of one that is cut off are no better.
-fn serving_node(call: &Call<'_>) -> Result<Option<Node>, CommandError> {
-    let own = own_node(call)?;
-    if call.server().reason_not_to_serve(call.view).is_none() {
-        return Ok(Some(own));
-    }
-    let conditions = call.view.conditions();
-    let is_healthy = |id| conditions.iter().any(|it| it.node == id && it.impairment.is_none());
-    Ok(other_nodes(call).into_iter().find(|(id, _)| !is_healthy(own.0) && is_healthy(*id)))
+    ))
 }
 
 fn check_name(call: &Call<'_>) -> Result<(), CommandError> {
@@ -64,12 +41,9 @@ fn check_name(call: &Call<'_>) -> Result<(), CommandError> {
     is_known.then_some(()).ok_or(CommandError::of("ERR No such master with that name"))
 }
 
-fn run_id(call: &Call<'_>, node: NodeId) -> String {
-    Endpoint::of(call.view, node, GroupId(0)).name(call.view)
-}
-
-fn describe(call: &mut Call<'_>, (id, addr): Node, more: &[(&str, &str)]) {
-    let (ip, port, run_id) = (addr.ip().to_string(), addr.port().to_string(), run_id(call, id));
+fn describe(call: &mut Call<'_>, instance: &Instance, more: &[(&str, &str)]) {
+    let (ip, port) = (instance.address.host(), instance.address.port().to_string());
+    let run_id = instance.run_id(call.view);
     let (mut writer, fields) = (call.writer(), [("ip", &*ip), ("port", &port), ("runid", &run_id)]);
     writer.map(more.len() + fields.len());
     for (name, value) in more.iter().chain(&fields) {
@@ -79,31 +53,33 @@ fn describe(call: &mut Call<'_>, (id, addr): Node, more: &[(&str, &str)]) {
 }
 
 fn describe_master(call: &mut Call<'_>, is_listed: bool) -> CommandResult {
-    let (serving, own) = (serving_node(call)?, own_node(call)?);
+    let (serving, own) = (sentinel(call).master(), own_instance(call)?);
+    let replicas = sentinel(call).instances_except(own.node).len();
     let (name, nodes) = (call.server().sentinel_name().to_owned(), call.view.nodes().len());
     let fields = [
         ("name", &*name),
         ("flags", if serving.is_some() { "master" } else { "s_down,master" }),
         ("role-reported", "master"),
-        ("num-slaves", "0"),
+        ("num-slaves", &replicas.to_string()),
         ("num-other-sentinels", &nodes.saturating_sub(1).to_string()),
         ("quorum", &(nodes / 2 + 1).to_string()),
     ];
     if is_listed {
         call.writer().array(1);
     }
-    describe(call, serving.unwrap_or(own), &fields);
+    describe(call, &serving.unwrap_or(own), &fields);
     Ok(Action::Replied)
 }
 
 fn master_addr(call: &mut Call<'_>) -> CommandResult {
-    let node = serving_node(call)?.filter(|_| check_name(call).is_ok());
+    own_instance(call)?;
+    let node = sentinel(call).master().filter(|_| check_name(call).is_ok());
     let mut writer = call.writer();
     match node {
-        Some((_, addr)) => {
+        Some(Instance { address, .. }) => {
             writer.array(2);
-            writer.bulk(addr.ip().to_string().as_bytes());
-            writer.bulk(addr.port().to_string().as_bytes());
+            writer.bulk(address.host().as_bytes());
+            writer.bulk(address.port().to_string().as_bytes());
         }
         None => writer.nil_array(),
     }
@@ -121,23 +97,46 @@ fn masters(call: &mut Call<'_>) -> CommandResult {
 
 fn sentinels(call: &mut Call<'_>) -> CommandResult {
     check_name(call)?;
-    let others = other_nodes(call);
+    let others = sentinel(call).instances_except(call.view.node());
     call.writer().array(others.len());
-    for node @ (id, _) in others {
-        let is_up = call.view.is_connected(id);
+    for other in others {
+        let is_up = call.view.is_connected(other.node);
         let flags = if is_up { "sentinel" } else { "s_down,sentinel,disconnected" };
-        describe(call, node, &[("name", &run_id(call, id)), ("flags", flags)]);
+        let name = other.run_id(call.view);
+        describe(call, &other, &[("name", &*name), ("flags", flags)]);
     }
     Ok(Action::Replied)
 }
 
 fn replicas(call: &mut Call<'_>) -> CommandResult {
     check_name(call)?;
-    call.writer().array(0);
+    // A node that names no master has no replicas to recommend either.
+    let Some(master) = sentinel(call).master() else {
+        call.writer().array(0);
+        return Ok(Action::Replied);
+    };
+    let replicas = sentinel(call).instances_except(master.node);
+    let (master_host, master_port) = (master.address.host(), master.address.port().to_string());
+    call.writer().array(replicas.len());
+    for replica in replicas {
+        let (name, is_up) = (replica.address.to_string(), sentinel(call).is_up(replica.node));
+        let fields = [
+            ("name", &*name),
+            ("flags", if is_up { "slave" } else { "s_down,slave,disconnected" }),
+            ("role-reported", "slave"),
+            ("master-link-status", if is_up { "ok" } else { "err" }),
+            ("master-link-down-time", "0"),
+            ("master-host", &*master_host),
+            ("master-port", &*master_port),
+            ("slave-priority", "100"),
+            ("slave-repl-offset", "0"),
+        ];
+        describe(call, &replica, &fields);
+    }
     Ok(Action::Replied)
 }
 
 fn myid(call: &mut Call<'_>) -> CommandResult {
-    let id = run_id(call, call.view.node());
+    let id = Endpoint::of(call.view, call.view.node(), GroupId(0)).name(call.view);
     call.reply_bulk(id.as_bytes())
 }

@@ -77,7 +77,12 @@ fn info(call: &mut Call<'_>) -> CommandResult {
     if sections == [b"keyspace"] {
         super::keys::check_slots_known(call)?;
     }
-    let text = info::text(call.session, call.view, call.now, &sections);
+    let mut text = info::text(call.session, call.view, call.now, &sections);
+    // ioredis drops a node that reports another role than it has asked Sentinel for. A node has
+    // both roles, and cannot tell which one is expected.
+    if std::mem::take(&mut call.session.awaits_ready_check) && sections.is_empty() {
+        text = text.replacen("\r\nrole:master", "", 1);
+    }
     call.reply_verbatim(&text)
 }
 

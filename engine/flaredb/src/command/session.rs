@@ -37,6 +37,8 @@ pub(crate) struct Session {
     pub(super) order_per_key: Option<bool>,
     /// Whether the client connected to the standalone port, where the cluster is one server.
     pub(crate) standalone: bool,
+    /// Whether the next INFO is the ready check of ioredis on the standalone port.
+    pub(super) awaits_ready_check: bool,
     /// Whether it may use other databases than 0: on the standalone port, and in its scripts.
     pub(crate) has_databases: bool,
     database: Database,
@@ -245,6 +247,7 @@ impl Session {
             read_only: false,
             order_per_key: None,
             standalone: false,
+            awaits_ready_check: false,
             has_databases: false,
             database: Database::DEFAULT,
             postponed_database: None,

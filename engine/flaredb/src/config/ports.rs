@@ -18,6 +18,10 @@ impl Config {
                 .filter(move |_| first.port() != 0)
                 .map(move |port| SocketAddr::new(first.ip(), port))
         };
+        if let (Some(address), None) = (&self.values.advertise_standalone, self.standalone) {
+            let why = "this node has no standalone port; set `standalone` too";
+            return Err(invalid("advertise_standalone", address, why));
+        }
         if let Some(name) = duplicate_name(&self.node_addresses()) {
             return Err(invalid("nodes", name, "this address is listed twice; use another port"));
         }

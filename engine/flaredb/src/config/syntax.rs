@@ -114,6 +114,11 @@ pub(super) const fn address() -> Syntax<SocketAddr> {
     )
 }
 
+/// An address that only clients resolve.
+pub(super) const fn advertised_address() -> Syntax<Address> {
+    table(Address::to_string).with_text(Address::from_str, ("ADDR", |arg| arg))
+}
+
 pub(super) const fn text(name: &'static str) -> Syntax<String> {
     table(String::clone).with_text(|text| Ok(text.into()), (name, |arg| arg))
 }

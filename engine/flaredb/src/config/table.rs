@@ -9,12 +9,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use server_common::address::NodeAddresses;
+use server_common::address::{Address, NodeAddresses};
 
 use super::setting::{REQUIRED, settings};
 use super::syntax::{
-    address, boolean, cpu_list, duration, node_list, number, number_or_word, path, secret, size,
-    switch, table, text, tuning,
+    address, advertised_address, boolean, cpu_list, duration, node_list, number, number_or_word,
+    path, secret, size, switch, table, text, tuning,
 };
 use super::{ClientTlsEntry, LimitsEntry, NumberOrWord, TlsEntry, VALUE_BYTES_MAX};
 
@@ -74,9 +74,16 @@ settings! {
         .require(|text| !text.is_empty(), "must not be empty; omit it to run without a password");
     /// Advertise one endpoint per `node` or per `core`
     client_endpoint: String = "node".into(), text("MODE");
+    /// Send clients to the host names in `nodes` instead of IP addresses
+    advertise_hostnames: bool = false, boolean();
     /// HOST:PORT for clients without cluster support, where the whole cluster looks like one Redis
     /// server
     standalone: SocketAddr, address();
+    /// HOST:PORT at which Sentinel clients reach the standalone port, if not the one that is bound
+    advertise_standalone: Address, advertised_address().require(
+        |address| !address.is_wildcard() && address.port() != 0,
+        "expected an address that clients can dial, without a wildcard or port 0",
+    );
     /// Master name under which the standalone port answers Sentinel clients
     sentinel_name: String = "mymaster".into(), text("NAME")
         .require(|name| !name.is_empty(), "must not be empty");

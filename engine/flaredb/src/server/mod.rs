@@ -17,6 +17,7 @@ pub(crate) mod node;
 pub(crate) mod periodic;
 mod render;
 mod script_runner;
+mod sentinel_events;
 pub(crate) mod sequencer;
 pub(crate) mod users;
 

@@ -13,6 +13,7 @@ use crate::server::health::warnings;
 use crate::server::http::{Access, Http, Source, cluster};
 use crate::server::maintenance::Maintenance;
 use crate::server::periodic::{InFlight, Periodic, Thread};
+use crate::server::sentinel_events::SentinelEvents;
 use crate::server::sequencer::Sequencer;
 use crate::server::{autopilot, idle, users};
 use crate::state::Server;
@@ -57,6 +58,7 @@ impl Node {
         let server = Server::new(config.settings());
         config.zone.iter().for_each(|zone| server.set_zone(zone));
         server.set_sentinel_name(values.sentinel_name);
+        server.names().configure(config);
         let mut engine_config = config.engine();
         server.set_entry_bytes_max(engine_config.effective_entry_bytes_max());
         prepare(&server);
@@ -188,10 +190,12 @@ fn watch_memory(server: Arc<Server>) -> std::io::Result<Periodic> {
 fn maintain(server: Arc<Server>, client: &Client) -> std::io::Result<Periodic> {
     let (client, mut maintenance) = (client.forwarding(), Maintenance::default());
     let (mut in_flight, mut generation) = (InFlight::default(), 0);
+    let mut sentinel_events = SentinelEvents::default();
     Periodic::start("maintenance", Duration::from_millis(Maintenance::INTERVAL_MS), move || {
         if std::mem::replace(&mut generation, server.messenger().generation()) != generation {
-            server.announce_standalone_addr();
+            server.announce_addresses(client.view().node());
         }
+        sentinel_events.poll(&server, client.view());
         let (view, now_ms) = (client.view(), client.view().uptime().as_millis() as u64);
         in_flight.send(&client, maintenance.poll(&server, view, now_ms));
         // Most replies come at once. The others are collected in a later round.

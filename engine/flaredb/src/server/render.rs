@@ -9,6 +9,7 @@ use crate::resp::{Version, Writer};
 use crate::server::health::causes;
 use crate::server::job::{FanOut, without_redirect};
 use crate::state::ClientCounters;
+use crate::state::names::Names;
 use crate::state::topology::{Endpoint, remote_leader};
 
 const MALFORMED_REPLY: &str = "ERR internal error: malformed reply from the state machine";
@@ -21,12 +22,13 @@ pub(super) fn outcome(
     slot: u16,
     group: GroupId,
     view: &NodeView,
+    names: &Names,
     writer: &mut Writer<'_>,
     counters: &ClientCounters,
 ) {
     match outcome {
         Ok(bytes) => answer(Answer::decode(bytes), writer, counters),
-        Err(failure) => error(failure, slot, group, view, writer, counters),
+        Err(failure) => error(failure, slot, group, view, names, writer, counters),
     }
 }
 
@@ -99,14 +101,27 @@ pub(super) fn error(
     slot: u16,
     group: GroupId,
     view: &NodeView,
+    names: &Names,
     writer: &mut Writer<'_>,
     counters: &ClientCounters,
 ) {
-    let addr = |node| Endpoint::of(view, node, group).addr(view);
-    if let Some(addr) = redirect_target(error, view).and_then(addr) {
-        counters.redirects.add(1);
-        return writer.error(&format!("MOVED {slot} {}:{}", addr.ip(), addr.port()));
-    }
+    let with_addr = |node| Some((node, Endpoint::of(view, node, group).addr(view)?));
+    let Some((node, addr)) = redirect_target(error, view).and_then(with_addr) else {
+        return plain_error(error, group, view, writer, counters);
+    };
+    counters.redirects.add(1);
+    let host = names.advertised_hostname(node).unwrap_or_else(|| addr.ip().to_string());
+    writer.error(&format!("MOVED {slot} {host}:{}", addr.port()));
+}
+
+/// Like [`error`], but never redirects.
+fn plain_error(
+    error: &RequestError,
+    group: GroupId,
+    view: &NodeView,
+    writer: &mut Writer<'_>,
+    counters: &ClientCounters,
+) {
     let text = match *error {
         RequestError::NotLeader { .. } | RequestError::UnknownGroup(_) | RequestError::NoLeader => {
             causes::no_leader(view, group)
@@ -161,7 +176,7 @@ pub(super) fn merged(
         if fan_out.is_scan_moved() {
             return fail(CommandError::SCAN_MOVED.text(), writer, counters);
         }
-        return error(&without_redirect(failure), 0, GroupId(0), view, writer, counters);
+        return plain_error(&without_redirect(failure), GroupId(0), view, writer, counters);
     }
     let refused = fan_out.answers().find(|(_, a)| matches!(a, Answer::Error(_)));
     if let Some((_, Answer::Error(text))) = refused {

@@ -1,16 +1,18 @@
-//! What a node learns from the others for operators and Sentinel clients: their standalone
-//! addresses, and on request their `/v1/state` documents.
+//! What a node learns from the others for operators and Sentinel clients: their names and
+//! standalone addresses, and on request their `/v1/state` documents.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::mpsc::{self, Sender, SyncSender};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use engine::{Impairment, NodeId, NodeView};
+use server_common::address::Address;
 
 use super::Server;
 use super::loading::Loading;
+use super::names::Names;
 use super::topology::Health;
 use crate::slots::SLOTS;
 use crate::sync::lock;
@@ -23,6 +25,8 @@ const ADDRESS: u8 = 0;
 const STATE_REQUEST: u8 = 1;
 /// Continues with that ID and the document.
 const STATE: u8 = 2;
+/// Continues with the sender's names; see [`Names::encode`].
+const NAMES: u8 = 3;
 
 /// The node that asks for this node's state, and the ID of its request.
 pub(crate) type StateRequest = (NodeId, [u8; 8]);
@@ -31,6 +35,7 @@ type StateReply = (NodeId, Vec<u8>);
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     sentinel_name: OnceLock<String>,
+    names: Names,
     /// Has each node that understands these messages.
     standalone: Mutex<BTreeMap<NodeId, Option<SocketAddr>>>,
     responder: Mutex<Option<SyncSender<StateRequest>>>,
@@ -47,21 +52,43 @@ impl Server {
         self.peers.sentinel_name.get().map_or("mymaster", String::as_str)
     }
 
-    /// Returns the standalone address of a node. A wildcard stands for the IP address that the node
-    /// advertises to cluster clients.
-    pub(crate) fn standalone_addr_of(&self, view: &NodeView, node: NodeId) -> Option<SocketAddr> {
+    pub(crate) fn names(&self) -> &Names {
+        &self.peers.names
+    }
+
+    /// Returns the standalone address of a node, for a client that has reached this node's
+    /// standalone port at `reached`. A wildcard stands for the host that cluster clients get.
+    pub(super) fn standalone_addr_of(
+        &self,
+        view: &NodeView,
+        node: NodeId,
+        reached: Option<IpAddr>,
+    ) -> Option<Address> {
         let mut addr = match node == view.node() {
             true => self.standalone_addr()?,
             false => (*lock(&self.peers.standalone).get(&node)?)?,
         };
-        if addr.ip().is_unspecified() {
-            addr.set_ip(view.node_spec(node)?.client_addr?.ip());
+        if let Some(advertised) = self.names().advertised_standalone(node) {
+            return Some(advertised);
         }
-        Some(addr)
+        let client_ip = view.node_spec(node).and_then(|spec| Some(spec.client_addr?.ip()));
+        let shares_host = addr.ip().is_unspecified() || Some(addr.ip()) == client_ip;
+        if let Some(name) = self.names().advertised_hostname(node).filter(|_| shares_host) {
+            return Some(Address::Name(name, addr.port()));
+        }
+        if addr.ip().is_unspecified() {
+            // A node that advertises loopback is on this machine, and may be reached from others.
+            let ip = client_ip?;
+            addr.set_ip(reached.filter(|_| ip.is_loopback()).unwrap_or(ip));
+        }
+        Some(Address::Ip(addr))
     }
 
     /// Call it whenever a peer has connected.
-    pub(crate) fn announce_standalone_addr(&self) {
+    pub(crate) fn announce_addresses(&self, own: NodeId) {
+        // The names go first, so that no peer hands out the address that they replace.
+        let names = self.names().encode(own);
+        self.messenger().broadcast(&[&[TAG, NAMES], names.as_bytes()].concat().into());
         let addr = self.standalone_addr().map(|addr| addr.to_string()).unwrap_or_default();
         self.messenger().broadcast(&[&[TAG, ADDRESS], addr.as_bytes()].concat().into());
     }
@@ -71,14 +98,11 @@ impl Server {
     pub(crate) fn reason_not_to_serve(&self, view: &NodeView) -> Option<String> {
         let nodes = view.nodes();
         let connected = nodes.iter().filter(|node| view.is_connected(node.id)).count();
-        let conditions = view.conditions();
-        let own = conditions.iter().find(|it| it.node == view.node()).and_then(|it| it.impairment);
-        let own = own.filter(|_| conditions.iter().any(|other| other.impairment.is_none()));
         if Loading::of(view).is_some() {
             Some("this node is replaying its WAL".to_owned())
         } else if !self.users().is_confirmed() {
             Some("this node has not confirmed the cluster's users".to_owned())
-        } else if let Some(cause @ (Impairment::PacketLoss | Impairment::StalledDisk)) = own {
+        } else if let Some(cause) = serious_impairment(view, view.node()) {
             Some(format!("this node is impaired: {cause}"))
         } else {
             let is_cut_off = 2 * connected <= nodes.len()
@@ -122,6 +146,7 @@ impl Server {
                     .insert(from, std::str::from_utf8(text).ok()?.parse().ok());
                 Some(())
             }
+            (&NAMES, text) => self.names().receive(from, std::str::from_utf8(text).ok()?),
             (&STATE_REQUEST, id) => {
                 lock(&self.peers.responder).as_ref()?.try_send((from, *id.first_chunk()?)).ok()
             }
@@ -135,10 +160,36 @@ impl Server {
     }
 }
 
+/// Returns the impairment for which clients should avoid a node, provided that another has none.
+pub(super) fn serious_impairment(view: &NodeView, node: NodeId) -> Option<Impairment> {
+    let conditions = view.conditions();
+    let cause = conditions.iter().find(|it| it.node == node)?.impairment?;
+    let is_serious = matches!(cause, Impairment::PacketLoss | Impairment::StalledDisk);
+    (is_serious && conditions.iter().any(|other| other.impairment.is_none())).then_some(cause)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::settings::Settings;
+
+    #[test]
+    fn the_bytes_of_the_names_do_not_change() {
+        let (server, peer) = (Server::new(Settings::for_tests()), NodeId(2));
+        for (message, hostname) in [
+            (&b"\x09\x03db-2.test public.test:16379"[..], Some("db-2.test")),
+            (&b"\x09\x03 [::1]:6379"[..], None),
+            (&b"\x09\x03 "[..], None),
+        ] {
+            server.messenger().connect(peer);
+            server.receive_from_node(peer, message);
+            assert_eq!(server.names().hostname(peer).as_deref(), hostname);
+            server.announce_addresses(peer);
+            assert_eq!(server.messenger().take(peer).unwrap(), message);
+        }
+        server.receive_from_node(peer, b"\x09\x03two\r\nlines ");
+        assert_eq!(server.names().hostname(peer), None);
+    }
 
     #[test]
     fn the_bytes_of_the_messages_do_not_change() {

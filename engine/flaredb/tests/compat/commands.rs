@@ -41,7 +41,7 @@ const CHANGED_SINCE_SECOND: &[&str] = &[
 const CHANGED_SINCE_THIRD: &[&str] = &[];
 
 /// The same since the fourth release.
-const CHANGED_SINCE_FOURTH: &[&str] = &[];
+const CHANGED_SINCE_FOURTH: &[&str] = &["COMMAND DOCS sentinel"];
 
 /// The second release had no users, so its ACL categories are not binding.
 fn remove_categories(info: &mut Value) {

@@ -367,7 +367,8 @@ impl Connection {
             let view = context.view();
             let mut writer = Writer::new(context.output(), pending.version);
             if !pending.is_muted {
-                render::outcome(&outcome, pending.slot, group, view, &mut writer, counters);
+                let names = self.server.names();
+                render::outcome(&outcome, pending.slot, group, view, names, &mut writer, counters);
             }
             self.queue.pop_front();
             self.front += 1;

@@ -12,6 +12,7 @@
 //! is parsed, because only the bytes that arrive after that are likely to be a retry.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use engine::{GroupId, NodeView, Outcome, PipelineId, ProtocolContext, RequestError};
 
@@ -184,8 +185,9 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) {
         let (view, group) = (context.view(), groups.first().copied().unwrap_or_default());
+        let server = Arc::clone(&self.server);
         self.reply(context, |writer, counters| {
-            render::error(&error, slot, group, view, writer, counters);
+            render::error(&error, slot, group, view, server.names(), writer, counters);
         });
         self.fence_groups(groups, error);
     }

@@ -112,7 +112,16 @@ impl Connection {
                         continue;
                     }
                     let group = pending.route.group();
-                    render::outcome(outcome, pending.slot, group, view, &mut writer, counters);
+                    let names = self.server.names();
+                    render::outcome(
+                        outcome,
+                        pending.slot,
+                        group,
+                        view,
+                        names,
+                        &mut writer,
+                        counters,
+                    );
                 }
                 State::Written(bytes) => {
                     self.waiting_bytes -= bytes.len();

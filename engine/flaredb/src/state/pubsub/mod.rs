@@ -13,6 +13,7 @@ mod survey;
 mod tests;
 mod wire;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -99,6 +100,17 @@ impl PubSub {
     /// Carries out a request on this node only.
     pub(crate) fn answer(&self, request: &Message<'_>) -> Tally {
         lock(&self.registry).answer(request)
+    }
+
+    /// Delivers a message on a reserved channel to the subscribers among these local clients.
+    pub(crate) fn publish_sentinel_event(
+        &self,
+        channel: &str,
+        text: &str,
+        clients: &BTreeSet<u64>,
+    ) {
+        let (channel, text) = (channel.as_bytes(), text.as_bytes());
+        lock(&self.registry).deliver(Kind::Channel, channel, text, |id| clients.contains(&id));
     }
 
     /// Carries out a request on all nodes, and returns the ID of the survey. `waker` is called

@@ -124,7 +124,7 @@ impl Registry {
                 tally.counts.push(0);
             }
             (Operation::Publish, [channel, payload]) => {
-                tally.counts.push(self.deliver(request.kind, channel, payload));
+                tally.counts.push(self.deliver(request.kind, channel, payload, |_| true));
             }
             (Operation::Count, items) => {
                 let count = |name: &&[u8]| names.get(*name).map_or(0, Inboxes::len) as u64;
@@ -156,14 +156,22 @@ impl Registry {
         (kind == Kind::Channel).then_some(&self.names[Kind::Pattern as usize]).into_iter().flatten()
     }
 
-    fn deliver(&self, kind: Kind, channel: &[u8], payload: &[u8]) -> u64 {
+    /// Queues a message for the subscribers whose connection ID is `is_addressed`, and counts them.
+    pub(super) fn deliver(
+        &self,
+        kind: Kind,
+        channel: &[u8],
+        payload: &[u8],
+        is_addressed: impl Fn(u64) -> bool,
+    ) -> u64 {
         let mut receivers = 0;
         let mut push = |inboxes: &Inboxes, words: &[&[u8]]| {
             self.charge(inboxes.len() * ITEM_STEPS + payload.len() / 32);
             // An evicted subscriber may have many more matching patterns.
             if inboxes.values().any(|inbox| inbox.eviction().is_none()) {
                 let frame = Frame::new(words, &self.waiting_bytes);
-                receivers += inboxes.values().filter(|inbox| inbox.push(&frame)).count() as u64;
+                let addressed = inboxes.iter().filter(|(id, _)| is_addressed(**id));
+                receivers += addressed.filter(|(_, inbox)| inbox.push(&frame)).count() as u64;
             }
         };
         if let Some(inboxes) = self.names[kind as usize].get(channel) {

@@ -1,4 +1,4 @@
-//! The channels of Redis Sentinel, on which nothing is ever published.
+//! The channels of Redis Sentinel, on which only the node itself publishes.
 //!
 //! Sentinel clients take a message on one of them for the word of the server. After
 //! `+switch-master`, they connect to the address in the message and send their password there.
