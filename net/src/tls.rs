@@ -216,6 +216,7 @@ impl fmt::Debug for ClientTls {
 pub struct NodeTls {
     client: Arc<ClientConfig>,
     name: Option<ServerName<'static>>,
+    verifier: Arc<WebPkiServerVerifier>,
 }
 
 impl NodeTls {
@@ -241,11 +242,12 @@ impl NodeTls {
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone())
             .build()
             .map_err(|error| unusable(&error))?;
+        let any_name = AnyName { names, verifier: Arc::clone(&verifier) };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&TLS13_ONLY)
             .map_err(|error| unusable(&error))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyName { names, verifier }));
+            .with_custom_certificate_verifier(Arc::new(any_name));
         let client = match own {
             None => builder.with_no_client_auth(),
             Some((certs, key)) => {
@@ -255,7 +257,20 @@ impl NodeTls {
                 client.map_err(|error| unusable(&error))?
             }
         };
-        Ok(Self { client: Arc::new(client), name })
+        Ok(Self { client: Arc::new(client), name, verifier })
+    }
+
+    /// Accepts certificates for these host names besides the dialed address, in place of those of
+    /// an earlier call. Skips invalid names. Does nothing if [`NodeTls::new`] was given names.
+    #[must_use]
+    pub fn with_default_names(mut self, names: &[String]) -> Self {
+        if self.name.is_none() {
+            let names = names.iter().filter_map(|name| ServerName::try_from(name.clone()).ok());
+            let any_name = AnyName { names: names.collect(), verifier: Arc::clone(&self.verifier) };
+            let client = Arc::make_mut(&mut self.client);
+            client.dangerous().set_certificate_verifier(Arc::new(any_name));
+        }
+        self
     }
 
     /// Returns the TLS state for an outgoing connection to `addr`.

@@ -114,6 +114,16 @@ fn a_client_trusts_the_dialed_address_or_a_configured_name() {
     assert!(error.contains("node-2.example"), "it says whose certificate it is: {error}");
     assert!(reaches(&["node-1.example"], &ca, &by_name).is_err());
     assert!(reaches(&[], &Authority::new(), &by_address).is_err());
+    let accepts = |names: &[String], default: &str, node: &ClientTls| {
+        let client = NodeTls::new(ca.pem().as_bytes(), None, names).unwrap();
+        let client = client.with_default_names(&[default.to_owned()]);
+        let mut dialer = client.dial([10, 0, 0, 2].into()).unwrap();
+        exchange((&mut dialer, b"secret"), (&mut node.accept().unwrap(), b"")).is_ok()
+    };
+    assert!(accepts(&[], "node-2.example", &by_name));
+    assert!(accepts(&[], "node-2.example", &by_address));
+    assert!(!accepts(&[], "node-1.example", &by_name));
+    assert!(!accepts(&["node-1.example".to_owned()], "node-2.example", &by_name));
     let error = NodeTls::new(ca.pem().as_bytes(), None, &["no name".to_owned()]).unwrap_err();
     assert!(error.to_string().contains("`no name`"), "{error}");
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use clap::Args;
 use engine::{BlockingStream, NodeTls, TlsError};
+use server_common::address::{Address, parse_server};
 
 use crate::resp::reply::{Reply, put_command};
 
@@ -40,10 +41,27 @@ pub struct DialOptions {
     #[arg(long, value_name = "FILE", global = true)]
     #[arg(help_heading = "TLS options")]
     key: Option<PathBuf>,
-    /// Comma-separated names to accept in node certificates [default: the node's IP address]
+    /// Comma-separated names to accept in node certificates [default: the node's IP address and
+    /// the host names of the nodes]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', global = true)]
     #[arg(help_heading = "TLS options")]
     sni: Vec<String>,
+}
+
+/// The address of a node on the command line.
+#[derive(Clone, Debug)]
+pub(super) struct NodeAddress {
+    pub(super) addr: SocketAddr,
+    /// The host names that its certificate may have instead of the IP address.
+    pub(super) hostnames: Vec<String>,
+}
+
+impl NodeAddress {
+    /// Parses and resolves `HOST:PORT`.
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        let hostnames = Vec::from_iter(text.parse::<Address>()?.name().map(str::to_owned));
+        Ok(Self { addr: parse_server(text)?, hostnames })
+    }
 }
 
 /// Why the TLS options are unusable. No connection was attempted.
@@ -72,6 +90,8 @@ pub struct Dialer {
     user: Option<String>,
     password: Option<String>,
     tls: Option<NodeTls>,
+    /// The names that certificates may have if there is no `--sni`.
+    hostnames: Vec<String>,
     /// Set if connections address all databases. It is their number.
     databases: Option<u64>,
     /// Nodes with another cluster UUID are refused.
@@ -112,7 +132,14 @@ impl DialOptions {
         };
         // A user with `nopass` accepts any password.
         let password = password.or_else(|| user.is_some().then(String::new));
-        Ok(Dialer { user, password, tls, databases: None, cluster_uuid: None })
+        Ok(Dialer {
+            user,
+            password,
+            tls,
+            hostnames: Vec::new(),
+            databases: None,
+            cluster_uuid: None,
+        })
     }
 }
 
@@ -123,6 +150,17 @@ impl Dialer {
 
     pub(super) fn tls(&self) -> Option<&NodeTls> {
         self.tls.as_ref()
+    }
+
+    /// Also accepts certificates for these names, unless `--sni` was given.
+    pub(super) fn with_hostnames(mut self, hostnames: &[String]) -> Self {
+        self.hostnames.extend_from_slice(hostnames);
+        self.tls = self.tls.take().map(|tls| tls.with_default_names(&self.hostnames));
+        self
+    }
+
+    pub(super) fn hostnames(&self) -> &[String] {
+        &self.hostnames
     }
 
     /// Makes connections use the stored form of keys. `count` is the reply to [`STORED_KEYS`].
@@ -137,11 +175,16 @@ impl Dialer {
 
     /// Makes later connections refuse nodes of another cluster than that of the node at `addr`,
     /// unless the dialer already has a cluster. Addresses in the node table may have been reused.
+    /// Also accepts certificates for the host names of the members that this node reports.
     pub(super) fn for_cluster_at(self, addr: SocketAddr) -> io::Result<Self> {
         if self.cluster_uuid.is_some() {
             return Ok(self);
         }
-        Ok(Self { cluster_uuid: self.log_in(addr)?.cluster_uuid()?, ..self })
+        let identity = self.log_in(addr)?.identity()?;
+        let hosts = field(&identity, "hosts=").unwrap_or_default();
+        let hostnames = Vec::from_iter(hosts.split_terminator(',').map(str::to_owned));
+        let cluster_uuid = field(&identity, "uuid=").map(str::to_owned);
+        Ok(Self { cluster_uuid, ..self.with_hostnames(&hostnames) })
     }
 
     /// Connects to a node's client port, and authenticates if a password is set.
@@ -152,8 +195,9 @@ impl Dialer {
     pub fn dial(&self, addr: SocketAddr) -> io::Result<Dialed> {
         let mut dialed = self.log_in(addr)?;
         if let Some(ours) = &self.cluster_uuid {
-            if let Some(theirs) = dialed.cluster_uuid()?.filter(|theirs| theirs != ours) {
-                return Err(other_cluster(&theirs, ours));
+            let identity = dialed.identity()?;
+            if let Some(theirs) = field(&identity, "uuid=").filter(|it| *it != ours.as_str()) {
+                return Err(other_cluster(theirs, ours));
             }
         }
         if self.databases.is_some() {
@@ -188,6 +232,11 @@ impl Dialer {
         }
         Ok(dialed)
     }
+}
+
+/// Returns the value that follows `prefix` in the result of [`Dialed::identity`].
+fn field<'a>(identity: &'a str, prefix: &str) -> Option<&'a str> {
+    identity.split_whitespace().find_map(|word| word.strip_prefix(prefix))
 }
 
 /// Reports a read timeout as such, rather than as `EAGAIN`.
@@ -241,11 +290,12 @@ pub struct Dialed {
 }
 
 impl Dialed {
-    /// Returns the node's cluster UUID, unless it has none or does not tell this user.
-    fn cluster_uuid(&mut self) -> io::Result<Option<String>> {
-        let Reply::Bulk(about) = self.ask(&[b"FLARE.ADMIN", b"ME"])? else { return Ok(None) };
-        let about = String::from_utf8_lossy(&about);
-        Ok(about.split_whitespace().find_map(|word| word.strip_prefix("uuid=")).map(str::to_owned))
+    /// Returns the reply to `FLARE.ADMIN ME`, which is empty if the node does not tell this user.
+    fn identity(&mut self) -> io::Result<String> {
+        match self.ask(&[b"FLARE.ADMIN", b"ME"])? {
+            Reply::Bulk(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
+            _ => Ok(String::new()),
+        }
     }
 
     /// Sends a command and waits for its reply, which may be an error reply.

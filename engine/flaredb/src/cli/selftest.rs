@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use hdrhistogram::Histogram;
 use wal::{ProbeError, SyncSpeed};
 
-use crate::cli::dial::{DialError, DialOptions, Dialer};
+use crate::cli::dial::{DialError, DialOptions, Dialer, NodeAddress};
 
 /// How long the round trips to a node are measured.
 const NET_TIME: Duration = Duration::from_secs(1);
@@ -41,8 +41,8 @@ enum Test {
     Net {
         /// Client addresses (HOST:PORT) of the nodes
         #[arg(required = true, value_name = "ADDR")]
-        #[arg(value_parser = server_common::address::parse_server)]
-        nodes: Vec<SocketAddr>,
+        #[arg(value_parser = NodeAddress::parse)]
+        nodes: Vec<NodeAddress>,
         #[command(flatten)]
         dial: DialOptions,
     },
@@ -84,8 +84,8 @@ pub fn run(options: &SelftestOptions) -> Result<(), SelftestError> {
         Test::Disk { folder } => disk(folder),
         Test::Net { nodes, dial } => {
             let dialer = dial.dialer()?;
-            nodes.iter().try_for_each(|addr| {
-                let text = net(*addr, &dialer);
+            nodes.iter().try_for_each(|NodeAddress { addr, hostnames }| {
+                let text = net(*addr, &dialer.clone().with_hostnames(hostnames));
                 println!("{}", text.map_err(|error| SelftestError::Net { addr: *addr, error })?);
                 Ok(())
             })

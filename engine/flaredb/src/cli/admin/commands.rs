@@ -174,7 +174,7 @@ impl AdminSession {
                 self.list(&seen);
                 Ok(())
             }
-            NodeCommand::Add { node, peer, client } => self.add(NodeId(*node), peer, *client),
+            NodeCommand::Add { node, peer, client } => self.add(NodeId(*node), peer, client.addr),
             NodeCommand::Drain { node, undo: true, .. } => self.draining(self.known(*node)?, "OFF"),
             NodeCommand::Drain { node, leaders_only, shrink, .. } => {
                 self.drain(self.known(*node)?, *leaders_only, *shrink)

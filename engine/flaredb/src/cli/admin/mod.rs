@@ -16,12 +16,11 @@ pub mod run;
 pub(crate) mod safe_to_stop;
 mod status;
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::dial::DialOptions;
+use crate::cli::dial::{DialOptions, NodeAddress};
 use crate::cli::load;
 pub use crate::placement::{conductor, goals, plan};
 use crate::slots::SlotRange;
@@ -32,8 +31,8 @@ pub use error::AdminError;
 pub struct AdminOptions {
     /// Client address (HOST:PORT) of any node; the other nodes are discovered from it
     #[arg(long, default_value = "127.0.0.1:7001", global = true, value_name = "ADDR")]
-    #[arg(value_parser = server_common::address::parse_server)]
-    at: SocketAddr,
+    #[arg(value_parser = NodeAddress::parse)]
+    at: NodeAddress,
     /// Fail after this long without progress (ms, s or m)
     #[arg(long, alias = "patience", value_name = "DURATION", global = true)]
     #[arg(default_value = "60s", value_parser = load::duration)]
@@ -222,8 +221,8 @@ enum NodeCommand {
         #[arg(long, value_name = "ADDR")]
         peer: server_common::address::Address,
         /// Client address (HOST:PORT) of the new node
-        #[arg(long, value_name = "ADDR", value_parser = server_common::address::parse_server)]
-        client: SocketAddr,
+        #[arg(long, value_name = "ADDR", value_parser = NodeAddress::parse)]
+        client: NodeAddress,
     },
     /// Exit with 0 only if every group keeps a working, caught-up quorum without a node
     SafeToStop {
@@ -288,7 +287,11 @@ impl AdminCommand {
 /// See [`AdminError`].
 pub fn run(options: &AdminOptions) -> Result<(), AdminError> {
     let dialer = options.dial.dialer().map_err(remote::AskError::from)?;
-    let mut work = commands::AdminSession::connect(options.at, dialer, options.timeout)?;
+    let mut dialer = dialer.with_hostnames(&options.at.hostnames);
+    if let AdminCommand::Node(NodeCommand::Add { client, .. }) = &options.command {
+        dialer = dialer.with_hostnames(&client.hostnames);
+    }
+    let mut work = commands::AdminSession::connect(options.at.addr, dialer, options.timeout)?;
     let _hold = options.command.changes_placement().then(|| work.hold_autopilot()).transpose()?;
     match &options.command {
         AdminCommand::Autopilot(command) => work.autopilot(command),

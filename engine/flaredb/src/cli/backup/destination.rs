@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::format::FormatOptions;
 use super::{BackupError, BackupOptions, Capacity, ConnectOptions};
 use super::{dialer_for_all, discover, keys_of, value_bytes_max, write_backup};
-use crate::cli::dial::Dialer;
+use crate::cli::dial::{Dialer, NodeAddress};
 use crate::slots::SlotSet;
 
 /// A running cluster. It stays usable if the node that it was discovered from fails.
@@ -23,7 +23,7 @@ impl Destination {
         let (cluster, _, dialer) = discover(options, dialer_for_all(options)?)?;
         let records = cluster.records().values().filter(|record| !record.removed);
         let others = records.filter_map(|record| record.spec.client_addr);
-        let nodes = std::iter::once(options.at).chain(others).collect();
+        let nodes = std::iter::once(options.at.addr).chain(others).collect();
         Ok(Self { options: options.clone(), dialer, nodes })
     }
 
@@ -70,7 +70,8 @@ impl Destination {
         let replies = |at: &&SocketAddr| {
             self.dialer.dial(**at).and_then(|mut node| node.ask(&[b"PING"])).is_ok()
         };
-        let at = *self.nodes.iter().find(replies).unwrap_or(&self.options.at);
+        let addr = *self.nodes.iter().find(replies).unwrap_or(&self.options.at.addr);
+        let at = NodeAddress { addr, hostnames: self.dialer.hostnames().to_vec() };
         ConnectOptions { at, ..self.options.clone() }
     }
 }

@@ -33,7 +33,6 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::{File, Permissions};
 use std::io::{self, Write};
-use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -46,7 +45,7 @@ use server_common::atomic_file;
 
 use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{AskError, Cluster, Remote};
-use crate::cli::dial::{DialOptions, Dialer, STORED_KEYS};
+use crate::cli::dial::{DialError, DialOptions, Dialer, NodeAddress, STORED_KEYS};
 use crate::cli::load::duration;
 use crate::database::Database;
 use crate::rdb::RdbError;
@@ -86,14 +85,20 @@ impl Progress {
 pub(crate) struct ConnectOptions {
     /// Client address (HOST:PORT) of any node; the other nodes are discovered from it
     #[arg(long, default_value = "127.0.0.1:7001", value_name = "ADDR")]
-    #[arg(value_parser = server_common::address::parse_server)]
-    at: SocketAddr,
+    #[arg(value_parser = NodeAddress::parse)]
+    at: NodeAddress,
     /// Time limit for backing up one group, or for writes to make progress (ms, s or m)
     #[arg(long, alias = "patience", value_name = "DURATION")]
     #[arg(default_value = "10m", value_parser = duration)]
     timeout: Duration,
     #[command(flatten)]
     dial: DialOptions,
+}
+
+impl ConnectOptions {
+    fn dialer(&self) -> Result<Dialer, DialError> {
+        Ok(self.dial.dialer()?.with_hostnames(&self.at.hostnames))
+    }
 }
 
 /// Arguments of `flaredb backup`.
@@ -251,13 +256,13 @@ fn at_path(path: &Path) -> impl Fn(io::Error) -> BackupError {
 }
 
 fn connect(connect: &ConnectOptions) -> Result<(Cluster, SlotMap, Dialer), BackupError> {
-    discover(connect, connect.dial.dialer().map_err(AskError::from)?)
+    discover(connect, connect.dialer().map_err(AskError::from)?)
 }
 
 /// Returns a dialer for requests to all databases.
 fn dialer_for_all(connect: &ConnectOptions) -> Result<Dialer, BackupError> {
-    let dialer = connect.dial.dialer().map_err(AskError::from)?;
-    let reply = Remote::new(connect.at, dialer.clone()).command(&[STORED_KEYS]);
+    let dialer = connect.dialer().map_err(AskError::from)?;
+    let reply = Remote::new(connect.at.addr, dialer.clone()).command(&[STORED_KEYS]);
     match reply {
         Ok(Reply::Integer(count)) => Ok(dialer.with_databases(count.unsigned_abs())),
         // An old cluster or a restricted user has only database 0.
@@ -270,9 +275,9 @@ fn discover(
     connect: &ConnectOptions,
     dialer: Dialer,
 ) -> Result<(Cluster, SlotMap, Dialer), BackupError> {
-    let cluster = Cluster::find(connect.at, dialer)?;
+    let cluster = Cluster::find(connect.at.addr, dialer)?;
     let dialer = cluster.dialer();
-    let groups = usize::try_from(cluster.who(connect.at)?.groups).unwrap_or(0);
+    let groups = usize::try_from(cluster.who(connect.at.addr)?.groups).unwrap_or(0);
     if groups == 0 {
         return Err(BackupError::Groups);
     }
@@ -292,7 +297,7 @@ pub fn backup(options: &BackupOptions) -> Result<(), BackupError> {
 
 fn write_backup(options: &BackupOptions) -> Result<Saved, BackupError> {
     let (mut cluster, initial, _) = connect(&options.connect)?;
-    let cluster_id = u128::from_str_radix(&cluster.who(options.connect.at)?.cluster, 16)
+    let cluster_id = u128::from_str_radix(&cluster.who(options.connect.at.addr)?.cluster, 16)
         .map_err(|error| AskError::Refused(format!("malformed cluster ID: {error}")))?;
     let take_cut = || cut::save(&mut cluster, options, (initial, cluster_id));
     let at_cut = (!options.per_group).then(take_cut).transpose()?;
@@ -363,7 +368,8 @@ pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
         true => Capacity::default(),
         false => Capacity::read(&mut cluster, slots, &SlotSet::all()),
     };
-    let mut pipeline = Pipeline::new(dialer.clone(), cluster, slots, options.connect.at, timeout);
+    let mut pipeline =
+        Pipeline::new(dialer.clone(), cluster, slots, options.connect.at.addr, timeout);
     let fits = if options.replace {
         let file = input.rewind().map_err(at_path(&options.file))?;
         capacity.check_replacing((file, filter, contents.memory()), &mut pipeline)?
@@ -385,7 +391,7 @@ pub fn restore(options: &RestoreOptions) -> Result<(), BackupError> {
     let restored = loader.load(input.rewind().map_err(at_path(&options.file))?, filter)?;
     // Last, because they may lock this tool out.
     let result = users.map_or(Ok(()), |users| {
-        users.restore((options.connect.at, dialer), options.replace, timeout)
+        users.restore((options.connect.at.addr, dialer), options.replace, timeout)
     });
     eprintln!("restored {} keys{}", restored.keys, contents.dropped());
     result?;
@@ -457,7 +463,7 @@ fn count_keys(
 
 /// The longest value that the nodes take.
 fn value_bytes_max(connect: &ConnectOptions) -> Result<usize, AskError> {
-    let mut node = Remote::new(connect.at, connect.dial.dialer()?);
+    let mut node = Remote::new(connect.at.addr, connect.dialer()?);
     let told = node.command(&[b"CONFIG", b"GET", b"proto-max-bulk-len"])?;
     Ok(number_in(&told).map_or(usize::MAX, |bytes| bytes as usize))
 }

@@ -235,6 +235,8 @@ impl Pipeline {
         left: &mut Vec<KeyCommands>,
         why: &mut String,
     ) -> io::Result<Dialed> {
+        // Thousands of redirects may end with the same host name, which is resolved once.
+        let mut resolved = BTreeMap::new();
         while let Some(unit) = units.front() {
             let (mut refusal, mut number) = (None, 0);
             for _ in 0..unit.count {
@@ -247,7 +249,8 @@ impl Pipeline {
                 None => self.answers.push((unit.key, Ok(number))),
                 Some(text) if is_retryable(&text) => {
                     let text = String::from_utf8_lossy(&text).into_owned();
-                    match leader_in(&text) {
+                    let target = text.rsplit(' ').next().unwrap_or_default().to_owned();
+                    match *resolved.entry(target).or_insert_with(|| leader_in(&text)) {
                         Some(leader) => self.leaders.insert(self.group_of(&unit), leader),
                         None => self.leaders.remove(&self.group_of(&unit)),
                     };

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use server_common::address::parse_server;
+
 use crate::resp::reply::Reply;
 
 /// Prefixes of error replies after which a key is retried.
@@ -31,10 +33,14 @@ pub(super) fn first_error(reply: Reply) -> Option<Vec<u8>> {
 }
 
 /// Returns the address in `MOVED 3999 10.0.0.1:7000`. IPv6 addresses have no brackets there.
+/// Blocks to resolve a host name.
 pub(crate) fn leader_in(refusal: &str) -> Option<SocketAddr> {
     let (_, addr) = refusal.strip_prefix("MOVED ")?.split_once(' ')?;
-    let (ip, port) = addr.rsplit_once(':')?;
-    Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
+    let (host, port) = addr.rsplit_once(':')?;
+    match host.parse() {
+        Ok(ip) => Some(SocketAddr::new(ip, port.parse().ok()?)),
+        Err(_) => parse_server(addr).ok(),
+    }
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use clap::Args;
 use poll::Poller;
 use stats::Overview;
 
-use crate::cli::dial::DialOptions;
+use crate::cli::dial::{DialOptions, NodeAddress};
 use crate::cli::load;
 use crate::cli::print_stdout;
 
@@ -30,8 +30,8 @@ struct CommonOptions {
     /// Comma-separated HTTP addresses of nodes (their `http` setting). One is enough
     /// [default: 127.0.0.1:8001 to 8003, as in `flaredb dev`]. FLAREDB_HTTP_PASSWORD is sent if set
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
-    #[arg(value_parser = server_common::address::parse_server)]
-    at: Vec<SocketAddr>,
+    #[arg(value_parser = NodeAddress::parse)]
+    at: Vec<NodeAddress>,
     /// Print one report as JSON and exit
     #[arg(long)]
     json: bool,

@@ -11,7 +11,7 @@ use engine::{BlockingStream, NodeTls, Secure, TlsError};
 use serde::de::DeserializeOwned;
 
 use super::ConsoleError;
-use crate::cli::dial::{DialOptions, other_cluster};
+use crate::cli::dial::{DialOptions, NodeAddress, other_cluster};
 use crate::server::http::cluster::ClusterState;
 use crate::server::http::state::{NodeState, PeerState};
 
@@ -41,16 +41,19 @@ pub(super) struct Poller {
 
 impl Poller {
     /// Uses the `given` addresses if there are several, and otherwise asks one node for the others.
-    pub(super) fn find(given: &[SocketAddr], dial: &DialOptions) -> Result<Self, ConsoleError> {
+    pub(super) fn find(given: &[NodeAddress], dial: &DialOptions) -> Result<Self, ConsoleError> {
+        let hostnames = Vec::from_iter(given.iter().flat_map(|node| &node.hostnames).cloned());
+        let given = Vec::from_iter(given.iter().map(|node| node.addr));
         let dev = DEV_PORTS.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-        let candidates = if given.is_empty() { &dev } else { given };
+        let candidates = if given.is_empty() { &dev[..] } else { &given[..] };
         let nobody = |why: String| ConsoleError::Nobody { addr: candidates[0], why };
         let tls = dial.dialer().map_err(|error| nobody(error.to_string()))?.tls().cloned();
+        let tls = tls.map(|tls| tls.with_default_names(&hostnames));
         let authorization = std::env::var("FLAREDB_HTTP_PASSWORD").map(|password| {
             format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!(":{password}")))
         });
         let poller = Self {
-            nodes: given.to_vec(),
+            nodes: given.clone(),
             ids: Vec::new(),
             tls,
             authorization: authorization.unwrap_or_default(),
