@@ -54,7 +54,7 @@ enum Command {
         #[arg(long)]
         check: bool,
     },
-    /// Generate a systemd unit or shell completions
+    /// Generate a systemd unit, Kubernetes manifests or shell completions
     #[command(subcommand)]
     Generate(Artifact),
     /// Initialize a new node's data directory from a backup
@@ -103,12 +103,30 @@ struct NodeOptions {
 impl NodeOptions {
     fn read(self) -> Result<Config, Failure> {
         let mut config = Config::read(&self.config)?;
-        config.node = self.node.unwrap_or(config.node);
+        if let Some(node) = self.node {
+            config.node = node;
+        } else if ServerOptions::read(&self.config)?.node_from_hostname {
+            config.node = node_from_hostname(&config)?;
+        }
         config.data = self.data.unwrap_or(config.data);
         crate::values::check(&config)?;
         data_dir::warning(&config.data).inspect(|text| eprintln!("chainfire: warning: {text}"));
         Ok(config)
     }
+}
+
+fn node_from_hostname(config: &Config) -> Result<u64, String> {
+    if config.node != 0 {
+        return Err("`node` and `node_from_hostname` are both set; remove one".to_owned());
+    }
+    let node = server_common::ordinal::own_node()?;
+    if config.nodes.iter().all(|listed| listed.id != node) {
+        return Err(format!(
+            "the host name makes this node {node}, which is not in [[nodes]]; a running cluster \
+             grows only with `etcdctl member add`"
+        ));
+    }
+    Ok(node)
 }
 
 #[derive(Debug, Args)]

@@ -1,10 +1,11 @@
-//! Integration with the host: logging, and `chainfire generate` for systemd and shells.
+//! Integration with the host: logging, and `chainfire generate` for systemd, Kubernetes and shells.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 
 use clap::{Command, Subcommand};
 use clap_complete::Shell;
+use server_common::kubernetes::{ManifestOptions, SECCOMP_PROFILE, Workload};
 use server_common::log::LogFilter;
 use tracing_subscriber::EnvFilter;
 
@@ -23,6 +24,10 @@ pub(crate) enum Artifact {
         #[arg(long, value_name = "FILE")]
         binary: Option<PathBuf>,
     },
+    /// Print Kubernetes manifests: a StatefulSet, its services and a disruption budget
+    Kubernetes(ManifestOptions),
+    /// Print a seccomp profile for containers that allows io_uring
+    Seccomp,
     /// Print a shell completion script
     Completions {
         /// Shell to generate completions for
@@ -41,12 +46,32 @@ impl Artifact {
                 text = server_common::systemd::unit("chainfire", description, binary, config, user)
                     .into();
             }
+            Self::Kubernetes(options) => text = manifests(options)?.into(),
+            Self::Seccomp => text = SECCOMP_PROFILE.into(),
             Self::Completions { shell } => {
                 clap_complete::generate(*shell, &mut program, "chainfire", &mut text);
             }
         }
         io::stdout().write_all(&text)
     }
+}
+
+fn manifests(options: &ManifestOptions) -> io::Result<String> {
+    if options.nodes() > 9 {
+        return Err(io::Error::other("--nodes must be at most 9, because every node votes"));
+    }
+    let quota = options.memory_mib() / 4;
+    Ok(options.render(&Workload {
+        program: "chainfire",
+        founders: options.nodes(),
+        peer_port: 2380,
+        client_port: 2379,
+        other_ports: &[],
+        probes: (2379, "HTTPS"),
+        settings: &format!("quota_bytes = \"{quota}MiB\"\nauto_compaction_seconds = 3600"),
+        environment: "",
+        secrets: &["tls"],
+    }))
 }
 
 /// Installs the logger.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use server_common::address::{NodeAddresses, optional_listen};
-use server_common::values::{optional_number, optional_size};
+use server_common::values::{boolean, optional_number, optional_size};
 use toml::Spanned;
 use toml::de::{DeTable, Deserializer, Error};
 use wal::scrub::ScrubConfig;
@@ -31,7 +31,8 @@ const CONFIG_KEYS: [&str; 10] = [
     "client_tls",
 ];
 /// The keys of [`ServerOptions`].
-const KEYS: [&str; 10] = [
+const KEYS: [&str; 11] = [
+    "node_from_hostname",
     "listen_peer",
     "listen_client",
     "on_wal_corruption",
@@ -79,6 +80,9 @@ pub struct ServerOptions {
     /// The address to bind for clients instead of this node's `client`, likewise.
     #[serde(deserialize_with = "optional_listen")]
     pub listen_client: Option<SocketAddr>,
+    /// Whether the command line takes the node ID from the ordinal of the host name.
+    #[serde(deserialize_with = "boolean")]
+    pub(crate) node_from_hostname: bool,
     /// The `[[nodes]]` entries with their host names.
     pub(crate) nodes: Vec<NodeAddresses>,
 }
