@@ -186,12 +186,13 @@ Examples:
   flaredb selftest net 10.0.0.1:7000 10.0.0.2:7000
   flaredb selftest net --cacert ca.pem 10.0.0.1:7000   Connect with TLS")]
     Selftest(SelftestOptions),
-    /// Generate certificates, a systemd unit, Grafana dashboard, alert rules or shell completions
+    /// Generate certificates, shell completions, or files for systemd, Kubernetes and monitoring
     #[command(
         subcommand,
         after_help = "Examples:
   flaredb generate certs --config node.toml --out certs
   flaredb generate systemd > /etc/systemd/system/flaredb.service
+  flaredb generate kubernetes --image registry.example/flaredb:1 > flaredb.yaml
   flaredb generate grafana > flaredb.json
   flaredb generate completions bash > /etc/bash_completion.d/flaredb"
     )]

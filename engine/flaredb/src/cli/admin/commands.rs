@@ -1,5 +1,7 @@
 //! Implementation of the `flaredb admin` subcommands.
 
+mod retire;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -188,6 +190,7 @@ impl AdminSession {
                 }
                 self.leave(NodeId(*old), goals)
             }
+            NodeCommand::Retire { nodes } => self.retire(nodes),
             NodeCommand::Remove { node, lost } => self.remove(NodeId(*node), *lost),
         }
     }

@@ -74,6 +74,7 @@ These commands are safe to repeat: completed steps are skipped. The exception is
   flaredb admin node drain 3
   flaredb admin node replace 3 4
   flaredb admin node remove 3
+  flaredb admin node retire 4 5
 
 Start a new node with --join before adding it. These commands are safe to repeat."
     )]
@@ -253,6 +254,12 @@ enum NodeCommand {
         #[arg(long)]
         shrink: bool,
     },
+    /// Drain these nodes and then remove them, to scale down
+    Retire {
+        /// Node IDs
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<u64>,
+    },
     /// Remove a drained node from the cluster
     Remove {
         /// Node ID
@@ -275,7 +282,7 @@ impl AdminCommand {
             Self::Node(Node::Drain { leaders_only, undo, .. }) => !leaders_only && !undo,
             Self::Group(Group::AddReplica { .. } | Group::RemoveReplica { .. })
             | Self::Group(Group::Create { .. })
-            | Self::Node(Node::Replace { .. }) => true,
+            | Self::Node(Node::Replace { .. } | Node::Retire { .. }) => true,
             _ => false,
         }
     }

@@ -1,14 +1,16 @@
-//! `flaredb generate`: prints a systemd unit, Grafana dashboard, alert rules or shell completions,
-//! or writes certificates.
+//! `flaredb generate`: prints a systemd unit, Kubernetes manifests, a seccomp profile, a Grafana
+//! dashboard, alert rules or shell completions, or writes certificates.
 
 mod certs;
 mod grafana;
+mod kubernetes;
 
 use std::error::Error;
 use std::path::PathBuf;
 
 use clap::{Args, Command, Subcommand};
 use clap_complete::Shell;
+use server_common::kubernetes::{ManifestOptions, SECCOMP_PROFILE};
 
 /// Arguments of `flaredb generate`.
 #[derive(Clone, Debug, Args)]
@@ -50,6 +52,10 @@ pub(super) enum Artifact {
         #[arg(long, value_name = "FILE")]
         binary: Option<PathBuf>,
     },
+    /// Print Kubernetes manifests: a StatefulSet, its services and a disruption budget
+    Kubernetes(ManifestOptions),
+    /// Print a seccomp profile for containers that allows io_uring
+    Seccomp,
     /// Print a Grafana dashboard for the Prometheus metrics at /metrics
     Grafana,
     /// Print Prometheus alert rules
@@ -69,6 +75,8 @@ pub fn text(options: &GenerateOptions, program: &mut Command) -> String {
             let description = "FlareDB, a sharded, replicated key-value store";
             server_common::systemd::unit("flaredb", description, binary.as_deref(), config, user)
         }
+        Artifact::Kubernetes(options) => kubernetes::manifests(options),
+        Artifact::Seccomp => SECCOMP_PROFILE.to_owned(),
         Artifact::Grafana => format!("{:#}\n", grafana::dashboard()),
         Artifact::Alerts => include_str!("alerts.yml").to_owned(),
         Artifact::Completions { shell } => {

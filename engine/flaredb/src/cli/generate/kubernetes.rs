@@ -1,0 +1,38 @@
+//! `flaredb generate kubernetes`.
+
+use server_common::kubernetes::{ManifestOptions, Workload};
+
+/// Further pods join, so the configuration does not depend on their number.
+const FOUNDERS: u16 = 3;
+
+const SETTINGS: &str = r#"auto_join = "@NAME@-{ordinal}.@DOMAIN@"
+advertise_hostnames = true
+standalone = "0.0.0.0:6379"
+http = "0.0.0.0:9700"
+# Fixed at the first start. The autopilot and `flaredb admin group resize` add groups.
+groups = 12
+cores = @CPUS@
+pin = false"#;
+
+/// The password files are variables, so that the tools find them too.
+const ENVIRONMENT: &str = r#"env:
+  - { name: FLAREDB_PASSWORD_FILE, value: /etc/flaredb/passwords/client }
+  - { name: FLAREDB_HTTP_PASSWORD_FILE, value: /etc/flaredb/passwords/http }
+  - name: FLAREDB_ZONE
+    valueFrom:
+      fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }"#;
+
+pub(super) fn manifests(options: &ManifestOptions) -> String {
+    let data_mib = options.memory_mib() / 2;
+    options.render(&Workload {
+        program: "flaredb",
+        founders: FOUNDERS,
+        peer_port: 7100,
+        client_port: 7000,
+        other_ports: &[("standalone", 6379), ("http", 9700)],
+        probes: (9700, "HTTP"),
+        settings: &format!("{SETTINGS}\nmemory_bytes_max = \"{data_mib}MiB\""),
+        environment: ENVIRONMENT,
+        secrets: &["tls", "passwords"],
+    })
+}
