@@ -208,6 +208,10 @@ async fn start(config: &Config, options: &ServerOptions) -> Result<(), Failure> 
 fn check(node: NodeOptions) -> Result<(), Failure> {
     let options = ServerOptions::read(&node.config).map_err(|e| Misconfigured(e.into()))?;
     let config = node.read().map_err(Misconfigured)?;
+    // Shows the warnings about addresses and peer TLS that a start would log.
+    log_to_stderr("warn");
+    server_common::cluster_name::warning(&config.cluster, &config.data)
+        .inspect(|text| tracing::warn!("{text}"));
     let addresses = Addresses::resolve(&config, &options)?;
     config.client_tls()?;
     crate::node::check_start(&config.node()?)?;

@@ -21,6 +21,7 @@ pub mod log;
 pub mod memory;
 pub mod ordinal;
 mod output;
+pub mod password;
 pub mod ports;
 pub mod reclaim;
 pub mod systemd;

@@ -64,14 +64,14 @@ impl NodeAddress {
     }
 }
 
-/// Why the TLS options are unusable. No connection was attempted.
+/// Why the TLS options or credentials are unusable. No connection was attempted.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// An option was given without another that it requires.
     #[error("--cert and --key must be given together, and --cert and --sni require --cacert")]
     Options,
-    /// A certificate or key file cannot be read.
-    #[error("cannot read TLS file {path}: {error}")]
+    /// A certificate, key or password file cannot be read.
+    #[error("cannot read {path}: {error}")]
     File {
         /// The file.
         path: PathBuf,
@@ -98,13 +98,27 @@ pub struct Dialer {
     cluster_uuid: Option<String>,
 }
 
+/// Returns the password in an environment variable, or else in the file that `<variable>_FILE`
+/// names. The variable wins, so that one command in a node's environment can use another user.
+pub(super) fn password_from(variable: &str) -> Result<Option<String>, DialError> {
+    if let Ok(password) = std::env::var(variable) {
+        return Ok(Some(password));
+    }
+    let read = |path: PathBuf| {
+        server_common::password::read(&path)
+            .map_err(|why| DialError::File { path, error: io::Error::other(why) })
+    };
+    std::env::var_os(format!("{variable}_FILE")).map(PathBuf::from).map(read).transpose()
+}
+
 impl DialOptions {
-    /// Builds a dialer from these options and the variables `FLAREDB_USER` and `FLAREDB_PASSWORD`.
+    /// Builds a dialer from these options and the variables `FLAREDB_USER` and `FLAREDB_PASSWORD`
+    /// or `FLAREDB_PASSWORD_FILE`.
     ///
     /// # Errors
     /// See [`DialError`].
     pub fn dialer(&self) -> Result<Dialer, DialError> {
-        self.dialer_with(std::env::var("FLAREDB_USER").ok(), std::env::var("FLAREDB_PASSWORD").ok())
+        self.dialer_with(std::env::var("FLAREDB_USER").ok(), password_from("FLAREDB_PASSWORD")?)
     }
 
     pub(crate) fn new([cacert, cert, key]: [Option<PathBuf>; 3], sni: Vec<String>) -> Self {

@@ -108,7 +108,9 @@ Examples:
 
 Environment:
   FLAREDB_USER      User to authenticate as [default: default]
-  FLAREDB_PASSWORD  Its password, if the nodes require one")]
+  FLAREDB_PASSWORD  Its password, if the nodes require one
+
+Append _FILE to the name of a password variable to read the password from a file.")]
     Admin(AdminOptions),
     /// Back up a running cluster to a Redis-compatible RDB file
     #[command(after_help = "\
@@ -123,7 +125,9 @@ Examples:
 
 Environment:
   FLAREDB_USER      User to authenticate as [default: default]
-  FLAREDB_PASSWORD  Its password, if the nodes require one")]
+  FLAREDB_PASSWORD  Its password, if the nodes require one
+
+Append _FILE to the name of a password variable to read the password from a file.")]
     Backup(BackupOptions),
     /// Restore a backup or a Redis RDB file into a running cluster
     #[command(after_help = "\
@@ -140,7 +144,9 @@ Examples:
 
 Environment:
   FLAREDB_USER      User to authenticate as [default: default]
-  FLAREDB_PASSWORD  Its password, if the nodes require one")]
+  FLAREDB_PASSWORD  Its password, if the nodes require one
+
+Append _FILE to the name of a password variable to read the password from a file.")]
     Restore(RestoreOptions),
     /// Copy a live Redis or Valkey into a running cluster, and follow its writes
     #[command(after_help = "\
@@ -157,7 +163,9 @@ Environment:
   IMPORT_SOURCE_USER      User on the source, unless the URL has one
   IMPORT_SOURCE_PASSWORD  Password on the source, unless the URL has one
   FLAREDB_USER            User to authenticate as [default: default]
-  FLAREDB_PASSWORD        Its password, if the nodes require one")]
+  FLAREDB_PASSWORD        Its password, if the nodes require one
+
+Append _FILE to the name of a password variable to read the password from a file.")]
     Import(Box<ImportOptions>),
     /// Recover keys from stopped nodes to an RDB file after quorum is lost
     #[command(after_help = "\

@@ -37,7 +37,9 @@ enum Test {
     },
     /// Measure round-trip time and throughput to running nodes
     #[command(after_help = "Environment:
-  FLAREDB_PASSWORD  Client password, if the nodes require one")]
+  FLAREDB_PASSWORD  Client password, if the nodes require one
+
+Append _FILE to the name of a password variable to read the password from a file.")]
     Net {
         /// Client addresses (HOST:PORT) of the nodes
         #[arg(required = true, value_name = "ADDR")]

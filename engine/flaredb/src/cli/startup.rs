@@ -6,7 +6,7 @@ use engine::{StartError, TlsError};
 use server_common::address::{Address, is_unresolved};
 use server_common::log::LogFilter;
 use server_common::reclaim::Reclaimer;
-use server_common::{data_dir, files, systemd};
+use server_common::{cluster_name, data_dir, files, password, systemd};
 use tracing_subscriber::EnvFilter;
 
 use crate::config::{Config, ConfigError};
@@ -32,7 +32,7 @@ pub(super) fn log_to_stderr(filter: &str, json: bool) {
     filter.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
 }
 
-/// Prints the warnings about `config` that a start would log.
+/// Prints the warnings about `config` that a start would log, and those about placeholders.
 pub(super) fn print_warnings(config: &Config) {
     let (filter, data) = (LogFilter::parse(&config.log), data_dir::warning(&config.data));
     let own = config.node_addresses().into_iter().find(|node| node.id == config.node);
@@ -42,14 +42,24 @@ pub(super) fn print_warnings(config: &Config) {
     };
     let peer = config.listen_peer.or_else(|| bound(own?.peer));
     let peer = peer.and_then(|addr| config.peer_port_warning(addr));
-    for warning in filter.warnings().iter().chain(&data).chain(&peer) {
+    let placeholders = [
+        cluster_name::warning(&config.cluster, &config.data),
+        config.password.as_ref().and_then(|text| password::warning("password", text)),
+        config.values().http_password.and_then(|text| password::warning("http_password", &text)),
+    ];
+    let placeholders = placeholders.iter().flatten();
+    for warning in filter.warnings().iter().chain(&data).chain(&peer).chain(placeholders) {
         eprintln!("flaredb: warning: {warning}");
     }
 }
 
-/// Returns the exit code of a start without valid settings. A name or the file may appear later.
+/// Returns the exit code of a start without valid settings. A name or a file may appear later.
 pub(super) fn config_exit_code(error: &ConfigError) -> u8 {
-    let is_unreadable = matches!(error, ConfigError::Read { .. });
+    let is_unreadable = matches!(
+        error,
+        ConfigError::Read { .. }
+            | ConfigError::Value { key: "password_file" | "http_password_file", .. }
+    );
     if is_unresolved(error) || is_unreadable && systemd::is_managed() { 1 } else { 2 }
 }
 

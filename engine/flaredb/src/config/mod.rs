@@ -11,6 +11,7 @@ mod error;
 mod join;
 mod limits;
 mod partial;
+mod passwords;
 mod ports;
 mod service_links;
 mod setting;

@@ -72,6 +72,8 @@ settings! {
     /// Client password
     password: String, secret()
         .require(|text| !text.is_empty(), "must not be empty; omit it to run without a password");
+    /// File that holds the client password; a final newline is ignored
+    password_file: PathBuf, path("FILE");
     /// Advertise one endpoint per `node` or per `core`
     client_endpoint: String = "node".into(), text("MODE");
     /// Send clients to the host names in `nodes` instead of IP addresses
@@ -97,6 +99,8 @@ settings! {
     /// Password for the HTTP port, except for the health checks
     http_password: String, secret()
         .require(|text| !text.is_empty(), "must not be empty; omit it to run without a password");
+    /// File that holds the password for the HTTP port; a final newline is ignored
+    http_password_file: PathBuf, path("FILE");
     /// Directory for scheduled backups of the whole cluster, which this node then takes
     backup_dir: PathBuf, path("DIR")
         .require(|dir| !dir.as_os_str().is_empty(), "must not be empty; omit it for no backups");

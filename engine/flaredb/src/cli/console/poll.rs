@@ -11,7 +11,7 @@ use engine::{BlockingStream, NodeTls, Secure, TlsError};
 use serde::de::DeserializeOwned;
 
 use super::ConsoleError;
-use crate::cli::dial::{DialOptions, NodeAddress, other_cluster};
+use crate::cli::dial::{DialOptions, NodeAddress, other_cluster, password_from};
 use crate::server::http::cluster::ClusterState;
 use crate::server::http::state::{NodeState, PeerState};
 
@@ -49,7 +49,8 @@ impl Poller {
         let nobody = |why: String| ConsoleError::Nobody { addr: candidates[0], why };
         let tls = dial.dialer().map_err(|error| nobody(error.to_string()))?.tls().cloned();
         let tls = tls.map(|tls| tls.with_default_names(&hostnames));
-        let authorization = std::env::var("FLAREDB_HTTP_PASSWORD").map(|password| {
+        let password = password_from("FLAREDB_HTTP_PASSWORD");
+        let authorization = password.map_err(|error| nobody(error.to_string()))?.map(|password| {
             format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!(":{password}")))
         });
         let poller = Self {

@@ -6,7 +6,7 @@ use clap::Args;
 use server_common::address::Address;
 
 use super::error::{ImportError, Result};
-use crate::cli::dial::{DialOptions, Dialer};
+use crate::cli::dial::{DialOptions, Dialer, password_from};
 
 const SYNTAX: &str = "expected redis://[[USER]:PASSWORD@]HOST[:PORT] or rediss://... in --from; \
                       select a database with --database";
@@ -46,7 +46,11 @@ impl SourceOptions {
         };
         let files = [&self.source_cacert, &self.source_cert, &self.source_key].map(Clone::clone);
         let user = user.or_else(|| std::env::var("IMPORT_SOURCE_USER").ok());
-        let password = password.or_else(|| std::env::var("IMPORT_SOURCE_PASSWORD").ok());
+        let password = match password {
+            None => password_from("IMPORT_SOURCE_PASSWORD")
+                .map_err(|error| invalid(&error.to_string()))?,
+            given => given,
+        };
         let dialer = DialOptions::new(files, names).dialer_with(user, password);
         Ok(Some((address, dialer.map_err(|error| invalid(&error.to_string()))?)))
     }
