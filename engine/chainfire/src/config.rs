@@ -159,10 +159,7 @@ impl Config {
     /// # Errors
     /// [`ConfigError`] if the file cannot be read or parsed.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let wrong = |error| ConfigError::Toml { path: path.to_owned(), error: Box::new(error) };
-        let text = std::fs::read_to_string(path)
-            .map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
-        crate::options::parse_config(&text).map_err(wrong)
+        crate::options::read_file(path, crate::options::parse_config)
     }
 
     /// Loads the client TLS files, if configured.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use server_common::address::{NodeAddresses, optional_listen};
+use server_common::config_file::{self, Place};
 use server_common::values::{boolean, optional_number, optional_size};
 use toml::Spanned;
 use toml::de::{DeTable, Deserializer, Error};
@@ -98,10 +99,7 @@ impl ServerOptions {
     /// # Errors
     /// [`ConfigError`] if the file cannot be read or parsed.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let wrong = |error| ConfigError::Toml { path: path.to_owned(), error: Box::new(error) };
-        let text = std::fs::read_to_string(path)
-            .map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
-        toml::from_str(&text).map_err(wrong)
+        read_file(path, |text| toml::from_str(text))
     }
 
     pub(crate) fn token_ttl(&self) -> Duration {
@@ -137,6 +135,23 @@ impl TryFrom<String> for KnownKey {
         }
         Err(format!("unknown field `{key}`, expected one of `{}`", known.join("`, `")))
     }
+}
+
+/// Reads a configuration file with `parse`, and names the cause of a common mistake.
+pub(crate) fn read_file<T>(
+    path: &Path,
+    parse: fn(&str) -> Result<T, Error>,
+) -> Result<T, ConfigError> {
+    let text = config_file::read(path)
+        .map_err(|error| ConfigError::Read { path: path.to_owned(), error })?;
+    parse(&text).map_err(|error| {
+        let offset = error.span().map_or(0, |span| span.start);
+        let cause = config_file::explain(&text, offset, error.message(), |name| {
+            KnownKey::try_from(name.to_owned()).is_ok().then(|| Place::TopLevel(name.into()))
+        });
+        let error = Box::new(cause.map_or(error, <Error as serde::de::Error>::custom));
+        ConfigError::Toml { path: path.to_owned(), error }
+    })
 }
 
 /// Parses a configuration file. The keys of [`ServerOptions`] are validated and left out.
@@ -194,5 +209,19 @@ mod tests {
         let error = parse_config("unknown = 1").unwrap_err();
         let of_config = toml::from_str::<Config>("unknown = 1").unwrap_err();
         assert_eq!(error.message(), format!("{}, `{}`", of_config.message(), KEYS.join("`, `")));
+    }
+
+    #[test]
+    fn a_mistake_in_the_file_is_named_by_its_cause() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (text, cause) in [
+            ("node\u{a0}= 1", "line 1: column 5 has a no-break space"),
+            ("[[nodes]]\nquota_bytes = 4", "line 2: `quota_bytes` is misplaced"),
+            ("quota-bytes = 4", "line 1: `quota-bytes` must be written `quota_bytes`"),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            let error = Config::read(file.path()).unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
     }
 }

@@ -13,6 +13,7 @@ pub mod address;
 pub mod atomic_file;
 pub mod cgroup;
 pub mod cluster_name;
+pub mod config_file;
 pub mod connections;
 pub mod data_dir;
 pub mod files;

@@ -7,14 +7,16 @@ use std::path::Path;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches};
 use serde::de::Error as _;
+use server_common::config_file::{self, Place};
 use toml::de::{DeTable, Error};
 
 use super::aliases::explain_conflict;
 use super::service_links::is_service_link;
 use super::setting::{Setting, variable};
 use super::table::{SETTINGS, Values};
+use super::tuning::Tuning;
 use super::values::{explained, invalid};
-use super::{ConfigError, Origin};
+use super::{ConfigError, LimitsEntry, Origin};
 
 /// The variables that only the tools read, without their prefix.
 const TOOL_VARIABLES: &[&str] = &["USER"];
@@ -111,14 +113,34 @@ impl Sources {
 }
 
 pub(super) fn read_text(path: &Path) -> Result<String, ConfigError> {
-    std::fs::read_to_string(path).map_err(|error| ConfigError::Read { path: path.into(), error })
+    config_file::read(path).map_err(|error| ConfigError::Read { path: path.into(), error })
 }
 
 /// Adds the line number to `error`. `offset` locates an error that has no position of its own.
 pub(super) fn toml_error(path: &Path, text: &str, error: &Error, offset: usize) -> ConfigError {
-    let before = text.get(..error.span().map_or(offset, |span| span.start));
-    let line = before.unwrap_or_default().matches('\n').count() + 1;
-    let message = explain_conflict(error.message())
-        .unwrap_or_else(|| format!("line {line}: {}", explained(error.message())));
+    let offset = error.span().map_or(offset, |span| span.start);
+    let line = text.get(..offset).unwrap_or_default().matches('\n').count() + 1;
+    let message = explained(error.message());
+    let message = explain_conflict(&message)
+        .or_else(|| config_file::explain(text, offset, &message, place_of))
+        .unwrap_or_else(|| format!("line {line}: {message}"));
     ConfigError::Toml { path: path.to_owned(), message }
+}
+
+/// Finds a setting in any table, given its name with underscores.
+fn place_of(name: &str) -> Option<Place> {
+    let name = match name {
+        "maxmemory" => "memory_bytes_max",
+        "requirepass" => "password",
+        other => other,
+    };
+    let parameter = name.replace('_', "-");
+    if SETTINGS.iter().flat_map(Setting::names).any(|known| known == name) {
+        Some(Place::TopLevel(name.into()))
+    } else if Tuning::has(&parameter) {
+        Some(Place::Table("[tuning]", parameter))
+    } else {
+        let is_limit = toml::from_str::<LimitsEntry>(&format!("{name:?} = 1")).is_ok();
+        is_limit.then(|| Place::Table("[limits]", name.into()))
+    }
 }

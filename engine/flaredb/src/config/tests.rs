@@ -306,3 +306,27 @@ fn repair_is_recognised_in_any_case() {
     let flags = Partial { on_log_damage: Some(" Repair".into()), ..Partial::default() };
     assert!(Config::merge(&file(), &Partial::default(), &flags).unwrap().auto_repair);
 }
+
+#[test]
+fn a_mistake_in_the_file_is_named_by_its_cause() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let cases: [(&[u8], &str); 8] = [
+        (b"\nnode\xc2\xa0= 1", "column 5 has a no-break space"),
+        (b"\nnode\xa0= 1", "is not UTF-8"),
+        (b"[[nodes]]\ngroups = 4", "put it above the first [[nodes]]"),
+        (b"[[nodes]]\ncert = 'a'", "put it below a header such as [tls]"),
+        (b"[tuning]\npassword = 'hidden'", "`password` is misplaced"),
+        (b"[tuning]\nscript_time_limit = 5", "written `script-time-limit`, below [tuning]"),
+        (b"\nscript_time_limit = 5", "written `script-time-limit`, below [tuning]"),
+        (b"\nconnections_max = 5", "put it below [limits]"),
+    ];
+    for (text, cause) in cases {
+        std::fs::write(&file, text).unwrap();
+        for error in [Sources::from_file(file.path()).err(), Partial::from_file(file.path()).err()]
+        {
+            let error = error.unwrap().to_string();
+            assert!(error.contains("line 2") && error.contains(cause), "{error}");
+            assert!(!error.contains("hidden"), "{error}");
+        }
+    }
+}

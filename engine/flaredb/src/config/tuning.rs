@@ -108,6 +108,11 @@ impl Tuning {
         Classes::from_bits(self.get(Tunable::KeyspaceEvents) as u16)
     }
 
+    /// Whether there is a parameter with this name.
+    pub(super) fn has(name: &str) -> bool {
+        PARAMETERS.iter().any(|parameter| name.eq_ignore_ascii_case(parameter.name))
+    }
+
     /// Whether the parameter with this name is written as the letters of [`Classes`].
     pub(crate) fn has_letters(name: &[u8]) -> bool {
         name.eq_ignore_ascii_case(PARAMETERS[Tunable::KeyspaceEvents as usize].name.as_bytes())

@@ -35,6 +35,11 @@ pub(super) fn tuning<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<BTreeMap<String, i64>>, D::Error> {
     let parse = |(name, value): (String, toml::Value)| {
+        // Checked first, because the error for a value would show a misplaced password.
+        if !Tuning::has(&name) {
+            let why = format!("unknown field `{name}` in [tuning]: CONFIG SET has no such setting");
+            return Err(D::Error::custom(why));
+        }
         if Tuning::has_letters(name.as_bytes()) {
             let classes = value.as_str().ok_or("expected a string of letters such as \"Ex\"");
             let classes = classes.and_then(|letters| Classes::parse(letters.as_bytes()));
