@@ -156,7 +156,7 @@ fn get(call: &mut Call<'_>) -> CommandResult {
         writer.bulk(["by-commands", "by-cpu-time-us", "by-net-bytes"][measure].as_bytes());
         let keys = sample.top(measure, tracking.count);
         writer.array(2 * keys.len());
-        for (key, value) in keys {
+        for ((key, _), value) in keys {
             writer.bulk(key);
             writer.integer(value as i64);
         }

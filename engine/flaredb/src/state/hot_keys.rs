@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use engine::Counter;
 
 use super::Server;
-use crate::slots::slot_of;
 use crate::sync::lock;
 
 /// When a core has counted this many keys, it keeps only the top [`KEYS_MAX`] of each measure.
@@ -17,7 +16,9 @@ const TABLE_KEYS: usize = 1024;
 pub(crate) const KEYS_MAX: usize = 64;
 /// For `status`, one command in this many is counted. It is prime, to cover any cycle of keys.
 const STATUS_RATIO: u64 = 13;
-/// How long that lasts after the last request for the result.
+/// `status` omits a key or group with fewer samples. A single one may be its only command.
+const STATUS_SAMPLES_MIN: u64 = 3;
+/// How long the sampling lasts after the last request for the result.
 const STATUS_MS: u64 = 15_000;
 /// The counts for `status` start again at this age.
 const STATUS_WINDOW_MS: u64 = 4000;
@@ -37,13 +38,16 @@ pub(crate) const COMMANDS: usize = 0;
 pub(crate) const MICROS: usize = 1;
 pub(crate) const BYTES: usize = 2;
 
+/// The name of a key, which may be shortened, and the slot of the whole key.
+pub(crate) type SampledKey = (Vec<u8>, u16);
+
 /// The estimated usage since a sample began.
 #[derive(Debug, Default)]
 pub(crate) struct Sample {
     pub(crate) total: Usage,
     /// The commands by group number.
     pub(crate) groups: BTreeMap<u64, u64>,
-    keys: BTreeMap<Vec<u8>, Usage>,
+    keys: BTreeMap<SampledKey, Usage>,
 }
 
 fn add(sum: &mut Usage, usage: Usage) {
@@ -52,22 +56,30 @@ fn add(sum: &mut Usage, usage: Usage) {
 
 impl Sample {
     /// Returns the keys in descending order of one measure.
-    pub(crate) fn top(&self, measure: usize, count: usize) -> Vec<(&[u8], u64)> {
-        let mut keys = Vec::from_iter(self.keys.iter().map(|(key, it)| (&key[..], it[measure])));
+    pub(crate) fn top(&self, measure: usize, count: usize) -> Vec<(&SampledKey, u64)> {
+        let mut keys = Vec::from_iter(self.keys.iter().map(|(key, it)| (key, it[measure])));
         keys.sort_by_key(|(_, value)| Reverse(*value));
         keys.truncate(count);
         keys
     }
 
-    fn add_key(&mut self, key: &[u8], usage: Usage) {
-        if let Some(sum) = self.keys.get_mut(key) {
+    /// Removes the keys and groups that `status` has sampled too rarely to estimate their rate.
+    fn without_rare(mut self) -> Self {
+        let commands_min = STATUS_SAMPLES_MIN * STATUS_RATIO;
+        self.keys.retain(|_, usage| usage[COMMANDS] >= commands_min);
+        self.groups.retain(|_, commands| *commands >= commands_min);
+        self
+    }
+
+    fn add_key(&mut self, key: SampledKey, usage: Usage) {
+        if let Some(sum) = self.keys.get_mut(&key) {
             return add(sum, usage);
         }
         if self.keys.len() >= TABLE_KEYS {
             let kept = [COMMANDS, MICROS, BYTES].into_iter().flat_map(|it| self.top(it, KEYS_MAX));
-            self.keys = kept.map(|(key, _)| (key.to_vec(), self.keys[key])).collect();
+            self.keys = kept.map(|(key, _)| (key.clone(), self.keys[key])).collect();
         }
-        self.keys.insert(key.to_vec(), usage);
+        self.keys.insert(key, usage);
     }
 }
 
@@ -132,7 +144,7 @@ impl Server {
         &self,
         purpose: Purpose,
         shard: usize,
-        describe: impl FnOnce() -> (Vec<Vec<u8>>, Usage),
+        describe: impl FnOnce() -> (BTreeSet<SampledKey>, Usage),
     ) {
         let core = &self.core(shard).key_samples[purpose as usize];
         let ratio = self.hot_keys.ratio[purpose as usize].load(Relaxed).max(1);
@@ -144,10 +156,12 @@ impl Server {
         let usage @ [commands, micros, bytes] = usage.map(|value| value.saturating_mul(ratio));
         let ((sample, slots), count) = (&mut *lock(&core.sample), keys.len() as u64);
         add(&mut sample.total, usage);
-        for key in keys.iter().filter(|key| slots.is_empty() || slots.contains(&slot_of(key))) {
-            let group = self.slot_table().group_of(slot_of(key)).number();
+        for (name, slot) in
+            keys.into_iter().filter(|(_, slot)| slots.is_empty() || slots.contains(slot))
+        {
+            let group = self.slot_table().group_of(slot).number();
             *sample.groups.entry(group).or_default() += commands;
-            sample.add_key(key, [commands, micros / count, bytes / count]);
+            sample.add_key((name, slot), [commands, micros / count, bytes / count]);
         }
     }
 
@@ -177,7 +191,7 @@ impl Server {
             self.reset_key_sample(Purpose::Status, STATUS_RATIO, &Arc::default());
         }
         self.sample_keys_until(Purpose::Status, unix_ms + STATUS_MS);
-        (sample, length.max(1))
+        (sample.without_rare(), length.max(1))
     }
 }
 
@@ -189,12 +203,12 @@ mod tests {
     fn a_hot_key_stands_out_of_many_cold_ones_in_bounded_memory() {
         let mut sample = Sample::default();
         for number in 0..20_000_u32 {
-            sample.add_key(&number.to_le_bytes(), [1, 1, 10]);
+            sample.add_key((number.to_le_bytes().to_vec(), 0), [1, 1, 10]);
             if number % 100 == 0 {
-                sample.add_key(b"hot", [1, 1, 1]);
+                sample.add_key((b"hot".to_vec(), 0), [1, 1, 1]);
             }
         }
-        assert_eq!(sample.top(COMMANDS, 1), [(&b"hot"[..], 200)]);
+        assert_eq!(sample.top(COMMANDS, 1), [(&(b"hot".to_vec(), 0), 200)]);
         assert!(sample.keys.len() <= TABLE_KEYS);
     }
 }

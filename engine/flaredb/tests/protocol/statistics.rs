@@ -252,3 +252,18 @@ fn hotkeys_counts_commands_time_and_bytes_between_start_and_stop() {
         "'by-commands' ['hot' :2] 'by-cpu-time-us' ['slow' :7000] 'by-net-bytes' ['large' :10";
     assert!(result.contains("'tracking-active' :0") && result.contains(top), "{result}");
 }
+
+#[test]
+fn hotkeys_tells_long_keys_apart_and_knows_their_slot() {
+    let mut host = Host::new(1);
+    let mut client = host.connect();
+    let start = format!("HOTKEYS START METRICS 1 NET SLOTS 1 {}", flaredb::slots::slot_of(b"a"));
+    assert_eq!(client.text(&mut host, &start), "OK");
+    for end in ["{a}1", "{a}1", "{a}2", "{b}1"] {
+        client.text(&mut host, &format!("GET {}{end}", "k".repeat(128)));
+    }
+    let result = client.text(&mut host, "HOTKEYS GET");
+    // Two keys in each of two lists.
+    assert_eq!(result.matches("... (4 more bytes) #").count(), 4, "{result}");
+    assert!(result.contains("' :2 'kkk"), "{result}");
+}

@@ -1,13 +1,17 @@
 //! Measures commands for the statistics, SLOWLOG, LATENCY and HOTKEYS.
 
-use bytes::Buf;
+use std::collections::BTreeSet;
+
+use bytes::{Buf, BufMut};
 use engine::ProtocolContext;
 
 use super::Connection;
 use crate::command::{Category, SPECS, Spec, Transform};
 use crate::config::tuning::Tunable;
+use crate::kv::hash;
 use crate::resp::Args;
-use crate::state::hot_keys::Purpose;
+use crate::slots::slot_of;
+use crate::state::hot_keys::{Purpose, SampledKey};
 use crate::state::slowlog::SlowCommand;
 
 /// As in Redis, the slow log has this many words of a command, and this many bytes of a word.
@@ -19,6 +23,7 @@ const STALE_BYTES_MAX: usize = 16 << 10;
 const KEPT_BYTES_MAX: usize = 1 << 20;
 /// With a threshold of at least this, a core logs one slow command per millisecond.
 const SLOW_MICROS: u64 = 1000;
+const PURPOSES: [Purpose; 2] = [Purpose::Status, Purpose::Command];
 
 /// The start time and a summary of a command, kept until its result arrives.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,6 +47,9 @@ impl CommandTrace {
 }
 
 /// The words of the commands in flight, each as its length and its first bytes.
+///
+/// A command with a shortened word is followed by a count of long keys, and the position, slot and
+/// hash of each. The count is 0 unless keys are being sampled.
 #[derive(Debug, Default)]
 pub(super) struct KeptWords {
     bytes: Vec<u8>,
@@ -58,8 +66,8 @@ impl KeptWords {
         self.bytes.shrink_to(STALE_BYTES_MAX);
     }
 
-    /// Returns the words as the slow log shows them, and their full size.
-    fn of(&self, trace: &CommandTrace) -> (Vec<Vec<u8>>, usize) {
+    /// Returns the words as the slow log shows them, their full size, and the bytes after them.
+    fn of(&self, trace: &CommandTrace) -> (Vec<Vec<u8>>, usize, &[u8]) {
         let rest = trace.offset.checked_sub(self.start).and_then(|at| self.bytes.get(at..));
         let (mut rest, mut size) = (rest.unwrap_or_default(), 0);
         let mut words = Vec::from_iter((0..trace.kept_words).map_while(|_| {
@@ -75,7 +83,26 @@ impl KeptWords {
         if words.is_empty() {
             words.push(SPECS[usize::from(trace.command)].name.into());
         }
-        (words, size)
+        (words, size, rest)
+    }
+
+    /// Returns the distinct keys of a command, and the full size of its words.
+    fn keys_of(&self, trace: &CommandTrace) -> (BTreeSet<SampledKey>, usize) {
+        let (words, size, mut rest) = self.of(trace);
+        let positions =
+            SPECS[usize::from(trace.command)].keys.positions(words.len(), &|at| &words[at]);
+        let whole =
+            positions.filter_map(|at| words.get(at)).filter(|key| key.len() <= WORD_BYTES_MAX);
+        let mut keys = BTreeSet::from_iter(whole.map(|key| (key.clone(), slot_of(key))));
+        if words.iter().any(|word| word.len() > WORD_BYTES_MAX) {
+            for _ in 0..rest.get_u8() {
+                let (at, slot, digest) = (rest.get_u8(), rest.get_u16_le(), rest.get_u32_le());
+                // The hash tells apart keys that differ only in the omitted bytes.
+                let suffix = format!(" #{digest:08x}");
+                keys.insert(([&words[usize::from(at)][..], suffix.as_bytes()].concat(), slot));
+            }
+        }
+        (keys, size)
     }
 }
 
@@ -100,12 +127,36 @@ impl Connection {
             _ => WORDS_MAX - 1,
         };
         let (offset, words, kept_words) = (*start + bytes.len(), args.len() as u32, kept as u8);
+        let mut is_shortened = false;
         for word in args.from(0).take(kept) {
+            is_shortened |= word.len() > WORD_BYTES_MAX;
             bytes.extend_from_slice(&(word.len() as u32).to_le_bytes());
             bytes.extend_from_slice(&word[..word.len().min(WORD_BYTES_MAX)]);
         }
+        if is_shortened {
+            self.keep_long_keys(spec, args, kept);
+        }
         let command = spec.number;
         self.trace = CommandTrace { micros, offset, words, kept_words, command, transform: None };
+    }
+
+    /// Appends the long keys among the first `kept` words; see [`KeptWords`].
+    #[inline(never)]
+    fn keep_long_keys(&mut self, spec: &Spec, args: &Args<'_>, kept: usize) {
+        let is_sampling = PURPOSES.iter().any(|it| self.now < self.server.key_sample_end(*it));
+        let bytes = &mut self.kept_words.bytes;
+        let count_at = bytes.len();
+        bytes.put_u8(0);
+        if !is_sampling {
+            return;
+        }
+        let positions = spec.keys.positions(args.len(), &|at| args.at(at));
+        for at in positions.filter(|at| *at < kept && args.at(*at).len() > WORD_BYTES_MAX) {
+            bytes[count_at] += 1;
+            bytes.put_u8(at as u8);
+            bytes.put_u16_le(slot_of(args.at(at)));
+            bytes.put_u32_le(hash(0, args.at(at)) as u32);
+        }
     }
 
     /// Records the latency of a command whose result has arrived.
@@ -126,13 +177,11 @@ impl Connection {
     #[inline]
     pub(super) fn sample_keys(&self, trace: &CommandTrace, reply_bytes: usize, unix_micros: u64) {
         let describe = || {
-            let (words, bytes) = self.kept_words.of(trace);
-            let keys =
-                SPECS[usize::from(trace.command)].keys.positions(words.len(), &|at| &words[at]);
+            let (keys, bytes) = self.kept_words.keys_of(trace);
             let usage = [1, unix_micros.saturating_sub(trace.micros), (bytes + reply_bytes) as u64];
-            (keys.filter_map(|at| words.get(at).cloned()).collect(), usage)
+            (keys, usage)
         };
-        for purpose in [Purpose::Status, Purpose::Command] {
+        for purpose in PURPOSES {
             if self.now < self.server.key_sample_end(purpose) {
                 self.server.sample_keys(purpose, self.shard, describe);
             }
@@ -152,7 +201,7 @@ impl Connection {
         if limit(Tunable::SlowMicros).is_some_and(|limit| took >= limit) {
             let length = usize::try_from(tuning.get(Tunable::SlowCommands)).unwrap_or(0);
             let (client, client_name) = (self.session.addr, self.session.name.clone());
-            let (mut words, _) = self.kept_words.of(trace);
+            let (mut words, ..) = self.kept_words.of(trace);
             if let more @ 1.. = (trace.words as usize).saturating_sub(words.len()) {
                 words.push(format!("... ({more} more arguments)").into_bytes());
             }

@@ -10,8 +10,8 @@ use super::Source;
 use super::cross_group::CrossGroupWork;
 use super::ownership::{self, HandoffStats, Ranges, TransactionState};
 use super::transfers::{self, TransferStats};
-use crate::slots::{SlotRange, slot_of};
-use crate::state::hot_keys::COMMANDS;
+use crate::slots::SlotRange;
+use crate::state::hot_keys::{COMMANDS, SampledKey};
 use crate::state::memory::MemoryState;
 use crate::state::process;
 use crate::state::topology::Health;
@@ -171,10 +171,10 @@ impl NodeState {
         let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let ((sample, sample_ms), conditions) = (server.status_sample(unix_ms), view.conditions());
         let rate = |commands: &u64| commands * 1000 / sample_ms;
-        let hot_key = |(key, commands): (&[u8], u64)| HotKey {
+        let hot_key = |((key, slot), commands): (&SampledKey, u64)| HotKey {
             key: Some(key.escape_ascii().to_string()),
-            slot: slot_of(key),
-            group: server.slot_table().group_of(slot_of(key)).number(),
+            slot: *slot,
+            group: server.slot_table().group_of(*slot).number(),
             commands_per_second: rate(&commands),
         };
         let group = |spec: &engine::GroupSpec| {

@@ -72,3 +72,20 @@ fn keys_are_not_named_if_clients_need_a_certificate() {
     let _reader = Process::spawn(reader, &dir.path().join("log"));
     assert!(!names_key(&node));
 }
+
+#[test]
+fn a_key_that_was_used_once_is_not_busy_and_a_long_one_has_its_slot() {
+    let node = Monitored::start_single(Cluster::prepare("key-counts").with_groups(1));
+    let mut client = connect(node.cluster.client(1));
+    let (long, mut used) = ("k".repeat(200), 0);
+    let busy = wait_for("a key is sampled", || {
+        for _ in 0..100 {
+            used += 1;
+            client.retry(&["EXISTS", &format!("{long}{used}")]).integer();
+            client.retry(&["EXISTS", &long]).integer();
+        }
+        let state: Value = serde_json::from_str(&node.get(1, "/v1/state").1).ok()?;
+        state["hot_keys"].as_array().filter(|keys| !keys.is_empty()).cloned()
+    });
+    assert!(busy.len() == 1 && busy[0]["slot"] == slot(long.as_str()), "{busy:?}");
+}
