@@ -199,7 +199,7 @@ pub(crate) fn needs_confirmation(spec: &Spec, sub: Option<&Spec>, standing: Stan
 
 /// Checks the names in a rule that starts with `+` or `-`. Those that only Redis has are valid,
 /// and match no command.
-pub(super) fn check_rule(rule: &[u8]) -> Result<(), &'static str> {
+pub(crate) fn check_rule(rule: &[u8]) -> Result<(), &'static str> {
     if absent::is_redis_name(&rule[1..]) {
         return Ok(());
     } else if let Some(name) = rule[1..].strip_prefix(b"@") {

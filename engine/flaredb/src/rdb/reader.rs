@@ -101,6 +101,11 @@ impl<R: Read> Reader<R> {
         Self::with_input(Input::bounded(source, bytes_max), version, is_valkey)
     }
 
+    /// Whether the file has the format of Valkey 9 or later.
+    pub(crate) fn is_valkey(&self) -> bool {
+        self.is_valkey
+    }
+
     pub(super) fn is_at_end(&mut self) -> bool {
         matches!(self.input.peek(), Ok(None))
     }

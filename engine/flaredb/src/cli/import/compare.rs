@@ -19,13 +19,25 @@ struct Digest {
     expiry: u64,
 }
 
+/// How a key differs.
+pub(super) struct Difference {
+    cause: &'static str,
+    target_kind: Option<&'static str>,
+}
+
+impl Difference {
+    pub(super) fn is_hash_in_target(&self) -> bool {
+        self.target_kind == Some("hash")
+    }
+}
+
 /// Takes all keys of the target, and then all of the source.
 #[derive(Default)]
 pub(super) struct Comparison {
     hasher: RandomState,
     unmatched: HashMap<Box<[u8]>, Digest>,
     equal: u64,
-    differences: BTreeMap<Vec<u8>, &'static str>,
+    differences: BTreeMap<Vec<u8>, Difference>,
 }
 
 impl Comparison {
@@ -38,27 +50,31 @@ impl Comparison {
 
     pub(super) fn add_source(&mut self, entry: ObjectEntry) {
         let source = self.digest(&entry);
-        let difference = match self.unmatched.remove(&entry.key[..]) {
+        let target = self.unmatched.remove(&entry.key[..]);
+        let cause = match &target {
             None => "missing in FlareDB",
             Some(target) if target.kind != source.kind => "different type",
             Some(target) if target.value != source.value => "different value",
             Some(target) if target.expiry != source.expiry => "different expiry time",
             Some(_) => return self.equal += 1,
         };
-        self.differences.insert(entry.key, difference);
+        let target_kind = target.map(|target| target.kind);
+        self.differences.insert(entry.key, Difference { cause, target_kind });
     }
 
     /// Returns the keys that differ, and a report that also counts the `skipped` keys.
-    pub(super) fn finish(mut self, skipped: u64) -> (BTreeMap<Vec<u8>, &'static str>, String) {
-        let extra = self.unmatched.into_keys().map(|key| (key.into(), "only in FlareDB"));
+    pub(super) fn finish(mut self, skipped: u64) -> (BTreeMap<Vec<u8>, Difference>, String) {
+        let extra = self.unmatched.into_iter().map(|(key, target)| {
+            (key.into(), Difference { cause: "only in FlareDB", target_kind: Some(target.kind) })
+        });
         self.differences.extend(extra);
         let mut report =
             format!("{} keys are equal, {} differ", self.equal, self.differences.len());
         if skipped > 0 {
             report += &format!(", {skipped} are skipped");
         }
-        for (key, difference) in self.differences.iter().take(KEYS_SHOWN) {
-            report += &format!("\n  {}: {difference}", quote(key));
+        for (key, Difference { cause, .. }) in self.differences.iter().take(KEYS_SHOWN) {
+            report += &format!("\n  {}: {cause}", quote(key));
         }
         (self.differences, report)
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use super::apply::{omission, open};
 use super::checkpoint::Position;
 use super::commands::{create, quote};
-use super::compare::Comparison;
+use super::compare::{Comparison, Difference};
 use super::ending::{TargetClock, finish, revert, saved_keys, saved_times};
 use super::error::{ImportError, Result};
 use super::expiry::{postpone_entry, unexpired};
@@ -159,7 +159,8 @@ impl<'a, 'f> CutOver<'a, 'f> {
         let horizon = |round: Duration| {
             clock.now_ms().saturating_add((HORIZON + HORIZON_ROUNDS * round).as_millis() as u64)
         };
-        let (mut postponed, mut started) = (Postponed::default(), Instant::now());
+        let mut postponed = Postponed::new(self.hides_expired_fields()?);
+        let mut started = Instant::now();
         let committer = self.follower.applier().committer();
         postponed.restore_after(horizon(comparison), saved_times(self.dir)?, committer)?;
         self.dir.remove_snapshots(self.shards.len())?;
@@ -225,7 +226,11 @@ impl<'a, 'f> CutOver<'a, 'f> {
     fn verify(&mut self) -> Result<Vec<Position>> {
         let mut positions = self.reach_snapshots()?;
         let mut differences = self.compare()?;
-        let may_repair = self.options.repair || self.follower.applier().checkpoint().skipped() > 0;
+        let is_expected =
+            self.hides_expired_fields()? && differences.values().all(Difference::is_hash_in_target);
+        let may_repair = self.options.repair
+            || is_expected
+            || self.follower.applier().checkpoint().skipped() > 0;
         if !differences.is_empty() && may_repair {
             println!("copying {} keys from the source", differences.len());
             self.repair(&differences)?;
@@ -249,6 +254,17 @@ impl<'a, 'f> CutOver<'a, 'f> {
             committer.update(|checkpoint| checkpoint.set_may_lack_keys(false))?;
         }
         Ok(positions)
+    }
+
+    /// Whether the fetched snapshots come from Valkey 9 or later. Its commands pass over expired
+    /// hash fields without replicating a deletion first, so the target applies them to such fields.
+    fn hides_expired_fields(&self) -> Result<bool> {
+        for shard in 0..self.shards.len() {
+            if Reader::new(open(&self.dir.source_snapshot(shard))?)?.is_valkey() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Fails if a client has written to the source since the applied `positions`.
@@ -293,7 +309,7 @@ impl<'a, 'f> CutOver<'a, 'f> {
     }
 
     /// Prints the result, and returns the keys that differ.
-    fn compare(&mut self) -> Result<BTreeMap<Vec<u8>, &'static str>> {
+    fn compare(&mut self) -> Result<BTreeMap<Vec<u8>, Difference>> {
         eprintln!("comparing all keys");
         let (mut comparison, filter) = (Comparison::default(), self.follower.applier().filter());
         // A scanned source does not report the keys that it expires.
@@ -314,7 +330,7 @@ impl<'a, 'f> CutOver<'a, 'f> {
         Ok(differences)
     }
 
-    fn repair(&mut self, keys: &BTreeMap<Vec<u8>, &str>) -> Result<()> {
+    fn repair(&mut self, keys: &BTreeMap<Vec<u8>, Difference>) -> Result<()> {
         let filter = self.follower.applier().filter();
         let mut writer = Writer::new(self.follower.applier().committer());
         keys.keys().try_for_each(|key| writer.add(&[b"del", key]))?;

@@ -9,7 +9,8 @@ use std::net::SocketAddr;
 use super::error::Result;
 use super::source::Source;
 use crate::acl::Selector;
-use crate::command::{SPECS, Spec};
+use crate::command::permissions::check_rule;
+use crate::command::{SPECS, Spec, find};
 use crate::resp::reply::Reply;
 use crate::spec::NO_AUTH;
 use crate::spec::acl::{Categories, category};
@@ -68,11 +69,13 @@ fn categories_in(entry: &Reply, name: &str) -> Option<Categories> {
 }
 
 /// The rules of a user for FlareDB.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Narrowed {
     pub(super) rules: Rules,
     /// The commands that were forbidden in one of its selectors.
     pub(super) removed: BTreeSet<String>,
+    /// The rules that were left out, because FlareDB lacks their commands.
+    pub(super) dropped: Rules,
 }
 
 /// Appends to each selector a rule against every command that it would gain. `tables` are those of
@@ -83,9 +86,11 @@ pub(super) fn narrow(
     tables: &[CommandTable],
     database: u64,
 ) -> Result<Narrowed, &'static str> {
-    let mut narrowed = Narrowed { rules: Rules::new(), removed: BTreeSet::new() };
+    let mut narrowed = Narrowed::default();
     let (number, mut reaches_database) = (database.to_string(), database == 0);
-    for (index, mut words) in split_selectors(rules)?.into_iter().enumerate() {
+    for (index, words) in split_selectors(rules)?.into_iter().enumerate() {
+        let (dropped, mut words): (Rules, Rules) = words.into_iter().partition(|it| is_void(it));
+        narrowed.dropped.extend(dropped);
         let mut selector = Selector::default();
         let mut about_commands = words.iter().filter(|word| matches!(word[..], [b'+' | b'-', ..]));
         about_commands.try_for_each(|rule| selector.apply(rule))?;
@@ -101,6 +106,22 @@ pub(super) fn narrow(
         }
     }
     reaches_database.then_some(narrowed).ok_or(OTHER_DATABASE)
+}
+
+/// Whether FlareDB would refuse a rule, and the user gains nothing without it.
+fn is_void(rule: &[u8]) -> bool {
+    let is_safe_to_drop = match rule {
+        [b'+', ..] => true,
+        // An unknown category may contain commands that FlareDB has.
+        [b'-', b'@', ..] => false,
+        // A command without subcommands might accept the forbidden one as an argument.
+        [b'-', name @ ..] => {
+            let command = name.split(|byte| *byte == b'|').next().and_then(find);
+            command.is_none_or(|spec| spec.rows().count() > 1)
+        }
+        _ => false,
+    };
+    is_safe_to_drop && check_rule(rule).is_err()
 }
 
 /// Returns the words outside parentheses, and then those of each further selector.
@@ -186,6 +207,17 @@ mod tests {
         }
         for rules in ["+@all -select", "-@all +select|2", "-@all +get"] {
             assert_eq!(narrowed(rules, &[table(&[])], 3), OTHER_DATABASE);
+        }
+    }
+
+    #[test]
+    fn rules_for_absent_commands_are_dropped_in_every_selector() {
+        for (rules, expected) in [
+            ("on +@all -commandlog -client|unknown -get", "on +@all -get"),
+            ("-@all (~a +get +commandlog|get) (+@all -commandlog)", "-@all (~a +get) (+@all)"),
+            ("+@all -@unknown -get|a", "+@all -@unknown -get|a"),
+        ] {
+            assert_eq!(narrowed(rules, &[table(&[])], 0), expected);
         }
     }
 }

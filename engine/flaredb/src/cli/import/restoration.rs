@@ -50,15 +50,27 @@ impl Expiry {
 pub(super) struct Postponed {
     keys: HashSet<Vec<u8>>,
     hashes: HashSet<Vec<u8>>,
+    /// Whether the source's commands pass over expired fields that the target still has.
+    hides_expired_fields: bool,
 }
 
 impl Postponed {
+    pub(super) fn new(hides_expired_fields: bool) -> Self {
+        Self { hides_expired_fields, ..Self::default() }
+    }
+
     /// Adds the keys to which these commands may give a postponed time. Returns false if one may
     /// have another result than in the source, so that the keys must be compared again.
     pub(super) fn observe(&mut self, commands: &Commands) -> bool {
         for words in commands.iter() {
             let [name, key, rest @ ..] = &words[..] else { continue };
             let name = name.to_ascii_lowercase();
+            if self.hides_expired_fields
+                && self.hashes.contains(*key)
+                && may_revive_field(&name, rest)
+            {
+                return false;
+            }
             if name == b"sort" && rest.iter().any(|word| word.eq_ignore_ascii_case(b"alpha")) {
                 // Redis leaves the order of equal weights unspecified.
                 return false;
@@ -127,6 +139,19 @@ impl Postponed {
             times.extend(read_times(fields, committer)?);
         }
         Ok(times)
+    }
+}
+
+/// Whether a command may keep a hash field that had expired in the source. `rest` follows the key.
+fn may_revive_field(name: &[u8], rest: &[&[u8]]) -> bool {
+    match name {
+        b"copy" => true,
+        // A command for a single field is replicated only if that field was live.
+        b"hpexpireat" | b"hpersist" => {
+            let count = rest.iter().skip_while(|word| !word.eq_ignore_ascii_case(b"fields")).nth(1);
+            count.and_then(|word| parse_u64(word)) != Some(1)
+        }
+        _ => false,
     }
 }
 
@@ -203,5 +228,22 @@ mod tests {
         };
         let lines = ["SORT l BY w* ALPHA STORE d", "SORT l BY w* STORE d", "SET sort alpha"];
         assert_eq!(lines.map(observe), [false, true, true]);
+    }
+
+    #[test]
+    fn a_command_that_may_revive_a_field_of_valkey_requires_another_comparison() {
+        for (line, is_exact) in [
+            ("copy h new replace", false),
+            ("copy plain new replace", true),
+            ("HPERSIST h FIELDS 2 a b", false),
+            ("hpexpireat h 5 FIELDS 2 a b", false),
+            ("hpexpireat h 5 FIELDS 1 a", true),
+        ] {
+            let mut commands = Commands::default();
+            commands.add(&[b"hpexpireat", b"h", postpone(5).to_string().as_bytes()]);
+            commands.add(&Vec::from_iter(line.split(' ').map(str::as_bytes)));
+            assert_eq!(Postponed::new(true).observe(&commands), is_exact, "{line}");
+            assert!(Postponed::new(false).observe(&commands), "{line}");
+        }
     }
 }

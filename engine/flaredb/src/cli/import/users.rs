@@ -65,7 +65,9 @@ pub(super) fn copy(
     let mut skipped = 0;
     for (name, user) in users {
         let (outcome, removed) = match user {
-            Ok(user) => (create(destination, dir, &name, user.rules)?, describe(&user.removed)),
+            Ok(Narrowed { rules, removed, dropped }) => {
+                (create(destination, dir, &name, &rules)?.map(|()| dropped), describe(&removed))
+            }
             Err(why) => (Err(why.to_owned()), None),
         };
         skipped += u64::from(outcome.is_err());
@@ -151,15 +153,15 @@ fn read(source: &Source, database: Option<u64>) -> Result<Option<Users>> {
     Ok(Some(copies.into_iter().map(decide).collect()))
 }
 
-/// Returns the rules that were left out, or why the user was not created.
+/// The inner error says why the user was not created.
 fn create(
     destination: &Destination,
     dir: &StateDir,
     name: &[u8],
-    mut rules: Rules,
-) -> Result<Result<Rules, String>> {
+    rules: &[Vec<u8>],
+) -> Result<Result<(), String>> {
     let (nodes, started) = (destination.nodes(), Instant::now());
-    let (mut dropped, mut failures, mut is_uncertain) = (Rules::new(), 0, false);
+    let (mut failures, mut is_uncertain) = (0, false);
     let earlier = dir.users()?;
     let why = loop {
         let mut node = Remote::new(nodes[failures % nodes.len()], destination.dialer().clone());
@@ -175,16 +177,8 @@ fn create(
             other => other,
         };
         match result {
-            Ok(_) => return Ok(Ok(dropped)),
-            Err(AskError::Refused(why)) if !is_retryable(why.as_bytes()) => {
-                // Leaving out a grant never widens the permissions.
-                let is_unknown_grant = |rule: &Vec<u8>| {
-                    let text = format!("'{}': Unknown command", rule.escape_ascii());
-                    rule.starts_with(b"+") && why.contains(&text)
-                };
-                let Some(at) = rules.iter().position(is_unknown_grant) else { break why };
-                dropped.push(rules.remove(at));
-            }
+            Ok(_) => return Ok(Ok(())),
+            Err(AskError::Refused(why)) if !is_retryable(why.as_bytes()) => break why,
             Err(error) if started.elapsed() > destination.timeout().min(RETRY_TIMEOUT) => {
                 return Err(ImportError::CutOver(format!(
                     "cannot create user {}: {error}; run it again, or pass --skip-users",

@@ -5,7 +5,7 @@ use std::process::{Child, Stdio};
 
 use test_support::resp::{Redis, Reply, connect, text};
 
-use super::harness::{Target, start_source};
+use super::harness::{Target, has_field_ttls, start_source};
 
 #[test]
 fn skipped_keys_are_named_and_counted() {
@@ -71,6 +71,29 @@ fn users_are_imported_or_named() {
     target.ask("DEL shop:n log:a");
     source.run("ACL SETUSER default -acl");
     assert!(target.expect("--cut-over", 0, "refuses ACL LIST").ends_with("imported no users\n"));
+}
+
+/// Only Valkey 9, as `SOURCE_PROGRAM`, has both COMMANDLOG and a COPY that drops expired fields.
+#[test]
+fn copied_hashes_and_rules_for_absent_commands_are_imported() {
+    let Some(source) = start_source("--enable-debug-command yes") else { return };
+    let mut target = Target::start_single("import-copies", &source);
+    let has_log = source.run("COMMAND INFO commandlog").list() != [Reply::Nil];
+    let absent = if has_log { "commandlog" } else { "pfselftest" };
+    source.run(&format!("ACL SETUSER app on >secret +@all -{absent} (~a +get +{absent})"));
+    let mut import = target.import("");
+    target.catch_up(&source, "marker", &mut import);
+    source.run("DEBUG SET-ACTIVE-EXPIRE 0,HSET h a 1 b 2");
+    source.run(match has_field_ttls(&source) {
+        true => "HPEXPIRE h 20 FIELDS 1 a,DEBUG SLEEP 0.05",
+        false => "HDEL h a",
+    });
+    source.run("COPY h copy,COPY h changed,HINCRBY changed a 5,DEL h");
+    target.catch_up(&source, "marker", &mut import);
+    import.kill();
+    target.expect("--cut-over", 0, "imported user `app`");
+    assert_eq!(target.ask("HGETALL copy").texts(), ["b", "2"]);
+    assert_eq!(target.ask("HGET changed a"), text("5"));
 }
 
 /// Starts a cut-over that stalls after creating the user `deleted`, until its output is read.
