@@ -1,5 +1,6 @@
 //! What a cluster of real processes reports about its health, and expiry in idle groups.
 
+mod alerts;
 mod causes;
 mod check;
 mod degraded;

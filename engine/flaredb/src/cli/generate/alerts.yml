@@ -1,10 +1,19 @@
 # Prometheus alert rules for FlareDB. List this file under `rule_files`, and scrape /metrics at each
 # node's `http` address.
+#
+# Targets with the same `job`, `namespace` and `cluster` labels are one cluster. The last two are optional.
 groups:
   - name: flaredb
     rules:
       - alert: FlareDBSlotsWithoutLeader
-        expr: (max(flaredb_slots_served) or vector(0)) < 16384
+        # A cluster that is down exports nothing. It is known from the past day, or from its targets.
+        expr: >-
+          (
+          max by (job, namespace, cluster) (flaredb_slots_served)
+          or 0 * max by (job, namespace, cluster) (max_over_time(flaredb_slots_served[1d]))
+          or 0 * max by (job, namespace, cluster) (up{job="flaredb"})
+          or 0 * (absent_over_time(flaredb_slots_served[1d]) unless on () up{job="flaredb"})
+          ) < 16384
         for: 30s
         labels: { severity: critical }
         annotations:
@@ -13,7 +22,7 @@ groups:
             Some groups have lost quorum. Start the nodes that `flaredb status` lists as missing. If they are
             permanently lost, recover the data on the surviving nodes with `flaredb salvage`.
       - alert: FlareDBGroupsUnderReplicated
-        expr: max(flaredb_groups_under_replicated) > 0
+        expr: max by (job, namespace, cluster) (flaredb_groups_under_replicated) > 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -58,7 +67,7 @@ groups:
             Their keys stay locked until the group that they wait for has a quorum again. `flaredb status` names
             that group. The transactions then finish by themselves.
       - alert: FlareDBDiskFull
-        expr: max by (instance) (flaredb_disk_full) == 1
+        expr: max by (job, namespace, cluster, instance) (flaredb_disk_full) == 1
         labels: { severity: critical }
         annotations:
           summary: "The data disk of {{ $labels.instance }} is full"
@@ -87,13 +96,13 @@ groups:
           summary: "The newest backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
           description: Scheduled backups are failing or slow. The node's log gives the cause.
       - alert: FlareDBCoreEnded
-        expr: max by (instance, core) (flaredb_failed) == 1
+        expr: max by (job, namespace, cluster, instance, core) (flaredb_failed) == 1
         labels: { severity: critical }
         annotations:
           summary: "Core {{ $labels.core }} of {{ $labels.instance }} has failed"
           description: The core stopped after a WAL or io_uring failure. Fix the cause shown in the node's log, then restart the node.
       - alert: FlareDBReplicaStopped
-        expr: sum by (instance) (flaredb_groups_faulted) > 0
+        expr: sum by (job, namespace, cluster, instance) (flaredb_groups_faulted) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} replicas on {{ $labels.instance }} have stopped"
@@ -101,21 +110,21 @@ groups:
             Their groups may lose quorum if another node fails. Check the node's log for disk corruption, or for
             log entries that require a newer FlareDB version.
       - alert: FlareDBNodesApart
-        expr: min by (instance, peer) (flaredb_peer_up) == 0
+        expr: min by (job, namespace, cluster, instance, peer) (flaredb_peer_up) == 0
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}"
           description: The peer or the network path to it is down. Groups may lose quorum if another node fails.
       - alert: FlareDBNodeImpaired
-        expr: max by (instance) (flaredb_impaired) > 0
+        expr: max by (job, namespace, cluster, instance) (flaredb_impaired) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is much slower than its peers"
           description: Leaders avoid the node. `flaredb status` names the cause, such as its disk or packet loss.
       - alert: FlareDBRefusesRequests
-        expr: sum by (instance) (rate(flaredb_requests_refused_total[5m])) > 1
+        expr: sum by (job, namespace, cluster, instance) (rate(flaredb_requests_refused_total[5m])) > 1
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -123,7 +132,8 @@ groups:
           description: The node is overloaded. Use `flaredb top` to find the bottleneck.
       - alert: FlareDBDiskCorruption
         expr: >-
-          sum by (instance) (increase(flaredb_scrub_corruptions_total[1h]) + increase(flaredb_snapshots_replaced_total[1h])) > 0
+          sum by (job, namespace, cluster, instance)
+          (increase(flaredb_scrub_corruptions_total[1h]) + increase(flaredb_snapshots_replaced_total[1h])) > 0
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has found corrupt WAL segments or snapshots"
@@ -132,9 +142,10 @@ groups:
             cannot be replaced: move the node's replicas elsewhere before you restart it.
       - alert: FlareDBDiskSlow
         expr: >-
-          sum by (instance) (rate(flaredb_wal_write_seconds_total[5m])) / sum by (instance) (rate(flaredb_wal_writes_total[5m])) > 0.05
+          sum by (job, namespace, cluster, instance) (rate(flaredb_wal_write_seconds_total[5m]))
+          / sum by (job, namespace, cluster, instance) (rate(flaredb_wal_writes_total[5m])) > 0.05
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "Mean WAL write latency is {{ $value | humanize }} microseconds on {{ $labels.instance }}"
+          summary: "Mean WAL write latency is {{ $value | humanizeDuration }} on {{ $labels.instance }}"
           description: Every client write waits for a WAL write on a majority of replicas. Measure the disk with `flaredb selftest disk`.

@@ -8,7 +8,10 @@ const PER_ROW: usize = 3;
 /// The height of a panel, in grid rows.
 const HEIGHT: usize = 7;
 /// Selects the nodes chosen in the dashboard.
-const SELECTOR: &str = "{instance=~\"$instance\"}";
+const SELECTOR: &str =
+    r#"{job=~"$job",namespace=~"$namespace",cluster=~"$cluster",instance=~"$instance"}"#;
+/// The target labels that identify a node. As in the alert rules, all but the last are its cluster.
+const NODE: &str = "job, namespace, cluster, instance";
 
 /// Returns the dashboard, for a Prometheus data source.
 pub(super) fn dashboard() -> Value {
@@ -34,27 +37,40 @@ pub(super) fn dashboard() -> Value {
         "schemaVersion": 39,
         "refresh": "10s",
         "time": { "from": "now-30m", "to": "now" },
-        "templating": { "list": [
-            { "name": "source", "type": "datasource", "query": "prometheus" },
-            {
-                "name": "instance",
-                "type": "query",
-                "datasource": { "type": "prometheus", "uid": "$source" },
-                "query": "label_values(flaredb_requests_total, instance)",
-                "includeAll": true,
-                "multi": true,
-                "current": { "text": "All", "value": "$__all" },
-            },
-        ] },
+        "templating": { "list": variables() },
         "panels": panels,
     })
+}
+
+/// Returns the dashboard's menus. Each offers the values that match the choices before it.
+fn variables() -> Vec<Value> {
+    let mut variables =
+        vec![json!({ "name": "source", "type": "datasource", "query": "prometheus" })];
+    let mut chosen = Vec::<String>::new();
+    for label in NODE.split(", ") {
+        let query = format!("label_values(flaredb_slots_served{{{}}}, {label})", chosen.join(","));
+        variables.push(json!({
+            "name": label,
+            "type": "query",
+            "datasource": { "type": "prometheus", "uid": "$source" },
+            "query": query,
+            "refresh": 1,
+            "includeAll": true,
+            // It also matches targets without the label.
+            "allValue": ".*",
+            "multi": true,
+            "current": { "text": "All", "value": "$__all" },
+        }));
+        chosen.push(format!("{label}=~\"${label}\""));
+    }
+    variables
 }
 
 fn health() -> Vec<Value> {
     let led = "Groups led by each node. A total below the group count means missing leaders.";
     let faults = "Check the node's log if any value is above zero.";
     let peers = "1 if every core is connected to the peer, 0 if any connection is down.";
-    let up = format!("min by (instance, peer) (flaredb_peer_up{SELECTOR})");
+    let up = format!("min by ({NODE}, peer) (flaredb_peer_up{SELECTOR})");
     let failures = [
         ("groups stopped", sum("groups_faulted")),
         ("snapshots failing", sum("snapshots_failing")),
@@ -104,7 +120,7 @@ fn writes() -> Vec<Value> {
         [("p50", 0.5), ("p99", 0.99)].map(|(legend, part)| {
             let chosen = SELECTOR.replace('}', &format!(",stage=\"{stage}\"}}"));
             let times = format!("rate(flaredb_stage_seconds_bucket{chosen}[$__rate_interval])");
-            (legend, format!("histogram_quantile({part}, sum by (instance, le) ({times}))"))
+            (legend, format!("histogram_quantile({part}, sum by ({NODE}, le) ({times}))"))
         })
     };
     let commit = "Time from a proposal until it is durable on a majority of replicas.";
@@ -179,11 +195,11 @@ fn name(info: &MetricInfo) -> String {
 }
 
 fn sum(gauge: &str) -> String {
-    format!("sum by (instance) (flaredb_{gauge}{SELECTOR})")
+    format!("sum by ({NODE}) (flaredb_{gauge}{SELECTOR})")
 }
 
 fn rate(counter: &str) -> String {
-    format!("sum by (instance) (rate(flaredb_{counter}_total{SELECTOR}[$__rate_interval]))")
+    format!("sum by ({NODE}) (rate(flaredb_{counter}_total{SELECTOR}[$__rate_interval]))")
 }
 
 /// A panel with a line for each node and query; the queries are told apart by their legends.
