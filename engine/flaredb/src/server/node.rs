@@ -10,6 +10,7 @@ use crate::config::Config;
 use crate::server::addresses::Addresses;
 use crate::server::connection::Connection;
 use crate::server::health::warnings;
+use crate::server::http::operations::DiskGauge;
 use crate::server::http::{Access, Http, Source, cluster};
 use crate::server::maintenance::Maintenance;
 use crate::server::periodic::{InFlight, Periodic, Thread};
@@ -102,6 +103,7 @@ impl Node {
             metrics: engine.metrics(),
             client: engine.client(),
             is_peer_port_open: peer_port_warning.is_some(),
+            disk: DiskGauge::new(&config.data),
         };
         let no_thread = |error: std::io::Error| StartError::Thread(error.to_string());
         let users = users.start(&server, &engine.client()).map_err(no_thread)?;

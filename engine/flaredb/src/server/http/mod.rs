@@ -6,6 +6,7 @@
 mod access;
 pub(crate) mod cluster;
 pub(crate) mod cross_group;
+pub(crate) mod operations;
 pub(crate) mod ownership;
 mod ready;
 pub(crate) mod state;
@@ -48,6 +49,7 @@ pub(crate) struct Source {
     pub(crate) client: Client,
     /// Whether other machines can use the peer port without TLS.
     pub(crate) is_peer_port_open: bool,
+    pub(crate) disk: operations::DiskGauge,
 }
 
 /// The http port of a running node. Dropping it closes the port.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Source;
 use super::cross_group::CrossGroupWork;
+use super::operations::{AutopilotState, BackupState, DiskState};
 use super::ownership::{self, HandoffStats, Ranges, TransactionState};
 use super::transfers::{self, TransferStats};
 use crate::slots::SlotRange;
@@ -65,6 +66,10 @@ pub(crate) struct NodeState {
     /// The nodes that are known to be over their memory limit.
     #[serde(default)]
     pub(crate) full_nodes: Vec<u64>,
+    /// Older nodes omit these three.
+    disk: Option<DiskState>,
+    autopilot: Option<AutopilotState>,
+    backup: Option<BackupState>,
     /// The busiest keys of this node's clients. Sampling starts with the first request for them.
     #[serde(default)]
     pub(crate) hot_keys: Vec<HotKey>,
@@ -166,6 +171,7 @@ pub(crate) struct StageState {
 impl NodeState {
     pub(super) async fn of(source: &Source, health: &ClusterHealth) -> Self {
         let (view, server) = (&source.view, &source.server);
+        let disk = source.disk.read().await;
         let reports = reports(source).await;
         let owned = ownership::slots_by_group(server);
         let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
@@ -247,6 +253,9 @@ impl NodeState {
             full_nodes: server.full_nodes(view).iter().map(|node| node.0).collect(),
             cores: view.shards().iter().enumerate().map(core).collect(),
             stages: stages(source),
+            disk,
+            autopilot: AutopilotState::of(server),
+            backup: BackupState::of(server),
         }
     }
 }
