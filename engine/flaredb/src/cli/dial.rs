@@ -404,6 +404,7 @@ mod tests {
             heard.windows(6).any(|part| part == b"secret")
         });
         let dialer = Dialer {
+            hostnames: Vec::new(),
             user: None,
             password: Some("secret".into()),
             tls: None,

@@ -22,7 +22,7 @@ enum Change {
     Up(Instance),
 }
 
-/// An instance that has been up. After a node has moved, its old address is one that is down.
+/// An instance that clients may know. After a node has moved, its old address is down.
 struct Watched {
     instance: Instance,
     /// Counted in polls, so that a pause of this process does not count.
@@ -44,7 +44,7 @@ impl SentinelEvents {
         let sentinel = Sentinel::new(server, view, None);
         let (master, known) = (sentinel.master(), sentinel.instances());
         let up = Vec::from_iter(known.iter().filter(|it| sentinel.is_up(it.node)).cloned());
-        self.watch(&up);
+        self.watch(&known);
         let Some(master) = master else {
             // There is no node to send clients to. Losses are reported once there is one.
             return self.watched.iter_mut().for_each(|it| it.down_ms = 0);
@@ -57,8 +57,8 @@ impl SentinelEvents {
         self.watched.retain(|it| !it.is_reported_down || known.contains(&it.instance));
     }
 
-    fn watch(&mut self, up: &[Instance]) {
-        for instance in up {
+    fn watch(&mut self, known: &[Instance]) {
+        for instance in known {
             if self.watched.iter().all(|it| it.instance != *instance) {
                 let instance = instance.clone();
                 self.watched.push(Watched { instance, down_ms: 0, is_reported_down: false });

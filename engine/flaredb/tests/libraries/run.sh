@@ -42,7 +42,7 @@ scenarios=("$@")
 if [ $# -eq 0 ]; then
     scenarios=("${python_scenarios[@]}" taskiq faststream "${node_scenarios[@]}")
     scenarios+=({go-redis,jedis,lettuce,redisson}{,-cluster})
-    scenarios+=({go-redis,lettuce}-sentinel)
+    scenarios+=({go-redis,jedis{,-pool},lettuce{,-replica},ioredis-replica}-sentinel)
     # Runs last because it leaves keyspace notifications enabled.
     scenarios+=(spring-session)
 elif [ "$*" = backlog ]; then
@@ -169,6 +169,10 @@ run_scenario() {
         timeout 300 "$work/go/sentinel" "${@:2}"
     elif [ "$scenario" = lettuce-sentinel ]; then
         timeout 300 java -cp "$work/java:$work/java/jars/*" Client "${@:2}"
+    elif [ "$scenario" = ioredis-replica-sentinel ]; then
+        ROLE=slave timeout 300 node "$here/sentinel/client.js" "${@:2}"
+    elif [[ $scenario == *-sentinel ]]; then
+        timeout 300 java -cp "$work/java:$work/java/jars/*" EventClient "$@"
     elif [[ $scenario =~ $uses_go ]]; then
         timeout 300 "$work/go/go_redis" "$@"
     elif [[ $scenario =~ $uses_java ]]; then
@@ -209,7 +213,7 @@ for scenario in "${scenarios[@]}"; do
             0) result=ok ;;
             *) result=FAILED summary="${summary:+$summary; }see $log" status=1 ;;
         esac
-        printf '%-22s %-8s %-8s %s\n' "$scenario" "$server" "$result" "$summary"
+        printf '%-24s %-8s %-8s %s\n' "$scenario" "$server" "$result" "$summary"
         if [[ $scenario == *-sentinel ]]; then start_flaredb; fi
     done
 done

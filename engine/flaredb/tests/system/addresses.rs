@@ -1,5 +1,6 @@
-//! Clusters whose nodes get new IP addresses.
+//! Clusters whose nodes are known by name, or get new IP addresses.
 
+use test_support::certs::Authority;
 use test_support::moving_hosts::Site;
 
 use crate::support::node::PROGRAM;
@@ -114,4 +115,50 @@ fn a_start_waits_for_the_names_that_it_binds() {
     site.publish_names();
     site.wait_log(1, "is up");
     site.until(PROGRAM, "status --at node-1.test:9700", |text| !text.is_empty());
+}
+
+#[test]
+fn clients_and_tools_get_the_host_names_that_certificates_have() {
+    let Some(mut site) = Site::enter(PROGRAM, "redis-cli") else { return };
+    let (authority, dir) = (Authority::new(), test_support::temp_dir());
+    site.publish_names();
+    for node in 1..=3 {
+        // Each file has only its own node's name, so the peers must learn it.
+        let mut hosts = [1, 2, 3].map(|node| site.ip(node));
+        hosts[node - 1] = format!("node-{node}.test");
+        let [cert, key, _] = authority.write_files(&hosts[node - 1], dir.path());
+        let tls = format!("{{ cert = {cert:?}, key = {key:?} }}");
+        let more = format!(
+            "advertise_hostnames = true\nstandalone = '0.0.0.0:6379'\nhttp = '0.0.0.0:9700'\n\
+             client_tls = {tls}\nhttp_tls = {tls}"
+        );
+        start(&mut site, node, &hosts, None, &more);
+    }
+    let dir = dir.path().display();
+    let cacert = format!("--cacert {dir}/ca-node-1.test.pem");
+    let expect = |port: u16, command: &str, part: &str| {
+        let line = format!("--tls {cacert} -h {} -p {port} -a secret {command}", site.ip(1));
+        site.until("redis-cli", &line, |text| text.replace('\n', " ").contains(part))
+    };
+    for node in [2, 3] {
+        let (ip, name) = (site.ip(node), format!("node-{node}.test"));
+        expect(7000, "CLUSTER NODES", &format!(" {ip}:7000@17000,{name} master "));
+        expect(7000, "CLUSTER SHARDS", &format!("ip {ip} endpoint {name} hostname {name} "));
+        expect(7000, "CLUSTER SLOTS", &format!(" {name} 7000 "));
+        expect(6379, "SENTINEL SENTINELS mymaster", &format!("ip {name} port 6379"));
+        expect(6379, "SENTINEL REPLICAS mymaster", &format!("ip {name} port 6379"));
+    }
+    expect(6379, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "node-1.test 6379");
+    // One key in each group.
+    expect(6379, "MSET a 1 b 2 c 3 d 4", "OK");
+    let replies = ["a", "b", "c", "d"].map(|key| expect(7000, &format!("GET {key}"), "")).concat();
+    assert!(replies.contains("MOVED ") && replies.contains(".test:7000"), "{replies}");
+
+    let tool = |line: &str| site.until(PROGRAM, &format!("{line} {cacert}"), |_| true);
+    tool("status --at node-2.test:9700");
+    tool("admin --at node-2.test:7000 status");
+    tool(&format!("backup {dir}/dump.rdb --at node-2.test:7000"));
+    expect(6379, "FLUSHALL", "OK");
+    tool(&format!("restore {dir}/dump.rdb --replace --at node-3.test:7000"));
+    expect(6379, "MGET a b c d", "1 2 3 4");
 }

@@ -11,6 +11,7 @@ mod key_names;
 mod memory;
 mod readiness;
 mod replay;
+mod sentinel;
 
 use std::net::SocketAddr;
 use std::process::Command;

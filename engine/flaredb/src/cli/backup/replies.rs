@@ -53,6 +53,9 @@ mod tests {
             let plain = addr.replace(['[', ']'], "");
             assert_eq!(leader_in(&format!("MOVED 3999 {plain}")), addr.parse().ok());
         }
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let addr = listener.local_addr().unwrap();
+        assert_eq!(leader_in(&format!("MOVED 3999 localhost:{}", addr.port())), Some(addr));
         assert_eq!(leader_in("CLUSTERDOWN The cluster is down"), None);
     }
 }

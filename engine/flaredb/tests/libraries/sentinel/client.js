@@ -1,11 +1,12 @@
 // ioredis with Sentinel: kills its node, and must write again. Takes the standalone ports.
+// The variable ROLE is `master`, the default, or `slave`.
 "use strict";
 const assert = require("node:assert");
 const Redis = require("ioredis");
 
 async function main() {
   const sentinels = process.argv.slice(2).map((port) => ({ host: "127.0.0.1", port: +port }));
-  const client = new Redis({ sentinels, name: "mymaster" });
+  const client = new Redis({ sentinels, name: "mymaster", role: process.env.ROLE ?? "master" });
   const pid = async () => Number((await client.info("server")).match(/process_id:(\d+)/)[1]);
   await client.mset("a", 1, "b", 1);
   const node = await pid();

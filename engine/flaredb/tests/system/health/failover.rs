@@ -96,6 +96,13 @@ fn ioredis_with_sentinel_survives_the_loss_of_its_node() {
 }
 
 #[test]
+fn ioredis_reads_from_a_replica_and_survives_its_loss() {
+    let Some(mut client) = tools::ioredis("libraries/sentinel/client.js") else { return };
+    client.env("ROLE", "slave");
+    survives_with_sentinel(client);
+}
+
+#[test]
 fn haproxy_keeps_three_of_five_nodes_although_a_group_has_no_quorum() {
     let Some(haproxy) = tools::find("haproxy") else { return };
     let (mut nodes, front) = (start_five(), addresses(1)[0]);
