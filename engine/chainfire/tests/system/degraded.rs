@@ -218,3 +218,14 @@ fn start_check_validates_without_starting() {
         "tls = { domain = 'a', ca = 'no.pem', cert = 'no.pem', key = 'no.pem' }".into();
     assert!(check(&cluster).unwrap_err().contains("no.pem"));
 }
+
+#[test]
+fn start_check_warns_about_an_unedited_example() {
+    let example = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
+    let (mut command, data) = (Command::new(PROGRAM), test_support::temp_dir());
+    command.args(["start", "--check", "--config", example, "--data"]).arg(data.path());
+    let printed = String::from_utf8(command.output().unwrap().stderr).unwrap();
+    for warning in ["`example` is a placeholder", "does not require TLS"] {
+        assert!(printed.contains(warning), "{printed}");
+    }
+}

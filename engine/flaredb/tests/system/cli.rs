@@ -53,6 +53,23 @@ fn check_tells_each_value_and_its_origin() {
 }
 
 #[test]
+fn check_warns_about_placeholders_and_a_final_newline() {
+    let (example, data) = (concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml"), temp_dir());
+    let warnings = |name: &str, password: &str| {
+        let mut command = flaredb_command(&["start", "--config", example, "--check"]);
+        command.args(["--cluster", name, "--data"]).arg(data.path());
+        let output = command.env("FLAREDB_PASSWORD", password).output().unwrap();
+        assert!(output.status.success());
+        let printed = String::from_utf8(output.stderr).unwrap();
+        ["`example` is a placeholder", "`password` is a placeholder", "ends with a newline"]
+            .map(|warning| printed.contains(warning))
+    };
+    assert_eq!(warnings("example", "change me"), [true, true, false]);
+    assert_eq!(warnings("orders", "b71f09c2\n"), [false, false, true]);
+    assert_eq!(warnings("orders", "b71f09c2"), [false; 3]);
+}
+
+#[test]
 fn only_its_own_part_of_the_environment_must_be_text() {
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
     let with = |name: &str| {

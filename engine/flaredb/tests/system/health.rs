@@ -9,6 +9,7 @@ mod failover;
 mod full_disks;
 mod key_names;
 mod memory;
+mod operations;
 mod readiness;
 mod replay;
 mod sentinel;
