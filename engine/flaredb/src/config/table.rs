@@ -21,6 +21,8 @@ use super::{ClientTlsEntry, LimitsEntry, NumberOrWord, TlsEntry, VALUE_BYTES_MAX
 settings! {
     /// ID of this node, one of those in `nodes`
     node: u64, number("ID").unset(REQUIRED);
+    /// Take `node` from the number that ends the host name, plus one: db-0 is node 1
+    node_from_hostname: bool = false, boolean();
     /// Cluster name, the same on every node
     cluster: String, text("NAME").unset(REQUIRED);
     /// All nodes, as ID=PEER_HOST:PORT/CLIENT_HOST:PORT,...
@@ -33,6 +35,9 @@ settings! {
     listen_client: SocketAddr, address();
     /// Join a running cluster, with no replicas until `flaredb admin` assigns them
     join: bool = false, switch();
+    /// Host names of the nodes that may join by themselves, such as `db-{ordinal}.example`; needs
+    /// TLS between nodes
+    auto_join: String, text("PATTERN");
     /// Data directory
     data: PathBuf, path("DIR").unset(REQUIRED);
     /// Number of cores, or `auto` for all CPUs available at first start. Another number

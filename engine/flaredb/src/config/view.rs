@@ -24,7 +24,8 @@ macro_rules! with_shared_fields {
 impl Config {
     /// Like [`Self::merge`], but a joining node may lack `groups`; see [`Self::learn_groups`].
     pub(crate) fn new(sources: Sources) -> Result<Self, ConfigError> {
-        let Sources { values, mut origins } = sources.with_password_files()?;
+        let Sources { mut values, mut origins } = sources.with_password_files()?;
+        super::shared_file::complete(&mut values, &mut origins)?;
         let missing = ConfigError::Missing;
         let node = values.node.ok_or(missing("node"))?;
         let cluster = values.cluster.clone().ok_or(missing("cluster"))?;

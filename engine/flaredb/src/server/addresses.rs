@@ -9,8 +9,8 @@ use engine::{AdminStep, Client, GroupId, NodeId, NodeRecord, NodeSpec, StartErro
 use server_common::address::{Address, NodeAddresses};
 
 use super::periodic::Periodic;
-use crate::config::Config;
 use crate::config::addresses::peer_specs;
+use crate::config::{Config, JoinHosts};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Rounds between lookups of this node's own names.
@@ -22,7 +22,7 @@ const FIRST_VERSION: u8 = 4;
 /// Steps on the node table ignore their group.
 const TABLE_GROUP: GroupId = GroupId(0);
 
-/// Another node in the configuration.
+/// Another node whose addresses follow from the configuration.
 struct Peer {
     configured: NodeAddresses,
     /// The result of the last successful lookup of its peer address.
@@ -36,6 +36,7 @@ pub(super) struct Addresses {
     listen: (SocketAddr, SocketAddr),
     advertised: NodeSpec,
     peers: Vec<Peer>,
+    join_hosts: Option<JoinHosts>,
     /// Whether the node table was seen to hold `advertised` in a version that peers receive.
     published: bool,
     /// A joined node with a wildcard `peer` could only guess, so the operator's record stands.
@@ -73,7 +74,8 @@ impl Addresses {
         let advertised = NodeSpec { id: NodeId(own.id), peer_addr, client_addr: Some(client_addr) };
         replace(&advertised);
         let keeps_stored = config.join && own.peer.is_wildcard();
-        Ok(Self { own, listen, advertised, peers, published: false, keeps_stored })
+        let join_hosts = JoinHosts::of(config);
+        Ok(Self { own, listen, advertised, peers, join_hosts, published: false, keeps_stored })
     }
 
     /// Returns the peer and client addresses to bind.
@@ -87,6 +89,7 @@ impl Addresses {
         let mut round = 0;
         Periodic::start("addresses", INTERVAL, move || {
             round += 1;
+            self.add_joined_peers(&client.view().nodes());
             for peer in &mut self.peers {
                 let id = NodeId(peer.configured.id);
                 if client.view().node_spec(id).is_some() && !client.view().is_connected(id) {
@@ -103,6 +106,17 @@ impl Addresses {
             }
             self.update_engine(&client);
         })
+    }
+
+    /// Learns the host names of the members that `nodes` does not list.
+    fn add_joined_peers(&mut self, members: &[NodeSpec]) {
+        let Some(hosts) = &self.join_hosts else { return };
+        for id in members.iter().map(|member| member.id.0) {
+            if id != self.own.id && self.peers.iter().all(|peer| peer.configured.id != id) {
+                let unresolved = |configured| Peer { configured, resolved: Vec::new() };
+                self.peers.extend(hosts.addresses(id).map(unresolved));
+            }
+        }
     }
 
     fn update_engine(&mut self, client: &Client) {
