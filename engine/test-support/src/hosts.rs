@@ -40,10 +40,15 @@ impl Hosts {
     /// Runs the calling test again on host 0 of new hosts, and returns its exit status. Returns
     /// `None` in that run, and after a [skip](crate::skip) if no namespaces can be created.
     pub fn rerun() -> Option<ExitStatus> {
+        Self::rerun_on(3)
+    }
+
+    /// Like [`Self::rerun`], with `count` hosts for nodes. Only the first three can be cut off.
+    pub(crate) fn rerun_on(count: usize) -> Option<ExitStatus> {
         if Self::of_this_process().is_some() {
             return None;
         }
-        let owned = Owned::new()?;
+        let owned = Owned::new(count)?;
         let mut command = owned.0.at(0, &std::env::current_exe().unwrap());
         command.args(crate::own_arguments()).env(INSIDE, &owned.0.prefix);
         die_with_thread(&mut command);
@@ -147,11 +152,11 @@ impl Hosts {
     }
 
     /// Creates the namespaces, a bridge on host 0, and a veth pair to each other host.
-    fn create(&self) -> Result<(), String> {
+    fn create(&self, count: usize) -> Result<(), String> {
         if !Path::new("/usr/sbin/nft").exists() {
             return Err("nft is not installed".to_owned());
         }
-        for host in 0..=3 {
+        for host in 0..=count {
             ip(&["netns", "add", &self.name(host)])?;
         }
         let hub = self.name(0);
@@ -159,7 +164,7 @@ impl Hosts {
         ip(&["-n", &hub, "link", "add", "switch", "type", "bridge"])?;
         ip(&["-n", &hub, "addr", "add", &format!("{}/24", address(0)), "dev", "switch"])?;
         ip(&["-n", &hub, "link", "set", "switch", "up"])?;
-        for host in 1..=3 {
+        for host in 1..=count {
             let (name, cable) = (self.name(host), format!("to-{host}"));
             let peer = ["peer", "name", "up0", "netns", &name];
             ip(&[&["-n", &hub, "link", "add", &cable, "type", "veth"][..], &peer[..]].concat())?;
@@ -172,16 +177,17 @@ impl Hosts {
     }
 }
 
-/// Hosts that are deleted on drop.
-struct Owned(Hosts);
+/// Hosts that are deleted on drop, and the number of those for nodes.
+struct Owned(Hosts, usize);
 
 impl Owned {
-    fn new() -> Option<Self> {
+    fn new(count: usize) -> Option<Self> {
         remove_leftovers();
         static NETWORKS: AtomicUsize = AtomicUsize::new(0);
         let network = NETWORKS.fetch_add(1, Ordering::Relaxed);
-        let owned = Self(Hosts { prefix: format!("{FAMILY}{}-{network}", std::process::id()) });
-        match owned.0.create() {
+        let owned =
+            Self(Hosts { prefix: format!("{FAMILY}{}-{network}", std::process::id()) }, count);
+        match owned.0.create(count) {
             Ok(()) => Some(owned),
             Err(error) => {
                 crate::skip(format!("cannot create network namespaces: {error}"));
@@ -193,7 +199,7 @@ impl Owned {
 
 impl Drop for Owned {
     fn drop(&mut self) {
-        for host in 0..=3 {
+        for host in 0..=self.1 {
             // The namespace may not have been created.
             let _ = ip(&["netns", "delete", &self.0.name(host)]);
         }

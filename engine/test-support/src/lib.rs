@@ -12,6 +12,7 @@ pub mod hosts;
 pub mod listing;
 pub mod modes;
 pub mod moving_hosts;
+pub mod pods;
 pub mod ports;
 pub mod process;
 pub mod release;

@@ -18,6 +18,7 @@ mod grpc;
 mod health;
 mod hostile;
 mod identity;
+mod kubernetes;
 mod library;
 mod members;
 mod mirror;

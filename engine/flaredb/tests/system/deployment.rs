@@ -6,6 +6,7 @@ mod certificates;
 mod data;
 mod file_systems;
 mod host;
+mod kubernetes;
 mod memory;
 mod round_trip;
 mod security;
