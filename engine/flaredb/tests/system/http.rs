@@ -158,6 +158,9 @@ fn a_node_shows_how_it_is() {
         Some(page) => {
             assert!(page.contains("all slots available"), "{page}");
             assert!(page.contains("8192–16383"), "the table of groups is filled: {page}");
+            for part in [">up</div>", ">off: the replicas", "backup schedule</div>"] {
+                assert!(page.contains(part), "{part}: {page}");
+            }
         }
     }
 
