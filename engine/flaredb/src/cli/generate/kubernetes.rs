@@ -23,7 +23,7 @@ const ENVIRONMENT: &str = r#"env:
       fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }"#;
 
 pub(super) fn manifests(options: &ManifestOptions) -> String {
-    let data_mib = options.memory_mib() / 2;
+    let data_mib = options.memory_mib() * 2 / 5;
     options.render(&Workload {
         program: "flaredb",
         founders: FOUNDERS,
