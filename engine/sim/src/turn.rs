@@ -394,12 +394,15 @@ impl Cluster {
     /// Advances Raft's time with the node's clock, by a limited number of ticks after a stall.
     fn move_time(&self, host: &mut Host, clock: Nanos, slept: Nanos) {
         let lease_ticks = self.lease_ticks(host.view.node());
-        // A suspension stops the clock, so treat it as a long stall, which expires all leases.
-        let woke = std::mem::replace(&mut host.slept, slept) < slept && lease_ticks > 0;
-        let passed = if woke { u64::MAX } else { clock.saturating_sub(host.ticked) / TICK };
+        // A suspension stops the clock, but leases count it.
+        let suspended = slept - std::mem::replace(&mut host.slept, slept);
+        let elapsed =
+            clock.saturating_sub(host.ticked) + if lease_ticks > 0 { suspended } else { 0 };
+        let passed = elapsed / TICK;
         let step = passed.min(ticks_per_turn(lease_ticks));
         let has_stalled = passed > step;
-        host.ticked = if has_stalled { clock } else { host.ticked + TICK * step };
+        host.ticked =
+            if has_stalled { clock } else { clock.max(host.ticked).saturating_sub(elapsed % TICK) };
         let is_planted = has_stalled && self.has_stall_plant(StallPlant::StallTakesNoTime);
         let now = Tick(host.shard.now().0 + if is_planted { 0 } else { step });
         if passed >= STALL_TICKS && self.stalls.is_some() {

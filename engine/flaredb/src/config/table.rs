@@ -9,18 +9,20 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use server_common::address::NodeAddresses;
+use server_common::address::{Address, NodeAddresses};
 
 use super::setting::{REQUIRED, settings};
 use super::syntax::{
-    address, boolean, cpu_list, duration, node_list, number, number_or_word, path, secret, size,
-    switch, table, text, tuning,
+    address, advertised_address, boolean, cpu_list, duration, node_list, number, number_or_word,
+    path, secret, size, switch, table, text, tuning,
 };
 use super::{ClientTlsEntry, LimitsEntry, NumberOrWord, TlsEntry, VALUE_BYTES_MAX};
 
 settings! {
     /// ID of this node, one of those in `nodes`
     node: u64, number("ID").unset(REQUIRED);
+    /// Take `node` from the number that ends the host name, plus one: db-0 is node 1
+    node_from_hostname: bool = false, boolean();
     /// Cluster name, the same on every node
     cluster: String, text("NAME").unset(REQUIRED);
     /// All nodes, as ID=PEER_HOST:PORT/CLIENT_HOST:PORT,...
@@ -33,6 +35,9 @@ settings! {
     listen_client: SocketAddr, address();
     /// Join a running cluster, with no replicas until `flaredb admin` assigns them
     join: bool = false, switch();
+    /// Host names of the nodes that may join by themselves, such as `db-{ordinal}.example`; needs
+    /// TLS between nodes
+    auto_join: String, text("PATTERN");
     /// Data directory
     data: PathBuf, path("DIR").unset(REQUIRED);
     /// Number of cores, or `auto` for all CPUs available at first start. Another number
@@ -72,11 +77,20 @@ settings! {
     /// Client password
     password: String, secret()
         .require(|text| !text.is_empty(), "must not be empty; omit it to run without a password");
+    /// File that holds the client password; a final newline is ignored
+    password_file: PathBuf, path("FILE");
     /// Advertise one endpoint per `node` or per `core`
     client_endpoint: String = "node".into(), text("MODE");
+    /// Send clients to the host names in `nodes` instead of IP addresses
+    advertise_hostnames: bool = false, boolean();
     /// HOST:PORT for clients without cluster support, where the whole cluster looks like one Redis
     /// server
     standalone: SocketAddr, address();
+    /// HOST:PORT at which Sentinel clients reach the standalone port, if not the one that is bound
+    advertise_standalone: Address, advertised_address().require(
+        |address| !address.is_wildcard() && address.port() != 0,
+        "expected an address that clients can dial, without a wildcard or port 0",
+    );
     /// Master name under which the standalone port answers Sentinel clients
     sentinel_name: String = "mymaster".into(), text("NAME")
         .require(|name| !name.is_empty(), "must not be empty");
@@ -90,6 +104,8 @@ settings! {
     /// Password for the HTTP port, except for the health checks
     http_password: String, secret()
         .require(|text| !text.is_empty(), "must not be empty; omit it to run without a password");
+    /// File that holds the password for the HTTP port; a final newline is ignored
+    http_password_file: PathBuf, path("FILE");
     /// Directory for scheduled backups of the whole cluster, which this node then takes
     backup_dir: PathBuf, path("DIR")
         .require(|dir| !dir.as_os_str().is_empty(), "must not be empty; omit it for no backups");

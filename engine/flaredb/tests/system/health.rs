@@ -1,5 +1,6 @@
 //! What a cluster of real processes reports about its health, and expiry in idle groups.
 
+mod alerts;
 mod causes;
 mod check;
 mod degraded;
@@ -9,8 +10,10 @@ mod full_disks;
 mod key_names;
 mod local_reads;
 mod memory;
+mod operations;
 mod readiness;
 mod replay;
+mod sentinel;
 
 use std::net::SocketAddr;
 use std::process::Command;

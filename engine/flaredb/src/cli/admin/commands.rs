@@ -1,5 +1,7 @@
 //! Implementation of the `flaredb admin` subcommands.
 
+mod retire;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -174,7 +176,7 @@ impl AdminSession {
                 self.list(&seen);
                 Ok(())
             }
-            NodeCommand::Add { node, peer, client } => self.add(NodeId(*node), peer, *client),
+            NodeCommand::Add { node, peer, client } => self.add(NodeId(*node), peer, client.addr),
             NodeCommand::Drain { node, undo: true, .. } => self.draining(self.known(*node)?, "OFF"),
             NodeCommand::Drain { node, leaders_only, shrink, .. } => {
                 self.drain(self.known(*node)?, *leaders_only, *shrink)
@@ -188,6 +190,7 @@ impl AdminSession {
                 }
                 self.leave(NodeId(*old), goals)
             }
+            NodeCommand::Retire { nodes } => self.retire(nodes),
             NodeCommand::Remove { node, lost } => self.remove(NodeId(*node), *lost),
         }
     }

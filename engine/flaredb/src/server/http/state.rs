@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Source;
 use super::cross_group::CrossGroupWork;
+use super::operations::{AutopilotState, BackupState, DiskState};
 use super::ownership::{self, HandoffStats, Ranges, TransactionState};
 use super::transfers::{self, TransferStats};
-use crate::slots::{SlotRange, slot_of};
-use crate::state::hot_keys::COMMANDS;
+use crate::slots::SlotRange;
+use crate::state::hot_keys::{COMMANDS, SampledKey};
 use crate::state::local_reads::LocalReads;
 use crate::state::memory::MemoryState;
 use crate::state::process;
@@ -68,6 +69,10 @@ pub(crate) struct NodeState {
     /// The nodes that are known to be over their memory limit.
     #[serde(default)]
     pub(crate) full_nodes: Vec<u64>,
+    /// Older nodes omit these three.
+    disk: Option<DiskState>,
+    autopilot: Option<AutopilotState>,
+    backup: Option<BackupState>,
     /// The busiest keys of this node's clients. Sampling starts with the first request for them.
     #[serde(default)]
     pub(crate) hot_keys: Vec<HotKey>,
@@ -169,15 +174,16 @@ pub(crate) struct StageState {
 impl NodeState {
     pub(super) async fn of(source: &Source, health: &ClusterHealth) -> Self {
         let (view, server) = (&source.view, &source.server);
+        let disk = source.disk.read().await;
         let reports = reports(source).await;
         let owned = ownership::slots_by_group(server);
         let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let ((sample, sample_ms), conditions) = (server.status_sample(unix_ms), view.conditions());
         let rate = |commands: &u64| commands * 1000 / sample_ms;
-        let hot_key = |(key, commands): (&[u8], u64)| HotKey {
+        let hot_key = |((key, slot), commands): (&SampledKey, u64)| HotKey {
             key: Some(key.escape_ascii().to_string()),
-            slot: slot_of(key),
-            group: server.slot_table().group_of(slot_of(key)).number(),
+            slot: *slot,
+            group: server.slot_table().group_of(*slot).number(),
             commands_per_second: rate(&commands),
         };
         let group = |spec: &engine::GroupSpec| {
@@ -251,6 +257,9 @@ impl NodeState {
             full_nodes: server.full_nodes(view).iter().map(|node| node.0).collect(),
             cores: view.shards().iter().enumerate().map(core).collect(),
             stages: stages(source),
+            disk,
+            autopilot: AutopilotState::of(server),
+            backup: BackupState::of(server),
         }
     }
 }
