@@ -161,13 +161,18 @@ impl Partition {
         } else {
             out.push(HASH);
         }
-        self.append_fields(live_fields, shift, bytes_max.saturating_sub(out.len()), &mut out)?;
+        self.append_image_fields(
+            live_fields,
+            shift,
+            bytes_max.saturating_sub(out.len()),
+            &mut out,
+        )?;
         Some(out)
     }
 
     /// Appends fields in the order of their names. Returns the bytes that count against the limit
     /// of an image, or `None` if they exceed `bytes_max`.
-    fn append_fields<'r>(
+    fn append_image_fields<'r>(
         &self,
         live_fields: impl Iterator<Item = &'r Record>,
         shift: i64,

@@ -79,7 +79,8 @@ impl ImageBuilder {
             ControlFlow::Continue(())
         });
         let live = records.into_iter().filter(|record| record.lives_at(partition.clock.now));
-        let added = partition.append_fields(live, 0, bytes_max.saturating_sub(before), &mut run)?;
+        let added =
+            partition.append_image_fields(live, 0, bytes_max.saturating_sub(before), &mut run)?;
         self.run_bytes += run.len();
         self.runs.extend(Run::new(run.into()).map(Reverse));
         Some(before + added)
