@@ -3,12 +3,14 @@
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
+use net::identity::Survey;
 use net::{Hello, Tls};
 use raft_core::NodeId;
 
 use super::client::Client;
 use crate::api::error::StartError;
 use crate::api::view::{NodeSpec, NodeView};
+use crate::shard::joining;
 use crate::telemetry::log_limiter::LogLimiter;
 
 /// The pause between this node's requests.
@@ -67,21 +69,33 @@ impl AutoJoin {
         }
     }
 
-    fn request(&self, own: &Hello, view: &NodeView) {
+    fn request(&mut self, own: &Hello, view: &NodeView) {
         let nodes = view.nodes();
         let peers = nodes.iter().filter(|peer| peer.id != own.node).flat_map(|peer| {
             view.addrs_of(peer.id, peer.peer_addr).into_iter().map(move |addr| (peer.id, addr))
+        });
+        let mut peers = Vec::from_iter(peers);
+        let survey = Survey::take((own.cluster_id, own.node), peers.clone(), Some(&self.tls), true);
+        peers.retain(|&(peer, _)| {
+            joining::should_ask(view.cluster_uuid(), survey.uuid_of(peer)).unwrap_or_else(|cause| {
+                if self.log_limiter.allow(peer, &cause, Instant::now()) {
+                    tracing::warn!(%peer, "cannot join the cluster of a peer: {cause}");
+                }
+                false
+            })
         });
         net::request_join(own, peers, &self.tls);
     }
 
     fn handle(&mut self, request: &Hello, own: &Hello, client: &Client) {
         let (view, node) = (client.view(), request.node);
-        // A new member would change the quorum of the nodes that are still choosing the UUID.
-        if view.cluster_uuid().is_none() || view.node_spec(node).is_some() {
-            return;
-        }
-        match self.add(request, own, client) {
+        let is_member = view.node_spec(node).is_some();
+        let result = match joining::should_add(request, is_member, own, view.cluster_uuid()) {
+            Ok(true) => self.add(node, client),
+            Ok(false) => return,
+            Err(cause) => Err(cause),
+        };
+        match result {
             Ok(()) => tracing::info!(%node, "node added at its own request"),
             Err(cause) => {
                 if self.log_limiter.allow(node, &cause, Instant::now()) {
@@ -91,55 +105,22 @@ impl AutoJoin {
         }
     }
 
-    fn add(&self, request: &Hello, own: &Hello, client: &Client) -> Result<(), String> {
-        check_compatible(request, own)?;
-        let spec = (self.locate)(request.node).filter(|spec| spec.id == request.node);
+    fn add(&self, node: NodeId, client: &Client) -> Result<(), String> {
+        let spec = (self.locate)(node).filter(|spec| spec.id == node);
         let spec = spec.ok_or("its address is unknown; check that its host name resolves")?;
         client.cluster_admin(ADD_TIMEOUT).add_node(&spec).map_err(|error| error.to_string())
     }
 }
 
-/// Whether this node and its connected peers are a majority. One peer is not enough, because it
-/// may have been removed too.
 fn has_connected(view: &NodeView) -> bool {
     let nodes = view.nodes();
     let peers = || nodes.iter().filter(|node| node.id != view.node());
-    2 * peers().filter(|peer| view.is_connected(peer.id)).count() >= peers().count()
-}
-
-fn check_compatible(request: &Hello, own: &Hello) -> Result<(), String> {
-    let (theirs, ours) = (request.key_groups, own.key_groups);
-    if request.node == NodeId(0) {
-        Err("node IDs start at 1".to_owned())
-    } else if theirs != ours && theirs > 0 && ours > 0 {
-        Err(format!("it has {theirs} initial groups, and the cluster {ours}; correct its setting"))
-    } else if request.command_version < own.command_version {
-        // During an upgrade, a member that still has its version adds it.
-        Err("it runs an earlier version than this node; upgrade it".to_owned())
-    } else {
-        Ok(())
-    }
+    joining::has_joined(peers().filter(|peer| view.is_connected(peer.id)).count(), peers().count())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_node_with_other_groups_or_an_earlier_version_is_refused() {
-        let hello = |node, key_groups, command_version| Hello {
-            key_groups,
-            command_version,
-            ..Hello::inquiry(7, NodeId(node))
-        };
-        let check = |request: Hello| check_compatible(&request, &hello(1, 12, 15));
-        for request in [hello(4, 12, 15), hello(4, 0, 15), hello(4, 12, 16)] {
-            assert_eq!(check(request), Ok(()));
-        }
-        assert!(check(hello(4, 6, 15)).unwrap_err().contains("6 initial groups"));
-        assert!(check(hello(4, 12, 14)).unwrap_err().contains("earlier version"));
-        assert!(check(hello(0, 12, 15)).unwrap_err().contains("start at 1"));
-    }
 
     #[test]
     fn auto_join_needs_tls() {

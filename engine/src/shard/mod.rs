@@ -24,6 +24,7 @@ mod follower_reads;
 mod forward;
 mod health;
 mod immediate_reads;
+pub(crate) mod joining;
 mod lag;
 pub(crate) mod layout;
 mod leases;

@@ -72,6 +72,12 @@ impl Survey {
         if is_running { members } else { Vec::new() }
     }
 
+    /// Returns the cluster UUID that `peer` has reported, if any.
+    #[must_use]
+    pub fn uuid_of(&self, peer: NodeId) -> Option<u128> {
+        self.replies.iter().filter(|reply| reply.hello.node == peer).find_map(Reply::uuid)
+    }
+
     /// Returns the number of key groups of the running cluster, if one was found and has a count.
     #[must_use]
     pub fn key_groups(&self) -> Option<u32> {

@@ -257,6 +257,7 @@ fn a_survey_tells_a_late_founder_from_a_lost_disk_and_from_other_groups() {
     assert_eq!(one.dial(&two), [Ok(()); 2]);
     assert_eq!(outcome(ask(3, &[&one, &two]), GROUPS), (true, false));
     assert_eq!(outcome(ask(3, &[&one, &two]), Some(10)), (true, true));
+    assert_eq!([1, 2].map(|peer| ask(3, &[&one]).uuid_of(NodeId(peer))), [one.uuid(), None]);
     assert_eq!(outcome(ask(3, &[&one]), GROUPS), (false, false), "it may be a stranger");
     let [one, two, _] = cluster(20);
     assert_eq!(outcome(ask(3, &[&one, &two]), GROUPS), (true, true));
