@@ -62,9 +62,14 @@ pub(crate) struct JoinHosts {
 }
 
 impl JoinHosts {
+    /// Takes the settings `auto_join` and `nodes`.
+    pub(crate) fn new(pattern: String, listed: Vec<NodeAddresses>) -> Self {
+        Self { pattern, listed }
+    }
+
     /// Returns `None` unless `auto_join` is set.
     pub(crate) fn of(config: &Config) -> Option<Self> {
-        Some(Self { pattern: config.values.auto_join.clone()?, listed: config.node_addresses() })
+        Some(Self::new(config.values.auto_join.clone()?, config.node_addresses()))
     }
 
     pub(crate) fn addresses(&self, id: u64) -> Option<NodeAddresses> {

@@ -1,5 +1,6 @@
 //! `flaredb generate certs`: a CA for the cluster, and a certificate for each node.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, DnsName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, crypto};
 
-use crate::config::Sources;
+use crate::config::{JoinHosts, Sources};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The CA outlives several generations of node certificates.
@@ -40,6 +41,10 @@ pub(crate) struct CertsOptions {
     /// Comma-separated further host names or IP addresses for every node, such as a load balancer's
     #[arg(long, value_delimiter = ',', value_name = "HOSTS")]
     hosts: Vec<String>,
+    /// Comma-separated IDs of further nodes, whose host names follow from `auto_join`
+    #[arg(long, value_delimiter = ',', value_name = "IDS")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    joining: Vec<u64>,
     /// Validity of the node certificates, in days
     #[arg(long, default_value_t = 5 * 365, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(CA_DAYS)))]
@@ -54,6 +59,11 @@ pub(super) fn write(options: &CertsOptions) -> Result<String> {
     let values = Sources::from_file(&options.config)?.into_values();
     let missing = |key| format!("{} does not set `{key}`", options.config.display());
     let nodes = values.nodes.ok_or_else(|| missing("nodes"))?;
+    let nodes = match values.auto_join {
+        Some(pattern) => with_joining(nodes, pattern, options)?,
+        None if options.joining.is_empty() => nodes,
+        None => return Err(format!("{}, which --joining needs", missing("auto_join")).into()),
+    };
     let domain = options.domain.clone().or(values.tls.and_then(|tls| tls.domain));
     let domain = domain.or(values.cluster).ok_or_else(|| missing("cluster"))?;
     DnsName::try_from(format!("node-1.{domain}")).map_err(|_| {
@@ -85,6 +95,27 @@ pub(super) fn write(options: &CertsOptions) -> Result<String> {
          [http_tls].\n\n[tls]\ncert = \"node-N.pem\"\nkey = \"node-N.key\"\nca = \"ca.pem\"\n\
          domain = \"{domain}\"\n"
     ))
+}
+
+/// Adds the nodes of `--joining`, and those that have a certificate, so that a renewal misses none.
+fn with_joining(
+    listed: Vec<NodeAddresses>,
+    pattern: String,
+    options: &CertsOptions,
+) -> Result<Vec<NodeAddresses>> {
+    let node_of = |file: fs::DirEntry| -> Option<u64> {
+        let name = file.file_name();
+        name.to_str()?.strip_prefix("node-")?.strip_suffix(".pem")?.parse().ok()
+    };
+    let mut ids = BTreeSet::from_iter(listed.iter().map(|node| node.id));
+    ids.extend(options.joining.iter().copied());
+    // The directory does not exist before the first run.
+    if let Ok(files) = fs::read_dir(&options.out) {
+        ids.extend(files.flatten().filter_map(node_of));
+    }
+    let hosts = JoinHosts::new(pattern, listed);
+    let nodes: Option<Vec<_>> = ids.into_iter().map(|id| hosts.addresses(id)).collect();
+    nodes.ok_or_else(|| "`auto_join` must be a host name with {ordinal} and no port".into())
 }
 
 /// Returns the names and IP addresses at which a node is reached. Clients are redirected to
@@ -168,4 +199,28 @@ fn open_key(path: &Path) -> Result<KeyPair> {
 fn replace(path: &Path, text: &str, mode: u32) -> Result<()> {
     atomic_file::replace(path, mode, text.as_bytes())
         .map_err(|error| format!("cannot write {}: {error}", path.display()).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_joining_node_gets_a_certificate_and_is_renewed_with_the_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let run = |setting: &str, joining: &[u64]| {
+            let (config, out) = (dir.path().join("node.toml"), dir.path().join("certs"));
+            let nodes = "nodes = [{ id = 1, peer = '127.0.0.1:7100', client = '127.0.0.1:7000' }]";
+            fs::write(&config, format!("cluster = 'shop'\n{nodes}\n{setting}")).unwrap();
+            let (hosts, joining) = (Vec::new(), joining.to_vec());
+            write(&CertsOptions { config, out, domain: None, hosts, joining, days: 1, renew: true })
+        };
+        assert!(run("", &[4]).unwrap_err().to_string().contains("does not set `auto_join`"));
+        assert!(run("auto_join = 'db'", &[4]).unwrap_err().to_string().contains("must be a host"));
+        // This pattern needs no DNS.
+        let setting = "auto_join = '127.0.0.{ordinal}'";
+        for report in [run(setting, &[4]).unwrap(), run(setting, &[]).unwrap()] {
+            assert!(report.contains("node-4.pem for node-4.shop, 127.0.0.3\n"), "{report}");
+        }
+    }
 }
