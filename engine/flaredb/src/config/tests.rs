@@ -330,3 +330,32 @@ fn a_mistake_in_the_file_is_named_by_its_cause() {
         }
     }
 }
+
+#[test]
+fn an_advertised_standalone_address_must_be_one_that_clients_can_dial() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, data) = (dir.path().join("node.toml"), dir.path().join("data"));
+    let read = |address: &str, standalone: &str| {
+        let text = format!(
+            "node = 1\ncluster = 'a'\ndata = {data:?}\nadvertise_standalone = '{address}'\n\
+             nodes = [{{ id = 1, peer = '127.0.0.1:7100', client = '127.0.0.1:7000' }}]\n\
+             {standalone}"
+        );
+        std::fs::write(&path, text).unwrap();
+        Sources::from_file(&path).and_then(Config::new).map_err(|error| error.to_string())
+    };
+    let standalone = "standalone = '127.0.0.1:6379'";
+    read("db.test:16379", standalone).unwrap();
+    for (address, cause) in [
+        ("0.0.0.0:6379", "clients can dial"),
+        ("[::]:6379", "clients can dial"),
+        ("db.test:0", "clients can dial"),
+        ("db.test", "line 4"),
+        ("db.test:65536", "line 4"),
+        ("two words:6379", "line 4"),
+    ] {
+        let error = read(address, standalone).unwrap_err();
+        assert!(error.contains(cause), "{address}: {error}");
+    }
+    assert!(read("db.test:16379", "").unwrap_err().contains("set `standalone` too"));
+}
