@@ -8,6 +8,7 @@ use raft_core::{GroupId, Index};
 
 use super::apply_batch::ApplyBatch;
 use super::disk_space::DiskSpace;
+use super::footprint::Footprint;
 use super::mailbox::Mailbox;
 use super::splits::Splits;
 
@@ -87,6 +88,20 @@ pub trait DiskStateMachine: 'static {
     fn command_version(command: &[u8]) -> u8 {
         let _ = command;
         0
+    }
+
+    /// Like [`StateMachine::command_footprint`](crate::StateMachine::command_footprint). This one
+    /// runs on the shard's thread, and must not block.
+    fn command_footprint(command: &[u8], footprint: &mut Footprint) {
+        let _ = command;
+        footprint.add_everything();
+    }
+
+    /// Like [`StateMachine::query_footprint`](crate::StateMachine::query_footprint). This one runs
+    /// on the shard's thread, and its result must hold in every state.
+    fn query_footprint(query: &[u8], footprint: &mut Footprint) {
+        let _ = query;
+        footprint.add_everything();
     }
 
     /// Turns the [reserve](DiskSpace) on. While only that is left of the disks, a command is

@@ -8,6 +8,7 @@ use raft_core::{Entry, GroupId, Index, LogId, SnapshotMeta, Term};
 use super::recovery::DiskRecovery;
 use crate::api::apply_batch::{ApplyBatch, Replies};
 use crate::api::disk_machine::DiskStateMachine;
+use crate::api::footprint::Footprint;
 use crate::api::mailbox::Mailbox;
 use crate::api::slice::Slice;
 use crate::api::splits::Splits;
@@ -221,6 +222,8 @@ impl DiskReport {
 #[derive(Debug)]
 pub(super) struct Summary {
     command_version: fn(&[u8]) -> u8,
+    command_footprint: fn(&[u8], &mut Footprint),
+    query_footprint: fn(&[u8], &mut Footprint),
     mailbox: Option<Mailbox>,
     splits: Option<Splits>,
     timer_command: Option<Bytes>,
@@ -231,6 +234,8 @@ impl Summary {
     pub(super) fn of<M: DiskStateMachine>(machine: Option<&M>) -> Box<Self> {
         Box::new(Self {
             command_version: M::command_version,
+            command_footprint: M::command_footprint,
+            query_footprint: M::query_footprint,
             mailbox: machine.and_then(M::mailbox).cloned(),
             splits: machine.and_then(M::splits).cloned(),
             timer_command: machine.and_then(M::timer_command),
@@ -270,6 +275,14 @@ impl StateMachine for Summary {
 
     fn command_version(&self, command: &[u8]) -> u8 {
         (self.command_version)(command)
+    }
+
+    fn command_footprint(&self, command: &[u8], footprint: &mut Footprint) {
+        (self.command_footprint)(command, footprint);
+    }
+
+    fn query_footprint(&self, query: &[u8], footprint: &mut Footprint) {
+        (self.query_footprint)(query, footprint);
     }
 
     fn mailbox(&self) -> Option<&Mailbox> {

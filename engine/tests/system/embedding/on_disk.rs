@@ -148,6 +148,32 @@ fn a_restart_neither_replays_nor_restores() {
 }
 
 #[test]
+fn a_read_under_a_lease_is_local_and_sees_queued_entries() {
+    let probes = Arc::<Probes>::default();
+    let shared = Arc::clone(&probes);
+    let cluster = Cluster::with_size(3, 1, move |config| {
+        let probes = if config.node == NodeId(2) { Arc::clone(&shared) } else { Arc::default() };
+        let builder = Engine::builder(EngineConfig { read_leases: true, ..config });
+        builder.disk_state_machine(ProbedStore(probes)).balance_leaders(false)
+    });
+    cluster.make_leader(1, GROUP);
+    let (leader, follower) = (cluster.client(1), cluster.client(2));
+    let local_reads = || -> u64 {
+        cluster.engine(2).view().shards().iter().map(|it| it.leases().local_reads.read()).sum()
+    };
+    wait_for("five local reads", || {
+        probes.blocks.store(true, Relaxed);
+        let written = count(increment(&leader, GROUP).wait()).unwrap();
+        let read = follower.read_on_follower(GROUP, "count");
+        // Gives a read that ignores the queue the time to finish.
+        assert_eq!(count(follower.read(GROUP, "count").wait()), Some(written));
+        probes.blocks.store(false, Relaxed);
+        assert_eq!(count(read.wait()), Some(written));
+        local_reads() >= 5
+    });
+}
+
+#[test]
 fn the_state_is_copied_only_while_a_follower_needs_it() {
     let (mut cluster, probes) = start();
     cluster.stop(3);
