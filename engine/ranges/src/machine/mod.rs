@@ -7,6 +7,7 @@
 
 mod apply;
 mod execute;
+mod footprint;
 mod items;
 mod merge;
 mod read;
@@ -22,7 +23,8 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use engine::{
-    ApplyBatch, DiskStateMachine, GroupId, Index, MachineResult, ReadView, SnapshotChunks, Splits,
+    ApplyBatch, DiskStateMachine, Footprint, GroupId, Index, MachineResult, ReadView,
+    SnapshotChunks, Splits,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -191,6 +193,18 @@ impl DiskStateMachine for Machine {
             Some((class, _)) => class.version,
             None if command.is_empty() || command.starts_with(SPLIT_PREFIX) => 0,
             None => u8::MAX,
+        }
+    }
+
+    fn command_footprint(command: &[u8], keys: &mut Footprint) {
+        if footprint::add_entry(command, keys).is_none() {
+            keys.add_everything();
+        }
+    }
+
+    fn query_footprint(query: &[u8], keys: &mut Footprint) {
+        if footprint::add_query(query, keys).is_none() {
+            keys.add_everything();
         }
     }
 

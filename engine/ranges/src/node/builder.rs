@@ -49,8 +49,8 @@ impl<S: Service> NodeBuilder<S> {
         Self { storage: Some(Arc::new(storage)), ..self }
     }
 
-    /// Changes the engine's settings, such as its limits or read leases. Leave the nodes, the
-    /// groups, the data directory and the command version as they are.
+    /// Changes the engine's settings, such as its limits. Leave the nodes, the groups, the data
+    /// directory and the command version as they are.
     pub fn engine_config(mut self, adjust: impl FnOnce(&mut EngineConfig)) -> Self {
         adjust(&mut self.engine_config);
         self

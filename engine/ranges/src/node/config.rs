@@ -49,6 +49,9 @@ pub struct Config {
     /// Rebuilds corrupt and lost replicas from the other nodes. A node on an empty directory then
     /// votes only after it has reached every other node, unless it joins. Default: `true`.
     pub auto_repair: bool,
+    /// Serves reads and scans from this node's replicas. They stay linearizable as long as no
+    /// node's clock runs twice as fast as another's. Default: `false`.
+    pub read_leases: bool,
     /// The time without a leader after which a replica may campaign. Default: 800.
     pub election_timeout_ms: u64,
     /// The time for which a [`Client`](crate::Client) retries a request. Default: 30,000.
@@ -102,6 +105,7 @@ impl Config {
             pin: false,
             cache_bytes: 256 << 20,
             auto_repair: true,
+            read_leases: false,
             election_timeout_ms: 800,
             request_timeout_ms: 30_000,
             retention_ms: 600_000,
@@ -187,6 +191,7 @@ impl Config {
         let files = |Tls { cert, key, ca, domain }| TlsFiles { cert, key, ca, domain };
         EngineConfig {
             cluster_id: crc32c::crc32c(self.cluster.as_bytes()).into(),
+            read_leases: self.read_leases,
             groups: [HOME, FIRST_RANGE].map(|id| GroupSpec { id, replicas: voters.clone() }).into(),
             join: self.join,
             shards: self.cores,

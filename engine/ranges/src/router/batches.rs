@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use engine::{BusyCause, GroupId, Op, Outcome, RequestError};
+use engine::bare::follower_read;
+use engine::{BusyCause, GroupId, NodeView, Op, Outcome, RequestError};
 
 use super::jobs::Jobs;
 use super::link::{Call, Event, RETRY_MS, Route, Shared, is_outage};
@@ -41,8 +42,13 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    pub(super) fn op(&self) -> Op {
-        self.op.clone()
+    /// Returns the request for `group`. Any replica can serve an unlogged batch, because bounds and
+    /// locks are replicated. Without leases, that would be no faster than asking the leader.
+    pub(super) fn request(&self, group: GroupId, view: &NodeView) -> (GroupId, Op) {
+        match &self.op {
+            Op::Read(query) if view.uses_read_leases() => follower_read(group, query, view),
+            op => (group, op.clone()),
+        }
     }
 }
 

@@ -231,7 +231,7 @@ impl<T> Router<T> {
         }
         let batches = self.batcher.flush(&mut self.jobs, &self.link.shared());
         for (group, batch) in batches {
-            self.send(group, batch.op(), Purpose::Batch(batch));
+            self.send_addressed(group, batch.request(group, view), Purpose::Batch(batch));
         }
         if self.needs_discovery && now_ms >= self.next_discovery_ms {
             self.needs_discovery = false;
@@ -305,9 +305,13 @@ impl<T> Router<T> {
     }
 
     fn send(&mut self, group: GroupId, op: Op, purpose: Purpose) {
+        self.send_addressed(group, (group, op), purpose);
+    }
+
+    fn send_addressed(&mut self, group: GroupId, (address, op): (GroupId, Op), purpose: Purpose) {
         self.last_ticket += 1;
         self.in_flight.insert(self.last_ticket, (group, purpose));
-        self.requests.push((self.last_ticket, group, op));
+        self.requests.push((self.last_ticket, address, op));
     }
 
     fn discover(&mut self, group: GroupId) {

@@ -75,6 +75,27 @@ fn counts(client: &Client<Counters>) -> Vec<u64> {
 }
 
 #[test]
+fn with_leases_every_node_serves_current_reads_and_scans() {
+    let dir = tempfile::tempdir().unwrap();
+    let with_leases = |config: &mut Config| config.read_leases = true;
+    let cluster = TestCluster::with_config(dir.path(), 3, Counters::<0>, with_leases).unwrap();
+    cluster.split_at("m").unwrap();
+    for node in 1..=3 {
+        let (reader, writer) = (cluster.client(node), cluster.client(node % 3 + 1));
+        let local_reads = || cluster.engine(node).view().shards()[0].leases().local_reads.read();
+        wait_for("local reads of both ranges", || {
+            // The reply may precede the end of the lock on `a`.
+            let written = writer.write_many([("a", Add(1)), ("z", Add(1))]).wait().unwrap();
+            let before = local_reads();
+            assert_eq!(written, ["a", "z"].map(|key| reader.read(key, ()).wait().unwrap()));
+            let page = reader.scan(KeyRange::all(), (), 10).wait().unwrap();
+            assert_eq!(written, Vec::from_iter(page.items.iter().map(|(_, count)| *count)));
+            local_reads() >= before + 4
+        });
+    }
+}
+
+#[test]
 fn a_bad_request_fails_alone_and_changes_nothing() {
     let (_dir, cluster) = start();
     let client = cluster.client(1);

@@ -134,6 +134,10 @@ impl Cluster {
             return self.split_outcome(ticket, Err(RequestError::Stopped));
         }
         let options = RequestOptions::default().forward(!matches!(caller, Caller::Job { .. }));
+        // A read that follows writes is never served under a follower's lease.
+        let is_client = matches!(caller, Caller::Client { .. } | Caller::Service(_));
+        let may_be_local = self.plan.leases && is_client && matches!(op, Op::Read(_));
+        let options = options.follows_writes(!may_be_local);
         let submission = Submission { ticket, group, op, options };
         self.push_input(self.plan.place_of(node, group), Input::Submit(submission));
     }

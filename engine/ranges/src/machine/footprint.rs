@@ -1,0 +1,104 @@
+//! The keys that an entry may change, and those that a query reads.
+//!
+//! A read depends only on the bounds of its range, and on the rows and write locks of its keys. A
+//! transaction commits elsewhere only after its locks here, so a read finds either such a lock or
+//! the entry that takes it. Splits and merges change the bounds, and conflict with every read.
+
+use engine::Footprint;
+
+use crate::wire::{self, Class, Entry, Query, Request};
+
+/// A larger batch is not examined, because decoding copies it on the shard's thread.
+const BATCH_BYTES_MAX: usize = 64 << 10;
+
+/// Returns `None` if the entry may change any key.
+pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
+    let mut body = small_body(entry)?;
+    let Entry::Batch(_) = wire::take::<Entry>(&mut body)? else { return None };
+    while !body.is_empty() {
+        match wire::take::<Request>(&mut body)? {
+            Request::Run(run) => {
+                let commands = run.steps.iter().filter(|step| step.is_command());
+                commands.for_each(|step| footprint.add_key(&step.key));
+            }
+            Request::Unlock { keys, .. } => keys.iter().for_each(|key| footprint.add_key(key)),
+            // These change only receipts.
+            Request::Resolve { .. } | Request::Forget { .. } | Request::Reject { .. } => {}
+            Request::UnlockAll { .. } | Request::Scan { .. } => return None,
+        }
+    }
+    Some(())
+}
+
+/// Returns `None` if the query may read any key, as a scan does.
+pub(super) fn add_query(query: &[u8], footprint: &mut Footprint) -> Option<()> {
+    let mut body = small_body(query)?;
+    let Query::Batch = wire::take::<Query>(&mut body)? else { return None };
+    while !body.is_empty() {
+        let Request::Run(run) = wire::take::<Request>(&mut body)? else { return None };
+        run.steps.iter().for_each(|step| footprint.add_key(&step.key));
+    }
+    Some(())
+}
+
+fn small_body(framed: &[u8]) -> Option<&[u8]> {
+    Class::of(framed).map(|(_, body)| body).filter(|body| body.len() <= BATCH_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::bounds::KeyRange;
+    use crate::machine::Machine;
+    use crate::wire::{Attempt, BatchHeader, Run, SPLIT_PREFIX, Step, StepKind};
+
+    const ATTEMPT: Attempt = Attempt { started_ms: 0, router: 0, serial: 0, aborts: 0 };
+
+    fn run(kind: StepKind, key: &'static str) -> Request {
+        let steps = vec![Step { position: 0, key: key.into(), kind, input: Bytes::new() }];
+        let attempt = ATTEMPT;
+        Request::Run(Run { attempt, steps, last_key: None, holds_locks: false, receipt: None })
+    }
+
+    /// Returns a batch in which `request` follows a write to the key `z`.
+    fn batch(request: Request) -> Vec<u8> {
+        let header = BatchHeader {
+            anchor: Bytes::new(),
+            router: 0,
+            slot: 0,
+            sequence: 0,
+            issued_ms: 0,
+            unix_ms: 0,
+            retention_ms: 0,
+        };
+        Class::INTERNAL.frame(&(Entry::Batch(header), run(StepKind::Command, "z"), request))
+    }
+
+    fn conflicts(entry: &[u8], request: Request) -> bool {
+        let machine = engine::bare::disk_placeholder::<Machine>();
+        let (mut written, mut read) = (Footprint::default(), Footprint::default());
+        machine.command_footprint(entry, &mut written);
+        machine.query_footprint(&Class::INTERNAL.frame(&(Query::Batch, request)), &mut read);
+        written.conflicts_with(&read)
+    }
+
+    #[test]
+    fn a_read_conflicts_with_changes_to_its_keys_or_the_bounds() {
+        let (attempt, has_committed) = (ATTEMPT, true);
+        for (entry, expected) in [
+            (batch(run(StepKind::Command, "a")), true),
+            (batch(run(StepKind::Command, "b")), false),
+            (batch(run(StepKind::Query, "a")), false),
+            (batch(Request::Unlock { keys: vec!["a".into()], attempt, has_committed }), true),
+            (batch(Request::UnlockAll { key: "b".into(), attempt, has_committed }), true),
+            (Entry::RetireIfEmpty.encode().to_vec(), true),
+            (SPLIT_PREFIX.to_vec(), true),
+        ] {
+            assert_eq!(conflicts(&entry, run(StepKind::Query, "a")), expected, "{entry:?}");
+            let range = KeyRange::new(Bytes::new(), None);
+            assert!(conflicts(&entry, Request::Scan { range, query: Bytes::new(), limit: 1 }));
+        }
+    }
+}
