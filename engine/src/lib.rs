@@ -144,6 +144,10 @@ pub use wal::scrub::ScrubConfig;
 struct OnDisk;
 
 #[cfg(doctest)]
+#[doc = include_str!("../docs/READS.md")]
+struct Reads;
+
+#[cfg(doctest)]
 #[doc = include_str!("../docs/RESTORING.md")]
 struct Restoring;
 

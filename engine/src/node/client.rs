@@ -125,13 +125,15 @@ impl Client {
         self.submit(group, Op::Read(query.into()))
     }
 
-    /// Runs a linearizable query on this node's replica, which may be a follower or a learner. The
-    /// leader only confirms a log index, once for all reads that wait, so this spreads the cost of
-    /// queries and replies. The reply may show writes that this client submitted later.
+    /// Runs a linearizable query on this node's replica, whatever its role. Under a
+    /// [lease](crate::EngineConfig::read_leases), that takes no message. Otherwise the leader
+    /// confirms a log index, once for all reads that wait. The reply may show writes that this
+    /// client submitted later. See `docs/READS.md`.
     ///
     /// The read is [forwarded](Client::forwarding) to the leader instead if the replica is missing
     /// or lags by an election timeout, if this client has writes in flight, or if the state machine
-    /// [defers replies](crate::StateMachine::defers_replies).
+    /// does not [allow it](crate::StateMachine::allows_local_read). A state machine that
+    /// [defers replies](crate::StateMachine::defers_replies) also needs the lease.
     pub fn read_on_follower(&self, group: GroupId, query: impl AsRef<[u8]>) -> Pending {
         let (address, op) = follower_read(group, query.as_ref(), &self.view);
         self.submit(address, op)
