@@ -126,7 +126,8 @@ impl Limits {
         /// requests](crate::Protocol::expected_bytes) share half as much again. Default: 64 MiB.
         door_input_bytes as client_input_bytes, with_client_input_bytes: usize;
         /// Unsent reply bytes over all client connections. Above it, clients that exceed
-        /// `connection_output_bytes` are disconnected in the same way. Default: 512 MiB.
+        /// `connection_output_bytes` are disconnected in the same way. Above twice as much, a
+        /// client whose write gets a reply of that size is disconnected at once. Default: 512 MiB.
         door_output_bytes as client_output_bytes, with_client_output_bytes: usize;
         /// Bytes of read replies per event loop iteration; further reads are refused as busy.
         /// Default: 256 MiB.

@@ -409,6 +409,7 @@ impl Connection {
     ) {
         let Call { feeding, consumed, full, shard_full, closing } = call;
         let grant = self.reserve(call, &mut input, now, shared, sockets);
+        let earlier_output = self.output_bytes;
         self.note_output(sockets.pending_output(self.socket), shared);
         let limits = &shared.limits;
         let behind = self.output_bytes > limits.connection_output_bytes;
@@ -432,7 +433,8 @@ impl Connection {
             && grant.bytes == 0
             && unreserved > limits.client_input_bytes();
         let input_exceeded = partial && (too_long || over_budget);
-        let output_exceeded = self.must_evict_for_output(now, shared);
+        let output_exceeded = self.overflows_shard_output(earlier_output, shared)
+            || self.must_evict_for_output(now, shared);
         if (input_exceeded || output_exceeded) && !self.closing {
             shared.metrics.clients_evicted().add(1);
             let reason = if output_exceeded { "unsent replies" } else { "incomplete command" };

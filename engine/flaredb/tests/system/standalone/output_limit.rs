@@ -2,7 +2,7 @@
 //!
 //! `TEST_SCALE` multiplies their number.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use test_support::process::resident_bytes;
@@ -124,4 +124,31 @@ fn a_refusal_for_output_has_no_effect_and_small_clients_are_refused_last() {
     assert_eq!(turns_large.receive().unwrap().text().len(), VALUE_BYTES);
     drop(slow);
     wait_for("a new client is served", || connect(addr).run("LPOP list") == text("b"));
+}
+
+#[test]
+fn writes_that_start_together_keep_a_bounded_number_of_replies() {
+    let cluster = start("output-together", LOW_LIMIT, "SET big");
+    let (addr, script) = (cluster.client(1), READ_ONLY_SCRIPT.replace("EVAL_RO", "EVAL"));
+    let transaction = "MULTI;GETEX big PERSIST;EXEC";
+    for pipeline in ["GETEX big PERSIST", "SET big x NX GET", transaction, script.as_str()] {
+        wait_for("earlier clients have left", || info_number(addr, "connected_clients") <= 1);
+        let sockets =
+            Vec::from_iter((0..scaled(6_usize)).map(|_| TcpStream::connect(addr).unwrap()));
+        for mut socket in &sockets {
+            socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+            socket.write_all(inline(pipeline).as_bytes()).unwrap();
+        }
+        // No client reads its value until each is served, refused or disconnected.
+        let mut readers = Vec::from_iter(sockets.iter().map(BufReader::new));
+        readers.retain_mut(|reader| {
+            let line = reader.lines().nth(pipeline.matches(';').count());
+            matches!(line, Some(Ok(line)) if line.starts_with(['$', '*']))
+        });
+        assert!(!readers.is_empty(), "{pipeline} was never served");
+        let mut value = vec![0; VALUE_BYTES];
+        readers.retain_mut(|reader| reader.read_exact(&mut value).is_ok());
+        // The kernel's buffers may make room for a third.
+        assert!(readers.len() <= 3, "{pipeline} kept {} replies", readers.len());
+    }
 }

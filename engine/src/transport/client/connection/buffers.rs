@@ -10,6 +10,15 @@ const STALL: Duration = Duration::from_secs(5);
 const STALL_CHECK: Duration = Duration::from_millis(100);
 
 impl Connection {
+    /// Whether a writer's output has grown from `earlier` bytes by a large reply, while the other
+    /// clients hold twice the shard's limit. Writes that start together all pass a protocol's check
+    /// of that limit, so nothing else bounds their replies.
+    pub(super) fn overflows_shard_output(&self, earlier: usize, shared: &Shared) -> bool {
+        self.output_bytes.saturating_sub(earlier) > shared.limits.connection_output_bytes
+            && self.owes_write
+            && (shared.output_bytes - self.output_bytes) / 2 > shared.limits.client_output_bytes()
+    }
+
     /// Applies the output limits. While a write's reply or a large value is owed, they pause the
     /// client's input instead, for as long as it keeps reading.
     pub(super) fn must_evict_for_output(&mut self, now: Instant, shared: &mut Shared) -> bool {
