@@ -54,6 +54,8 @@ pub(crate) struct ScriptCache {
 struct Scripts {
     /// Each with whether it was loaded explicitly.
     by_sha: BTreeMap<Sha, (Script, bool)>,
+    /// For the cached scripts that have run, whether any run has written.
+    has_written: BTreeMap<Sha, bool>,
     /// In the order of insertion. May name scripts that were loaded explicitly later.
     evaluated: VecDeque<Sha>,
     loaded: VecDeque<Sha>,
@@ -153,6 +155,26 @@ impl ScriptCache {
         self.write().insert(script, is_loaded);
     }
 
+    /// Whether this script has run, and has never written.
+    pub(crate) fn has_only_read(&self, sha: &[u8]) -> bool {
+        self.read().has_written.get(sha) == Some(&false)
+    }
+
+    pub(crate) fn note_run(&self, sha: &[u8], has_written: bool) {
+        let Ok(sha) = Sha::try_from(sha) else { return };
+        let is_new = |scripts: &Scripts| {
+            scripts.has_written.get(&sha).is_none_or(|known| has_written && !*known)
+                && scripts.by_sha.contains_key(&sha)
+        };
+        if !is_new(&self.read()) {
+            return;
+        }
+        let mut scripts = self.write();
+        if is_new(&scripts) {
+            scripts.has_written.insert(sha, has_written);
+        }
+    }
+
     /// Returns the number of cached scripts.
     pub(crate) fn count(&self) -> usize {
         self.read().by_sha.len()
@@ -212,6 +234,7 @@ impl Scripts {
             oldest => oldest.or_else(|| self.loaded.pop_front()),
         };
         let Some(sha) = sha else { return false };
+        self.has_written.remove(&sha);
         self.bytes -= self.by_sha.remove(&sha).map_or(0, |(script, _)| size(&script));
         true
     }
@@ -264,6 +287,17 @@ mod tests {
             holder.receive_from_node(peer, &delayed);
             assert_eq!(holder.scripts.count(), 0);
             assert!(is_fetched());
+        }
+    }
+
+    #[test]
+    fn a_script_counts_as_read_only_from_its_first_run_until_its_first_write() {
+        let (cache, script) = (ScriptCache::default(), Script::new(Bytes::from("return 1")));
+        cache.insert(&script, false);
+        assert!(!cache.has_only_read(script.sha()));
+        for (has_written, expected) in [(false, true), (true, false), (false, false)] {
+            cache.note_run(script.sha(), has_written);
+            assert_eq!(cache.has_only_read(script.sha()), expected);
         }
     }
 

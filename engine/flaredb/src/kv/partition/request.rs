@@ -206,6 +206,15 @@ impl<'a> Envelope<'a> {
         !self.has_session() && self.watched().next().is_none() && self.steps().all(passes)
     }
 
+    /// Whether it only reads, without a session or `WATCH`, and has a command on several
+    /// collections.
+    pub(crate) fn is_combining_read(&self) -> bool {
+        !self.has_session()
+            && self.watched().next().is_none()
+            && self.steps().all(|step| !matches!(step, Step::Write(_)))
+            && self.steps().any(|step| matches!(Keys::of(step), Keys::Operation(_)))
+    }
+
     /// Whether the request is the effects entry of a script.
     pub(in crate::kv) fn has_verdict(&self) -> bool {
         matches!(self.steps().next(), Some(Step::Known(reply)) if is_verdict(reply))

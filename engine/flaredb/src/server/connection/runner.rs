@@ -58,7 +58,7 @@ impl Connection {
         match job {
             Job::Blocking(job) => self.finish_blocking(&job, &round, outcome, context),
             Job::FanOut(fan_out) => self.finish_fan_out(fan_out, owner, context),
-            Job::Keyed(_) | Job::Fence(_) | Job::Script(_) => {
+            Job::Keyed(_) | Job::Fence(_) | Job::Script(_) | Job::Combining(_) => {
                 let settled =
                     Settled { outcome: Some(outcome), scripts: job.script_usage(&report) };
                 self.finish_run(owner, settled, report.spans_groups, context);

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use engine::{GroupId, NodeView, Op, Outcome, ProtocolContext, RequestError, Ticket};
 
 use super::Connection;
-use crate::command::Spec;
+use crate::command::{Role, Spec};
 use crate::config::tuning::Tunable;
 use crate::kv::{Query, Write};
 use crate::spec::READ;
@@ -21,18 +21,24 @@ impl Connection {
     /// Whether a command may be answered here although another node leads its group.
     pub(super) fn may_read_here(&self, spec: &Spec, view: &NodeView, group: GroupId) -> bool {
         let has_replica = |of: &engine::GroupSpec| of.replicas.contains(&view.node());
-        self.accepts_follower(spec) && view.with_group(group, has_replica) == Some(true)
+        self.accepts_follower(spec, view) && view.with_group(group, has_replica) == Some(true)
     }
 
     /// Whether a command is a READONLY client's read that is served under a lease, or forwarded.
     #[inline]
     pub(super) fn reads_under_lease(&self, spec: &Spec, view: &NodeView) -> bool {
-        self.accepts_follower(spec) && view.uses_read_leases()
+        self.accepts_follower(spec, view) && view.uses_read_leases()
     }
 
     #[inline]
-    fn accepts_follower(&self, spec: &Spec) -> bool {
-        self.session.read_only && self.session.transaction.is_none() && spec.has(READ)
+    fn accepts_follower(&self, spec: &Spec, view: &NodeView) -> bool {
+        self.session.read_only
+            && match self.session.transaction {
+                None => spec.has(READ),
+                Some(_) if !view.uses_read_leases() => false,
+                Some(_) if spec.role == Role::Exec => self.has_queued_only_reads(),
+                Some(_) => spec.has(READ),
+            }
     }
 
     pub(super) fn staleness_max(&self) -> u64 {

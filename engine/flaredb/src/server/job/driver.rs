@@ -131,7 +131,7 @@ impl<T> Jobs<T> {
     #[inline]
     pub(in crate::server) fn exclusive(&self) -> Option<&Job> {
         self.running.first().map(|running| &running.job).filter(|job| match job {
-            Job::Keyed(_) | Job::Script(_) | Job::Fence(_) => false,
+            Job::Keyed(_) | Job::Script(_) | Job::Combining(_) | Job::Fence(_) => false,
             Job::Blocking(_) => true,
             Job::FanOut(fan_out) => fan_out.is_exclusive(),
         })

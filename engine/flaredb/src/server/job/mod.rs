@@ -32,6 +32,7 @@ pub(super) use self::driver::{Finished, Jobs, is_job};
 pub(super) use self::fan_out::{FanOut, Request};
 pub(super) use self::fence::FenceJob;
 pub(super) use self::keyed::KeyedJob;
+use self::script::CombiningJob;
 pub(super) use self::script::{ScriptJob, is_changed, is_local_script, publish_messages};
 use crate::kv::distributed::Delegate;
 use crate::kv::hash;
@@ -126,6 +127,7 @@ pub(super) struct Outgoing {
 pub(super) enum Job {
     Keyed(Box<KeyedJob>),
     Script(Box<ScriptJob>),
+    Combining(Box<CombiningJob>),
     Blocking(Box<BlockingJob>),
     FanOut(Box<FanOut>),
     Fence(Box<FenceJob>),
@@ -153,6 +155,10 @@ impl Job {
                     .preferring_copies(prefers_copies);
                 Self::Script(Box::new(job.with_delegates(delegates)))
             }
+            op if !is_batch && CombiningJob::suits(&op, &run.slots, context.view()) => {
+                let (view, unix_ms) = (context.view(), context.unix_ms());
+                Self::Combining(Box::new(CombiningJob::new(op, run.slots, server, view, unix_ms)))
+            }
             op => {
                 let writes = if is_batch { run.shape.writes() } else { matches!(op, Op::Write(_)) };
                 let job = KeyedJob::new(op, run.slots, writes).with_batch(is_batch);
@@ -167,7 +173,7 @@ impl Job {
         match self {
             Self::Keyed(job) => job.set_yields(yields),
             Self::Script(job) => job.set_yields(yields),
-            Self::Blocking(_) | Self::FanOut(_) | Self::Fence(_) => {}
+            Self::Combining(_) | Self::Blocking(_) | Self::FanOut(_) | Self::Fence(_) => {}
         }
     }
 
@@ -175,6 +181,7 @@ impl Job {
     fn keys(&self) -> Option<Vec<&[u8]>> {
         match self {
             Self::Keyed(job) => Some(job.keys()),
+            Self::Combining(job) => Some(job.keys()),
             Self::Script(job) => job.commit_keys(),
             Self::Blocking(_) | Self::FanOut(_) | Self::Fence(_) => None,
         }
@@ -189,6 +196,7 @@ impl Job {
     pub(super) fn resume(&mut self, event: Event, round: &mut Round, cluster: Cluster<'_>) -> Next {
         let next = match (self, event) {
             (Self::Keyed(job), Event::Start) => job.start(cluster),
+            (Self::Combining(job), Event::Start) => job.start(cluster),
             (Self::Script(job), Event::Start) => job.start(cluster),
             (Self::Fence(job), Event::Start) => job.start(cluster),
             (Self::FanOut(job), Event::Start) => job.start(cluster),
@@ -213,6 +221,7 @@ impl Job {
     fn end_round(&mut self, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
         match self {
             Self::Keyed(job) => job.resume(outcomes, cluster),
+            Self::Combining(job) => job.resume(outcomes, cluster),
             Self::Script(job) => job.resume(outcomes, cluster),
             Self::Blocking(job) => job.resume(outcomes, cluster),
             Self::Fence(job) => job.resume(outcomes, cluster),

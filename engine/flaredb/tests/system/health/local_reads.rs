@@ -21,8 +21,16 @@ fn reads(key: &str, other: &str, value: &str) -> Vec<(String, Reply)> {
         (format!("MULTI;GET {other};GET {key};EXEC"), list(&["x", value])),
         (format!("EVAL_RO {SCRIPT} 1 {key}"), text(value)),
         (format!("EVAL_RO {SCRIPT} 2 {other} {key}"), text(value)),
+        (format!("EVAL {SCRIPT} 1 {key}"), text(value)),
+        (format!("SINTER {{{key}}}set {{{other}}}set"), list(&["b"])),
+        (format!("ZUNION 2 {{{key}}}set {{{other}}}set"), list(&["a", "b"])),
+        (format!("PFCOUNT {{{key}}}hll {{{other}}}hll"), Reply::Integer(2)),
+        (
+            format!("MULTI;SDIFF {{{key}}}set {{{other}}}set;GET {key};EXEC"),
+            Reply::List(vec![list(&["a"]), text(value)]),
+        ),
         (format!("KEYS {key}"), list(&[key])),
-        ("DBSIZE".to_owned(), Reply::Integer(2)),
+        ("DBSIZE".to_owned(), Reply::Integer(6)),
     ]
 }
 
@@ -62,7 +70,12 @@ fn every_kind_of_read_is_local_and_sees_acknowledged_writes() {
     let nodes = Monitored::start(cluster, &[]);
     let cluster = &nodes.cluster;
     let (key, other) = (cluster.key_of(1), cluster.key_of(2));
-    connect(cluster.standalone_addr(1)).run_ok(&format!("SET {other} x"));
+    let mut writer = connect(cluster.standalone_addr(1));
+    writer.run_ok(&format!("SET {other} x"));
+    for (tag, members) in [(&key, "a b"), (&other, "b")] {
+        writer.run_ok(&format!("SADD {{{tag}}}set {members}"));
+        writer.run_ok(&format!("PFADD {{{tag}}}hll {members}"));
+    }
     for node in 1..=3 {
         let mut reader = connect(cluster.standalone_addr(node));
         for kind in 0..reads(&key, &other, "").len() {
@@ -75,9 +88,16 @@ fn every_kind_of_read_is_local_and_sees_acknowledged_writes() {
         let replies = reader.pipeline(&[&get, &format!("INCR {key}"), &get]);
         assert_eq!(replies, [text("1"), Reply::Integer(2), text("2")]);
 
+        // A script that has only read so far writes once.
+        let eval = |name| format!("EVAL return(redis.call(ARGV[1],KEYS[1])) 1 {key} {name}");
+        let replies = ["get", "incr", "get"].map(|name| reader.run(&eval(name)));
+        assert_eq!(replies, [text("2"), Reply::Integer(3), text("3")]);
+
         let mut reader = connect(cluster.client(node));
         reader.run_ok("READONLY");
         wait_for_local_read((cluster, node), &mut reader, &key, |value| (get.clone(), text(value)));
+        let block = |value: &str| (format!("MULTI;{get};EXEC"), Reply::List(vec![text(value)]));
+        wait_for_local_read((cluster, node), &mut reader, &key, block);
     }
     let status = nodes.console(&["status"]).unwrap_or_else(|output| output);
     let (_, shares) = status.split_once("local reads").expect(&status);

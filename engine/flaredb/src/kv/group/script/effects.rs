@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::request::Request;
 use crate::kv::format::entry::{self, Step};
-use crate::kv::format::query;
+use crate::kv::format::{Answer, query};
 use crate::kv::partition::checked::{checked, is_checked};
 use crate::kv::partition::checks::Checks;
 use crate::kv::partition::verdict::Verdict;
@@ -21,6 +21,11 @@ pub(super) const HEAD_STEPS: usize = 2;
 
 /// The versions of keys, as WATCH compares them.
 pub(crate) type Versions = BTreeMap<Vec<u8>, [u8; 8]>;
+
+/// Returns false if the reply to an effects entry shows that it had no writes.
+pub(crate) fn may_have_written(reply: &[u8]) -> bool {
+    !matches!(Answer::decode(reply), Some(Answer::Answers(all)) if all.len() == HEAD_STEPS)
+}
 
 /// What a request has read and written.
 #[derive(Debug, Default)]

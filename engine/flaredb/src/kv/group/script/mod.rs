@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use engine::NodeView;
 
-pub(crate) use self::effects::Versions;
+pub(crate) use self::effects::{Versions, may_have_written};
 pub(crate) use self::guesses::Guesses;
 pub(crate) use self::needs::Needs;
 pub(super) use self::request::is_evaluated;

@@ -8,6 +8,7 @@
 //! Each run has a new read of all keys. One round suffices, because the commit validates the keys.
 //! Only a result that is not committed needs the second round.
 
+mod combining;
 mod discovery;
 mod evaluation;
 mod locks;
@@ -22,6 +23,7 @@ use bytes::Bytes;
 use engine::{Op, RequestError};
 use smallvec::smallvec;
 
+pub(super) use self::combining::CombiningJob;
 use self::evaluation::RunResult;
 use self::locks::LockGuard;
 pub(crate) use self::read_only::is_local_script;
@@ -31,7 +33,9 @@ use super::{Cluster, Delegates, KeyedJob, Next, Outcomes};
 use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
-use crate::kv::script::{Evaluated, KeyLimit, Message, Needs, Request, Scratch, Verdict, Versions};
+use crate::kv::script::{
+    Evaluated, KeyLimit, Message, Needs, Request, Scratch, Verdict, Versions, may_have_written,
+};
 use crate::kv::{ANSWER_BYTES_MAX, Answer};
 use crate::server::script_runner::ScriptRunner;
 use crate::slots::slot_of;
@@ -391,6 +395,14 @@ impl ScriptJob {
             Evaluated::Final(verdict) => return self.conclude(verdict, cluster),
             Evaluated::Commit { entry, .. } => entry,
         };
+        if self.prefers_copies && !self.has_locks() {
+            // It was expected only to read.
+            self.note_run(true, cluster);
+            self.prefers_copies = false;
+            if self.runs_on_leader(cluster) {
+                return self.start_over(cluster);
+            }
+        }
         match Envelope::of_entry(&entry).slots() {
             (keys, slots) if keys <= self.request().key_limit().named => {
                 self.commit(entry, slots, cluster)
@@ -402,6 +414,9 @@ impl ScriptJob {
     fn after_commit(&mut self, reply: Bytes, cluster: Cluster<'_>) -> Next {
         match Verdict::of_reply(&reply) {
             Some(verdict) => {
+                if matches!(verdict, Verdict::Done { .. }) && cluster.view.uses_read_leases() {
+                    self.note_run(may_have_written(&reply), cluster);
+                }
                 self.forget_locks();
                 self.needs_copies |= matches!(verdict, Verdict::NeedsKeys(_));
                 self.conclude(verdict, cluster)
