@@ -27,7 +27,17 @@ pub(crate) fn change_length(data: &Path, length: Duration) -> io::Result<()> {
     if length.is_zero() {
         return remove_durably(data, FILE);
     }
-    state_file::replace(data, FILE, format!("{}\n", length.as_millis()).as_bytes())
+    match state_file::replace(data, FILE, format!("{}\n", length.as_millis()).as_bytes()) {
+        // A node must start on a full disk. A longer length is safe, and so is an empty file,
+        // which needs no space and counts as unreadable.
+        Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            if previous < length {
+                fs::File::create(data.join(FILE))?.sync_all()?;
+            }
+            super::sync(data)
+        }
+        result => result,
+    }
 }
 
 fn stored_length(data: &Path) -> Duration {
@@ -53,5 +63,17 @@ mod tests {
         assert!(!file.exists());
         fs::write(&file, "x").unwrap();
         assert_eq!(stored_length(data), UNKNOWN_LENGTH);
+    }
+
+    #[test]
+    fn a_full_disk_allows_the_start_and_never_shortens_the_next_wait() {
+        let ms = Duration::from_millis;
+        for (previous, stored) in [(0, UNKNOWN_LENGTH), (1, UNKNOWN_LENGTH), (3, ms(3))] {
+            let dir = tempfile::tempdir().unwrap();
+            change_length(dir.path(), ms(previous)).unwrap();
+            std::os::unix::fs::symlink("/dev/full", dir.path().join("PROMISES.new")).unwrap();
+            change_length(dir.path(), ms(2)).unwrap();
+            assert_eq!(stored_length(dir.path()), stored);
+        }
     }
 }
