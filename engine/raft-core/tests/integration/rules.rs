@@ -9,6 +9,7 @@ mod handover;
 mod hostile;
 mod mem_storage;
 mod pending;
+mod promises;
 mod quiet;
 mod silence;
 mod storage;
