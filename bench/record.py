@@ -131,6 +131,8 @@ def deployed_figures(result: Json) -> Figures:
             sys.exit(f"{what} of {who} failed: {row['errors']['first']}")
         figures[what, who] = row["per_second"]
         figures[f"{what}, p99", who] = row["p99_ms"]
+        if row.get("per_cpu_second"):
+            figures[f"{what}, per CPU-second", who] = row["per_cpu_second"]
     return figures
 
 

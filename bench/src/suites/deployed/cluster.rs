@@ -29,15 +29,17 @@ impl<'a> Deployment<'a> {
         Groups(groups): Groups,
     ) -> Result<Self, BenchError> {
         let peer = match system {
-            System::Flaredb => Peer::Flaredb,
+            System::Flaredb | System::FlaredbLeases => Peer::Flaredb,
             System::Redis => Peer::RedisWaitaof,
             System::Chainfire => Peer::Chainfire,
             System::Etcd => Peer::Etcd,
         };
         let groups = groups.map(|groups| format!("groups = {groups}")).unwrap_or_default();
-        let setup = args.nodes.with_settings(peer, &format!("cores = {}\n{groups}", args.cores));
+        let leases = if system == System::FlaredbLeases { "read_leases = true" } else { "" };
+        let settings = format!("cores = {}\n{groups}\n{leases}", args.cores);
+        let setup = args.nodes.with_settings(peer, &settings);
         let deployment = Self { args, system, cluster: Cluster::start(args.network.apply(setup))? };
-        if system == System::Flaredb {
+        if system.is_flaredb() {
             deployment.cluster.wait_for_idle_disk();
             deployment.wait_for_balance()?;
         }
@@ -62,14 +64,14 @@ impl<'a> Deployment<'a> {
     /// Returns the number of groups that a FlareDB cluster reports.
     pub(super) fn groups(&self) -> Result<Option<u64>, BenchError> {
         let read = || Ok(self.cluster.metric("cluster_groups")?[0][0]);
-        (self.system == System::Flaredb).then(read).transpose()
+        self.system.is_flaredb().then(read).transpose()
     }
 
     fn plan(&self, row: &Row) -> Plan {
         let Self { args, system, .. } = *self;
         let replicas =
             if system == System::Redis { usize::from(args.network.nodes / 2) } else { 0 };
-        let order_by_key = system == System::Flaredb && args.order == Order::Key;
+        let order_by_key = system.is_flaredb() && args.order == Order::Key;
         let prepare = || Arc::new(row.prepare(args.clients.into(), replicas, order_by_key));
         Plan {
             prepared: system.speaks_resp().then(prepare),
@@ -85,7 +87,10 @@ impl<'a> Deployment<'a> {
         if !self.system.speaks_resp() && plan.shape.workload.reads() {
             load::fill(target, &plan)?;
         }
-        let names = self.args.counters.iter().filter(|_| self.system == System::Flaredb);
+        if let Some(fill) = row.fill_plan() {
+            load::fill(target, &fill)?;
+        }
+        let names = self.args.counters.iter().filter(|_| self.system.is_flaredb());
         let before: Vec<_> = names
             .map(|name| Ok((name, self.cluster.metric(name)?)))
             .collect::<Result<_, BenchError>>()?;

@@ -27,25 +27,33 @@ const EXAMPLES: &str = "Examples:
   bench deployed --table rates --bullmq --dir /var/lib/flaredb
   bench deployed --table latency --rtt 20 --groups default
   bench deployed --row mset-own,incr-p16 --order key --counters commands,proposals
+  bench deployed --target flaredb,flaredb-leases,redis --table rates --row get,mix-95
   bench deployed --target chainfire,etcd --nodes 5 --rtt 0.5";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 enum System {
     Flaredb,
+    /// FlareDB with `read_leases = true`.
+    FlaredbLeases,
     Redis,
     Chainfire,
     Etcd,
 }
 
 impl System {
+    fn is_flaredb(self) -> bool {
+        matches!(self, Self::Flaredb | Self::FlaredbLeases)
+    }
+
     fn speaks_resp(self) -> bool {
-        matches!(self, Self::Flaredb | Self::Redis)
+        self.is_flaredb() || self == Self::Redis
     }
 
     fn name(self) -> &'static str {
         match self {
             Self::Flaredb => "FlareDB",
+            Self::FlaredbLeases => "FlareDB, leases",
             Self::Redis => "Redis",
             Self::Chainfire => "ChainFire",
             Self::Etcd => "etcd",
@@ -137,7 +145,7 @@ impl DeployedArgs {
     fn selects(&self, system: System, row: &Row) -> bool {
         let (is_implied, is_supported) = match row.name {
             // BullMQ sends no WAIT, so Redis would not wait for its replicas.
-            BULLMQ => (self.bullmq, system == System::Flaredb),
+            BULLMQ => (self.bullmq, system.is_flaredb()),
             _ => (self.row.is_empty(), system.speaks_resp() || row.etcd_workload().is_some()),
         };
         let is_named = self.row.iter().any(|name| name == row.name);
@@ -157,7 +165,7 @@ pub(crate) fn run(args: &DeployedArgs) -> Result<Report, BenchError> {
     println!("RTT      {rtt:.2} ms; measured without load: {idle:.2} ms");
     let (mut report, mut entries) = (Report::default(), Vec::new());
     for &system in &args.target {
-        let counts = if system == System::Flaredb { &args.groups[..] } else { &[Groups(None)] };
+        let counts = if system.is_flaredb() { &args.groups[..] } else { &[Groups(None)] };
         for &groups in counts {
             let deployment = Deployment::start(args, system, groups)?;
             let groups = deployment.groups()?;

@@ -29,6 +29,8 @@ impl Counter {
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Figures {
     per_second: Option<f64>,
+    /// Commands per CPU-second of all servers.
+    per_cpu_second: Option<f64>,
     server_cpus: Option<f64>,
     /// The load generator and the relay.
     bench_cpus: Option<f64>,
@@ -48,7 +50,13 @@ impl Figures {
     }
 
     pub(super) fn with_rate(self, rate: f64, [servers, bench]: [f64; 2]) -> Self {
-        Self { per_second: Some(rate), server_cpus: Some(servers), bench_cpus: Some(bench), ..self }
+        Self {
+            per_second: Some(rate),
+            per_cpu_second: (servers > 0.0).then(|| rate / servers),
+            server_cpus: Some(servers),
+            bench_cpus: Some(bench),
+            ..self
+        }
     }
 
     pub(super) fn add_counter(&mut self, counter: Counter) {
@@ -98,15 +106,22 @@ impl Entry {
     }
 
     fn cells(&self, entries: &[Self], rtt_ms: f64) -> Cells {
-        let Figures { per_second, mean_ms, p50_ms, p99_ms, .. } = self.figures;
+        let Figures { per_second, per_cpu_second, mean_ms, p50_ms, p99_ms, .. } = self.figures;
         let trips = |ms: Option<f64>| ms.filter(|_| rtt_ms > 0.0).map(|ms| ms / rtt_ms);
-        let mut baselines = entries.iter().filter(|it| (it.row, it.groups) == (self.row, Some(1)));
-        let one_group = baselines.find_map(|it| it.figures.per_second);
-        let ratio = per_second.zip(one_group).map(|(rate, one_group)| rate / one_group);
+        let ratio = |system: System, groups: Option<u64>, figure: fn(&Figures) -> Option<f64>| {
+            let wanted = (system, groups, self.table, self.row);
+            let other =
+                entries.iter().find(|it| (it.system, it.groups, it.table, it.row) == wanted)?;
+            Some(figure(&self.figures)? / figure(&other.figures)?)
+        };
+        let to_one_group = ratio(self.system, Some(1), |it| it.per_second);
         Cells::new("system", self.system_name())
             .text("row", self.row)
             .number("per sec", per_second)
-            .number("× 1 group", ratio.filter(|_| self.groups > Some(1)))
+            .number("× 1 group", to_one_group.filter(|_| self.groups > Some(1)))
+            .number("× Redis", ratio(System::Redis, None, |it| it.per_second))
+            .number("per CPU-s", per_cpu_second)
+            .number("× Redis per CPU-s", ratio(System::Redis, None, |it| it.per_cpu_second))
             .number("mean ms", mean_ms)
             .number("p50 ms", p50_ms)
             .number("p99 ms", p99_ms)
