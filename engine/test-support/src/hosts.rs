@@ -25,6 +25,10 @@ fn address(host: usize) -> Ipv4Addr {
     Ipv4Addr::new(198, 18, 0, if host == 0 { 254 } else { host as u8 })
 }
 
+fn relay_port(host: usize) -> u16 {
+    PEER_PORT + host as u16
+}
+
 /// Three hosts, numbered from 1 as nodes are, and one for the test itself.
 #[derive(Clone, Debug)]
 pub struct Hosts {
@@ -79,6 +83,11 @@ impl Hosts {
         (1..=3).map(|host| SocketAddr::from((address(host), PEER_PORT))).collect()
     }
 
+    /// Returns an address on host 0 for a [relay](crate::slow_links) to each node.
+    pub fn relays() -> Vec<SocketAddr> {
+        (1..=3).map(|host| SocketAddr::from((address(0), relay_port(host)))).collect()
+    }
+
     /// Returns the client address of each node.
     pub fn clients() -> Vec<SocketAddr> {
         (1..=3).map(|host| SocketAddr::from((address(host), CLIENT_PORT))).collect()
@@ -87,6 +96,9 @@ impl Hosts {
     /// Drops all packets from one host to another. The opposite direction is unaffected.
     pub fn cut(&self, from: usize, to: usize) {
         self.drop_packets(from, to, "");
+        // A relayed connection is cut between the node that opened it and the other one's relay.
+        self.drop_packets(from, 0, &format!("tcp dport {}", relay_port(to)));
+        self.drop_packets(0, to, &format!("tcp sport {}", relay_port(from)));
     }
 
     /// Drops the packets of over 1,400 bytes between two hosts, as a link with a wrong MTU does.
@@ -133,7 +145,7 @@ impl Hosts {
 
     /// Undoes every [cut](Self::cut) and all packet loss.
     pub fn heal(&self) {
-        for host in 1..=3 {
+        for host in 0..=3 {
             // Adding the table first avoids an error if nothing was cut.
             self.nft(host, &format!("add table ip {TABLE}\ndelete table ip {TABLE}\n"));
         }

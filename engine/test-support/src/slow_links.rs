@@ -1,4 +1,4 @@
-//! TCP relays on loopback that act as links of 100 Mbit/s with deep buffers, or only add a delay.
+//! TCP relays that act as links of 100 Mbit/s with deep buffers, or only add a delay.
 //!
 //! Each direction of each connection has that rate. Nothing is dropped: a full buffer blocks the
 //! sender. A node advertises the address of its relay, and binds another one with `listen_peer`.
@@ -72,19 +72,30 @@ impl SlowLinks {
     /// Listens on the advertised peer addresses.
     #[must_use]
     pub fn start(peers: &[SocketAddr]) -> Self {
-        Self::listen(peers, Shared::default())
+        Self::listen(peers, addresses(peers.len()), Shared::default())
     }
 
     /// Like [`Self::start`], but the links have a round-trip time and no rate limit.
     #[must_use]
     pub fn with_round_trip(peers: &[SocketAddr], round_trip: Duration) -> Self {
-        let links = Self::listen(peers, Shared { delay: round_trip / 2, ..Shared::default() });
+        Self::in_front_of(addresses(peers.len()), peers, round_trip)
+    }
+
+    /// Like [`Self::with_round_trip`], for nodes that bind `targets`, which may be on other hosts.
+    #[must_use]
+    pub fn in_front_of(
+        targets: Vec<SocketAddr>,
+        peers: &[SocketAddr],
+        round_trip: Duration,
+    ) -> Self {
+        let shared = Shared { delay: round_trip / 2, ..Shared::default() };
+        let links = Self::listen(peers, targets, shared);
         links.lift_rate_limit();
         links
     }
 
-    fn listen(peers: &[SocketAddr], shared: Shared) -> Self {
-        let (shared, targets) = (Arc::new(shared), addresses(peers.len()));
+    fn listen(peers: &[SocketAddr], targets: Vec<SocketAddr>, shared: Shared) -> Self {
+        let shared = Arc::new(shared);
         let mut listeners = Vec::new();
         for (peer, &target) in peers.iter().zip(&targets) {
             let listener = TcpListener::bind(peer).unwrap();

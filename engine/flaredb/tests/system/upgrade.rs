@@ -1,6 +1,8 @@
 //! A rolling upgrade under load, followed by a transaction, a script and a split. Without
 //! `OLD_BIN_DIR` the upgrade is a rolling restart of this build.
 
+mod read_leases;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;

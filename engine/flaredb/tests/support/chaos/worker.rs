@@ -196,6 +196,25 @@ fn run_pipelined(client: usize, shared: &Shared) -> Log {
     log
 }
 
+/// Reads from one node. No write blocks it, so it keeps reading there while the node is cut off.
+fn run_reader(client: usize, shared: &Shared) -> Log {
+    let mut rng = Rng::new(shared.seed, 1 + client as u64);
+    let node = shared.nodes[client % shared.nodes.len()];
+    let (mut cluster, mut log) = (ClusterClient::new(&[node]), Log::default());
+    while !shared.end.load(Ordering::Relaxed) {
+        let (_, key) = key(&mut rng, shared.now());
+        let read = Operation::new(client, shared.now(), Action::Get);
+        let outcome = cluster.attempt(node, &key, &["GET", &key], Duration::from_millis(250));
+        let ended = shared.now();
+        if matches!(outcome, Outcome::Known(_)) {
+            shared.served_at[client].store(ended, Ordering::Relaxed);
+        }
+        log.record(&key, read, outcome, ended);
+        thread::sleep(Duration::from_micros(rng.below(4000)));
+    }
+    log
+}
+
 /// The running clients. They stop when this is dropped.
 pub(crate) struct Load {
     shared: Arc<Shared>,
@@ -209,12 +228,34 @@ impl Load {
 
     /// Like [`Self::start`], for a history that started at `began`.
     pub(crate) fn resume(cluster: &Cluster, seed: u64, clients: usize, began: Instant) -> Self {
-        let (nodes, end) = (cluster.layout.clients.clone(), AtomicBool::new(false));
+        Self::spawn(cluster.layout.clients.clone(), seed, clients, 0, began)
+    }
+
+    /// Like [`Self::start`], on the standalone ports, each of which also gets a read-only client.
+    pub(crate) fn start_standalone(cluster: &Cluster, seed: u64, clients: usize) -> Self {
+        let nodes = &cluster.layout.standalone;
+        Self::spawn(nodes.clone(), seed, clients, nodes.len(), Instant::now())
+    }
+
+    fn spawn(
+        nodes: Vec<SocketAddr>,
+        seed: u64,
+        writers: usize,
+        readers: usize,
+        began: Instant,
+    ) -> Self {
+        let (clients, end) = (writers + readers, AtomicBool::new(false));
         let served_at = (0..clients).map(|_| AtomicU64::new(0)).collect();
         let shared = Arc::new(Shared { seed, began, end, nodes, served_at });
-        let spawn = |client| {
+        let spawn = |client: usize| {
             let shared = Arc::clone(&shared);
-            let run = if client % PIPELINING_EVERY == 0 { run_pipelined } else { run_sequential };
+            let run: fn(usize, &Shared) -> Log = if client >= writers {
+                run_reader
+            } else if client % PIPELINING_EVERY == 0 {
+                run_pipelined
+            } else {
+                run_sequential
+            };
             thread::spawn(move || run(client, &shared))
         };
         Self { clients: (0..clients).map(spawn).collect(), shared }
