@@ -199,6 +199,23 @@ pub fn set(plant: Option<Plant>) {
     });
 }
 
+#[cfg(feature = "planted-bugs")]
+thread_local! {
+    static HAS_SHORT_STEPS: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
+/// Makes the calling thread copy values between groups one field at a time. This is not a bug: the
+/// state after an entry must not depend on it.
+#[cfg(feature = "planted-bugs")]
+pub fn set_short_steps(is_enabled: bool) {
+    HAS_SHORT_STEPS.set(is_enabled);
+}
+
+#[cfg(feature = "planted-bugs")]
+pub(crate) fn has_short_steps() -> bool {
+    HAS_SHORT_STEPS.get()
+}
+
 /// Enables one bug in the autopilot, or none, on the calling thread.
 #[cfg(feature = "planted-bugs")]
 pub fn set_autopilot(plant: Option<AutopilotPlant>) {

@@ -101,6 +101,12 @@ impl<'a> ApplyBatch<'a> {
         Self::within(Slice::Unlimited, entries, replies)
     }
 
+    /// Like [`ApplyBatch::new`], but the batch ends after one entry or step. For simulations.
+    #[doc(hidden)]
+    pub fn with_one_step(entries: &'a [Entry], replies: &'a mut Replies) -> Self {
+        Self::within(Slice::Steps(1), entries, replies)
+    }
+
     /// Like [`ApplyBatch::new`], but the batch also ends when `slice` is spent.
     #[inline(always)]
     pub(crate) fn within(slice: Slice, entries: &'a [Entry], replies: &'a mut Replies) -> Self {

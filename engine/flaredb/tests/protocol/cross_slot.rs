@@ -11,6 +11,7 @@ mod permits;
 mod resend;
 mod round_trips;
 mod scripts;
+mod steps;
 mod values;
 mod work;
 

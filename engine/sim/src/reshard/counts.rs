@@ -49,6 +49,7 @@ counts! {
         Parts "incomplete parts",
         AtPart "crashes at one",
         PartRestores "snapshots restored with parts",
+        Pauses "pauses within an entry",
     }
     "clients" {
         Moved "moved",

@@ -43,29 +43,63 @@ impl ObservedKv {
         let mut replies = Replies::default();
         self.kv.apply(&mut ApplyBatch::new(entries, &mut replies));
         for (place, entry) in entries.iter().enumerate() {
-            let is_due = entry.id.index.0 % DIGEST_EVERY == 0 && place + 1 == entries.len();
-            self.applied.borrow_mut().push(AppliedEntry {
-                group: self.group,
-                id: entry.id,
-                data: crate::hash(&entry.data),
-                digest: is_due.then(|| self.kv.digest()),
-                changes: Vec::new(),
-            });
+            self.report(entry, place + 1 == entries.len());
         }
         replies
+    }
+
+    /// Takes one short step of an entry. Returns its replies, and whether the entry is complete.
+    fn apply_step(&mut self, entry: &Entry) -> (Replies, bool) {
+        let mut replies = Replies::default();
+        let mut batch = ApplyBatch::with_one_step(std::slice::from_ref(entry), &mut replies);
+        flaredb::plant::set_short_steps(true);
+        self.kv.apply(&mut batch);
+        flaredb::plant::set_short_steps(false);
+        let is_complete = batch.remaining() == 0;
+        if is_complete {
+            self.report(entry, true);
+        }
+        (replies, is_complete)
+    }
+
+    /// Reports an applied entry. `is_latest` means that the state includes no later one.
+    fn report(&self, entry: &Entry, is_latest: bool) {
+        let is_due = entry.id.index.0 % DIGEST_EVERY == 0 && is_latest;
+        self.applied.borrow_mut().push(AppliedEntry {
+            group: self.group,
+            id: entry.id,
+            data: crate::hash(&entry.data),
+            digest: is_due.then(|| self.kv.digest()),
+            changes: Vec::new(),
+        });
     }
 }
 
 impl StateMachine for ObservedKv {
     /// The first replica to reach an entry applies it alone, so that the checker sees every state.
-    /// The others keep the engine's batches.
+    /// The others keep the engine's batches. With short slices they also pause within entries, and
+    /// must reach the digest of the first replica, which does not.
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) {
+        let has_short_slices = self.ownership.borrow().has_short_slices;
         let mut commands = Vec::from_iter(batch.upcoming()).into_iter();
         let mut replies = Vec::new().into_iter();
         let (mut deferred, mut completed) = (Vec::new(), Vec::new());
-        while let Some((id, _, reply)) = batch.next_entry() {
+        while let Some((id, command, reply)) = batch.next_entry() {
             if replies.len() == 0 {
                 let known = self.ownership.borrow().applied_from(self.group, id, commands.len());
+                if has_short_slices && !known.is_empty() {
+                    let (step, is_complete) = self.apply_step(&Entry::command(id, command.clone()));
+                    deferred.extend_from_slice(step.deferred());
+                    completed.extend_from_slice(step.completed());
+                    if is_complete {
+                        reply.extend_from_slice(step.reply(0));
+                        commands.next();
+                    } else {
+                        self.ownership.borrow_mut().paused();
+                        batch.repeat_entry();
+                    }
+                    continue;
+                }
                 let ids: &[LogId] = if known.is_empty() { &[id] } else { &known };
                 let entries = ids.iter().zip(&mut commands);
                 let entries =

@@ -154,6 +154,11 @@ impl OwnershipCheck {
         self.groups.insert(group, Group { log: Vec::new(), ownership });
     }
 
+    /// A replica has ended a step in the middle of an entry.
+    pub(super) fn paused(&mut self) {
+        self.findings.counts.add(Count::Pauses);
+    }
+
     /// A node has restored a snapshot.
     pub(super) fn restored(&mut self, kv: &Kv) {
         self.findings.counts.add_if(!kv.ownership().is_idle(), Count::Restores);

@@ -47,6 +47,18 @@ fn stalls_and_short_slices_break_no_invariant() {
 }
 
 #[test]
+fn replicas_that_pause_within_entries_agree_with_the_others() {
+    let mut scenario = Scenario::default().with_transactions(true);
+    scenario.stalls = true;
+    let has_paused = (0..20).any(|seed| {
+        let ran = scenario.run(seed);
+        assert_eq!(ran.report.failure, None, "seed {seed}");
+        ran.reshard.iter().any(|count| matches!(count, (_, "pauses within an entry", 1..)))
+    });
+    assert!(has_paused);
+}
+
+#[test]
 fn all_features_hold_with_short_turns() {
     let (whole, mut short) = (Scenario::default().combined(), Scenario::default().combined());
     short.short_turns = true;

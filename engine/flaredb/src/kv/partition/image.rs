@@ -29,6 +29,15 @@ const PLACEHOLDER_DEADLINE: u64 = u64::MAX - (1 << 60);
 /// The fields or pages that one step reads, merges or stores.
 pub(in crate::kv) const STEP_FIELDS: usize = 1024;
 
+/// Returns [`STEP_FIELDS`], unless the simulator has lowered it to suit its small values.
+pub(in crate::kv) fn step_fields() -> usize {
+    #[cfg(feature = "planted-bugs")]
+    if crate::plant::has_short_steps() {
+        return 1;
+    }
+    STEP_FIELDS
+}
+
 /// The image of a hash or collection, divided before its first field.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::kv) struct SplitImage<'a> {

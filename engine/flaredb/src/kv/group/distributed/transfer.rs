@@ -15,7 +15,7 @@ use super::participant::{Data, STORE};
 use super::plan::FETCH_VALUE;
 use crate::kv::format::codec::Reader;
 use crate::kv::group::Kv;
-use crate::kv::partition::image::{ImageBuilder, STEP_FIELDS, Storing};
+use crate::kv::partition::image::{ImageBuilder, Storing, step_fields};
 
 /// The finished builders, by key.
 pub(super) type Images = BTreeMap<Vec<u8>, ImageBuilder>;
@@ -55,7 +55,7 @@ pub(in crate::kv) struct EntryRest {
 /// Returns the position of the images with which `work` ends, if they may need several steps.
 fn start_of_images(work: &[u8]) -> Option<usize> {
     // A field takes at least three bytes.
-    let is_long = |start: usize| work.len() - start > 3 * STEP_FIELDS;
+    let is_long = |start: usize| work.len() - start > 3 * step_fields();
     let (mut reader, mut start) = (Reader(work), 0);
     while is_long(start) && !reader.is_empty() {
         if reader.bytes()?.first() != Some(&STORE) {
@@ -110,7 +110,7 @@ impl Data<'_> {
             pending.extend(ImageBuilder::new(partition, key).map(|it| (key.to_vec(), it)));
         }
         let room = limits.fetched_bytes;
-        (fields > STEP_FIELDS).then_some(Vote { pending, built: Images::new(), room })
+        (fields >= step_fields()).then_some(Vote { pending, built: Images::new(), room })
     }
 
     /// Takes a step of [`Participant::commit`].
@@ -124,7 +124,7 @@ impl Data<'_> {
                 Commit { result: self.commit(&work[..offset]), offset, storing: None }
             }
         };
-        let (mut items, mut budget) = (Reader(&work[commit.offset..]), STEP_FIELDS);
+        let (mut items, mut budget) = (Reader(&work[commit.offset..]), step_fields());
         while let Some([STORE, operands @ ..]) = items.bytes() {
             budget -= self.store_some(operands, &mut commit.storing, budget).unwrap_or(0);
             if commit.storing.is_some() {

@@ -12,6 +12,7 @@ mod long_strings;
 mod mail;
 mod model;
 mod transfers;
+mod watch_cost;
 mod watches;
 
 use bytes::Bytes;

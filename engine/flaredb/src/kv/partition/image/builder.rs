@@ -10,7 +10,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{STEP_FIELDS, read_field};
+use super::{read_field, step_fields};
 use crate::kv::format::codec::Reader;
 use crate::kv::partition::Partition;
 
@@ -74,7 +74,7 @@ impl ImageBuilder {
     /// Returns the new value of `counted_bytes`.
     fn add_run(&mut self, partition: &Partition, from: u64, bytes_max: usize) -> Option<usize> {
         let (mut records, mut run, before) = (Vec::new(), Vec::new(), self.counted_bytes?);
-        self.next = partition.fields.page(self.hash, from, STEP_FIELDS, |record| {
+        self.next = partition.fields.page(self.hash, from, step_fields(), |record| {
             records.push(record);
             ControlFlow::Continue(())
         });
@@ -87,7 +87,7 @@ impl ImageBuilder {
 
     fn merge_some(&mut self) {
         self.image.reserve_exact(self.run_bytes);
-        for _ in 0..STEP_FIELDS {
+        for _ in 0..step_fields() {
             let Some(Reverse(Run { first_bytes, fields, .. })) = self.runs.pop() else { return };
             self.image.extend_from_slice(&fields[..first_bytes]);
             self.run_bytes -= first_bytes;
@@ -114,14 +114,14 @@ mod tests {
     #[test]
     fn the_image_and_its_limit_are_those_of_one_step() {
         let mut partition = Partition::scratch(1, 1);
-        for n in 0..3 * STEP_FIELDS {
+        for n in 0..3 * step_fields() {
             let (name, life) =
                 (format!("{n:04}"), [Life::Forever, Life::In(5), Life::In(500)][n % 3]);
             let entry = hash_set_for(1, b"h", [name.as_bytes(), &b"v"[..]].into_iter(), life, None);
             partition.write_speculatively(&entry, &mut Vec::new());
         }
         partition.clock.now = 100;
-        let counted = 2 + 2 * STEP_FIELDS * (4 + 1 + 3);
+        let counted = 2 + 2 * step_fields() * (4 + 1 + 3);
         for (bytes_max, steps) in [(0, 1), (counted - 1, 3), (counted, 5)] {
             let mut builder = ImageBuilder::new(&partition, b"h").unwrap();
             assert_eq!((1..10).find(|_| builder.step(&partition, bytes_max)), Some(steps));
