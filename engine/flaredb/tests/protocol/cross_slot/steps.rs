@@ -3,7 +3,6 @@
 use engine::{ApplyBatch, Entry, GroupId, Replies, StateMachine};
 
 use crate::common::Host;
-use crate::common::commands::fill;
 
 /// Applies the log of a group to a new replica. Returns the most slices that one entry took.
 fn replay_in_slices(host: &Host, index: usize) -> usize {
@@ -27,7 +26,8 @@ fn a_large_hash_moves_between_groups_over_several_slices() {
     for command in ["RENAME bar foo", "COPY bar foo"] {
         let mut host = Host::new(2);
         let mut client = host.connect_standalone();
-        fill(&mut host, &mut client, "HSET bar", "# v", 4000);
+        let pairs = Vec::from_iter((0..4000).map(|n| format!("{n} v"))).join(" ");
+        assert_eq!(client.text(&mut host, &format!("HSET bar {pairs}")), ":4000");
         client.text(&mut host, command);
         assert_eq!(client.text(&mut host, "HLEN foo"), ":4000");
         let slices = [0, 1].map(|index| replay_in_slices(&host, index));
