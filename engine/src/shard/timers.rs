@@ -28,7 +28,7 @@ impl<S: Storage> Shard<S> {
             self.preferences.next_deadline(),
             self.lagging_leaders.next_deadline(),
             self.follower_reads.next_deadline(),
-            self.leases.next_deadline(),
+            self.leases.next_deadline().filter(|_| !self.failed),
             self.disk.next_deadline(),
             self.next_machine_deadline(),
             self.next_stall_check(),

@@ -15,7 +15,7 @@ pub enum LeaseObstacle {
     Disabled,
     /// This node is shutting down.
     Stopping,
-    /// A connected peer runs a release before 0.1.3.
+    /// A peer ran a release before 0.1.3 when it last connected.
     OldPeer,
     /// This node is impaired or was so recently. It has leases only for the groups that it leads.
     Impaired,

@@ -1,5 +1,7 @@
 //! Finds out whether a group's unapplied entries may change the reply to a query.
 
+use std::collections::VecDeque;
+
 use raft_core::{Entry, EntryKind, Index, RaftCore, Storage};
 
 use crate::api::footprint::Footprint;
@@ -18,8 +20,9 @@ pub(super) struct PendingWrites {
     keys: IdMap<u64, Index>,
     /// The last entry that may change anything.
     everything: Index,
-    /// The latest time to which an entry advances the state machine's clock.
-    clock: Option<u64>,
+    /// The entries that advance the state machine's clock further than any later one, with their
+    /// times. The first has the latest time.
+    clocks: VecDeque<(Index, u64)>,
     scratch: Footprint,
 }
 
@@ -32,8 +35,9 @@ impl PendingWrites {
         (applied, last): (Index, Index),
         query: &[u8],
     ) -> bool {
-        if self.examined <= applied {
-            (self.examined, self.clock) = (applied, None);
+        self.examined = self.examined.max(applied);
+        while self.clocks.front().is_some_and(|(index, _)| *index <= applied) {
+            self.clocks.pop_front();
         }
         if self.examined < last {
             let is_bounded = last.0 - applied.0 <= PENDING_MAX as u64;
@@ -51,14 +55,17 @@ impl PendingWrites {
         self.scratch.clear();
         machine.query_footprint(query, &mut self.scratch);
         let is_changed = |hash| self.keys.get(&hash).is_some_and(|index| *index > applied);
-        self.scratch.is_affected(self.clock, is_changed)
+        self.scratch.is_affected(self.clocks.front().map(|(_, time)| *time), is_changed)
     }
 
     fn add(&mut self, machine: &dyn StateMachine, entry: &Entry, applied: Index) {
         self.scratch.clear();
         machine.command_footprint(&entry.data, &mut self.scratch);
-        self.clock = self.clock.max(self.scratch.clock());
         let index = entry.id.index;
+        if let Some(time) = self.scratch.clock() {
+            self.clocks.truncate(self.clocks.partition_point(|(_, earlier)| *earlier > time));
+            self.clocks.push_back((index, time));
+        }
         let Some(hashes) = self.scratch.hashes().filter(|it| it.len() <= PENDING_MAX) else {
             self.everything = index;
             return;

@@ -95,7 +95,10 @@ impl<S: Storage> Shard<S> {
     /// Promises to and from the peer keep running.
     pub(super) fn remove_lease_peer(&mut self, peer: PeerShard) {
         if self.leases.peers.remove(&peer).is_some() {
-            self.leases.inbox.retain(|(from, ..)| *from != peer);
+            // A grant must not reach a later run of the peer. Its last releases still count.
+            self.leases
+                .inbox
+                .retain(|(from, .., it)| *from != peer || *it == LeaseMessage::Release);
             self.update_lease_obstacle();
         }
     }
@@ -144,15 +147,17 @@ impl<S: Storage> Shard<S> {
         if !self.uses_leases() {
             return;
         }
-        let has_peer = |support| self.leases.peers.values().any(|it| *it == support);
+        let is_member = |node: &NodeId| self.view.node_spec(*node).is_some();
+        let has_old_peer = self.leases.old_nodes.iter().any(is_member);
+        let has_disabled_peer = self.leases.peers.values().any(|it| *it == Support::Disabled);
         let is_impaired =
             self.monitor.impairment().is_some() || self.monitor.penalty() != Penalty::default();
         let obstacles = [
             (self.leases.is_stopping, LeaseObstacle::Stopping),
-            (has_peer(Support::Old), LeaseObstacle::OldPeer),
+            (has_old_peer, LeaseObstacle::OldPeer),
             (is_impaired, LeaseObstacle::Impaired),
             (self.leases.held.is_refused(self.now), LeaseObstacle::Refused),
-            (has_peer(Support::Disabled), LeaseObstacle::PeerDisabled),
+            (has_disabled_peer, LeaseObstacle::PeerDisabled),
         ];
         let obstacle = obstacles.into_iter().find_map(|(applies, it)| applies.then_some(it));
         if std::mem::replace(&mut self.leases.obstacle, obstacle) != obstacle {
