@@ -25,6 +25,7 @@ mod participant;
 mod plan;
 mod probe;
 mod read;
+mod routes;
 mod script_locks;
 mod transfer;
 mod trial;

@@ -15,6 +15,7 @@ use engine::{GroupId, Op, Part};
 use super::limits::Limits;
 use super::merge::{LOST, Merge};
 use super::probe::Probed;
+use super::routes::Routes;
 use crate::kv::format::answer::{ArrayWriter, changed, error, integer, is_error};
 use crate::kv::format::begin_options::BeginOptions;
 use crate::kv::format::codec::{Reader, put_bytes, put_varint, start};
@@ -79,10 +80,7 @@ pub(crate) struct Plan<'a> {
     pub(super) fetched: BTreeMap<&'a [u8], &'static [u8]>,
     /// Each key with the encoded read whose answer its owner votes with.
     pub(super) probes: Vec<(&'a [u8], Vec<u8>)>,
-    /// The owner of each slot, as an index into `groups`. Sorted by slot.
-    routes: Vec<(u16, usize)>,
-    /// In ascending order.
-    groups: Vec<GroupId>,
+    routes: Routes,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -139,7 +137,7 @@ impl<'a> Plan<'a> {
         };
         let mut out = start(operation, stamp, op.bytes() + 64 + 4 * routes.len());
         options.into_iter().for_each(|options| options.encode(&mut out));
-        put_bytes(&mut out, &step_of(op).encode());
+        step_of(op).append_to(&mut out);
         for (slot, group) in routes {
             put_varint(&mut out, u64::from(*slot));
             put_varint(&mut out, group.0);
@@ -152,17 +150,19 @@ impl<'a> Plan<'a> {
         let (operands, flags) = CopyFlags::split(operands);
         let (options, operands) = BeginOptions::split(operands);
         let mut reader = Reader(operands);
-        let (request, mut routes) = (Step::decode(reader.bytes()?)?, Vec::new());
+        let request = Step::decode(reader.bytes()?)?;
+        // A route takes at least two bytes.
+        let mut routes = Vec::with_capacity(reader.0.len() / 2);
         while !reader.is_empty() {
             routes.push((u16::try_from(reader.varint()?).ok()?, GroupId(reader.varint()?)));
         }
         let mut plan = Self::of(request, &routes)?;
-        plan.flags = if plan.groups.len() == 1 { flags } else { flags.not_in_place() };
+        plan.flags = if plan.groups().len() == 1 { flags } else { flags.not_in_place() };
         if plan.flags.is_in_place() {
             plan.fetched.clear();
         }
         if let Some(options) = options {
-            options.keys().try_for_each(|key| route(&plan.routes, key).map(drop))?;
+            options.keys().try_for_each(|key| plan.routes.part_of(key).map(drop))?;
             plan.options = options;
         }
         if plan.options.is_large {
@@ -182,14 +182,9 @@ impl<'a> Plan<'a> {
         }
         plan.add_request(Envelope::of(request))?;
         plan.use_probes();
-        plan.groups = routes.iter().map(|(_, group)| *group).collect();
-        plan.groups.sort_unstable_by_key(|group| group.0);
-        plan.groups.dedup();
-        let part_of = |group: GroupId| plan.groups.partition_point(|other| other.0 < group.0);
-        plan.routes = routes.iter().map(|(slot, group)| (*slot, part_of(*group))).collect();
-        plan.routes.sort_by_key(|(slot, _)| *slot);
+        plan.routes = Routes::new(routes);
         for step in &mut plan.steps {
-            step.part = route(&plan.routes, step.key)?;
+            step.part = plan.routes.part_of(step.key)?;
         }
         let (mut unsplit, mut spans_slots) = (Vec::new(), false);
         let unprobed = plan.steps.iter().filter(|step| step.probed.is_none());
@@ -211,7 +206,7 @@ impl<'a> Plan<'a> {
         }
         let mut is_routed = true;
         plan.for_each_key(&mut |key, part| {
-            is_routed &= part.is_some() || route(&plan.routes, key).is_some();
+            is_routed &= part.is_some() || plan.routes.part_of(key).is_some();
         });
         (is_routed && plan.first_key().is_some()).then_some(plan)
     }
@@ -311,16 +306,16 @@ impl<'a> Plan<'a> {
 
     /// The group that coordinates the transaction.
     pub(crate) fn coordinator(&self) -> GroupId {
-        self.groups[self.own_part()]
+        self.groups()[self.own_part()]
     }
 
     pub(crate) fn groups(&self) -> &[GroupId] {
-        &self.groups
+        self.routes.groups()
     }
 
     /// The index of a key's group.
     pub(crate) fn part_of(&self, key: &[u8]) -> usize {
-        route(&self.routes, key).unwrap_or_else(|| unreachable!("every key of a plan has a route"))
+        self.routes.part_of(key).unwrap_or_else(|| unreachable!("every key of a plan has a route"))
     }
 
     /// Whether the request has the effects of a script, which is run again after a conflict.
@@ -375,7 +370,7 @@ impl<'a> Plan<'a> {
         let mut keys = Vec::new();
         self.for_each_key(&mut |key, part| {
             let part = part.unwrap_or_else(|| self.part_of(key));
-            keys.extend((self.groups[part] == group).then_some(key));
+            keys.extend((self.groups()[part] == group).then_some(key));
         });
         keys
     }
@@ -389,7 +384,7 @@ impl<'a> Plan<'a> {
             put_bytes(&mut head, b"");
             put_bytes(&mut head, &item);
         }
-        let mut parts = vec![(Vec::new(), head); self.groups.len()];
+        let mut parts = vec![(Vec::new(), head); self.groups().len()];
         let mut lock = |key: &[u8], part: Option<usize>| {
             parts[part.unwrap_or_else(|| self.part_of(key))].0.push(operands.slice_ref(key));
         };
@@ -412,7 +407,7 @@ impl<'a> Plan<'a> {
             put_bytes(input, key);
             put_bytes(input, version);
         }
-        let parts = self.groups.iter().zip(parts);
+        let parts = self.groups().iter().zip(parts);
         parts.map(|(group, (keys, input))| Part::new(*group, keys, input.into())).collect()
     }
 
@@ -480,11 +475,4 @@ impl<'a> Plan<'a> {
         }
         reply
     }
-}
-
-/// The index of a key's group. If a slot has several routes, the last one counts.
-fn route(routes: &[(u16, usize)], key: &[u8]) -> Option<usize> {
-    let slot = slot_of(key);
-    let (found, part) = routes[..routes.partition_point(|(other, _)| *other <= slot)].last()?;
-    (*found == slot).then_some(*part)
 }
