@@ -21,6 +21,21 @@ const HOT_SCORE: u8 = 8;
 /// At this many queues all scores are dropped, because those of an ended queue never fall.
 const SCORED_QUEUES_MAX: usize = 256;
 
+fn is_wide(run: &Run) -> bool {
+    run.slots.len() >= WIDE_SLOTS && !run.shape.has_scripts()
+}
+
+/// Returns the lowest anchor among the hints that a run follows.
+pub(super) fn anchor_of_run(run: &Run, hints: &Hints, unix_ms: u64) -> Option<Anchor> {
+    let lowest = Some(Anchor::LOWEST);
+    let has_lowest = |slot: &u16| hints.anchor_of(&[Subject::Slot(*slot)], unix_ms) == lowest;
+    // No key can have a lower anchor, so the commands need not be decoded.
+    if is_wide(run) && run.slots.iter().any(has_lowest) {
+        return lowest;
+    }
+    hints.anchor_of(&Footprint::of(run).subjects(), unix_ms)
+}
+
 /// The declared keys of a run.
 pub(super) struct Footprint<'a> {
     keys: Vec<&'a [u8]>,
@@ -33,12 +48,11 @@ impl<'a> Footprint<'a> {
         let mut keys = Envelope::of_op(&run.op).keys();
         // A script without declared keys is routed by the empty key.
         keys.extend(keys.is_empty().then_some(&b""[..]));
-        let is_wide = run.slots.len() >= WIDE_SLOTS && !run.shape.has_scripts();
-        Self { keys, slots: &run.slots, is_wide }
+        Self { keys, slots: &run.slots, is_wide: is_wide(run) }
     }
 
     /// The subjects whose hints the run follows.
-    pub(super) fn subjects(&self) -> Vec<Subject> {
+    fn subjects(&self) -> Vec<Subject> {
         self.keys.iter().map(|key| Subject::of_key(key)).chain(self.wide_slots()).collect()
     }
 

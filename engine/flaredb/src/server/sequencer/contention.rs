@@ -6,7 +6,7 @@ use engine::{GroupId, ProtocolContext};
 
 use super::Sequencer;
 use super::batch::{Batch, YIELDS_MAX};
-use super::conflicts::{ConflictSet, Footprint};
+use super::conflicts::{ConflictSet, Footprint, anchor_of_run};
 use crate::server::job::{Job, Report};
 use crate::state::sequencing::{Anchor, Header, Hint, QueueId, Run, Subject};
 
@@ -43,7 +43,7 @@ impl Sequencer {
         let QueueId::Local { replica_sets, .. } = local else { return None };
         let (view, table) = (context.view(), self.server.slot_table());
         let hints = Some(self.server.hints()).filter(|it| !it.is_empty(context.unix_ms()))?;
-        let anchor = hints.anchor_of(&Footprint::of(run).subjects(), context.unix_ms())?;
+        let anchor = anchor_of_run(run, hints, context.unix_ms())?;
         let replicas_of = |group: GroupId| {
             view.with_group(group, |it| BTreeSet::from_iter(it.replicas.iter().copied()))
         };
