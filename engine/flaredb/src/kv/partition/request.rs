@@ -228,6 +228,20 @@ impl<'a> Envelope<'a> {
         self.map_keys(true, |key| key)
     }
 
+    /// Returns the first of the [keys](Envelope::keys) that passes `test`. Decodes no later step.
+    pub(crate) fn find_key(&self, test: impl Fn(&[u8]) -> bool) -> Option<&'a [u8]> {
+        let in_steps = self.steps().find_map(|step| {
+            let mut found: Option<&'a [u8]> = None;
+            for_each_declared_key(step, &mut |key| {
+                if found.is_none() && test(key) {
+                    found = Some(key);
+                }
+            });
+            found
+        });
+        in_steps.or_else(|| self.watched().map(|(key, _)| key).find(|&key| test(key)))
+    }
+
     /// Like [`Envelope::keys`], with only those of scripts and the watched ones.
     pub(crate) fn evaluated_keys(&self) -> Vec<&'a [u8]> {
         self.map_keys(false, |key| key)
@@ -253,16 +267,20 @@ impl<'a> Envelope<'a> {
         map: impl Fn(&'a [u8]) -> T,
     ) -> C {
         let mut all = C::default();
-        self.steps().for_each(|step| match step {
-            Step::Write(call) if is_call(step) => {
-                let declared = ScriptCall::decode(call).into_iter().flat_map(|call| call.keys);
-                all.extend(declared.filter(|key| !Database::split(key).1.is_empty()).map(&map));
-            }
-            _ if has_commands => Keys::of(step).for_each(&mut |key| all.extend([map(key)])),
-            _ => {}
-        });
+        let steps = self.steps().filter(|step| has_commands || is_call(*step));
+        steps.for_each(|step| for_each_declared_key(step, &mut |key| all.extend([map(key)])));
         all.extend(self.watched().map(|(key, _)| map(key)));
         all
+    }
+}
+
+fn for_each_declared_key<'a>(step: Step<'a>, visit: &mut dyn FnMut(&'a [u8])) {
+    match step {
+        Step::Write(call) if is_call(step) => {
+            let declared = ScriptCall::decode(call).into_iter().flat_map(|call| call.keys);
+            declared.filter(|key| !Database::split(key).1.is_empty()).for_each(visit);
+        }
+        _ => Keys::of(step).for_each(visit),
     }
 }
 
@@ -284,6 +302,9 @@ mod tests {
         assert!(request.has_session());
         assert_eq!(Vec::from_iter(request.steps()), [Step::Write(&take)]);
         assert_eq!(request.keys(), [b"k", b"w"]);
+        assert_eq!(request.find_key(|_| true), Some(&b"k"[..]));
+        assert_eq!(request.find_key(|key| key != b"k"), Some(&b"w"[..]));
+        assert_eq!(request.find_key(|_| false), None);
         for inner in [&single[..], cut] {
             let outer = once(inner);
             assert_eq!(Vec::from_iter(Envelope::of_entry(&outer).steps()), [Step::Write(inner)]);

@@ -178,9 +178,9 @@ pub(super) fn led_key(
 ) -> Option<Bytes> {
     let is_led = |slot| view.leader(table.group_of(slot)) == Some(view.node());
     let has_choice = slots.len() > 1 && !slots.iter().copied().all(is_led);
-    let keys = (has_choice && server.supports_extended_begin(view))
-        .then(|| Envelope::of_entry(entry).keys())?;
-    keys.into_iter().find(|key| is_led(slot_of(key))).map(|key| entry.slice_ref(key))
+    let request =
+        (has_choice && server.supports_extended_begin(view)).then(|| Envelope::of_entry(entry))?;
+    request.find_key(|key| is_led(slot_of(key))).map(|key| entry.slice_ref(key))
 }
 
 /// Whether a write had no effect, and might succeed without its session.
