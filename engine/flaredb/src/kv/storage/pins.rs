@@ -22,6 +22,10 @@ impl Pins {
         }
     }
 
+    pub(in crate::kv) fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
+    }
+
     pub(in crate::kv) fn time_of(&self, key: &[u8]) -> Option<u64> {
         self.by_key.get(key).copied()
     }

@@ -363,6 +363,9 @@ impl Participant for Data<'_> {
 
     fn unlocked(&mut self, key: &[u8]) {
         self.0.note_unlocked(key);
+        if self.0.partitions.iter().all(|partition| partition.pins.is_empty()) {
+            return;
+        }
         if let Some(partition) = self.partition_of(key) {
             partition.pins.remove(key);
         }
