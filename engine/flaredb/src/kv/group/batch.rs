@@ -16,7 +16,7 @@ use crate::kv::format::codec::{put_bytes, start};
 use crate::kv::format::entry::{self, Step};
 use crate::kv::format::script_call::is_call;
 use crate::kv::format::{Answer, Query, Write};
-use crate::kv::partition::checked::{checked, may_reply_long};
+use crate::kv::partition::checked::{checked, decoded_may_reply_long};
 use crate::kv::partition::keys::Keys;
 use crate::kv::partition::request::{Decoded, Envelope, step_of};
 use crate::kv::partition::types::AcrossSlots;
@@ -57,9 +57,10 @@ impl Shape {
             return Some(Self { scripts: 1, writes: true, ..shape });
         }
         for step in request.steps() {
-            shape.is_slow |= has_variable_work(Decoded::of(step).filter(|it| is_independent(*it))?);
+            let command = Decoded::of(step).filter(|it| is_independent(*it))?;
+            shape.is_slow |= has_variable_work(command);
             shape.writes |= matches!(step, Step::Write(_));
-            shape.may_reply_long |= may_reply_long(step);
+            shape.may_reply_long |= decoded_may_reply_long(step, Some(command));
         }
         (keys > 0).then_some(shape)
     }

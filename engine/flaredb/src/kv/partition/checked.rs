@@ -82,9 +82,18 @@ pub(crate) fn checked(entry: Bytes) -> Bytes {
 /// Whether the reply to a request may exceed a limit, or the request is metered. Checked entries
 /// depend on the result, so it must not change for an existing command.
 pub(crate) fn may_reply_long(request: Step<'_>) -> bool {
+    decoded_may_reply_long(request, Decoded::of(request))
+}
+
+/// Like [`may_reply_long`], for a caller that has decoded the request.
+#[inline]
+pub(in crate::kv) fn decoded_may_reply_long(
+    request: Step<'_>,
+    decoded: Option<Decoded<'_>>,
+) -> bool {
     let (Step::Write(data) | Step::Read(data)) = request else { return false };
     let (is_large, is_read) = (data.len() > SHORT_REQUEST_BYTES, matches!(request, Step::Read(_)));
-    match Decoded::of(request) {
+    match decoded {
         None | Some(Decoded::Known(_) | Decoded::Excerpt(_)) => is_read,
         Some(Decoded::Collection(it)) if is_read => is_large || !it.command().has(FAST),
         Some(Decoded::Collection(it)) => it.command().has(RETURNS),

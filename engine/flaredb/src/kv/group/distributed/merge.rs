@@ -26,6 +26,9 @@ pub(super) enum Merge<'a> {
 impl Merge<'_> {
     /// Appends the reply to a command, given the answers to its steps.
     pub(super) fn apply(self, answers: &[Option<&[u8]>], reply: &mut Vec<u8>) {
+        if let (Self::First, [Some(only)]) = (self, answers) {
+            return reply.extend_from_slice(only);
+        }
         let decoded = || answers.iter().map(|answer| answer.and_then(Answer::decode));
         if let Some(place) = decoded().position(|a| matches!(a, None | Some(Answer::Error(_)))) {
             match answers[place] {
