@@ -296,7 +296,10 @@ impl Connection {
         if feeding {
             if !self.closing && unsent <= shared.limits.connection_output_bytes {
                 let (input, context) = (&mut input, &mut context);
-                match &mut io.reader {
+                // Immediate reads leave no backlog, so a bulk client would escape its throttle.
+                let must_queue = self.demand.is_sustained()
+                    && throttle::has_interactive_clients(io.view, io.unix_micros);
+                match io.reader.as_mut().filter(|_| !must_queue) {
                     Some(reader) => self.protocol.on_bytes_with_reader(input, context, *reader),
                     None => self.protocol.on_bytes(input, context),
                 }

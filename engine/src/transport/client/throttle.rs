@@ -81,10 +81,15 @@ pub(super) struct Demand {
 }
 
 impl Demand {
+    /// Whether the client has sent more without a break than an interactive one does.
+    pub(super) fn is_sustained(&self) -> bool {
+        self.weight > INTERACTIVE_WEIGHT_MAX
+    }
+
     /// Records work of this weight and the remaining backlog, and returns the traffic class.
     pub(super) fn add(&mut self, weight: u64, backlog: Backlog) -> Traffic {
         self.weight += weight;
-        let is_little = self.weight <= INTERACTIVE_WEIGHT_MAX;
+        let is_little = !self.is_sustained();
         self.throttled |= backlog.is_long;
         self.throttled &= backlog.has_more || backlog.bytes > AHEAD_BYTES_MAX / 2;
         if !self.throttled && !backlog.has_more {
