@@ -124,6 +124,10 @@ impl Splits {
         Ok(rest)
     }
 
+    pub(crate) fn is_entry(&self, command: &[u8]) -> bool {
+        command.starts_with(self.prefix)
+    }
+
     pub(crate) fn verdicts(&self) -> &[Verdict] {
         &self.verdicts
     }

@@ -60,7 +60,13 @@ impl PendingWrites {
 
     fn add(&mut self, machine: &dyn StateMachine, entry: &Entry, applied: Index) {
         self.scratch.clear();
-        machine.command_footprint(&entry.data, &mut self.scratch);
+        // The engine writes these entries itself, so a state machine's own rule may overlook them.
+        let is_opaque = machine.splits().is_some_and(|splits| splits.is_entry(&entry.data))
+            || machine.staging().is_some_and(|it| it.command_version(&entry.data).is_some());
+        match is_opaque {
+            true => self.scratch.add_everything(),
+            false => machine.command_footprint(&entry.data, &mut self.scratch),
+        }
         let index = entry.id.index;
         if let Some(time) = self.scratch.clock() {
             self.clocks.truncate(self.clocks.partition_point(|(_, earlier)| *earlier > time));

@@ -62,7 +62,8 @@ fn of_group(group: GroupId) -> RangeInclusive<(GroupId, NodeId)> {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Handles a request. One that cannot be granted yet gets no reply, since the holder repeats it.
+    /// Handles a request. One that cannot be granted yet gets no reply, since the holder repeats
+    /// it.
     pub(super) fn promise(
         &mut self,
         holder: PeerShard,
@@ -173,7 +174,8 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Stops granting leases to a node, in all groups that this shard leads, and asks for them back.
+    /// Stops granting leases to a node, in all groups that this shard leads, and asks for them
+    /// back.
     fn suspend_holder(&mut self, node: NodeId) {
         if self.leases.promises.is_suspended(node, self.now) {
             return;
