@@ -137,6 +137,17 @@ fn transcribe(host: &mut Host, client: &mut Client, command: &str) -> String {
     text + &format!("  reply {}\n", show(&reply).escape_debug().to_string().replace("\\'", "'"))
 }
 
+/// Releases put a script's start time and ID into its queries for excerpts, to order the turns of
+/// scripts. The lock queue has replaced those turns, so both fields are now zero.
+fn without_turn(line: &str) -> String {
+    // The length and the header of such a query, for a key of one byte.
+    let header = "011d000000000000000001";
+    match line.split_once(&format!("21{header}")).filter(|_| line.contains(" query ")) {
+        Some((before, rest)) => format!("{before}13{header}{}0000{}", &rest[..2], &rest[34..]),
+        None => line.to_owned(),
+    }
+}
+
 /// In `entries.txt`, each command is followed by its indented transcript. The commands from the
 /// first `SELECT` on use the standalone port.
 ///
@@ -159,7 +170,7 @@ fn assert_entries_are_kept(release: Release, command_version: u8) {
         if !is_recording {
             // A page of SCAN may end anywhere, so only its first query is fixed.
             let fixed = if expected[0].starts_with("SCAN ") { 2 } else { usize::MAX };
-            let expected = Vec::from_iter(expected.iter().take(fixed));
+            let expected = Vec::from_iter(expected.iter().take(fixed).map(|it| without_turn(it)));
             assert_eq!(Vec::from_iter(transcript.lines().take(fixed)), expected);
         }
         recorded += &transcript;
