@@ -133,8 +133,14 @@ fn leases_add_no_round_trip_to_a_write() {
         script("", "? ? ? ?"),
     ] {
         let [without, with] = deployments.each_mut().map(|deployment| {
-            deployment.read_every_group();
-            deployment.run(0..3, &pipeline, 8)
+            // Every node sends the same keys, so it does not matter which node leads them.
+            let first_key = deployment.last_key;
+            let by_node = [0, 1, 2].map(|node| {
+                deployment.last_key = first_key;
+                deployment.read_every_group();
+                deployment.run(node..node + 1, &pipeline, 8)
+            });
+            by_node.iter().sum::<f64>() / 3.0
         });
         println!("{with:.2} with leases, {without:.2} without: {pipeline}");
         // The margin is for jitter: a commit waits for the later of two acknowledgements.
@@ -228,6 +234,8 @@ fn idle_groups_hold_no_leases_and_send_no_more_than_without() {
     let held = |it: &Deployment| it.total(|shard| shard.leases().read_leases.read());
     let [without, with] = [false, true].map(|leases| {
         let mut deployment = Deployment::after_reads(leases);
+        // The next renewal updates the gauge.
+        deployment.wait(10 * RTT);
         assert_eq!(held(&deployment) > 0, leases);
         // A lease is renewed for eight election timeouts after its last read.
         deployment.wait(9 * SECOND);
