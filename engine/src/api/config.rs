@@ -98,7 +98,8 @@ pub struct EngineConfig {
     pub client_farewell: &'static [u8],
 }
 
-/// A promise outlasts its lease although its clock runs twice as fast and its first tick is partial.
+/// A promise outlasts its lease although its clock runs twice as fast and its first tick is
+/// partial.
 pub(crate) const fn promise_ticks(lease_ticks: u64) -> u64 {
     2 * lease_ticks + 1
 }
@@ -122,7 +123,7 @@ impl EngineConfig {
     /// Returns the lease length, or 0 without leases. Its promise must end well within an election
     /// timeout. The leader leases of releases before 0.1.3 have the same length.
     pub(crate) fn lease_ticks(&self) -> u64 {
-        if self.read_leases { (self.election_timeout_ticks - 1) / 3 } else { 0 }
+        if self.read_leases { self.election_timeout_ticks.saturating_sub(1) / 3 } else { 0 }
     }
 
     /// Returns the size of the largest command that the engine accepts, in bytes:

@@ -136,7 +136,8 @@ pub trait StateMachine: 'static {
     /// Returns whether any up-to-date replica may run this query now, without
     /// [`admit`](Self::admit) and [`restamp`](Self::restamp). Return `false` if it needs the leader
     /// or reads a locked key. Called for every local read, and again after a wait, so it should be
-    /// fast. By default, it is true unless the state machine [defers replies](Self::defers_replies).
+    /// fast. By default, it is true unless the state machine [defers
+    /// replies](Self::defers_replies).
     fn allows_local_read(&self, query: &[u8]) -> bool {
         let _ = query;
         !self.defers_replies()

@@ -93,12 +93,13 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         view,
         mesh,
         receiver,
-        application:
-            Application { machines, store, node_messages, worker: make_worker, leaders, join_requests },
+        application,
         listeners,
         tls,
         client_tls,
     } = seed;
+    let Application { machines, store, node_messages, worker: make_worker, leaders, join_requests } =
+        application;
     let end = EndGuard::new(Arc::clone(&view.shards()[index]));
     let now = Instant::now();
     let ring = Ring::new(&receiver).map_err(StartError::Uring)?;

@@ -1,8 +1,9 @@
 //! Linearizable reads on a follower (Raft thesis, section 6.4).
 //!
-//! Under a lease, the replica knows a read index itself. Otherwise it asks the leader for one, which
-//! covers the reads that arrived before that request; a group has one request in flight. A read is
-//! served once its index is applied. Whatever goes wrong, it is forwarded to the leader instead.
+//! Under a lease, the replica knows a read index itself. Otherwise it asks the leader for one,
+//! which covers the reads that arrived before that request; a group has one request in flight. A
+//! read is served once its index is applied. Whatever goes wrong, it is forwarded to the leader
+//! instead.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};

@@ -56,12 +56,12 @@ fn addresses_of(id: u64, listed: &[NodeAddresses], pattern: &str) -> Option<Node
 }
 
 /// The addresses of all nodes that may join by themselves.
-pub(crate) struct JoinHosts {
+pub(crate) struct JoinPattern {
     pattern: String,
     listed: Vec<NodeAddresses>,
 }
 
-impl JoinHosts {
+impl JoinPattern {
     /// Takes the settings `auto_join` and `nodes`.
     pub(crate) fn new(pattern: String, listed: Vec<NodeAddresses>) -> Self {
         Self { pattern, listed }
@@ -101,7 +101,7 @@ mod tests {
         assert!(joiner.join && !founder.join);
         let own = joiner.node_addresses().pop().unwrap();
         assert_eq!(format!("{} {}", own.peer, own.client), "db-3.test:7100 db-3.test:7000");
-        assert_eq!(JoinHosts::of(&founder).unwrap().addresses(4), Some(own));
+        assert_eq!(JoinPattern::of(&founder).unwrap().addresses(4), Some(own));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use server_common::address::{Address, NodeAddresses};
 
 use super::periodic::Periodic;
 use crate::config::addresses::peer_specs;
-use crate::config::{Config, JoinHosts};
+use crate::config::{Config, JoinPattern};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Rounds between lookups of this node's own names.
@@ -36,7 +36,7 @@ pub(super) struct Addresses {
     listen: (SocketAddr, SocketAddr),
     advertised: NodeSpec,
     peers: Vec<Peer>,
-    join_hosts: Option<JoinHosts>,
+    join_hosts: Option<JoinPattern>,
     /// Whether the node table was seen to hold `advertised` in a version that peers receive.
     published: bool,
     /// A joined node with a wildcard `peer` could only guess, so the operator's record stands.
@@ -74,7 +74,7 @@ impl Addresses {
         let advertised = NodeSpec { id: NodeId(own.id), peer_addr, client_addr: Some(client_addr) };
         replace(&advertised);
         let keeps_stored = config.join && own.peer.is_wildcard();
-        let join_hosts = JoinHosts::of(config);
+        let join_hosts = JoinPattern::of(config);
         Ok(Self { own, listen, advertised, peers, join_hosts, published: false, keeps_stored })
     }
 

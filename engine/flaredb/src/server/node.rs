@@ -7,7 +7,7 @@ use std::time::Duration;
 use engine::{Client, Engine, Metrics, NodeView, StartError};
 
 use crate::config::addresses::peer_specs;
-use crate::config::{Config, JoinHosts};
+use crate::config::{Config, JoinPattern};
 use crate::server::addresses::Addresses;
 use crate::server::connection::Connection;
 use crate::server::health::warnings;
@@ -83,7 +83,7 @@ impl Node {
             .state_machine(move |id| Box::new(machines.state_machine_with_scripts(id, cluster_id)))
             .worker(move |shard| Box::new(Sequencer::new(shard, Arc::clone(&sequencers))))
             .protocol(move |info| Box::new(Connection::new(info, Arc::clone(&connections))));
-        if let Some(hosts) = JoinHosts::of(config) {
+        if let Some(hosts) = JoinPattern::of(config) {
             builder =
                 builder.auto_join(move |id| peer_specs(&hosts.addresses(id.0)?).into_iter().next());
         }

@@ -19,7 +19,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, DnsName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, crypto};
 
-use crate::config::{JoinHosts, Sources};
+use crate::config::{JoinPattern, Sources};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The CA outlives several generations of node certificates.
@@ -113,7 +113,7 @@ fn with_joining(
     if let Ok(files) = fs::read_dir(&options.out) {
         ids.extend(files.flatten().filter_map(node_of));
     }
-    let hosts = JoinHosts::new(pattern, listed);
+    let hosts = JoinPattern::new(pattern, listed);
     let nodes: Option<Vec<_>> = ids.into_iter().map(|id| hosts.addresses(id)).collect();
     nodes.ok_or_else(|| "`auto_join` must be a host name with {ordinal} and no port".into())
 }
