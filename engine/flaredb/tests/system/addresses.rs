@@ -144,10 +144,12 @@ fn clients_and_tools_get_the_host_names_that_certificates_have() {
         let (ip, name) = (site.ip(node), format!("node-{node}.test"));
         expect(7000, "CLUSTER NODES", &format!(" {ip}:7000@17000,{name} master "));
         expect(7000, "CLUSTER SHARDS", &format!("ip {ip} endpoint {name} hostname {name} "));
-        expect(7000, "CLUSTER SLOTS", &format!(" {name} 7000 "));
         expect(6379, "SENTINEL SENTINELS mymaster", &format!("ip {name} port 6379"));
         expect(6379, "SENTINEL REPLICAS mymaster", &format!("ip {name} port 6379"));
     }
+    // It lists only the leaders of the two groups.
+    expect(7000, "CLUSTER SLOTS", "8191 node-");
+    expect(7000, "CLUSTER SLOTS", "16383 node-");
     expect(6379, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "node-1.test 6379");
     // One key in each group.
     expect(6379, "MSET a 1 b 2 c 3 d 4", "OK");

@@ -137,6 +137,10 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
     let dir = tempfile::tempdir().unwrap();
     let help = String::from_utf8(flaredb(&["start", "--help"]).stdout).unwrap();
     let cores = std::thread::available_parallelism().unwrap().get();
+    std::fs::write(dir.path().join("secret"), "password").unwrap();
+    let [cert, private_key, ca] =
+        test_support::certs::Authority::new().write_files("node-1", dir.path());
+    let tls = format!("tls = {{ cert = {cert:?}, key = {private_key:?}, ca = {ca:?} }}");
     let mut settings = 0;
     for entry in help.split("\n      --").skip(1) {
         let words: Vec<&str> = entry.split_whitespace().collect();
@@ -163,9 +167,18 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
             _ if words[1] == "<ADDR>" => "[::1]:3",
             "cores" | "groups" => "1",
             "cpus" => "0",
+            "auto_join" => "db-{ordinal}.test",
+            "advertise_standalone" => "db-1.test:4",
+            "password_file" | "http_password_file" => "secret",
             _ => default.filter(|default| !["none", "no limit"].contains(default)).unwrap_or("1"),
         };
-        let actual = effective(check(dir.path(), "").env(tag("[env: ").unwrap(), value), &key);
+        let required = match key.as_str() {
+            "auto_join" => &tls,
+            "advertise_standalone" => "standalone = '[::1]:4'",
+            _ => "",
+        };
+        let actual =
+            effective(check(dir.path(), required).env(tag("[env: ").unwrap(), value), &key);
         assert_eq!(actual, format!("environment {value}"), "{key}");
     }
     assert!(settings >= 25, "{help}");
