@@ -98,8 +98,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         tls,
         client_tls,
     } = seed;
-    let Application { machines, store, node_messages, worker: make_worker, leaders, join_requests } =
-        application;
+    let Application { machines, store, node_messages, leaders, join_requests, .. } = application;
     let end = EndGuard::new(Arc::clone(&view.shards()[index]));
     let now = Instant::now();
     let ring = Ring::new(&receiver).map_err(StartError::Uring)?;
@@ -257,7 +256,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
             Arc::clone(&view.shards()[index]),
             client_tls,
             receiver.waker().clone(),
-            make_worker.map(|make| make(index)),
+            application.worker.map(|make| make(index)),
         ),
         node_messages: node_messages
             .filter(|_| index == 0)
