@@ -394,8 +394,8 @@ impl Cluster {
     /// Advances Raft's time with the node's clock, by a limited number of ticks after a stall.
     fn move_time(&self, host: &mut Host, clock: Nanos, slept: Nanos) {
         let lease_ticks = self.lease_ticks(host.view.node());
-        // A suspension stops the clock, but leases count it.
-        let suspended = slept - std::mem::replace(&mut host.slept, slept);
+        // A suspension stops the clock, but leases count it. The total falls if one ends early.
+        let suspended = slept.saturating_sub(std::mem::replace(&mut host.slept, slept));
         let elapsed =
             clock.saturating_sub(host.ticked) + if lease_ticks > 0 { suspended } else { 0 };
         let passed = elapsed / TICK;
