@@ -247,15 +247,17 @@ impl Connection {
         io: &mut ClientIo<'_>,
     ) {
         let (feeding, is_woken, outcomes) = match callback {
-            Callback::Input => (true, false, &mut Vec::new()),
-            Callback::Outcomes(outcomes) => (false, false, outcomes),
-            Callback::Wake => (false, true, &mut Vec::new()),
+            Callback::Input => (true, false, None),
+            Callback::Outcomes(outcomes) => (false, false, Some(outcomes)),
+            Callback::Wake => (false, true, None),
         };
-        let bytes: usize = outcomes.iter().map(|(_, bytes, _)| bytes).sum();
-        self.outstanding -= outcomes.len();
-        self.bytes -= bytes;
-        shared.outstanding -= outcomes.len();
-        shared.bytes -= bytes;
+        if let Some(outcomes) = &outcomes {
+            let bytes: usize = outcomes.iter().map(|(_, bytes, _)| bytes).sum();
+            self.outstanding -= outcomes.len();
+            self.bytes -= bytes;
+            shared.outstanding -= outcomes.len();
+            shared.bytes -= bytes;
+        }
         let alone =
             shared.outstanding == self.outstanding && shared.activity.is_alone(self.key, io.now);
         let (requests_max, bytes_max) = shared.limits.of_connection(alone);
@@ -289,8 +291,10 @@ impl Connection {
         if is_woken && !self.closing {
             self.protocol.on_wake(&mut context);
         }
-        for (ticket, _, outcome) in outcomes.drain(..) {
-            self.protocol.on_outcome(ticket, outcome, &mut context);
+        if let Some(outcomes) = outcomes {
+            for (ticket, _, outcome) in outcomes.drain(..) {
+                self.protocol.on_outcome(ticket, outcome, &mut context);
+            }
         }
         let reads_before = shared.metrics.reads.read();
         if feeding {
@@ -414,6 +418,9 @@ impl Connection {
         let grant = self.reserve(call, &mut input, now, shared, sockets);
         let earlier_output = self.output_bytes;
         self.note_output(sockets.pending_output(self.socket), shared);
+        if input.is_empty() && !(full || shard_full || closing) && self.is_within_limits(shared) {
+            return self.await_input(input, shared, sockets);
+        }
         let limits = &shared.limits;
         let behind = self.output_bytes > limits.connection_output_bytes;
         let unread = shared.unread - self.unread + input.len();

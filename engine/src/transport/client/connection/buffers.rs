@@ -2,7 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Connection, Shared};
+use bytes::BytesMut;
+use net::Sockets;
+
+use super::{Connection, INPUT_BYTES_FREE, Shared};
 
 /// A client that is owed the reply to a write is evicted only after reading nothing for this long.
 const STALL: Duration = Duration::from_secs(5);
@@ -10,6 +13,34 @@ const STALL: Duration = Duration::from_secs(5);
 const STALL_CHECK: Duration = Duration::from_millis(100);
 
 impl Connection {
+    /// Whether the connection is not paused, and its buffers are too small for any limit to apply.
+    #[inline(always)]
+    pub(super) fn is_within_limits(&self, shared: &Shared) -> bool {
+        !(self.paused || self.asked_hold || self.closing)
+            && self.large.is_none()
+            && self.unread_peak <= INPUT_BYTES_FREE
+            && self.output_bytes <= shared.limits.connection_output_bytes
+            && self.output_bytes <= shared.limits.connection_output_bytes_max
+    }
+
+    /// Returns the empty input buffer to the socket, and keeps receiving.
+    #[inline(always)]
+    pub(super) fn await_input(
+        &mut self,
+        input: BytesMut,
+        shared: &mut Shared,
+        sockets: &mut Sockets,
+    ) {
+        (self.stalled, self.held) = (None, false);
+        self.note_unread(0, shared);
+        if let Some(place) = sockets.input(self.socket) {
+            *place = input;
+        }
+        sockets.pause(self.socket, false);
+        let owed = self.resuming || self.awaits_outcome() || self.has_buffered_replies();
+        sockets.hold(self.socket, owed);
+    }
+
     /// Whether a writer's output has grown from `earlier` bytes by a large reply, while the other
     /// clients hold twice the shard's limit. Writes that start together all pass a protocol's check
     /// of that limit, so nothing else bounds their replies.
@@ -62,8 +93,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
     use std::sync::Arc;
 
-    use bytes::BytesMut;
-    use net::{SocketLimits, Sockets};
+    use net::SocketLimits;
 
     use super::*;
     use crate::api::limits::Limits;
