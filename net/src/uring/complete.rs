@@ -205,6 +205,7 @@ fn received_in_own_buffer(
     socket.receive_buffer = buffer;
 }
 
+#[inline(always)]
 fn received(
     socket: &mut Socket,
     id: SocketId,
@@ -254,6 +255,7 @@ fn received(
     }
 }
 
+#[inline(always)]
 fn sent(
     socket: &mut Socket,
     id: SocketId,

@@ -307,10 +307,13 @@ impl Sockets {
 
     /// Returns the output buffer. The next [`Self::submit`] sends the bytes appended to it. Returns
     /// `None` if the socket no longer exists, is closing or is being released.
+    #[inline(always)]
     pub fn output(&mut self, id: SocketId) -> Option<&mut Vec<u8>> {
-        self.mark_dirty(id);
         let slot = self.slots.get_mut(id.slot())?;
         let socket = slot.socket.as_mut().filter(|_| slot.generation == id.generation())?;
+        if !std::mem::replace(&mut socket.dirty, true) {
+            self.dirty.push_back(id.slot() as u32);
+        }
         if socket.close_state != CloseState::Open {
             return None;
         }

@@ -96,6 +96,7 @@ impl Sockets {
     }
 
     /// Pushes the pending operations of the socket in this slot, if any.
+    #[inline(always)]
     fn arm(&mut self, slot: u32, sq: &mut SubmissionQueue<'_>) -> Result<(), Full> {
         let Some(entry) = self.slots.get_mut(slot as usize) else { return Ok(()) };
         let Some(socket) = &mut entry.socket else { return Ok(()) };
@@ -121,6 +122,7 @@ fn accept(fd: Fd) -> squeue::Entry {
 }
 
 /// Pushes the pending operations of `socket`. May be called again after [`Full`].
+#[inline(always)]
 fn arm(socket: &mut Socket, limits: &SocketLimits, q: &mut Queue<'_, '_>) -> Result<(), Full> {
     socket.close_on_eof();
     let fd = socket.raw_fd();
@@ -149,6 +151,7 @@ fn arm(socket: &mut Socket, limits: &SocketLimits, q: &mut Queue<'_, '_>) -> Res
     arm_close(socket, q)
 }
 
+#[inline(always)]
 fn arm_send(socket: &mut Socket, fd: Fd, q: &mut Queue<'_, '_>) -> Result<(), Full> {
     if socket.sent == socket.sending.len() {
         socket.sent = 0;
@@ -166,6 +169,7 @@ fn arm_send(socket: &mut Socket, fd: Fd, q: &mut Queue<'_, '_>) -> Result<(), Fu
     q.start(&mut socket.in_flight, Op::Send, || send.build())
 }
 
+#[inline(always)]
 fn arm_receive(
     socket: &mut Socket,
     fd: Fd,
@@ -198,6 +202,7 @@ fn arm_receive(
 
 /// Cancels the operations that delay a close or release. If none is in flight, submits a no-op to
 /// get a completion.
+#[inline(always)]
 fn arm_close(socket: &mut Socket, q: &mut Queue<'_, '_>) -> Result<(), Full> {
     if socket.close_state == CloseState::Open {
         return Ok(());
