@@ -12,6 +12,7 @@ use crate::api::request::{Op, RequestError};
 use crate::api::seeding::SeedingRequest;
 
 impl<S: Storage> Shard<S> {
+    #[inline(never)]
     pub(super) fn addressed_request(
         &mut self,
         address: GroupId,

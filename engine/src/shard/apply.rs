@@ -319,7 +319,7 @@ impl<S: Storage> Shard<S> {
     fn reply_to_applied(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Effects) {
         if let ([only], false) = (entries, self.replies.has_deferrals()) {
             let Some(to) = self.claim(group, only.id, io) else { return };
-            return self.reply(to, Ok(Bytes::copy_from_slice(self.replies.reply(0))), io);
+            return self.reply(to, Ok(Box::<[u8]>::from(self.replies.reply(0)).into()), io);
         }
         let replies = std::mem::take(&mut self.replies);
         self.deliver_replies(group, entries, &replies, io, |shard, id, io| {

@@ -52,9 +52,14 @@ impl Pipelines {
     /// A request has arrived, so the other pipelines of its source have ended.
     #[inline]
     pub(super) fn lift_older(&mut self, group: GroupId, to: &ReplyTo) {
-        if !self.clients.is_empty() || !self.nodes.is_empty() {
+        if self.has_fences() {
             self.remove_older(group, to);
         }
+    }
+
+    #[inline]
+    fn has_fences(&self) -> bool {
+        !self.clients.is_empty() || !self.nodes.is_empty()
     }
 
     #[inline(never)]
@@ -125,8 +130,10 @@ impl<S: Storage> Shard<S> {
     #[inline(always)]
     pub(super) fn order_violation(&mut self, group: GroupId, to: &ReplyTo) -> Option<RequestError> {
         let pipeline = to.pipeline()?;
-        if let Some(error) = self.pipelines.fence(group, to) {
-            return Some(error);
+        if self.pipelines.has_fences() {
+            if let Some(error) = self.pipelines.fence(group, to) {
+                return Some(error);
+            }
         }
         // A parked request can outlive its peer connection, and with it its fence.
         if matches!(to, ReplyTo::Forwarded(from) if !self.is_origin_connected(from)) {

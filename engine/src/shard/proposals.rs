@@ -93,7 +93,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Submits a request on the leader. `evaluated` replaces a write that has been evaluated.
-    #[inline]
+    #[inline(always)]
     pub(super) fn submit(
         &mut self,
         group: GroupId,
@@ -175,6 +175,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    #[inline(always)]
     fn queue_read(&mut self, group: GroupId, query: Bytes, reply_to: ReplyTo, may_be_stale: bool) {
         let Some(replica) = self.replica(group) else { return };
         let floor = replica.newest;

@@ -233,7 +233,11 @@ impl<S: Storage> Shard<S> {
             let Some(read) = reads.pop_front() else { break };
             let early = read.floor.index > applied;
             let waits = early && (read.awaits_floor || read.reply_to.follows_writes());
-            reads.extend(if waits { Some(read) } else { self.serve_read(group, read, early, io) });
+            if waits {
+                reads.push_back(read);
+            } else if let Some(read) = self.serve_read(group, read, early, io) {
+                reads.push_back(read);
+            }
         }
         let Some(replica) = self.replica(group) else { return };
         if reads.is_empty() {
@@ -257,6 +261,7 @@ impl<S: Storage> Shard<S> {
 
     /// Serves a read from the current state. `early` means that entries proposed before it are
     /// still unapplied; the read is then returned unserved if its reply is not final.
+    #[inline(always)]
     pub(super) fn serve_read(
         &mut self,
         group: GroupId,
@@ -302,13 +307,15 @@ impl<S: Storage> Shard<S> {
         } else {
             self.read_reply_bytes += answer.len();
             self.metrics.reads.add(1);
-            let answer = shared.unwrap_or_else(|| Bytes::copy_from_slice(&answer));
+            let answer = shared.unwrap_or_else(|| Box::<[u8]>::from(&answer[..]).into());
             self.reply(read.reply_to, Ok(answer), io);
             None
         };
         self.slice.charge();
         answer.clear();
-        answer.shrink_to(SCRATCH_MAX);
+        if answer.capacity() > SCRATCH_MAX {
+            answer.shrink_to(SCRATCH_MAX);
+        }
         self.answer_scratch = answer;
         read
     }

@@ -85,6 +85,7 @@ pub(crate) struct Replica {
 
 impl Replica {
     /// Whether this leader must apply more entries of earlier terms before it takes requests.
+    #[inline(always)]
     pub(super) fn is_catching_up(&self) -> bool {
         self.leading
             && self.applied.term < self.newest.term
