@@ -201,7 +201,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Schedules the mail, timer and deadline of a group that this shard leads.
-    #[inline]
+    #[inline(always)]
     pub(super) fn schedule_own_commands(&mut self, group: GroupId) {
         let wanted = self.ask_leader(group, |machine| {
             let has_mail = machine.mailbox().is_some_and(|mailbox| mailbox.pending_bytes() > 0);

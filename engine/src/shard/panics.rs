@@ -109,7 +109,7 @@ impl<S: Storage> Shard<S> {
         self.panics.is_enabled = true;
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn stop_panicked(&mut self, io: &mut impl Effects) {
         while self.panics.has_caught() {
             // It stays listed meanwhile, so that its suspended read does not continue.

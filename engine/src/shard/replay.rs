@@ -57,11 +57,16 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Records that `bytes` more bytes of log, up to `last`, are applied.
+    #[inline(always)]
     pub(super) fn note_replayed(&mut self, group: GroupId, last: LogId, bytes: u64) {
         // Fast path: this runs for every applied batch.
-        if self.replays.by_group.is_empty() {
-            return;
+        if !self.replays.by_group.is_empty() {
+            self.count_replayed(group, last, bytes);
         }
+    }
+
+    #[inline(never)]
+    fn count_replayed(&mut self, group: GroupId, last: LogId, bytes: u64) {
         let Some(replay) = self.replays.by_group.get_mut(&group) else { return };
         // An entry of a later term follows all that survives of the original log.
         if last >= replay.end {

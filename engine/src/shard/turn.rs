@@ -122,7 +122,9 @@ impl<S: Storage> Shard<S> {
             self.report_receipts(ready);
         }
         self.mark_successors(ready, io);
-        self.install_snapshots(ready, io);
+        if !ready.snapshots.is_empty() {
+            self.install_snapshots(ready, io);
+        }
         if !self.persist(ready, io) {
             self.fail(io);
             return false;
@@ -163,6 +165,7 @@ impl<S: Storage> Shard<S> {
 
     /// Installs the snapshots that the cores accepted. If one is not staged, its replica stops: the
     /// state that depends on it is neither persisted nor reported as persisted.
+    #[cold]
     fn install_snapshots(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (group, snapshot) in ready.snapshots.drain(..) {
             self.hold_pending_reads(group);

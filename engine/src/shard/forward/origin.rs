@@ -213,6 +213,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    #[inline(never)]
     fn settle_outcomes(&mut self, io: &mut impl Effects) {
         while let Some((group, id, outcome)) = self.forwarding.origin.outcomes.pop_front() {
             let lost_at = self.after_timeouts(REPLY_LOST_TIMEOUTS);
