@@ -48,7 +48,7 @@ pub(crate) struct Once {
 
 impl Once {
     /// Removes the FLARE.ONCE prefix from a command, if it has one.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn strip(args: &mut Args<'_>) -> Result<Option<Self>, CommandError> {
         if !args.at(0).eq_ignore_ascii_case(b"flare.once") {
             return Ok(None);

@@ -151,7 +151,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn length(&mut self, kind: u8, length: usize) {
         let digit = |n: usize| b'0' + (n % 10) as u8;
         match length {

@@ -125,6 +125,7 @@ fn owner(view: &NodeView, group: &GroupSpec) -> Option<NodeId> {
 }
 
 /// The other node that leads a group, if one does and can be reached.
+#[inline(always)]
 pub(crate) fn remote_leader(view: &NodeView, group: GroupId) -> Option<NodeId> {
     if view.leader(group) == Some(view.node()) {
         return None;

@@ -9,6 +9,7 @@ pub(in crate::kv) const VERSION: u8 = 1;
 pub(in crate::kv) const HEADER_BYTES: usize = 10;
 
 /// Returns the header of an entry or a query, with capacity for `operands` more bytes.
+#[inline(always)]
 pub(in crate::kv) fn start(operation: u8, stamp: u64, operands: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + operands);
     out.push(VERSION);

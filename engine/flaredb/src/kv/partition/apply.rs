@@ -116,6 +116,7 @@ impl Partition {
     }
 
     /// Removes a bounded number of expired keys and fields, and frees some deleted data.
+    #[inline(always)]
     pub(in crate::kv) fn collect_garbage(&mut self, dead: usize) {
         self.remove_expired(dead);
         self.remove_expired_fields(dead);

@@ -141,6 +141,7 @@ impl Sessions {
 
     /// Forgets some of those that were not used for long by the group's clock, which has come to an
     /// entry with this stamp.
+    #[inline(always)]
     pub(super) fn forget_idle(&mut self, clock: u64, stamp: u64) {
         for _ in 0..FORGOTTEN_PER_ENTRY {
             let Some((number, mut session)) = self.take_idle(clock) else { return };

@@ -196,6 +196,7 @@ impl Connection {
         None
     }
 
+    #[inline(always)]
     fn invoke(
         &mut self,
         spec: &'static Spec,

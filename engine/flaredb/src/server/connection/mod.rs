@@ -212,6 +212,7 @@ impl Connection {
     }
 
     /// Asks the group of a slot.
+    #[inline(always)]
     fn submit(
         &mut self,
         slot: u16,
@@ -242,6 +243,7 @@ impl Connection {
         usize::try_from(number).unwrap_or(usize::MAX)
     }
 
+    #[inline(always)]
     fn push(&mut self, slot: u16, route: Route, keys: usize, writes: bool, state: State) {
         let (version, keys) = (self.session.version, u32::try_from(keys).unwrap_or(u32::MAX));
         self.budget.add(keys);
@@ -348,6 +350,7 @@ impl Connection {
     }
 
     /// Records the final outcome of a request to one group.
+    #[inline(always)]
     fn complete(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>) {
         let place = self.place_of(ticket);
         let Some(group) = self.queue.get(place).map(|pending| pending.route.group()) else {
@@ -361,7 +364,8 @@ impl Connection {
     /// Makes an outcome the reply to its command.
     #[inline(always)]
     fn finish(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>) {
-        let outcome = self.settle_watch(ticket, outcome);
+        let outcome =
+            if self.watching.is_some() { self.settle_watch(ticket, outcome) } else { outcome };
         let place = self.place_of(ticket);
         let Some(pending) = self.queue.get_mut(place) else { return };
         let (trace, group) = (pending.trace, pending.route.group());

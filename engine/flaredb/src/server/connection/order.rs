@@ -207,7 +207,7 @@ impl Connection {
     }
 
     /// Applies the ordering rules to the final outcome of the request at `place` in the queue.
-    #[inline]
+    #[inline(always)]
     pub(super) fn keep_order(
         &mut self,
         place: usize,

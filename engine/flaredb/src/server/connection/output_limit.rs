@@ -61,7 +61,7 @@ impl Connection {
 
     /// Replaces a large reply with an error, if the core is over its output limit and the command
     /// only reads.
-    #[inline]
+    #[inline(always)]
     pub(super) fn limit_output(
         &self,
         ticket: Ticket,
@@ -72,6 +72,12 @@ impl Connection {
         if !(is_large && context.is_over_output_limit()) {
             return outcome;
         }
+        self.drop_read_reply(ticket, outcome)
+    }
+
+    /// Replaces the outcome with an error if its command only reads.
+    #[cold]
+    fn drop_read_reply(&self, ticket: Ticket, outcome: Outcome) -> Outcome {
         let place = self.place_of(ticket);
         let Some(pending) = self.queue.get(place) else { return outcome };
         // EVAL_RO and every EXEC are submitted as writes.

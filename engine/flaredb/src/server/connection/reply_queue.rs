@@ -142,6 +142,11 @@ impl Connection {
         if !self.queue.front().is_some_and(Pending::is_known) {
             return 0;
         }
+        self.queued_reply_bytes()
+    }
+
+    #[cold]
+    fn queued_reply_bytes(&self) -> usize {
         self.queue.iter().map(Pending::own_bytes).sum::<usize>().max(1)
     }
 }

@@ -279,6 +279,7 @@ impl Partition {
     }
 
     /// The string at a key.
+    #[inline(always)]
     fn string_at(&self, times: Times, key: &[u8]) -> Result<Option<&Record>, Stop> {
         match self.live_at(times, key)? {
             Some(record) if record.has_head() => Err(Stop::WrongType),
@@ -287,7 +288,7 @@ impl Partition {
     }
 
     /// Whether a key is live. A hash is not if all of its fields have expired.
-    #[inline]
+    #[inline(always)]
     pub(in crate::kv) fn is_live(&self, record: &Record, clock: u64) -> bool {
         let ttl_index = &self.fields.ttl_index;
         let dies =
