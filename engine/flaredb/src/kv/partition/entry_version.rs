@@ -49,7 +49,17 @@ fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
 
 /// The first version that understands an entry and all of its contents. Bytes that are not a valid
 /// entry are rejected by every version alike.
+#[inline]
 pub(in crate::kv) fn of_entry(bytes: &[u8]) -> u8 {
+    match bytes {
+        // Every version has these operations, and they contain no others.
+        [VERSION, operation, ..] if *operation < entry::TRANSACTION => 0,
+        _ => of_any_entry(bytes),
+    }
+}
+
+#[inline(never)]
+fn of_any_entry(bytes: &[u8]) -> u8 {
     let [version, operation, rest @ ..] = bytes else { return 0 };
     let own = since(*version, *operation, |last| last.0);
     let inner = match *operation {

@@ -430,6 +430,7 @@ impl Partition {
     }
 
     /// Removes up to `limit` expired keys, in order of expiry.
+    #[inline(always)]
     pub(super) fn remove_expired(&mut self, limit: usize) {
         for _ in 0..limit {
             let Some(&(deadline, place)) = self.deadlines.first() else {

@@ -158,7 +158,7 @@ impl Sessions {
 
     /// Takes the least recently used session if it has expired. The result does not depend on
     /// [`Session::listed`], which differs between replicas.
-    #[inline]
+    #[inline(always)]
     fn take_idle(&mut self, clock: u64) -> Option<(u64, Session)> {
         loop {
             let is_due = |(listed, _): &&(u64, u64)| listed.saturating_add(IDLE_MS) < clock;

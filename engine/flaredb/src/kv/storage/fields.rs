@@ -330,8 +330,11 @@ impl Fields {
     }
 
     /// Frees up to `pages` pages of deleted collections.
+    #[inline(always)]
     pub(in crate::kv) fn free_pages(&mut self, pages: usize) {
-        self.free_of(COLLECTION_BIT.., pages);
+        if !self.gone.is_empty() {
+            self.free_of(COLLECTION_BIT.., pages);
+        }
     }
 
     /// Frees up to `records` fields and pages of deleted keys.
@@ -340,7 +343,7 @@ impl Fields {
     }
 
     fn free_of(&mut self, ids: impl RangeBounds<u64> + Clone, records: usize) {
-        for _ in 0..if self.gone.is_empty() { 0 } else { records } {
+        for _ in 0..records {
             let Some(&hash) = self.gone.range(ids.clone()).next() else {
                 return;
             };

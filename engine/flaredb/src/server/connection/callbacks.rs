@@ -78,7 +78,9 @@ impl Protocol for Connection {
             }
         }
         self.parser = parser;
-        self.start_forwarded(context);
+        if self.forwarded.is_busy() {
+            self.start_forwarded(context);
+        }
         if self.waiting_bytes > 0 {
             // A script without keys ends at once, so no outcome would send a long reply.
             self.flush(context);

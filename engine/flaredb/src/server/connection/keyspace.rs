@@ -73,6 +73,7 @@ impl Connection {
     }
 
     /// Whether an exclusive fan-out has yet to write its reply.
+    #[inline(always)]
     pub(super) fn runs_exclusive_command(&self) -> bool {
         let last = self.queue.back().map(|pending| &pending.state);
         matches!(self.jobs.exclusive(), Some(Job::FanOut(_)))

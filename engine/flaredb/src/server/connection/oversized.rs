@@ -41,6 +41,7 @@ impl Connection {
     }
 
     /// Returns how many bytes at the start of `input` belong to a rejected command.
+    #[inline(always)]
     pub(super) fn skip_oversized(
         &mut self,
         input: &[u8],

@@ -209,9 +209,10 @@ impl Connection {
     }
 
     /// Writes the replies that are known, and reroutes the moved requests once that is possible.
-    #[inline]
+    #[inline(always)]
     pub(super) fn advance(&mut self, context: &mut ProtocolContext<'_>) {
-        if !self.queue.front().is_some_and(|oldest| matches!(oldest.state, State::Outstanding)) {
+        let oldest = self.queue.front();
+        if oldest.map_or(self.closing, |oldest| !matches!(oldest.state, State::Outstanding)) {
             self.flush(context);
         }
         while self.routing.moved > 0 && self.reroute(context) {

@@ -39,7 +39,7 @@ impl<'a> Write<'a> {
     }
 
     /// Returns the key of a [`Write::Set`] or a [`Write::Add`], without decoding the rest.
-    #[inline]
+    #[inline(always)]
     pub(in crate::kv) fn peek_key(bytes: &'a [u8]) -> Option<&'a [u8]> {
         let (operation, _, operands) = header(bytes)?;
         let mut reader = Reader(operands);

@@ -57,7 +57,7 @@ impl PendingExec {
 impl PubSub {
     /// Records the final outcome of a request. If it is that of a committed EXEC, publishes its
     /// messages.
-    #[inline]
+    #[inline(always)]
     pub(in crate::server::connection) fn settle(
         &mut self,
         ticket: Ticket,
