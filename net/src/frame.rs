@@ -95,6 +95,7 @@ impl FrameHeader {
     /// # Errors
     /// Any [`FrameError`] except those about the body and its records. A bad magic number is
     /// reported as soon as one byte differs.
+    #[inline(always)]
     pub fn read(bytes: &[u8]) -> Result<Option<Self>, FrameError> {
         if bytes.first_chunk() != Some(&FRAME_MAGIC) && !FRAME_MAGIC.starts_with(bytes) {
             return Err(FrameError::BadMagic);
@@ -160,6 +161,7 @@ pub(crate) fn sealed_bytes(frames: &[u8]) -> usize {
 ///
 /// # Errors
 /// Any [`FrameError`] except those about records. Discard the rest of `input`.
+#[inline(always)]
 pub fn take(input: &mut BytesMut) -> Result<Option<(FrameHeader, Bytes)>, FrameError> {
     let Some(header) = FrameHeader::read(input)? else {
         return Ok(None);

@@ -168,6 +168,7 @@ impl Effects for HostEffects<'_> {
         self.peers.push_note(to, Class::Requests, |peer| note.is_for(peer), || note.encode())
     }
 
+    #[inline(always)]
     fn reply(&mut self, to: ReplyTo, outcome: Outcome) {
         match to {
             ReplyTo::Client(reply) => reply.send(outcome),

@@ -100,6 +100,7 @@ pub(crate) struct Chunk {
 
 impl Chunk {
     /// Returns `None` if `entries` is empty.
+    #[inline(always)]
     pub(super) fn of(entries: Vec<Entry>) -> Option<Shared<Self>> {
         let follows = |pair: &[Entry]| {
             let (before, after) = (pair[0].id, pair[1].id);

@@ -124,6 +124,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// When `advance_forwarding` has work next.
+    #[inline(always)]
     pub(in crate::shard) fn next_forwarding(&self) -> Option<Tick> {
         let Origin { outcomes, due, timers, deferred, .. } = &self.forwarding.origin;
         let is_due = !outcomes.is_empty() || !due.is_empty();
