@@ -406,7 +406,10 @@ impl Cluster {
                     place + 1
                 ));
             }
-            violations.extend(is_listed(&host.view, group, replica.conf()).err());
+            // A failed shard runs no replica, and does not publish a change that its WAL refused.
+            if !host.shard.has_failed() {
+                violations.extend(is_listed(&host.view, group, replica.conf()).err());
+            }
             let term_at = |index: Index| replica.term_at(index);
             violations.extend(
                 self.oracle.check_commit_kept(node, group, replica.commit(), term_at).err(),
