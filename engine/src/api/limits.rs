@@ -125,9 +125,10 @@ impl Limits {
         /// that adds to a partial command of over 64 KiB is disconnected. [Large
         /// requests](crate::Protocol::expected_bytes) share half as much again. Default: 64 MiB.
         door_input_bytes as client_input_bytes, with_client_input_bytes: usize;
-        /// Unsent reply bytes over all client connections. Above it, clients that exceed
-        /// `connection_output_bytes` are disconnected in the same way. Above twice as much, a
-        /// client whose write gets a reply of that size is disconnected at once. Default: 512 MiB.
+        /// Unsent reply bytes over all client connections, including large replies to forwarded
+        /// requests. Above it, clients that exceed `connection_output_bytes` are disconnected in
+        /// the same way, or at once if a write gets a reply of that size. Above half of it, the
+        /// *soft limit*, that happens after 5 seconds without reading. Default: 512 MiB.
         door_output_bytes as client_output_bytes, with_client_output_bytes: usize;
         /// Bytes of read replies per event loop iteration; further reads are refused as busy.
         /// Default: 256 MiB.
@@ -138,6 +139,12 @@ impl Limits {
         /// Bytes appended to the WAL and not yet durable. Above it, writes are refused as busy;
         /// above twice the limit, entries from leaders are dropped. Default: 8 MiB.
         log_fill_bytes as wal_pending_bytes, with_wal_pending_bytes: usize;
+    }
+
+    /// Returns the unsent reply bytes above which requests for more are refused. The rest of the
+    /// limit is left to writes that have already started.
+    pub(crate) fn soft_output_bytes(&self) -> usize {
+        self.client_output_bytes() / 2
     }
 
     /// Returns the requests and bytes that a client connection may have in flight.

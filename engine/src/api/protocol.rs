@@ -253,14 +253,15 @@ impl<'a> ProtocolContext<'a> {
         self.is_input_closed
     }
 
-    /// Returns whether the unsent replies of the shard's connections exceed their limit. A protocol
-    /// should then replace a large reply with an error, if its request has had no effect.
+    /// Returns whether the shard's unsent replies exceed their soft limit, which is half of
+    /// [`Limits::client_output_bytes`](crate::Limits::client_output_bytes). A protocol should then
+    /// replace a large reply with an error, if its request has had no effect.
     #[must_use]
     pub fn is_over_output_limit(&self) -> bool {
         self.exceeds_output_limit_by(1)
     }
 
-    /// Returns whether those replies exceed `factor` times their limit.
+    /// Returns whether those replies exceed `factor` times their soft limit.
     #[must_use]
     pub fn exceeds_output_limit_by(&self, factor: usize) -> bool {
         self.unsent_bytes > self.unsent_bytes_max.saturating_mul(factor)

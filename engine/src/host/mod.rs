@@ -369,10 +369,20 @@ impl Host {
         self.shard.flush_forwarding(|peer, bytes| {
             self.peers.push_stream(peer, Class::Requests, FORWARDING_TAG, bytes)
         });
+        if self.shard.has_large_replies() {
+            self.flush_large_replies();
+        }
+        self.peers.flush(now, &mut self.sockets, &self.metrics);
+    }
+
+    /// Sends large replies to peers. Those that remain share the output limit with the clients.
+    #[cold]
+    fn flush_large_replies(&mut self) {
         self.shard.flush_large_replies(|peer, bytes| {
             self.peers.push_stream(peer, Class::LargeReplies, LARGE_REPLIES_TAG, bytes)
         });
-        self.peers.flush(now, &mut self.sockets, &self.metrics);
+        self.connections.note_forwarded_output(self.shard.large_reply_bytes());
+        self.shard.note_client_output(self.connections.output_bytes());
     }
 
     fn turn_shard(&mut self) -> bool {

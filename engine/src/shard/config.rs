@@ -32,6 +32,10 @@ pub(crate) struct ShardLimits {
     pub(super) wal_pending_bytes_max: usize,
     /// Bytes of read replies per turn. The reply that crosses the limit is still sent.
     pub(super) read_reply_bytes_max: usize,
+    /// Bytes of unsent replies above which a large reply to a forwarded read is dropped.
+    pub(super) soft_output_bytes: usize,
+    /// The same for a forwarded write.
+    pub(super) output_bytes_max: usize,
     /// The size of one atomic WAL unit, in bytes.
     pub(super) unit_bytes_max: usize,
     /// The largest entry, in bytes.
@@ -69,6 +73,8 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         parked_bytes_max: config.limits.parked_bytes,
         wal_pending_bytes_max: config.limits.wal_pending_bytes(),
         read_reply_bytes_max: config.limits.read_reply_bytes(),
+        soft_output_bytes: config.limits.soft_output_bytes(),
+        output_bytes_max: config.limits.client_output_bytes(),
         unit_bytes_max: super::persist::unit_bytes_max(config.segment_bytes),
         snapshot_log_bytes: config.snapshot_log_bytes,
         has_log_budget: config.log_space_bytes_max != u64::MAX,

@@ -142,7 +142,7 @@ fn a_large_request_overtakes_slow_uploads() {
 #[test]
 fn large_reads_are_refused_above_the_output_limit_unless_they_share_their_value() {
     let mut cluster = prepare("large-readers", 1, 16 * MIB);
-    cluster.layout.settings = vec!["limits.core_client_output_bytes_max = 20000000\n".into(); 3];
+    cluster.layout.settings = vec!["limits.core_client_output_bytes_max = 40000000\n".into(); 3];
     let cluster = cluster.started();
     let addr = cluster.client(cluster.groups(1).unwrap()[&1].leader as usize);
     assert_eq!(connect(addr).call(&["HSET", "h", "f", &value(1)]).unwrap().integer(), 1);

@@ -1,7 +1,8 @@
 //! A second stream for large replies, so that other outcomes do not wait behind them.
 //!
 //! While that stream is full, the receiver drops the reply to a read and *postpones* it. The origin
-//! repeats the read later, and goes on with other requests meanwhile.
+//! repeats the read later, and goes on with other requests meanwhile. The reply to a write is
+//! dropped only above the shard's output limit, which makes the write uncertain.
 
 use bytes::{Bytes, BytesMut};
 use multi_raft::PeerShard;
@@ -13,7 +14,7 @@ use super::{CONGESTED_BYTES, Link};
 use crate::api::codec::consume;
 use crate::api::cut::{CutRequest, is_address};
 use crate::api::reply::{Access, Forwarded};
-use crate::api::request::{Op, RequestError};
+use crate::api::request::{Op, Outcome, RequestError};
 use crate::shard::proposals::BUSY_RETRY;
 use crate::shard::{Effects, Shard};
 
@@ -21,6 +22,9 @@ use crate::shard::{Effects, Shard};
 const LARGE_BYTES: usize = 16 << 10;
 /// The largest part of the stream that is handed to a peer connection at once.
 const CHUNK_BYTES: usize = 64 << 10;
+/// A stream of up to this size is exempt from the shard's output limits, so that slow clients and
+/// other links cannot starve it.
+const EXEMPT_BYTES: usize = 1 << 20;
 const BUSY: RequestError = RequestError::Busy { retry_after: BUSY_RETRY };
 
 #[derive(Debug)]
@@ -34,7 +38,7 @@ pub(super) struct LargeReplies {
 }
 
 impl LargeReplies {
-    /// Whether writes must be refused, because their replies are never dropped.
+    /// Whether writes must be refused, so that their replies need not be dropped.
     pub(super) fn is_congested(&self) -> bool {
         self.output.len() > CONGESTED_BYTES
     }
@@ -57,28 +61,60 @@ pub(super) fn reads_cut_data(group: GroupId, op: &Op) -> bool {
 }
 
 impl Link {
-    /// Queues a large reply or postpones its read. Returns false for any other reply.
+    /// Whether a reply belongs in the stream of large replies.
     #[inline]
-    pub(super) fn divert_large_reply(&mut self, to: &Forwarded, reply: &Bytes) -> bool {
-        let is_large = |stream: &&mut LargeReplies| reply.len() >= stream.reply_bytes_min;
-        let Some(stream) = self.large_replies.as_mut().filter(is_large) else { return false };
-        let is_full = stream.output.len() > stream.output_bytes_max;
-        let refusal = match to.access {
-            // Clients that keep the stream full must not make a backup fail.
-            Access::CutData => stream.is_congested().then_some(Body::Outcome(Err(BUSY))),
-            _ if is_address(to.group) => return false,
-            access => (access.is_read() && is_full).then_some(Body::Postponed),
-        };
-        let (body, output) = match refusal {
-            Some(body) => (body, &mut self.output),
-            None => (Body::Outcome(Ok(reply.clone())), &mut stream.output),
-        };
-        Record { group: to.group, id: to.id, body }.encode(output);
-        true
+    pub(super) fn is_large_reply(&self, to: &Forwarded, reply: &Bytes) -> bool {
+        self.large_replies.as_ref().is_some_and(|stream| reply.len() >= stream.reply_bytes_min)
+            && (matches!(to.access, Access::CutData) || !is_address(to.group))
     }
 }
 
 impl<S: Storage> Shard<S> {
+    /// Queues a large reply, or tells the origin that there is no room for it.
+    #[cold]
+    pub(super) fn queue_large_reply(&mut self, to: Forwarded, outcome: Outcome) {
+        let unsent = self.large_reply_bytes() + self.forwarding.client_output_bytes;
+        let Some(Link { large_replies: Some(stream), output, .. }) =
+            self.forwarding.session(to.session)
+        else {
+            unreachable!("a reply is large only on a link with that stream");
+        };
+        let queued = stream.output.len();
+        let exceeds = |limit: usize| queued > EXEMPT_BYTES && unsent > limit;
+        let is_full = queued > stream.output_bytes_max || exceeds(self.limits.soft_output_bytes);
+        let substitute = match to.access {
+            // Clients that keep the stream full must not make a backup fail.
+            Access::CutData => stream.is_congested().then_some(Body::Outcome(Err(BUSY))),
+            access if access.is_read() => is_full.then_some(Body::Postponed),
+            // The write is applied, and any other error would deny that.
+            _ => exceeds(self.limits.output_bytes_max)
+                .then_some(Body::Outcome(Err(RequestError::LOST))),
+        };
+        let (body, output) = match substitute {
+            Some(body) => (body, output),
+            None => (Body::Outcome(outcome), &mut stream.output),
+        };
+        Record { group: to.group, id: to.id, body }.encode(output);
+        self.forwarding.has_large_replies = true;
+    }
+
+    /// Whether the last flush left large replies, or any were queued since.
+    pub(crate) fn has_large_replies(&self) -> bool {
+        self.forwarding.has_large_replies
+    }
+
+    /// Returns the bytes of the unsent large replies over all links.
+    pub(crate) fn large_reply_bytes(&self) -> usize {
+        let links = self.forwarding.links.iter().flat_map(|(_, link)| link);
+        links.flat_map(|link| &link.large_replies).map(|stream| stream.output.len()).sum()
+    }
+
+    /// Sets the bytes of the clients' unsent replies. Call it after each flush of large replies.
+    pub(crate) fn note_client_output(&mut self, bytes: usize) {
+        // Without a further flush, the number would become stale.
+        self.forwarding.client_output_bytes = if self.has_large_replies() { bytes } else { 0 };
+    }
+
     /// The peer of a new connection accepts the stream of large replies.
     pub(crate) fn enable_large_replies(&mut self, peer: PeerShard) {
         self.enable_large_replies_with(peer, LARGE_BYTES, CONGESTED_BYTES / 2);

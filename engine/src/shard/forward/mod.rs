@@ -85,6 +85,8 @@ pub(super) struct Forwarding {
     refusing: bool,
     /// A link may have unsent large replies.
     has_large_replies: bool,
+    /// The unsent replies of this shard's clients, in bytes. 0 unless large replies wait.
+    client_output_bytes: usize,
     origin: Origin,
     relays: Relays,
 }
@@ -296,7 +298,7 @@ impl<S: Storage> Shard<S> {
         if let Some(Replica { id, machine, stopped: false, .. }) = replica {
             let mailbox = self.panics.query(*id, || machine.mailbox()).flatten();
             if !matches!((&op, mailbox), (Op::Write(c), Some(m)) if m.is_packet(c)) {
-                // The reply to a write is never dropped, so the limit applies before it.
+                // A write cannot be repeated for its reply, so the limit applies before it.
                 if is_congested && !from.access.is_read() {
                     self.requests += 1;
                     return self.refuse(from.group, ReplyTo::Forwarded(from), BUSY_RETRY, io);
@@ -379,12 +381,13 @@ impl<S: Storage> Shard<S> {
         if bytes > link.payload_bytes_max() && to.access.is_read() {
             outcome = Err(RequestError::TooLarge);
         } else if bytes > link.payload_bytes_max()
-            || to.access.is_read() && bytes > SMALL_REPLY_BYTES && link.is_congested()
+            || bytes > SMALL_REPLY_BYTES
+                && link.is_congested()
+                && (to.access.is_read() || link.output.len() > self.limits.output_bytes_max)
         {
             outcome = Err(RequestError::LOST);
-        } else if outcome.as_ref().is_ok_and(|reply| link.divert_large_reply(&to, reply)) {
-            self.forwarding.has_large_replies = true;
-            return;
+        } else if outcome.as_ref().is_ok_and(|reply| link.is_large_reply(&to, reply)) {
+            return self.queue_large_reply(to, outcome);
         }
         let (was_congested, before) = (link.is_congested(), link.output.len());
         Record { group, id, body: Body::Outcome(outcome) }.encode(&mut link.output);

@@ -327,11 +327,16 @@ fn a_congested_link_refuses_a_write_before_it_is_proposed() {
 }
 
 #[test]
-fn a_congested_link_drops_a_long_reply_only_to_a_read() {
+fn a_congested_link_drops_a_long_reply_to_a_write_only_above_the_output_limit() {
     let mut cluster = Cluster::led();
     let shard = &mut cluster.members[0].shard;
     shard.open_forwarding(NodeId(3), true);
-    for (access, kind, payload_bytes) in [(Access::Write, REPLY, 2000), (Access::Read, ERROR, 16)] {
+    for (access, limit_mib, kind, payload_bytes) in [
+        (Access::Write, 65, REPLY, 2000),
+        (Access::Read, 65, ERROR, 16),
+        (Access::Write, 64, ERROR, 16),
+    ] {
+        shard.limits.output_bytes_max = limit_mib << 20;
         shard.fill_forwarding_output(NodeId(3), 100);
         let pipeline = PipelineId::FIRST;
         let to = Forwarded { session: 1, group: GROUP, id: 1, pipeline, access, follows: false };

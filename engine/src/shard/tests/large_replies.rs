@@ -9,8 +9,8 @@ use super::forward::{connect, connected};
 use super::pipeline::{count, write};
 use crate::api::admin::SNAPSHOT_PART_BYTES;
 use crate::api::cut::{CutRequest, REPLY_BYTES_MAX, address};
-use crate::api::protocol::Ticket;
-use crate::api::reply::{Caller, ReplyTo, Request};
+use crate::api::protocol::{PipelineId, Ticket};
+use crate::api::reply::{Access, Caller, Forwarded, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::shard::{OPERATOR, SnapshotEvent};
 
@@ -134,7 +134,7 @@ fn all_reads_of_a_pipeline_are_postponed_without_ending_the_round() {
 }
 
 #[test]
-fn the_large_reply_to_a_write_is_never_dropped() {
+fn the_large_reply_to_a_write_joins_a_full_stream() {
     let mut cluster = connected();
     for (own, peer) in [(0, NodeId(3)), (2, NodeId(1))] {
         cluster.members[own].shard.enable_large_replies_with(peer.into(), 1, 0);
@@ -143,6 +143,46 @@ fn the_large_reply_to_a_write_is_never_dropped() {
     assert_eq!(cluster.outcome(2, 1), None);
     deliver(&mut cluster);
     assert_eq!([1, 2].map(|ticket| cluster.outcome(2, ticket)), [Some(&count(1)), Some(&count(2))]);
+}
+
+/// Gives node 1 ten replies of 2 MiB for `node`, and returns how many it keeps.
+fn queue_replies(cluster: &mut Cluster, node: u32, access: Access) -> usize {
+    let shard = &mut cluster.members[0].shard;
+    (shard.limits.soft_output_bytes, shard.limits.output_bytes_max) = (3 << 20, 7 << 20);
+    let (before, session, pipeline) = (shard.large_reply_bytes(), node - 1, PipelineId::FIRST);
+    for id in 100..110 {
+        let to = Forwarded { session, group: GROUP, id, pipeline, access, follows: false };
+        shard.reply_forwarded(to, Ok(vec![0; 2 << 20].into()));
+    }
+    (shard.large_reply_bytes() - before) / (2 << 20)
+}
+
+#[test]
+fn links_and_clients_share_the_output_limit() {
+    let mut cluster = with_stream(usize::MAX);
+    assert_eq!(queue_replies(&mut cluster, 3, Access::Read), 2);
+    cluster.members[0].shard.note_client_output(2 << 20);
+    assert_eq!(queue_replies(&mut cluster, 3, Access::Write), 1);
+    cluster.members[0].shard.note_client_output(0);
+    assert_eq!(queue_replies(&mut cluster, 3, Access::Write), 1);
+    cluster.members[0].shard.enable_large_replies(NodeId(2).into());
+    assert_eq!(queue_replies(&mut cluster, 2, Access::Write), 1, "an idle link takes one");
+}
+
+#[test]
+fn a_write_whose_reply_exceeds_the_output_limit_is_uncertain_and_applied_once() {
+    let mut cluster = with_stream(0);
+    cluster.members[0].shard.enable_large_replies_with(NodeId(3).into(), 1, 0);
+    assert_eq!(queue_replies(&mut cluster, 3, Access::Write), 4);
+    forward(&mut cluster, Client::A, 1, write(1));
+    cluster.pass(20);
+    assert_eq!(cluster.outcome(2, 1), Some(&Err(RequestError::LOST)));
+    cluster.members[0].shard.flush_large_replies(|_, _| true);
+    forward(&mut cluster, Client::B, 2, write(2));
+    cluster.pass(20);
+    deliver(&mut cluster);
+    assert_eq!(cluster.outcome(2, 2), Some(&count(2)));
+    cluster.assert_equal_journals(&[1, 2]);
 }
 
 #[test]

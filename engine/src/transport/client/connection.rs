@@ -280,7 +280,7 @@ impl Connection {
             dismissed: false,
             is_input_closed,
             unsent_bytes: shared.output_bytes,
-            unsent_bytes_max: shared.limits.client_output_bytes(),
+            unsent_bytes_max: shared.soft_output_bytes,
             held: false,
             view: io.view,
             unix_micros: io.unix_micros,

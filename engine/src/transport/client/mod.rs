@@ -106,6 +106,16 @@ impl Connections {
         taking && self.by_key.values().any(Connection::has_buffered_replies)
     }
 
+    /// Returns the bytes of the unsent replies over all connections.
+    pub(crate) fn output_bytes(&self) -> usize {
+        self.shared.client_output_bytes()
+    }
+
+    /// Sets the bytes of unsent replies to other nodes, which count toward the same limit.
+    pub(crate) fn note_forwarded_output(&mut self, bytes: usize) {
+        self.shared.note_forwarded_output(bytes);
+    }
+
     /// Discards all further input.
     pub(crate) fn stop_input(&mut self) {
         self.shared.is_stopping = true;

@@ -38,6 +38,10 @@ pub(super) struct Shared {
     pub(super) unread: usize,
     /// Unsent reply bytes.
     pub(super) output_bytes: usize,
+    /// The part of `output_bytes` that waits for peer connections.
+    forwarded_output_bytes: usize,
+    /// [`Limits::soft_output_bytes`], which every callback needs.
+    pub(super) soft_output_bytes: usize,
     /// The time of the last send to a client with buffered replies.
     pub(super) sent_at: Instant,
     /// Recent client activity.
@@ -72,6 +76,7 @@ impl Shared {
             shard,
             reserved_in_flight: 0,
             reservations: Reservations::new(limits.client_input_bytes() / 2),
+            soft_output_bytes: limits.soft_output_bytes(),
             limits,
             metrics,
             outstanding: 0,
@@ -79,6 +84,7 @@ impl Shared {
             bytes: 0,
             unread: 0,
             output_bytes: 0,
+            forwarded_output_bytes: 0,
             sent_at: Instant::now(),
             activity: Activity::new(Instant::now()),
             throttle: RateLimiter::new(Instant::now()),
@@ -92,6 +98,15 @@ impl Shared {
             wake_queue,
             submitted: Vec::new(),
         }
+    }
+
+    pub(super) fn client_output_bytes(&self) -> usize {
+        self.output_bytes - self.forwarded_output_bytes
+    }
+
+    pub(super) fn note_forwarded_output(&mut self, bytes: usize) {
+        self.output_bytes = self.client_output_bytes() + bytes;
+        self.forwarded_output_bytes = bytes;
     }
 
     fn unreserved_bytes(&self) -> usize {

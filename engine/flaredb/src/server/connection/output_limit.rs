@@ -1,4 +1,4 @@
-//! Keeps large replies from piling up while a core's unsent replies exceed their limit.
+//! Keeps large replies from piling up while a core's unsent replies exceed their soft limit.
 //!
 //! The size of a reply is unknown until its command has run. The reply to a read can then be
 //! dropped, but that to a write may be the only copy of the data that it has removed. So a command
@@ -15,10 +15,10 @@ use crate::spec::{BLOCKING, READ};
 use crate::state::permits::OVERLOADED;
 use crate::state::topology::owning_groups;
 
-/// A client whose last reply was short is refused only above this multiple of the limit.
+/// A client whose last reply was short is refused only above this multiple of the soft limit.
 const SMALL_CLIENT_FACTOR: usize = 2;
 
-const REPLY_DROPPED: &str = "ERR the reply was dropped because unsent replies exceed \
+const REPLY_DROPPED: &str = "ERR the reply was dropped because unsent replies exceed half of \
                              core_client_output_bytes_max; read again later";
 
 impl Connection {

@@ -14,8 +14,8 @@ use crate::support::cluster::{Cluster, is_ready};
 use crate::support::node::info_number;
 
 const VALUE_BYTES: usize = 16 << 20;
-/// One unread value exceeds this limit, and two exceed twice as much.
-const LOW_LIMIT: &str = "limits.core_client_output_bytes_max = 9000000\n";
+/// One unread value exceeds half of this limit, and two exceed all of it.
+const LOW_LIMIT: &str = "limits.core_client_output_bytes_max = 18000000\n";
 const READ_ONLY_SCRIPT: &str = "EVAL_RO \"return redis.call('GET', KEYS[1])\" 1 big";
 const TRANSACTION: &str = "MULTI;GET big;EXEC";
 
@@ -128,7 +128,8 @@ fn a_refusal_for_output_has_no_effect_and_small_clients_are_refused_last() {
 
 #[test]
 fn writes_that_start_together_keep_a_bounded_number_of_replies() {
-    let cluster = start("output-together", LOW_LIMIT, "SET big");
+    let below_one_value = "limits.core_client_output_bytes_max = 9000000\n";
+    let cluster = start("output-together", below_one_value, "SET big");
     let (addr, script) = (cluster.client(1), READ_ONLY_SCRIPT.replace("EVAL_RO", "EVAL"));
     let transaction = "MULTI;GETEX big PERSIST;EXEC";
     for pipeline in ["GETEX big PERSIST", "SET big x NX GET", transaction, script.as_str()] {
@@ -148,7 +149,6 @@ fn writes_that_start_together_keep_a_bounded_number_of_replies() {
         assert!(!readers.is_empty(), "{pipeline} was never served");
         let mut value = vec![0; VALUE_BYTES];
         readers.retain_mut(|reader| reader.read_exact(&mut value).is_ok());
-        // The kernel's buffers may make room for a third.
-        assert!(readers.len() <= 3, "{pipeline} kept {} replies", readers.len());
+        assert_eq!(readers.len(), 1, "the replies that {pipeline} kept");
     }
 }

@@ -42,26 +42,30 @@ impl Connection {
     }
 
     /// Whether a writer's output has grown from `earlier` bytes by a large reply, while the other
-    /// clients hold twice the shard's limit. Writes that start together all pass a protocol's check
-    /// of that limit, so nothing else bounds their replies.
+    /// replies exceed the shard's limit. Writes that start together all pass a protocol's check of
+    /// the soft limit, so nothing else bounds their replies.
     pub(super) fn overflows_shard_output(&self, earlier: usize, shared: &Shared) -> bool {
         self.output_bytes.saturating_sub(earlier) > shared.limits.connection_output_bytes
             && self.owes_write
-            && (shared.output_bytes - self.output_bytes) / 2 > shared.limits.client_output_bytes()
+            && shared.output_bytes - self.output_bytes > shared.limits.client_output_bytes()
     }
 
     /// Applies the output limits. While a write's reply or a large value is owed, they pause the
-    /// client's input instead, for as long as it keeps reading.
+    /// client's input instead, for as long as it keeps reading. The soft limit always does.
     pub(super) fn must_evict_for_output(&mut self, now: Instant, shared: &mut Shared) -> bool {
         let limits = &shared.limits;
+        let is_behind = self.output_bytes > limits.connection_output_bytes;
         let is_over = self.output_bytes > limits.connection_output_bytes_max
-            || self.output_bytes > limits.connection_output_bytes
-                && shared.output_bytes > limits.client_output_bytes();
+            || is_behind && shared.output_bytes > limits.client_output_bytes();
         let has_large_reply = || {
-            shared.output_bytes / 4 <= limits.client_output_bytes()
+            shared.output_bytes / 2 <= limits.client_output_bytes()
                 && self.protocol.has_large_reply()
         };
-        if !(is_over && (self.owes_write || has_large_reply())) {
+        let must_keep_reading = match is_over {
+            true => self.owes_write || has_large_reply(),
+            false => is_behind && shared.output_bytes > shared.soft_output_bytes,
+        };
+        if !must_keep_reading {
             self.stalled = None;
             return is_over;
         }
@@ -119,20 +123,39 @@ mod tests {
         fn push(&self, _: u64) {}
     }
 
-    #[test]
-    fn a_client_is_evicted_above_64_mib_and_gets_5_seconds_for_a_write_or_a_large_value() {
+    fn connect(has_large_reply: bool) -> (Connection, Shared) {
         // These only provide a socket ID.
         let (wake, _) = UnixStream::pair().unwrap();
         let ring = Ring::new(&wake).unwrap();
         let mut sockets = Sockets::new(0, SocketLimits::default(), &ring.submitter()).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (peer, start) = (listener.local_addr().unwrap(), Instant::now());
-        let socket = sockets.listen(listener);
+        let peer = listener.local_addr().unwrap();
+        let (socket, protocol) = (sockets.listen(listener), Box::new(Stub(has_large_reply)));
+        let shared = Shared::new(0, Limits::default(), Arc::default(), Arc::new(Stub(false)));
+        (Connection::new(0, socket, peer, Arc::default(), protocol), shared)
+    }
+
+    #[test]
+    fn replies_to_other_nodes_count_toward_the_soft_and_the_hard_limit() {
+        let ((client, shared), start) = (&mut connect(false), Instant::now());
+        client.owes_write = true;
+        client.note_output(2 << 20, shared);
+        for (mib, overflows) in [(513, true), (512, false)] {
+            shared.note_forwarded_output(mib << 20);
+            assert_eq!(client.overflows_shard_output(0, shared), overflows);
+        }
+        for (mib, seconds) in [(254, 0), (254, 9), (255, 10), (255, 14), (255, 15)] {
+            shared.note_forwarded_output(mib << 20);
+            let now = start + Duration::from_secs(seconds);
+            assert_eq!(client.must_evict_for_output(now, shared), seconds == 15);
+        }
+    }
+
+    #[test]
+    fn a_client_is_evicted_above_64_mib_and_gets_5_seconds_for_a_write_or_a_large_value() {
+        let start = Instant::now();
         for (owes_write, is_large) in [(false, false), (true, false), (false, true)] {
-            let shared =
-                &mut Shared::new(0, Limits::default(), Arc::default(), Arc::new(Stub(false)));
-            let mut client =
-                Connection::new(0, socket, peer, Arc::default(), Box::new(Stub(is_large)));
+            let (client, shared) = &mut connect(is_large);
             client.owes_write = owes_write;
             let mut is_evicted = |excess: usize, ms| {
                 client.note_output((64 << 20) + excess, shared);
