@@ -96,11 +96,16 @@ impl TryFrom<Value> for Reply {
     type Error = io::Error;
 
     fn try_from(value: Value) -> io::Result<Self> {
-        let text = String::from_utf8_lossy(value.bytes()).into_owned();
+        let text = |bytes: Vec<u8>| match String::from_utf8(bytes) {
+            Ok(text) => text,
+            Err(error) => String::from_utf8_lossy(error.as_bytes()).into_owned(),
+        };
         Ok(match value {
-            Value::Scalar(b'+' | b'$', _) => Self::Text(text),
-            Value::Scalar(b'-', _) => Self::Error(text),
-            Value::Scalar(b':', _) => Self::Integer(text.parse().map_err(io::Error::other)?),
+            Value::Scalar(b'+' | b'$', bytes) => Self::Text(text(bytes)),
+            Value::Scalar(b'-', bytes) => Self::Error(text(bytes)),
+            Value::Scalar(b':', bytes) => {
+                Self::Integer(text(bytes).parse().map_err(io::Error::other)?)
+            }
             Value::Scalar(b'_', _) => Self::Nil,
             Value::Aggregate(b'*', items) => {
                 Self::List(items.into_iter().map(Self::try_from).collect::<io::Result<_>>()?)

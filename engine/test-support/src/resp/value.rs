@@ -21,24 +21,24 @@ impl Value {
         }
         let malformed = || io::Error::other(format!("malformed reply {}", line.escape_ascii()));
         let &[kind, ref text @ .., b'\r', b'\n'] = &line[..] else { return Err(malformed()) };
-        let length = || {
-            let length = String::from_utf8_lossy(text).parse::<usize>().ok();
-            length.filter(|length| length.to_string().as_bytes() == text).ok_or_else(malformed)
-        };
+        let length = || parse_length(text).ok_or_else(malformed);
         Ok(match kind {
-            b'$' | b'*' if text == b"-1" => Self::Scalar(b'_', line[..3].to_vec()),
+            b'$' | b'*' if matches!(text, b"-1") => Self::Scalar(b'_', line[..3].to_vec()),
             b'$' | b'=' => {
-                let mut bytes = vec![0; length()? + 2];
+                let length = length()?;
+                let mut bytes = vec![0; length + 2];
                 input.read_exact(&mut bytes)?;
-                if bytes.split_off(bytes.len() - 2) != b"\r\n" {
-                    return Err(malformed());
-                }
+                let [.., b'\r', b'\n'] = bytes.as_slice() else { return Err(malformed()) };
+                bytes.truncate(length);
                 Self::Scalar(kind, bytes)
             }
             b'*' | b'~' | b'%' | b'>' => {
                 let count = if kind == b'%' { 2 * length()? } else { length()? };
-                let items = (0..count).map(|_| Self::read(input));
-                Self::Aggregate(kind, items.collect::<io::Result<_>>()?)
+                let mut items = Vec::new();
+                for _ in 0..count {
+                    items.push(Self::read(input)?);
+                }
+                Self::Aggregate(kind, items)
             }
             _ => Self::Scalar(kind, text.to_vec()),
         })
@@ -72,6 +72,15 @@ impl Value {
     pub fn kind(&self) -> u8 {
         let (Self::Scalar(kind, _) | Self::Aggregate(kind, _)) = self;
         *kind
+    }
+}
+
+/// Parses a decimal number that has no sign and no leading zero.
+fn parse_length(text: &[u8]) -> Option<usize> {
+    match text {
+        [digit @ b'0'..=b'9'] => Some(usize::from(digit - b'0')),
+        [b'1'..=b'9', ..] => std::str::from_utf8(text).ok()?.parse().ok(),
+        _ => None,
     }
 }
 
