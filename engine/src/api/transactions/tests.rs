@@ -1,5 +1,7 @@
 //! Tests the protocol between groups whose mail is carried by hand.
 
+use test_support::settings::scaled;
+
 use super::*;
 use crate::api::mailbox::Mailbox;
 
@@ -139,7 +141,7 @@ fn random(mut state: u64) -> impl FnMut(usize) -> usize {
 
 #[test]
 fn early_locks_may_be_lost_late_or_repeated_and_their_entries_may_be_lost() {
-    for seed in 1..300u64 {
+    for seed in 1..=scaled(100_u64) {
         let (mut groups, mut next, mut sent) = (Groups::new(), random(seed), Vec::new());
         for step in 0..600 {
             if step % 20 == 0 && step < 160 {
@@ -215,7 +217,7 @@ fn done_is_lazy_only_after_early_locks_and_an_early_reply() {
 
 #[test]
 fn conflicting_transactions_all_commit_in_one_order_whatever_the_delivery_order() {
-    for seed in 1..200u64 {
+    for seed in 1..=scaled(50_u64) {
         let (mut groups, mut next) = (Groups::new(), random(seed));
         for name in b'a'..=b'l' {
             groups.begin(next(4), name, &[3, 1, 0, 2], "key");

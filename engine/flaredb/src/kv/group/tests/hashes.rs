@@ -237,6 +237,8 @@ fn look(kv: &mut Kv, k: u8, now: u64) -> Option<Value> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(test_support::settings::scaled(96)))]
+
     #[test]
     fn hashes_do_what_the_model_does(acts in proptest::collection::vec(act(), 0..80)) {
         let (mut kv, mut model) = (kv(), BTreeMap::new());

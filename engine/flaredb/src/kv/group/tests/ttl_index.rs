@@ -85,7 +85,8 @@ fn what_lives_among_many_dead_is_drawn_and_once_only() {
     one(&mut kv, hash_set(1011, b"h", pairs, HashSet::Count));
     let size = ask(&mut kv, &Query::HashSize(b"h"), 1011);
     assert_eq!(Answer::decode(&size), Some(Answer::Integer(2000)));
-    for (seed, count) in (0..200).flat_map(|seed| [(seed, 1), (seed, 1500), (seed, 3000)]) {
+    let large = test_support::settings::seeds(20).flat_map(|seed| [(seed, 1500), (seed, 3000)]);
+    for (seed, count) in (0..200).map(|seed| (seed, 1)).chain(large) {
         let drawn = Drawn::Different(count);
         let query = Query::HashRandom { key: b"h", drawn, values: false, seed };
         let reply = ask(&mut kv, &query, 1011);

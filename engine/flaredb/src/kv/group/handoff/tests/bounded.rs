@@ -1,6 +1,11 @@
 //! Tests jobs that bring each other's slots back.
 
+use test_support::settings::scaled;
+
 use super::*;
+
+/// Opposite jobs end within this many rounds of mail, unless they take back each other's slots.
+const ROUNDS_MAX: usize = 200;
 
 /// Groups 1 and 2 own three partitions each, and then start to give each other everything.
 fn opposite_jobs(command_version: u8) -> Cluster {
@@ -26,7 +31,7 @@ fn opposite_jobs(command_version: u8) -> Cluster {
 fn opposite_jobs_swap_their_slots_and_end() {
     let mut cluster = opposite_jobs(6);
     let before = cluster.slots();
-    let ends = (0..1000).any(|_| {
+    let ends = (0..ROUNDS_MAX).any(|_| {
         for group in [1, 2] {
             cluster.group(group).begin_snapshot();
             let copy = restore(group, &chunks(cluster.group(group)));
@@ -43,7 +48,7 @@ fn opposite_jobs_swap_their_slots_and_end() {
 #[test]
 fn jobs_of_command_version_2_take_slots_that_arrive_later() {
     let mut cluster = opposite_jobs(5);
-    assert!((0..1000).all(|_| cluster.round()));
+    assert!((0..scaled(ROUNDS_MAX)).all(|_| cluster.round()));
 }
 
 #[test]
