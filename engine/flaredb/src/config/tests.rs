@@ -32,10 +32,11 @@ fn later_origins_win_and_are_told() {
     let config = Config::merge(&file(), &environment, &flags).unwrap();
     assert_eq!((config.node, config.cores, config.groups), (3, 2, 12));
     let told = config.describe();
-    assert!(told.contains("node               flag           3\n"), "{told}");
-    assert!(told.contains("cores              environment    2\n"), "{told}");
-    assert!(told.contains("replicas           file           3\n"), "{told}");
-    assert!(told.contains("groups             default        12\n"), "{told}");
+    assert!(told.contains("node                 flag           3\n"), "{told}");
+    assert!(told.contains("cores                environment    2\n"), "{told}");
+    assert!(told.contains("replicas             file           3\n"), "{told}");
+    assert!(told.contains("groups               default        12\n"), "{told}");
+    assert!(told.contains("advertise_standalone default        (none)\n"), "{told}");
 }
 
 fn tuned(name: &str, value: i64) -> Option<BTreeMap<String, i64>> {
@@ -53,7 +54,7 @@ fn the_data_folder_remembers_the_number_of_cores() {
         Config::merge(&file(), &Partial::default(), &flags).unwrap()
     };
     assert_eq!((of(None).cores, of(Some("auto")).cores), (1000, 1000));
-    assert!(of(None).describe().contains("cores              data directory 1000\n"));
+    assert!(of(None).describe().contains("cores                data directory 1000\n"));
     // An explicit value is checked when the data directory is opened.
     assert_eq!(of(Some("3")).cores, 3);
 }
@@ -133,8 +134,8 @@ fn the_standalone_address_comes_from_any_source() {
         read.map(|()| sources)
     };
     for (sources, expected) in [
-        (file.clone(), "standalone         file           127.0.0.1:1\n"),
-        (variable("127.0.0.1:2").unwrap(), "standalone         environment    127.0.0.1:2\n"),
+        (file.clone(), "standalone           file           127.0.0.1:1\n"),
+        (variable("127.0.0.1:2").unwrap(), "standalone           environment    127.0.0.1:2\n"),
     ] {
         let lines = Config::new(sources).unwrap().describe();
         assert!(lines.contains(expected), "{lines}");
@@ -211,7 +212,7 @@ fn certificates_are_named_after_the_cluster_unless_told_otherwise() {
     let config = of(files);
     let tls = config.engine().tls.unwrap();
     assert_eq!((tls.domain.as_str(), tls.key.to_str()), (config.cluster.as_str(), Some("k.pem")));
-    assert!(config.describe().contains("tls                file           c.pem\n"));
+    assert!(config.describe().contains("tls                  file           c.pem\n"));
     let tls = of(&format!("{files}domain = \"example.org\"")).engine().tls.unwrap();
     assert_eq!(tls.domain, "example.org");
     assert_eq!(Config::merge(&file(), &none, &none).unwrap().engine().tls, None);
@@ -298,7 +299,7 @@ fn the_public_types_are_views_of_the_table() {
     let mut config = Config::merge(&file(), &none, &none).unwrap();
     assert_eq!(Config::new(Sources::from_file(Path::new(EXAMPLE)).unwrap()).unwrap(), config);
     config.zone = Some("a".into());
-    assert!(config.describe().contains("zone               default        a\n"));
+    assert!(config.describe().contains("zone                 default        a\n"));
 }
 
 #[test]

@@ -103,13 +103,14 @@ impl Config {
     #[must_use]
     pub fn describe(&self) -> String {
         let values = self.values();
+        let width = SETTINGS.iter().map(|setting| setting.key.len()).max().unwrap_or(0);
         let lines = SETTINGS.iter().map(|setting| {
             let value = match setting.key {
                 "groups" if self.lacks_groups() => "(from the cluster)".to_owned(),
                 _ => (setting.show)(&values).unwrap_or_else(|| format!("({})", setting.unset)),
             };
             let origin = self.origins.get(setting.key).unwrap_or(&Origin::Default);
-            format!("{:<18} {origin:<14} {value}\n", setting.key)
+            format!("{:<width$} {origin:<14} {value}\n", setting.key)
         });
         lines.collect()
     }

@@ -47,9 +47,9 @@ fn check_tells_each_value_and_its_origin() {
     let output = flaredb(&["start", "--config", example, "--cores", "2", "--check"]);
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success());
-    assert!(printed.contains("cores              flag           2\n"), "{printed}");
-    assert!(printed.contains("cluster            file           example\n"), "{printed}");
-    assert!(printed.contains("groups             default        12\n"), "{printed}");
+    assert!(printed.contains("cores                flag           2\n"), "{printed}");
+    assert!(printed.contains("cluster              file           example\n"), "{printed}");
+    assert!(printed.contains("groups               default        12\n"), "{printed}");
 }
 
 #[test]
