@@ -2,6 +2,7 @@
 
 use std::io;
 
+use bytes::Bytes;
 use engine::{GroupId, LogId};
 
 use super::receipts::{Receipt, ReceiptName};
@@ -43,7 +44,7 @@ impl<'a> Applier<'a> {
             self.machine.descriptor_mut().version = class.version;
         }
         match wire::take(&mut body) {
-            Some(Entry::Batch(header)) => reply.extend(self.apply_once(&header, body)?),
+            Some(Entry::Batch(header)) => reply.extend_from_slice(&self.apply_once(&header, body)?),
             Some(Entry::Release(release)) => {
                 self.continue_merge(release)?;
                 wire::append(reply, &self.machine.descriptor.in_transit);
@@ -64,35 +65,39 @@ impl<'a> Applier<'a> {
     }
 
     /// Applies a batch unless it has a receipt, and returns its encoded reply.
-    fn apply_once(&mut self, header: &BatchHeader, requests: &[u8]) -> io::Result<Vec<u8>> {
+    fn apply_once(&mut self, header: &BatchHeader, requests: &[u8]) -> io::Result<Bytes> {
+        let encode = |reply: &BatchReply| Bytes::from(wire::encode(reply));
         if !self.machine.descriptor.owns(&header.anchor) {
-            return Ok(wire::encode(&BatchReply::Moved(self.machine.descriptor.bounds.clone())));
+            return Ok(encode(&BatchReply::Moved(self.machine.descriptor.bounds.clone())));
         }
         let name = ReceiptName::Batch { router: header.router, slot: header.slot };
         let receipt = self.receipt(&header.anchor, name)?;
         let is_stale = match receipt.filter(|_| !Plant::BatchReceiptIgnored.is_enabled()) {
             Some(Receipt::Batch { sequence, reply }) if sequence == header.sequence => {
-                return Ok(reply.into());
+                return Ok(reply);
             }
             Some(Receipt::Batch { sequence, .. }) => sequence > header.sequence,
             _ => false,
         };
         let expiry = &self.machine.progress.expiry;
         if is_stale || expiry.may_have_expired(name, header.issued_ms) {
-            return Ok(wire::encode(&BatchReply::Expired(expiry.horizons().batches_ms)));
+            return Ok(encode(&BatchReply::Expired(expiry.horizons().batches_ms)));
         }
         self.machine.progress.reservations.expire(header.unix_ms);
         self.machine.progress.expiry.set_retention(header.retention_ms);
         let (mut reply, error_texts) = self.serve_batch(requests, header.unix_ms)?;
-        let stored = wire::encode(&reply).into();
-        let receipt = Receipt::Batch { sequence: header.sequence, reply: stored };
+        let stored = encode(&reply);
+        let receipt = Receipt::Batch { sequence: header.sequence, reply: stored.clone() };
         self.store_receipt(&header.anchor, name, Some(header.issued_ms), &receipt)?;
         self.sweep_receipts(header.unix_ms)?;
+        if error_texts.is_empty() {
+            return Ok(stored);
+        }
         if let BatchReply::Served { responses, .. } = &mut reply {
             let emptied = responses.iter_mut().filter_map(Response::error_text);
             emptied.zip(error_texts).for_each(|(empty, text)| *empty = text);
         }
-        Ok(wire::encode(&reply))
+        Ok(encode(&reply))
     }
 
     /// Returns the texts of errors apart from the reply, because the state must not depend on them.

@@ -14,15 +14,13 @@ use crate::bounds::{Bounds, FIRST_RANGE};
 use crate::keys::{Layout, Space};
 use crate::registry::Registry;
 use crate::service::{EncodedService, Service};
-use crate::storage::Storage;
+use crate::storage::{Change, Storage};
 use crate::sync::lock;
 use crate::wire::{self, FORMAT};
 
 /// A range of the split size has this many samples, which gives its size within about 3%.
 const SAMPLES_PER_RANGE: u64 = 1024;
 const SAMPLE_BYTES_MAX: u64 = 1 << 20;
-
-type Change = (Vec<u8>, Option<Vec<u8>>);
 
 /// The kinds of metadata. A record's key is a zero, its kind and its ID.
 #[derive(Clone, Copy)]

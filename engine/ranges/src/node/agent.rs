@@ -1,6 +1,5 @@
 //! The thread that gives the autopilot its time, and submits its requests. It also trims the heap.
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,7 +14,7 @@ use super::Config;
 use super::memory::Trimmer;
 use crate::placement::Agent;
 use crate::registry::Registry;
-use crate::request_id::unix_ms;
+use crate::request_id::{random, unix_ms};
 
 /// Runs an [`Agent`] until it is dropped.
 pub(super) struct AgentThread {
@@ -32,7 +31,7 @@ impl AgentThread {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let (client, flag) = (engine.client().forwarding(), Arc::clone(&is_stopped));
         let Config { node, placement, zone, cache_bytes, .. } = config.clone();
-        let process = RandomState::new().hash_one(node);
+        let process = random();
         let thread =
             thread::Builder::new().name(format!("n{node}-autopilot")).spawn(move || {
                 let agent = Agent::new(process, placement, zone, registry);

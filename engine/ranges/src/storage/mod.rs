@@ -31,7 +31,7 @@ const KEY_BYTES_MAX: usize = 16 << 10;
 const VALUE_BYTES_MAX: usize = 32 << 20;
 
 /// A key and its new value, or `None` to delete it.
-type Change = (Vec<u8>, Option<Vec<u8>>);
+pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
 
 /// A key and its value.
 pub type Pair = (Vec<u8>, Vec<u8>);
