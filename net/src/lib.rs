@@ -92,7 +92,7 @@ pub use tls::{ClientTls, ClientTlsFiles, NodeTls, Secure, Tls, TlsError, TlsFile
 #[doc(inline)]
 pub use transfers::{SnapshotTransfer, TransferPhase};
 pub use uring::{
-    DIALED_KEEPALIVE, DIALED_SILENCE_MAX, SocketEvent, SocketId, SocketLimits, Sockets,
+    DIALED_KEEPALIVE, DIALED_SILENCE_MAX, OpenSocket, SocketEvent, SocketId, SocketLimits, Sockets,
     bind_listener,
 };
 pub use versions::{FEATURE_VERSIONS, NodeVersions, VERSIONS_TAG, next_incarnation};

@@ -8,6 +8,7 @@ mod buffers;
 mod complete;
 mod listener;
 mod op;
+mod open;
 mod pool;
 mod socket;
 mod submit;
@@ -32,6 +33,7 @@ use socket::{CloseState, Role, Socket};
 use crate::tls::Secure;
 
 pub use listener::bind_listener;
+pub use open::OpenSocket;
 
 /// The idle time before the first TCP keepalive probe.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
@@ -303,24 +305,6 @@ impl Sockets {
     #[must_use]
     pub fn is_input_closed(&self, id: SocketId) -> bool {
         self.get(id).is_some_and(|socket| socket.eof)
-    }
-
-    /// Returns the output buffer. The next [`Self::submit`] sends the bytes appended to it. Returns
-    /// `None` if the socket no longer exists, is closing or is being released.
-    #[inline(always)]
-    pub fn output(&mut self, id: SocketId) -> Option<&mut Vec<u8>> {
-        let slot = self.slots.get_mut(id.slot())?;
-        let socket = slot.socket.as_mut().filter(|_| slot.generation == id.generation())?;
-        if !std::mem::replace(&mut socket.dirty, true) {
-            self.dirty.push_back(id.slot() as u32);
-        }
-        if socket.close_state != CloseState::Open {
-            return None;
-        }
-        if socket.filling.capacity() == 0 {
-            socket.filling = self.buffers.output();
-        }
-        Some(&mut socket.filling)
     }
 
     /// Returns the number of output bytes not yet handed to the kernel; 0 for an unknown socket.

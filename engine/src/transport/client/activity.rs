@@ -30,7 +30,7 @@ impl Activity {
     /// Whether all other connections are idle.
     pub(super) fn is_alone(&self, key: u64, now: Instant) -> bool {
         let others_at = if key == self.latest { self.others_at } else { self.latest_at };
-        now.saturating_duration_since(others_at) > IDLE_AFTER
+        now > others_at + IDLE_AFTER
     }
 }
 

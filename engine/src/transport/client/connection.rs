@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
 use net::{SocketId, Sockets};
 
 use super::shared::Shared;
@@ -20,10 +19,6 @@ use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::Op;
 use crate::api::waker::ConnectionWaker;
 
-/// A client is disconnected when an incomplete command reaches this many unreserved bytes.
-const INPUT_BYTES_MAX: usize = 8 << 20;
-/// An incomplete command of up to this many bytes never causes an eviction.
-const INPUT_BYTES_FREE: usize = 64 << 10;
 /// How long a connection stays open after a protocol error or at shutdown. With unread input, the
 /// close is a reset, which discards the replies that have not arrived.
 const LINGER: Duration = Duration::from_millis(100);
@@ -95,6 +90,8 @@ struct Call {
     /// The shard's shared capacity is exhausted.
     shard_full: bool,
     closing: bool,
+    /// The unsent reply bytes before the callback.
+    earlier_output: usize,
 }
 
 impl Connection {
@@ -261,10 +258,13 @@ impl Connection {
         let alone =
             shared.outstanding == self.outstanding && shared.activity.is_alone(self.key, io.now);
         let (requests_max, bytes_max) = shared.limits.of_connection(alone);
-        let Some(mut input) = io.sockets.input(self.socket).map(std::mem::take) else { return };
-        let unsent = io.sockets.pending_output(self.socket);
-        let is_input_closed = is_woken && io.sockets.is_input_closed(self.socket);
-        let Some(output) = io.sockets.output(self.socket) else { return };
+        let Some(mut socket) = io.sockets.get_open(self.socket) else {
+            // Nothing will read the input of a closing socket.
+            return drop(io.sockets.input(self.socket).map(std::mem::take));
+        };
+        let unsent = socket.pending_output();
+        let is_input_closed = is_woken && socket.is_input_closed();
+        let (input, output) = socket.buffers();
         let mut closing = self.closing;
         let (input_before, output_before) = (input.len(), output.len());
         let mut context = ProtocolContext {
@@ -299,7 +299,7 @@ impl Connection {
         let reads_before = shared.metrics.reads.read();
         if feeding {
             if !self.closing && unsent <= shared.limits.connection_output_bytes {
-                let (input, context) = (&mut input, &mut context);
+                let context = &mut context;
                 // Immediate reads leave no backlog, so a bulk client would escape its throttle.
                 let must_queue = self.demand.is_sustained()
                     && throttle::has_interactive_clients(io.view, io.unix_micros);
@@ -315,7 +315,8 @@ impl Connection {
         self.has_delegated = self.protocol.has_delegated_write();
         shared.delegated += usize::from(self.has_delegated);
         self.owes_write |= self.has_delegated;
-        let bytes_in = input_before.saturating_sub(input.len());
+        let unread = input.len();
+        let bytes_in = input_before.saturating_sub(unread);
         let bytes_out = context.output.len() - output_before;
         let (full, shard_full) = (context.is_full(), !context.has_room());
         let ProtocolContext { forwarded, dismissed, waker, wake_delay, .. } = context;
@@ -334,62 +335,73 @@ impl Connection {
         if is_active {
             shared.activity.note(self.key, io.now);
         }
-        let weight =
-            throttle::weight(bytes_in, shared.submitted.iter().map(|(_, op, _)| op), bytes_out)
-                + immediate_reads * throttle::READ_WEIGHT;
+        let weight = self.submit_requests(&forwarded, shared, io.requests)
+            + throttle::weight_of_bytes(bytes_in, bytes_out)
+            + immediate_reads * throttle::READ_WEIGHT;
+        self.stats.request_bytes.set(self.bytes as u64);
         let backlog = Backlog {
-            bytes: input.len(),
-            has_more: io.sockets.has_more(self.socket),
-            is_long: (full || self.asked_hold)
-                && input.len() > throttle::AHEAD_BYTES_MIN
+            bytes: unread,
+            has_more: socket.has_more(),
+            is_long: unread > throttle::AHEAD_BYTES_MIN
+                && (full || self.asked_hold)
                 && !shared.may_read_ahead(self.unread),
         };
-        self.reads_ahead = self.throttle(weight, is_active, backlog, shared, io);
-        self.submit_requests(&forwarded, shared, io);
-        self.stats.request_bytes.set(self.bytes as u64);
-        let call = Call { feeding, consumed: bytes_in > 0, full, shard_full, closing };
+        self.reads_ahead = false;
+        match self.demand.add(weight, backlog) {
+            Traffic::Interactive if is_active || self.has_delegated => {
+                shared.metrics.last_interactive_micros().set(io.unix_micros);
+            }
+            Traffic::Bulk { owed }
+                if throttle::has_interactive_clients(io.view, io.unix_micros) =>
+            {
+                self.throttle(owed, unread, io.now, shared);
+            }
+            _ => {}
+        }
+        let earlier_output = self.output_bytes;
+        self.note_output(socket.pending_output(), shared);
+        let is_done = unread == 0 && !(full || shard_full || closing);
+        if is_done && self.is_within_limits(shared) && !self.needs_reservation(feeding) {
+            return self.await_input(&mut socket, shared);
+        }
+        let input = std::mem::take(socket.buffers().0);
+        let consumed = bytes_in > 0;
+        let call = Call { feeding, consumed, full, shard_full, closing, earlier_output };
         self.settle(call, input, io.now, shared, io.sockets);
-        if self.asked_hold && bytes_in > 0 && !self.awaits_outcome() {
+        if self.asked_hold && consumed && !self.awaits_outcome() {
             // The protocol yielded for this turn, and no outcome will wake it.
             self.feed_soon(shared);
         }
     }
 
-    /// Records an interactive request, or throttles a bulk client while interactive clients are
-    /// active. Returns whether to read ahead.
-    fn throttle(
-        &mut self,
-        weight: u64,
-        is_active: bool,
-        backlog: Backlog,
-        shared: &mut Shared,
-        io: &ClientIo<'_>,
-    ) -> bool {
-        let traffic = self.demand.add(weight, backlog);
-        if traffic == Traffic::Interactive && (is_active || self.has_delegated) {
-            shared.metrics.last_interactive_micros().set(io.unix_micros);
-        }
-        let Traffic::Bulk { owed } = traffic else { return false };
+    /// Slows a bulk client down, and reads ahead to measure its backlog.
+    #[cold]
+    fn throttle(&mut self, owed: u64, unread: usize, now: Instant, shared: &mut Shared) {
         let rate = shared.limits.throttle_bytes_per_second();
-        if rate == 0 || !throttle::has_interactive_clients(io.view, io.unix_micros) {
-            return false;
+        if rate == 0 {
+            return;
         }
-        let until = shared.throttle.charge(owed, rate, io.now);
+        let until = shared.throttle.charge(owed, rate, now);
         if until.is_some_and(|until| self.pause_until(until, shared)) {
-            shared.note_throttled(*self.peer, io.now);
+            shared.note_throttled(*self.peer, now);
         }
-        shared.may_read_ahead(backlog.bytes)
+        self.reads_ahead = shared.may_read_ahead(unread);
     }
 
-    /// Forwards the requests that the protocol submitted.
-    fn submit_requests(&mut self, forwarded: &[usize], shared: &mut Shared, io: &mut ClientIo<'_>) {
+    /// Moves the requests that the protocol submitted to `out`. Returns their throttle weight.
+    fn submit_requests(
+        &mut self,
+        forwarded: &[usize],
+        shared: &mut Shared,
+        out: &mut Vec<Request>,
+    ) -> u64 {
         if shared.submitted.is_empty() {
-            return;
+            return 0;
         }
         self.wrote &= self.outstanding > 0;
         self.outstanding += shared.submitted.len();
         shared.outstanding += shared.submitted.len();
-        let pipeline = self.protocol.pipeline();
+        let (pipeline, mut weight) = (self.protocol.pipeline(), 0);
         for (index, (group, op, ticket)) in shared.submitted.drain(..).enumerate() {
             // The size fits into 32 bits: a command is at most 128 MiB.
             let bytes = op.bytes() as u32;
@@ -401,89 +413,10 @@ impl Connection {
                 Caller::Connection { key: self.key, ticket, bytes, pipeline, follows: self.wrote };
             let reply_to = ReplyTo::Shard { shard: shared.shard, caller };
             let forward = forwarded.binary_search(&index).is_ok();
-            io.requests.push(Request { group, op, reply_to, forward });
+            weight += throttle::weight_of(&op);
+            out.push(Request { group, op, reply_to, forward });
         }
-    }
-
-    /// Decides after a callback whether the connection continues, waits or closes.
-    fn settle(
-        &mut self,
-        call: Call,
-        mut input: BytesMut,
-        now: Instant,
-        shared: &mut Shared,
-        sockets: &mut Sockets,
-    ) {
-        let Call { feeding, consumed, full, shard_full, closing } = call;
-        let grant = self.reserve(call, &mut input, now, shared, sockets);
-        let earlier_output = self.output_bytes;
-        self.note_output(sockets.pending_output(self.socket), shared);
-        if input.is_empty() && !(full || shard_full || closing) && self.is_within_limits(shared) {
-            return self.await_input(input, shared, sockets);
-        }
-        let limits = &shared.limits;
-        let behind = self.output_bytes > limits.connection_output_bytes;
-        let unread = shared.unread - self.unread + input.len();
-        let unreserved = unread.saturating_sub(shared.reservations.bytes());
-        // Only a wake-up can end such a pause, so keep reading to notice a client that closes.
-        let awaits_wakeup = self.asked_hold
-            && !(consumed || full || self.paused || grant.is_pending)
-            && !self.awaits_outcome()
-            && self.output_bytes == 0;
-        // Unconsumed input is then an incomplete command, or the commands behind such a pause.
-        let partial = feeding && !full && !behind && (!self.asked_hold || awaits_wakeup);
-        let mut input_max = INPUT_BYTES_MAX + grant.bytes;
-        if awaits_wakeup {
-            // They cannot wait in the socket, because the end of stream would wait behind them.
-            input_max = input_max.max(limits.client_input_bytes() / 2);
-            sockets.set_extra_input(self.socket, input_max - INPUT_BYTES_MAX);
-        }
-        let too_long = !grant.is_pending && input.len() >= input_max;
-        let over_budget = input.len() > INPUT_BYTES_FREE
-            && grant.bytes == 0
-            && unreserved > limits.client_input_bytes();
-        let input_exceeded = partial && (too_long || over_budget);
-        let output_exceeded = self.overflows_shard_output(earlier_output, shared)
-            || self.must_evict_for_output(now, shared);
-        if (input_exceeded || output_exceeded) && !self.closing {
-            shared.metrics.clients_evicted().add(1);
-            let reason = if output_exceeded { "unsent replies" } else { "incomplete command" };
-            tracing::warn!(peer = %self.peer, reason, "client evicted: buffer limit exceeded");
-        }
-        let closing = closing || input_exceeded || output_exceeded;
-        if closing {
-            input.clear();
-        }
-        if self.unread_peak > INPUT_BYTES_FREE && input.len() < self.unread_peak / 4 {
-            // The budget counts unconsumed bytes, so a small remainder must not pin a large buffer.
-            (input, self.unread_peak) = (BytesMut::from(&input[..]), 0);
-        }
-        self.note_unread(input.len(), shared);
-        if let Some(place) = sockets.input(self.socket) {
-            *place = input;
-        }
-        let full = full || behind || self.paused || grant.is_pending;
-        self.reads_ahead &= !grant.is_pending;
-        self.held = full || self.asked_hold;
-        if shard_full && !closing && !self.waiting {
-            self.waiting = true;
-            shared.waiting.push_back(self.key);
-        }
-        if !feeding && self.unread > 0 && !full {
-            self.feed_soon(shared);
-        }
-        sockets.pause(self.socket, self.held && !self.reads_ahead && !awaits_wakeup);
-        // A client that half-closes its connection still receives all its replies.
-        let owed = self.held && !awaits_wakeup
-            || self.resuming
-            || self.awaits_outcome()
-            || self.has_buffered_replies();
-        sockets.hold(self.socket, owed && !closing);
-        self.closing = closing;
-        if output_exceeded || closing && !self.paused {
-            // Do not flush to a client that is not reading, nor while others may wait for this one.
-            sockets.close(self.socket, !output_exceeded && !self.has_delegated);
-        }
+        weight
     }
 
     fn feed_soon(&mut self, shared: &mut Shared) {

@@ -32,14 +32,14 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// once per second barely slows a bulk client.
 const EXPECTED_MICROS: u64 = 20_000;
 
-/// Returns the weight of the given input bytes, requests and reply bytes.
-pub(super) fn weight<'o>(
-    bytes_in: usize,
-    ops: impl Iterator<Item = &'o Op>,
-    bytes_out: usize,
-) -> u64 {
-    let each = ops.map(|op| if matches!(op, Op::Write(_)) { WRITE_WEIGHT } else { READ_WEIGHT });
-    bytes_in as u64 + each.sum::<u64>() + bytes_out as u64 / REPLY_BYTES_PER_WEIGHT
+/// Returns the weight of a request, without its bytes.
+pub(super) fn weight_of(op: &Op) -> u64 {
+    if matches!(op, Op::Write(_)) { WRITE_WEIGHT } else { READ_WEIGHT }
+}
+
+/// Returns the weight of input and reply bytes.
+pub(super) fn weight_of_bytes(bytes_in: usize, bytes_out: usize) -> u64 {
+    bytes_in as u64 + bytes_out as u64 / REPLY_BYTES_PER_WEIGHT
 }
 
 /// Whether any shard had a recent interactive request. Requests cross shards, so all count.

@@ -28,6 +28,12 @@ pub(super) struct Grant {
 }
 
 impl Connection {
+    /// Whether the connection has a reservation, or has just been fed the start of a large request.
+    #[inline]
+    pub(super) fn needs_reservation(&self, was_fed: bool) -> bool {
+        self.large.is_some() || was_fed && self.protocol.expected_bytes() > UNRESERVED_BYTES_MAX
+    }
+
     /// Updates the reservation after a callback.
     #[inline]
     pub(super) fn reserve(
@@ -38,8 +44,7 @@ impl Connection {
         shared: &mut Shared,
         sockets: &mut Sockets,
     ) -> Grant {
-        let expects_much = || call.feeding && self.protocol.expected_bytes() > UNRESERVED_BYTES_MAX;
-        if self.large.is_none() && !expects_much() {
+        if !self.needs_reservation(call.feeding) {
             return Grant::default();
         }
         let grant = self.update_reservation(call, input, now, shared);
