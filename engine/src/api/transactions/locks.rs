@@ -1,10 +1,12 @@
 //! The lock table of a group. Locks are exclusive, and granted in the order of their requests.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
 use serde::{Deserialize, Serialize};
 
+use super::key_hash::{hash_of, shrink_if_sparse};
 use super::message::Blob;
 use super::{Age, Caller, TransactionId};
 
@@ -53,13 +55,18 @@ impl Request {
 /// The sequence numbers of the requests for one key. Without contention it allocates nothing.
 #[derive(Debug)]
 struct Queue {
+    key: Blob,
     first: u64,
     later: VecDeque<u64>,
 }
 
 impl Queue {
-    fn new(first: u64) -> Self {
-        Self { first, later: VecDeque::new() }
+    fn new(key: &Blob, first: u64) -> Self {
+        Self { key: key.clone(), first, later: VecDeque::new() }
+    }
+
+    fn key_hash(&self) -> u64 {
+        hash_of(&self.key.0)
     }
 
     fn push_front(&mut self, number: u64) {
@@ -77,13 +84,47 @@ impl Queue {
     }
 }
 
+/// The queue of each key that has a request.
+#[derive(Debug, Default)]
+struct Queues(HashTable<Queue>);
+
+impl Queues {
+    fn first_for(&self, key: &[u8]) -> Option<u64> {
+        self.0.find(hash_of(key), |queue| queue.key.0[..] == *key).map(|queue| queue.first)
+    }
+
+    /// Starts a queue for each key that has none, and passes the other queues to `join`.
+    fn add(&mut self, keys: &[Blob], number: u64, mut join: impl FnMut(&mut Queue)) {
+        self.0.reserve(keys.len(), Queue::key_hash);
+        for key in keys {
+            match self.0.entry(hash_of(&key.0), |queue| queue.key == *key, Queue::key_hash) {
+                Entry::Vacant(free) => _ = free.insert(Queue::new(key, number)),
+                Entry::Occupied(taken) => join(taken.into_mut()),
+            }
+        }
+    }
+
+    /// Removes a request, and adds the first one of each remaining queue to `candidates`.
+    fn remove(&mut self, keys: &[Blob], number: u64, candidates: &mut BTreeSet<u64>) {
+        for key in keys {
+            let found = self.0.find_entry(hash_of(&key.0), |queue| queue.key == *key);
+            let Ok(mut queue) = found else { continue };
+            match queue.get_mut().remove(number) {
+                Some(first) => _ = candidates.insert(first),
+                None => _ = queue.remove(),
+            }
+        }
+        shrink_if_sparse(&mut self.0, Queue::key_hash);
+    }
+}
+
 /// Only `requests` is stored. The other fields are its indexes.
 #[derive(Debug, Default)]
 pub(super) struct Locks {
     /// By sequence number, which is the order of arrival.
     requests: BTreeMap<u64, Request>,
     /// Filled only if `is_indexed`.
-    queues: BTreeMap<Blob, Queue>,
+    queues: Queues,
     /// Unset while there has been only one request since the table was empty. Its sorted keys then
     /// serve as the index.
     is_indexed: bool,
@@ -110,7 +151,7 @@ impl Locks {
 
     /// The number of keys that some request holds or waits for.
     pub(super) fn keys(&self) -> usize {
-        self.unindexed().map_or(self.queues.len(), |request| request.keys().len())
+        self.unindexed().map_or(self.queues.0.len(), |request| request.keys().len())
     }
 
     fn unindexed(&self) -> Option<&Request> {
@@ -120,7 +161,7 @@ impl Locks {
     /// The oldest request for `key`.
     fn first_for(&self, key: &[u8]) -> Option<u64> {
         if self.is_indexed {
-            return self.queues.get(key).map(|queue| queue.first);
+            return self.queues.first_for(key);
         }
         let (number, request) = self.requests.first_key_value()?;
         request.keys().binary_search_by(|own| own.0[..].cmp(key)).ok().map(|_| *number)
@@ -153,17 +194,14 @@ impl Locks {
                 Target::Group { .. } => self.requests.is_empty(),
             };
         if let Some((first, only)) = self.requests.first_key_value().filter(|_| !self.is_indexed) {
-            self.queues = only.keys().iter().map(|key| (key.clone(), Queue::new(*first))).collect();
+            self.queues.add(only.keys(), *first, |_| {});
         }
         self.is_indexed = !self.requests.is_empty();
-        for key in request.keys().iter().take_while(|_| self.is_indexed) {
-            match self.queues.entry(key.clone()) {
-                Entry::Vacant(free) => _ = free.insert(Queue::new(number)),
-                Entry::Occupied(mut taken) => {
-                    taken.get_mut().later.push_back(number);
-                    is_grantable = false;
-                }
-            }
+        if self.is_indexed {
+            self.queues.add(request.keys(), number, |queue| {
+                queue.later.push_back(number);
+                is_grantable = false;
+            });
         }
         if matches!(request.target, Target::Group { blocks: true }) {
             self.barriers.insert(number);
@@ -182,12 +220,8 @@ impl Locks {
 
     pub(super) fn remove(&mut self, number: u64) -> Option<Request> {
         let request = self.requests.remove(&number)?;
-        for key in request.keys().iter().take_while(|_| self.is_indexed) {
-            let Entry::Occupied(mut queue) = self.queues.entry(key.clone()) else { continue };
-            match queue.get_mut().remove(number) {
-                Some(first) => _ = self.candidates.insert(first),
-                None => _ = queue.remove(),
-            }
+        if self.is_indexed {
+            self.queues.remove(request.keys(), number, &mut self.candidates);
         }
         if let Owner::Transaction { id, .. } = request.owner {
             self.by_transaction.remove(&id);
@@ -198,7 +232,7 @@ impl Locks {
         self.candidates.extend(self.requests.keys().next());
         debug_assert!(
             !self.is_empty()
-                || self.queues.is_empty()
+                || self.queues.0.is_empty()
                     && self.barriers.is_empty()
                     && self.by_transaction.is_empty(),
             "the indexes name only existing requests"
@@ -215,9 +249,8 @@ impl Locks {
     /// Puts a request in the place of one of the same transaction, after [`Locks::can_replace`].
     pub(super) fn replace(&mut self, number: u64, mut request: Request) {
         let Some(old) = self.remove(number) else { unreachable!("it is granted") };
-        for key in request.keys().iter().take_while(|_| self.is_indexed) {
-            let queue = self.queues.entry(key.clone());
-            queue.and_modify(|it| it.push_front(number)).or_insert_with(|| Queue::new(number));
+        if self.is_indexed {
+            self.queues.add(request.keys(), number, |queue| queue.push_front(number));
         }
         if let Owner::Transaction { id, .. } = request.owner {
             self.by_transaction.insert(id, number);
@@ -245,7 +278,7 @@ impl Locks {
         self.requests.get(&number).filter(|request| !request.granted).is_some_and(|request| {
             match &request.target {
                 Target::Keys(keys) => {
-                    let is_first = |key: &Blob| self.queues[key].first == number;
+                    let is_first = |key: &Blob| self.queues.first_for(&key.0) == Some(number);
                     self.barriers.first().is_none_or(|barrier| *barrier > number)
                         && (!self.is_indexed || keys.iter().all(is_first))
                 }
@@ -262,9 +295,9 @@ impl Locks {
             let is_moving = match &request.target {
                 _ if request.granted => request.age.stalled == 0,
                 Target::Keys(keys) => {
-                    let heads = keys.iter().filter_map(|key| Some(&self.queues.get(key)?.first));
-                    let mut ahead = heads.chain(self.barriers.first()).filter(|n| *n < number);
-                    ahead.all(|other| moving.contains(other))
+                    let heads = keys.iter().filter_map(|key| self.queues.first_for(&key.0));
+                    let heads = heads.chain(self.barriers.first().copied());
+                    heads.filter(|other| *other < *number).all(|other| moving.contains(&other))
                 }
                 Target::Group { .. } => moving.len() == position,
             };

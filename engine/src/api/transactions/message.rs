@@ -21,12 +21,6 @@ impl<'de> Deserialize<'de> for Blob {
     }
 }
 
-impl std::borrow::Borrow<[u8]> for Blob {
-    fn borrow(&self) -> &[u8] {
-        &self.0
-    }
-}
-
 /// Decodes byte strings into one allocation.
 fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Blob>, D::Error> {
     let all = Vec::<&[u8]>::deserialize(deserializer)?;

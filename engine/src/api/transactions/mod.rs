@@ -6,9 +6,11 @@
 //! - Only the coordinator ends a transaction. A participant never gives up a lock by itself.
 //! - Timers only abort what has not committed, so safety needs no clock.
 
+mod claims;
 mod coordinator;
 mod early;
 mod interface;
+mod key_hash;
 mod limits;
 mod locks;
 mod message;
@@ -25,6 +27,7 @@ use bytes::Bytes;
 use raft_core::{GroupId, Index, LogId, Term};
 use serde::{Deserialize, Serialize};
 
+use self::claims::Claims;
 use self::coordinator::{Branch, Open, Step};
 pub use self::interface::{Decision, Part, Participant, Scope, TransactionStats};
 use self::limits::Limits;
@@ -126,9 +129,7 @@ pub struct Transactions {
     deferred: Vec<LogId>,
     completed: Vec<(LogId, Option<Bytes>)>,
     renewed: Vec<LogId>,
-    /// On the leader: the checksums of the keys that unapplied entries will lock, each with the
-    /// last such entry. `None` stands for every key. Not replicated.
-    claims: BTreeMap<Option<u32>, Index>,
+    claims: Claims,
 }
 
 impl Transactions {
@@ -154,7 +155,7 @@ impl Transactions {
             deferred: Vec::new(),
             completed: Vec::new(),
             renewed: Vec::new(),
-            claims: BTreeMap::new(),
+            claims: Claims::default(),
         }
     }
 
@@ -309,13 +310,7 @@ impl Transactions {
     /// [`StateMachine::proposed`](crate::StateMachine::proposed) if you use
     /// [`Transactions::may_wait`]. It does not change the replicated state.
     pub fn claim(&mut self, entry: LogId, scope: Scope<'_>) {
-        let mut claim = |key| self.claims.extend([(key, entry.index)]);
-        match scope {
-            Scope::Keys(keys) => keys.iter().for_each(|key| claim(Some(crc32c::crc32c(key)))),
-            // It takes no key, but other requests for the whole group wait for it.
-            Scope::Earlier => claim(Some(0)),
-            Scope::All => claim(None),
-        }
+        self.claims.add(entry.index, scope);
     }
 
     /// Like [`Transactions::claim`], for a message from [`Mailbox::peek`](crate::Mailbox::peek).
@@ -338,15 +333,8 @@ impl Transactions {
                 .any(|key| branch.keys.binary_search_by(|own| own.0[..].cmp(key)).is_ok()),
             Scope::Earlier | Scope::All => true,
         };
-        let is_claimed = match scope {
-            _ if self.claims.is_empty() => false,
-            Scope::Keys(keys) if !self.claims.contains_key(&None) => {
-                keys.iter().any(|key| self.claims.contains_key(&Some(crc32c::crc32c(key))))
-            }
-            _ => true,
-        };
         let mut released = self.released.iter().filter_map(|id| self.open[id].branch(self.group));
-        is_claimed || self.must_wait(scope) || released.any(is_reclaimed)
+        self.claims.conflicts_with(scope) || self.must_wait(scope) || released.any(is_reclaimed)
     }
 
     /// Returns whether no lock is held, requested or claimed, and no transaction is open.
@@ -457,7 +445,8 @@ impl Transactions {
     }
 
     fn encode_message(&self, id: u64, body: Body) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(128);
+        let work_bytes = if let Body::Commit { work, .. } = &body { work.0.len() } else { 0 };
+        let mut bytes = Vec::with_capacity(128 + work_bytes);
         bytes.extend_from_slice(self.tag);
         message::put(&mut bytes, &Message { id, body });
         bytes

@@ -64,7 +64,7 @@ impl Transactions {
         self.completed.retain(|(entry, _)| is_kept(entry));
         self.renewed.drain(..).for_each(|entry| batch.renew(entry));
         if let Some(applied) = batch.last_taken() {
-            self.claims.retain(|_, entry| *entry > applied.index);
+            self.claims.remove_applied(applied.index);
         }
     }
 }
