@@ -4,13 +4,14 @@
 //! get a *permit* to go there. The others wait in their connections, where they cost the groups
 //! nothing and can still be refused.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::collections::VecDeque;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
 use engine::{ConnectionWaker, ProtocolContext, RequestError};
+use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use super::Server;
@@ -30,6 +31,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Only the first keys or slots of a request count, which bounds the cost of its permit.
 const KEYS_MAX: usize = 64;
 const SLOTS_MAX: usize = 4;
+/// An empty table keeps room for this many queues.
+const SPARE_QUEUES: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Resource {
@@ -47,20 +50,41 @@ impl Resource {
             Self::Slot(_) => 256,
         }
     }
+
+    /// The seed is random, because clients choose the keys.
+    fn table_hash(self) -> u64 {
+        static SEED: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one(0u8));
+        let word = match self {
+            Self::Key(word) => word,
+            Self::Slot(slot) => u64::from(slot),
+        };
+        hash(*SEED, &word.to_le_bytes())
+    }
 }
 
 /// The requests for one resource.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Queue {
+    resource: Resource,
     /// The first ones have the permits.
     requests: VecDeque<(u64, ConnectionWaker)>,
     /// When the request of a closed connection was last dropped, in Unix milliseconds.
     dropped_ms: Option<u64>,
 }
 
+impl Queue {
+    fn new(resource: Resource) -> Self {
+        Self { resource, requests: VecDeque::with_capacity(1), dropped_ms: None }
+    }
+
+    fn table_hash(&self) -> u64 {
+        self.resource.table_hash()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    by_resource: BTreeMap<Resource, Queue>,
+    by_resource: HashTable<Queue>,
     last_id: u64,
 }
 
@@ -96,6 +120,7 @@ impl Server {
 pub(crate) struct Permit {
     queues: SharedQueues,
     waker: ConnectionWaker,
+    /// Assigned when it joins its first queue.
     id: u64,
     /// They are acquired in ascending order, which rules out deadlock.
     resources: SmallVec<[Resource; SLOTS_MAX]>,
@@ -113,22 +138,28 @@ impl Permit {
     ) -> Self {
         resources.sort_unstable();
         resources.dedup();
-        let mut all = lock(queues);
-        all.last_id += 1;
-        Self { queues: Arc::clone(queues), waker, id: all.last_id, resources, joined: 0, since_ms }
+        Self { queues: Arc::clone(queues), waker, id: 0, resources, joined: 0, since_ms }
     }
 
     /// Returns whether the request may begin. Otherwise call it again when the connection is woken.
     pub(crate) fn try_acquire(&mut self) -> bool {
         let mut queues = lock(&self.queues);
+        if self.joined == 0 {
+            queues.last_id += 1;
+            self.id = queues.last_id;
+        }
         let rest = self.resources.iter().enumerate().skip(self.joined.saturating_sub(1));
         for (index, resource) in rest {
-            let queue = &mut queues.by_resource.entry(*resource).or_default().requests;
+            let is_own = |queue: &Queue| queue.resource == *resource;
+            let entry = queues.by_resource.entry(resource.table_hash(), is_own, Queue::table_hash);
+            let queue = &mut entry.or_insert_with(|| Queue::new(*resource)).into_mut().requests;
             if index == self.joined {
                 queue.push_back((self.id, self.waker.clone()));
                 self.joined += 1;
             }
-            if !queue.iter().take(resource.permits()).rev().any(|(id, _)| *id == self.id) {
+            if queue.len() > resource.permits()
+                && !queue.iter().take(resource.permits()).rev().any(|(id, _)| *id == self.id)
+            {
                 return false;
             }
         }
@@ -157,8 +188,9 @@ impl Permit {
     /// its client may have only half-closed it, and still wait for the reply.
     fn shed_if_overloaded(&self, now_ms: u64) -> bool {
         let mut queues = lock(&self.queues);
-        let awaited = self.resources[..self.joined].last();
-        let Some(queue) = awaited.and_then(|it| queues.by_resource.get_mut(it)) else {
+        let Some(awaited) = self.resources[..self.joined].last() else { return false };
+        let is_own = |queue: &Queue| queue.resource == *awaited;
+        let Some(queue) = queues.by_resource.find_mut(awaited.table_hash(), is_own) else {
             return false;
         };
         let is_recent = |at_ms: u64| now_ms.abs_diff(at_ms) < OVERLOAD_MS;
@@ -174,8 +206,15 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut queues = lock(&self.queues);
         for resource in &self.resources[..self.joined] {
-            let Entry::Occupied(mut entry) = queues.by_resource.entry(*resource) else { continue };
+            let is_own = |queue: &Queue| queue.resource == *resource;
+            let found = queues.by_resource.find_entry(resource.table_hash(), is_own);
+            let Ok(mut entry) = found else { continue };
             let queue = &mut entry.get_mut().requests;
+            if queue.len() == 1 {
+                debug_assert_eq!(queue[0].0, self.id, "it has joined this queue");
+                entry.remove();
+                continue;
+            }
             let Some(place) = queue.iter().position(|(id, _)| *id == self.id) else { continue };
             queue.remove(place);
             if place < resource.permits() {
@@ -185,9 +224,9 @@ impl Drop for Permit {
                 // overloaded key would serve only clients that are about to give up too.
                 queue.insert(resource.permits(), newest);
             }
-            if queue.is_empty() {
-                entry.remove();
-            }
+        }
+        if queues.by_resource.is_empty() {
+            queues.by_resource.shrink_to(SPARE_QUEUES, Queue::table_hash);
         }
     }
 }
