@@ -51,14 +51,36 @@ impl SlotRange {
 /// between the first `{` and the next `}`. If it is missing or empty, the whole key is hashed.
 #[must_use]
 pub fn slot_of(key: &[u8]) -> u16 {
-    let hashed = match memchr::memchr(b'{', key) {
-        Some(open) => match key[open + 1..].iter().position(|b| *b == b'}') {
-            Some(length) if length > 0 => &key[open + 1..open + 1 + length],
-            _ => key,
-        },
-        None => key,
+    crc16(if has_brace(key) { hashed_part(key) } else { key }) % SLOTS
+}
+
+/// Whether a key contains `{`. Most keys are too short for a call of `memchr` to pay off.
+#[inline]
+fn has_brace(key: &[u8]) -> bool {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    let is_in = |word: &[u8; 8]| {
+        // A brace becomes zero. Only a zero byte starts a borrow, which sets its top bit.
+        let word = u64::from_le_bytes(*word) ^ u64::from_le_bytes([b'{'; 8]);
+        word.wrapping_sub(ONES) & !word & (ONES << 7) != 0
     };
-    crc16(hashed) % SLOTS
+    let Some(last) = key.last_chunk::<8>() else { return key.contains(&b'{') };
+    let mut rest = key;
+    while let Some((word, tail @ [_, ..])) = rest.split_first_chunk::<8>() {
+        if is_in(word) {
+            return true;
+        }
+        rest = tail;
+    }
+    is_in(last)
+}
+
+#[inline(never)]
+fn hashed_part(key: &[u8]) -> &[u8] {
+    let Some(open) = memchr::memchr(b'{', key) else { return key };
+    match key[open + 1..].iter().position(|b| *b == b'}') {
+        Some(length) if length > 0 => &key[open + 1..open + 1 + length],
+        _ => key,
+    }
 }
 
 /// CRC-16/XMODEM: polynomial 0x1021, starting at 0, four bytes per step.
@@ -219,5 +241,20 @@ mod tests {
         assert_eq!(groups[0].replicas, [NodeId(1), NodeId(2), NodeId(3)]);
         assert_eq!(groups[2].replicas, [NodeId(2), NodeId(3), NodeId(1)]);
         assert_eq!(placement(&nodes[..1], 1, 2, 3)[1].replicas, [NodeId(3)]);
+    }
+
+    #[test]
+    fn a_brace_is_found_at_every_position() {
+        for other in (0..=u8::MAX).filter(|byte| *byte != b'{') {
+            for length in 0..26 {
+                let mut key = vec![other; length];
+                assert!(!has_brace(&key));
+                for place in 0..length {
+                    key[place] = b'{';
+                    assert!(has_brace(&key), "{key:?}");
+                    key[place] = other;
+                }
+            }
+        }
     }
 }

@@ -86,6 +86,13 @@ pub(in crate::kv) fn with_stamp(bytes: Bytes, stamp: u64) -> Bytes {
     encode(operation, stamp, &[Operand::Raw(operands)])
 }
 
+/// Like [`with_stamp`], in place.
+pub(in crate::kv) fn set_stamp(bytes: &mut [u8], stamp: u64) {
+    if header(bytes).is_some() {
+        bytes[2..HEADER_BYTES].copy_from_slice(&stamp.to_le_bytes());
+    }
+}
+
 /// Encodes an entry or a query with the operands `head`, followed by length-prefixed `strings`.
 pub(in crate::kv) fn listing<'k>(
     operation: u8,
@@ -148,7 +155,13 @@ impl<'a> Reader<'a> {
                 self.0 = rest;
                 Some(u64::from(low & 0x7f) | u64::from(*high) << 7)
             }
-            _ => self.long_varint(),
+            _ => {
+                // With a copy for the call, the caller's reader can stay in registers.
+                let mut copy = *self;
+                let number = copy.long_varint();
+                *self = copy;
+                number
+            }
         }
     }
 
@@ -194,13 +207,18 @@ impl<'a> Reader<'a> {
     /// Takes the remaining bytes as a list. Validates it, so that iteration cannot fail.
     pub(in crate::kv) fn list(&mut self) -> Option<List<'a>> {
         let bytes = self.rest();
-        let mut check = Reader(bytes);
-        let mut len = 0;
-        while !check.is_empty() {
-            check.bytes()?;
+        let (mut end, mut len) = (0usize, 0);
+        while let Some(&first) = bytes.get(end) {
+            if first < 0x80 {
+                end += 1 + usize::from(first);
+            } else {
+                let mut long = Reader(&bytes[end..]);
+                long.bytes()?;
+                end = bytes.len() - long.0.len();
+            }
             len += 1;
         }
-        Some(List { bytes, len })
+        (end == bytes.len()).then_some(List { bytes, len })
     }
 }
 
@@ -215,6 +233,11 @@ impl<'a> List<'a> {
     /// Returns the size of its encoding.
     pub(in crate::kv) fn bytes(&self) -> usize {
         self.bytes.len()
+    }
+
+    /// Appends its encoding, which adds its items to a list at the end of `out`.
+    pub(in crate::kv) fn append_to(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self.bytes);
     }
 
     /// Returns the number of items.
@@ -263,6 +286,19 @@ mod tests {
             bytes.extend([1; 9]);
             let mut reader = Reader(&bytes);
             assert_eq!((reader.varint(), reader.0.len()), (Some(number), 9));
+        }
+    }
+
+    #[test]
+    fn a_list_must_end_with_an_item() {
+        let (mut bytes, mut ends) = (Vec::new(), vec![0]);
+        for length in [0, 127, 128, 1] {
+            put_bytes(&mut bytes, &[0xff; 128][..length]);
+            ends.push(bytes.len());
+        }
+        for end in 0..=bytes.len() {
+            let items = Reader(&bytes[..end]).list().map(|list| list.len());
+            assert_eq!(items, ends.binary_search(&end).ok());
         }
     }
 }

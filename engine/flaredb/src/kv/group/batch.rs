@@ -51,7 +51,9 @@ impl Shape {
     pub(crate) fn of(op: &Op, keys: usize) -> Option<Self> {
         let request = Envelope::of_op(op);
         let mut shape = Self { requests: 1, keys, bytes: op.bytes(), ..Self::default() };
-        if request.has_session() || request.watched().next().is_some() {
+        if step_of(op).key_of_blind_set().is_some() {
+            return (keys > 0).then_some(Self { writes: true, ..shape });
+        } else if request.has_session() || request.watched().next().is_some() {
             return None;
         } else if is_call(request.inner()) {
             return Some(Self { scripts: 1, writes: true, ..shape });
@@ -153,7 +155,7 @@ pub(crate) fn merge<'a>(
     for op in requests {
         let block = Envelope::of_op(op).transaction().map(|(_, steps)| steps);
         match block {
-            Some(block) => block.iter().for_each(|step| put_bytes(&mut entry, step)),
+            Some(block) => block.append_to(&mut entry),
             None => step_of(op).append_to(&mut entry),
         }
         blocks.push(block.map(|block| block.len()));
@@ -203,7 +205,8 @@ impl Layout {
         let replies = self.blocks.iter().map(|block| match block {
             None => reply.slice_ref(answers.next().unwrap_or_default()),
             Some(steps) => {
-                let mut own = Vec::new();
+                // Enough for statuses, which are the most common answers.
+                let mut own = Vec::with_capacity(reply.len().min(steps.saturating_mul(8)) + 8);
                 let mut array = ArrayWriter::answers(&mut own);
                 answers.by_ref().take(*steps).for_each(|answer| array.item(Some(answer)));
                 own.into()

@@ -81,8 +81,9 @@ pub(crate) fn checked(entry: Bytes) -> Bytes {
 
 /// Whether the reply to a request may exceed a limit, or the request is metered. Checked entries
 /// depend on the result, so it must not change for an existing command.
+#[inline]
 pub(crate) fn may_reply_long(request: Step<'_>) -> bool {
-    decoded_may_reply_long(request, Decoded::of(request))
+    request.key_of_blind_set().is_none() && decoded_may_reply_long(request, Decoded::of(request))
 }
 
 /// Like [`may_reply_long`], for a caller that has decoded the request.

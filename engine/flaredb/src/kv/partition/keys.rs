@@ -55,11 +55,18 @@ impl<'a> Decoded<'a> {
 }
 
 impl<'a> Keys<'a> {
+    #[inline]
     pub(in crate::kv) fn of(step: Step<'a>) -> Self {
+        step.key_of_blind_set().map_or_else(|| Self::of_any(step), Self::One)
+    }
+
+    #[inline(never)]
+    fn of_any(step: Step<'a>) -> Self {
         Decoded::of(step).map_or(Self::None, Decoded::keys)
     }
 
     /// Like [`Keys::of`], for an encoded step.
+    #[inline]
     pub(in crate::kv) fn of_step(step: &'a [u8]) -> Self {
         Step::decode(step).map_or(Self::None, Self::of)
     }
@@ -140,6 +147,11 @@ impl<'a> Keys<'a> {
 
     #[inline]
     pub(in crate::kv) fn first(self) -> Option<&'a [u8]> {
+        if let Self::One(key) = self { Some(key) } else { self.first_of_any() }
+    }
+
+    #[inline(never)]
+    fn first_of_any(self) -> Option<&'a [u8]> {
         match self {
             Self::None | Self::ReadsAll | Self::WritesAll => None,
             Self::One(key) | Self::Two(key, _) => Some(key),

@@ -104,7 +104,16 @@ pub(crate) struct Envelope<'a> {
 }
 
 impl<'a> Envelope<'a> {
+    #[inline]
     pub(in crate::kv) fn of(request: Step<'a>) -> Self {
+        match request {
+            Step::Write(entry) if is_wrapper(entry) => Self::of_wrapper(request),
+            _ => Self { once: None, inner: request, transaction: None },
+        }
+    }
+
+    #[inline(never)]
+    fn of_wrapper(request: Step<'a>) -> Self {
         let mut envelope = Self { once: None, inner: request, transaction: None };
         if let Some(Write::Once { session, write, first, entry }) = envelope.wrapper() {
             let is_checked = is_checked(envelope.inner_bytes());
@@ -117,6 +126,7 @@ impl<'a> Envelope<'a> {
         envelope
     }
 
+    #[inline]
     pub(crate) fn of_entry(entry: &'a [u8]) -> Self {
         Self::of(Step::Write(entry))
     }
@@ -127,6 +137,7 @@ impl<'a> Envelope<'a> {
         is_transaction(*entry.get(1)?).then(|| Self::of_entry(entry))
     }
 
+    #[inline]
     pub(crate) fn of_op(op: &'a Op) -> Self {
         Self::of(step_of(op))
     }
@@ -135,11 +146,7 @@ impl<'a> Envelope<'a> {
     #[inline]
     fn wrapper(&self) -> Option<Write<'a>> {
         match self.inner {
-            Step::Write(entry @ &[_, operation, ..])
-                if matches!(operation, ONCE | CHECKED_ONCE) || is_transaction(operation) =>
-            {
-                Some(Write::decode(entry)?.1)
-            }
+            Step::Write(entry) if is_wrapper(entry) => Some(Write::decode(entry)?.1),
             _ => None,
         }
     }
@@ -274,7 +281,17 @@ impl<'a> Envelope<'a> {
     }
 }
 
-fn for_each_declared_key<'a>(step: Step<'a>, visit: &mut dyn FnMut(&'a [u8])) {
+/// Whether an entry contains other commands.
+#[inline]
+fn is_wrapper(entry: &[u8]) -> bool {
+    entry.get(1).is_some_and(|it| matches!(*it, ONCE | CHECKED_ONCE) || is_transaction(*it))
+}
+
+#[inline]
+fn for_each_declared_key<'a>(step: Step<'a>, visit: &mut impl FnMut(&'a [u8])) {
+    if let Some(key) = step.key_of_blind_set() {
+        return visit(key);
+    }
     match step {
         Step::Write(call) if is_call(step) => {
             let declared = ScriptCall::decode(call).into_iter().flat_map(|call| call.keys);

@@ -63,6 +63,8 @@ pub(super) struct Forwarded {
     /// The only command has one key and no script, so it needs no shape until another joins it.
     has_unshaped: bool,
     started: Vec<StartedRun>,
+    /// Empty. It keeps its allocation for the next run of one command.
+    spare: Vec<Command>,
     slow_scripts: SlowScripts,
     /// A run has failed so that later commands could overtake it or its retry. They get this error.
     refusal: Option<RequestError>,
@@ -148,7 +150,9 @@ impl Connection {
     pub(super) fn start_forwarded(&mut self, context: &mut ProtocolContext<'_>) {
         while self.forwarded.is_busy() && self.forwarded.started.is_empty() {
             if self.forwarded.waiting.len() == 1 {
-                let only = Vec::from_iter(self.forwarded.waiting.pop_front());
+                let mut only = std::mem::take(&mut self.forwarded.spare);
+                only.reserve_exact(1);
+                only.extend(self.forwarded.waiting.pop_front());
                 self.start_run(only, true, context);
                 continue;
             }
@@ -240,7 +244,10 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) {
         let shape = commands.iter().filter_map(|it| it.shape).fold(Shape::default(), |a, b| a + b);
-        let mut slots = SlotList::from_iter(commands.iter().flat_map(|it| &it.slots).copied());
+        let mut slots = SlotList::with_capacity(commands.len());
+        for command in &commands {
+            command.slots.iter().for_each(|slot| slots.push(*slot));
+        }
         let (op, layout) = if let [only] = &commands[..] {
             (only.op.clone(), None)
         } else {
@@ -292,7 +299,7 @@ impl Connection {
     /// Gives the commands of a run their replies, or queues them again.
     fn settle_run(
         &mut self,
-        StartedRun { commands, layout }: StartedRun,
+        StartedRun { mut commands, layout }: StartedRun,
         Settled { outcome, scripts }: Settled,
         spans_groups: bool,
         context: &mut ProtocolContext<'_>,
@@ -304,6 +311,11 @@ impl Connection {
         self.forwarded.slow_scripts.record(ops, scripts.cost, context.unix_ms());
         self.membership.set_excluded(outcome.is_none());
         let Some(outcome) = outcome else { return self.forwarded.requeue(commands) };
+        if layout.is_none() && outcome.is_ok() && !spans_groups {
+            let Some(only) = commands.pop() else { unreachable!("a run has a command") };
+            self.forwarded.spare = commands;
+            return self.settle(only, outcome, context);
+        }
         let outcome = outcome.map_err(without_redirect);
         let replies = layout.as_ref().and_then(|layout| layout.split(outcome.as_ref().ok()?));
         let is_too_large = layout.is_some()

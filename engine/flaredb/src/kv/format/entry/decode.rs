@@ -5,7 +5,7 @@ use super::{
     DELETE_IF, EXPIRE, ExpireIf, FORGET, FieldAnswer, GET_EXPIRE, HASH_ADD, HASH_ADD_FLOAT,
     HASH_EXPIRE, HASH_REMOVE, HASH_SET, HASH_SET_FOR, HashSet, LARGE_COPY, Life,
     METERED_TRANSACTION, METERED_V2, ONCE, PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE,
-    SetAnswer, TAKE, TRANSACTION, Write, is_metered,
+    SetAnswer, Step, TAKE, TRANSACTION, Write, is_metered,
 };
 use crate::kv::format::codec::{Reader, header};
 use crate::kv::format::ordered::plain_operation;
@@ -19,6 +19,19 @@ fn life(reader: &mut Reader<'_>) -> Option<Life> {
         3 => Life::At(reader.i64()?),
         _ => return None,
     })
+}
+
+impl<'a> Step<'a> {
+    /// Returns the key of a valid *blind* SET: one without a condition, whose reply is `OK`.
+    /// Routing and planning need to know no more of it, so they skip [`Write::decode`].
+    #[inline(always)]
+    pub(in crate::kv) fn key_of_blind_set(self) -> Option<&'a [u8]> {
+        let Self::Write(entry) = self else { return None };
+        let (SET, _, [0, operands @ ..]) = header(entry)? else { return None };
+        let mut reader = Reader(operands);
+        life(&mut reader)?;
+        reader.bytes()
+    }
 }
 
 impl<'a> Write<'a> {
@@ -185,4 +198,33 @@ fn set_answer(tag: u8) -> Option<SetAnswer> {
         2 => SetAnswer::Flag,
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn decoded_key(entry: &[u8]) -> Option<&[u8]> {
+        match Write::decode(entry)?.1 {
+            Write::Set { key, presence: Presence::Any, answer: SetAnswer::Status, .. } => Some(key),
+            _ => None,
+        }
+    }
+
+    #[test]
+    fn a_blind_set_is_recognised_exactly_if_it_decodes_as_one() {
+        let (life, presence, answer) = (Life::In(1), Presence::Any, SetAnswer::Status);
+        let valid = Write::Set { key: b"key", value: b"v", life, presence, answer }.encode(1);
+        assert_eq!(Step::Write(&valid).key_of_blind_set(), Some(&b"key"[..]));
+        assert_eq!(Step::Read(&valid).key_of_blind_set(), None);
+        for place in 0..valid.len() {
+            for byte in 0..=u8::MAX {
+                let mut changed = valid.to_vec();
+                changed[place] = byte;
+                for entry in [&changed[..], &changed[..=place]] {
+                    assert_eq!(Step::Write(entry).key_of_blind_set(), decoded_key(entry));
+                }
+            }
+        }
+    }
 }

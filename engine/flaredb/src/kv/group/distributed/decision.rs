@@ -100,7 +100,8 @@ impl Data<'_> {
         let (mut decider, mut fetched, rest) =
             self.read_votes(plan, votes).ok_or(plan.sizes.errors.fetched_too_much)?;
         let mut sizes = ReplySizes::new(rest, votes.len());
-        let (mut runner, mut known) = (Runner::new(plan.sizes), Some(Vec::new()));
+        let mut runner = Runner::new(plan.sizes);
+        let mut known: Vec<Cow<'_, [u8]>> = Vec::with_capacity(plan.steps.len());
         for step in &plan.steps {
             let answer = match fetched.as_mut().filter(|_| plan.fetched.contains_key(step.key)) {
                 Some(fetched) => Some(
@@ -132,10 +133,7 @@ impl Data<'_> {
                     voted.or(is_ok.then_some(b"+OK")).map(Cow::Borrowed)
                 }
             };
-            known = known.zip(answer).map(|(mut known, answer)| {
-                known.push(answer);
-                known
-            });
+            known.extend(answer);
         }
         for (key, image) in fetched.iter_mut().flat_map(Fetched::changes) {
             let mut item = vec![STORE];
@@ -151,7 +149,8 @@ impl Data<'_> {
         if let Some((fetched, key)) = fetched.as_mut().zip(plan.first_key()) {
             self.partition_of(key).into_iter().for_each(|it| it.adopt_events(fetched.partition()));
         }
-        let reply = known.map(|all| plan.merge(&Vec::from_iter(all.iter().map(|a| Some(&a[..])))));
+        let reply = (known.len() == plan.steps.len())
+            .then(|| plan.merge(&Vec::from_iter(known.iter().map(|it| Some(&it[..])))));
         Ok((work.into_iter().map(Bytes::from).collect(), reply))
     }
 

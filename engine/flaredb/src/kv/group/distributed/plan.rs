@@ -16,7 +16,7 @@ use super::limits::Limits;
 use super::merge::{LOST, Merge};
 use super::probe::Probed;
 use super::routes::Routes;
-use crate::kv::format::answer::{ArrayWriter, changed, error, integer, is_error};
+use crate::kv::format::answer::{ArrayWriter, changed, failure, integer, is_error};
 use crate::kv::format::begin_options::BeginOptions;
 use crate::kv::format::codec::{Reader, put_bytes, put_varint, start};
 use crate::kv::format::copy_flags::CopyFlags;
@@ -232,7 +232,17 @@ impl<'a> Plan<'a> {
     }
 
     /// `encoded` is the command's encoding, if the request contains it.
+    #[inline(always)]
     fn add_command(&mut self, command: Step<'a>, encoded: Option<&'a [u8]>) -> Option<()> {
+        let Some(key) = command.key_of_blind_set() else { return self.add_other(command, encoded) };
+        let encoded = encoded.map_or_else(|| Cow::Owned(command.encode()), Cow::Borrowed);
+        self.steps.push(KeyStep::new(key, encoded, true));
+        self.commands.push((Merge::First, 1));
+        Some(())
+    }
+
+    /// Adds any command but a blind SET.
+    fn add_other(&mut self, command: Step<'a>, encoded: Option<&'a [u8]>) -> Option<()> {
         let write = |entry: Bytes| Step::Write(&entry).encode();
         let read = |query: Bytes| Step::Read(&query).encode();
         let whole = || encoded.map_or_else(|| command.encode().into(), Cow::from);
@@ -266,14 +276,10 @@ impl<'a> Plan<'a> {
     }
 
     fn add_whole(&mut self, encoded: Cow<'a, [u8]>, decoded: Decoded<'a>) -> Option<()> {
-        let is_blind = matches!(
-            decoded,
-            Decoded::Write(Write::Set { presence: Presence::Any, answer: SetAnswer::Status, .. })
-        );
         self.needs_excerpts |= matches!(decoded, Decoded::Excerpt(_));
         let keys = decoded.keys();
         let several = Some(keys).filter(|keys| !matches!(keys, Keys::One(_)));
-        self.steps.push(KeyStep { several, ..KeyStep::new(keys.first()?, encoded, is_blind) });
+        self.steps.push(KeyStep { several, ..KeyStep::new(keys.first()?, encoded, false) });
         self.commands.push((Merge::First, 1));
         Some(())
     }
@@ -367,7 +373,7 @@ impl<'a> Plan<'a> {
     }
 
     pub(super) fn keys_in(&self, group: GroupId) -> Vec<&'a [u8]> {
-        let mut keys = Vec::new();
+        let mut keys = Vec::with_capacity(self.steps.len());
         self.for_each_key(&mut |key, part| {
             let part = part.unwrap_or_else(|| self.part_of(key));
             keys.extend((self.groups()[part] == group).then_some(key));
@@ -463,13 +469,18 @@ impl<'a> Plan<'a> {
             Form::Exec => {
                 let (mut all, mut one) = (ArrayWriter::answers(&mut reply), Vec::new());
                 for (merge, own) in commands {
-                    one.clear();
-                    merge.apply(own, &mut one);
-                    if all.bytes() + one.len() > ANSWER_BYTES_MAX {
+                    let answer: &[u8] = if let (Merge::First, &[Some(only)]) = (merge, own) {
+                        only
+                    } else {
                         one.clear();
-                        error(&mut one, TAKEN);
+                        merge.apply(own, &mut one);
+                        &one
+                    };
+                    if all.bytes() + answer.len() > ANSWER_BYTES_MAX {
+                        all.item(Some(&failure(TAKEN)[..]));
+                    } else {
+                        all.item(Some(answer));
                     }
-                    all.item(Some(&one));
                 }
             }
         }

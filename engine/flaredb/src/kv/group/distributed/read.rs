@@ -24,7 +24,7 @@ use super::plan::{Plan, is_over_limit};
 use crate::kv::format::answer::{
     ArrayWriter, VERSIONED, changed, error, failure, integer, is_error,
 };
-use crate::kv::format::codec::{Operand, Reader, header, listing, with_stamp};
+use crate::kv::format::codec::{Operand, Reader, header, listing, set_stamp};
 use crate::kv::format::entry::Step;
 use crate::kv::format::{Answer, List, query};
 use crate::kv::group::Kv;
@@ -172,6 +172,7 @@ impl Kv {
         out.extend_from_slice(&[0; 8]);
         let mut answers = ArrayWriter::answers(out);
         let (mut read_bytes, mut answer_bytes, mut meter) = (0, 0, WorkMeter::unlogged(work_max));
+        let mut stamped: Vec<u8> = Vec::new();
         for query in Reader(queries).list().ok_or(NoAnswers::NeedsLocks)?.iter() {
             let key = Keys::of_read(query).first().ok_or(NoAnswers::NeedsLocks)?;
             let slot = slot_of(key);
@@ -192,8 +193,10 @@ impl Kv {
                 let partition = &mut self.partitions[index];
                 read_bytes += partition.fields_scanned_by(query).unwrap_or(0);
                 meter.begin(partition, Step::Read(query)).or(Err(NoAnswers::TooMuchWork))?;
-                let stamped = partition.name_used_pages(query);
-                let stamped = with_stamp(stamped.unwrap_or_else(|| query.to_vec().into()), stamp);
+                let named = partition.name_used_pages(query);
+                stamped.clear();
+                stamped.extend_from_slice(named.as_deref().unwrap_or(query));
+                set_stamp(&mut stamped, stamp);
                 if ignores_locks {
                     partition.answer_now(&stamped, &mut answer);
                 } else if work_max > BATCH_WORK_MAX {

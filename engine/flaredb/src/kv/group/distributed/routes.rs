@@ -25,12 +25,12 @@ impl Routes {
             sorted.sort_by_key(|(slot, _)| *slot);
             return Self::new(&sorted);
         }
-        let starts = || routes.chunk_by(|a, b| a.1 == b.1).map(|range| range[0]);
-        let mut groups = Vec::from_iter(starts().map(|(_, group)| group));
+        let starts = Vec::from_iter(routes.chunk_by(|a, b| a.1 == b.1).map(|range| range[0]));
+        let mut groups = Vec::from_iter(starts.iter().map(|(_, group)| *group));
         groups.sort_unstable_by_key(|group| group.0);
         groups.dedup();
         let part_of = |group: GroupId| groups.partition_point(|other| other.0 < group.0);
-        let ranges = starts().map(|(slot, group)| (slot, part_of(group))).collect();
+        let ranges = starts.into_iter().map(|(slot, group)| (slot, part_of(group))).collect();
         let mut routed = vec![0u8; usize::from(SLOTS / 8)];
         for &(slot, _) in routes.iter().filter(|(slot, _)| *slot < SLOTS) {
             routed[usize::from(slot / 8)] |= 1u8 << (slot % 8);
