@@ -25,6 +25,18 @@ impl Host {
         }
         let mut requests = std::mem::take(&mut self.work.requests);
         self.shard.prefetch_requests(requests.iter().map(|request| request.group));
+        if requests.iter().any(|request| matches!(request.op, Op::ReadHere(_))) {
+            return self.dispatch_within_slice(requests);
+        }
+        for request in requests.drain(..) {
+            self.dispatch(request);
+        }
+        self.work.requests = requests;
+        false
+    }
+
+    #[inline(never)]
+    fn dispatch_within_slice(&mut self, mut requests: Vec<Request>) -> bool {
         let (mut slice, mut postponed, mut groups) = (None::<Slice>, Vec::new(), BTreeSet::new());
         for request in requests.drain(..) {
             let runs_at_once = matches!(request.op, Op::ReadHere(_))
@@ -57,6 +69,7 @@ impl Host {
     }
 
     /// Routes a request to the shard that owns its group.
+    #[inline(always)]
     fn dispatch(&mut self, request: Request) {
         let owner = self.view.shard_of(request.group);
         if self.shutdown.refuses_requests() {

@@ -131,7 +131,9 @@ impl Host {
         let end = loop {
             let decoded = self.peers.take_messages(from, INPUTS_PER_TURN, &mut self.work.messages);
             let has_more = decoded.is_ok() && self.work.messages.len() == INPUTS_PER_TURN;
-            self.step_decoded(from);
+            if !self.work.messages.is_empty() {
+                self.step_decoded(from);
+            }
             if !has_more {
                 break decoded;
             }

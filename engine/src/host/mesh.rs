@@ -130,8 +130,6 @@ struct QueuedBytes {
 /// The receiving end of one shard.
 pub(crate) struct MeshReceiver {
     queue: Receiver<ShardMessage>,
-    woken_tasks: Receiver<usize>,
-    woken_connections: Receiver<u64>,
     waker: Arc<Waker>,
     queued: Arc<QueuedBytes>,
 }
@@ -156,8 +154,41 @@ pub(crate) struct Waker {
     eventfd: File,
     /// Read by glommio.
     doorbell: File,
-    woken_tasks: Sender<usize>,
-    woken_connections: Sender<u64>,
+    woken_tasks: Wakeups<usize>,
+    woken_connections: Wakeups<u64>,
+}
+
+/// An unbounded queue that only the shard takes from. Finding it empty costs one load.
+struct Wakeups<T> {
+    sender: Sender<T>,
+    receiver: Receiver<T>,
+    /// Raised after a send, so it never exceeds the length of the channel.
+    len: AtomicUsize,
+}
+
+impl<T> Wakeups<T> {
+    fn new() -> Self {
+        let (sender, receiver) = unbounded();
+        Self { sender, receiver, len: AtomicUsize::new(0) }
+    }
+
+    fn push(&self, item: T) {
+        // It cannot fail while the receiver exists.
+        let _ = self.sender.send(item);
+        self.len.fetch_add(1, Ordering::Release);
+    }
+
+    fn is_empty(&self) -> bool {
+        self.len.load(Ordering::Acquire) == 0
+    }
+
+    fn pop(&self) -> Option<T> {
+        if self.is_empty() {
+            return None;
+        }
+        self.len.fetch_sub(1, Ordering::Relaxed);
+        self.receiver.try_recv().ok()
+    }
 }
 
 impl Mesh {
@@ -167,21 +198,13 @@ impl Mesh {
         let mut receivers = Vec::with_capacity(shards);
         for _ in 0..shards {
             let (sender, receiver) = bounded(limits.mesh_messages());
-            let (wake_task, woken_tasks) = unbounded();
-            let (wake_connection, woken_connections) = unbounded();
-            let waker = Arc::new(Waker::new(wake_task, wake_connection)?);
+            let waker = Arc::new(Waker::new()?);
             let bytes_max = limits.mesh_bytes;
             let queued = Arc::new(QueuedBytes { bytes: AtomicUsize::new(0), bytes_max });
             let endpoint =
                 Endpoint { queue: sender, waker: Arc::clone(&waker), queued: queued.clone() };
             endpoints.push(endpoint);
-            receivers.push(MeshReceiver {
-                queue: receiver,
-                woken_tasks,
-                woken_connections,
-                waker,
-                queued,
-            });
+            receivers.push(MeshReceiver { queue: receiver, waker, queued });
         }
         Ok((Self { endpoints: endpoints.into(), passed: Arc::default() }, receivers))
     }
@@ -262,17 +285,12 @@ impl MeshReceiver {
 
     /// Takes the slots of the tasks that other threads have woken.
     pub(super) fn take_woken_tasks(&self) -> impl Iterator<Item = usize> {
-        self.woken_tasks.try_iter()
+        std::iter::from_fn(move || self.waker.woken_tasks.pop())
     }
 
     /// Takes the key of a connection whose waker was called.
     pub(super) fn take_woken_connection(&self) -> Option<u64> {
-        // Unlike `try_recv`, this check needs no fence.
-        if self.woken_connections.is_empty() {
-            None
-        } else {
-            self.woken_connections.try_recv().ok()
-        }
+        self.waker.woken_connections.pop()
     }
 
     /// Returns the eventfd that wakes the shard while it sleeps in glommio.
@@ -289,7 +307,9 @@ impl MeshReceiver {
     pub(super) fn prepare_sleep(&self, place: Sleep) -> bool {
         self.waker.sleeping.store(place as u8, Ordering::Relaxed);
         fence(Ordering::SeqCst);
-        if self.queue.is_empty() && self.woken_tasks.is_empty() && self.woken_connections.is_empty()
+        if self.queue.is_empty()
+            && self.waker.woken_tasks.is_empty()
+            && self.waker.woken_connections.is_empty()
         {
             return true;
         }
@@ -319,7 +339,7 @@ impl AsRawFd for MeshReceiver {
 }
 
 impl Waker {
-    fn new(woken_tasks: Sender<usize>, woken_connections: Sender<u64>) -> io::Result<Self> {
+    fn new() -> io::Result<Self> {
         let create = || eventfd(0, EventfdFlags::CLOEXEC).map(File::from);
         let (eventfd, doorbell) = (create()?, create()?);
         Ok(Self {
@@ -327,8 +347,8 @@ impl Waker {
             has_ended: false.into(),
             eventfd,
             doorbell,
-            woken_tasks,
-            woken_connections,
+            woken_tasks: Wakeups::new(),
+            woken_connections: Wakeups::new(),
         })
     }
 
@@ -345,8 +365,7 @@ impl Waker {
 
     /// Queues the task in `slot` for a poll, and wakes the shard.
     pub(super) fn wake_task(&self, slot: usize) {
-        // Fails only if the shard has stopped.
-        let _ = self.woken_tasks.send(slot);
+        self.woken_tasks.push(slot);
         fence(Ordering::SeqCst);
         self.wake();
     }
@@ -370,8 +389,7 @@ impl Waker {
 
 impl WakeQueue for Waker {
     fn push(&self, key: u64) {
-        // Fails only if the shard has stopped.
-        let _ = self.woken_connections.send(key);
+        self.woken_connections.push(key);
         fence(Ordering::SeqCst);
         self.wake();
     }

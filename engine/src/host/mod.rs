@@ -273,9 +273,9 @@ impl Host {
 
     /// Passes completions to the WAL and the sockets, and returns their number.
     fn digest_completions(&mut self) -> usize {
-        let mut completions = std::mem::take(&mut self.work.completions);
-        let count = self.ring.reap(&mut completions);
-        for done in completions.drain(..) {
+        self.work.completions.clear();
+        let count = self.ring.reap(&mut self.work.completions);
+        for done in &self.work.completions {
             match done.tag() {
                 TAG_WAL => self.wal.complete(done.user_data, done.result),
                 TAG_NET => self.sockets.complete(
@@ -287,7 +287,6 @@ impl Host {
                 _ => {}
             }
         }
-        self.work.completions = completions;
         count
     }
 
@@ -316,7 +315,9 @@ impl Host {
             tracing::error!(%error, "WAL write failed and will not be retried");
             self.with_shard(|shard, io| shard.fail(io));
         }
-        self.handle_socket_events(now);
+        if !self.work.events.is_empty() {
+            self.handle_socket_events(now);
+        }
     }
 
     fn handle_socket_events(&mut self, now: Instant) {
@@ -407,13 +408,13 @@ impl Host {
             self.work.timings.answering();
         }
         let mut done = std::mem::take(&mut self.work.done);
-        let mut rest = outcomes.drain(..).peekable();
+        let mut rest = outcomes.drain(..);
         while let Some((caller, outcome)) = rest.next() {
             match caller {
                 Caller::Connection { key, ticket, bytes, .. } => {
                     done.push((ticket, bytes as usize, outcome));
                     // Deliver consecutive outcomes of one connection as a batch.
-                    let next = rest.peek().map(|(caller, _)| caller);
+                    let next = rest.as_slice().first().map(|(caller, _)| caller);
                     if !matches!(next, Some(Caller::Connection { key: next, .. }) if *next == key) {
                         self.with_connections(|c, io| c.complete(key, &mut done, io));
                     }
