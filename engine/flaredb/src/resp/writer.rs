@@ -159,6 +159,10 @@ impl<'a> Writer<'a> {
             10..100 => {
                 self.out.extend_from_slice(&[kind, digit(length / 10), digit(length), b'\r', b'\n'])
             }
+            100..1000 => {
+                let (hundreds, tens) = (digit(length / 100), digit(length / 10));
+                self.out.extend_from_slice(&[kind, hundreds, tens, digit(length), b'\r', b'\n']);
+            }
             _ => self.line(kind, Decimal::unsigned(length as u64).as_bytes()),
         }
     }

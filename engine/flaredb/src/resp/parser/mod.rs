@@ -7,6 +7,7 @@
 use super::number::parse_i64;
 
 mod discard;
+mod short;
 #[cfg(test)]
 mod tests;
 
@@ -214,15 +215,34 @@ impl Parser {
     ///
     /// # Errors
     /// The input is malformed or exceeds a limit. The parser cannot continue.
+    #[inline]
     pub fn next(&mut self, input: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
         if self.at == 0 {
             self.start();
+            if let Some(length) = short::array(input, limits, &mut self.places) {
+                return Ok(Some(length));
+            }
+            self.places.clear();
             match input.first() {
                 None => return Ok(None),
                 Some(b'*') => {}
                 Some(_) => self.inline = true,
             }
         }
+        self.resume(input, limits)
+    }
+
+    /// Frees the memory that a command with many arguments has needed, unless it is incomplete.
+    #[inline]
+    pub(crate) fn trim(&mut self) {
+        if self.at == 0 && self.places.capacity() > PLACES_KEPT {
+            self.places.clear();
+            self.places.shrink_to(PLACES_KEPT);
+        }
+    }
+
+    #[inline(never)]
+    fn resume(&mut self, input: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
         let done = if self.inline { self.line(input)? } else { self.array(input, limits)? };
         if !done {
             let unfinished = input.len() > limits.command_bytes_max;
@@ -259,8 +279,8 @@ impl Parser {
     }
 
     fn start(&mut self) {
+        self.trim();
         self.places.clear();
-        self.places.shrink_to(PLACES_KEPT);
         self.left = None;
         self.bulk = None;
         self.postponed = 0;
@@ -371,12 +391,8 @@ pub(crate) fn parse_get(input: &[u8]) -> Option<(&[u8], usize)> {
 /// The number on the line at the front, and where the next line starts; none if the line is
 /// unfinished.
 fn length_line(input: &[u8]) -> Result<Option<(i64, usize)>, ()> {
-    // The lengths of nearly all arguments have one or two digits.
-    if let [digit @ b'0'..=b'9', b'\r', _, ..] = input {
-        return Ok(Some((i64::from(digit - b'0'), 3)));
-    }
-    if let [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', _, ..] = input {
-        return Ok(Some((i64::from(tens - b'0') * 10 + i64::from(ones - b'0'), 4)));
+    if let Some((length, rest)) = short::length(input) {
+        return Ok(Some((length as i64, input.len() - rest.len())));
     }
     let window = &input[..input.len().min(LENGTH_LINE_BYTES_MAX)];
     match window.iter().position(|b| *b == b'\r') {

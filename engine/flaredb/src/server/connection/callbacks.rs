@@ -44,8 +44,8 @@ impl Protocol for Connection {
         let (mut commands, is_monitored) = (0, self.server.pubsub().has_monitors());
         // The arguments of a command borrow the parser.
         let mut parser = std::mem::take(&mut self.parser);
-        while !self.closing && commands < COMMANDS_MAX && !self.is_full(context) {
-            if self.discard.is_some() {
+        while taken < input.len() && commands < COMMANDS_MAX {
+            if self.closing || self.discard.is_some() || self.is_full(context) {
                 break;
             }
             if self.reads_immediately && parser.expected_bytes() == 0 {
@@ -78,6 +78,7 @@ impl Protocol for Connection {
             }
         }
         self.parser = parser;
+        self.parser.trim();
         if self.forwarded.is_busy() {
             self.start_forwarded(context);
         }
