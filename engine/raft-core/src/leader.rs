@@ -48,6 +48,7 @@ pub(crate) struct Leadership {
 }
 
 const _: () = assert!(core::mem::offset_of!(Leadership, has_holders) < 64);
+const _: () = assert!(size_of::<Leadership>() <= 112, "an idle leader is small");
 
 /// The leader state, if any. Boxed because most replicas are followers.
 #[derive(Clone, Debug, Default)]

@@ -12,23 +12,30 @@ use crate::storage::Storage;
 /// would expire before that of a newer round.
 const ROUNDS_MAX: usize = 64;
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum State {
+    #[default]
+    Unconfirmed,
+    /// The newest confirmed round was sent at this tick.
+    Since(Tick),
+    /// Disabled for the rest of the term.
+    Void,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Lease {
     /// Unconfirmed heartbeat rounds, with the tick at which each was sent.
     #[expect(clippy::box_collection, reason = "usually None; boxing keeps the struct small")]
     rounds: Option<Box<VecDeque<(u64, Tick)>>>,
-    /// When the newest confirmed round was sent.
-    since: Option<Tick>,
-    void: bool,
+    state: State,
 }
 
 impl Lease {
-    pub(crate) const NONE: Self = Self { rounds: None, since: None, void: false };
+    pub(crate) const NONE: Self = Self { rounds: None, state: State::Unconfirmed };
 
     /// Disables the lease for the rest of this term.
     pub(crate) fn void(&mut self) {
-        self.void = true;
-        self.since = None;
+        self.state = State::Void;
         self.rounds = None;
     }
 
@@ -42,7 +49,7 @@ impl Lease {
     /// Records a heartbeat round. The lease counts from the send time, not the reply time, because
     /// a follower's period of rejecting votes can start that early.
     pub(crate) fn sent(&mut self, round: u64, now: Tick) {
-        if self.void {
+        if self.state == State::Void {
             return;
         }
         let rounds = self.rounds.get_or_insert_default();
@@ -54,16 +61,18 @@ impl Lease {
 
     /// Renews the lease from a coalesced heartbeat sent at `asked` and acknowledged by a quorum.
     pub(crate) fn renew(&mut self, asked: Tick) {
-        if !self.void {
-            self.since = self.since.max(Some(asked));
-        }
+        self.state = match self.state {
+            State::Unconfirmed => State::Since(asked),
+            State::Since(since) => State::Since(since.max(asked)),
+            State::Void => State::Void,
+        };
     }
 
     /// Renews the lease after a quorum has acknowledged all rounds up to `round`.
     pub(crate) fn confirmed(&mut self, round: u64) {
         let Some(rounds) = &mut self.rounds else { return };
         while let Some((_, at)) = rounds.front().filter(|(number, _)| *number <= round) {
-            self.since = Some(*at);
+            self.state = State::Since(*at);
             rounds.pop_front();
         }
     }
@@ -78,7 +87,8 @@ impl<S: Storage> RaftCore<S> {
         if ticks == 0 || !self.is_established() {
             return None;
         }
-        let until = Tick(self.lead.lease.since?.0.saturating_add(ticks));
+        let State::Since(since) = self.lead.lease.state else { return None };
+        let until = Tick(since.0.saturating_add(ticks));
         (self.timers.now() < until).then_some(until)
     }
 
