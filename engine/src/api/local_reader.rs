@@ -34,6 +34,12 @@ pub trait LocalReader {
     /// - Such reads have used up the time slice or the reply bytes of this loop iteration.
     fn read_now(&mut self, group: GroupId, query: &[u8]) -> Option<LocalReply<'_>>;
 
+    /// A cheap test to make before preparing a read. If it is false, [`Self::read_now`] declines
+    /// every query for this group.
+    fn may_read(&self, _group: GroupId) -> bool {
+        true
+    }
+
     /// Passes the next queries for a group to
     /// [`StateMachine::prefetch_reads`](crate::StateMachine::prefetch_reads), so that their cache
     /// misses overlap.

@@ -74,6 +74,10 @@ impl<S: Storage> LocalReader for Shard<S> {
         })
     }
 
+    fn may_read(&self, group: GroupId) -> bool {
+        self.uses_leases() || self.voters(self.resolve(group)).len() == 1
+    }
+
     fn prefetch_reads(&mut self, group: GroupId, queries: &mut dyn Iterator<Item = &[u8]>) {
         if let Some(replica) = self.replicas.get(self.resolve(group)).filter(|it| !it.stopped) {
             self.panics.query(replica.id, || replica.machine.prefetch_reads(queries));

@@ -91,21 +91,36 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
         reader: &mut dyn LocalReader,
     ) -> bool {
-        self.reads_immediately = self.may_reply_now(context)
-            && match span {
-                Span::One(slot) => self.local_group(slot, context).is_some_and(|group| {
-                    let gauges = self.server.gauges(group);
-                    let lookups = gauges.map(|it| (it.hits.read(), it.misses.read()));
-                    let is_answered = self.answer_from(group, query, values, context, reader);
-                    if let Some(lookups) = lookups.filter(|_| !is_answered) {
-                        self.restore_lookups(group, lookups);
-                    }
-                    is_answered
-                }),
-                Span::Many => self.answer_across_slots(query, context, reader),
-                Span::None => false,
-            };
+        self.reads_immediately = match span {
+            Span::One(slot) => {
+                reader.may_read(self.server.slot_table().route(slot).group())
+                    && self.answer_in_slot(slot, query, values, context, reader)
+            }
+            Span::Many => {
+                self.may_reply_now(context) && self.answer_across_slots(query, context, reader)
+            }
+            Span::None => false,
+        };
         self.reads_immediately
+    }
+
+    #[inline(never)]
+    fn answer_in_slot(
+        &mut self,
+        slot: u16,
+        query: &[u8],
+        values: usize,
+        context: &mut ProtocolContext<'_>,
+        reader: &mut dyn LocalReader,
+    ) -> bool {
+        let group = self.local_group(slot, context);
+        let Some(group) = group.filter(|_| self.may_reply_now(context)) else { return false };
+        let lookups = self.server.gauges(group).map(|it| (it.hits.read(), it.misses.read()));
+        let is_answered = self.answer_from(group, query, values, context, reader);
+        if let Some(lookups) = lookups.filter(|_| !is_answered) {
+            self.restore_lookups(group, lookups);
+        }
+        is_answered
     }
 
     /// Takes back the keyspace hits and misses of a read that will run again as a request.
