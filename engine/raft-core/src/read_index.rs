@@ -120,7 +120,8 @@ impl Reads {
             sink.read(id, ReadOutcome::Ready { index });
             q.confirmed.pop_front();
         }
-        q.failed.drain(..).for_each(|id| sink.read(id, ReadOutcome::Lost));
+        q.failed.iter().for_each(|id| sink.read(*id, ReadOutcome::Lost));
+        q.failed.clear();
     }
 
     /// Frees the queues if they are empty.

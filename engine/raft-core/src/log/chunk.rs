@@ -102,18 +102,17 @@ impl Chunk {
     /// Returns `None` if `entries` is empty.
     #[inline(always)]
     pub(super) fn of(entries: Vec<Entry>) -> Option<Shared<Self>> {
-        let follows = |pair: &[Entry]| {
-            let (before, after) = (pair[0].id, pair[1].id);
-            after.index == before.index.next() && after.term >= before.term
-        };
-        Some(Shared::new(Self {
-            first: entries.first()?.id,
-            last: entries.last()?.id,
-            payload: payload(&entries),
-            has_conf: entries.iter().any(|e| e.kind == EntryKind::ConfChange),
-            is_discontiguous: !entries.windows(2).all(follows),
-            entries: EntryList::Many(entries),
-        }))
+        let (head, rest) = entries.split_first()?;
+        let (first, mut last, mut payload) = (head.id, head.id, head.data.len());
+        let (mut has_conf, mut is_discontiguous) = (head.kind == EntryKind::ConfChange, false);
+        for Entry { id, kind, data } in rest {
+            payload += data.len();
+            has_conf |= *kind == EntryKind::ConfChange;
+            is_discontiguous |= id.index != last.index.next() || id.term < last.term;
+            last = *id;
+        }
+        let entries = EntryList::Many(entries);
+        Some(Shared::new(Self { entries, first, last, payload, has_conf, is_discontiguous }))
     }
 
     /// A chunk of one entry, in a single allocation.

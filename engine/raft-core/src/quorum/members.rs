@@ -87,6 +87,9 @@ impl Members {
 
     #[inline(never)]
     fn general_quorum_value(&self, value: impl Fn(usize) -> u64) -> u64 {
+        if let ([Member { incoming: true, .. }], false) = (&self.members[..], self.joint) {
+            return value(0);
+        }
         let new = self.majority_value(&value, |m| m.incoming);
         if self.joint { new.min(self.majority_value(&value, |m| m.outgoing)) } else { new }
     }
