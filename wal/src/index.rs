@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::hint::black_box;
 
-use raft_core::{GroupId, Index};
+use raft_core::{EntryKind, GroupId, Index};
 
 use crate::batch::records;
 use crate::op::{Mark, NUMBER_END};
@@ -200,13 +200,15 @@ impl LogIndex {
         }
     }
 
-    /// Records the append of an entry, if it has the group's next index. Returns whether it has.
+    /// Records the append of `first..next`, if that continues the log. Returns whether it does.
     #[inline(always)]
-    pub(crate) fn extend(&mut self, group: GroupId, index: Index) -> bool {
+    pub(crate) fn extend(&mut self, group: GroupId, first: Index, next: Index) -> bool {
         let Some(log) = self.groups.get_mut(&group) else { return false };
-        let is_next = index == log.appended.next && !log.appended.absent && index.0 < NUMBER_END;
-        log.appended.next.0 += u64::from(is_next);
-        is_next
+        let continues = first == log.appended.next && !log.appended.absent;
+        if continues {
+            log.appended.next = next;
+        }
+        continues
     }
 
     #[cold]
@@ -276,32 +278,39 @@ impl LogIndex {
         if self.groups.len() > CACHED_GROUPS {
             self.load_logs(batch);
         }
-        // The group of the previous record, if that was an entry.
+        // The group of the previous record, if that was a command.
         let mut current: Option<(u64, &mut GroupLog)> = None;
+        // The commands that `usage` does not count yet.
+        let mut added = Live::default();
         for (at, head, data) in records(batch) {
             let place = Place::new(slot, offset + at as u64, head.data_len);
-            if head.kind == RecordKind::Entry as u8 {
+            if head.kind == RecordKind::Entry as u8 && head.flags == EntryKind::Normal as u8 {
                 if current.as_ref().is_none_or(|(group, _)| *group != head.group) {
                     current = self
                         .groups
                         .get_mut(&GroupId(head.group))
                         .map(|log| (head.group, &mut **log));
                 }
-                if let Some((_, log)) = &mut current {
-                    push_entry(log, at, &head, place, &mut self.usage)?;
+                if current.as_mut().is_some_and(|(_, log)| log.push_next(head.id(), place)) {
+                    added.add(Live::of(place));
                     continue;
                 }
             }
             current = None;
+            self.usage.add_all(slot, std::mem::take(&mut added));
             self.apply_record(Mark(seq), at, &head, data, place)?;
         }
+        self.usage.add_all(slot, added);
         Ok(())
     }
 
     /// Reads the memory that the records of a batch change. Each pass follows one pointer in many
     /// groups, so that their cache misses overlap.
     fn load_logs(&self, batch: &[u8]) {
-        let mut groups = records(batch).map(|(_, head, _)| GroupId(head.group));
+        let mut previous = None;
+        let mut groups = records(batch)
+            .map(|(_, head, _)| GroupId(head.group))
+            .filter(|group| previous.replace(*group) != Some(*group));
         loop {
             let (mut logs, mut count) = ([None; LOADED_AT_ONCE], 0);
             for (log, group) in logs.iter_mut().zip(groups.by_ref()) {
@@ -349,7 +358,10 @@ impl LogIndex {
         let (log, usage) = (self.groups.entry(group).or_default(), &mut self.usage);
         let id = head.id();
         match kind {
-            RecordKind::Entry => push_entry(log, offset, head, place, usage),
+            RecordKind::Entry => {
+                let kind = head.entry_kind().ok_or(unknown)?;
+                log.push(id, kind, place, usage).map_err(|expected| hole(expected, id.index))
+            }
             RecordKind::GroupState => {
                 let state = GroupState::read(data).ok_or(unknown)?;
                 log.hard = state.hard_state();
@@ -408,21 +420,6 @@ impl LogIndex {
             log.reset_appended();
         }
     }
-}
-
-/// Indexes the entry record at `offset` of its batch.
-#[inline(always)]
-fn push_entry(
-    log: &mut GroupLog,
-    offset: usize,
-    head: &RecordHeader,
-    place: Place,
-    usage: &mut Usage,
-) -> Result<(), IndexError> {
-    let (group, id) = (GroupId(head.group), head.id());
-    let kind = head.entry_kind().ok_or(IndexError::Unknown { offset, kind: head.kind })?;
-    let hole = |expected| IndexError::Hole { offset, group, expected, found: id.index };
-    log.push(id, kind, place, usage).map_err(hole)
 }
 
 #[cfg(test)]

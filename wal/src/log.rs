@@ -98,26 +98,38 @@ impl Log {
         entries: &[Entry],
     ) -> Result<Mark, AppendError> {
         self.check_open()?;
-        if let (None, [entry]) = (hard_state, entries) {
-            if let Some(mark) = self.append_next(group, entry) {
+        if hard_state.is_none() {
+            if let Some(mark) = self.append_next(group, entries) {
                 return Ok(mark);
             }
         }
         self.append_any(group, hard_state, entries)
     }
 
-    /// Appends the entry that continues its group's log, unless space is short.
+    /// Appends entries that continue their group's log, unless space is short.
     #[inline(always)]
-    fn append_next(&mut self, group: GroupId, entry: &Entry) -> Option<Mark> {
-        let bytes = record_bytes(entry.data.len());
+    fn append_next(&mut self, group: GroupId, entries: &[Entry]) -> Option<Mark> {
+        let first = entries.first()?.id.index;
+        let (mut next, mut bytes) = (first, 0);
+        for entry in entries {
+            if entry.id.index != next || next.0 >= NUMBER_END {
+                return None;
+            }
+            next.0 += 1;
+            bytes += record_bytes(entry.data.len());
+        }
         let fits = bytes <= self.writer.setup().batch_room() - BATCH_HEADER_BYTES;
-        if !fits || self.writer.is_full_disk() || !self.index.extend(group, entry.id.index) {
+        if !fits || self.writer.is_full_disk() || !self.index.extend(group, first, next) {
             return None;
         }
         Some(self.writer.append(
             bytes,
             #[inline(always)]
-            |open, batch| open.push_entry(batch, group, entry),
+            |open, batch| {
+                for entry in entries {
+                    open.push_entry(batch, group, entry);
+                }
+            },
         ))
     }
 

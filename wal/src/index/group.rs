@@ -177,9 +177,21 @@ impl GroupLog {
             + self.terms.capacity() * size_of::<(u64, u64)>()
     }
 
+    /// Appends a command if it follows the last entry in the same term, and returns whether it
+    /// does. The caller adds it to the [`Usage`].
+    #[inline]
+    pub(super) fn push_next(&mut self, id: LogId, place: Place) -> bool {
+        let continues = id == LogId::new(Term(self.last_term), Index(self.last().0 + 1))
+            && id.index.0 < NUMBER_END
+            && self.places.len() > 0;
+        if continues {
+            self.places.push(place);
+        }
+        continues
+    }
+
     /// Appends an entry, replacing the suffix from its index on. On a gap, returns the expected
     /// index.
-    #[inline(always)]
     pub(super) fn push(
         &mut self,
         id: LogId,
@@ -187,20 +199,6 @@ impl GroupLog {
         place: Place,
         usage: &mut Usage,
     ) -> Result<(), Index> {
-        let continues = id == LogId::new(Term(self.last_term), Index(self.last().0 + 1))
-            && id.index.0 < NUMBER_END
-            && self.places.len() > 0;
-        if !continues || kind == EntryKind::ConfChange {
-            self.prepare(id, kind, usage)?;
-        }
-        self.places.push(place);
-        usage.add(place);
-        Ok(())
-    }
-
-    /// Removes the entries that `id` replaces, and records its term and kind.
-    #[cold]
-    fn prepare(&mut self, id: LogId, kind: EntryKind, usage: &mut Usage) -> Result<(), Index> {
         let index = id.index.0;
         let due = self.last().next();
         // Only a log that was never written may start at any index.
@@ -224,6 +222,8 @@ impl GroupLog {
         if kind == EntryKind::ConfChange {
             self.confs.push(index);
         }
+        self.places.push(place);
+        usage.add(place);
         Ok(())
     }
 

@@ -16,7 +16,7 @@ fn batch(seq: u64, delete: bool, term: Option<u64>) -> Vec<u8> {
     }
     if let Some(term) = term {
         let id = LogId::new(Term(term), Index(1));
-        let entry = Entry { id, kind: raft_core::EntryKind::Normal, data: "x".into() };
+        let entry = Entry { id, kind: EntryKind::Normal, data: "x".into() };
         builder.push_entry(&mut bytes, G, &entry);
     }
     let expected = Expected { salt: 1, epoch: 1, batch_seq: seq, prev_chain: 0 };
@@ -68,4 +68,18 @@ fn a_deleted_group_leaves_nothing_in_memory() {
     index.set_changed(G, Mark(2));
     index.apply(3, 8192, &batch(2, true, None)).unwrap();
     assert_eq!((index.len(), index.live(3)), (0, Live::default()));
+}
+
+#[test]
+fn entries_that_their_own_batch_replaces_are_not_live() {
+    let (mut bytes, mut builder) = (vec![0; 4096], Builder::default());
+    for (term, index) in [(1, 1), (1, 2), (1, 3), (1, 4), (2, 2), (2, 3)] {
+        let id = LogId::new(Term(term), Index(index));
+        builder.push_entry(&mut bytes, G, &Entry { id, kind: EntryKind::Normal, data: "x".into() });
+    }
+    builder.seal(&mut bytes, Expected { salt: 1, epoch: 1, batch_seq: 1, prev_chain: 0 }, 0, 0);
+    let mut index = LogIndex::default();
+    index.apply(3, 4096, &bytes).unwrap();
+    let live = Live { entries: 3, bytes: 3 * crate::record::record_bytes(1) as u64 };
+    assert_eq!((index.live(3), index.live_total()), (live, live));
 }

@@ -13,14 +13,21 @@ pub struct Live {
 }
 
 impl Live {
-    const fn add(&mut self, bytes: u64) {
-        self.entries += 1;
-        self.bytes += bytes;
+    /// The live data of one entry.
+    #[inline]
+    pub(super) const fn of(place: Place) -> Self {
+        Self { entries: 1, bytes: record_bytes(place.data_len_min() as usize) as u64 }
     }
 
-    const fn remove(&mut self, bytes: u64) {
-        self.entries -= 1;
-        self.bytes -= bytes;
+    #[inline]
+    pub(super) const fn add(&mut self, other: Self) {
+        self.entries += other.entries;
+        self.bytes += other.bytes;
+    }
+
+    const fn remove(&mut self, other: Self) {
+        self.entries -= other.entries;
+        self.bytes -= other.bytes;
     }
 }
 
@@ -40,29 +47,23 @@ impl Usage {
         self.total
     }
 
-    #[inline]
     pub(super) fn add(&mut self, place: Place) {
-        let slot = usize::from(place.slot());
-        if self.slots.len() <= slot {
-            self.grow(slot);
-        }
-        self.slots[slot].add(bytes(place));
-        self.total.add(bytes(place));
+        self.add_all(place.slot(), Live::of(place));
     }
 
-    #[cold]
-    fn grow(&mut self, slot: usize) {
-        self.slots.resize(slot + 1, Live::default());
+    pub(super) fn add_all(&mut self, slot: u16, added: Live) {
+        let slot = usize::from(slot);
+        if self.slots.len() <= slot {
+            self.slots.resize(slot + 1, Live::default());
+        }
+        self.slots[slot].add(added);
+        self.total.add(added);
     }
 
     pub(super) fn remove(&mut self, place: Place) {
         if let Some(live) = self.slots.get_mut(usize::from(place.slot())) {
-            live.remove(bytes(place));
-            self.total.remove(bytes(place));
+            live.remove(Live::of(place));
+            self.total.remove(Live::of(place));
         }
     }
-}
-
-fn bytes(place: Place) -> u64 {
-    record_bytes(place.data_len_min() as usize) as u64
 }
