@@ -341,14 +341,14 @@ impl<S: Storage> Shard<S> {
         // Consecutive writes usually have equal replies, which share one allocation.
         let mut shared: Option<Bytes> = None;
         for (place, entry) in entries.iter().enumerate() {
+            let equal = shared.take();
             let Some(reply_to) = claim(self, entry.id, io) else { continue };
             if replies.deferred().binary_search(&entry.id).is_ok() {
                 self.defer(group, entry.id, reply_to);
                 continue;
             }
             let bytes = replies.reply(place);
-            let reply = shared.take().filter(|shared| shared == bytes);
-            let reply = reply.unwrap_or_else(|| Bytes::copy_from_slice(bytes));
+            let reply = equal.unwrap_or_else(|| Box::<[u8]>::from(bytes).into());
             if place + 1 < entries.len() && bytes == replies.reply(place + 1) {
                 shared = Some(reply.clone());
             }

@@ -184,10 +184,10 @@ impl<S: Storage> Shard<S> {
         is_leased: bool,
         io: &mut impl Effects,
     ) {
-        match self.serve_read(group, read, true, io) {
+        let count = |shard: &Self| shard.count_own_reads(1, !is_leased);
+        if let Some(read) = self.serve_counted_read(group, read, true, count, io) {
             // The leader may have proposed entries that a reply which is not final depends on.
-            Some(read) => self.forward(group, Op::Read(read.query), read.reply_to, io),
-            None => self.count_own_reads(1, !is_leased),
+            self.forward(group, Op::Read(read.query), read.reply_to, io);
         }
     }
 

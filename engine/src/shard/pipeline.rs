@@ -99,6 +99,7 @@ impl Pipelines {
 
 impl<S: Storage> Shard<S> {
     /// Fails a read or write, and fences its pipeline if the caller may resend it.
+    #[cold]
     pub(super) fn reject(
         &mut self,
         group: GroupId,
@@ -113,6 +114,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Fails a write that was in the log, after the reads that were held for it.
+    #[cold]
     pub(super) fn fail_write(
         &mut self,
         group: GroupId,

@@ -260,6 +260,7 @@ impl<S: Storage> Shard<S> {
             .then_some(BusyCause::DiskFull)
     }
 
+    #[cold]
     pub(crate) fn refuse(
         &mut self,
         group: GroupId,
@@ -280,6 +281,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Parks a request until a leader is known and has replayed its log.
+    #[cold]
     pub(super) fn park(
         &mut self,
         group: GroupId,

@@ -9,6 +9,14 @@ use std::ops::{Deref, DerefMut};
 pub(crate) struct Queue<T>(Option<Box<VecDeque<T>>>);
 
 impl<T> Queue<T> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.as_ref().is_none_or(|items| items.is_empty())
+    }
+
+    pub(super) fn front(&self) -> Option<&T> {
+        self.0.as_ref()?.front()
+    }
+
     /// Returns the first item, without allocating.
     pub(super) fn front_mut(&mut self) -> Option<&mut T> {
         self.0.as_mut()?.front_mut()

@@ -89,6 +89,7 @@ impl<S: Storage> Shard<S> {
         self.reads_open = groups;
     }
 
+    #[inline]
     pub(super) fn count_own_reads(&self, reads: usize, is_remote: bool) {
         let metrics = self.metrics.leases();
         let counter = if is_remote { &metrics.remote_reads } else { &metrics.local_reads };
@@ -123,6 +124,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Redirects or parks reads that were not served before leadership was lost.
+    #[cold]
     pub(super) fn reroute(
         &mut self,
         group: GroupId,
@@ -179,10 +181,13 @@ impl<S: Storage> Shard<S> {
     /// Serves confirmed reads, and reroutes those whose confirmation failed.
     pub(super) fn settle_reads(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (group, id, outcome) in ready.reads.drain(..) {
-            self.finish_membership_check(group, id, outcome);
             let has_backlog = self.backlog.contains(group);
-            let Some(replica) = self.replica(group) else { continue };
+            let Some(replica) = self.replica(group) else {
+                self.finish_membership_check(group, id, outcome);
+                continue;
+            };
             let Some(place) = replica.reads_asked.iter().position(|b| b.id == id) else {
+                self.finish_membership_check(group, id, outcome);
                 // If no follower asked, the batch was served when a later entry committed, or
                 // rerouted when leadership was lost.
                 self.finish_read_index(group, id, outcome, io);
@@ -227,7 +232,7 @@ impl<S: Storage> Shard<S> {
                 self.backlog.enqueue(group);
                 break;
             }
-            if number % PREFETCH_READS == 0 {
+            if number % PREFETCH_READS == 0 && reads.len() > 1 {
                 self.prefetch(group, &reads);
             }
             let Some(read) = reads.pop_front() else { break };
@@ -240,10 +245,12 @@ impl<S: Storage> Shard<S> {
             }
         }
         let Some(replica) = self.replica(group) else { return };
-        if reads.is_empty() {
-            replica.reads_asked.remove(place);
-        } else {
+        if !reads.is_empty() {
             replica.reads_asked[place].reads = reads;
+        } else if place == 0 {
+            replica.reads_asked.pop_front();
+        } else {
+            replica.reads_asked.remove(place);
         }
         // A later batch may have been confirmed first, and have waited behind this one.
         if replica.reads_asked.front().is_some_and(|batch| batch.confirmed) {
@@ -253,7 +260,7 @@ impl<S: Storage> Shard<S> {
 
     /// Passes the next reads to the state machine as a prefetch hint.
     fn prefetch(&mut self, group: GroupId, reads: &VecDeque<WaitingRead>) {
-        if let Some(replica) = self.replicas.get(group).filter(|_| reads.len() > 1) {
+        if let Some(replica) = self.replicas.get(group) {
             let mut queries = reads.iter().take(PREFETCH_READS).map(|read| &read.query[..]);
             self.panics.query(group, || replica.machine.prefetch_reads(&mut queries));
         }
@@ -269,7 +276,22 @@ impl<S: Storage> Shard<S> {
         early: bool,
         io: &mut impl Effects,
     ) -> Option<WaitingRead> {
+        self.serve_counted_read(group, read, early, |_| (), io)
+    }
+
+    /// Like [`Shard::serve_read`]. Calls `count` before the reply, unless the read is returned,
+    /// is refused or panics here.
+    #[inline(always)]
+    pub(super) fn serve_counted_read(
+        &mut self,
+        group: GroupId,
+        read: WaitingRead,
+        early: bool,
+        count: impl FnOnce(&Self),
+        io: &mut impl Effects,
+    ) -> Option<WaitingRead> {
         if self.disk.is_enabled() {
+            count(self);
             self.queue_disk_read(group, read.query, read.reply_to);
             return None;
         }
@@ -278,16 +300,17 @@ impl<S: Storage> Shard<S> {
             self.refuse_read(group, read, io);
             return None;
         }
-        let mut answer = std::mem::take(&mut self.answer_scratch);
+        let answer = &mut self.answer_scratch;
         let machine = &mut self.replicas.get_mut(group)?.machine;
         let mut progress = ReadProgress::default();
         let served = self.panics.query(group, || {
-            let shared = machine.read_step(&read.query, &mut progress, &mut answer);
+            let shared = machine.read_step(&read.query, &mut progress, answer);
             let is_checked = early && !progress.is_suspended();
-            let waits = is_checked && !machine.is_final(shared.as_deref().unwrap_or(&answer));
+            let waits = is_checked && !machine.is_final(shared.as_deref().unwrap_or(&answer[..]));
             (shared, waits)
         });
         let Some((shared, waits)) = served else {
+            self.clear_answer();
             let later = self.write_after(group, &read);
             let error = later.map_or(RequestError::Stopped, |id| RequestError::Uncertain { id });
             let error = self.error_after_panic(group, &read.reply_to).unwrap_or(error);
@@ -295,29 +318,50 @@ impl<S: Storage> Shard<S> {
             return None;
         };
         if progress.is_suspended() {
+            count(self);
+            let answer = std::mem::take(&mut self.answer_scratch);
             self.continue_read(group, SuspendedRead::new(read, progress, answer), io);
             return None;
         }
-        let read = if waits && self.persistence.is_stuck() {
-            // With a full disk, the wait could last for hours.
-            self.refuse_read(group, read, io);
-            None
-        } else if waits {
-            Some(WaitingRead { awaits_floor: true, ..read })
+        let read = if waits {
+            self.clear_answer();
+            self.await_floor(group, read, io)
         } else {
-            self.read_reply_bytes += answer.len();
+            count(self);
+            self.read_reply_bytes += self.answer_scratch.len();
             self.metrics.reads.add(1);
-            let answer = shared.unwrap_or_else(|| Box::<[u8]>::from(&answer[..]).into());
+            let answer =
+                shared.unwrap_or_else(|| Box::<[u8]>::from(&self.answer_scratch[..]).into());
+            self.clear_answer();
             self.reply(read.reply_to, Ok(answer), io);
             None
         };
         self.slice.charge();
-        answer.clear();
-        if answer.capacity() > SCRATCH_MAX {
-            answer.shrink_to(SCRATCH_MAX);
-        }
-        self.answer_scratch = answer;
         read
+    }
+
+    #[inline]
+    fn clear_answer(&mut self) {
+        self.answer_scratch.clear();
+        if self.answer_scratch.capacity() > SCRATCH_MAX {
+            self.answer_scratch.shrink_to(SCRATCH_MAX);
+        }
+    }
+
+    /// Returns a read whose reply is not final, to be served after its floor.
+    #[cold]
+    fn await_floor(
+        &mut self,
+        group: GroupId,
+        read: WaitingRead,
+        io: &mut impl Effects,
+    ) -> Option<WaitingRead> {
+        if self.persistence.is_stuck() {
+            // With a full disk, the wait could last for hours.
+            self.refuse_read(group, read, io);
+            return None;
+        }
+        Some(WaitingRead { awaits_floor: true, ..read })
     }
 
     /// Serves a read from the local replica, whatever its role and lag.
@@ -346,6 +390,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Refuses a read as busy, unless a retry could see a later write of its pipeline.
+    #[cold]
     fn refuse_read(&mut self, group: GroupId, read: WaitingRead, io: &mut impl Effects) {
         match self.write_after(group, &read) {
             Some(id) => self.reject(group, read.reply_to, RequestError::Uncertain { id }, io),

@@ -24,17 +24,23 @@ impl<S: Storage> Shard<S> {
         else {
             return self.error_after_panic(group, to).or(Some(RequestError::Stopped));
         };
-        let (own, known) = (self.node, self.limits.command_version);
-        if version <= known.min(self.view.lowest_peer_command_version()) {
+        if version <= self.limits.command_version.min(self.view.lowest_peer_command_version()) {
             return None;
         }
+        self.member_without(group, version).map(|node| RequestError::TooNew { node })
+    }
+
+    /// Returns a member that is known not to support this command version.
+    #[cold]
+    fn member_without(&self, group: GroupId, version: u8) -> Option<NodeId> {
+        let (own, known) = (self.node, self.limits.command_version);
         let lags = |node: &NodeId| match *node == own {
             true => known < version,
             false => self.view.command_version(*node).is_some_and(|known| known < version),
         };
         let conf: &ConfState = self.raft.replica(group)?.conf();
         let lists = [&conf.voters, &conf.voters_outgoing, &conf.learners, &conf.learners_next];
-        lists.into_iter().flatten().copied().find(lags).map(|node| RequestError::TooNew { node })
+        lists.into_iter().flatten().copied().find(lags)
     }
 
     /// Returns the number of leading entries that this version can apply.
@@ -50,6 +56,7 @@ impl<S: Storage> Shard<S> {
 
     /// Stops a replica at an unsupported entry until the node is upgraded. Applying the entry would
     /// make it diverge.
+    #[cold]
     pub(super) fn stop_outdated(&mut self, group: GroupId, next: LogId, io: &mut impl Effects) {
         tracing::error!(
             %group, entry = %next,
