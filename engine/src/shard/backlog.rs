@@ -62,6 +62,7 @@ impl Backlog {
         self.parts.is_empty()
     }
 
+    /// Whether the group waits for a slice. It may then be within an entry or a read.
     #[inline]
     pub(super) fn contains(&self, group: GroupId) -> bool {
         !self.is_empty() && self.parts.contains_key(&group)
@@ -72,7 +73,8 @@ impl Backlog {
         self.unfinished.insert(group, entry);
     }
 
-    /// Whether the group's state includes a part of the entry after `applied`.
+    /// Whether the group's state includes a part of the entry after `applied`. Snapshots, cuts and
+    /// digests wait only for this, because a busy group may never leave the backlog.
     pub(super) fn is_within_entry(&self, group: GroupId, applied: Index) -> bool {
         self.unfinished.get(&group).is_some_and(|entry| *entry > applied)
     }

@@ -67,7 +67,7 @@ impl<S: Storage> LocalReader for Shard<S> {
         }
         self.metrics.requests.add(1);
         self.metrics.reads.add(1);
-        self.count_local_read();
+        self.count_own_reads(1, false);
         Some(match shared {
             Some(reply) => reply.into(),
             None => self.immediate_reads.buffer.as_slice().into(),

@@ -46,7 +46,7 @@ impl<S: Storage> Shard<S> {
     }
 
     fn next_offer(&self) -> Tick {
-        Tick(self.now.0 + (self.after_timeouts(1).0 - self.now.0).div_ceil(OFFERS_PER_TIMEOUT))
+        Tick(self.now.0 + self.timeout_ticks(1).div_ceil(OFFERS_PER_TIMEOUT))
     }
 
     /// Starts the transfers that are due.

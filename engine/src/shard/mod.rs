@@ -327,7 +327,12 @@ impl<S: Storage> Shard<S> {
 
     /// The time after this many election timeouts.
     fn after_timeouts(&self, election_timeouts: u64) -> Tick {
-        Tick(self.now.0 + election_timeouts * self.limits.outcome_timeout_ticks / 2)
+        Tick(self.now.0 + self.timeout_ticks(election_timeouts))
+    }
+
+    /// The length of this many election timeouts.
+    fn timeout_ticks(&self, election_timeouts: u64) -> u64 {
+        election_timeouts * self.limits.outcome_timeout_ticks / 2
     }
 
     /// The current Raft time.

@@ -158,7 +158,7 @@ impl<S: Storage> Shard<S> {
 
     /// Whether a turn of this many ticks is long enough to explain the silence of a peer.
     pub(crate) fn is_stall(&self, ticks: u64) -> bool {
-        ticks >= (self.after_timeouts(1).0 - self.now.0) / 2
+        ticks >= self.timeout_ticks(1) / 2
     }
 
     /// Returns how much longer than usual a group waits for a busy node.
@@ -167,7 +167,7 @@ impl<S: Storage> Shard<S> {
     }
 
     fn busy_grace_ticks(&self) -> u64 {
-        self.after_timeouts(BUSY_GRACE_TIMEOUTS.into()).0 - self.now.0
+        self.timeout_ticks(BUSY_GRACE_TIMEOUTS.into())
     }
 
     /// Reports that entries of `group` sent to `node` may have been lost. Generation 0 stands for

@@ -87,11 +87,6 @@ impl<S: Storage> Shard<S> {
             && !self.backlog.contains(group)
     }
 
-    #[inline]
-    pub(crate) fn count_local_read(&self) {
-        self.metrics.leases().local_reads.add(1);
-    }
-
     /// Returns the index that the local replica must apply before it serves `query`, or `None` if
     /// the query needs another node.
     #[inline]
@@ -212,7 +207,7 @@ impl<S: Storage> Shard<S> {
     /// Releases the group's lease if it is idle or can no longer be used. Returns whether it stays.
     pub(super) fn review_lease(&mut self, group: GroupId) -> bool {
         let Some(lease) = self.leases.held.by_group.get(&group) else { return false };
-        let idle_ticks = self.after_timeouts(IDLE_TIMEOUTS).0 - self.now.0;
+        let idle_ticks = self.timeout_ticks(IDLE_TIMEOUTS);
         let stays = self.now.0 < lease.last_read.0 + idle_ticks
             && self.term_for_lease(group) == Some(lease.term);
         if !stays {

@@ -180,7 +180,7 @@ impl<S: Storage> Shard<S> {
         if self.leases.promises.is_suspended(node, self.now) {
             return;
         }
-        let relapse_ticks = self.after_timeouts(RELAPSE_TIMEOUTS).0 - self.now.0;
+        let relapse_ticks = self.timeout_ticks(RELAPSE_TIMEOUTS);
         let last = self.leases.promises.suspensions.get(&node);
         let recent = last.filter(|last| self.now.0 < last.until.0 + relapse_ticks);
         let doublings = recent.map_or(0, |last| DOUBLINGS_MAX.min(last.doublings + 1));

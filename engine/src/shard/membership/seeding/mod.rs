@@ -91,7 +91,7 @@ impl<S: Storage> Shard<S> {
     }
 
     fn number_state(&self, number: GroupId) -> NumberState {
-        let timeout_ticks = self.after_timeouts(1).0 - self.now.0;
+        let timeout_ticks = self.timeout_ticks(1);
         NumberState {
             current: self.first_live_generation(number),
             election_timeout_micros: timeout_ticks.saturating_mul(self.limits.tick_micros),
