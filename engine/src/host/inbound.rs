@@ -237,10 +237,9 @@ impl Host {
         if self.peers.supports(node, net::FEATURE_READ_TERMS) {
             self.shard.enable_read_terms(peer);
         }
-        if self.peers.hello(peer).is_some_and(|it| it.features & net::FEATURE_READ_LEASES != 0) {
-            self.shard.enable_read_leases(peer);
-        }
-        if self.peers.hello(peer).is_some_and(|it| it.features & FEATURE_FLOW_CONTROL != 0) {
+        let features = self.peers.hello(peer).map_or(0, |it| it.features);
+        self.shard.add_lease_peer(peer, features & net::FEATURE_READ_LEASES != 0);
+        if features & FEATURE_FLOW_CONTROL != 0 {
             self.shard.enable_large_replies(peer);
         }
         // Forwarded refusals have no feature bit; release 0.1.1 added them along with this one.

@@ -263,6 +263,7 @@ impl<S: Storage> BareShard<S> {
     /// peer can forward. They end with [`BareShard::lost`] or the next call.
     pub fn open_forwarding(&mut self, node: NodeId, supported: bool) {
         self.shard.open_forwarding(node, supported);
+        self.shard.add_lease_peer(node.into(), false);
     }
 
     /// Offers the pending forwarding bytes for each peer to `send`, until it returns false. Call it

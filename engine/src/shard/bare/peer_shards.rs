@@ -15,6 +15,7 @@ impl<S: Storage> BareShard<S> {
         self.shard.peer_up(peer, true);
         if forwards {
             self.shard.open_forwarding(peer, true);
+            self.shard.add_lease_peer(peer, false);
         }
     }
 
@@ -27,7 +28,7 @@ impl<S: Storage> BareShard<S> {
     /// Reports that the peer of a new forwarding stream has `net::FEATURE_READ_LEASES`. No lease is
     /// granted while a peer without it is connected.
     pub fn enable_read_leases(&mut self, peer: PeerShard) {
-        self.shard.enable_read_leases(peer);
+        self.shard.add_lease_peer(peer, true);
     }
 
     /// Like [`BareShard::greet`], for one shard of a node.

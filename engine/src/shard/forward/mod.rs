@@ -159,7 +159,6 @@ impl<S: Storage> Shard<S> {
         };
         let (Ok(place) | Err(place)) = self.forwarding.place_of(node);
         self.forwarding.links.insert(place, (node, supported.then_some(link)));
-        self.add_lease_peer(node);
     }
 
     /// The peer of a new connection is too old to decode [`RequestError::Refused`].

@@ -77,18 +77,17 @@ impl<S: Storage> Shard<S> {
         self.limits.lease_ticks > 0
     }
 
-    /// A peer counts as old from its connection until [`Shard::enable_read_leases`].
-    pub(super) fn add_lease_peer(&mut self, peer: PeerShard) {
-        if self.uses_leases() {
-            self.set_lease_support(peer, Support::Old);
+    /// Call it after [`Shard::open_forwarding`]. `supported` says whether the peer accepts lease
+    /// messages.
+    pub(crate) fn add_lease_peer(&mut self, peer: PeerShard, supported: bool) {
+        if !self.uses_leases() {
+            return;
         }
-    }
-
-    /// The peer of a new connection accepts lease messages.
-    pub(crate) fn enable_read_leases(&mut self, peer: PeerShard) {
-        if self.uses_leases() {
+        if supported {
             self.set_lease_support(peer, Support::Disabled);
             self.forwarding.send_lease(peer, GroupId(0), 0, LeaseMessage::Enabled);
+        } else {
+            self.set_lease_support(peer, Support::Old);
         }
     }
 
