@@ -12,12 +12,8 @@ use crate::frame::{self, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameKind};
 /// Handshake feature bit: this node supports coalesced heartbeats.
 pub const FEATURE_BEATS: u32 = 2;
 
-/// The words of a heartbeat before its changes.
-const BEAT_WORDS: usize = 6;
 /// The words of a change.
 const CHANGE_WORDS: usize = 2;
-/// The words of a reply before its groups.
-const REPLY_WORDS: usize = 8;
 
 /// The message type, in the first word of the body.
 mod tag {
@@ -31,7 +27,7 @@ mod tag {
 /// If the message exceeds a frame, which holds about 500,000 changes.
 pub fn seal_node_message(message: &NodeMessage, out: &mut Vec<u8>) {
     let start = out.len();
-    out.resize(start + FRAME_HEADER_BYTES, 0);
+    out.extend_from_slice(&[0; FRAME_HEADER_BYTES]);
     match message {
         NodeMessage::Beat(beat) => {
             let Epoch { incarnation, session } = beat.epoch;
@@ -62,39 +58,37 @@ pub fn seal_node_message(message: &NodeMessage, out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// A [`RecordError`] if the body is malformed. Discard all of it.
-pub fn decode_node_message(mut body: Bytes) -> Result<NodeMessage, RecordError> {
+pub fn decode_node_message(body: Bytes) -> Result<NodeMessage, RecordError> {
+    decode(&body)
+}
+
+#[inline]
+pub(crate) fn decode(mut body: &[u8]) -> Result<NodeMessage, RecordError> {
     let kind = FrameKind::Node as u8;
-    if body.len() < 8 {
-        return Err(RecordError::Truncated);
-    }
-    let tag = body.get_u64_le();
-    let words = match tag {
-        tag::BEAT => BEAT_WORDS,
-        tag::REPLY => REPLY_WORDS,
-        _ => return Err(RecordError::UnknownKind { kind }),
-    };
-    if body.len() < (words - 1) * 8 {
-        return Err(RecordError::Length { kind });
-    }
-    let epoch = Epoch { incarnation: body.get_u64_le(), session: body.get_u64_le() };
-    let seq = body.get_u64_le();
+    let tag = body.try_get_u64_le().or(Err(RecordError::Truncated))?;
     if tag == tag::BEAT {
-        let (base, count) = (body.get_u64_le(), body.get_u64_le());
-        check_count(&body, count, CHANGE_WORDS)?;
-        let change = |body: &mut Bytes| {
-            let (group, term) = (GroupId(body.get_u64_le()), Term(body.get_u64_le()));
-            match term {
-                Term(0) => CoverChange::Uncover { group },
-                term => CoverChange::Cover { group, term },
-            }
-        };
-        let changes = (0..count).map(|_| change(&mut body)).collect();
+        let [incarnation, session, seq, base, count] = take::<5>(&mut body)?;
+        check_count(body, count, CHANGE_WORDS)?;
+        let mut changes = Vec::with_capacity(count as usize);
+        while let Ok([group, term]) = take::<CHANGE_WORDS>(&mut body) {
+            changes.push(match (GroupId(group), Term(term)) {
+                (group, Term(0)) => CoverChange::Uncover { group },
+                (group, term) => CoverChange::Cover { group, term },
+            });
+        }
+        let epoch = Epoch { incarnation, session };
         return Ok(NodeMessage::Beat(Beat { epoch, seq, base, changes }));
+    } else if tag != tag::REPLY {
+        return Err(RecordError::UnknownKind { kind });
     }
-    let (version, known) = (body.get_u64_le(), body.get_u64_le());
-    let (incarnation, count) = (body.get_u64_le(), body.get_u64_le());
-    check_count(&body, count, 1)?;
-    let left: Vec<_> = (0..count).map(|_| GroupId(body.get_u64_le())).collect();
+    let [leader_incarnation, session, seq, version, known, incarnation, count] =
+        take::<7>(&mut body)?;
+    let epoch = Epoch { incarnation: leader_incarnation, session };
+    check_count(body, count, 1)?;
+    let mut left = Vec::with_capacity(count as usize);
+    while let Ok([group]) = take::<1>(&mut body) {
+        left.push(GroupId(group));
+    }
     if known > 1 || !left.is_sorted_by(|a, b| a < b) {
         return Err(RecordError::UnknownValue { kind });
     }
@@ -103,14 +97,25 @@ pub fn decode_node_message(mut body: Bytes) -> Result<NodeMessage, RecordError> 
 }
 
 /// Checks that the rest of the body is exactly `count` items of `words` words each.
-fn check_count(body: &Bytes, count: u64, words: usize) -> Result<(), RecordError> {
+fn check_count(body: &[u8], count: u64, words: usize) -> Result<(), RecordError> {
     let kind = FrameKind::Node as u8;
     let bytes = count.checked_mul(8 * words as u64);
     if bytes == Some(body.len() as u64) { Ok(()) } else { Err(RecordError::Length { kind }) }
 }
 
+/// Removes `N` words from the front of `body`.
+#[inline]
+fn take<const N: usize>(body: &mut &[u8]) -> Result<[u64; N], RecordError> {
+    let kind = FrameKind::Node as u8;
+    let (front, rest) = body.split_at_checked(8 * N).ok_or(RecordError::Length { kind })?;
+    let mut words = [[0_u8; 8]; N];
+    words.as_flattened_mut().copy_from_slice(front);
+    *body = rest;
+    Ok(words.map(u64::from_le_bytes))
+}
+
 fn put<const N: usize>(out: &mut Vec<u8>, words: [u64; N]) {
-    words.iter().for_each(|word| out.extend_from_slice(&word.to_le_bytes()));
+    out.extend_from_slice(words.map(u64::to_le_bytes).as_flattened());
 }
 
 #[cfg(test)]

@@ -161,20 +161,34 @@ pub(crate) fn sealed_bytes(frames: &[u8]) -> usize {
 ///
 /// # Errors
 /// Any [`FrameError`] except those about records. Discard the rest of `input`.
-#[inline(always)]
 pub fn take(input: &mut BytesMut) -> Result<Option<(FrameHeader, Bytes)>, FrameError> {
+    let Some((header, _)) = peek(input)? else {
+        return Ok(None);
+    };
+    Ok(Some((header, into_body(input.split_to(header.frame_bytes())))))
+}
+
+/// Like [`take`], but leaves the frame in `input`.
+#[inline(always)]
+pub(crate) fn peek(input: &[u8]) -> Result<Option<(FrameHeader, &[u8])>, FrameError> {
     let Some(header) = FrameHeader::read(input)? else {
         return Ok(None);
     };
-    if input.len() < header.frame_bytes() {
+    let Some(body) = input.get(FRAME_HEADER_BYTES..header.frame_bytes()) else {
         return Ok(None);
-    }
-    let mut frame = input.split_to(header.frame_bytes());
-    frame.advance(FRAME_HEADER_BYTES);
-    if flaredb_checksum::crc32c(&frame) != header.body_crc {
+    };
+    if flaredb_checksum::crc32c(body) != header.body_crc {
         return Err(FrameError::BodyChecksum);
     }
-    Ok(Some((header, frame.freeze())))
+    Ok(Some((header, body)))
+}
+
+/// Removes the header of one complete frame.
+#[inline]
+pub(crate) fn into_body(frame: BytesMut) -> Bytes {
+    let mut body = frame.freeze();
+    body.advance(FRAME_HEADER_BYTES);
+    body
 }
 
 #[cfg(test)]

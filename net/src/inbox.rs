@@ -121,7 +121,7 @@ impl Inbox {
         mut receive: impl FnMut(GroupId, Message),
     ) -> Result<usize, FrameError> {
         for count in 0..max {
-            if self.records == 0 && !self.open_frame()? {
+            if self.records == 0 && (self.bytes() == 0 || !self.open_frame()?) {
                 return Ok(count);
             }
             if self.body.is_empty() {
@@ -148,13 +148,24 @@ impl Inbox {
             if self.bytes.is_empty() {
                 return Ok(false);
             }
-            let Some((mut header, mut body)) = frame::take(&mut self.bytes)? else {
+            let Some((mut header, body)) = frame::peek(&self.bytes)? else {
                 return Ok(false);
             };
-            if self.bytes.is_empty() && self.shared {
-                self.bytes = BytesMut::new();
-                self.shared = false;
+            let ends_shared_input = self.shared && self.bytes.len() == header.frame_bytes();
+            self.shared &= !ends_shared_input;
+            if (header.kind, header.records) == (FrameKind::Node, 1) {
+                // The message keeps no part of its frame, so it is decoded in place.
+                self.nodes.push_back(beats::decode(body)?);
+                match ends_shared_input {
+                    true => self.bytes = BytesMut::new(),
+                    false => self.bytes.advance(header.frame_bytes()),
+                }
+                continue;
             }
+            let mut body = frame::into_body(match ends_shared_input {
+                true => std::mem::take(&mut self.bytes),
+                false => self.bytes.split_to(header.frame_bytes()),
+            });
             if FlowInput::accepts(&header, &body) {
                 let Some(whole) = self.flow.receive(&body)? else { continue };
                 (header, body) = whole;

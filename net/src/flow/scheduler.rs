@@ -232,7 +232,7 @@ impl Scheduler {
         if self.used_queues & 1 << Class::Urgent as u8 != 0 {
             self.flush_urgent(out);
         }
-        if !self.has_backlog {
+        if !self.has_backlog && !self.is_empty() {
             self.flush_foreground(&now, out);
         }
         if !self.is_empty() {

@@ -149,9 +149,12 @@ impl PeerConnection {
     }
 
     pub(super) fn seal_beats(&mut self, output: &mut Vec<u8>) {
-        let reply = self.beat_reply.take().map(NodeMessage::BeatReply);
-        let beat = self.beat.take().map(NodeMessage::Beat);
-        reply.iter().chain(&beat).for_each(|m| net::seal_node_message(m, output));
+        if let Some(reply) = self.beat_reply.take() {
+            net::seal_node_message(&NodeMessage::BeatReply(reply), output);
+        }
+        if let Some(beat) = self.beat.take() {
+            net::seal_node_message(&NodeMessage::Beat(beat), output);
+        }
     }
 
     /// Queues a message. Returns false if it was dropped.
