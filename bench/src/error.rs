@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use crate::load::Measured;
+
 /// The reason a measurement has no result.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BenchError {
@@ -18,11 +20,12 @@ pub(crate) enum BenchError {
     Moved(String),
     #[error("timed out after {seconds} s with {waiting} operations in flight")]
     Stalled { seconds: u64, waiting: usize },
+    /// The rate in `measured` is a lower bound of the server's.
     #[error(
         "the load generator was the bottleneck: {threads} thread(s) used {cores:.2} cores; raise \
          --threads on a machine with spare cores"
     )]
-    ClientBound { cores: f64, threads: usize },
+    ClientBound { cores: f64, threads: usize, measured: Box<Measured> },
     #[error("consensus core failed: {0}")]
     Core(String),
     #[error("WAL failed: {0}")]

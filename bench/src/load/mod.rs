@@ -178,6 +178,21 @@ pub(crate) struct Measured {
 }
 
 impl Measured {
+    #[cfg(test)]
+    pub(crate) fn in_one_second(ops: u64) -> Self {
+        Self {
+            ops,
+            latency: histogram().unwrap(),
+            elapsed: Duration::from_secs(1),
+            server_cpu: 1.0,
+            client_cpu: 0.0,
+            other_cpu: 0.0,
+            steal: 0.0,
+            slowest_client: 1.0,
+            errors: Errors::default(),
+        }
+    }
+
     /// Returns the rate of successful operations.
     pub(crate) fn per_second(&self) -> f64 {
         self.ops as f64 / self.elapsed.as_secs_f64()
@@ -238,8 +253,7 @@ pub(crate) fn run(
         client_ops_min = client_ops_min.min(part.client_ops_min);
     }
     let server_cpu = after.servers - before.servers;
-    check_client(client_cpu / plan.measured.as_secs_f64(), threads)?;
-    Ok(Measured {
+    let measured = Measured {
         ops: latency.len(),
         slowest_client: client_ops_min as f64 * plan.shape.clients as f64 / latency.len() as f64,
         latency,
@@ -249,7 +263,8 @@ pub(crate) fn run(
         other_cpu: (after.busy - before.busy - server_cpu - client_cpu).max(0.0),
         steal: after.steal - before.steal,
         errors,
-    })
+    };
+    check_client(measured, threads)
 }
 
 /// Sends the load from one thread, without a warm-up, until `is_done` returns true or
@@ -278,11 +293,12 @@ pub(crate) fn run_until(
 }
 
 /// Fails if the load generator was saturated.
-fn check_client(cores: f64, threads: usize) -> Result<(), BenchError> {
+fn check_client(measured: Measured, threads: usize) -> Result<Measured, BenchError> {
+    let cores = measured.client_cpu / measured.elapsed.as_secs_f64();
     if cores > CLIENT_BUSY * threads as f64 {
-        return Err(BenchError::ClientBound { cores, threads });
+        return Err(BenchError::ClientBound { cores, threads, measured: Box::new(measured) });
     }
-    Ok(())
+    Ok(measured)
 }
 
 /// Writes every key once, so that there is something to read.
@@ -380,8 +396,9 @@ mod tests {
 
     #[test]
     fn a_busy_load_generator_is_no_figure() {
-        assert!(check_client(0.5, 1).is_ok() && check_client(1.5, 2).is_ok());
-        let error = check_client(0.97, 1).unwrap_err().to_string();
+        let using = |client_cpu| Measured { client_cpu, ..Measured::in_one_second(1) };
+        assert!(check_client(using(0.5), 1).is_ok() && check_client(using(1.5), 2).is_ok());
+        let error = check_client(using(0.97), 1).unwrap_err().to_string();
         assert!(error.contains("--threads"), "{error}");
     }
 

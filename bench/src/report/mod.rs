@@ -37,6 +37,8 @@ pub(crate) struct Report {
     /// The measurements that failed, each with its error.
     invalid: Vec<String>,
     figures: Figures,
+    /// The rates of the invalid rounds that saturated the load generator. They get no verdict.
+    lower_bounds: Figures,
     verdicts: Vec<Verdict>,
     #[serde(skip)]
     charts: Vec<Chart>,
@@ -50,6 +52,17 @@ impl Report {
     /// Adds a figure with one value per round, unless there is no round.
     pub(crate) fn add(&mut self, what: &str, who: Who<'_>, unit: Unit, rounds: Vec<f64>) {
         self.figures.add(what, who, unit, rounds);
+    }
+
+    /// Like [`Report::add`], for the rounds that saturated the load generator.
+    pub(crate) fn add_lower_bounds(
+        &mut self,
+        what: &str,
+        who: Who<'_>,
+        unit: Unit,
+        rounds: Vec<f64>,
+    ) {
+        self.lower_bounds.add(what, who, unit, rounds);
     }
 
     /// Judges FlareDB's figure `what` against a goal. Add the figures of all systems first: a goal
@@ -108,6 +121,7 @@ impl Report {
     pub(crate) fn extend(&mut self, other: Self) {
         self.invalid.extend(other.invalid);
         self.figures.0.extend(other.figures.0);
+        self.lower_bounds.0.extend(other.lower_bounds.0);
         self.verdicts.extend(other.verdicts);
         self.charts.extend(other.charts);
         self.latencies.extend(other.latencies);

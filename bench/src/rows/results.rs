@@ -87,6 +87,8 @@ struct Series {
     system: &'static str,
     role: Role,
     samples: Vec<Sample>,
+    /// The rates of the rounds that saturated the load generator.
+    lower_bounds: Vec<f64>,
     /// Failed operations, and rounds that failed as a whole.
     errors: Errors,
 }
@@ -124,7 +126,8 @@ impl Results {
         let index = self.0.iter().position(|it| it.load == load && it.system == system);
         let index = index.unwrap_or_else(|| {
             let (load, errors) = (load.to_owned(), Errors::default());
-            self.0.push(Series { load, system, role, samples: Vec::new(), errors });
+            let (samples, lower_bounds) = (Vec::new(), Vec::new());
+            self.0.push(Series { load, system, role, samples, lower_bounds, errors });
             self.0.len() - 1
         });
         &mut self.0[index]
@@ -143,6 +146,21 @@ impl Results {
         series.errors.merge(errors.clone());
     }
 
+    /// Keeps the rate of a round whose only fault is a saturated load generator.
+    pub(crate) fn keep_lower_bound(
+        &mut self,
+        load: &str,
+        who: Who<'static>,
+        result: &Result<Measured, BenchError>,
+    ) {
+        match result {
+            Err(BenchError::ClientBound { measured, .. }) if measured.errors.count == 0 => {
+                self.series(load, who).lower_bounds.push(measured.per_second());
+            }
+            _ => {}
+        }
+    }
+
     /// Like [`Results::add`], but a failed or empty round invalidates the load on this system.
     pub(crate) fn record(
         &mut self,
@@ -150,6 +168,7 @@ impl Results {
         who: Who<'static>,
         result: Result<Measured, BenchError>,
     ) {
+        self.keep_lower_bound(load, who, &result);
         let error = match result {
             Ok(it) if it.ops == 0 && it.errors.count == 0 => "no operation completed".to_owned(),
             Ok(measured) => return self.add(load, who, &measured),
@@ -178,8 +197,9 @@ impl Results {
     pub(crate) fn finish(&self, report: &mut Report) {
         let loads = distinct(self.0.iter().map(|series| &series.load));
         print_table(loads.iter().flat_map(|load| self.of_load(load)).map(Series::cells), LEGEND);
-        for Series { load, system, errors: Errors { count, first }, .. } in &self.0 {
-            if let Some(first) = first {
+        for Series { load, system, role, lower_bounds, errors, .. } in &self.0 {
+            report.add_lower_bounds(load, (*role, *system), RATE.unit, lower_bounds.clone());
+            if let Errors { count, first: Some(first) } = errors {
                 report.add_invalid(format!("{load}, {system}: {count} errors, first: {first}"));
             }
         }
@@ -188,32 +208,34 @@ impl Results {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
-    use crate::load::histogram;
     use crate::report::{Bound, OURS};
 
-    fn measured(ops: u64, errors: u64) -> Result<Measured, BenchError> {
-        Ok(Measured {
-            ops,
-            latency: histogram()?,
-            elapsed: Duration::from_secs(1),
-            server_cpu: 1.0,
-            client_cpu: 0.0,
-            other_cpu: 0.0,
-            steal: 0.0,
-            slowest_client: 1.0,
-            errors: Errors { count: errors, first: (errors > 0).then(|| "UNCERTAIN".to_owned()) },
-        })
+    fn measured(ops: u64, count: u64) -> Measured {
+        let errors = Errors { count, first: (count > 0).then(|| "UNCERTAIN".to_owned()) };
+        Measured { errors, ..Measured::in_one_second(ops) }
+    }
+
+    #[test]
+    fn a_saturated_load_generator_gives_only_a_lower_bound() {
+        let (mut results, mut report) = (Results::default(), Report::default());
+        for round in [measured(9, 0), measured(7, 1)] {
+            let error = BenchError::ClientBound { cores: 1.0, threads: 1, measured: round.into() };
+            results.record("GET", OURS, Err(error));
+        }
+        results.finish(&mut report);
+        assert!(results.rounds("GET", OURS.1, RATE).is_empty());
+        assert_eq!(report.invalid().len(), 1);
+        let saved = serde_json::to_value(report.with_details(serde_json::json!({}))).unwrap();
+        assert_eq!(saved["lower_bounds"][0]["rounds"].to_string(), "[9.0]");
     }
 
     #[test]
     fn a_row_with_errors_reaches_no_goal() {
         let (mut results, mut report) = (Results::default(), Report::default());
         for (load, ops, errors) in [("clean", 9, 0), ("failing", 9, 2), ("stalled", 0, 0)] {
-            results.record(load, OURS, measured(9, 0));
-            results.record(load, OURS, measured(ops, errors));
+            results.record(load, OURS, Ok(measured(9, 0)));
+            results.record(load, OURS, Ok(measured(ops, errors)));
             let what = results.publish(load, RATE, &mut report);
             report.judge(&what, Bound::Value(1.0));
         }

@@ -198,6 +198,7 @@ fn measure(
         let needs_fill = shape.workload.reads() && !is_filled;
         let filled = if needs_fill { cluster.fill(&runner.plan(shape)) } else { Ok(()) };
         let result = filled.and_then(|()| runner.measure(&mut cluster, &row));
+        results.keep_lower_bound(&row.name(), peer.who(), &result);
         let Some(measured) = report.check(&what, result) else { continue };
         is_filled |= needs_fill;
         results.add(&row.name(), peer.who(), &measured);

@@ -8,7 +8,7 @@ use super::report::{Counter, Figures};
 use super::rows::{BULLMQ, Row};
 use super::{DeployedArgs, Groups, Order, System, Table, bullmq};
 use crate::error::BenchError;
-use crate::load::{self, Plan};
+use crate::load::{self, Measured, Plan};
 use crate::meter;
 use crate::peers::{Cluster, Peer};
 
@@ -117,6 +117,7 @@ impl<'a> Deployment<'a> {
                 mark();
                 self.cluster.cpu_seconds()
             });
+            let measured = measured.or_else(keep_lower_bound);
             measured.map(|it| (it.ops * row.depth as u64, it.latency, it.errors))
         };
         // The requests in flight must not slow the next row down.
@@ -126,4 +127,12 @@ impl<'a> Deployment<'a> {
         let cpus = [0, 1].map(|at| (marks[marks.len() - 1][at] - marks[0][at]) / seconds);
         Ok(Figures::new(&latency, errors).with_rate(operations as f64 / seconds, cpus))
     }
+}
+
+/// Keeps the figures of a row that saturated the load generator, and counts that as its error.
+fn keep_lower_bound(error: BenchError) -> Result<Measured, BenchError> {
+    let description = error.to_string();
+    let BenchError::ClientBound { mut measured, .. } = error else { return Err(error) };
+    measured.errors.record(description);
+    Ok(*measured)
 }
