@@ -78,6 +78,7 @@ impl Cluster {
         self.network = Network::new(self.setup.nodes + self.setup.spare_nodes, self.setup.link)?;
         self.target = match self.setup.peer {
             Peer::Flaredb | Peer::FlaredbSingle => flaredb::start(self),
+            Peer::FlaredbStandalone => flaredb::start(self).map(|_| self.standalone_target()),
             Peer::Redis | Peer::RedisEverysec => redis::start(self),
             Peer::RedisCluster => redis::start_sharded(self),
             Peer::RedisWaitaof | Peer::ValkeyWaitaof => redis::start_replicated(self),

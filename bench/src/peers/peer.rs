@@ -17,6 +17,8 @@ pub(crate) enum Peer {
     Flaredb,
     /// One FlareDB node without replicas (`flaredb dev --nodes 1`).
     FlaredbSingle,
+    /// Such a node through its standalone port.
+    FlaredbStandalone,
     /// Three ChainFire processes.
     Chainfire,
     /// One Redis server with `appendfsync always`.
@@ -54,6 +56,7 @@ impl Peer {
         match self {
             Self::Flaredb => "FlareDB",
             Self::FlaredbSingle => "one FlareDB",
+            Self::FlaredbStandalone => "one FlareDB, standalone",
             Self::Chainfire => "ChainFire",
             Self::Redis => "one Redis",
             Self::RedisEverysec => "one Redis, everysec",
@@ -71,7 +74,11 @@ impl Peer {
     /// Returns its role in comparisons.
     pub(crate) fn role(self) -> Role {
         match self {
-            Self::Flaredb | Self::FlaredbSingle | Self::Chainfire | Self::Ranges => Role::Ours,
+            Self::Flaredb
+            | Self::FlaredbSingle
+            | Self::FlaredbStandalone
+            | Self::Chainfire
+            | Self::Ranges => Role::Ours,
             Self::Unreplicated => Role::Limit,
             _ => Role::Peer,
         }
@@ -84,19 +91,25 @@ impl Peer {
     /// Returns its default number of nodes.
     pub(crate) fn nodes(self) -> usize {
         match self {
-            Self::FlaredbSingle | Self::Redis | Self::RedisEverysec | Self::Unreplicated => 1,
+            Self::FlaredbSingle
+            | Self::FlaredbStandalone
+            | Self::Redis
+            | Self::RedisEverysec
+            | Self::Unreplicated => 1,
             _ => 3,
         }
     }
 
     pub(crate) fn is_flaredb(self) -> bool {
-        matches!(self, Self::Flaredb | Self::FlaredbSingle)
+        matches!(self, Self::Flaredb | Self::FlaredbSingle | Self::FlaredbStandalone)
     }
 
     /// Returns the name of its program, and the command that installs it.
     pub(super) fn program(self) -> (&'static str, &'static str) {
         match self {
-            Self::Flaredb | Self::FlaredbSingle => ("flaredb", "cargo build --release -p flaredb"),
+            Self::Flaredb | Self::FlaredbSingle | Self::FlaredbStandalone => {
+                ("flaredb", "cargo build --release -p flaredb")
+            }
             Self::Chainfire => ("chainfire", "cargo build --release -p chainfire"),
             Self::Redis | Self::RedisEverysec | Self::RedisCluster | Self::RedisWaitaof => {
                 ("redis-server", "apt-get install redis-server")

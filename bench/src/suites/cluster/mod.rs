@@ -112,6 +112,12 @@ impl ClusterArgs {
     }
 
     fn setup(&self, peer: Peer) -> Setup {
+        if peer == Peer::FlaredbStandalone {
+            // `flaredb dev` has as many cores, but chooses its standalone port itself.
+            let cores = std::thread::available_parallelism().map_or(1, |cpus| cpus.get().min(4));
+            let flaredb = FlaredbMode::Processes(format!("cores = {cores}"));
+            return Setup { flaredb, has_standalone: true, ..self.server.setup(peer) };
+        }
         let dev = FlaredbMode::Dev(self.flaredb_args.clone());
         let flaredb = self.at.clone().map_or(dev, FlaredbMode::External);
         Setup { flaredb, ..self.server.setup(peer) }
