@@ -32,6 +32,12 @@ SERVERS = {
 }
 # The start of the error that invalidates a round through no fault of its server.
 CLIENT_BOUND = "the load generator was the bottleneck"
+LOWER_BOUND_NOTE = (
+    "≥ marks a rate that saturated the load generator: the server may be faster. "
+    "A ratio with such a rate is also only a bound."
+)
+# The exit code of a suite that has ended, but has invalid rounds.
+EXIT_INVALID = 2
 CRATES = {
     "omnipaxos": "omnipaxos",
     "raft-rs": "raft",
@@ -42,6 +48,10 @@ CRATES = {
 Json = dict[str, Any]
 # The median of each quantity, by its name and its system.
 Figures = dict[tuple[str, str], float]
+
+
+class AtLeast(float):
+    """A rate that the load generator has limited."""
 
 
 def output_of(*command: str | Path) -> str:
@@ -68,6 +78,7 @@ def describe_setup(data: Path) -> Json:
     versions |= {name: locked[crate] for name, crate in CRATES.items()}
     versions["BullMQ"] = bullmq
     return {
+        "head": output_of("git", "rev-parse", "HEAD"),
         "peers": ", ".join(f"{name} {version}" for name, version in versions.items()),
         "rust": version_in(output_of("rustc", "--version")),
         "file_system": output_of("df", "--output=fstype", data).split()[-1],
@@ -78,32 +89,55 @@ def result_path(section: Json, number: int) -> Path:
     return OUTPUT / f"{section['name']}-{number}.json"
 
 
-def measure(sections: list[Json], data: Path) -> None:
+def run_command(line: str, data: Path, report: Path) -> bool:
+    """Returns false if it failed for another reason than a saturated load generator."""
+    words = [
+        {"DIR": str(data), "CHARTS": str(OUTPUT)}.get(word, word)
+        for word in shlex.split(line)[1:]
+    ]
+    report.unlink(missing_ok=True)
+    command = [str(TARGET / "release/bench"), *words, "--json", str(report)]
+    code = subprocess.run(command, cwd=ROOT, check=False).returncode
+    if code == EXIT_INVALID and report.exists():
+        errors = json.loads(report.read_text())["invalid"]
+        return all(CLIENT_BOUND in error for error in errors)
+    return code == 0
+
+
+def measure(sections: list[Json], data: Path, resume: bool) -> None:
     if output_of("git", "status", "--porcelain", "-uno"):
         sys.exit(
             "the checkout has changes; commit them, so that the results name a commit"
         )
-    setup = describe_setup(data)
+    setup, saved = describe_setup(data), OUTPUT / "setup.json"
+    if resume and not (saved.exists() and json.loads(saved.read_text()) == setup):
+        sys.exit(f"{OUTPUT} has no run of this commit and these peers; omit --resume")
     for packages in BUILDS:
         output_of("cargo", "build", "--release", *packages.split())
-    shutil.rmtree(OUTPUT, ignore_errors=True)
-    OUTPUT.mkdir()
-    (OUTPUT / "setup.json").write_text(json.dumps(setup))
+    if not resume:
+        shutil.rmtree(OUTPUT, ignore_errors=True)
+        OUTPUT.mkdir()
+        saved.write_text(json.dumps(setup))
+    failed = []
     for section in sections:
         for number, line in enumerate(section["commands"]):
-            words = [
-                {"DIR": str(data), "CHARTS": str(OUTPUT)}.get(word, word)
-                for word in shlex.split(line)[1:]
-            ]
-            command = [str(TARGET / "release/bench"), *words]
-            command += ["--json", str(result_path(section, number))]
-            if subprocess.run(command, cwd=ROOT, check=False).returncode != 0:
-                print(f"failed: {line}", file=sys.stderr)
+            report = result_path(section, number)
+            done = report.with_suffix(".done")
+            if done.exists() or run_command(line, data, report):
+                done.touch()
+            else:
+                failed.append(f"failed: {line}")
+    if failed:
+        advice = "--resume repeats these; --render leaves their invalid rounds out"
+        sys.exit("\n".join([*failed, advice]))
 
 
 def load(section: Json) -> list[Json]:
-    numbers = range(len(section["commands"]))
-    return [json.loads(result_path(section, it).read_text()) for it in numbers]
+    paths = [result_path(section, it) for it in range(len(section["commands"]))]
+    for path in paths:
+        if not path.exists():
+            sys.exit(f"{path} is missing; complete the run with --dir DIR --resume")
+    return [json.loads(path.read_text()) for path in paths]
 
 
 def is_client_bound(row: Json) -> bool:
@@ -113,24 +147,24 @@ def is_client_bound(row: Json) -> bool:
 def invalid_rounds(result: Json) -> list[str]:
     """Describes the rounds that have no figure, without the advice in their errors."""
     errors = result.get("invalid", [])
-    if "rtt_ms" in result:
-        rows = filter(is_client_bound, result["rows"])
-        errors = [f"{it['system']} {it['row']}: {it['errors']['first']}" for it in rows]
+    if "rtt_ms" in result or result.get("lower_bounds"):
+        errors = [error for error in errors if CLIENT_BOUND not in error]
     return [" ".join(error.split(";")[0].split()) for error in errors]
 
 
 def deployed_figures(result: Json) -> Figures:
     """Names the rates of `bench deployed`. Exits if a server returned errors."""
-    figures = {}
+    figures: Figures = {}
     for row in result["rows"]:
-        if is_client_bound(row):
-            continue
         what = row["row"] + (", per key" if result["order"] == "key" else "")
         who = row["system"] + (f" {row['groups']}" if row["groups"] else "")
-        if row["errors"]["count"] > 0:
+        if is_client_bound(row) and row["per_second"]:
+            figures[what, who] = AtLeast(row["per_second"])
+        elif row["errors"]["count"] > 0:
             sys.exit(f"{what} of {who} failed: {row['errors']['first']}")
-        figures[what, who] = row["per_second"]
-        figures[f"{what}, p99", who] = row["p99_ms"]
+        else:
+            figures[what, who] = row["per_second"]
+            figures[f"{what}, p99", who] = row["p99_ms"]
         if row.get("per_cpu_second"):
             figures[f"{what}, per CPU-second", who] = row["per_cpu_second"]
     return figures
@@ -142,20 +176,33 @@ def figures_of(results: list[Json]) -> Figures:
         if "rtt_ms" in result:
             figures |= deployed_figures(result)
             continue
-        for figure in result["figures"]:
-            figures[figure["what"], figure["who"]] = statistics.median(figure["rounds"])
+        rounds = {(it["what"], it["who"]): it["rounds"] for it in result["figures"]}
+        figures |= {name: statistics.median(it) for name, it in rounds.items()}
+        for bound in result.get("lower_bounds", []):
+            name = bound["what"], bound["who"]
+            rates = rounds.get(name, []) + bound["rounds"]
+            figures[name] = AtLeast(statistics.median(rates))
     return figures
 
 
-def shown(value: float) -> str:
+def digits(value: float) -> str:
     """Formats a figure with at least three significant digits."""
     return f"{value:,.0f}" if value >= 99.95 or value == 0 else f"{value:#.3g}"
 
 
-def ratio(ours: float, theirs: float) -> str:
-    """Divides the figures as they are printed."""
-    first, second = (float(shown(it).replace(",", "")) for it in (ours, theirs))
-    return f"{first / second:.2f}"
+def shown(value: float) -> str:
+    return f"≥ {digits(value)}" if isinstance(value, AtLeast) else digits(value)
+
+
+def ratio(ours: float, peers: list[float]) -> str:
+    """Divides a figure by the largest of its peers, as they are printed."""
+    first, second = (float(digits(it).replace(",", "")) for it in (ours, max(peers)))
+    may_be_higher = isinstance(ours, AtLeast)
+    may_be_lower = any(isinstance(it, AtLeast) for it in peers)
+    if may_be_higher and may_be_lower:
+        return "unknown"
+    sign = "≥ " if may_be_higher else "≤ " if may_be_lower else ""
+    return f"{sign}{first / second:.2f}"
 
 
 def markdown_table(rows: list[list[str]], alignment: str) -> str:
@@ -181,7 +228,7 @@ def render_table(table: Json, figures: Figures) -> str:
                 cells[place] += f" ({shown(figures[f'{what}, p99', who])})"
         if "ratio" in table:
             ours, *peers = (values[place] for place in table["ratio"][1:])
-            theirs = max(peer or 0 for peer in peers)
+            theirs = [peer for peer in peers if peer]
             cells.append(ratio(ours, theirs) if ours and theirs else "")
         rows.append([label, *cells])
     for heading, *cells in zip(*rows):
@@ -194,18 +241,22 @@ def render_headline(plan: Json, figures: dict[str, Figures]) -> str:
     table = [["Workload", "Per second", "Compared with", "Per second", "Ratio"]]
     for label, section, what, who, peer_what, kind in plan["headline"]:
         ours = figures[section][what, who]
-        theirs, peer = max(
-            (figures[section][peer_what or what, system], name)
+        peers = {
+            name: figures[section][peer_what or what, system]
             for system, name in plan["peers"][kind].items()
-        )
-        table.append([label, shown(ours), peer, shown(theirs), ratio(ours, theirs)])
+        }
+        theirs, peer = max((value, name) for name, value in peers.items())
+        quotient = ratio(ours, list(peers.values()))
+        table.append([label, shown(ours), peer, shown(theirs), quotient])
     return markdown_table(table, "---")
 
 
 def render_section(section: Json, results: list[Json]) -> str:
     parts = [f"## {section['title']}", section["text"]]
     parts.append("\n".join(["```", *section["commands"], "```"]))
-    parts += [render_table(it, figures_of(results)) for it in section["table"]]
+    tables = [render_table(it, figures_of(results)) for it in section["table"]]
+    parts += tables
+    parts += [LOWER_BOUND_NOTE] if any("≥" in it for it in tables) else []
     for result in results:
         reasons = invalid_rounds(result)
         parts += [f"An invalid round is left out: {it}." for it in reasons]
@@ -294,14 +345,21 @@ def main() -> None:
         metavar=("NAME", "REPORT"),
         help="rewrite one section of RESULTS.md from files written by --json",
     )
+    parser.add_argument(
+        "--resume",
+        action="store_true",
+        help="with --dir, skip the commands that the last run has completed",
+    )
     arguments = parser.parse_args()
+    if arguments.resume and not arguments.dir:
+        parser.error("--resume needs --dir")
     plan = tomllib.loads((BENCH / "results.toml").read_text())
     if arguments.section:
         name, *reports = arguments.section
         replace_section(plan, name, [Path(report) for report in reports])
         return
     if not arguments.render:
-        measure(plan["section"], arguments.dir.resolve())
+        measure(plan["section"], arguments.dir.resolve(), arguments.resume)
     render(plan)
 
 
