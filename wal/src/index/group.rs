@@ -199,6 +199,17 @@ impl GroupLog {
         place: Place,
         usage: &mut Usage,
     ) -> Result<(), Index> {
+        if kind != EntryKind::Normal || !self.push_next(id, place) {
+            self.prepare(id, kind, usage)?;
+            self.places.push(place);
+        }
+        usage.add(place);
+        Ok(())
+    }
+
+    /// Removes the entries that `id` replaces, and records its term and kind.
+    #[cold]
+    fn prepare(&mut self, id: LogId, kind: EntryKind, usage: &mut Usage) -> Result<(), Index> {
         let index = id.index.0;
         let due = self.last().next();
         // Only a log that was never written may start at any index.
@@ -222,8 +233,6 @@ impl GroupLog {
         if kind == EntryKind::ConfChange {
             self.confs.push(index);
         }
-        self.places.push(place);
-        usage.add(place);
         Ok(())
     }
 
