@@ -267,7 +267,8 @@ impl Server {
     /// Returns the client statistics of one shard.
     #[must_use]
     pub fn client_counters(&self, shard: usize) -> &ClientCounters {
-        &self.client_counters[shard % self.client_counters.len()]
+        let all = &self.client_counters;
+        all.get(shard).unwrap_or_else(|| &all[shard % all.len()])
     }
 
     /// Returns the client statistics of all shards, indexed by shard.

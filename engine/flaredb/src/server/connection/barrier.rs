@@ -51,9 +51,17 @@ impl Connection {
         args: &Args<'_>,
         context: &mut ProtocolContext<'_>,
     ) -> bool {
-        if spec.category != Category::Scripting && !matches!(spec.role, Role::Exec | Role::Config) {
-            return false;
-        }
+        (spec.category == Category::Scripting || matches!(spec.role, Role::Exec | Role::Config))
+            && self.poll_barrier(spec, args, context)
+    }
+
+    #[inline(never)]
+    fn poll_barrier(
+        &mut self,
+        spec: &'static Spec,
+        args: &Args<'_>,
+        context: &mut ProtocolContext<'_>,
+    ) -> bool {
         let now_ms = context.unix_ms();
         if self.barrier.as_ref().is_none_or(|barrier| barrier.survey.is_none()) {
             let is_starting = self.server.awaits_first_connections(context.view(), now_ms);

@@ -132,6 +132,9 @@ impl Order {
     }
 
     pub(super) fn note_parsed(&mut self, bytes: usize) {
+        if self.fences.is_empty() {
+            return;
+        }
         for left in self.fences.values_mut().filter_map(|fence| fence.bytes_left.as_mut()) {
             *left = left.saturating_sub(bytes);
         }

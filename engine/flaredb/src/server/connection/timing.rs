@@ -68,7 +68,9 @@ impl KeptWords {
     pub(super) fn clear(&mut self) {
         self.start += self.bytes.len();
         self.bytes.clear();
-        self.bytes.shrink_to(STALE_BYTES_MAX);
+        if self.bytes.capacity() > STALE_BYTES_MAX {
+            self.bytes.shrink_to(STALE_BYTES_MAX);
+        }
     }
 
     /// Returns the words as the slow log shows them, their full size, and the bytes after them.

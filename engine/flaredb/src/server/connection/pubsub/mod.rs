@@ -103,6 +103,7 @@ impl PubSub {
 
 impl Connection {
     /// Runs the pub/sub part of the parsed command. Returns whether nothing else is to be done.
+    #[inline(never)]
     pub(super) fn execute_pubsub(
         &mut self,
         spec: &'static Spec,
