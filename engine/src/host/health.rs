@@ -44,10 +44,12 @@ impl Host {
         let appended = self.work.timings.appended;
         if appended > self.wal.durable().0 {
             let now = now.unwrap_or_else(Instant::now);
-            let uptime = self.uptime(now);
             let timer = self.shard.monitor_mut().disk();
-            timer.worked(now.saturating_duration_since(began));
-            timer.submitted(appended, uptime);
+            if timer.is_timing() {
+                timer.worked(now.saturating_duration_since(began));
+            } else {
+                timer.submitted(appended, now.saturating_duration_since(self.work.timings.begun));
+            }
         }
     }
 

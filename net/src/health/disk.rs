@@ -40,6 +40,13 @@ impl DiskTimer {
         self.timed.get_or_insert(TimedWrite { position, since: now, excused_steps: 0 });
     }
 
+    /// Returns whether a write is being timed. Further ones are then ignored.
+    #[inline]
+    #[must_use]
+    pub fn is_timing(&self) -> bool {
+        self.timed.is_some()
+    }
+
     /// Records that the WAL is durable up to `position`.
     #[inline]
     pub fn durable(&mut self, position: u64, now: Duration) {

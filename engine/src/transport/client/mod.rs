@@ -286,10 +286,13 @@ impl Connections {
 
     /// Returns the time at which the next pause ends or timer expires.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let stall = self.shared.reservations.next_stall();
-        let deadlines = [self.shared.paused.first(), self.shared.timers.first(), stall.as_ref()];
+        let Shared { paused, timers, reservations, .. } = &self.shared;
         let worker = self.worker.as_ref().and_then(Worker::timer);
-        let trim = self.shared.reservations.next_trim();
+        if paused.is_empty() && timers.is_empty() && !reservations.has_waiters() {
+            return worker;
+        }
+        let (stall, trim) = (reservations.next_stall(), reservations.next_trim());
+        let deadlines = [paused.first(), timers.first(), stall.as_ref()];
         deadlines.into_iter().flatten().map(|(at, _)| *at).chain(worker).chain(trim).min()
     }
 }
