@@ -122,14 +122,19 @@ impl<'a> Sort<'a> {
         start..usize::try_from(count).map_or(len, |count| start.saturating_add(count).min(len))
     }
 
-    /// Whether the result for `len` elements is too long, with the same error in any order.
+    /// The number of values in the result for `len` elements.
+    fn result_len(&self, len: usize) -> usize {
+        self.ranks(len).len().saturating_mul(self.gets.len().max(1))
+    }
+
+    /// Whether the result for `len` elements is too long, and no lookup can fail before that shows.
     fn is_too_long(&self, len: usize, meter: &Meter) -> bool {
-        let selected = self.ranks(len).len();
-        let values = selected.saturating_mul(self.gets.len().max(1));
+        let values = self.result_len(len);
         let stores_too_many =
             self.destination.is_some() && meter.check_changes(values as u64, 0).is_err();
-        // With GET, the size of the selected elements can cause another error first.
-        values > VALUES_MAX || stores_too_many && (self.gets.is_empty() || selected == len)
+        let has_lookups =
+            self.has_weights() || self.gets.iter().any(|it| matches!(it, Pattern::Key(..)));
+        !has_lookups && (values > VALUES_MAX || stores_too_many)
     }
 
     /// Sorts elements, and applies LIMIT.
@@ -240,7 +245,54 @@ fn elements_from(
     })
 }
 
-/// Returns the result. One that will be refused for its length is not sorted.
+/// Returns the elements with these ranks.
+fn elements_in(of: Collection<'_>, ranks: Range<usize>) -> Result<impl Iterator<Item = Value<'_>>> {
+    let elements = elements_from(of, ranks.start)?.1.take(ranks.len());
+    #[cfg(test)]
+    let elements = elements.inspect(|_| tests::VISITS.set(tests::VISITS.get() + 1));
+    Ok(elements)
+}
+
+fn charge_visits(meter: &Meter, count: usize, bytes: usize) -> Result<()> {
+    meter.check_visits(count as u64, bytes as u64)?;
+    meter.charge(work::VISIT * count as u64 + work::of_bytes(bytes));
+    Ok(())
+}
+
+/// Fails a SORT that [is too long](Sort::is_too_long), and would visit `ranks` of `len` elements.
+///
+/// The error and the charged work are replicated, so they are those of computing the result. If
+/// they depend on the order of the elements, this succeeds and charges nothing.
+fn refuse(
+    of: Collection<'_>,
+    len: usize,
+    ranks: Range<usize>,
+    sort: &Sort<'_>,
+    meter: &Meter,
+) -> Result<()> {
+    let bytes: usize = match of.kind() {
+        Kind::List => list::element_bytes(of, ranks.start as u64..ranks.end as u64),
+        _ => elements_in(of, ranks.clone())?.map(|element| element.len()).sum(),
+    };
+    let values = sort.result_len(len);
+    let copies = sort.gets.iter().filter(|it| matches!(it, Pattern::Element)).count();
+    let has_too_many_bytes = bytes.saturating_mul(copies) > ANSWER_BYTES_MAX;
+    let selects_all = sort.ranks(len).len() == ranks.len();
+    if values <= VALUES_MAX && has_too_many_bytes && !selects_all {
+        return Ok(());
+    }
+    charge_visits(meter, ranks.len(), bytes)?;
+    if !sort.is_alphabetic && !sort.keeps_order {
+        elements_in(of, ranks)?.try_for_each(|element| parse_score(&element).map(drop))?;
+    }
+    if values > VALUES_MAX || has_too_many_bytes {
+        return Err(Error::TOO_LONG);
+    }
+    meter.charge(work::COMPARE * values as u64);
+    meter.check_changes(values as u64, 0)
+}
+
+/// Returns the result.
 fn values<'a>(db: &Db<'a>, sort: &Sort<'_>, args: &Args<'_>) -> Result<Vec<Option<Value<'a>>>> {
     let Some(collection) = db.get_any(args.at(1))? else { return Ok(Vec::new()) };
     let (len, _) = elements_from(collection, 0)?;
@@ -250,20 +302,15 @@ fn values<'a>(db: &Db<'a>, sort: &Sort<'_>, args: &Args<'_>) -> Result<Vec<Optio
         ranks if sort.is_descending => len - ranks.end..len - ranks.start,
         ranks => ranks,
     };
-    let (meter, count) = (args.meter(), ranks.len() as u64);
-    meter.check_visits(count, 0)?;
-    let mut elements = Vec::from_iter(elements_from(collection, ranks.start)?.1.take(ranks.len()));
-    let bytes = elements.iter().map(|element| element.len()).sum();
-    meter.check_visits(count, bytes as u64)?;
-    meter.charge(work::VISIT * count + work::of_bytes(bytes));
+    let (meter, count) = (args.meter(), ranks.len());
+    meter.check_visits(count as u64, 0)?;
+    if sort.is_too_long(len, meter) {
+        refuse(collection, len, ranks.clone(), sort, meter)?;
+    }
+    let mut elements = Vec::from_iter(elements_in(collection, ranks)?);
+    charge_visits(meter, count, elements.iter().map(|element| element.len()).sum())?;
     let lookup = &mut |_: &[u8], _: Option<&[u8]>| Err(NEEDS_LOOKUPS);
-    if !is_ordered && !sort.has_weights() && sort.is_too_long(len, meter) {
-        // The error and the charged work are replicated, so only the sorting may be skipped.
-        if !sort.is_alphabetic && !sort.keeps_order {
-            elements.iter().try_for_each(|element| parse_score(element).map(drop))?;
-        }
-        elements.truncate(sort.ranks(len).len());
-    } else if !is_ordered {
+    if !is_ordered {
         elements = sort.select(elements.into_iter(), lookup)?;
     } else if sort.is_descending {
         elements.reverse();
@@ -298,34 +345,61 @@ fn write(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
     use crate::kv::partition::Partition;
     use crate::kv::partition::types::Limits;
     use crate::kv::partition::types::args::Context;
+
+    thread_local! {
+        /// The elements that SORT has read on this thread.
+        pub(super) static VISITS: Cell<usize> = const { Cell::new(0) };
+    }
 
     fn args(line: &str) -> Args<'_> {
         let context = Context { stamp: 1, parameter: 0, sees_groups: false };
         Args::new(line.split(' ').map(str::as_bytes), context, Limits::ORIGINAL)
     }
 
-    #[test]
-    fn a_result_that_is_too_long_to_store_is_not_sorted() {
-        let (mut partition, mut elements) = (Partition::scratch(1, 1), vec![vec![b'a']; 100_001]);
-        elements[0] = vec![b'z'];
-        let mut db = DbMut::new(&mut partition);
-        list::fill(&mut db.replace(b"l", Kind::List), &elements);
-        let first_and_work = |line: &str| -> Result<(u8, u64)> {
-            let args = args(line);
-            let all = values(&db.view(), &Sort::parse(args.from(2), true)?, &args)?;
-            Ok((all[0].as_ref().unwrap()[0], args.meter().work()))
-        };
-        let (_, work) = first_and_work("sort l alpha").unwrap();
-        assert_eq!(first_and_work("sort l alpha store d"), Ok((b'z', work)));
-        assert_eq!(first_and_work("sort l alpha limit 0 100000 store d").unwrap().0, b'a');
-        assert_eq!(first_and_work("sort l store d"), Err(NOT_NUMERIC));
+    /// Checks that STORE fails with the error and the work of computing the whole result. Returns
+    /// the number of elements that it has read.
+    fn visits_of_refusal(db: &mut DbMut<'_>, options: &str) -> usize {
+        let lines = [format!("sort l {options}"), format!("sort l {options} store d")];
+        let (plain, storing) = (args(&lines[0]), args(&lines[1]));
+        let (mut expected, mut out) = (Vec::new(), Vec::new());
+        Reply::build(&mut expected, false, |_| {
+            let all = values(&db.view(), &Sort::parse(plain.from(2), true)?, &plain)?;
+            plain.meter().check_changes(all.len() as u64, 0)
+        });
+        VISITS.set(0);
+        Reply::build(&mut out, false, |reply| write(db, &storing, reply));
+        assert!(out.starts_with(b"-") && !db.view().exists(b"d"), "{options}");
+        assert_eq!((out, storing.meter().work()), (expected, plain.meter().work()), "{options}");
+        VISITS.get()
+    }
 
-        let mut out = Vec::new();
-        Reply::build(&mut out, false, |reply| write(&mut db, &args("sort l alpha store d"), reply));
-        assert!(out.starts_with(b"-ERR the command would store") && !db.view().exists(b"d"));
+    #[test]
+    fn a_list_that_is_too_long_to_store_is_refused_without_reading_its_elements() {
+        let mut partition = Partition::scratch(1, 1);
+        let db = &mut DbMut::new(&mut partition);
+        let elements = Vec::from_iter((0..2000).map(|n| vec![b'z'; 64 * (1 + n % 7)]));
+        list::fill(&mut db.replace(b"l", Kind::List), &elements);
+        let gets = format!("{} get #", " get nothing".repeat(99));
+        for options in ["alpha", "alpha limit 5 1001", "by nosort desc limit 333 1001"] {
+            assert_eq!(visits_of_refusal(db, &format!("{options}{gets}")), 0);
+        }
+        assert_eq!(visits_of_refusal(db, &format!("asc{gets}")), 1, "it is not a number");
+
+        // All elements exceed the limit on bytes, but the shorter half does not.
+        let copies = " get #".repeat(100);
+        assert_eq!(visits_of_refusal(db, &format!("alpha{copies}")), 0);
+        assert_eq!(visits_of_refusal(db, &format!("alpha limit 0 1001{copies}")), 2000);
+
+        list::fill(&mut db.replace(b"l", Kind::List), &vec![vec![b'a']; 100_001]);
+        assert_eq!(visits_of_refusal(db, "alpha"), 0);
+        let within = args("sort l alpha limit 1 -1 store d");
+        let sort = Sort::parse(within.from(2), true).unwrap();
+        assert_eq!(values(&db.view(), &sort, &within).unwrap().len(), 100_000);
     }
 }

@@ -164,6 +164,11 @@ pub(super) fn contents(list: Collection<'_>, rank: u64) -> Contents<'_> {
     Contents::List(len, Box::new(TREE.range(list, rank..len)))
 }
 
+/// The total length of the elements with these ranks.
+pub(super) fn element_bytes(list: Collection<'_>, ranks: Range<u64>) -> usize {
+    TREE.bytes(list, ranks)
+}
+
 /// Removes ranges of elements in the given order, and deletes the key if none remains.
 fn remove_ranges(
     db: &mut DbMut<'_>,

@@ -38,6 +38,24 @@ impl Tree {
         Node::new(pages.page(self.root)).total()
     }
 
+    /// The total length of the entries with these ranks. It reads only the sizes of their leaves.
+    pub(crate) fn bytes<'a>(self, pages: impl Pages<'a>, ranks: Range<u64>) -> usize {
+        let node = Node::new(pages.page(self.root));
+        if node.is_leaf() {
+            return node.start(ranks.end as usize) - node.start(ranks.start as usize);
+        }
+        let (mut first, mut bytes) = (0, 0);
+        for child in (0..node.len()).map(|index| node.child(index)) {
+            let [start, end] =
+                [ranks.start, ranks.end].map(|rank| rank.saturating_sub(first).min(child.count));
+            if start < end {
+                bytes += Self::at(child.page).bytes(pages, start..end);
+            }
+            first += child.count;
+        }
+        bytes
+    }
+
     /// Whether all entries are in the root.
     pub(crate) fn is_single_page<'a>(self, pages: impl Pages<'a>) -> bool {
         Node::new(pages.page(self.root)).is_leaf()
