@@ -135,11 +135,14 @@ impl Data<'_> {
             };
             known.extend(answer);
         }
-        for (key, image) in fetched.iter_mut().flat_map(Fetched::changes) {
-            let mut item = vec![STORE];
-            put_bytes(&mut item, key);
-            item.extend_from_slice(&image);
-            put_bytes(&mut work[plan.part_of(key)], &item);
+        for (key, start, fields) in fetched.iter_mut().flat_map(Fetched::changes) {
+            let mut header = vec![STORE];
+            put_bytes(&mut header, key);
+            let out = &mut work[plan.part_of(key)];
+            put_varint(out, (header.len() + start.len() + fields.len()) as u64);
+            for part in [&header[..], &start[..], fields] {
+                out.extend_from_slice(part);
+            }
         }
         if let Some(refusal) = sizes.refusal(plan) {
             return Err(refusal);
@@ -160,7 +163,7 @@ impl Data<'_> {
         &mut self,
         plan: &Plan<'p>,
         votes: &[Option<&'v [u8]>],
-    ) -> Option<(Decider<'v>, Option<Fetched<'p>>, Vec<Reader<'v>>)> {
+    ) -> Option<(Decider<'v>, Option<Fetched<'p, 'v>>, Vec<Reader<'v>>)> {
         if plan.fetched.is_empty() && plan.probes.is_empty() && !plan.has_trials() {
             return Some((Decider::new(Vec::new()), None, Vec::new()));
         }

@@ -22,12 +22,12 @@ struct Original<'a> {
 }
 
 #[derive(Debug)]
-pub(super) struct Fetched<'a> {
+pub(super) struct Fetched<'a, 'v> {
     scratch: Partition,
     originals: Vec<Original<'a>>,
     /// The encoded fields or pages of all values, by their ID in `scratch`. Empty if they are
     /// stored there instead.
-    omitted_fields: BTreeMap<u64, Vec<u8>>,
+    omitted_fields: BTreeMap<u64, &'v [u8]>,
 }
 
 /// Whether the outcome of the steps on the fetched keys depends on no field or page.
@@ -52,13 +52,13 @@ fn ignores_fields(plan: &Plan<'_>) -> bool {
     })
 }
 
-impl<'a> Fetched<'a> {
+impl<'a, 'v> Fetched<'a, 'v> {
     /// `votes` list the date and image of each fetched key of their groups. `own` is a partition of
     /// the coordinator.
     ///
     /// Deadlines keep their dates, unless two clocks are so far apart that one is wrong. They then
     /// keep their remaining time.
-    pub(super) fn new(plan: &Plan<'a>, votes: &mut [Reader<'_>], own: &Partition) -> Option<Self> {
+    pub(super) fn new(plan: &Plan<'a>, votes: &mut [Reader<'v>], own: &Partition) -> Option<Self> {
         let (now, mut fetched) = (own.date_now(), Vec::new());
         let mut earliest = now;
         for key in plan.fetched.keys() {
@@ -87,7 +87,7 @@ impl<'a> Fetched<'a> {
             if let Some(split) = split.filter(|_| may_omit) {
                 scratch.store_part(key, split.header, shift, split.count as u64);
                 let head = scratch.live_record(key).and_then(|record| record.head());
-                omitted_fields.extend(head.map(|head| (head.hash, split.fields.to_vec())));
+                omitted_fields.extend(head.map(|head| (head.hash, split.fields)));
             } else {
                 scratch.store_image(key, image, shift);
             }
@@ -105,21 +105,22 @@ impl<'a> Fetched<'a> {
         &mut self.scratch
     }
 
-    /// Returns the keys to store, with the images for their owners.
-    pub(super) fn changes(&mut self) -> impl Iterator<Item = (&'a [u8], Vec<u8>)> {
+    /// Returns the keys to store, with the images for their owners. An image is in two parts, of
+    /// which the second is borrowed from a vote.
+    pub(super) fn changes(&mut self) -> impl Iterator<Item = (&'a [u8], Vec<u8>, &'v [u8])> {
         let (written, scratch) = (self.scratch.table.end_journal(), &self.scratch);
         let omitted_fields = &self.omitted_fields;
         self.originals.iter().filter_map(move |Original { key, shift, image }| {
             if image.is_none() && !written.contains(key) {
                 return None;
             }
-            let mut new = scratch.image(key, scratch.clock.now, -shift, usize::MAX)?;
-            if let Some(head) = scratch.live_record(key).and_then(|record| record.head()) {
-                // A new ID is that of a copy, whose source is the only value.
-                let fields = omitted_fields.get(&head.hash).or(omitted_fields.values().next());
-                new.extend_from_slice(fields.map(Vec::as_slice).unwrap_or_default());
-            }
-            (written.contains(key) || Some(&new) != image.as_ref()).then_some((*key, new))
+            let new = scratch.image(key, scratch.clock.now, -shift, usize::MAX)?;
+            let head = scratch.live_record(key).and_then(|record| record.head());
+            // A new ID is that of a copy, whose source is the only value.
+            let fields =
+                head.and_then(|it| omitted_fields.get(&it.hash).or(omitted_fields.values().next()));
+            let is_changed = written.contains(key) || Some(&new) != image.as_ref();
+            is_changed.then_some((*key, new, fields.copied().unwrap_or_default()))
         })
     }
 }
@@ -169,7 +170,11 @@ mod tests {
             let mut fetched = Fetched::new(&plan, &mut [Reader(&vote)], &owner).unwrap();
             fetched.partition().step(&plan.steps[0].encoded, &mut Vec::new());
             assert_eq!(fetched.partition().fields.table.len(), 0);
-            assert_eq!(Vec::from_iter(fetched.changes()), expected);
+            let images = fetched.changes().map(|(key, start, fields)| {
+                assert_eq!(vote.as_ptr_range().contains(&fields.as_ptr()), key == to);
+                (key, [&start[..], fields].concat())
+            });
+            assert_eq!(Vec::from_iter(images), expected);
         }
     }
 }
