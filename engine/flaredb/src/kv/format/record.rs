@@ -193,8 +193,12 @@ impl Record {
         }
     }
 
+    #[inline]
     pub(in crate::kv) fn is_long_string(&self) -> bool {
-        !self.has_head() && self.value().len() >= LONG_STRING_BYTES
+        // The first test spares short records the parsing of their header.
+        self.packed().len() > LONG_STRING_BYTES
+            && !self.has_head()
+            && self.value().len() >= LONG_STRING_BYTES
     }
 
     /// Like [`Record::fingerprint`], but a change of a long string need not hash all of it again.

@@ -361,6 +361,7 @@ impl Partition {
         debug_assert!(!record.has_head(), "the caller has checked the type");
         self.record_bytes = self.record_bytes - record.value().len() + len;
         record.edit_string(len, ranges, edit);
+        self.fingerprints.note_stored(record);
     }
 
     /// Reverts the last edit of a long string, even if it has expired since.

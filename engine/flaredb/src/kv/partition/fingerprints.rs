@@ -7,8 +7,6 @@
 //! The switch adjusts the tokens of [registered](super::watches) keys, so that their versions stay.
 //! A script whose version is outdated by the switch runs again.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-
 use super::Partition;
 use super::watches::Registration;
 use crate::kv::format::record::Record;
@@ -18,13 +16,19 @@ use crate::slots::SlotSet;
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Fingerprints {
     is_summed: bool,
-    /// This replica has used the sequential fingerprint of a long string. Not replicated.
-    wants_sums: AtomicBool,
+    /// This replica has stored a long string before the switch. Not replicated.
+    wants_sums: bool,
+    /// The partition is a temporary copy, which never switches.
+    is_scratch: bool,
 }
 
 impl Fingerprints {
     pub(super) fn summed() -> Self {
-        Self { is_summed: true, wants_sums: AtomicBool::new(false) }
+        Self { is_summed: true, ..Self::default() }
+    }
+
+    pub(super) fn scratch() -> Self {
+        Self { is_scratch: true, ..Self::default() }
     }
 
     pub(super) fn is_summed(&self) -> bool {
@@ -33,17 +37,31 @@ impl Fingerprints {
 
     #[inline]
     pub(in crate::kv) fn wants_sums(&self) -> bool {
-        self.wants_sums.load(Relaxed)
+        self.wants_sums
+    }
+
+    /// Must see each new or resized string, so that no reader has to compute its sum.
+    #[inline(always)]
+    pub(super) fn note_stored(&mut self, record: &Record) {
+        if record.is_long_string() {
+            self.prepare_sum(record);
+        }
+    }
+
+    #[cold]
+    fn prepare_sum(&mut self, record: &Record) {
+        if !self.is_scratch {
+            // The record keeps the sum.
+            record.summed_fingerprint();
+            self.wants_sums = !self.is_summed;
+        }
     }
 
     pub(super) fn of(&self, record: &Record) -> u64 {
-        if record.is_long_string() {
-            if self.is_summed {
-                return record.summed_fingerprint();
-            }
-            self.wants_sums.store(true, Relaxed);
+        match self.is_summed && record.is_long_string() {
+            true => record.summed_fingerprint(),
+            false => record.fingerprint(),
         }
-        record.fingerprint()
     }
 }
 

@@ -13,10 +13,13 @@ use std::sync::Arc;
 
 pub(in crate::kv) use self::builder::ImageBuilder;
 use super::field_order::order_of;
+use super::fingerprints::Fingerprints;
 use super::{Descriptor, Partition};
 use crate::kv::format::codec::{Reader, put_bytes, put_varint};
 use crate::kv::format::record::{Head, Record};
 use crate::kv::storage::fields::field;
+use crate::kv::storage::index_backlog::IndexBacklog;
+use crate::kv::storage::table::LOOK_AHEAD;
 use crate::slots::{SlotRange, SlotSet};
 
 const STRING: u8 = 0;
@@ -26,7 +29,7 @@ const ORDERED_HASH: u8 = 3;
 /// Later than any deadline that a command can set.
 const PLACEHOLDER_DEADLINE: u64 = u64::MAX - (1 << 60);
 
-/// The fields or pages that one step reads, merges or stores.
+/// The fields or pages that one step reads, merges, stores or indexes.
 pub(in crate::kv) const STEP_FIELDS: usize = 1024;
 
 /// Returns [`STEP_FIELDS`], unless the simulator has lowered it to suit its small values.
@@ -80,6 +83,8 @@ pub(in crate::kv) struct Storing {
     shift: i64,
     /// The position of the next field in the image.
     offset: usize,
+    /// Set for a large image.
+    backlog: Option<IndexBacklog>,
 }
 
 impl Storing {
@@ -114,6 +119,7 @@ impl Partition {
         let descriptor = Descriptor::new(0, seed, range, SlotSet::from(range), 0);
         let mut partition = Self::new(descriptor, Arc::default());
         partition.clock.now = date;
+        partition.fingerprints = Fingerprints::scratch();
         partition
     }
 
@@ -266,7 +272,7 @@ impl Partition {
         let kind = reader.u8()?;
         if kind == STRING {
             self.put(key, reader.rest(), deadline);
-            return Some(Storing { record: None, shift, offset: image.len() });
+            return Some(Storing { record: None, shift, offset: image.len(), backlog: None });
         }
         let mut head = if kind == COLLECTION { self.new_collection() } else { self.new_hash() };
         head.fields = omitted;
@@ -277,11 +283,12 @@ impl Partition {
             inline = Some(reader.bytes()?);
         }
         let record = Record::collection(key, head, inline.unwrap_or_default(), deadline);
-        Some(Storing { record: Some(record), shift, offset: image.len() - reader.0.len() })
+        let backlog = IndexBacklog::for_bytes(reader.0.len());
+        Some(Storing { record: Some(record), shift, offset: image.len() - reader.0.len(), backlog })
     }
 
-    /// Stores up to `count_max` further fields, and the key after the last one. Returns their
-    /// number, or `None` if the image is malformed.
+    /// Stores or indexes up to `count_max` further fields, and adds the key after the last one.
+    /// Returns their number, or `None` if the image is malformed.
     pub(in crate::kv) fn store_fields(
         &mut self,
         storing: &mut Storing,
@@ -292,14 +299,25 @@ impl Partition {
         let (mut head, mut reader, mut count) =
             (record.head()?, Reader(&image[storing.offset..]), 0);
         while !reader.is_empty() && count < count_max {
+            if storing.backlog.is_some() && count % LOOK_AHEAD == 0 {
+                let mut ahead = reader;
+                let upcoming = std::iter::from_fn(|| read_field(&mut ahead));
+                self.fields.prefetch(head.hash, upcoming.map(|(_, name, _)| name));
+            }
             let (deadline, name, value) = read_field(&mut reader)?;
             let deadline = self.decode_deadline(deadline, storing.shift);
-            head.fields += u64::from(self.put_field(head.hash, name, value, deadline));
+            self.track(|tracker| tracker.field_written(head.hash, name));
+            let backlog = storing.backlog.as_mut();
+            let is_new = self.fields.set_with_backlog(head.hash, name, value, deadline, backlog);
+            head.fields += u64::from(is_new);
             head.has_ttl |= deadline.is_some();
             count += 1;
         }
         record.set_head(head);
-        if !reader.is_empty() {
+        if let Some(backlog) = storing.backlog.as_mut().filter(|_| reader.is_empty()) {
+            count += self.fields.index_some(head.hash, backlog, count_max - count);
+        }
+        if !reader.is_empty() || storing.backlog.as_ref().is_some_and(|it| !it.is_empty()) {
             (storing.record, storing.offset) = (Some(record), image.len() - reader.0.len());
         } else if record.kind().is_some() || head.fields > 0 {
             self.add(self.table.place(record.key()), record);

@@ -326,6 +326,7 @@ impl Partition {
         let size = record.packed().len();
         if !record.overwrite(value, deadline) {
             *record = Record::new(key, value, b"", deadline);
+            self.fingerprints.note_stored(record);
         }
         self.record_bytes = self.record_bytes - size + record.packed().len();
         if let Some(head) = head {
@@ -347,6 +348,7 @@ impl Partition {
         }
         self.had_collections |= record.kind().is_some();
         self.record_bytes += record.packed().len();
+        self.fingerprints.note_stored(&record);
         self.table.insert(place, record);
     }
 

@@ -8,9 +8,12 @@
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, RangeBounds};
 
+use smallvec::SmallVec;
+
 use super::defragment::{IndexPosition, TablePosition};
+use super::index_backlog::IndexBacklog;
 use super::page_trace::PageTrace;
-use super::table::{Location, Table};
+use super::table::{LOOK_AHEAD, Location, Table};
 use super::ttl_index::{TtlIndex, TtlPosition};
 use crate::kv::format::record::Record;
 
@@ -54,8 +57,10 @@ pub(in crate::kv) struct FieldsPosition {
     ttl_index: TtlPosition,
 }
 
-fn name(hash: u64, field: &[u8]) -> Vec<u8> {
-    [&hash.to_le_bytes()[..], field].concat()
+fn name(hash: u64, field: &[u8]) -> SmallVec<[u8; 64]> {
+    let mut name = SmallVec::<[u8; 64]>::from_slice(&hash.to_le_bytes());
+    name.extend_from_slice(field);
+    name
 }
 
 /// Like [`name`], for the page of a collection.
@@ -129,7 +134,21 @@ impl Fields {
         record.resize_value(len)
     }
 
+    /// Loads the slots of the first [`LOOK_AHEAD`] of these fields into the CPU cache.
+    pub(in crate::kv) fn prefetch<'a>(&self, hash: u64, fields: impl Iterator<Item = &'a [u8]>) {
+        let places = fields.take(LOOK_AHEAD).map(|field| self.table.place(&name(hash, field)));
+        self.table.fetch(&SmallVec::<[u64; LOOK_AHEAD]>::from_iter(places));
+    }
+
+    /// Loads the records that [`Fields::page`] will visit into the CPU cache.
+    pub(in crate::kv) fn prefetch_page(&self, hash: u64, from: u64, count: usize) {
+        let entries = self.index.range((hash, from)..=(hash, u64::MAX)).take(count);
+        let places = Vec::from_iter(entries.map(|(_, place)| *place));
+        places.chunks(LOOK_AHEAD).for_each(|places| self.table.fetch(places));
+    }
+
     /// Sets a field; whether it is a new one.
+    #[inline]
     pub(in crate::kv) fn set(
         &mut self,
         hash: u64,
@@ -137,10 +156,23 @@ impl Fields {
         value: &[u8],
         deadline: Option<u64>,
     ) -> bool {
+        self.set_with_backlog(hash, field, value, deadline, None)
+    }
+
+    /// Like [`Fields::set`]. With a backlog, the hash must not be used until
+    /// [`Fields::index_some`] has emptied it.
+    pub(in crate::kv) fn set_with_backlog(
+        &mut self,
+        hash: u64,
+        field: &[u8],
+        value: &[u8],
+        deadline: Option<u64>,
+        backlog: Option<&mut IndexBacklog>,
+    ) -> bool {
         let name = name(hash, field);
         let place = self.table.place(&name);
         let Some(record) = self.table.find_mut(place, &name) else {
-            self.add(hash, place, Record::new(&name, value, b"", deadline));
+            self.add(hash, place, Record::new(&name, value, b"", deadline), backlog);
             self.free(FREED_PER_FIELD);
             return true;
         };
@@ -151,6 +183,20 @@ impl Fields {
         self.bytes = self.bytes - size + record.packed().len();
         self.move_deadline(hash, place, before, deadline);
         false
+    }
+
+    /// Moves up to `count_max` fields from the backlog to the index. Returns their number.
+    pub(in crate::kv) fn index_some(
+        &mut self,
+        hash: u64,
+        backlog: &mut IndexBacklog,
+        count_max: usize,
+    ) -> usize {
+        for count in 0..count_max {
+            let Some(place) = backlog.pop() else { return count };
+            self.index.insert((hash, place));
+        }
+        count_max
     }
 
     /// Sets or removes the deadline of a field, if the field exists.
@@ -186,10 +232,13 @@ impl Fields {
         }
     }
 
-    fn add(&mut self, hash: u64, place: u64, record: Record) {
+    fn add(&mut self, hash: u64, place: u64, record: Record, backlog: Option<&mut IndexBacklog>) {
         record.deadline().iter().for_each(|at| self.ttl_index.add(hash, *at, place));
         self.bytes += record.packed().len();
-        self.index.insert((hash, place));
+        match backlog {
+            Some(backlog) => backlog.push(place),
+            None => _ = self.index.insert((hash, place)),
+        }
         self.table.insert(place, record);
     }
 
@@ -394,7 +443,7 @@ impl Fields {
         let place = self.table.place(record.key());
         let new = self.table.find(place, record.key()).is_none();
         match hash_of(&record) {
-            Some(hash) if new => self.add(hash, place, record),
+            Some(hash) if new => self.add(hash, place, record, None),
             _ => return false,
         }
         true

@@ -4,6 +4,7 @@ pub(super) mod cursor;
 pub(super) mod defragment;
 pub(super) mod fields;
 pub(super) mod gauges;
+pub(super) mod index_backlog;
 pub(super) mod journal;
 pub(super) mod page_trace;
 pub(super) mod pins;

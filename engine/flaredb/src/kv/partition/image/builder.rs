@@ -4,33 +4,73 @@
 //! names. So this is a merge sort: the first steps each encode one sorted run, and the others merge
 //! the runs.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
-use std::ops::ControlFlow;
+use std::collections::binary_heap::PeekMut;
+use std::ops::{ControlFlow, Range};
 
-use bytes::Bytes;
-
-use super::{read_field, step_fields};
+use super::{read_field, sort_prefix, step_fields};
 use crate::kv::format::codec::Reader;
 use crate::kv::partition::Partition;
 
-/// The fields of a run that are not merged yet. Runs are ordered by their first name.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// Sorted, encoded fields. Runs are ordered by the name of their current field.
+#[derive(Debug)]
 struct Run {
-    first_name: Bytes,
-    first_bytes: usize,
-    fields: Bytes,
+    /// The [`sort_prefix`] of that name, which decides most comparisons.
+    prefix: u128,
+    /// The position of the first field that is not merged yet.
+    current: Range<usize>,
+    fields: Box<[u8]>,
 }
 
 impl Run {
     /// Returns `None` if there are no fields.
-    fn new(fields: Bytes) -> Option<Self> {
-        let mut reader = Reader(&fields);
-        let first_name = fields.slice_ref(read_field(&mut reader)?.1);
-        let first_bytes = fields.len() - reader.0.len();
-        Some(Self { first_name, first_bytes, fields })
+    fn new(fields: Box<[u8]>) -> Option<Self> {
+        let mut run = Self { prefix: 0, current: 0..0, fields };
+        run.advance().then_some(run)
+    }
+
+    /// Moves to the next field. Returns false at the end.
+    fn advance(&mut self) -> bool {
+        let mut reader = Reader(&self.fields[self.current.end..]);
+        let Some((_, name, _)) = read_field(&mut reader) else { return false };
+        self.prefix = sort_prefix(name);
+        self.current = self.current.end..self.fields.len() - reader.0.len();
+        true
+    }
+
+    fn field(&self) -> &[u8] {
+        &self.fields[self.current.clone()]
+    }
+
+    fn name(&self) -> Option<&[u8]> {
+        let mut reader = Reader(self.field());
+        reader.varint()?;
+        reader.bytes()
     }
 }
+
+impl Ord for Run {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.prefix.cmp(&other.prefix).then_with(|| self.name().cmp(&other.name()))
+    }
+}
+
+impl PartialOrd for Run {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Run {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Run {}
 
 /// Computes [`Partition::image`] at the group clock. The key and the clock must not change.
 #[derive(Debug)]
@@ -74,6 +114,7 @@ impl ImageBuilder {
     /// Returns the new value of `counted_bytes`.
     fn add_run(&mut self, partition: &Partition, from: u64, bytes_max: usize) -> Option<usize> {
         let (mut records, mut run, before) = (Vec::new(), Vec::new(), self.counted_bytes?);
+        partition.fields.prefetch_page(self.hash, from, step_fields());
         self.next = partition.fields.page(self.hash, from, step_fields(), |record| {
             records.push(record);
             ControlFlow::Continue(())
@@ -89,10 +130,12 @@ impl ImageBuilder {
     fn merge_some(&mut self) {
         self.image.reserve_exact(self.run_bytes);
         for _ in 0..step_fields() {
-            let Some(Reverse(Run { first_bytes, fields, .. })) = self.runs.pop() else { return };
-            self.image.extend_from_slice(&fields[..first_bytes]);
-            self.run_bytes -= first_bytes;
-            self.runs.extend(Run::new(fields.slice(first_bytes..)).map(Reverse));
+            let Some(mut first) = self.runs.peek_mut() else { return };
+            self.image.extend_from_slice(first.0.field());
+            self.run_bytes -= first.0.field().len();
+            if !first.0.advance() {
+                PeekMut::pop(first);
+            }
         }
     }
 
@@ -111,6 +154,20 @@ impl ImageBuilder {
 mod tests {
     use super::*;
     use crate::kv::format::entry::{Life, hash_set_for};
+
+    #[test]
+    fn names_with_the_same_prefix_are_merged_in_order() {
+        let mut partition = Partition::scratch(1, 1);
+        let long = (0..2 * step_fields()).map(|n| format!("a prefix of over 16 bytes {n}"));
+        for name in long.chain((0..20).map(|length| "\0".repeat(length))) {
+            let pair = [name.as_bytes(), &b"v"[..]].into_iter();
+            let entry = hash_set_for(1, b"h", pair, Life::Forever, None);
+            partition.write_speculatively(&entry, &mut Vec::new());
+        }
+        let mut builder = ImageBuilder::new(&partition, b"h").unwrap();
+        assert_eq!((1..10).find(|_| builder.step(&partition, usize::MAX)), Some(6));
+        assert_eq!(builder.finish(usize::MAX), partition.image(b"h", 1, 0, usize::MAX));
+    }
 
     #[test]
     fn the_image_and_its_limit_are_those_of_one_step() {

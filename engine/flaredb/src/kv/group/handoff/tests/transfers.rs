@@ -36,7 +36,8 @@ fn rename_in_steps(writes: impl Iterator<Item = Bytes>) {
     writes.for_each(|entry| drop(cluster.apply(1, &entry)));
     let source = &cluster.group(1).partitions[0];
     let image = source.image(key, 1, 0, usize::MAX);
-    let steps = source.fields.table.len().div_ceil(STEP_FIELDS);
+    let fields = source.fields.table.len();
+    let steps = fields.div_ceil(STEP_FIELDS);
     assert!(steps > 1);
 
     let routes = [(slot_of(key), GroupId(1)), (slot_of(to), GroupId(2))];
@@ -53,7 +54,8 @@ fn rename_in_steps(writes: impl Iterator<Item = Bytes>) {
     cluster.apply(1, &begin(&b"{bar}2"[..], &b"{foo}2"[..], None));
     let [packet, ack] = mail::packets(cluster.group(1), 1, 2, usize::MAX).unwrap();
     let commit = cluster.group(2).admit(&Op::Write(packet), 1).command().unwrap().clone();
-    assert_eq!(count_steps(&mut cluster, 2, &commit), steps);
+    // Each field is stored, and then indexed.
+    assert_eq!(count_steps(&mut cluster, 2, &commit), (2 * fields).div_ceil(STEP_FIELDS));
     cluster.apply(1, &ack);
     while cluster.round() {}
     assert_eq!(cluster.group(2).partitions[0].image(to, 1, 0, usize::MAX), image);

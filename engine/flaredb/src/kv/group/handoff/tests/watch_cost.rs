@@ -9,20 +9,57 @@ use crate::kv::format::query;
 use crate::kv::group::distributed::logged_read;
 use crate::kv::group::handoff::NodeOwnership;
 
-#[test]
-fn only_the_first_watch_hashes_all_of_a_changing_string() {
-    let (kv, node) = (&mut new_group(1), NodeOwnership::new(SlotMap::new(1)));
+const KEY: &[u8] = b"k";
+
+fn set_long() -> Bytes {
+    set("k", "v".repeat(100_000).as_bytes(), 1)
+}
+
+/// Applies the leader's own command if one is due, and returns the reply to a cheap `WATCH`.
+fn watch_cheaply(kv: &mut Kv) -> Vec<u8> {
+    let node = NodeOwnership::new(SlotMap::new(1));
     node.set_common_version(COMMAND_VERSION);
     kv.node = Some(Arc::new(node));
-    let key = &b"k"[..];
-    let watch = logged_read(&query::watch(1, once(key)), 1);
-    apply(kv, &set("k", "v".repeat(100_000).as_bytes(), 1));
-    let before = apply(kv, &watch);
-    let own_command = kv.deadline_command(1).unwrap();
-    apply(kv, &own_command);
-
     HASHED_BYTES.set(0);
-    apply(kv, &Write::Append { key, tail: b"v", bytes_max: 1 << 20 }.encode(1));
-    assert_ne!(apply(kv, &watch), before);
+    if kv.next_deadline() == Some(0) {
+        let own_command = kv.deadline_command(1).unwrap();
+        apply(kv, &own_command);
+    }
+    let reply = apply(kv, &logged_read(&query::watch(1, once(KEY)), 1));
     assert!(HASHED_BYTES.get() < 10_000, "hashed {} bytes", HASHED_BYTES.get());
+    reply.to_vec()
+}
+
+#[test]
+fn no_watch_hashes_all_of_a_long_string() {
+    let append = |tail: &[u8]| Write::Append { key: KEY, tail, bytes_max: 1 << 20 }.encode(1);
+    let grow = append("v".repeat(100_000).as_bytes());
+    for writes in [vec![set_long()], vec![append(b"v"), set_long()], vec![append(b"v"), grow]] {
+        let kv = &mut new_group(1);
+        writes.iter().for_each(|entry| drop(apply(kv, entry)));
+        let before = watch_cheaply(kv);
+        apply(kv, &append(b"v"));
+        assert!(HASHED_BYTES.get() < 10_000, "hashed {} bytes", HASHED_BYTES.get());
+        assert_ne!(watch_cheaply(kv), before);
+        apply(kv, &set_long());
+        watch_cheaply(kv);
+    }
+}
+
+#[test]
+fn a_restore_and_a_handoff_compute_the_sum() {
+    let kv = &mut new_group(1);
+    apply(kv, &set_long());
+    // The first snapshot precedes the switch.
+    for _ in 0..2 {
+        kv.begin_snapshot();
+        let mut copy = restore(1, &chunks(kv));
+        assert_eq!(watch_cheaply(&mut copy), watch_cheaply(kv));
+    }
+
+    let mut cluster = Cluster::new();
+    cluster.apply(1, &set_long());
+    cluster.start(1, 2, SlotRange::ALL, false);
+    cluster.settle();
+    watch_cheaply(&mut cluster.0[1][0]);
 }
