@@ -10,7 +10,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::task::Poll;
 use std::time::Duration;
 
-use engine::{ConnectionWaker, ProtocolContext, RequestError};
+use engine::{ConnectionWaker, GroupId, NodeView, ProtocolContext, RequestError};
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
@@ -90,16 +90,26 @@ pub(super) struct Queues {
 
 pub(super) type SharedQueues = Arc<Mutex<Queues>>;
 
+/// Whether this node knows a leader of the group, and is connected to it.
+pub(crate) fn has_reachable_leader(view: &NodeView, group: GroupId) -> bool {
+    view.leader(group).is_some_and(|leader| view.is_connected(leader))
+}
+
 impl Server {
-    /// For a request that has a transaction of its own.
+    /// For a request that has a transaction of its own. Requests with a `leaderless` group have
+    /// separate permits, so that they do not hold up those that can run.
     pub(crate) fn transaction_permit(
         &self,
         keys: &[&[u8]],
+        leaderless: Option<GroupId>,
         waker: ConnectionWaker,
         unix_ms: u64,
     ) -> Permit {
-        let keys = keys.iter().take(KEYS_MAX).map(|key| Resource::Key(hash(0, key)));
-        Permit::new(&self.transaction_permits, keys.collect(), waker, unix_ms)
+        let seed = u64::from(leaderless.is_some());
+        let keys = keys.iter().take(KEYS_MAX).map(|key| Resource::Key(hash(seed, key)));
+        let mut permit = Permit::new(&self.transaction_permits, keys.collect(), waker, unix_ms);
+        permit.leaderless = leaderless;
+        permit
     }
 
     /// For a request that goes to a sequencer.
@@ -127,6 +137,8 @@ pub(crate) struct Permit {
     /// It is in the queues of this many, and has all of these but perhaps the last.
     joined: usize,
     since_ms: u64,
+    /// A group of the request that had no leader at that time.
+    leaderless: Option<GroupId>,
 }
 
 impl Permit {
@@ -138,7 +150,8 @@ impl Permit {
     ) -> Self {
         resources.sort_unstable();
         resources.dedup();
-        Self { queues: Arc::clone(queues), waker, id: 0, resources, joined: 0, since_ms }
+        let queues = Arc::clone(queues);
+        Self { queues, waker, id: 0, resources, joined: 0, since_ms, leaderless: None }
     }
 
     /// Returns whether the request may begin. Otherwise call it again when the connection is woken.
@@ -178,7 +191,8 @@ impl Permit {
         if !has_left && self.try_acquire() {
             return Poll::Ready(Ok(()));
         } else if has_left || waited >= WAIT_MAX {
-            return Poll::Ready(Err(OVERLOADED));
+            let can_run = self.leaderless.is_none_or(|it| has_reachable_leader(context.view(), it));
+            return Poll::Ready(Err(if can_run { OVERLOADED } else { RequestError::NoLeader }));
         }
         context.wake_after(context.wake_delay().unwrap_or(Duration::MAX).min(CHECK_INTERVAL));
         Poll::Pending

@@ -294,8 +294,10 @@ impl BlockingJob {
     }
 
     fn acquire_permit(&mut self, op: &Op, Cluster { server, unix_ms, .. }: Cluster<'_>) -> bool {
-        let request =
-            || server.transaction_permit(&Envelope::of_op(op).keys(), self.waker.clone(), unix_ms);
+        let request = || {
+            let waker = self.waker.clone();
+            server.transaction_permit(&Envelope::of_op(op).keys(), None, waker, unix_ms)
+        };
         self.permit.get_or_insert_with(request).try_acquire()
     }
 

@@ -201,7 +201,8 @@ impl<T> Jobs<T> {
         match next {
             Next::Send(unsent) => match needs_permit.then(|| running.job.keys()).flatten() {
                 Some(keys) => {
-                    let permit = server.transaction_permit(&keys, context.waker(), unix_ms);
+                    let (leaderless, waker) = (running.report.leaderless, context.waker());
+                    let permit = server.transaction_permit(&keys, leaderless, waker, unix_ms);
                     running.permit = Some(Box::new(JobPermit { permit, unsent }));
                     let refusal = running.poll_permit(context)?;
                     return self.drive((place, refusal), server, context);

@@ -86,6 +86,8 @@ pub(super) struct Report {
     pub(super) spans_groups: bool,
     /// Its next request joins lock queues in several groups. The driver resets it.
     pub(super) needs_permit: bool,
+    /// One of those groups that has no leader.
+    pub(super) leaderless: Option<GroupId>,
     /// It has waited for a lock, or another client has made its scripts run again.
     pub(super) is_contended: bool,
     pub(super) script_cost: ScriptCost,

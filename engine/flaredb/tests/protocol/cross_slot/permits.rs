@@ -1,11 +1,11 @@
 //! Requests that wait on their node before they may queue for locks.
 
-use engine::{Protocol, ProtocolContext};
+use engine::{GroupId, Protocol, ProtocolContext};
 
 use super::blocking::replies;
 use super::resend::send;
 use super::two_groups;
-use crate::common::{Client, Host};
+use crate::common::{Client, Host, NODE};
 
 const OVERLOADED: &str = "-OVERLOADED retry_after_ms=50 reason=requests ";
 
@@ -78,4 +78,32 @@ fn a_blocking_command_waits_for_its_permit_until_5_seconds_after_its_timeout() {
     host.unix_ms += 7000;
     assert_eq!(replies(&mut host, &mut client), OVERLOADED);
     assert_eq!(other.text(&mut host, "LLEN foo"), ":1");
+}
+
+#[test]
+fn requests_that_arrive_during_an_election_have_permits_of_their_own() {
+    let (mut host, mut other) = two_groups();
+    host.view.note_leader(GroupId(1), None);
+    let [mut running, _second, _third, _fourth] = occupy(&mut host);
+    let mut waiting = send(&mut host, "MSETNX bar 1 foo 1");
+    assert!(waiting.requests.is_empty());
+    host.view.note_leader(GroupId(1), Some(NODE));
+    assert_eq!(other.text(&mut host, "MSETNX bar 2 foo 2"), ":1");
+    assert_eq!(replies(&mut host, &mut waiting), "");
+    assert_eq!(replies(&mut host, &mut running), ":0 ");
+    assert_eq!(replies(&mut host, &mut waiting), ":0 ");
+}
+
+#[test]
+fn a_wait_for_a_permit_ends_in_clusterdown_if_a_group_still_has_no_leader() {
+    for (leader, error) in [(None, "-CLUSTERDOWN"), (Some(NODE), OVERLOADED)] {
+        let (mut host, _) = two_groups();
+        host.view.note_leader(GroupId(1), None);
+        let _running = occupy(&mut host);
+        let mut waiting = send(&mut host, "MSETNX bar 1 foo 1");
+        host.view.note_leader(GroupId(1), leader);
+        host.unix_ms += 5000;
+        let reply = replies(&mut host, &mut waiting);
+        assert!(reply.starts_with(error), "{reply}");
+    }
 }

@@ -8,6 +8,7 @@ use crate::kv::WATCH_VERSION;
 use crate::kv::distributed::{BeginOptions, CopyFlags, Delegate, Plan};
 use crate::kv::entry::UNSTAGED_BYTES_MAX;
 use crate::server::job::{Cluster, Delegates};
+use crate::state::permits::has_reachable_leader;
 
 /// A lock request is at most this many times as long as its transaction's request.
 const LOCK_GROWTH_MAX: usize = 16;
@@ -105,10 +106,12 @@ impl Attempt {
             entry = CopyFlags::new(version, !spans_groups).append(&entry);
         }
         server.counters(shard).cross_group_transactions.add(spans_groups.into());
-        // A request that waits for a leader must not take the permits of those that can run.
-        let has_leader = |it: &GroupId| view.leader(*it).is_some_and(|it| view.is_connected(it));
-        cluster.report.borrow_mut().needs_permit =
-            joins_queues && plan.groups().iter().all(has_leader);
+        if joins_queues {
+            let mut report = cluster.report.borrow_mut();
+            report.needs_permit = true;
+            report.leaderless =
+                plan.groups().iter().copied().find(|it| !has_reachable_leader(view, *it));
+        }
         (coordinator, entry)
     }
 
