@@ -63,8 +63,6 @@ pub(super) struct Forwarded {
     /// The only command has one key and no script, so it needs no shape until another joins it.
     has_unshaped: bool,
     started: Vec<StartedRun>,
-    /// Empty. It keeps its allocation for the next run of one command.
-    spare: Vec<Command>,
     slow_scripts: SlowScripts,
     /// A run has failed so that later commands could overtake it or its retry. They get this error.
     refusal: Option<RequestError>,
@@ -150,9 +148,8 @@ impl Connection {
     pub(super) fn start_forwarded(&mut self, context: &mut ProtocolContext<'_>) {
         while self.forwarded.is_busy() && self.forwarded.started.is_empty() {
             if self.forwarded.waiting.len() == 1 {
-                let mut only = std::mem::take(&mut self.forwarded.spare);
-                only.reserve_exact(1);
-                only.extend(self.forwarded.waiting.pop_front());
+                // The run borrows the queue's allocation until it is settled.
+                let only = Vec::from(std::mem::take(&mut self.forwarded.waiting));
                 self.start_run(only, true, context);
                 continue;
             }
@@ -313,7 +310,9 @@ impl Connection {
         let Some(outcome) = outcome else { return self.forwarded.requeue(commands) };
         if layout.is_none() && outcome.is_ok() && !spans_groups {
             let Some(only) = commands.pop() else { unreachable!("a run has a command") };
-            self.forwarded.spare = commands;
+            if self.forwarded.waiting.capacity() == 0 {
+                self.forwarded.waiting = commands.into();
+            }
             return self.settle(only, outcome, context);
         }
         let outcome = outcome.map_err(without_redirect);
