@@ -129,7 +129,7 @@ impl Connection {
         let is_over = self.output_bytes > limits.connection_output_bytes_max
             || is_behind && shared.output_bytes > limits.client_output_bytes();
         let has_large_reply = || {
-            shared.output_bytes / 2 <= limits.client_output_bytes()
+            shared.output_bytes / 4 <= limits.client_output_bytes()
                 && self.protocol.has_large_reply()
         };
         let must_keep_reading = match is_over {
@@ -219,6 +219,15 @@ mod tests {
             shared.note_forwarded_output(mib << 20);
             let now = start + Duration::from_secs(seconds);
             assert_eq!(client.must_evict_for_output(now, shared), seconds == 15);
+        }
+    }
+
+    #[test]
+    fn a_reader_of_a_large_value_stays_up_to_four_times_the_limit() {
+        let (client, shared) = &mut connect(true);
+        for (mib, is_evicted) in [(2048, false), (2049, true)] {
+            client.note_output(mib << 20, shared);
+            assert_eq!(client.must_evict_for_output(Instant::now(), shared), is_evicted);
         }
     }
 
