@@ -34,6 +34,10 @@ pub struct Outbox {
     frame_start: usize,
     /// The number of records in the open frame.
     frame_records: u32,
+    /// A frame that has reached this size takes no more records.
+    frame_target: usize,
+    /// Up to this length of `bytes`, a record needs neither a new frame nor another check.
+    unchecked_end: usize,
     dropped: u64,
 }
 
@@ -41,7 +45,25 @@ impl Outbox {
     /// Creates an empty outbox.
     #[must_use]
     pub fn new(limits: OutboxLimits) -> Self {
-        Self { limits, bytes: Vec::new(), frame_start: 0, frame_records: 0, dropped: 0 }
+        Self {
+            limits,
+            bytes: Vec::new(),
+            frame_start: 0,
+            frame_records: 0,
+            frame_target: FRAME_BYTES_MAX,
+            unchecked_end: limits.bytes_max.min(FRAME_BYTES_MAX),
+            dropped: 0,
+        }
+    }
+
+    /// Ends each frame with the message that brings it to `bytes`.
+    pub(crate) fn set_frame_target(&mut self, bytes: usize) {
+        self.frame_target = bytes.min(FRAME_BYTES_MAX);
+        self.update_unchecked_end();
+    }
+
+    fn update_unchecked_end(&mut self) {
+        self.unchecked_end = self.limits.bytes_max.min(self.frame_start + self.frame_target);
     }
 
     /// Queues a message. Returns false, and counts it in [`Self::dropped`], if it was dropped.
@@ -56,7 +78,7 @@ impl Outbox {
             #[inline(always)]
             |fixed, data| {
                 let after = self.bytes.len() + FRAME_HEADER_BYTES + fixed.len() + data.len();
-                let fits = after <= self.limits.bytes_max.min(FRAME_BYTES_MAX);
+                let fits = after <= self.unchecked_end;
                 if fits {
                     self.begin_record();
                     self.bytes.extend_from_slice(fixed);
@@ -91,10 +113,10 @@ impl Outbox {
             self.dropped += 1;
             return false;
         }
-        if self.frame_records > 0
-            && self.bytes.len() - self.frame_start + record_bytes > FRAME_BYTES_MAX
-        {
+        let frame_bytes = self.bytes.len() - self.frame_start;
+        if frame_bytes >= self.frame_target || frame_bytes + record_bytes > FRAME_BYTES_MAX {
             self.seal_frame();
+            self.update_unchecked_end();
         }
         self.begin_record();
         codec::encode_sized(group, message, record_bytes, &mut self.bytes);
@@ -140,6 +162,7 @@ impl Outbox {
         self.bytes.clear();
         self.frame_start = 0;
         self.frame_records = 0;
+        self.update_unchecked_end();
     }
 
     fn seal_frame(&mut self) {

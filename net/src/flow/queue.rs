@@ -6,11 +6,15 @@ use crate::frame::sealed_bytes;
 /// An empty queue keeps no larger buffer.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
+/// Frames enter one buffer and leave from another. The two are swapped, so no bytes are shifted.
 #[derive(Debug, Default)]
 pub(super) struct FrameQueue {
-    bytes: Vec<u8>,
-    /// The bytes before this offset have been sent.
-    head: usize,
+    /// The oldest frames.
+    front: Vec<u8>,
+    /// The number of unsent bytes, which are the last of `front`.
+    front_unsent: usize,
+    /// The frames behind those of `front`.
+    back: Vec<u8>,
     /// The unsent bytes of a frame whose first fragment has been sent.
     rest_of_frame: usize,
     sent: u64,
@@ -18,11 +22,11 @@ pub(super) struct FrameQueue {
 
 impl FrameQueue {
     pub(super) fn len(&self) -> usize {
-        self.bytes.len() - self.head
+        self.front_unsent + self.back.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.bytes.is_empty()
+        self.len() == 0
     }
 
     /// Returns the bytes that have ever left the queue.
@@ -32,22 +36,23 @@ impl FrameQueue {
 
     /// Returns the buffer to append complete frames to.
     pub(super) fn tail(&mut self) -> &mut Vec<u8> {
-        &mut self.bytes
+        &mut self.back
     }
 
     /// Moves all frames to `out`, if possible by swapping the buffers. None may be sent in part.
     #[inline]
     pub(super) fn take_all(&mut self, out: &mut Vec<u8>) {
-        debug_assert_eq!((self.head, self.rest_of_frame), (0, 0));
-        if self.is_empty() {
+        debug_assert_eq!((self.front_unsent, self.rest_of_frame), (0, 0));
+        if self.back.is_empty() {
             return;
         }
         if out.is_empty() && out.capacity() <= KEPT_BYTES_MAX {
-            std::mem::swap(out, &mut self.bytes);
+            std::mem::swap(out, &mut self.back);
             self.sent += out.len() as u64;
         } else {
-            out.extend_from_slice(&self.bytes);
-            self.consume(self.len());
+            out.extend_from_slice(&self.back);
+            self.sent += self.back.len() as u64;
+            recycle(&mut self.back);
         }
     }
 
@@ -60,12 +65,18 @@ impl FrameQueue {
         out: &mut Vec<u8>,
     ) -> usize {
         let mut taken = 0;
-        while taken < quantum.min(self.len()) {
-            let unsent = &self.bytes[self.head + taken..];
+        while taken < quantum && !self.is_empty() {
+            if self.front_unsent == 0 {
+                self.front.clear();
+                std::mem::swap(&mut self.front, &mut self.back);
+                self.front_unsent = self.front.len();
+            }
+            let unsent = &self.front[self.front.len() - self.front_unsent..];
             if self.rest_of_frame == 0 {
                 let frame_bytes = sealed_bytes(unsent);
                 if frame_bytes <= whole_max {
                     out.extend_from_slice(&unsent[..frame_bytes]);
+                    self.front_unsent -= frame_bytes;
                     taken += frame_bytes;
                     continue;
                 }
@@ -74,20 +85,22 @@ impl FrameQueue {
             let bytes = self.rest_of_frame.min(quantum);
             seal_fragment(stream, &unsent[..bytes], out);
             self.rest_of_frame -= bytes;
+            self.front_unsent -= bytes;
             taken += bytes;
         }
-        self.consume(taken);
+        self.sent += taken as u64;
+        if self.is_empty() {
+            recycle(&mut self.front);
+            recycle(&mut self.back);
+        }
         taken
     }
+}
 
-    fn consume(&mut self, bytes: usize) {
-        self.head += bytes;
-        self.sent += bytes as u64;
-        if self.head >= 2 * self.len() {
-            self.bytes.drain(..std::mem::take(&mut self.head));
-        }
-        if self.bytes.is_empty() && self.bytes.capacity() > KEPT_BYTES_MAX {
-            self.bytes = Vec::new();
-        }
+/// Empties a buffer, and frees it if it is large.
+fn recycle(buffer: &mut Vec<u8>) {
+    buffer.clear();
+    if buffer.capacity() > KEPT_BYTES_MAX {
+        *buffer = Vec::new();
     }
 }

@@ -121,6 +121,13 @@ impl Scheduler {
             let offset = self.windows[number].probe(now);
             seal_probe(number, offset, self.queue(Class::Urgent));
         }
+        self.fit_frames_to_window();
+    }
+
+    /// Keeps frames of small messages out of fragments, which cost a copy and two checksums more.
+    /// Half a quantum leaves room for the last message, and for a limit that shrinks meanwhile.
+    fn fit_frames_to_window(&mut self) {
+        self.outbox.set_frame_target(quantum(&self.windows[FOREGROUND]) as usize / 2);
     }
 
     /// Queues a Raft message. Returns false if it was dropped.
@@ -216,6 +223,7 @@ impl Scheduler {
             }
             if let Some(offset) = signals.acknowledgements[number] {
                 self.windows[number].acknowledge(offset, now);
+                self.fit_frames_to_window();
                 // A limit that has shrunk must not be filled by bytes that nobody acknowledges.
                 let urgent = self.queues[Class::Urgent as usize].tail();
                 if probe_if_due(&mut self.windows[number], number, || now, urgent) {

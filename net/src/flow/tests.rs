@@ -3,14 +3,15 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 use raft_core::{AppendEntries, Entry, GroupId, Index, LogId, Message, Term, TimeoutNow};
 
+use super::queue::FrameQueue;
 use super::wire::{seal_acknowledgement, seal_fragment, seal_probe};
 use super::{ChunkWindow, Class, Scheduler};
 use crate::codec::encoded_bytes;
-use crate::frame::FRAME_HEADER_BYTES;
+use crate::frame::{self, FRAME_HEADER_BYTES, FrameKind};
 use crate::{Bulk, Inbox, NOTE_BYTES_MAX, OutboxLimits};
 
 const MS: Duration = Duration::from_millis(1);
@@ -157,6 +158,55 @@ fn waiting_raft_messages_share_one_budget() {
     let urgent = Message::TimeoutNow(TimeoutNow { term: Term(1) });
     let accepted = (0..1000).filter(|_| scheduler.push(GroupId(0), &urgent)).count();
     assert!((900..1100).contains(&(accepted * encoded_bytes(&urgent))), "{accepted} messages");
+}
+
+#[test]
+fn a_backlog_of_small_messages_leaves_in_order_without_fragments() {
+    let mut link = Link::new(1, MS, true);
+    let [sender, receiver] = &mut link.connections[0];
+    let (append, mut groups) = (append_of(128), (0..15_000).map(GroupId));
+    let (mut received, mut unfragmented) = (Vec::new(), 0);
+    for round in 0..20 {
+        for group in groups.by_ref().take(5000) {
+            assert!(sender.scheduler.push(group, &append));
+        }
+        let (mut out, mut acknowledgements) = (Vec::new(), Vec::new());
+        sender.scheduler.flush(|| link.now, &mut out);
+        if round == 0 {
+            // The initial window, and at most about one quantum more.
+            assert!((256 << 10..324 << 10).contains(&out.len()), "{} bytes", out.len());
+        }
+        let mut frames = BytesMut::from(&out[..]);
+        while let Some((header, _)) = frame::take(&mut frames).unwrap() {
+            if header.kind == FrameKind::Messages {
+                unfragmented += header.records;
+            }
+        }
+        link.now += MS;
+        receiver.inbox.feed(&out);
+        receiver.inbox.decode(usize::MAX, |GroupId(group), _| received.push(group)).unwrap();
+        receiver.scheduler.receive(&mut receiver.inbox, || link.now);
+        receiver.scheduler.flush(|| link.now, &mut acknowledgements);
+        sender.inbox.feed(&acknowledgements);
+        assert!(sender.inbox.next().unwrap().is_none());
+        sender.scheduler.receive(&mut sender.inbox, || link.now);
+    }
+    assert!(received.into_iter().eq(0..15_000));
+    assert_eq!(unfragmented, 15_000);
+}
+
+#[test]
+fn a_partly_sent_queue_accepts_a_buffer_without_a_copy() {
+    let (mut queue, mut frame, mut out) = (FrameQueue::default(), Vec::new(), Vec::new());
+    Bulk::Note(Bytes::new()).seal_into(&mut frame);
+    let bytes = frame.len();
+    *queue.tail() = frame.repeat(3);
+    assert_eq!(queue.take(0, (bytes, bytes), &mut out), bytes);
+    // An outbox swaps its buffer only with an empty one.
+    assert!(queue.tail().is_empty());
+    *queue.tail() = frame.repeat(2);
+    assert_eq!(queue.take(0, (usize::MAX, bytes), &mut out), 4 * bytes);
+    assert_eq!((queue.len(), queue.sent(), out), (0, 5 * bytes as u64, frame.repeat(5)));
 }
 
 #[test]
