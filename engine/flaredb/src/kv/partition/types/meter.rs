@@ -56,6 +56,13 @@ impl Limits {
 
     /// The limits of command version 9.
     pub(crate) const BULK: &'static Self = &Self { has_bulk_changes: true, ..*Self::RAISED };
+
+    /// Whether no command version lets a command visit more than this many members.
+    pub(super) const fn visit_at_most(members: u64) -> bool {
+        Self::ORIGINAL.visits <= members
+            && Self::RAISED.visits <= members
+            && Self::BULK.visits <= members
+    }
 }
 
 /// The work of a command so far, and its limits.

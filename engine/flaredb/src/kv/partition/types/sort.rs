@@ -6,8 +6,8 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use super::{
-    Args, Collection, Command, Contents, Db, DbMut, Error, EventRule, Id, Kind, Meter, Reply,
-    Result, double, list,
+    Args, Collection, Command, Contents, Db, DbMut, Error, EventRule, Id, Kind, Limits, Meter,
+    Reply, Result, double, list,
 };
 use crate::kv::partition::read::ANSWER_BYTES_MAX;
 use crate::kv::partition::work;
@@ -18,6 +18,8 @@ const NOT_NUMERIC: Error = Error::new("ERR One or more scores can't be converted
 const NEEDS_LOOKUPS: Error = Error::new("ERR internal error: SORT was logged with a pattern");
 /// The most values in the result.
 const VALUES_MAX: usize = 4_000_000;
+// `refuse` relies on this: a SORT without GET exceeds the limit on visits before this one.
+const _: () = assert!(Limits::visit_at_most(VALUES_MAX as u64));
 
 pub(super) const COMMANDS: &[Command] = &[
     Meta::new("sort", -2, Keys::Storing { options_from: 2 }, DENY_OOM | DANGEROUS | BULK | RETURNS)
