@@ -127,6 +127,7 @@ pub(crate) struct Shard<S: Storage> {
     answer_scratch: Vec<u8>,
     /// Groups that received reads in this turn.
     reads_open: Vec<GroupId>,
+    spare_reads: reads::SpareQueues,
     /// The deadlines of parked requests.
     parked: BTreeSet<(Tick, GroupId)>,
     /// Bytes of all parked requests.
@@ -202,6 +203,7 @@ impl<S: Storage> Shard<S> {
             disk: disk::DiskMachines::new(&limits),
             answer_scratch: Vec::new(),
             reads_open: Vec::new(),
+            spare_reads: reads::SpareQueues::default(),
             parked: BTreeSet::new(),
             parked_bytes: 0,
             sleepers: VecDeque::new(),

@@ -55,7 +55,7 @@ impl Panics {
         after: AfterPanic,
         call: impl FnOnce() -> T,
     ) -> Option<T> {
-        if self.has_caught.get() && self.contains(group) {
+        if self.contains(group) {
             return None;
         }
         catch_unwind(AssertUnwindSafe(call)).map_err(|panic| self.record(group, panic, after)).ok()
@@ -64,7 +64,7 @@ impl Panics {
     /// Like [`Panics::guard`], for a method that changes nothing. A panic is only logged.
     #[inline(always)]
     pub(super) fn query<T>(&self, group: GroupId, call: impl FnOnce() -> T) -> Option<T> {
-        if self.has_caught.get() && self.contains(group) {
+        if self.contains(group) {
             return None;
         }
         catch_unwind(AssertUnwindSafe(call)).map_err(|panic| self.log(group, panic)).ok()
@@ -74,8 +74,13 @@ impl Panics {
         self.has_caught.get()
     }
 
-    #[cold]
+    #[inline(always)]
     pub(super) fn contains(&self, group: GroupId) -> bool {
+        self.has_caught.get() && self.is_listed(group)
+    }
+
+    #[cold]
+    fn is_listed(&self, group: GroupId) -> bool {
         self.caught.borrow().iter().any(|(other, ..)| *other == group)
     }
 

@@ -177,13 +177,14 @@ impl<S: Storage> Shard<S> {
 
     #[inline(always)]
     fn queue_read(&mut self, group: GroupId, query: Bytes, reply_to: ReplyTo, may_be_stale: bool) {
-        let Some(replica) = self.replica(group) else { return };
+        let Some(replica) = self.replicas.get_mut(group) else { return };
         let floor = replica.newest;
         let read = WaitingRead { query, reply_to, floor, awaits_floor: false, may_be_stale };
-        replica.reads_open.push_back(read);
-        if replica.reads_open.len() == 1 {
+        if replica.reads_open.is_empty() {
+            self.spare_reads.lend(&mut replica.reads_open);
             self.reads_open.push(group);
         }
+        replica.reads_open.push_back(read);
     }
 
     /// Proposes a command or refuses it. Returns the caller if the request must be parked instead.

@@ -32,6 +32,30 @@ const ANSWERS_RETRY: Duration = Duration::from_millis(10);
 const PREFETCH_READS: usize = 32;
 /// Capacity retained in the reply buffer, in bytes.
 const SCRATCH_MAX: usize = 1 << 20;
+/// A shard keeps this many queues of reads for reuse, if they are this small.
+const SPARES_MAX: usize = 256;
+const SPARE_READS_MAX: usize = 4;
+
+/// Empty queues. With many groups, nearly every read needs one.
+#[derive(Default)]
+pub(super) struct SpareQueues(Vec<VecDeque<WaitingRead>>);
+
+impl SpareQueues {
+    /// Replaces an empty queue with a spare, if there is one.
+    #[inline(always)]
+    pub(super) fn lend(&mut self, empty: &mut VecDeque<WaitingRead>) {
+        if let Some(spare) = self.0.pop() {
+            *empty = spare;
+        }
+    }
+
+    #[inline(always)]
+    fn keep(&mut self, empty: VecDeque<WaitingRead>) {
+        if empty.capacity() <= SPARE_READS_MAX && self.0.len() < SPARES_MAX {
+            self.0.push(empty);
+        }
+    }
+}
 
 impl<S: Storage> Shard<S> {
     pub(super) fn new_read(&mut self) -> ReadId {
@@ -47,9 +71,10 @@ impl<S: Storage> Shard<S> {
         let mut groups = std::mem::take(&mut self.reads_open);
         for group in groups.drain(..) {
             let Some(replica) = self.replica(group) else { continue };
-            let mut reads = std::mem::take(&mut replica.reads_open);
+            let mut rest = Some(std::mem::take(&mut replica.reads_open));
             let has_lease = self.uses_leases() && self.use_lease(group).is_some();
-            while let Some(kind) = reads.front().map(kind_of) {
+            while let Some(mut reads) = rest.take() {
+                let Some(kind) = reads.front().map(kind_of) else { break };
                 let id = self.new_read();
                 let started = match reads[0].reply_to {
                     _ if has_lease => self.raft.leased_read(group, id).map(|()| false),
@@ -68,10 +93,10 @@ impl<S: Storage> Shard<S> {
                     self.reroute(group, reads, io);
                     break;
                 };
-                let reads: VecDeque<_> = match reads.iter().position(|read| kind_of(read) != kind) {
-                    Some(end) => reads.drain(..end).collect(),
-                    None => std::mem::take(&mut reads),
-                };
+                if let Some(end) = (1..reads.len()).find(|&at| kind_of(&reads[at]) != kind) {
+                    let first = reads.drain(..end).collect();
+                    rest = Some(std::mem::replace(&mut reads, first));
+                }
                 if let (None, _) = kind {
                     self.count_own_reads(reads.len(), awaits_round && !self.peers_seen.is_empty());
                 }
@@ -244,10 +269,11 @@ impl<S: Storage> Shard<S> {
                 reads.push_back(read);
             }
         }
-        let Some(replica) = self.replica(group) else { return };
+        let Some(replica) = self.replicas.get_mut(group) else { return };
         if !reads.is_empty() {
             replica.reads_asked[place].reads = reads;
         } else if place == 0 {
+            self.spare_reads.keep(reads);
             replica.reads_asked.pop_front();
         } else {
             replica.reads_asked.remove(place);

@@ -27,6 +27,15 @@ impl<S: DiskStore> ReplicaHost<S> {
     ) -> Self {
         Self { group, database, has_acquired: false, readers, reads: None }
     }
+
+    #[cold]
+    #[inline(never)]
+    fn acquire_or_fail(&mut self) -> Result<(), String> {
+        match self.has_acquired {
+            true => self.database.check_usable(),
+            false => self.database.acquire().map(|()| self.has_acquired = true),
+        }
+    }
 }
 
 impl<S: DiskStore> RunnerHost for ReplicaHost<S> {
@@ -44,10 +53,10 @@ impl<S: DiskStore> RunnerHost for ReplicaHost<S> {
     }
 
     fn acquire_database(&mut self) -> Result<(), String> {
-        match self.has_acquired {
-            true => self.database.check_usable(),
-            false => self.database.acquire().map(|()| self.has_acquired = true),
+        if self.has_acquired && !self.database.must_reopen() {
+            return Ok(());
         }
+        self.acquire_or_fail()
     }
 
     fn release_database(&mut self) {

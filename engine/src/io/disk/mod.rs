@@ -186,6 +186,17 @@ impl<S: DiskStore> Workers<S> {
         })
     }
 
+    /// Returns the runner for the first task of a group.
+    #[cold]
+    #[inline(never)]
+    fn create_runner(&mut self, group: GroupId) -> Runner<S> {
+        let earlier = self.runners.insert(group, None);
+        assert!(earlier.is_none(), "a group has one task at a time");
+        let files = Files::new(Arc::clone(&self.database), Arc::clone(&self.dir), group);
+        let host = ReplicaHost::new(group, Arc::clone(&self.database), Arc::clone(&self.readers));
+        Box::new(DiskRunner::with_host(files, Box::new(host)))
+    }
+
     /// Closes the state machines that have no task.
     fn close_idle(&mut self, closed: &Sender<GroupId>) {
         for (&group, runner) in &mut self.runners {
@@ -197,6 +208,7 @@ impl<S: DiskStore> Workers<S> {
 }
 
 /// Runs on a thread of the pool.
+#[inline]
 fn run<S: DiskStore>(
     mut runner: Runner<S>,
     work: Work,
@@ -230,13 +242,8 @@ fn run<S: DiskStore>(
 impl<S: DiskStore> DiskWorkers for Workers<S> {
     fn push(&mut self, task: DiskTask) {
         let group = task.group();
-        let files = || Files::new(Arc::clone(&self.database), Arc::clone(&self.dir), group);
-        let host =
-            || ReplicaHost::new(group, Arc::clone(&self.database), Arc::clone(&self.readers));
-        let create = || Some(Box::new(DiskRunner::with_host(files(), Box::new(host()))));
-        let Some(runner) = self.runners.entry(group).or_insert_with(create).take() else {
-            unreachable!("a group has one task at a time");
-        };
+        let idle = self.runners.get_mut(&group).and_then(Option::take);
+        let runner = idle.unwrap_or_else(|| self.create_runner(group));
         self.unsubmitted.push_back((runner, Work::Task(task)));
     }
 
@@ -252,10 +259,13 @@ impl<S: DiskStore> DiskWorkers for Workers<S> {
         std::mem::swap(&mut *lock(&self.reports.all), &mut self.spare);
         let has_reports = !self.spare.is_empty();
         for (runner, report) in self.spare.drain(..) {
-            match report.destroyed() {
-                Some(group) => self.runners.remove(&group),
-                None => self.runners.insert(report.group(), Some(runner)),
-            };
+            if let Some(group) = report.destroyed() {
+                self.runners.remove(&group);
+            } else if let Some(place @ None) = self.runners.get_mut(&report.group()) {
+                *place = Some(runner);
+            } else {
+                unreachable!("a group with a task has an empty place");
+            }
             take(report);
         }
         has_reports

@@ -101,13 +101,14 @@ impl<T: Send + 'static> Shared<T> {
         self.spawner.spawn(move || shared.work())
     }
 
-    #[inline]
+    #[inline(always)]
     fn wake_one(self: &Arc<Self>, state: MutexGuard<'_, State<T>>) {
         if !state.is_waking && !state.queue.is_empty() {
             self.wake_or_start(state);
         }
     }
 
+    #[inline(never)]
     fn wake_or_start(self: &Arc<Self>, mut state: MutexGuard<'_, State<T>>) {
         if state.idle > 0 {
             state.is_waking = true;

@@ -255,8 +255,9 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn start_disk_tasks(&mut self, mut start: impl FnMut(DiskTask)) {
         let slice = self.limits.slice.on_disk();
         let DiskMachines { ready, replicas, watched, pool, spares, outages, .. } = &mut self.disk;
-        ready.retain(|&group| {
-            let Some(replica) = replicas.get_mut(&group) else { return false };
+        let mut waiting = Vec::new();
+        for group in ready.drain(..) {
+            let Some(replica) = replicas.get_mut(&group) else { continue };
             // Until the log is reset, a restart needs the old state.
             let awaits_log = |job: &Job| {
                 let (Job::Restore(meta), Some(core)) = (job, self.raft.replica(group)) else {
@@ -266,7 +267,9 @@ impl<S: Storage> Shard<S> {
             };
             let jobs = outages.jobs(group).unwrap_or(&mut replica.jobs);
             replica.is_ready = replica.is_restoring && jobs.iter().any(awaits_log);
-            if let Some(first) = jobs.front().filter(|_| !replica.is_ready) {
+            if replica.is_ready {
+                waiting.push(group);
+            } else if let Some(first) = jobs.front() {
                 assert!(replica.task.is_none(), "a group has one task at a time");
                 replica.task = Some(pool.start(first, self.now));
                 insert_once(watched, group, &mut replica.is_watched);
@@ -276,8 +279,8 @@ impl<S: Storage> Shard<S> {
                 std::mem::swap(&mut task.jobs, jobs);
                 start(DiskTask(task));
             }
-            replica.is_ready
-        });
+        }
+        ready.append(&mut waiting);
     }
 
     /// Processes the result of a task.
@@ -288,7 +291,8 @@ impl<S: Storage> Shard<S> {
         if !self.disk.outages.is_empty() && task.out_of_space.is_none() {
             self.finish_retry(group, io);
         }
-        if let Some(opened) = has_opened.then(|| task.outputs.pop_front()).flatten() {
+        if has_opened {
+            let Some(opened) = task.outputs.pop_front() else { unreachable!("it has an output") };
             self.finish_job(group, opened, io);
         }
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
@@ -344,6 +348,7 @@ impl<S: Storage> Shard<S> {
     }
 
     #[cold]
+    #[inline(never)]
     fn finish_job(&mut self, group: GroupId, output: Output, io: &mut impl Effects) {
         match output {
             Output::Applied(..) | Output::Read(..) => unreachable!("the caller handles these"),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raft_core::{Entry, GroupId, Index, LogId, Storage, Term, Tick};
 
 use super::task::Job;
-use super::{DiskMachines, insert_once};
+use super::{DiskMachines, DiskReplica, insert_once};
 use crate::api::apply_batch::Replies;
 use crate::api::busy::BusyCause;
 use crate::api::reply::ReplyTo;
@@ -143,6 +143,12 @@ impl DiskMachines {
             .min(self.queue_bytes_max)
     }
 
+    /// Small queues do not depend on the shard's budget.
+    #[inline]
+    fn is_queue_full(&self, bytes: usize) -> bool {
+        bytes > self.queue_bytes_max || bytes > QUEUE_BYTES_MIN && bytes > self.queue_limit()
+    }
+
     /// Returns how much log a follower may keep in memory behind its queue.
     pub(in crate::shard) fn log_bytes_max(&self, group: GroupId) -> usize {
         if self.paused.contains(&group) { self.queue_limit() } else { usize::MAX }
@@ -169,7 +175,8 @@ impl<S: Storage> Shard<S> {
         }
         let is_log_full =
             self.disk.has_full_logs && self.uncommitted_bytes(group) > QUEUE_BYTES_MIN;
-        (is_log_full || self.is_queue_busy(group)).then_some(BusyCause::Requests)
+        let disk = self.disk.replicas.get(&group);
+        (is_log_full || self.is_queue_busy(group, disk)).then_some(BusyCause::Requests)
     }
 
     fn uncommitted_bytes(&self, group: GroupId) -> usize {
@@ -187,23 +194,25 @@ impl<S: Storage> Shard<S> {
     /// keep no write out.
     #[inline(never)]
     pub(in crate::shard) fn is_disk_machine_busy(&self, group: GroupId) -> bool {
-        let view_reads = self.disk.replicas.get(&group).map_or(0, |it| it.callers.view_reads());
-        view_reads > self.limits.requests_max / REQUEST_SHARES
+        let disk = self.disk.replicas.get(&group);
+        disk.is_some_and(|it| it.callers.view_reads() > self.limits.requests_max / REQUEST_SHARES)
             || self.disk.outages.contains(group)
-            || self.is_queue_busy(group)
+            || self.is_queue_busy(group, disk)
     }
 
     /// Whether a group must refuse requests, so that it does not use up the limits of its shard.
-    fn is_queue_busy(&self, group: GroupId) -> bool {
-        let disk = self.disk.replicas.get(&group).filter(|it| it.task.is_some() || it.is_ready);
-        let Some((disk, replica)) = disk.zip(self.replicas.get(group)) else {
-            return self.disk.is_exhausted();
-        };
+    #[inline(always)]
+    fn is_queue_busy(&self, group: GroupId, disk: Option<&DiskReplica>) -> bool {
+        let active = disk.filter(|it| it.task.is_some() || it.is_ready);
+        self.disk.is_exhausted() || active.is_some_and(|it| self.is_active_queue_busy(group, it))
+    }
+
+    fn is_active_queue_busy(&self, group: GroupId, disk: &DiskReplica) -> bool {
+        let Some(replica) = self.replicas.get(group) else { return false };
         let reads = disk.callers.reads.len() - disk.callers.view_reads();
         let requests = disk.callers.writes.len() + reads + replica.writes.len();
         let timeouts = if self.requests > self.limits.requests_max / 2 { 1 } else { BUSY_TIMEOUTS };
         disk.is_restoring
-            || self.disk.is_exhausted()
             || self.disk.paused.contains(&group)
             || self.disk.lags(disk, timeouts, self.now)
             || disk.task.is_some() && requests > self.limits.requests_max / REQUEST_SHARES
@@ -233,21 +242,21 @@ impl<S: Storage> Shard<S> {
         }
         let bytes = weight(entries);
         self.disk.unapplied_bytes += bytes;
-        let bytes_max = self.disk.queue_limit();
         let DiskMachines { replicas, ready, spares, .. } = &mut self.disk;
         let Some(disk) = replicas.get_mut(&group) else { unreachable!("a replica has a state") };
         if disk.task.is_none() {
             insert_once(ready, group, &mut disk.is_ready);
         }
         if let Some(Job::Apply(batch)) = disk.jobs.back_mut() {
-            batch.entries.extend_from_slice(entries);
+            batch.add(entries);
         } else {
             let mut batch = spares.batch();
-            batch.entries.extend_from_slice(entries);
+            batch.add(entries);
             disk.jobs.push_back(Job::Apply(batch));
         }
         disk.unapplied.add(entries[0].id.index, bytes, self.now);
-        if disk.unapplied.bytes > bytes_max {
+        let queued_bytes = disk.unapplied.bytes;
+        if self.disk.is_queue_full(queued_bytes) {
             self.disk.paused.insert(group);
             // Cannot fail: the group exists.
             let _ = self.raft.pause_apply(group, true);
@@ -272,12 +281,12 @@ impl<S: Storage> Shard<S> {
     ) {
         let bytes = weight(entries);
         self.disk.unapplied_bytes -= bytes;
-        let bytes_max = self.disk.queue_limit();
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
         disk.unapplied.remove(entries[entries.len() - 1].id.index, bytes, self.now);
         let answered = if disk.callers.writes.is_empty() { &[] } else { entries };
+        let queued_bytes = disk.unapplied.bytes;
         if !self.disk.paused.is_empty()
-            && disk.unapplied.bytes <= bytes_max
+            && !self.disk.is_queue_full(queued_bytes)
             && self.disk.paused.remove(&group)
         {
             // Cannot fail: the group exists.
@@ -310,6 +319,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Delivers the result of a read, from a task or from a reader thread.
+    #[inline(always)]
     pub(crate) fn finish_disk_read(
         &mut self,
         group: GroupId,

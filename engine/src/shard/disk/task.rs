@@ -7,7 +7,7 @@ use raft_core::{Entry, GroupId, Index, LogId, SnapshotMeta, Term};
 
 use super::recovery::DiskRecovery;
 use crate::api::apply_batch::{ApplyBatch, Replies};
-use crate::api::disk_machine::DiskStateMachine;
+use crate::api::disk_machine::{DiskStateMachine, MachineResult};
 use crate::api::footprint::Footprint;
 use crate::api::mailbox::Mailbox;
 use crate::api::slice::Slice;
@@ -24,6 +24,39 @@ const SPARE_REPLY_BYTES_MAX: usize = 1024;
 pub(super) struct Batch {
     pub(super) entries: Vec<Entry>,
     pub(super) replies: Replies,
+}
+
+impl Batch {
+    #[inline(always)]
+    pub(super) fn add(&mut self, entries: &[Entry]) {
+        match entries {
+            [only] => self.entries.push(only.clone()),
+            _ => self.entries.extend_from_slice(entries),
+        }
+    }
+}
+
+/// The buffer into which a state machine writes the reply to a read.
+#[derive(Debug, Default)]
+pub(super) struct ReadBuffer(Vec<u8>);
+
+impl ReadBuffer {
+    /// Returns the reply that `read` writes. A small one is copied, so that the buffer is reused.
+    #[inline]
+    pub(super) fn fill(
+        &mut self,
+        read: impl FnOnce(&mut Vec<u8>) -> MachineResult,
+    ) -> MachineResult<Bytes> {
+        let mut buffer = std::mem::take(&mut self.0);
+        read(&mut buffer)?;
+        if buffer.capacity() > SPARE_REPLY_BYTES_MAX {
+            return Ok(buffer.into());
+        }
+        let reply = Box::<[u8]>::from(&buffer[..]);
+        buffer.clear();
+        self.0 = buffer;
+        Ok(reply.into())
+    }
 }
 
 /// An operation on a state machine. Reads and exports have a serial number.
@@ -135,6 +168,7 @@ pub(super) struct Task {
     /// The most entries for one call of `apply`.
     pub(super) entries_max: usize,
     pub(super) outputs: VecDeque<Output>,
+    pub(super) read_buffer: ReadBuffer,
     /// `None` if it is unchanged.
     pub(super) summary: Option<Box<Summary>>,
     /// The serial number of the last read that has gone to a reader thread, if any.

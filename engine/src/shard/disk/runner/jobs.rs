@@ -13,7 +13,9 @@ use crate::api::slice::Slice;
 use crate::plant::Plant;
 use crate::shard::disk::files::ReplicaFiles;
 use crate::shard::disk::recovery::DiskRecovery;
-use crate::shard::disk::task::{Batch, DiskReport, DiskTask, Job, Output, Summary, Task};
+use crate::shard::disk::task::{
+    Batch, DiskReport, DiskTask, Job, Output, ReadBuffer, Summary, Task,
+};
 
 /// A task ends once its replies exceed this many bytes.
 const REPLY_BYTES: usize = 4 << 20;
@@ -90,6 +92,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         }
     }
 
+    #[inline(always)]
     pub(super) fn check_committed(&mut self) -> MachineResult {
         let applied = self.opened()?.applied_index();
         match self.uncommitted.take().filter(|last| *last != applied) {
@@ -100,6 +103,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         }
     }
 
+    #[inline(always)]
     fn summarize(&mut self, task: &mut Task) {
         let Some(machine) = self.machine.as_ref().filter(|_| self.is_summary_stale) else { return };
         let was_empty = std::mem::take(&mut self.is_summary_empty);
@@ -111,10 +115,14 @@ impl<F: ReplicaFiles> DiskRunner<F> {
             Ok((is_empty, may_differ.then(|| Summary::of(Some(machine)))))
         });
         self.is_summary_stale = summary.is_err();
-        (self.is_summary_empty, task.summary) = summary.unwrap_or_else(|cause| {
-            task.outputs.push_back(Output::SummaryFailed(cause));
-            (false, Some(Summary::unknown::<F::Machine>()))
-        });
+        match summary {
+            Ok((is_empty, None)) => self.is_summary_empty = is_empty,
+            Ok(changed) => (self.is_summary_empty, task.summary) = changed,
+            Err(cause) => {
+                task.outputs.push_back(Output::SummaryFailed(cause));
+                task.summary = Some(Summary::unknown::<F::Machine>());
+            }
+        }
     }
 
     fn run_jobs(&mut self, task: &mut Task) -> MachineResult {
@@ -128,7 +136,8 @@ impl<F: ReplicaFiles> DiskRunner<F> {
                     task.outputs.push_back(Output::Applied(batch));
                 }
                 Job::Read(serial, query) => {
-                    match self.query(|runner| runner.read(&mut view, serial, query))?.transpose() {
+                    let buffer = &mut task.read_buffer;
+                    match self.query(|it| it.read(&mut view, serial, query, buffer))?.transpose() {
                         Some(reply) => {
                             bytes += reply.as_ref().map_or(0, Bytes::len);
                             task.outputs.push_back(Output::Read(serial, reply));
@@ -161,6 +170,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         view: &mut Option<Arc<ReadView>>,
         serial: u64,
         query: Bytes,
+        buffer: &mut ReadBuffer,
     ) -> MachineResult<Option<Bytes>> {
         let machine = self.machine.as_mut().ok_or(NOT_OPEN)?;
         if let Some(host) = &mut self.host {
@@ -172,9 +182,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
                 return Ok(None);
             }
         }
-        let mut reply = Vec::new();
-        machine.read(&query, &mut reply)?;
-        Ok(Some(reply.into()))
+        buffer.fill(|reply| machine.read(&query, reply)).map(Some)
     }
 
     /// Calls a method that changes nothing. Its failure is the inner error.

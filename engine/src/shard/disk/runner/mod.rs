@@ -25,6 +25,7 @@ use crate::plant::Plant;
 const NOT_OPEN: &str = "it is not open";
 
 /// Returns the text of an error or a panic.
+#[inline]
 pub(crate) fn catch_failure<T>(call: impl FnOnce() -> MachineResult<T>) -> Result<T, String> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(result) => result.map_err(|error| describe_error(&*error)),
@@ -218,6 +219,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         self.host.as_mut().map_or_else(|| is_out_of_space(cause), |host| host.note_failure(cause))
     }
 
+    #[inline(always)]
     fn opened(&mut self) -> MachineResult<&mut F::Machine> {
         Ok(self.machine.as_mut().ok_or(NOT_OPEN)?)
     }
