@@ -202,6 +202,11 @@ impl Results {
             if let Errors { count, first: Some(first) } = errors {
                 report.add_invalid(format!("{load}, {system}: {count} errors, first: {first}"));
             }
+            // A saturated round counts as one error, whose text must not hide the others.
+            let others = errors.count.saturating_sub(lower_bounds.len() as u64);
+            if others > 0 && !lower_bounds.is_empty() {
+                report.add_invalid(format!("{load}, {system}: {others} errors besides saturation"));
+            }
         }
     }
 }
@@ -225,7 +230,8 @@ mod tests {
         }
         results.finish(&mut report);
         assert!(results.rounds("GET", OURS.1, RATE).is_empty());
-        assert_eq!(report.invalid().len(), 1);
+        assert_eq!(report.invalid().len(), 2);
+        assert!(report.invalid()[1].ends_with("1 errors besides saturation"));
         let saved = serde_json::to_value(report.with_details(serde_json::json!({}))).unwrap();
         assert_eq!(saved["lower_bounds"][0]["rounds"].to_string(), "[9.0]");
     }
