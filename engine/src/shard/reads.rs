@@ -10,28 +10,21 @@
 //! A forwarded read needs no round if it brings the term of its origin's replica, and that replica
 //! and the leader are a quorum. No read needs one while the leader has a lease.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+mod execute;
+mod reroute;
 
-use bytes::Bytes;
+use std::collections::VecDeque;
+
 use multi_raft::{MultiReady, ReadError};
 use raft_core::{Entry, GroupId, Index, LogId, ReadId, ReadOutcome, Storage};
 
-use super::backlog::SuspendedRead;
-use super::proposals::BUSY_RETRY;
-use super::replica::{Parked, ReadBatch, WaitingRead};
+use super::replica::{ReadBatch, WaitingRead};
 use super::{Effects, Shard};
-use crate::api::read_progress::ReadProgress;
-use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo, Source};
-use crate::api::request::{Op, RequestError};
+use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo};
 use crate::plant::Plant;
 
-/// The retry delay for a read refused as busy.
-const ANSWERS_RETRY: Duration = Duration::from_millis(10);
 /// Reads per prefetch hint to the state machine.
 const PREFETCH_READS: usize = 32;
-/// Capacity retained in the reply buffer, in bytes.
-const SCRATCH_MAX: usize = 1 << 20;
 /// A shard keeps this many queues of reads for reuse, if they are this small.
 const SPARES_MAX: usize = 256;
 const SPARE_READS_MAX: usize = 4;
@@ -148,61 +141,6 @@ impl<S: Storage> Shard<S> {
         self.raft.confirmed_read(group, id).map(|()| false)
     }
 
-    /// Redirects or parks reads that were not served before leadership was lost.
-    #[cold]
-    pub(super) fn reroute(
-        &mut self,
-        group: GroupId,
-        reads: impl IntoIterator<Item = WaitingRead>,
-        io: &mut impl Effects,
-    ) {
-        let mut reads = self.hold_reads(group, reads).into_iter().peekable();
-        if let Some(leader) = self.raft.leader(group).filter(|leader| *leader != self.node) {
-            for WaitingRead { reply_to, .. } in reads {
-                self.reject(group, reply_to, RequestError::NotLeader { leader }, io);
-            }
-        } else if reads.peek().is_some() {
-            // The event that names the next leader, if any, is still to come.
-            let wrote = self.last_writes(group);
-            // Parked writes arrived after the reads of their callers, so they must stay behind.
-            self.cancel_staging(group);
-            let mut later = self.take_parked_writes(group);
-            let until = later.front().map(|parked| parked.until);
-            for WaitingRead { query, reply_to, floor, .. } in reads {
-                let own = reply_to.connection().and_then(|connection| wrote.get(&connection));
-                if own.is_some_and(|write| *write > floor) {
-                    // A later write of this caller may be applied by the time there is a leader,
-                    // and the read must not see it.
-                    self.reject(group, reply_to, RequestError::NoLeader, io);
-                } else {
-                    self.park(group, Op::Read(query), reply_to, until, io);
-                }
-            }
-            if let Some(replica) = self.replica(group).filter(|_| !later.is_empty()) {
-                replica.parked.append(&mut later);
-            }
-        }
-    }
-
-    /// Takes the parked requests from the first write on.
-    fn take_parked_writes(&mut self, group: GroupId) -> VecDeque<Parked> {
-        let Some(replica) = self.replica(group) else { return VecDeque::new() };
-        let first = replica.parked.iter().position(|parked| matches!(parked.op, Op::Write(_)));
-        first.map(|first| replica.parked.split_off(first)).unwrap_or_default()
-    }
-
-    /// Returns the last logged write of each client connection.
-    fn last_writes(&mut self, group: GroupId) -> BTreeMap<Source, LogId> {
-        let mut last = BTreeMap::new();
-        for write in self.replica(group).into_iter().flat_map(|replica| replica.writes.iter()) {
-            if let Some(connection) = write.reply_to.connection() {
-                let newest = last.entry(connection).or_insert(write.id);
-                *newest = write.id.max(*newest);
-            }
-        }
-        last
-    }
-
     /// Serves confirmed reads, and reroutes those whose confirmation failed.
     pub(super) fn settle_reads(&mut self, ready: &mut MultiReady, io: &mut impl Effects) {
         for (group, id, outcome) in ready.reads.drain(..) {
@@ -290,146 +228,6 @@ impl<S: Storage> Shard<S> {
             let mut queries = reads.iter().take(PREFETCH_READS).map(|read| &read.query[..]);
             self.panics.query(group, || replica.machine.prefetch_reads(&mut queries));
         }
-    }
-
-    /// Serves a read from the current state. `early` means that entries proposed before it are
-    /// still unapplied; the read is then returned unserved if its reply is not final.
-    #[inline(always)]
-    pub(super) fn serve_read(
-        &mut self,
-        group: GroupId,
-        read: WaitingRead,
-        early: bool,
-        io: &mut impl Effects,
-    ) -> Option<WaitingRead> {
-        self.serve_counted_read(group, read, early, |_| (), io)
-    }
-
-    /// Like [`Shard::serve_read`]. Calls `count` before the reply, unless the read is returned,
-    /// is refused or panics here.
-    #[inline(always)]
-    pub(super) fn serve_counted_read(
-        &mut self,
-        group: GroupId,
-        read: WaitingRead,
-        early: bool,
-        count: impl FnOnce(&Self),
-        io: &mut impl Effects,
-    ) -> Option<WaitingRead> {
-        if self.disk.is_enabled() {
-            count(self);
-            self.queue_disk_read(group, read.query, read.reply_to);
-            return None;
-        }
-        // All replies stay in memory until the turn ends.
-        if self.read_reply_bytes > self.limits.read_reply_bytes_max {
-            self.refuse_read(group, read, io);
-            return None;
-        }
-        let answer = &mut self.answer_scratch;
-        let machine = &mut self.replicas.get_mut(group)?.machine;
-        let mut progress = ReadProgress::default();
-        let served = self.panics.query(group, || {
-            let shared = machine.read_step(&read.query, &mut progress, answer);
-            let is_checked = early && !progress.is_suspended();
-            let waits = is_checked && !machine.is_final(shared.as_deref().unwrap_or(&answer[..]));
-            (shared, waits)
-        });
-        let Some((shared, waits)) = served else {
-            self.clear_answer();
-            let later = self.write_after(group, &read);
-            let error = later.map_or(RequestError::Stopped, |id| RequestError::Uncertain { id });
-            let error = self.error_after_panic(group, &read.reply_to).unwrap_or(error);
-            self.reject(group, read.reply_to, error, io);
-            return None;
-        };
-        if progress.is_suspended() {
-            count(self);
-            let answer = std::mem::take(&mut self.answer_scratch);
-            self.continue_read(group, SuspendedRead::new(read, progress, answer), io);
-            return None;
-        }
-        let read = if waits {
-            self.clear_answer();
-            self.await_floor(group, read, io)
-        } else {
-            count(self);
-            self.read_reply_bytes += self.answer_scratch.len();
-            self.metrics.reads.add(1);
-            let answer =
-                shared.unwrap_or_else(|| Box::<[u8]>::from(&self.answer_scratch[..]).into());
-            self.clear_answer();
-            self.reply(read.reply_to, Ok(answer), io);
-            None
-        };
-        self.slice.charge();
-        read
-    }
-
-    #[inline]
-    fn clear_answer(&mut self) {
-        self.answer_scratch.clear();
-        if self.answer_scratch.capacity() > SCRATCH_MAX {
-            self.answer_scratch.shrink_to(SCRATCH_MAX);
-        }
-    }
-
-    /// Returns a read whose reply is not final, to be served after its floor.
-    #[cold]
-    fn await_floor(
-        &mut self,
-        group: GroupId,
-        read: WaitingRead,
-        io: &mut impl Effects,
-    ) -> Option<WaitingRead> {
-        if self.persistence.is_stuck() {
-            // With a full disk, the wait could last for hours.
-            self.refuse_read(group, read, io);
-            return None;
-        }
-        Some(WaitingRead { awaits_floor: true, ..read })
-    }
-
-    /// Serves a read from the local replica, whatever its role and lag.
-    pub(super) fn serve_stale_read(
-        &mut self,
-        group: GroupId,
-        query: Bytes,
-        to: ReplyTo,
-        io: &mut impl Effects,
-    ) {
-        let is_busy = self.disk.is_enabled() && self.is_disk_machine_busy(group);
-        if is_busy || self.read_reply_bytes > self.limits.read_reply_bytes_max {
-            return self.refuse(group, to, BUSY_RETRY, io);
-        }
-        if self.disk.is_enabled() {
-            return self.queue_disk_read(group, query, to);
-        }
-        let mut answer = Vec::new();
-        let served = self.replicas.get_mut(group).and_then(|replica| {
-            self.panics.query(group, || replica.machine.read_shared(&query, &mut answer))
-        });
-        let Some(shared) = served else { return self.reject_after_panic(group, to, io) };
-        self.read_reply_bytes += answer.len();
-        self.metrics.reads.add(1);
-        self.reply(to, Ok(shared.unwrap_or_else(|| answer.into())), io);
-    }
-
-    /// Refuses a read as busy, unless a retry could see a later write of its pipeline.
-    #[cold]
-    fn refuse_read(&mut self, group: GroupId, read: WaitingRead, io: &mut impl Effects) {
-        match self.write_after(group, &read) {
-            Some(id) => self.reject(group, read.reply_to, RequestError::Uncertain { id }, io),
-            None => self.refuse(group, read.reply_to, ANSWERS_RETRY, io),
-        }
-    }
-
-    /// Reroutes all read batches after leadership is lost. Even confirmed ones wait for entries
-    /// that may never commit.
-    pub(super) fn reroute_all(&mut self, group: GroupId, io: &mut impl Effects) {
-        let Some(replica) = self.replica(group) else { return };
-        let asked = std::mem::take(&mut replica.reads_asked);
-        self.reroute(group, asked.into_iter().flat_map(|b| b.reads), io);
     }
 
     /// Serves, in order, the reads whose log position is reached. `next` is the entry about to be

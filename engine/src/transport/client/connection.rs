@@ -1,7 +1,8 @@
 //! One client connection: protocol callbacks, flow control and eviction.
 
-mod buffers;
+mod flow_control;
 mod large_request;
+mod output;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

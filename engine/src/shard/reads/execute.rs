@@ -1,0 +1,153 @@
+//! Runs one read on the state machine, and replies to it or refuses it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::{GroupId, Storage};
+
+use crate::api::read_progress::ReadProgress;
+use crate::api::reply::ReplyTo;
+use crate::api::request::RequestError;
+use crate::shard::backlog::SuspendedRead;
+use crate::shard::proposals::BUSY_RETRY;
+use crate::shard::replica::WaitingRead;
+use crate::shard::{Effects, Shard};
+
+/// The retry delay for a read refused as busy.
+const ANSWERS_RETRY: Duration = Duration::from_millis(10);
+/// Capacity retained in the reply buffer, in bytes.
+const SCRATCH_MAX: usize = 1 << 20;
+
+impl<S: Storage> Shard<S> {
+    /// Serves a read from the current state. `early` means that entries proposed before it are
+    /// still unapplied; the read is then returned unserved if its reply is not final.
+    #[inline(always)]
+    pub(in crate::shard) fn serve_read(
+        &mut self,
+        group: GroupId,
+        read: WaitingRead,
+        early: bool,
+        io: &mut impl Effects,
+    ) -> Option<WaitingRead> {
+        self.serve_counted_read(group, read, early, |_| (), io)
+    }
+
+    /// Like [`Shard::serve_read`]. Calls `count` before the reply, unless the read is returned,
+    /// is refused or panics here.
+    #[inline(always)]
+    pub(in crate::shard) fn serve_counted_read(
+        &mut self,
+        group: GroupId,
+        read: WaitingRead,
+        early: bool,
+        count: impl FnOnce(&Self),
+        io: &mut impl Effects,
+    ) -> Option<WaitingRead> {
+        if self.disk.is_enabled() {
+            count(self);
+            self.queue_disk_read(group, read.query, read.reply_to);
+            return None;
+        }
+        // All replies stay in memory until the turn ends.
+        if self.read_reply_bytes > self.limits.read_reply_bytes_max {
+            self.refuse_read(group, read, io);
+            return None;
+        }
+        let answer = &mut self.answer_scratch;
+        let machine = &mut self.replicas.get_mut(group)?.machine;
+        let mut progress = ReadProgress::default();
+        let served = self.panics.query(group, || {
+            let shared = machine.read_step(&read.query, &mut progress, answer);
+            let is_checked = early && !progress.is_suspended();
+            let waits = is_checked && !machine.is_final(shared.as_deref().unwrap_or(&answer[..]));
+            (shared, waits)
+        });
+        let Some((shared, waits)) = served else {
+            self.clear_answer();
+            let later = self.write_after(group, &read);
+            let error = later.map_or(RequestError::Stopped, |id| RequestError::Uncertain { id });
+            let error = self.error_after_panic(group, &read.reply_to).unwrap_or(error);
+            self.reject(group, read.reply_to, error, io);
+            return None;
+        };
+        if progress.is_suspended() {
+            count(self);
+            let answer = std::mem::take(&mut self.answer_scratch);
+            self.continue_read(group, SuspendedRead::new(read, progress, answer), io);
+            return None;
+        }
+        let read = if waits {
+            self.clear_answer();
+            self.await_floor(group, read, io)
+        } else {
+            count(self);
+            self.read_reply_bytes += self.answer_scratch.len();
+            self.metrics.reads.add(1);
+            let answer =
+                shared.unwrap_or_else(|| Box::<[u8]>::from(&self.answer_scratch[..]).into());
+            self.clear_answer();
+            self.reply(read.reply_to, Ok(answer), io);
+            None
+        };
+        self.slice.charge();
+        read
+    }
+
+    #[inline]
+    fn clear_answer(&mut self) {
+        self.answer_scratch.clear();
+        if self.answer_scratch.capacity() > SCRATCH_MAX {
+            self.answer_scratch.shrink_to(SCRATCH_MAX);
+        }
+    }
+
+    /// Returns a read whose reply is not final, to be served after its floor.
+    #[cold]
+    fn await_floor(
+        &mut self,
+        group: GroupId,
+        read: WaitingRead,
+        io: &mut impl Effects,
+    ) -> Option<WaitingRead> {
+        if self.persistence.is_stuck() {
+            // With a full disk, the wait could last for hours.
+            self.refuse_read(group, read, io);
+            return None;
+        }
+        Some(WaitingRead { awaits_floor: true, ..read })
+    }
+
+    /// Serves a read from the local replica, whatever its role and lag.
+    pub(in crate::shard) fn serve_stale_read(
+        &mut self,
+        group: GroupId,
+        query: Bytes,
+        to: ReplyTo,
+        io: &mut impl Effects,
+    ) {
+        let is_busy = self.disk.is_enabled() && self.is_disk_machine_busy(group);
+        if is_busy || self.read_reply_bytes > self.limits.read_reply_bytes_max {
+            return self.refuse(group, to, BUSY_RETRY, io);
+        }
+        if self.disk.is_enabled() {
+            return self.queue_disk_read(group, query, to);
+        }
+        let mut answer = Vec::new();
+        let served = self.replicas.get_mut(group).and_then(|replica| {
+            self.panics.query(group, || replica.machine.read_shared(&query, &mut answer))
+        });
+        let Some(shared) = served else { return self.reject_after_panic(group, to, io) };
+        self.read_reply_bytes += answer.len();
+        self.metrics.reads.add(1);
+        self.reply(to, Ok(shared.unwrap_or_else(|| answer.into())), io);
+    }
+
+    /// Refuses a read as busy, unless a retry could see a later write of its pipeline.
+    #[cold]
+    fn refuse_read(&mut self, group: GroupId, read: WaitingRead, io: &mut impl Effects) {
+        match self.write_after(group, &read) {
+            Some(id) => self.reject(group, read.reply_to, RequestError::Uncertain { id }, io),
+            None => self.refuse(group, read.reply_to, ANSWERS_RETRY, io),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Redirects or parks the waiting reads of a replica that is no longer the leader.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use raft_core::{GroupId, LogId, Storage};
+
+use crate::api::reply::Source;
+use crate::api::request::{Op, RequestError};
+use crate::shard::replica::{Parked, WaitingRead};
+use crate::shard::{Effects, Shard};
+
+impl<S: Storage> Shard<S> {
+    /// Reroutes all read batches after leadership is lost. Even confirmed ones wait for entries
+    /// that may never commit.
+    pub(in crate::shard) fn reroute_all(&mut self, group: GroupId, io: &mut impl Effects) {
+        let Some(replica) = self.replica(group) else { return };
+        let asked = std::mem::take(&mut replica.reads_asked);
+        self.reroute(group, asked.into_iter().flat_map(|b| b.reads), io);
+    }
+
+    /// Redirects or parks reads that were not served before leadership was lost.
+    #[cold]
+    pub(in crate::shard) fn reroute(
+        &mut self,
+        group: GroupId,
+        reads: impl IntoIterator<Item = WaitingRead>,
+        io: &mut impl Effects,
+    ) {
+        let mut reads = self.hold_reads(group, reads).into_iter().peekable();
+        if let Some(leader) = self.raft.leader(group).filter(|leader| *leader != self.node) {
+            for WaitingRead { reply_to, .. } in reads {
+                self.reject(group, reply_to, RequestError::NotLeader { leader }, io);
+            }
+        } else if reads.peek().is_some() {
+            // The event that names the next leader, if any, is still to come.
+            let wrote = self.last_writes(group);
+            // Parked writes arrived after the reads of their callers, so they must stay behind.
+            self.cancel_staging(group);
+            let mut later = self.take_parked_writes(group);
+            let until = later.front().map(|parked| parked.until);
+            for WaitingRead { query, reply_to, floor, .. } in reads {
+                let own = reply_to.connection().and_then(|connection| wrote.get(&connection));
+                if own.is_some_and(|write| *write > floor) {
+                    // A later write of this caller may be applied by the time there is a leader,
+                    // and the read must not see it.
+                    self.reject(group, reply_to, RequestError::NoLeader, io);
+                } else {
+                    self.park(group, Op::Read(query), reply_to, until, io);
+                }
+            }
+            if let Some(replica) = self.replica(group).filter(|_| !later.is_empty()) {
+                replica.parked.append(&mut later);
+            }
+        }
+    }
+
+    /// Takes the parked requests from the first write on.
+    fn take_parked_writes(&mut self, group: GroupId) -> VecDeque<Parked> {
+        let Some(replica) = self.replica(group) else { return VecDeque::new() };
+        let first = replica.parked.iter().position(|parked| matches!(parked.op, Op::Write(_)));
+        first.map(|first| replica.parked.split_off(first)).unwrap_or_default()
+    }
+
+    /// Returns the last logged write of each client connection.
+    fn last_writes(&mut self, group: GroupId) -> BTreeMap<Source, LogId> {
+        let mut last = BTreeMap::new();
+        for write in self.replica(group).into_iter().flat_map(|replica| replica.writes.iter()) {
+            if let Some(connection) = write.reply_to.connection() {
+                let newest = last.entry(connection).or_insert(write.id);
+                *newest = write.id.max(*newest);
+            }
+        }
+        last
+    }
+}
