@@ -141,12 +141,6 @@ impl Limits {
         log_fill_bytes as wal_pending_bytes, with_wal_pending_bytes: usize;
     }
 
-    /// Returns the unsent reply bytes above which requests for more are refused. The rest of the
-    /// limit is left to writes that have already started.
-    pub(crate) fn soft_output_bytes(&self) -> usize {
-        self.client_output_bytes() / 2
-    }
-
     /// Returns the requests and bytes that a client connection may have in flight.
     pub(crate) fn of_connection(&self, alone: bool) -> (usize, usize) {
         let times = if alone { ALONE } else { 1 };
@@ -186,6 +180,12 @@ impl Limits {
         }
         Ok(())
     }
+}
+
+/// Returns the unsent reply bytes above which requests for more are refused. The rest of
+/// `hard_limit` is left to writes that have already started.
+pub(crate) fn soft_output_limit(hard_limit: usize) -> usize {
+    hard_limit / 2
 }
 
 #[cfg(test)]

@@ -257,13 +257,13 @@ impl<'a> ProtocolContext<'a> {
     /// [`Limits::client_output_bytes`](crate::Limits::client_output_bytes). A protocol should then
     /// replace a large reply with an error, if its request has had no effect.
     #[must_use]
-    pub fn is_over_output_limit(&self) -> bool {
-        self.exceeds_output_limit_by(1)
+    pub fn is_over_soft_output_limit(&self) -> bool {
+        self.exceeds_soft_output_limit_by(1)
     }
 
     /// Returns whether those replies exceed `factor` times their soft limit.
     #[must_use]
-    pub fn exceeds_output_limit_by(&self, factor: usize) -> bool {
+    pub fn exceeds_soft_output_limit_by(&self, factor: usize) -> bool {
         self.unsent_bytes > self.unsent_bytes_max.saturating_mul(factor)
     }
 

@@ -32,9 +32,8 @@ pub(crate) struct ShardLimits {
     pub(super) wal_pending_bytes_max: usize,
     /// Bytes of read replies per turn. The reply that crosses the limit is still sent.
     pub(super) read_reply_bytes_max: usize,
-    /// Bytes of unsent replies above which a large reply to a forwarded read is dropped.
-    pub(super) soft_output_bytes: usize,
-    /// The same for a forwarded write.
+    /// Bytes of unsent replies above which a large reply to a forwarded write is dropped. That to
+    /// a read is dropped above the soft limit, which follows from this one.
     pub(super) output_bytes_max: usize,
     /// The size of one atomic WAL unit, in bytes.
     pub(super) unit_bytes_max: usize,
@@ -73,7 +72,6 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         parked_bytes_max: config.limits.parked_bytes,
         wal_pending_bytes_max: config.limits.wal_pending_bytes(),
         read_reply_bytes_max: config.limits.read_reply_bytes(),
-        soft_output_bytes: config.limits.soft_output_bytes(),
         output_bytes_max: config.limits.client_output_bytes(),
         unit_bytes_max: super::persist::unit_bytes_max(config.segment_bytes),
         snapshot_log_bytes: config.snapshot_log_bytes,

@@ -13,6 +13,7 @@ use super::wire::{Body, ForwardingError, Record};
 use super::{CONGESTED_BYTES, Link};
 use crate::api::codec::consume;
 use crate::api::cut::{CutRequest, is_address};
+use crate::api::limits::soft_output_limit;
 use crate::api::reply::{Access, Forwarded};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::shard::proposals::BUSY_RETRY;
@@ -81,7 +82,8 @@ impl<S: Storage> Shard<S> {
         };
         let queued = stream.output.len();
         let exceeds = |limit: usize| queued > EXEMPT_BYTES && unsent > limit;
-        let is_full = queued > stream.output_bytes_max || exceeds(self.limits.soft_output_bytes);
+        let is_full = queued > stream.output_bytes_max
+            || exceeds(soft_output_limit(self.limits.output_bytes_max));
         let substitute = match to.access {
             // Clients that keep the stream full must not make a backup fail.
             Access::CutData => stream.is_congested().then_some(Body::Outcome(Err(BUSY))),

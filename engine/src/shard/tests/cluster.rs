@@ -304,7 +304,6 @@ impl Member {
             parked_bytes_max: 1 << 20,
             wal_pending_bytes_max: 1 << 20,
             read_reply_bytes_max: 50,
-            soft_output_bytes: 256 << 20,
             output_bytes_max: 512 << 20,
             unit_bytes_max: 1 << 20,
             entry_bytes_max: 1 << 20,

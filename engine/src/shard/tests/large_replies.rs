@@ -148,7 +148,7 @@ fn the_large_reply_to_a_write_joins_a_full_stream() {
 /// Gives node 1 ten replies of 2 MiB for `node`, and returns how many it keeps.
 fn queue_replies(cluster: &mut Cluster, node: u32, access: Access) -> usize {
     let shard = &mut cluster.members[0].shard;
-    (shard.limits.soft_output_bytes, shard.limits.output_bytes_max) = (3 << 20, 7 << 20);
+    shard.limits.output_bytes_max = 7 << 20;
     let (before, session, pipeline) = (shard.large_reply_bytes(), node - 1, PipelineId::FIRST);
     for id in 100..110 {
         let to = Forwarded { session, group: GROUP, id, pipeline, access, follows: false };

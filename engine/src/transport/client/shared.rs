@@ -10,7 +10,7 @@ use raft_core::GroupId;
 use super::activity::Activity;
 use super::reservations::Reservations;
 use super::throttle::{AHEAD_BYTES_MAX, RateLimiter};
-use crate::api::limits::Limits;
+use crate::api::limits::{Limits, soft_output_limit};
 use crate::api::protocol::Ticket;
 use crate::api::request::Op;
 use crate::api::waker::WakeQueue;
@@ -40,7 +40,7 @@ pub(super) struct Shared {
     pub(super) output_bytes: usize,
     /// The part of `output_bytes` that waits for peer connections.
     forwarded_output_bytes: usize,
-    /// [`Limits::soft_output_bytes`], which every callback needs.
+    /// The [`soft_output_limit`], which every callback needs.
     pub(super) soft_output_bytes: usize,
     /// The time of the last send to a client with buffered replies.
     pub(super) sent_at: Instant,
@@ -76,7 +76,7 @@ impl Shared {
             shard,
             reserved_in_flight: 0,
             reservations: Reservations::new(limits.client_input_bytes() / 2),
-            soft_output_bytes: limits.soft_output_bytes(),
+            soft_output_bytes: soft_output_limit(limits.client_output_bytes()),
             limits,
             metrics,
             outstanding: 0,

@@ -50,7 +50,8 @@ impl Connection {
         let Some(path) = self.route(spec, span, context) else { return };
         if spec.has(DENY_OOM) && once.is_none() && self.server.must_refuse_growth(context.view()) {
             self.reject(&CommandError::FULL, context);
-        } else if context.is_over_output_limit() && self.lacks_room_for_reply(spec, &args, context)
+        } else if context.is_over_soft_output_limit()
+            && self.lacks_room_for_reply(spec, &args, context)
         {
             self.refuse_for_output(span, context);
         } else if self.session.transaction.is_none() || spec.has(NO_QUEUE) {

@@ -70,7 +70,7 @@ impl Connection {
             && !self.order.has_fences()
             && !self.is_muted()
             && !is_behind(context)
-            && !context.is_over_output_limit()
+            && !context.is_over_soft_output_limit()
     }
 
     /// Returns the group of a slot, if it belongs to this core and the slot is not in transit.

@@ -22,7 +22,7 @@ const REPLY_DROPPED: &str = "ERR the reply was dropped because unsent replies ex
                              core_client_output_bytes_max; read again later";
 
 impl Connection {
-    /// Whether the current command must not start. The core is over its output limit.
+    /// Whether the current command must not start. Call it only above the soft limit.
     #[cold]
     pub(super) fn lacks_room_for_reply(
         &self,
@@ -35,7 +35,7 @@ impl Connection {
             None => spec.returns_data(args) || spec.has(BLOCKING) || spec.name == "keys",
         };
         let is_spared =
-            self.had_short_reply && !context.exceeds_output_limit_by(SMALL_CLIENT_FACTOR);
+            self.had_short_reply && !context.exceeds_soft_output_limit_by(SMALL_CLIENT_FACTOR);
         may_reply_long && !is_spared
     }
 
@@ -59,7 +59,7 @@ impl Connection {
         }
     }
 
-    /// Replaces a large reply with an error, if the core is over its output limit and the command
+    /// Replaces a large reply with an error, if the core is over its soft limit and the command
     /// only reads.
     #[inline(always)]
     pub(super) fn limit_output(
@@ -69,7 +69,7 @@ impl Connection {
         context: &ProtocolContext<'_>,
     ) -> Outcome {
         let is_large = outcome.as_ref().is_ok_and(|reply| reply.len() > LARGE_VALUE_BYTES);
-        if !(is_large && context.is_over_output_limit()) {
+        if !(is_large && context.is_over_soft_output_limit()) {
             return outcome;
         }
         self.drop_read_reply(ticket, outcome)
