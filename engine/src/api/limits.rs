@@ -125,10 +125,11 @@ impl Limits {
         /// that adds to a partial command of over 64 KiB is disconnected. [Large
         /// requests](crate::Protocol::expected_bytes) share half as much again. Default: 64 MiB.
         door_input_bytes as client_input_bytes, with_client_input_bytes: usize;
-        /// Unsent reply bytes over all client connections, including large replies to forwarded
-        /// requests. Above it, clients that exceed `connection_output_bytes` are disconnected in
-        /// the same way, or at once if a write gets a reply of that size. Above half of it, the
-        /// *soft limit*, that happens after 5 seconds without reading. Default: 512 MiB.
+        /// Unsent reply bytes over all client connections. Above it, clients that exceed
+        /// `connection_output_bytes` are disconnected in the same way, or at once if a write gets
+        /// a reply of that size. Half of it is the *soft limit*, above which a protocol may
+        /// [refuse requests](crate::ProtocolContext::note_output_refusal). For such a write and for
+        /// the soft limit, large replies to forwarded requests count too. Default: 512 MiB.
         door_output_bytes as client_output_bytes, with_client_output_bytes: usize;
         /// Bytes of read replies per event loop iteration; further reads are refused as busy.
         /// Default: 256 MiB.

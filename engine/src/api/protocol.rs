@@ -184,6 +184,7 @@ pub struct ProtocolContext<'a> {
     pub(crate) is_input_closed: bool,
     pub(crate) unsent_bytes: usize,
     pub(crate) unsent_bytes_max: usize,
+    pub(crate) refused_for_output: bool,
     pub(crate) held: bool,
     pub(crate) view: &'a NodeView,
     pub(crate) unix_micros: u64,
@@ -217,6 +218,7 @@ impl<'a> ProtocolContext<'a> {
             is_input_closed: false,
             unsent_bytes: 0,
             unsent_bytes_max: usize::MAX,
+            refused_for_output: false,
             held: false,
             view,
             unix_micros: unix_ms * 1000,
@@ -255,7 +257,8 @@ impl<'a> ProtocolContext<'a> {
 
     /// Returns whether the shard's unsent replies exceed their soft limit, which is half of
     /// [`Limits::client_output_bytes`](crate::Limits::client_output_bytes). A protocol should then
-    /// replace a large reply with an error, if its request has had no effect.
+    /// replace a large reply with an error, if its request has had no effect, and call
+    /// [`ProtocolContext::note_output_refusal`].
     #[must_use]
     pub fn is_over_soft_output_limit(&self) -> bool {
         self.exceeds_soft_output_limit_by(1)
@@ -265,6 +268,14 @@ impl<'a> ProtocolContext<'a> {
     #[must_use]
     pub fn exceeds_soft_output_limit_by(&self, factor: usize) -> bool {
         self.unsent_bytes > self.unsent_bytes_max.saturating_mul(factor)
+    }
+
+    /// Reports that a request was refused because of the soft output limit. To make room for a
+    /// retry, the shard may then disconnect clients that exceed
+    /// [`Limits::connection_output_bytes`](crate::Limits::connection_output_bytes) and have read
+    /// nothing for 5 seconds. Without this call, the soft limit disconnects no client.
+    pub fn note_output_refusal(&mut self) {
+        self.refused_for_output = true;
     }
 
     /// Returns the waker of this connection.

@@ -282,6 +282,7 @@ impl Connection {
             is_input_closed,
             unsent_bytes: shared.output_bytes,
             unsent_bytes_max: shared.soft_output_bytes,
+            refused_for_output: false,
             held: false,
             view: io.view,
             unix_micros: io.unix_micros,
@@ -320,6 +321,9 @@ impl Connection {
         let bytes_in = input_before.saturating_sub(unread);
         let bytes_out = context.output.len() - output_before;
         let (full, shard_full) = (context.is_full(), !context.has_room());
+        if context.refused_for_output {
+            shared.output_refused_at = Some(io.now);
+        }
         let ProtocolContext { forwarded, dismissed, waker, wake_delay, .. } = context;
         self.waker = waker;
         if dismissed {

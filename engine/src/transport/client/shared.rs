@@ -42,6 +42,8 @@ pub(super) struct Shared {
     forwarded_output_bytes: usize,
     /// The [`soft_output_limit`], which every callback needs.
     pub(super) soft_output_bytes: usize,
+    /// When a protocol last refused a request because of that limit.
+    pub(super) output_refused_at: Option<Instant>,
     /// The time of the last send to a client with buffered replies.
     pub(super) sent_at: Instant,
     /// Recent client activity.
@@ -85,6 +87,7 @@ impl Shared {
             unread: 0,
             output_bytes: 0,
             forwarded_output_bytes: 0,
+            output_refused_at: None,
             sent_at: Instant::now(),
             activity: Activity::new(Instant::now()),
             throttle: RateLimiter::new(Instant::now()),

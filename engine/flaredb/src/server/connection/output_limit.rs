@@ -42,6 +42,7 @@ impl Connection {
     /// Refuses the current command, and the later ones of its pipeline that could overtake it.
     #[cold]
     pub(super) fn refuse_for_output(&mut self, span: Span, context: &mut ProtocolContext<'_>) {
+        context.note_output_refusal();
         // An earlier request may yet be refused with another error, which this one must repeat.
         if self.has_requests_in_flight() {
             return self.order.drain();
@@ -66,18 +67,23 @@ impl Connection {
         &self,
         ticket: Ticket,
         outcome: Outcome,
-        context: &ProtocolContext<'_>,
+        context: &mut ProtocolContext<'_>,
     ) -> Outcome {
         let is_large = outcome.as_ref().is_ok_and(|reply| reply.len() > LARGE_VALUE_BYTES);
         if !(is_large && context.is_over_soft_output_limit()) {
             return outcome;
         }
-        self.drop_read_reply(ticket, outcome)
+        self.drop_read_reply(ticket, outcome, context)
     }
 
     /// Replaces the outcome with an error if its command only reads.
     #[cold]
-    fn drop_read_reply(&self, ticket: Ticket, outcome: Outcome) -> Outcome {
+    fn drop_read_reply(
+        &self,
+        ticket: Ticket,
+        outcome: Outcome,
+        context: &mut ProtocolContext<'_>,
+    ) -> Outcome {
         let place = self.place_of(ticket);
         let Some(pending) = self.queue.get(place) else { return outcome };
         // EVAL_RO and every EXEC are submitted as writes.
@@ -85,8 +91,10 @@ impl Connection {
             || pending.is_read_only_exec
             || SPECS[usize::from(pending.trace.command)].has(READ);
         if !only_reads {
-            outcome
-        } else if self.queue.iter().skip(place).any(|it| it.writes) {
+            return outcome;
+        }
+        context.note_output_refusal();
+        if self.queue.iter().skip(place).any(|it| it.writes) {
             // OVERLOADED would promise that none of these writes is in a log.
             Ok(failure(REPLY_DROPPED))
         } else {

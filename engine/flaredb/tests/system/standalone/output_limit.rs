@@ -11,7 +11,7 @@ use test_support::settings::scaled;
 use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::support::cluster::{Cluster, is_ready};
-use crate::support::node::info_number;
+use crate::support::node::{core_number, info_number};
 
 const VALUE_BYTES: usize = 16 << 20;
 /// One unread value exceeds half of this limit, and two exceed all of it.
@@ -124,6 +124,17 @@ fn a_refusal_for_output_has_no_effect_and_small_clients_are_refused_last() {
     assert_eq!(turns_large.receive().unwrap().text().len(), VALUE_BYTES);
     drop(slow);
     wait_for("a new client is served", || connect(addr).run("LPOP list") == text("b"));
+}
+
+#[test]
+fn refusals_evict_a_stalled_reader_so_that_a_retry_is_served() {
+    let cluster = start("output-stalled", LOW_LIMIT, "SET big");
+    let addr = cluster.client(1);
+    let _stalled = SlowReader::start(addr, "GETEX big PERSIST");
+    let pop = || last_error(&mut connect(addr), "LPOP list");
+    assert_eq!(pop().as_deref(), Some("OVERLOADED"));
+    wait_for("a retry is served", || pop().is_none());
+    assert_eq!(core_number(addr, "clients_cut_off"), 1);
 }
 
 #[test]

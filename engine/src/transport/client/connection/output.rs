@@ -20,14 +20,16 @@ impl Connection {
     }
 
     /// Applies the output limits. While a write's reply or a large value is owed, they pause the
-    /// client's input instead, for as long as it keeps reading. The soft limit always does.
+    /// client's input instead, for as long as it keeps reading.
+    ///
+    /// The soft limit evicts a client only if a request is refused while that client is stalled.
     pub(super) fn must_evict_for_output(&mut self, now: Instant, shared: &mut Shared) -> bool {
         let limits = &shared.limits;
         let is_behind = self.output_bytes > limits.connection_output_bytes;
         let is_over = self.output_bytes > limits.connection_output_bytes_max
-            || is_behind && shared.output_bytes > limits.client_output_bytes();
+            || is_behind && shared.client_output_bytes() > limits.client_output_bytes();
         let has_large_reply = || {
-            shared.output_bytes / 4 <= limits.client_output_bytes()
+            shared.client_output_bytes() / 4 <= limits.client_output_bytes()
                 && self.protocol.has_large_reply()
         };
         let must_keep_reading = match is_over {
@@ -41,7 +43,9 @@ impl Connection {
         self.pause_until(now + STALL_CHECK, shared);
         let unsent = self.output_bytes - self.kept;
         self.stalled.take_if(|stall| stall.0 != unsent);
-        now >= self.stalled.get_or_insert_with(|| Box::new((unsent, now))).1 + STALL
+        let deadline = self.stalled.get_or_insert_with(|| Box::new((unsent, now))).1 + STALL;
+        let room_needed_at = if is_over { Some(now) } else { shared.output_refused_at };
+        room_needed_at.is_some_and(|at| at >= deadline)
     }
 
     /// Updates the output accounting, given the socket's unsent bytes.
@@ -109,7 +113,26 @@ mod tests {
         for (mib, seconds) in [(254, 0), (254, 9), (255, 10), (255, 14), (255, 15)] {
             shared.note_forwarded_output(mib << 20);
             let now = start + Duration::from_secs(seconds);
+            shared.output_refused_at = Some(now);
             assert_eq!(client.must_evict_for_output(now, shared), seconds == 15);
+        }
+    }
+
+    #[test]
+    fn below_the_hard_limit_only_a_refusal_evicts_a_stalled_client() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        for forwarded_mib in [0, 100] {
+            let (client, shared) = &mut connect(false);
+            // Together, the clients reach the limit exactly.
+            shared.output_bytes = 510 << 20;
+            client.note_output(2 << 20, shared);
+            shared.note_forwarded_output(forwarded_mib << 20);
+            for (seconds, refused) in [(0, None), (60, None), (61, Some(4)), (62, Some(62))] {
+                shared.output_refused_at = refused.map(at);
+                let is_evicted = client.must_evict_for_output(at(seconds), shared);
+                assert_eq!(is_evicted, seconds == 62, "{seconds} s, {forwarded_mib} MiB");
+            }
         }
     }
 
