@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use raft_core::GroupId;
 
 use super::protocol::{PipelineId, Ticket};
@@ -185,4 +186,11 @@ impl ClientReply {
     pub(crate) fn send(self, outcome: Outcome) {
         self.sender.send(outcome);
     }
+}
+
+/// Copies a reply out of a buffer that will be reused. It takes fewer instructions than
+/// `Bytes::copy_from_slice`, which builds a `Vec` and then checks it for spare capacity.
+#[inline(always)]
+pub(crate) fn copy_reply(reply: &[u8]) -> Bytes {
+    Box::<[u8]>::from(reply).into()
 }

@@ -48,7 +48,8 @@ impl Host {
             if timer.is_timing() {
                 timer.worked(now.saturating_duration_since(began));
             } else {
-                timer.submitted(appended, now.saturating_duration_since(self.work.timings.begun));
+                let uptime = self.uptime(now);
+                self.shard.monitor_mut().disk().submitted(appended, uptime);
             }
         }
     }

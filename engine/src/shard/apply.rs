@@ -10,7 +10,7 @@ use super::persist::{part_weight, weight};
 use super::prefetch::APPLY_BATCH;
 use super::{Effects, Shard};
 use crate::api::apply_batch::{ApplyBatch, Replies};
-use crate::api::reply::ReplyTo;
+use crate::api::reply::{ReplyTo, copy_reply};
 use crate::api::slice::Slice;
 use crate::telemetry::events::NodeEvent;
 
@@ -319,7 +319,7 @@ impl<S: Storage> Shard<S> {
     fn reply_to_applied(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Effects) {
         if let ([only], false) = (entries, self.replies.has_deferrals()) {
             let Some(to) = self.claim(group, only.id, io) else { return };
-            return self.reply(to, Ok(Box::<[u8]>::from(self.replies.reply(0)).into()), io);
+            return self.reply(to, Ok(copy_reply(self.replies.reply(0))), io);
         }
         let replies = std::mem::take(&mut self.replies);
         self.deliver_replies(group, entries, &replies, io, |shard, id, io| {
@@ -348,7 +348,7 @@ impl<S: Storage> Shard<S> {
                 continue;
             }
             let bytes = replies.reply(place);
-            let reply = equal.unwrap_or_else(|| Box::<[u8]>::from(bytes).into());
+            let reply = equal.unwrap_or_else(|| copy_reply(bytes));
             if place + 1 < entries.len() && bytes == replies.reply(place + 1) {
                 shared = Some(reply.clone());
             }

@@ -10,6 +10,7 @@ use crate::api::apply_batch::{ApplyBatch, Replies};
 use crate::api::disk_machine::{DiskStateMachine, MachineResult};
 use crate::api::footprint::Footprint;
 use crate::api::mailbox::Mailbox;
+use crate::api::reply::copy_reply;
 use crate::api::slice::Slice;
 use crate::api::splits::Splits;
 use crate::api::state_machine::StateMachine;
@@ -52,10 +53,10 @@ impl ReadBuffer {
         if buffer.capacity() > SPARE_REPLY_BYTES_MAX {
             return Ok(buffer.into());
         }
-        let reply = Box::<[u8]>::from(&buffer[..]);
+        let reply = copy_reply(&buffer);
         buffer.clear();
         self.0 = buffer;
-        Ok(reply.into())
+        Ok(reply)
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raft_core::{GroupId, Storage};
 
 use crate::api::read_progress::ReadProgress;
-use crate::api::reply::ReplyTo;
+use crate::api::reply::{ReplyTo, copy_reply};
 use crate::api::request::RequestError;
 use crate::shard::backlog::SuspendedRead;
 use crate::shard::proposals::BUSY_RETRY;
@@ -83,8 +83,7 @@ impl<S: Storage> Shard<S> {
             count(self);
             self.read_reply_bytes += self.answer_scratch.len();
             self.metrics.reads.add(1);
-            let answer =
-                shared.unwrap_or_else(|| Box::<[u8]>::from(&self.answer_scratch[..]).into());
+            let answer = shared.unwrap_or_else(|| copy_reply(&self.answer_scratch));
             self.clear_answer();
             self.reply(read.reply_to, Ok(answer), io);
             None

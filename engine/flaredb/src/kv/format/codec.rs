@@ -82,8 +82,12 @@ pub(in crate::kv) fn take_value<T: serde::de::DeserializeOwned>(
 
 /// Copies an entry or a query with another stamp. Other bytes are returned unchanged.
 pub(in crate::kv) fn with_stamp(bytes: Bytes, stamp: u64) -> Bytes {
-    let Some((operation, _, operands)) = header(&bytes) else { return bytes };
-    encode(operation, stamp, &[Operand::Raw(operands)])
+    if header(&bytes).is_none() {
+        return bytes;
+    }
+    let mut copy = bytes.to_vec();
+    set_stamp(&mut copy, stamp);
+    copy.into()
 }
 
 /// Like [`with_stamp`], in place.

@@ -21,6 +21,13 @@ fn life(reader: &mut Reader<'_>) -> Option<Life> {
     })
 }
 
+/// Returns the key of a SET, given the operands after its flags.
+#[inline(always)]
+fn key_of_set(mut reader: Reader<'_>) -> Option<&[u8]> {
+    life(&mut reader)?;
+    reader.bytes()
+}
+
 impl<'a> Step<'a> {
     /// Returns the key of a valid *blind* SET: one without a condition, whose reply is `OK`.
     /// Routing and planning need to know no more of it, so they skip [`Write::decode`].
@@ -28,9 +35,7 @@ impl<'a> Step<'a> {
     pub(in crate::kv) fn key_of_blind_set(self) -> Option<&'a [u8]> {
         let Self::Write(entry) = self else { return None };
         let (SET, _, [0, operands @ ..]) = header(entry)? else { return None };
-        let mut reader = Reader(operands);
-        life(&mut reader)?;
-        reader.bytes()
+        key_of_set(Reader(operands))
     }
 }
 
@@ -57,7 +62,7 @@ impl<'a> Write<'a> {
         let (operation, _, operands) = header(bytes)?;
         let mut reader = Reader(operands);
         match operation {
-            SET => reader.u8().and_then(|_flags| life(&mut reader)).and_then(|_| reader.bytes()),
+            SET => reader.u8().and_then(|_flags| key_of_set(reader)),
             ADD => reader.i64().map(|_delta| reader.rest()),
             _ => None,
         }
