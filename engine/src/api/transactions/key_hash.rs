@@ -3,16 +3,25 @@
 //! Clients choose the keys, so each process has a random seed. Nothing may depend on the order of
 //! such a table.
 
-use std::hash::BuildHasher;
+use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::sync::LazyLock;
 
-use foldhash::quality::RandomState;
+use foldhash::SharedSeed;
+use foldhash::quality::FoldHasher;
 use hashbrown::HashTable;
 
-static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::default);
+/// `RandomState` gets its keys from the operating system. The default seeds of `foldhash` come
+/// from addresses, which are predictable without address space randomization.
+static SEEDS: LazyLock<(u64, SharedSeed)> = LazyLock::new(|| {
+    let random = RandomState::new();
+    (random.hash_one(0_u8), SharedSeed::from_u64(random.hash_one(1_u8)))
+});
 
 pub(super) fn hash_of(key: &[u8]) -> u64 {
-    HASHER.hash_one(key)
+    let (seed, shared_seed) = &*SEEDS;
+    let mut hasher = FoldHasher::with_seed(*seed, shared_seed);
+    key.hash(&mut hasher);
+    hasher.finish()
 }
 
 /// Frees most of the memory of a sparse table, and all that of an empty one.
