@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use engine::{ConnectionWaker, GroupId, NodeView, ProtocolContext, RequestError};
 use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
 use smallvec::SmallVec;
 
 use super::Server;
@@ -33,6 +34,10 @@ const KEYS_MAX: usize = 64;
 const SLOTS_MAX: usize = 4;
 /// An empty table keeps room for this many queues.
 const SPARE_QUEUES: usize = 512;
+/// The seed of [`Resource::Key`]. It is fixed, because the hashes set the order of acquisition.
+const KEY_SEED: u64 = 0;
+/// The seed for requests with a leaderless group, which gives them separate queues.
+const LEADERLESS_KEY_SEED: u64 = 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Resource {
@@ -88,6 +93,13 @@ pub(super) struct Queues {
     last_id: u64,
 }
 
+impl Queues {
+    fn entry(&mut self, resource: Resource) -> Entry<'_, Queue> {
+        let is_own = |queue: &Queue| queue.resource == resource;
+        self.by_resource.entry(resource.table_hash(), is_own, Queue::table_hash)
+    }
+}
+
 pub(super) type SharedQueues = Arc<Mutex<Queues>>;
 
 /// Whether this node knows a leader of the group, and is connected to it.
@@ -105,7 +117,7 @@ impl Server {
         waker: ConnectionWaker,
         unix_ms: u64,
     ) -> Permit {
-        let seed = u64::from(leaderless.is_some());
+        let seed = if leaderless.is_some() { LEADERLESS_KEY_SEED } else { KEY_SEED };
         let keys = keys.iter().take(KEYS_MAX).map(|key| Resource::Key(hash(seed, key)));
         let mut permit = Permit::new(&self.transaction_permits, keys.collect(), waker, unix_ms);
         permit.leaderless = leaderless;
@@ -163,8 +175,7 @@ impl Permit {
         }
         let rest = self.resources.iter().enumerate().skip(self.joined.saturating_sub(1));
         for (index, resource) in rest {
-            let is_own = |queue: &Queue| queue.resource == *resource;
-            let entry = queues.by_resource.entry(resource.table_hash(), is_own, Queue::table_hash);
+            let entry = queues.entry(*resource);
             let queue = &mut entry.or_insert_with(|| Queue::new(*resource)).into_mut().requests;
             if index == self.joined {
                 queue.push_back((self.id, self.waker.clone()));
@@ -203,10 +214,8 @@ impl Permit {
     fn shed_if_overloaded(&self, now_ms: u64) -> bool {
         let mut queues = lock(&self.queues);
         let Some(awaited) = self.resources[..self.joined].last() else { return false };
-        let is_own = |queue: &Queue| queue.resource == *awaited;
-        let Some(queue) = queues.by_resource.find_mut(awaited.table_hash(), is_own) else {
-            return false;
-        };
+        let Entry::Occupied(entry) = queues.entry(*awaited) else { return false };
+        let queue = entry.into_mut();
         let is_recent = |at_ms: u64| now_ms.abs_diff(at_ms) < OVERLOAD_MS;
         let is_overloaded = !is_recent(self.since_ms) || queue.dropped_ms.is_some_and(is_recent);
         if is_overloaded {
@@ -220,9 +229,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut queues = lock(&self.queues);
         for resource in &self.resources[..self.joined] {
-            let is_own = |queue: &Queue| queue.resource == *resource;
-            let found = queues.by_resource.find_entry(resource.table_hash(), is_own);
-            let Ok(mut entry) = found else { continue };
+            let Entry::Occupied(mut entry) = queues.entry(*resource) else { continue };
             let queue = &mut entry.get_mut().requests;
             if queue.len() == 1 {
                 debug_assert_eq!(queue[0].0, self.id, "it has joined this queue");
