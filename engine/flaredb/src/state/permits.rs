@@ -107,6 +107,11 @@ pub(crate) fn has_reachable_leader(view: &NodeView, group: GroupId) -> bool {
     view.leader(group).is_some_and(|leader| view.is_connected(leader))
 }
 
+/// Wakes the connection for its next call of [`Permit::has_client_left`]. A close does not wake it.
+pub(crate) fn schedule_check(context: &mut ProtocolContext<'_>) {
+    context.wake_after(context.wake_delay().unwrap_or(Duration::MAX).min(CHECK_INTERVAL));
+}
+
 impl Server {
     /// For a request that has a transaction of its own. Requests with a `leaderless` group have
     /// separate permits, so that they do not hold up those that can run.
@@ -195,18 +200,26 @@ impl Permit {
         &mut self,
         context: &mut ProtocolContext<'_>,
     ) -> Poll<Result<(), RequestError>> {
-        let waited = Duration::from_millis(context.unix_ms().abs_diff(self.since_ms));
-        let has_left = context.is_input_closed()
-            && waited >= CHECK_INTERVAL
-            && self.shed_if_overloaded(context.unix_ms());
+        let has_left = self.has_client_left(context);
         if !has_left && self.try_acquire() {
             return Poll::Ready(Ok(()));
-        } else if has_left || waited >= WAIT_MAX {
+        } else if has_left || self.age(context) >= WAIT_MAX {
             let can_run = self.leaderless.is_none_or(|it| has_reachable_leader(context.view(), it));
             return Poll::Ready(Err(if can_run { OVERLOADED } else { RequestError::NoLeader }));
         }
-        context.wake_after(context.wake_delay().unwrap_or(Duration::MAX).min(CHECK_INTERVAL));
+        schedule_check(context);
         Poll::Pending
+    }
+
+    /// Returns whether the request should be dropped with its client, unless it has begun.
+    pub(crate) fn has_client_left(&self, context: &ProtocolContext<'_>) -> bool {
+        context.is_input_closed()
+            && self.age(context) >= CHECK_INTERVAL
+            && self.shed_if_overloaded(context.unix_ms())
+    }
+
+    fn age(&self, context: &ProtocolContext<'_>) -> Duration {
+        Duration::from_millis(context.unix_ms().abs_diff(self.since_ms))
     }
 
     /// Decides whether to drop the request of a closed connection. That takes an overload, because

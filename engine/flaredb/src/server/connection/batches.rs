@@ -9,7 +9,7 @@ use engine::{GroupSpec, NodeView, Op, ProtocolContext, Ticket};
 use super::Connection;
 use crate::kv::hash;
 use crate::server::job::is_local_script;
-use crate::state::permits::Permit;
+use crate::state::permits::{OVERLOADED, Permit, schedule_check};
 use crate::state::sequencing::{Input, QueueId, Run, ScriptCost, ScriptUsage, Settled, Waiter};
 
 /// A connection whose own run has failed stays out of the queues for this long, in milliseconds.
@@ -24,6 +24,21 @@ struct SharedRun {
     /// Set while it waits for the permit.
     unsent: Option<Input>,
     waiter: Arc<Waiter>,
+}
+
+impl SharedRun {
+    /// Takes the result of a run that was sent. Until then, withdraws it if its client leaves.
+    fn poll_result(&self, context: &mut ProtocolContext<'_>) -> Option<Settled> {
+        let mut settled = self.waiter.take();
+        match (&mut settled, self.waiter.is_withdrawn()) {
+            // Without an outcome, the connection would run it alone.
+            (Some(settled), true) => _ = settled.outcome.get_or_insert(Err(OVERLOADED)),
+            (None, false) if self.permit.has_client_left(context) => self.waiter.withdraw(),
+            (None, false) => schedule_check(context),
+            (Some(_), false) | (None, true) => {}
+        }
+        settled
+    }
 }
 
 #[derive(Debug, Default)]
@@ -135,9 +150,10 @@ impl Connection {
     pub(super) fn poll_queue(&mut self, context: &mut ProtocolContext<'_>) {
         let Some(run) = &mut self.membership.run else { return };
         let settled = match run.unsent.is_some().then(|| run.permit.poll(context)) {
-            None => run.waiter.take(),
+            None => run.poll_result(context),
             Some(Poll::Pending) => None,
             Some(Poll::Ready(Ok(()))) => {
+                schedule_check(context);
                 let input = run.unsent.take().into_iter();
                 return input.for_each(|input| self.server.send_to_sequencer(self.shard, input));
             }

@@ -1,5 +1,6 @@
 //! Merges the members of a batch into one job, and divides its outcome.
 
+use std::collections::BTreeSet;
 use std::sync::Weak;
 
 use bytes::Bytes;
@@ -42,12 +43,28 @@ pub(super) enum Origin {
         core: usize,
         sequence: Sequence,
         key: Bytes,
+        /// Set by [`Header::Withdraw`].
+        is_withdrawn: bool,
     },
 }
 
 impl Member {
     fn is_local(&self) -> bool {
         matches!(self.origin, Origin::Connection(_))
+    }
+
+    /// Whether its client has left. Once true, it stays true.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        match &self.origin {
+            Origin::Connection(waiter) => Waiter::has_left(waiter),
+            Origin::Node { is_withdrawn, .. } => *is_withdrawn,
+        }
+    }
+
+    pub(super) fn note_withdrawals(&mut self, from: NodeId, sequences: &BTreeSet<Sequence>) {
+        if let Origin::Node { node, sequence, is_withdrawn, .. } = &mut self.origin {
+            *is_withdrawn |= *node == from && sequences.contains(sequence);
+        }
     }
 }
 
@@ -75,9 +92,13 @@ impl Sequencer {
         mut members: Vec<Member>,
         context: &mut ProtocolContext<'_>,
     ) {
-        members.retain(
-            |it| !matches!(&it.origin, Origin::Connection(waiter) if waiter.strong_count() == 0),
-        );
+        members.retain(|member| {
+            let is_withdrawn = member.is_withdrawn();
+            if is_withdrawn {
+                self.send_share(&member.origin, None, &ScriptUsage::default());
+            }
+            !is_withdrawn
+        });
         members.sort_by_key(Member::is_local);
         let (run, layout) = match &members[..] {
             [] => return self.queues.finish(id, 0, id.started, 0),
@@ -150,23 +171,28 @@ impl Sequencer {
             members.reverse();
         }
         for (Member { origin, .. }, share) in members.into_iter().zip(shares) {
-            match origin {
-                Origin::Connection(waiter) => self.settle(&waiter, share, scripts.clone()),
-                Origin::Node { node, core, sequence, .. } => {
-                    let (status, reply) = match share {
-                        Some(Ok(reply)) if scripts.cost == ScriptCost::Excessive => {
-                            (Status::Slow, reply)
-                        }
-                        Some(Ok(reply)) => (Status::Done, reply),
-                        Some(Err(_)) => (Status::Uncertain, Bytes::new()),
-                        None => (Status::Excluded, Bytes::new()),
-                    };
-                    let result =
-                        |status, reply| Header::Result { core, sequence, status }.encode(reply);
-                    if !self.server.send_to_node(node, result(status, &reply)) {
-                        // If the queue has room for this, the origin needs no timeout.
-                        self.server.send_to_node(node, result(Status::Uncertain, &[]));
+            self.send_share(&origin, share, &scripts);
+        }
+    }
+
+    /// Gives a member its outcome. `None` means that its run has had no effect.
+    fn send_share(&self, origin: &Origin, share: Option<Outcome>, scripts: &ScriptUsage) {
+        match *origin {
+            Origin::Connection(ref waiter) => self.settle(waiter, share, scripts.clone()),
+            Origin::Node { node, core, sequence, .. } => {
+                let (status, reply) = match share {
+                    Some(Ok(reply)) if scripts.cost == ScriptCost::Excessive => {
+                        (Status::Slow, reply)
                     }
+                    Some(Ok(reply)) => (Status::Done, reply),
+                    Some(Err(_)) => (Status::Uncertain, Bytes::new()),
+                    None => (Status::Excluded, Bytes::new()),
+                };
+                let result =
+                    |status, reply| Header::Result { core, sequence, status }.encode(reply);
+                if !self.server.send_to_node(node, result(status, &reply)) {
+                    // If the queue has room for this, the origin needs no timeout.
+                    self.server.send_to_node(node, result(Status::Uncertain, &[]));
                 }
             }
         }

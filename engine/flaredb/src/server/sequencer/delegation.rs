@@ -4,7 +4,7 @@
 //! unused. So if the result is lost, a [fence](crate::kv::resend) returns the run's reply or
 //! cancels the run, as for any forwarded write.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use crate::server::job::{FenceJob, Job, LOST, is_changed};
 use crate::state::sequencing::{Anchor, Header, Run, ScriptCost, ScriptUsage, Status, Waiter};
 use crate::state::sessions::Lease;
 
-/// The interval between checks for lost results, in microseconds.
+/// The interval between checks for lost results and withdrawn runs, in microseconds.
 const CHECK_INTERVAL: u64 = 100_000;
 /// How long a result may take once there is a sign that it is lost.
 const SUSPECT_TIMEOUT: u64 = 500_000;
@@ -33,6 +33,7 @@ struct Delegation {
     sent: u64,
     /// The messenger's generation when the run was sent.
     generation: u64,
+    is_withdrawal_sent: bool,
 }
 
 #[derive(Debug, Default)]
@@ -65,10 +66,10 @@ impl Sequencer {
             Header::Run { anchor, core, sequence, key: key.into(), shape: run.shape, replica_sets };
         let is_sent = self.server.send_to_node(node, header.encode(entry));
         if is_sent {
-            let waiter = waiter.clone();
-            self.delegations
-                .pending
-                .insert(sequence, Delegation { node, anchor, lease, waiter, sent, generation });
+            let (waiter, is_withdrawal_sent) = (waiter.clone(), false);
+            let delegation =
+                Delegation { node, anchor, lease, waiter, sent, generation, is_withdrawal_sent };
+            self.delegations.pending.insert(sequence, delegation);
         }
         is_sent
     }
@@ -102,7 +103,22 @@ impl Sequencer {
         self.settle(waiter, (!is_cancelled).then_some(outcome), ScriptUsage::default());
     }
 
-    /// Fences the runs whose results may be lost. Returns the microseconds until the next check.
+    /// Tells the other sequencers whose clients have left. If that is lost, they serve the runs.
+    fn send_withdrawals(&mut self) {
+        let mut by_queue = BTreeMap::<_, BTreeSet<_>>::new();
+        for (sequence, run) in &mut self.delegations.pending {
+            if !run.is_withdrawal_sent && Waiter::has_left(&run.waiter) {
+                run.is_withdrawal_sent = true;
+                by_queue.entry((run.node, run.anchor)).or_default().insert(*sequence);
+            }
+        }
+        for ((node, anchor), sequences) in by_queue {
+            self.server.send_to_node(node, Header::Withdraw { anchor, sequences }.encode(&[]));
+        }
+    }
+
+    /// Passes on withdrawals, and fences the runs whose results may be lost. Returns the
+    /// microseconds until the next check.
     pub(super) fn check_delegations(&mut self, context: &mut ProtocolContext<'_>) -> Option<u64> {
         let (now, view) = (context.unix_micros(), context.view());
         let elapsed = now.abs_diff(self.delegations.checked);
@@ -112,6 +128,7 @@ impl Sequencer {
             return Some(CHECK_INTERVAL - elapsed);
         }
         self.delegations.checked = now;
+        self.send_withdrawals();
         let (generation, table) = (self.server.messenger().generation(), self.server.slot_table());
         let lost = self.delegations.pending.iter().filter(|(_, it)| {
             // A connection may have broken and returned, or a frozen leader may have been replaced.

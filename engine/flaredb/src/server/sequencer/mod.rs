@@ -105,7 +105,8 @@ impl Sequencer {
             {
                 let (_, slots) = Envelope::of_entry(&payload).slots();
                 let run = Run { op: Op::Write(payload), slots, shape };
-                let origin = Origin::Node { node, core, sequence, key: key.into() };
+                let origin =
+                    Origin::Node { node, core, sequence, key: key.into(), is_withdrawn: false };
                 self.queues.push(
                     QueueId::Contended(anchor, replica_sets),
                     shape,
@@ -117,6 +118,9 @@ impl Sequencer {
                 self.end_delegation(sequence, status, payload, context)
             }
             Header::Hint(hint) => self.server.hints().apply(&hint, context.unix_ms()),
+            Header::Withdraw { sequences, .. } => {
+                self.queues.members_mut().for_each(|it| it.note_withdrawals(node, &sequences));
+            }
         }
     }
 
@@ -153,7 +157,7 @@ impl Sequencer {
     /// Starts the batches that are due, and sets the timer.
     fn advance(&mut self, context: &mut ProtocolContext<'_>) {
         let (now, checks) = (context.unix_micros(), self.server.supports_0_1_1(context.view()));
-        while let Some((id, members)) = self.queues.start(now, checks) {
+        while let Some((id, members)) = self.queues.start(now, checks, Member::is_withdrawn) {
             self.start_batch(id, members, context);
         }
         let check = self.check_delegations(context);

@@ -3,7 +3,7 @@
 //! While one batch of a queue is in flight, the next one fills. So the commands on a hot key share
 //! one round of locks. Times are in microseconds; this file reads no clock.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use crate::kv::batch::Shape;
 use crate::state::sequencing::QueueId;
@@ -26,7 +26,7 @@ pub(super) struct BatchId {
 #[derive(Debug)]
 struct Queue<M> {
     /// Oldest first.
-    waiting: VecDeque<(Shape, M)>,
+    waiting: Vec<(Shape, M)>,
     /// The sum of their shapes.
     shape: Shape,
     wait: Wait,
@@ -63,11 +63,23 @@ impl<M> Queue<M> {
         limit.saturating_sub(now.abs_diff(since))
     }
 
-    /// Takes the oldest member, and the next ones of its kind that fit: all scripts, or none.
-    fn take(&mut self, checks: bool) -> Vec<M> {
+    /// Takes the next member, and the following ones of its kind that fit: all scripts, or none.
+    /// Also takes all withdrawn members, which need no room.
+    ///
+    /// Behind a withdrawn member the newest goes next, because the older ones are about to give up
+    /// too. Those ahead of it have outwaited it, and keep their turn.
+    fn take(&mut self, checks: bool, is_withdrawn: impl Fn(&M) -> bool) -> Vec<M> {
         let (mut members, mut sum, mut is_full) = (Vec::new(), Shape::default(), false);
+        let mut waiting = std::mem::take(&mut self.waiting);
+        let ahead = waiting.iter().take_while(|(_, member)| !is_withdrawn(member)).count();
+        waiting[ahead..].reverse();
+        let (mut withdrawn, mut still_ahead) = (Vec::new(), 0);
         self.shape = Shape::default();
-        for (shape, member) in std::mem::take(&mut self.waiting) {
+        for (place, (shape, member)) in waiting.into_iter().enumerate() {
+            if place >= ahead && is_withdrawn(&member) {
+                withdrawn.push(member);
+                continue;
+            }
             let is_of_kind = shape.has_scripts() == sum.has_scripts();
             is_full |= is_of_kind && !(sum + shape).is_valid(checks);
             if members.is_empty() || is_of_kind && !is_full {
@@ -75,9 +87,12 @@ impl<M> Queue<M> {
                 members.push(member);
             } else {
                 self.shape = self.shape + shape;
-                self.waiting.push_back((shape, member));
+                self.waiting.push((shape, member));
+                still_ahead += usize::from(place < ahead);
             }
         }
+        self.waiting[still_ahead..].reverse();
+        members.append(&mut withdrawn);
         members
     }
 }
@@ -95,15 +110,24 @@ impl<M> Queues<M> {
     }
 
     pub(super) fn push(&mut self, id: QueueId, shape: Shape, member: M) {
-        let new =
-            || Queue { waiting: VecDeque::new(), shape: Shape::default(), wait: Wait::Nothing };
+        let new = || Queue { waiting: Vec::new(), shape: Shape::default(), wait: Wait::Nothing };
         let queue = self.queues.entry(id).or_insert_with(new);
         queue.shape = queue.shape + shape;
-        queue.waiting.push_back((shape, member));
+        queue.waiting.push((shape, member));
     }
 
-    /// Takes a batch that is due. Call [`Queues::finish`] when it has ended.
-    pub(super) fn start(&mut self, now: u64, checks: bool) -> Option<(BatchId, Vec<M>)> {
+    pub(super) fn members_mut(&mut self) -> impl Iterator<Item = &mut M> {
+        self.queues.values_mut().flat_map(|queue| &mut queue.waiting).map(|(_, member)| member)
+    }
+
+    /// Takes a batch that is due, followed by the withdrawn members of its queue, which must not
+    /// run. Call [`Queues::finish`] when it has ended.
+    pub(super) fn start(
+        &mut self,
+        now: u64,
+        checks: bool,
+        is_withdrawn: impl Fn(&M) -> bool,
+    ) -> Option<(BatchId, Vec<M>)> {
         self.queues
             .retain(|id, queue| !queue.waiting.is_empty() || queue.delay(*id, now, checks) > 0);
         let (id, queue) =
@@ -111,7 +135,7 @@ impl<M> Queues<M> {
         self.last_batch += 1;
         let batch = BatchId { queue: *id, number: self.last_batch, started: now };
         queue.wait = Wait::Batch(batch);
-        Some((batch, queue.take(checks)))
+        Some((batch, queue.take(checks, is_withdrawn)))
     }
 
     /// Ends a batch. The next one waits for as many new `members`, but at most for `limit`.
@@ -150,12 +174,12 @@ mod tests {
     fn with_batch_in_flight(id: QueueId) -> (Queues<u8>, BatchId) {
         let mut queues = Queues::new();
         queues.push(id, keys(1), 0);
-        let (batch, _) = queues.start(0, true).unwrap();
+        let (batch, _) = queues.start(0, true, |_| false).unwrap();
         (queues, batch)
     }
 
     fn start(queues: &mut Queues<u8>, now: u64) -> Vec<u8> {
-        queues.start(now, true).map(|(_, members)| members).unwrap_or_default()
+        queues.start(now, true, |_| false).map(|(_, members)| members).unwrap_or_default()
     }
 
     #[test]
@@ -191,13 +215,29 @@ mod tests {
     }
 
     #[test]
+    fn the_newest_members_overtake_only_those_behind_a_withdrawn_one() {
+        for (withdrawn, expected) in [
+            ([2, 4], [&[1, 7, 4, 2][..], &[3, 5], &[6]]),
+            ([4, 5], [&[1, 2, 5, 4][..], &[3, 6], &[7]]),
+        ] {
+            let mut queues = Queues::<u8>::new();
+            (1..=7).for_each(|member| queues.push(local(1), keys(1000), member));
+            for members in expected {
+                let (batch, taken) = queues.start(0, true, |it| withdrawn.contains(it)).unwrap();
+                assert_eq!(taken, members);
+                queues.finish(batch, 0, 0, 0);
+            }
+        }
+    }
+
+    #[test]
     fn scripts_and_commands_on_contended_keys_take_turns() {
         let id = QueueId::Contended(1.into(), None);
         let script = Shape::of(&Op::Write(ScriptCall::default().encode()), 1).unwrap();
         let (mut queues, batch) = with_batch_in_flight(id);
         (1..=4).for_each(|n| queues.push(id, if n % 2 == 1 { script } else { keys(1) }, n));
         queues.finish(batch, 0, 1, 0);
-        let (batch, members) = queues.start(1, true).unwrap();
+        let (batch, members) = queues.start(1, true, |_| false).unwrap();
         assert!(members == [1, 3] && start(&mut queues, 2).is_empty());
         queues.finish(batch, 0, 3, 0);
         assert_eq!(start(&mut queues, 3), [2, 4]);

@@ -4,6 +4,7 @@ mod hints;
 mod wire;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use bytes::Bytes;
@@ -77,11 +78,26 @@ pub(crate) enum ScriptCost {
 pub(crate) struct Waiter {
     waker: ConnectionWaker,
     settled: Mutex<Option<Settled>>,
+    is_withdrawn: AtomicBool,
 }
 
 impl Waiter {
     pub(crate) fn new(waker: ConnectionWaker) -> Self {
-        Self { waker, settled: Mutex::default() }
+        Self { waker, settled: Mutex::default(), is_withdrawn: AtomicBool::new(false) }
+    }
+
+    /// Asks that the run be dropped unless its batch has started. It is settled in either case.
+    pub(crate) fn withdraw(&self) {
+        self.is_withdrawn.store(true, Relaxed);
+    }
+
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.is_withdrawn.load(Relaxed)
+    }
+
+    /// Whether the connection has withdrawn its run, or no longer exists.
+    pub(crate) fn has_left(waiter: &Weak<Self>) -> bool {
+        waiter.upgrade().is_none_or(|waiter| waiter.is_withdrawn())
     }
 
     pub(crate) fn settle(&self, settled: Settled) {
@@ -143,7 +159,7 @@ impl Server {
     pub(super) fn receive_sequencing(&self, from: NodeId, message: &[u8]) -> Option<()> {
         let (header, payload) = Header::decode(message)?;
         let core = match header {
-            Header::Run { anchor, .. } => anchor.core(),
+            Header::Run { anchor, .. } | Header::Withdraw { anchor, .. } => anchor.core(),
             Header::Result { core, .. } => core,
             Header::Hint(_) => 0,
         };

@@ -1,6 +1,8 @@
 //! The node messages between sequencers: [`TAG`], a [`Header`] in the postcard format, and a
 //! payload. The order of variants and fields is a part of the format.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +30,12 @@ pub(crate) enum Header {
         status: Status,
     },
     Hint(Hint),
+    /// The sender's runs whose clients have left. Each still gets a result. Nodes before 0.1.3
+    /// ignore this message.
+    Withdraw {
+        anchor: Anchor,
+        sequences: BTreeSet<Sequence>,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +96,7 @@ mod tests {
                 Header::Hint(Hint { anchor, replaces: Some(6.into()), subjects }),
                 "080205010602000701ac02ff",
             ),
+            (Header::Withdraw { anchor, sequences: [sequence].into() }, "08030501090201ff"),
         ] {
             let bytes = header.encode(&[0xff]);
             assert_eq!(hex::encode(&bytes), expected);

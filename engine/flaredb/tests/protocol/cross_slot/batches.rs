@@ -9,6 +9,7 @@ use engine::{
 use flaredb::Sequencer;
 
 use super::blocking::{entries, replies};
+use super::permits::waits_while_closed;
 use super::resend::{LOST, send};
 use super::two_groups;
 use crate::common::{Client, Host, NODE, OTHER};
@@ -120,6 +121,28 @@ fn a_core_has_256_requests_for_one_slot_at_its_sequencer() {
     worker.call(&host, None);
     worker.step(&mut host);
     assert_eq!(queued + &replies(&mut host, &mut clients[256]), transferred(257));
+}
+
+#[test]
+fn a_queued_run_is_dropped_with_its_client_and_the_newest_goes_next() {
+    let (mut host, mut reader) = two_groups();
+    let (mut worker, [mut running]) = shared_batch(&mut host, [TRANSFER]);
+    let [mut half_closed, mut leaving, mut older, mut newest] =
+        [TRANSFER; 4].map(|run| worker.send(&mut host, run));
+    assert!(waits_while_closed(&mut host, &mut half_closed, 999));
+    assert!(waits_while_closed(&mut host, &mut leaving, 1));
+    assert!(waits_while_closed(&mut host, &mut running, 0));
+    worker.step(&mut host);
+    host.unix_ms += 10;
+    worker.call(&host, None);
+    worker.step(&mut host);
+    assert!(replies(&mut host, &mut leaving).contains("-OVERLOADED"));
+    for (client, count) in
+        [(&mut running, 2), (&mut half_closed, 3), (&mut newest, 4), (&mut older, 5)]
+    {
+        assert_eq!(replies(&mut host, client), transferred(count));
+    }
+    assert_eq!(reader.text(&mut host, "MGET foo bar"), "['5' '5']");
 }
 
 #[test]

@@ -14,8 +14,8 @@ fn occupy(host: &mut Host) -> [Client; 4] {
     [0, 1, 2, 3].map(|number| send(host, &format!("COPY {{bar}}{number} foo")))
 }
 
-/// Wakes a connection whose input is closed. Returns whether it still waits for its permit.
-fn waits_while_closed(host: &mut Host, client: &mut Client, elapsed_ms: u64) -> bool {
+/// Wakes a connection whose input is closed. Returns whether it still waits for a permit or batch.
+pub(super) fn waits_while_closed(host: &mut Host, client: &mut Client, elapsed_ms: u64) -> bool {
     host.unix_ms += elapsed_ms;
     let (output, closed, mut requests) = (&mut client.output, &mut false, Vec::new());
     let context = ProtocolContext::new(output, &mut requests, closed, &host.view, host.unix_ms);

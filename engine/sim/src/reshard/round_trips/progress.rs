@@ -195,3 +195,14 @@ fn ten_times_too_many_impatient_clients_leave_half_of_the_best_rate() {
         assert!(useful > useful_min && open as u64 <= clients * 5 / 4 && next < 2000.0);
     }
 }
+
+#[test]
+fn impatient_clients_that_fill_many_batches_leave_half_of_the_best_rate() {
+    const TIMEOUT: Nanos = 1500 * NANOS_PER_MS;
+    // Sixteen fill a batch, so they queue at the anchor long before a core runs out of permits.
+    let command = format!("MSET{};", String::from_iter((0..128).map(|key| format!(" k{key} 1"))));
+    let (best, _) = Deployment::start(3).overload(&command, 32, TIMEOUT);
+    // The best count covers three timeouts, so these are three times too many clients.
+    let (useful, _) = Deployment::start(3).overload(&command, best, TIMEOUT);
+    assert!(useful > best / 2, "{useful} useful replies, and {best} at best");
+}
