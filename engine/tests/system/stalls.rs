@@ -7,11 +7,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
-use engine::{ApplyBatch, Client, Engine, EngineConfig, Event, GroupId, Pending, StateMachine};
+use engine::{
+    ApplyBatch, Client, Engine, EngineConfig, Event, GroupId, Pending, StateMachine, TaskHandle,
+};
 use test_support::certs::Authority;
 use test_support::wait::wait_for;
 
-use crate::cluster::Topology;
+use crate::cluster::{Topology, start_counting};
 use crate::tls::node_files;
 
 /// Each node leads one on each of its two shards.
@@ -190,4 +192,37 @@ fn a_group_is_served_between_the_slow_requests_of_its_neighbour() {
             assert!(order.eq(before..before + SLOW));
         }
     });
+}
+
+#[test]
+fn a_shard_with_long_turns_receives_more_per_turn() {
+    const INITIAL_RECEIVE_BYTES: u64 = 64 << 10;
+    let topology = Topology::new(2, 1);
+    let start = |node| start_counting(EngineConfig { shards: 1, ..topology.config(node) }).unwrap();
+    let [sender, receiver] = [1, 2].map(start);
+    let peak = Arc::new(AtomicU64::new(0));
+    let task_peak = Arc::clone(&peak);
+    // The task makes each turn long. On the shard's thread, it sees both counters at one instant.
+    let task = receiver.spawn_on(0, move |shard| async move {
+        let metrics = &shard.view().shards()[0];
+        let sample = || {
+            let peers = metrics.peers().all();
+            let bytes: u64 = peers.iter().map(|(_, peer)| peer.bytes_received.read()).sum();
+            (bytes, metrics.loop_iterations().read())
+        };
+        loop {
+            let (bytes_before, turns_before) = sample();
+            thread::sleep(Duration::from_millis(2));
+            futures_lite::future::yield_now().await;
+            let (bytes, turns) = sample();
+            task_peak.fetch_max((bytes - bytes_before) / (turns - turns_before).max(1), Relaxed);
+        }
+    });
+    let task: TaskHandle<()> = task.unwrap();
+    // On a busy machine, flow control can keep the input of many turns small.
+    wait_for("a turn that receives well over the initial size", || {
+        let write = sender.client().forwarding().write(GroupId(1), vec![0; 1 << 20]);
+        write.wait().is_ok() && peak.load(Relaxed) > INITIAL_RECEIVE_BYTES * 3 / 2
+    });
+    task.cancel();
 }
