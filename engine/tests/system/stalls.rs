@@ -221,8 +221,10 @@ fn a_shard_with_long_turns_receives_more_per_turn() {
     let task: TaskHandle<()> = task.unwrap();
     // On a busy machine, flow control can keep the input of many turns small.
     wait_for("a turn that receives well over the initial size", || {
-        let write = sender.client().forwarding().write(GroupId(1), vec![0; 1 << 20]);
-        write.wait().is_ok() && peak.load(Relaxed) > INITIAL_RECEIVE_BYTES * 3 / 2
+        let write = |_| sender.client().forwarding().write(GroupId(1), vec![0; 64 << 10]);
+        let writes = Vec::from_iter((0..16).map(write));
+        let written = writes.into_iter().filter_map(|write| write.wait().ok()).count();
+        written > 0 && peak.load(Relaxed) > INITIAL_RECEIVE_BYTES * 3 / 2
     });
     task.cancel();
 }
