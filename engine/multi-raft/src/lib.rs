@@ -71,6 +71,7 @@ mod busy;
 mod covered;
 mod crowded;
 mod done;
+mod elections;
 mod error;
 mod inputs;
 mod lifecycle;

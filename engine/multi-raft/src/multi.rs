@@ -9,6 +9,7 @@ use raft_core::{
 
 use crate::busy::BusyNodes;
 use crate::covered::{Coalescer, SetRole, prepare_input};
+use crate::elections::{DeferredElections, Election, ElectionBudget};
 use crate::error::{CreateError, InputError, UnknownGroup};
 use crate::outbox::Outbox;
 use crate::ready::{GroupSink, MultiReady};
@@ -17,8 +18,6 @@ use crate::router::Router;
 use crate::timers::{NEVER, Timers};
 use crate::tombstones::Tombstones;
 
-/// The number of deferred elections that are rescheduled for the same tick.
-const ELECTIONS_SPREAD: u64 = 64;
 /// The slot vector grows by its length divided by this, and by at least this many slots.
 const SLOTS_SPARE: usize = 16;
 /// The capacity that a list of slots to visit keeps after a poll.
@@ -36,8 +35,7 @@ pub(crate) struct Slot<S: Storage> {
     pub(crate) version: SlotVersion,
     /// Stopped by the host. A replica that stopped itself tracks that internally.
     pub(crate) stopped: bool,
-    /// Counted in [`MultiRaft::electing`].
-    electing: bool,
+    pub(crate) election: Election,
     /// Listed for the next poll.
     is_dirty: bool,
     /// `None` from the replica's destruction until the slot is reused.
@@ -65,7 +63,8 @@ pub struct MultiRaft<S: Storage> {
     pub(crate) receipts: Receipts,
     pub(crate) outbox: Outbox,
     /// The number of elections in flight.
-    electing: u64,
+    pub(crate) electing: u64,
+    pub(crate) deferred_elections: DeferredElections,
     /// The timers that have recently expired in excess of the rate that counts as crowded.
     pub(crate) excess_timers: u64,
     /// Many groups were awake during the last ticks.
@@ -99,6 +98,7 @@ impl<S: Storage> MultiRaft<S> {
             receipts: Receipts::default(),
             outbox: Outbox::default(),
             electing: 0,
+            deferred_elections: DeferredElections::default(),
             excess_timers: 0,
             is_crowded: false,
             disk_progress: Tick(0),
@@ -161,15 +161,15 @@ impl<S: Storage> MultiRaft<S> {
             // often.
             self.slots.reserve_exact((self.slots.len() / SLOTS_SPARE).max(SLOTS_SPARE));
         }
-        let (core, role) = (Some(core), SetRole::None);
-        let (stopped, electing, is_dirty, version, scheduled) = (false, false, false, 0, NEVER);
+        let (core, role, election) = (Some(core), SetRole::None, Election::None);
+        let (stopped, is_dirty, version, scheduled) = (false, false, 0, NEVER);
         self.slots.push(Slot {
             group,
             scheduled,
             role,
             version,
             stopped,
-            electing,
+            election,
             is_dirty,
             core,
         });
@@ -197,44 +197,36 @@ impl<S: Storage> MultiRaft<S> {
         let (ticks, touched) = (now.0.saturating_sub(self.now.0), self.touched);
         self.now = self.now.max(now);
         self.busy.expire(self.now);
-        let budget = self.coalescer.as_ref().map_or(u64::MAX, |c| c.election_budget(self.electing));
-        // Groups with and without a connected quorum are counted separately, so that those without
-        // one cannot starve the others.
-        let mut elections = [0, 0];
+        let mut budget = self.election_budget();
+        if !self.deferred_elections.is_empty() && ticks > 0 {
+            self.resume_elections(&mut budget);
+        }
         while let Some(slot) = self.timers.pop_expired(self.now) {
             self.prefetch_next_expired();
             self.slots[slot as usize].scheduled = NEVER;
-            let Slot { group, core: Some(core), .. } = &mut self.slots[slot as usize] else {
-                continue;
-            };
-            core.note_disk_progress(self.disk_progress);
-            // A retry already counts as in flight and uses no budget. Otherwise groups without a
-            // quorum would use it up forever.
-            if core.election_due(self.now) && !core.is_electing() {
-                let lacks_quorum = self
-                    .coalescer
-                    .as_ref()
-                    .is_some_and(|c| !c.is_quorum_up(self.node, *group, core.conf()));
-                let started = &mut elections[usize::from(lacks_quorum)];
-                *started += 1;
-                if *started > budget {
-                    // Spread the deferred elections over the following ticks.
-                    let at = Tick(self.now.0 + 1 + (*started - budget) / ELECTIONS_SPREAD);
-                    core.defer_election(at);
-                    self.timers.schedule(slot, Some(at));
-                    continue;
-                }
-            }
-            self.touch_slot(slot, |_| ());
+            self.fire_timers(slot, &mut budget);
         }
         self.count_expired(self.touched - touched, ticks);
         self.advance_coalescer();
+    }
+
+    /// Runs the expired timers of a slot, unless they would start an election beyond the budget.
+    #[inline(always)]
+    pub(crate) fn fire_timers(&mut self, slot: u32, budget: &mut ElectionBudget) {
+        let Some(core) = &mut self.slots[slot as usize].core else { return };
+        core.note_disk_progress(self.disk_progress);
+        if !core.election_due(self.now) || self.admit_election(slot, budget) {
+            self.touch_slot(slot, |_| ());
+        }
     }
 
     /// Returns the tick at which to call [`MultiRaft::advance_to`] next, or `None` if no timer is
     /// set. It may be early, but is never late.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Tick> {
+        if !self.deferred_elections.is_empty() {
+            return Some(Tick(self.now.0 + 1));
+        }
         let nodes = self.coalescer.as_ref().and_then(|c| c.next_deadline(self.now));
         self.timers.next().into_iter().chain(nodes).min()
     }
@@ -405,7 +397,7 @@ impl<S: Storage> MultiRaft<S> {
         has_ready: impl FnOnce(&RaftCore<S>, &R) -> bool,
     ) -> Option<R> {
         self.touched += 1;
-        let Slot { group, core, stopped, role, scheduled, electing, is_dirty, .. } =
+        let Slot { group, core, stopped, role, scheduled, election, is_dirty, .. } =
             &mut self.slots[slot as usize];
         let core = core.as_mut().filter(|_| !*stopped)?;
         if *role != SetRole::None {
@@ -415,7 +407,7 @@ impl<S: Storage> MultiRaft<S> {
         core.handle_time(self.now);
         let result = act(core);
         let is_steady = role.fits(core)
-            && *electing == core.is_electing()
+            && election.is_some() == core.is_electing()
             && core.next_deadline().unwrap_or(NEVER) >= *scheduled;
         if !is_steady {
             self.settle(slot);
@@ -432,14 +424,15 @@ impl<S: Storage> MultiRaft<S> {
         if self.slots[slot as usize].role != SetRole::None {
             self.check_set_role(slot);
         }
-        let Slot { core: Some(core), electing, stopped, scheduled, .. } =
+        let Slot { core: Some(core), election, stopped, scheduled, .. } =
             &mut self.slots[slot as usize]
         else {
             return;
         };
-        let now = core.is_electing() && !*stopped;
-        if now != std::mem::replace(electing, now) {
-            self.electing = if now { self.electing + 1 } else { self.electing - 1 };
+        let is_electing = core.is_electing() && !*stopped;
+        if is_electing != election.is_some() {
+            let state = if is_electing { Election::InFlight } else { Election::None };
+            election.set(state, &mut self.electing);
         }
         self.timers.schedule(slot, core.next_deadline());
         *scheduled = core.next_deadline().unwrap_or(NEVER).min(*scheduled);

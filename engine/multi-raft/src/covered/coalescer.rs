@@ -3,7 +3,7 @@
 use raft_core::{ConfState, GroupId, NodeId, NodeMessage, Reach, Seen, Tick};
 
 use super::peer::Peer;
-use super::{BeatConfig, ELECTIONS_SHARE, PEERS_MAX};
+use super::{BeatConfig, PEERS_MAX};
 use crate::ready::MultiReady;
 
 /// A shard's state for coalesced heartbeats.
@@ -62,10 +62,8 @@ impl Coalescer {
         self.peers.iter().any(Peer::wants_beats)
     }
 
-    /// How many elections may start in this tick, given the number in flight.
-    pub(crate) fn election_budget(&self, in_flight: u64) -> u64 {
-        let max = self.config.elections_max;
-        max.saturating_sub(in_flight).max(max / ELECTIONS_SHARE).max(1)
+    pub(crate) fn elections_max(&self) -> u64 {
+        self.config.elections_max
     }
 
     pub(crate) fn next_deadline(&self, now: Tick) -> Option<Tick> {

@@ -32,8 +32,6 @@ use peer::Peer;
 const PEERS_MAX: usize = 1024;
 /// The multiplier that hashes a group and a node into an election rank.
 const RANK_MULTIPLIER: u64 = 0xD6E8_FEB8_6659_FD93;
-/// Every tick may start at least `elections_max` divided by this many elections.
-const ELECTIONS_SHARE: u64 = 32;
 /// The minimum number of leaders unquiesced per tick for a peer that has returned.
 const WAKE_RATE_MIN: usize = 64;
 
@@ -81,7 +79,7 @@ pub struct BeatConfig {
     pub patience_ticks: u64,
     /// Soft limit on concurrent elections, so that they complete when all groups need one at once.
     /// A few start on every tick regardless, so that groups unable to elect a leader do not block
-    /// the others.
+    /// the others. The retry of an election that has timed out is limited in the same way.
     pub elections_max: u64,
 }
 

@@ -9,5 +9,6 @@ mod covered_ends;
 mod groups;
 mod lifecycle;
 mod members;
+mod overload;
 mod random;
 mod simple;
