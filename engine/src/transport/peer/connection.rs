@@ -15,6 +15,7 @@ use net::{
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
 
 use super::paths::Inquiry;
+use super::receive_size::ReceiveSize;
 use super::recent_appends::RecentAppends;
 use crate::api::view::NodeSpec;
 use crate::telemetry::metrics::{PeerMetrics, ShardMetrics};
@@ -60,6 +61,7 @@ pub(super) struct PeerConnection {
     pub(super) backoff: Backoff,
     pub(super) scheduler: Scheduler,
     pub(super) inbox: Inbox,
+    pub(super) receive_size: ReceiveSize,
     /// The latest unsent coalesced heartbeat and reply. They are sent before Raft messages.
     pub(super) beat: Option<Beat>,
     pub(super) beat_reply: Option<BeatReply>,
@@ -123,6 +125,7 @@ impl PeerConnection {
             backoff: Backoff::new(own.0 << 32 | peer.node().0 << 16 | u64::from(number)),
             scheduler: Scheduler::new(outbox),
             inbox: Inbox::new(),
+            receive_size: ReceiveSize::INITIAL,
             beat: None,
             beat_reply: None,
             recent_appends: RecentAppends::default(),
@@ -222,7 +225,7 @@ impl PeerConnection {
         if hello.features & FEATURE_FLOW_CONTROL != 0 {
             self.scheduler.enable_flow_control(uptime);
         }
-        self.inbox = Inbox::new();
+        (self.inbox, self.receive_size) = (Inbox::new(), ReceiveSize::INITIAL);
         (self.beat, self.beat_reply) = (None, None);
         (self.features, self.hello) = (hello.features, Some(*hello));
         (self.asking, self.unheard_since, self.grace) = (false, None, Duration::ZERO);

@@ -1,6 +1,5 @@
 //! Opens peer connections, and adapts their set to the shard count in a peer's hello.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,14 +13,13 @@ use net::{
 use raft_core::NodeId;
 
 use super::connection::{PeerConnection, State};
+use super::receive_size::ReceiveSize;
 use super::{PeerConnections, PeerEvent};
 use crate::api::view::NodeView;
 use crate::telemetry::metrics::ShardMetrics;
 
 /// The connect timeout.
 const DIAL_WAIT: Duration = Duration::from_secs(1);
-/// Bytes per receive. Most frames then arrive whole, and need not be copied together.
-const RECV_BYTES: NonZeroU32 = NonZeroU32::new(64 << 10).unwrap();
 
 /// The reason a peer's hello was rejected.
 #[derive(Debug, thiserror::Error)]
@@ -196,7 +194,7 @@ impl PeerConnections {
         Ok(connection.peer)
     }
 
-    /// Processes received bytes. Then take the messages with [`PeerConnections::next_message`].
+    /// Processes received bytes. Then take the messages with [`PeerConnections::take_messages`].
     pub(crate) fn received(
         &mut self,
         id: SocketId,
@@ -233,6 +231,9 @@ impl PeerConnections {
             event = PeerEvent::Up(connection.peer);
         }
         if !input.is_empty() {
+            if connection.receive_size.adapt(input.len()) {
+                sockets.set_recv_bytes(id, connection.receive_size.get());
+            }
             connection.inbox.feed_from(input);
             if matches!(event, PeerEvent::None) {
                 event = PeerEvent::Messages(connection.peer);
@@ -258,7 +259,7 @@ impl PeerConnections {
         if let Some(old) = self.connections[place].socket().filter(|old| *old != socket) {
             sockets.close(old, false);
         }
-        sockets.set_recv_bytes(socket, RECV_BYTES);
+        sockets.set_recv_bytes(socket, ReceiveSize::INITIAL.get());
         self.connections[place].cancel_inquiry(sockets);
         self.connections[place].up(socket, hello, is_relayed, now - self.started);
         self.connections[place].metrics.up.set(self.is_up(hello.node).into());

@@ -1,7 +1,7 @@
 //! The peer connections of a shard: one to each shard of another node with which it can share a
 //! group. With equal shard counts, that is only the same shard.
 //!
-//! The node with the lower ID dials. The messages of a turn are sent as one frame per peer. While a
+//! The node with the lower ID dials. The messages of a turn are sent together to each peer. While a
 //! connection is down, its messages are dropped (Raft retransmits) and it is redialed with backoff.
 //! See [`NodeView::set_peer_addrs`](crate::NodeView::set_peer_addrs) for peers that have moved.
 
@@ -9,6 +9,7 @@ mod connection;
 mod establish;
 pub(crate) mod handshake;
 mod paths;
+mod receive_size;
 mod recent_appends;
 pub(crate) mod relay;
 
