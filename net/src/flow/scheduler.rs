@@ -280,13 +280,16 @@ impl Scheduler {
 
     #[inline(never)]
     fn flush_queues(&mut self, now: Duration, out: &mut Vec<u8>) {
+        // Heartbeats of many groups can cause the delay that shrinks the window. Those groups
+        // quiesce only once their entries have arrived, so these get at least as many bytes.
+        let shares = [self.urgent_outbox.bytes() as u64, 0];
         self.urgent_outbox.seal_into(out);
         // An empty outbox keeps its buffer for the next turn.
         if !self.outbox.is_empty() {
             self.outbox.seal_into(self.queues[Class::Entries as usize].tail());
         }
         match self.has_flow_control {
-            true => (0..WINDOWS).for_each(|number| self.fill_window(number, now, out)),
+            true => (0..WINDOWS).for_each(|n| self.fill_window(n, shares[n], now, out)),
             false => self.queues.iter_mut().for_each(|queue| queue.take_all(out)),
         }
         let used = self.queues.iter().enumerate().filter(|(_, queue)| !queue.is_empty());
@@ -297,14 +300,17 @@ impl Scheduler {
         }
     }
 
-    /// Serves the two queues of a window in turn, and probes after each quantum.
-    fn fill_window(&mut self, number: usize, now: Duration, out: &mut Vec<u8>) {
+    /// Serves the two queues of a window in turn, and probes after each quantum. The whole quanta
+    /// in `share` bytes are sent even beyond the limit.
+    fn fill_window(&mut self, number: usize, share: u64, now: Duration, out: &mut Vec<u8>) {
         self.windows[number].restart_if_idle(now);
+        let share_end = self.windows[number].sent() + share;
         loop {
             let has_frames = self.has_frames_for(number);
             let window = &mut self.windows[number];
             probe_if_due(window, number, || now, out);
-            if !has_frames || window.room() == 0 {
+            let is_within_share = window.sent() + quantum(window) <= share_end;
+            if !has_frames || window.room() == 0 && !is_within_share {
                 return;
             }
             let stream = 2 * number + self.turns[number];

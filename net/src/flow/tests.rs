@@ -145,6 +145,25 @@ fn append_of(bytes: usize) -> Message {
 }
 
 #[test]
+fn a_flood_of_urgent_messages_takes_as_many_bytes_of_entries_along() {
+    let mut scheduler = Scheduler::new(OutboxLimits::default());
+    scheduler.enable_flow_control(Duration::ZERO);
+    (0..10_000).for_each(|group| assert!(scheduler.push(GroupId(group), &append_of(100))));
+    // This fills the window, and no acknowledgement follows.
+    scheduler.flush(|| MS, &mut Vec::new());
+    let mut flush_with = |urgent: u64| {
+        let (before, mut out) = (scheduler.queued_bytes(Class::Entries), Vec::new());
+        let message = Message::TimeoutNow(TimeoutNow { term: Term(1) });
+        (0..urgent).for_each(|group| assert!(scheduler.push(GroupId(group), &message)));
+        scheduler.flush(|| MS, &mut out);
+        100 * (before - scheduler.queued_bytes(Class::Entries)) / out.len()
+    };
+    assert_eq!(flush_with(100), 0);
+    let percent = flush_with(25_000);
+    assert!((40..=55).contains(&percent), "entries have {percent}% of the bytes");
+}
+
+#[test]
 fn waiting_raft_messages_share_one_budget() {
     let mut scheduler = Scheduler::new(OutboxLimits { bytes_max: 1_000_000, reserve_bytes: 1000 });
     scheduler.enable_flow_control(Duration::ZERO);
