@@ -165,6 +165,10 @@ impl Outbox {
         self.update_unchecked_end();
     }
 
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.bytes.shrink_to_fit();
+    }
+
     fn seal_frame(&mut self) {
         if self.frame_records > 0 {
             let frame = &mut self.bytes[self.frame_start..];

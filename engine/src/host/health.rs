@@ -36,6 +36,17 @@ impl Host {
         }
         self.with_shard(|shard, io| shard.react_to_disk_health(io));
         self.peers.check_paths(self.shard.monitor(), &self.view, &mut self.sockets);
+        self.free_buffers_if_idle();
+    }
+
+    /// Buffers keep the size of their largest burst, such as the first elections of all groups.
+    fn free_buffers_if_idle(&mut self) {
+        let output = (self.metrics.messages_sent.read(), self.metrics.client_bytes_out.read());
+        if std::mem::replace(&mut self.work.output_at_last_check, output) == output {
+            self.shard.shrink_to_fit();
+            self.peers.shrink_to_fit();
+            self.sockets.shrink_to_fit();
+        }
     }
 
     /// Starts timing the pending WAL writes. The work since `began` was not time of the disk.

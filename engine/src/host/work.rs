@@ -38,6 +38,8 @@ pub(super) struct Work {
     pub(super) next_client_shard: usize,
     /// A full mesh queue refused the node list; it is sent again in the next turn.
     pub(super) resend_nodes: bool,
+    /// The Raft messages and the bytes for clients that had been sent at the last health check.
+    pub(super) output_at_last_check: (u64, u64),
     pub(super) client_listeners: Vec<(SocketId, Service)>,
     /// When to send the next keepalive to the senders of snapshots being restored.
     pub(super) remind_at: Option<Instant>,
@@ -65,6 +67,7 @@ impl Work {
             arrived: VecDeque::new(),
             next_client_shard: 0,
             resend_nodes: false,
+            output_at_last_check: (0, 0),
             client_listeners: Vec::new(),
             remind_at: None,
             scrubber: None,

@@ -65,6 +65,12 @@ impl<S: Storage> Shard<S> {
             || self.next_forwarding().is_some_and(|at| at <= self.now)
     }
 
+    /// Frees the lists that turns reuse. Call it between turns.
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.ready = None;
+        self.leases.shrink_to_fit();
+    }
+
     /// Whether the latest slice is spent, so that the host should send the output now.
     pub(crate) fn is_overdue(&self) -> bool {
         self.slice.is_spent()

@@ -39,6 +39,11 @@ impl FrameQueue {
         &mut self.back
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.front.shrink_to_fit();
+        self.back.shrink_to_fit();
+    }
+
     /// Moves all frames to `out`, if possible by swapping the buffers. None may be sent in part.
     #[inline]
     pub(super) fn take_all(&mut self, out: &mut Vec<u8>) {

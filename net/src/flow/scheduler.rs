@@ -114,6 +114,15 @@ impl Scheduler {
         *self = Self::new(self.limits);
     }
 
+    /// Frees the buffers that earlier output has grown, unless some is still queued.
+    pub fn shrink_to_fit(&mut self) {
+        if self.is_empty() {
+            self.outbox.shrink_to_fit();
+            self.urgent_outbox.shrink_to_fit();
+            self.queues.iter_mut().for_each(FrameQueue::shrink_to_fit);
+        }
+    }
+
     /// Turns flow control on for a new connection, and measures its path before any queue forms.
     pub fn enable_flow_control(&mut self, now: Duration) {
         self.has_flow_control = true;

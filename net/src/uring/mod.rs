@@ -366,6 +366,11 @@ impl Sockets {
         true
     }
 
+    /// Frees the spare buffers, which a burst may have grown to several MiB.
+    pub fn shrink_to_fit(&mut self) {
+        self.buffers = Buffers::default();
+    }
+
     /// Returns the number of submitted operations that have not completed.
     #[must_use]
     pub fn in_flight(&self) -> usize {

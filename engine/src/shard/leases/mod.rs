@@ -64,6 +64,10 @@ impl Leases {
         super::earliest([self.next_renewal, self.promises.next_expiry()])
     }
 
+    pub(super) fn shrink_to_fit(&mut self) {
+        self.inbox.shrink_to_fit();
+    }
+
     /// Returns the shard of `node` that holds `group`, if it is connected and uses leases.
     fn peer_for(&self, node: NodeId, group: GroupId) -> Option<PeerShard> {
         let mut peers = self.peers.iter().filter(|(_, support)| **support == Support::Enabled);

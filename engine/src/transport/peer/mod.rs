@@ -370,6 +370,11 @@ impl PeerConnections {
         }
     }
 
+    /// Frees the buffers of the connections that have no queued output.
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.connections.iter_mut().for_each(|connection| connection.scheduler.shrink_to_fit());
+    }
+
     /// Whether output may have been waiting for room at the last [`PeerConnections::flush`].
     pub(crate) fn is_congested(&self) -> bool {
         self.is_congested

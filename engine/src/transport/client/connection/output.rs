@@ -63,7 +63,8 @@ mod tests {
     use std::os::unix::net::UnixStream;
     use std::sync::Arc;
 
-    use net::SocketLimits;
+    use bytes::BytesMut;
+    use net::{SocketLimits, Sockets};
 
     use super::*;
     use crate::api::limits::Limits;
