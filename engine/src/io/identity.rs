@@ -139,8 +139,12 @@ pub fn key_groups_of(data: &Path) -> Option<u32> {
 
 /// Checks the number of key groups against the stored one. If there is none, stores it once it
 /// `is_agreed`.
-pub(crate) fn keep_key_groups(config: &EngineConfig, is_agreed: bool) -> Result<(), StartError> {
-    let (path, expected) = (config.data.clone(), config.key_groups);
+pub(crate) fn keep_key_groups(
+    data: &Path,
+    expected: u32,
+    is_agreed: bool,
+) -> Result<(), StartError> {
+    let path = data.to_owned();
     match key_groups_of(&path).unwrap_or(0) {
         0 if !is_agreed => Ok(()),
         0 if expected > 0 => {
@@ -261,13 +265,15 @@ pub(crate) fn open(
                 let path = config.data.clone();
                 return Err(StartError::Foreign { path, found, expected: record.owner() });
             };
-            keep_key_groups(config, !state.is_new())?;
+            keep_key_groups(&config.data, config.key_groups, !state.is_new())?;
             layout::change(config, before.clone())?;
             record.store = before.store;
             latest = latest.max(before.incarnation);
         }
         // This comes first, because the `NODE` file marks the directory as initialized.
-        Err(e) if e.kind() == io::ErrorKind::NotFound => keep_key_groups(config, !state.is_new())?,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => {
+            keep_key_groups(&config.data, config.key_groups, !state.is_new())?
+        }
         Err(e) => return Err(failed(e)),
     }
     record.incarnation = net::next_incarnation(clock, latest, random_id().map_err(failed)? as u32);

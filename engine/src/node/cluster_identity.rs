@@ -31,7 +31,7 @@ pub(super) fn open(
 
 /// Starts the thread that finds the cluster UUID. The shards must be running.
 pub(super) fn start_agent(
-    config: Arc<EngineConfig>,
+    config: &EngineConfig,
     (cluster_identity, repairs): (ClusterIdentity, bool),
     tls: Option<Tls>,
     view: Arc<NodeView>,
@@ -42,11 +42,13 @@ pub(super) fn start_agent(
         let listed = nodes.iter().find(|spec| spec.id == node);
         listed.map(|spec| listing.addrs_of(node, spec.peer_addr)).unwrap_or_default()
     };
+    // The thread must not keep the configuration, which lists every group.
+    let (data, key_groups) = (config.data.clone(), config.key_groups);
     let store = move |state: &IdentityState| {
         if !state.is_new() {
-            identity::keep_key_groups(&config, true).map_err(io::Error::other)?;
+            identity::keep_key_groups(&data, key_groups, true).map_err(io::Error::other)?;
         }
-        cluster::store(&config.data, state)?;
+        cluster::store(&data, state)?;
         publish(state, &view);
         Ok(())
     };
