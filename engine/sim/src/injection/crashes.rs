@@ -21,7 +21,7 @@ impl Cluster {
         self.trace.note(self.now, &[6, node as u64], || {
             format!("node {} {}", node + 1, if silent { "loses power" } else { "is killed" })
         });
-        self.note_stopped_children(node);
+        self.note_stopped_replicas(node);
         self.plan.places(node).for_each(|place| self.kill_shard(place));
         self.stop_server(node);
         self.splits.note_crash(node);

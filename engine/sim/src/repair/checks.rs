@@ -47,12 +47,9 @@ impl Repair {
 }
 
 impl Cluster {
-    /// Call it before a crash. A node that notices a loss also stops the children that it has
-    /// reserved since its start, and they stay stopped in its next run.
-    pub(crate) fn note_stopped_children(&mut self, node: usize) {
-        if !self.plan.has_splits {
-            return;
-        }
+    /// Call it before a crash. A node that notices a loss also stops the replicas that it has
+    /// created since its start, and they stay stopped in its next run.
+    pub(crate) fn note_stopped_replicas(&mut self, node: usize) {
         for group in self.groups().into_iter().chain(self.splits.pending_children()) {
             let host = self.nodes[self.plan.place_of(node, group)].host.as_ref();
             if self.repair.may_stop(node, group)

@@ -101,3 +101,12 @@ fn a_cut_does_not_omit_the_silent_child_of_a_split() {
         assert_eq!(crate::splits::scenario().run(seed).report.failure, None, "seed {seed}");
     }
 }
+
+/// A node joined a group before it noticed its rollback, stopped that replica, and restarted.
+#[test]
+fn a_replica_that_a_rollback_has_stopped_stays_stopped_after_a_restart() {
+    let options = Options { leases: true, ..Options::default() };
+    let mut scenario = Scenario::from(options).with_transactions(true).with_repair(true);
+    scenario.scripts = true;
+    assert_eq!(scenario.run(1946).report.failure, None);
+}
