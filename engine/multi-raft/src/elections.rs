@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use raft_core::{Storage, Tick};
+use raft_core::{Role, Storage, Tick};
 
 use crate::multi::{MultiRaft, Slot};
 
-/// Every tick may start at least `elections_max` divided by this many elections.
+/// Each advance of the clock may start at least this fraction of `elections_max`, of each kind.
 const ELECTIONS_SHARE: u64 = 32;
 
 /// A group's part in the count of elections in flight.
@@ -77,11 +77,19 @@ impl ElectionBudget {
     }
 }
 
+/// The state of a replica when its election was deferred.
+#[derive(Clone, Copy, Debug)]
+struct Deferral {
+    kind: Kind,
+    role: Role,
+    /// The tick to which the election timer was moved.
+    timer: Tick,
+}
+
 /// The slots whose elections wait for the budget.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredElections {
-    /// Each slot's kind, and the tick to which its election timer was moved.
-    slots: BTreeMap<u32, (Kind, Tick)>,
+    slots: BTreeMap<u32, Deferral>,
     /// A slot whose kind has changed also remains in its former queue, where it is skipped.
     queues: [VecDeque<u32>; Kind::ALL.len()],
 }
@@ -92,17 +100,17 @@ impl DeferredElections {
     }
 
     /// A slot that already waits as this kind keeps its place.
-    fn push(&mut self, slot: u32, kind: Kind, timer: Tick) {
-        if self.slots.insert(slot, (kind, timer)).is_none_or(|(former, _)| former != kind) {
-            self.queues[kind.index()].push_back(slot);
+    fn push(&mut self, slot: u32, deferral: Deferral) {
+        if self.slots.insert(slot, deferral).is_none_or(|former| former.kind != deferral.kind) {
+            self.queues[deferral.kind.index()].push_back(slot);
         }
     }
 
-    fn pop(&mut self, kind: Kind) -> Option<(u32, Tick)> {
+    fn pop(&mut self, kind: Kind) -> Option<(u32, Deferral)> {
         loop {
             let slot = self.queues[kind.index()].pop_front()?;
-            if self.slots.get(&slot).is_some_and(|(current, _)| *current == kind) {
-                return self.slots.remove(&slot).map(|(_, timer)| (slot, timer));
+            if self.slots.get(&slot).is_some_and(|deferral| deferral.kind == kind) {
+                return self.slots.remove_entry(&slot);
             }
         }
     }
@@ -122,10 +130,11 @@ impl<S: Storage> MultiRaft<S> {
     pub(crate) fn resume_elections(&mut self, budget: &mut ElectionBudget) {
         for kind in Kind::ALL {
             while budget.allows(kind) {
-                let Some((slot, timer)) = self.deferred_elections.pop(kind) else { break };
+                let Some((slot, deferral)) = self.deferred_elections.pop(kind) else { break };
                 let Some(core) = &mut self.slots[slot as usize].core else { continue };
                 // A replica that has restarted its timer since, as for a vote, waits for that.
-                if core.next_deadline() == Some(timer) {
+                // One that has won its pre-vote may have drawn the same tick again.
+                if core.next_deadline() == Some(deferral.timer) && core.role() == deferral.role {
                     core.defer_election(self.now);
                     self.fire_timers(slot, budget);
                 }
@@ -157,7 +166,7 @@ impl<S: Storage> MultiRaft<S> {
             let timer = Tick(self.now.0.saturating_add(core.config().election_timeout_ticks));
             core.defer_election(timer);
             self.timers.schedule(slot, Some(timer));
-            self.deferred_elections.push(slot, kind, timer);
+            self.deferred_elections.push(slot, Deferral { kind, role: core.role(), timer });
         }
         is_admitted
     }

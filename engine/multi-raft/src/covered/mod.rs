@@ -78,8 +78,8 @@ pub struct BeatConfig {
     /// any group.
     pub patience_ticks: u64,
     /// Soft limit on concurrent elections, so that they complete when all groups need one at once.
-    /// A few start on every tick regardless, so that groups unable to elect a leader do not block
-    /// the others. The retry of an election that has timed out is limited in the same way.
+    /// A few start whenever the clock advances, so that groups unable to elect a leader do not
+    /// block the others. The retry of an election that has timed out is limited in the same way.
     pub elections_max: u64,
 }
 
