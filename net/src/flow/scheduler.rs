@@ -21,6 +21,8 @@ const NEW_WINDOWS: [Window; WINDOWS] = [
 ];
 /// The largest fragment, and the most bytes after which a probe is due.
 const QUANTUM_MAX: u64 = 256 << 10;
+/// Entries accompany urgent messages beyond their window until this many bytes are in flight.
+const SHARE_IN_FLIGHT_MAX: u64 = 1 << 20;
 /// An AppendEntries of this size is not queued while a copy of it waits.
 const LARGE_APPEND_BYTES: usize = 4 << 10;
 
@@ -290,7 +292,7 @@ impl Scheduler {
     #[inline(never)]
     fn flush_queues(&mut self, now: Duration, out: &mut Vec<u8>) {
         // Heartbeats of many groups can cause the delay that shrinks the window. Those groups
-        // quiesce only once their entries have arrived, so these get at least as many bytes.
+        // quiesce only once their entries have arrived, so these get about as many bytes.
         let shares = [self.urgent_outbox.bytes() as u64, 0];
         self.urgent_outbox.seal_into(out);
         // An empty outbox keeps its buffer for the next turn.
@@ -313,6 +315,7 @@ impl Scheduler {
     /// in `share` bytes are sent even beyond the limit.
     fn fill_window(&mut self, number: usize, share: u64, now: Duration, out: &mut Vec<u8>) {
         self.windows[number].restart_if_idle(now);
+        let share = share.min(SHARE_IN_FLIGHT_MAX.saturating_sub(self.windows[number].in_flight()));
         let share_end = self.windows[number].sent() + share;
         loop {
             let has_frames = self.has_frames_for(number);

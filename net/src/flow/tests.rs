@@ -148,7 +148,7 @@ fn append_of(bytes: usize) -> Message {
 fn a_flood_of_urgent_messages_takes_as_many_bytes_of_entries_along() {
     let mut scheduler = Scheduler::new(OutboxLimits::default());
     scheduler.enable_flow_control(Duration::ZERO);
-    (0..10_000).for_each(|group| assert!(scheduler.push(GroupId(group), &append_of(100))));
+    (0..20_000).for_each(|group| assert!(scheduler.push(GroupId(group), &append_of(100))));
     // This fills the window, and no acknowledgement follows.
     scheduler.flush(|| MS, &mut Vec::new());
     let mut flush_with = |urgent: u64| {
@@ -161,6 +161,9 @@ fn a_flood_of_urgent_messages_takes_as_many_bytes_of_entries_along() {
     assert_eq!(flush_with(100), 0);
     let percent = flush_with(25_000);
     assert!((40..=55).contains(&percent), "entries have {percent}% of the bytes");
+    // The bytes in flight stay bounded on a link that delivers nothing.
+    assert!((0..20).any(|_| flush_with(25_000) == 0));
+    assert!(scheduler.queued_bytes(Class::Entries) > 1 << 20);
 }
 
 #[test]
