@@ -56,7 +56,7 @@ impl Client {
 }
 
 impl ClusterAdmin {
-    /// Adds a node without replicas, and waits until it responds. Start it with
+    /// Adds a node without replicas, and waits until all of its shards respond. Start it with
     /// [`EngineConfig::join`](crate::EngineConfig::join) and the addresses of the others.
     pub fn add_node(&self, spec: &NodeSpec) -> Result {
         let view = self.client.view();
@@ -65,7 +65,9 @@ impl ClusterAdmin {
             return Err(ClusterAdminError::Usage("a node with this ID runs at another address"));
         }
         self.retry(|| self.run(view.node(), GroupId(0), self.record_step(spec, false)?))?;
-        self.retry(|| self.run(spec.id, GroupId(0), AdminStep::nodes()).map(drop))
+        // The first connection reveals the number of shards. The others may open later.
+        self.retry(|| self.run(spec.id, GroupId(0), AdminStep::nodes()))?;
+        self.retry(|| self.reports(spec.id).map(drop))
     }
 
     /// Moves every replica of a node, which may be down, to the other nodes.

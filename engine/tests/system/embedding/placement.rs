@@ -69,6 +69,18 @@ fn one_call_replaces_a_dead_node_or_the_calling_node() {
 }
 
 #[test]
+fn adding_a_node_waits_for_all_of_its_shards() {
+    let mut cluster = Cluster::new(in_memory);
+    let admin = cluster.client(2).cluster_admin(TIMEOUT);
+    cluster.client(2).write(GROUP, "").wait().unwrap();
+    cluster.start(5);
+    let stall = |_| async { std::thread::sleep(Duration::from_secs(1)) };
+    let _task = cluster.engine(5).spawn_on(1, stall).unwrap();
+    admin.add_node(&cluster.spec(5)).unwrap();
+    assert!(admin.observe().unwrap()[&GROUP].reachable.contains(&NodeId(5)));
+}
+
+#[test]
 fn a_group_is_created_once_and_moved() {
     let cluster = Cluster::new(in_memory);
     let admin = cluster.client(3).cluster_admin(TIMEOUT);
