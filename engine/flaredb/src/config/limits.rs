@@ -61,8 +61,8 @@ limits! {
     door_input_bytes_max => door_input_bytes: usize, "optional_size";
     /// Bytes of unsent replies per connection, above which the client is disconnected.
     connection_output_bytes_max => connection_output_bytes_max: usize, "optional_size";
-    /// `core_client_output_bytes_max`: bytes of unsent replies per core, above which slow readers
-    /// are disconnected.
+    /// `core_client_output_bytes_max`: bytes of unsent replies per core. From half of it, commands
+    /// that may have large replies are refused, and slow readers may be disconnected.
     #[serde(rename = "core_client_output_bytes_max", alias = "door_output_bytes_max")]
     door_output_bytes_max => door_output_bytes: usize, "optional_size";
     /// `read_reply_bytes_max`: bytes of read replies per core and event loop iteration.
