@@ -303,8 +303,9 @@ pub trait StateMachine: 'static {
     fn installed(&mut self) {}
 
     /// Frees part of the memory of deleted data, in well under a millisecond. Returns whether more
-    /// remains. Every replica calls it after each batch and snapshot chunk, and then in further
-    /// loop iterations until it returns `false`. It must not change the replicated state.
+    /// remains. Every replica calls it after each batch and after taking snapshot chunks, and then
+    /// in further loop iterations until it returns `false`. It must not change the replicated
+    /// state.
     fn free_garbage(&mut self) -> bool {
         false
     }

@@ -127,6 +127,10 @@ impl Effects for HostEffects<'_> {
         }
     }
 
+    fn set_snapshots_urgent(&mut self, is_urgent: bool) {
+        self.worker.set_urgent(is_urgent);
+    }
+
     fn keep_snapshot(&mut self, group: GroupId, meta: &SnapshotMeta) {
         self.snapshots.insert(group, meta.clone());
         self.transfers.renew(group, meta);

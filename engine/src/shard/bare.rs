@@ -83,7 +83,8 @@ pub trait ShardIo {
     /// Delivers the outcome of the request with this ticket. Called exactly once per request.
     fn reply(&mut self, ticket: u64, outcome: Outcome);
 
-    /// Queues a job on snapshot files.
+    /// Queues a job on snapshot files. Up to 64 chunks are in flight if snapshots fall behind the
+    /// log, and otherwise two.
     fn snapshot(&mut self, job: SnapshotJob);
 
     /// Records a group's latest durable snapshot. Its `Storage` must report it from now on.

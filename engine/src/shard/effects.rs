@@ -66,6 +66,9 @@ pub(crate) trait Effects {
     /// Queues a job on snapshot files.
     fn snapshot(&mut self, job: SnapshotJob);
 
+    /// Suspends or resumes the throttling of snapshot jobs.
+    fn set_snapshots_urgent(&mut self, _is_urgent: bool) {}
+
     /// Records a group's latest durable snapshot. Its `Storage` must report it from now on.
     fn keep_snapshot(&mut self, group: GroupId, meta: &SnapshotMeta);
 

@@ -77,6 +77,11 @@ impl<S: Storage> Shard<S> {
         self.metrics.replayed_bytes.add(bytes);
     }
 
+    /// Whether a group is still applying the log that it had at startup.
+    pub(super) fn is_replaying_log(&self, group: GroupId) -> bool {
+        self.replays.by_group.contains_key(&group)
+    }
+
     /// Marks the replay of a group as complete.
     pub(super) fn end_replay(&mut self, group: GroupId) {
         if let Some(replay) = self.replays.by_group.remove(&group) {

@@ -2,13 +2,30 @@
 //!
 //! With a busy CPU or disk, each step takes longer, and so does the pause after it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// The longest pause, so that even on a busy node a snapshot finishes before the log outruns it.
+/// The longest pause, so that one slow step does not hold up the work.
 const REST_MAX: Duration = Duration::from_millis(10);
 
 /// Gives the worker about a tenth of a shard's scheduler weight.
 const NICE: i32 = 10;
+
+/// Whether a shard's snapshots have fallen behind its log, which suspends the throttling. The shard
+/// sets it, and its worker reads it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Urgency(Arc<AtomicBool>);
+
+impl Urgency {
+    pub(super) fn set(&self, is_urgent: bool) {
+        self.0.store(is_urgent, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_urgent(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
 
 /// Returns the pause after work of this duration, at the node's current pause ratio.
 pub(super) fn rest_after(work: Duration, ratio: f32) -> Duration {

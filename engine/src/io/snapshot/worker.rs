@@ -17,7 +17,7 @@ use wal::snapshot::{FileError, FileReader, FileWriter};
 
 use super::dir::{SnapshotDir, Unfinished};
 use super::outgoing::Outgoing;
-use super::pace;
+use super::pace::{self, Urgency};
 use super::queue::{self, JobSender, Task};
 use super::writeback::{UNWRITTEN_MAX, WritebackFile};
 use crate::api::view::{NodeView, shard_of};
@@ -31,6 +31,7 @@ pub(crate) struct Worker {
     ended: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
     dir: PathBuf,
+    urgency: Urgency,
 }
 
 impl Worker {
@@ -46,10 +47,11 @@ impl Worker {
         let (sender, mut receiver) = queue::new();
         let ended = Arc::new(AtomicBool::new(false));
         let (over, path) = (Arc::clone(&ended), dir.path().to_owned());
+        let mut files = Files::new(dir, bytes_max, view);
+        let urgency = files.urgency.clone();
         let thread = thread::Builder::new().name(name).spawn(move || {
             pace::lower_priority();
-            let mut foreground = Foreground::new(view.shards());
-            let mut files = Files::new(dir, bytes_max, view);
+            let mut foreground = Foreground::new(files.view.shards());
             // Jobs that are still queued at shutdown are discarded.
             while let Some(task) = receiver.next(files.next_removal()) {
                 if over.load(Ordering::Relaxed) {
@@ -69,15 +71,22 @@ impl Worker {
                     }
                 }
                 let ratio = foreground.pause_ratio(Instant::now());
-                thread::sleep(pace::rest_after(elsewhere + begun.elapsed(), ratio));
+                if !files.urgency.is_urgent() {
+                    thread::sleep(pace::rest_after(elsewhere + begun.elapsed(), ratio));
+                }
             }
         })?;
-        Ok(Self { jobs: Some(sender), ended, thread: Some(thread), dir: path })
+        Ok(Self { jobs: Some(sender), ended, thread: Some(thread), dir: path, urgency })
     }
 
     /// Returns the path of the snapshot directory.
     pub(crate) fn dir(&self) -> PathBuf {
         self.dir.clone()
+    }
+
+    /// Suspends or resumes the throttling. That applies to all jobs, because they share one queue.
+    pub(crate) fn set_urgent(&self, is_urgent: bool) {
+        self.urgency.set(is_urgent);
     }
 
     /// Queues a job. Returns false if the worker has stopped, or for a peer's chunk if the queue is
@@ -149,12 +158,14 @@ struct Files {
     /// The largest file accepted from a peer, in bytes.
     bytes_max: u64,
     view: Arc<NodeView>,
+    urgency: Urgency,
 }
 
 impl Files {
     fn new(dir: SnapshotDir, bytes_max: u64, view: Arc<NodeView>) -> Self {
         let (sending, receiving, retired) = (BTreeMap::new(), BTreeMap::new(), VecDeque::new());
-        Self { dir, creating: None, loading: None, sending, receiving, retired, bytes_max, view }
+        let (creating, loading, urgency) = (None, None, Urgency::default());
+        Self { dir, creating, loading, sending, receiving, retired, bytes_max, view, urgency }
     }
 
     /// Returns how much longer the readers of a snapshot keep it, unless they read again.
@@ -281,8 +292,8 @@ impl Files {
         group: GroupId,
         meta: &SnapshotMeta,
     ) -> io::Result<FileWriter<BufWriter<WritebackFile>>> {
-        let file =
-            WritebackFile::new(self.dir.create(group, meta.last.index, Unfinished::Creating)?);
+        let file = self.dir.create(group, meta.last.index, Unfinished::Creating)?;
+        let file = WritebackFile::new(file, self.urgency.clone());
         FileWriter::new(BufWriter::with_capacity(UNWRITTEN_MAX as usize, file), group, meta)
     }
 
@@ -417,7 +428,7 @@ impl Files {
                 self.forget(group);
             }
             let file = self.dir.create(group, last.index, Unfinished::Receiving)?;
-            let file = WritebackFile::new(file);
+            let file = WritebackFile::new(file, self.urgency.clone());
             let first_chunk = Bytes::copy_from_slice(&data);
             let phase = TransferPhase::Receiving;
             let progress = self.dir.transfers().begin(group, phase, peer, Some(file_bytes));

@@ -6,8 +6,13 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 
+use super::pace::Urgency;
+
 /// Dirty bytes that trigger a writeback.
 pub(crate) const UNWRITTEN_MAX: u64 = 256 << 10;
+/// The same for an urgent snapshot. Each writeback waits behind the WAL's writes, so small ones get
+/// little of a busy disk.
+const URGENT_UNWRITTEN_MAX: u64 = 4 << 20;
 
 /// A new file that is written sequentially.
 #[derive(Debug)]
@@ -16,11 +21,12 @@ pub(crate) struct WritebackFile {
     bytes: u64,
     /// The offset up to which data was written back.
     written: u64,
+    urgency: Urgency,
 }
 
 impl WritebackFile {
-    pub(crate) const fn new(file: File) -> Self {
-        Self { file, bytes: 0, written: 0 }
+    pub(super) const fn new(file: File, urgency: Urgency) -> Self {
+        Self { file, bytes: 0, written: 0, urgency }
     }
 
     /// Returns the file, for the final sync of its remaining data and metadata.
@@ -53,7 +59,8 @@ impl Write for WritebackFile {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let written = self.file.write(data)?;
         self.bytes += written as u64;
-        if self.bytes - self.written >= UNWRITTEN_MAX {
+        let limit = if self.urgency.is_urgent() { URGENT_UNWRITTEN_MAX } else { UNWRITTEN_MAX };
+        if self.bytes - self.written >= limit {
             self.write_out()?;
         }
         Ok(written)
@@ -72,7 +79,7 @@ mod tests {
     fn never_is_much_of_it_in_memory_only() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("x");
-        let mut writeback = WritebackFile::new(File::create(&path).unwrap());
+        let mut writeback = WritebackFile::new(File::create(&path).unwrap(), Urgency::default());
         let mut expected = Vec::new();
         for (number, bytes) in [1, 100_000, 300_000, 0, 250_000, 600_000].into_iter().enumerate() {
             let part = vec![number as u8; bytes];
@@ -82,5 +89,17 @@ mod tests {
             assert!(writeback.bytes() - writeback.written < UNWRITTEN_MAX);
         }
         assert!(std::fs::read(path).unwrap() == expected);
+    }
+
+    #[test]
+    fn an_urgent_file_is_written_back_in_larger_parts() {
+        let urgency = Urgency::default();
+        let mut writeback = WritebackFile::new(tempfile::tempfile().unwrap(), urgency.clone());
+        let written_mib = [true, true, true, true, true, false].map(|is_urgent| {
+            urgency.set(is_urgent);
+            writeback.write_all(&vec![0; 1 << 20]).unwrap();
+            writeback.written >> 20
+        });
+        assert_eq!(written_mib, [0, 0, 0, 4, 4, 6]);
     }
 }

@@ -11,16 +11,11 @@ use crate::shard::replica::Replica;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
 
-/// Maximum chunks in flight to the snapshot worker.
-const CHUNKS_MAX: u32 = 2;
-
 /// A snapshot being taken.
 pub(super) struct Creating {
     group: GroupId,
     /// The last index of the snapshot.
     index: Index,
-    /// Chunks in flight to the snapshot worker.
-    chunks: u32,
     /// The size of the chunks so far.
     bytes: u64,
     /// The state machine has produced its last chunk.
@@ -38,6 +33,17 @@ impl<S: Storage> Shard<S> {
     /// Advances the snapshot in progress, or starts the next one. Only one runs at a time, because
     /// a shard has one disk. Returns whether more work is ready.
     pub(in crate::shard) fn take_snapshots(&mut self, io: &mut impl Effects) -> bool {
+        let more = self.advance_snapshots(io);
+        if !self.has_snapshot_work() {
+            self.snapshots.lag.reset();
+        }
+        if let Some(is_urgent) = self.snapshots.lag.take_urgency_change() {
+            io.set_snapshots_urgent(is_urgent);
+        }
+        more
+    }
+
+    fn advance_snapshots(&mut self, io: &mut impl Effects) -> bool {
         if self.disk.is_enabled() {
             self.check_disk_machines(io);
             while let Some(group) = self.snapshots.due.pop_front() {
@@ -52,7 +58,19 @@ impl<S: Storage> Shard<S> {
             };
             self.begin_snapshot(group, io);
         }
-        let Some(group) = self.snapshot_awaiting_chunk() else { return false };
+        let mut slice = self.limits.slice.start();
+        while let Some(group) = self.snapshot_awaiting_chunk() {
+            let more = self.read_snapshot_chunk(group, io);
+            slice.charge();
+            if !more || !self.snapshots.lag.is_excessive() || slice.is_spent() {
+                return more;
+            }
+        }
+        false
+    }
+
+    /// Hands the next chunk of the state machine to the worker. Returns whether more follow.
+    fn read_snapshot_chunk(&mut self, group: GroupId, io: &mut impl Effects) -> bool {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
         let is_adopting = self.is_adopting(group);
         let replica = self.replicas.get_mut(group).filter(|it| !it.stopped || is_adopting);
@@ -87,7 +105,7 @@ impl<S: Storage> Shard<S> {
     /// Returns the group of the snapshot in progress, if the worker has room for its next chunk.
     pub(in crate::shard) fn snapshot_awaiting_chunk(&self) -> Option<GroupId> {
         let creating = self.snapshots.creating.as_ref()?;
-        (!creating.over && creating.chunks < CHUNKS_MAX).then_some(creating.group)
+        (!creating.over && self.snapshots.lag.has_room()).then_some(creating.group)
     }
 
     pub(in crate::shard) fn write_snapshot_chunks(
@@ -98,7 +116,7 @@ impl<S: Storage> Shard<S> {
     ) {
         let Some(creating) = &mut self.snapshots.creating else { return };
         for chunk in chunks {
-            creating.chunks += 1;
+            self.snapshots.lag.add_chunk(chunk.len());
             creating.bytes += chunk.len() as u64;
             io.snapshot(SnapshotJob::Piece(chunk));
         }
@@ -164,7 +182,7 @@ impl<S: Storage> Shard<S> {
         tracing::debug!(%group, %last, "snapshot started");
         io.snapshot(SnapshotJob::Begin { group, meta });
         self.snapshots.creating =
-            Some(Creating { group, index: last.index, chunks: 0, bytes: 0, over: false });
+            Some(Creating { group, index: last.index, bytes: 0, over: false });
     }
 
     /// Whether a snapshot of `group` is being written.
@@ -176,6 +194,7 @@ impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn abort_snapshot(&mut self, group: GroupId, io: &mut impl Effects) {
         if self.is_being_snapshotted(group) {
             self.snapshots.creating = None;
+            self.snapshots.lag.end_snapshot();
             io.snapshot(SnapshotJob::Abort);
         }
     }
@@ -184,14 +203,14 @@ impl<S: Storage> Shard<S> {
     /// aborted snapshot may arrive after another has started.
     fn finish_creating(&mut self, group: GroupId, index: Index) -> Option<u64> {
         let ends = |it: &mut Creating| it.over && (it.group, it.index) == (group, index);
-        self.snapshots.creating.take_if(ends).map(|creating| creating.bytes)
+        let creating = self.snapshots.creating.take_if(ends)?;
+        self.snapshots.lag.end_snapshot();
+        Some(creating.bytes)
     }
 
     /// Records that the worker has written a chunk.
     pub(super) fn snapshot_wrote(&mut self) {
-        if let Some(creating) = &mut self.snapshots.creating {
-            creating.chunks = creating.chunks.saturating_sub(1);
-        }
+        self.snapshots.lag.chunk_written();
     }
 
     /// Handles a durable snapshot file.

@@ -1,7 +1,8 @@
 //! Snapshots, which allow a group's log to be compacted.
 //!
 //! [`schedule`] decides when one is due, and [`create`] reads one chunk per turn from the state
-//! machine. [`install`] restores received snapshots, and [`export`] serves the files to operators.
+//! machine, or more if the [`lag`] is excessive.
+//! [`install`] restores received snapshots, and [`export`] serves the files to operators.
 //! [`replace`] takes snapshots in place of corrupt files, and [`failures`] reports those that fail.
 //! [`reload`] restarts a replica from its own snapshot.
 //! All file I/O runs as [`jobs`] on a worker thread per shard, so the shard never blocks on it.
@@ -12,6 +13,7 @@ mod export;
 mod failures;
 mod install;
 pub(super) mod jobs;
+mod lag;
 mod reload;
 mod replace;
 mod schedule;
@@ -26,6 +28,7 @@ use self::create::Creating;
 use self::failures::Failures;
 use self::install::{Source, Staging};
 use self::jobs::Arrived;
+use self::lag::Lag;
 use self::reload::Reloads;
 use self::replace::Replacements;
 use super::{Effects, Shard, earliest};
@@ -45,6 +48,7 @@ pub(crate) struct Snapshots {
     /// Groups that are due for a snapshot.
     due: VecDeque<GroupId>,
     creating: Option<Creating>,
+    lag: Lag,
     replacements: Replacements,
     failures: Failures,
     reloads: Reloads,
@@ -66,6 +70,7 @@ impl Snapshots {
             machines: None,
             due: VecDeque::new(),
             creating: None,
+            lag: Lag::new(log_bytes_max),
             replacements: Replacements::new(),
             failures: Failures::default(),
             reloads: Reloads::default(),

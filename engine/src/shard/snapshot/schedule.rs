@@ -44,6 +44,9 @@ impl<S: Storage> Shard<S> {
     /// Records that `bytes` more bytes of log, up to `last`, are applied.
     #[inline(always)]
     pub(in crate::shard) fn note_applied(&mut self, group: GroupId, last: LogId, bytes: u64) {
+        if self.has_snapshot_work() && self.adds_to_lag(group) {
+            self.snapshots.lag.add_log(bytes);
+        }
         let (configured, is_delayed) = (self.snapshots.log_bytes_max, self.cuts.retains(bytes));
         if let Some(replica) = self.replica(group) {
             replica.applied = last;
@@ -60,6 +63,19 @@ impl<S: Storage> Shard<S> {
             self.check_shared_budget();
         }
         self.note_replayed(group, last, bytes);
+    }
+
+    /// Whether a snapshot is in progress or due.
+    #[inline]
+    pub(super) fn has_snapshot_work(&self) -> bool {
+        self.is_writing_snapshot() || !self.snapshots.due.is_empty()
+    }
+
+    /// Whether the entries that `group` applies grow a log that waits for the snapshot queue. With
+    /// on-disk state machines, only the group that is being exported waits for it.
+    fn adds_to_lag(&self, group: GroupId) -> bool {
+        let waits = !self.disk.is_enabled() || self.is_being_snapshotted(group);
+        waits && !self.is_replaying_log(group)
     }
 
     /// Schedules the groups with the most log until the others fit into the shared budget.
