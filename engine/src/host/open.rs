@@ -307,7 +307,8 @@ fn start_worker(
     };
     let name = format!("n{}-snap-{index}", config.node);
     let bytes_max = config.limits.snapshot_file_bytes;
-    Worker::start(name, dir, bytes_max, view, report)
+    let shard = Arc::clone(&view.shards()[index]);
+    Worker::start(name, dir, bytes_max, view, shard, report)
         .map_err(|error| StartError::Thread(error.to_string()))
 }
 

@@ -6,8 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::api::state_machine::CHUNK_BYTES;
+
 /// The longest pause, so that one slow step does not hold up the work.
 const REST_MAX: Duration = Duration::from_millis(10);
+
+/// The growth of the WAL that lets a transfer skip one pause. It is half a chunk, because the
+/// shard's own snapshots need as many chunks as the log has.
+const GROWTH_PER_STEP: u64 = CHUNK_BYTES as u64 / 2;
+/// The most growth that is saved up. The WAL grows in batches.
+const CREDIT_BYTES_MAX: u64 = 4 << 20;
 
 /// Gives the worker about a tenth of a shard's scheduler weight.
 const NICE: i32 = 10;
@@ -24,6 +32,29 @@ impl Urgency {
 
     pub(super) fn is_urgent(&self) -> bool {
         self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Keeps transfers and restores ahead of the WAL. Otherwise the leader would retain log without
+/// limit, and the follower would need one snapshot after another.
+#[derive(Debug, Default)]
+pub(super) struct GrowthCredit {
+    /// The bytes that had been appended to the WAL at the previous step.
+    wal_bytes: u64,
+    credit_bytes: u64,
+}
+
+impl GrowthCredit {
+    /// Returns whether the WAL has grown enough to skip a pause. Call it after every step.
+    pub(super) fn take(&mut self, wal_bytes: u64, is_transferring: bool) -> bool {
+        let grown = wal_bytes.saturating_sub(std::mem::replace(&mut self.wal_bytes, wal_bytes));
+        let credit_max = if is_transferring { CREDIT_BYTES_MAX } else { 0 };
+        self.credit_bytes = (self.credit_bytes + grown).min(credit_max);
+        let is_enough = self.credit_bytes >= GROWTH_PER_STEP;
+        if is_enough {
+            self.credit_bytes -= GROWTH_PER_STEP;
+        }
+        is_enough
     }
 }
 
@@ -59,6 +90,19 @@ mod tests {
     fn the_pause_grows_with_the_work_up_to_a_limit() {
         let rest = |micros| rest_after(Duration::from_micros(micros), 2.0).as_micros();
         assert_eq!([0, 500, 2_000, 60_000_000].map(rest), [0, 1_000, 4_000, 10_000]);
+    }
+
+    #[test]
+    fn a_transfer_skips_pauses_as_the_wal_grows() {
+        let mut credit = GrowthCredit::default();
+        let mut skipped = |wal_kib: u64, is_transferring| {
+            std::iter::repeat_with(|| credit.take(wal_kib << 10, is_transferring))
+                .take_while(|is_skipped| *is_skipped)
+                .count()
+        };
+        assert_eq!(skipped(1000, false), 0);
+        assert_eq!([1000, 1020, 1040, 1640].map(|kib| skipped(kib, true)), [0, 0, 1, 19]);
+        assert_eq!(skipped(1 << 20, true), 128, "little is saved up");
     }
 
     #[test]
