@@ -307,8 +307,7 @@ fn start_worker(
     };
     let name = format!("n{}-snap-{index}", config.node);
     let bytes_max = config.limits.snapshot_file_bytes;
-    let shard = Arc::clone(&view.shards()[index]);
-    Worker::start(name, dir, bytes_max, view, shard, report)
+    Worker::start(name, dir, bytes_max, view, report)
         .map_err(|error| StartError::Thread(error.to_string()))
 }
 

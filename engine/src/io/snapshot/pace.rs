@@ -4,9 +4,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::api::state_machine::CHUNK_BYTES;
+use crate::telemetry::metrics::ShardMetrics;
 
 /// The longest pause, so that one slow step does not hold up the work.
 const REST_MAX: Duration = Duration::from_millis(10);
@@ -16,6 +17,8 @@ const REST_MAX: Duration = Duration::from_millis(10);
 const GROWTH_PER_STEP: u64 = CHUNK_BYTES as u64 / 2;
 /// The most growth that is saved up. The WAL grows in batches.
 const CREDIT_BYTES_MAX: u64 = 4 << 20;
+/// A transfer counts as ended after this long without a step.
+const TRANSFER_IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// Gives the worker about a tenth of a shard's scheduler weight.
 const NICE: i32 = 10;
@@ -37,17 +40,34 @@ impl Urgency {
 
 /// Keeps transfers and restores ahead of the WAL. Otherwise the leader would retain log without
 /// limit, and the follower would need one snapshot after another.
-#[derive(Debug, Default)]
+///
+/// It follows the node's busiest WAL, because a shard that awaits a snapshot may append nothing.
+#[derive(Debug)]
 pub(super) struct GrowthCredit {
-    /// The bytes that had been appended to the WAL at the previous step.
-    wal_bytes: u64,
+    /// Each shard, and the bytes that it had appended to its WAL at the previous step.
+    shards: Vec<(Arc<ShardMetrics>, u64)>,
     credit_bytes: u64,
+    transferring_until: Option<Instant>,
 }
 
 impl GrowthCredit {
-    /// Returns whether the WAL has grown enough to skip a pause. Call it after every step.
-    pub(super) fn take(&mut self, wal_bytes: u64, is_transferring: bool) -> bool {
-        let grown = wal_bytes.saturating_sub(std::mem::replace(&mut self.wal_bytes, wal_bytes));
+    pub(super) fn new(shards: &[Arc<ShardMetrics>]) -> Self {
+        let shards = shards.iter().map(|shard| (Arc::clone(shard), 0)).collect();
+        Self { shards, credit_bytes: 0, transferring_until: None }
+    }
+
+    /// Returns whether a WAL has grown enough to skip a pause. Call it after every step, and say
+    /// whether that was part of a transfer or a restore.
+    pub(super) fn take(&mut self, is_transfer: bool, now: Instant) -> bool {
+        let growths = self.shards.iter_mut().map(|(shard, seen)| {
+            let appended = shard.wal_payload_bytes.read();
+            appended.saturating_sub(std::mem::replace(seen, appended))
+        });
+        let grown = growths.max().unwrap_or(0);
+        let is_transferring = self.transferring_until.is_some_and(|until| now < until);
+        if is_transfer {
+            self.transferring_until = Some(now + TRANSFER_IDLE_TIME);
+        }
         let credit_max = if is_transferring { CREDIT_BYTES_MAX } else { 0 };
         self.credit_bytes = (self.credit_bytes + grown).min(credit_max);
         let is_enough = self.credit_bytes >= GROWTH_PER_STEP;
@@ -94,15 +114,19 @@ mod tests {
 
     #[test]
     fn a_transfer_skips_pauses_as_the_wal_grows() {
-        let mut credit = GrowthCredit::default();
-        let mut skipped = |wal_kib: u64, is_transferring| {
-            std::iter::repeat_with(|| credit.take(wal_kib << 10, is_transferring))
-                .take_while(|is_skipped| *is_skipped)
-                .count()
+        let (shards, now) = ([(); 2].map(|()| Arc::<ShardMetrics>::default()), Instant::now());
+        let mut credit = GrowthCredit::new(&shards);
+        let mut skipped = |grown_kib: [u64; 2], is_transfer, now| {
+            for (shard, kib) in shards.iter().zip(grown_kib) {
+                shard.wal_payload_bytes.add(kib << 10);
+            }
+            std::iter::repeat_with(|| credit.take(is_transfer, now)).take_while(|it| *it).count()
         };
-        assert_eq!(skipped(1000, false), 0);
-        assert_eq!([1000, 1020, 1040, 1640].map(|kib| skipped(kib, true)), [0, 0, 1, 19]);
-        assert_eq!(skipped(1 << 20, true), 128, "little is saved up");
+        assert_eq!(skipped([1000, 0], true, now), 0, "the growth preceded the transfer");
+        let growths = [[20, 0], [0, 20], [600, 300], [1 << 20, 0]];
+        assert_eq!(growths.map(|grown| skipped(grown, true, now)), [0, 1, 19, 128]);
+        assert_eq!(skipped([64, 0], false, now), 2, "other jobs delay the transfer too");
+        assert_eq!(skipped([64, 0], false, now + TRANSFER_IDLE_TIME), 0);
     }
 
     #[test]

@@ -30,6 +30,21 @@ pub(super) enum Task {
     },
 }
 
+impl Task {
+    /// Whether this is a step in sending, receiving or restoring a snapshot.
+    pub(super) const fn is_transfer(&self) -> bool {
+        self.is_read() || matches!(self, Self::Job(SnapshotJob::Keep { .. }))
+    }
+
+    const fn is_read(&self) -> bool {
+        matches!(self, Self::Job(SnapshotJob::Read { .. } | SnapshotJob::Load { .. }))
+    }
+
+    const fn is_snapshot_write(&self) -> bool {
+        matches!(self, Self::Job(SnapshotJob::Piece(_)))
+    }
+}
+
 /// The numbers of waiting chunks.
 #[derive(Default)]
 struct ChunkCounts {
@@ -59,13 +74,17 @@ pub(super) struct JobReceiver {
     local: VecDeque<Task>,
     chunks: VecDeque<Task>,
     was_local: bool,
+    was_snapshot_write: bool,
 }
 
 pub(super) fn new() -> (JobSender, JobReceiver) {
     let ((sender, jobs), counts) = (unbounded(), Arc::default());
     let sender = JobSender { jobs: sender, counts: Arc::clone(&counts) };
     let (local, chunks) = Default::default();
-    (sender, JobReceiver { jobs, counts, local, chunks, was_local: false })
+    (
+        sender,
+        JobReceiver { jobs, counts, local, chunks, was_local: false, was_snapshot_write: false },
+    )
 }
 
 impl JobSender {
@@ -114,12 +133,22 @@ impl JobReceiver {
         let may_pass = !self.was_local && self.local.front().is_some_and(|job| !deletes_files(job));
         self.was_local = may_pass || self.chunks.is_empty();
         if self.was_local {
-            return Some(self.local.pop_front());
+            return Some(self.next_local());
         }
         if let Some(count) = self.chunks.front().and_then(|task| self.counts.of(task)) {
             count.fetch_sub(1, Ordering::Relaxed);
         }
         Some(self.chunks.pop_front())
+    }
+
+    /// Returns the shard's next job. Reads take turns with the chunks of the snapshot being
+    /// written, because many of those wait while it is urgent.
+    fn next_local(&mut self) -> Option<Task> {
+        let writes = self.local.iter().take_while(|task| task.is_snapshot_write()).count();
+        let may_pass = self.was_snapshot_write && self.local.get(writes).is_some_and(Task::is_read);
+        let task = self.local.remove(if may_pass { writes } else { 0 })?;
+        self.was_snapshot_write = task.is_snapshot_write();
+        Some(task)
     }
 
     fn sort(&mut self, task: Task) {
@@ -137,4 +166,31 @@ fn deletes_files(task: &Task) -> bool {
         job,
         SnapshotJob::Forget { .. } | SnapshotJob::Reject { .. } | SnapshotJob::Installed { .. }
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::Index;
+
+    use super::*;
+
+    #[test]
+    fn reads_take_turns_with_the_chunks_of_a_snapshot_and_pass_no_other_job() {
+        let (sender, mut receiver) = new();
+        let (to, group, index) = (NodeId(2), GroupId(1), Index(1));
+        for letter in "wwwwrrwEr".chars() {
+            sender.send(match letter {
+                'w' => SnapshotJob::Piece(Vec::new()),
+                'r' => SnapshotJob::Read { to, group, index, offset: 0 },
+                _ => SnapshotJob::End,
+            });
+        }
+        let order =
+            std::iter::from_fn(|| receiver.next(Some(Duration::ZERO))?).map(|task| match task {
+                Task::Job(SnapshotJob::Piece(_)) => 'w',
+                Task::Job(SnapshotJob::Read { .. }) => 'r',
+                _ => 'E',
+            });
+        assert_eq!(String::from_iter(order), "wrwrwwwEr");
+    }
 }

@@ -23,7 +23,6 @@ use super::writeback::{UNWRITTEN_MAX, WritebackFile};
 use crate::api::view::{NodeView, shard_of};
 use crate::io::foreground::Foreground;
 use crate::shard::{Arrived, NO_TERM, OPERATOR, SnapshotEvent, SnapshotJob};
-use crate::telemetry::metrics::ShardMetrics;
 use crate::telemetry::transfers::{Progress, TransferPhase};
 
 /// The handle of a snapshot worker. Dropping it stops the thread.
@@ -36,14 +35,13 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Starts a worker on `dir` that accepts files of up to `bytes_max` from peers. `shard` has
-    /// the metrics of its shard. `report` delivers an event there, or returns it to be retried.
+    /// Starts a worker on `dir` that accepts files of up to `bytes_max` from peers. `report`
+    /// delivers an event to the shard, or returns it to be retried.
     pub(crate) fn start(
         name: String,
         dir: SnapshotDir,
         bytes_max: u64,
         view: Arc<NodeView>,
-        shard: Arc<ShardMetrics>,
         mut report: impl FnMut(Box<SnapshotEvent>) -> Option<Box<SnapshotEvent>> + Send + 'static,
     ) -> io::Result<Self> {
         let (sender, mut receiver) = queue::new();
@@ -54,7 +52,7 @@ impl Worker {
         let thread = thread::Builder::new().name(name).spawn(move || {
             pace::lower_priority();
             let mut foreground = Foreground::new(files.view.shards());
-            let mut credit = GrowthCredit::default();
+            let mut credit = GrowthCredit::new(files.view.shards());
             // Jobs that are still queued at shutdown are discarded.
             while let Some(task) = receiver.next(files.next_removal()) {
                 if over.load(Ordering::Relaxed) {
@@ -65,6 +63,7 @@ impl Worker {
                     Some(Task::Job(SnapshotJob::Load { took, .. })) => took,
                     _ => Duration::ZERO,
                 };
+                let is_transfer = task.as_ref().is_some_and(Task::is_transfer);
                 files.remove_part();
                 for event in task.into_iter().flat_map(|task| files.run(task)) {
                     let mut left = report(Box::new(event));
@@ -73,10 +72,9 @@ impl Worker {
                         left = report(event);
                     }
                 }
-                let ratio = foreground.pause_ratio(Instant::now());
-                let is_behind =
-                    credit.take(shard.wal_payload_bytes.read(), files.is_transferring());
-                if !is_behind && !files.urgency.is_urgent() {
+                let now = Instant::now();
+                let ratio = foreground.pause_ratio(now);
+                if !credit.take(is_transfer, now) && !files.urgency.is_urgent() {
                     thread::sleep(pace::rest_after(elsewhere + begun.elapsed(), ratio));
                 }
             }
@@ -171,12 +169,6 @@ impl Files {
         let (sending, receiving, retired) = (BTreeMap::new(), BTreeMap::new(), VecDeque::new());
         let (creating, loading, urgency) = (None, None, Urgency::default());
         Self { dir, creating, loading, sending, receiving, retired, bytes_max, view, urgency }
-    }
-
-    /// Whether a snapshot is being sent, received or restored.
-    fn is_transferring(&self) -> bool {
-        let is_read = |(to, file): (&NodeId, &Outgoing)| !file.abandoned_in(*to).is_zero();
-        self.sending.iter().any(is_read) || !self.receiving.is_empty() || self.loading.is_some()
     }
 
     /// Returns how much longer the readers of a snapshot keep it, unless they read again.

@@ -290,8 +290,7 @@ fn two_senders_of_one_group_deliver_it_and_the_snapshots_behind_it() {
     let dir = SnapshotDir::open(temp.path().to_owned()).unwrap();
     let view = Arc::new(NodeView::new(TO, 1, Vec::new(), Vec::new(), 1, None));
     let report = move |event| sink.send(event).err().map(|unsent| unsent.0);
-    let receiver =
-        Worker::start("snap".into(), dir, 1 << 20, view, Arc::default(), report).unwrap();
+    let receiver = Worker::start("snap".into(), dir, 1 << 20, view, report).unwrap();
     let mut senders = [(3, NO_TERM, 8), (1, Term(1), 9)].map(|(node, term, index)| {
         // At one chunk per second, the two senders alternate.
         let (mut transfers, now) = (Transfers::new(CHUNK_BYTES as u64), Instant::now());

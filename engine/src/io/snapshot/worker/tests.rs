@@ -67,15 +67,14 @@ fn a_flood_of_pieces_from_peers_takes_no_job_of_the_shard() {
     let (event, heard) = mpsc::channel();
     let open = Arc::new(AtomicBool::new(false));
     let gate = Arc::clone(&open);
-    let worker =
-        Worker::start("snap".into(), dir.clone(), 1 << 20, view(), Arc::default(), move |what| {
-            if !gate.load(Ordering::Relaxed) {
-                return Some(what);
-            }
-            event.send(*what).unwrap();
-            None
-        })
-        .unwrap();
+    let worker = Worker::start("snap".into(), dir.clone(), 1 << 20, view(), move |what| {
+        if !gate.load(Ordering::Relaxed) {
+            return Some(what);
+        }
+        event.send(*what).unwrap();
+        None
+    })
+    .unwrap();
     let taken = (0..2 * queue::CHUNKS_MAX).filter(|_| worker.send(keep(2, 1, 0))).count();
     assert!((queue::CHUNKS_MAX..=queue::CHUNKS_MAX + 1).contains(&taken), "{taken} pieces wait");
     assert!(worker.send(SnapshotJob::Begin { group: GROUP, meta: meta(7) }));
