@@ -83,8 +83,8 @@ pub trait ShardIo {
     /// Delivers the outcome of the request with this ticket. Called exactly once per request.
     fn reply(&mut self, ticket: u64, outcome: Outcome);
 
-    /// Queues a job on snapshot files. Up to 64 chunks are in flight if snapshots fall behind the
-    /// log, and otherwise two.
+    /// Queues a job on snapshot files. The shard stops reading chunks while two are in flight, or
+    /// 64 if snapshots fall behind the log. One read of an on-disk state can add several chunks.
     fn snapshot(&mut self, job: SnapshotJob);
 
     /// Records a group's latest durable snapshot. Its `Storage` must report it from now on.

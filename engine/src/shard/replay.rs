@@ -26,6 +26,7 @@ pub(crate) struct Replays {
 }
 
 impl Replays {
+    /// Whether a group is still applying the log that it had at startup.
     pub(super) fn contains(&self, group: GroupId) -> bool {
         self.by_group.contains_key(&group)
     }
@@ -75,11 +76,6 @@ impl<S: Storage> Shard<S> {
         let bytes = bytes.min(replay.bytes);
         replay.bytes -= bytes;
         self.metrics.replayed_bytes.add(bytes);
-    }
-
-    /// Whether a group is still applying the log that it had at startup.
-    pub(super) fn is_replaying_log(&self, group: GroupId) -> bool {
-        self.replays.by_group.contains_key(&group)
     }
 
     /// Marks the replay of a group as complete.

@@ -75,7 +75,7 @@ impl<S: Storage> Shard<S> {
     /// on-disk state machines, only the group that is being exported waits for it.
     fn adds_to_lag(&self, group: GroupId) -> bool {
         let waits = !self.disk.is_enabled() || self.is_being_snapshotted(group);
-        waits && !self.is_replaying_log(group)
+        waits && !self.replays.contains(group)
     }
 
     /// Schedules the groups with the most log until the others fit into the shared budget.
