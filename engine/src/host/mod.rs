@@ -172,7 +172,7 @@ impl Host {
 
     /// Runs turns until glommio needs the thread, or until shutdown or failure.
     fn run_turns(&mut self, tasks_ran: bool) -> io::Result<Pause> {
-        self.resume(tasks_ran)?;
+        self.resume(tasks_ran);
         loop {
             let now = Instant::now();
             let busy = self.turn(now);

@@ -129,7 +129,7 @@ impl Host {
     }
 
     /// Takes the thread back after a pause. `tasks_ran` tells whether glommio ran tasks of its own.
-    pub(super) fn resume(&mut self, tasks_ran: bool) -> io::Result<()> {
+    pub(super) fn resume(&mut self, tasks_ran: bool) {
         let now = Instant::now();
         self.pacing.resumed = Some(now);
         if tasks_ran {
@@ -138,9 +138,6 @@ impl Host {
         if std::mem::take(&mut self.pacing.is_parked) {
             self.receiver.woke();
             self.ring.unwatch();
-            // Completions appear only inside this call.
-            self.ring.enter(Some(Duration::ZERO))?;
         }
-        Ok(())
     }
 }

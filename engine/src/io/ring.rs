@@ -49,9 +49,10 @@ pub(crate) struct Ring {
 impl Ring {
     /// Creates a ring that also waits on the eventfd `wake`, which must outlive it.
     pub(crate) fn new(wake: &impl AsRawFd) -> io::Result<Self> {
+        // Not `DEFER_TASKRUN`, with which the doorbell can be milliseconds late. See decision 0096.
         let uring = IoUring::builder()
             .setup_single_issuer()
-            .setup_defer_taskrun()
+            .setup_coop_taskrun()
             .setup_clamp()
             .setup_cqsize(ENTRIES * 4)
             .build(ENTRIES)?;
@@ -107,7 +108,7 @@ impl Ring {
     }
 
     /// Submits, and waits up to `wait` for a completion, or indefinitely for `None`. A zero wait
-    /// still runs the deferred task work that posts completions.
+    /// still runs the kernel's pending task work, which posts completions.
     pub(crate) fn enter(&mut self, wait: Option<Duration>) -> io::Result<()> {
         self.arm_wake();
         let result = match wait {
@@ -130,7 +131,10 @@ impl Ring {
     /// next completion signals the eventfd `doorbell`, until [`Ring::unwatch`].
     pub(crate) fn watch(&mut self, doorbell: BorrowedFd<'_>) -> io::Result<bool> {
         // Operations that complete on submission should not leave a signal behind.
-        if !self.uring.submission().is_empty() && !self.poll_idle()? {
+        if self.needs_enter() {
+            self.enter(Some(Duration::ZERO))?;
+        }
+        if !self.is_idle() {
             return Ok(false);
         }
         if !self.has_doorbell {
@@ -139,8 +143,8 @@ impl Ring {
         }
         self.uring.completion().enable_eventfd();
         fence(Ordering::SeqCst);
-        // The kernel signals only when deferred work is added to an empty list, so empty it now.
-        let is_idle = self.poll_idle()?;
+        // A completion since the last check has not signalled.
+        let is_idle = self.is_idle();
         if !is_idle {
             self.unwatch();
         }
@@ -152,11 +156,15 @@ impl Ring {
         self.uring.completion().disable_eventfd();
     }
 
-    /// Enters without waiting. Returns whether there is nothing to submit or to reap.
-    fn poll_idle(&mut self) -> io::Result<bool> {
-        self.enter(Some(Duration::ZERO))?;
-        let is_submitted = self.uring.submission().is_empty();
-        Ok(is_submitted && self.uring.completion().is_empty())
+    /// Whether there is something to submit, or the kernel holds completions that did not fit.
+    fn needs_enter(&mut self) -> bool {
+        let queue = self.uring.submission();
+        !queue.is_empty() || queue.cq_overflow()
+    }
+
+    /// Whether there is nothing to submit or to reap.
+    fn is_idle(&mut self) -> bool {
+        !self.needs_enter() && self.uring.completion().is_empty()
     }
 
     fn arm_wake(&mut self) {

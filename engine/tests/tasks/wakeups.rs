@@ -1,9 +1,10 @@
-//! No wake-up is lost. The node has no timers of its own, so a loss is a hang.
+//! No wake-up is lost or late. The node has no timers of its own, so a loss is a hang.
 //!
 //! A *waiter* is a task that waits for each source in turn. With one waiter, every wake-up finds
 //! both shards asleep or falling asleep. `TEST_SCALE` multiplies the number of wake-ups.
 
 use std::future::{Future, poll_fn};
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,14 +12,18 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use engine::glommio::net::{TcpListener, TcpStream};
 use engine::glommio::timer::sleep;
-use engine::{Engine, ShardHandle, glommio};
+use engine::{
+    Engine, EngineConfig, Outcome, Protocol, ProtocolContext, ShardHandle, Ticket, glommio,
+};
 use futures_lite::{AsyncReadExt, AsyncWriteExt};
 use test_support::settings::scaled;
 use test_support::wait::TIMEOUT;
 
-use crate::{GROUPS, count, join, quiet_node};
+use crate::support::single;
+use crate::{FOREVER, GROUPS, Tally, count, join, quiet_node, run};
 
 const TIMER: usize = 0;
 const SOCKET: usize = 1;
@@ -148,4 +153,48 @@ fn wakeups_of_glommio_tasks_arrive() {
     sources.run(&engine, 1, true, 1_000);
     sources.run(&engine, 200, true, 10_000);
     assert!(sources.wakeups.0.iter().all(|count| count.load(Ordering::Relaxed) > 100));
+}
+
+struct Echo;
+
+impl Protocol for Echo {
+    fn on_bytes(&mut self, input: &mut BytesMut, context: &mut ProtocolContext<'_>) {
+        context.output().extend_from_slice(&input.split());
+    }
+
+    fn on_outcome(&mut self, _: Ticket, _: Outcome, _: &mut ProtocolContext<'_>) {}
+}
+
+/// The client is a task of glommio's own, so it sends while the event loop is parked. It counts its
+/// timeouts until the reply. They need the shard's thread too, so a lack of CPU time adds none.
+#[test]
+fn input_on_the_ring_wakes_a_shard_with_tasks_at_once() {
+    const REQUESTS: usize = 21;
+    const POLL_INTERVAL: Duration = Duration::from_micros(500);
+    let dir = test_support::temp_dir();
+    let listener = engine::bind_listener((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let address = listener.local_addr().unwrap();
+    let engine =
+        Engine::builder(EngineConfig { shards: 1, tick: FOREVER, ..single(dir.path(), 1) })
+            .state_machine(|_| Box::<Tally>::default())
+            .listener(listener, |_| Box::new(Echo))
+            .start()
+            .unwrap();
+    let mut stream = test_support::connect(address);
+    stream.set_nonblocking(true).unwrap();
+    let client = move || async move {
+        let mut timeouts = [0; REQUESTS];
+        for timeouts in &mut timeouts {
+            sleep(4 * POLL_INTERVAL).await;
+            stream.write_all(b"x").unwrap();
+            while stream.read_exact(&mut [0]).is_err() {
+                sleep(POLL_INTERVAL).await;
+                *timeouts += 1;
+            }
+        }
+        timeouts
+    };
+    let mut timeouts = run(&engine, move |_| glommio::spawn_local(client()));
+    timeouts.sort_unstable();
+    assert!(timeouts[REQUESTS / 2] <= 3, "timeouts per request: {timeouts:?}");
 }
