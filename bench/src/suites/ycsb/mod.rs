@@ -30,6 +30,7 @@ pub(crate) use unreplicated::run as unreplicated;
 const EXAMPLES: &str = "Examples:
   bench ycsb --dir /var/lib/flaredb
   bench ycsb --system ranges,etcd --workload a --size 5x --rounds 1 --rtt 2
+  bench ycsb --system ranges,etcd --workload a,b --size cached --mib 20 --clients 1
   bench ycsb --workload splits";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -198,27 +199,43 @@ fn rates(args: &YcsbArgs, size: Size, results: &mut Results, report: &mut Report
                     }
                 }
                 args.settle();
-                subject.measure(&plan)
+                subject.measure(&plan, round)
             };
             results.record(&name, system.who(), measure());
         }
-        publish(&name, workload, results, report);
+        publish(&name, results, report);
+        judge(&name, workload, args.clients, report);
     }
 }
 
-/// Adds the figures and the goals of one workload at one size.
-fn publish(name: &str, workload: Workload, results: &Results, report: &mut Report) {
+/// Adds the figures of one workload at one size.
+fn publish(name: &str, results: &Results, report: &mut Report) {
     for metric in [RATE, P50, P99] {
         results.publish(name, metric, report);
     }
-    let cost = format!("{name}, per replica");
+    let cost = per_replica(name);
     for system in System::value_variants() {
         let rounds = results.rounds(name, system.who().1, PER_CPU).into_iter();
         let rounds = rounds.map(|rate| rate * system.replicas() as f64).collect();
         report.add(&cost, system.who(), PER_CPU.unit(), rounds);
     }
-    if workload == Workload::YcsbA {
-        report.judge_system(name, Peer::Ranges.name(), Bound::Ratio(5.0, Peer::Etcd.name()));
+}
+
+/// Adds the goals of one workload at one size. Those for throughput assume batches.
+fn judge(name: &str, workload: Workload, clients: u16, report: &mut Report) {
+    let (ranges, etcd) = (Peer::Ranges.name(), Peer::Etcd.name());
+    if clients == 1 {
+        if workload != Workload::YcsbE {
+            report.judge_system(name, ranges, Bound::Ratio(1.0, etcd));
+        }
+        return;
     }
-    report.judge_system(&cost, Peer::Ranges.name(), Bound::Ratio(0.5, System::Bare.who().1));
+    if workload == Workload::YcsbA {
+        report.judge_system(name, ranges, Bound::Ratio(5.0, etcd));
+    }
+    report.judge_system(&per_replica(name), ranges, Bound::Ratio(0.5, System::Bare.who().1));
+}
+
+fn per_replica(name: &str) -> String {
+    format!("{name}, per replica")
 }

@@ -7,11 +7,14 @@ use clap::ValueEnum;
 use super::database::Database;
 use super::{YcsbArgs, node};
 use crate::error::{BenchError, Context};
-use crate::load::{Connection, Measured, Plan, Request, Workload, key, requests};
+use crate::load::{self, Connection, Measured, Plan, Request, Target, Workload, key, requests};
 use crate::peers::{Cluster, Peer};
 use crate::process::Scratch;
 use crate::report::{Role, Who};
+use crate::rounds::rotated;
 
+/// The records per commit while the bare database is loaded.
+const LOAD_BATCH: usize = 256;
 /// The size and the timeout of the scans that warm a cache.
 const WARM_RECORDS: usize = 200;
 const WARM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -67,7 +70,7 @@ impl Subject {
         }
         let dir = Scratch::new(&args.dir, "database")?;
         let database = Database::create(dir.path(), cache_bytes)?;
-        database.run(requests(&plan), plan.shape.clients, Duration::MAX)?;
+        database.run(requests(&plan), LOAD_BATCH, Duration::MAX)?;
         Ok(Self::Bare { database, _dir: dir })
     }
 
@@ -92,9 +95,15 @@ impl Subject {
         }
     }
 
-    pub(super) fn measure(&self, plan: &Plan) -> Result<Measured, BenchError> {
+    /// The first client uses another node in each round, or a single one might always have the
+    /// leader of one system and a follower of the other.
+    pub(super) fn measure(&self, plan: &Plan, round: usize) -> Result<Measured, BenchError> {
         match self {
-            Self::Servers(cluster) => cluster.run(plan),
+            Self::Servers(cluster) => {
+                let endpoints = rotated(&cluster.target().endpoints, round).copied().collect();
+                let target = Target { endpoints, ..cluster.target().clone() };
+                load::run(&target, plan, || cluster.cpu_seconds())
+            }
             Self::Bare { database, .. } => {
                 let mut requests = requests(plan);
                 database.run(&mut requests, plan.shape.clients, plan.warmup)?;
