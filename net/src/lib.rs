@@ -88,6 +88,7 @@ pub use session::{
     FEATURE_REVERSE_DIAL, HANDSHAKE_TIMEOUT, HELLO_BYTES, Hello, PROTOCOL_VERSION, Peers,
     REVERSE_DIAL_WAIT, Session, SessionEvent, encode_hello, in_time, read_hello, validate,
 };
+pub use tcp_info::is_closed_by_peer;
 pub use tls::{ClientTls, ClientTlsFiles, NodeTls, Secure, Tls, TlsError, TlsFiles};
 #[doc(inline)]
 pub use transfers::{SnapshotTransfer, TransferPhase};

@@ -1,4 +1,4 @@
-//! Reads the kernel's statistics of a TCP connection.
+//! Reads the kernel's state and statistics of a TCP connection.
 
 use std::os::fd::{AsRawFd, BorrowedFd};
 
@@ -24,6 +24,15 @@ impl Segments {
         let is_complete = result == 0 && length as usize == size_of_val(&info);
         is_complete.then(|| Self::new(info[DATA_SEGS_OUT], lost))
     }
+}
+
+/// Returns whether the peer has closed or reset a connection, even if unread input precedes that.
+#[must_use]
+pub fn is_closed_by_peer(socket: BorrowedFd<'_>) -> bool {
+    let mut polled = libc::pollfd { fd: socket.as_raw_fd(), events: libc::POLLRDHUP, revents: 0 };
+    // SAFETY: the pointer refers to one valid `pollfd`, matching the count.
+    unsafe { libc::poll(&mut polled, 1, 0) };
+    polled.revents & (libc::POLLRDHUP | libc::POLLHUP) != 0
 }
 
 #[cfg(test)]

@@ -144,8 +144,8 @@ pub(crate) struct Host<M: StateMachine> {
     export_waiters: std::collections::VecDeque<oneshot::Sender<SnapshotExport<M>>>,
     /// Deadline of the leadership transfer, set once shutdown is requested.
     stop_deadline: Option<Tick>,
-    /// When this node last led during shutdown.
-    led_at: Option<Tick>,
+    /// When this node last led during shutdown, or awaited the election of its successor.
+    handover_at: Option<Tick>,
     /// The earliest time of a transfer to a healthier voter.
     next_transfer: Tick,
     /// Consecutive removal checks that found no leader, or this node outside the membership.
@@ -262,7 +262,7 @@ impl<M: StateMachine> Host<M> {
             next_snapshot_waiters: Vec::new(),
             export_waiters: Default::default(),
             stop_deadline: None,
-            led_at: None,
+            handover_at: None,
             next_transfer: Tick(0),
             leaderless_checks: 0,
             is_removed: false,
@@ -441,11 +441,7 @@ impl<M: StateMachine> Host<M> {
                 self.publish_members();
             }
             Request::Query(to, data, reply_tx) => self.query(to, data, reply_tx),
-            Request::Stop if self.stop_deadline.is_some() => {}
-            Request::Stop => {
-                self.stop_deadline = Some(Tick(self.now().0 + self.config.election_timeout_ticks));
-                self.replica.begin_shutdown();
-            }
+            Request::Stop => self.begin_shutdown(),
         }
     }
 

@@ -40,9 +40,15 @@ pub(super) struct JoiningNode {
 }
 
 impl JoiningNode {
-    /// Returns whether to drop an inbound or outbound message: one of an election that this node
-    /// must stay out of, or a `TimeoutNow`, whose sender assumes that this node is up to date.
-    pub(super) fn blocks(&self, message: &Message) -> bool {
+    /// Returns whether to drop an outbound message. A denied pre-vote, which declines a leadership
+    /// transfer, helps nobody to win.
+    pub(super) fn withholds(&self, message: &Message) -> bool {
+        !matches!(message, Message::PreVoteReply(reply) if !reply.granted) && self.blocks(message)
+    }
+
+    /// Returns whether a message is part of an election that this node must stay out of, or is a
+    /// `TimeoutNow`, whose sender assumes that this node is up to date.
+    fn blocks(&self, message: &Message) -> bool {
         let implies_history = match message {
             Message::PreVote(PreVote { last, .. })
             | Message::RequestVote(RequestVote { last, .. }) => last.index.0 > 0,
@@ -137,7 +143,12 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
                 return false;
             }
         }
-        !self.joining.as_ref().is_some_and(|joining| joining.blocks(message))
+        let is_blocked = self.joining.as_ref().is_some_and(|joining| joining.blocks(message));
+        if let (true, Message::TimeoutNow(request)) = (is_blocked, message) {
+            // The leader would otherwise refuse proposals for an election timeout.
+            self.core.decline_transfer(from, *request);
+        }
+        !is_blocked
     }
 
     pub(super) fn poll_joining(&mut self, io: &mut impl ReplicaIo) {

@@ -392,7 +392,7 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
 
     fn process_ready(&mut self, ready: &mut Ready, io: &mut impl ReplicaIo) {
         for (to, message) in ready.messages.drain(..) {
-            if !self.joining.as_ref().is_some_and(|joining| joining.blocks(&message)) {
+            if !self.joining.as_ref().is_some_and(|joining| joining.withholds(&message)) {
                 io.send(to, message);
             }
         }

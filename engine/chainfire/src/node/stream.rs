@@ -52,6 +52,10 @@ impl PeerStream {
         Segments::of_socket(self.stream.as_fd()).unwrap_or_default()
     }
 
+    pub(crate) fn is_closed_by_peer(&self) -> bool {
+        net::is_closed_by_peer(self.stream.as_fd())
+    }
+
     /// Like [`PeerStream::write`], and waits until the socket has taken all output.
     pub(crate) async fn write_all(&mut self, plain: &mut Vec<u8>) -> io::Result<()> {
         self.write(plain)?;

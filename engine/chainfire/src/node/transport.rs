@@ -3,6 +3,7 @@
 //! is not dialled for a while dials too, because its address may have changed.
 
 mod handshake;
+mod output;
 mod relay;
 mod versions;
 
@@ -20,8 +21,7 @@ use net::identity::{ClusterIdentity, FEATURE_IDENTITY};
 use net::relay::PathFinder;
 use net::{
     Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, FEATURE_VERSIONS, HANDSHAKE_TIMEOUT, Hello,
-    Inbox, NOTE_BYTES_MAX, NodeVersions, OutboxLimits, PROTOCOL_VERSION, Peers, REVERSE_DIAL_WAIT,
-    Tls,
+    Inbox, NodeVersions, OutboxLimits, PROTOCOL_VERSION, Peers, REVERSE_DIAL_WAIT, Tls,
 };
 use raft_core::{Entry, GroupId, Message, NodeId};
 use tokio::net::TcpListener;
@@ -61,6 +61,8 @@ struct PeerConnection {
     addresses: PeerAddresses,
     scheduler: RefCell<Scheduler>,
     rpc: RefCell<Vec<u8>>,
+    /// The request IDs of the proposals in `rpc`.
+    unsent_proposals: RefCell<Vec<u64>>,
     wake: Notify,
     /// Generation of the newest connection. Tasks of older generations exit.
     generation: Cell<u64>,
@@ -78,29 +80,6 @@ struct PeerConnection {
 }
 
 impl PeerConnection {
-    fn has_output(&self) -> bool {
-        !self.rpc.borrow().is_empty() || self.scheduler.borrow().has_output()
-    }
-
-    fn backlog_bytes(&self) -> usize {
-        self.rpc.borrow().len() + self.scheduler.borrow().queued_bytes(Class::Entries)
-    }
-
-    /// RPCs are queued ahead of the entries, so that a forwarded command's log ID arrives first.
-    fn seal_into(&self, opened: Instant, out: &mut Vec<u8>) {
-        let (mut rpc, mut scheduler) = (self.rpc.borrow_mut(), self.scheduler.borrow_mut());
-        for note in rpc.chunks(NOTE_BYTES_MAX) {
-            Bulk::Note(Bytes::copy_from_slice(note)).seal_into(scheduler.queue(Class::Entries));
-        }
-        rpc.clear();
-        scheduler.flush(|| opened.elapsed(), out);
-    }
-
-    fn clear(&self) {
-        self.rpc.borrow_mut().clear();
-        self.scheduler.borrow_mut().clear();
-    }
-
     fn has_flow_control(&self) -> bool {
         self.features.get() & FEATURE_FLOW_CONTROL != 0
     }
@@ -196,6 +175,7 @@ impl Transport {
             addresses: PeerAddresses::default(),
             scheduler: RefCell::new(Scheduler::new(OutboxLimits::default())),
             rpc: RefCell::default(),
+            unsent_proposals: RefCell::default(),
             wake: Notify::new(),
             generation: Cell::new(0),
             up: Cell::new(false),
@@ -230,6 +210,9 @@ impl Transport {
             supported = rpc.version() <= conn.version.get();
             if supported {
                 rpc.encode(&mut conn.rpc.borrow_mut());
+                if let Rpc::Propose { request_id, .. } = rpc {
+                    conn.unsent_proposals.borrow_mut().push(*request_id);
+                }
             }
         });
         supported
@@ -376,9 +359,7 @@ async fn run_connection(
     let generation = conn.generation.get() + 1;
     conn.generation.set(generation);
     conn.wake.notify_one();
-    conn.clear();
-    // Sending fails only when the node is stopping.
-    let _ = shared.inbound.send(Inbound::Reset(conn.peer)).await;
+    conn.reset(&shared.inbound).await;
     conn.up.set(true);
     conn.segments.set(None);
     let (reports, is_relayed) = (conn.features.get() & FEATURE_HEALTH != 0, conn.is_relayed.get());
@@ -389,8 +370,7 @@ async fn run_connection(
     if conn.generation.get() == generation {
         conn.up.set(false);
         shared.monitor.borrow_mut().disconnected((conn.peer, 0));
-        conn.clear();
-        let _ = shared.inbound.send(Inbound::Reset(conn.peer)).await;
+        conn.reset(&shared.inbound).await;
     }
     if let Err(error) = ended {
         tracing::info!(peer = %conn.peer, %error, "peer disconnected");
@@ -417,7 +397,11 @@ async fn exchange_frames(
             break;
         }
         conn.scheduler.borrow_mut().receive(&mut inbox, || opened.elapsed());
-        if stream.is_flushed() && conn.has_output() {
+        // A proposal that is written to a closed connection would have an unknown outcome.
+        let is_closed = !conn.unsent_proposals.borrow().is_empty() && stream.is_closed_by_peer();
+        let can_write =
+            |stream: &PeerStream| !is_closed && stream.is_flushed() && conn.has_output();
+        if can_write(stream) {
             conn.seal_into(opened, &mut output);
             stream.write(&mut output)?;
         }
@@ -428,7 +412,7 @@ async fn exchange_frames(
         conn.segments.set(conn.segments.get().or_else(|| Some(stream.segments())));
         stream.try_flush()?;
         // Output queued during the previous write has already consumed its wakeup.
-        if stream.try_read(&mut input)? || stream.is_flushed() && conn.has_output() {
+        if stream.try_read(&mut input)? || can_write(stream) {
             continue;
         }
         tokio::select! {

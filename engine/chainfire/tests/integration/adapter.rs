@@ -165,7 +165,9 @@ async fn snapshots_catch_up_and_restart<M: Member>() {
     let mut model = List::default();
     let mut nodes = vec![start(1).await, start(2).await, start(3).await];
     append(&nodes, &mut model, 5).await;
-    assert_state(&nodes, 2, &model, 5).await;
+    for member in [1, 2] {
+        assert_state(&nodes, member, &model, 5).await;
+    }
 
     // The second snapshot purges entries that the stopped member lacks.
     nodes.pop().unwrap().stop().await;

@@ -1,8 +1,8 @@
 //! Tests `RaftNode` with real sockets and files.
 
 use std::fs;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use chainfire::{
@@ -12,9 +12,9 @@ use chainfire::{
 use test_support::certs::Authority;
 use test_support::temp_dir;
 use test_support::wait::wait_for_async;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 
-use crate::support::{List, config, items, leader, members, start, start_all};
+use crate::support::{List, config, items, leader, members, start, start_all, wait_for_voters};
 
 async fn append(node: &RaftNode<List>, from: u64, to: u64, bytes: usize) {
     for number in from..to {
@@ -340,6 +340,26 @@ async fn leadership_is_handed_over_when_asked_and_when_the_leader_ends() {
     .await;
     nodes[second].shutdown().await;
     assert_eq!(nodes[first].propose("y").await.unwrap(), 2);
+}
+
+#[tokio::test]
+async fn a_stopping_leader_passes_over_a_voter_that_hangs() {
+    let (dir, members) = (temp_dir(), members(3));
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        let config = NodeConfig { election_timeout_ticks: 100, ..config(id, &members, dir.path()) };
+        nodes.push(start(config).await);
+    }
+    wait_for_voters(&nodes).await;
+    let stopping = nodes.remove(leader(&nodes).await);
+    // Of voters with equal logs, the last gets the first offer.
+    let (other, hanging) = (&nodes[0], nodes[1].clone());
+    let ((entered, entry), (_release, released)) = (oneshot::channel(), mpsc::channel::<()>());
+    let hang = move |_: &mut List| entered.send(()).map(|()| released.recv());
+    tokio::spawn(async move { hanging.local(hang).await });
+    entry.await.unwrap();
+    stopping.shutdown().await;
+    assert_eq!(other.status().leader, Some(other.status().node));
 }
 
 /// The leader keeps running, so its match index for the wiped member is too high.

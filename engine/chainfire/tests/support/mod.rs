@@ -18,7 +18,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use chainfire::{Bytes, LogId, NodeConfig, NodeId, RaftNode, RestoreError, StateMachine};
+use chainfire::{
+    Bytes, Condition, LogId, NodeConfig, NodeId, RaftNode, RestoreError, StateMachine,
+};
 use engine::{EngineConfig, LogSync};
 pub(crate) use test_support::ports::addresses;
 use test_support::wait::{TIMEOUT, wait_for_async};
@@ -96,7 +98,17 @@ pub(crate) async fn start(config: NodeConfig) -> RaftNode<List> {
     RaftNode::start(config, List::default).await.unwrap()
 }
 
-/// Starts all members with the usual [`config`].
+/// Waits until every node may vote. One that missed the first election has to catch up first, and
+/// until then the group does not survive the loss of another node.
+pub(crate) async fn wait_for_voters(nodes: &[RaftNode<List>]) {
+    for node in nodes {
+        node.read(|_| ()).await.unwrap();
+        let may_vote = async || node.health().condition != Condition::CatchingUp;
+        wait_for_async("the node has caught up", may_vote).await;
+    }
+}
+
+/// Starts all members with the usual [`config`], and waits until they may vote.
 pub(crate) async fn start_all(
     members: &BTreeMap<NodeId, SocketAddr>,
     dir: &Path,
@@ -105,6 +117,7 @@ pub(crate) async fn start_all(
     for id in members.keys() {
         nodes.push(start(config(id.0, members, dir)).await);
     }
+    wait_for_voters(&nodes).await;
     nodes
 }
 

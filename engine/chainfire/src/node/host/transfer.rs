@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{NodeId, Role};
+use raft_core::{NodeId, Role, Tick};
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -13,7 +13,10 @@ use crate::node::state_machine::StateMachine;
 
 /// How long a caller waits for the target to become leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a stopping node runs after its leadership has ended, in heartbeat intervals.
+/// How long a stopping leader looks for a successor, in election timeouts. An offer to a voter that
+/// does not reply takes a whole one.
+const HANDOVER_TIMEOUTS: u64 = 2;
+/// How long a stopping node runs after it has handed over, in heartbeat intervals.
 const LINGER_HEARTBEATS: u64 = 3;
 
 impl<M: StateMachine> Host<M> {
@@ -41,16 +44,28 @@ impl<M: StateMachine> Host<M> {
         });
     }
 
-    /// A former leader stays for a moment, to reject the proposals that are still on their way.
-    /// Their outcome would otherwise be unknown.
+    pub(super) fn begin_shutdown(&mut self) {
+        if self.stop_deadline.is_none() {
+            let timeout = HANDOVER_TIMEOUTS * self.config.election_timeout_ticks;
+            self.stop_deadline = Some(Tick(self.now().0 + timeout));
+            self.replica.begin_shutdown();
+        }
+    }
+
+    /// A former leader stays until it knows its successor, which may need its vote. It then stays
+    /// for a moment, to reject the proposals that are still on their way. Their outcome would
+    /// otherwise be unknown.
     pub(super) fn is_ready_to_stop(&mut self) -> bool {
         let (core, now) = (self.replica.core(), self.now());
-        if core.role() != Role::Leader {
-            let linger = LINGER_HEARTBEATS * self.config.heartbeat_interval_ticks;
-            return self.led_at.is_none_or(|at| now.0 >= at.0 + linger);
+        let is_overdue = self.stop_deadline.is_some_and(|deadline| deadline <= now);
+        if core.role() == Role::Leader {
+            self.handover_at = Some(now);
+            return is_overdue || core.peers().all(|peer| !peer.voter || !peer.active);
         }
-        self.led_at = Some(now);
-        let no_target = core.peers().all(|peer| !peer.voter || !peer.active);
-        no_target || self.stop_deadline.is_some_and(|deadline| deadline <= now)
+        let Some(handover_at) = &mut self.handover_at else { return true };
+        if core.leader().is_none() && !is_overdue {
+            *handover_at = now;
+        }
+        now.0 >= handover_at.0 + LINGER_HEARTBEATS * self.config.heartbeat_interval_ticks
     }
 }

@@ -64,6 +64,38 @@ fn restarted_node_gets_no_stale_replies() {
 }
 
 #[test]
+fn a_stopping_leader_passes_over_a_voter_that_is_catching_up() {
+    fn run(world: &mut World, ticks: u64) -> usize {
+        for _ in 0..ticks {
+            world.now += 1;
+            world.pass();
+        }
+        let role = |node: &Node| node.replica.as_ref().map(|replica| replica.core().role());
+        world.nodes.iter().position(|node| role(node) == Some(Role::Leader)).unwrap()
+    }
+    for is_log_lost in [false, true] {
+        let mut world = World::new(1);
+        // The node starts after the first election.
+        let joining = 2;
+        world.kill(joining);
+        let led = run(&mut world, 300);
+        world.boot(joining);
+        let replica = world.nodes[joining].replica.as_mut().unwrap();
+        if is_log_lost {
+            replica.mark_log_lost()
+        } else {
+            replica.mark_new()
+        }
+        assert_eq!(run(&mut world, 100), led);
+        let leader = world.nodes[led].replica.as_mut().unwrap();
+        leader.begin_shutdown();
+        leader.transfer(NodeId(joining as u64 + 1)).unwrap();
+        let timeout = leader.core().config().election_timeout_ticks;
+        assert_eq!(run(&mut world, timeout - 1), 1 - led);
+    }
+}
+
+#[test]
 fn removal_just_after_a_crash_never_loses_the_quorum() {
     /// Returns whether the two running members still commit after the removal of one is requested.
     fn survives(seed: u64, skips_check: bool) -> bool {

@@ -5,7 +5,7 @@ use raft_core::{AppendEntries, EntryKind, Index, LogId, Term};
 use tokio::task::{LocalSet, yield_now};
 
 use super::*;
-use crate::node::rpc::Proposal;
+use crate::node::rpc::{Proposal, Rejection};
 
 async fn transport(node: u64) -> (Transport, mpsc::Receiver<Inbound>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -79,6 +79,40 @@ async fn peer_that_stops_reading_is_disconnected() {
             yield_now().await;
         }
         assert!(!one.is_up(NodeId(2)));
+        assert!(matches!(inbound.recv().await, Some(Inbound::Reset(NodeId(2)))));
+    };
+    LocalSet::new().run_until(steps).await;
+}
+
+#[tokio::test]
+async fn only_a_proposal_that_was_not_written_is_rejected_when_the_peer_closes() {
+    let steps = async {
+        let ((one, mut inbound), (other, _inbound)) = (transport(1).await, transport(2).await);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        one.set_peer_address(NodeId(2), address);
+        other.set_peer_address(NodeId(1), address);
+        let (stream, _) = listener.accept().await.unwrap();
+        let (_, mut leader, _) = accept_handshake(&other.0, stream).await.unwrap().unwrap();
+        leader.try_flush().unwrap();
+        assert!(matches!(inbound.recv().await, Some(Inbound::Reset(NodeId(2)))));
+        let propose = |request_id| {
+            let proposal = Proposal::Command("x".into());
+            assert!(one.send_rpc(NodeId(2), &Rpc::Propose { request_id, proposal }));
+            one.flush();
+        };
+        propose(1);
+        while !one.0.connections.borrow()[&NodeId(2)].rpc.borrow().is_empty() {
+            yield_now().await;
+        }
+        // The connection's task does not run between the close and the proposal.
+        let socket = leader.into_socket();
+        let socket = socket2::SockRef::from(&socket);
+        socket.shutdown(std::net::Shutdown::Write).unwrap();
+        propose(2);
+        let rejected = Rpc::Rejected { request_id: 2, reason: Rejection::Retry };
+        let event = inbound.recv().await.unwrap();
+        assert!(matches!(&event, Inbound::Rpc(_, rpc) if *rpc == rejected), "{event:?}");
         assert!(matches!(inbound.recv().await, Some(Inbound::Reset(NodeId(2)))));
     };
     LocalSet::new().run_until(steps).await;
