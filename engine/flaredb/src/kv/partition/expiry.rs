@@ -21,6 +21,12 @@ impl Partition {
         record.deadline().into_iter().chain(of_fields).min()
     }
 
+    /// Returns the expiry time of a live hash field, in Unix milliseconds.
+    pub(in crate::kv) fn field_expiry(&self, key: &[u8], name: &[u8]) -> Option<u64> {
+        let field = self.fields.get(self.live_record(key)?.head()?.hash, name)?;
+        field.deadline().filter(|at| *at > self.clock.now).map(|at| self.clock.date_of(at))
+    }
+
     /// Returns the Unix time in milliseconds from which an entry would free memory.
     pub(in crate::kv) fn next_expiry(&self) -> Option<u64> {
         if self.fields.has_garbage() {

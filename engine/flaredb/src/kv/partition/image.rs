@@ -48,8 +48,8 @@ pub(in crate::kv) struct SplitImage<'a> {
     pub(in crate::kv) fields: &'a [u8],
     pub(in crate::kv) count: usize,
     pub(in crate::kv) is_hash: bool,
-    /// Some field has a deadline.
-    pub(in crate::kv) has_ttl: bool,
+    /// The earliest deadline of a field, in Unix milliseconds.
+    pub(in crate::kv) first_expiry: Option<u64>,
 }
 
 impl<'a> SplitImage<'a> {
@@ -65,11 +65,13 @@ impl<'a> SplitImage<'a> {
         }
         let (header, fields) = image.split_at(image.len() - reader.0.len());
         let mut split =
-            Self { header, fields, count: 0, is_hash: kind != COLLECTION, has_ttl: false };
+            Self { header, fields, count: 0, is_hash: kind != COLLECTION, first_expiry: None };
         while !reader.is_empty() {
             let (deadline, ..) = read_field(&mut reader)?;
             split.count += 1;
-            split.has_ttl |= deadline > 0;
+            if let Some(expiry) = deadline.checked_sub(1) {
+                split.first_expiry = Some(split.first_expiry.map_or(expiry, |it| it.min(expiry)));
+            }
         }
         Some(split)
     }
@@ -96,11 +98,6 @@ impl Storing {
 /// Reads the deadline, name and value of a field.
 fn read_field<'a>(reader: &mut Reader<'a>) -> Option<(u64, &'a [u8], &'a [u8])> {
     Some((reader.varint()?, reader.bytes()?, reader.bytes()?))
-}
-
-/// Returns the number of fields in the image of a hash, and 0 for any other image.
-pub(in crate::kv) fn image_fields(image: &[u8]) -> usize {
-    SplitImage::of(image).filter(|it| it.is_hash).map_or(0, |hash| hash.count)
 }
 
 /// Returns the start of a name as a number that sorts like it. Comparing these loads no records,

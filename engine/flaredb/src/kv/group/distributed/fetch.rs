@@ -79,8 +79,9 @@ impl<'a, 'v> Fetched<'a, 'v> {
         scratch.record_events_like(own);
         // A shift changes the deadlines of fields.
         let has_shift = fetched.iter().any(|it| it.1 != 0);
-        let must_store =
-            values.any(|it| it.has_ttl && has_shift || it.count > plan.sizes.fetched_fields);
+        let must_store = values.any(|it| {
+            it.first_expiry.is_some() && has_shift || it.count > plan.sizes.fetched_fields
+        });
         let may_omit = plan.options.is_large && !must_store && ignores_fields(plan);
         let mut omitted_fields = BTreeMap::new();
         let originals = fetched.into_iter().map(|(key, shift, image, split)| {

@@ -3,7 +3,7 @@
 //! An effects entry may be applied later than it was evaluated, for example after waiting for a
 //! lock. Its keys are then unchanged, but the clock is not.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -16,6 +16,7 @@ use crate::resp::{Reader, Token};
 
 /// A condition that no expiry time meets.
 const NEVER: ExpireIf = ExpireIf(ExpireIf::NX | ExpireIf::XX);
+const REPEATED: ExpireIf = ExpireIf(ExpireIf::REPEATED);
 
 /// Returns the write that has exactly the effect which `entry` had with this answer at `unix_ms`,
 /// if `entry` might not. `is_copy` says that it ran on a copy, whose sets have another order.
@@ -105,23 +106,75 @@ pub(super) fn strings(reply: &[u8]) -> Vec<&[u8]> {
     all
 }
 
-/// The key to which a write gives an absolute expiry time, possibly that of a key in `dated`.
-pub(super) fn dated_key<'e>(entry: &'e [u8], dated: &BTreeSet<Vec<u8>>) -> Option<&'e [u8]> {
-    match Write::decode(entry)?.1 {
-        Write::Rename { key, to, .. } | Write::Copy { key, to, .. } => {
-            dated.contains(key).then_some(to)
+/// Returns the key, the absolute expiry time and the hash fields of a write that sets one.
+pub(super) fn dated_fields(entry: &[u8]) -> Option<(&[u8], u64, impl Iterator<Item = &[u8]>)> {
+    let (key, date, names) = match Write::decode(entry)?.1 {
+        Write::HashSetFor { key, life: Life::At(date), pairs, .. } => {
+            (key, date, pairs.iter().step_by(2))
         }
-        Write::Set { key, life: Life::At(_), .. }
-        | Write::Expire { key, life: Life::At(_), .. }
-        | Write::GetExpire { key, life: Life::At(_) } => Some(key),
-        _ => None,
+        Write::HashExpire { key, life: Life::At(date), fields, .. } => {
+            (key, date, fields.iter().step_by(1))
+        }
+        _ => return None,
+    };
+    Some((key, u64::try_from(date).ok()?, names))
+}
+
+/// The keys and hash fields to which a request has given absolute expiry times.
+///
+/// Its writes make these relative. Further writes at its end restore the exact times.
+#[derive(Debug, Default)]
+pub(super) struct Dated {
+    keys: BTreeSet<Vec<u8>>,
+    /// By key: the expiry times and names. Only for a run on copies, whose clock may differ from
+    /// that of the commit. A leader must predict its entry, and these writes change a version.
+    fields: BTreeMap<Vec<u8>, BTreeSet<(u64, Vec<u8>)>>,
+}
+
+impl Dated {
+    pub(super) fn note_write(&mut self, entry: &[u8], is_copy: bool) {
+        match Write::decode(entry).map(|(_, write)| write) {
+            Some(Write::Rename { key, to, .. } | Write::Copy { key, to, .. }) => {
+                if self.keys.contains(key) {
+                    self.keys.insert(to.to_vec());
+                }
+                if let Some(fields) = self.fields.get(key).cloned() {
+                    self.fields.entry(to.to_vec()).or_default().extend(fields);
+                }
+            }
+            Some(
+                Write::Set { key, life: Life::At(_), .. }
+                | Write::Expire { key, life: Life::At(_), .. }
+                | Write::GetExpire { key, life: Life::At(_) },
+            ) => _ = self.keys.insert(key.to_vec()),
+            Some(Write::HashSetFor { .. } | Write::HashExpire { .. }) if is_copy => {
+                let Some((key, date, names)) = dated_fields(entry) else { return };
+                let fields = self.fields.entry(key.to_vec()).or_default();
+                fields.extend(names.map(|name| (date, name.to_vec())));
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the writes that follow all others.
+    pub(super) fn final_writes(self, partition: &Partition) -> Vec<Bytes> {
+        let mut writes =
+            Vec::from_iter(self.keys.iter().filter_map(|it| final_expiry(partition, it)));
+        for (key, mut fields) in self.fields {
+            // A later write may have replaced the time.
+            fields.retain(|(date, name)| partition.field_expiry(&key, name) == Some(*date));
+            for same in Vec::from_iter(fields).chunk_by(|a, b| a.0 == b.0) {
+                let (life, names) = (Life::At(same[0].0 as i64), same.iter().map(|it| &it.1[..]));
+                writes.push(hash_expire(0, &key, names, life, REPEATED, FieldAnswer::Fate));
+            }
+        }
+        writes
     }
 }
 
-/// The write that gives such a key its exact expiry time after the script's other writes.
-pub(super) fn final_expiry(partition: &Partition, key: &[u8]) -> Option<Bytes> {
+fn final_expiry(partition: &Partition, key: &[u8]) -> Option<Bytes> {
     let clock = partition.clock;
     let deadline = partition.record_at(key, clock.now)?.deadline().filter(|at| *at > clock.now)?;
     let life = Life::At(i64::try_from(clock.date_of(deadline)).ok()?);
-    Some(Write::Expire { key, life, when: ExpireIf(ExpireIf::REPEATED) }.encode(0))
+    Some(Write::Expire { key, life, when: REPEATED }.encode(0))
 }

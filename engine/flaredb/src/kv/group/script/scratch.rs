@@ -8,6 +8,7 @@ use engine::NodeView;
 
 use super::effects::{Effects, Versions};
 use super::needs::{Needs, Parts};
+use super::replay::dated_fields;
 use super::request::Request;
 use super::short_reads::{LongString, ShortAnswers};
 use super::store::{Scope, Store};
@@ -17,7 +18,7 @@ use crate::kv::format::query::{self, LifeUnit};
 use crate::kv::format::{Answer, Query, Write};
 use crate::kv::partition::Partition;
 use crate::kv::partition::excerpt::{EXCERPT_BYTES_MAX, Excerpt};
-use crate::kv::partition::image::image_fields;
+use crate::kv::partition::image::SplitImage;
 use crate::kv::partition::request::{Envelope, Mutation};
 use crate::kv::partition::transaction::restored;
 use crate::kv::partition::verdict::Verdict;
@@ -76,7 +77,7 @@ impl Scratch {
         unix_ms: u64,
     ) -> Option<Self> {
         let (mut versions, mut excerpts, mut now) = (Versions::new(), Vec::new(), unix_ms);
-        let (mut answers, mut short_answers) = (answers_of(reply), Vec::new());
+        let (mut answers, mut short_answers, mut fields) = (answers_of(reply), Vec::new(), 0);
         for key in keys {
             versions.insert(key.clone(), version_of(Answer::decode(answers.next()??)?)?);
             let excerpt = Excerpt::of(Answer::decode(answers.next()??)?)?;
@@ -85,12 +86,16 @@ impl Scratch {
                 short.insert(query, answers.next()??.to_vec());
             }
             short_answers.push(short);
-            // A key that its owner has reported is alive, even if this node's clock is ahead.
-            now = excerpt.expiry().map_or(now, |expiry| now.min(expiry.saturating_sub(1)));
+            let hash = SplitImage::of(excerpt.image).filter(|it| it.is_hash);
+            fields += hash.map_or(0, |hash| hash.count);
+            now = before(
+                now,
+                excerpt.expiry().into_iter().chain(hash.and_then(|it| it.first_expiry)),
+            );
             excerpts.push(excerpt);
         }
         if excerpts.iter().map(|excerpt| excerpt.image.len()).sum::<usize>() > EXCERPT_BYTES_MAX
-            || excerpts.iter().map(|it| image_fields(it.image)).sum::<usize>() > COPIED_FIELDS_MAX
+            || fields > COPIED_FIELDS_MAX
         {
             return None;
         }
@@ -144,8 +149,7 @@ impl Scratch {
                 Answer::Bulk(payload) => values.push((key, expiry.max(0), payload)),
                 _ => return None,
             }
-            // A key that its owner has reported is alive, even if this node's clock is ahead.
-            now = u64::try_from(expiry).map_or(now, |expiry| now.min(expiry.saturating_sub(1)));
+            now = before(now, u64::try_from(expiry).ok());
         }
         if values.iter().map(|(.., payload)| payload.len()).sum::<usize>() > COPIED_BYTES_MAX {
             return None;
@@ -154,7 +158,11 @@ impl Scratch {
         let (mut writes, mut words) = (Vec::new(), 0);
         for (key, expiry, payload) in values {
             let write = restore(key, expiry, payload)?;
-            words += Envelope::of_entry(&write).steps().map(words_of).sum::<usize>();
+            for step in Envelope::of_entry(&write).steps() {
+                words += words_of(step);
+                let Step::Write(entry) = step else { continue };
+                now = before(now, dated_fields(entry).map(|(_, expiry, _)| expiry));
+            }
             writes.push(Some(write).filter(|_| words <= COPIED_WORDS_MAX)?);
         }
         let mut partition = Partition::scratch(unix_ms, now);
@@ -243,6 +251,12 @@ impl Scratch {
         };
         (evaluated, self.parts.map(|parts| parts.into_needs(&self.partition)))
     }
+}
+
+/// Returns the latest time up to `now` at which none of these expiry times is reached. A key or hash
+/// field that its owner has reported is alive, even if this node's clock is ahead.
+fn before(now: u64, expiries: impl IntoIterator<Item = u64>) -> u64 {
+    expiries.into_iter().fold(now, |now, expiry| now.min(expiry.saturating_sub(1)))
 }
 
 fn transaction_of(queries: impl Iterator<Item = Bytes>, stamp: u64) -> Bytes {

@@ -2,7 +2,6 @@
 
 mod keyspace;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use engine::NodeView;
@@ -80,8 +79,7 @@ pub(crate) struct Store<'a> {
     /// The encoded steps of the effects entry after its head.
     writes: Vec<Vec<u8>>,
     write_bytes: usize,
-    /// The keys that were given an absolute expiry time.
-    dated: BTreeSet<Vec<u8>>,
+    dated: replay::Dated,
     messages: Vec<Message>,
     /// The index of the running step, if its messages are to have it.
     script: Option<usize>,
@@ -110,7 +108,7 @@ impl<'a> Store<'a> {
             lacks_keys: false,
             writes: Vec::new(),
             write_bytes: 0,
-            dated: BTreeSet::new(),
+            dated: replay::Dated::default(),
             messages: Vec::new(),
             script: None,
             entry_bytes: 8 * ITEM_BYTES,
@@ -236,8 +234,8 @@ impl<'a> Store<'a> {
         if is_too_long(&answer[start..]) {
             return self.checks.iter_mut().for_each(|it| it.exclude(Keys::of_entry(entry)));
         }
-        self.dated.extend(replay::dated_key(entry, &self.dated).map(<[u8]>::to_vec));
         let is_copy = matches!(self.scope, Scope::Copies(_));
+        self.dated.note_write(entry, is_copy);
         let exact = replay::exact_form(entry, &answer[start..], self.unix_ms(), is_copy);
         let step = Step::Write(exact.as_deref().unwrap_or(entry));
         match &mut self.checks {
@@ -410,10 +408,8 @@ impl<'a> Store<'a> {
             }),
             None => run(self, envelope.inner(), &mut answer),
         }
-        for key in std::mem::take(&mut self.dated) {
-            if let Some(entry) = replay::final_expiry(self.partition, &key) {
-                self.record(Step::Write(&entry));
-            }
+        for entry in std::mem::take(&mut self.dated).final_writes(self.partition) {
+            self.record(Step::Write(&entry));
         }
         self.reserve(answer.len());
         let messages =

@@ -158,7 +158,11 @@ impl Partition {
             Write::AddFloat { .. } => (Classes::STRING, "incrbyfloat"),
             Write::Append { .. } => (Classes::STRING, "append"),
             Write::SetRange { part: [_, ..], .. } => (Classes::STRING, "setrange"),
-            Write::Expire { when, .. } if when.has(ExpireIf::REPEATED) => return,
+            Write::Expire { when, .. } | Write::HashExpire { when, .. }
+                if when.has(ExpireIf::REPEATED) =>
+            {
+                return;
+            }
             Write::Expire { life, .. } | Write::GetExpire { life, .. }
                 if !is_refused && key.after.is_some() && life.is_timed() =>
             {
