@@ -4,7 +4,7 @@ use bytes::Bytes;
 use engine::{Op, Outcome, RequestError};
 
 use super::attempt::{Attempt, CommitOptions, NodeSession};
-use super::{Cluster, FenceJob, Next, Outcomes};
+use super::{Cluster, FenceJob, Next, Outcomes, RETRY_MS_MAX};
 use crate::kv::Answer;
 use crate::kv::request::Envelope;
 use crate::kv::resend::{Resend, exceeds_session, is_session_error};
@@ -12,7 +12,7 @@ use crate::plant::{CollectionPlant, Plant};
 use crate::slots::{SlotList, slot_of};
 use crate::state::sessions::Lease;
 
-/// How often a request is resent. Each time follows the loss of a leader.
+/// How often a request is resent within [`RETRY_MS_MAX`]. Each time follows the loss of a leader.
 const RESENDS_MAX: u8 = 4;
 
 /// What the current attempt sends.
@@ -36,6 +36,8 @@ pub(crate) struct KeyedJob {
     /// `None` before the start and after the end.
     stage: Option<Stage>,
     resends: u8,
+    /// When the request began, in Unix milliseconds. By default, that is its first start.
+    since_ms: Option<u64>,
 }
 
 impl KeyedJob {
@@ -49,6 +51,7 @@ impl KeyedJob {
             options: CommitOptions::default(),
             stage: None,
             resends: 0,
+            since_ms: None,
         }
     }
 
@@ -67,6 +70,11 @@ impl KeyedJob {
         Self { options, ..self }
     }
 
+    /// For a request that has already spent some of its time.
+    pub(super) fn begun_at(self, unix_ms: u64) -> Self {
+        Self { since_ms: Some(unix_ms), ..self }
+    }
+
     pub(super) fn set_yields(&mut self, yields: bool) {
         self.options.yields = yields;
     }
@@ -81,6 +89,12 @@ impl KeyedJob {
 
     /// Sends the request. No earlier attempt has had any effect, or ever will.
     pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
+        let since_ms = *self.since_ms.get_or_insert(cluster.unix_ms);
+        if self.resends > RESENDS_MAX
+            || self.resends > 0 && cluster.unix_ms.abs_diff(since_ms) > RETRY_MS_MAX
+        {
+            return Next::Finish(Err(RequestError::NoLeader));
+        }
         let (Op::Write(entry), true) = (&self.op, self.writes) else {
             return self.send_plain(true, cluster);
         };
@@ -162,10 +176,7 @@ impl KeyedJob {
 
     fn resend(&mut self, cluster: Cluster<'_>) -> Next {
         self.resends += 1;
-        match self.resends > RESENDS_MAX {
-            true => Next::Finish(Err(RequestError::NoLeader)),
-            false => self.start(cluster),
-        }
+        self.start(cluster)
     }
 }
 

@@ -54,6 +54,8 @@ type Outcomes = SmallVec<[Outcome; 1]>;
 
 /// How long a command waits for the new owner of its slot. Covers the election of a leader.
 pub(super) const WAIT_MS_MAX: u64 = 5000;
+/// How long a request is run or sent again, in milliseconds.
+const RETRY_MS_MAX: u64 = 20_000;
 /// A longer wait is probably for an election, so the connection then pauses between probes.
 pub(super) const EAGER_MS: u64 = 20;
 

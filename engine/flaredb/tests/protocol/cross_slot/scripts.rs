@@ -1,6 +1,7 @@
 //! Scripts whose keys are in several slots. With two groups, `b` and `c` are in the first, and `a`
 //! and `d` in the second.
 
+mod clocks;
 mod locks;
 mod strings;
 

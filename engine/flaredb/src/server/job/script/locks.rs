@@ -89,7 +89,8 @@ impl ScriptJob {
         self.submit(KeyedJob::new(Op::Write(entry), slots, true).with_options(options), cluster)
     }
 
-    pub(super) fn submit(&mut self, mut job: KeyedJob, cluster: Cluster<'_>) -> Next {
+    pub(super) fn submit(&mut self, job: KeyedJob, cluster: Cluster<'_>) -> Next {
+        let mut job = job.begun_at(self.since_ms);
         let next = job.start(cluster);
         self.follow(Phase::Commit(job), next, cluster)
     }

@@ -29,7 +29,7 @@ use self::locks::LockGuard;
 pub(crate) use self::read_only::is_local_script;
 use super::attempt::{Attempt, CommitOptions};
 use super::listing::ListingJob;
-use super::{Cluster, Delegates, KeyedJob, Next, Outcomes};
+use super::{Cluster, Delegates, KeyedJob, Next, Outcomes, RETRY_MS_MAX};
 use crate::command::CommandError;
 use crate::kv::distributed;
 use crate::kv::request::Envelope;
@@ -42,8 +42,6 @@ use crate::slots::slot_of;
 use crate::state::Server;
 use crate::state::permits::OVERLOADED;
 
-/// How long a request is run again, in milliseconds.
-const RETRY_MS_MAX: u64 = 20_000;
 /// A value of up to this many bytes is copied whole before the script has asked for it.
 const SMALL_BYTES: usize = 4 << 10;
 /// After this many incomplete runs in a row, the needs may depend on the time or on other clients.
@@ -226,9 +224,13 @@ impl ScriptJob {
         Request { id: self.id, entry: &self.entry, is_batch: self.is_batch, is_starving: false }
     }
 
+    fn is_overdue(&self, cluster: Cluster<'_>) -> bool {
+        cluster.unix_ms.abs_diff(self.since_ms) > RETRY_MS_MAX
+    }
+
     /// Begins an attempt. No earlier one has had any effect.
     pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
-        if cluster.unix_ms.abs_diff(self.since_ms) > RETRY_MS_MAX {
+        if self.is_overdue(cluster) {
             return Next::Finish(Err(OVERLOADED));
         }
         let (missing, listed_bytes) = {
@@ -297,6 +299,7 @@ impl ScriptJob {
             Phase::Backoff(ticks) => return self.back_off(*ticks, cluster),
             Phase::List(job) => job.resume(outcomes, cluster),
             Phase::Read(read) => read.attempt.resume(outcomes, cluster),
+            Phase::Throttled(..) if self.is_overdue(cluster) => Next::Finish(Err(OVERLOADED)),
             Phase::Throttled(_, reply) => Next::Finish(Ok(reply.clone())),
             Phase::OnThread(.., thread) if !thread.is_finished() => Next::Pause,
             Phase::OnThread(..) => Next::Finish(Ok(Bytes::new())),
