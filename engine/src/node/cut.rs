@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io::{self, Read};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -29,7 +30,7 @@ const STALL_BACKOFF_MAX: Duration = Duration::from_secs(3);
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a failed read of a snapshot part is repeated.
 const PART_RETRIES: usize = 3;
-/// How often the pins are renewed while states are being read.
+/// How often the pins are renewed while a reader exists.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Carries the requests of a cut to any node of the cluster.
@@ -43,11 +44,24 @@ pub trait CutTransport {
     /// The error of the read. [`RequestError::Busy`] and [`RequestError::Replaying`] must be passed
     /// on; any other failure may be reported as [`RequestError::Stopped`].
     fn request(&mut self, address: GroupId, request: Bytes) -> Outcome;
+
+    /// Returns a second transport to the same cluster. A [`CutReader`] uses it on a thread of its
+    /// own, to keep the cut readable while the caller's thread is busy, as in a long sync.
+    ///
+    /// With `None`, the default, a cut expires once the reader has sent no request for 60 election
+    /// timeouts.
+    fn for_renewals(&self) -> Option<Box<dyn CutTransport + Send>> {
+        None
+    }
 }
 
 impl CutTransport for Client {
     fn request(&mut self, address: GroupId, request: Bytes) -> Outcome {
         self.read(address, request).wait()
+    }
+
+    fn for_renewals(&self) -> Option<Box<dyn CutTransport + Send>> {
+        Some(Box::new(self.clone()))
     }
 }
 
@@ -56,7 +70,7 @@ impl Cut {
     /// reads continue. Failed attempts are repeated until `timeout`.
     ///
     /// The replicas then keep what a [`CutReader`] needs. That ends when the reader is dropped, or
-    /// after 60 election timeouts without a read.
+    /// after 60 election timeouts without a reader that [renews](CutTransport::for_renewals) it.
     ///
     /// # Errors
     /// The error of the last attempt. On a shard's thread, [`CutError::Request`] at once.
@@ -117,12 +131,16 @@ pub struct CutReader<'a, T: CutTransport> {
     transport: &'a mut T,
     renewed: Instant,
     is_pinned: bool,
+    /// Dropping it stops the thread that renews the pins.
+    renewer: Option<Sender<()>>,
 }
 
 impl<'a, T: CutTransport> CutReader<'a, T> {
-    /// Creates a reader. It sends nothing yet.
+    /// Creates a reader, which keeps the cut readable until it is dropped if the transport has
+    /// [a second one for that](CutTransport::for_renewals), as [`Client`] does.
     pub fn new(cut: &'a Cut, transport: &'a mut T) -> Self {
-        Self { cut, transport, renewed: Instant::now(), is_pinned: true }
+        let renewer = transport.for_renewals().and_then(|second| start_renewer(cut, second));
+        Self { cut, transport, renewed: Instant::now(), is_pinned: true, renewer }
     }
 
     /// Returns the state of the replica of `group` on `node` at an index that it has applied,
@@ -139,7 +157,8 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
         machine: M,
     ) -> Result<M, CutError> {
         let cut = &Cut::new(0, shards.clamp(1, MODULUS_MAX), Vec::new());
-        let mut reader = CutReader { cut, transport, renewed: Instant::now(), is_pinned: false };
+        let renewed = Instant::now();
+        let mut reader = CutReader { cut, transport, renewed, is_pinned: false, renewer: None };
         let at = CutGroup { group, last: LogId::new(Term(0), index), replicas: Vec::new() };
         reader.read_replica(&at, node, machine)
     }
@@ -217,10 +236,10 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
         })
     }
 
-    /// Keeps the cut readable. Call it during long work between two reads; it sends at most one
-    /// request per second.
+    /// Keeps the cut readable without [`CutTransport::for_renewals`]. Call it during long work
+    /// between two reads; it sends at most one request per second.
     pub fn renew(&mut self) {
-        if self.renewed.elapsed() > RENEW_INTERVAL {
+        if self.renewer.is_none() && self.renewed.elapsed() > RENEW_INTERVAL {
             self.renewed = Instant::now();
             self.pin(true);
         }
@@ -309,16 +328,40 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
         if !self.is_pinned {
             return;
         }
-        let request = CutRequest::PinAll { cut: self.cut.id(), keep }.encode(NodeId(0));
+        let (address, request) = pin_request(self.cut, keep);
         // After a failure the pins expire by themselves.
-        let _ = self.transport.request(self.cut.address_of(GroupId(0)), request);
+        let _ = self.transport.request(address, request);
     }
 }
 
 impl<T: CutTransport> Drop for CutReader<'_, T> {
     fn drop(&mut self) {
+        self.renewer = None;
         self.pin(false);
     }
+}
+
+/// Returns the request that renews or releases the pins of a cut on all shards.
+fn pin_request(cut: &Cut, keep: bool) -> (GroupId, Bytes) {
+    (cut.address_of(GroupId(0)), CutRequest::PinAll { cut: cut.id(), keep }.encode(NodeId(0)))
+}
+
+/// Starts a thread that renews the pins of a cut until the result is dropped.
+///
+/// Nobody joins it, because its request may wait for an unreachable node. A renewal that arrives
+/// after the release finds no pin.
+fn start_renewer(cut: &Cut, mut transport: Box<dyn CutTransport + Send>) -> Option<Sender<()>> {
+    let ((address, request), (running, stopped)) = (pin_request(cut, true), mpsc::channel());
+    let started = thread::Builder::new().name("cut-renewer".into()).spawn(move || {
+        while stopped.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            // The next renewal makes up for a failure.
+            let _ = transport.request(address, request.clone());
+        }
+    });
+    if let Err(error) = &started {
+        tracing::warn!(%error, "failed to start a thread; the cut is renewed only between requests");
+    }
+    started.ok().map(|_| running)
 }
 
 fn local_failure(group: GroupId, cause: &dyn Error) -> CutError {

@@ -99,7 +99,8 @@ impl<S: Storage> Shard<S> {
         let busy = self.replicas().filter(|r| self.has_proposals(r)).map(|r| r.id).collect();
         let pause = Pause { until, waiter: Some(to), busy, positions: BTreeMap::new() };
         self.cuts.pauses.insert(cut, pause);
-        if self.cuts.pins.is_empty() {
+        // The pin of a reader that hangs must not leave all later cuts without a budget.
+        if self.cuts.log_budget == 0 {
             self.cuts.log_budget = self.limits.snapshot_log_bytes.saturating_mul(PIN_LOG_FACTOR);
         }
         self.cuts.pins.insert(cut, self.after_timeouts(PIN_TIMEOUTS));

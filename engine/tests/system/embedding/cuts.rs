@@ -87,3 +87,24 @@ fn a_full_disk_of_the_reader_fails_the_first_attempt_with_its_error() {
     }
     assert_eq!(read(&mut reader, &cut.groups()[0]), Ok(2));
 }
+
+#[test]
+fn a_cut_stays_readable_while_the_readers_own_database_is_slow() {
+    // A pin lasts for 1.8 s after its last renewal, and an unused export for less.
+    let (cluster, _) = start_with(1, 2, |config| {
+        let (election_timeout_ticks, heartbeat_interval_ticks) = (30, 3);
+        let config = EngineConfig { election_timeout_ticks, heartbeat_interval_ticks, ..config };
+        Engine::builder(EngineConfig { tick: Duration::from_millis(1), ..config })
+    });
+    let mut client = cluster.client(1);
+    // Neither the compacted log nor the current state can then replace a pinned state.
+    count_to(&client, 100);
+    let cut = Cut::take(&mut client, TIMEOUT).unwrap();
+    let mut transport = client.clone();
+    let mut reader = CutReader::new(&cut, &mut transport);
+    count_to(&client, 101);
+    let ([later, first], copy) = (cut.groups().first_chunk().unwrap(), Database::default());
+    copy.delay("sync", 4000);
+    reader.read_on_disk(first, || copy.open(first.group, Path::new(""))).unwrap();
+    assert_eq!(read(&mut reader, later), Ok(100));
+}

@@ -152,6 +152,13 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Returns a copy that connects to the nodes by itself, on first use.
+    pub(crate) fn with_own_connections(&self) -> Self {
+        let remotes =
+            self.remotes.iter().map(|(id, it)| (*id, Remote::new(it.addr, self.dialer())));
+        Self { remotes: remotes.collect(), records: self.records.clone(), dialer: self.dialer() }
+    }
+
     /// Returns a dialer that refuses the nodes of other clusters.
     pub(crate) fn dialer(&self) -> Dialer {
         self.dialer.clone()

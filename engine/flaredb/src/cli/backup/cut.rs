@@ -1,8 +1,7 @@
 //! Writes the keys of a cluster as they were at one instant.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -90,20 +89,6 @@ pub(super) fn save(
     }
 }
 
-/// Calls a function before each write, which may block for long on a pipe.
-struct Renewing<'o, F>(&'o mut dyn Write, F);
-
-impl<F: FnMut()> Write for Renewing<'_, F> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        (self.1)();
-        self.0.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
-}
-
 /// Writes the cuts of one cluster as RDB files.
 pub(super) struct CutWriter {
     initial: SlotMap,
@@ -131,9 +116,8 @@ impl CutWriter {
         out: &mut dyn Write,
     ) -> Result<Saved, BackupError> {
         let Self { initial, cluster_id, .. } = *self;
-        let reader = RefCell::new(CutReader::new(cut, transport));
-        let mut out = Renewing(out, || reader.borrow_mut().renew());
-        let mut file = SlotWriter::new(&mut out, self.field_ttl)?;
+        let mut reader = CutReader::new(cut, transport);
+        let mut file = SlotWriter::new(out, self.field_ttl)?;
         file.show_progress(self.shows_progress);
         let mut missing = SlotSet::from(SlotRange::ALL);
         let mut groups = Vec::from_iter(cut.groups());
@@ -147,7 +131,7 @@ impl CutWriter {
                 users.users()?;
             }
             let machine = || Kv::for_group(at.group, initial, cluster_id);
-            let mut kv = reader.borrow_mut().read(at, machine).map_err(|error| {
+            let mut kv = reader.read(at, machine).map_err(|error| {
                 self.read_first.insert(at.group);
                 failed(error.to_string())
             })?;

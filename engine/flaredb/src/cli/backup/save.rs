@@ -270,7 +270,7 @@ impl Source {
         for node in std::iter::once(leader).chain(others.filter(|_| self.is_disk_full)) {
             let Ok(shards) = cluster.shards_of(node) else { continue };
             let empty = Kv::for_group(group, self.initial, self.cluster_id);
-            let mut gateway = Gateway { cluster, nodes: vec![node] };
+            let mut gateway = Gateway { cluster: &mut *cluster, nodes: vec![node] };
             let read =
                 CutReader::read_applied(&mut gateway, (node, shards), (group, applied), empty);
             if let Ok(kv) = read {

@@ -80,6 +80,10 @@ impl CutTransport for Link {
         }
         self.client.request(address, request)
     }
+
+    fn for_renewals(&self) -> Option<Box<dyn CutTransport + Send>> {
+        self.client.for_renewals()
+    }
 }
 
 struct Schedule {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::manifest::{Manifest, range_path};
 use super::range_file::{RangeWriter, covers_all_keys, inspect};
-use super::record::{Await, check_not_paused, renewing};
+use super::record::{Await, check_not_paused};
 use super::{Admin, AdminError, Result, unavailable};
 use crate::bounds::HOME;
 use crate::request_id::unix_ms;
@@ -68,13 +68,11 @@ impl Admin {
         let (_, record) = self.read_record()?;
         check_not_paused(&record, "back up")?;
         let keyless = self.keyless_groups()?;
-        let mut transport = self.client.clone();
-        let cut = Cut::take(&mut transport, self.timeout)?;
-        let mut pins = CutReader::new(&cut, &mut transport);
+        let cut = Cut::take(&mut self.client.clone(), self.timeout)?;
         let numbers = || cut.groups().iter().map(|at| at.group.number());
         let last_number = numbers().fold(record.last_number, u64::max);
         let manifest = Manifest::new(unix_ms(), self.service_version, last_number);
-        let saved = renewing(|| pins.renew(), || self.save(&cut, &keyless, manifest, dir, report));
+        let saved = self.save(&cut, &keyless, manifest, dir, report);
         for group in numbers().filter(|_| saved.is_err()) {
             // The attempt may not have reached this range.
             let _ = fs::remove_file(range_path(dir, group));
@@ -106,9 +104,9 @@ impl Admin {
         let has_keys = |at: &&CutGroup| !keyless.contains(&at.group.number());
         let ranges = cut.groups().iter().filter(has_keys);
         let mut progress = Progress { ranges: ranges.clone().count(), ..Progress::default() };
-        report(progress);
         let (mut transport, mut bounds) = (self.client.clone(), Vec::new());
         let mut reader = CutReader::new(cut, &mut transport);
+        report(progress);
         for at in ranges {
             match reader.read_on_disk(at, || RangeWriter::create(self, at, dir)) {
                 Err(error @ CutError::Unavailable(_)) => return Err(unavailable(error)),

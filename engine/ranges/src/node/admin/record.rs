@@ -126,7 +126,7 @@ pub(super) fn check_not_paused(record: &Record, action: &str) -> Result {
 }
 
 /// Runs `work`, while another thread calls `renew` every [`RENEW_INTERVAL`].
-pub(super) fn renewing<T>(mut renew: impl FnMut() + Send, work: impl FnOnce() -> T) -> T {
+fn renewing<T>(mut renew: impl FnMut() + Send, work: impl FnOnce() -> T) -> T {
     std::thread::scope(|scope| {
         let (_working, finished) = mpsc::channel::<()>();
         scope.spawn(move || {
