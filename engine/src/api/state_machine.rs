@@ -50,7 +50,9 @@ pub(crate) type MachineFactory = dyn Fn(GroupId) -> Box<dyn StateMachine> + Send
 /// A panic in a method that changes nothing, such as `read`, `admit`, `digest` or those for
 /// snapshots, fails only that operation. A request gets
 /// [`AdminError::NotMade`](crate::AdminError::NotMade) and is not retried. For `evaluate`, and for
-/// reads that change the state temporarily, see [`StateMachine::is_intact`].
+/// reads that change the state temporarily, see [`StateMachine::is_intact`]. After a panic in
+/// `mailbox` or in a method for timers or deadlines, the engine calls it again within an election
+/// timeout.
 ///
 /// After a panic in `proposed` or `defragment`, the replica is *reloaded*: it stops, with
 /// [`Event::Faulted`](crate::Event::Faulted), and a new instance starts from its snapshot and log.

@@ -55,7 +55,7 @@ impl<S: Storage> Shard<S> {
         until: Option<Tick>,
         io: &mut impl Effects,
     ) {
-        if let Some(cause) = self.lack_of_space(group) {
+        if let Some(cause) = self.write_obstacle(group) {
             return self.refuse(group, to, cause.retry_after(), io);
         }
         self.evaluations.groups.insert(group);

@@ -4,12 +4,16 @@
 //! In the latter case the state machine is not called again. Its replica stops before or after the
 //! next poll of Raft, where no caller is in the middle of its queues. It is then reloaded, unless
 //! replaying its log would repeat the panic.
+//!
+//! Otherwise the shard may have missed work of the state machine, such as a message to send. It
+//! asks for that work again.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use raft_core::{GroupId, Storage};
+use raft_core::{GroupId, Storage, Tick};
 
 use super::{Effects, Shard};
 use crate::api::admin::AdminError;
@@ -33,6 +37,9 @@ pub(super) struct Panics {
     is_enabled: bool,
     has_caught: Cell<bool>,
     caught: RefCell<Vec<(GroupId, String, AfterPanic)>>,
+    /// The groups in which a [`Panics::query`] has failed, and the earliest time to ask them again.
+    to_ask_again: RefCell<BTreeSet<GroupId>>,
+    next_repetition: Tick,
 }
 
 impl Panics {
@@ -61,13 +68,19 @@ impl Panics {
         catch_unwind(AssertUnwindSafe(call)).map_err(|panic| self.record(group, panic, after)).ok()
     }
 
-    /// Like [`Panics::guard`], for a method that changes nothing. A panic is only logged.
+    /// Like [`Panics::guard`], for a method that changes nothing. A panic stops no replica.
     #[inline(always)]
     pub(super) fn query<T>(&self, group: GroupId, call: impl FnOnce() -> T) -> Option<T> {
         if self.contains(group) {
             return None;
         }
         catch_unwind(AssertUnwindSafe(call)).map_err(|panic| self.log(group, panic)).ok()
+    }
+
+    /// Returns when [`Shard::repeat_queries`] has work.
+    #[inline]
+    pub(super) fn next_deadline(&self) -> Option<Tick> {
+        (!self.to_ask_again.borrow().is_empty()).then_some(self.next_repetition)
     }
 
     pub(super) fn has_caught(&self) -> bool {
@@ -88,6 +101,7 @@ impl Panics {
     fn log(&self, group: GroupId, panic: Box<dyn Any + Send>) {
         let cause = self.cause(panic);
         tracing::error!(%group, cause, "a state machine operation failed");
+        self.to_ask_again.borrow_mut().insert(group);
     }
 
     #[cold]
@@ -125,6 +139,19 @@ impl<S: Storage> Shard<S> {
             }
             self.panics.caught.get_mut().remove(0);
             self.panics.has_caught.set(!self.panics.caught.get_mut().is_empty());
+        }
+    }
+
+    /// Asks the state machines whose queries have failed for their mail, timers, deadlines and
+    /// splits. Does so once per election timeout at most, because they may panic each time.
+    #[inline]
+    pub(super) fn repeat_queries(&mut self) {
+        if self.panics.next_deadline().is_some_and(|at| at <= self.now) {
+            self.panics.next_repetition = self.after_timeouts(1);
+            for group in self.panics.to_ask_again.take() {
+                self.schedule_own_commands(group);
+                self.notice_splits(group);
+            }
         }
     }
 

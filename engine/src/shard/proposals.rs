@@ -200,7 +200,7 @@ impl<S: Storage> Shard<S> {
             self.reject(group, to, error, io);
         } else if self.cuts.is_paused() {
             return Some(to);
-        } else if let Some(cause) = self.lack_of_space(group) {
+        } else if let Some(cause) = self.write_obstacle(group) {
             self.refuse(group, to, cause.retry_after(), io);
         } else if self.persistence.bytes() > self.limits.wal_pending_bytes_max {
             self.refuse(group, to, BusyCause::WalBacklog.retry_after(), io);
@@ -243,22 +243,22 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
     ) {
         let Some(replica) = self.replicas.get_mut(group) else { return };
-        self.panics.guard_unlogged(group, || {
-            replica.machine.proposed(id, command);
-            self.mail.add_datagrams(&*replica.machine, id);
-        });
+        self.panics.guard_unlogged(group, || replica.machine.proposed(id, command));
+        self.panics.query(group, || self.mail.add_datagrams(&*replica.machine, id));
         self.metrics.proposals.add(1);
         replica.await_outcome(id, to);
     }
 
-    /// Returns why a group cannot log a write now, if a WAL lacks space.
+    /// Returns why a group cannot log a write now: a WAL lacks space, or nothing commits.
     #[inline]
-    pub(super) fn lack_of_space(&mut self, group: GroupId) -> Option<BusyCause> {
+    pub(super) fn write_obstacle(&mut self, group: GroupId) -> Option<BusyCause> {
         if self.persistence.awaits_segment() {
             return Some(BusyCause::WalBacklog);
         }
-        (self.persistence.is_stuck() || self.waits_for_full_disks(group))
-            .then_some(BusyCause::DiskFull)
+        if self.persistence.is_stuck() || self.waits_for_full_disks(group) {
+            return Some(BusyCause::DiskFull);
+        }
+        self.commit_stall(group)
     }
 
     #[cold]

@@ -151,7 +151,7 @@ impl<S: Storage> Shard<S> {
         // An earlier request of its pipeline may have been refused since.
         self.order_violation(group, &request.reply_to).map_or(Ok(()), Err)?;
         let cause = loop {
-            if let Some(cause) = self.lack_of_space(group) {
+            if let Some(cause) = self.write_obstacle(group) {
                 break cause;
             } else if self.persistence.bytes() > self.limits.wal_pending_bytes_max / 2 {
                 break BusyCause::WalBacklog;

@@ -1,8 +1,11 @@
-//! Detects groups that make no progress because disks are full. The leader refuses further writes
-//! with that cause, and fails the requests in flight instead of leaving them without a reply.
+//! Detects groups that keep their leader but commit nothing. The leader refuses further writes
+//! with the cause, and fails the requests in flight instead of leaving them without a reply.
 //!
-//! A peer with a full disk announces itself as draining. So does one that shuts down, but that one
-//! still acknowledges entries.
+//! Full disks are detected soon. A peer with a full disk announces itself as draining. So does one
+//! that shuts down, but that one still acknowledges entries.
+//!
+//! Any other cause shows only by its duration. For example, a replica that is being rebuilt replies
+//! to heartbeats long before it can store an entry, so its leader stays if the third node stops.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +17,18 @@ use crate::api::busy::BusyCause;
 
 /// The requests of a stalled group fail after this many election timeouts.
 const STALL_TIMEOUTS: u64 = 2;
+/// Without a full disk, a group is stalled once it has been seen to commit nothing for this long.
+/// With the interval below, that is less than the time after which a forwarded request is lost.
+const COMMIT_TIMEOUTS: u64 = 16;
+/// The interval between two searches for such groups, in election timeouts.
+const SEARCH_TIMEOUTS: u64 = 4;
+/// A search visits this many replicas per tick.
+const SEARCH_STEP: usize = 4096;
 
-/// Empty while the disk has space and no peer is draining.
+/// The term and commit index of a leader whose log has uncommitted entries.
+type CommitPosition = (Term, Index);
+
+/// The groups that may be stalled, and the times of the next checks.
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
     /// When `draining` was last updated.
@@ -28,6 +41,11 @@ pub(super) struct Stalls {
     /// The groups whose requests may be waiting for a full disk: their applied index, and the time
     /// at which the requests fail if it is still the same.
     watched: BTreeMap<GroupId, (Index, Tick)>,
+    /// The groups that a search has found with requests and uncommitted entries, and the time from
+    /// which they are stalled if their position is still the same.
+    uncommitted: BTreeMap<GroupId, (CommitPosition, Tick)>,
+    /// When the search continues, and at which place of the replicas.
+    next_search: (Tick, usize),
 }
 
 impl<S: Storage> Shard<S> {
@@ -101,9 +119,7 @@ impl<S: Storage> Shard<S> {
         if self.requests == 0 || !is_full && !self.has_draining_peers() {
             return;
         }
-        let has_requests = |r: &&Replica| {
-            !r.writes.is_empty() || !r.reads_asked.is_empty() || self.deferred.has_callers(r.id)
-        };
+        let has_requests = |r: &&Replica| self.has_requests_in_flight(r);
         let may_be_stalled =
             |r: &&Replica| is_full || r.leading && self.commit_awaiting_draining(r.id).is_some();
         let watch = |r: &Replica| {
@@ -115,14 +131,74 @@ impl<S: Storage> Shard<S> {
         let watched = BTreeMap::from_iter(watched);
         for (group, (_, deadline)) in &watched {
             if *deadline <= self.now {
-                self.fail_stalled(*group, io);
+                self.fail_stalled(*group, BusyCause::DiskFull, io);
             }
         }
         self.stalls.watched = watched;
     }
 
+    fn has_requests_in_flight(&self, r: &Replica) -> bool {
+        !r.writes.is_empty() || !r.reads_asked.is_empty() || self.deferred.has_callers(r.id)
+    }
+
+    fn commit_position(&self, group: GroupId) -> Option<CommitPosition> {
+        self.replicas.get(group).filter(|replica| replica.leading)?;
+        let core = self.raft.replica(group)?;
+        (core.commit() < core.status().last.index).then(|| (core.term(), core.commit()))
+    }
+
+    /// Returns the cause if this leader has committed nothing for [`COMMIT_TIMEOUTS`].
+    #[inline]
+    pub(super) fn commit_stall(&self, group: GroupId) -> Option<BusyCause> {
+        let &(position @ (_, commit), from) = self.stalls.uncommitted.get(&group)?;
+        if self.now < from || self.commit_position(group) != Some(position) {
+            return None;
+        }
+        let is_durable = self.raft.replica(group)?.storage().last_index() > commit;
+        Some(if is_durable { BusyCause::Replication } else { BusyCause::WalBacklog })
+    }
+
+    /// Returns when [`Shard::expire_uncommitted`] may have work.
+    pub(super) fn next_commit_check(&self) -> Option<Tick> {
+        (self.requests > 0 && !self.failed).then_some(self.stalls.next_search.0)
+    }
+
+    /// Searches for groups that commit nothing, and fails the requests of the stalled ones.
+    #[inline]
+    pub(super) fn expire_uncommitted(&mut self, io: &mut impl Effects) {
+        if self.next_commit_check().is_some_and(|at| at <= self.now) {
+            self.search_uncommitted(io);
+        }
+    }
+
+    #[cold]
+    fn search_uncommitted(&mut self, io: &mut impl Effects) {
+        let mut found = std::mem::take(&mut self.stalls.uncommitted);
+        found.retain(|group, (position, _)| self.commit_position(*group) == Some(*position));
+        let start = self.stalls.next_search.1;
+        let end = self.replicas.places().min(start + SEARCH_STEP);
+        let replicas = (start..end).filter_map(|place| self.replicas.at(place));
+        let busy = replicas.filter(|it| it.leading && self.has_requests_in_flight(it));
+        let busy =
+            Vec::from_iter(busy.filter_map(|it| Some((it.id, self.commit_position(it.id)?))));
+        for &(group, position) in &busy {
+            found.entry(group).or_insert((position, self.after_timeouts(COMMIT_TIMEOUTS)));
+        }
+        self.stalls.uncommitted = found;
+        self.stalls.next_search = match end < self.replicas.places() {
+            true => (Tick(self.now.0 + 1), end),
+            false => (self.after_timeouts(SEARCH_TIMEOUTS), 0),
+        };
+        for (group, _) in busy {
+            if let Some(cause) = self.commit_stall(group) {
+                tracing::warn!(%group, ?cause, "the group commits nothing; failing its requests");
+                self.fail_stalled(group, cause, io);
+            }
+        }
+    }
+
     /// Fails the writes in the log with `Uncertain`, and refuses the reads that wait for them.
-    fn fail_stalled(&mut self, group: GroupId, io: &mut impl Effects) {
+    fn fail_stalled(&mut self, group: GroupId, cause: BusyCause, io: &mut impl Effects) {
         // A read that a logged write follows must not be retried, so it fails with that write.
         self.hold_pending_reads(group);
         self.give_up(group, Term(u64::MAX), io);
@@ -134,7 +210,7 @@ impl<S: Storage> Shard<S> {
         let reads = Vec::from_iter(waiting.flat_map(|batch| std::mem::take(&mut batch.reads)));
         replica.reads_asked.retain(|batch| !batch.reads.is_empty());
         for read in reads {
-            self.refuse(group, read.reply_to, BusyCause::DiskFull.retry_after(), io);
+            self.refuse(group, read.reply_to, cause.retry_after(), io);
         }
     }
 }

@@ -32,6 +32,8 @@ impl<S: Storage> Shard<S> {
             self.disk.next_deadline(),
             self.next_machine_deadline(),
             self.next_stall_check(),
+            self.next_commit_check(),
+            self.panics.next_deadline().filter(|_| !self.failed).map(|at| at.max(self.now)),
         ])
     }
 

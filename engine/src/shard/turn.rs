@@ -54,7 +54,9 @@ impl<S: Storage> Shard<S> {
         self.expire(io);
         self.expire_deferred(io);
         self.expire_stalled(io);
+        self.expire_uncommitted(io);
         self.expire_fences();
+        self.repeat_queries();
         self.transfer_lagging_leaders();
         self.balance_leaders();
         self.flush_control(io);

@@ -9,6 +9,7 @@ mod full_database;
 mod health;
 mod last_copy;
 mod on_disk;
+mod own_commands;
 mod placement;
 mod processes;
 #[path = "../compat/range_store/range.rs"]

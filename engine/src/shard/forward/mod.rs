@@ -295,10 +295,16 @@ impl<S: Storage> Shard<S> {
         });
         let replica = self.replicas.get(self.resolve(from.group));
         if let Some(Replica { id, machine, stopped: false, .. }) = replica {
-            let mailbox = self.panics.query(*id, || machine.mailbox()).flatten();
-            if !matches!((&op, mailbox), (Op::Write(c), Some(m)) if m.is_packet(c)) {
+            let is_packet = match &op {
+                Op::Write(command) => self.panics.query(*id, || {
+                    machine.mailbox().is_some_and(|mailbox| mailbox.is_packet(command))
+                }),
+                _ => Some(false),
+            };
+            if is_packet != Some(true) {
                 // A write cannot be repeated for its reply, so the limit applies before it.
-                if is_congested && !from.access.is_read() {
+                // After a panic it may be a packet, which `restamp` must not get.
+                if is_congested && !from.access.is_read() || is_packet.is_none() {
                     self.requests += 1;
                     return self.refuse(from.group, ReplyTo::Forwarded(from), BUSY_RETRY, io);
                 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use raft_core::{LogId, Message, NodeId, RequestVote, Term, Tick};
 
 use super::cluster::{Cluster, GROUP, Member, caller};
+use crate::api::busy::BusyCause;
 use crate::api::protocol::{PipelineId, TIMER, Ticket};
 use crate::api::reply::{Caller, Forwarded, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
@@ -172,27 +173,60 @@ fn full_disks_end_every_request_and_no_read_is_retried_past_a_write() {
         for (ticket, op) in (1..).zip([write(1), READ, write(3), READ]) {
             submit(&mut cluster, FIRST, ticket, op);
         }
-        let pass = |cluster: &mut Cluster, ticks| {
-            for _ in 0..ticks {
-                cluster.now += 1;
-                let now = Tick(cluster.now);
-                cluster.members.iter_mut().for_each(|member| member.shard.advance_to(now));
-                cluster.settle_stuck();
-            }
-        };
         for node in [2, 3].into_iter().filter(|_| !is_leader_full) {
             cluster.members[0].shard.balance.heard(NodeId(node), 0, true);
         }
-        pass(&mut cluster, 150);
+        pass_stuck(&mut cluster, 150);
         assert_eq!(cluster.outcome(0, 1), None, "space may be freed soon");
-        pass(&mut cluster, 300);
+        pass_stuck(&mut cluster, 300);
         let error = |ticket| cluster.outcome(0, ticket).unwrap().clone().unwrap_err();
         (1..=3).for_each(|ticket| assert!(matches!(error(ticket), RequestError::Uncertain { .. })));
-        assert_eq!(error(4).busy_cause(), Some(crate::api::busy::BusyCause::DiskFull));
+        assert_eq!(error(4).busy_cause(), Some(BusyCause::DiskFull));
         assert_eq!(cluster.members[0].shard.pending_requests(), 0);
 
         cluster.members.iter_mut().for_each(|member| member.world.log_is_full = false);
         cluster.pass(30);
         cluster.assert_equal_journals(&[1, 3]);
+    }
+}
+
+#[test]
+fn a_leader_whose_followers_reply_but_store_nothing_ends_every_request() {
+    let mut cluster = Cluster::led();
+    // Like a replica that is being rebuilt, node 2 keeps the leader in office without being of
+    // use to it. Node 3 has stopped.
+    cluster.disconnect = Some(2);
+    cluster.members[1].world.log_is_full = true;
+    for (ticket, op) in (1..).zip([write(1), READ, write(3), READ]) {
+        submit(&mut cluster, FIRST, ticket, op);
+    }
+    pass_stuck(&mut cluster, 1000);
+    assert_eq!(cluster.outcome(0, 1), None, "the follower may merely be slow");
+    pass_stuck(&mut cluster, 1100);
+    assert_eq!(cluster.leader(), Some(0));
+    let error = |cluster: &Cluster, it| cluster.outcome(0, it).unwrap().clone().unwrap_err();
+    (1..=3).for_each(|it| assert!(matches!(error(&cluster, it), RequestError::Uncertain { .. })));
+    assert_eq!(error(&cluster, 4).busy_cause(), Some(BusyCause::Replication));
+    assert_eq!(cluster.members[0].shard.pending_requests(), 0);
+
+    // Later writes are refused at once, also after a pause.
+    pass_stuck(&mut cluster, 500);
+    cluster.write(0, 5);
+    assert_eq!(error(&cluster, 5).busy_cause(), Some(BusyCause::Replication));
+
+    (cluster.disconnect, cluster.members[1].world.log_is_full) = (None, false);
+    cluster.pass(30);
+    cluster.write(0, 7);
+    cluster.pass(30);
+    cluster.assert_equal_journals(&[1, 3, 7]);
+}
+
+/// Lets time pass while a log accepts no writes.
+fn pass_stuck(cluster: &mut Cluster, ticks: u64) {
+    for _ in 0..ticks {
+        cluster.now += 1;
+        let now = Tick(cluster.now);
+        cluster.members.iter_mut().for_each(|member| member.shard.advance_to(now));
+        cluster.settle_stuck();
     }
 }

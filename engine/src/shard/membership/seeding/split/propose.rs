@@ -87,7 +87,7 @@ impl<S: Storage> Shard<S> {
         if self.cuts.is_paused() || self.staged.contains(parent) {
             return Err(NOT_NOW);
         }
-        let mut cause = self.lack_of_space(parent);
+        let mut cause = self.write_obstacle(parent);
         if cause.is_none() && self.disk.is_enabled() {
             cause = self.disk_refusal(parent, &Op::Write(entry.clone()));
         }
