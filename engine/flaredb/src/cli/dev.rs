@@ -39,7 +39,7 @@ pub struct DevOptions {
     /// Number of Raft groups in the cluster [default: 2 x cores x nodes]
     #[arg(long)]
     pub groups: Option<usize>,
-    /// Serve linearizable reads from each node's own replicas
+    /// Serve reads from each node's own replicas, under leases
     #[arg(long)]
     pub read_leases: bool,
     /// Data directory [default: a temporary directory, removed on exit]

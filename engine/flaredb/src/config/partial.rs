@@ -44,7 +44,7 @@ pub struct Partial {
     /// Whether each core's thread is pinned to a CPU.
     #[serde(default, deserialize_with = "optional_boolean")]
     pub pin: Option<bool>,
-    /// Whether leaders serve reads under a lease.
+    /// Whether this node's replicas serve reads under leases.
     #[serde(default, deserialize_with = "optional_boolean")]
     pub read_leases: Option<bool>,
     /// WAL sync method.

@@ -53,6 +53,15 @@ fn check_tells_each_value_and_its_origin() {
 }
 
 #[test]
+fn shipped_files_leave_read_leases_off() {
+    let manifests = flaredb(&["generate", "kubernetes", "--image", "flaredb"]).stdout;
+    for text in [include_str!("../../node.example.toml"), &String::from_utf8(manifests).unwrap()] {
+        let settings = text.lines().map(str::trim).filter(|it| it.starts_with("read_leases"));
+        assert_eq!(Vec::from_iter(settings), ["read_leases = false"]);
+    }
+}
+
+#[test]
 fn check_warns_about_placeholders_and_a_final_newline() {
     let (example, data) = (concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml"), temp_dir());
     let warnings = |name: &str, password: &str| {

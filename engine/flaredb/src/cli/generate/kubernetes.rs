@@ -7,8 +7,8 @@ const FOUNDERS: u16 = 3;
 
 const SETTINGS: &str = r#"auto_join = "@NAME@-{ordinal}.@DOMAIN@"
 advertise_hostnames = true
-# Every pod serves linearizable reads. No clock may run twice as fast as another.
-read_leases = true
+# Before you turn this on, read "Whether to use leases" in the manual's READS.md.
+read_leases = false
 standalone = "0.0.0.0:6379"
 http = "0.0.0.0:9700"
 # Fixed at the first start. The autopilot and `flaredb admin group resize` add groups.
