@@ -25,8 +25,10 @@ pub const SECOND: Release = Release("d040c65");
 pub const THIRD: Release = Release("d43f2b59");
 /// Version 0.1.2.
 pub const FOURTH: Release = Release("56e57234");
+/// Version 0.1.3.
+pub const FIFTH: Release = Release("1c62af84");
 /// Every release, oldest first.
-pub const ALL: [Release; 4] = [FIRST, SECOND, THIRD, FOURTH];
+pub const ALL: [Release; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
 
 impl Release {
     /// Returns whether this is `other` or a later release.

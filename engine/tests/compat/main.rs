@@ -16,7 +16,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use engine::{Client, Engine, GroupId, NodeId, TestCluster};
-use test_support::release::{FOURTH, Release, THIRD};
+use test_support::release::{FIFTH, FOURTH, Release, THIRD};
 use test_support::temp_dir;
 use test_support::wait::{TIMEOUT, wait_for};
 
@@ -76,7 +76,7 @@ fn assert_content(release: Release, cluster: &TestCluster, content: &BTreeMap<&s
 #[test]
 fn released_data_directories_of_the_example_open() {
     let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-    [THIRD, FOURTH].into_iter().for_each(assert_opens);
+    [THIRD, FOURTH, FIFTH].into_iter().for_each(assert_opens);
 }
 
 fn assert_opens(release: Release) {

@@ -15,6 +15,7 @@ from harness import (
     FIRST_RELEASE,
     NODES,
     RELEASES_BEFORE_VERSION_14,
+    RELEASES_BEFORE_VERSION_15,
     http,
     run,
     wait_for,
@@ -146,6 +147,14 @@ VERSION_14_READS = {
     ],
 }
 
+# Command version 15. The long string has a summed fingerprint, and the script may keep its locks.
+VERSION_15_WRITES = """
+SELECT 5; SETRANGE @summed 70000 end
+SELECT 5; WATCH @summed; MULTI; SETRANGE @summed 1020 two-chunks; EXEC; WATCH @summed
+SELECT 5; EVAL "return redis.call('INCRBY', KEYS[2], redis.call('STRLEN', KEYS[1]))" 2 @summed {c}@n
+"""
+VERSION_15_READS = {5: ["DBSIZE", "BITCOUNT @summed", "GETRANGE @summed 1020 1029", "GET {c}@n"]}
+
 SHA1 = "EVAL_RO return(redis.sha1hex(redis.call('GET',KEYS[1]))) 1"
 
 # The reads for replies.jsonl, by database. They cover the state that content.jsonl omits.
@@ -210,6 +219,7 @@ def record_flaredb(cluster, commit, out):
     is_first = commit == FIRST_RELEASE
     is_early = commit in EARLY_RELEASES
     has_version_14 = commit not in RELEASES_BEFORE_VERSION_14
+    has_version_15 = commit not in RELEASES_BEFORE_VERSION_15
 
     def start(node, env=None):
         settings = "cores = 2\npin = false\ngroups = 4\nsegment_bytes = 8388608\n"
@@ -260,6 +270,7 @@ def record_flaredb(cluster, commit, out):
             call(line.replace("@", f"{{{phase}}}"))
         if not is_early:
             writes = STANDALONE_WRITES + (VERSION_14_WRITES if has_version_14 else "")
+            writes += VERSION_15_WRITES if has_version_15 else ""
             for line in filter(None, writes.splitlines()):
                 redis(cluster.standalone[1], line.replace("@", f"{{{phase}}}"))
             rules = f"%R~{{{phase}}}* &news +@read -keys +client|id (~other +set)"
@@ -368,6 +379,7 @@ def record_flaredb(cluster, commit, out):
 
     if not is_early:
         by_database = STANDALONE_READS | (VERSION_14_READS if has_version_14 else {})
+        by_database |= VERSION_15_READS if has_version_15 else {}
         reads = {
             (database, query.replace("@", tag))
             for database, queries in by_database.items()

@@ -15,6 +15,8 @@ FIRST_RELEASE = "3f9d942"
 EARLY_RELEASES = (FIRST_RELEASE, "d040c65")
 # These lack command version 14: staged writes, large values and registered watches.
 RELEASES_BEFORE_VERSION_14 = (*EARLY_RELEASES, "d43f2b59")
+# These lack command version 15: scripts that keep their locks, and summed fingerprints.
+RELEASES_BEFORE_VERSION_15 = (*RELEASES_BEFORE_VERSION_14, "56e57234")
 NODES = (1, 2, 3)
 
 

@@ -6,11 +6,11 @@ import subprocess
 import tempfile
 import tomllib
 
-from harness import FIRST_RELEASE, ROOT, run
+from harness import ROOT, run
 
 # Tried in order until the program accepts one. Earlier values are accepted by fewer types.
 SAMPLE_VALUES = ["text", "127.0.0.1:1,127.0.0.1:2", "127.0.0.1:1", "0..2", "2s", "1,2", "0.5", "2"]
-SAMPLE_VALUES += ["true", "6", "65536"]
+SAMPLE_VALUES += ["true", "6", "65536", "4Gi"]
 HIDDEN_SUBCOMMANDS = {"bench": ["node", "wal-open", "core-bare"]}
 
 # Settings whose values are checked by the configuration loader, not by the argument parser.
@@ -74,15 +74,16 @@ def check_config_is_complete(program, path):
         named = {f"[{key}]": config[key] for key in names if key in config}
         return {"": config, "[[nodes]]": config["nodes"][0]} | named
 
-    # A file cannot set both a key and its alias, so the first release's file has the aliases.
-    own, first = tables(path), tables(path.parents[1] / FIRST_RELEASE / path.name)
+    # A file cannot set a key together with its alias, or a password together with its file. The
+    # files of earlier releases have those.
+    own, others = tables(path), [tables(it) for it in path.parents[1].glob(f"*/{path.name}")]
     for header, table in own.items():
         with tempfile.NamedTemporaryFile("w") as file:
             print(f"{header}\nx = 1", file=file, flush=True)
             args = [program, "start", "--config", file.name]
             done = subprocess.run(args, check=False, capture_output=True, text=True)
         missing = set(re.findall(r"`(\w+)`", done.stderr.split("expected")[1]))
-        missing -= {*table, *first.get(header, ())}
+        missing -= {*table, *(key for other in others for key in other.get(header, ()))}
         assert not missing, f"{path} {header} lacks {missing}"
     return own[""]
 

@@ -10,7 +10,7 @@ use engine::{Admission, EvaluationBatch, GroupId, Op, RequestError, StateMachine
 use flaredb::Settings;
 use flaredb::resp::reply::{self, put_command};
 use serde_json::Value;
-use test_support::release::{FOURTH, Release, SECOND, THIRD};
+use test_support::release::{FIFTH, FOURTH, Release, SECOND, THIRD};
 use test_support::resp::connect;
 
 use crate::common::{Client, Host, OTHER, settings, show};
@@ -43,6 +43,9 @@ const CHANGED_SINCE_THIRD: &[&str] = &[];
 /// The same since the fourth release.
 const CHANGED_SINCE_FOURTH: &[&str] = &["COMMAND DOCS sentinel"];
 
+/// The same since the fifth release.
+const CHANGED_SINCE_FIFTH: &[&str] = &[];
+
 /// The second release had no users, so its ACL categories are not binding.
 fn remove_categories(info: &mut Value) {
     info[6] = Value::Null;
@@ -54,6 +57,7 @@ pub(crate) fn assert_descriptions_are_kept(node: SocketAddr) {
     assert_descriptions(node, SECOND, CHANGED_SINCE_SECOND);
     assert_descriptions(node, THIRD, CHANGED_SINCE_THIRD);
     assert_descriptions(node, FOURTH, CHANGED_SINCE_FOURTH);
+    assert_descriptions(node, FIFTH, CHANGED_SINCE_FIFTH);
 }
 
 fn assert_descriptions(node: SocketAddr, release: Release, changed: &[&str]) {
@@ -137,7 +141,7 @@ fn transcribe(host: &mut Host, client: &mut Client, command: &str) -> String {
     text + &format!("  reply {}\n", show(&reply).escape_debug().to_string().replace("\\'", "'"))
 }
 
-/// Releases put a script's start time and ID into its queries for excerpts, to order the turns of
+/// Releases before 0.1.3 put a script's start time and ID into its queries for excerpts, to order the turns of
 /// scripts. The lock queue has replaced those turns, so both fields are now zero.
 fn without_turn(line: &str) -> String {
     // The length and the header of such a query, for a key of one byte.
@@ -185,11 +189,12 @@ fn released_commands_keep_their_entries_and_effects() {
     assert_entries_are_kept(SECOND, 5);
     assert_entries_are_kept(THIRD, 13);
     assert_entries_are_kept(FOURTH, 14);
+    assert_entries_are_kept(FIFTH, 15);
 }
 
 #[test]
 fn every_released_data_command_has_a_recorded_entry() {
-    [SECOND, THIRD, FOURTH].into_iter().for_each(assert_entries_are_complete);
+    [SECOND, THIRD, FOURTH, FIFTH].into_iter().for_each(assert_entries_are_complete);
 }
 
 fn assert_entries_are_complete(release: Release) {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use test_support::release::{self, FIRST, FOURTH, Release, SECOND, THIRD};
+use test_support::release::{self, FIFTH, FIRST, FOURTH, Release, SECOND, THIRD};
 use test_support::resp::{Reply, ask};
 use test_support::temp_dir;
 use test_support::wait::wait_for;
@@ -50,8 +50,13 @@ fn data_directories_of_the_fourth_release_open() {
 }
 
 #[test]
+fn data_directories_of_the_fifth_release_open() {
+    assert_placement(&assert_opens(FIFTH), "12000-14000");
+}
+
+#[test]
 fn released_users_load_from_their_file_alone_and_from_their_group_alone() {
-    [THIRD, FOURTH].into_iter().for_each(assert_users_load);
+    [THIRD, FOURTH, FIFTH].into_iter().for_each(assert_users_load);
 }
 
 fn assert_users_load(release: Release) {

@@ -8,7 +8,7 @@ use std::process::Command;
 use serde_json::Value;
 use test_support::ports::address;
 use test_support::process::run;
-use test_support::release::{self, assert_supported, http};
+use test_support::release::{self, FIFTH, FOURTH, Release, assert_supported, http};
 use test_support::resp::{Reply, ask};
 use test_support::temp_dir;
 use test_support::wait::wait_for;
@@ -38,20 +38,23 @@ fn released_config_keys_are_accepted() {
 
 #[test]
 fn released_flags_and_environment_variables_override_the_config_file() {
-    let check = || {
+    let check = |release: Release| {
         let mut command = Command::new(PROGRAM);
         command.env_clear().args(["start", "--check", "--config"]);
-        command.arg(release::FOURTH.path("config.toml"));
+        command.arg(release.path("config.toml"));
         command
     };
     // `--check` prints the origin of each setting, so an override changes the output.
-    let from_file = run(&mut check());
+    // No file suits all settings: `auto_join` excludes `tls_optional`.
+    let files = [FIFTH, FOURTH].map(|release| (release, run(&mut check(release))));
     assert_supported("settings.txt", "FLAREDB_UNKNOWN=1", |line| {
-        let output = match line.split_once('=').filter(|_| line.starts_with("FLAREDB_")) {
-            Some((name, value)) => check().env(name, value).output().unwrap(),
-            None => check().arg(line).output().unwrap(),
-        };
-        output.status.success() && output.stdout != from_file.as_bytes()
+        files.iter().any(|(release, from_file)| {
+            let output = match line.split_once('=').filter(|_| line.starts_with("FLAREDB_")) {
+                Some((name, value)) => check(*release).env(name, value).output().unwrap(),
+                None => check(*release).arg(line).output().unwrap(),
+            };
+            output.status.success() && output.stdout != from_file.as_bytes()
+        })
     });
 }
 

@@ -4,7 +4,8 @@
 //! only in the WAL. The second release adds collections, scripts, the autopilot's record, a split
 //! and a move, and its nodes were killed during a transaction and a handoff. The third adds users,
 //! databases, field order, consumer groups, bits, HyperLogLog, geo and combined handoffs. The
-//! fourth adds staged writes, watched keys, early locks and a fragmented snapshot chunk.
+//! fourth adds staged writes, watched keys, early locks and a fragmented snapshot chunk. The
+//! fifth adds summed fingerprints, scripts that may keep their locks, and the cluster's UUID.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
