@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_core::{ConfStep, GroupId, Index, NodeId, Term};
 
 use super::goals::Goal;
-use crate::api::report::{GroupReport, ShardReport};
+use crate::api::report::{GroupReport, PeerReport, ShardReport};
 
 /// Entries that a learner may lack when it is promoted.
 const LAG_MAX: u64 = 64;
@@ -203,8 +203,7 @@ impl Seen {
             let began = self.joined.get(&node).copied().unwrap_or(there.term);
             // It had a replica before: only a leader of a later term may speak to the new one.
             // If no voter would accept a transfer, the learner's term causes an election instead.
-            let accepts = |voter: &NodeId| *voter != leader && !self.draining.contains(voter);
-            let can_transfer = report.conf.voters.iter().any(accepts);
+            let can_transfer = report.peers.iter().any(|peer| self.may_lead(report, peer));
             if let Some(step) = self.advance_term(began, leader, report).filter(|_| can_transfer) {
                 return Some(step);
             }
@@ -224,6 +223,13 @@ impl Seen {
             .map(Step::Wait)
     }
 
+    /// Whether a peer of the leader would accept a transfer, once it has caught up.
+    fn may_lead(&self, report: &GroupReport, peer: &PeerReport) -> bool {
+        let is_willing = self.reachable.contains(&peer.node) && !self.draining.contains(&peer.node);
+        let works = peer.active && !self.lacks_working_replica(peer.node);
+        report.conf.voters.contains(&peer.node) && is_willing && works
+    }
+
     /// The voter that can lead next, of those that will do.
     fn transfer_target(
         &self,
@@ -232,9 +238,7 @@ impl Seen {
     ) -> Option<NodeId> {
         let ready = report.peers.iter().filter(|peer| {
             let close = peer.matched.0 + LAG_MAX >= report.last.0;
-            let votes = report.conf.voters.contains(&peer.node);
-            let up = self.reachable.contains(&peer.node) && !self.draining.contains(&peer.node);
-            votes && peer.active && close && up && fit(peer.node)
+            self.may_lead(report, peer) && close && fit(peer.node)
         });
         // A replica that is far behind in applying would decline.
         let has_applied =

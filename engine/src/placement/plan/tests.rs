@@ -4,7 +4,6 @@
 use raft_core::ConfState;
 
 use super::*;
-use crate::api::report::PeerReport;
 
 fn ids(list: &[u64]) -> BTreeSet<NodeId> {
     list.iter().copied().map(NodeId).collect()
@@ -229,6 +228,17 @@ fn a_former_member_rejoins_although_every_follower_is_draining() {
     model.seen.draining = ids(&[2, 3]);
     let learner = vec![ConfStep::AddLearner(NodeId(4))];
     assert_eq!(model.seen.towards(&goal), Step::Change(NodeId(1), Index(1), learner));
+}
+
+#[test]
+fn a_former_member_rejoins_although_one_follower_is_draining_and_the_other_dead() {
+    let mut model = Model::new(&[1, 2, 3], &[1, 2, 4]);
+    model.tombstones.insert(NodeId(4), model.term);
+    model.seen.draining = ids(&[2]);
+    model.carry_out(&Step::Join(NodeId(4)));
+    let learner = vec![ConfStep::AddLearner(NodeId(4))];
+    let step = model.seen.towards(&Goal { with: ids(&[4]), without: ids(&[2]) });
+    assert_eq!(step, Step::Change(NodeId(1), Index(1), learner));
 }
 
 #[test]
