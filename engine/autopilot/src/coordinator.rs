@@ -245,7 +245,7 @@ impl<R: Resharder> Coordinator<R> {
         let has_waited = all_accounted_for || now_ms >= self.started + ABSENT_MS;
         let observation = (can_store && has_waited && now_ms >= self.next_plan).then(|| {
             self.next_plan = now_ms + PLAN_INTERVAL_MS;
-            self.observer.observe(members.iter().copied(), record, cluster.initial_groups, now_ms)
+            self.observer.observe(members.iter().copied(), record, cluster, now_ms)
         });
         let mut context = Context {
             observer: &self.observer,
@@ -355,7 +355,8 @@ mod tests {
         }
         let group = GroupSpec { id: GroupId(1), replicas: [1, 2, 3].map(NodeId).into() };
         let view = NodeView::new(NodeId(1), 1, Vec::new(), vec![group], 1, None);
-        let cluster = Cluster { home: Some(GroupId(1)), initial_groups: 1, required_version: 0 };
+        let cluster =
+            Cluster { home: Some(GroupId(1)), initial_groups: 1, replicas: 3, required_version: 0 };
         coordinator.round(record, &view, &cluster, true, at_ms)
     }
 

@@ -82,6 +82,8 @@ pub struct Cluster {
     pub home: Option<GroupId>,
     /// A split takes a higher group number than this.
     pub initial_groups: usize,
+    /// The voters that a group should have, as far as there are nodes.
+    pub replicas: usize,
     /// The command version that a node needs to send heartbeats.
     pub required_version: u8,
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::placement::plan::Seen;
 use engine::{GroupId, GroupReport, NodeId, Term};
 
-use crate::host::Keys;
+use crate::host::{Cluster, Keys};
 use crate::message::{GroupUsage, Stamp, Usage};
 use crate::planner::{GroupState, NodeState, Observation, Status};
 use crate::record::Record;
@@ -99,10 +99,11 @@ impl<K: Keys> Observer<K> {
         &mut self,
         members: impl Iterator<Item = NodeId>,
         record: &Record,
-        initial_groups: usize,
+        cluster: &Cluster,
         now_ms: u64,
     ) -> Observation<K> {
         let mut ids: BTreeSet<u64> = members.map(|node| node.0).collect();
+        let replicas = cluster.replicas.min(ids.len());
         // The target of a move may have been removed from the cluster since.
         ids.extend(record.moves.values().filter_map(|change| change.add));
         let mut by_group: BTreeMap<GroupId, Vec<(NodeId, &GroupReport)>> = BTreeMap::new();
@@ -128,7 +129,7 @@ impl<K: Keys> Observer<K> {
             groups.push(state);
         }
         let nodes = ids.into_iter().map(|id| self.node(id, record)).collect();
-        Observation { nodes, groups, initial_groups: initial_groups as u64 }
+        Observation { nodes, groups, initial_groups: cluster.initial_groups as u64, replicas }
     }
 
     fn node(&self, id: u64, record: &Record) -> NodeState {

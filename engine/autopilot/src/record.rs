@@ -67,7 +67,7 @@ impl Policy {
 pub enum Reason {
     /// A voter's node has been absent for the grace period.
     DeadNode,
-    /// A voter's replica has stopped or is missing.
+    /// A voter's replica has stopped or is missing, or the group has too few voters.
     Repair,
     /// An interrupted change has left a learner, or a replica that is not a member.
     Cleanup,
@@ -77,7 +77,7 @@ pub enum Reason {
     Balance,
 }
 
-/// A change of one group's members. It keeps the number of voters.
+/// A change of one group's members. It keeps the number of voters, or refills the group by one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Move {
@@ -85,13 +85,16 @@ pub struct Move {
     pub add: Option<u64>,
     /// The nodes that must end up without a replica.
     pub remove: BTreeSet<u64>,
-    /// The number of voters before and after.
+    /// The number of voters afterwards.
     pub voters: usize,
     /// The cause.
     pub reason: Reason,
     /// The index of the configuration from which `add` may be removed, to rebuild its replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) removal_epoch: Option<u64>,
+    /// Whether `add` is an additional voter. Earlier releases could not parse a new [`Reason`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_refill: bool,
 }
 
 impl Move {
@@ -101,7 +104,12 @@ impl Move {
         voters: usize,
         reason: Reason,
     ) -> Self {
-        Self { add, remove, voters, reason, removal_epoch: None }
+        Self { add, remove, voters, reason, removal_epoch: None, is_refill: false }
+    }
+
+    /// Returns the change that brings a group to this many voters, with a new one on `node`.
+    pub(crate) fn refill(node: u64, voters: usize) -> Self {
+        Self { is_refill: true, ..Self::new(Some(node), BTreeSet::new(), voters, Reason::Repair) }
     }
 
     #[doc(hidden)]
@@ -245,12 +253,14 @@ impl fmt::Display for Move {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let old = Vec::from_iter(self.remove.iter().map(u64::to_string)).join(",");
         match self.add {
+            Some(new) if self.is_refill => write!(f, "add a replica on node {new}")?,
             Some(new) if old.is_empty() => write!(f, "rebuild the replica on node {new}")?,
             Some(new) => write!(f, "move the replica from node {old} to node {new}")?,
             None => write!(f, "remove the replica on node {old}")?,
         }
         f.write_str(match self.reason {
             Reason::DeadNode => " (dead node)",
+            Reason::Repair if self.is_refill => " (too few voters)",
             Reason::Repair => " (stopped or missing replica)",
             Reason::Cleanup => " (left by an interrupted change)",
             Reason::Zones => " (zones)",
@@ -288,6 +298,13 @@ mod tests {
         let end = r#""splits":[{"parent":2,"child":3,"key":[107],"voters":[1]}],"drained":[4]}"#;
         assert!(record.encode().ends_with(end));
         assert_eq!(Record::parse(&record.encode()), Ok(record));
+    }
+
+    #[test]
+    fn a_refill_is_stored_as_a_repair() {
+        let text = r#"{"add":4,"remove":[],"voters":3,"reason":"Repair","is_refill":true}"#;
+        assert_eq!(crate::to_json(&Move::refill(4, 3)), text);
+        assert_eq!(serde_json::from_str::<Move>(text).unwrap(), Move::refill(4, 3));
     }
 
     #[test]

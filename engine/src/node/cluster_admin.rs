@@ -125,17 +125,19 @@ impl ClusterAdmin {
     }
 
     /// Gives a group a voter on `added` and no replica on `removed`. The group needs a leader.
+    /// With both, it fails if a concurrent change alters the resulting number of voters.
     pub fn change_replicas(
         &self,
         group: GroupId,
         added: Option<NodeId>,
         removed: Option<NodeId>,
     ) -> Result {
-        self.reach(|seen| {
+        let (basis, goals) = self.plan(|seen| {
             let groups = goals::chosen(seen, Some(group.number()))?;
             groups.iter().try_for_each(|group| self.check_running(*group, &seen[group]))?;
             Ok(goals::changed(seen, &groups, added, removed)?)
-        })
+        })?;
+        Ok(placement::reach_from(&mut &*self, &basis, goals, self.timeout).map(drop)?)
     }
 
     /// Fails if the replicas of all voters have stopped, so that waiting for a leader is useless.
@@ -194,16 +196,23 @@ impl ClusterAdmin {
     }
 
     fn drain(&self, node: NodeId, replacement: Option<NodeId>) -> Result {
-        self.reach(|seen| {
+        let goals = |seen: &BTreeMap<GroupId, Seen>| {
             let up = seen.values().take(1).flat_map(|it| it.reachable.difference(&it.draining));
             let candidates = up.copied().filter(|other| *other != node).collect();
             Ok(goals::drained(seen, &self.groups(seen)?, node, replacement, &candidates, false)?)
-        })
+        };
+        Ok(placement::drain(&mut &*self, self.timeout, |admin| admin.plan(goals))?.map(drop)?)
     }
 
-    fn reach(&self, plan: impl Fn(&BTreeMap<GroupId, Seen>) -> Result<Goals>) -> Result {
-        let goals = self.retry(|| plan(&self.observe()?))?;
-        Ok(placement::reach(&mut &*self, goals, self.timeout).map(drop)?)
+    /// Returns an observation, and the goals for it.
+    fn plan(
+        &self,
+        goals: impl Fn(&BTreeMap<GroupId, Seen>) -> Result<Goals>,
+    ) -> Result<(BTreeMap<GroupId, Seen>, Goals)> {
+        self.retry(|| {
+            let seen = self.observe()?;
+            goals(&seen).map(|goals| (seen, goals))
+        })
     }
 
     /// Returns a node's record, also after its removal.

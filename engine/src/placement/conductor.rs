@@ -64,6 +64,25 @@ impl Conductor {
         self.extra_width = extra_width;
     }
 
+    /// Gives up the goals that were planned from `basis` and do not fit `seen`, and returns their
+    /// groups. A step names its configuration, so no later change can slip past this check.
+    pub(super) fn take_outdated(
+        &mut self,
+        basis: &BTreeMap<GroupId, Seen>,
+        seen: &BTreeMap<GroupId, Seen>,
+    ) -> Vec<GroupId> {
+        let mut outdated = Vec::new();
+        self.wanted.retain(|group, goal| {
+            let [then, now] = [basis, seen].map(|all| all.get(group).and_then(Seen::leader));
+            let is_outdated = then.zip(now).is_some_and(|((_, then), (_, now))| {
+                goal.is_outdated(&then.conf.voters, &now.conf.voters)
+            });
+            outdated.extend(is_outdated.then_some(*group));
+            !is_outdated
+        });
+        outdated
+    }
+
     /// Returns the next steps, given the current state `seen` of all groups.
     pub fn round(&mut self, seen: &BTreeMap<GroupId, Seen>) -> Round {
         let mut round = Round::default();

@@ -23,6 +23,15 @@ impl Goal {
         let all = now.iter().chain(&self.with).filter(|node| !self.without.contains(node));
         all.copied().collect()
     }
+
+    /// Whether the goal, planned for the voters `then`, would now have an effect that nobody has
+    /// asked for: a move ends with another number of voters, or a removal takes a new voter.
+    pub(super) fn is_outdated(&self, then: &[NodeId], now: &[NodeId]) -> bool {
+        if self.with.is_empty() {
+            return self.without.iter().any(|node| now.contains(node) && !then.contains(node));
+        }
+        !self.without.is_empty() && self.voters(then).len() != self.voters(now).len()
+    }
 }
 
 /// Target placements by group.
@@ -102,8 +111,9 @@ pub fn changed(
 
 /// Returns goals that move every replica off `node`.
 ///
-/// A replica goes to `replacement` unless that node is already a voter, and otherwise to the
-/// candidate with the fewest replicas. With `shrink`, a replica that no node can take is removed.
+/// A replica goes to `replacement` unless that node is already a voter, and otherwise to a
+/// candidate: a learner, or else the one with the fewest replicas. With `shrink`, a replica that no
+/// node can take is removed.
 ///
 /// # Errors
 /// Fails if a group has no reachable leader or a replica cannot be placed.
@@ -132,8 +142,10 @@ pub fn drained(
         let mut goal = Goal { with: BTreeSet::new(), without: BTreeSet::from([node]) };
         if voters.remove(&node) {
             let free = held.iter().filter(|(id, _)| **id != node && !voters.contains(id));
-            let fewest = free.min_by_key(|(id, count)| (**count, **id)).map(|(id, _)| *id);
-            match replacement.filter(|replacement| !voters.contains(replacement)).or(fewest) {
+            let learns = |id| seen.leader().is_some_and(|(_, it)| it.conf.learners.contains(id));
+            let best = free.min_by_key(|(id, count)| (!learns(*id), **count, **id));
+            let best = best.map(|(id, _)| *id);
+            match replacement.filter(|replacement| !voters.contains(replacement)).or(best) {
                 Some(target) => {
                     held.entry(target).and_modify(|count| *count += 1);
                     goal.with.insert(target);
@@ -212,6 +224,23 @@ mod tests {
             changed(&alone, &[GroupId(1)], None, Some(NodeId(1))),
             Err(GoalError::Empty(GroupId(1)))
         );
+    }
+
+    #[test]
+    fn a_goal_is_outdated_if_another_change_has_altered_its_effect() {
+        for (with, without, now, is_outdated) in [
+            (&[4][..], &[3][..], &[1, 2, 4][..], false),
+            (&[4], &[3], &[1, 3, 5], false),
+            (&[4], &[3], &[1, 3, 4], true),
+            (&[4], &[3], &[1, 2, 5], true),
+            (&[4], &[], &[1, 2], false),
+            (&[], &[3], &[1, 3], false),
+            (&[], &[4], &[1, 2, 4], true),
+        ] {
+            let goal = Goal { with: ids(with), without: ids(without) };
+            let [then, now] = [&[1, 2, 3], now].map(|list| Vec::from_iter(ids(list)));
+            assert_eq!(goal.is_outdated(&then, &now), is_outdated, "{goal:?} with {now:?}");
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Executes planned steps until every group has its target placement.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, Index, NodeId, Term};
@@ -16,6 +16,8 @@ use crate::telemetry::transfers::{SnapshotTransfer, TransferPhase};
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Snapshot transfers are observed after this time without other progress.
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A drain gives up if its node still has replicas after this many plans.
+const PLANS_MAX: usize = 10;
 
 /// Gives [`reach`] access to a cluster.
 pub trait Executor {
@@ -68,19 +70,45 @@ pub struct Unfinished {
     pub remaining: usize,
     /// Whether an operator must act. Otherwise the timeout has expired.
     pub is_blocked: bool,
+    /// Whether the unfinished groups only need new goals, because another change has given them
+    /// other voters.
+    pub is_outdated: bool,
 }
 
-/// Blocks until every group in `goals` has its target placement. Returns the number of groups.
+impl Unfinished {
+    fn new(group: GroupId, cause: String, remaining: usize, is_blocked: bool) -> Self {
+        Self { group, cause, remaining, is_blocked, is_outdated: false }
+    }
+}
+
+/// Like [`reach_from`], for goals that fit the current voters.
 ///
 /// # Errors
-/// If a new replica keeps failing, the remaining groups are blocked, or none makes progress for
-/// `timeout`.
+/// As for [`reach_from`].
 pub fn reach(
     cluster: &mut impl Executor,
     goals: Goals,
     timeout: Duration,
 ) -> Result<usize, Unfinished> {
-    let mut conductor = Conductor::new(goals.clone());
+    let basis = cluster.observe();
+    reach_from(cluster, &basis, goals, timeout)
+}
+
+/// Blocks until every group in `goals` has its target placement. Returns the number of groups.
+///
+/// `basis` is the observation from which the goals were computed. If another change alters the
+/// number of voters that a move would end with, the group is left as it is.
+///
+/// # Errors
+/// If that happens, a new replica keeps failing, the remaining groups are blocked, or none makes
+/// progress for `timeout`.
+pub fn reach_from(
+    cluster: &mut impl Executor,
+    basis: &BTreeMap<GroupId, Seen>,
+    goals: Goals,
+    timeout: Duration,
+) -> Result<usize, Unfinished> {
+    let (mut conductor, mut outdated) = (Conductor::new(goals.clone()), Vec::new());
     let (mut progressed_at, mut learners) = (Instant::now(), BTreeMap::new());
     let (mut joins, mut transfers) = (Joins::default(), TransferWatch::default());
     loop {
@@ -89,12 +117,16 @@ pub fn reach(
         if let Some((group, node)) = joins.failed(&seen) {
             let unknown = || format!("the replica on node {node} keeps stopping; see its log");
             let cause = fault(cluster, group, node).unwrap_or_else(unknown);
-            return Err(Unfinished { group, cause, remaining: conductor.left(), is_blocked: true });
+            return Err(Unfinished::new(group, cause, conductor.left() + outdated.len(), true));
         }
+        outdated.extend(conductor.take_outdated(basis, &seen));
         conductor.set_extra_width(joins.update_width(&seen));
         let round = conductor.round(&seen);
         if conductor.left() == 0 {
-            return Ok(conductor.done());
+            let Some(&group) = outdated.first() else { return Ok(conductor.done()) };
+            let cause = "another change has given it other voters; check them".to_owned();
+            let unfinished = Unfinished::new(group, cause, outdated.len(), true);
+            return Err(Unfinished { is_outdated: true, ..unfinished });
         }
         let mut has_progressed =
             std::mem::replace(&mut learners, progress(&seen, &goals)) != learners;
@@ -127,7 +159,8 @@ pub fn reach(
                 Some(fault) => format!("{cause}; {fault}"),
                 None => cause,
             };
-            return Err(Unfinished { group, cause, remaining: conductor.left(), is_blocked });
+            let remaining = conductor.left() + outdated.len();
+            return Err(Unfinished::new(group, cause, remaining, is_blocked));
         }
         if let Some((group, cause)) = round.waiting.first().filter(|_| round.steps.is_empty()) {
             match transfers.current.filter(|it| learners.keys().any(|key| key.0 == it.group)) {
@@ -136,6 +169,34 @@ pub fn reach(
             }
         }
         std::thread::sleep(POLL_INTERVAL.saturating_sub(observed_at.elapsed()));
+    }
+}
+
+/// Moves the replicas off a node, and returns the number of groups. `plan` returns an observation,
+/// and the result of [`drained`](super::goals::drained) for it. It is called again until no goal
+/// is left, because other changes may move or split groups meanwhile.
+///
+/// # Errors
+/// The outer error is that of `plan`, and the inner one as for [`reach_from`].
+pub fn drain<C: Executor, E>(
+    cluster: &mut C,
+    timeout: Duration,
+    mut plan: impl FnMut(&mut C) -> Result<(BTreeMap<GroupId, Seen>, Goals), E>,
+) -> Result<Result<usize, Unfinished>, E> {
+    let (mut groups, mut plans) = (BTreeSet::new(), 0);
+    loop {
+        let (basis, goals) = plan(cluster)?;
+        let Some(&group) = goals.keys().next() else { return Ok(Ok(groups.len())) };
+        if plans == PLANS_MAX {
+            let cause = "other changes keep moving its replicas".to_owned();
+            return Ok(Err(Unfinished::new(group, cause, goals.len(), true)));
+        }
+        plans += 1;
+        groups.extend(goals.keys().copied());
+        match reach_from(cluster, &basis, goals, timeout) {
+            Err(unfinished) if !unfinished.is_outdated => return Ok(Err(unfinished)),
+            _ => {}
+        }
     }
 }
 

@@ -178,12 +178,17 @@ impl<'a, K: Keys> Layout<'a, K> {
         self.voters[group].iter().filter(|v| **v != except && self.nodes[**v].zone == zone).count()
     }
 
-    /// The best node for the voter on `from`: in the least used zone, and then the least loaded.
+    /// The best node for the voter on `from`.
     fn replacement(&self, group: usize, from: usize) -> Option<usize> {
+        self.best_target(group, Some(from))
+    }
+
+    /// The best node for a new voter: in the least used zone, and then the least loaded.
+    fn best_target(&self, group: usize, leaving: Option<usize>) -> Option<usize> {
         let bytes = self.observation.groups[group].bytes;
         let fits = |node: &usize| !self.voters[group].contains(node) && self.accepts(*node, bytes);
         let mut voters_by_zone = vec![0usize; self.nodes.len()];
-        for voter in self.voters[group].iter().filter(|voter| **voter != from) {
+        for voter in self.voters[group].iter().filter(|voter| Some(**voter) != leaving) {
             voters_by_zone[self.nodes[*voter].zone] += 1;
         }
         let rank = |to: &usize| {
@@ -271,6 +276,28 @@ impl<'a, K: Keys> Layout<'a, K> {
         for state in untidy.into_iter().take(limit.saturating_sub(self.moves.len())) {
             let (remove, voters) = (state.strays.iter().copied().collect(), state.voters.len());
             self.moves.push((state.id, Move::new(None, remove, voters, Reason::Cleanup)));
+        }
+    }
+
+    /// Adds a voter to each group that has too few and needs no other repair, fewest first.
+    pub(super) fn refill(&mut self, limit: usize) {
+        let Observation { groups, nodes, replicas, .. } = self.observation;
+        let is_short =
+            |group: &usize| self.is_free[*group] && self.voters[*group].len() < *replicas;
+        let mut short = Vec::from_iter((0..groups.len()).filter(is_short));
+        short.sort_by_key(|group| self.voters[*group].len());
+        for group in short {
+            let Some(to) = self.best_target(group, None) else {
+                self.note(group, "have too few voters, and no node can take one; add a node");
+                continue;
+            };
+            // Another change may be about to add the voter.
+            if groups[group].quiet_ms >= SETTLE_MS && self.moves.len() < limit {
+                self.add(group, to);
+                let change = Move::refill(nodes[to].id, self.voters[group].len());
+                self.moves.push((groups[group].id, change));
+            }
+            self.is_free[group] = false;
         }
     }
 

@@ -1,8 +1,9 @@
 //! Chooses the moves, splits and merges for an observed cluster. A pure function.
 //!
 //! In order of priority, it redirects moves whose target has failed, restores lost replicas,
-//! spreads voters over zones, balances bytes, and splits or merges one group. Splits in place copy
-//! nothing, so they come right after the repairs, several at a time, and also while a node is down.
+//! refills groups with too few voters, spreads voters over zones, balances bytes, and splits or
+//! merges one group. Splits in place copy nothing, so they come right after the repairs, several at
+//! a time, and also while a node is down.
 
 mod layout;
 mod sizes;
@@ -71,6 +72,8 @@ pub struct Observation<K> {
     pub nodes: Vec<NodeState>,
     pub groups: Vec<GroupState<K>>,
     pub initial_groups: u64,
+    /// A group with fewer voters is refilled.
+    pub replicas: usize,
 }
 
 /// A split or merge to start.
@@ -117,6 +120,7 @@ pub fn plan<K: Keys>(observation: &Observation<K>, record: &Record, limit: usize
     if record.enabled && record.holds == 0 && record.paused_by.is_none() {
         let redirected = layout.moves();
         layout.restore_replicas(redirected.saturating_add(limit));
+        layout.refill(redirected.saturating_add(limit));
         if K::SPLITS_IN_PLACE {
             plan.splits = sizes::split_in_place(&mut layout);
         }

@@ -123,7 +123,7 @@ const SUBCOMMANDS: &[Spec] = &[
 fn me(call: &mut Call<'_>) -> CommandResult {
     let view = call.view;
     let (node, cluster, shards) = (view.node(), view.cluster_id(), view.shards().len());
-    let groups = call.server().slots().groups();
+    let (groups, replicas) = (call.server().slots().groups(), call.server().settings().replicas);
     let peer = view.peer_addr().map(|addr| format!(" peer={addr}")).unwrap_or_default();
     let uuid = view.cluster_uuid().map(|uuid| format!(" uuid={uuid:032x}")).unwrap_or_default();
     let hostnames: Vec<String> =
@@ -135,7 +135,7 @@ fn me(call: &mut Call<'_>) -> CommandResult {
     };
     let text = format!(
         "node={node} cluster={cluster:032x} cores={shards} groups={groups}{peer} \
-         commands={COMMAND_VERSION}{hosts}{uuid}\n"
+         commands={COMMAND_VERSION} replicas={replicas}{hosts}{uuid}\n"
     );
     call.reply_bulk(text.as_bytes())
 }

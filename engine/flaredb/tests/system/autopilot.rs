@@ -89,6 +89,25 @@ fn bytes_on(cluster: &Cluster, node: usize) -> u64 {
 }
 
 #[test]
+fn a_group_with_too_few_voters_is_reported_and_refilled() {
+    let mut cluster = Cluster::prepare_small("autopilot-refill").with_groups(2);
+    let http = test_support::ports::address();
+    cluster.start_with(1, &["--http", &http.to_string()]);
+    [2, 3].into_iter().for_each(|node| cluster.start_node(node));
+    cluster.wait_until_ready();
+    cluster.retry_admin(1, "group remove-replica 2 3");
+    wait_for("the warning", || {
+        let output = command_at(http, "status", &[]).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        require(text.contains("fewer than 3 voters in group 2"), text)
+    });
+    let plan = cluster.retry_admin(1, "autopilot plan");
+    assert!(plan.contains("group 2: add a replica on node 3 (too few voters)"), "{plan}");
+    cluster.retry_admin(1, "autopilot on");
+    assert_eq!(wait_for("three voters", || healthy_groups(&cluster, &[1, 2, 3])), 2);
+}
+
+#[test]
 fn new_nodes_are_filled_and_a_dead_node_is_replaced_under_load() {
     let mut cluster = Cluster::prepare_small("autopilot-replace").with_groups(8).started();
     let keys = fill(&cluster, 8, 12);

@@ -208,6 +208,20 @@ fn who_was_away_when_it_was_removed_drops_its_replicas_when_it_is_back() {
     assert_filled(&cluster);
 }
 
+#[test]
+fn a_dead_and_a_live_voter_retire_in_favour_of_former_members() {
+    let mut cluster = Cluster::prepare_small("retire-dead").with_groups(1).started();
+    for (old, new) in [(2, cluster.add_node()), (3, cluster.add_node())] {
+        cluster.retry_admin(1, &format!("group add-replica 1 {new}"));
+        cluster.retry_admin(1, "group transfer 1 1");
+        cluster.retry_admin(1, &format!("group remove-replica 1 {old}"));
+    }
+    cluster.kill(5);
+    println!("{}", cluster.admin(1, "node retire 4 5 --timeout 20s").unwrap());
+    wait_for("the first voters", || voters(&cluster, 1, 1).as_deref() == Some("1,2,3"));
+    wait_for_map(&cluster, &[1, 2, 3]);
+}
+
 /// A node that lost its disk has forgotten its votes and entries, so it must not vote.
 #[test]
 fn a_node_that_lost_its_disk_holds_nothing_until_it_is_added_again() {

@@ -30,11 +30,11 @@ impl AgentThread {
     ) -> io::Result<Self> {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let (client, flag) = (engine.client().forwarding(), Arc::clone(&is_stopped));
-        let Config { node, placement, zone, cache_bytes, .. } = config.clone();
+        let Config { node, placement, zone, replicas, cache_bytes, .. } = config.clone();
         let process = random();
         let thread =
             thread::Builder::new().name(format!("n{node}-autopilot")).spawn(move || {
-                let agent = Agent::new(process, placement, zone, registry);
+                let agent = Agent::new(process, placement, zone, replicas, registry);
                 run(agent, Trimmer::new(cache_bytes), &client, &flag);
             })?;
         Ok(Self { is_stopped, thread: Some(thread) })

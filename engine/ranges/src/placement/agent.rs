@@ -42,6 +42,7 @@ pub struct Agent {
     registry: Arc<Registry>,
     configured: Placement,
     zone: Option<String>,
+    replicas: usize,
     /// The jobs that the router runs.
     duties: BTreeSet<Duty>,
     /// The ranges that were retired at the last check.
@@ -54,12 +55,14 @@ pub struct Agent {
 
 impl Agent {
     /// Creates the agent of a starting node. `process` must be unique, like the nonce of a router.
-    /// `configured` applies only if the cluster has no record yet.
+    /// `configured` applies only if the cluster has no record yet. Groups are refilled to
+    /// `replicas` voters.
     #[must_use]
     pub fn new(
         process: u64,
         configured: Placement,
         zone: Option<String>,
+        replicas: usize,
         registry: Arc<Registry>,
     ) -> Self {
         Self {
@@ -68,6 +71,7 @@ impl Agent {
             registry,
             configured,
             zone,
+            replicas,
             duties: BTreeSet::new(),
             retired: BTreeSet::new(),
             next_check_ms: 0,
@@ -80,7 +84,7 @@ impl Agent {
     /// Returns the requests to submit with forwarding, each with a ticket for [`Agent::outcome`].
     /// `now_ms` is a monotonic time.
     pub fn poll(&mut self, view: &NodeView, now_ms: u64, unix_ms: u64) -> Vec<(u64, GroupId, Op)> {
-        let mut node = LocalNode::new(view, &self.registry, self.zone.as_deref());
+        let mut node = LocalNode::new(view, &self.registry, self.zone.as_deref(), self.replicas);
         let requests = self.autopilot.poll(&mut node, view, now_ms);
         if let Some(group) = node.ordered_merge() {
             self.begin_merge(group);

@@ -15,12 +15,18 @@ pub(super) struct LocalNode<'a> {
     view: &'a NodeView,
     registry: &'a Registry,
     zone: Option<&'a str>,
+    replicas: usize,
     ordered_merge: Option<GroupId>,
 }
 
 impl<'a> LocalNode<'a> {
-    pub(super) fn new(view: &'a NodeView, registry: &'a Registry, zone: Option<&'a str>) -> Self {
-        Self { view, registry, zone, ordered_merge: None }
+    pub(super) fn new(
+        view: &'a NodeView,
+        registry: &'a Registry,
+        zone: Option<&'a str>,
+        replicas: usize,
+    ) -> Self {
+        Self { view, registry, zone, replicas, ordered_merge: None }
     }
 
     /// Returns the range that this node was ordered to merge away.
@@ -42,7 +48,12 @@ impl Host<RangeResharder> for LocalNode<'_> {
         // The record has not issued the numbers of restored ranges.
         let groups = self.view.groups();
         let highest = groups.iter().map(|it| it.id.number()).fold(FIRST_RANGE.number(), u64::max);
-        Cluster { home: Some(HOME), initial_groups: highest as usize, required_version: 0 }
+        Cluster {
+            home: Some(HOME),
+            initial_groups: highest as usize,
+            replicas: self.replicas,
+            required_version: 0,
+        }
     }
 
     fn usage(&self) -> Usage<Span> {

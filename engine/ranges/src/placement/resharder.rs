@@ -320,7 +320,8 @@ mod tests {
         for has_leader in [false, true] {
             let group = |id, has_leader| GroupState { id, has_leader, ..GroupState::default() };
             let groups = vec![group(3, true), group(4, has_leader)];
-            let mut observation = Observation { nodes: Vec::new(), groups, initial_groups: 2 };
+            let mut observation =
+                Observation { nodes: Vec::new(), groups, initial_groups: 2, replicas: 3 };
             RangeResharder::default().restrict(&mut observation);
             assert_eq!(observation.groups[0].is_merge_deferred, !has_leader);
         }

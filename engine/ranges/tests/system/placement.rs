@@ -97,6 +97,23 @@ fn ranges_split_while_a_node_is_down_and_it_gets_them_later() {
 }
 
 #[test]
+fn groups_with_too_few_voters_are_reported_and_refilled() {
+    let (_dir, cluster) = start(3, |config| config.placement.enabled = false);
+    load(&cluster, 1, 0..10);
+    let engine = cluster.engine(1).client().cluster_admin(test_support::wait::TIMEOUT);
+    for group in [HOME, GroupId(2)] {
+        engine.change_replicas(group, None, Some(NodeId(3))).unwrap();
+    }
+    settle(&cluster, 1, "the warnings", |status| {
+        status.warnings.iter().filter(|it| it.contains("has 2 of 3 voters")).count() == 2
+    });
+    let mut placement = cluster.admin(1).placement().unwrap();
+    placement.enabled = true;
+    cluster.admin(1).set_placement(placement).unwrap();
+    settle(&cluster, 1, "three voters", |it| it.warnings.is_empty() && it.nodes[2].ranges == 1);
+}
+
+#[test]
 fn load_splits_a_range_until_each_hot_key_has_its_own() {
     let (_dir, cluster) = start(1, |config| config.placement.split_ops = 20);
     load(&cluster, 1, 0..20);

@@ -131,7 +131,13 @@ impl Cluster {
         let database = service.databases[node].clone();
         let store = NodeStore::open(node, database, settings, Rc::clone(&service.ledger));
         let registry = Arc::clone(store.store().registry());
-        let agent = Agent::new(self.rng.next(), settings.placement.clone(), None, registry);
+        let agent = Agent::new(
+            self.rng.next(),
+            settings.placement.clone(),
+            None,
+            self.plan.replicas,
+            registry,
+        );
         let mut router = Router::new(id, settings.retention);
         router.limit_merge_pages([500, 4000, 4000][self.rng.index(3)]);
         let process = Process {

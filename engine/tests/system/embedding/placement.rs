@@ -68,6 +68,32 @@ fn one_call_replaces_a_dead_node_or_the_calling_node() {
     }
 }
 
+/// Node 4 is meant to replace node 3, but takes the place of node 2 first.
+#[test]
+fn a_replacement_keeps_the_voters_of_a_group_that_is_moved_meanwhile() {
+    let mut cluster = Cluster::new(in_memory);
+    let (client, new) = (cluster.client(1), cluster.spec(4));
+    let admin = client.cluster_admin(TIMEOUT);
+    cluster.make_leader(1, GROUP);
+    cluster.start(4);
+    std::thread::scope(|scope| {
+        let replacement = scope.spawn(|| admin.replace_node(NodeId(3), &new));
+        // The caller adds a learner, and looks again after its poll interval.
+        let status = || client.admin_step(GROUP, AdminStep::status()).wait().unwrap();
+        while !status().conf.contains(NodeId(4)) && !replacement.is_finished() {
+            std::thread::yield_now();
+        }
+        let change = ConfChange::new([ConfStep::AddVoter(NodeId(4)), ConfStep::Remove(NodeId(2))]);
+        wait_for("the other move, unless it comes too late", || {
+            let report = status();
+            let step = AdminStep::change(change.clone(), Some(report.epoch)).force();
+            report.conf.voters.contains(&NodeId(4)) || client.admin_step(GROUP, step).wait().is_ok()
+        });
+        replacement.join().unwrap().unwrap();
+    });
+    assert_eq!(voters(&client), [[1, 2, 4]; 4]);
+}
+
 #[test]
 fn adding_a_node_waits_for_all_of_its_shards() {
     let mut cluster = Cluster::new(in_memory);

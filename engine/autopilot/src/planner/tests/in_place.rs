@@ -16,7 +16,12 @@ fn cluster(nodes: u64, last: u64) -> Observation<Interval<true>> {
         ..GroupState::default()
     };
     let nodes = (1..=nodes).map(|id| node(id, None)).collect();
-    Observation { nodes, groups: (2..=last).map(group).collect(), initial_groups: last }
+    Observation {
+        nodes,
+        groups: (2..=last).map(group).collect(),
+        initial_groups: last,
+        replicas: 1,
+    }
 }
 
 fn splits(observation: &Observation<Interval<true>>, record: &Record) -> Vec<(u64, u64)> {

@@ -3,6 +3,7 @@ mod scale;
 
 use super::*;
 use crate::backoff::Backoffs;
+use crate::host::Cluster;
 use crate::observer::Observer;
 use crate::record::{Policy, Reason, Reshard};
 use crate::testing::Interval;
@@ -36,6 +37,7 @@ fn cluster(nodes: u64, groups: u64) -> Observation {
         nodes: (1..=nodes).map(|id| node(id, None)).collect(),
         groups: (1..=groups).map(|id| group(id, &[1, 2, 3], 100 * MIB)).collect(),
         initial_groups: groups,
+        replicas: 3.min(nodes as usize),
     }
 }
 
@@ -88,6 +90,18 @@ fn an_absent_node_is_replaced_only_after_its_grace_period() {
     observation.nodes[0].status = Status::Dead;
     let wanted = "1: move the replica from node 1 to node 4 (dead node)";
     assert_eq!(moves(&observation, &enabled()), [wanted]);
+}
+
+#[test]
+fn a_group_with_too_few_voters_is_refilled_or_reported() {
+    let mut observation = cluster(3, 2);
+    observation.groups[1].voters = vec![1, 2];
+    assert_eq!(moves(&observation, &enabled()), ["2: add a replica on node 3 (too few voters)"]);
+    observation.groups[1].quiet_ms = 0;
+    assert!(moves(&observation, &enabled()).is_empty());
+    observation.nodes[2].status = Status::Draining;
+    let plan = plan(&observation, &enabled(), usize::MAX);
+    assert!(plan.moves.is_empty() && plan.warnings[0].contains("too few voters"), "{plan:?}");
 }
 
 #[test]
@@ -153,7 +167,9 @@ fn a_move_whose_target_fails_is_reversed_even_while_it_is_off() {
 fn a_target_that_has_left_the_cluster_is_observed_as_absent() {
     let change = Move::new(Some(4), [1].into(), 3, Reason::DeadNode);
     let record = Record { moves: [(1, change)].into(), ..enabled() };
-    let nodes = Observer::<Interval>::default().observe(std::iter::empty(), &record, 1, 0).nodes;
+    let facts = Cluster { home: None, initial_groups: 1, replicas: 3, required_version: 0 };
+    let nodes =
+        Observer::<Interval>::default().observe(std::iter::empty(), &record, &facts, 0).nodes;
     assert!(matches!(nodes[..], [NodeState { id: 4, status: Status::Absent, .. }]), "{nodes:?}");
 }
 
@@ -180,7 +196,7 @@ fn a_target_that_keeps_failing_waits_longer_each_time() {
 fn balancing_starts_at_the_tolerance_and_stops_at_half_of_it() {
     let with_counts = |first: u64, second: u64| {
         let groups = (1..=first + second).map(|id| group(id, &[1 + u64::from(id > first)], MIB));
-        Observation { groups: groups.collect(), ..cluster(2, 0) }
+        Observation { groups: groups.collect(), replicas: 1, ..cluster(2, 0) }
     };
     assert_eq!(settle(&mut with_counts(119, 100), &mut enabled(), 2).len(), 0);
     // 115 is within 10% of 106.

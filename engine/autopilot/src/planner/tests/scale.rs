@@ -90,6 +90,7 @@ fn a_hundred_nodes_with_ten_thousand_groups_settle() {
     let new_node = |id: u64| node(id, Some(ZONES[zone_of(id)]));
     let voters = |id: u64| [0, 1, 2].map(|offset| (id + offset) % 90 + 1);
     let mut observation = Observation {
+        replicas: 1,
         nodes: (1..=90).map(new_node).collect(),
         groups: (1..=GROUPS).map(|id| group(id, &voters(id), 256 * MIB)).collect(),
         initial_groups: GROUPS,

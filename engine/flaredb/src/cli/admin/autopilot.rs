@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
+use autopilot::host;
 use autopilot::message::Report;
 use autopilot::observer::Observer;
 use autopilot::planner::{self, Observation, Proposal, Status};
@@ -103,7 +104,13 @@ impl Session {
         me: &Me,
         command: &AutopilotCommand,
     ) -> Result<(), AdminError> {
-        let initial_groups = me.groups as usize;
+        let facts = host::Cluster {
+            home: None,
+            initial_groups: me.groups as usize,
+            // Earlier releases refill no group.
+            replicas: cluster.configured_replicas(me.node).unwrap_or(1),
+            required_version: 0,
+        };
         let has_group_1 = self.remote.ask(&["AUTOPILOT", "HOME"]).is_ok_and(|home| home == "1");
         let seen = if has_group_1 { BTreeMap::new() } else { cluster.look() };
         let lacks_home =
@@ -128,13 +135,13 @@ impl Session {
             }
             AutopilotCommand::Off { .. } if lacks_home => println!("autopilot: off"),
             AutopilotCommand::Off { now } => self.turn_off(*now)?,
-            AutopilotCommand::Status => print_status(cluster, &current(self)?, initial_groups),
+            AutopilotCommand::Status => print_status(cluster, &current(self)?, &facts),
             AutopilotCommand::Plan(settings) => {
                 check_versions(cluster)?;
                 let mut record = current(self)?;
                 let policy = settings.apply(&record.policy)?;
                 (record.enabled, record.holds, record.policy) = (true, 0, policy);
-                print_plan(cluster, &record, initial_groups);
+                print_plan(cluster, &record, &facts);
             }
         }
         Ok(())
@@ -295,7 +302,7 @@ fn observe(
     observer: &mut Observer<SlotSet>,
     cluster: &mut Cluster,
     record: &Record,
-    initial_groups: usize,
+    facts: &host::Cluster,
     now_ms: u64,
 ) -> Observation<SlotSet> {
     for node in cluster.nodes() {
@@ -309,8 +316,7 @@ fn observe(
     }
     let mut record = record.clone();
     record.policy.cooldown_ms = SAMPLE_MS;
-    let mut observation =
-        observer.observe(cluster.nodes().into_iter(), &record, initial_groups, now_ms);
+    let mut observation = observer.observe(cluster.nodes().into_iter(), &record, facts, now_ms);
     observation.groups.iter_mut().for_each(|group| group.quiet_ms = u64::MAX);
     observation
 }
@@ -338,9 +344,9 @@ fn print_settings(record: &Record) {
     );
 }
 
-fn print_status(cluster: &mut Cluster, record: &Record, initial_groups: usize) {
+fn print_status(cluster: &mut Cluster, record: &Record, facts: &host::Cluster) {
     let mut observer = Observer::default();
-    let observation = observe(&mut observer, cluster, record, initial_groups, 0);
+    let observation = observe(&mut observer, cluster, record, facts, 0);
     print_settings(record);
     let Record { moves_done, splits_done, merges_done, .. } = record;
     println!("finished: {moves_done} moves, {splits_done} splits, {merges_done} merges");
@@ -371,12 +377,12 @@ fn print_status(cluster: &mut Cluster, record: &Record, initial_groups: usize) {
     }
 }
 
-fn print_plan(cluster: &mut Cluster, record: &Record, initial_groups: usize) {
+fn print_plan(cluster: &mut Cluster, record: &Record, facts: &host::Cluster) {
     let (mut observer, started) = (Observer::default(), Instant::now());
-    observe(&mut observer, cluster, record, initial_groups, 0);
+    observe(&mut observer, cluster, record, facts, 0);
     std::thread::sleep(Duration::from_millis(SAMPLE_MS));
     let now_ms = started.elapsed().as_millis() as u64;
-    let mut observation = observe(&mut observer, cluster, record, initial_groups, now_ms);
+    let mut observation = observe(&mut observer, cluster, record, facts, now_ms);
     for node in observation.nodes.iter_mut().filter(|node| node.status == Status::Absent) {
         println!("node {} is absent; the plan assumes that its grace period has expired", node.id);
         node.status = Status::Dead;

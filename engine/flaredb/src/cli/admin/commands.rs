@@ -1,5 +1,6 @@
 //! Implementation of the `flaredb admin` subcommands.
 
+mod moves;
 mod retire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,11 +11,10 @@ use engine::{AdminStep, GroupId, NodeId, NodeRecord, NodeSpec};
 use server_common::address::Address;
 
 use super::error::AdminError;
-use super::goals::{GoalError, Goals, changed, chosen, drained};
+use super::goals::{GoalError, chosen};
 use super::plan::Seen;
 use super::remote::{AskError, Cluster, Me, Remote, decode};
 use super::reshard::{ReshardError, Resharder};
-use super::run::reach;
 use super::status::{self, name};
 use super::{GroupCommand, NodeCommand, SlotsCommand, autopilot};
 use crate::cli::dial::Dialer;
@@ -135,12 +135,10 @@ impl AdminSession {
             }
             GroupCommand::AddReplica { group, node } => {
                 let node = self.known(*node)?;
-                let (seen, groups) = self.named(group)?;
-                self.reach(changed(&seen, &groups, Some(node), None)?)
+                self.change_replicas(group, Some(node), None)
             }
             GroupCommand::RemoveReplica { group, node } => {
-                let (seen, groups) = self.named(group)?;
-                self.reach(changed(&seen, &groups, None, Some(NodeId(*node)))?)
+                self.change_replicas(group, None, Some(NodeId(*node)))
             }
             GroupCommand::Transfer { group, node } => {
                 let node = self.known(*node)?;
@@ -183,12 +181,12 @@ impl AdminSession {
             }
             NodeCommand::Replace { old, new, shrink } => {
                 let new = self.known(*new)?;
-                let goals = self.drained(NodeId(*old), Some(new), *shrink)?;
+                self.check_drain(NodeId(*old), Some(new), *shrink)?;
                 if self.autopilot_session().is_on() {
                     // Otherwise the autopilot would fill the node again. It may be down.
                     let _ = self.draining(NodeId(*old), "ON");
                 }
-                self.leave(NodeId(*old), goals)
+                self.leave(NodeId(*old), Some(new), *shrink)
             }
             NodeCommand::Retire { nodes } => self.retire(nodes),
             NodeCommand::Remove { node, lost } => self.remove(NodeId(*node), *lost),
@@ -208,12 +206,6 @@ impl AdminSession {
         let seen = self.cluster.look();
         let groups = chosen(&seen, number)?;
         Ok((seen, groups))
-    }
-
-    fn reach(&mut self, goals: Goals) -> AdminResult {
-        let done = reach(&mut self.cluster, goals, self.timeout)?;
-        println!("done: {done} groups have the requested placement");
-        Ok(())
     }
 
     fn transfer(&mut self, group: GroupId, node: NodeId) -> AdminResult {
@@ -391,7 +383,7 @@ impl AdminSession {
     fn drain(&mut self, node: NodeId, leaders_only: bool, shrink: bool) -> AdminResult {
         // Reject an impossible drain before changing anything.
         if !leaders_only {
-            self.drained(node, None, shrink)?;
+            self.check_drain(node, None, shrink)?;
         }
         let up = self.draining(node, "ON");
         if up.is_ok() {
@@ -403,38 +395,9 @@ impl AdminSession {
             return Ok(());
         }
         // All nodes can now see that this one is draining. Others may have started draining too.
-        let goals = self.drained(node, None, shrink).inspect_err(|_| {
+        self.leave(node, None, shrink).inspect_err(|_| {
             println!("node {node} is still draining; undo: flaredb admin node drain {node} --undo");
-        })?;
-        self.leave(node, goals)
-    }
-
-    /// Moves a node's replicas away, and reports if it may hold others that cannot be moved.
-    fn leave(&mut self, node: NodeId, goals: Goals) -> AdminResult {
-        self.reach(goals)?;
-        let seen = self.cluster.look();
-        self.check_last(&seen, node)
-    }
-
-    /// Returns the new placement of a node's replicas. Waits for an election in progress.
-    fn drained(
-        &mut self,
-        node: NodeId,
-        replacement: Option<NodeId>,
-        shrink: bool,
-    ) -> Result<Goals, AdminError> {
-        let until = Instant::now() + self.timeout;
-        loop {
-            let (seen, groups) = self.named("all")?;
-            let up = seen.values().flat_map(|seen| seen.reachable.difference(&seen.draining));
-            let candidates = up.copied().filter(|other| *other != node).collect();
-            match drained(&seen, &groups, node, replacement, &candidates, shrink) {
-                Err(GoalError::NoLeader(_)) if Instant::now() < until => {
-                    std::thread::sleep(POLL_INTERVAL)
-                }
-                goals => return Ok(goals?),
-            }
-        }
+        })
     }
 
     fn wait_until_led_elsewhere(&mut self, node: NodeId) -> AdminResult {

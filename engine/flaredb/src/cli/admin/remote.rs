@@ -245,6 +245,11 @@ impl Cluster {
         Ok(parse_command_version(&Remote::new(at, self.dialer.clone()).ask(&["ME"])?))
     }
 
+    /// Returns the `replicas` setting of a member, if it reports one.
+    pub(super) fn configured_replicas(&mut self, node: NodeId) -> Option<usize> {
+        words(&self.ask(node, &["ME"]).ok()?).get("replicas")?.parse().ok()
+    }
+
     /// Returns whether a reachable member besides `except` has a command version below `version`.
     pub(super) fn has_member_below(&mut self, version: u8, except: NodeId) -> bool {
         let is_older = |text: String| parse_command_version(&text) < version;

@@ -53,19 +53,30 @@ pub enum RunError {
 /// # Errors
 /// Fails if the remaining groups are blocked, or if none makes progress for `timeout`.
 pub fn reach(cluster: &mut Cluster, goals: Goals, timeout: Duration) -> Result<usize, RunError> {
-    let mut executor = Printing { cluster, printed_at: Instant::now() };
-    placement::reach(&mut executor, goals, timeout).map_err(|unfinished| {
-        let Unfinished { group, cause: why, remaining: left, is_blocked, .. } = unfinished;
-        match is_blocked {
-            true => RunError::Blocked { group, why },
-            false => RunError::Stuck { left, patience: timeout, group, why },
-        }
-    })
+    placement::reach(&mut Printing::new(cluster), goals, timeout)
+        .map_err(|unfinished| RunError::of(unfinished, timeout))
 }
 
-struct Printing<'a> {
+impl RunError {
+    pub(super) fn of(unfinished: Unfinished, timeout: Duration) -> Self {
+        let Unfinished { group, cause: why, remaining: left, is_blocked, .. } = unfinished;
+        match is_blocked {
+            true => Self::Blocked { group, why },
+            false => Self::Stuck { left, patience: timeout, group, why },
+        }
+    }
+}
+
+/// Executes steps, and prints each.
+pub(super) struct Printing<'a> {
     cluster: &'a mut Cluster,
     printed_at: Instant,
+}
+
+impl<'a> Printing<'a> {
+    pub(super) fn new(cluster: &'a mut Cluster) -> Self {
+        Self { cluster, printed_at: Instant::now() }
+    }
 }
 
 impl Executor for Printing<'_> {

@@ -42,6 +42,7 @@ impl Summary {
     pub(crate) fn of(states: &[&NodeState]) -> Self {
         let mut summary = Self { hot_keys: hot_keys(states), ..Self::default() };
         summary.add_conditions(states);
+        summary.warnings.extend(states.first().and_then(|state| short_groups(state)));
         summary.warnings.extend(quorums_in_one_zone(states));
         let is_empty = |state: &&&NodeState| {
             state.uptime_seconds >= EMPTY_SECONDS && state.groups.iter().all(|group| !group.here)
@@ -81,6 +82,21 @@ impl Summary {
             }
         }
     }
+}
+
+/// Warns about the groups with too few voters.
+fn short_groups(state: &NodeState) -> Option<String> {
+    let wanted = state.replicas?.min(state.nodes.len());
+    // A replica that is joining knows no voters yet.
+    let short = state.groups.iter().filter(|group| (1..wanted).contains(&group.voters.len()));
+    let short = Vec::from_iter(short.map(|group| group.id));
+    (!short.is_empty()).then(|| {
+        format!(
+            "fewer than {wanted} voters in {}; run `flaredb admin group add-replica`, or turn the \
+             autopilot on",
+            named("group", short)
+        )
+    })
 }
 
 /// Warns about the groups that the loss of one zone would stop.

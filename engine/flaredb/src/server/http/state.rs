@@ -32,6 +32,8 @@ pub(crate) struct NodeState {
     /// In hexadecimal; `None` until a new or upgraded cluster has one.
     pub(crate) cluster_uuid: Option<String>,
     pub(crate) zone: Option<String>,
+    /// The voters that a group should have, as far as there are nodes. Older nodes omit this.
+    pub(crate) replicas: Option<usize>,
     pub(crate) uptime_seconds: u64,
     /// The latency of one durable write to the data directory, measured at startup.
     pub(crate) fsync_micros: Option<u64>,
@@ -236,6 +238,7 @@ impl NodeState {
             node: view.node().0,
             cluster_uuid: view.cluster_uuid().map(|uuid| format!("{uuid:032x}")),
             zone: server.exchange().zone.get().cloned(),
+            replicas: Some(server.settings().replicas),
             hot_keys: sample.top(COMMANDS, HOT_KEYS_MAX).into_iter().map(hot_key).collect(),
             uptime_seconds: view.uptime().as_secs(),
             fsync_micros: view.fsync().map(|time| time.as_micros() as u64),

@@ -230,6 +230,13 @@ impl Admin {
                 warnings.push(format!("{name}: the replica on node {node} is {fault}"));
             }
         }
+        let view = self.client.view();
+        let wanted = self.config.replicas.min(view.nodes().len());
+        // A replica that is joining knows no voters yet.
+        for group in view.groups().iter().filter(|it| (1..wanted).contains(&it.replicas.len())) {
+            let (name, voters) = (group_name(group.id), group.replicas.len());
+            warnings.push(format!("{name} has {voters} of {wanted} voters"));
+        }
         if let Some(operation) = record.and_then(|record| record.paused_by.as_ref()) {
             warnings.push(format!("{operation} is unfinished; repeat it unless it is running"));
         }

@@ -1,6 +1,6 @@
 //! `flaredb admin node retire`: drains and removes several nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use engine::NodeId;
 
@@ -20,16 +20,18 @@ impl AdminSession {
         }
         self.check_room_without(&leaving)?;
         // All are marked first, so that none gets the replicas of another.
-        for node in &leaving {
-            if let Err(error) = self.draining(*node, "ON") {
-                // A node that is down gets no replicas either.
+        let mut order = VecDeque::new();
+        for node in leaving.iter().copied() {
+            if let Err(error) = self.draining(node, "ON") {
+                // A node that is down gets no replicas either. It goes first, because its groups
+                // may need the votes of the others until it is replaced.
                 println!("node {node}: cannot turn draining on: {error}");
+                order.push_front(node);
+            } else {
+                order.push_back(node);
             }
         }
-        for node in &leaving {
-            let goals = self.drained(*node, None, false)?;
-            self.leave(*node, goals)?;
-        }
+        order.into_iter().try_for_each(|node| self.leave(node, None, false))?;
         leaving.into_iter().try_for_each(|node| self.remove(node, false))
     }
 
