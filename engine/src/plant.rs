@@ -107,6 +107,8 @@ pub enum Plant {
     CommitIgnoresHolder,
     /// A restarted node votes before the promises of its last run have expired.
     RestartForgetsPromises,
+    /// An invited voter creates its replica without a leader, although it may have lost one.
+    LateStartAfterLoss,
 }
 
 /// Enables one bug, or none, on the calling thread.

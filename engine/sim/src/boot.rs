@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use engine::bare::{BareShard, Origin, disk_placeholder};
+use engine::bare::{BareShard, CATALOGUE, Origin, disk_placeholder};
 use engine::{EngineConfig, GroupSpec, NodeSpec, NodeView, StartError, StateMachine};
 use flaredb::kv::{COMMAND_VERSION, Kv};
 use flaredb::slots::SlotRange;
@@ -93,6 +93,7 @@ impl Node {
         }
         shard.set_founder(storage_factory(&log, &newest), &config);
         shard.set_machines(Rc::clone(&make));
+        let is_catalogue_new = log.last(CATALOGUE) == Index(0);
         let catalogue = self.load_catalogue(&log, &config, plant)?;
         shard.remember(&catalogue);
         let stored = shared.into_iter().flat_map(SharedNode::stored_groups);
@@ -159,6 +160,7 @@ impl Node {
             stale_replies: StaleReplies::default(),
             view,
             reports_peers,
+            is_catalogue_new,
             store: Rc::clone(&self.store),
             newest,
             worker: SnapshotWorker::default(),

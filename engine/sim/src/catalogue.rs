@@ -10,6 +10,14 @@ use crate::plant::Plant;
 
 /// The first byte of a tombstone record.
 const TOMBSTONE: u8 = 4;
+/// The first byte of the record that creates a seeded replica.
+const SEEDED: u8 = 10;
+
+/// Returns the group of a record that creates a seeded replica.
+pub(crate) fn seeded_group(record: &Entry) -> Option<GroupId> {
+    let group = record.data.strip_prefix(&[SEEDED])?.first_chunk()?;
+    Some(GroupId(u64::from_le_bytes(*group)))
+}
 
 impl Node {
     /// Reads the catalogue. At the first start, fills it with the configured groups.

@@ -139,6 +139,8 @@ impl ShardIo for Effects<'_> {
             }
         };
         if group == CATALOGUE {
+            let seeded = entries.iter().filter_map(crate::catalogue::seeded_group);
+            self.output.observations.extend(seeded.map(|group| Observation::Seeded { group }));
             // The catalogue is not replicated, so Raft's invariants do not apply to it.
             return Persisted::At(mark.0);
         }

@@ -134,6 +134,8 @@ pub(crate) struct Host {
     pub(crate) view: Arc<NodeView>,
     /// Whether this shard records peer connections in the view. In a shared view only shard 0 does.
     pub(crate) reports_peers: bool,
+    /// The shard has started without a catalogue.
+    pub(crate) is_catalogue_new: bool,
     pub(crate) store: Rc<RefCell<SnapshotStore>>,
     pub(crate) newest: Newest,
     pub(crate) worker: SnapshotWorker,

@@ -67,6 +67,8 @@ pub(crate) enum Observation {
     Deleted { group: GroupId },
     /// The tombstone of a replica is durable.
     Tombstoned { group: GroupId },
+    /// The record of a seeded replica was written.
+    Seeded { group: GroupId },
     /// A violation that the host has detected itself.
     Violation(String),
 }
@@ -216,6 +218,7 @@ impl Oracle {
             }
             // The caller passes the tombstone to `record_tombstone`.
             Observation::Tombstoned { .. } => Ok(()),
+            Observation::Seeded { .. } => Ok(()),
             Observation::Violation(what) => Err(what),
         }
     }

@@ -25,7 +25,7 @@ use crate::{NANOS_PER_MS, Scenario};
 /// The invariants that `checks` adds.
 pub(crate) const INVARIANTS: &[&str] = &[
     "Lost Replicas Are Silent: A replica that has lost data grants no vote and acknowledges \
-     nothing.",
+     nothing, and is not seeded again.",
     "Repaired: Every group that has kept a quorum ends with a leader and all its replicas.",
 ];
 
@@ -85,6 +85,9 @@ pub(crate) struct Repair {
     tainted: BTreeSet<(usize, GroupId)>,
     /// The replicas that were lost and do not run again yet.
     missing: BTreeSet<(usize, GroupId)>,
+    /// The replicas that have ever voted or acknowledged, and those of them that were then lost.
+    active: BTreeSet<(usize, GroupId)>,
+    forgotten: BTreeSet<(usize, GroupId)>,
     /// Replicas that may have been created on a lost directory before its node noticed the loss.
     suspect: BTreeSet<(usize, GroupId)>,
     pub(crate) counts: RepairCounts,

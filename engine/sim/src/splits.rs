@@ -3,8 +3,9 @@
 //! Each group holds a `range` of keys, in memory or in its node's shared `database`. The `clients`
 //! append to the keys, and the `ledger` checks every state against a model. `split` and `recovery`
 //! send the requests of `ClusterAdmin`, as `jobs`. The faults, the repairs and the operator are
-//! those of the other runs.
+//! those of the other runs, except that an `absence` adds a loss while a node is down.
 
+mod absence;
 mod clients;
 mod counts;
 mod database;
@@ -23,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::bare::MailPacket;
 use engine::{AdminOp, Cut, GroupId, NodeId, Op, Outcome};
 
+use self::absence::Absence;
 use self::clients::{CLIENTS, Client};
 use self::counts::Count;
 pub use self::counts::SplitCounts;
@@ -103,6 +105,7 @@ pub(crate) struct Splits {
     /// The unfinished splits, by child.
     pending: BTreeMap<GroupId, Split>,
     splits_begun: u64,
+    absence: Option<Absence>,
     recovery: Option<Recovery>,
     /// The group whose survivor was chosen. Raft's invariants no longer hold for it.
     abandoned: Option<GroupId>,
@@ -148,10 +151,16 @@ impl Splits {
             plan.replicas = 1;
         }
         let is_on_disk = rng.one_in(2) || scenario.on_disk;
+        let (has_outages, has_recovery) = (is_on_disk && rng.one_in(2), rng.one_in(2));
+        let has_absence = loses_disks && !has_recovery && plan.nodes == 3;
+        if has_absence {
+            plan.faults_for += absence::DURATION;
+        }
         Self {
             is_on_disk,
-            has_outages: is_on_disk && rng.one_in(2),
-            has_recovery: rng.one_in(2),
+            has_outages,
+            has_recovery,
+            absence: has_absence.then_some(Absence::Planned),
             mail_delay_ms: [1, 1, 20, 200][rng.index(4)],
             plant: scenario.split_plant,
             ..Self::default()
@@ -168,7 +177,9 @@ impl Splits {
 
     /// Whether the groups that are being created would keep a quorum if a disk were lost.
     pub(crate) fn tolerates_loss(&self) -> bool {
-        self.recovery.is_none() && self.pending.values().all(Split::tolerates_loss)
+        self.recovery.is_none()
+            && self.pending.values().all(Split::tolerates_loss)
+            && self.absence.is_none_or(Absence::tolerates_loss)
     }
 
     pub(crate) fn note_loss(&mut self) {
@@ -231,6 +242,9 @@ impl Cluster {
         self.splits_within(500, SplitEvent::Operate);
         let (groups, node) = (self.groups(), self.rng.index(self.plan.nodes));
         let Some(&group) = groups.get(self.rng.index(groups.len())) else { return };
+        if self.advance_absence(group, node) {
+            return;
+        }
         match self.rng.below(12) {
             0..=3 => self.begin_split(group),
             4 => self.move_group(group),

@@ -46,6 +46,9 @@ pub(crate) fn load_catalogue(
     let is_first_start = repair.is_first_start(config)?;
     let here = config.groups.iter().filter(|g| shard_of(g.id, config.shards) == index);
     let here = here.filter(|g| is_first_start && !config.join && g.replicas.contains(&config.node));
+    if !catalogue.begun {
+        repair.note_missing_catalogue();
+    }
     let mut records = catalogue.begin(here);
     if repair.accepts_rollback {
         records.extend(catalogue.accept_losses());

@@ -22,6 +22,7 @@ use crate::shard::bare::Incarnations;
 pub(crate) struct NodeRepair {
     pub(super) is_automatic: bool,
     pub(super) incarnations: Arc<Incarnations>,
+    history_file: incarnations::HistoryFile,
     /// The directory has taken part in a cluster, so a shard without a catalogue has lost it.
     has_met_peers: bool,
     /// The operator has declared the directory's contents valid.
@@ -46,9 +47,17 @@ impl NodeRepair {
             history.accept_until(identity.incarnation);
         }
         let has_met_peers = history.has_met_peers();
-        let incarnations = incarnations::begin_run(config, identity.incarnation, history)?;
+        let (incarnations, history_file) =
+            incarnations::begin_run(config, identity.incarnation, history)?;
         let incarnations = Arc::new(incarnations);
-        let repair = Self { is_automatic, incarnations, has_met_peers, accepts_rollback, identity };
+        let repair = Self {
+            is_automatic,
+            incarnations,
+            history_file,
+            has_met_peers,
+            accepts_rollback,
+            identity,
+        };
         // A lost shard must not create its groups again, and serve them empty.
         if previous.is_some() && !config.join && repair.is_first_start(config)? {
             layout::check_shards_exist(config)?;
@@ -67,6 +76,12 @@ impl NodeRepair {
     /// Returns the incarnations of this node and of its peers.
     pub(crate) fn history(&self) -> Arc<dyn net::identity::History> {
         self.incarnations.clone()
+    }
+
+    /// Durably records that a shard has no catalogue, and so may have lost replicas.
+    pub(super) fn note_missing_catalogue(&self) {
+        self.incarnations.note_missing_catalogue();
+        self.history_file.wait();
     }
 
     /// Whether a shard without a catalogue is new, and creates the configured groups.

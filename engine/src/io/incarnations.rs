@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::state_file::StateFile;
 use crate::api::config::EngineConfig;
@@ -67,20 +68,37 @@ fn has_shards(data: &Path) -> io::Result<bool> {
     Ok(fs::read_dir(data)?.flatten().any(is_shard))
 }
 
+/// The stored history of a running node.
+#[derive(Clone, Debug)]
+pub(crate) struct HistoryFile(Arc<Mutex<StateFile>>);
+
+impl HistoryFile {
+    /// Waits for the writes that have begun.
+    pub(crate) fn wait(&self) {
+        self.lock().wait();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, StateFile> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// Adds this run to the history and stores it.
 pub(crate) fn begin_run(
     config: &EngineConfig,
     incarnation: u64,
     mut history: IncarnationHistory,
-) -> Result<Incarnations, StartError> {
+) -> Result<(Incarnations, HistoryFile), StartError> {
     history.add(incarnation);
-    let mut file = StateFile::new(&config.data, FILE, "a rollback of a peer may go undetected");
+    let file = StateFile::new(&config.data, FILE, "a rollback of a peer may go undetected");
     let is_stored = match file.replace(history.encode().as_bytes()) {
         Ok(()) => true,
         // A node must start on a full disk.
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => false,
         Err(error) => return Err(StartError::Folder { path: config.data.clone(), error }),
     };
-    let store = move |text: String| file.replace_in_background(text.into_bytes());
-    Ok(Incarnations::new(incarnation, (history, is_stored), config.shards, store))
+    let file = HistoryFile(Arc::new(Mutex::new(file)));
+    let shared = file.clone();
+    let store = move |text: String| shared.lock().replace_in_background(text.into_bytes());
+    Ok((Incarnations::new(incarnation, (history, is_stored), config.shards, store), file))
 }

@@ -17,6 +17,7 @@ pub(super) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Dropping it waits for the last write.
+#[derive(Debug)]
 pub(super) struct StateFile {
     data: PathBuf,
     name: &'static str,
@@ -51,7 +52,7 @@ impl StateFile {
         tracing::warn!(%error, "failed to write {}; {}", self.name, self.consequence);
     }
 
-    fn wait(&mut self) {
+    pub(super) fn wait(&mut self) {
         if self.last.take().is_some_and(|write| write.join().is_err()) {
             self.warn(&io::Error::other("the writing thread panicked"));
         }

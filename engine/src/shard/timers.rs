@@ -34,6 +34,7 @@ impl<S: Storage> Shard<S> {
             self.next_stall_check(),
             self.next_commit_check(),
             self.panics.next_deadline().filter(|_| !self.failed).map(|at| at.max(self.now)),
+            self.next_late_start(),
         ])
     }
 

@@ -97,6 +97,23 @@ fn ranges_split_while_a_node_is_down_and_it_gets_them_later() {
 }
 
 #[test]
+fn a_node_that_has_missed_a_split_completes_the_quorum_after_a_disk_is_lost() {
+    let (_dir, mut cluster) = start(3, |config| config.election_timeout_ms = 300);
+    load(&cluster, 1, 0..10);
+    settle(&cluster, 1, "three replicas", |status| status.warnings.is_empty());
+    cluster.kill(3);
+    cluster.split_at([5]).unwrap();
+    load(&cluster, 1, 10..20);
+    cluster.kill(1);
+    std::fs::remove_dir_all(cluster.data_dir(1)).unwrap();
+    cluster.stop(2);
+    [2, 3, 1].into_iter().for_each(|node| cluster.start(node).unwrap());
+    settle(&cluster, 2, "all replicas", |it| it.ranges.len() == 2 && it.warnings.is_empty());
+    cluster.stop(2);
+    assert_loaded(&cluster, 3, 0..20);
+}
+
+#[test]
 fn groups_with_too_few_voters_are_reported_and_refilled() {
     let (_dir, cluster) = start(3, |config| config.placement.enabled = false);
     load(&cluster, 1, 0..10);

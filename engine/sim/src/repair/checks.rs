@@ -27,6 +27,17 @@ impl Repair {
             Observation::Tombstoned { group } => {
                 self.tainted.remove(&(node, *group));
             }
+            // The catalogue also rewrites the record of a tainted replica that still exists.
+            Observation::Seeded { group } => {
+                let replica = (node, *group);
+                if self.forgotten.contains(&replica) && !self.tainted.contains(&replica) {
+                    return Err(format!(
+                        "Lost Replicas Are Silent: node {} is seeded for group {group} again, after \
+                         it has lost a replica that took part",
+                        node + 1
+                    ));
+                }
+            }
             // Asking for votes is harmless, and precedes the check of the peers' replies.
             Observation::Voted { candidate, .. } if candidate.0 == node as u64 + 1 => {}
             Observation::Voted { group, .. } | Observation::Acked { group, .. } => {
@@ -37,6 +48,7 @@ impl Repair {
                         node + 1
                     ));
                 }
+                self.active.insert((node, *group));
                 self.suspect.remove(&(node, *group));
                 self.counts.rebuilt += u64::from(self.missing.remove(&(node, *group)));
             }

@@ -81,6 +81,9 @@ impl Cluster {
             state.begin_run(self.now, self.plan.shards_of(place), awaits_peers);
         }
         let (Some(host), Some(running)) = (&mut shard.host, &state.running) else { return };
+        if host.is_catalogue_new {
+            running.note_missing_catalogue();
+        }
         host.shard.enable_repair(Arc::clone(running), self.repair.is_automatic);
         let is_here = |group| self.plan.place_of(shard.node, group) == place;
         self.repair.tainted.retain(|(node, group)| {

@@ -58,7 +58,8 @@ impl Cluster {
     }
 
     fn plan_loss(&mut self) {
-        if !self.has_full_redundancy() || !self.is_witnessed() || !self.tolerates_loss() {
+        let is_ready = self.has_full_redundancy() && self.is_witnessed() && self.tolerates_loss();
+        if !is_ready || self.splits.awaits_absence() {
             return self.repair_after(100, RepairEvent::Plan);
         }
         if self.repair.loses_majority && self.rng.one_in(2) {
@@ -116,13 +117,24 @@ impl Cluster {
 
     /// Makes a node lose data now, if the cluster has recovered from the last loss.
     pub(crate) fn lose_if_tolerated(&mut self, node: usize) {
-        let is_ready = self.repair.is_automatic && self.repair.backup.is_none();
-        if is_ready && self.has_full_redundancy() && self.is_witnessed() && self.tolerates_loss() {
+        if self.is_ready_for_loss() {
             self.lose(node, false);
         }
     }
 
-    fn lose(&mut self, node: usize, is_worst_case: bool) {
+    pub(crate) fn is_ready_for_loss(&self) -> bool {
+        let is_ready = self.repair.is_automatic && self.repair.backup.is_none();
+        is_ready && self.has_full_redundancy() && self.is_witnessed() && self.tolerates_loss()
+    }
+
+    /// Whether all other nodes have been told of the latest run of a node.
+    pub(crate) fn is_latest_run_witnessed(&self, node: usize) -> bool {
+        let latest = self.repair.nodes[node].incarnation;
+        let mut others = self.repair.nodes.iter().enumerate().filter(|(other, _)| *other != node);
+        others.all(|(_, state)| state.witnessed.get(&node) == Some(&latest))
+    }
+
+    pub(crate) fn lose(&mut self, node: usize, is_worst_case: bool) {
         self.splits.note_loss();
         let is_silent = self.rng.one_in(2);
         self.kill(node, is_silent);
@@ -224,6 +236,7 @@ impl Cluster {
         for group in all.filter(|group| is_here(*group)) {
             self.repair.tainted.insert((node, group));
             self.repair.missing.insert((node, group));
+            self.repair.forgotten.extend(self.repair.active.get(&(node, group)));
         }
         self.swap_disk(place, disk, store);
     }

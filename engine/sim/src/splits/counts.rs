@@ -15,6 +15,7 @@ crate::counts::counts! {
     "meanwhile" {
         CrashesDuringSplits "crashes",
         LossesDuringSplits "lost disks",
+        LossesBeforeReturn "disks lost before an absent voter returns",
         CutsDuringSplits "cuts requested",
         RepairsDuringSplits "splits during a repair",
         OutagesDuringSplits "databases reopened",

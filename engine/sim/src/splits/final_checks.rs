@@ -12,6 +12,7 @@ const SETTLE_TIMEOUT: Nanos = 60_000 * NANOS_PER_MS;
 
 impl Cluster {
     pub(super) fn settle_splits(&mut self) {
+        self.end_absence(None);
         let serving = self.check_ranges_serve();
         self.quiet |= serving.is_ok();
         let settled = serving.and_then(|()| self.check_ranges_converged());

@@ -37,6 +37,8 @@ pub enum SplitPlant {
     SeededReplicaStartsEmpty,
     /// The survivor of a group does not commit the rest of its log.
     SealCommitsNothing,
+    /// A voter that has missed a split creates its replica again after it has lost the first.
+    LateStartAfterLoss,
 }
 
 impl SplitPlant {
@@ -57,6 +59,7 @@ impl SplitPlant {
             Self::OutageSkipsReplay => Plant::OutageSkipsReplay,
             Self::SeededReplicaStartsEmpty => Plant::SeededReplicaStartsEmpty,
             Self::SealCommitsNothing => Plant::SealCommitsNothing,
+            Self::LateStartAfterLoss => Plant::LateStartAfterLoss,
             Self::SplitIgnoresTransaction
             | Self::RestoreReusesNamespace
             | Self::DestroyIgnoresBounds => return None,

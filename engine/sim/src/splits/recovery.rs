@@ -8,7 +8,7 @@ use engine::{AdminOp, GroupId, Index, NodeId, Op, Term};
 use net::Bulk;
 
 use super::jobs::{Kind, Step, index_of};
-use super::{Count, SplitEvent, Splits};
+use super::{Absence, Count, SplitEvent, Splits};
 use crate::NANOS_PER_MS;
 use crate::cluster::Cluster;
 use crate::faults::Fault;
@@ -41,6 +41,7 @@ impl Splits {
     pub(crate) fn keeps_down(&self, node: usize) -> bool {
         let recovery = self.recovery.as_ref().filter(|it| it.stage < Stage::Seeding);
         recovery.is_some_and(|it| it.lost.iter().any(|lost| index_of(*lost) == node))
+            || self.absence.and_then(Absence::node_kept_down) == Some(node)
     }
 }
 

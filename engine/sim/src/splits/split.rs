@@ -32,6 +32,10 @@ impl Split {
         !self.has_absent_voter && !self.has_lost_disk
     }
 
+    pub(super) fn is_accepted(&self) -> bool {
+        self.is_accepted
+    }
+
     pub(super) fn note_loss(&mut self) {
         self.has_lost_disk = true;
     }

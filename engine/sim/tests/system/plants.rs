@@ -370,6 +370,7 @@ fn split_bugs_are_found() {
         (SplitPlant::OutageSkipsReplay, "Writes Kept"),
         (SplitPlant::SeededReplicaStartsEmpty, "Recovery"),
         (SplitPlant::SealCommitsNothing, "Recovery"),
+        (SplitPlant::LateStartAfterLoss, "Lost Replicas Are Silent"),
     ] {
         let mut scenario = Scenario::default();
         scenario.split_plant = Some(plant);

@@ -233,8 +233,11 @@ impl<S: Storage> Shard<S> {
             Err(why) => return self.refuse_admin(to, why, io),
         }
         let record = Record::Created { group, voters: conf.voters.clone() };
-        let acks = vec![Ack::Reply(to, text("ok"))];
+        let (acks, voters) = (vec![Ack::Reply(to, text("ok"))], conf.voters.clone());
         let created = self.create_replica(group, &record, HardState::default(), conf, acks, io);
+        if created.is_ok() {
+            self.note_voter_runs(group, &voters);
+        }
         self.reply_on_error(created, io);
     }
 

@@ -6,7 +6,7 @@ use bytes::BufMut;
 use raft_core::{GroupId, NodeId};
 
 use crate::api::codec::{put_nodes, take_nodes};
-use crate::api::cut::take_words;
+use crate::api::cut::{put_words, take_words};
 use crate::api::seeding::Seed;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +20,12 @@ pub(crate) enum Annotation {
     Invites(Vec<NodeId>),
     /// The seeded replica was reserved for a split of this group.
     ChildOf(GroupId),
+    /// For invited voters, a run of each that began before the group could run.
+    InvitedRuns(Runs),
 }
+
+/// An incarnation of each of these nodes.
+pub(crate) type Runs = BTreeMap<NodeId, u64>;
 
 impl Annotation {
     /// Appends the whole catalogue record.
@@ -30,6 +35,7 @@ impl Annotation {
             Self::Sealed => 11,
             Self::Invites(_) => 12,
             Self::ChildOf(_) => 13,
+            Self::InvitedRuns(_) => 14,
         });
         out.put_u64_le(group.0);
         match self {
@@ -37,6 +43,10 @@ impl Annotation {
             Self::Sealed => {}
             Self::Invites(nodes) => put_nodes(out, nodes),
             Self::ChildOf(parent) => out.put_u64_le(parent.0),
+            Self::InvitedRuns(runs) => {
+                put_nodes(out, &Vec::from_iter(runs.keys().copied()));
+                put_words(out, runs.values().copied());
+            }
         }
     }
 
@@ -47,6 +57,11 @@ impl Annotation {
             11 => Some(Self::Sealed),
             12 => take_nodes(rest).map(Self::Invites),
             13 => take_words(rest).map(|[parent]| Self::ChildOf(GroupId(parent))),
+            14 => {
+                let nodes = take_nodes(rest)?.into_iter();
+                let runs = nodes.map(|node| take_words(rest).map(|[run]| (node, run)));
+                runs.collect::<Option<_>>().map(Self::InvitedRuns)
+            }
             _ => None,
         }
     }
@@ -59,6 +74,7 @@ pub(super) struct Annotations {
     sealed: BTreeSet<GroupId>,
     invitees: BTreeMap<GroupId, Vec<NodeId>>,
     parents: BTreeMap<GroupId, GroupId>,
+    invited_runs: BTreeMap<GroupId, Runs>,
 }
 
 impl Annotations {
@@ -66,9 +82,13 @@ impl Annotations {
         match annotation {
             Annotation::Seeded(seed) => _ = self.seeds.insert(group, seed),
             Annotation::Sealed => _ = self.sealed.insert(group),
-            Annotation::Invites(nodes) if nodes.is_empty() => _ = self.invitees.remove(&group),
+            Annotation::Invites(nodes) if nodes.is_empty() => {
+                self.invitees.remove(&group);
+                self.invited_runs.remove(&group);
+            }
             Annotation::Invites(nodes) => _ = self.invitees.insert(group, nodes),
             Annotation::ChildOf(parent) => _ = self.parents.insert(group, parent),
+            Annotation::InvitedRuns(runs) => _ = self.invited_runs.insert(group, runs),
         }
     }
 
@@ -77,6 +97,7 @@ impl Annotations {
         self.sealed.remove(&group);
         self.invitees.remove(&group);
         self.parents.remove(&group);
+        self.invited_runs.remove(&group);
     }
 
     /// Returns the annotations of a replica, starting with its seed.
@@ -85,7 +106,8 @@ impl Annotations {
         let sealed = self.is_sealed(group).then_some(Annotation::Sealed);
         let invites = self.invitees.get(&group).cloned().map(Annotation::Invites);
         let child_of = self.parent(group).map(Annotation::ChildOf);
-        [seeded, sealed, invites, child_of].into_iter().flatten()
+        let runs = self.invited_runs(group).cloned().map(Annotation::InvitedRuns);
+        [seeded, sealed, invites, child_of, runs].into_iter().flatten()
     }
 
     pub(super) fn seed(&self, group: GroupId) -> Option<&Seed> {
@@ -103,6 +125,10 @@ impl Annotations {
 
     pub(super) fn invitees(&self, group: GroupId) -> &[NodeId] {
         self.invitees.get(&group).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    pub(super) fn invited_runs(&self, group: GroupId) -> Option<&Runs> {
+        self.invited_runs.get(&group)
     }
 
     pub(super) fn groups_inviting(&self, node: NodeId) -> impl Iterator<Item = GroupId> {
@@ -131,6 +157,7 @@ mod tests {
             (Annotation::Sealed, 11, encode([7])),
             (Annotation::Invites(vec![NodeId(3)]), 12, encode([7, 1, 3])),
             (Annotation::ChildOf(GroupId(5)), 13, encode([7, 5])),
+            (Annotation::InvitedRuns([(NodeId(3), 88)].into()), 14, encode([7, 1, 3, 88])),
         ] {
             let record = Record::Annotated { group: GROUP, annotation };
             let bytes = [&[kind][..], &words[..]].concat();

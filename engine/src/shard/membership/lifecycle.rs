@@ -146,6 +146,7 @@ impl<S: Storage> Shard<S> {
         let term = self.inactive_term(group);
         self.membership.inactive.remove(&group);
         self.forget_loss(group);
+        self.forget_voter_runs(group);
         self.membership.marks.remove(&group);
         self.membership.annotations.remove(group);
         let tombstone = tombstone.unwrap_or(Tombstone::of_term(group, term, gone));

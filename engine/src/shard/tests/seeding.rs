@@ -11,6 +11,8 @@ use crate::api::cut::{CutRequest, address};
 use crate::api::report::GroupReport;
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::seeding::{NumberState, Seed, SeedingOp, SeedingRequest, Stage, UploadPart};
+use crate::plant::Plant;
+use crate::plant_switch;
 
 const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// Enough ticks for a few elections and snapshot requests.
@@ -124,6 +126,63 @@ fn only_an_invited_voter_gets_a_replica_without_automatic_repair() {
     assert!(nodes.greets_third_with(1, INVITATION));
     nodes.pass(10);
     assert!(!nodes.greets_third_with(1, INVITATION), "the node has confirmed its replica");
+}
+
+/// Returns a group with a write on nodes 1 and 2, which have invited node 3.
+fn created_without_third(is_seeded: bool) -> Nodes {
+    let mut nodes = started(&[1, 2, 3]);
+    nodes.pass(10);
+    nodes.crash(&[3]);
+    for node in 1..=2 {
+        match is_seeded {
+            true => ask(&mut nodes, node, GROUP, create(5)).unwrap(),
+            false => create_empty(&mut nodes, node).unwrap(),
+        };
+        ask(&mut nodes, node, GROUP, SeedingOp::Invite(vec![NodeId(3)])).unwrap();
+    }
+    if is_seeded {
+        ask(&mut nodes, 1, GROUP, upload(5)).unwrap();
+    }
+    write(&mut nodes);
+    nodes
+}
+
+#[test]
+fn an_invited_voter_completes_a_quorum() {
+    for (is_seeded, commands) in [(false, 2), (true, 7)] {
+        let mut nodes = created_without_third(is_seeded);
+        nodes.crash(&[1]);
+        for _ in 0..3 {
+            nodes.start(&[2, 3]);
+            nodes.pass(10);
+        }
+        write(&mut nodes);
+        nodes.pass(50);
+        assert_eq!(nodes.counts(), [None, Some(commands), Some(commands)]);
+    }
+}
+
+#[test]
+fn an_invited_voter_that_has_lost_its_replica_completes_no_quorum() {
+    for (is_seeded, is_planted) in [(false, false), (true, false), (false, true), (true, true)] {
+        let mut nodes = created_without_third(is_seeded);
+        nodes.start(&[3]);
+        nodes.pass(SETTLE_TICKS);
+        nodes.crash(&[2]);
+        write(&mut nodes);
+        nodes.crash(&[1]);
+        nodes.wipe(3);
+        plant_switch::set(is_planted.then_some(Plant::LateStartAfterLoss));
+        // The second start follows the detection of the loss.
+        for _ in 0..2 {
+            nodes.start(&[2, 3]);
+            nodes.pass(10);
+            ask(&mut nodes, 2, GROUP, SeedingOp::Invite(vec![NodeId(3)])).unwrap();
+            nodes.pass(SETTLE_TICKS);
+        }
+        plant_switch::clear();
+        assert_eq!(nodes.leader().is_some(), is_planted, "node 2 lacks the last write");
+    }
 }
 
 #[test]

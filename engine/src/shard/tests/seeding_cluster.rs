@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use raft_core::{
     Config, Entry, GroupId, HardState, Index, InitialState, LogId, MemStorage, Message, NodeId,
@@ -30,6 +30,7 @@ pub(super) struct Disk {
     pub(super) snapshot: SnapshotMeta,
     /// The only chunk of the latest snapshot file.
     pub(super) file: Vec<u8>,
+    history: Arc<Mutex<Option<IncarnationHistory>>>,
 }
 
 pub(super) struct Log(pub(super) Rc<RefCell<Disk>>, pub(super) InitialState);
@@ -151,6 +152,19 @@ impl Effects for World {
     }
 }
 
+/// Begins a run whose incarnation comes from the clock.
+pub(super) fn begin_run(disk: &Disk, now: Tick) -> Arc<Incarnations> {
+    let (file, stored) = (Arc::clone(&disk.history), disk.history.lock().unwrap().clone());
+    let incarnation = stored.as_ref().map_or(0, IncarnationHistory::latest).max(now.0) + 1;
+    let mut history = stored.unwrap_or(IncarnationHistory::since(incarnation));
+    history.add(incarnation);
+    let store = move |text: String| {
+        *file.lock().unwrap() = IncarnationHistory::decode(text.as_bytes());
+    };
+    store(history.encode());
+    Arc::new(Incarnations::new(incarnation, (history, true), 1, store))
+}
+
 /// Starts a node without automatic repair, in the same steps as the host.
 fn open(node: NodeId, disk: &Rc<RefCell<Disk>>, now: Tick) -> Shard<Log> {
     let peer_addr = "127.0.0.1:1".parse().unwrap();
@@ -162,9 +176,7 @@ fn open(node: NodeId, disk: &Rc<RefCell<Disk>>, now: Tick) -> Shard<Log> {
     shard.advance_to(now);
     let catalogue = Catalogue::read(&disk.borrow().records).unwrap();
     shard.remember(&catalogue);
-    let mut history = IncarnationHistory::since(1);
-    history.add(1);
-    shard.enable_repair(Arc::new(Incarnations::new(1, (history, true), 1, drop)), false);
+    shard.enable_repair(begin_run(&disk.borrow(), now), false);
     shard.set_machines(Rc::new(|_| Box::<Journal>::default()));
     let shared = Rc::clone(disk);
     shard.set_replica_factory(Rc::new(move |_, hard, conf| {
@@ -209,6 +221,12 @@ impl Nodes {
 
     pub(super) fn crash(&mut self, nodes: &[u64]) {
         self.running.retain(|node, _| !nodes.contains(node));
+    }
+
+    /// Crashes a node, and empties its disk.
+    pub(super) fn wipe(&mut self, node: u64) {
+        self.crash(&[node]);
+        self.disks.remove(&node);
     }
 
     /// Runs all nodes. A message takes at most one tick.

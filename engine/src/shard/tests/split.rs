@@ -116,6 +116,39 @@ fn a_parent_waits_until_a_majority_of_the_child_has_its_state() {
     }
 }
 
+/// Reserves the child on nodes 1 and 2, which invite node 3.
+fn reserve_without_third(nodes: &mut Nodes) -> SplitRequests {
+    nodes.connect_for_repair();
+    let split = SplitRequests::new(PARENT, CHILD, &VOTERS, "c".into());
+    for node in 1..=2 {
+        nodes.call(node, |view| split.reserve(view)).unwrap();
+        nodes.call(node, |view| split.invite(&VOTERS[2..], view)).unwrap();
+    }
+    split
+}
+
+#[test]
+fn an_invited_voter_adopts_its_own_part_if_no_other_node_has_the_state() {
+    let mut nodes = Nodes::new();
+    nodes.lose_offers_on(&[1, 2]);
+    let split = reserve_without_third(&mut nodes);
+    assert!(propose(&mut nodes, &split));
+    nodes.pass(BRIEFLY);
+    assert_eq!(nodes.texts(CHILD), ["-"; 3]);
+    nodes.pass(LONG);
+    assert_eq!(nodes.texts(CHILD), ["cd"; 3]);
+}
+
+#[test]
+fn an_invited_voter_cancels_an_abandoned_reservation_too() {
+    let mut nodes = Nodes::new();
+    reserve_without_third(&mut nodes);
+    for is_reserved in [true, false] {
+        nodes.pass(if is_reserved { LONG / 3 } else { 3 * LONG });
+        assert_eq!(nodes.shard(3, CHILD).replica(CHILD).is_some(), is_reserved);
+    }
+}
+
 #[test]
 fn a_hold_outlasts_compaction_and_a_restart() {
     // The parent then compacts its log during a handover, as it does on disk.

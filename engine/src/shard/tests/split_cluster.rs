@@ -11,7 +11,7 @@ use raft_core::{
 };
 
 use super::cluster::caller;
-use super::seeding_cluster::{Disk, Log};
+use super::seeding_cluster::{Disk, Log, begin_run};
 use crate::api::admin::AdminOp;
 use crate::api::apply_batch::ApplyBatch;
 use crate::api::config::EngineConfig;
@@ -253,6 +253,19 @@ impl Nodes {
         }
     }
 
+    /// Enables repair on the child's shards, and connects them.
+    pub(super) fn connect_for_repair(&mut self) {
+        for node in 1..=3 {
+            let now = Tick(self.now);
+            let (shard, world) = self.host(node, CHILD);
+            shard.enable_repair(begin_run(&world.disk.borrow(), now), false);
+            for peer in VOTERS.into_iter().filter(|peer| peer.0 != node) {
+                shard.open_repair(peer, true);
+            }
+        }
+        self.pass(5);
+    }
+
     pub(super) fn lose_offers_on(&mut self, nodes: &[u64]) {
         self.without_offers = nodes.to_vec();
     }
@@ -346,7 +359,11 @@ impl Nodes {
         shard.turn(world);
         let (mut messages, notes) =
             (std::mem::take(&mut world.messages), std::mem::take(&mut world.notes));
-        let file = world.disk.borrow().file.clone();
+        let (file, mut repairs) = (world.disk.borrow().file.clone(), Vec::new());
+        shard.flush_repair(|to, _, bytes| {
+            repairs.push((to, bytes));
+            true
+        });
         messages.retain(|(to, _)| !self.deaf.contains(&(to.0, group)));
         self.in_transit.insert((now.0 + self.latency, node, group), messages);
         for (to, message) in self.in_transit.remove(&(now.0, node, group)).unwrap_or_default() {
@@ -365,6 +382,10 @@ impl Nodes {
         for (to, note) in notes {
             let (shard, world) = self.host(to.0, group);
             shard.noted(from, note, world);
+        }
+        for (to, bytes) in repairs {
+            let (shard, world) = self.host(to.0, group);
+            assert!(shard.receive_repair(from, &bytes, world));
         }
     }
 

@@ -22,6 +22,8 @@ pub struct IncarnationHistory {
     /// that reports one of them shows that it belongs to this cluster.
     own: BTreeSet<u64>,
     peers: BTreeMap<NodeId, u64>,
+    /// The first run since which the directory is known to have lost no record of a replica.
+    intact_since: Option<u64>,
 }
 
 impl IncarnationHistory {
@@ -52,6 +54,21 @@ impl IncarnationHistory {
     /// Records that `incarnation` runs on this directory.
     pub fn add(&mut self, incarnation: u64) {
         self.own.insert(incarnation);
+        self.intact_since.get_or_insert(incarnation);
+    }
+
+    /// Records that the run `incarnation` has found records of replicas to be missing. Returns true on a
+    /// change.
+    pub(super) fn note_loss(&mut self, incarnation: u64) -> bool {
+        let before = self.intact_since;
+        self.intact_since = before.max(Some(incarnation));
+        self.intact_since != before
+    }
+
+    /// Whether `incarnation` ran on this directory, and every replica that it or a later run has
+    /// created still has its record or its tombstone.
+    pub(super) fn is_intact_since(&self, incarnation: u64) -> bool {
+        self.own.contains(&incarnation) && self.intact_since.is_some_and(|it| it <= incarnation)
     }
 
     /// The highest incarnation that is accounted for. The next run needs a higher one.
@@ -64,11 +81,14 @@ impl IncarnationHistory {
     pub(crate) fn follow_run(&mut self, previous: u64) {
         if !self.includes(previous) {
             self.peers.clear();
+            self.intact_since = None;
         }
     }
 
     /// Accepts the directory as current, whichever runs up to `incarnation` it lacks.
     pub(crate) fn accept_until(&mut self, incarnation: u64) {
+        let is_own = self.own.contains(&incarnation);
+        self.note_loss(incarnation.saturating_add(u64::from(!is_own)));
         self.raise_floor(incarnation);
         self.is_founding = false;
     }
@@ -124,6 +144,9 @@ impl IncarnationHistory {
         for (peer, incarnation) in &self.peers {
             let _ = writeln!(text, "peer {peer} {incarnation}");
         }
+        if let Some(incarnation) = self.intact_since {
+            let _ = writeln!(text, "intact {incarnation}");
+        }
         format!("{text}crc32c {:08x}\n", crc32c::crc32c(text.as_bytes()))
     }
 
@@ -139,7 +162,8 @@ impl IncarnationHistory {
             match line.split(' ').collect::<Vec<_>>()[..] {
                 ["founding", value] => history.is_founding = value.parse().ok()?,
                 ["floor", value] => history.floor = value.parse().ok()?,
-                ["own", value] => history.add(value.parse().ok()?),
+                ["own", value] => _ = history.own.insert(value.parse().ok()?),
+                ["intact", value] => history.intact_since = Some(value.parse().ok()?),
                 ["peer", peer, value] => {
                     history.see(NodeId(peer.parse().ok()?), value.parse().ok()?);
                 }
@@ -187,6 +211,27 @@ mod tests {
         (11..=100).for_each(|incarnation| history.add(incarnation));
         history.raise_floor(100);
         assert!(history.lists(37) && !history.lists(36) && history.includes(36));
+    }
+
+    #[test]
+    fn a_directory_is_intact_only_since_a_run_after_its_last_loss() {
+        let decode = |text: &str| {
+            let checksum = crc32c::crc32c(text.as_bytes());
+            IncarnationHistory::decode(format!("{text}crc32c {checksum:08x}\n").as_bytes()).unwrap()
+        };
+        let intact = |history: &IncarnationHistory| {
+            Vec::from_iter((0..50).filter(|run| history.is_intact_since(*run)))
+        };
+        // Release 0.1.3 records no losses.
+        let mut history = decode("founding false\nfloor 0\nown 5\n");
+        [10, 20].into_iter().for_each(|run| history.add(run));
+        assert_eq!(history, decode("founding false\nfloor 0\nown 5\nown 10\nown 20\nintact 10\n"));
+        assert_eq!(intact(&history), [10, 20]);
+        history.accept_until(20);
+        history.add(30);
+        assert_eq!(intact(&history), [20, 30]);
+        history.note_loss(30);
+        assert_eq!(intact(&history), [30]);
     }
 
     #[test]

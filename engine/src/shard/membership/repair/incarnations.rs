@@ -64,6 +64,20 @@ impl Incarnations {
         self.is_rolled_back.load(Ordering::Acquire)
     }
 
+    /// Reports that a shard starts without a catalogue. The stored history must be durable before
+    /// the new catalogue is.
+    pub fn note_missing_catalogue(&self) {
+        let mut state = self.state();
+        if state.history.note_loss(self.own) {
+            state.save();
+        }
+    }
+
+    /// Whether the node has lost no replica that it has created in the run `incarnation` or later.
+    pub(super) fn is_intact_since(&self, incarnation: u64) -> bool {
+        !self.is_rolled_back() && self.state().history.is_intact_since(incarnation)
+    }
+
     pub(super) fn own(&self) -> u64 {
         self.own
     }

@@ -2,7 +2,8 @@
 //!
 //! The other voters record an *invitation*, and send it on every new connection until the node
 //! confirms that it has a replica. An invitation may be old, and the node may have lost a replica
-//! since. So it only permits a [rebuild](super::rebuild), which is safe in any case.
+//! since. So it only permits a [rebuild](super::rebuild), which is safe in any case. A
+//! [late start](super::late_start) needs more evidence.
 
 use std::collections::BTreeSet;
 
@@ -26,9 +27,8 @@ impl<S: Storage> Shard<S> {
         let is_peer = |node: &NodeId| *node != self.node && self.view.node_spec(*node).is_some();
         let all = BTreeSet::from_iter(known.iter().chain(nodes).copied().filter(is_peer));
         self.set_invitees(group, Vec::from_iter(all), io);
-        for node in nodes {
-            self.membership.repair.send(*node, RepairMessage::Invitation(group));
-        }
+        self.record_invited_runs(group, io);
+        nodes.iter().for_each(|node| self.send_invitation(group, *node));
         Ok(())
     }
 
@@ -39,9 +39,14 @@ impl<S: Storage> Shard<S> {
     }
 
     pub(super) fn send_invitations(&mut self, peer: NodeId) {
-        for group in self.membership.annotations.groups_inviting(peer) {
-            self.membership.repair.send(peer, RepairMessage::Invitation(group));
+        for group in Vec::from_iter(self.membership.annotations.groups_inviting(peer)) {
+            self.send_invitation(group, peer);
         }
+    }
+
+    fn send_invitation(&mut self, group: GroupId, node: NodeId) {
+        self.membership.repair.send(node, RepairMessage::Invitation(group));
+        self.offer_late_start(group, node);
     }
 
     pub(super) fn receive_invitation(&mut self, from: NodeId, group: GroupId) {

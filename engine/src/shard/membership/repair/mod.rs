@@ -5,11 +5,13 @@
 //! - `rollback`: compares them on every new connection, and stops the replicas on a mismatch.
 //! - `rebuild`: replaces a lost replica with an empty one, without a membership change.
 //! - `invite`: permits that for a voter that has missed the creation of its group.
+//! - `late_start`: gives such a voter its replica if the group has no quorum for a rebuild.
 //! - `wire`: the messages of all these.
 
 pub(in crate::shard) mod history;
 pub(in crate::shard) mod incarnations;
 mod invite;
+mod late_start;
 mod rebuild;
 mod rollback;
 pub(in crate::shard) mod wire;
@@ -21,6 +23,7 @@ use bytes::Bytes;
 use raft_core::{GroupId, NodeId, Storage};
 
 use self::incarnations::Incarnations;
+use self::late_start::LateStarts;
 use self::rebuild::Rebuilds;
 use self::rollback::RollbackCheck;
 use self::wire::RepairMessage;
@@ -43,6 +46,7 @@ pub(crate) struct Repair {
     outbox: Vec<(NodeId, RepairMessage)>,
     check: RollbackCheck,
     rebuilds: Rebuilds,
+    late_starts: LateStarts,
 }
 
 impl Repair {
@@ -96,6 +100,7 @@ impl<S: Storage> Shard<S> {
             }
             Some(RepairMessage::Invitation(group)) => self.receive_invitation(from, group),
             Some(RepairMessage::HasReplica(group)) => self.end_invitation(from, group, io),
+            Some(RepairMessage::LateStart(start)) => self.schedule_late_start(start),
             None => return false,
         }
         true
@@ -116,5 +121,6 @@ impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn advance_repair(&mut self, io: &mut impl Effects) {
         self.advance_rollback_check(io);
         self.expire_rebuilds();
+        self.run_late_starts(io);
     }
 }

@@ -4,6 +4,8 @@ use bytes::{Buf, BufMut, Bytes};
 use raft_core::{GroupId, NodeId, Term};
 
 use crate::api::codec::{put_nodes, take_nodes};
+use crate::api::cut::{put_words, take_words};
+use crate::api::seeding::Seed;
 
 /// The first byte of every repair message, which tells it from other control messages.
 pub const REPAIR_TAG: u8 = 0x52;
@@ -37,6 +39,57 @@ pub(super) enum Rebuild {
     Granted { term: Term, initial_voters: Vec<NodeId> },
 }
 
+/// How the replicas of a group were created.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Creation {
+    /// Empty, with these voters.
+    Empty(Vec<NodeId>),
+    /// For a restored state.
+    Seeded(Seed),
+    /// For a part of this parent.
+    Reserved(GroupId, Seed),
+}
+
+impl Creation {
+    fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Empty(voters) => {
+                put_words(out, [0]);
+                put_nodes(out, voters);
+            }
+            Self::Seeded(seed) => {
+                put_words(out, [1]);
+                seed.put(out);
+            }
+            Self::Reserved(parent, seed) => {
+                put_words(out, [2, parent.0]);
+                seed.put(out);
+            }
+        }
+    }
+
+    fn take(rest: &mut &[u8]) -> Option<Self> {
+        match take_words(rest)? {
+            [0] => take_nodes(rest).map(Self::Empty),
+            [1] => Seed::take(rest).map(Self::Seeded),
+            [2] => {
+                let [parent] = take_words(rest)?;
+                Some(Self::Reserved(GroupId(parent), Seed::take(rest)?))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Lets a voter that has never had a replica create one without a leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct LateStart {
+    pub(super) group: GroupId,
+    /// A run of the receiver that began before the group could run.
+    pub(super) incarnation: u64,
+    pub(super) creation: Creation,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RepairMessage {
     Node(NodeNote),
@@ -45,6 +98,8 @@ pub(super) enum RepairMessage {
     Invitation(GroupId),
     /// The sender needs no further invitation.
     HasReplica(GroupId),
+    /// Follows an invitation.
+    LateStart(LateStart),
 }
 
 impl RepairMessage {
@@ -52,6 +107,7 @@ impl RepairMessage {
     pub(super) fn group(&self) -> Option<GroupId> {
         match self {
             Self::Node(_) => None,
+            Self::LateStart(start) => Some(start.group),
             Self::Group(group, ..) | Self::Invitation(group) | Self::HasReplica(group) => {
                 Some(*group)
             }
@@ -68,6 +124,7 @@ impl RepairMessage {
             Self::Group(.., Rebuild::Granted { term, .. }) => (6, term.0),
             Self::Invitation(group) => (7, group.0),
             Self::HasReplica(group) => (8, group.0),
+            Self::LateStart(start) => (9, start.group.0),
         };
         let mut out = vec![REPAIR_TAG, kind];
         out.put_u64_le(value);
@@ -78,6 +135,10 @@ impl RepairMessage {
             if let Rebuild::Granted { initial_voters, .. } = step {
                 put_nodes(&mut out, initial_voters);
             }
+        }
+        if let Self::LateStart(start) = self {
+            out.put_u64_le(start.incarnation);
+            start.creation.put(&mut out);
         }
         out.into()
     }
@@ -92,6 +153,11 @@ impl RepairMessage {
             2 => Self::Node(NodeNote::Running(value)),
             7 => Self::Invitation(GroupId(value)),
             8 => Self::HasReplica(GroupId(value)),
+            9 => {
+                let (group, [incarnation]) = (GroupId(value), take_words(&mut rest)?);
+                let creation = Creation::take(&mut rest)?;
+                Self::LateStart(LateStart { group, incarnation, creation })
+            }
             _ => {
                 let mut word = || rest.try_get_u64_le().ok();
                 let group = GroupId(word()?);
@@ -113,7 +179,28 @@ impl RepairMessage {
 
 #[cfg(test)]
 mod tests {
+    use raft_core::{Index, LogId};
+
     use super::*;
+    use crate::api::cut::encode;
+
+    #[test]
+    fn the_format_of_a_late_start_is_stable() {
+        let voters = vec![NodeId(3)];
+        let seed = Seed { last: LogId::new(Term(4), Index(5)), fingerprint: 77, voters };
+        for (creation, words) in [
+            (Creation::Empty(seed.voters.clone()), &[9, 88, 0, 1, 3][..]),
+            (Creation::Seeded(seed.clone()), &[9, 88, 1, 4, 5, 77, 1, 3]),
+            (Creation::Reserved(GroupId(2), seed), &[9, 88, 2, 2, 4, 5, 77, 1, 3]),
+        ] {
+            let start = LateStart { group: GroupId(9), incarnation: 88, creation };
+            let message = RepairMessage::LateStart(start);
+            let bytes = [&b"\x52\x09"[..], &encode(words.iter().copied())].concat();
+            assert_eq!(message.encode(), bytes);
+            assert_eq!(RepairMessage::decode(&bytes), Some(message));
+            assert_eq!(RepairMessage::decode(&bytes[..bytes.len() - 1]), None);
+        }
+    }
 
     #[test]
     fn the_format_of_invitations_is_stable() {

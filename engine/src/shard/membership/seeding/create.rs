@@ -23,6 +23,21 @@ use crate::shard::{Effects, InactiveReplica, NO_TERM, OPERATOR, Shard, SnapshotJ
 const UPLOAD_PARTS_MAX: usize = 64;
 
 impl<S: Storage> Shard<S> {
+    /// Like [`Self::create_seeded`], for a caller that knows that the group has never run.
+    pub(super) fn create_founder(
+        &mut self,
+        group: GroupId,
+        seed: Seed,
+        io: &mut impl Effects,
+    ) -> Result<(), AdminError> {
+        let voters = seed.voters.clone();
+        self.create_seeded(group, seed, io)?;
+        if self.awaits_first_state(group) {
+            self.note_voter_runs(group, &voters);
+        }
+        Ok(())
+    }
+
     /// Creates a seeded replica and appends its record, unless it exists with this seed.
     pub(in crate::shard) fn create_seeded(
         &mut self,

@@ -67,7 +67,7 @@ impl<S: Storage> Shard<S> {
             SeedingOp::Split(op) => return self.split_request(group, op, to, io),
             SeedingOp::Claim(token) => self.claim_group_id(group, token),
             SeedingOp::Create(seed) => {
-                self.create_seeded(group, seed, io).map_err(RequestError::Refused)
+                self.create_founder(group, seed, io).map_err(RequestError::Refused)
             }
             SeedingOp::Invite(nodes) => self.invite(group, &nodes, io),
             SeedingOp::Seal => self.seal(group, io),

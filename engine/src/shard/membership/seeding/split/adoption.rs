@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use raft_core::{GroupId, Index, Message, NodeId, SnapshotMeta, Storage, Tick};
 
-use super::{PART_MISSING, PART_UNNEEDED};
+use super::{NO_CHILD, PART_MISSING, PART_UNNEEDED};
 use crate::api::admin::AdminError;
 use crate::api::request::RequestError;
 use crate::api::seeding::Seed;
@@ -64,7 +64,7 @@ impl<S: Storage> Shard<S> {
         seed: Seed,
         io: &mut impl Effects,
     ) -> Result<(), AdminError> {
-        self.create_seeded(child, seed, io)?;
+        self.create_founder(child, seed, io)?;
         if self.awaits_first_state(child) {
             self.membership.seeding.children.waiting.entry(child).or_default();
             self.record_reservation(parent, child, io);
@@ -118,6 +118,9 @@ impl<S: Storage> Shard<S> {
         child: GroupId,
         offer: Offer,
     ) -> Result<&'static [u8], RequestError> {
+        if self.replicas.get(child).is_none() && self.first_live_generation(child) <= child {
+            return Ok(NO_CHILD);
+        }
         let seed = self.membership.annotations.seed(child);
         let Some(seed) = seed.filter(|seed| seed.fingerprint == offer.fingerprint) else {
             // A restored parent may name an ID whose part now comes from another split.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::{GroupId, LogId, NodeId, Storage, Tick};
 
-use super::{CONFIRMED, NOT_RESERVED, PART_UNNEEDED};
+use super::{CONFIRMED, NO_CHILD, NOT_RESERVED, PART_MISSING, PART_UNNEEDED};
 use crate::api::cut::take_words;
 use crate::api::quorum::is_majority;
 use crate::api::request::Outcome;
@@ -32,6 +32,8 @@ struct Handover {
     needs_confirmation: bool,
     /// The split precedes the log, so it may stem from a backup of only the parent.
     is_old: bool,
+    /// The last offer has found no replica. It is repeated, because the child may start late.
+    lacks_child: bool,
     /// The nodes that have replied without a reserved replica.
     unreserved: BTreeSet<NodeId>,
     /// The packets sent in this stage.
@@ -149,6 +151,7 @@ impl<S: Storage> Shard<S> {
             stage: Stage::Offering,
             needs_confirmation: !(is_old && self.snapshots_await_handovers()),
             is_old,
+            lacks_child: false,
             unreserved: BTreeSet::new(),
             attempts: 0,
         };
@@ -171,17 +174,17 @@ impl<S: Storage> Shard<S> {
             let parents = &mut self.membership.seeding.parents;
             let (_, ticket) = parents.timers.pop_first()?;
             let Some(handover) = parents.handovers.get_mut(&ticket) else { continue };
-            let Handover { child, offer, stage, attempts, .. } = *handover;
+            let Handover { child, offer, stage, attempts, lacks_child, .. } = *handover;
             handover.attempts += 1;
             let pause = 1u64 << attempts.min(BACKOFF_DOUBLINGS);
             parents.timers.insert((Tick(self.now.0 + pause), ticket));
-            if stage == Stage::Offering {
-                return Some(self.split_packet(ticket, self.node, child, SplitOp::Offer(offer)));
-            }
             // This node usually knows, so it gets every other request.
             let nodes = self.view.nodes();
             let other = nodes.get(attempts / 2 % nodes.len().max(1)).filter(|_| attempts % 2 == 1);
             let node = other.map_or(self.node, |other| other.id);
+            if stage == Stage::Offering || lacks_child && node == self.node {
+                return Some(self.split_packet(ticket, self.node, child, SplitOp::Offer(offer)));
+            }
             let op = SplitOp::Confirm { split: offer.entry.index, fingerprint: offer.fingerprint };
             return Some(self.split_packet(ticket, node, child, op));
         }
@@ -197,9 +200,16 @@ impl<S: Storage> Shard<S> {
             Ok([NOT_RESERVED, node @ ..]) => {
                 handover.unreserved.extend(take_words(&mut &node[..]).map(|[id]| NodeId(id)));
             }
-            Ok(reply) if handover.stage == Stage::Offering => {
-                handover.stage = Stage::Confirming { discards: reply == PART_UNNEEDED };
-                handover.attempts = 0;
+            Ok(reply @ (PART_UNNEEDED | PART_MISSING | NO_CHILD)) => {
+                if handover.stage == Stage::Offering {
+                    handover.attempts = 0;
+                }
+                handover.stage = Stage::Confirming { discards: reply != PART_MISSING };
+                handover.lacks_child = reply == NO_CHILD;
+                match handover.lacks_child {
+                    true => handover.unreserved.insert(self.node),
+                    false => handover.unreserved.remove(&self.node),
+                };
             }
             _ => {}
         }

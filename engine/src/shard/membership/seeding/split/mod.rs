@@ -35,6 +35,8 @@ const PART_MISSING: &[u8] = &[0];
 const CONFIRMED: &[u8] = &[2];
 /// Begins the reply to [`SplitOp::Confirm`] of a node without a reserved replica. Its ID follows.
 const NOT_RESERVED: u8 = 3;
+/// The reply to an offer if the child has no replica on this node yet.
+const NO_CHILD: &[u8] = &[4];
 
 impl<S: Storage> Shard<S> {
     pub(super) fn split_request(

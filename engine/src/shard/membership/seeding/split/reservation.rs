@@ -30,7 +30,7 @@ pub(in crate::shard::membership) struct Reservations {
 }
 
 impl<S: Storage> Shard<S> {
-    pub(super) fn record_reservation(
+    pub(in crate::shard) fn record_reservation(
         &mut self,
         parent: GroupId,
         child: GroupId,

@@ -1,0 +1,159 @@
+//! Starts an invited voter in a group that has no quorum without it. See decision 0165.
+//!
+//! A [rebuild](super::rebuild) needs such a quorum, because the node may have voted with a replica
+//! that it has lost. A node that has never had one is only a slow founder, and proves that so:
+//!
+//! 1. When another voter creates its replica, the group has not run yet. That voter notes the
+//!    latest run that it has seen of the node, and stores it with the invitation.
+//! 2. Any replica on the node was thus created in that run or later. If its directory has lost
+//!    nothing since then, the node has the record or the tombstone of each.
+//! 3. With neither, it creates the replica as the other voters did.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use raft_core::{ConfState, GroupId, HardState, NodeId, Storage, Term, Tick};
+
+use super::wire::{Creation, LateStart, RepairMessage};
+use crate::api::admin::AdminError;
+use crate::plant::Plant;
+use crate::shard::membership::annotations::{Annotation, Runs};
+use crate::shard::membership::catalogue::{Mark, Record};
+use crate::shard::membership::control::ControlMessage;
+use crate::shard::{Effects, Shard};
+
+/// The election timeouts for which a late start waits for a rebuild. That is the better way, since
+/// a seeded replica counts as stopped until its snapshot has arrived.
+const REBUILD_TIMEOUTS: u64 = 2;
+
+#[derive(Debug, Default)]
+pub(super) struct LateStarts {
+    /// The runs of the other voters, for each replica that was created since this node started.
+    runs_at_creation: BTreeMap<GroupId, Runs>,
+    /// The received offers, in the order in which they are due.
+    waiting: VecDeque<(Tick, LateStart)>,
+}
+
+/// The side of the voters that have a replica.
+impl<S: Storage> Shard<S> {
+    /// Call it when a caller has created a replica of a group that has never run. An invitation
+    /// proves nothing like that: it may be repeated at any time.
+    pub(in crate::shard) fn note_voter_runs(&mut self, group: GroupId, voters: &[NodeId]) {
+        let repair = &mut self.membership.repair;
+        let Some(incarnations) = &repair.incarnations else { return };
+        let runs = voters.iter().map(|node| (*node, incarnations.seen(*node)));
+        let runs = runs.filter(|(_, incarnation)| *incarnation > 0);
+        repair.late_starts.runs_at_creation.entry(group).or_insert_with(|| runs.collect());
+    }
+
+    pub(in crate::shard) fn forget_voter_runs(&mut self, group: GroupId) {
+        self.membership.repair.late_starts.runs_at_creation.remove(&group);
+    }
+
+    /// Stores the noted runs of the invited voters.
+    pub(super) fn record_invited_runs(&mut self, group: GroupId, io: &mut impl Effects) {
+        let annotations = &self.membership.annotations;
+        let noted = self.membership.repair.late_starts.runs_at_creation.get(&group);
+        let mut runs = noted.cloned().unwrap_or_default();
+        runs.retain(|node, _| annotations.invitees(group).contains(node));
+        let stored = annotations.invited_runs(group).cloned().unwrap_or_default();
+        runs.extend(&stored);
+        if runs != stored && !self.failed {
+            self.annotate(group, Annotation::InvitedRuns(runs), io);
+        }
+    }
+
+    pub(super) fn offer_late_start(&mut self, group: GroupId, node: NodeId) {
+        if let Some(start) = self.late_start_of(group, node) {
+            self.membership.repair.send(node, RepairMessage::LateStart(start));
+        }
+    }
+
+    fn late_start_of(&self, group: GroupId, node: NodeId) -> Option<LateStart> {
+        let annotations = &self.membership.annotations;
+        let incarnation = *annotations.invited_runs(group)?.get(&node)?;
+        let core = self.raft.replica(group);
+        if core.is_some_and(|core| !core.conf().contains(node)) {
+            return None;
+        }
+        let creation = match (annotations.seed(group).cloned(), annotations.parent(group)) {
+            (Some(seed), Some(parent)) => Creation::Reserved(parent, seed),
+            (Some(seed), None) => Creation::Seeded(seed),
+            (None, _) => Creation::Empty(core?.storage().initial_state().ok()?.conf.voters),
+        };
+        Some(LateStart { group, incarnation, creation })
+    }
+}
+
+/// The side of the invited voter.
+impl<S: Storage> Shard<S> {
+    pub(super) fn schedule_late_start(&mut self, start: LateStart) {
+        if self.has_never_held(&start) {
+            let due = self.after_timeouts(REBUILD_TIMEOUTS);
+            self.membership.repair.late_starts.waiting.push_back((due, start));
+        }
+    }
+
+    #[inline]
+    pub(in crate::shard) fn next_late_start(&self) -> Option<Tick> {
+        self.membership.repair.late_starts.waiting.front().map(|(due, _)| self.now.max(*due))
+    }
+
+    pub(super) fn run_late_starts(&mut self, io: &mut impl Effects) {
+        while self.next_late_start() == Some(self.now) {
+            let next = self.membership.repair.late_starts.waiting.pop_front();
+            let Some((_, start)) = next.filter(|(_, it)| self.has_never_held(it)) else { continue };
+            let group = start.group;
+            match self.create_late(group, start.creation.clone(), io) {
+                Ok(()) => {
+                    tracing::info!(%group, "replica created for a group that this node had missed");
+                    // The offer may come from a node that has missed a removal or a destruction.
+                    for node in self.view.nodes().iter().filter(|node| node.id != self.node) {
+                        self.membership.send(node.id, ControlMessage::Holds { group });
+                    }
+                }
+                // An earlier generation is in the way.
+                Err(AdminError::Life | AdminError::Deleting) => self.schedule_late_start(start),
+                Err(error) => tracing::warn!(%group, %error, "failed to create an invited replica"),
+            }
+        }
+    }
+
+    /// Whether this node has certainly never had a replica of the group, or of a later generation.
+    fn has_never_held(&self, &LateStart { group, incarnation, .. }: &LateStart) -> bool {
+        let incarnations = self.membership.repair.incarnations.as_ref();
+        let is_intact = incarnations.is_some_and(|it| it.is_intact_since(incarnation))
+            || Plant::LateStartAfterLoss.is_enabled();
+        let has_record = self.is_superseded(group)
+            || self.replicas.get(group).is_some()
+            || self.raft.tombstone(group).is_some_and(|tombstone| tombstone.group >= group);
+        is_intact && !has_record && self.may_hold(group) && !self.failed
+    }
+
+    fn create_late(
+        &mut self,
+        group: GroupId,
+        creation: Creation,
+        io: &mut impl Effects,
+    ) -> Result<(), AdminError> {
+        match creation {
+            Creation::Seeded(seed) => self.create_seeded(group, seed, io),
+            Creation::Reserved(parent, seed) => {
+                self.create_seeded(group, seed, io)?;
+                self.record_reservation(parent, group, io);
+                Ok(())
+            }
+            Creation::Empty(_) if self.is_unknown_generation(group, false) => Err(AdminError::Life),
+            Creation::Empty(voters) => {
+                self.check_new_group(group, &voters)?;
+                let conf = ConfState::of_voters(voters);
+                let record = Record::Created { group, voters: conf.voters.clone() };
+                self.create_replica(group, &record, HardState::default(), conf, Vec::new(), io)
+                    .map_err(|(error, _)| error)?;
+                // Otherwise it would vote only for empty logs.
+                self.mark(group, Mark::Succeeds(Term(0)), io);
+                self.apply_mark(group);
+                Ok(())
+            }
+        }
+    }
+}
