@@ -408,13 +408,13 @@ impl Segments {
     }
 
     /// Reads `len` bytes at `offset`, with direct I/O if the file system supports it.
-    pub(crate) fn read(&self, segment: SegmentId, offset: u64, len: usize) -> Option<Vec<u8>> {
+    pub(crate) fn read(&self, segment: SegmentId, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let path = path_of(&self.dir, segment);
-        let file = open_direct(&path).ok()?.or_else(|| File::open(&path).ok())?;
+        let file = open_direct(&path)?.map_or_else(|| File::open(&path), Ok)?;
         let skip = offset as usize % BLOCK_BYTES;
         let mut blocks = Blocks::zeroed(whole_blocks(skip + len));
-        file.read_exact_at(blocks.bytes_mut(), offset - skip as u64).ok()?;
-        Some(blocks.bytes()[skip..skip + len].to_vec())
+        file.read_exact_at(blocks.bytes_mut(), offset - skip as u64)?;
+        Ok(blocks.bytes()[skip..skip + len].to_vec())
     }
 }
 

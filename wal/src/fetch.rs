@@ -17,6 +17,7 @@ use raft_core::{GroupId, Index};
 use self::files::SegmentFiles;
 use crate::arena::Blocks;
 use crate::disk::Access;
+use crate::file_system::lacks_descriptors;
 use crate::index::Place;
 use crate::log::Log;
 use crate::op::SegmentId;
@@ -215,6 +216,8 @@ pub(crate) struct Fetching {
     next: u64,
     /// The latest fetch for compaction, until its entries have been consumed.
     compaction_fetch: Option<u64>,
+    /// A fetch could not open its file at the last attempt.
+    awaits_descriptor: bool,
 }
 
 impl fmt::Debug for Fetching {
@@ -233,6 +236,7 @@ impl Fetching {
             ready: VecDeque::new(),
             next: 0,
             compaction_fetch: None,
+            awaits_descriptor: false,
         }
     }
 
@@ -294,7 +298,13 @@ impl Fetching {
 
     /// Returns whether the next turn has work that does not wait for a completion.
     pub(crate) fn wants_turn(&self) -> bool {
-        !self.ready.is_empty() || self.has_work() && self.flights.is_empty()
+        !self.ready.is_empty()
+            || self.has_work() && self.flights.is_empty() && !self.awaits_descriptor
+    }
+
+    /// Returns whether a fetch must be tried again after a pause.
+    pub(crate) const fn awaits_descriptor(&self) -> bool {
+        self.awaits_descriptor
     }
 
     /// Starts the queued requests that fit within [`CACHE_BYTES_MAX`]. Evicts completed fetches to
@@ -324,12 +334,18 @@ impl Fetching {
     /// Submits reads until the queue is full, and returns their number.
     pub(crate) fn start(&mut self, cache: &mut FetchCache, queue: ReadQueue<'_>) -> usize {
         let before = self.flights.len();
+        self.awaits_descriptor = false;
         'fetches: for (&number, fetch) in &mut self.fetches {
             while let Some(&range) = fetch.todo.front() {
                 if self.flights.len() >= IN_FLIGHT_MAX {
                     break 'fetches;
                 }
-                let Ok(file) = self.files.open(range.segment, range.is_dense()) else {
+                let opened = self.files.open(range.segment, range.is_dense());
+                if opened.as_ref().is_err_and(lacks_descriptors) {
+                    self.awaits_descriptor = true;
+                    continue 'fetches;
+                }
+                let Ok(file) = opened else {
                     cache.add(number, range.key(), None);
                     fetch.arrived.push(range.key());
                     fetch.todo.pop_front();

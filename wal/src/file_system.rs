@@ -42,6 +42,11 @@ pub(crate) fn open_direct(path: &Path) -> io::Result<Option<File>> {
     }
 }
 
+/// Whether the process or the system is out of descriptors, which says nothing about a file.
+pub(crate) fn lacks_descriptors(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
+}
+
 /// Opens a file for buffered reads and drops its cached pages. The file must have been flushed.
 pub(crate) fn open_uncached(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;

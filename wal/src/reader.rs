@@ -10,6 +10,7 @@ use raft_core::{Entry, GroupId, HardState, Index, LogId, StorageError, Term};
 
 use crate::disk::Segments;
 use crate::fetch::FetchCache;
+use crate::file_system::lacks_descriptors;
 use crate::index::{GroupLog, Place};
 use crate::log::Log;
 use crate::record::{RECORD_HEADER_BYTES, RecordHeader};
@@ -46,7 +47,7 @@ impl LogReader {
     /// # Errors
     /// [`StorageError::Compacted`] below the first index, [`StorageError::Unavailable`] if `from`
     /// is past the last. On [`StorageError::Corrupt`], `out` holds the entries before the corrupt
-    /// one.
+    /// one. [`StorageError::Pending`] while the process is out of file descriptors.
     pub fn entries(
         &self,
         group: GroupId,
@@ -114,7 +115,8 @@ impl LogReader {
     ///
     /// # Errors
     /// [`StorageError::Compacted`] below the first index. On [`StorageError::Corrupt`], `out` holds
-    /// the entries before the corrupt one.
+    /// the entries before the corrupt one. [`StorageError::Unavailable`] while the process is out
+    /// of file descriptors.
     pub fn conf_entries(
         &self,
         group: GroupId,
@@ -132,8 +134,10 @@ impl LogReader {
             let id = LogId::new(entries.term(index).ok_or(StorageError::Corrupt)?, index);
             let place = entries.place(index).ok_or(StorageError::Corrupt)?;
             let known = self.in_memory(&log, group, id, place)?;
-            let entry = known.or_else(|| self.on_device(&log, group, id, place));
-            out.push(entry.ok_or(StorageError::Corrupt)?);
+            match known.map_or_else(|| self.on_device(&log, group, id, place), Ok) {
+                Err(StorageError::Pending) => return Err(StorageError::Unavailable),
+                entry => out.push(entry?),
+            }
         }
         Ok(())
     }
@@ -211,7 +215,7 @@ impl LogReader {
         }
         drop(segments);
         // The page cache may be stale after a direct write, so read from the device.
-        self.on_device(log, group, id, place).ok_or(StorageError::Corrupt)
+        self.on_device(log, group, id, place)
     }
 
     /// Reads the entry at `place` if it is in memory.
@@ -234,7 +238,7 @@ impl LogReader {
         if was_read || place.data_len().is_none() {
             // The fetch failed or returned other data, or the length is not in the index. This
             // blocks.
-            return self.on_device(log, group, id, place).ok_or(StorageError::Corrupt);
+            return self.on_device(log, group, id, place);
         }
         Err(StorageError::Pending)
     }
@@ -256,13 +260,22 @@ impl LogReader {
         Ok(fetched.find(segment, place).flatten().and_then(|bytes| parse(bytes, place, group, id)))
     }
 
-    fn on_device(&self, log: &Log, group: GroupId, id: LogId, place: Place) -> Option<Entry> {
-        let (segment, offset) = (log.segment(place.slot())?, place.offset());
+    fn on_device(
+        &self,
+        log: &Log,
+        group: GroupId,
+        id: LogId,
+        place: Place,
+    ) -> Result<Entry, StorageError> {
+        let segment = log.segment(place.slot()).ok_or(StorageError::Corrupt)?;
         let segments = self.shared.segments.borrow();
-        let head = RecordHeader::read(&segments.read(segment, offset, RECORD_HEADER_BYTES)?)?;
-        let head = Some(head).filter(RecordHeader::is_intact)?;
-        let len = RECORD_HEADER_BYTES + head.data_len as usize;
-        parse(&segments.read(segment, offset, len)?, place, group, id)
+        let read = |len| match segments.read(segment, place.offset(), len) {
+            Err(error) if lacks_descriptors(&error) => Err(StorageError::Pending),
+            bytes => bytes.or(Err(StorageError::Corrupt)),
+        };
+        let head = RecordHeader::read(&read(RECORD_HEADER_BYTES)?).filter(RecordHeader::is_intact);
+        let len = RECORD_HEADER_BYTES + head.ok_or(StorageError::Corrupt)?.data_len as usize;
+        parse(&read(len)?, place, group, id).ok_or(StorageError::Corrupt)
     }
 }
 

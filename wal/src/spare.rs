@@ -22,7 +22,7 @@ use self::freed::Freed;
 pub(crate) use self::signals::Signals;
 use crate::arena::Blocks;
 use crate::disk::{Access, path_of, sync_dir};
-use crate::file_system::{disable_copy_on_write, is_copy_on_write};
+use crate::file_system::{disable_copy_on_write, is_copy_on_write, lacks_descriptors};
 use crate::op::SegmentId;
 use crate::record::BLOCK_BYTES;
 
@@ -395,7 +395,10 @@ fn recycle(
 
 /// Removes a segment file, freeing it in steps from its end. Throttled unless a spare is urgent.
 fn remove(path: &Path, signals: &Signals) -> io::Result<()> {
-    let file = OpenOptions::new().write(true).open(path)?;
+    let file = match OpenOptions::new().write(true).open(path) {
+        Err(error) if lacks_descriptors(&error) => return fs::remove_file(path),
+        file => file?,
+    };
     let mut rest = file.metadata()?.len();
     while rest > REMOVE_BYTES {
         if signals.is_stopped() {

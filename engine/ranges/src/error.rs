@@ -49,8 +49,8 @@ pub enum Failure {
     /// This node has too many requests in flight.
     #[error("too many requests are in flight on this node; retry later")]
     Overloaded,
-    /// The disks of a range are full.
-    #[error("the disks are full; add space or delete data")]
+    /// The disks of a range are full, or its nodes are out of file descriptors.
+    #[error("the disks are full, or the nodes cannot open files; add space or delete data")]
     DiskFull,
     /// The request timed out, with this cause.
     #[error("the request timed out and was not applied: {0}")]

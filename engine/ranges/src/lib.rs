@@ -18,16 +18,20 @@
 //! | `placement`, `home` | The autopilot's splits and merges, and its record |
 //! | `client` | Typed calls from any thread, and the task that runs a router on each shard |
 //! | `router` | Batches, redirects, retries, transactions and merges, without I/O |
+//! | `agreement` | The time and the entry format on which the nodes agree |
 //! | `machine` | The state machine of a range |
 //! | `rows`, `view`, `keys` | The place of a key's data in the database |
 //! | `wire` | Log entries, queries and replies |
+//! | `codec` | The encoding of the service's types, and the limit on their depth |
 //! | [`storage`] | The database |
 
 #[cfg(panic = "abort")]
 compile_error!("`ranges` needs `panic = \"unwind\"`, or one bad command would stop every replica");
 
+mod agreement;
 mod bounds;
 mod client;
+mod codec;
 mod counters;
 mod error;
 mod home;
@@ -59,7 +63,7 @@ pub use client::{Client, Page, Pending};
 /// The engine that runs the ranges.
 pub use engine;
 pub use error::{Error, Failure};
-pub use limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
+pub use limits::{DEPTH_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
 pub use node::{
     Admin, AdminError, Config, Node, NodeBuilder, NodeStatus, Progress, RangeCheck, RangeStatus,
     StartError, Status, TestCluster, Tls,

@@ -27,6 +27,8 @@ pub enum Plant {
     MergeDropsReceipts,
     /// A range absorbs keys into a namespace that it shares with their former owner.
     MergeSharesNamespace,
+    /// A node uses its own clock although the majority's differs.
+    OwnClockTrusted,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -8,8 +8,10 @@ use bytes::Bytes;
 use engine::GroupId;
 use serde::{Deserialize, Serialize};
 
+use crate::agreement::Agreement;
 use crate::bounds::{Bounds, HOME};
 use crate::home::Home;
+use crate::request_id::unix_ms;
 use crate::sync::lock;
 
 /// One operation in this many records its key. A prime, to sample periodic clients fairly.
@@ -68,11 +70,14 @@ impl Gauges {
     }
 }
 
-/// The open replicas of a node.
+/// The open replicas of a node, and the state that they share with its routers and its agent.
 #[derive(Debug, Default)]
 pub struct Registry {
     replicas: Mutex<BTreeMap<GroupId, Weak<Gauges>>>,
     home: Home,
+    agreement: Agreement,
+    /// Set by [`TestCluster`](crate::TestCluster).
+    clock_ahead_ms: AtomicU64,
 }
 
 impl Registry {
@@ -94,5 +99,18 @@ impl Registry {
 
     pub(crate) fn home(&self) -> &Home {
         &self.home
+    }
+
+    pub(crate) fn agreement(&self) -> &Agreement {
+        &self.agreement
+    }
+
+    /// Returns the node's wall clock, in milliseconds since 1970.
+    pub(crate) fn unix_ms(&self) -> u64 {
+        unix_ms().saturating_add(self.clock_ahead_ms.load(Relaxed))
+    }
+
+    pub(crate) fn set_clock_ahead(&self, ms: u64) {
+        self.clock_ahead_ms.store(ms, Relaxed);
     }
 }

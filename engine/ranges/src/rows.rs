@@ -7,14 +7,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::bounds::{KeyRange, successor};
+use crate::codec::{decode, encode};
 use crate::keys::{Space, first_path, parse_path, path};
 use crate::limits::{
-    KEY_BYTES_MAX, OUTPUT_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX, check_size,
+    FORMAT_1_DEPTH_MAX, KEY_BYTES_MAX, OUTPUT_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX,
+    check_size,
 };
 use crate::storage::Pair;
 use crate::sync::catch_panic;
 use crate::view::{Changes, View, overlay};
-use crate::wire::{Fault, decode_typed, encode_typed};
+use crate::wire::Fault;
 
 /// The rows of one key: values by name, in ascending order of their names. The empty name is valid.
 /// A key exists while it has a row.
@@ -30,6 +32,8 @@ pub struct Rows<'a> {
     changes: Changes,
     /// Includes the rows of the request's earlier keys.
     written_bytes: usize,
+    /// The limit for stored rows and for the reply.
+    depth_max: usize,
     fault: OnceCell<Fault>,
     storage_error: OnceCell<io::Error>,
 }
@@ -58,17 +62,18 @@ impl<'a> Rows<'a> {
     /// Returns the value that [`Rows::store`] has written. The request fails with
     /// [`Malformed`](crate::Failure::Malformed) if the row does not decode as `T`.
     pub fn load<T: DeserializeOwned>(&self, name: impl AsRef<[u8]>) -> Option<T> {
-        let decoded = decode_typed("row", &self.get(&name)?).map_err(|cause| {
+        let decoded = decode("row", &self.get(&name)?, FORMAT_1_DEPTH_MAX).map_err(|error| {
             let (key, name) = (self.key.escape_ascii(), name.as_ref().escape_ascii());
-            format!("{cause} (key \"{key}\", row \"{name}\")")
+            error.at(&format!("key \"{key}\", row \"{name}\""))
         });
-        Some(self.require(decoded, Fault::Malformed))
+        Some(self.require(decoded, Fault::from))
     }
 
     /// Like [`Rows::put`], for a value that is encoded with postcard. That cannot read serde's
-    /// `untagged`, `tag`, `flatten` or `skip_serializing_if` back.
+    /// `untagged`, `tag`, `flatten` or `skip_serializing_if` back. The request fails with
+    /// [`TooLarge`](crate::Failure::TooLarge) if the value exceeds [`DEPTH_MAX`](crate::DEPTH_MAX).
     pub fn store<T: Serialize + ?Sized>(&mut self, name: impl AsRef<[u8]>, value: &T) {
-        self.put(name, self.require(encode_typed("row", value), Fault::Malformed));
+        self.put(name, self.require(encode("row", value, self.depth_max), Fault::from));
     }
 
     /// Returns the names and values of the rows in a range of names, lazily and in order.
@@ -84,9 +89,18 @@ impl<'a> Rows<'a> {
         rows.map(|(path, value)| (parse_path(&path).1.to_vec(), value))
     }
 
-    pub(crate) fn new(view: View<'a>, key: &'a [u8], written_bytes: usize) -> Self {
+    pub(crate) fn new(
+        view: View<'a>,
+        key: &'a [u8],
+        written_bytes: usize,
+        depth_max: usize,
+    ) -> Self {
         let (prefetched, changes, fault, storage_error) = Default::default();
-        Self { view, key, prefetched, changes, written_bytes, fault, storage_error }
+        Self { view, key, prefetched, changes, written_bytes, depth_max, fault, storage_error }
+    }
+
+    pub(crate) fn depth_max(&self) -> usize {
+        self.depth_max
     }
 
     pub(crate) fn with_prefetched(self, row: Pair) -> Self {
@@ -129,7 +143,7 @@ impl<'a> Rows<'a> {
         path(self.key, name)
     }
 
-    fn require<T>(&self, result: Result<T, String>, fault: fn(String) -> Fault) -> T {
+    fn require<T, E>(&self, result: Result<T, E>, fault: fn(E) -> Fault) -> T {
         result.unwrap_or_else(|cause| abort(&self.fault, fault(cause)))
     }
 

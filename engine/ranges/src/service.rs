@@ -4,9 +4,10 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::limits::{REQUEST_BYTES_MAX, check_size};
+use crate::codec::{decode, encode};
+use crate::limits::{FORMAT_1_DEPTH_MAX, REQUEST_BYTES_MAX, check_size};
 use crate::rows::Rows;
-use crate::wire::{Fault, decode_typed, encode_typed};
+use crate::wire::Fault;
 
 /// The logic of a key: commands change its [`Rows`], and queries read them.
 ///
@@ -15,7 +16,8 @@ use crate::wire::{Fault, decode_typed, encode_typed};
 /// methods run on a thread pool, and a panic fails only its request.
 ///
 /// The four types are encoded with postcard, which stores neither names nor types. Add variants at
-/// the end of an enum, and change nothing else.
+/// the end of an enum, and change nothing else. A recursive type may be nested up to
+/// [`DEPTH_MAX`](crate::DEPTH_MAX) levels.
 pub trait Service: Send + Sync + 'static {
     /// A change of one key.
     type Command: Serialize + DeserializeOwned;
@@ -84,21 +86,24 @@ impl<S: Service> EncodedService for S {
     }
 
     fn run_command(&self, key: &[u8], command: &[u8], rows: &mut Rows<'_>) -> Result<Bytes, Fault> {
-        let command = decode_typed("command", command).map_err(Fault::Malformed)?;
-        encode_result(self.apply(key, command, rows))
+        let command = decode("command", command, FORMAT_1_DEPTH_MAX)?;
+        encode_result(self.apply(key, command, rows), rows.depth_max())
     }
 
     fn run_query(&self, key: &[u8], query: &[u8], rows: &Rows<'_>) -> Result<Bytes, Fault> {
-        let query = decode_typed("query", query).map_err(Fault::Malformed)?;
-        encode_result(self.read(key, query, rows))
+        let query = decode("query", query, FORMAT_1_DEPTH_MAX)?;
+        encode_result(self.read(key, query, rows), rows.depth_max())
     }
 }
 
-fn encode_result(result: Result<impl Serialize, impl Serialize>) -> Result<Bytes, Fault> {
+fn encode_result(
+    result: Result<impl Serialize, impl Serialize>,
+    depth_max: usize,
+) -> Result<Bytes, Fault> {
     match result {
-        Ok(reply) => Ok(encode_typed("reply", &reply).map_err(Fault::Malformed)?.into()),
+        Ok(reply) => Ok(encode("reply", &reply, depth_max)?.into()),
         Err(error) => {
-            let error = encode_typed("error", &error).map_err(Fault::Malformed)?;
+            let error = encode("error", &error, depth_max)?;
             check_size("the service's error", error.len(), REQUEST_BYTES_MAX)
                 .map_err(Fault::TooLarge)?;
             Err(Fault::Rejected(error.into()))

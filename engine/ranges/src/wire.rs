@@ -7,16 +7,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::bounds::{Bounds, KeyRange};
 use crate::keys::Space;
+use crate::limits::{DEPTH_MAX, FORMAT_1_DEPTH_MAX};
 use crate::request_id::RequestId;
 
-/// The first byte of an entry, a query and a snapshot.
+/// The first byte of a query, a snapshot and an entry that every release applies.
 pub(crate) const FORMAT: u8 = 1;
+/// Entries of format 2 limit the depth of rows and replies, and may reset horizons.
+pub(crate) const NEWEST_ENTRY_FORMAT: u8 = 2;
 /// The first byte of the entries of [`engine::Splits`].
 pub(crate) const SPLIT_PREFIX: &[u8] = &[0];
 
-/// The properties that the engine needs to admit an entry. They follow the format byte.
+/// The properties that the engine needs to admit an entry. It starts with them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Class {
+    pub(crate) format: u8,
     /// The service's version that it needs.
     pub(crate) version: u8,
     /// It is accepted while the disks are nearly full.
@@ -25,16 +29,22 @@ pub(crate) struct Class {
 
 impl Class {
     /// For entries that do not run the service, and that others may be waiting for.
-    pub(crate) const INTERNAL: Self = Self { version: 0, may_use_reserve: true };
+    pub(crate) const INTERNAL: Self = Self { format: FORMAT, version: 0, may_use_reserve: true };
 
     /// Encodes an entry or a query.
     pub(crate) fn frame(self, body: &impl Serialize) -> Vec<u8> {
-        encode(&(FORMAT, self, body))
+        encode(&(self, body))
     }
 
     /// Returns the class of an entry or a query, and its body.
     pub(crate) fn of(framed: &[u8]) -> Option<(Self, &[u8])> {
-        postcard::take_from_bytes(framed.strip_prefix(&[FORMAT])?).ok()
+        let (class, body) = postcard::take_from_bytes::<Self>(framed).ok()?;
+        (FORMAT..=NEWEST_ENTRY_FORMAT).contains(&class.format).then_some((class, body))
+    }
+
+    /// Returns the limit for the rows and replies that an entry of this class creates.
+    pub(crate) fn depth_max(self) -> usize {
+        if self.format == FORMAT { FORMAT_1_DEPTH_MAX } else { DEPTH_MAX }
     }
 }
 
@@ -52,6 +62,8 @@ pub enum Entry {
     Home(Bytes),
     /// Retires a range that has all keys and no data. Replies whether the range is retired.
     RetireIfEmpty,
+    /// Needs format 2.
+    ResetHorizons(ResetHorizons),
 }
 
 impl Entry {
@@ -79,6 +91,10 @@ pub enum Query {
     Home(Bytes),
     /// Replies with the oldest holders of locks, each with one of its keys.
     Holders,
+    /// To the home group. Replies with a summary of all nodes' reports.
+    Report(Report),
+    /// Replies with the range's horizons.
+    Horizons,
 }
 
 impl Query {
@@ -87,6 +103,14 @@ impl Query {
     pub fn encode(&self) -> Bytes {
         Class::INTERNAL.frame(self).into()
     }
+}
+
+/// A node's message to the leader of the home group.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Report {
+    pub(crate) node: u64,
+    pub(crate) unix_ms: u64,
+    pub(crate) entry_format: u8,
 }
 
 /// Identifies a logged batch. It is the same in each repetition.
@@ -100,7 +124,7 @@ pub struct BatchHeader {
     pub(crate) sequence: u64,
     /// The time of the receipt. Unlike `unix_ms`, it never falls within a router.
     pub(crate) issued_ms: u64,
-    /// The router's wall clock.
+    /// The router's time. A sweep deletes the receipts that are `retention_ms` older.
     pub(crate) unix_ms: u64,
     pub(crate) retention_ms: u64,
 }
@@ -361,6 +385,20 @@ pub(crate) struct Horizons {
     pub(crate) callers_ms: u64,
 }
 
+/// Lowers the horizons of attempts and callers' IDs to `unix_ms`. One that has changed since it was
+/// `seen` stays, so a repetition has no effect.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ResetHorizons {
+    pub(crate) seen: Horizons,
+    pub(crate) unix_ms: u64,
+}
+
+impl ResetHorizons {
+    pub(crate) fn into_entry(self) -> Bytes {
+        Class { format: 2, ..Class::INTERNAL }.frame(&Entry::ResetHorizons(self)).into()
+    }
+}
+
 /// The space, path and value of an item.
 pub(crate) type Item = (Space, Bytes, Bytes);
 
@@ -392,25 +430,4 @@ pub(crate) fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
     let value;
     (value, *bytes) = postcard::take_from_bytes(bytes).ok()?;
     Some(value)
-}
-
-/// Encodes a value of the service. `subject` names it in the error.
-pub(crate) fn encode_typed<T: Serialize + ?Sized>(
-    subject: &str,
-    value: &T,
-) -> Result<Vec<u8>, String> {
-    postcard::to_stdvec(value)
-        .map_err(|error| format!("failed to encode the {subject} with postcard: {error}"))
-}
-
-/// Decodes a value of the service. `subject` names it in the error.
-pub(crate) fn decode_typed<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<T, String> {
-    let cause = match postcard::take_from_bytes(bytes) {
-        Ok((value, [])) => return Ok(value),
-        Ok(_) => "it is longer than its type",
-        Err(postcard::Error::WontImplement) => "postcard cannot read untagged or flattened types",
-        Err(postcard::Error::DeserializeUnexpectedEnd) => "it is shorter than its type",
-        Err(_) => "it is not a value of its type",
-    };
-    Err(format!("failed to decode the {subject} as `{}`: {cause}", std::any::type_name::<T>()))
 }

@@ -1,4 +1,5 @@
-//! The free space of an embedder's database, and the errors that mean it has none.
+//! The free space of an embedder's database, and the errors of a *shortage*: a lack of space or
+//! of file descriptors, which may end without a restart.
 
 use std::error::Error;
 use std::io;
@@ -14,6 +15,9 @@ const EXHAUSTED_BYTES: u64 = 1 << 20;
 /// text of an I/O error.
 const NO_SPACE_TEXTS: [&str; 3] =
     ["no space left on device", "disk quota exceeded", "database or disk is full"];
+
+/// The text of `EMFILE` and `ENFILE` in glibc, and that of `EMFILE` in musl.
+const NO_DESCRIPTOR_TEXTS: [&str; 2] = ["too many open files", "no file descriptors available"];
 
 /// The room that a database has left. Returned by [`DiskStore::space`](crate::DiskStore::space).
 ///
@@ -69,29 +73,35 @@ impl DiskSpace {
     }
 }
 
-/// Whether the text of an error or a panic reports a full disk.
-pub(crate) fn is_out_of_space(cause: &str) -> bool {
+/// Whether the text of an error or a panic reports a shortage.
+pub(crate) fn is_shortage(cause: &str) -> bool {
     let cause = cause.to_ascii_lowercase();
-    NO_SPACE_TEXTS.iter().any(|text| cause.contains(text))
+    NO_SPACE_TEXTS.iter().chain(&NO_DESCRIPTOR_TEXTS).any(|text| cause.contains(text))
 }
 
-/// Returns the text of an error. If any of its sources is a full disk, the text says so.
+/// Returns the text of an error. If any of its sources is a shortage, the text says so.
 #[cold]
 pub(crate) fn describe_error(error: &(dyn Error + 'static)) -> String {
     let text = error.to_string();
-    if has_full_disk_source(error) { as_out_of_space(text) } else { text }
+    if is_shortage(&text) {
+        return text;
+    }
+    let mut sources = std::iter::successors(Some(error), |error| (*error).source());
+    match sources.find(|source| has_full_disk_kind(*source) || is_shortage(&source.to_string())) {
+        Some(source) if has_full_disk_kind(source) => as_shortage(text),
+        Some(source) => format!("{text}: {source}"),
+        None => text,
+    }
 }
 
-/// Makes the text of an error report a full disk.
-pub(crate) fn as_out_of_space(cause: String) -> String {
-    if is_out_of_space(&cause) { cause } else { format!("{cause}: {}", NO_SPACE_TEXTS[0]) }
+/// Makes the text of an error report a shortage, by default a full disk.
+pub(crate) fn as_shortage(cause: String) -> String {
+    if is_shortage(&cause) { cause } else { format!("{cause}: {}", NO_SPACE_TEXTS[0]) }
 }
 
-fn has_full_disk_source(error: &(dyn Error + 'static)) -> bool {
+fn has_full_disk_kind(error: &(dyn Error + 'static)) -> bool {
     let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
     matches!(kind, Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
-        || is_out_of_space(&error.to_string())
-        || error.source().is_some_and(has_full_disk_source)
 }
 
 #[cfg(test)]
@@ -103,14 +113,17 @@ mod tests {
     struct Wrapper(#[source] io::Error);
 
     #[test]
-    fn a_full_disk_is_recognized_by_kind_source_or_text() {
-        for (code, is_full) in [(libc::ENOSPC, true), (libc::EDQUOT, true), (libc::EIO, false)] {
+    fn a_shortage_is_recognized_by_kind_source_or_text() {
+        for (code, is_temporary) in
+            [libc::ENOSPC, libc::EDQUOT, libc::EMFILE, libc::ENFILE, libc::EIO]
+                .map(|code| (code, code != libc::EIO))
+        {
             let error = || io::Error::from_raw_os_error(code);
-            assert_eq!(is_out_of_space(&describe_error(&error())), is_full);
-            assert_eq!(is_out_of_space(&describe_error(&Wrapper(error()))), is_full);
+            assert_eq!(is_shortage(&describe_error(&error())), is_temporary);
+            assert_eq!(is_shortage(&describe_error(&Wrapper(error()))), is_temporary);
         }
-        assert!(is_out_of_space(&describe_error(&io::Error::from(io::ErrorKind::StorageFull))));
-        assert!(is_out_of_space("I/O error: No space left on device (os error 28)"));
+        assert!(is_shortage(&describe_error(&io::Error::from(io::ErrorKind::StorageFull))));
+        assert!(is_shortage("I/O error: No space left on device (os error 28)"));
     }
 
     #[test]

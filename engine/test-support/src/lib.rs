@@ -6,6 +6,7 @@
 
 pub mod allocations;
 pub mod certs;
+pub mod descriptors;
 pub mod disks;
 pub mod hanging_disk;
 pub mod hosts;

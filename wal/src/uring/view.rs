@@ -22,8 +22,8 @@ impl Wal {
     }
 
     /// Returns when to call [`Wal::submit`] again if nothing else happens: to write a BEACON, check
-    /// for a spare segment, remove unused spare files or release the cache. `None` if nothing is
-    /// scheduled.
+    /// for a spare segment or a free descriptor, remove unused spare files or release the cache.
+    /// `None` if nothing is scheduled.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         self.work_deadline().or_else(|| {
@@ -58,7 +58,7 @@ impl Wal {
         if log.is_checkpointing() && writer.is_idle() && !writer.is_closing() {
             return self.now;
         }
-        if writer.is_starved() {
+        if writer.is_starved() || self.fetching.awaits_descriptor() {
             return self.now.map(|now| now + SPARE_POLL);
         }
         if writer.wants_beacon() { self.beacon_at } else { None }

@@ -45,6 +45,28 @@ fn reopened(dir: &std::path::Path, groups: u64, entries: u64, len: usize) -> Dri
 }
 
 #[test]
+fn an_entry_is_pending_and_not_corrupt_while_no_file_can_be_opened() {
+    if test_support::ran_in_own_process() {
+        return;
+    }
+    let dir = temp_dir();
+    let mut log = reopened(dir.path(), 1, 20, 1500);
+    let exhausted = test_support::descriptors::Exhausted::in_process(std::process::id());
+    log.wal_mut().fetch(GroupId(1), Index(1), Index(20), u64::MAX);
+    for _ in 0..3 {
+        log.turn(TURN).unwrap();
+        assert_eq!(try_read(&log, 1, 1), Err(StorageError::Pending));
+        assert_eq!(log.wal_mut().take_fetched(), None);
+        assert!(log.wal().next_deadline().is_some());
+    }
+    let blocking = log.wal().reader().entries(GroupId(1), Index(1), Index(2), 1, &mut Vec::new());
+    assert_eq!(blocking, Err(StorageError::Pending));
+    drop(exhausted);
+    assert_eq!(wait_for_fetch(&mut log), GroupId(1));
+    assert_eq!(try_read(&log, 1, 1).unwrap()[0], entry(1, 1, 1, 1500));
+}
+
+#[test]
 fn cold_entries_are_pending_until_they_were_fetched() {
     let dir = temp_dir();
     let mut log = reopened(dir.path(), 3, 700, 1500);

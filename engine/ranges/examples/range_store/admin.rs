@@ -12,8 +12,8 @@ use super::Result;
 use super::service::Store;
 
 const USAGE: &str = "expected `status`, `metrics`, `check`, `split KEY`, `add NODE ADDRESS`, \
-                     `drain NODE`, `remove NODE`, `replace OLD NEW ADDRESS`, `backup DIRECTORY` or \
-                     `restore DIRECTORY`";
+                     `drain NODE`, `remove NODE`, `replace OLD NEW ADDRESS`, `backup DIRECTORY`, \
+                     `restore DIRECTORY` or `repair-ids`";
 
 pub(super) fn listen(listener: &TcpListener, node: &Node<Store>) {
     thread::scope(|scope| {
@@ -55,6 +55,7 @@ fn execute(node: &Node<Store>, line: &str) -> Result<String> {
         }
         ["backup", dir] => return Ok(format!("ok {}", admin.backup(dir, report)?)),
         ["restore", dir] => return Ok(format!("ok {}", admin.restore(dir, report)?)),
+        ["repair-ids"] => return Ok(format!("ok {}", admin.repair_request_ids()?)),
         _ => return Err(USAGE.into()),
     }
     Ok("ok".into())

@@ -18,13 +18,15 @@ pub use self::pending::{Page, Pending};
 pub(crate) use self::task::is_shard_thread;
 use self::task::{RouterTask, router_of_thread};
 use crate::bounds::{KeyRange, copy};
+use crate::codec::encode;
 use crate::counters::COUNTERS;
 use crate::error::Failure;
-use crate::limits::{KEY_BYTES_MAX, REQUEST_BYTES_MAX, STEPS_MAX, check_size};
+use crate::limits::{DEPTH_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, STEPS_MAX, check_size};
+use crate::registry::Registry;
 use crate::request_id::RequestId;
 use crate::router::Operation;
 use crate::service::Service;
-use crate::wire::{Class, Step, StepKind, encode_typed};
+use crate::wire::{Class, Step, StepKind};
 
 /// An operation and the size of its request.
 type Encoded = Result<(Operation, usize), Failure>;
@@ -112,6 +114,7 @@ impl<S: Service> Client<S> {
     /// Starts a router on each shard of `engine`.
     pub(crate) fn start(
         engine: &Engine,
+        registry: &Arc<Registry>,
         timeout: Duration,
         retention: Duration,
     ) -> Result<Self, TaskError> {
@@ -119,9 +122,10 @@ impl<S: Service> Client<S> {
         for shard in 0..engine.view().shards().len() {
             let inbox = Inbox::default();
             queues.push(inbox.queue());
-            let reader = engine.client().forwarding();
-            engine
-                .spawn_on(shard, move |shard| RouterTask::new(&shard, reader, inbox, retention))?;
+            let (reader, registry) = (engine.client().forwarding(), Arc::clone(registry));
+            engine.spawn_on(shard, move |shard| {
+                RouterTask::new(&shard, reader, inbox, registry, retention)
+            })?;
         }
         Ok(Self { queues: queues.into(), timeout, service: PhantomData })
     }
@@ -153,6 +157,7 @@ impl<S: Service> Client<S> {
         Self::encode_steps(StepKind::Command, id, commands, |command| Class {
             version: S::command_version(command),
             may_use_reserve: S::frees_space(command),
+            ..Class::INTERNAL
         })
     }
 
@@ -161,7 +166,7 @@ impl<S: Service> Client<S> {
     }
 
     fn class_of_query(query: &S::Query) -> Class {
-        Class { version: S::query_version(query), may_use_reserve: true }
+        Class { version: S::query_version(query), ..Class::INTERNAL }
     }
 
     fn encode_steps<K: AsRef<[u8]>, I: Serialize>(
@@ -175,12 +180,12 @@ impl<S: Service> Client<S> {
             if position == STEPS_MAX {
                 return Err(Failure::TooLarge(format!("the request has over {STEPS_MAX} keys")));
             }
-            let Class { version, may_use_reserve } = Self::supported(class_of(&input))?;
+            let Class { version, may_use_reserve, .. } = Self::supported(class_of(&input))?;
             class.version = class.version.max(version);
             class.may_use_reserve &= may_use_reserve;
             let key = key.as_ref();
             check_size("a key", key.len(), KEY_BYTES_MAX).map_err(Failure::TooLarge)?;
-            let input = encode_typed("request", &input).map_err(Failure::Malformed)?;
+            let input = encode("request", &input, DEPTH_MAX)?;
             bytes += key.len() + input.len();
             check_size("the request", bytes, REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
             steps.push(Step { position, key: copy(key), kind, input: input.into() });
@@ -197,7 +202,7 @@ impl<S: Service> Client<S> {
         // A page can end just above the longest key.
         let longest = range.start().len().max(range.end().map_or(0, |end| end.len()));
         check_size("a bound of the scan", longest, KEY_BYTES_MAX + 1).map_err(Failure::TooLarge)?;
-        let query = encode_typed("query", query).map_err(Failure::Malformed)?;
+        let query = encode("query", query, DEPTH_MAX)?;
         let bytes = query.len();
         check_size("the query", bytes, REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
         Ok((Operation::Scan { range, query: query.into(), limit, class }, bytes))

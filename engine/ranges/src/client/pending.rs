@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::inbox::Reply;
 use super::task::is_shard_thread;
 use crate::bounds::KeyRange;
+use crate::codec;
 use crate::error::{Error, Failure};
+use crate::limits::DEPTH_MAX;
 use crate::router::Output;
-use crate::wire::decode_typed;
 
 /// A part of the result of [`Client::scan`](crate::Client::scan).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +76,11 @@ impl<T, E: DeserializeOwned> Future for Pending<T, E> {
             Err(_) => Err(Failure::Stopped.into()),
         })
     }
+}
+
+/// The caller's thread decodes, drops and perhaps clones the value, so it must not be deep.
+fn decode_typed<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<T, String> {
+    codec::decode(subject, bytes, DEPTH_MAX).map_err(|error| error.to_string())
 }
 
 pub(super) fn one_reply<R: DeserializeOwned>(output: Output) -> Result<R, String> {

@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -12,7 +13,8 @@ use engine::glommio::timer::Timer;
 use engine::{GroupId, Op, Outcome, ShardHandle};
 
 use super::inbox::{Caller, Inbox};
-use crate::request_id::{random, unix_ms};
+use crate::registry::Registry;
+use crate::request_id::random;
 use crate::router::Router;
 
 /// While a router has work, it looks for callers that have left this often.
@@ -40,6 +42,7 @@ pub(super) struct RouterTask {
     /// It never writes, so its reads do not wait for the router's writes in flight.
     reader: engine::Client,
     inbox: Inbox,
+    registry: Arc<Registry>,
     router: Router<Caller>,
     outcomes: Rc<RefCell<Vec<(u64, Outcome)>>>,
     /// The time at which it fires. It may be early, because setting a timer is costly.
@@ -52,13 +55,17 @@ impl RouterTask {
         shard: &ShardHandle,
         reader: engine::Client,
         inbox: Inbox,
+        registry: Arc<Registry>,
         retention: Duration,
     ) -> Self {
         SHARD.set(Some(shard.shard()));
         let counters = inbox.queue().counters().clone();
         Self {
             shard: shard.forwarding(),
-            router: Router::new(random(), retention).with_counters(counters),
+            router: Router::new(random(), retention)
+                .with_registry(Arc::clone(&registry))
+                .with_counters(counters),
+            registry,
             reader,
             inbox,
             outcomes: Rc::default(),
@@ -111,7 +118,7 @@ impl Future for RouterTask {
             task.next_cancel_ms = now_ms + CANCEL_INTERVAL_MS;
             task.router.cancel_where(Caller::has_left);
         }
-        for request in task.router.poll(task.shard.view(), now_ms, unix_ms()) {
+        for request in task.router.poll(task.shard.view(), now_ms, task.registry.unix_ms()) {
             task.submit(request, context.waker().clone());
         }
         for (caller, completion) in task.router.take_finished() {

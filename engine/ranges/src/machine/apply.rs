@@ -9,7 +9,7 @@ use super::receipts::{Receipt, ReceiptName};
 use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Metadata};
 use crate::bounds::{Bounds, copy};
 use crate::keys::Space;
-use crate::limits::{KEY_BYTES_MAX, OUTPUT_BYTES_MAX};
+use crate::limits::{DEPTH_MAX, KEY_BYTES_MAX, OUTPUT_BYTES_MAX};
 use crate::plant::Plant;
 use crate::storage::Snapshot;
 use crate::view::View;
@@ -21,11 +21,13 @@ pub(super) struct Applier<'a> {
     snapshot: &'a dyn Snapshot,
     /// The size of the rows that the current batch has written.
     pub(super) written_bytes: usize,
+    /// The limit for the rows and replies of the current entry.
+    pub(super) depth_max: usize,
 }
 
 impl<'a> Applier<'a> {
     pub(super) fn new(machine: &'a mut Machine, snapshot: &'a dyn Snapshot) -> Self {
-        Self { machine, snapshot, written_bytes: 0 }
+        Self { machine, snapshot, written_bytes: 0, depth_max: DEPTH_MAX }
     }
 
     pub(super) fn view(&self) -> View<'_> {
@@ -43,6 +45,8 @@ impl<'a> Applier<'a> {
         if class.version > self.machine.descriptor.version {
             self.machine.descriptor_mut().version = class.version;
         }
+        self.depth_max = class.depth_max();
+        self.machine.store.registry().agreement().raise_entry_format(class.format);
         match wire::take(&mut body) {
             Some(Entry::Batch(header)) => reply.extend_from_slice(&self.apply_once(&header, body)?),
             Some(Entry::Release(release)) => {
@@ -59,6 +63,7 @@ impl<'a> Applier<'a> {
                 store.registry().home().apply(state, &command, reply);
             }
             Some(Entry::RetireIfEmpty) => wire::append(reply, &self.retire_if_empty()?),
+            Some(Entry::ResetHorizons(reset)) => self.machine.progress.expiry.reset(&reset),
             None => {}
         }
         Ok(())

@@ -4,6 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 
+use crate::codec::with_enough_stack;
 use crate::limits::{OUTPUT_BYTES_MAX, check_size};
 use crate::rows::Rows;
 use crate::service::EncodedService;
@@ -24,11 +25,21 @@ pub(super) fn execute<'a>(
     service: &dyn EncodedService,
     view: View<'_>,
     steps: &'a [Step],
+    depth_max: usize,
+) -> io::Result<Result<Executed<'a>, StepError>> {
+    with_enough_stack(|| execute_here(service, view, steps, depth_max))
+}
+
+fn execute_here<'a>(
+    service: &dyn EncodedService,
+    view: View<'_>,
+    steps: &'a [Step],
+    depth_max: usize,
 ) -> io::Result<Result<Executed<'a>, StepError>> {
     let (mut executed, mut reply_bytes) = (Executed::default(), 0);
     for steps in steps.chunk_by(|a, b| a.key == b.key) {
         let key = &steps[0].key;
-        let mut rows = Rows::new(view, key, executed.written_bytes);
+        let mut rows = Rows::new(view, key, executed.written_bytes, depth_max);
         for step in steps {
             let reply = rows.run(|rows| {
                 let reply = match step.kind {

@@ -3,7 +3,8 @@
 //! # Invariants
 //! - Rows, locks and receipts are stored under keys, and go wherever their keys go.
 //! - A key belongs to one range, or is in the page that a merging range has released.
-//! - A receipt is deleted only with a rise of the horizon, which also goes with the keys.
+//! - A receipt is deleted only with a rise of the horizon, which also goes with the keys. Only
+//!   an operator lowers a horizon.
 
 mod apply;
 mod execute;

@@ -10,14 +10,15 @@ use super::execute::{check_reply_size, execute};
 use super::items::{Locks, median};
 use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Store, decode_stored};
 use crate::bounds::{Bounds, KeyRange, successor};
+use crate::codec::with_enough_stack;
 use crate::keys::{Layout, Space, first_path, parse_path};
-use crate::limits::ROW_OVERHEAD_BYTES;
+use crate::limits::{DEPTH_MAX, ROW_OVERHEAD_BYTES};
 use crate::plant::Plant;
 use crate::registry::Gauges;
 use crate::rows::Rows;
 use crate::storage::Snapshot;
 use crate::view::View;
-use crate::wire::{self, BatchReply, Class, Query, Request, Response, Step, StepError};
+use crate::wire::{self, BatchReply, Class, Horizons, Query, Request, Response, Step, StepError};
 
 /// A scan returns at most this many keys per request, so that no read runs for long.
 const SCAN_KEYS_MAX: usize = 1024;
@@ -33,6 +34,7 @@ pub(super) struct Reader {
     descriptor: Arc<Descriptor>,
     layout: Arc<Layout>,
     locks: Arc<Locks>,
+    horizons: Horizons,
     gauges: Arc<Gauges>,
 }
 
@@ -45,6 +47,7 @@ impl Reader {
             descriptor: Arc::clone(&machine.descriptor),
             layout: Arc::clone(machine.items.layout()),
             locks: if ignores_locks { Arc::default() } else { Arc::clone(machine.items.locks()) },
+            horizons: machine.progress.expiry.horizons(),
             gauges: Arc::clone(&machine.gauges),
         })
     }
@@ -72,6 +75,10 @@ impl Reader {
                     BTreeMap::from_iter(self.locks.iter().map(|lock| (lock.1.attempt, lock)));
                 wire::append(reply, &Vec::from_iter(by_age.into_values().take(HOLDERS_MAX)));
             }
+            Some(Query::Report(report)) => {
+                wire::append(reply, &self.store.registry().agreement().receive(report));
+            }
+            Some(Query::Horizons) => wire::append(reply, &self.horizons),
             None => {}
         }
         Ok(())
@@ -89,7 +96,7 @@ impl Reader {
             let response = match (key.inspect(|key| self.gauges.count_operation(key)), &request) {
                 (Some(_), Request::Run(run)) => self.run(own, &run.steps)?,
                 (Some(_), Request::Scan { range, query, limit }) => {
-                    self.scan(own, range, query, *limit)?
+                    with_enough_stack(|| self.scan(own, range, query, *limit))?
                 }
                 _ => {
                     bounds = Some(own.clone());
@@ -108,7 +115,7 @@ impl Reader {
         if steps.iter().any(|step| !own.contains(&step.key) || is_locked(&step.key)) {
             return Ok(Response::Locked { replies: Vec::new(), conflict: None });
         }
-        let executed = execute(self.store.service(), self.view(), steps)?;
+        let executed = execute(self.store.service(), self.view(), steps, DEPTH_MAX)?;
         Ok(Response::Finished(executed.map(|executed| executed.replies)))
     }
 
@@ -142,10 +149,11 @@ impl Reader {
                 let next = items.last().map_or(key, |(last, _)| successor(last));
                 return Ok(Response::Scanned { items, next: Some(next), is_locked: false });
             }
-            let reply = Rows::new(self.view(), &key, 0).with_prefetched(row).run(|rows| {
-                let reply = self.store.service().run_query(&key, query, rows)?;
-                check_reply_size(reply.len()).map(|()| reply)
-            });
+            let reply =
+                Rows::new(self.view(), &key, 0, DEPTH_MAX).with_prefetched(row).run(|rows| {
+                    let reply = self.store.service().run_query(&key, query, rows)?;
+                    check_reply_size(reply.len()).map(|()| reply)
+                });
             let reply = match reply? {
                 Ok(reply) => reply,
                 Err(fault) => return Ok(Response::Finished(Err(StepError { position: 0, fault }))),

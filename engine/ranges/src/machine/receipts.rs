@@ -13,7 +13,7 @@ use super::decode_stored;
 use crate::keys::{Space, parse_path, path};
 use crate::plant::Plant;
 use crate::request_id::RequestId;
-use crate::wire::{self, Attempt, Horizons, Verdict};
+use crate::wire::{self, Attempt, Horizons, ResetHorizons, Verdict};
 
 /// A range that takes writes sweeps this often, or after [`SWEEP_AFTER_RECEIPTS`] new receipts.
 const SWEEP_INTERVAL_MS: u64 = 10_000;
@@ -64,6 +64,18 @@ impl Expiry {
         self.horizons.batches_ms = self.horizons.batches_ms.max(other.batches_ms);
         self.horizons.attempts_ms = self.horizons.attempts_ms.max(other.attempts_ms);
         self.horizons.callers_ms = self.horizons.callers_ms.max(other.callers_ms);
+    }
+
+    /// The horizon of batches stays, because routers adapt to it at no cost.
+    pub(super) fn reset(&mut self, ResetHorizons { seen, unix_ms }: &ResetHorizons) {
+        let Horizons { attempts_ms, callers_ms, .. } = &mut self.horizons;
+        for (horizon_ms, seen_ms) in
+            [(attempts_ms, seen.attempts_ms), (callers_ms, seen.callers_ms)]
+        {
+            if *horizon_ms == seen_ms {
+                *horizon_ms = seen_ms.min(*unix_ms);
+            }
+        }
     }
 
     pub(super) fn set_retention(&mut self, retention_ms: u64) {

@@ -1,7 +1,7 @@
 //! The metadata of a node's replicas in its database: commits, parts of splits, and deletions.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::{fmt, io};
 
@@ -35,6 +35,8 @@ enum Record {
     Part = 3,
     /// A layout whose items are being deleted. Its ID is an otherwise unused namespace.
     Garbage = 4,
+    /// The newest entry format that all nodes can apply, if it is above 1. Its ID is zero.
+    EntryFormat = 5,
 }
 
 impl Record {
@@ -61,6 +63,7 @@ struct Shared {
     registry: Arc<Registry>,
     sample_bytes: u64,
     last_namespace: AtomicU64,
+    stored_entry_format: AtomicU8,
     /// Held from reading a record with a layout until the write that changes it.
     layouts: Mutex<()>,
 }
@@ -79,8 +82,16 @@ impl Store {
             0 => SAMPLE_BYTES_MAX,
             bytes => (bytes / SAMPLES_PER_RANGE).clamp(1, SAMPLE_BYTES_MAX),
         };
-        let (registry, last_namespace, layouts) = Default::default();
-        let shared = Shared { service, storage, registry, sample_bytes, last_namespace, layouts };
+        let (registry, last_namespace, stored_entry_format, layouts) = Default::default();
+        let shared = Shared {
+            service,
+            storage,
+            registry,
+            sample_bytes,
+            last_namespace,
+            stored_entry_format,
+            layouts,
+        };
         let store = Self(Arc::new(shared));
         store.recover()?;
         store.check_service_version()?;
@@ -109,6 +120,9 @@ impl Store {
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         self.0.last_namespace.fetch_max(last_namespace, Relaxed);
+        let entry_format = self.get(Record::EntryFormat, 0)?.unwrap_or(FORMAT);
+        self.0.stored_entry_format.store(entry_format, Relaxed);
+        self.registry().agreement().raise_entry_format(entry_format);
         // A node must start on a full disk.
         if let Err(error) = self.delete_garbage(self.records(Record::Garbage)?) {
             tracing::warn!(%error, "failed to delete a removed replica; the next start retries");
@@ -251,10 +265,15 @@ impl DiskStore for Store {
                 parts.push((Record::Part, child));
             }
         }
+        let entry_format = self.registry().agreement().entry_format();
+        if entry_format > self.0.stored_entry_format.load(Relaxed) {
+            changes.push(Record::EntryFormat.put(0, &entry_format));
+        }
         match has_layouts {
             true => self.write_layouts(changes, &parts)?,
             false => self.storage().write(changes)?,
         }
+        self.0.stored_entry_format.fetch_max(entry_format, Relaxed);
         machines.iter().for_each(|machine| machine.gauges.publish(machine.info()));
         Ok(())
     }

@@ -14,7 +14,7 @@ use crate::service::Service;
 use crate::storage::MemoryStorage;
 use crate::wire::{
     Attempt, BatchHeader, BatchReply, Entry, Fault, Query, Release, ReleaseCause, Request,
-    Response, Run, Step, StepError, StepKind,
+    ResetHorizons, Response, Run, Step, StepError, StepKind,
 };
 
 const LEFT: u64 = 2;
@@ -50,6 +50,7 @@ fn store(service: impl Service) -> Store {
 /// A node that opens its replica again for each entry, and keeps a transcript.
 struct History {
     store: Store,
+    format: u8,
     index: u64,
     transcript: String,
 }
@@ -85,7 +86,7 @@ impl History {
             unix_ms: 100,
             retention_ms: 50,
         };
-        let class = Class { version: 1, may_use_reserve: false };
+        let class = Class { format: self.format, version: 1, may_use_reserve: false };
         only_response(&self.apply(group, &class.frame(&(Entry::Batch(header), request))))
     }
 
@@ -138,7 +139,7 @@ fn add(serial: u64, key: &str, added: u8) -> Run {
 /// Attempt 1 commits and attempt 2 is aborted, while a split and a merge move their locks.
 fn history(panic_text: &'static str) -> History {
     let store = store(Sums::<1>(panic_text));
-    let mut node = History { store, index: 0, transcript: String::new() };
+    let mut node = History { store, format: 1, index: 0, transcript: String::new() };
     let (z, id) = (copy("z"), wire::CallerId::new(RequestId::new(98, 5), &add(1, "z", 6).steps));
     for (serial, key) in [(1, "n\0"), (2, "p"), (3, "p")] {
         node.call(LEFT, Request::Run(Run { last_key: Some(z.clone()), ..add(serial, key, 4) }));
@@ -190,6 +191,35 @@ fn history(panic_text: &'static str) -> History {
 fn the_format_is_stable() {
     let transcript = history("zero").transcript;
     assert!(transcript == include_str!("format-1.txt"), "the bytes are now:\n{transcript}");
+}
+
+#[test]
+fn entry_format_2_is_stable_and_a_node_remembers_it() {
+    let mut node = history("zero");
+    (node.format, node.transcript) = (2, String::new());
+    node.call(LEFT, Request::Run(add(5, "a", 1)));
+    let horizons = |node: &History| node.open(LEFT).progress.expiry.horizons();
+    let seen = wire::Horizons { batches_ms: 900, attempts_ms: 800, callers_ms: 700 };
+    let mut machine = node.open(LEFT);
+    machine.progress.expiry.raise_horizons(seen);
+    node.store.commit_applied(&mut [&mut machine]).unwrap();
+    // The second entry is late, and has not seen the current horizons.
+    for unix_ms in [100, 50] {
+        node.apply(LEFT, &ResetHorizons { seen, unix_ms }.into_entry());
+        let wire::Horizons { batches_ms, attempts_ms, callers_ms } = horizons(&node);
+        assert_eq!([batches_ms, attempts_ms, callers_ms], [900, 100, 100]);
+    }
+    let (query, mut reply) = (Query::Horizons.encode(), Vec::new());
+    node.open(LEFT).read(&query, &mut reply).unwrap();
+    node.note("query", &query);
+    node.note("reply", &reply);
+    let transcript = &node.transcript;
+    assert!(transcript == include_str!("format-2.txt"), "the bytes are now:\n{transcript}");
+
+    let storage = Arc::clone(node.store.storage());
+    assert_eq!(storage.snapshot().unwrap().get(b"\0\x05\0\0\0\0\0\0\0\0").unwrap(), Some(vec![2]));
+    let restarted = Store::new(Arc::new(Sums::<1>("")), storage, 1).unwrap();
+    assert_eq!(restarted.registry().agreement().entry_format(), 2);
 }
 
 #[test]

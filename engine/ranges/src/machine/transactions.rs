@@ -162,7 +162,7 @@ impl Applier<'_> {
     }
 
     fn execute<'s>(&mut self, steps: &'s [Step]) -> io::Result<Result<Executed<'s>, StepError>> {
-        let executed = execute(self.machine.store.service(), self.view(), steps)?;
+        let executed = execute(self.machine.store.service(), self.view(), steps, self.depth_max)?;
         Ok(executed.inspect(|executed| self.written_bytes += executed.written_bytes))
     }
 

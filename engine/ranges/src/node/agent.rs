@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Wake, Waker};
 use std::thread::{self, JoinHandle, Thread};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use engine::{Client, Engine, GroupId, Op, Pending};
 
@@ -14,7 +14,7 @@ use super::Config;
 use super::memory::Trimmer;
 use crate::placement::Agent;
 use crate::registry::Registry;
-use crate::request_id::{random, unix_ms};
+use crate::request_id::random;
 
 /// Runs an [`Agent`] until it is dropped.
 pub(super) struct AgentThread {
@@ -34,8 +34,8 @@ impl AgentThread {
         let process = random();
         let thread =
             thread::Builder::new().name(format!("n{node}-autopilot")).spawn(move || {
-                let agent = Agent::new(process, placement, zone, replicas, registry);
-                run(agent, Trimmer::new(cache_bytes), &client, &flag);
+                let agent = Agent::new(process, placement, zone, replicas, Arc::clone(&registry));
+                run(agent, Trimmer::new(cache_bytes), &registry, &client, &flag);
             })?;
         Ok(Self { is_stopped, thread: Some(thread) })
     }
@@ -65,12 +65,18 @@ impl Wake for Unpark {
     }
 }
 
-fn run(mut agent: Agent, mut trimmer: Trimmer, client: &Client, is_stopped: &AtomicBool) {
+fn run(
+    mut agent: Agent,
+    mut trimmer: Trimmer,
+    registry: &Registry,
+    client: &Client,
+    is_stopped: &AtomicBool,
+) {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let (started, mut in_flight) = (Instant::now(), Vec::new());
+    let mut in_flight = Vec::new();
     while !is_stopped.load(Ordering::Acquire) {
-        let now_ms = started.elapsed().as_millis() as u64;
-        for (ticket, group, op) in agent.poll(client.view(), now_ms, unix_ms()) {
+        let now_ms = client.view().uptime().as_millis() as u64;
+        for (ticket, group, op) in agent.poll(client.view(), now_ms, registry.unix_ms()) {
             in_flight.push((ticket, submit(client, group, op)));
         }
         trimmer.poll(now_ms);

@@ -157,10 +157,11 @@ impl<S: Service> Opened<S> {
         let Self { config, service, store } = self;
         let [timeout, retention] =
             [config.request_timeout_ms, config.retention_ms].map(Duration::from_millis);
-        let client = Client::start(engine, timeout, retention)?;
+        let client = Client::start(engine, store.registry(), timeout, retention)?;
         let agent = AgentThread::start(engine, &config, Arc::clone(store.registry()))
             .map_err(StartError::Thread)?;
-        let admin = Admin::new(engine, config, service, agent.stop_flag());
+        let admin =
+            Admin::new(engine, config, service, Arc::clone(store.registry()), agent.stop_flag());
         Ok(Parts { _agent: agent, client, admin, store })
     }
 }

@@ -118,6 +118,13 @@ impl<S: Service> TestCluster<S> {
         self.engines.set_round_trip(round_trip);
     }
 
+    /// Puts the wall clock by which a node orders and expires requests ahead of the system's, until
+    /// it stops. Panics if the node is not running.
+    pub fn set_clock_ahead(&self, node: u64, ahead: Duration) {
+        let ms = u64::try_from(ahead.as_millis()).unwrap_or(u64::MAX);
+        self.parts(node).store.registry().set_clock_ahead(ms);
+    }
+
     /// Makes `key` the first key of a range, through the first running node.
     ///
     /// # Errors

@@ -9,6 +9,7 @@ use engine::{GroupId, NodeView, Op, Outcome};
 use super::host::{LocalNode, destroy, leads};
 use super::resharder::RangeResharder;
 use super::{Placement, parse_record, read_record, write_record};
+use crate::agreement::Reporter;
 use crate::bounds::HOME;
 use crate::registry::Registry;
 use crate::router::Router;
@@ -23,6 +24,7 @@ const BUSY_PAUSE_MS: u64 = 10;
 enum Sender {
     Autopilot(u64),
     Router(u64),
+    Reporter,
     /// The next check repeats the request to this group if it has had no effect.
     Check(GroupId),
     /// Reads the record, to learn whether this retired range can be destroyed.
@@ -39,6 +41,7 @@ enum Duty {
 pub struct Agent {
     autopilot: autopilot::agent::Agent<RangeResharder>,
     router: Router<Duty>,
+    reporter: Reporter,
     registry: Arc<Registry>,
     configured: Placement,
     zone: Option<String>,
@@ -67,7 +70,8 @@ impl Agent {
     ) -> Self {
         Self {
             autopilot: autopilot::agent::Agent::new(process),
-            router: router(process, &configured),
+            router: router(process, &configured).with_registry(Arc::clone(&registry)),
+            reporter: Reporter::default(),
             registry,
             configured,
             zone,
@@ -82,7 +86,7 @@ impl Agent {
     }
 
     /// Returns the requests to submit with forwarding, each with a ticket for [`Agent::outcome`].
-    /// `now_ms` is a monotonic time.
+    /// `now_ms` is the monotonic time of the node's routers.
     pub fn poll(&mut self, view: &NodeView, now_ms: u64, unix_ms: u64) -> Vec<(u64, GroupId, Op)> {
         let mut node = LocalNode::new(view, &self.registry, self.zone.as_deref(), self.replicas);
         let requests = self.autopilot.poll(&mut node, view, now_ms);
@@ -91,6 +95,9 @@ impl Agent {
         }
         for (ticket, group, op) in requests {
             self.request(Sender::Autopilot(ticket), group, op);
+        }
+        if let Some(op) = self.reporter.poll(self.registry.agreement(), view, now_ms, unix_ms) {
+            self.request(Sender::Reporter, HOME, op);
         }
         if now_ms >= self.next_check_ms {
             self.next_check_ms = now_ms + CHECK_INTERVAL_MS;
@@ -112,6 +119,7 @@ impl Agent {
                 self.autopilot.outcome::<LocalNode<'_>>(ticket, outcome);
             }
             Some(Sender::Router(ticket)) => self.router.outcome(ticket, outcome),
+            Some(Sender::Reporter) => self.reporter.outcome(outcome),
             Some(Sender::Retired(group)) => {
                 // A recorded split may have reserved a child, which needs the parent's verdict.
                 let stored = outcome.ok().and_then(|reply| parse_record(&reply));
@@ -126,7 +134,8 @@ impl Agent {
     /// Returns how long the caller may wait before the next [`Agent::poll`], in milliseconds.
     #[must_use]
     pub fn pause_ms(&self, now_ms: u64) -> u64 {
-        let deadline = self.router.next_deadline_ms().unwrap_or(u64::MAX).min(self.next_check_ms);
+        let deadlines = [self.router.next_deadline_ms(), self.reporter.next_deadline_ms()];
+        let deadline = deadlines.into_iter().flatten().fold(self.next_check_ms, u64::min);
         let longest =
             if self.in_flight.is_empty() { self.autopilot.pause_ms(now_ms) } else { BUSY_PAUSE_MS };
         deadline.saturating_sub(now_ms).clamp(1, longest)

@@ -14,7 +14,7 @@ use super::link::{Call, Event, RETRY_MS, Route, Shared, is_outage};
 use crate::counters::Count;
 use crate::error::Failure;
 use crate::plant::Plant;
-use crate::wire::{self, BatchHeader, BatchReply, Entry, Query, Response};
+use crate::wire::{self, BatchHeader, BatchReply, Class, Entry, Query, Response};
 
 /// The batches in flight for each range and route. Later calls wait, and so form larger batches.
 const IN_FLIGHT_MAX: usize = 4;
@@ -148,7 +148,10 @@ impl Batcher {
         });
         let receipt = header.as_ref().map(|header| (header.anchor.clone(), header.slot));
         let mut bytes = match header {
-            Some(header) => class.frame(&Entry::Batch(header)),
+            Some(header) => {
+                let format = shared.registry.agreement().entry_format();
+                Class { format, ..class }.frame(&Entry::Batch(header))
+            }
             None => class.frame(&Query::Batch),
         };
         bytes.reserve_exact(calls.iter().map(|(_, call)| call.request.len()).sum());
@@ -165,8 +168,8 @@ impl Batcher {
             slot += 1;
         }
         self.last_sequence += 1;
-        let Shared { router, issued_ms, unix_ms, retention_ms, .. } = *shared;
-        let sequence = self.last_sequence;
+        let Shared { router, issued_ms, unix_ms, .. } = *shared;
+        let (sequence, retention_ms) = (self.last_sequence, shared.expiry_age_ms());
         BatchHeader { anchor, router, slot, sequence, issued_ms, unix_ms, retention_ms }
     }
 

@@ -18,6 +18,7 @@ use super::table::RangeTable;
 use crate::counters::{Count, Counters};
 use crate::error::Failure;
 use crate::limits::{ENTRY_BYTES_MAX, check_size};
+use crate::registry::Registry;
 use crate::wire::{self, Attempt, Class, Request, Response};
 
 /// The pause after a range has refused a request.
@@ -79,9 +80,12 @@ pub(super) struct Shared {
     pub(super) router: u64,
     pub(super) retention_ms: u64,
     pub(super) now_ms: u64,
+    /// The agreed time. Until there is one, the node's own clock, by which nothing may expire.
     pub(super) unix_ms: u64,
-    /// The highest wall-clock time or horizon so far.
+    pub(super) is_time_agreed: bool,
+    /// The highest time or horizon of batches so far. It may stay far ahead of `unix_ms`.
     pub(super) issued_ms: u64,
+    pub(super) registry: Arc<Registry>,
     pub(super) counters: Arc<Counters>,
     pub(super) table: RangeTable,
     /// The ID of the running job's next wait.
@@ -93,6 +97,13 @@ pub(super) struct Shared {
     pub(super) woken: Vec<(u64, Event)>,
     /// The attempts that want to lock each contended key, and their waits for a turn.
     lines: BTreeMap<Bytes, BTreeMap<Attempt, Option<u64>>>,
+}
+
+impl Shared {
+    /// Returns the age, by `unix_ms`, at which receipts and callers' IDs expire.
+    pub(super) fn expiry_age_ms(&self) -> u64 {
+        if self.is_time_agreed { self.retention_ms } else { u64::MAX }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -122,6 +133,14 @@ impl Link {
     pub(super) async fn sleep(&self, ms: u64, cause: &str) -> Result<(), Failure> {
         if ms > 0 && matches!(self.suspend(Wait::Sleep(ms)).await, Event::TimedOut) {
             return Err(Failure::Unavailable(cause.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Waits until the node knows in which format to write. It remembers the newest one.
+    pub(super) async fn await_format(&self) -> Result<(), Failure> {
+        while self.shared().registry.agreement().awaits_format() {
+            self.sleep(RETRY_MS, "this node has not reached the others since its start").await?;
         }
         Ok(())
     }

@@ -18,7 +18,8 @@ pub(super) async fn run(
     version_max: u8,
 ) -> Result<(), Failure> {
     loop {
-        let unix_ms = link.shared().unix_ms;
+        // The range sweeps by this time, with the retention of its last batch.
+        let unix_ms = if link.shared().is_time_agreed { link.shared().unix_ms } else { 0 };
         let entry =
             Entry::Release(Release { cause: cause.clone(), page_bytes, version_max, unix_ms });
         match link.request(source, Op::Write(entry.encode())).await? {

@@ -27,7 +27,7 @@ use self::link::{Event, Link, Wait};
 use crate::bounds::{HOME, KeyRange};
 use crate::counters::{COUNTERS, Counters};
 use crate::error::{Error, Failure};
-use crate::registry::RangeInfo;
+use crate::registry::{RangeInfo, Registry};
 use crate::request_id::RequestId;
 use crate::wire::{self, Class, Query, ReleaseCause, Step};
 
@@ -178,6 +178,13 @@ impl<T> Router<T> {
         }
     }
 
+    /// Makes the router use the time and the entry format that the node's agent learns.
+    #[must_use]
+    pub fn with_registry(self, registry: Arc<Registry>) -> Self {
+        self.link.shared().registry = registry;
+        self
+    }
+
     pub(crate) fn submit(&mut self, operation: Operation, timeout: Duration, caller: T) {
         self.needs_discovery |= self.last_ticket == 0;
         self.submitted.push((operation, timeout, caller));
@@ -202,7 +209,7 @@ impl<T> Router<T> {
     }
 
     /// Returns the requests to submit with forwarding, each with a ticket for [`Router::outcome`].
-    /// `now_ms` is a monotonic time.
+    /// `now_ms` is the monotonic time of the node's agent, and `unix_ms` the node's wall clock.
     pub fn poll(&mut self, view: &NodeView, now_ms: u64, unix_ms: u64) -> Vec<(u64, GroupId, Op)> {
         self.set_clocks(now_ms, unix_ms);
         for (operation, timeout, caller) in self.submitted.drain(..) {
@@ -299,9 +306,11 @@ impl<T> Router<T> {
 
     fn set_clocks(&self, now_ms: u64, unix_ms: u64) {
         let mut shared = self.link.shared();
+        let agreed_ms = shared.registry.agreement().time(now_ms, unix_ms);
         shared.now_ms = now_ms;
-        shared.unix_ms = unix_ms;
-        shared.issued_ms = shared.issued_ms.max(unix_ms);
+        shared.unix_ms = agreed_ms.unwrap_or(unix_ms);
+        shared.is_time_agreed = agreed_ms.is_some();
+        shared.issued_ms = shared.issued_ms.max(shared.unix_ms);
     }
 
     fn send(&mut self, group: GroupId, op: Op, purpose: Purpose) {

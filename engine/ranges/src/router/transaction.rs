@@ -10,6 +10,7 @@ use super::{Completion, Output};
 use crate::bounds::{KeyRange, is_before};
 use crate::counters::Count;
 use crate::error::{Error, Failure};
+use crate::limits::CLOCK_SKEW_MS_MAX;
 use crate::plant::Plant;
 use crate::request_id::RequestId;
 use crate::wire::{
@@ -25,11 +26,14 @@ const PROMPT_POLLS: u64 = 8;
 const PAUSE_MS_MAX: u64 = 16;
 /// Each poll logs the request again, so a large one waits longer.
 const POLL_BYTES_PER_MS: usize = 16 << 10;
-/// A caller's clock may differ this much from the node's.
-const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
 /// The job of a request on one or more keys.
 pub(super) async fn run(link: Link, steps: Vec<Step>, id: Option<RequestId>, class: Class) {
+    if steps.iter().any(Step::is_command) {
+        if let Err(failure) = link.await_format().await {
+            return link.complete(Completion::new(Err(failure.into())));
+        }
+    }
     let mut transaction = Transaction::new(&link, steps, id, class);
     let result = transaction.run().await.map(|replies| transaction.in_callers_order(replies));
     link.complete(Completion::new(result.map(Output::of_replies)));
@@ -81,7 +85,7 @@ impl<'a> Transaction<'a> {
         steps.sort_by(|a, b| a.key.cmp(&b.key));
         let shared = link.shared();
         let attempt = Attempt {
-            started_ms: shared.issued_ms,
+            started_ms: shared.unix_ms,
             router: shared.router,
             serial: shared.wait_id,
             aborts: 0,
@@ -244,7 +248,7 @@ impl<'a> Transaction<'a> {
         self.replies.clear();
         self.attempt.aborts += 1;
         if self.attempt.started_ms < horizon_ms {
-            self.attempt.started_ms = horizon_ms.max(self.link.shared().issued_ms);
+            self.attempt.started_ms = horizon_ms.max(self.link.shared().unix_ms);
         }
         Ok(())
     }
@@ -367,11 +371,11 @@ async fn unlock(
 fn check_time(link: &Link, id: RequestId) -> Result<(), Failure> {
     let shared = link.shared();
     if id.unix_ms() > shared.unix_ms + CLOCK_SKEW_MS_MAX {
-        let cause = "its time is over a minute ahead of this node's clock";
+        let cause = "its time is over a minute ahead of the nodes' clocks";
         return Err(Failure::InvalidId(cause.to_owned()));
     }
     let age_ms = shared.unix_ms.saturating_sub(id.unix_ms() + CLOCK_SKEW_MS_MAX);
-    if age_ms > shared.retention_ms { Err(Failure::Expired) } else { Ok(()) }
+    if age_ms > shared.expiry_age_ms() { Err(Failure::Expired) } else { Ok(()) }
 }
 
 /// Returns the outcome of a caller's ID.

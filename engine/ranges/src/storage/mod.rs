@@ -63,8 +63,8 @@ pub trait Storage: Send + Sync + 'static {
     /// Returns the size of the database's files, in bytes.
     fn disk_bytes(&self) -> io::Result<u64>;
 
-    /// Returns whether the database is unusable after a full disk until it is
-    /// [reopened](Self::reopen).
+    /// Returns whether the database is unusable after a lack of space or of file descriptors,
+    /// until it is [reopened](Self::reopen).
     fn needs_reopen(&self) -> bool {
         false
     }

@@ -2,9 +2,15 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+mod clocks;
+mod descriptors;
+mod nesting;
 mod operations;
 mod placement;
 mod processes;
+mod releases;
 mod requests;
 mod storage;
 mod storage_check;
+#[path = "../fixtures/trees.rs"]
+mod trees;

@@ -10,6 +10,7 @@ mod protocol;
 #[expect(dead_code, reason = "a node's process calls `run` instead of `main`")]
 #[path = "../../examples/range_store/main.rs"]
 mod range_store;
+mod upgrade;
 mod workload;
 
 use std::net::SocketAddr;

@@ -29,6 +29,8 @@ pub enum RangePlant {
     MergeSharesNamespace,
     /// The service stores a counter that it keeps in memory, so it is not deterministic.
     ServiceKeepsState,
+    /// A node uses its own clock although the majority's differs.
+    OwnClockTrusted,
 }
 
 impl RangePlant {
@@ -47,6 +49,7 @@ impl RangePlant {
             Self::MergeDropsLocks => Plant::MergeDropsLocks,
             Self::MergeDropsReceipts => Plant::MergeDropsReceipts,
             Self::MergeSharesNamespace => Plant::MergeSharesNamespace,
+            Self::OwnClockTrusted => Plant::OwnClockTrusted,
             Self::ServiceKeepsState => return None,
         })
     }

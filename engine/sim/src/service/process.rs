@@ -9,8 +9,8 @@ use engine::{GroupId, LogId, NodeView, Op, Outcome, RequestError};
 use ranges::Failure;
 use ranges::bare::{self, Agent, Completion, Inbox, Router};
 
-use super::ServiceEvent;
 use super::store::NodeStore;
+use super::{ServiceEvent, ServiceHost};
 use crate::boot::{SharedNode, new_view};
 use crate::cluster::Cluster;
 use crate::node::WALL_START_MS;
@@ -26,6 +26,9 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 const REFUSAL_DELAY: Nanos = 50 * NANOS_PER_MS;
 /// The longest time until a write with a lost outcome arrives, and until its sender gives up.
 const LOSS_DELAY_MS: u64 = 1500;
+/// A wrong wall clock changes between right and a day ahead at this interval.
+const CLOCK_JUMP_INTERVAL: Nanos = 3000 * NANOS_PER_MS;
+const DAY_MS: u64 = 86_400_000;
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug)]
@@ -136,9 +139,9 @@ impl Cluster {
             settings.placement.clone(),
             None,
             self.plan.replicas,
-            registry,
+            Arc::clone(&registry),
         );
-        let mut router = Router::new(id, settings.retention);
+        let mut router = Router::new(id, settings.retention).with_registry(registry);
         router.limit_merge_pages([500, 4000, 4000][self.rng.index(3)]);
         let process = Process {
             id,
@@ -171,6 +174,15 @@ impl Cluster {
         }
     }
 
+    /// Returns the clock of a node's routers and agent. During the faults, that of the first of
+    /// three or more nodes keeps jumping by a day.
+    fn service_clock_ms(&self, node: usize) -> u64 {
+        let ServiceHost { has_skewed_clocks, settings, .. } = self.service();
+        let can_jump = *has_skewed_clocks && node == 0 && settings.nodes >= 3;
+        let is_ahead = can_jump && self.healed.is_none() && self.now / CLOCK_JUMP_INTERVAL % 2 == 1;
+        self.unix_ms(node) + if is_ahead { DAY_MS } else { 0 }
+    }
+
     /// Call it after the workload has run.
     pub(super) fn notice_requests(&mut self) {
         for node in 0..self.plan.nodes {
@@ -195,7 +207,7 @@ impl Cluster {
     }
 
     pub(super) fn poll_service(&mut self, node: usize) {
-        let (now, unix_ms) = (self.now, self.unix_ms(node));
+        let (now, unix_ms) = (self.now, self.service_clock_ms(node));
         let Some(service) = self.service.as_mut().filter(|it| it.polls.get(&node) == Some(&now))
         else {
             return;

@@ -9,10 +9,11 @@ use std::sync::{Mutex, OnceLock, Weak};
 
 use super::{Wake, lock};
 use crate::api::disk_machine::{DiskStateMachine, DiskStore, MachineResult};
-use crate::api::disk_space::{DiskSpace, is_out_of_space};
+use crate::api::disk_space::{DiskSpace, is_shortage};
 use crate::shard::disk::catch_failure;
 
-const AWAITS_REOPEN: &str = "the shared database has lacked space, and must be reopened";
+const AWAITS_REOPEN: &str =
+    "the shared database must be reopened after a lack of space or descriptors";
 
 /// The change number of any unsynced writes from before this start.
 pub(super) const FIRST_CHANGE: u64 = 1;
@@ -102,14 +103,14 @@ impl<S: DiskStore> Database<S> {
 
     /// After its first failure, a database may only report that there was one.
     fn has_lacked_space(&self, cause: &str) -> bool {
-        is_out_of_space(cause) || self.must_reopen() || self.is_exhausted()
+        is_shortage(cause) || self.must_reopen() || self.is_exhausted()
     }
 
     fn needs_reopen(&self) -> bool {
         self.must_reopen() || catch_failure(|| Ok(self.store.needs_reopen())).unwrap_or(true)
     }
 
-    /// Records the failed write of a user. Returns whether it can succeed once there is space.
+    /// Records the failed write of a user. Returns whether it can succeed after a shortage.
     pub(super) fn note_failure(&self, cause: &str) -> bool {
         let can_resume = self.has_lacked_space(cause) && lock(&self.last_sync).is_ok();
         if can_resume && self.is_shared && self.needs_reopen() {

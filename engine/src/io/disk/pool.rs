@@ -13,6 +13,10 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use super::lock;
 use crate::shard::disk::THREADS_MAX;
 
+/// A state machine may build and drop recursive values, and an overflow would end every replica's
+/// process. Only the pages in use take memory.
+const STACK_BYTES_MIN: usize = 16 << 20;
+
 /// The name and the CPUs of a shard's state machine threads.
 #[derive(Clone)]
 pub(super) struct Spawner {
@@ -28,12 +32,16 @@ impl Spawner {
 
     pub(super) fn spawn(&self, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let cpus = self.cpus;
-        thread::Builder::new().name(self.name.clone()).spawn(move || {
-            if let Some(Err(error)) = cpus.map(|cpus| sched_setaffinity(None, &cpus)) {
-                tracing::warn!(%error, "failed to unpin a state machine thread");
-            }
-            run();
-        })?;
+        let requested = std::env::var("RUST_MIN_STACK").ok().and_then(|it| it.parse().ok());
+        let stack_bytes = STACK_BYTES_MIN.max(requested.unwrap_or(0));
+        thread::Builder::new().name(self.name.clone()).stack_size(stack_bytes).spawn(
+            move || {
+                if let Some(Err(error)) = cpus.map(|cpus| sched_setaffinity(None, &cpus)) {
+                    tracing::warn!(%error, "failed to unpin a state machine thread");
+                }
+                run();
+            },
+        )?;
         Ok(())
     }
 }

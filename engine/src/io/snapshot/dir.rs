@@ -149,7 +149,10 @@ impl SnapshotDir {
     /// Deletes part of a retired snapshot. Returns whether more remains.
     pub(crate) fn remove_part(&self, group: GroupId, index: Index) -> io::Result<bool> {
         let path = self.gone(group, index);
-        let file = OpenOptions::new().write(true).open(&path)?;
+        let Ok(file) = OpenOptions::new().write(true).open(&path) else {
+            // This needs no descriptor.
+            return fs::remove_file(path).map(|()| false);
+        };
         let rest = file.metadata()?.len().saturating_sub(REMOVED_AT_ONCE);
         if rest == 0 {
             fs::remove_file(path)?;

@@ -10,7 +10,7 @@ use raft_core::{GroupId, LogId, NodeId, Storage, StorageError};
 use super::split::request;
 use super::{BareShard, DiskRunner, ReplicaFiles};
 use crate::api::disk_machine::ReadView;
-use crate::api::disk_space::is_out_of_space;
+use crate::api::disk_space::is_shortage;
 use crate::api::request::Op;
 use crate::api::seeding::{Seed, SeedingOp, UploadPart};
 use crate::api::state_machine::StateMachine;
@@ -118,7 +118,7 @@ impl RunnerHost for SharedDatabase {
     fn release_database(&mut self) {}
 
     fn note_failure(&mut self, cause: &str) -> bool {
-        let lacks_space = is_out_of_space(cause);
+        let lacks_space = is_shortage(cause);
         self.must_reopen.fetch_or(lacks_space, Ordering::Relaxed);
         lacks_space
     }

@@ -1,4 +1,5 @@
-//! Brings back a state machine whose write has failed for lack of space. See decision 0166.
+//! Brings back a state machine whose write has failed for lack of space or of file descriptors.
+//! See decision 0166.
 //!
 //! The failure closes the state machine, and begins an *outage*. Its replica keeps voting, logging
 //! and queueing entries, but the queue does not run. After a pause, the state machine is reopened.
@@ -136,7 +137,7 @@ impl<S: Storage> Shard<S> {
         let earlier = self.disk.outages.by_group.get(&group).map(|outage| outage.doublings);
         // The attempts after the longest pause would fill the log output.
         if earlier.is_none_or(|doublings| doublings < PAUSE_DOUBLINGS_MAX) {
-            tracing::error!(%group, cause, "state machine has no space; it resumes once there is");
+            tracing::error!(%group, cause, "state machine lacks space or descriptors; retrying");
         }
         let doublings = earlier.map_or(0, |doublings| PAUSE_DOUBLINGS_MAX.min(doublings + 1));
         let until = self.after_timeouts(1 << doublings);
@@ -269,7 +270,7 @@ impl<S: Storage> Shard<S> {
     }
 
     fn end_outage(&mut self, group: GroupId) {
-        tracing::info!(%group, "state machine has space again");
+        tracing::info!(%group, "state machine has resumed");
         self.disk.outages.remove(group);
         self.repeat_handovers(group);
         self.disk.enqueue(group);

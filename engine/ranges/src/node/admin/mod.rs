@@ -1,6 +1,7 @@
 //! Changes and inspects the whole cluster, from a thread that may block.
 
 mod backup;
+mod horizons;
 mod manifest;
 mod range_file;
 mod record;
@@ -24,6 +25,7 @@ use super::{AdminError, Config};
 use crate::bounds::HOME;
 use crate::limits::KEY_BYTES_MAX;
 use crate::machine::Store;
+use crate::registry::Registry;
 use crate::service::Service;
 use crate::storage::Storage;
 
@@ -45,6 +47,7 @@ pub struct Admin {
     timeout: Duration,
     service_version: u8,
     new_store: Arc<NewStore>,
+    registry: Arc<Registry>,
     is_stopped: Arc<AtomicBool>,
 }
 
@@ -53,6 +56,7 @@ impl Admin {
         engine: &Engine,
         config: Config,
         service: Arc<S>,
+        registry: Arc<Registry>,
         is_stopped: Arc<AtomicBool>,
     ) -> Self {
         let split_bytes = config.placement.split_bytes;
@@ -62,6 +66,7 @@ impl Admin {
             config: Arc::new(config),
             service_version: S::VERSION,
             new_store: Arc::new(move |storage| Store::new(service.clone(), storage, split_bytes)),
+            registry,
             is_stopped,
         }
     }

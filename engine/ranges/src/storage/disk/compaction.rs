@@ -32,8 +32,11 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// This many failures in a row, on a disk that has space, stop the database.
+/// This many failures in a row, with enough space and descriptors, stop the database.
 const FAILURES_MAX: u32 = 5;
+
+/// For one input of the target level, the output and the list of segments, with a margin.
+const STEP_DESCRIPTORS: usize = 8;
 
 /// Compacts until the database stops.
 pub(super) fn run(database: &Database) -> io::Result<()> {
@@ -44,6 +47,11 @@ pub(super) fn run(database: &Database) -> io::Result<()> {
             database.wait_for_flush(IDLE_INTERVAL);
             continue;
         };
+        if !database.directory().can_open(step.descriptors()) {
+            tracing::warn!("compaction waits for file descriptors; raise the limit on open files");
+            database.pause(RETRY_INTERVAL);
+            continue;
+        }
         let (tree, step) = (database.tree(), Arc::new(step));
         let first_output = tree.get_next_segment_id();
         match step.verify_inputs() {
@@ -61,10 +69,11 @@ pub(super) fn run(database: &Database) -> io::Result<()> {
             continue;
         }
         let has_space = database.directory().free_bytes()? > bytes(&step.inputs);
+        let has_descriptors = database.directory().can_open(step.descriptors());
         let dir = database.directory().path().display();
-        tracing::warn!(%dir, has_space, "compaction failed");
+        tracing::warn!(%dir, has_space, has_descriptors, "compaction failed");
         remove_outputs(database, first_output)?;
-        failures += u32::from(has_space);
+        failures = if has_descriptors { failures + u32::from(has_space) } else { 0 };
         if failures == FAILURES_MAX {
             return Err(io::Error::other(
                 "segments cannot be read or written; check the disk and the limit on open files",
@@ -114,6 +123,7 @@ fn ratio(dividend: u64, divisor: u64) -> f64 {
 struct Step {
     /// Segments of the source level, and then those of the target level that they overlap.
     inputs: Vec<Segment>,
+    source_inputs: usize,
     source: usize,
     target: usize,
     /// Whether the only input changes its level without being rewritten.
@@ -131,6 +141,11 @@ impl Step {
         let deleted = tombstones(&self.inputs);
         let values = entries(&self.inputs) - deleted;
         (bytes(&self.inputs) as f64 * ratio(values.saturating_sub(deleted), values)) as u64
+    }
+
+    /// Returns the files that it opens at once. Those of the source level may overlap.
+    fn descriptors(&self) -> usize {
+        STEP_DESCRIPTORS + self.source_inputs
     }
 
     /// Rewriting would give corrupt blocks valid checksums.
@@ -227,7 +242,14 @@ impl Planner {
 
     fn merge_within_level_0(&self) -> Option<Step> {
         let inputs = self.levels[0].clone();
-        let step = Step { inputs, source: 0, target: 0, is_move: false, segment_bytes: u64::MAX };
+        let step = Step {
+            source_inputs: inputs.len(),
+            inputs,
+            source: 0,
+            target: 0,
+            is_move: false,
+            segment_bytes: u64::MAX,
+        };
         (step.inputs.len() > 1 && self.can_run(&step)).then_some(step)
     }
 
@@ -252,7 +274,8 @@ impl Planner {
         let is_move = source > 0 && inputs.len() == 1 && !has_garbage(&inputs[0]);
         let segment_bytes =
             (bytes(&self.levels[target]) / SEGMENTS_PER_LEVEL).max(self.level_0_bytes / 2);
-        Some(Step { inputs, source, target, is_move, segment_bytes }).filter(|it| self.can_run(it))
+        Some(Step { inputs, source_inputs: segments.len(), source, target, is_move, segment_bytes })
+            .filter(|it| self.can_run(it))
     }
 
     fn can_run(&self, step: &Step) -> bool {

@@ -12,7 +12,7 @@ use std::{io, iter, thread};
 use lsm_tree::{AbstractTree, SegmentId, SeqNo, Tree};
 
 use super::checksums::{self, catch_malformed, is_corruption, verify_value};
-use super::descriptors::{Descriptors, file_limit};
+use super::descriptors::{Descriptors, file_limit, lacks_descriptors};
 use super::directory::Directory;
 use super::{copy, describe, to_io};
 use crate::storage::{Change, KEY_BYTES_MAX, Pairs, Snapshot};
@@ -143,7 +143,9 @@ impl Database {
         self.check_readable()?;
         let _permit = self.descriptors.acquire();
         catch_malformed(call).map_err(|error| {
-            if is_corruption(&error) {
+            // After a failed open, the library miscounts its descriptors. It would hang or panic
+            // once a compaction removes that segment.
+            if is_corruption(&error) || lacks_descriptors(&error) && self.is_writable() {
                 self.fail("read", &error);
             }
             describe("read", self.directory.path(), &error)

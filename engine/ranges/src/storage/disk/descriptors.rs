@@ -3,8 +3,8 @@
 //! The library opens a fixed number of descriptors per segment, and a reader spins while all are in
 //! use. So only that many threads may read at once, and the others sleep.
 
-use std::fs;
 use std::sync::{Condvar, Mutex, PoisonError};
+use std::{fs, io};
 
 use lsm_tree::descriptor_table::FileDescriptorTable;
 
@@ -40,6 +40,11 @@ pub(super) fn file_limit() -> usize {
     let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let values = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
     values.and_then(|it| it.split_whitespace().next()?.parse().ok()).unwrap_or(USUAL_FILE_LIMIT)
+}
+
+/// Returns whether the process or the system was out of descriptors.
+pub(super) fn lacks_descriptors(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
 impl Descriptors {

@@ -69,6 +69,11 @@ impl Directory {
             .map_err(to_io)
     }
 
+    /// Returns whether the process could open this many files now.
+    pub(super) fn can_open(&self, files: usize) -> bool {
+        (0..files).map(|_| self.handle.try_clone()).collect::<io::Result<Vec<_>>>().is_ok()
+    }
+
     pub(super) fn free_bytes(&self) -> io::Result<u64> {
         let disk = rustix::fs::fstatvfs(&self.handle)?;
         // A file system without a size, such as ramfs, reports zeros.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, thread};
@@ -47,10 +48,15 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn start(founders: usize, settings: String) -> Self {
+        Self::start_program(None, founders, settings)
+    }
+
+    /// Like [`Cluster::start`], with another build of the example if `program` is set.
+    pub(super) fn start_program(program: Option<&Path>, founders: usize, settings: String) -> Self {
         let (peers, dir) = (addresses(NODES_MAX), test_support::temp_dir());
         let links = SlowLinks::with_round_trip(&peers, ROUND_TRIP);
         let mut cluster = Self { nodes: BTreeMap::new(), founders, settings, peers, links, dir };
-        (1..=founders).for_each(|id| cluster.spawn(id));
+        (1..=founders).for_each(|id| cluster.spawn(id, program));
         (1..=founders).for_each(|id| cluster.wait_for_start(id));
         cluster.wait_until("the cluster is healthy", |status| status.warnings.is_empty());
         cluster
@@ -58,13 +64,20 @@ impl Cluster {
 
     /// Starts a further node, adds it to the cluster, and returns its client address.
     pub(super) fn add(&mut self, id: usize) -> SocketAddr {
-        self.spawn(id);
+        self.spawn(id, None);
         self.wait_for_start(id);
         self.admin(&format!("add {id} {}", self.peers[id - 1])).unwrap();
         self.nodes[&id].client
     }
 
-    fn spawn(&mut self, id: usize) {
+    /// Starts a node that was killed, and returns its new client address.
+    pub(super) fn restart(&mut self, id: usize, program: Option<&Path>) -> SocketAddr {
+        self.spawn(id, program);
+        self.wait_for_start(id);
+        self.nodes[&id].client
+    }
+
+    fn spawn(&mut self, id: usize, program: Option<&Path>) {
         let (client, admin, data) = (address(), address(), self.dir.path().join(id.to_string()));
         let peers = (1..=id.max(self.founders)).zip(&self.peers);
         let peers = Vec::from_iter(peers.map(|(id, peer)| format!("{id} = '{peer}'"))).join(", ");
@@ -83,10 +96,15 @@ impl Cluster {
         );
         let path = data.with_extension("toml");
         fs::write(&path, config).unwrap();
-        let mut command = Command::new(env::current_exe().unwrap());
-        command.args(test_support::own_arguments()).env(CONFIG_VARIABLE, path).env("NO_COLOR", "1");
+        let mut command = Command::new(program.unwrap_or(&env::current_exe().unwrap()));
+        match program {
+            Some(_) => command.arg(path),
+            None => command.args(test_support::own_arguments()).env(CONFIG_VARIABLE, path),
+        };
+        command.env("NO_COLOR", "1");
         command.env("RUST_LOG", env::var("RUST_LOG").as_deref().unwrap_or("info"));
-        let process = Process::spawn(command, &data.with_extension("log"));
+        let process =
+            Process::spawn(command, &data.with_extension(format!("{}.log", client.port())));
         self.nodes.insert(id, Node { process, client, admin });
     }
 

@@ -8,7 +8,7 @@ use raft_core::SnapshotMeta;
 use super::{DiskRunner, NOT_OPEN, catch_failure};
 use crate::api::apply_batch::ApplyBatch;
 use crate::api::disk_machine::{DiskStateMachine, MachineResult, ReadView};
-use crate::api::disk_space::as_out_of_space;
+use crate::api::disk_space::as_shortage;
 use crate::api::slice::Slice;
 use crate::plant::Plant;
 use crate::shard::disk::files::ReplicaFiles;
@@ -248,7 +248,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         open: impl FnOnce(&mut Self) -> Result<DiskRecovery, String>,
     ) -> MachineResult<Output> {
         match open(self) {
-            Err(cause) if self.has_lacked_space(&cause) => Err(as_out_of_space(cause).into()),
+            Err(cause) if self.has_lacked_space(&cause) => Err(as_shortage(cause).into()),
             opened => Ok(Output::Opened(opened.map(Box::new))),
         }
     }

@@ -18,7 +18,7 @@ use super::files::ReplicaFiles;
 use super::recovery::DiskRecovery;
 use super::task::Summary;
 use crate::api::disk_machine::{DiskStateMachine, MachineResult, SnapshotChunks};
-use crate::api::disk_space::{as_out_of_space, describe_error, is_out_of_space};
+use crate::api::disk_space::{as_shortage, describe_error, is_shortage};
 use crate::api::panics::panic_message;
 use crate::plant::Plant;
 
@@ -174,7 +174,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         match self.attempt(|runner| Ok(runner.files.open()?.applied_index())) {
             // Removing the new directory makes the next attempt fail in the same way.
             Err(cause) if !had_directory => self.files.destroy(false).and(Err(cause.into())),
-            Err(cause) if self.has_lacked_space(&cause) => Err(as_out_of_space(cause).into()),
+            Err(cause) if self.has_lacked_space(&cause) => Err(as_shortage(cause).into()),
             probed => Ok(probed.unwrap_or_default()),
         }
     }
@@ -216,7 +216,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
 
     /// Returns whether a failed call should be repeated once there is space.
     fn has_lacked_space(&mut self, cause: &str) -> bool {
-        self.host.as_mut().map_or_else(|| is_out_of_space(cause), |host| host.note_failure(cause))
+        self.host.as_mut().map_or_else(|| is_shortage(cause), |host| host.note_failure(cause))
     }
 
     #[inline(always)]

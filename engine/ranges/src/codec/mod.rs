@@ -1,0 +1,194 @@
+//! Encodes and decodes the service's types, which may be recursive, without overflowing the stack.
+//!
+//! The *depth* of a value is the number of structs, variants, options and collections around it.
+//! Any thread has the stack for [`DEPTH_MAX`]. Entries of format 1, and the rows that they have
+//! written, may be deeper. Such a value interrupts its request, which [`with_enough_stack`] repeats
+//! on a thread with a larger stack. So only the depth decides an outcome, and never the stack.
+
+mod de;
+mod ser;
+#[cfg(test)]
+mod tests;
+
+use std::cell::Cell;
+use std::{io, thread};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use self::de::Decoding;
+use self::ser::Encoding;
+use crate::error::Failure;
+use crate::limits::DEPTH_MAX;
+use crate::wire::Fault;
+
+const FIRST_STACK_BYTES: usize = 32 << 20;
+const STACK_GROWTH: usize = 4;
+/// Postcard discards the text of an error, so [`Guard`] records the cause.
+const TOO_DEEP: &str = "too deep";
+
+thread_local! {
+    /// On a thread of [`with_enough_stack`]: the lowest stack address for a deep value.
+    static STACK_END: Cell<Option<usize>> = const { Cell::new(None) };
+    /// A value within its limit has failed for lack of stack.
+    static LACKS_STACK: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The reason that a value was not encoded or decoded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CodecError {
+    #[error("{0}")]
+    Malformed(String),
+    #[error("{0}")]
+    TooDeep(String),
+}
+
+impl CodecError {
+    /// Adds the place of the value to the text.
+    pub(crate) fn at(mut self, place: &str) -> Self {
+        let (Self::Malformed(text) | Self::TooDeep(text)) = &mut self;
+        *text = format!("{text} ({place})");
+        self
+    }
+}
+
+impl From<CodecError> for Fault {
+    fn from(error: CodecError) -> Self {
+        match error {
+            CodecError::Malformed(text) => Self::Malformed(text),
+            CodecError::TooDeep(text) => Self::TooLarge(text),
+        }
+    }
+}
+
+impl From<CodecError> for Failure {
+    fn from(error: CodecError) -> Self {
+        match error {
+            CodecError::Malformed(text) => Self::Malformed(text),
+            CodecError::TooDeep(text) => Self::TooLarge(text),
+        }
+    }
+}
+
+/// Encodes a value of the service. `subject` names it in the error. A `depth_max` above
+/// [`DEPTH_MAX`] needs [`with_enough_stack`].
+pub(crate) fn encode<T: Serialize + ?Sized>(
+    subject: &str,
+    value: &T,
+    depth_max: usize,
+) -> Result<Vec<u8>, CodecError> {
+    let guard = Guard::new(depth_max);
+    let encoded = postcard::to_stdvec(&Encoding::new(value, guard.root()));
+    guard.finish(subject)?;
+    encoded.map_err(|error| {
+        CodecError::Malformed(format!("failed to encode the {subject} with postcard: {error}"))
+    })
+}
+
+/// The inverse of [`encode`].
+pub(crate) fn decode<T: DeserializeOwned>(
+    subject: &str,
+    bytes: &[u8],
+    depth_max: usize,
+) -> Result<T, CodecError> {
+    let (guard, mut decoder) = (Guard::new(depth_max), postcard::Deserializer::from_bytes(bytes));
+    let decoded = T::deserialize(Decoding::new(&mut decoder, guard.root()));
+    guard.finish(subject)?;
+    let cause = match decoded.and_then(|value| Ok((value, decoder.finalize()?))) {
+        Ok((value, [])) => return Ok(value),
+        Ok(_) => "it is longer than its type",
+        Err(postcard::Error::WontImplement) => "postcard cannot read untagged or flattened types",
+        Err(postcard::Error::DeserializeUnexpectedEnd) => "it is shorter than its type",
+        Err(_) => "it is not a value of its type",
+    };
+    let name = std::any::type_name::<T>();
+    Err(CodecError::Malformed(format!("failed to decode the {subject} as `{name}`: {cause}")))
+}
+
+/// Calls `run`, which must have no effects, until none of its values has lacked stack. Only the
+/// first call is on this thread.
+pub(crate) fn with_enough_stack<T: Send>(run: impl Fn() -> io::Result<T> + Sync) -> io::Result<T> {
+    let attempt = || {
+        LACKS_STACK.set(false);
+        Some(run()).filter(|_| !LACKS_STACK.get())
+    };
+    let (mut result, mut stack_bytes) = (attempt(), FIRST_STACK_BYTES);
+    loop {
+        if let Some(result) = result {
+            return result;
+        }
+        result = thread::scope(|scope| {
+            let builder = thread::Builder::new().name("deep-value".into()).stack_size(stack_bytes);
+            let thread = builder.spawn_scoped(scope, || {
+                // The other half is for the service's own recursion.
+                STACK_END.set(Some(stack_address().saturating_sub(stack_bytes / 2)));
+                attempt()
+            })?;
+            io::Result::Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })?;
+        stack_bytes = stack_bytes.saturating_mul(STACK_GROWTH);
+    }
+}
+
+/// Returns about the top of the stack, which grows downwards.
+#[inline(never)]
+fn stack_address() -> usize {
+    let local = 0_u8;
+    std::hint::black_box(&raw const local).addr()
+}
+
+/// Limits the depth of one value.
+struct Guard {
+    depth_max: usize,
+    has_refused: Cell<bool>,
+}
+
+impl Guard {
+    fn new(depth_max: usize) -> Self {
+        Self { depth_max, has_refused: Cell::new(false) }
+    }
+
+    fn root(&self) -> Level<'_> {
+        Level { guard: self, depth: 0 }
+    }
+
+    #[cold]
+    fn allows_deep(&self, depth: usize) -> bool {
+        let is_within_limit = depth <= self.depth_max;
+        if is_within_limit && STACK_END.get().is_some_and(|end| stack_address() > end) {
+            return true;
+        }
+        LACKS_STACK.set(LACKS_STACK.get() || is_within_limit);
+        self.has_refused.set(true);
+        false
+    }
+
+    /// Fails if any part was refused, also if the value's type has ignored that error.
+    fn finish(&self, subject: &str) -> Result<(), CodecError> {
+        if self.has_refused.get() {
+            let limit = self.depth_max;
+            let text = format!("the {subject} is nested too deeply; the limit is {limit} levels");
+            return Err(CodecError::TooDeep(text));
+        }
+        Ok(())
+    }
+}
+
+/// The depth of a part of a value.
+#[derive(Clone, Copy)]
+struct Level<'a> {
+    guard: &'a Guard,
+    depth: usize,
+}
+
+impl Level<'_> {
+    #[inline]
+    fn deeper(self) -> Self {
+        Self { depth: self.depth + 1, ..self }
+    }
+
+    #[inline]
+    fn is_allowed(self) -> bool {
+        self.depth <= DEPTH_MAX || self.guard.allows_deep(self.depth)
+    }
+}
