@@ -6,6 +6,8 @@ use std::time::Duration;
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(10);
 /// The longest wait of a [`Backoff`].
 pub const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The longest wait for a peer that answers, but is not ready to connect.
+const BACKOFF_PENDING_MAX: Duration = Duration::from_millis(100);
 
 /// Exponential reconnect backoff from [`BACKOFF_FIRST`] to [`BACKOFF_MAX`]. Jitter shortens each
 /// wait by up to half, so that connections do not retry in lockstep.
@@ -34,6 +36,12 @@ impl Backoff {
     /// Resets the wait to [`BACKOFF_FIRST`]. Call it after a successful connection.
     pub const fn reset(&mut self) {
         self.ceiling = BACKOFF_FIRST;
+    }
+
+    /// Shortens the next wait. Call it if a handshake is
+    /// [pending](crate::identity::HandshakeError::is_pending).
+    pub fn shorten(&mut self) {
+        self.ceiling = self.ceiling.min(BACKOFF_PENDING_MAX);
     }
 
     /// SplitMix64 (Steele, Lea, Flood, 2014): enough for jitter, one word of state.

@@ -200,7 +200,7 @@ pub(crate) fn converse<S, T>(
     }
 }
 
-fn receive(stream: &mut BlockingStream, input: &mut BytesMut) -> io::Result<()> {
+pub(crate) fn receive(stream: &mut BlockingStream, input: &mut BytesMut) -> io::Result<()> {
     match stream.receive(input, |error, _| io::Error::other(error)) {
         Ok(true) => Ok(()),
         Ok(false) => Err(rejected()),

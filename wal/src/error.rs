@@ -11,8 +11,8 @@ use crate::op::SegmentId;
 /// The remedy included in every message about lost WAL data. Only emptying the directory is unsafe:
 /// a voter would forget its vote and the entries it acknowledged.
 pub const REJOIN: &str = "remove this node from the cluster (`flaredb admin node replace`, or \
-                          `node drain` and `node remove`) and only then restart it with an empty \
-                          data directory and --join";
+                          `node drain` and `node remove`) and only then move its data directory \
+                          aside and restart it with --join";
 
 /// A WAL could not be opened. Acknowledged data is unchanged.
 #[derive(Debug, thiserror::Error)]

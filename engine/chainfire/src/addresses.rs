@@ -56,9 +56,10 @@ impl Addresses {
         Ok(Self { listen_peer, listen_client, own, client, others })
     }
 
-    /// Returns the peer addresses of the other nodes that are host names.
+    /// Returns the peer addresses that are host names.
     pub(crate) fn host_names(&self) -> BTreeMap<NodeId, String> {
-        let named = self.others.iter().filter(|node| matches!(node.peer, Address::Name(..)));
+        let nodes = self.others.iter().chain([&self.own]);
+        let named = nodes.filter(|node| matches!(node.peer, Address::Name(..)));
         named.map(|node| (NodeId(node.id), node.peer.to_string())).collect()
     }
 

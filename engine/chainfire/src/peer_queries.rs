@@ -268,7 +268,7 @@ pub(crate) async fn compare_hashes(node: RaftNode<Machine>, diverged: Arc<Atomic
                         tracing::error!(
                             %peer, revision, own, theirs, users_differ,
                             "replicas have diverged; compare `etcdctl endpoint hashkv --cluster` \
-                             and empty the data directory of the member that differs"
+                             and move the data directory of the member that differs aside"
                         );
                     }
                     None => {}

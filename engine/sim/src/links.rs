@@ -420,7 +420,10 @@ impl PeerLinks {
                     link = self.establish(&hello, (conn, 0), now, wire)?;
                     came_up = true;
                 }
-                Err(_) => {
+                Err(error) => {
+                    if error.is_pending() {
+                        link.backoff.shorten();
+                    }
                     wire.close(conn, 0);
                     link.down(own, now);
                     return None;

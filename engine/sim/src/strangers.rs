@@ -2,16 +2,23 @@
 //! of a node that is down. That happens at any time, also before the first start and during a
 //! rolling upgrade from a release without cluster UUIDs.
 //!
+//! Copies of the cluster's own nodes also come at any time, and so do emptied founders.
+//!
 //! Half of the runs also lose and repair disks. In the others, a majority founds the cluster.
 
 mod agents;
+mod copies;
+mod emptied;
 mod foreign;
 
 use std::collections::BTreeSet;
 
 use clap::ValueEnum;
+use net::identity::IdentityState;
 
-use self::agents::Member;
+use self::agents::{FOREIGN_UUID, Member};
+use self::copies::NodeCopy;
+use self::emptied::Emptied;
 use self::foreign::{Kind, Stranger};
 use crate::cluster::Cluster;
 use crate::faults::Plan;
@@ -24,6 +31,8 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "Strangers Are Refused: No node that can check credentials connects to another cluster.",
     "One UUID: All nodes end with the same cluster UUID, which no stranger has and which never \
      changes.",
+    "Copies Are Refused: No node accepts a second process of a peer that is not at its address.",
+    "No Second Cluster: Copies and emptied founders do not found a cluster, which writes need.",
 ];
 
 /// The time between the steps of the agents.
@@ -39,6 +48,12 @@ pub enum StrangerPlant {
     ReportNotAwaited,
     /// The cluster UUID is kept only in memory.
     UuidNotStored,
+    /// A new run of a peer is accepted without a poll of its address.
+    AddressNotChecked,
+    /// A node polls the address that it listens on instead of its configured one.
+    OwnAddressNotChecked,
+    /// The host does not report lost peers, so nothing polls them.
+    LostPeerNotPolled,
 }
 
 impl StrangerPlant {
@@ -58,6 +73,10 @@ pub struct StrangerCounts {
     pub during_upgrade: u64,
     /// Connections between a stranger and a node of the cluster.
     pub connections: u64,
+    /// Second processes of a node, on a copied or an empty directory.
+    pub copies: u64,
+    /// Founders that started on an empty directory, and did not list the running nodes.
+    pub emptied_founders: u64,
 }
 
 /// A step of the stranger scenario.
@@ -67,6 +86,8 @@ pub(crate) enum StrangerEvent {
     Tick,
     Arrive,
     Leave,
+    StartCopies,
+    StopCopies,
     /// A node restarts with the current release.
     Upgrade {
         node: usize,
@@ -81,6 +102,8 @@ pub(crate) struct Strangers {
     rng: Rng,
     members: Vec<Member>,
     stranger: Option<Stranger>,
+    copies: Vec<NodeCopy>,
+    emptied: Option<Emptied>,
     /// The connections of all strangers so far.
     foreign_conns: BTreeSet<u64>,
     /// Every UUID that a node of the cluster has recorded.
@@ -99,6 +122,8 @@ impl Strangers {
                 rng: Rng::new(rng.next()),
                 members: (0..plan.nodes).map(|_| Member::new(is_upgraded)).collect(),
                 stranger: None,
+                copies: Vec::new(),
+                emptied: None,
                 foreign_conns: BTreeSet::new(),
                 uuids: BTreeSet::new(),
                 counts: StrangerCounts::default(),
@@ -117,6 +142,7 @@ impl Cluster {
         let Some(strangers) = &mut self.strangers else { return };
         let (is_upgrading, rng) = (strangers.is_upgrading(), &mut strangers.rng);
         let mut events = vec![(0, StrangerEvent::Tick)];
+        events.push((rng.between(0, 2000), StrangerEvent::StartCopies));
         for node in (0..self.plan.nodes).filter(|_| is_upgrading) {
             events.push((rng.between(500, 20_000), StrangerEvent::Upgrade { node }));
         }
@@ -134,14 +160,29 @@ impl Cluster {
     pub(crate) fn stranger_event(&mut self, event: StrangerEvent) {
         match event {
             StrangerEvent::Tick => {
+                self.run_emptied();
+                self.run_copies();
                 self.run_agents();
                 self.run_stranger();
                 self.stranger_after(TICK_MS, event);
+            }
+            StrangerEvent::StartCopies => {
+                self.start_copies();
+                let stay = self.rng.between(100, 5000);
+                self.stranger_after(stay, StrangerEvent::StopCopies);
+            }
+            // Copies also come after the faults have ended, because the cluster must not need them
+            // to stop.
+            StrangerEvent::StopCopies => {
+                self.strangers.iter_mut().for_each(|strangers| strangers.copies.clear());
+                let pause = self.rng.between(100, 5000);
+                self.stranger_after(pause, StrangerEvent::StartCopies);
             }
             _ if self.healed.is_some() => {}
             StrangerEvent::Arrive => self.admit_stranger(),
             StrangerEvent::Leave => {
                 self.dismiss_stranger();
+                self.restore_founders();
                 let pause = self.rng.between(100, 4000);
                 self.stranger_after(pause, StrangerEvent::Arrive);
             }
@@ -150,6 +191,10 @@ impl Cluster {
     }
 
     fn admit_stranger(&mut self) {
+        if self.rng.one_in(3) && self.empty_founders() {
+            let stay = self.rng.between(500, 3000);
+            return self.stranger_after(stay, StrangerEvent::Leave);
+        }
         let node = self.rng.index(self.plan.nodes);
         self.kill(node, false);
         // An empty node cannot tell its cluster from one that had the same addresses.
@@ -196,6 +241,7 @@ impl Cluster {
     /// Sends the stranger away, and completes the upgrade.
     pub(crate) fn heal_strangers(&mut self) {
         self.dismiss_stranger();
+        self.restore_founders();
         (0..self.plan.nodes).for_each(|node| self.upgrade(node));
     }
 
@@ -204,6 +250,14 @@ impl Cluster {
         let Some(strangers) = &self.strangers else { return };
         if strangers.foreign_conns.contains(&conn) && strangers.members[node].is_upgraded() {
             self.fail(format!("Strangers Are Refused: node {} connected to a stranger", node + 1));
+        }
+    }
+
+    /// Checks a state that `who`, which is no node of the cluster, has stored.
+    fn check_not_founded(&mut self, who: &str, state: IdentityState) {
+        let is_known = |uuid| self.strangers.as_ref().is_some_and(|it| it.uuids.contains(&uuid));
+        if state.uuid().is_some_and(|uuid| !is_known(uuid) && uuid & FOREIGN_UUID == 0) {
+            self.fail(format!("No Second Cluster: {who} has recorded a new UUID: {state:?}"));
         }
     }
 

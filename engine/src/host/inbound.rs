@@ -255,6 +255,7 @@ impl Host {
         if self.represents_node(peer) {
             self.open_node_messages(peer);
             self.view.note_connected(node, true);
+            self.peers.cluster().set_connected(node, true);
             self.view.events().publish(Event::PeerUp { node });
         }
         let (peers, own) = (&self.peers, self.view.node());
@@ -280,6 +281,7 @@ impl Host {
         if self.represents_node(peer) {
             self.close_node_messages(peer.node());
             self.view.note_connected(peer.node(), false);
+            self.peers.cluster().set_connected(peer.node(), false);
             self.view.events().publish(Event::PeerDown { node: peer.node() });
         }
         self.shard.peer_down(peer);

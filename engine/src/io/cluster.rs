@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use net::Tls;
-use net::identity::{AddressFile, IDENTITY_FILE, IdentityState, Survey, groups_digest};
+use net::identity::{
+    AddressFile, IDENTITY_FILE, IdentityState, Survey, await_member, groups_digest,
+};
 use raft_core::NodeId;
 
 use super::identity;
@@ -62,21 +65,52 @@ pub(crate) fn survey(config: &EngineConfig, tls: Option<&Tls>, is_new: bool) -> 
     Survey::take((config.cluster_id, config.node), peers, tls, is_new)
 }
 
+/// Returns this node's configured peer address.
+pub(crate) fn own_addr(config: &EngineConfig) -> SocketAddr {
+    let own = config.nodes.iter().find(|node| node.id == config.node);
+    own.map_or((Ipv4Addr::UNSPECIFIED, 0).into(), |own| own.peer_addr)
+}
+
+/// Whether the node is configured as a founder, and has not found its cluster among the listed
+/// nodes.
+pub(crate) fn is_founding(config: &EngineConfig, stored: IdentityState, survey: &Survey) -> bool {
+    stored.is_new() && !config.join && survey.apply(stored, config.key_groups).uuid().is_none()
+}
+
+/// Fails if a new node would commit entries by itself, and a member of its former cluster calls at
+/// `listen`.
+pub(crate) fn check_not_grown(
+    config: &EngineConfig,
+    (stored, survey): (IdentityState, &Survey),
+    listen: SocketAddr,
+    tls: Option<&Tls>,
+) -> Result<(), StartError> {
+    let state = plan_start(config, stored, survey);
+    if state.is_new() || state.uuid().is_some() {
+        return Ok(());
+    }
+    let caller = await_member((config.cluster_id, config.node), listen, tls);
+    match caller.filter(|caller| config.nodes.iter().all(|node| node.id != *caller)) {
+        Some(_) => Err(StartError::Config(
+            "the data directory is new, but a running cluster remembers this node; list that \
+             cluster's nodes and set `join`, or stop them to found a new cluster",
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Fails if the data directory is a copy of one whose node still runs at another address.
 pub(crate) fn check_address(
     config: &EngineConfig,
     tls: Option<&Tls>,
-) -> Result<Option<AddressFile>, StartError> {
-    let Some(own) = config.nodes.iter().find(|node| node.id == config.node) else {
-        return Ok(None);
-    };
-    let address = AddressFile::read(&config.data, own.peer_addr);
+) -> Result<AddressFile, StartError> {
+    let address = AddressFile::read(&config.data, own_addr(config));
     if let Some(record) = identity::of(&config.data) {
         address
             .check_former((config.cluster_id, config.node), record.incarnation, tls)
             .map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
     }
-    Ok(Some(address))
+    Ok(address)
 }
 
 /// Returns the state that a node starts with. If its groups differ from those of `stored`, the

@@ -1,5 +1,6 @@
 //! Asks the cluster to add this node, and adds the nodes that ask. See decision 0176.
 
+use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use net::{Hello, Tls};
 use raft_core::NodeId;
 
 use super::client::Client;
+use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::view::{NodeSpec, NodeView};
 use crate::shard::joining;
@@ -18,9 +20,12 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a member waits for a node that it has added, before it takes the next request.
 const ADD_TIMEOUT: Duration = Duration::from_secs(2);
 const QUEUED_REQUESTS_MAX: usize = 16;
+/// The number of unlisted node IDs that a founder looks for, and the time to locate them.
+const UNLISTED_IDS: usize = 8;
+const LOCATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the addresses of a node that may join.
-pub(super) type Locator = Box<dyn Fn(NodeId) -> Option<NodeSpec> + Send + Sync>;
+pub(super) type Locator = Arc<dyn Fn(NodeId) -> Option<NodeSpec> + Send + Sync>;
 
 pub(super) struct AutoJoin {
     locate: Locator,
@@ -41,6 +46,36 @@ impl AutoJoin {
         ))?;
         let (sender, requests) = mpsc::sync_channel(QUEUED_REQUESTS_MAX);
         Ok((Self { locate, tls, requests, log_limiter: LogLimiter::new() }, sender))
+    }
+
+    /// Looks for nodes that have joined this founder's cluster before it lost its disk. Adds them
+    /// to the survey and to the configuration.
+    pub(super) fn find_unlisted(&self, config: &mut EngineConfig, survey: &mut Survey) {
+        let is_unlisted = |id: &NodeId| config.nodes.iter().all(|node| node.id != *id);
+        let mut specs = self.locate_all((1..).map(NodeId).filter(is_unlisted).take(UNLISTED_IDS));
+        let peers = specs.iter().map(|spec| (spec.id, spec.peer_addr));
+        let unlisted = Survey::take((config.cluster_id, config.node), peers, Some(&self.tls), true);
+        let members = survey.add_unlisted(unlisted);
+        specs.retain(|spec| members.contains(&spec.id));
+        config.nodes.append(&mut specs);
+        config.nodes.sort_by_key(|node| node.id);
+    }
+
+    /// Locates all of `ids` at once, because a lookup of an unknown name can be slow.
+    fn locate_all(&self, ids: impl Iterator<Item = NodeId>) -> Vec<NodeSpec> {
+        let (sender, located) = mpsc::channel();
+        for id in ids {
+            let (locate, sender) = (Arc::clone(&self.locate), sender.clone());
+            // Sending fails only if the result is too late.
+            let run = move || locate(id).filter(|spec| spec.id == id).map(|spec| sender.send(spec));
+            if let Err(error) = std::thread::Builder::new().name("locate".into()).spawn(run) {
+                tracing::warn!(node = %id, %error, "failed to start a thread to locate a node");
+            }
+        }
+        drop(sender);
+        let until = Instant::now() + LOCATE_TIMEOUT;
+        let next = || located.recv_timeout(until.saturating_duration_since(Instant::now())).ok();
+        std::iter::from_fn(next).collect()
     }
 
     /// Starts a thread that ends after the shards. `own` is the hello of shard 0.
@@ -124,6 +159,6 @@ mod tests {
 
     #[test]
     fn auto_join_needs_tls() {
-        assert!(matches!(AutoJoin::new(Box::new(|_| None), None), Err(StartError::Config(_))));
+        assert!(matches!(AutoJoin::new(Arc::new(|_| None), None), Err(StartError::Config(_))));
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raft_core::{GroupId, NodeId};
 
 use super::auto_join::{AutoJoin, Locator};
-use super::cluster_identity;
+use super::cluster_identity::{self, OwnAddrs};
 use super::engine::Engine;
 use super::listeners::Listeners;
 use crate::api::config::EngineConfig;
@@ -40,6 +40,7 @@ pub struct EngineBuilder {
     /// The peer and client addresses to bind.
     listen: Option<(SocketAddr, SocketAddr)>,
     peer_listener: Option<TcpListener>,
+    own_addrs: Option<OwnAddrs>,
     subscribers: Vec<Subscriber>,
     placed_by_shards: bool,
     auto_repair: bool,
@@ -135,6 +136,19 @@ impl EngineBuilder {
         Self { listen: Some((peer, client)), ..self }
     }
 
+    /// Sets how to resolve this node's own peer address, if that is a host name. Default: its
+    /// address in [`EngineConfig::nodes`]. `resolve` runs on a thread of its own, and may block.
+    ///
+    /// The node dials the result. Peers accept it at a new address only if it has found itself
+    /// there, and it takes itself for a copy if it finds another process of the same node.
+    #[must_use]
+    pub fn own_peer_addrs<F>(self, resolve: F) -> Self
+    where
+        F: Fn() -> Vec<SocketAddr> + Send + Sync + 'static,
+    {
+        Self { own_addrs: Some(Box::new(resolve)), ..self }
+    }
+
     /// Accepts peers on `socket` instead of binding the peer address.
     pub(super) fn peer_listener(self, socket: TcpListener) -> Self {
         Self { peer_listener: Some(socket), ..self }
@@ -178,7 +192,8 @@ impl EngineBuilder {
     /// So a removed node is added again when it restarts, unless `locate` returns `None` for it.
     /// `locate` runs on a thread of its own, and may block.
     ///
-    /// Start a new node with [`EngineConfig::join`]. Joining gives it no replicas.
+    /// Start a new node with [`EngineConfig::join`]. Joining gives it no replicas. Before a node
+    /// founds a cluster, it locates the first unlisted IDs, and joins those nodes if they know it.
     ///
     /// ```
     /// use std::net::ToSocketAddrs;
@@ -196,7 +211,7 @@ impl EngineBuilder {
     where
         F: Fn(NodeId) -> Option<NodeSpec> + Send + Sync + 'static,
     {
-        Self { auto_join: Some(Box::new(locate)), ..self }
+        Self { auto_join: Some(Arc::new(locate)), ..self }
     }
 
     /// Sets whether a node with [`EngineConfig::tls`] also connects to peers without TLS. Default:
@@ -256,12 +271,13 @@ impl EngineBuilder {
     /// A [`StartError`] with the cause. No shard is left running.
     pub fn start(self) -> Result<Engine, StartError> {
         let Self {
-            config,
+            mut config,
             machines,
             protocol,
             listeners,
             listen,
             peer_listener,
+            own_addrs,
             subscribers,
             placed_by_shards,
             auto_repair,
@@ -283,7 +299,17 @@ impl EngineBuilder {
         let auto_join = auto_join.map(|locate| AutoJoin::new(locate, tls.as_ref()));
         let (auto_join, join_requests) = auto_join.transpose()?.unzip();
         let address = cluster::check_address(&config, tls.as_ref())?;
-        let survey = cluster::survey(&config, tls.as_ref(), cluster::load(&config)?.is_new());
+        let stored = cluster::load(&config)?;
+        let mut survey = cluster::survey(&config, tls.as_ref(), stored.is_new());
+        let is_founding = |survey: &_| cluster::is_founding(&config, stored, survey);
+        if let Some(auto_join) = auto_join.as_ref().filter(|_| is_founding(&survey)) {
+            auto_join.find_unlisted(&mut config, &mut survey);
+        }
+        let own_addr = cluster::own_addr(&config);
+        if stored.is_new() && peer_listener.is_none() {
+            let listen = listen.map_or(own_addr, |(peer, _)| peer);
+            cluster::check_not_grown(&config, (stored, &survey), listen, tls.as_ref())?;
+        }
         // Bind first, so that a port conflict leaves the data directory untouched.
         let listeners = Listeners::bind(&config, listen, protocol, listeners, peer_listener)?;
         let _lock = identity::StartLock::acquire(&config.data);
@@ -330,21 +356,23 @@ impl EngineBuilder {
         let view = Arc::new(view.with_port_per_shard(config.client_port_per_shard));
         subscribers.into_iter().for_each(|subscriber| view.events().attach(subscriber));
         let own = own_hello(0, &config, identity);
-        let cluster_identity = cluster_identity::open(&config, own, state, &repair)?;
+        let has_peer_port = listeners.has_peer_port() && own_addr.port() != 0;
+        let own_addrs = own_addrs.unwrap_or_else(|| Box::new(move || vec![own_addr]));
+        let cluster_identity = cluster_identity::open(&config, own, state, &repair, has_peer_port)?;
         cluster_identity::publish(&state, &view);
         let reported = survey.versions(&state, previous);
         let versions = KnownVersions::open(&config.data, &own, previous, &reported, &view);
         let (mesh, receivers) =
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
         let mut engine = Engine::new(view, mesh, shard_cpus);
-        let stored = (identity, cluster_identity, repair, versions);
+        let stored = (identity, (cluster_identity, own_addrs), repair, versions);
         let application =
             Application { machines, store, node_messages, worker, leaders, join_requests };
         engine.spawn(config, stored, receivers, &application, listeners, tls)?;
         if let Some(auto_join) = auto_join {
             auto_join.start(own, engine.client())?;
         }
-        address.into_iter().for_each(net::identity::AddressFile::update);
+        address.update();
         Ok(engine)
     }
 }
@@ -360,6 +388,7 @@ impl Engine {
             listeners: Vec::new(),
             listen: None,
             peer_listener: None,
+            own_addrs: None,
             subscribers: Vec::new(),
             placed_by_shards: false,
             auto_repair: false,

@@ -1,6 +1,7 @@
 //! Connects a node's [`ClusterIdentity`] to its data directory and its view.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use net::identity::{Agent, ClusterIdentity, IdentityState, Settings};
@@ -12,12 +13,16 @@ use crate::api::view::NodeView;
 use crate::host::repair::NodeRepair;
 use crate::io::{cluster, identity};
 
+/// Returns the addresses that a node's configuration gives for its own peer port.
+pub(super) type OwnAddrs = Box<dyn Fn() -> Vec<SocketAddr> + Send + Sync>;
+
 /// Creates the identity that the shards share. `own` is the hello of shard 0.
 pub(super) fn open(
     config: &EngineConfig,
     own: Hello,
     state: IdentityState,
     repair: &NodeRepair,
+    has_peer_port: bool,
 ) -> Result<ClusterIdentity, StartError> {
     let proposal = identity::random_id()
         .map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
@@ -25,19 +30,26 @@ pub(super) fn open(
     let settings = Settings::new(own, proposal, cluster::founders(config))
         .needs_all_founders(repair.is_automatic())
         .accepts_rollback(repair.accepts_rollback())
-        .has_initial_replicas(has_replicas);
+        .has_initial_replicas(has_replicas)
+        .checks_addresses(true)
+        .has_peer_port(has_peer_port);
     Ok(ClusterIdentity::new(settings, state, repair.history()))
 }
 
-/// Starts the thread that finds the cluster UUID. The shards must be running.
+/// Starts the thread that finds the cluster UUID and polls addresses. The shards must be running.
 pub(super) fn start_agent(
     config: &EngineConfig,
     (cluster_identity, repairs): (ClusterIdentity, bool),
+    own_addrs: OwnAddrs,
     tls: Option<Tls>,
     view: Arc<NodeView>,
 ) -> io::Result<Agent> {
     let listing = Arc::clone(&view);
     let addresses = move |node| {
+        // The node table may still hold the former address of this node.
+        if node == listing.node() {
+            return own_addrs();
+        }
         let nodes = listing.nodes();
         let listed = nodes.iter().find(|spec| spec.id == node);
         listed.map(|spec| listing.addrs_of(node, spec.peer_addr)).unwrap_or_default()

@@ -206,9 +206,9 @@ impl Engine {
     pub(super) fn spawn(
         &mut self,
         config: EngineConfig,
-        (identity, cluster, repair, versions): (
+        (identity, (cluster, own_addrs), repair, versions): (
             Identity,
-            ClusterIdentity,
+            (ClusterIdentity, cluster_identity::OwnAddrs),
             NodeRepair,
             KnownVersions,
         ),
@@ -252,7 +252,8 @@ impl Engine {
         layout::mark_started(&config.data);
         let no_thread = |error: std::io::Error| StartError::Thread(error.to_string());
         let cluster = (cluster, repair.is_automatic());
-        let agent = cluster_identity::start_agent(&config, cluster, tls.clone(), self.view());
+        let agent =
+            cluster_identity::start_agent(&config, cluster, own_addrs, tls.clone(), self.view());
         self.identity_agent = Some(agent.map_err(no_thread)?);
         let (own, view) = (own_hello(0, &config, identity), Arc::clone(&self.view));
         let watchdog = watchdog::start(&config, &own, tls, view, self.mesh.clone());

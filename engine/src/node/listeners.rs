@@ -19,7 +19,7 @@ pub(super) struct Listeners {
 
 impl Listeners {
     /// Binds the peer port unless `peers` is given, and with a `protocol` the client ports. A
-    /// single node without clients binds nothing.
+    /// single node without clients needs its peer port only to grow, so it also starts without.
     pub(super) fn bind(
         config: &EngineConfig,
         listen: Option<(SocketAddr, SocketAddr)>,
@@ -44,10 +44,18 @@ impl Listeners {
             }
         }
         let alone = config.nodes.len() == 1 && clients.is_empty() && extra.is_empty();
-        if peers.is_none() && !alone {
-            peers = Some(net::bind_listener(peer_addr)?);
+        if peers.is_none() && !(alone && peer_addr.port() == 0) {
+            match net::bind_listener(peer_addr) {
+                Ok(listener) => peers = Some(listener),
+                Err(error) if alone => tracing::warn!(%error, "running without a peer port"),
+                Err(error) => return Err(error.into()),
+            }
         }
         Ok(Self { peers, clients, extra })
+    }
+
+    pub(super) fn has_peer_port(&self) -> bool {
+        self.peers.is_some()
     }
 
     /// Takes the peer and client listeners of the next shard.

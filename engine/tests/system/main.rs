@@ -6,6 +6,7 @@ mod catch_up;
 mod cluster;
 mod embedding;
 mod fairness;
+mod growth;
 mod host_resources;
 mod isolated;
 mod log_sync;

@@ -1,5 +1,5 @@
 //! The thread that polls peers and stores the [`IdentityState`]. It sleeps once the UUID is known,
-//! unless a peer without one needs to be called back.
+//! unless a peer is lost or must be looked up at its address.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use raft_core::NodeId;
 
 use super::ClusterIdentity;
+use super::error::HandshakeError;
 use super::handshake::Inquiry;
 use super::state::{IDENTITY_FILE, IdentityState};
 use super::verifier::Verifier;
@@ -41,12 +42,14 @@ struct Worker {
     remedy: &'static str,
     store_at: Duration,
     warn_at: Duration,
+    /// The node is known to be a copy, and has logged that.
+    is_copy: bool,
 }
 
 impl Agent {
     /// Starts driving `identity`, whose members must be set. `addresses` returns where to find a
-    /// peer, and `store` makes a state durable; both may block. `remedy` ends the warning of a
-    /// founder that waits for the others.
+    /// peer or this node, and `store` makes a state durable; both may block. `remedy` ends the
+    /// warning of a founder that waits for the others.
     ///
     /// # Errors
     /// Fails if the thread cannot be started.
@@ -65,6 +68,7 @@ impl Agent {
             remedy,
             store_at: Duration::ZERO,
             warn_at: WARNING_DELAYS.0,
+            is_copy: false,
         };
         let is_stopping = Arc::new(AtomicBool::new(false));
         let (name, stop) =
@@ -95,6 +99,10 @@ impl Worker {
             let next = verifier.advance(now).filter(|_| now >= self.store_at);
             let polls = if next.is_none() { verifier.take_polls(now) } else { Vec::new() };
             if next.is_none() && polls.is_empty() {
+                let was_copy = std::mem::replace(&mut self.is_copy, verifier.is_copy());
+                if self.is_copy && !was_copy {
+                    tracing::error!("refusing all peers: {}", HandshakeError::Copy);
+                }
                 if now >= self.warn_at {
                     self.warn(&verifier, now);
                 }
@@ -156,7 +164,25 @@ impl Worker {
                  groups, replicas and cores, and restart them"
             );
         }
-        if nodes.is_empty() {
+        let unlisted = numbers(verifier.unlisted_members());
+        if !unlisted.is_empty() {
+            tracing::warn!(
+                nodes = ?unlisted,
+                "not founding a cluster: the data directory is new, but these nodes of a running \
+                 cluster remember this one. To join them, add them to the configured nodes, set \
+                 `join` and restart. To found a new cluster, stop them and restart this node"
+            );
+        }
+        let restored = numbers(verifier.restored_otherwise());
+        if !restored.is_empty() {
+            tracing::warn!(
+                nodes = ?restored,
+                "cannot share a cluster with these nodes: they and this one were not restored from \
+                 the same backup. Stop all members, move their data directories aside, and restore \
+                 the same file with the same flags on each"
+            );
+        }
+        if nodes.is_empty() || self.is_copy {
             return;
         }
         match verifier.state().is_new() {

@@ -23,6 +23,10 @@ const HAS_ACCEPTED: u64 = 1 << 2;
 const HAS_ACCEPTED_GROUPS: u64 = 1 << 3;
 const DECIDED: u64 = 1 << 4;
 const MAY_HAVE_VOTED: u64 = 1 << 5;
+/// Negated, because release 0.1.3 does not check its own address and must be able to move.
+const HAS_NOT_MOVED: u64 = 1 << 6;
+const LACKS_PEER_PORT: u64 = 1 << 7;
+const RESTORED: u64 = 1 << 8;
 
 /// The sender's answer to the receiver's credentials.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,6 +36,10 @@ pub(super) enum Verdict {
     Pending,
     Accepted,
     Refused,
+    /// Refused, because another run has answered at the receiver's address.
+    Copy,
+    /// Refused, because neither of the two has found the receiver at its address.
+    NotAtAddress,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +49,9 @@ pub(super) struct Credentials {
     pub(super) incarnation: u64,
     pub(super) is_new: bool,
     pub(super) may_have_voted: bool,
+    /// The sender has found itself at its configured address, and knows of no other run.
+    pub(super) may_have_moved: bool,
+    pub(super) lacks_peer_port: bool,
     /// The receiver's latest incarnation that the sender has recorded; zero if none.
     pub(super) seen: u64,
     /// What the sender makes of the receiver's `seen`.
@@ -51,6 +62,8 @@ pub(super) struct Credentials {
     pub(super) key_groups: u32,
     /// The digest of the configuration from which the sender has created its groups.
     pub(super) groups: Option<u64>,
+    /// The last log index of the backup that the sender's directory was restored from.
+    pub(super) restored_at: Option<u64>,
     pub(super) vote: Vote,
     /// The runs of earlier releases that the sender has accepted as peers.
     pub(super) vouched: Vec<(NodeId, u64)>,
@@ -59,6 +72,11 @@ pub(super) struct Credentials {
 impl Credentials {
     pub(super) fn uuid(&self) -> Option<u128> {
         self.vote.decision().map(|founding| founding.uuid)
+    }
+
+    /// Whether the sender belongs to a running cluster, and has met the receiver's node before.
+    pub(super) fn remembers(&self) -> bool {
+        !self.is_new && self.seen > 0
     }
 
     /// Appends the record to `out`. `PROTOCOL.md` has the layout.
@@ -77,7 +95,10 @@ impl Credentials {
             | flag(accepted.is_some(), HAS_ACCEPTED)
             | flag(accepted_groups.is_some(), HAS_ACCEPTED_GROUPS)
             | flag(is_decided, DECIDED)
-            | flag(self.may_have_voted, MAY_HAVE_VOTED);
+            | flag(self.may_have_voted, MAY_HAVE_VOTED)
+            | flag(!self.may_have_moved, HAS_NOT_MOVED)
+            | flag(self.lacks_peer_port, LACKS_PEER_PORT)
+            | flag(self.restored_at.is_some(), RESTORED);
         let words = [
             [self.node.0, self.incarnation, flags, self.seen],
             [self.status as u64, self.verdict as u64, self.members, self.key_groups.into()],
@@ -91,6 +112,7 @@ impl Credentials {
             body.put_u64_le(node.0);
             body.put_u64_le(*incarnation);
         }
+        self.restored_at.into_iter().for_each(|index| body.put_u64_le(index));
         body.resize(body.len().max(body_bytes_min), 0);
         out.put_slice(&MAGIC);
         out.put_u32_le(body.len() as u32);
@@ -133,6 +155,8 @@ impl Credentials {
         let verdict = match word()? {
             0 => Verdict::Pending,
             1 => Verdict::Accepted,
+            3 => Verdict::Copy,
+            4 => Verdict::NotAtAddress,
             _ => Verdict::Refused,
         };
         let (members, key_groups) = (word()?, u32::try_from(word()?).ok()?);
@@ -146,17 +170,21 @@ impl Credentials {
         let vote = Vote { promised, accepted, is_decided: is_set(DECIDED) && accepted.is_some() };
         let vouched = (0..word()?).map(|_| Some((NodeId(word()?), word()?)));
         let (vouched, is_new) = (vouched.collect::<Option<_>>()?, is_set(NEW));
+        let restored_at = if is_set(RESTORED) { Some(word()?) } else { None };
         Some(Self {
             node,
             incarnation,
             is_new,
             may_have_voted: is_set(MAY_HAVE_VOTED),
+            may_have_moved: !is_set(HAS_NOT_MOVED),
+            lacks_peer_port: is_set(LACKS_PEER_PORT),
             seen,
             status,
             verdict,
             members,
             key_groups,
             groups,
+            restored_at,
             vote,
             vouched,
         })
@@ -177,12 +205,15 @@ mod tests {
             incarnation: 10,
             is_new: true,
             may_have_voted: true,
+            may_have_moved: true,
+            lacks_peer_port: false,
             seen: 20,
             status: RunStatus::Missing,
             verdict: Verdict::Accepted,
             members: 3,
             key_groups: 6,
             groups: Some(9),
+            restored_at: None,
             vote: Vote { promised, accepted, is_decided: false },
             vouched: vec![(NodeId(2), 30)],
         };
@@ -192,6 +223,18 @@ mod tests {
         assert_eq!(&bytes[..12], b"FLRCREDS\x98\0\0\0");
         assert_eq!(&bytes[16..], words.map(u64::to_le_bytes).as_flattened());
         let take = |bytes: &[u8]| Credentials::take(&mut bytes.into());
+        assert_eq!(take(&bytes), Ok(Some(credentials.clone())));
+        let credentials = Credentials {
+            may_have_moved: false,
+            lacks_peer_port: true,
+            verdict: Verdict::NotAtAddress,
+            restored_at: Some(77),
+            ..credentials
+        };
+        bytes.clear();
+        credentials.encode_padded(0, &mut bytes);
+        let words = [1, 10, 495, 20, 3, 4, 3, 6, 9, 5, 2, 4, 3, 8, 7, 9, 1, 2, 30, 77];
+        assert_eq!(&bytes[16..], words.map(u64::to_le_bytes).as_flattened());
         assert_eq!(take(&bytes), Ok(Some(credentials)));
         for bit in 0..8 * bytes.len() {
             let mut corrupt = bytes.clone();

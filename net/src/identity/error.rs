@@ -15,7 +15,7 @@ pub enum HandshakeError {
         "cluster UUID mismatch: the peer belongs to another cluster of the same name, with UUID \
          {theirs:032x}, and this node to {ours:032x}; check the peer addresses and the data \
          directories. If the nodes do belong together, as can happen after a downgrade, stop the \
-         one whose UUID differs from that of most nodes, and delete its file {IDENTITY_FILE}"
+         one whose UUID differs from that of most nodes, and rename its file {IDENTITY_FILE}"
     )]
     OtherCluster {
         /// The peer's value.
@@ -26,8 +26,8 @@ pub enum HandshakeError {
     /// Each node remembers a run of the other that the other does not know.
     #[error(
         "the peer belongs to another cluster of the same name, or to a copy of this one: each node \
-         has met a run of the other that the other does not know. Check the peer addresses. If \
-         they are right and one data directory is an old copy, empty it"
+         has met a run of the other that the other does not know. Check the peer addresses. Keep \
+         both data directories, because each may hold writes that the other lacks"
     )]
     Diverged,
     /// The peer reports a rollback, although that node has accepted this run before.
@@ -41,20 +41,46 @@ pub enum HandshakeError {
     #[error(
         "the peer may belong to another cluster of the same name: it has met a run of this node \
          that the data directory does not list, and one of the two has no cluster UUID yet. Check \
-         the peer addresses. If they are right, upgrade the peer, or empty this node's data \
-         directory if it is an old copy"
+         the peer addresses. If they are right, upgrade the peer. If this node's data directory \
+         is an old copy, move it aside and keep it until the node has been rebuilt"
     )]
     Unverified,
+    /// Another run of the peer's node has answered at its address.
+    #[error(
+        "the peer is a copy: another process of its node answers at that node's address. Stop the \
+         copy, or give it a configuration that does not name this cluster's addresses"
+    )]
+    PeerIsCopy,
+    /// Neither this node nor the peer has found the peer at its address.
+    #[error(
+        "the peer is not at its node's address, nor at the one in its own configuration, so it may \
+         be a copy. If it has moved, correct its own peer address or its host name"
+    )]
+    PeerNotAtAddress,
+    /// Another run of this node has answered at its address.
+    #[error(
+        "this process is a copy: another process of this node answers at its peer address. To move \
+         the node, stop the other process and restart this one. To clone the cluster, restore a \
+         backup into a new one"
+    )]
+    Copy,
+    /// Neither the peer nor this node has found this node at its address.
+    #[error(
+        "the peer does not find this process at this node's address, and cannot rule out that it \
+         is a copy. If the node has moved, correct its own peer address or its host name, and \
+         restart it"
+    )]
+    NotAtAddress,
     /// The peer has refused this node.
     #[error("the peer doubts that this node belongs to its cluster; its log has the cause")]
     RefusedByPeer,
     /// One of the nodes does not know yet whether the other belongs to its cluster.
-    #[error("the nodes have not agreed on the cluster UUID yet")]
+    #[error("the nodes have not verified each other yet")]
     Pending,
 }
 
 impl HandshakeError {
-    /// Returns whether this is a normal part of a first start, and not worth a warning.
+    /// Returns whether this is a normal part of a start, and not worth a warning.
     #[must_use]
     pub fn is_pending(&self) -> bool {
         *self == Self::Pending

@@ -30,14 +30,17 @@ const UNVERIFIED_BYTES_MAX: usize = 64 << 20;
 
 impl ClusterIdentity {
     /// Takes the last credentials of an exchange, and returns the verdict of both sides.
-    fn conclude(&self, theirs: &Credentials) -> Result<(), HandshakeError> {
-        match (self.update(|verifier| verifier.conclude(theirs)), theirs.verdict) {
-            (Ok(()), Verdict::Accepted) => Ok(()),
-            (Ok(()) | Err(HandshakeError::Pending), Verdict::Refused) => {
-                Err(HandshakeError::RefusedByPeer)
-            }
-            (Ok(()), Verdict::Pending) => Err(HandshakeError::Pending),
-            (Err(error), _) => Err(error),
+    fn conclude(&self, theirs: &Credentials, direction: Direction) -> Result<(), HandshakeError> {
+        let own = self.update(|verifier| verifier.conclude(theirs, direction));
+        if own.is_err_and(|error| !error.is_pending()) {
+            return own;
+        }
+        match theirs.verdict {
+            Verdict::Accepted => own,
+            Verdict::Pending => Err(HandshakeError::Pending),
+            Verdict::Refused => Err(HandshakeError::RefusedByPeer),
+            Verdict::Copy => Err(HandshakeError::Copy),
+            Verdict::NotAtAddress => Err(HandshakeError::NotAtAddress),
         }
     }
 
@@ -45,7 +48,7 @@ impl ClusterIdentity {
     fn answer(&self, theirs: &Credentials, direction: Direction, out: &mut Vec<u8>) {
         self.update(|verifier| {
             verifier.observe(theirs, direction);
-            verifier.credentials(theirs.node, Some(theirs)).encode(out);
+            verifier.credentials(theirs.node, Some(theirs), direction).encode(out);
         });
     }
 }
@@ -142,11 +145,8 @@ impl Dialer {
         while Credentials::may_start(input) {
             let Some(theirs) = take_from(self.peer, input)? else { return Ok(None) };
             if self.theirs.is_some() {
-                return Err(self
-                    .identity
-                    .conclude(&theirs)
-                    .err()
-                    .unwrap_or(HandshakeError::Pending));
+                self.identity.conclude(&theirs, Direction::Outbound)?;
+                return Err(HandshakeError::Pending);
             }
             self.identity.answer(&theirs, Direction::Outbound, out);
             self.theirs = Some(Box::new(theirs));
@@ -156,7 +156,8 @@ impl Dialer {
         };
         match self.theirs.take() {
             Some(theirs) if theirs.incarnation == hello.incarnation => {
-                self.identity.conclude(&Credentials { verdict: Verdict::Accepted, ..*theirs })?;
+                let theirs = Credentials { verdict: Verdict::Accepted, ..*theirs };
+                self.identity.conclude(&theirs, Direction::Outbound)?;
                 Ok(Some(hello))
             }
             None if hello.features & FEATURE_IDENTITY == 0 => {
@@ -226,7 +227,7 @@ impl Acceptor {
             return self.report.as_mut().map_or(Ok(true), |check| check.is_done(identity, input));
         }
         if is_first_call {
-            identity.lock().credentials(hello.node, None).encode(out);
+            identity.lock().credentials(hello.node, None, Direction::Inbound).encode(out);
         }
         let Some(theirs) = take_from(hello.node, input)? else { return Ok(false) };
         if theirs.incarnation != hello.incarnation || !input.is_empty() {
@@ -234,7 +235,7 @@ impl Acceptor {
         }
         let mut reply = Vec::new();
         identity.answer(&theirs, Direction::Inbound, &mut reply);
-        let verdict = identity.conclude(&theirs);
+        let verdict = identity.conclude(&theirs, Direction::Inbound);
         if is_inquiry || verdict.is_err() {
             out.append(&mut reply);
         }
@@ -316,7 +317,7 @@ impl Inquiry {
                         .encode(out)
                 }
                 // A poll only gathers evidence, so its verdict does not matter.
-                (Some(identity), Some(_)) => drop(identity.conclude(&theirs)),
+                (Some(identity), Some(_)) => drop(identity.conclude(&theirs, Direction::Outbound)),
                 (None, Some(_)) => {}
             }
             self.theirs = Some(theirs);

@@ -2,13 +2,15 @@
 //!
 //! The founders of a cluster agree on a random *cluster UUID*, and so do the nodes of an upgraded
 //! one. Each node stores it, and sends it with its *credentials* before a peer connection opens.
-//! A peer without a UUID must show in another way that it belongs to the cluster.
+//! A peer without a UUID must show in another way that it belongs to the cluster. A new run of a
+//! peer must also be found at its address, because a copy of a node has the same UUID.
 //!
 //! - `agreement`: single-decree Paxos, which chooses the UUID.
 //! - `state` and `credentials`: the stored and the transmitted form.
 //! - `verifier`: decides which peers belong to the cluster, and what to store next.
 //! - `handshake`: the exchange of credentials, on connections and in inquiries.
-//! - `address`, `survey` and `agent`: the I/O before and after the start. The others are pure.
+//! - `address`, `survey` and `unlisted`: the I/O before the start.
+//! - `agent`: the I/O after it. The other modules are pure.
 //!
 //! `engine/docs/PROTOCOLS.md` has the rules, and `PROTOCOL.md` the wire format.
 
@@ -20,6 +22,7 @@ mod error;
 mod handshake;
 mod state;
 mod survey;
+mod unlisted;
 mod verifier;
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -34,6 +37,7 @@ pub use self::error::HandshakeError;
 pub use self::handshake::{Acceptor, Dialer, Inquiry};
 pub use self::state::{IDENTITY_FILE, IdentityState, groups_digest};
 pub use self::survey::Survey;
+pub use self::unlisted::await_member;
 pub use self::verifier::Settings;
 use self::verifier::Verifier;
 use crate::session::Hello;
@@ -120,6 +124,11 @@ impl ClusterIdentity {
     /// Sets the current members. A majority of them chooses the UUID of an upgraded cluster.
     pub fn set_members(&self, members: impl IntoIterator<Item = NodeId>) {
         self.update(|verifier| verifier.set_members(members.into_iter().collect()));
+    }
+
+    /// Reports that a peer has connected, or that its connection has closed.
+    pub fn set_connected(&self, node: NodeId, is_connected: bool) {
+        self.update(|verifier| verifier.set_connected(node, is_connected));
     }
 
     /// Returns the next state, if it differs. Make it durable, and then call [`Self::stored`].

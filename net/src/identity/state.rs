@@ -40,6 +40,8 @@ pub struct IdentityState {
     /// The node may have voted on a disk that is lost, so it counts only if all members vote.
     pub(super) may_have_voted: bool,
     pub(super) groups: Option<u64>,
+    /// The last log index of the backup that the directory was restored from.
+    pub(super) restored_at: Option<u64>,
     pub(super) vote: Vote,
 }
 
@@ -49,6 +51,21 @@ impl IdentityState {
     #[must_use]
     pub fn empty(groups: Option<u64>) -> Self {
         Self { is_new: true, groups, ..Self::default() }
+    }
+
+    /// Returns the state of a directory that was just restored from a backup, which ends at the log
+    /// index `restored_at`. `digest` identifies the backup and the members.
+    ///
+    /// The node founds a cluster only with nodes that have the same state, and joins no other.
+    #[must_use]
+    pub fn restored(digest: u64, restored_at: u64) -> Self {
+        Self { restored_at: Some(restored_at), ..Self::empty(Some(digest)) }
+    }
+
+    /// Returns whether the directory was [restored](Self::restored), and is still new.
+    #[must_use]
+    pub fn is_restored(&self) -> bool {
+        self.is_new && self.restored_at.is_some()
     }
 
     /// Reads the state of a data directory whose last run was `previous`.
@@ -131,7 +148,7 @@ impl IdentityState {
     /// Returns the stored form: one fact per line, then a checksum.
     #[must_use]
     pub fn encode(&self) -> String {
-        let Self { incarnation, is_new, joins, may_have_voted, groups, vote } = self;
+        let Self { incarnation, is_new, joins, may_have_voted, groups, restored_at, vote } = self;
         let mut text = format!("incarnation {incarnation}\nnew {is_new}\njoins {joins}\n");
         // Writing to a string cannot fail.
         if *may_have_voted {
@@ -139,6 +156,9 @@ impl IdentityState {
         }
         if let Some(groups) = groups {
             let _ = writeln!(text, "groups {groups:016x}");
+        }
+        if let Some(index) = restored_at {
+            let _ = writeln!(text, "restored {index}");
         }
         if !vote.is_decided {
             let _ = writeln!(text, "promised {} {}", vote.promised.round, vote.promised.proposer);
@@ -169,6 +189,7 @@ impl IdentityState {
                 ["joins", value] => state.joins = value.parse().ok()?,
                 ["may-have-voted"] => state.may_have_voted = true,
                 ["groups", value] => state.groups = Some(u64::from_str_radix(value, 16).ok()?),
+                ["restored", index] => state.restored_at = Some(index.parse().ok()?),
                 ["promised", round, node] => state.vote.promised = parse_ballot(round, node)?,
                 ["accepted", round, node, uuid, groups] => {
                     let accepted = (parse_ballot(round, node)?, parse_founding(uuid, groups)?);
@@ -210,8 +231,11 @@ mod tests {
              accepted 2 3 00000000000000000000000000c0ffee -\ncrc32c 7062d170\n",
             "incarnation 10\nnew false\njoins false\ngroups 00000000000000ab\n\
              uuid 00000000000000000000000000c0ffee 00000000000000ab\ncrc32c b2e99baf\n",
+            "incarnation 10\nnew true\njoins false\ngroups 00000000000000ab\nrestored 77\n\
+             promised 0 0\ncrc32c 95ad90bb\n",
         ];
-        for (state, text) in [open, decided].into_iter().zip(texts) {
+        let restored = IdentityState::restored(0xAB, 77).in_run(10);
+        for (state, text) in [open, decided, restored].into_iter().zip(texts) {
             assert_eq!(state.encode(), text);
             assert_eq!(IdentityState::decode(text.as_bytes()), Some(state));
             for bit in 0..8 * text.len() {

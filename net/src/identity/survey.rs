@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use raft_core::NodeId;
 
+use super::credentials::Credentials;
 use super::handshake::{Inquiry, Reply};
 use super::state::IdentityState;
 use super::verifier::find_cluster;
@@ -18,6 +19,8 @@ pub struct Survey {
     /// The number of configured nodes, including this one.
     listed: usize,
     replies: Vec<Reply>,
+    /// The replies of members of a running cluster that the configuration does not list.
+    unlisted: Vec<Reply>,
 }
 
 impl Reply {
@@ -52,12 +55,21 @@ impl Survey {
         let mut replies = ask_all(peers, ask, |reply: &Reply| !is_new || reply.uuid().is_none());
         replies.sort_by_key(|reply| (reply.hello.node, reply.uuid()));
         replies.dedup_by_key(|reply| (reply.hello.node, reply.uuid()));
-        Self { node, listed, replies }
+        Self { node, listed, replies, unlisted: Vec::new() }
+    }
+
+    /// Adds a survey of nodes that the configuration does not list, and returns those that belong
+    /// to a running cluster and remember this node. If the listed nodes show no cluster, a new node
+    /// joins theirs.
+    pub fn add_unlisted(&mut self, other: Self) -> Vec<NodeId> {
+        let remembers = |it: &Reply| it.credentials.as_ref().is_some_and(Credentials::remembers);
+        self.unlisted = other.replies.into_iter().filter(remembers).collect();
+        self.unlisted.iter().map(|reply| reply.hello.node).collect()
     }
 
     #[cfg(test)]
     pub(super) fn of(node: NodeId, listed: usize, replies: Vec<Reply>) -> Self {
-        Self { node, listed, replies }
+        Self { node, listed, replies, unlisted: Vec::new() }
     }
 
     /// Returns the replies of the members of a running cluster, if there is one.
@@ -97,7 +109,7 @@ impl Survey {
     #[must_use]
     pub fn apply(&self, state: IdentityState, key_groups: u32) -> IdentityState {
         let members = self.running_cluster();
-        if !state.is_new() || members.is_empty() {
+        if !state.is_new() || state.is_restored() || members.len() + self.unlisted.len() == 0 {
             return state;
         }
         let credentials = || members.iter().filter_map(|reply| reply.credentials.as_ref());
@@ -128,7 +140,7 @@ impl Survey {
 
     fn merge(&self, is_wanted: impl Fn(&Reply) -> bool) -> NodeVersions {
         let mut all = NodeVersions::default();
-        for reply in self.replies.iter().filter(|reply| is_wanted(reply)) {
+        for reply in self.replies.iter().chain(&self.unlisted).filter(|reply| is_wanted(reply)) {
             all.merge(&reply.versions, |_| false);
         }
         all

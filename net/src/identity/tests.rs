@@ -1,5 +1,7 @@
 //! Tests of whole exchanges between nodes in memory.
 
+mod addresses;
+
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
@@ -53,20 +55,23 @@ fn hello(node: u64, incarnation: u64, features: u32) -> Hello {
 
 impl Node {
     /// Starts the run `incarnation`, which is also the UUID that it proposes.
-    fn start(
-        node: u64,
-        members: u64,
-        incarnation: u64,
+    fn start(node: u64, members: u64, incarnation: u64, state: IdentityState, runs: Runs) -> Self {
+        Self::start_with((node, members, incarnation), state, runs, false)
+    }
+
+    fn start_with(
+        (node, members, incarnation): (u64, u64, u64),
         state: IdentityState,
         mut runs: Runs,
+        checks_addresses: bool,
     ) -> Self {
         runs.own.push(incarnation);
         let (hello, runs) =
             (hello(node, incarnation, FEATURE_IDENTITY), Arc::new(Mutex::new(runs)));
         let members = Vec::from_iter((1..=members).map(NodeId));
         let settings = Settings::new(hello, incarnation.into(), members.clone());
-        let identity =
-            ClusterIdentity::new(settings.has_initial_replicas(true), state, runs.clone());
+        let settings = settings.has_initial_replicas(true).checks_addresses(checks_addresses);
+        let identity = ClusterIdentity::new(settings, state, runs.clone());
         identity.set_members(members);
         Self { hello, runs, identity }
     }

@@ -23,8 +23,8 @@ fn a_flipped_bit_in_the_newest_segment_is_found_and_named() {
     assert_eq!((damage.offset, damage.batch_seq), (5 * BLOCK + 64, 5));
     let text = "segment 0000000000000001.seg is corrupt at offset 20544 (group 7 index 5): \
                 acknowledged data may be lost; remove this node from the cluster (`flaredb admin \
-                node replace`, or `node drain` and `node remove`) and only then restart it with \
-                an empty data directory and --join";
+                node replace`, or `node drain` and `node remove`) and only then move its data \
+                directory aside and restart it with --join";
     assert_eq!(error.to_string(), text);
     flip(file, 5 * BLOCK + 64 + 40 + 1000);
     check(&open(dir.path()).0.wal().reader(), 7, &[1; 10], 2000);

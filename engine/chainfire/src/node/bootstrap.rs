@@ -3,14 +3,15 @@
 use std::io::{self, BufReader, Read};
 use std::path::PathBuf;
 
+use net::identity::{IdentityState, groups_digest};
 use raft_core::{ConfState, Index, SnapshotMeta};
 use wal::snapshot::{FileError, FileReader, FileWriter};
 
 use super::config::NodeConfig;
 use super::error::StartError;
-use super::identity;
 use super::snapshots::{SnapshotDir, create_private};
 use super::state_machine::RestoreError;
+use super::{cluster, identity};
 
 /// [`bootstrap_from_snapshot`] failed.
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +41,8 @@ impl From<io::Error> for BootstrapError {
 ///
 /// Call it with the same snapshot for every member of the new group, before their first start. The
 /// members in `config` become the voters. `rewrite` may edit each chunk, to remove state specific
-/// to the old group such as member addresses.
+/// to the old group such as member addresses. The node forms a group only with members that have
+/// the same snapshot, or that are empty and join later.
 ///
 /// Use a new [`NodeConfig::cluster_id`]. Until the new group has its UUID, that is all that keeps
 /// out nodes of the old group that have the same addresses.
@@ -57,7 +59,14 @@ pub fn bootstrap_from_snapshot(
         return Err(BootstrapError::InUse(config.data.clone()));
     }
     let identity = identity::open(&config.data, config.cluster_id, config.node, 0)?;
-    let index = copy(config, snapshot, rewrite).inspect_err(|_| {
+    let restore = || {
+        let (index, checksum) = copy(config, snapshot, rewrite)?;
+        let group = (config.group, config.members.keys().copied().collect());
+        let state = IdentityState::restored(groups_digest(checksum, [group]), index.0);
+        cluster::store(&config.data, &state.in_run(identity.incarnation))?;
+        Ok(index)
+    };
+    let index = restore().inspect_err(|_: &BootstrapError| {
         // If cleanup fails, the next attempt reports the directory as in use.
         let _ = std::fs::remove_dir_all(config.data.join("snapshots"));
     })?;
@@ -76,11 +85,12 @@ pub fn found(
     bootstrap_from_snapshot(config, snapshot, rewrite)
 }
 
+/// Returns the last index, and a checksum of the original chunks.
 fn copy(
     config: &NodeConfig,
     snapshot: impl Read,
     mut rewrite: impl FnMut(&mut Vec<u8>) -> Result<(), RestoreError>,
-) -> Result<Index, BootstrapError> {
+) -> Result<(Index, u32), BootstrapError> {
     let mut old = FileReader::new(BufReader::with_capacity(1 << 20, snapshot))?;
     let last = old.meta().last;
     let meta = SnapshotMeta { last, conf: ConfState::of_voters(config.members.keys().copied()) };
@@ -91,12 +101,13 @@ fn copy(
     let temp_path = dir.temp_path("founding");
     let mut new =
         FileWriter::new(io::BufWriter::new(create_private(&temp_path)?), config.group, &meta)?;
-    let mut chunk = Vec::new();
+    let (mut chunk, mut checksum) = (Vec::new(), 0);
     while old.next(&mut chunk)? {
+        checksum = flaredb_checksum::crc32c_append(checksum, &chunk);
         rewrite(&mut chunk)?;
         new.piece(&chunk)?;
     }
     let file = new.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?;
     dir.commit(&temp_path, &file, last)?;
-    Ok(last.index)
+    Ok((last.index, checksum))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::ToSocketAddrs;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use net::Hello;
 use net::identity::{
     Agent, ClusterIdentity, History, IDENTITY_FILE, IdentityState, RunStatus, Settings, Survey,
-    groups_digest,
+    await_member, groups_digest,
 };
 use raft_core::NodeId;
 
@@ -63,9 +63,10 @@ pub(super) fn uuid_of(data: &Path) -> Option<u128> {
 }
 
 /// Reads the state of the data directory, whose last run was `previous`, and asks the members about
-/// their cluster. Blocks for up to about two seconds.
+/// their cluster. A sole member listens at `listen` instead. Blocks for up to about two seconds.
 pub(super) fn survey(
     config: &NodeConfig,
+    listen: SocketAddr,
     previous: Option<u64>,
 ) -> Result<(IdentityState, Survey), StartError> {
     let stored = previous.map(|previous| IdentityState::load(&config.data, previous)).transpose();
@@ -73,10 +74,19 @@ pub(super) fn survey(
     let group = (config.group, config.members.keys().copied().collect());
     let groups = (!config.join).then(|| groups_digest(0, [group]));
     // A new directory has an empty log, so the configuration still names its voters.
-    let is_current =
-        |state: &IdentityState| !state.is_new() || state.joins() || state.groups() == groups;
-    let state = stored.filter(is_current).unwrap_or(IdentityState::empty(groups));
-    let state = if config.members.len() == 1 && !config.join { state.with_data() } else { state };
+    let is_current = |state: &IdentityState| {
+        !state.is_new() || state.joins() || state.is_restored() || state.groups() == groups
+    };
+    let mut state = stored.filter(is_current).unwrap_or(IdentityState::empty(groups));
+    if state.is_new() && config.members.len() == 1 && !config.join {
+        if await_member((config.cluster_id, config.node), listen, config.tls.as_ref()).is_some() {
+            return Err(StartError::Config(
+                "the data directory is new, but a running cluster remembers this member; list \
+                 that cluster's members and set `join`, or stop them to bootstrap a new cluster",
+            ));
+        }
+        state = state.with_data();
+    }
     let peers = config.members.iter().map(|(member, address)| (*member, *address));
     let survey =
         Survey::take((config.cluster_id, config.node), peers, config.tls.as_ref(), state.is_new());
@@ -87,15 +97,18 @@ pub(super) fn survey(
 pub(super) struct Cluster {
     identity: ClusterIdentity,
     shared: Arc<Shared>,
+    voters: Vec<NodeId>,
     _agent: Option<Agent>,
 }
 
 impl Cluster {
-    /// Stores `state` if it has changed or is new. Call [`Self::set_incarnations`] next.
+    /// Stores `state` if it has changed or is new. `has_name` says whether this member has a host
+    /// name. Call [`Self::set_incarnations`] next.
     pub(super) fn open(
         config: &NodeConfig,
         identity: &Identity,
         state: IdentityState,
+        has_name: bool,
     ) -> io::Result<Self> {
         if state.is_new() || IdentityState::load(&config.data, 0)? != state {
             store(&config.data, &state.in_run(identity.incarnation))?;
@@ -103,15 +116,26 @@ impl Cluster {
         let shared = Arc::new(Shared::default());
         let founders = config.members.keys().copied().collect();
         let settings = Settings::new(own_hello(identity), identity::random()?, founders);
+        let has_peer_port = config.address().is_ok_and(|address| address.port() != 0);
+        let settings = settings.checks_addresses(true).has_peer_port(has_peer_port || has_name);
         let identity = ClusterIdentity::new(settings, state, shared.clone());
-        Ok(Self { identity, shared, _agent: None })
+        Ok(Self { identity, shared, voters: Vec::new(), _agent: None })
     }
 
-    /// Starts the thread that finds the UUID. Call [`Self::set_members`] first.
-    pub(super) fn start_agent(&mut self, config: &NodeConfig) -> io::Result<()> {
-        let (shared, data) = (Arc::clone(&self.shared), config.data.clone());
+    /// Starts the thread that finds the UUID and polls addresses. `name` is this member's host
+    /// name. Call [`Self::set_members`] first.
+    pub(super) fn start_agent(
+        &mut self,
+        config: &NodeConfig,
+        name: Option<String>,
+    ) -> io::Result<()> {
+        let (shared, data, own) = (Arc::clone(&self.shared), config.data.clone(), config.node);
+        let own_address = name.or_else(|| Some(config.address().ok()?.to_string()));
         let addresses = move |node| {
-            let names = lock(&shared.addresses).get(&node).cloned().unwrap_or_default();
+            let names = match node == own {
+                true => Vec::from_iter(own_address.clone()),
+                false => lock(&shared.addresses).get(&node).cloned().unwrap_or_default(),
+            };
             let resolved = names.iter().filter_map(|name| name.to_socket_addrs().ok()).flatten();
             Vec::from_iter(std::collections::BTreeSet::from_iter(resolved))
         };
@@ -132,18 +156,19 @@ impl Cluster {
 
     /// Sets the voters, which choose the UUID, and the addresses of all peers.
     pub(super) fn set_members(
-        &self,
+        &mut self,
         voters: Vec<NodeId>,
         addresses: BTreeMap<NodeId, Vec<String>>,
     ) {
         *lock(&self.shared.addresses) = addresses;
-        if self.identity.state().uuid().is_none() {
-            self.identity.set_members(voters);
+        if voters != self.voters {
+            self.identity.set_members(voters.iter().copied());
+            self.voters = voters;
         }
     }
 }
 
-fn store(data: &Path, state: &IdentityState) -> io::Result<()> {
+pub(super) fn store(data: &Path, state: &IdentityState) -> io::Result<()> {
     wal::small_file::replace(data, IDENTITY_FILE, state.encode().as_bytes())
 }
 

@@ -172,7 +172,8 @@ pub enum StartError {
     /// No readable snapshot covers the entries purged from the log.
     #[error(
         "the log starts at index {first}, and no readable snapshot in {path} covers the earlier \
-         entries; remove this member and add a new one with an empty data directory"
+         entries; if a majority of the members is healthy, remove this one and add a new one. Keep \
+         this directory until then"
     )]
     NoSnapshot {
         /// The first index in the log, or 0 if unknown.
@@ -183,7 +184,7 @@ pub enum StartError {
     /// The node has run before, but its WAL directory is missing or empty.
     #[error(
         "the WAL in {path} is missing, so acknowledged data may be lost; restore the files, or \
-         restart with an empty data directory to catch up from the other members"
+         if a majority of the members is healthy, move the data directory aside and restart"
     )]
     MissingWal {
         /// The WAL directory.

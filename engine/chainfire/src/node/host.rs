@@ -175,12 +175,13 @@ impl<M: StateMachine> Host<M> {
             let own = (config.cluster_id, config.node);
             address_file.check_former(own, previous, config.tls.as_ref()).map_err(failed)?;
         }
-        let (state, survey) = cluster::survey(&config, previous)?;
+        let (state, survey) = cluster::survey(&config, address, previous)?;
         let listener = super::listen(address).await?;
         let mut incarnations = Incarnations::read(&config.data);
         let latest = survey.latest_incarnation().max(incarnations.latest());
         let mut identity = identity::open(&config.data, config.cluster_id, config.node, latest)?;
-        let cluster = Cluster::open(&config, &identity, state).map_err(failed)?;
+        let name = options.host_names.get(&config.node).cloned();
+        let cluster = Cluster::open(&config, &identity, state, name.is_some()).map_err(failed)?;
         let reported = survey.versions(&state, previous);
         let versions = versions::resume(&config.data, &identity, previous, &reported);
         let Recovered { mut log, snapshot_dir, newest, core, machine } =
@@ -268,7 +269,7 @@ impl<M: StateMachine> Host<M> {
             is_removed: false,
         };
         host.refresh_addresses();
-        host.cluster.start_agent(&host.config).map_err(StartError::Thread)?;
+        host.cluster.start_agent(&host.config, name).map_err(StartError::Thread)?;
         Ok((host, watched, watched_health))
     }
 

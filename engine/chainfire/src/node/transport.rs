@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use net::flow::{Class, FEATURE_FLOW_CONTROL, Scheduler};
 use net::health::{FEATURE_HEALTH, Monitor, Segments};
-use net::identity::{ClusterIdentity, FEATURE_IDENTITY};
+use net::identity::{ClusterIdentity, FEATURE_IDENTITY, HandshakeError};
 use net::relay::PathFinder;
 use net::{
     Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, FEATURE_VERSIONS, HANDSHAKE_TIMEOUT, Hello,
@@ -303,6 +303,10 @@ async fn dial(shared: Rc<Shared>, conn: Rc<PeerConnection>) {
                     run_connection(&shared, &conn, stream, rest).await;
                 }
                 Err(error) => {
+                    let cause = error.get_ref().and_then(|it| it.downcast_ref::<HandshakeError>());
+                    if cause.is_some_and(HandshakeError::is_pending) {
+                        backoff.shorten();
+                    }
                     tracing::debug!(peer = %conn.peer, %address, %error, "failed to dial peer");
                 }
             }
@@ -361,6 +365,7 @@ async fn run_connection(
     conn.wake.notify_one();
     conn.reset(&shared.inbound).await;
     conn.up.set(true);
+    shared.cluster.set_connected(conn.peer, true);
     conn.segments.set(None);
     let (reports, is_relayed) = (conn.features.get() & FEATURE_HEALTH != 0, conn.is_relayed.get());
     shared.monitor.borrow_mut().connected((conn.peer, 0), reports, is_relayed);
@@ -369,6 +374,7 @@ async fn run_connection(
     let ended = exchange_frames(shared, conn, &mut stream, rest, generation).await;
     if conn.generation.get() == generation {
         conn.up.set(false);
+        shared.cluster.set_connected(conn.peer, false);
         shared.monitor.borrow_mut().disconnected((conn.peer, 0));
         conn.reset(&shared.inbound).await;
     }

@@ -50,6 +50,27 @@ fn a_copy_does_not_start_while_its_original_runs() {
 }
 
 #[test]
+fn copies_whose_configuration_names_the_originals_are_refused() {
+    let mut cluster = Cluster::start(ChainFire, 3, "");
+    let mut copy = Cluster::prepare(ChainFire, 3, "");
+    cluster.put(0, "key", "early");
+    cluster.kill(0);
+    run(Command::new("cp").arg("-a").args([cluster.data(0), copy.data(0)]));
+    cluster.put(1, "key", "ours");
+    let listen = std::mem::replace(&mut copy.peers, cluster.peers.clone());
+    // The first has copied data, and its original is down. The second is empty.
+    for member in 0..2 {
+        copy.settings = format!("listen_peer = '{}'", listen[member]);
+        copy.boot(member);
+    }
+    copy.wait_log(0, "does not find this process at this node's address");
+    cluster.boot(0);
+    (0..2).for_each(|member| copy.wait_log(member, "this process is a copy"));
+    cluster.put(0, "key", "later");
+    (0..3).for_each(|member| cluster.assert_value(member, "key", "later"));
+}
+
+#[test]
 fn new_members_that_outnumber_a_running_cluster_elect_no_leader() {
     let mut cluster = Cluster::prepare(ChainFire, 3, "");
     let (peers, clients) = (cluster.peers.split_off(1), cluster.clients.split_off(1));

@@ -104,6 +104,45 @@ fn a_bumped_revision_cancels_the_watches_of_the_old_cluster() {
     assert_refused(&cluster, &saved.file, &highest, (1, "must be below"));
 }
 
+const NOT_THE_SAME_BACKUP: &str = "were not restored from the same backup";
+
+/// Starts members 1 and 2, and then asserts that the restored member 0 stays out of their cluster.
+fn assert_first_member_stays_out(cluster: &mut Cluster) {
+    (1..3).for_each(|member| cluster.boot(member));
+    cluster.put(1, "other", "new");
+    cluster.boot(0);
+    cluster.wait_log(0, NOT_THE_SAME_BACKUP);
+    let file = std::fs::read_to_string(cluster.data(0).join("CLUSTER")).unwrap();
+    assert!(file.contains("new true") && !file.contains("uuid"), "{file}");
+}
+
+#[test]
+fn a_restored_member_joins_no_cluster_that_lacks_its_backup() {
+    let (saved, mut cluster) = (save(ChainFire), prepare(3, ""));
+    assert_restored(&cluster, 0, &saved.file, "");
+    assert_first_member_stays_out(&mut cluster);
+
+    // The operator follows the advice for one member. The third may then be empty.
+    for member in 1..3 {
+        cluster.kill(member);
+        std::fs::remove_dir_all(cluster.data(member)).unwrap();
+    }
+    cluster.boot(2);
+    cluster.wait_log(2, NOT_THE_SAME_BACKUP);
+    assert_restored(&cluster, 1, &saved.file, "");
+    cluster.boot(1);
+    (0..3).for_each(|member| cluster.assert_value(member, "key", "last"));
+}
+
+#[test]
+fn a_member_that_alone_has_a_bumped_revision_joins_no_cluster() {
+    let (saved, mut cluster) = (save(ChainFire), prepare(3, ""));
+    for (member, flags) in [BUMP, "", ""].into_iter().enumerate() {
+        assert_restored(&cluster, member, &saved.file, flags);
+    }
+    assert_first_member_stays_out(&mut cluster);
+}
+
 fn assert_quota_is_checked(saved: &Saved) {
     let small = || prepare(1, "quota_bytes = 50000");
     assert_refused(&small(), &saved.file, "", (1, "quota_bytes is 50000"));
@@ -127,6 +166,6 @@ fn a_snapshot_of_etcd_is_checked_and_bumped_too() {
     if has_etcd() {
         let saved = save(Etcd);
         assert_quota_is_checked(&saved);
-        assert_revision_is_bumped(&saved, &[BUMP]);
+        assert_revision_is_bumped(&saved, &[BUMP; 2]);
     }
 }

@@ -83,6 +83,14 @@ impl Addresses {
         self.listen
     }
 
+    /// Returns a function that resolves this node's peer address. It makes no guess for a name that
+    /// does not resolve, because the name may be that of another host.
+    pub(super) fn own_resolver(&self) -> impl Fn() -> Vec<SocketAddr> + Send + Sync + use<> {
+        let (own, listen) = (self.own.peer.clone(), self.listen.0);
+        let guess = own.is_wildcard().then_some(self.advertised.peer_addr);
+        move || Vec::from_iter(guess.or_else(|| own.advertised(listen)))
+    }
+
     /// Passes the addresses to the engine, and starts the thread that updates them.
     pub(super) fn start(mut self, client: Client) -> std::io::Result<Periodic> {
         self.update_engine(&client);

@@ -75,6 +75,7 @@ impl Node {
         let mut builder = Engine::builder(engine_config)
             .optional_tls(values.tls_optional)
             .listen_on(listen_peer, listen_client)
+            .own_peer_addrs(addresses.own_resolver())
             .groups_placed_by_shard_count()
             .auto_repair(config.auto_repair)
             .node_messages(server.messenger().clone(), move |from, message| {

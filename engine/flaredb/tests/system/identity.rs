@@ -13,12 +13,12 @@ use crate::support::tools::flaredb;
 /// Enough keys to reach every group.
 const KEYS: usize = 40;
 
-fn write_keys(cluster: &Cluster, value: &str) {
+pub(crate) fn write_keys(cluster: &Cluster, value: &str) {
     let mut client = ClusterClient::new(&cluster.layout.clients[..2]);
     (0..KEYS).for_each(|key| client.set(&format!("key-{key}"), value));
 }
 
-fn assert_keys(cluster: &Cluster, value: &str) {
+pub(crate) fn assert_keys(cluster: &Cluster, value: &str) {
     let mut client = ClusterClient::new(&cluster.layout.clients[..2]);
     for key in 0..KEYS {
         assert_eq!(client.retry(&["GET", &format!("key-{key}")]).text(), value);
@@ -26,7 +26,7 @@ fn assert_keys(cluster: &Cluster, value: &str) {
 }
 
 /// Waits for `text` in a node's log, and fails at once if any running node stops a replica.
-fn wait_for_log(cluster: &mut Cluster, node: usize, text: &str) {
+pub(crate) fn wait_for_log(cluster: &mut Cluster, node: usize, text: &str) {
     wait_for(text, || {
         let log = cluster.process(node).output();
         assert!(!log.contains("old copy or was emptied"), "{log}");
@@ -34,14 +34,17 @@ fn wait_for_log(cluster: &mut Cluster, node: usize, text: &str) {
     });
 }
 
-fn assert_no_replica_stopped(cluster: &mut Cluster, nodes: impl IntoIterator<Item = usize>) {
+pub(crate) fn assert_no_replica_stopped(
+    cluster: &mut Cluster,
+    nodes: impl IntoIterator<Item = usize>,
+) {
     for node in nodes {
         let log = cluster.process(node).output();
         assert!(!log.contains("replica stopped") && !log.contains("All replicas stop"), "{log}");
     }
 }
 
-fn about(cluster: &Cluster, node: usize, field: &str) -> Option<String> {
+pub(crate) fn about(cluster: &Cluster, node: usize, field: &str) -> Option<String> {
     let about = ask(cluster.client(node), &["FLARE.ADMIN", "ME"]).ok()?;
     attribute(about.text(), ' ', field).map(str::to_owned)
 }

@@ -15,6 +15,7 @@ mod client_tls;
 mod clients;
 #[path = "../common/mod.rs"]
 mod common;
+mod copies;
 mod cores;
 mod corruption;
 mod counting;

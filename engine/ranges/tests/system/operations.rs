@@ -151,6 +151,26 @@ fn the_status_of_a_new_cluster_names_the_missing_founder() {
 }
 
 #[test]
+fn a_single_node_grows_and_is_replaced_without_a_test_cluster() {
+    let dir = temp_dir();
+    let addresses = [1, 2, 3].map(|id| (id, test_support::ports::address()));
+    let start = |id: u64| {
+        let listed = addresses[..id as usize].iter().copied();
+        let mut config = Config::new(id, dir.path().join(id.to_string()), listed);
+        (config.cores, config.join) = (1, id > 1);
+        Node::start(config, KeyValue).unwrap()
+    };
+    let first = start(1);
+    fill(&first.client());
+    let second = start(2);
+    first.admin().add_node(2, addresses[1].1).unwrap();
+    let third = start(3);
+    second.admin().replace_node(1, 3, addresses[2].1).unwrap();
+    drop(first);
+    assert_filled(&third.client());
+}
+
+#[test]
 fn nodes_are_added_replaced_drained_and_removed() {
     let dir = temp_dir();
     let mut cluster = start(dir.path(), 1);

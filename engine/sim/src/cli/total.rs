@@ -29,7 +29,7 @@ pub(super) struct Total {
     /// Corrupted shards, emptied directories, rolled-back directories and lost majorities.
     losses: [u64; 4],
     /// Strangers, those at a first start, those during an upgrade, and their connections.
-    strangers: [u64; 4],
+    strangers: [u64; 6],
     /// For each feature, how often it took effect, and in how many runs.
     features: BTreeMap<&'static str, (u64, u64)>,
     runs_with_all_features: u64,
@@ -50,7 +50,8 @@ impl Total {
         self.losses.iter_mut().zip(losses).for_each(|(sum, count)| *sum += count);
         let sim::StrangerCounts { arrived, at_first_start, during_upgrade, connections, .. } =
             ran.strangers;
-        let strangers = [arrived, at_first_start, during_upgrade, connections];
+        let (copies, emptied) = (ran.strangers.copies, ran.strangers.emptied_founders);
+        let strangers = [arrived, at_first_start, during_upgrade, connections, copies, emptied];
         self.strangers.iter_mut().zip(strangers).for_each(|(sum, count)| *sum += count);
         for (feature, count) in ran.features().filter(|(_, count)| *count > 0) {
             let (sum, runs) = self.features.entry(feature).or_default();
@@ -128,10 +129,12 @@ impl fmt::Display for Total {
             write!(f, "lost disks  {corrupted} corrupted, {emptied} emptied, ")?;
             writeln!(f, "{rolled_back} rolled back, {majorities} majorities")?;
         }
-        if self.strangers != [0; 4] {
-            let [arrived, at_first_start, during_upgrade, connections] = self.strangers;
+        if self.strangers != [0; 6] {
+            let [arrived, at_first_start, during_upgrade, connections, copies, emptied] =
+                self.strangers;
             write!(f, "strangers   {arrived} arrived, {at_first_start} at a first start, ")?;
             writeln!(f, "{during_upgrade} during an upgrade, {connections} connections")?;
+            writeln!(f, "copies      {copies} of nodes, {emptied} emptied founders")?;
         }
         for (feature, (count, runs)) in &self.features {
             writeln!(f, "exercised   {count} {feature} in {runs} runs")?;

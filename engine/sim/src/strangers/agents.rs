@@ -1,14 +1,15 @@
 //! The host's part in the cluster identity: the `CLUSTER` file, and the agent with its polls.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use net::identity::{
-    Acceptor, ClusterIdentity, FEATURE_IDENTITY, History, IdentityState, Inquiry, RunStatus,
-    Settings,
+    Acceptor, ClusterIdentity, Dialer, FEATURE_IDENTITY, History, IdentityState, Inquiry,
+    RunStatus, Settings,
 };
-use net::{Hello, NodeVersions};
+use net::{Hello, NodeVersions, Session};
 use raft_core::NodeId;
 
 use super::StrangerPlant;
@@ -54,6 +55,27 @@ impl Process {
         input.extend_from_slice(&reply);
         inquiry.on_bytes(&mut input, &mut request).ok()?.then_some(())
     }
+
+    /// Runs the handshake of a connection from `dialer` likewise. Returns whether this process has
+    /// checked its credentials and accepted it.
+    pub(super) fn accepts(&self, dialer: &Self) -> bool {
+        let Some((own, theirs)) = self.identity.clone().zip(dialer.identity.clone()) else {
+            return false;
+        };
+        let session = Session::dial(dialer.hello, self.hello.node);
+        let mut acceptor = Acceptor::new(own, dialer.hello);
+        let mut dialer = Dialer::new(theirs, session, self.hello.node, &mut Vec::new());
+        let mut request = Vec::new();
+        loop {
+            let (mut input, mut reply) = (BytesMut::from(&request[..]), Vec::new());
+            let step = acceptor.on_bytes(&self.hello, &mut input, &mut reply);
+            request.clear();
+            let is_refused = dialer.on_bytes(&mut reply[..].into(), &mut request).is_err();
+            if step != Ok(false) || is_refused {
+                return step == Ok(true);
+            }
+        }
+    }
 }
 
 /// A node of the simulated cluster.
@@ -61,11 +83,21 @@ pub(super) struct Member {
     is_upgraded: bool,
     /// Its latest run.
     process: Option<Process>,
+    /// The peers that were connected at the last step of its agent.
+    connected: BTreeSet<NodeId>,
 }
 
 impl Member {
     pub(super) fn new(is_upgraded: bool) -> Self {
-        Self { is_upgraded, process: None }
+        Self { is_upgraded, process: None, connected: BTreeSet::new() }
+    }
+
+    pub(super) fn process(&self) -> Option<&Process> {
+        self.process.as_ref()
+    }
+
+    pub(super) fn is_connected(&self, peer: NodeId) -> bool {
+        self.connected.contains(&peer)
     }
 
     pub(super) fn is_upgraded(&self) -> bool {
@@ -131,6 +163,7 @@ impl Cluster {
                 };
                 let settings = Settings::new(hello, strangers.rng.next().into(), nodes.clone())
                     .needs_all_founders(run.is_automatic)
+                    .checks_addresses(strangers.plant != Some(StrangerPlant::AddressNotChecked))
                     // An upgraded cluster makes a founder restart and join unless it has met it.
                     .has_initial_replicas(!strangers.began_earlier);
                 let identity = ClusterIdentity::new(settings, state, history);
@@ -138,6 +171,7 @@ impl Cluster {
                 identity
             });
             member.process = Some(Process { hello, identity, started: self.now });
+            member.connected.clear();
         }
         let Some(process) = &member.process else { return };
         let is_checking = strangers.plant != Some(StrangerPlant::CredentialsNotChecked);
@@ -150,6 +184,26 @@ impl Cluster {
         self.strangers.as_ref()?.members[node].process.clone().filter(|_| is_awake)
     }
 
+    /// Returns the process that answers at the address of `node`.
+    pub(super) fn process_at(&self, node: NodeId) -> Option<Process> {
+        let node = node.0 as usize - 1;
+        let intruder = self.stranger_process(node).or_else(|| self.emptied_process(node));
+        intruder.or_else(|| self.member_process(node))
+    }
+
+    /// Reports the connections that `node` has gained or lost since the last call.
+    fn report_connections(&mut self, node: usize, identity: &ClusterIdentity) {
+        let Some(host) = &self.nodes[node].host else { return };
+        let connected = self.all_nodes().into_iter().filter(|it| host.links.is_up(*it)).collect();
+        let Some(strangers) = &mut self.strangers else { return };
+        let member = &mut strangers.members[node];
+        let former = std::mem::replace(&mut member.connected, connected);
+        member.connected.difference(&former).for_each(|it| identity.set_connected(*it, true));
+        if strangers.plant != Some(StrangerPlant::LostPeerNotPolled) {
+            former.difference(&member.connected).for_each(|it| identity.set_connected(*it, false));
+        }
+    }
+
     /// Runs one step of each node's agent.
     pub(super) fn run_agents(&mut self) {
         for node in 0..self.plan.nodes {
@@ -157,6 +211,7 @@ impl Cluster {
             let (Some(identity), now) = (&process.identity, process.uptime(self.now)) else {
                 continue;
             };
+            self.report_connections(node, identity);
             if let Some(state) = identity.advance(now).filter(|_| !self.nodes[node].disk_full) {
                 self.store_identity(node, state);
                 if self.healed.is_none() && self.rng.one_in(20) {
@@ -167,8 +222,8 @@ impl Cluster {
             }
             for peer in identity.take_polls(now) {
                 let to = peer.0 as usize - 1;
-                let target = self.stranger_process(to).or_else(|| self.member_process(to));
-                let target = target.filter(|_| self.network.connects(node, to));
+                let is_reachable = to == node || self.network.connects(node, to);
+                let target = self.process_at(peer).filter(|_| is_reachable);
                 identity.poll_ended(peer, target.and_then(|it| it.answer_poll(identity)).is_some());
             }
         }

@@ -51,7 +51,12 @@ pub(super) struct Stranger {
 }
 
 /// Returns a history with a run of each of `peers`, which may be before or after `now`.
-fn foreign_history(own: u64, peers: &[NodeId], now: Nanos, rng: &mut Rng) -> Arc<dyn History> {
+pub(super) fn foreign_history(
+    own: u64,
+    peers: &[NodeId],
+    now: Nanos,
+    rng: &mut Rng,
+) -> Arc<dyn History> {
     let mut text = format!("founding false\nfloor 0\nown {own}\n");
     for peer in peers {
         text += &format!("peer {peer} {}\n", rng.between(2, 2 * now + 1000));

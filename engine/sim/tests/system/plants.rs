@@ -307,6 +307,9 @@ fn bugs_in_the_cluster_identity_are_found() {
         (StrangerPlant::CredentialsNotChecked, "Strangers Are Refused"),
         (StrangerPlant::ReportNotAwaited, "Strangers Are Refused"),
         (StrangerPlant::UuidNotStored, "One UUID"),
+        (StrangerPlant::AddressNotChecked, "Copies Are Refused"),
+        (StrangerPlant::OwnAddressNotChecked, "Copies Are Refused"),
+        (StrangerPlant::LostPeerNotPolled, "No Second Cluster"),
     ] {
         let mut scenario = Scenario::default();
         scenario.stranger_plant = Some(plant);

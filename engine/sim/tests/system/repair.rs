@@ -41,6 +41,7 @@ fn strangers_change_nothing_at_a_first_start_and_during_an_upgrade() {
         let (seed, counts) = (run.report.seed, run.strangers);
         assert_eq!(run.report.failure, None, "`sim run --strangers --seed {seed}` shows the trace");
         let kinds = [counts.at_first_start, counts.during_upgrade, counts.connections];
-        !kinds.contains(&0) && counts.arrived > counts.during_upgrade
+        let has_copies = counts.copies > 0 && counts.emptied_founders > 0;
+        !kinds.contains(&0) && has_copies && counts.arrived > counts.during_upgrade
     });
 }

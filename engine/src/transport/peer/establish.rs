@@ -31,7 +31,7 @@ pub(crate) enum HelloError {
     #[error(
         "the peer placed the cluster's initial groups for {theirs} cores, this node for {ours}, so \
          they disagree about the voters; create all nodes with the same count and change it \
-         afterwards, or start the new node on an empty data directory with `join` set"
+         afterwards, or start the new node with `join` set, on another, empty data directory"
     )]
     Bootstrap { theirs: u32, ours: u32 },
     /// A reverse dial that crossed this node's own, or was meant for another node.
@@ -43,7 +43,7 @@ pub(crate) enum HelloError {
 }
 
 impl HelloError {
-    /// Whether this is a normal part of a first start, which is neither logged nor counted.
+    /// Whether this is a normal part of a start, which is neither logged nor counted.
     pub(crate) fn is_pending(&self) -> bool {
         matches!(self, Self::Handshake(error) if error.is_pending())
     }
@@ -215,9 +215,11 @@ impl PeerConnections {
         let (node, mut event) = (connection.peer.node(), PeerEvent::None);
         if let State::Handshaking { dialer, .. } = &mut connection.state {
             let Some(output) = sockets.output(id) else { return Ok(PeerEvent::None) };
-            let Some(hello) =
-                dialer.on_bytes(input, output).map_err(|error| (node, error.into()))?
-            else {
+            let step = dialer.on_bytes(input, output);
+            if step.is_err_and(|error| error.is_pending()) {
+                connection.backoff.shorten();
+            }
+            let Some(hello) = step.map_err(|error| (node, error.into()))? else {
                 return Ok(PeerEvent::None);
             };
             check_bootstrap(&hello, &self.own).map_err(|error| (node, error))?;

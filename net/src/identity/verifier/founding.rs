@@ -5,12 +5,15 @@ use std::time::Duration;
 use raft_core::NodeId;
 
 use super::Verifier;
+use super::polls::POLL_INTERVAL;
 use crate::identity::agreement::{Ballot, Founding, Vote};
 use crate::identity::credentials::Credentials;
 use crate::identity::state::IdentityState;
 
 /// How long a proposer waits for the first poll of each peer to end.
 const FIRST_POLL_WAIT: Duration = Duration::from_secs(2);
+/// How long a new founder waits for the polls of members that its configuration does not list.
+pub(in crate::identity) const UNLISTED_WAIT: Duration = POLL_INTERVAL.saturating_mul(2);
 /// How long a new node waits for a running peer to be verified, before it goes on without it.
 const VERIFICATION_WAIT: Duration = Duration::from_secs(5);
 /// The time without progress after which a node starts a ballot, per round and per lower node ID.
@@ -71,8 +74,8 @@ impl Verifier {
         }
         // A cluster does not dial a node that it has not added yet, so that cannot verify it.
         let found = find_cluster(&Vec::from_iter(self.answers()), self.members.len());
-        let found = found.filter(|_| self.state.is_new);
-        let verified = self.verified().find(|theirs| theirs.uuid().is_some());
+        let found = found.filter(|_| self.state.is_new && !self.state.is_restored());
+        let verified = self.verified().find(|it| it.uuid().is_some() && !self.has_other_backup(it));
         let member = verified.or(found.filter(|found| found.is_certain).map(|found| found.member));
         let next = if let Some(member) = member {
             self.join(member)
@@ -109,6 +112,45 @@ impl Verifier {
 
     pub(super) fn has_other_groups(&self, theirs: &Credentials) -> bool {
         theirs.groups.zip(self.state.groups).is_some_and(|(theirs, ours)| theirs != ours)
+    }
+
+    /// Whether a restore keeps this new node and a peer apart. Raft takes equal log positions for
+    /// equal states, so founders must have the same backup at the same position. A running cluster
+    /// may have it at a later position, because its leader then sends a snapshot.
+    fn has_other_backup(&self, theirs: &Credentials) -> bool {
+        let (own_groups, own_position) = (self.state.groups, self.state.restored_at);
+        match theirs.vote.decision() {
+            Some(founding) => {
+                let is_same = founding.groups == own_groups && theirs.restored_at >= own_position;
+                self.state.is_restored() && !is_same
+            }
+            None if self.state.is_new && theirs.is_new && own_groups.is_some() => {
+                own_position != theirs.restored_at && theirs.groups.is_some()
+                    || own_position.is_some() && self.has_other_groups(theirs)
+            }
+            None => false,
+        }
+    }
+
+    /// Returns the peers that this new node cannot share a cluster with, because of a restore.
+    pub(in crate::identity) fn restored_otherwise(&self) -> Vec<NodeId> {
+        let answers = self.answers().filter(|theirs| self.has_other_backup(theirs));
+        answers.map(|theirs| theirs.node).collect()
+    }
+
+    /// Returns the nodes that keep this new founder from founding a cluster: they have called and
+    /// remember it, but its configuration does not list them. They were added to its cluster later.
+    pub(in crate::identity) fn unlisted_members(&self) -> Vec<NodeId> {
+        let is_founder = self.state.is_new && self.state.groups.is_some();
+        let callers = self.peers.iter().filter(|(_, peer)| is_founder && peer.remembers);
+        callers.map(|(node, _)| *node).filter(|node| !self.members.contains(node)).collect()
+    }
+
+    /// Whether this new node has signs of data that a cluster founded by it would lack.
+    fn would_lose_data(&self) -> bool {
+        let is_restored = |theirs: &Credentials| theirs.is_new && theirs.restored_at.is_some();
+        let lacks_backup = self.state.restored_at.is_none() && self.verified().any(is_restored);
+        self.state.is_new && (lacks_backup || !self.unlisted_members().is_empty())
     }
 
     fn has_key_groups(&self, count: u32) -> bool {
@@ -164,14 +206,15 @@ impl Verifier {
                 return true;
             }
         }
-        self.verified().any(|theirs| !theirs.is_new && self.has_key_groups(theirs.key_groups))
+        let mut upgrading = self.verified().filter(|it| !it.is_new && it.uuid().is_none());
+        upgrading.any(|theirs| self.has_key_groups(theirs.key_groups))
     }
 
     fn next_vote(&mut self, now: Duration) -> Vote {
         let (own, state) = (self.settings.own.node, self.state);
         let may_propose = self.may_propose(now);
         let electors = self.electors();
-        if !electors.contains(&own) || state.is_new && state.joins {
+        if !electors.contains(&own) || state.is_new && state.joins || self.would_lose_data() {
             return state.vote;
         }
         // New nodes with different groups cannot found one cluster.
@@ -179,6 +222,7 @@ impl Verifier {
             electors.contains(&theirs.node)
                 && theirs.is_new == state.is_new
                 && !(state.is_new && self.has_other_groups(theirs))
+                && !self.has_other_backup(theirs)
         };
         let mut voters = Vec::from_iter(self.verified().filter(is_voter));
         // A forgotten vote may be part of a decision that only an absent member knows.
@@ -221,6 +265,9 @@ impl Verifier {
         }
         if self.answers().any(|answer| answer.uuid().is_some()) {
             return now >= *self.timers.unverified_at.get_or_insert(now) + VERIFICATION_WAIT;
+        }
+        if self.settings.checks_addresses && now < UNLISTED_WAIT {
+            return false;
         }
         let is_polled = |node| self.peers.get(&node).is_some_and(|peer| peer.has_been_polled);
         now >= FIRST_POLL_WAIT || self.other_members().into_iter().all(is_polled)

@@ -1,16 +1,18 @@
 //! Decides which peers belong to this node's cluster.
 
+mod addresses;
 mod founding;
 mod polls;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::NodeId;
 
+use self::addresses::{Callers, OwnAddress};
 use self::founding::Timers;
-pub(super) use self::founding::find_cluster;
+pub(super) use self::founding::{UNLISTED_WAIT, find_cluster};
 use super::credentials::{Credentials, VOUCHED_MAX, Verdict};
 use super::error::HandshakeError;
 use super::state::IdentityState;
@@ -18,8 +20,6 @@ use super::{History, RunStatus};
 use crate::session::Hello;
 use crate::versions::FEATURE_VERSIONS;
 
-/// The runs of one node ID that are remembered as having dialed this node.
-const CALLERS_MAX: usize = 4;
 /// Above this many peers, those that are no members are forgotten.
 const PEERS_MAX: usize = 4096;
 
@@ -32,6 +32,8 @@ pub struct Settings {
     needs_all_founders: bool,
     has_initial_replicas: bool,
     accepts_rollback: bool,
+    checks_addresses: bool,
+    has_peer_port: bool,
 }
 
 impl Settings {
@@ -46,6 +48,8 @@ impl Settings {
             needs_all_founders: false,
             has_initial_replicas: false,
             accepts_rollback: false,
+            checks_addresses: false,
+            has_peer_port: true,
         }
     }
 
@@ -67,6 +71,20 @@ impl Settings {
     pub fn accepts_rollback(self, accepts_rollback: bool) -> Self {
         Self { accepts_rollback, ..self }
     }
+
+    /// Sets whether a new run of a peer must be found at its address, which keeps out copies of a
+    /// node. The host must then also poll this node's own ID, at the address in its configuration,
+    /// and call [`set_connected`](super::ClusterIdentity::set_connected).
+    #[must_use]
+    pub fn checks_addresses(self, checks_addresses: bool) -> Self {
+        Self { checks_addresses, ..self }
+    }
+
+    /// Sets whether the node has an address at which peers can dial it. Default: `true`.
+    #[must_use]
+    pub fn has_peer_port(self, has_peer_port: bool) -> Self {
+        Self { has_peer_port, ..self }
+    }
 }
 
 /// Which side has dialed.
@@ -81,8 +99,7 @@ pub(super) enum Direction {
 /// The evidence about one node ID, which runs of several clusters may use.
 #[derive(Debug, Default)]
 struct Peer {
-    /// The latest runs that have dialed this node.
-    callers: VecDeque<u64>,
+    callers: Callers,
     /// The run that has last answered at the node's address.
     answered: u64,
     /// The credentials of that run, which may be of another cluster.
@@ -101,7 +118,15 @@ struct Peer {
     has_confirmed: bool,
     /// The run that the node has reported last, if the data directory cannot confirm it.
     disputed: Option<u64>,
+    /// A run that is past its first start has called, and has met this node before.
+    remembers: bool,
+    is_connected: bool,
+    /// The node is polled until it has connected.
+    is_lost: bool,
+    /// A poll is due at once.
     wants_poll: bool,
+    /// A poll is due after the usual interval.
+    wants_retry: bool,
     is_polling: bool,
     has_been_polled: bool,
     polled_at: Option<Duration>,
@@ -111,7 +136,7 @@ impl Peer {
     /// Whether each of the two nodes has found the other at the address that it knows. A node of
     /// another cluster that has taken over an address does not dial this cluster's addresses.
     fn is_mutual(&self, incarnation: u64) -> bool {
-        self.answered == incarnation && self.callers.contains(&incarnation)
+        self.answered == incarnation && self.callers.contains(incarnation)
     }
 }
 
@@ -123,15 +148,28 @@ pub(super) struct Verifier {
     /// An accepted peer has reported a rollback in this run.
     is_rolled_back: bool,
     members: Vec<NodeId>,
+    /// The entry of this node only schedules the polls of its own address.
     peers: BTreeMap<NodeId, Peer>,
+    own_address: OwnAddress,
     timers: Timers,
 }
 
 impl Verifier {
     pub(super) fn new(settings: Settings, state: IdentityState, history: Arc<dyn History>) -> Self {
-        let state = state.in_run(settings.own.incarnation);
-        let (members, peers, timers) = (Vec::new(), BTreeMap::new(), Timers::default());
-        Self { settings, history, state, is_rolled_back: false, members, peers, timers }
+        let mut verifier = Self {
+            state: state.in_run(settings.own.incarnation),
+            settings,
+            history,
+            is_rolled_back: false,
+            members: Vec::new(),
+            peers: BTreeMap::new(),
+            own_address: OwnAddress::default(),
+            timers: Timers::default(),
+        };
+        if verifier.checks_own_address() {
+            verifier.peer(verifier.settings.own.node).wants_poll = true;
+        }
+        verifier
     }
 
     pub(super) fn own(&self) -> Hello {
@@ -148,11 +186,13 @@ impl Verifier {
 
     pub(super) fn set_members(&mut self, members: Vec<NodeId>) {
         self.members = members;
+        self.update_lost_members();
     }
 
     fn peer(&mut self, node: NodeId) -> &mut Peer {
         if self.peers.len() >= PEERS_MAX && !self.peers.contains_key(&node) {
-            self.peers.retain(|node, _| self.members.contains(node));
+            let own = self.settings.own.node;
+            self.peers.retain(|node, _| *node == own || self.members.contains(node));
         }
         self.peers.entry(node).or_default()
     }
@@ -162,18 +202,28 @@ impl Verifier {
     }
 
     /// Returns this node's credentials for `node`, with its answer to `theirs` if they are known.
-    pub(super) fn credentials(&self, node: NodeId, theirs: Option<&Credentials>) -> Credentials {
+    pub(super) fn credentials(
+        &self,
+        node: NodeId,
+        theirs: Option<&Credentials>,
+        direction: Direction,
+    ) -> Credentials {
         let accepted = self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.accepted?)));
         Credentials {
             node: self.settings.own.node,
             incarnation: self.settings.own.incarnation,
             is_new: self.state.is_new,
             may_have_voted: self.state.may_have_voted || self.is_rolled_back,
+            may_have_moved: self.may_have_moved(),
+            lacks_peer_port: !self.settings.has_peer_port,
+            restored_at: self.state.restored_at,
             seen: self.history.seen(node),
             status: self.status_of(theirs.map_or(0, |theirs| theirs.seen)),
-            verdict: match theirs.map(|theirs| self.admit(theirs)) {
+            verdict: match theirs.map(|theirs| self.admit(theirs, direction)) {
                 None | Some(Err(HandshakeError::Pending)) => Verdict::Pending,
                 Some(Ok(())) => Verdict::Accepted,
+                Some(Err(HandshakeError::PeerIsCopy)) => Verdict::Copy,
+                Some(Err(HandshakeError::PeerNotAtAddress)) => Verdict::NotAtAddress,
                 Some(Err(_)) => Verdict::Refused,
             },
             members: self.electors().len() as u64,
@@ -189,39 +239,55 @@ impl Verifier {
         let peer = self.peer(node);
         match direction {
             Direction::Outbound => (peer.answered, peer.answer) = (incarnation, None),
-            Direction::Inbound if peer.callers.contains(&incarnation) => {}
-            Direction::Inbound => {
-                peer.callers.push_front(incarnation);
-                peer.callers.truncate(CALLERS_MAX);
-            }
+            Direction::Inbound => peer.callers.add(incarnation),
         }
         peer
     }
 
     /// Records the first credentials of an exchange, which may not have a `status` yet.
     pub(super) fn observe(&mut self, theirs: &Credentials, direction: Direction) {
-        if theirs.incarnation == 0 || theirs.node == self.settings.own.node {
+        if theirs.incarnation == 0 {
             return;
         }
+        if theirs.node == self.settings.own.node {
+            if direction == Direction::Outbound {
+                self.observe_own_address(theirs.incarnation, theirs.uuid());
+            }
+            return;
+        }
+        let run = (theirs.node, theirs.incarnation);
         let (own_uuid, status) = (self.state.uuid(), self.status_of(theirs.seen));
         let peer = self.observe_run(theirs.node, theirs.incarnation, direction);
         peer.is_earlier_release = false;
+        peer.remembers |= theirs.remembers();
         if direction == Direction::Outbound {
             peer.answer = Some(theirs.clone());
             peer.key_groups = Some(theirs.key_groups).filter(|_| !theirs.is_new);
+            self.observe_address(run, Some(theirs));
         }
+        let is_located = self.locate(run, theirs.may_have_moved).is_ok();
+        let peer = self.peer(theirs.node);
         match own_uuid.zip(theirs.uuid()) {
-            Some((own, uuid)) if own == uuid => {
+            Some((own, uuid)) if own != uuid => return,
+            Some(_) if is_located => {
                 peer.disputed = (status == RunStatus::Missing).then_some(theirs.seen);
             }
             Some(_) => {}
             // A call in the other direction completes the evidence for both nodes.
             None => peer.wants_poll |= peer.answered != theirs.incarnation,
         }
+        self.look_again(run, theirs.may_have_moved);
     }
 
     /// Records the last credentials of an exchange. Returns whether the nodes may connect.
-    pub(super) fn conclude(&mut self, theirs: &Credentials) -> Result<(), HandshakeError> {
+    pub(super) fn conclude(
+        &mut self,
+        theirs: &Credentials,
+        direction: Direction,
+    ) -> Result<(), HandshakeError> {
+        if self.state.uuid() == theirs.uuid() && theirs.node != self.settings.own.node {
+            self.observe_verdict(theirs.verdict);
+        }
         self.verify(theirs)?;
         for (node, incarnation) in &theirs.vouched {
             self.peer(*node).vouched = Some(*incarnation);
@@ -232,19 +298,33 @@ impl Verifier {
         (peer.verified, peer.accepted) = (Some(theirs.clone()), None);
         peer.has_confirmed |= confirms;
         peer.disputed.take_if(|_| confirms);
-        self.admit(theirs)
+        self.admit(theirs, direction)
     }
 
-    fn admit(&self, theirs: &Credentials) -> Result<(), HandshakeError> {
+    fn admit(&self, theirs: &Credentials, direction: Direction) -> Result<(), HandshakeError> {
         self.verify(theirs)?;
+        self.locate_self(direction)?;
         if self.state.is_new || theirs.is_new { Err(HandshakeError::Pending) } else { Ok(()) }
     }
 
-    /// Checks that a run with credentials belongs to this cluster.
+    /// Checks that a run with credentials belongs to this cluster, and that neither it nor this run
+    /// is a copy.
     fn verify(&self, theirs: &Credentials) -> Result<(), HandshakeError> {
-        let Some(peer) = self.peers.get(&theirs.node).filter(|_| theirs.incarnation > 0) else {
+        let is_peer = theirs.incarnation > 0 && theirs.node != self.settings.own.node;
+        let Some(peer) = self.peers.get(&theirs.node).filter(|_| is_peer) else {
             return Err(HandshakeError::Pending);
         };
+        if self.is_copy() {
+            return Err(HandshakeError::Copy);
+        }
+        self.check_history(theirs, peer)?;
+        self.locate((theirs.node, theirs.incarnation), theirs.may_have_moved)
+    }
+
+    /// Checks that a run shares this node's history.
+    fn check_history(&self, theirs: &Credentials, peer: &Peer) -> Result<(), HandshakeError> {
+        // A node that joins has no other way to check a member that it cannot dial.
+        let is_invited = theirs.lacks_peer_port && self.state.is_new && self.state.groups.is_none();
         let status = self.status_of(theirs.seen);
         let reports_rollback = status == RunStatus::Missing;
         let is_unrelated = status.is_unconfirmed() && theirs.status.is_unconfirmed();
@@ -268,7 +348,8 @@ impl Verifier {
             }
             None if status == RunStatus::Listed
                 || self.is_known(theirs.node, theirs.incarnation)
-                || peer.is_mutual(theirs.incarnation) =>
+                || peer.is_mutual(theirs.incarnation)
+                || is_invited =>
             {
                 Ok(())
             }
@@ -298,11 +379,23 @@ impl Verifier {
         hello: &Hello,
         direction: Direction,
     ) -> Result<(), HandshakeError> {
+        if hello.node == self.settings.own.node {
+            self.observe_own_address(hello.incarnation, None);
+            return Err(HandshakeError::Copy);
+        }
+        let run = (hello.node, hello.incarnation);
         let peer = self.observe_run(hello.node, hello.incarnation, direction);
         peer.is_earlier_release = true;
         if direction == Direction::Outbound {
             peer.key_groups = Some(hello.key_groups);
+            self.observe_address(run, None);
         }
+        // The first release answers no inquiries, so it cannot be looked up.
+        if hello.features & FEATURE_VERSIONS != 0 {
+            self.look_again(run, true);
+            self.locate(run, true)?;
+        }
+        self.locate_self(direction)?;
         if self.state.is_new { Err(HandshakeError::Pending) } else { Ok(()) }
     }
 

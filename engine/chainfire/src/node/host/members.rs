@@ -29,7 +29,7 @@ impl<M: StateMachine> Host<M> {
         self.publish_members();
     }
 
-    pub(super) fn publish_members(&self) {
+    pub(super) fn publish_members(&mut self) {
         let voters = &self.replica.core().conf().voters;
         // A joining node has no configuration until it is added.
         let voters = match voters.is_empty() {

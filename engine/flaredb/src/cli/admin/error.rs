@@ -47,7 +47,7 @@ pub enum AdminError {
     /// The node to add has a different initial group count, so it would route keys incorrectly.
     #[error(
         "group count mismatch: node {node} has {found} groups and the cluster started with \
-         {wanted}; unset its `groups` and restart it with --join and an empty data directory"
+         {wanted}; unset its `groups`, move its data directory aside and restart it with --join"
     )]
     Groups {
         /// The node.

@@ -12,7 +12,7 @@ Warning: the node will lose entries, terms and votes that it has acknowledged. I
 on them, an acknowledged write can be lost or two leaders can be elected in one term. Proceed only
 if a majority of the other replicas of every group is intact, and keep the quarantined files until
 this node has caught up. The only procedure that is always safe is to remove the node from the
-cluster, then start it with an empty data directory and --join.";
+cluster, then move its data directory aside and start it with --join.";
 
 /// How many groups are named.
 const GROUPS_MAX: usize = 20;

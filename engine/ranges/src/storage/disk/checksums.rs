@@ -14,7 +14,7 @@ use super::to_io;
 const BUFFER_BYTES: usize = 256 << 10;
 
 pub(super) fn corruption(cause: impl Display) -> io::Error {
-    let remedy = "start this node on an empty data directory while the others run";
+    let remedy = "keep the files, and start this node on an empty data directory while others run";
     let message = format!("a file is corrupt or missing ({cause}); {remedy}");
     io::Error::new(ErrorKind::InvalidData, message)
 }
