@@ -131,7 +131,9 @@ impl Address {
         self.own_addrs().into_iter().min_by_key(rank).or(bound)
     }
 
-    fn own_addrs(&self) -> Vec<SocketAddr> {
+    /// Resolves this address of the local node, without the results that no peer can reach.
+    #[must_use]
+    pub fn own_addrs(&self) -> Vec<SocketAddr> {
         let mut addrs = self.resolve();
         addrs.retain(|addr| matches!(self, Self::Ip(_)) || addr.ip() != DEBIAN_HOST_IP);
         addrs

@@ -356,9 +356,8 @@ impl EngineBuilder {
         let view = Arc::new(view.with_port_per_shard(config.client_port_per_shard));
         subscribers.into_iter().for_each(|subscriber| view.events().attach(subscriber));
         let own = own_hello(0, &config, identity);
-        let has_peer_port = listeners.has_peer_port() && own_addr.port() != 0;
         let own_addrs = own_addrs.unwrap_or_else(|| Box::new(move || vec![own_addr]));
-        let cluster_identity = cluster_identity::open(&config, own, state, &repair, has_peer_port)?;
+        let cluster_identity = cluster_identity::open(&config, own, state, &repair, &listeners)?;
         cluster_identity::publish(&state, &view);
         let reported = survey.versions(&state, previous);
         let versions = KnownVersions::open(&config.data, &own, previous, &reported, &view);

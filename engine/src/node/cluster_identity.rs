@@ -7,6 +7,7 @@ use std::sync::Arc;
 use net::identity::{Agent, ClusterIdentity, IdentityState, Settings};
 use net::{Hello, Tls};
 
+use super::listeners::Listeners;
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::view::NodeView;
@@ -22,7 +23,7 @@ pub(super) fn open(
     own: Hello,
     state: IdentityState,
     repair: &NodeRepair,
-    has_peer_port: bool,
+    listeners: &Listeners,
 ) -> Result<ClusterIdentity, StartError> {
     let proposal = identity::random_id()
         .map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
@@ -32,7 +33,8 @@ pub(super) fn open(
         .accepts_rollback(repair.accepts_rollback())
         .has_initial_replicas(has_replicas)
         .checks_addresses(true)
-        .has_peer_port(has_peer_port);
+        .has_peer_port(cluster::own_addr(config).port() != 0)
+        .is_listening(listeners.has_peer_port());
     Ok(ClusterIdentity::new(settings, state, repair.history()))
 }
 

@@ -46,7 +46,7 @@ fn grow(all: &[NodeSpec], dir: &Path) -> [Engine; 2] {
     let second = builder(config(2, 1, all, dir)).start().unwrap();
     let admin = first.client().cluster_admin(TIMEOUT);
     admin.add_node(&all[1]).unwrap();
-    admin.add_replica(GROUP, NodeId(2)).unwrap();
+    admin.change_replicas(GROUP, Some(NodeId(2)), None).unwrap();
     [first, second]
 }
 

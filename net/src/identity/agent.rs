@@ -87,6 +87,22 @@ impl Drop for Agent {
     }
 }
 
+/// Calls `ask` for all addresses at once, so that a dead one delays no other. Returns whether any
+/// has replied.
+fn ask_all(addrs: &[SocketAddr], ask: &(impl Fn(SocketAddr) -> bool + Sync)) -> bool {
+    let Some((first, others)) = addrs.split_first() else { return false };
+    thread::scope(|scope| {
+        let spawn =
+            |addr: SocketAddr| thread::Builder::new().spawn_scoped(scope, move || ask(addr));
+        let threads = Vec::from_iter(others.iter().map(|addr| (*addr, spawn(*addr))));
+        let mut has_replied = ask(*first);
+        for (addr, thread) in threads {
+            has_replied |= thread.map_or_else(|_| ask(addr), |it| it.join().unwrap_or(false));
+        }
+        has_replied
+    })
+}
+
 impl Worker {
     fn run(mut self, is_stopping: &AtomicBool) {
         let (started, identity) = (Instant::now(), self.identity.clone());
@@ -143,8 +159,7 @@ impl Worker {
                     .is_ok()
             };
             // Of several addresses, some may be stale and belong to another cluster.
-            let replies = addresses(peer).into_iter().filter(|addr| ask(*addr)).count();
-            identity.poll_ended(peer, replies > 0);
+            identity.poll_ended(peer, ask_all(&addresses(peer), &ask));
         };
         if let Err(error) = thread::Builder::new().name("identity-poll".into()).spawn(poll) {
             tracing::warn!(%peer, %error, "failed to start a thread to poll a peer");
@@ -178,8 +193,9 @@ impl Worker {
             tracing::warn!(
                 nodes = ?restored,
                 "cannot share a cluster with these nodes: they and this one were not restored from \
-                 the same backup. Stop all members, move their data directories aside, and restore \
-                 the same file with the same flags on each"
+                 the same backup. If they are a running cluster, move this node's data directory \
+                 aside and restart it with `join`. Otherwise restore the same file with the same \
+                 flags on each member"
             );
         }
         if nodes.is_empty() || self.is_copy {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -22,6 +22,8 @@ use super::rpc::{GREETING_VERSION, Rpc};
 use super::transport::own_hello;
 
 const REMEDY: &str = "A majority of them is enough. To join a running cluster, set `join`";
+/// Debian gives a machine's own name this address, at which a copy on a namesake finds itself.
+const DEBIAN_HOST_IP: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 /// Copies of the event loop's state, for the handshakes and for the thread that polls the peers.
 #[derive(Default)]
@@ -130,6 +132,7 @@ impl Cluster {
         name: Option<String>,
     ) -> io::Result<()> {
         let (shared, data, own) = (Arc::clone(&self.shared), config.data.clone(), config.node);
+        let has_name = name.is_some();
         let own_address = name.or_else(|| Some(config.address().ok()?.to_string()));
         let addresses = move |node| {
             let names = match node == own {
@@ -137,7 +140,9 @@ impl Cluster {
                 false => lock(&shared.addresses).get(&node).cloned().unwrap_or_default(),
             };
             let resolved = names.iter().filter_map(|name| name.to_socket_addrs().ok()).flatten();
-            Vec::from_iter(std::collections::BTreeSet::from_iter(resolved))
+            let is_own_name = node == own && has_name;
+            let reachable = resolved.filter(|addr| !(is_own_name && addr.ip() == DEBIAN_HOST_IP));
+            Vec::from_iter(std::collections::BTreeSet::from_iter(reachable))
         };
         let store = move |state: &IdentityState| store(&data, state);
         let agent =

@@ -86,9 +86,8 @@ impl Addresses {
     /// Returns a function that resolves this node's peer address. It makes no guess for a name that
     /// does not resolve, because the name may be that of another host.
     pub(super) fn own_resolver(&self) -> impl Fn() -> Vec<SocketAddr> + Send + Sync + use<> {
-        let (own, listen) = (self.own.peer.clone(), self.listen.0);
-        let guess = own.is_wildcard().then_some(self.advertised.peer_addr);
-        move || Vec::from_iter(guess.or_else(|| own.advertised(listen)))
+        let (own, guess) = (self.own.peer.clone(), self.advertised.peer_addr);
+        move || if own.is_wildcard() { vec![guess] } else { own.own_addrs() }
     }
 
     /// Passes the addresses to the engine, and starts the thread that updates them.

@@ -28,6 +28,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(4);
 pub(super) const QUEUE_BYTES_MAX: usize = 1 << 20;
 /// The same for snapshot chunks. Those of a transfer that has timed out may still be queued.
 const CHUNK_QUEUE_BYTES_MAX: usize = 2 * ChunkWindow::BYTES_MAX;
+/// The number of pending dials after which the next address is tried. One may be a stranger's.
+const PENDING_DIALS_MAX: usize = 16;
 
 /// The state of a peer connection.
 pub(super) enum State {
@@ -50,6 +52,10 @@ pub(super) struct PeerConnection {
     pub(super) addr: SocketAddr,
     /// The number of failed dials, which selects the next of the peer's addresses.
     pub(super) failed_dials: usize,
+    /// The number of dials that the peer has answered, but was not ready for.
+    pending_dials: usize,
+    /// The next dial uses the address and the TLS mode of the current one.
+    repeats_dial: bool,
     pub(super) state: State,
     /// The current socket goes through a third node.
     pub(super) is_relayed: bool,
@@ -116,6 +122,8 @@ impl PeerConnection {
             number,
             addr,
             failed_dials: 0,
+            pending_dials: 0,
+            repeats_dial: false,
             is_relayed: false,
             finder: PathFinder::default(),
             inquiry: None,
@@ -220,7 +228,7 @@ impl PeerConnection {
         self.state = State::Up { socket };
         self.metrics.connects().add(1);
         self.backoff.reset();
-        self.failed_inquiries = 0;
+        (self.failed_inquiries, self.pending_dials) = (0, 0);
         self.scheduler.clear();
         if hello.features & FEATURE_FLOW_CONTROL != 0 {
             self.scheduler.enable_flow_control(uptime);
@@ -231,10 +239,17 @@ impl PeerConnection {
         (self.asking, self.unheard_since, self.grace) = (false, None, Duration::ZERO);
     }
 
+    /// Records that the peer is not ready for the current dial, which is then repeated soon.
+    pub(super) fn dial_is_pending(&mut self) {
+        self.backoff.shorten();
+        self.pending_dials += 1;
+        self.repeats_dial = self.pending_dials % PENDING_DIALS_MAX != 0;
+    }
+
     pub(super) fn down(&mut self, own: NodeId, now: Instant) {
         if matches!(self.state, State::Up { .. }) {
             tracing::info!(peer = %self.peer.node(), connection = self.number, "peer disconnected");
-        } else {
+        } else if !std::mem::take(&mut self.repeats_dial) {
             self.failed_dials += 1;
         }
         self.metrics.up.set(0);

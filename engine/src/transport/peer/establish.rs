@@ -217,7 +217,7 @@ impl PeerConnections {
             let Some(output) = sockets.output(id) else { return Ok(PeerEvent::None) };
             let step = dialer.on_bytes(input, output);
             if step.is_err_and(|error| error.is_pending()) {
-                connection.backoff.shorten();
+                connection.dial_is_pending();
             }
             let Some(hello) = step.map_err(|error| (node, error.into()))? else {
                 return Ok(PeerEvent::None);

@@ -38,6 +38,18 @@ fn a_node_moves_if_it_finds_itself_and_its_former_address_is_vacant() {
 }
 
 #[test]
+fn a_node_does_not_move_while_another_run_is_connected() {
+    let [one, two, _] = checking_cluster();
+    two.identity.set_connected(NodeId(1), true);
+    let moved = one.rerun(20);
+    assert_eq!(moved.dial(&two), PENDING);
+    run(&[(&[&moved], &[&moved]), (&[&two], &[&two])], 0..1);
+    assert_eq!(moved.dial(&two), PENDING);
+    two.identity.set_connected(NodeId(1), false);
+    assert_eq!(moved.dial(&two), [Ok(()); 2]);
+}
+
+#[test]
 fn a_run_that_was_seen_beside_another_does_not_move_in_later() {
     let [one, two, three] = checking_cluster();
     let copy = one.rerun(20);

@@ -112,6 +112,13 @@ impl OwnAddress {
             self.lookup = OwnLookup::Vacant;
         }
     }
+
+    /// Records that a member has dialed this run, which may be unable to dial itself.
+    pub(super) fn found_by_peer(&mut self) {
+        if self.lookup == OwnLookup::Vacant {
+            self.lookup = OwnLookup::Found;
+        }
+    }
 }
 
 impl Verifier {
@@ -173,6 +180,8 @@ impl Verifier {
         match peer.callers.lookup(incarnation) {
             None | Some(Lookup::Requested | Lookup::Polling) => Err(HandshakeError::Pending),
             Some(Lookup::Found) => Ok(()),
+            // Another run is alive, or its connection is about to time out.
+            Some(Lookup::Vacant) if peer.is_connected => Err(HandshakeError::Pending),
             Some(Lookup::Vacant) if may_have_moved => Ok(()),
             Some(Lookup::Vacant) => Err(HandshakeError::PeerNotAtAddress),
             Some(Lookup::Occupied) => Err(HandshakeError::PeerIsCopy),

@@ -96,6 +96,7 @@ impl Verifier {
     pub(in crate::identity) fn stored(&mut self, state: IdentityState, now: Duration) {
         (self.state, self.timers.stored_at) = (state, now);
         self.poll_upgraded_members();
+        self.update_lost_members();
     }
 
     pub(super) fn verified(&self) -> impl Iterator<Item = &Credentials> {
@@ -134,7 +135,7 @@ impl Verifier {
 
     /// Returns the peers that this new node cannot share a cluster with, because of a restore.
     pub(in crate::identity) fn restored_otherwise(&self) -> Vec<NodeId> {
-        let answers = self.answers().filter(|theirs| self.has_other_backup(theirs));
+        let answers = self.answers().filter(|it| self.state.is_new && self.has_other_backup(it));
         answers.map(|theirs| theirs.node).collect()
     }
 

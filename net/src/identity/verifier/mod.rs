@@ -34,6 +34,7 @@ pub struct Settings {
     accepts_rollback: bool,
     checks_addresses: bool,
     has_peer_port: bool,
+    is_listening: bool,
 }
 
 impl Settings {
@@ -50,6 +51,7 @@ impl Settings {
             accepts_rollback: false,
             checks_addresses: false,
             has_peer_port: true,
+            is_listening: true,
         }
     }
 
@@ -80,10 +82,16 @@ impl Settings {
         Self { checks_addresses, ..self }
     }
 
-    /// Sets whether the node has an address at which peers can dial it. Default: `true`.
+    /// Sets whether the node's configuration gives it an address for peers. Default: `true`.
     #[must_use]
     pub fn has_peer_port(self, has_peer_port: bool) -> Self {
         Self { has_peer_port, ..self }
+    }
+
+    /// Sets whether the node has bound that address. Default: `true`.
+    #[must_use]
+    pub fn is_listening(self, is_listening: bool) -> Self {
+        Self { is_listening, ..self }
     }
 }
 
@@ -215,7 +223,7 @@ impl Verifier {
             is_new: self.state.is_new,
             may_have_voted: self.state.may_have_voted || self.is_rolled_back,
             may_have_moved: self.may_have_moved(),
-            lacks_peer_port: !self.settings.has_peer_port,
+            lacks_peer_port: !(self.settings.has_peer_port && self.settings.is_listening),
             restored_at: self.state.restored_at,
             seen: self.history.seen(node),
             status: self.status_of(theirs.map_or(0, |theirs| theirs.seen)),
@@ -298,6 +306,9 @@ impl Verifier {
         (peer.verified, peer.accepted) = (Some(theirs.clone()), None);
         peer.has_confirmed |= confirms;
         peer.disputed.take_if(|_| confirms);
+        if direction == Direction::Inbound && peer.is_mutual(theirs.incarnation) {
+            self.own_address.found_by_peer();
+        }
         self.admit(theirs, direction)
     }
 

@@ -49,7 +49,7 @@ impl Verifier {
     /// show that its cluster is running.
     pub(super) fn update_lost_members(&mut self) {
         self.peers.values_mut().for_each(|peer| peer.is_lost = false);
-        if self.settings.checks_addresses && self.state.groups.is_none() {
+        if self.settings.checks_addresses && (self.state.joins || self.state.groups.is_none()) {
             for node in self.other_members() {
                 let peer = self.peer(node);
                 peer.is_lost = !peer.is_connected;
