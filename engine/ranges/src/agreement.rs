@@ -28,6 +28,9 @@ const FORMAT_WAIT_MS: u64 = 500;
 const AGE_MS_MAX: u64 = 3000;
 /// Clocks agree if they differ by at most this. It includes the age of their reports.
 const TOLERANCE_MS: u64 = 5000;
+/// The time until a node warns that it has no agreed time, and between its warnings.
+const WARNING_DELAY_MS: u64 = 60_000;
+const WARNING_INTERVAL_MS: u64 = 600_000;
 
 /// The reply to a [`Report`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,8 +79,8 @@ pub(crate) struct Agreement {
 }
 
 impl Agreement {
-    /// Returns the agreed time, if there has been one. That is the node's own wall clock, `unix_ms`,
-    /// while it agrees.
+    /// Returns the agreed time, if there has been one. That is the node's own wall clock,
+    /// `unix_ms`, while it agrees.
     pub(crate) fn time(&self, now_ms: u64, unix_ms: u64) -> Option<u64> {
         if Plant::OwnClockTrusted.is_enabled() {
             return Some(unix_ms);
@@ -130,6 +133,7 @@ pub(crate) struct Reporter {
     outcome: Option<Outcome>,
     format_deadline_ms: Option<u64>,
     is_clock_wrong: bool,
+    next_warning_ms: Option<u64>,
 }
 
 impl Reporter {
@@ -148,6 +152,8 @@ impl Reporter {
             self.learn(agreement, outcome.ok().and_then(|reply| wire::decode(&reply)), now_ms);
             self.log_clock(agreement.time(now_ms, unix_ms).unwrap_or(unix_ms), unix_ms);
         }
+        self.check_format_deadline(agreement, now_ms);
+        self.warn_without_time(agreement.time(now_ms, unix_ms).is_some(), now_ms);
         if self.next_deadline_ms()? > now_ms {
             return None;
         }
@@ -175,12 +181,27 @@ impl Reporter {
                 agreement.has_time.store(true, SeqCst);
             }
         }
-        if now_ms >= *self.format_deadline_ms.get_or_insert(now_ms + FORMAT_WAIT_MS) {
-            agreement.has_waited_for_format.store(true, SeqCst);
-        }
+        self.format_deadline_ms.get_or_insert(now_ms + FORMAT_WAIT_MS);
+        self.check_format_deadline(agreement, now_ms);
         let is_urgent = agreement.awaits_format();
         self.next_report_ms =
             now_ms + if is_urgent { PROMPT_INTERVAL_MS } else { REPORT_INTERVAL_MS };
+    }
+
+    fn check_format_deadline(&self, agreement: &Agreement, now_ms: u64) {
+        if self.format_deadline_ms.is_some_and(|at_ms| now_ms >= at_ms) {
+            agreement.has_waited_for_format.store(true, SeqCst);
+        }
+    }
+
+    fn warn_without_time(&mut self, has_time: bool, now_ms: u64) {
+        if !has_time && now_ms >= *self.next_warning_ms.get_or_insert(now_ms + WARNING_DELAY_MS) {
+            self.next_warning_ms = Some(now_ms + WARNING_INTERVAL_MS);
+            tracing::warn!(
+                "no majority of the nodes agrees on the time, so request IDs do not expire and \
+                 their receipts use disk space; check NTP, or finish the upgrade"
+            );
+        }
     }
 
     fn log_clock(&mut self, agreed_ms: u64, unix_ms: u64) {

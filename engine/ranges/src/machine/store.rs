@@ -16,7 +16,7 @@ use crate::registry::Registry;
 use crate::service::{EncodedService, Service};
 use crate::storage::{Change, Storage};
 use crate::sync::lock;
-use crate::wire::{self, FORMAT};
+use crate::wire::{self, FORMAT, NEWEST_ENTRY_FORMAT};
 
 /// A range of the split size has this many samples, which gives its size within about 3%.
 const SAMPLES_PER_RANGE: u64 = 1024;
@@ -25,7 +25,7 @@ const SAMPLE_BYTES_MAX: u64 = 1 << 20;
 /// The kinds of metadata. A record's key is a zero, its kind and its ID.
 #[derive(Clone, Copy)]
 enum Record {
-    /// The format, and the last namespace that was taken. Its ID is zero.
+    /// The entry format, and the last namespace that was taken. Its ID is zero.
     Node = 0,
     /// By group: the layout and the descriptor.
     Descriptor = 1,
@@ -35,8 +35,6 @@ enum Record {
     Part = 3,
     /// A layout whose items are being deleted. Its ID is an otherwise unused namespace.
     Garbage = 4,
-    /// The newest entry format that all nodes can apply, if it is above 1. Its ID is zero.
-    EntryFormat = 5,
 }
 
 impl Record {
@@ -115,14 +113,13 @@ impl Store {
 
     fn recover(&self) -> io::Result<()> {
         let (format, last_namespace) = self.get(Record::Node, 0)?.unwrap_or((FORMAT, 0));
-        if format != FORMAT {
+        if !(FORMAT..=NEWEST_ENTRY_FORMAT).contains(&format) {
             let message = format!("the database has format {format}; upgrade this program");
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         self.0.last_namespace.fetch_max(last_namespace, Relaxed);
-        let entry_format = self.get(Record::EntryFormat, 0)?.unwrap_or(FORMAT);
-        self.0.stored_entry_format.store(entry_format, Relaxed);
-        self.registry().agreement().raise_entry_format(entry_format);
+        self.0.stored_entry_format.store(format, Relaxed);
+        self.registry().agreement().raise_entry_format(format);
         // A node must start on a full disk.
         if let Err(error) = self.delete_garbage(self.records(Record::Garbage)?) {
             tracing::warn!(%error, "failed to delete a removed replica; the next start retries");
@@ -213,10 +210,17 @@ impl Store {
                 garbage.push((Record::Garbage.key(id), layout));
             }
         }
-        changes.push(Record::Node.put(0, &(FORMAT, self.0.last_namespace.load(Relaxed))));
+        changes.push(self.node_record());
         self.storage().write(changes)?;
         drop(guard);
         self.delete_garbage(garbage)
+    }
+
+    /// The record has the entry format, so that a release that lacks it does not start. Call this
+    /// with the lock on the layouts.
+    fn node_record(&self) -> Change {
+        let format = self.registry().agreement().entry_format();
+        Record::Node.put(0, &(format, self.0.last_namespace.load(Relaxed)))
     }
 
     fn delete_garbage(&self, garbage: Vec<(Vec<u8>, Layout)>) -> io::Result<()> {
@@ -266,10 +270,8 @@ impl DiskStore for Store {
             }
         }
         let entry_format = self.registry().agreement().entry_format();
-        if entry_format > self.0.stored_entry_format.load(Relaxed) {
-            changes.push(Record::EntryFormat.put(0, &entry_format));
-        }
-        match has_layouts {
+        let has_new_format = entry_format > self.0.stored_entry_format.load(Relaxed);
+        match has_layouts || has_new_format {
             true => self.write_layouts(changes, &parts)?,
             false => self.storage().write(changes)?,
         }
@@ -295,8 +297,7 @@ impl DiskStore for Store {
             // An interrupted restore of the child has left items, which the next start deletes.
             if let Some(layout) = self.get::<Layout>(Record::Descriptor, child)? {
                 let id = self.new_namespace();
-                changes
-                    .extend([Record::Garbage.put(id, &layout), Record::Node.put(0, &(FORMAT, id))]);
+                changes.extend([Record::Garbage.put(id, &layout), self.node_record()]);
             }
             self.storage().write(changes)?;
         }
