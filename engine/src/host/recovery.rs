@@ -47,7 +47,7 @@ pub(crate) fn load_catalogue(
     let here = config.groups.iter().filter(|g| shard_of(g.id, config.shards) == index);
     let here = here.filter(|g| is_first_start && !config.join && g.replicas.contains(&config.node));
     if !catalogue.begun {
-        repair.note_missing_catalogue();
+        repair.note_missing_catalogue(config)?;
     }
     let mut records = catalogue.begin(here);
     if repair.accepts_rollback {

@@ -79,9 +79,10 @@ impl NodeRepair {
     }
 
     /// Durably records that a shard has no catalogue, and so may have lost replicas.
-    pub(super) fn note_missing_catalogue(&self) {
+    pub(super) fn note_missing_catalogue(&self, config: &EngineConfig) -> Result<(), StartError> {
         self.incarnations.note_missing_catalogue();
         self.history_file.wait();
+        incarnations::check_loss_is_stored(&config.data, self.identity.incarnation)
     }
 
     /// Whether a shard without a catalogue is new, and creates the configured groups.

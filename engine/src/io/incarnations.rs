@@ -20,6 +20,19 @@ pub(crate) fn latest(data: &Path) -> u64 {
     IncarnationHistory::decode(&bytes).map_or(0, |history| history.latest())
 }
 
+/// Checks that the stored history will not hide a loss that the run `incarnation` has found.
+pub(crate) fn check_loss_is_stored(data: &Path, incarnation: u64) -> Result<(), StartError> {
+    let path = data.join(FILE);
+    let error = match fs::read(&path).map(|bytes| IncarnationHistory::decode(&bytes)) {
+        Ok(Some(stored)) if stored.lacks_loss_in(incarnation) => {
+            io::Error::other("failed to record the loss of a shard")
+        }
+        Err(error) if error.kind() != io::ErrorKind::NotFound => error,
+        _ => return Ok(()),
+    };
+    Err(StartError::Folder { path, error })
+}
+
 /// Reads the history of the data directory, or starts one.
 pub(crate) fn load(
     config: &EngineConfig,

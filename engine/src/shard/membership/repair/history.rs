@@ -57,8 +57,8 @@ impl IncarnationHistory {
         self.intact_since.get_or_insert(incarnation);
     }
 
-    /// Records that the run `incarnation` has found records of replicas to be missing. Returns true on a
-    /// change.
+    /// Records that the run `incarnation` has found records of replicas to be missing. Returns true
+    /// on a change.
     pub(super) fn note_loss(&mut self, incarnation: u64) -> bool {
         let before = self.intact_since;
         self.intact_since = before.max(Some(incarnation));
@@ -69,6 +69,11 @@ impl IncarnationHistory {
     /// created still has its record or its tombstone.
     pub(super) fn is_intact_since(&self, incarnation: u64) -> bool {
         self.own.contains(&incarnation) && self.intact_since.is_some_and(|it| it <= incarnation)
+    }
+
+    /// Whether the history has the run `incarnation`, but no loss that was found in it.
+    pub(crate) fn lacks_loss_in(&self, incarnation: u64) -> bool {
+        self.own.contains(&incarnation) && self.intact_since.is_some_and(|it| it < incarnation)
     }
 
     /// The highest incarnation that is accounted for. The next run needs a higher one.
@@ -141,11 +146,13 @@ impl IncarnationHistory {
         for incarnation in &self.own {
             let _ = writeln!(text, "own {incarnation}");
         }
+        // Earlier releases reject unknown lines. They read this one as a peer to forget, and drop
+        // it, as they must: they record no losses.
+        if let Some(incarnation) = self.intact_since {
+            let _ = writeln!(text, "peer {incarnation} 0");
+        }
         for (peer, incarnation) in &self.peers {
             let _ = writeln!(text, "peer {peer} {incarnation}");
-        }
-        if let Some(incarnation) = self.intact_since {
-            let _ = writeln!(text, "intact {incarnation}");
         }
         format!("{text}crc32c {:08x}\n", crc32c::crc32c(text.as_bytes()))
     }
@@ -163,7 +170,7 @@ impl IncarnationHistory {
                 ["founding", value] => history.is_founding = value.parse().ok()?,
                 ["floor", value] => history.floor = value.parse().ok()?,
                 ["own", value] => _ = history.own.insert(value.parse().ok()?),
-                ["intact", value] => history.intact_since = Some(value.parse().ok()?),
+                ["peer", value, "0"] => history.intact_since = Some(value.parse().ok()?),
                 ["peer", peer, value] => {
                     history.see(NodeId(peer.parse().ok()?), value.parse().ok()?);
                 }
@@ -225,12 +232,14 @@ mod tests {
         // Release 0.1.3 records no losses.
         let mut history = decode("founding false\nfloor 0\nown 5\n");
         [10, 20].into_iter().for_each(|run| history.add(run));
-        assert_eq!(history, decode("founding false\nfloor 0\nown 5\nown 10\nown 20\nintact 10\n"));
+        assert_eq!(history, decode("founding false\nfloor 0\nown 5\nown 10\nown 20\npeer 10 0\n"));
         assert_eq!(intact(&history), [10, 20]);
         history.accept_until(20);
         history.add(30);
         assert_eq!(intact(&history), [20, 30]);
+        assert!(history.lacks_loss_in(30));
         history.note_loss(30);
+        assert!(!history.lacks_loss_in(30));
         assert_eq!(intact(&history), [30]);
     }
 

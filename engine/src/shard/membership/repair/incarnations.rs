@@ -75,7 +75,8 @@ impl Incarnations {
 
     /// Whether the node has lost no replica that it has created in the run `incarnation` or later.
     pub(super) fn is_intact_since(&self, incarnation: u64) -> bool {
-        !self.is_rolled_back() && self.state().history.is_intact_since(incarnation)
+        let state = self.state();
+        self.is_settled(&state) && state.history.is_intact_since(incarnation)
     }
 
     pub(super) fn own(&self) -> u64 {
@@ -168,8 +169,12 @@ impl Incarnations {
     /// of a rollback.
     pub(super) fn may_announce(&self) -> bool {
         let state = self.state();
-        let is_settled = !self.is_rolled_back() || state.shards_left == 0;
-        state.is_stored && !state.history.is_founding && is_settled
+        state.is_stored && !state.history.is_founding && self.is_settled(&state)
+    }
+
+    /// Whether there was no rollback, or all shards have stopped their replicas because of it.
+    fn is_settled(&self, state: &State) -> bool {
+        !self.is_rolled_back() || state.shards_left == 0
     }
 }
 

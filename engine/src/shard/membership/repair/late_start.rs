@@ -28,7 +28,7 @@ const REBUILD_TIMEOUTS: u64 = 2;
 #[derive(Debug, Default)]
 pub(super) struct LateStarts {
     /// The runs of the other voters, for each replica that was created since this node started.
-    runs_at_creation: BTreeMap<GroupId, Runs>,
+    runs_at_creation: BTreeMap<GroupId, Box<[(NodeId, u64)]>>,
     /// The received offers, in the order in which they are due.
     waiting: VecDeque<(Tick, LateStart)>,
 }
@@ -53,7 +53,7 @@ impl<S: Storage> Shard<S> {
     pub(super) fn record_invited_runs(&mut self, group: GroupId, io: &mut impl Effects) {
         let annotations = &self.membership.annotations;
         let noted = self.membership.repair.late_starts.runs_at_creation.get(&group);
-        let mut runs = noted.cloned().unwrap_or_default();
+        let mut runs = Runs::from_iter(noted.into_iter().flatten().copied());
         runs.retain(|node, _| annotations.invitees(group).contains(node));
         let stored = annotations.invited_runs(group).cloned().unwrap_or_default();
         runs.extend(&stored);
@@ -87,7 +87,10 @@ impl<S: Storage> Shard<S> {
 /// The side of the invited voter.
 impl<S: Storage> Shard<S> {
     pub(super) fn schedule_late_start(&mut self, start: LateStart) {
-        if self.has_never_held(&start) {
+        let waiting = &self.membership.repair.late_starts.waiting;
+        // Each voter repeats its offer on every new connection.
+        let is_waiting = waiting.iter().any(|(_, it)| it.group == start.group);
+        if !is_waiting && self.has_never_held(&start) {
             let due = self.after_timeouts(REBUILD_TIMEOUTS);
             self.membership.repair.late_starts.waiting.push_back((due, start));
         }
@@ -95,7 +98,8 @@ impl<S: Storage> Shard<S> {
 
     #[inline]
     pub(in crate::shard) fn next_late_start(&self) -> Option<Tick> {
-        self.membership.repair.late_starts.waiting.front().map(|(due, _)| self.now.max(*due))
+        let (due, _) = self.membership.repair.late_starts.waiting.front()?;
+        (!self.failed).then(|| self.now.max(*due))
     }
 
     pub(super) fn run_late_starts(&mut self, io: &mut impl Effects) {
@@ -103,6 +107,11 @@ impl<S: Storage> Shard<S> {
             let next = self.membership.repair.late_starts.waiting.pop_front();
             let Some((_, start)) = next.filter(|(_, it)| self.has_never_held(it)) else { continue };
             let group = start.group;
+            // The attempt expires if the group loses its leader.
+            if self.is_rebuilding(group) {
+                self.schedule_late_start(start);
+                continue;
+            }
             match self.create_late(group, start.creation.clone(), io) {
                 Ok(()) => {
                     tracing::info!(%group, "replica created for a group that this node had missed");

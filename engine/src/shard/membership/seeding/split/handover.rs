@@ -34,6 +34,8 @@ struct Handover {
     is_old: bool,
     /// The last offer has found no replica. It is repeated, because the child may start late.
     lacks_child: bool,
+    /// An offer has no final reply yet, so the child may be adopting the part.
+    is_offer_open: bool,
     /// The nodes that have replied without a reserved replica.
     unreserved: BTreeSet<NodeId>,
     /// The packets sent in this stage.
@@ -152,6 +154,7 @@ impl<S: Storage> Shard<S> {
             needs_confirmation: !(is_old && self.snapshots_await_handovers()),
             is_old,
             lacks_child: false,
+            is_offer_open: false,
             unreserved: BTreeSet::new(),
             attempts: 0,
         };
@@ -183,6 +186,7 @@ impl<S: Storage> Shard<S> {
             let other = nodes.get(attempts / 2 % nodes.len().max(1)).filter(|_| attempts % 2 == 1);
             let node = other.map_or(self.node, |other| other.id);
             if stage == Stage::Offering || lacks_child && node == self.node {
+                handover.is_offer_open = true;
                 return Some(self.split_packet(ticket, self.node, child, SplitOp::Offer(offer)));
             }
             let op = SplitOp::Confirm { split: offer.entry.index, fingerprint: offer.fingerprint };
@@ -205,7 +209,7 @@ impl<S: Storage> Shard<S> {
                     handover.attempts = 0;
                 }
                 handover.stage = Stage::Confirming { discards: reply != PART_MISSING };
-                handover.lacks_child = reply == NO_CHILD;
+                (handover.lacks_child, handover.is_offer_open) = (reply == NO_CHILD, false);
                 match handover.lacks_child {
                     true => handover.unreserved.insert(self.node),
                     false => handover.unreserved.remove(&self.node),
@@ -214,7 +218,9 @@ impl<S: Storage> Shard<S> {
             _ => {}
         }
         let Handover { parent, child, offer, stage, needs_confirmation, .. } = *handover;
-        let Stage::Confirming { discards } = stage else { return };
+        let (Stage::Confirming { discards }, false) = (stage, handover.is_offer_open) else {
+            return;
+        };
         let is_unconfirmed = needs_confirmation && self.replicas.get(parent).is_some();
         if is_unconfirmed && !self.has_no_reservation(ticket) {
             return;
