@@ -236,10 +236,10 @@ impl<'a, T: CutTransport> CutReader<'a, T> {
         })
     }
 
-    /// Keeps the cut readable without [`CutTransport::for_renewals`]. Call it during long work
-    /// between two reads; it sends at most one request per second.
+    /// Keeps the cut readable, also if [`CutTransport::for_renewals`] is missing or fails. Call it
+    /// during long work between two reads; it sends at most one request per second.
     pub fn renew(&mut self) {
-        if self.renewer.is_none() && self.renewed.elapsed() > RENEW_INTERVAL {
+        if self.renewed.elapsed() > RENEW_INTERVAL {
             self.renewed = Instant::now();
             self.pin(true);
         }
@@ -359,7 +359,7 @@ fn start_renewer(cut: &Cut, mut transport: Box<dyn CutTransport + Send>) -> Opti
         }
     });
     if let Err(error) = &started {
-        tracing::warn!(%error, "failed to start a thread; the cut is renewed only between requests");
+        tracing::warn!(%error, "failed to start a thread; only requests renew the cut");
     }
     started.ok().map(|_| running)
 }

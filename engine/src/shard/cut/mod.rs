@@ -169,7 +169,10 @@ impl<S: Storage> Shard<S> {
 
     pub(super) fn renew_pin(&mut self, cut: u64, keep: bool) {
         let until = if keep { self.after_timeouts(PIN_TIMEOUTS) } else { self.now };
-        self.cuts.pins.entry(cut).and_modify(|pin| *pin = until);
+        // A late renewal must not revive a pin that was released in this turn.
+        if let Some(pin) = self.cuts.pins.get_mut(&cut).filter(|pin| **pin > self.now) {
+            *pin = until;
+        }
     }
 
     /// Acknowledges the pauses that have drained, and ends the pauses and pins that have expired.
@@ -198,13 +201,15 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Records the positions of a pause and returns its waiter, once no proposal is in flight.
-    /// Proposals that wait for full disks do not count: they are not acknowledged.
+    /// Proposals that wait for full disks or a quorum do not count: they are not acknowledged.
     fn finish_draining(&mut self, cut: u64, io: &mut impl Effects) -> Option<ReplyTo> {
         let mut pause = self.cuts.pauses.remove(&cut)?;
         let is_full = self.persistence.is_full(self.now);
         pause.busy.retain(|group| {
             let is_busy = self.replicas.get(*group).is_some_and(|r| self.has_proposals(r));
-            is_busy && !is_full && !self.waits_for_full_disks(*group)
+            let is_stalled =
+                || self.waits_for_full_disks(*group) || self.commit_stall(*group).is_some();
+            is_busy && !is_full && !is_stalled()
         });
         let waiter = pause.waiter.take_if(|_| pause.busy.is_empty());
         if waiter.is_some() {
