@@ -45,6 +45,8 @@ pub(crate) struct Exchange {
     pub(crate) agent: autopilot::register::Exchange,
     /// The node's `zone` setting.
     pub(crate) zone: OnceLock<String>,
+    /// The node's `replicas` setting, which is not capped at the nodes in its file.
+    pub(crate) replicas: OnceLock<usize>,
     /// Each state machine of the first and of the second home holds a clone.
     presence: [Arc<()>; 2],
 }

@@ -71,7 +71,7 @@ impl Host<Handoffs> for Node<'_> {
         Cluster {
             home: home(self.view),
             initial_groups: self.server.slots().groups(),
-            replicas: self.server.settings().replicas,
+            replicas: self.server.wanted_voters(),
             required_version: version_for(self.view),
         }
     }

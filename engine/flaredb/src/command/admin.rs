@@ -123,7 +123,7 @@ const SUBCOMMANDS: &[Spec] = &[
 fn me(call: &mut Call<'_>) -> CommandResult {
     let view = call.view;
     let (node, cluster, shards) = (view.node(), view.cluster_id(), view.shards().len());
-    let (groups, replicas) = (call.server().slots().groups(), call.server().settings().replicas);
+    let (groups, replicas) = (call.server().slots().groups(), call.server().wanted_voters());
     let peer = view.peer_addr().map(|addr| format!(" peer={addr}")).unwrap_or_default();
     let uuid = view.cluster_uuid().map(|uuid| format!(" uuid={uuid:032x}")).unwrap_or_default();
     let hostnames: Vec<String> =

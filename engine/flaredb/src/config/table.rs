@@ -46,7 +46,7 @@ settings! {
     /// Initial number of Raft groups. The same on every node, and fixed at first start; a joining
     /// node learns it from the cluster. `flaredb admin group split` adds groups later
     groups: usize, number("N").unset("2 x cores x nodes");
-    /// Initial replicas per group, capped at the number of nodes
+    /// Replicas per group, capped at the number of nodes
     replicas: usize = 3, number("N").require(|&n| n >= 1, "expected at least 1");
     /// Pin each core's thread to a CPU
     pin: bool = true, boolean();

@@ -59,6 +59,7 @@ impl Node {
         let access = Access::new(values.http_password.as_deref(), http_tls, readers_are_clients);
         let server = Server::new(config.settings());
         config.zone.iter().for_each(|zone| server.set_zone(zone));
+        server.exchange().replicas.get_or_init(|| config.replicas);
         server.set_sentinel_name(values.sentinel_name);
         server.names().configure(config);
         let mut engine_config = config.engine();

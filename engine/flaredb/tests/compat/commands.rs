@@ -141,8 +141,8 @@ fn transcribe(host: &mut Host, client: &mut Client, command: &str) -> String {
     text + &format!("  reply {}\n", show(&reply).escape_debug().to_string().replace("\\'", "'"))
 }
 
-/// Releases before 0.1.3 put a script's start time and ID into its queries for excerpts, to order the turns of
-/// scripts. The lock queue has replaced those turns, so both fields are now zero.
+/// Releases before 0.1.3 put a script's start time and ID into its queries for excerpts, to order
+/// the turns of scripts. The lock queue has replaced those turns, so both fields are now zero.
 fn without_turn(line: &str) -> String {
     // The length and the header of such a query, for a key of one byte.
     let header = "011d000000000000000001";

@@ -238,7 +238,7 @@ impl NodeState {
             node: view.node().0,
             cluster_uuid: view.cluster_uuid().map(|uuid| format!("{uuid:032x}")),
             zone: server.exchange().zone.get().cloned(),
-            replicas: Some(server.settings().replicas),
+            replicas: Some(server.wanted_voters()),
             hot_keys: sample.top(COMMANDS, HOT_KEYS_MAX).into_iter().map(hot_key).collect(),
             uptime_seconds: view.uptime().as_secs(),
             fsync_micros: view.fsync().map(|time| time.as_micros() as u64),

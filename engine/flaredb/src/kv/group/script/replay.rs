@@ -132,14 +132,21 @@ pub(super) struct Dated {
 }
 
 impl Dated {
-    pub(super) fn note_write(&mut self, entry: &[u8], is_copy: bool) {
+    /// Records a write that has been applied to `partition`.
+    pub(super) fn note_write(&mut self, entry: &[u8], is_copy: bool, partition: &Partition) {
         match Write::decode(entry).map(|(_, write)| write) {
             Some(Write::Rename { key, to, .. } | Write::Copy { key, to, .. }) => {
                 if self.keys.contains(key) {
                     self.keys.insert(to.to_vec());
                 }
-                if let Some(fields) = self.fields.get(key).cloned() {
-                    self.fields.entry(to.to_vec()).or_default().extend(fields);
+                // Only existing fields are kept, which the script's memory limit counts.
+                if let Some(fields) = self.fields.get_mut(key) {
+                    let is_in = |key: &[u8], (date, name): &(u64, Vec<u8>)| {
+                        partition.field_expiry(key, name) == Some(*date)
+                    };
+                    let copied = Vec::from_iter(fields.iter().filter(|it| is_in(to, it)).cloned());
+                    fields.retain(|field| is_in(key, field));
+                    self.fields.entry(to.to_vec()).or_default().extend(copied);
                 }
             }
             Some(

@@ -253,8 +253,8 @@ impl Scratch {
     }
 }
 
-/// Returns the latest time up to `now` at which none of these expiry times is reached. A key or hash
-/// field that its owner has reported is alive, even if this node's clock is ahead.
+/// Returns the latest time up to `now` at which none of these expiry times is reached. A key or
+/// hash field that its owner has reported is alive, even if this node's clock is ahead.
 fn before(now: u64, expiries: impl IntoIterator<Item = u64>) -> u64 {
     expiries.into_iter().fold(now, |now, expiry| now.min(expiry.saturating_sub(1)))
 }

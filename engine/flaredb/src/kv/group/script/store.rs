@@ -235,7 +235,7 @@ impl<'a> Store<'a> {
             return self.checks.iter_mut().for_each(|it| it.exclude(Keys::of_entry(entry)));
         }
         let is_copy = matches!(self.scope, Scope::Copies(_));
-        self.dated.note_write(entry, is_copy);
+        self.dated.note_write(entry, is_copy, self.partition);
         let exact = replay::exact_form(entry, &answer[start..], self.unix_ms(), is_copy);
         let step = Step::Write(exact.as_deref().unwrap_or(entry));
         match &mut self.checks {
