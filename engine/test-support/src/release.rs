@@ -114,8 +114,11 @@ pub fn assert_metrics_are_served(address: SocketAddr) {
         let (name, kind) = (words.next().unwrap(), words.next().unwrap());
         // The one documented exception: ChainFire first released its counters as gauges.
         let is_retyped = name.starts_with("etcd_server_") && name.ends_with("_total");
+        // These have samples only during a snapshot transfer, in the releases too.
+        let may_be_empty = name.contains("_transfer_") && words.clone().next().is_none();
+        let has_labels = |found: &BTreeSet<&str>| words.all(|label| found.contains(label));
         types.get(name) == Some(if is_retyped { &"counter" } else { &kind })
-            && labels.get(name).is_some_and(|found| words.all(|label| found.contains(label)))
+            && labels.get(name).map_or(may_be_empty, has_labels)
     });
 }
 

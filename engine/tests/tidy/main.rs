@@ -40,7 +40,16 @@ const IMPORTS: &[(&str, &[&str])] = &[
     // The engine only for the optional adapter; itself to enable that feature in its tests.
     (
         "chainfire",
-        &["raft-core", "wal", "net", "engine", "server-common", "linearizability", "chainfire"],
+        &[
+            "raft-core",
+            "flaredb-checksum",
+            "wal",
+            "net",
+            "engine",
+            "server-common",
+            "linearizability",
+            "chainfire",
+        ],
     ),
     (
         "sim",
@@ -259,7 +268,18 @@ fn raft_node_alone_has_few_dependencies() {
     let required =
         required.filter(|import| import.kind == DependencyKind::Normal && !import.optional);
     let names: Vec<_> = required.map(|import| import.name.as_str()).collect();
-    let allowed = ["bytes", "net", "raft-core", "socket2", "thiserror", "tokio", "tracing", "wal"];
+    // `net` and `wal` need `flaredb-checksum` too.
+    let allowed = [
+        "bytes",
+        "flaredb-checksum",
+        "net",
+        "raft-core",
+        "socket2",
+        "thiserror",
+        "tokio",
+        "tracing",
+        "wal",
+    ];
     assert_eq!(names, allowed, "put other dependencies behind the feature that needs them");
 }
 

@@ -32,8 +32,8 @@ impl Repair {
                 let replica = (node, *group);
                 if self.forgotten.contains(&replica) && !self.tainted.contains(&replica) {
                     return Err(format!(
-                        "Lost Replicas Are Silent: node {} is seeded for group {group} again, after \
-                         it has lost a replica that took part",
+                        "Lost Replicas Are Silent: node {} is seeded for group {group} again, \
+                         after it has lost a replica that took part",
                         node + 1
                     ));
                 }

@@ -1,6 +1,6 @@
 //! Matches an on-disk state machine with its log at the start of a node.
 
-use raft_core::{Applied, BootError, GroupId, Index, LogId, SnapshotMeta, Storage};
+use raft_core::{Applied, BootError, GroupId, Index, LogId, SnapshotMeta, Storage, StorageError};
 
 use super::task::{Job, Summary};
 use crate::api::error::StartError;
@@ -135,6 +135,12 @@ impl<S: Storage> Shard<S> {
                 let remedy = "The state is kept until another replica sends a snapshot. If files \
                               were moved, stop the node and put them back";
                 self.note_not_started(group, &cause, remedy);
+            }
+            Err(StartError::Group {
+                error: BootError::Storage(StorageError::Unavailable), ..
+            }) => {
+                let remedy = "Check the limit on open files, and restart the node";
+                self.note_not_started(group, "its log could not be opened", remedy);
             }
             Err(error) => self.note_not_started(group, &error.to_string(), "Replace the replica"),
         }
