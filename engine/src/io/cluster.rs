@@ -71,10 +71,10 @@ pub(crate) fn own_addr(config: &EngineConfig) -> SocketAddr {
     own.map_or((Ipv4Addr::UNSPECIFIED, 0).into(), |own| own.peer_addr)
 }
 
-/// Whether the node is configured as a founder, and has not found its cluster among the listed
-/// nodes.
+/// Whether the node would create the configured groups, judging by the listed nodes.
 pub(crate) fn is_founding(config: &EngineConfig, stored: IdentityState, survey: &Survey) -> bool {
-    stored.is_new() && !config.join && survey.apply(stored, config.key_groups).uuid().is_none()
+    let state = survey.apply(stored, config.key_groups);
+    stored.is_new() && !config.join && (state.uuid().is_none() || !state.joins())
 }
 
 /// Fails if a new node would commit entries by itself, and a member of its former cluster calls at

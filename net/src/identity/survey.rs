@@ -115,8 +115,12 @@ impl Survey {
         let credentials = || members.iter().filter_map(|reply| reply.credentials.as_ref());
         let has_same_count = key_groups == 0 || self.key_groups().is_none_or(|it| it == key_groups);
         let is_certain = has_same_count && 2 * members.len() > self.listed;
+        // The members may have lost their own records, but have learned of this node from others.
+        let is_remembered = !self.unlisted.is_empty()
+            || credentials().any(|theirs| theirs.seen > 0)
+            || members.iter().any(|reply| reply.versions.incarnation(self.node) > 0);
         match credentials().find_map(|theirs| theirs.vote.decision()).filter(|_| is_certain) {
-            Some(founding) => state.adopt(founding, credentials().any(|theirs| theirs.seen > 0)),
+            Some(founding) => state.adopt(founding, is_remembered),
             None => IdentityState { joins: true, groups: None, ..state },
         }
     }

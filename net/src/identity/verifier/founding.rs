@@ -176,7 +176,8 @@ impl Verifier {
     fn join(&self, member: &Credentials) -> IdentityState {
         let Some(founding) = member.vote.decision() else { return self.state };
         let mut known = self.verified().chain(self.answers());
-        let is_remembered = known.any(|it| it.uuid() == member.uuid() && it.seen > 0);
+        let is_remembered = known.any(|it| it.uuid() == member.uuid() && it.seen > 0)
+            || !self.unlisted_members().is_empty();
         let has_same_count = self.has_key_groups(member.key_groups);
         // An upgraded cluster does not know its initial groups, so it trusts a former member's.
         let has_same_groups =
