@@ -278,7 +278,7 @@ impl Cluster {
         let outcome = Err(RequestError::Uncertain { id: LogId::default() });
         let delay_ms = if self.rng.one_in(4) { LOSS_DELAY_MS } else { 100 };
         self.service_within(delay_ms, ServiceEvent::Outcome(recipient, outcome));
-        if delay_ms == LOSS_DELAY_MS && self.rng.one_in(3) {
+        if delay_ms == LOSS_DELAY_MS {
             self.service_within(20, ServiceEvent::Merge(group));
         }
     }

@@ -207,7 +207,7 @@ impl<S: Storage> Shard<S> {
         let is_full = self.persistence.is_full(self.now);
         pause.busy.retain(|group| {
             let is_busy = self.replicas.get(*group).is_some_and(|r| self.has_proposals(r));
-            let is_stalled =
+            let mut is_stalled =
                 || self.waits_for_full_disks(*group) || self.commit_stall(*group).is_some();
             is_busy && !is_full && !is_stalled()
         });
