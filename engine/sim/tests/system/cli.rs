@@ -33,8 +33,8 @@ fn the_help_shows_the_budget_and_flags_of_planted_bugs() {
 
 #[test]
 fn the_replay_command_of_a_failed_run_names_its_planted_bug() {
-    let arguments = ["run", "--seed", "0", "--plant", "refused-node-change-lost"];
+    let arguments = ["run", "--seed", "2", "--plant", "refused-node-change-lost"];
     let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(arguments).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.contains("sim replay --seed 0 --plant refused-node-change-lost "), "{text}");
+    assert!(text.contains("sim replay --seed 2 --plant refused-node-change-lost "), "{text}");
 }

@@ -5,7 +5,7 @@ use sim::{RepairCounts, Scenario};
 use crate::seeds;
 
 /// Together these have every kind of loss.
-const SEEDS: [u64; 2] = [0, 2];
+const SEEDS: [u64; 2] = [0, 5];
 
 #[test]
 fn lost_disks_are_repaired_and_a_lost_majority_loses_no_write() {
