@@ -110,3 +110,11 @@ fn a_replica_that_a_rollback_has_stopped_stays_stopped_after_a_restart() {
     scenario.scripts = true;
     assert_eq!(scenario.run(1946).report.failure, None);
 }
+
+/// A copy of a node counted its own vote on the UUID of an upgraded cluster.
+#[test]
+fn a_copy_does_not_vote_on_the_uuid() {
+    let mut scenario = Scenario::default();
+    scenario.strangers = true;
+    assert_eq!(scenario.run(1016).report.failure, None);
+}

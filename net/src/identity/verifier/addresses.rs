@@ -126,10 +126,14 @@ impl Verifier {
         self.settings.checks_addresses && self.settings.has_peer_port
     }
 
+    /// Whether this run is at the address in its configuration, or cannot check that.
+    pub(super) fn is_at_own_address(&self) -> bool {
+        !self.checks_own_address() || self.own_address.lookup == OwnLookup::Found
+    }
+
     /// Whether a peer that cannot find this run may take it for a node that has moved.
     pub(super) fn may_have_moved(&self) -> bool {
-        let is_found = !self.checks_own_address() || self.own_address.lookup == OwnLookup::Found;
-        is_found && !self.own_address.is_duplicate
+        self.is_at_own_address() && !self.own_address.is_duplicate
     }
 
     /// Whether another run of this node answers at the address in this node's configuration.

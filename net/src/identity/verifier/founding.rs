@@ -219,6 +219,10 @@ impl Verifier {
         if !electors.contains(&own) || state.is_new && state.joins || self.would_lose_data() {
             return state.vote;
         }
+        // A copy would count its own vote, which its original has not cast.
+        if electors.len() > 1 && !self.is_at_own_address() {
+            return state.vote;
+        }
         // New nodes with different groups cannot found one cluster.
         let is_voter = |theirs: &&Credentials| {
             electors.contains(&theirs.node)

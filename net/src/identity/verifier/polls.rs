@@ -61,6 +61,10 @@ impl Verifier {
         let is_due = |peer: &Peer, gap| peer.polled_at.is_none_or(|at| now >= at + gap);
         if self.is_searching() {
             let interval = if self.state.is_new { POLL_INTERVAL } else { UPGRADE_POLL_INTERVAL };
+            // The node's own name may not resolve yet.
+            if !self.is_at_own_address() {
+                self.peer(self.settings.own.node).wants_retry = true;
+            }
             for node in self.other_members() {
                 let peer = self.peer(node);
                 // A peer polls this node as soon as it is upgraded.
