@@ -59,8 +59,8 @@ fn copies_whose_configuration_names_the_originals_are_refused() {
     cluster.put(1, "key", "ours");
     let listen = std::mem::replace(&mut copy.peers, cluster.peers.clone());
     // The first has copied data, and its original is down. The second is empty.
-    for member in 0..2 {
-        copy.settings = format!("listen_peer = '{}'", listen[member]);
+    for (member, address) in listen.iter().enumerate().take(2) {
+        copy.settings = format!("listen_peer = '{address}'");
         copy.boot(member);
     }
     copy.wait_log(0, "does not find this process at this node's address");

@@ -9,6 +9,7 @@ mod concurrency;
 mod data;
 mod degraded;
 mod deployment;
+mod descriptors;
 mod etcd;
 mod etcd_behaviour;
 mod etcd_import;

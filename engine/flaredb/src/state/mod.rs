@@ -227,11 +227,6 @@ impl Server {
         let _ = self.exchange().zone.set(zone.to_owned());
     }
 
-    /// Returns the number of voters that a group should have, as far as there are nodes.
-    pub(crate) fn wanted_voters(&self) -> usize {
-        self.exchange().replicas.get().copied().unwrap_or(self.settings().replicas)
-    }
-
     pub(crate) fn waiters(&self) -> &Arc<crate::kv::blocking::Waiters> {
         self.ownership.waiters()
     }

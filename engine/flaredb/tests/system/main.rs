@@ -23,6 +23,7 @@ mod crash;
 mod cross_slot;
 mod data_types;
 mod deployment;
+mod descriptors;
 mod differential;
 mod durability;
 mod health;
