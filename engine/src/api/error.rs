@@ -58,7 +58,7 @@ pub enum StartError {
     /// The data directory belongs to another node or cluster, or to ChainFire.
     #[error(
         "data directory {path} belongs to {found}, but this is {expected}; use this node's \
-         directory or an empty one"
+         directory, or another that is empty"
     )]
     Foreign {
         /// The data directory.

@@ -47,7 +47,11 @@ impl Listeners {
         if peers.is_none() && !(alone && peer_addr.port() == 0) {
             match net::bind_listener(peer_addr) {
                 Ok(listener) => peers = Some(listener),
-                Err(error) if alone => tracing::warn!(%error, "running without a peer port"),
+                Err(error) if alone => tracing::warn!(
+                    %error,
+                    "failed to bind the peer port, so peers will refuse this node; free the port, \
+                     correct the address, or configure port 0"
+                ),
                 Err(error) => return Err(error.into()),
             }
         }

@@ -198,6 +198,12 @@ impl Worker {
                  flags on each member"
             );
         }
+        if verifier.abstains() && !self.is_copy {
+            tracing::warn!(
+                "not voting on the cluster UUID: neither this node nor a peer can dial this \
+                 node's peer address"
+            );
+        }
         if nodes.is_empty() || self.is_copy {
             return;
         }

@@ -144,7 +144,7 @@ pub enum StartError {
     /// identity file is corrupt.
     #[error(
         "data directory {path} belongs to {found}, but this is {expected}; check the path, node ID \
-         and cluster name, or use an empty directory"
+         and cluster name, or use another, empty directory"
     )]
     Foreign {
         /// The data directory.

@@ -47,6 +47,11 @@ fn a_node_does_not_move_while_another_run_is_connected() {
     assert_eq!(moved.dial(&two), PENDING);
     two.identity.set_connected(NodeId(1), false);
     assert_eq!(moved.dial(&two), [Ok(()); 2]);
+
+    // Its own connection does not keep out its other shards, even before its run is recorded.
+    two.identity.set_connected(NodeId(1), true);
+    two.runs.lock().unwrap().seen.insert(1, one.hello.incarnation);
+    assert_eq!(moved.dial(&two), [Ok(()); 2]);
 }
 
 #[test]

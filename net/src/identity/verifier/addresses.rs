@@ -131,6 +131,11 @@ impl Verifier {
         !self.checks_own_address() || self.own_address.lookup == OwnLookup::Found
     }
 
+    /// Whether this node has no UUID, and takes no part in choosing one because of its address.
+    pub(in crate::identity) fn abstains(&self) -> bool {
+        self.is_searching() && self.electors().len() > 1 && !self.is_at_own_address()
+    }
+
     /// Whether a peer that cannot find this run may take it for a node that has moved.
     pub(super) fn may_have_moved(&self) -> bool {
         self.is_at_own_address() && !self.own_address.is_duplicate
@@ -185,7 +190,9 @@ impl Verifier {
             None | Some(Lookup::Requested | Lookup::Polling) => Err(HandshakeError::Pending),
             Some(Lookup::Found) => Ok(()),
             // Another run is alive, or its connection is about to time out.
-            Some(Lookup::Vacant) if peer.is_connected => Err(HandshakeError::Pending),
+            Some(Lookup::Vacant) if peer.is_connected && peer.admitted != incarnation => {
+                Err(HandshakeError::Pending)
+            }
             Some(Lookup::Vacant) if may_have_moved => Ok(()),
             Some(Lookup::Vacant) => Err(HandshakeError::PeerNotAtAddress),
             Some(Lookup::Occupied) => Err(HandshakeError::PeerIsCopy),
@@ -212,7 +219,9 @@ impl Verifier {
         match result {
             Ok(()) => {}
             Err(HandshakeError::Pending) => {
-                peer.wants_poll |= peer.callers.lookup(incarnation) == Some(Lookup::Requested);
+                let lookup = peer.callers.lookup(incarnation);
+                peer.wants_poll |= lookup == Some(Lookup::Requested);
+                peer.wants_retry |= lookup == Some(Lookup::Vacant);
             }
             Err(_) => peer.wants_retry = true,
         }

@@ -220,7 +220,7 @@ impl Verifier {
             return state.vote;
         }
         // A copy would count its own vote, which its original has not cast.
-        if electors.len() > 1 && !self.is_at_own_address() {
+        if self.abstains() {
             return state.vote;
         }
         // New nodes with different groups cannot found one cluster.

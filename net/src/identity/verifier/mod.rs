@@ -129,6 +129,8 @@ struct Peer {
     /// A run that is past its first start has called, and has met this node before.
     remembers: bool,
     is_connected: bool,
+    /// The run that was last verified while none was connected. It may open further connections.
+    admitted: u64,
     /// The node is polled until it has connected.
     is_lost: bool,
     /// A poll is due at once.
@@ -304,6 +306,9 @@ impl Verifier {
         self.is_rolled_back |= !confirms;
         let peer = self.peer(theirs.node);
         (peer.verified, peer.accepted) = (Some(theirs.clone()), None);
+        if !peer.is_connected {
+            peer.admitted = theirs.incarnation;
+        }
         peer.has_confirmed |= confirms;
         peer.disputed.take_if(|_| confirms);
         if direction == Direction::Inbound && peer.is_mutual(theirs.incarnation) {

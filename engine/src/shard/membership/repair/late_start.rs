@@ -24,13 +24,15 @@ use crate::shard::{Effects, Shard};
 /// The election timeouts for which a late start waits for a rebuild. That is the better way, since
 /// a seeded replica counts as stopped until its snapshot has arrived.
 const REBUILD_TIMEOUTS: u64 = 2;
+/// How often that wait is repeated during a rebuild, whose leader may be unable to commit.
+const REBUILD_WAITS_MAX: u32 = 30;
 
 #[derive(Debug, Default)]
 pub(super) struct LateStarts {
     /// The runs of the other voters, for each replica that was created since this node started.
     runs_at_creation: BTreeMap<GroupId, Box<[(NodeId, u64)]>>,
-    /// The received offers, in the order in which they are due.
-    waiting: VecDeque<(Tick, LateStart)>,
+    /// The received offers, in the order in which they are due. Each has its number of waits.
+    waiting: VecDeque<(Tick, LateStart, u32)>,
 }
 
 /// The side of the voters that have a replica.
@@ -89,27 +91,33 @@ impl<S: Storage> Shard<S> {
     pub(super) fn schedule_late_start(&mut self, start: LateStart) {
         let waiting = &self.membership.repair.late_starts.waiting;
         // Each voter repeats its offer on every new connection.
-        let is_waiting = waiting.iter().any(|(_, it)| it.group == start.group);
+        let is_waiting = waiting.iter().any(|(_, it, _)| it.group == start.group);
         if !is_waiting && self.has_never_held(&start) {
-            let due = self.after_timeouts(REBUILD_TIMEOUTS);
-            self.membership.repair.late_starts.waiting.push_back((due, start));
+            self.wait_for_rebuild(start, 0);
         }
+    }
+
+    fn wait_for_rebuild(&mut self, start: LateStart, earlier_waits: u32) {
+        let due = self.after_timeouts(REBUILD_TIMEOUTS);
+        self.membership.repair.late_starts.waiting.push_back((due, start, earlier_waits + 1));
     }
 
     #[inline]
     pub(in crate::shard) fn next_late_start(&self) -> Option<Tick> {
-        let (due, _) = self.membership.repair.late_starts.waiting.front()?;
+        let (due, ..) = self.membership.repair.late_starts.waiting.front()?;
         (!self.failed).then(|| self.now.max(*due))
     }
 
     pub(super) fn run_late_starts(&mut self, io: &mut impl Effects) {
         while self.next_late_start() == Some(self.now) {
             let next = self.membership.repair.late_starts.waiting.pop_front();
-            let Some((_, start)) = next.filter(|(_, it)| self.has_never_held(it)) else { continue };
+            let Some((_, start, waits)) = next.filter(|(_, it, _)| self.has_never_held(it)) else {
+                continue;
+            };
             let group = start.group;
             // The attempt expires if the group loses its leader.
-            if self.is_rebuilding(group) {
-                self.schedule_late_start(start);
+            if self.is_rebuilding(group) && waits < REBUILD_WAITS_MAX {
+                self.wait_for_rebuild(start, waits);
                 continue;
             }
             match self.create_late(group, start.creation.clone(), io) {
