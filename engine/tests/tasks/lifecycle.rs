@@ -152,9 +152,11 @@ fn a_task_is_cancelled_through_its_handle() {
 fn shutdown_cancels_tasks_and_closes_their_sockets() {
     let (_dir, engine) = quiet_node();
     let ((dropped, drops), (started, start)) = (mpsc::channel(), mpsc::channel());
+    // glommio sets no `SO_REUSEADDR`, so it cannot bind a port with a connection in TIME_WAIT.
+    let addresses = test_support::ports::addresses(200);
     let listening = engine.spawn_on(0, move |_| async move {
         let _guard = Dropped(dropped.clone());
-        let listener = TcpListener::bind(test_support::ports::address()).unwrap();
+        let listener = addresses.iter().find_map(|it| TcpListener::bind(it).ok()).unwrap();
         let _child = glommio::spawn_local(async move {
             let _guard = Dropped(dropped);
             sleep(FOREVER).await;
