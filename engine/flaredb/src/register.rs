@@ -39,13 +39,6 @@ pub(crate) fn second_home_voters(
     voters
 }
 
-impl crate::Server {
-    /// Returns the number of voters that a group should have, as far as there are nodes.
-    pub(crate) fn wanted_voters(&self) -> usize {
-        self.exchange().replicas.get().copied().unwrap_or(self.settings().replicas)
-    }
-}
-
 /// Connects a node's replica of the home group with its autopilot thread. Not replicated.
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {

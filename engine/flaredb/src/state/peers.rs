@@ -44,6 +44,11 @@ pub(super) struct Peers {
 }
 
 impl Server {
+    /// Returns the number of voters that a group should have, as far as there are nodes.
+    pub(crate) fn wanted_voters(&self) -> usize {
+        self.exchange().replicas.get().copied().unwrap_or(self.settings().replicas)
+    }
+
     pub(crate) fn set_sentinel_name(&self, name: String) {
         let _ = self.peers.sentinel_name.set(name);
     }
