@@ -94,6 +94,7 @@ fn founders_that_lost_their_disks_join_the_nodes_that_joined_them() {
     for founder in &[1, 2, 3].map(|node| start(node, empty.path())) {
         assert_eq!(Some(wait_for("a UUID", || founder.view().cluster_uuid())), uuid);
         wait_until_connected(founder, 4..=5);
-        assert!(founder.view().with_group(GROUP, |_| ()).is_none());
+        let replicas: u64 = founder.view().shards().iter().map(|shard| shard.groups.read()).sum();
+        assert_eq!(replicas, 0);
     }
 }
