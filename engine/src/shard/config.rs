@@ -5,7 +5,9 @@ use std::time::Duration;
 use multi_raft::BeatConfig;
 use raft_core::GroupId;
 
-use super::mail::packet_bytes_max;
+use super::apply::replay::REPLAY_ENTRIES;
+use super::mail::outbox::packet_bytes_max;
+use super::replication::persist::unit_bytes_max;
 use crate::api::config::EngineConfig;
 use crate::api::slice::SliceLength;
 use crate::api::staging::LARGE_BYTES;
@@ -73,12 +75,12 @@ pub(crate) fn limits(config: &EngineConfig) -> ShardLimits {
         wal_pending_bytes_max: config.limits.wal_pending_bytes(),
         read_reply_bytes_max: config.limits.read_reply_bytes(),
         output_bytes_max: config.limits.client_output_bytes(),
-        unit_bytes_max: super::persist::unit_bytes_max(config.segment_bytes),
+        unit_bytes_max: unit_bytes_max(config.segment_bytes),
         snapshot_log_bytes: config.snapshot_log_bytes,
         has_log_budget: config.log_space_bytes_max != u64::MAX,
         command_version: config.command_version,
         slice: SliceLength::Unlimited,
-        lag_entries_max: super::replay::REPLAY_ENTRIES,
+        lag_entries_max: REPLAY_ENTRIES,
         entry_bytes_max: config.effective_entry_bytes_max(),
         whole_bytes_max: config.effective_entry_bytes_max().min(LARGE_BYTES),
         packet_bytes_max: packet_bytes_max(config.effective_entry_bytes_max()),

@@ -6,50 +6,28 @@
 //! A *turn* ([`Shard::turn`]) requests read indexes, then repeatedly polls Raft to send, persist,
 //! apply, handle events and serve reads.
 
-mod addressed;
 mod apply;
-mod backlog;
 pub mod bare;
 mod config;
 mod cut;
-mod deadlines;
-mod deferred;
-mod defragment;
-mod digests;
 pub(crate) mod disk;
 mod effects;
-mod evaluation;
-mod faults;
-mod follower_reads;
 mod forward;
 mod health;
-mod immediate_reads;
-pub(crate) mod joining;
-mod lag;
-pub(crate) mod layout;
-mod leases;
+mod leadership;
 mod mail;
 mod membership;
-mod monitor;
-mod panics;
-mod peers;
-mod persist;
-mod pipeline;
-mod prefetch;
-mod proposals;
-mod queue;
-mod raft_events;
 mod reads;
-mod replay;
-mod replica;
+mod repair;
 mod replicas;
+mod replication;
+mod requests;
+mod seeding;
 mod snapshot;
-mod staging;
-mod stalls;
-mod stop;
+mod split;
 mod timers;
 mod turn;
-mod versions;
+mod writes;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -58,30 +36,47 @@ use std::time::Duration;
 use multi_raft::{MultiRaft, MultiReady};
 use raft_core::{Config, GroupId, LogId, NodeId, Storage, Term, Tick};
 
+use self::apply::backlog::Backlog;
+use self::apply::defragment::Defragmentation;
+use self::apply::digests::Digests;
+use self::apply::replay::Replays;
 use self::config::{ShardLimits, beat_config};
 pub(crate) use self::config::{core_config, limits, ticks_asleep, ticks_per_turn};
 use self::cut::Cuts;
-use self::deferred::Deferred;
 pub(crate) use self::effects::{Effects, Persisted};
 use self::forward::Forwarding;
-use self::mail::Mail;
+use self::health::faults::Faults;
+use self::leadership::balance::Balance;
+use self::leadership::lag::LaggingLeaders;
+pub(crate) use self::leadership::preference::LeaderPolicy;
+use self::leadership::preference::Preferences;
+use self::leadership::rates::RequestRates;
+use self::mail::deadlines::Deadlines;
+use self::mail::outbox::Mail;
 use self::membership::Membership;
 pub(crate) use self::membership::ReplicaFactory;
-use self::membership::balance::Balance;
 pub(crate) use self::membership::catalogue::{CATALOGUE, Catalogue, Mark, Origin};
 pub(crate) use self::membership::control::ControlMessage;
 pub(crate) use self::membership::inactive::InactiveReplica;
-pub(crate) use self::membership::preference::LeaderPolicy;
-use self::membership::preference::Preferences;
-use self::persist::Persistence;
-use self::pipeline::Pipelines;
-use self::queue::Queue;
-use self::replay::Replays;
-use self::replica::Replica;
-use self::replicas::Replicas;
+pub(crate) use self::membership::{joining, layout};
+use self::reads::follower::FollowerReads;
+use self::reads::immediate::ImmediateReads;
+use self::reads::leader::SpareQueues;
+use self::reads::leases::Leases;
+use self::replicas::panics::Panics;
+use self::replicas::prefetch::CACHE;
+use self::replicas::queue::Queue;
+use self::replicas::replica::Replica;
+use self::replicas::table::Replicas;
+use self::replication::persist::Persistence;
+use self::requests::deferred::Deferred;
+use self::requests::pipeline::Pipelines;
 use self::snapshot::Snapshots;
 pub(crate) use self::snapshot::jobs::{Arrived, NO_TERM, OPERATOR, SnapshotEvent, SnapshotJob};
 pub(crate) use self::timers::earliest;
+use self::writes::evaluation::Evaluations;
+use self::writes::staging::StagedWrites;
+use self::writes::stalls::Stalls;
 use crate::api::apply_batch::Replies;
 use crate::api::config::EngineConfig;
 use crate::api::cut::is_address;
@@ -119,15 +114,15 @@ pub(crate) struct Shard<S: Storage> {
     short_turn_bytes: usize,
     /// What remains of the latest slice for entries and reads.
     slice: Slice,
-    backlog: backlog::Backlog,
-    panics: panics::Panics,
-    faults: faults::Faults,
+    backlog: Backlog,
+    panics: Panics,
+    faults: Faults,
     disk: disk::DiskMachines,
     /// A reusable buffer for read replies.
     answer_scratch: Vec<u8>,
     /// Groups that received reads in this turn.
     reads_open: Vec<GroupId>,
-    spare_reads: reads::SpareQueues,
+    spare_reads: SpareQueues,
     /// The deadlines of parked requests.
     parked: BTreeSet<(Tick, GroupId)>,
     /// Bytes of all parked requests.
@@ -140,27 +135,27 @@ pub(crate) struct Shard<S: Storage> {
     persistence: Persistence,
     pipelines: Pipelines,
     deferred: Deferred,
-    deadlines: deadlines::Deadlines,
+    deadlines: Deadlines,
     /// The groups whose state machines may have garbage to free.
     garbage: BTreeSet<GroupId>,
-    defragmentation: Option<Box<defragment::Defragmentation>>,
-    evaluations: evaluation::Evaluations,
-    staged: staging::StagedWrites,
-    stalls: stalls::Stalls,
+    defragmentation: Option<Box<Defragmentation>>,
+    evaluations: Evaluations,
+    staged: StagedWrites,
+    stalls: Stalls,
     forwarding: Forwarding,
-    follower_reads: follower_reads::FollowerReads,
-    immediate_reads: immediate_reads::ImmediateReads,
-    leases: leases::Leases,
-    digests: digests::Digests,
+    follower_reads: FollowerReads,
+    immediate_reads: ImmediateReads,
+    leases: Leases,
+    digests: Digests,
     mail: Mail,
     cuts: Cuts,
     replays: Replays,
-    lagging_leaders: lag::LaggingLeaders,
+    lagging_leaders: LaggingLeaders,
     snapshots: Snapshots,
     membership: Membership<S>,
     balance: Balance,
     monitor: net::health::Monitor,
-    rates: membership::rates::RequestRates,
+    rates: RequestRates,
     preferences: Preferences,
     /// The nodes that have connected since this shard started.
     peers_seen: BTreeSet<NodeId>,
@@ -180,7 +175,7 @@ impl<S: Storage> Shard<S> {
         let shards = view.shards().len();
         let metrics = Arc::clone(&view.shards()[index]);
         let mut raft = MultiRaft::new(view.node());
-        raft.set_prefetcher(prefetch::CACHE);
+        raft.set_prefetcher(CACHE);
         view.set_uses_read_leases(limits.lease_ticks > 0);
         Self {
             index,
@@ -197,13 +192,13 @@ impl<S: Storage> Shard<S> {
             read_reply_bytes: 0,
             short_turn_bytes: 0,
             slice: Slice::Unlimited,
-            backlog: backlog::Backlog::default(),
-            panics: panics::Panics::default(),
-            faults: faults::Faults::default(),
+            backlog: Backlog::default(),
+            panics: Panics::default(),
+            faults: Faults::default(),
             disk: disk::DiskMachines::new(&limits),
             answer_scratch: Vec::new(),
             reads_open: Vec::new(),
-            spare_reads: reads::SpareQueues::default(),
+            spare_reads: SpareQueues::default(),
             parked: BTreeSet::new(),
             parked_bytes: 0,
             sleepers: VecDeque::new(),
@@ -211,21 +206,21 @@ impl<S: Storage> Shard<S> {
             persistence: Persistence::default(),
             pipelines: Pipelines::default(),
             deferred: Deferred::default(),
-            deadlines: deadlines::Deadlines::default(),
+            deadlines: Deadlines::default(),
             garbage: BTreeSet::new(),
             defragmentation: None,
-            evaluations: evaluation::Evaluations::default(),
-            staged: staging::StagedWrites::default(),
-            stalls: stalls::Stalls::default(),
+            evaluations: Evaluations::default(),
+            staged: StagedWrites::default(),
+            stalls: Stalls::default(),
             forwarding: Forwarding::default(),
-            follower_reads: follower_reads::FollowerReads::default(),
-            immediate_reads: immediate_reads::ImmediateReads::default(),
-            leases: leases::Leases::new(&limits),
-            digests: digests::Digests::default(),
+            follower_reads: FollowerReads::default(),
+            immediate_reads: ImmediateReads::default(),
+            leases: Leases::new(&limits),
+            digests: Digests::default(),
             mail: Mail::default(),
             cuts: Cuts::default(),
             replays: Replays::default(),
-            lagging_leaders: lag::LaggingLeaders::default(),
+            lagging_leaders: LaggingLeaders::default(),
             snapshots: Snapshots::new(limits.snapshot_log_bytes),
             membership: Membership::new(),
             // Half the outcome timeout is one election timeout.

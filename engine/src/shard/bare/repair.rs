@@ -6,9 +6,9 @@ use bytes::Bytes;
 use raft_core::{GroupId, NodeId, Storage};
 
 use super::{BareShard, Bridge, ShardIo};
-pub use crate::shard::membership::repair::history::IncarnationHistory;
-pub use crate::shard::membership::repair::incarnations::Incarnations;
-pub use crate::shard::membership::repair::wire::REPAIR_TAG;
+pub use crate::shard::repair::history::IncarnationHistory;
+pub use crate::shard::repair::incarnations::Incarnations;
+pub use crate::shard::repair::wire::REPAIR_TAG;
 
 impl<S: Storage> BareShard<S> {
     /// Enables rollback detection and, if `is_automatic`, the rebuilding of lost replicas. Call it

@@ -24,7 +24,7 @@ use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
 use crate::api::seeding::{SeedingOp, SeedingRequest};
 use crate::api::view::shard_of;
-use crate::shard::mail::MailPacket;
+use crate::shard::mail::outbox::MailPacket;
 use crate::shard::{Effects, Shard};
 
 /// Tells the coordinator's requests from mailbox packets, which take the same way through the host.

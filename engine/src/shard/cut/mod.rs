@@ -14,7 +14,7 @@ use raft_core::{GroupId, Index, LogId, Role, Storage, Term, Tick};
 
 use self::coordinator::Coordinator;
 pub(super) use self::coordinator::is_cut_ticket;
-use super::replica::Replica;
+use super::replicas::replica::Replica;
 use super::timers::earliest;
 use super::{Effects, Shard};
 use crate::api::cut::{LeaderReport, ReplicaReport};

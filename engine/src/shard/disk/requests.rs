@@ -11,8 +11,8 @@ use crate::api::apply_batch::Replies;
 use crate::api::busy::BusyCause;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
-use crate::shard::persist::weight;
-use crate::shard::proposals::BUSY_RETRY;
+use crate::shard::replication::persist::weight;
+use crate::shard::writes::proposals::BUSY_RETRY;
 use crate::shard::{Effects, Shard};
 
 /// All queues of a shard share this many times the limit of one.

@@ -16,7 +16,7 @@ use crate::api::cut::{CutRequest, is_address};
 use crate::api::limits::soft_output_limit;
 use crate::api::reply::{Access, Forwarded};
 use crate::api::request::{Op, Outcome, RequestError};
-use crate::shard::proposals::BUSY_RETRY;
+use crate::shard::writes::proposals::BUSY_RETRY;
 use crate::shard::{Effects, Shard};
 
 /// A reply of this size takes over a millisecond at 100 Mbit/s.

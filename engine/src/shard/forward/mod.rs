@@ -25,9 +25,9 @@ pub use self::wire::ForwardingError;
 use self::wire::{
     Body, CHUNK_BYTES, OLD_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX, RESERVED_BYTES_MIN, Record,
 };
-use super::leases::LeaseMessage;
-use super::proposals::BUSY_RETRY;
-use super::replica::Replica;
+use super::reads::leases::LeaseMessage;
+use super::replicas::replica::Replica;
+use super::writes::proposals::BUSY_RETRY;
 use super::{Effects, Shard};
 use crate::api::codec::consume;
 use crate::api::cut::is_address;

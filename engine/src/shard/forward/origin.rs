@@ -20,8 +20,8 @@ use crate::api::protocol::PipelineId;
 use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::GroupSpec;
-use crate::shard::deferred::DEFERRAL_TIMEOUTS;
-use crate::shard::proposals::BUSY_RETRY;
+use crate::shard::requests::deferred::DEFERRAL_TIMEOUTS;
+use crate::shard::writes::proposals::BUSY_RETRY;
 use crate::shard::{Effects, Shard, earliest};
 
 /// How long the oldest attempt of a round may take, in election timeouts.

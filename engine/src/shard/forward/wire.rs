@@ -9,7 +9,7 @@ use crate::api::admin::AdminError;
 use crate::api::protocol::PipelineId;
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::staging::Staging;
-use crate::shard::leases::LeaseMessage;
+use crate::shard::reads::leases::LeaseMessage;
 
 /// The largest forwarded command, query or reply.
 pub(super) const PAYLOAD_BYTES_MAX: usize = Staging::COMMAND_BYTES_MAX;

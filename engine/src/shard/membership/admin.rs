@@ -8,12 +8,12 @@ use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage, Ter
 use super::Ack;
 use super::catalogue::Record;
 use super::control::ControlMessage;
-use super::seeding::NOT_NOW;
 use crate::api::admin::{AdminError, AdminOp, DRAINING};
 use crate::api::nodes::NodeRecord;
 use crate::api::reply::ReplyTo;
 use crate::api::report::{FAULT_KEY, GroupReport};
 use crate::api::request::{Outcome, RequestError};
+use crate::shard::seeding::NOT_NOW;
 use crate::shard::{Effects, Shard};
 
 fn text(words: impl ToString) -> Outcome {
@@ -116,7 +116,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Returns the ID that a group number has here, or would be created with.
-    pub(super) fn first_live_generation(&self, group: GroupId) -> GroupId {
+    pub(in crate::shard) fn first_live_generation(&self, group: GroupId) -> GroupId {
         let there = self.replicas.of_number(group).map_or(group, |replica| replica.id);
         // The last generation has no successor; creating it again is refused.
         let next = |t: multi_raft::Tombstone| {
@@ -199,7 +199,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Fails unless this node may become one of the initial voters of a group.
-    pub(super) fn check_new_group(
+    pub(in crate::shard) fn check_new_group(
         &self,
         group: GroupId,
         voters: &[NodeId],
@@ -265,7 +265,7 @@ impl<S: Storage> Shard<S> {
 
     /// Replies to a repeated operation once all earlier records are durable. Until then, a crash
     /// could undo the operation.
-    pub(super) fn reply_when_durable(
+    pub(in crate::shard) fn reply_when_durable(
         &mut self,
         to: ReplyTo,
         outcome: Outcome,

@@ -29,7 +29,7 @@ pub(crate) type Runs = BTreeMap<NodeId, u64>;
 
 impl Annotation {
     /// Appends the whole catalogue record.
-    pub(super) fn put(&self, group: GroupId, out: &mut Vec<u8>) {
+    pub(in crate::shard) fn put(&self, group: GroupId, out: &mut Vec<u8>) {
         out.put_u8(match self {
             Self::Seeded(_) => 10,
             Self::Sealed => 11,
@@ -51,7 +51,7 @@ impl Annotation {
     }
 
     /// Decodes the part of a record that follows its kind and group.
-    pub(super) fn take(kind: u8, rest: &mut &[u8]) -> Option<Self> {
+    pub(in crate::shard) fn take(kind: u8, rest: &mut &[u8]) -> Option<Self> {
         match kind {
             10 => Seed::take(rest).map(Self::Seeded),
             11 => Some(Self::Sealed),
@@ -69,7 +69,7 @@ impl Annotation {
 
 /// The annotations of a shard's replicas.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Annotations {
+pub(in crate::shard) struct Annotations {
     seeds: BTreeMap<GroupId, Seed>,
     sealed: BTreeSet<GroupId>,
     invitees: BTreeMap<GroupId, Vec<NodeId>>,
@@ -78,7 +78,7 @@ pub(super) struct Annotations {
 }
 
 impl Annotations {
-    pub(super) fn insert(&mut self, group: GroupId, annotation: Annotation) {
+    pub(in crate::shard) fn insert(&mut self, group: GroupId, annotation: Annotation) {
         match annotation {
             Annotation::Seeded(seed) => _ = self.seeds.insert(group, seed),
             Annotation::Sealed => _ = self.sealed.insert(group),
@@ -92,7 +92,7 @@ impl Annotations {
         }
     }
 
-    pub(super) fn remove(&mut self, group: GroupId) {
+    pub(in crate::shard) fn remove(&mut self, group: GroupId) {
         self.seeds.remove(&group);
         self.sealed.remove(&group);
         self.invitees.remove(&group);
@@ -101,7 +101,7 @@ impl Annotations {
     }
 
     /// Returns the annotations of a replica, starting with its seed.
-    pub(super) fn of(&self, group: GroupId) -> impl Iterator<Item = Annotation> {
+    pub(in crate::shard) fn of(&self, group: GroupId) -> impl Iterator<Item = Annotation> {
         let seeded = self.seed(group).cloned().map(Annotation::Seeded);
         let sealed = self.is_sealed(group).then_some(Annotation::Sealed);
         let invites = self.invitees.get(&group).cloned().map(Annotation::Invites);
@@ -110,28 +110,28 @@ impl Annotations {
         [seeded, sealed, invites, child_of, runs].into_iter().flatten()
     }
 
-    pub(super) fn seed(&self, group: GroupId) -> Option<&Seed> {
+    pub(in crate::shard) fn seed(&self, group: GroupId) -> Option<&Seed> {
         self.seeds.get(&group)
     }
 
-    pub(super) fn parent(&self, child: GroupId) -> Option<GroupId> {
+    pub(in crate::shard) fn parent(&self, child: GroupId) -> Option<GroupId> {
         self.parents.get(&child).copied()
     }
 
     #[inline]
-    pub(super) fn is_sealed(&self, group: GroupId) -> bool {
+    pub(in crate::shard) fn is_sealed(&self, group: GroupId) -> bool {
         !self.sealed.is_empty() && self.sealed.contains(&group)
     }
 
-    pub(super) fn invitees(&self, group: GroupId) -> &[NodeId] {
+    pub(in crate::shard) fn invitees(&self, group: GroupId) -> &[NodeId] {
         self.invitees.get(&group).map(Vec::as_slice).unwrap_or_default()
     }
 
-    pub(super) fn invited_runs(&self, group: GroupId) -> Option<&Runs> {
+    pub(in crate::shard) fn invited_runs(&self, group: GroupId) -> Option<&Runs> {
         self.invited_runs.get(&group)
     }
 
-    pub(super) fn groups_inviting(&self, node: NodeId) -> impl Iterator<Item = GroupId> {
+    pub(in crate::shard) fn groups_inviting(&self, node: NodeId) -> impl Iterator<Item = GroupId> {
         let inviting = self.invitees.iter().filter(move |(_, nodes)| nodes.contains(&node));
         inviting.map(|(group, _)| *group)
     }

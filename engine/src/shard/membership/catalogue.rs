@@ -105,7 +105,7 @@ impl Record {
         out.into()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(in crate::shard) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;
         let group = |rest: &mut &[u8]| rest.try_get_u64_le().ok().map(GroupId);
         let term = |rest: &mut &[u8]| rest.try_get_u64_le().ok().map(Term);
@@ -265,11 +265,11 @@ impl Catalogue {
         entries.collect()
     }
 
-    pub(super) fn annotations(&self) -> &Annotations {
+    pub(in crate::shard) fn annotations(&self) -> &Annotations {
         &self.annotations
     }
 
-    pub(super) fn origin(&self, group: GroupId) -> Option<&Origin> {
+    fn origin(&self, group: GroupId) -> Option<&Origin> {
         self.origins.get(&group.number()).filter(|origin| origin.group == group)
     }
 

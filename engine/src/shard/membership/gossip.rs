@@ -119,7 +119,7 @@ impl<S: Storage> Shard<S> {
     /// Whether an operation on this generation must be refused: an earlier generation is not known
     /// to be destroyed, or `exists` is set and no peer has announced the group. A later generation
     /// supersedes all earlier ones, so a mistyped ID could destroy a healthy group.
-    pub(super) fn is_unknown_generation(&mut self, group: GroupId, exists: bool) -> bool {
+    pub(in crate::shard) fn is_unknown_generation(&mut self, group: GroupId, exists: bool) -> bool {
         self.query_previous_generation(group);
         self.current_generation(group)
             .map_or(exists && group.generation() > 0, |current| current < group)
@@ -147,7 +147,7 @@ impl<S: Storage> Shard<S> {
 
     /// Whether a later generation exists. A node that was down when this one was destroyed may
     /// still lead it.
-    pub(super) fn is_superseded(&self, group: GroupId) -> bool {
+    pub(in crate::shard) fn is_superseded(&self, group: GroupId) -> bool {
         self.current_generation(group).is_some_and(|current| current > group)
     }
 

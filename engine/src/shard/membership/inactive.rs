@@ -96,7 +96,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Returns the term of an inactive replica.
-    pub(super) fn inactive_term(&self, group: GroupId) -> Term {
+    pub(in crate::shard) fn inactive_term(&self, group: GroupId) -> Term {
         self.membership.inactive.get(&group).map_or(Term(0), |inactive| inactive.hard.term)
     }
 

@@ -51,13 +51,13 @@ impl<S: Storage> Shard<S> {
 
     /// Whether the group number belongs to this shard and is in range, which excludes the
     /// catalogue's reserved ID.
-    pub(super) fn may_hold(&self, group: GroupId) -> bool {
+    pub(in crate::shard) fn may_hold(&self, group: GroupId) -> bool {
         let here = shard_of(group, self.shards as usize) == self.index;
         here && (1..=GROUP_NUMBER_MAX).contains(&group.number())
     }
 
     /// Returns the settings, the empty log and the state machine of a new replica.
-    pub(super) fn prepare_replica(
+    pub(in crate::shard) fn prepare_replica(
         &self,
         group: GroupId,
         hard: HardState,
@@ -87,7 +87,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Creates a replica with the initial configuration `conf`, which is empty when joining.
-    pub(super) fn create_replica(
+    pub(in crate::shard) fn create_replica(
         &mut self,
         group: GroupId,
         record: &Record,

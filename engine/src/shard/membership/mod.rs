@@ -10,22 +10,19 @@
 //! - `balance`: leader balancing. `preference`: the leaders that an embedder chooses.
 //! - `repair`: detects a rolled-back data directory and rebuilds lost replicas.
 
-mod admin;
+pub(super) mod admin;
 mod admin_request;
-mod annotations;
-pub(super) mod balance;
+pub(super) mod annotations;
 pub(super) mod catalogue;
 pub(super) mod control;
 mod gossip;
 pub(super) mod inactive;
+pub(crate) mod joining;
+pub(crate) mod layout;
 mod lifecycle;
-pub(super) mod preference;
 mod publish;
-pub(super) mod rates;
 mod records;
-pub(super) mod redistribute;
-pub(super) mod repair;
-mod seeding;
+mod redistribute;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -37,9 +34,9 @@ use self::catalogue::Mark;
 use self::control::ControlMessage;
 use self::inactive::InactiveReplica;
 use self::records::Renewal;
-use self::repair::Repair;
-use self::seeding::Seeding;
 use super::Shard;
+use super::repair::Repair;
+use super::seeding::Seeding;
 use crate::api::nodes::{NodeRecord, NodeTable};
 use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
@@ -71,9 +68,9 @@ pub(crate) enum Ack {
 /// A peer's announcement that it leads a group.
 #[derive(Clone, Copy, Debug)]
 struct LeaderHint {
-    group: GroupId,
-    term: Term,
-    leader: NodeId,
+    pub(super) group: GroupId,
+    pub(super) term: Term,
+    pub(super) leader: NodeId,
 }
 
 /// The membership state of a shard.
@@ -96,16 +93,16 @@ pub(crate) struct Membership<S> {
     /// The latest announced leader of each group number. Leaders announce only to non-voters.
     leader_hints: BTreeMap<u64, LeaderHint>,
     /// Pending membership checks, with the read that confirms leadership for each.
-    asked: BTreeMap<(GroupId, NodeId), ReadId>,
+    pub(super) asked: BTreeMap<(GroupId, NodeId), ReadId>,
     /// The replicas that do not run.
     pub(super) inactive: BTreeMap<GroupId, InactiveReplica>,
     /// Restrictions on replicas that their logs do not record.
     pub(super) marks: BTreeMap<GroupId, Mark>,
     /// The shard is giving up all leadership.
     pub(super) draining: bool,
-    annotations: Annotations,
-    seeding: Seeding,
-    repair: Repair,
+    pub(super) annotations: Annotations,
+    pub(super) seeding: Seeding,
+    pub(super) repair: Repair,
 }
 
 impl<S> Membership<S> {

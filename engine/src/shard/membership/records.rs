@@ -26,7 +26,12 @@ pub(crate) struct Renewal {
 
 impl<S: Storage> Shard<S> {
     /// Appends a record. `acks` run once it is durable.
-    pub(super) fn record(&mut self, record: &Record, mut acks: Vec<Ack>, io: &mut impl Effects) {
+    pub(in crate::shard) fn record(
+        &mut self,
+        record: &Record,
+        mut acks: Vec<Ack>,
+        io: &mut impl Effects,
+    ) {
         if let Some(through) = self.renew_records(io) {
             acks.push(Ack::GiveUp(through));
         }
@@ -34,7 +39,7 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Adds an annotation to a replica, and appends its record.
-    pub(super) fn annotate(
+    pub(in crate::shard) fn annotate(
         &mut self,
         group: GroupId,
         annotation: Annotation,

@@ -64,7 +64,7 @@ impl Catalogues {
     }
 
     /// Returns the shard, hard state and entry of each append.
-    pub(in crate::shard) fn appends(&self) -> impl Iterator<Item = (usize, HardState, &Entry)> {
+    pub(super) fn appends(&self) -> impl Iterator<Item = (usize, HardState, &Entry)> {
         self.shards.iter().enumerate().flat_map(|(shard, entries)| {
             entries.iter().map(move |entry| {
                 (

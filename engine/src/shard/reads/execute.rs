@@ -8,9 +8,9 @@ use raft_core::{GroupId, Storage};
 use crate::api::read_progress::ReadProgress;
 use crate::api::reply::{ReplyTo, copy_reply};
 use crate::api::request::RequestError;
-use crate::shard::backlog::SuspendedRead;
-use crate::shard::proposals::BUSY_RETRY;
-use crate::shard::replica::WaitingRead;
+use crate::shard::apply::backlog::SuspendedRead;
+use crate::shard::replicas::replica::WaitingRead;
+use crate::shard::writes::proposals::BUSY_RETRY;
 use crate::shard::{Effects, Shard};
 
 /// The retry delay for a read refused as busy.
@@ -35,7 +35,7 @@ impl<S: Storage> Shard<S> {
     /// Like [`Shard::serve_read`]. Calls `count` before the reply, unless the read is returned,
     /// is refused or panics here.
     #[inline(always)]
-    pub(in crate::shard) fn serve_counted_read(
+    pub(super) fn serve_counted_read(
         &mut self,
         group: GroupId,
         read: WaitingRead,

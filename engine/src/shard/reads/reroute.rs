@@ -6,7 +6,7 @@ use raft_core::{GroupId, LogId, Storage};
 
 use crate::api::reply::Source;
 use crate::api::request::{Op, RequestError};
-use crate::shard::replica::{Parked, WaitingRead};
+use crate::shard::replicas::replica::{Parked, WaitingRead};
 use crate::shard::{Effects, Shard};
 
 impl<S: Storage> Shard<S> {
@@ -20,7 +20,7 @@ impl<S: Storage> Shard<S> {
 
     /// Redirects or parks reads that were not served before leadership was lost.
     #[cold]
-    pub(in crate::shard) fn reroute(
+    pub(super) fn reroute(
         &mut self,
         group: GroupId,
         reads: impl IntoIterator<Item = WaitingRead>,

@@ -6,8 +6,8 @@ use wal::alias::require_chunk;
 use super::jobs::SnapshotJob;
 use super::schedule::UNSUPPORTED;
 use crate::api::state_machine::CHUNK_BYTES;
-use crate::shard::panics::AfterPanic;
-use crate::shard::replica::Replica;
+use crate::shard::replicas::panics::AfterPanic;
+use crate::shard::replicas::replica::Replica;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
 

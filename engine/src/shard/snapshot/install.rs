@@ -8,7 +8,7 @@ use raft_core::{GroupId, Index, InstallSnapshot, LogId, Message, SnapshotMeta, S
 use super::jobs::{Arrived, NO_TERM, OPERATOR, SnapshotEvent, SnapshotJob};
 use crate::api::error::RestoreError;
 use crate::api::state_machine::StateMachine;
-use crate::shard::replica::Replica;
+use crate::shard::replicas::replica::Replica;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
 

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use raft_core::{GroupId, LogId, Storage};
 
 use crate::shard::Shard;
-use crate::shard::replica::Replica;
+use crate::shard::replicas::replica::Replica;
 
 /// The groups of a shard that have more log than state share this many times `snapshot_log_bytes`.
 const SHARED_FACTOR: u64 = 16;

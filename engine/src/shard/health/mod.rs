@@ -1,0 +1,5 @@
+//! Reports the health of the shard and of its replicas.
+
+pub(super) mod faults;
+mod monitor;
+mod report;

@@ -1,0 +1,4 @@
+//! The commands that a leader submits without a caller.
+
+pub(super) mod deadlines;
+pub(super) mod outbox;

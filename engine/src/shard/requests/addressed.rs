@@ -1,0 +1,80 @@
+//! Dispatches the requests that are addressed to a shard instead of a group.
+
+use bytes::Bytes;
+use raft_core::{GroupId, NodeId, Storage};
+
+use crate::api::admin_wire::AdminRequest;
+use crate::api::cut::{CutRequest, decode_follower_read};
+use crate::api::reply::ReplyTo;
+use crate::api::request::{Op, RequestError};
+use crate::api::seeding::SeedingRequest;
+use crate::shard::forward::Requester;
+use crate::shard::{Effects, Shard};
+
+impl<S: Storage> Shard<S> {
+    #[inline(never)]
+    pub(in crate::shard) fn addressed_request(
+        &mut self,
+        address: GroupId,
+        op: Op,
+        to: ReplyTo,
+        io: &mut impl Effects,
+    ) {
+        let (Op::Read(bytes) | Op::Write(bytes)) = op else {
+            return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
+        };
+        if let Some(request) = AdminRequest::decode(&bytes) {
+            return self.admin_request(address, request, to, io);
+        }
+        if let Some((group, query)) = decode_follower_read(&bytes) {
+            return self.queue_follower_read(group, query, to, io);
+        }
+        if let Some(request) = SeedingRequest::decode(&bytes) {
+            return self.seeding_request(address, request, to, io);
+        }
+        let is_served =
+            |(_, request): &(_, _)| !self.failed || matches!(*request, CutRequest::Health { .. });
+        let Some((node, request)) = CutRequest::decode(&bytes).filter(is_served) else {
+            return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
+        };
+        if node != self.node && node != NodeId(0) {
+            if self.failed {
+                return self.reply(to, Err(RequestError::Stopped), io);
+            }
+            // A node that is computing a digest may reply late.
+            let may_be_slow = matches!(request, CutRequest::Digest { .. });
+            let if_lost = if may_be_slow { RequestError::LOST } else { RequestError::Stopped };
+            return self.relay(node, address, bytes, Requester::Caller(to), if_lost, io);
+        }
+        let outcome = match request {
+            CutRequest::Take(options) => return self.queue_cut(options, to),
+            CutRequest::Pause { cut, ticks } => return self.pause(cut, ticks, to, io),
+            CutRequest::Part { group, snapshot, offset, bytes } => {
+                return self.read_snapshot(group, snapshot, offset, bytes, to, io);
+            }
+            CutRequest::ReadIndex { group } => return self.serve_read_index(group, to, io),
+            CutRequest::Digest { group, index } => self.poll_digest(group, index),
+            CutRequest::PinAll { cut, keep } => {
+                self.pin_everywhere(cut, keep);
+                Ok(Bytes::new())
+            }
+            CutRequest::Pin { cut, keep } => {
+                self.renew_pin(cut, keep);
+                Ok(Bytes::new())
+            }
+            CutRequest::Health { with_details } => Ok(self.health().encode(with_details)),
+            CutRequest::Probe => Ok(self.report_replicas(|replica| Some(replica.applied))),
+            CutRequest::Resume { cut } => self.resume(cut, io).ok_or(RequestError::NoLeader),
+            CutRequest::Base { group, .. } | CutRequest::Entries { group, .. }
+                if self.is_sealed(group) =>
+            {
+                Err(RequestError::Stopped)
+            }
+            CutRequest::Base { group, last } => self.export_base(group, last, io),
+            CutRequest::Entries { group, first, last, bytes } => {
+                self.export_log(group, first, last, bytes, io)
+            }
+        };
+        self.reply(to, outcome, io);
+    }
+}

@@ -1,0 +1,197 @@
+//! Proposes a large command in [parts](crate::Staging), as fast as the group commits them.
+//!
+//! The group's later writes are parked meanwhile, so the command is applied in the state for which
+//! it was admitted or evaluated. Until its last part is proposed, it can be refused or redirected
+//! like a parked request. From then on it is an ordinary write with the ID of that entry.
+
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+
+use bytes::Bytes;
+use raft_core::{GroupId, LogId, NodeId, Storage, Tick};
+
+use crate::api::busy::BusyCause;
+use crate::api::reply::ReplyTo;
+use crate::api::request::{Op, RequestError};
+use crate::api::staging::Staging;
+use crate::shard::replicas::replica::Parked;
+use crate::shard::{Effects, Shard};
+
+/// The unapplied parts of all groups of a shard. This leaves room for other entries in the WAL and
+/// on the peer connections.
+pub(in crate::shard) const WINDOW_PARTS: usize = 12;
+/// A command is refused if no part can be proposed for this many election timeouts.
+const STALL_TIMEOUTS: u64 = 4;
+
+type Parts = Peekable<Box<dyn ExactSizeIterator<Item = Bytes>>>;
+
+/// A request whose last part has not been proposed.
+struct StagedWrite {
+    /// Its deadline is renewed with each part.
+    request: Parked,
+    command: Bytes,
+    parts: Parts,
+}
+
+/// At most one write per group.
+#[derive(Default)]
+pub(in crate::shard) struct StagedWrites(BTreeMap<GroupId, StagedWrite>);
+
+impl StagedWrites {
+    #[inline]
+    pub(in crate::shard) fn contains(&self, group: GroupId) -> bool {
+        !self.0.is_empty() && self.0.contains_key(&group)
+    }
+
+    #[inline]
+    pub(in crate::shard) fn next_deadline(&self) -> Option<Tick> {
+        if self.0.is_empty() {
+            return None;
+        }
+        self.0.values().map(|write| write.request.until).min()
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// The command version of parts, if this shard leads the group and it has staging.
+    fn staging_version(&self, group: GroupId) -> Option<u8> {
+        self.ask_leader(group, |machine| {
+            Some(machine.command_version(&machine.staging()?.parts([0], 0, 0).next()?))
+        })
+    }
+
+    /// Whether every node is known to support the parts of that group.
+    pub(in crate::shard) fn supports_staging(&self, group: GroupId) -> bool {
+        let known = self.limits.command_version.min(self.view.lowest_peer_command_version());
+        self.staging_version(group).is_some_and(|version| version <= known)
+    }
+
+    /// Returns a node that is known to lack staging. It need not be a member of the group, because
+    /// mail can take the data there.
+    fn node_without_staging(&self, group: GroupId) -> Option<NodeId> {
+        let version = self.staging_version(group)?;
+        let lacks = |node: &NodeId| self.view.command_version(*node).is_some_and(|it| it < version);
+        self.view.nodes().iter().map(|node| node.id).filter(|id| *id != self.node).find(lacks)
+    }
+
+    /// Begins to stage `command` for a request. Returns the request if the command should be
+    /// proposed as one entry instead.
+    #[cold]
+    pub(in crate::shard) fn stage(
+        &mut self,
+        group: GroupId,
+        command: Bytes,
+        (op, reply_to): (Op, ReplyTo),
+        io: &mut impl Effects,
+    ) -> Option<(Op, ReplyTo)> {
+        let is_wanted = match command.len() {
+            bytes if bytes <= self.limits.entry_bytes_max => self.supports_staging(group),
+            bytes => bytes <= Staging::COMMAND_BYTES_MAX,
+        };
+        let parts = self.ask_leader(group, |machine| {
+            let (staging, version) = (machine.staging()?, machine.command_version(&command));
+            is_wanted.then(|| staging.parts(command.clone(), version, self.limits.packet_bytes_max))
+        });
+        let Some(parts) = parts else { return Some((op, reply_to)) };
+        let mut parts: Parts = Iterator::peekable(Box::new(parts));
+        let outdated = self.node_without_staging(group).map(|node| RequestError::TooNew { node });
+        match outdated.or_else(|| self.version_refusal(group, &parts.peek()?[..], &reply_to)) {
+            Some(error) => self.reject(group, reply_to, error, io),
+            None => {
+                let request = Parked { until: self.after_timeouts(STALL_TIMEOUTS), op, reply_to };
+                let earlier = self.staged.0.insert(group, StagedWrite { request, command, parts });
+                assert!(earlier.is_none(), "a group stages one command at a time");
+            }
+        }
+        None
+    }
+
+    /// Proposes the parts for which there is room. Returns whether a write has ended.
+    #[inline]
+    pub(in crate::shard) fn advance_staging(&mut self, io: &mut impl Effects) -> bool {
+        !self.staged.0.is_empty() && self.advance_staged_writes(io)
+    }
+
+    #[cold]
+    fn advance_staged_writes(&mut self, io: &mut impl Effects) -> bool {
+        let window = (WINDOW_PARTS / self.staged.0.len()).max(1) as u64;
+        let mut has_ended = false;
+        // The write that has waited longest goes first.
+        let mut groups = Vec::from_iter(self.staged.0.iter().map(|it| (it.1.request.until, *it.0)));
+        groups.sort_unstable();
+        for (_, group) in groups {
+            let Some(mut write) = self.staged.0.remove(&group) else { continue };
+            match self.propose_parts(group, &mut write, window) {
+                Ok(None) => {
+                    self.staged.0.insert(group, write);
+                    continue;
+                }
+                Ok(Some(id)) => {
+                    self.note_proposal(group, id, &write.command, write.request.reply_to);
+                    self.extend_parked(group, self.after_timeouts(STALL_TIMEOUTS));
+                }
+                Err(error) => {
+                    self.metrics.requests_refused.add(error.busy_cause().is_some().into());
+                    self.reject(group, write.request.reply_to, error, io);
+                }
+            }
+            self.unpark(group, io);
+            has_ended = true;
+        }
+        has_ended
+    }
+
+    /// Returns the ID of the last part once it is proposed.
+    fn propose_parts(
+        &mut self,
+        group: GroupId,
+        StagedWrite { request, parts, .. }: &mut StagedWrite,
+        window: u64,
+    ) -> Result<Option<LogId>, RequestError> {
+        // An earlier request of its pipeline may have been refused since.
+        self.order_violation(group, &request.reply_to).map_or(Ok(()), Err)?;
+        let cause = loop {
+            if let Some(cause) = self.write_obstacle(group) {
+                break cause;
+            } else if self.persistence.bytes() > self.limits.wal_pending_bytes_max / 2 {
+                break BusyCause::WalBacklog;
+            }
+            let replica = self.replicas.get_mut(group).ok_or(RequestError::UnknownGroup(group))?;
+            // Raft may have been elected again before its events are handled.
+            let is_open =
+                self.raft.replica(group).is_some_and(|it| it.term() == replica.newest.term)
+                    && replica.newest.index.0 < replica.applied.index.0 + window
+                    && !self.cuts.is_paused();
+            let part = parts.peek().filter(|_| is_open);
+            // A lost leadership cancels the write, and any other refusal is temporary.
+            let Some(id) = part.and_then(|part| self.raft.propose(group, part.clone()).ok()) else {
+                break BusyCause::Replication;
+            };
+            replica.newest = id;
+            parts.next();
+            if parts.len() == 0 {
+                return Ok(Some(id));
+            }
+            request.until = self.after_timeouts(STALL_TIMEOUTS);
+        };
+        if self.backlog.contains(group) {
+            request.until = self.after_timeouts(STALL_TIMEOUTS);
+        }
+        if cause == BusyCause::DiskFull || request.until <= self.now {
+            return Err(RequestError::Busy { retry_after: cause.retry_after() });
+        }
+        Ok(None)
+    }
+
+    /// Parks the request of a group that is no longer led here, ahead of those that waited for it.
+    pub(in crate::shard) fn cancel_staging(&mut self, group: GroupId) {
+        let Some(StagedWrite { request, .. }) = self.staged.0.remove(&group) else { return };
+        let Some(replica) = self.replicas.get_mut(group) else {
+            unreachable!("a replica stops before it is removed");
+        };
+        let until = Tick(self.now.0 + self.limits.leaderless_wait_ticks);
+        self.parked_bytes += request.op.queued_bytes();
+        replica.parked.push_front(Parked { until, ..request });
+        self.extend_parked(group, until);
+    }
+}

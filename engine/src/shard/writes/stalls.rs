@@ -1,0 +1,216 @@
+//! Detects groups that keep their leader but commit nothing. The leader refuses further writes
+//! with the cause, and fails the requests in flight instead of leaving them without a reply.
+//!
+//! Full disks are detected soon. A peer with a full disk announces itself as draining. So does one
+//! that shuts down, but that one still acknowledges entries.
+//!
+//! Any other cause shows only by its duration. For example, a replica that is being rebuilt replies
+//! to heartbeats long before it can store an entry, so its leader stays if the third node stops.
+
+use std::collections::BTreeMap;
+
+use raft_core::{GroupId, Index, NodeId, Storage, Term, Tick};
+
+use crate::api::busy::BusyCause;
+use crate::shard::replicas::replica::Replica;
+use crate::shard::{Effects, Shard};
+
+/// The requests of a stalled group fail after this many election timeouts.
+const STALL_TIMEOUTS: u64 = 2;
+/// Without a full disk, a group is stalled once it has been seen to commit nothing for this long.
+/// With the interval below, that is less than the time after which a forwarded request is lost.
+const COMMIT_TIMEOUTS: u64 = 16;
+/// The interval between two searches for such groups, in election timeouts.
+const SEARCH_TIMEOUTS: u64 = 4;
+/// A search visits this many replicas per tick.
+const SEARCH_STEP: usize = 4096;
+
+/// The term and commit index of a leader whose log has uncommitted entries.
+type CommitPosition = (Term, Index);
+
+/// The groups that may be stalled, and the times of the next checks.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Stalls {
+    /// When `draining` was last updated.
+    updated: Tick,
+    draining: Vec<NodeId>,
+    /// The groups whose uncommitted entries need a draining peer: their commit index, and the time
+    /// at which they count as stalled if it is still the same.
+    waiting: BTreeMap<GroupId, (Index, Tick)>,
+    next_check: Tick,
+    /// The groups whose requests may be waiting for a full disk: their applied index, and the time
+    /// at which the requests fail if it is still the same.
+    watched: BTreeMap<GroupId, (Index, Tick)>,
+    /// The groups that a search has found with requests and uncommitted entries, and the time from
+    /// which they are stalled if their position is still the same.
+    uncommitted: BTreeMap<GroupId, (CommitPosition, Tick)>,
+    /// When the search continues, and at which place of the replicas.
+    next_search: (Tick, usize),
+}
+
+impl<S: Storage> Shard<S> {
+    /// Whether a group that this shard leads has waited for draining peers for an election timeout.
+    #[inline]
+    pub(in crate::shard) fn waits_for_full_disks(&mut self, group: GroupId) -> bool {
+        self.has_draining_peers() && self.is_stalled(group)
+    }
+
+    #[inline]
+    fn has_draining_peers(&mut self) -> bool {
+        if self.stalls.updated != self.now {
+            self.update_draining_peers();
+        }
+        !self.stalls.draining.is_empty()
+    }
+
+    #[cold]
+    fn update_draining_peers(&mut self) {
+        self.stalls.updated = self.now;
+        self.stalls.draining = self.balance.draining_peers().collect();
+        if self.stalls.draining.is_empty() {
+            self.stalls.waiting.clear();
+        }
+    }
+
+    /// Returns the commit index of a group whose uncommitted entries need a draining peer.
+    fn commit_awaiting_draining(&self, group: GroupId) -> Option<Index> {
+        let core = self.raft.replica(group)?;
+        let is_draining = |node: &NodeId| self.stalls.draining.contains(node);
+        let is_silent = |node: &NodeId| core.peers().any(|peer| peer.id == *node && !peer.active);
+        let is_blocked = |voters: &Vec<NodeId>| {
+            let out = voters.iter().filter(|node| is_draining(node) || is_silent(node)).count();
+            voters.iter().any(is_draining) && 2 * out >= voters.len()
+        };
+        let (conf, commit) = (core.conf(), core.commit());
+        let needs_draining = is_blocked(&conf.voters) || is_blocked(&conf.voters_outgoing);
+        (needs_draining && commit != core.status().last.index).then_some(commit)
+    }
+
+    #[cold]
+    fn is_stalled(&mut self, group: GroupId) -> bool {
+        let Some(commit) = self.commit_awaiting_draining(group) else {
+            self.stalls.waiting.remove(&group);
+            return false;
+        };
+        let fresh = (commit, self.after_timeouts(1));
+        let waiting = self.stalls.waiting.entry(group).or_insert(fresh);
+        if waiting.0 != commit {
+            *waiting = fresh;
+        }
+        waiting.1 <= self.now
+    }
+
+    /// Returns when [`Shard::expire_stalled`] may have work.
+    pub(in crate::shard) fn next_stall_check(&self) -> Option<Tick> {
+        let has_cause =
+            || self.persistence.is_stuck() || self.balance.draining_peers().next().is_some();
+        (self.requests > 0 && !self.failed && has_cause()).then_some(self.stalls.next_check)
+    }
+
+    /// Fails the requests of the groups that full disks have stalled. Checks once per election
+    /// timeout, and visits the replicas only while a disk may be full.
+    pub(in crate::shard) fn expire_stalled(&mut self, io: &mut impl Effects) {
+        if self.now < self.stalls.next_check {
+            return;
+        }
+        self.stalls.next_check = self.after_timeouts(1);
+        let before = std::mem::take(&mut self.stalls.watched);
+        let is_full = self.persistence.is_full(self.now);
+        if self.requests == 0 || !is_full && !self.has_draining_peers() {
+            return;
+        }
+        let has_requests = |r: &&Replica| self.has_requests_in_flight(r);
+        let may_be_stalled =
+            |r: &&Replica| is_full || r.leading && self.commit_awaiting_draining(r.id).is_some();
+        let watch = |r: &Replica| {
+            let earlier = before.get(&r.id).filter(|(applied, _)| *applied == r.applied.index);
+            let fresh = (r.applied.index, self.after_timeouts(STALL_TIMEOUTS));
+            (r.id, earlier.copied().unwrap_or(fresh))
+        };
+        let watched = self.replicas().filter(has_requests).filter(may_be_stalled).map(watch);
+        let watched = BTreeMap::from_iter(watched);
+        for (group, (_, deadline)) in &watched {
+            if *deadline <= self.now {
+                self.fail_stalled(*group, BusyCause::DiskFull, io);
+            }
+        }
+        self.stalls.watched = watched;
+    }
+
+    fn has_requests_in_flight(&self, r: &Replica) -> bool {
+        !r.writes.is_empty() || !r.reads_asked.is_empty() || self.deferred.has_callers(r.id)
+    }
+
+    fn commit_position(&self, group: GroupId) -> Option<CommitPosition> {
+        self.replicas.get(group).filter(|replica| replica.leading)?;
+        let core = self.raft.replica(group)?;
+        (core.commit() < core.status().last.index).then(|| (core.term(), core.commit()))
+    }
+
+    /// Returns the cause if this leader has committed nothing for [`COMMIT_TIMEOUTS`].
+    #[inline]
+    pub(in crate::shard) fn commit_stall(&self, group: GroupId) -> Option<BusyCause> {
+        let &(position @ (_, commit), from) = self.stalls.uncommitted.get(&group)?;
+        if self.now < from || self.commit_position(group) != Some(position) {
+            return None;
+        }
+        let is_durable = self.raft.replica(group)?.storage().last_index() > commit;
+        Some(if is_durable { BusyCause::Replication } else { BusyCause::WalBacklog })
+    }
+
+    /// Returns when [`Shard::expire_uncommitted`] may have work.
+    pub(in crate::shard) fn next_commit_check(&self) -> Option<Tick> {
+        (self.requests > 0 && !self.failed).then_some(self.stalls.next_search.0)
+    }
+
+    /// Searches for groups that commit nothing, and fails the requests of the stalled ones.
+    #[inline]
+    pub(in crate::shard) fn expire_uncommitted(&mut self, io: &mut impl Effects) {
+        if self.next_commit_check().is_some_and(|at| at <= self.now) {
+            self.search_uncommitted(io);
+        }
+    }
+
+    #[cold]
+    fn search_uncommitted(&mut self, io: &mut impl Effects) {
+        let mut found = std::mem::take(&mut self.stalls.uncommitted);
+        found.retain(|group, (position, _)| self.commit_position(*group) == Some(*position));
+        let start = self.stalls.next_search.1;
+        let end = self.replicas.places().min(start + SEARCH_STEP);
+        let replicas = (start..end).filter_map(|place| self.replicas.at(place));
+        let busy = replicas.filter(|it| it.leading && self.has_requests_in_flight(it));
+        let busy =
+            Vec::from_iter(busy.filter_map(|it| Some((it.id, self.commit_position(it.id)?))));
+        for &(group, position) in &busy {
+            found.entry(group).or_insert((position, self.after_timeouts(COMMIT_TIMEOUTS)));
+        }
+        self.stalls.uncommitted = found;
+        self.stalls.next_search = match end < self.replicas.places() {
+            true => (Tick(self.now.0 + 1), end),
+            false => (self.after_timeouts(SEARCH_TIMEOUTS), 0),
+        };
+        for (group, _) in busy {
+            if let Some(cause) = self.commit_stall(group) {
+                tracing::warn!(%group, ?cause, "the group commits nothing; failing its requests");
+                self.fail_stalled(group, cause, io);
+            }
+        }
+    }
+
+    /// Fails the writes in the log with `Uncertain`, and refuses the reads that wait for them.
+    fn fail_stalled(&mut self, group: GroupId, cause: BusyCause, io: &mut impl Effects) {
+        // A read that a logged write follows must not be retried, so it fails with that write.
+        self.hold_pending_reads(group);
+        self.give_up(group, Term(u64::MAX), io);
+        self.fail_deferred(group, io);
+        let Some(replica) = self.replica(group) else { return };
+        // Other reads wait only for their confirmation, which needs no disk space.
+        let is_established = replica.is_established();
+        let waiting = replica.reads_asked.iter_mut().filter(|b| b.confirmed || !is_established);
+        let reads = Vec::from_iter(waiting.flat_map(|batch| std::mem::take(&mut batch.reads)));
+        replica.reads_asked.retain(|batch| !batch.reads.is_empty());
+        for read in reads {
+            self.refuse(group, read.reply_to, cause.retry_after(), io);
+        }
+    }
+}
