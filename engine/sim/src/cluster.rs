@@ -241,6 +241,7 @@ impl Cluster {
         self.start_splits();
         self.start_leases();
         while self.process_event() {}
+        self.check_destroyed_groups();
     }
 
     /// Processes the next event. Returns false instead if the run has ended.

@@ -38,6 +38,7 @@ mod cores;
 mod corruption;
 mod counts;
 mod degraded;
+mod destroyed;
 mod disk;
 mod effects;
 mod events;

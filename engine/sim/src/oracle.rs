@@ -34,6 +34,8 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "One Answer: Each request gets exactly one reply.",
     "The Dead Stay Dead: Nothing revives a removed replica, and no replica of a destroyed or \
      retired group remains at the end.",
+    "Destroyed Groups Are Forgotten: Soon after the end, nothing on a shard names a destroyed \
+     group, apart from its tombstone.",
     "View Lists Replicas: A node's view lists the group of each running replica, with its voters.",
     "Records And Logs Agree: Every group in the WAL is in the replica catalogue.",
     "Recovery Forgets Nothing: A node that starts has all its durable state, even on a corrupt \

@@ -6,6 +6,8 @@ use crate::{NANOS_PER_MS, Nanos};
 #[derive(Debug)]
 pub(crate) struct Trace {
     hash: u64,
+    /// The hash at the end of the run, if further events follow.
+    frozen_hash: Option<u64>,
     from: Nanos,
     until: Nanos,
     lines: Vec<String>,
@@ -14,11 +16,16 @@ pub(crate) struct Trace {
 impl Trace {
     /// Creates a trace that keeps the text of the events in `from..=until`.
     pub(crate) fn new(from: Nanos, until: Nanos) -> Self {
-        Self { hash: 0xCBF2_9CE4_8422_2325, from, until, lines: Vec::new() }
+        Self { hash: 0xCBF2_9CE4_8422_2325, frozen_hash: None, from, until, lines: Vec::new() }
     }
 
     pub(crate) fn hash(&self) -> u64 {
-        self.hash
+        self.frozen_hash.unwrap_or(self.hash)
+    }
+
+    /// Leaves all later events out of the hash.
+    pub(crate) fn freeze_hash(&mut self) {
+        self.frozen_hash = Some(self.hash);
     }
 
     pub(crate) fn take_lines(&mut self) -> Vec<String> {

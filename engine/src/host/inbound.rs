@@ -235,16 +235,16 @@ impl Host {
         self.shard.peer_up(peer, self.peers.supports(node, net::FEATURE_BEATS));
         self.shard.open_forwarding(peer, self.peers.supports(node, net::FEATURE_FORWARDING));
         if self.peers.supports(node, net::FEATURE_READ_TERMS) {
-            self.shard.enable_read_terms(peer);
+            self.shard.forwarding_mut().enable_read_terms(peer);
         }
         let features = self.peers.hello(peer).map_or(0, |it| it.features);
         self.shard.add_lease_peer(peer, features & net::FEATURE_READ_LEASES != 0);
         if features & FEATURE_FLOW_CONTROL != 0 {
-            self.shard.enable_large_replies(peer);
+            self.shard.forwarding_mut().enable_large_replies(peer);
         }
         // Forwarded refusals have no feature bit; release 0.1.1 added them along with this one.
         if !self.peers.supports(node, net::FEATURE_VERSIONS) {
-            self.shard.disable_refusals(peer);
+            self.shard.forwarding_mut().disable_refusals(peer);
         }
         let reports = self.peers.supports(node, net::health::FEATURE_HEALTH);
         let is_relayed = self.peers.is_relayed(peer);

@@ -370,7 +370,7 @@ impl Host {
         self.shard.flush_forwarding(|peer, bytes| {
             self.peers.push_stream(peer, Class::Requests, FORWARDING_TAG, bytes)
         });
-        if self.shard.has_large_replies() {
+        if self.shard.forwarding().has_large_replies() {
             self.flush_large_replies();
         }
         self.peers.flush(now, &mut self.sockets, &self.metrics);
@@ -379,11 +379,11 @@ impl Host {
     /// Sends large replies to peers. Those that remain share the output limit with the clients.
     #[cold]
     fn flush_large_replies(&mut self) {
-        self.shard.flush_large_replies(|peer, bytes| {
+        self.shard.forwarding_mut().flush_large_replies(|peer, bytes| {
             self.peers.push_stream(peer, Class::LargeReplies, LARGE_REPLIES_TAG, bytes)
         });
-        self.connections.note_forwarded_output(self.shard.large_reply_bytes());
-        self.shard.note_client_output(self.connections.output_bytes());
+        self.connections.note_forwarded_output(self.shard.forwarding().large_reply_bytes());
+        self.shard.forwarding_mut().note_client_output(self.connections.output_bytes());
     }
 
     fn turn_shard(&mut self) -> bool {

@@ -133,7 +133,7 @@ impl Host {
                 Finished { deadline }
                     if self.mesh.all_passed(Milestone::Finished) || now >= deadline =>
                 {
-                    self.shard.refuse_forwarded();
+                    self.shard.forwarding_mut().refuse_forwarded();
                     Draining { deadline: now + DRAIN_TIMEOUT }
                 }
                 Draining { deadline } if self.is_quiet() || now >= deadline => {
@@ -156,7 +156,7 @@ impl Host {
         let answered = self.connections.outstanding() == 0 && self.handle.outstanding() == 0;
         let sent = self.work.outgoing.iter().all(Outgoing::is_empty)
             && self.work.outcomes.is_empty()
-            && !self.shard.has_forwarding_output()
+            && !self.shard.forwarding().has_output()
             && !self.peers.has_unsent_replies();
         let done =
             self.shard.pending_requests() == 0 && answered && sent && self.wal.in_flight() == 0;

@@ -14,8 +14,10 @@ use super::entries::Progress;
 use crate::api::read_progress::ReadProgress;
 use crate::api::request::RequestError;
 use crate::api::slice::Slice;
+use crate::shard::disk::DiskMachines;
 use crate::shard::replicas::replica::WaitingRead;
-use crate::shard::{Effects, Shard};
+use crate::shard::turn::Budget;
+use crate::shard::{Context, Effects, Part, Shard};
 
 /// The suspended reads of a shard that continue at a time. Each holds a growing reply, so the later
 /// ones wait after their first step.
@@ -107,6 +109,82 @@ impl Backlog {
     fn pop(&mut self) -> Option<(GroupId, VecDeque<Entries>)> {
         std::iter::from_fn(|| self.queue.pop_front()).find_map(|id| self.parts.remove_entry(&id))
     }
+
+    /// Keeps a part, of which a prefix may be applied, for the group's next turn.
+    #[cold]
+    pub(super) fn postpone_entries(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        group: GroupId,
+        part: Entries,
+    ) {
+        self.enqueue(group).push_back(part);
+        // Fails only if the group has been removed since.
+        let _ = ctx.raft.pause_apply(group, true);
+    }
+
+    /// Records that a slice is spent, so that applying may fall behind.
+    pub(in crate::shard) fn note_overrun(&mut self, ctx: &Context<impl Storage>, budget: &Budget) {
+        if budget.slice.is_spent() {
+            self.note_overload(ctx);
+        }
+    }
+
+    pub(in crate::shard) fn note_overload(&mut self, ctx: &Context<impl Storage>) {
+        self.overloaded_until = ctx.after_timeouts(1);
+    }
+
+    /// Whether applying has fallen behind within the last election timeout.
+    #[inline]
+    pub(in crate::shard) fn is_overloaded(&self, now: Tick) -> bool {
+        now < self.overloaded_until
+    }
+
+    /// Whether a follower must refuse entries, because they arrive faster than it applies them.
+    #[inline]
+    pub(in crate::shard) fn is_apply_behind(
+        &self,
+        ctx: &Context<impl Storage>,
+        disk: &DiskMachines,
+        group: GroupId,
+    ) -> bool {
+        self.is_overloaded(ctx.now) && self.exceeds_unapplied_share(ctx, disk, group)
+    }
+
+    #[cold]
+    fn exceeds_unapplied_share(
+        &self,
+        ctx: &Context<impl Storage>,
+        disk: &DiskMachines,
+        group: GroupId,
+    ) -> bool {
+        let share = match ctx.is_on_disk {
+            true => disk.log_bytes_max(group),
+            false => 2 * ctx.limits.wal_pending_bytes_max / self.parts.len().max(1),
+        };
+        let core = ctx.raft.replica(group).filter(|core| core.cached_log_bytes() > share);
+        core.is_some_and(|core| {
+            ctx.replicas.get(group).is_some_and(|replica| replica.applied.index < core.commit())
+        })
+    }
+
+    /// Whether the state machine has applied `index`, and is not within an entry or a read.
+    #[inline]
+    pub(in crate::shard) fn is_applied(
+        &self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+        index: Index,
+    ) -> bool {
+        ctx.replicas.get(group).is_some_and(|replica| replica.applied.index >= index)
+            && !self.contains(group)
+    }
+}
+
+impl Part for Backlog {
+    fn forget(&mut self, group: GroupId, _: bool) {
+        self.queue.retain(|other| *other != group);
+    }
 }
 
 impl<S: Storage> Shard<S> {
@@ -118,10 +196,10 @@ impl<S: Storage> Shard<S> {
     /// Works on the backlog for one slice. A [`Shard::turn`] must follow.
     pub(crate) fn run_backlog(&mut self, io: &mut impl Effects) {
         let begun = io.clock();
-        self.metrics.stalls().backlog_slices.add(1);
-        self.read_reply_bytes = 0;
-        self.slice = self.limits.slice.start();
-        while !self.slice.is_spent() {
+        self.ctx.metrics.stalls().backlog_slices.add(1);
+        self.budget.read_reply_bytes = 0;
+        self.budget.slice = self.ctx.limits.slice.start();
+        while !self.budget.slice.is_spent() {
             let Some((group, parts)) = self.backlog.pop() else { break };
             if let Some(read) = self.backlog.suspended.remove(&group) {
                 self.continue_read(group, read, io);
@@ -130,16 +208,8 @@ impl<S: Storage> Shard<S> {
             self.resume_entries(group, parts, io);
             self.resume_reads(group, io);
         }
-        self.note_overrun();
-        self.metrics.stages.apply.record(io.clock().saturating_sub(begun));
-    }
-
-    /// Keeps a part, of which a prefix may be applied, for the group's next turn.
-    #[cold]
-    pub(super) fn postpone_entries(&mut self, group: GroupId, part: Entries) {
-        self.backlog.enqueue(group).push_back(part);
-        // Fails only if the group has been removed since.
-        let _ = self.raft.pause_apply(group, true);
+        self.backlog.note_overrun(&self.ctx, &self.budget);
+        self.ctx.metrics.stages.apply.record(io.clock().saturating_sub(begun));
     }
 
     fn resume_entries(
@@ -149,7 +219,9 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         while let Some(part) = parts.pop_front() {
-            let Some(applied) = self.replica(group).map(|r| r.applied.index) else { return };
+            let Some(applied) = self.ctx.replicas.get(group).map(|r| r.applied.index) else {
+                return;
+            };
             let done = part.partition_point(|entry| entry.id.index <= applied);
             match self.apply_part(group, part, done, io) {
                 Progress::Complete => {}
@@ -162,7 +234,7 @@ impl<S: Storage> Shard<S> {
             }
         }
         self.backlog.unfinished.remove(&group);
-        let _ = self.raft.pause_apply(group, self.backlog.suspended.contains_key(&group));
+        let _ = self.ctx.raft.pause_apply(group, self.backlog.suspended.contains_key(&group));
     }
 
     /// Runs the steps of a read until it is complete or the slice is spent.
@@ -174,17 +246,17 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         let SuspendedRead { read, progress, answer } = &mut suspended;
-        let Some(replica) = self.replicas.get_mut(group) else {
+        let Some(replica) = self.ctx.replicas.get_mut(group) else {
             unreachable!("a replica finishes its suspended read before it stops");
         };
-        if !matches!(self.slice, Slice::Unlimited) && !self.backlog.admit_read(group) {
+        if !matches!(self.budget.slice, Slice::Unlimited) && !self.backlog.admit_read(group) {
             // Nothing else of the group may run either.
-            self.slice = Slice::Spent;
+            self.budget.slice = Slice::Spent;
         }
         let mut shared = None;
-        while progress.is_suspended() && !self.slice.is_spent() {
+        while progress.is_suspended() && !self.budget.slice.is_spent() {
             let step = || replica.machine.read_step(&read.query, progress, answer);
-            let Some(result) = self.panics.query(group, step) else {
+            let Some(result) = self.ctx.panics.query(group, step) else {
                 self.backlog.finish_read(group);
                 // Its pipeline's later writes may have failed already, with an unknown outcome.
                 let to = suspended.read.reply_to;
@@ -192,17 +264,17 @@ impl<S: Storage> Shard<S> {
                 return self.reply(to, Err(error), io);
             };
             shared = result;
-            self.slice.charge();
+            self.budget.slice.charge();
         }
         if progress.is_suspended() {
             self.backlog.enqueue(group);
             self.backlog.suspended.insert(group, suspended);
-            let _ = self.raft.pause_apply(group, true);
+            let _ = self.ctx.raft.pause_apply(group, true);
             return;
         }
         self.backlog.finish_read(group);
-        self.read_reply_bytes += answer.len();
-        self.metrics.reads.add(1);
+        self.budget.read_reply_bytes += answer.len();
+        self.ctx.metrics.reads.add(1);
         let answer = shared.unwrap_or_else(|| Bytes::from(suspended.answer));
         self.reply(suspended.read.reply_to, Ok(answer), io);
     }
@@ -210,9 +282,9 @@ impl<S: Storage> Shard<S> {
     /// Runs the remaining steps of a group's suspended read, if any, whatever time they take.
     pub(super) fn finish_suspended_read(&mut self, group: GroupId, io: &mut impl Effects) {
         if let Some(read) = self.backlog.suspended.remove(&group) {
-            let slice = std::mem::replace(&mut self.slice, Slice::Unlimited);
+            let slice = std::mem::replace(&mut self.budget.slice, Slice::Unlimited);
             self.continue_read(group, read, io);
-            self.slice = slice;
+            self.budget.slice = slice;
         }
     }
 
@@ -227,39 +299,10 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Records that a slice is spent, so that applying may fall behind.
-    pub(in crate::shard) fn note_overrun(&mut self) {
-        if self.slice.is_spent() {
-            self.note_overload();
-        }
-    }
-
-    pub(in crate::shard) fn note_overload(&mut self) {
-        self.backlog.overloaded_until = self.after_timeouts(1);
-    }
-
     /// Whether applying has fallen behind within the last election timeout.
     #[inline]
     pub(in crate::shard) fn is_overloaded(&self) -> bool {
-        self.now < self.backlog.overloaded_until
-    }
-
-    /// Whether a follower must refuse entries, because they arrive faster than it applies them.
-    #[inline]
-    pub(in crate::shard) fn is_apply_behind(&self, group: GroupId) -> bool {
-        self.is_overloaded() && self.exceeds_unapplied_share(group)
-    }
-
-    #[cold]
-    fn exceeds_unapplied_share(&self, group: GroupId) -> bool {
-        let share = match self.disk.is_enabled() {
-            true => self.disk.log_bytes_max(group),
-            false => 2 * self.limits.wal_pending_bytes_max / self.backlog.parts.len().max(1),
-        };
-        let core = self.raft.replica(group).filter(|core| core.cached_log_bytes() > share);
-        core.is_some_and(|core| {
-            self.replicas.get(group).is_some_and(|replica| replica.applied.index < core.commit())
-        })
+        self.backlog.is_overloaded(self.ctx.now)
     }
 }
 

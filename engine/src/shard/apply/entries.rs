@@ -1,7 +1,5 @@
 //! Applies committed entries in per-group batches and replies to their callers.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use multi_raft::MultiReady;
 use raft_core::{Applied, Entries, Entry, EntryKind, GroupId, LogId, Storage, Term};
@@ -11,11 +9,8 @@ use crate::api::reply::{ReplyTo, copy_reply};
 use crate::api::slice::Slice;
 use crate::shard::replicas::prefetch::APPLY_BATCH;
 use crate::shard::replication::persist::{part_weight, weight};
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Shard};
 use crate::telemetry::events::NodeEvent;
-
-/// A commit latency sample is abandoned after this time: its write was lost.
-const TIMED_MAX: Duration = Duration::from_secs(10);
 
 /// How far a part of the committed entries was applied.
 pub(in crate::shard) enum Progress {
@@ -33,29 +28,9 @@ impl<S: Storage> Shard<S> {
             return;
         }
         let begun = io.clock();
-        self.timed.take_if(|(.., since)| begun.saturating_sub(*since) > TIMED_MAX);
+        self.commit_latency.abandon_old(begun);
         self.apply(ready, io);
-        self.metrics.stages.apply.record(io.clock().saturating_sub(begun));
-    }
-
-    /// Starts a commit latency sample for this write, unless one is in progress.
-    pub(in crate::shard) fn time_commit(
-        &mut self,
-        group: GroupId,
-        id: LogId,
-        io: &mut impl Effects,
-    ) {
-        if self.timed.is_none() {
-            self.timed = Some((group, id, io.clock()));
-        }
-    }
-
-    /// Ends the commit latency sample if its write is committed with `last`.
-    fn note_commit(&mut self, group: GroupId, last: LogId, io: &mut impl Effects) {
-        let sample = self.timed.take_if(|(of, id, _)| *of == group && id.index <= last.index);
-        if let Some((.., since)) = sample {
-            self.metrics.stages.commit.record(io.clock().saturating_sub(since));
-        }
+        self.ctx.metrics.stages.apply.record(io.clock().saturating_sub(begun));
     }
 
     /// Applies the committed entries of a poll. They come in parts, and a group's parts are
@@ -66,12 +41,14 @@ impl<S: Storage> Shard<S> {
         for taken in 0.. {
             if taken % APPLY_BATCH == 0 {
                 let upcoming = committed.as_slice();
-                self.prefetch_apply(&upcoming[..upcoming.len().min(APPLY_BATCH)]);
+                self.ctx.prefetch_apply(&upcoming[..upcoming.len().min(APPLY_BATCH)]);
             }
             let Some((group, part)) = committed.next() else { break };
             match self.apply_part(group, part, 0, io) {
                 Progress::Complete => {}
-                Progress::Interrupted(part) => self.postpone_entries(group, part),
+                Progress::Interrupted(part) => {
+                    self.backlog.postpone_entries(&mut self.ctx, group, part)
+                }
                 Progress::Stopped => {
                     let parts = committed.as_slice().iter().take_while(|(g, _)| *g == group);
                     let parts = parts.count();
@@ -90,11 +67,11 @@ impl<S: Storage> Shard<S> {
         done: usize,
         io: &mut impl Effects,
     ) -> Progress {
-        if self.slice.is_spent() {
+        if self.budget.slice.is_spent() {
             return Progress::Interrupted(part);
         }
         let rest = &part[done..];
-        let (known, unknown) = rest.split_at(self.supported_prefix(group, rest));
+        let (known, unknown) = rest.split_at(self.ctx.supported_prefix(group, rest));
         let unknown = unknown.first().map(|entry| entry.id);
         let applied = &known[..self.apply_entries(group, known, io)];
         let last = applied.last().map(|entry| entry.id);
@@ -118,7 +95,7 @@ impl<S: Storage> Shard<S> {
     #[inline(always)]
     fn apply_entries(&mut self, group: GroupId, entries: &[Entry], io: &mut impl Effects) -> usize {
         if let Some(last) = entries.last() {
-            self.note_commit(group, last.id, io);
+            self.commit_latency.note_commit(&self.ctx.metrics, group, last.id, io);
         }
         if entries.iter().all(|entry| entry.kind == EntryKind::Normal) {
             return entries.len() - self.apply_commands(group, entries, io);
@@ -142,7 +119,7 @@ impl<S: Storage> Shard<S> {
                 // No-op entries do not reach the state machine.
                 EntryKind::NoOp => {}
                 EntryKind::ConfChange => {
-                    self.announce_leader(group, None);
+                    self.membership.announce_leader(&self.ctx, group, None);
                     if let Some(to) = self.claim(group, id, io) {
                         self.reply(to, Ok(Bytes::from(id.index.to_string())), io);
                     }
@@ -156,7 +133,7 @@ impl<S: Storage> Shard<S> {
     /// Records that `bytes` more bytes of log, up to `last`, are applied.
     #[inline(always)]
     fn finish_part(&mut self, group: GroupId, last: LogId, bytes: u64, io: &mut impl Effects) {
-        let Some(replica) = self.replicas.get(group) else { return };
+        let Some(replica) = self.ctx.replicas.get(group) else { return };
         let is_leading = replica.leading;
         // For a leader that has applied no entry of its term: whether it held requests back.
         let new_leader = (is_leading && replica.applied.term < replica.newest.term)
@@ -167,15 +144,22 @@ impl<S: Storage> Shard<S> {
             let claimed = self.claim(group, last, io);
             debug_assert!(claimed.is_none(), "an applied entry was claimed twice");
         }
-        self.note_applied(group, last, bytes);
-        self.short_turn_bytes += bytes as usize;
+        self.snapshots.note_applied(
+            &mut self.ctx,
+            &mut self.cuts,
+            &mut self.replays,
+            group,
+            last,
+            bytes,
+        );
+        self.budget.short_turn_bytes += bytes as usize;
         if is_leading {
             self.schedule_own_commands(group);
         }
         if has_reads {
             self.serve_reads(group, last.index, None, io);
         }
-        if self.raft.applied(group, Applied(last.index)).is_err() {
+        if self.ctx.raft.applied(group, Applied(last.index)).is_err() {
             tracing::error!(%group, "applied entries of an unknown group");
         }
         if let Some(was_catching_up) = new_leader {
@@ -185,42 +169,15 @@ impl<S: Storage> Shard<S> {
 
     #[cold]
     fn advance_new_leader(&mut self, group: GroupId, was_catching_up: bool, io: &mut impl Effects) {
-        let Some(replica) = self.replicas.get(group) else { return };
+        let Some(replica) = self.ctx.replicas.get(group) else { return };
         let (term, is_catching_up) = (replica.newest.term, replica.is_catching_up());
         match replica.is_established() {
-            true if self.disk.is_enabled() => self.disk.queue_barrier(group, term),
-            true => self.publish_ready(group, term),
+            true if self.ctx.is_on_disk => self.disk.queue_barrier(group, term),
+            true => self.ctx.publish_ready(group, term),
             false => {}
         }
         if was_catching_up && !is_catching_up {
             self.unpark(group, io);
-        }
-    }
-
-    /// Announces that the state machine has applied all entries before `term`, if this replica
-    /// still leads in it.
-    pub(in crate::shard) fn publish_ready(&self, group: GroupId, term: Term) {
-        if self.replicas.get(group).is_some_and(|it| it.leading && it.newest.term == term) {
-            self.view.events().publish_to_streams(NodeEvent::LeaderReady { group, term });
-        }
-    }
-
-    /// Schedules the mail, timer and deadline of a group that this shard leads.
-    #[inline(always)]
-    pub(in crate::shard) fn schedule_own_commands(&mut self, group: GroupId) {
-        let wanted = self.ask_leader(group, |machine| {
-            let has_mail = machine.mailbox().is_some_and(|mailbox| mailbox.pending_bytes() > 0);
-            Some((has_mail, machine.timer_command().is_some(), machine.next_deadline()))
-        });
-        let Some((has_mail, has_timer, deadline)) = wanted else { return };
-        if has_mail {
-            self.schedule_mail(group);
-        }
-        if has_timer {
-            self.start_timer(group);
-        }
-        if let Some(at) = deadline {
-            self.schedule_deadline(group, at);
         }
     }
 
@@ -233,31 +190,32 @@ impl<S: Storage> Shard<S> {
         mut rest: &[Entry],
         io: &mut impl Effects,
     ) -> usize {
-        while !rest.is_empty() && !self.slice.is_spent() {
-            let Some(mut replica) = self.replicas.get_mut(group) else { return 0 };
+        while !rest.is_empty() && !self.budget.slice.is_spent() {
+            let Some(mut replica) = self.ctx.replicas.get_mut(group) else { return 0 };
             let mut count = rest.len();
             if self.pipelines.has_held()
                 || self.digests.has_requests()
                 || !replica.reads_asked.is_empty()
             {
                 count = self.serve_reads_before(group, rest, io);
-                match self.replicas.get_mut(group) {
+                match self.ctx.replicas.get_mut(group) {
                     Some(again) if count > 0 => replica = again,
                     _ => continue,
                 }
             }
-            if self.disk.is_enabled() && !self.panics.contains(group) {
+            if self.ctx.is_on_disk && !self.ctx.panics.contains(group) {
                 self.queue_entries(group, &rest[..count], io);
                 rest = &rest[count..];
                 continue;
             }
-            let mut batch = ApplyBatch::within(self.slice, &rest[..count], &mut self.replies);
-            let Some((has_garbage, can_split)) = self.panics.guard(group, || {
+            let mut batch =
+                ApplyBatch::within(self.budget.slice, &rest[..count], &mut self.replies);
+            let Some((has_garbage, can_split)) = self.ctx.panics.guard(group, || {
                 replica.machine.apply(&mut batch);
                 (replica.machine.free_garbage(), replica.machine.splits().is_some())
             }) else {
                 // The group's entries wait in the backlog until the replica stops.
-                self.slice = Slice::Spent;
+                self.budget.slice = Slice::Spent;
                 break;
             };
             if has_garbage {
@@ -265,11 +223,11 @@ impl<S: Storage> Shard<S> {
             }
             let applied;
             (applied, rest) = rest.split_at(batch.taken());
-            self.slice = batch.slice();
+            self.budget.slice = batch.slice();
             if let Some(entry) = batch.unfinished() {
                 self.backlog.note_unfinished(group, entry.index);
             }
-            self.metrics.entries_applied.add(applied.len() as u64);
+            self.ctx.metrics.entries_applied.add(applied.len() as u64);
             if !replica.writes.is_empty() {
                 self.reply_to_applied(group, applied, io);
             } else if self.replies.has_deferrals() {
@@ -280,18 +238,6 @@ impl<S: Storage> Shard<S> {
             }
         }
         rest.len()
-    }
-
-    /// Lets one state machine free a part of its garbage. Returns whether any has more.
-    pub(in crate::shard) fn free_garbage(&mut self) -> bool {
-        let Some(&group) = self.garbage.first() else { return false };
-        let replica = self.replicas.get_mut(group).filter(|replica| !replica.stopped);
-        if replica.and_then(|it| self.panics.guard(group, || it.machine.free_garbage()))
-            != Some(true)
-        {
-            self.garbage.pop_first();
-        }
-        !self.garbage.is_empty()
     }
 
     /// Serves the reads and the digest that precede `entries`. Returns how many entries precede
@@ -305,14 +251,20 @@ impl<S: Storage> Shard<S> {
     ) -> usize {
         let next = entries[0].id;
         if self.digests.has_requests() {
-            entries = &entries[..self.entries_before_digest(group, entries)];
+            entries = &entries[..self.digests.entries_before_digest(
+                &self.ctx,
+                &self.backlog,
+                &mut self.disk,
+                group,
+                entries,
+            )];
         }
         for read in self.pipelines.take_held(group, next) {
             self.serve_read(group, read, false, io);
             self.finish_suspended_read(group, io);
         }
         let before_held = self.pipelines.entries_before_held(group, entries);
-        let before_reads = self.entries_before_reads(group, &entries[..before_held]);
+        let before_reads = self.ctx.entries_before_reads(group, &entries[..before_held]);
         if before_reads == 0 {
             self.serve_reads(group, next.index.prev(), Some(next), io);
         }
@@ -349,7 +301,7 @@ impl<S: Storage> Shard<S> {
             let equal = shared.take();
             let Some(reply_to) = claim(self, entry.id, io) else { continue };
             if replies.deferred().binary_search(&entry.id).is_ok() {
-                self.defer(group, entry.id, reply_to);
+                self.deferred.defer(&self.ctx, group, entry.id, reply_to);
                 continue;
             }
             let bytes = replies.reply(place);
@@ -361,6 +313,16 @@ impl<S: Storage> Shard<S> {
         }
         if replies.has_deferrals() {
             self.complete_deferred(group, replies, io);
+        }
+    }
+}
+
+impl<S: Storage> Context<S> {
+    /// Announces that the state machine has applied all entries before `term`, if this replica
+    /// still leads in it.
+    pub(in crate::shard) fn publish_ready(&self, group: GroupId, term: Term) {
+        if self.replicas.get(group).is_some_and(|it| it.leading && it.newest.term == term) {
+            self.view.events().publish_to_streams(NodeEvent::LeaderReady { group, term });
         }
     }
 }

@@ -31,7 +31,7 @@ impl<S: Storage> BareShard<S> {
         log: &S,
         files: &[SnapshotMeta],
     ) -> Result<(), StorageError> {
-        let (node, initial) = (self.shard.node, log.initial_state()?);
+        let (node, initial) = (self.shard.ctx.node, log.initial_state()?);
         let inactive = InactiveReplica::new(node, (initial.hard, initial.conf), log, false);
         let indexes = Vec::from_iter(files.iter().map(|file| file.last.index));
         let is_preferred = spec.replicas.first() == Some(&node);
@@ -41,7 +41,9 @@ impl<S: Storage> BareShard<S> {
 
     /// Makes a running replica compute its digest at its applied index.
     pub fn request_digest(&mut self, group: GroupId) {
-        if let Some(index) = self.shard.replica(group).map(|replica| replica.applied.index) {
+        if let Some(index) =
+            self.shard.ctx.replicas.get_mut(group).map(|replica| replica.applied.index)
+        {
             // Fails only if the replica has stopped.
             let _ = self.shard.poll_digest(group, index);
         }

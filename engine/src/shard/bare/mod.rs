@@ -4,6 +4,8 @@
 //! [`ShardIo`] instead and runs the same code for requests, reads, persistence and apply.
 
 mod disk;
+#[cfg(feature = "planted-bugs")]
+mod inspect;
 mod local_reader;
 #[cfg(feature = "planted-bugs")]
 mod node_table;
@@ -44,7 +46,7 @@ pub use super::disk::{
 };
 pub use super::effects::Persisted;
 pub use super::forward::ForwardingError;
-pub use super::mail::outbox::MailPacket;
+pub use super::mail::MailPacket;
 pub use super::membership::catalogue::{CATALOGUE, Catalogue, Origin};
 pub use super::membership::control::ControlMessage;
 pub use super::membership::layout::{Layout, LayoutError, ShardFiles, StoredLog, change_shards};
@@ -388,29 +390,29 @@ impl<S: Storage> BareShard<S> {
     /// Returns the Raft replicas, for inspection.
     #[must_use]
     pub fn raft(&self) -> &MultiRaft<S> {
-        &self.shard.raft
+        &self.shard.ctx.raft
     }
 
     /// Returns the Raft replicas, to force elections and transfers.
     pub fn raft_mut(&mut self) -> &mut MultiRaft<S> {
-        &mut self.shard.raft
+        &mut self.shard.ctx.raft
     }
 
     /// Returns the state machine of a group, for inspection.
     pub fn machine(&mut self, group: GroupId) -> Option<&mut dyn StateMachine> {
-        self.shard.replica(group).map(|replica| &mut *replica.machine)
+        self.shard.ctx.replicas.get_mut(group).map(|replica| &mut *replica.machine)
     }
 
     /// Returns whether the local replica of a group has stopped.
     #[must_use]
     pub fn has_stopped(&self, group: GroupId) -> bool {
-        self.shard.replicas().any(|replica| replica.id == group && replica.stopped)
+        self.shard.ctx.replicas.iter().any(|replica| replica.id == group && replica.stopped)
     }
 }
 
 impl<S: Storage> std::fmt::Debug for BareShard<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("BareShard").field("raft", &self.shard.raft).finish_non_exhaustive()
+        f.debug_struct("BareShard").field("raft", &self.shard.ctx.raft).finish_non_exhaustive()
     }
 }
 

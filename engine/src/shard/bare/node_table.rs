@@ -10,7 +10,7 @@ impl<S: Storage> BareShard<S> {
     /// Returns the records that differ from the configuration, in ascending order of node IDs.
     #[must_use]
     pub fn node_records(&self) -> Vec<NodeRecord> {
-        self.shard.membership.nodes.updates()
+        self.shard.membership.node_updates()
     }
 
     /// Queues those records for a newly connected peer.

@@ -11,7 +11,7 @@ impl<S: Storage> BareShard<S> {
     ///
     /// If the node's shard count has changed, first report the loss of its earlier connections.
     pub fn peer_shard_up(&mut self, peer: PeerShard, forwards: bool) {
-        self.shard.view.note_shards(peer.node(), peer.shards() as usize);
+        self.shard.ctx.view.note_shards(peer.node(), peer.shards() as usize);
         self.shard.peer_up(peer, true);
         if forwards {
             self.shard.open_forwarding(peer, true);
@@ -22,7 +22,7 @@ impl<S: Storage> BareShard<S> {
     /// Reports that the peer of a new forwarding stream has `net::FEATURE_READ_TERMS`. Reads that
     /// are forwarded to it then need no heartbeat round if the two nodes are a quorum.
     pub fn enable_read_terms(&mut self, peer: PeerShard) {
-        self.shard.enable_read_terms(peer);
+        self.shard.forwarding.enable_read_terms(peer);
     }
 
     /// Reports that the peer of a new forwarding stream has `net::FEATURE_READ_LEASES`. No lease is
@@ -70,13 +70,13 @@ impl<S: Storage> BareShard<S> {
         reply_bytes_min: usize,
         bytes_max: usize,
     ) {
-        self.shard.enable_large_replies_with(peer, reply_bytes_min, bytes_max);
+        self.shard.forwarding.enable_large_replies_with(peer, reply_bytes_min, bytes_max);
     }
 
     /// Like [`BareShard::flush_streams`], for large replies.
     #[doc(hidden)]
     pub fn flush_large_replies(&mut self, send: impl FnMut(PeerShard, &[u8]) -> bool) {
-        self.shard.flush_large_replies(send);
+        self.shard.forwarding.flush_large_replies(send);
     }
 
     /// Like [`BareShard::receive_stream`], for large replies.

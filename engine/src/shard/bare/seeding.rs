@@ -69,7 +69,7 @@ impl<S: Storage> BareShard<S> {
         log: &S,
         machine: Box<dyn StateMachine>,
     ) -> Result<(), StorageError> {
-        let (node, initial) = (self.shard.node, log.initial_state()?);
+        let (node, initial) = (self.shard.ctx.node, log.initial_state()?);
         let inactive = InactiveReplica::new(node, (initial.hard, initial.conf), log, false);
         self.shard.add_inactive(group, inactive, machine);
         Ok(())

@@ -13,8 +13,8 @@ impl<S: Storage> BareShard<S> {
     /// A replica that is more than one slice behind then avoids leadership. By default slices are
     /// unlimited.
     pub fn limit_slices(&mut self, steps: u32) {
-        self.shard.limits.lag_entries_max = steps.into();
-        self.shard.limits = self.shard.limits.with_slice(SliceLength::Steps(steps));
+        self.shard.ctx.limits.lag_entries_max = steps.into();
+        self.shard.ctx.limits = self.shard.ctx.limits.with_slice(SliceLength::Steps(steps));
     }
 
     /// Returns the health monitor.

@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft_core::{GroupId, LogId, NodeId, Storage, Term, Tick};
 
+use super::Cuts;
 use super::search::Search;
 use crate::api::cut::{
     Cut, CutError, CutGroup, CutRequest, MODULUS_MAX, ReplicaReport, TakeOptions, address,
@@ -24,8 +25,8 @@ use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
 use crate::api::seeding::{SeedingOp, SeedingRequest};
 use crate::api::view::shard_of;
-use crate::shard::mail::outbox::MailPacket;
-use crate::shard::{Effects, Shard};
+use crate::shard::mail::MailPacket;
+use crate::shard::{Context, Effects, Shard};
 
 /// Tells the coordinator's requests from mailbox packets, which take the same way through the host.
 const TICKET_FLAG: u64 = 1 << 63;
@@ -89,17 +90,17 @@ impl Coordinator {
     }
 }
 
-impl<S: Storage> Shard<S> {
+impl Cuts {
     pub(in crate::shard) fn queue_cut(&mut self, options: TakeOptions, caller: ReplyTo) {
-        self.cuts.coordinator.queue.push_back((options, caller));
+        self.coordinator.queue.push_back((options, caller));
     }
 
-    pub(in crate::shard) fn take_cut_packet(&mut self) -> Option<MailPacket> {
-        self.cuts.coordinator.outgoing.pop_front()
+    pub(in crate::shard) fn take_packet(&mut self) -> Option<MailPacket> {
+        self.coordinator.outgoing.pop_front()
     }
 
-    pub(in crate::shard) fn cut_outcome(&mut self, ticket: u64, outcome: &Outcome) {
-        let Some(attempt) = &mut self.cuts.coordinator.running else { return };
+    pub(in crate::shard) fn note_outcome(&mut self, ticket: u64, outcome: &Outcome) {
+        let Some(attempt) = &mut self.coordinator.running else { return };
         let Some(from) = attempt.awaited.remove(&ticket) else { return };
         if let Some(search) = &mut attempt.search {
             return search.note_reply(from.0, outcome.as_deref().unwrap_or_default());
@@ -110,37 +111,23 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    pub(in crate::shard) fn pin_everywhere(&mut self, cut: u64, keep: bool) {
-        self.send_to_all(&self.all_shards(), CutRequest::Pin { cut, keep });
-    }
-
-    fn all_shards(&self) -> Vec<Participant> {
-        let nodes = self.view.nodes();
-        let of_node = |id: NodeId| (0..self.view.shards_of(id)).map(move |shard| (id, shard));
-        nodes.iter().flat_map(|node| of_node(node.id)).collect()
-    }
-
-    /// Returns a multiple of every node's shard count. An address that equals a group's number
-    /// modulo this value names the group's shard on all nodes.
-    fn address_modulus(&self) -> usize {
-        let nodes = self.view.nodes();
-        let counts = nodes.iter().map(|node| self.view.shards_of(node.id));
-        counts.fold(self.shards as usize, |all, shards| {
-            let mut multiples = (1..=shards).map(|factor| all * factor);
-            multiples
-                .find(|multiple| multiple % shards == 0)
-                .filter(|m| *m <= MODULUS_MAX)
-                .unwrap_or(all)
-        })
+    pub(in crate::shard) fn pin_everywhere(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        cut: u64,
+        keep: bool,
+    ) {
+        self.send_to_all(ctx, &all_shards(ctx), CutRequest::Pin { cut, keep });
     }
 
     /// Returns the receivers by ticket.
     fn send_to_all(
         &mut self,
+        ctx: &Context<impl Storage>,
         to: &[Participant],
         request: CutRequest,
     ) -> BTreeMap<u64, Participant> {
-        let (coordinator, view) = (&mut self.cuts.coordinator, &self.view);
+        let (coordinator, view) = (&mut self.coordinator, &ctx.view);
         let send = |&(node, shard): &Participant| {
             coordinator.last_ticket += 1;
             let ticket = TICKET_FLAG | coordinator.last_ticket;
@@ -151,75 +138,22 @@ impl<S: Storage> Shard<S> {
         to.iter().map(send).collect()
     }
 
-    pub(super) fn advance_coordinator(&mut self, io: &mut impl Effects) {
-        let (now, coordinator) = (self.now, &mut self.cuts.coordinator);
-        if let Some(attempt) =
-            coordinator.running.take_if(|a| a.awaited.is_empty() || a.deadline <= now)
-        {
-            self.end_cut_round(attempt, io);
-        } else if coordinator.running.is_none() {
-            if let Some((options, caller)) = coordinator.queue.pop_front() {
-                self.begin_cut(options, caller, io);
-            }
-        }
-    }
-
-    fn begin_cut(&mut self, options: TakeOptions, caller: ReplyTo, io: &mut impl Effects) {
-        if let Some(node) = self.peer_without_forwarding() {
-            return self.reply(caller, Ok(Cut::encode(&Err(CutError::Unsupported(node)))), io);
-        }
-        let factor = options.attempt.saturating_add(1).min(PAUSE_FACTOR_MAX);
-        let attempt = Attempt {
-            caller,
-            // A collision could only end a pin early, or fail an attempt.
-            cut: [self.node.0, self.index as u64, self.now.0, self.cuts.coordinator.last_ticket]
-                .into_iter()
-                .fold(0, |id: u64, word| id.rotate_left(16) ^ word),
-            partial: options.partial,
-            pause_ticks: (factor * self.limits.leaderless_wait_ticks / PAUSE_DIVISOR).max(2),
-            round: Round::Probe,
-            deadline: self.now,
-            participants: self.all_shards(),
-            awaited: BTreeMap::new(),
-            failed: Vec::new(),
-            reports: Vec::new(),
-            search: None,
-        };
-        self.begin_cut_round(attempt, Round::Probe);
-    }
-
-    fn begin_cut_round(&mut self, mut attempt: Attempt, round: Round) {
+    fn begin_cut_round(&mut self, ctx: &Context<impl Storage>, mut attempt: Attempt, round: Round) {
         let Attempt { cut, pause_ticks: ticks, .. } = attempt;
         let (request, deadline) = match round {
-            Round::Probe => (CutRequest::Probe, Tick(self.now.0 + 2 * ticks)),
-            Round::Pause => (CutRequest::Pause { cut, ticks }, Tick(self.now.0 + ticks)),
-            Round::Resume => (CutRequest::Resume { cut }, self.after_timeouts(1)),
+            Round::Probe => (CutRequest::Probe, Tick(ctx.now.0 + 2 * ticks)),
+            Round::Pause => (CutRequest::Pause { cut, ticks }, Tick(ctx.now.0 + ticks)),
+            Round::Resume => (CutRequest::Resume { cut }, ctx.after_timeouts(1)),
         };
-        attempt.awaited = self.send_to_all(&attempt.participants, request);
+        attempt.awaited = self.send_to_all(ctx, &attempt.participants, request);
         (attempt.round, attempt.deadline) = (round, deadline);
-        self.cuts.coordinator.running = Some(attempt);
-    }
-
-    /// Like [`positions`], but also requires the groups of which this node has only heard.
-    fn complete_positions(
-        &self,
-        reports: Vec<(NodeId, ReplicaReport)>,
-        partial: bool,
-    ) -> Result<Vec<CutGroup>, CutError> {
-        let found = positions(reports, partial)?;
-        let is_absent = |id: &GroupId| {
-            found.binary_search_by_key(&id.number(), |at| at.group.number()).is_err()
-        };
-        match self.view.groups().iter().map(|spec| spec.id).find(is_absent) {
-            Some(group) if !partial => Err(CutError::NoLeader(group)),
-            _ => Ok(found),
-        }
+        self.coordinator.running = Some(attempt);
     }
 
     /// Asks the shards that have responded in this round about the children.
-    fn begin_search(&mut self, mut attempt: Attempt, search: Search) {
-        attempt.deadline = self.after_timeouts(1);
-        let (coordinator, view) = (&mut self.cuts.coordinator, &self.view);
+    fn begin_search(&mut self, ctx: &Context<impl Storage>, mut attempt: Attempt, search: Search) {
+        attempt.deadline = ctx.after_timeouts(1);
+        let (coordinator, view) = (&mut self.coordinator, &ctx.view);
         for child in search.children() {
             for &(node, shard) in &attempt.participants {
                 let is_owner = shard == shard_of(child, view.shards_of(node));
@@ -237,6 +171,50 @@ impl<S: Storage> Shard<S> {
         attempt.search = Some(search);
         coordinator.running = Some(attempt);
     }
+}
+
+impl<S: Storage> Shard<S> {
+    pub(super) fn advance_coordinator(&mut self, io: &mut impl Effects) {
+        let (now, coordinator) = (self.ctx.now, &mut self.cuts.coordinator);
+        if let Some(attempt) =
+            coordinator.running.take_if(|a| a.awaited.is_empty() || a.deadline <= now)
+        {
+            self.end_cut_round(attempt, io);
+        } else if coordinator.running.is_none() {
+            if let Some((options, caller)) = coordinator.queue.pop_front() {
+                self.begin_cut(options, caller, io);
+            }
+        }
+    }
+
+    fn begin_cut(&mut self, options: TakeOptions, caller: ReplyTo, io: &mut impl Effects) {
+        if let Some(node) = self.forwarding.peer_without_forwarding() {
+            return self.reply(caller, Ok(Cut::encode(&Err(CutError::Unsupported(node)))), io);
+        }
+        let factor = options.attempt.saturating_add(1).min(PAUSE_FACTOR_MAX);
+        let attempt = Attempt {
+            caller,
+            // A collision could only end a pin early, or fail an attempt.
+            cut: [
+                self.ctx.node.0,
+                self.ctx.index as u64,
+                self.ctx.now.0,
+                self.cuts.coordinator.last_ticket,
+            ]
+            .into_iter()
+            .fold(0, |id: u64, word| id.rotate_left(16) ^ word),
+            partial: options.partial,
+            pause_ticks: (factor * self.ctx.limits.leaderless_wait_ticks / PAUSE_DIVISOR).max(2),
+            round: Round::Probe,
+            deadline: self.ctx.now,
+            participants: all_shards(&self.ctx),
+            awaited: BTreeMap::new(),
+            failed: Vec::new(),
+            reports: Vec::new(),
+            search: None,
+        };
+        self.cuts.begin_cut_round(&self.ctx, attempt, Round::Probe);
+    }
 
     fn end_cut_round(&mut self, mut attempt: Attempt, io: &mut impl Effects) {
         let silent = std::mem::take(&mut attempt.awaited);
@@ -244,9 +222,9 @@ impl<S: Storage> Shard<S> {
             attempt.reports.retain(|(_, report)| !search.is_gone(report.group));
         } else {
             attempt.failed.extend(silent.into_values());
-            let nodes = self.view.nodes().len();
+            let nodes = self.ctx.view.nodes().len();
             if let Some(search) = Search::new(&attempt.reports, nodes) {
-                return self.begin_search(attempt, search);
+                return self.cuts.begin_search(&self.ctx, attempt, search);
             }
         }
         let failed = std::mem::take(&mut attempt.failed);
@@ -254,26 +232,67 @@ impl<S: Storage> Shard<S> {
         let result = match (attempt.round, failed.first()) {
             (Round::Probe, _) => {
                 attempt.participants.retain(|participant| !failed.contains(participant));
-                match self.complete_positions(reports, attempt.partial) {
-                    Ok(_) => return self.begin_cut_round(attempt, Round::Pause),
+                match complete_positions(&self.ctx, reports, attempt.partial) {
+                    Ok(_) => return self.cuts.begin_cut_round(&self.ctx, attempt, Round::Pause),
                     Err(error) => {
                         return self.reply(attempt.caller, Ok(Cut::encode(&Err(error))), io);
                     }
                 }
             }
-            (Round::Pause, None) => return self.begin_cut_round(attempt, Round::Resume),
+            (Round::Pause, None) => {
+                return self.cuts.begin_cut_round(&self.ctx, attempt, Round::Resume);
+            }
             (Round::Pause, Some((node, _))) => {
-                self.send_to_all(&attempt.participants, CutRequest::Resume { cut: attempt.cut });
+                self.cuts.send_to_all(
+                    &self.ctx,
+                    &attempt.participants,
+                    CutRequest::Resume { cut: attempt.cut },
+                );
                 Err(CutError::TimedOut(*node))
             }
             (Round::Resume, Some((node, _))) => Err(CutError::TimedOut(*node)),
-            (Round::Resume, None) => self.complete_positions(reports, attempt.partial),
+            (Round::Resume, None) => complete_positions(&self.ctx, reports, attempt.partial),
         };
         if result.is_err() {
-            self.pin_everywhere(attempt.cut, false);
+            self.cuts.pin_everywhere(&self.ctx, attempt.cut, false);
         }
-        let cut = result.map(|groups| Cut::new(attempt.cut, self.address_modulus(), groups));
+        let cut = result.map(|groups| Cut::new(attempt.cut, address_modulus(&self.ctx), groups));
         self.reply(attempt.caller, Ok(Cut::encode(&cut)), io);
+    }
+}
+
+fn all_shards(ctx: &Context<impl Storage>) -> Vec<Participant> {
+    let nodes = ctx.view.nodes();
+    let of_node = |id: NodeId| (0..ctx.view.shards_of(id)).map(move |shard| (id, shard));
+    nodes.iter().flat_map(|node| of_node(node.id)).collect()
+}
+
+/// Returns a multiple of every node's shard count. An address that equals a group's number
+/// modulo this value names the group's shard on all nodes.
+fn address_modulus(ctx: &Context<impl Storage>) -> usize {
+    let nodes = ctx.view.nodes();
+    let counts = nodes.iter().map(|node| ctx.view.shards_of(node.id));
+    counts.fold(ctx.shards as usize, |all, shards| {
+        let mut multiples = (1..=shards).map(|factor| all * factor);
+        multiples
+            .find(|multiple| multiple % shards == 0)
+            .filter(|m| *m <= MODULUS_MAX)
+            .unwrap_or(all)
+    })
+}
+
+/// Like [`positions`], but also requires the groups of which this node has only heard.
+fn complete_positions(
+    ctx: &Context<impl Storage>,
+    reports: Vec<(NodeId, ReplicaReport)>,
+    partial: bool,
+) -> Result<Vec<CutGroup>, CutError> {
+    let found = positions(reports, partial)?;
+    let is_absent =
+        |id: &GroupId| found.binary_search_by_key(&id.number(), |at| at.group.number()).is_err();
+    match ctx.view.groups().iter().map(|spec| spec.id).find(is_absent) {
+        Some(group) if !partial => Err(CutError::NoLeader(group)),
+        _ => Ok(found),
     }
 }
 

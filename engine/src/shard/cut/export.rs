@@ -10,20 +10,13 @@ use raft_core::{EntryKind, GroupId, Index, Storage, StorageError};
 
 use crate::api::cut::{encode, put_words};
 use crate::api::request::{Outcome, RequestError};
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Shard};
 
 /// The payload of one reply, unless a single entry is larger or the reader asks for more.
 const REPLY_BYTES: usize = 256 << 10;
 const NOT_YET: RequestError = RequestError::Busy { retry_after: Duration::from_millis(1) };
 
 impl<S: Storage> Shard<S> {
-    /// Fails unless a running replica has applied `last`.
-    fn check_applied(&mut self, group: GroupId, last: Index) -> Result<(), RequestError> {
-        let replica = self.replica(group).filter(|replica| !replica.stopped);
-        let applied = replica.ok_or(RequestError::UnknownGroup(group))?.applied;
-        if applied.index < last { Err(NOT_YET) } else { Ok(()) }
-    }
-
     /// Replies with the index of the newest snapshot that is not after `last`.
     pub(in crate::shard) fn export_base(
         &mut self,
@@ -31,32 +24,34 @@ impl<S: Storage> Shard<S> {
         last: Index,
         io: &mut impl Effects,
     ) -> Outcome {
-        self.check_applied(group, last)?;
-        if self.disk.is_enabled() {
+        check_applied(&self.ctx, group, last)?;
+        if self.ctx.is_on_disk {
             return self.export_for_cut(group, last, io).map(|base| encode([base.0]));
         }
-        let newest = self.replica(group).map(|replica| replica.snapshot);
+        let newest = self.ctx.replicas.get(group).map(|replica| replica.snapshot);
         let older = self.cuts.older_snapshots.get(&group).copied();
         let base = newest.into_iter().chain(older).find(|snapshot| *snapshot <= last);
-        if base.is_some_and(|base| self.is_snapshot_corrupt(group, base)) {
+        if base.is_some_and(|base| self.snapshots.is_corrupt(group, base)) {
             // An earlier attempt to replace it may have failed.
-            self.want_snapshot(group);
+            self.snapshots.want(group);
             return Err(NOT_YET);
         }
         base.map(|base| encode([base.0])).ok_or(RequestError::Stopped)
     }
+}
 
+impl<S: Storage> Context<S> {
     /// Replies with the index of the last entry that it covers, then with the term, index, length
     /// and bytes of each command.
     pub(in crate::shard) fn export_log(
-        &mut self,
+        &self,
         group: GroupId,
         first: Index,
         last: Index,
         bytes: Option<usize>,
         io: &mut impl Effects,
     ) -> Outcome {
-        self.check_applied(group, last)?;
+        check_applied(self, group, last)?;
         let core = self.raft.replica(group).filter(|_| Index(0) < first && first <= last);
         let core = core.ok_or(RequestError::Stopped)?;
         // An applied entry may not be durable here yet.
@@ -88,4 +83,15 @@ impl<S: Storage> Shard<S> {
         }
         Ok(reply.into())
     }
+}
+
+/// Fails unless a running replica has applied `last`.
+fn check_applied(
+    ctx: &Context<impl Storage>,
+    group: GroupId,
+    last: Index,
+) -> Result<(), RequestError> {
+    let replica = ctx.replicas.get(group).filter(|replica| !replica.stopped);
+    let applied = replica.ok_or(RequestError::UnknownGroup(group))?.applied;
+    if applied.index < last { Err(NOT_YET) } else { Ok(()) }
 }

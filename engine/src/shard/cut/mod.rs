@@ -7,16 +7,16 @@ mod coordinator;
 mod export;
 mod search;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raft_core::{GroupId, Index, LogId, Role, Storage, Term, Tick};
 
 use self::coordinator::Coordinator;
 pub(super) use self::coordinator::is_cut_ticket;
+use super::disk::DiskMachines;
 use super::replicas::replica::Replica;
-use super::timers::earliest;
-use super::{Effects, Shard};
+use super::{Context, Effects, Part, Shard, earliest};
 use crate::api::cut::{LeaderReport, ReplicaReport};
 use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
@@ -60,7 +60,7 @@ impl Cuts {
     pub(super) fn retains(&mut self, bytes: u64) -> bool {
         // `advance_cuts` takes the last byte, because it must schedule the delayed snapshots then.
         self.log_budget = self.log_budget.saturating_sub(bytes).max(self.log_budget.min(1));
-        self.log_budget > 0
+        self.delays_snapshots()
     }
 
     /// A group has taken a snapshot. It still has the `older` one, and the log after that.
@@ -70,12 +70,35 @@ impl Cuts {
         }
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Tick> {
-        if self.pauses.is_empty() && self.pins.is_empty() {
-            return self.coordinator.next_deadline();
+    /// Whether a pin keeps the logs from being compacted.
+    pub(super) fn delays_snapshots(&self) -> bool {
+        self.log_budget > 0
+    }
+
+    pub(super) fn renew_pin(&mut self, ctx: &Context<impl Storage>, cut: u64, keep: bool) {
+        let until = if keep { ctx.after_timeouts(PIN_TIMEOUTS) } else { ctx.now };
+        // A late renewal must not revive a pin that was released in this turn.
+        if let Some(pin) = self.pins.get_mut(&cut).filter(|pin| **pin > ctx.now) {
+            *pin = until;
         }
-        let pauses = self.pauses.values().map(|pause| pause.until).min();
-        earliest([pauses, self.pins.values().copied().min(), self.coordinator.next_deadline()])
+    }
+}
+
+impl Part for Cuts {
+    const IS_URGENT: bool = true;
+
+    #[inline]
+    fn next_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
+        let mut next = self.coordinator.next_deadline();
+        if !self.pauses.is_empty() || !self.pins.is_empty() {
+            let pauses = self.pauses.values().map(|pause| pause.until).min();
+            next = earliest([pauses, self.pins.values().copied().min(), next]);
+        }
+        next.map(|at| at.max(ctx.now))
+    }
+
+    fn forget(&mut self, group: GroupId, _: bool) {
+        self.older_snapshots.remove(&group);
     }
 }
 
@@ -95,20 +118,23 @@ impl<S: Storage> Shard<S> {
     pub(super) fn pause(&mut self, cut: u64, ticks: u64, to: ReplyTo, io: &mut impl Effects) {
         self.end_pause(cut, io);
         // Parked writes must not time out.
-        let until = Tick(self.now.0 + ticks.min(self.limits.leaderless_wait_ticks / 2).max(2));
-        let busy = self.replicas().filter(|r| self.has_proposals(r)).map(|r| r.id).collect();
+        let until =
+            Tick(self.ctx.now.0 + ticks.min(self.ctx.limits.leaderless_wait_ticks / 2).max(2));
+        let busy = self
+            .ctx
+            .replicas
+            .iter()
+            .filter(|r| has_proposals(&self.disk, r))
+            .map(|r| r.id)
+            .collect();
         let pause = Pause { until, waiter: Some(to), busy, positions: BTreeMap::new() };
         self.cuts.pauses.insert(cut, pause);
         // The pin of a reader that hangs must not leave all later cuts without a budget.
         if self.cuts.log_budget == 0 {
-            self.cuts.log_budget = self.limits.snapshot_log_bytes.saturating_mul(PIN_LOG_FACTOR);
+            self.cuts.log_budget =
+                self.ctx.limits.snapshot_log_bytes.saturating_mul(PIN_LOG_FACTOR);
         }
-        self.cuts.pins.insert(cut, self.after_timeouts(PIN_TIMEOUTS));
-    }
-
-    /// Whether a replica leads, and its state lacks entries that it has proposed.
-    fn has_proposals(&self, replica: &Replica) -> bool {
-        replica.leading && (!replica.is_drained() || self.disk.is_applying(replica.id))
+        self.cuts.pins.insert(cut, self.ctx.after_timeouts(PIN_TIMEOUTS));
     }
 
     /// Ends a pause. Returns the report if the pause has lasted since it was acknowledged.
@@ -130,8 +156,7 @@ impl<S: Storage> Shard<S> {
             self.reply(waiter, Err(RequestError::NoLeader), io);
         }
         if !self.cuts.is_paused() {
-            let groups: BTreeSet<_> = self.parked.iter().map(|(_, group)| *group).collect();
-            groups.into_iter().for_each(|group| self.unpark(group, io));
+            self.parking.groups().into_iter().for_each(|group| self.unpark(group, io));
         }
     }
 
@@ -143,13 +168,16 @@ impl<S: Storage> Shard<S> {
             let report = ReplicaReport { group, term: Term(0), leader: None };
             (!Plant::CutOmitsWaitingChild.is_enabled()).then_some(report)
         };
-        let children =
-            self.accepted_children().filter(|_| !Plant::CutOmitsSilentChild.is_enabled());
-        let replicas = self.replicas().filter_map(|replica| {
+        let children = self
+            .handovers
+            .accepted_children(&self.ctx, &self.disk)
+            .filter(|_| !Plant::CutOmitsSilentChild.is_enabled());
+        let replicas = self.ctx.replicas.iter().filter_map(|replica| {
             if replica.stopped {
-                return required(replica.id).filter(|_| self.awaits_first_state(replica.id));
+                return required(replica.id)
+                    .filter(|_| self.membership.awaits_first_state(&self.ctx, replica.id));
             }
-            let core = self.raft.replica(replica.id)?;
+            let core = self.ctx.raft.replica(replica.id)?;
             let leads = |at: &LogId| {
                 // Other groups may already have the mail of a partly applied entry.
                 core.role() == Role::Leader
@@ -158,7 +186,7 @@ impl<S: Storage> Shard<S> {
             };
             let leader = position(replica).filter(leads).map(|at| LeaderReport {
                 index: at.index,
-                is_settled: self.panics.query(replica.id, || replica.machine.is_settled())
+                is_settled: self.ctx.panics.query(replica.id, || replica.machine.is_settled())
                     == Some(true),
                 voters: [core.conf().voters.clone(), core.conf().voters_outgoing.clone()],
             });
@@ -167,21 +195,13 @@ impl<S: Storage> Shard<S> {
         ReplicaReport::encode_all(replicas.chain(children.filter_map(required)))
     }
 
-    pub(super) fn renew_pin(&mut self, cut: u64, keep: bool) {
-        let until = if keep { self.after_timeouts(PIN_TIMEOUTS) } else { self.now };
-        // A late renewal must not revive a pin that was released in this turn.
-        if let Some(pin) = self.cuts.pins.get_mut(&cut).filter(|pin| **pin > self.now) {
-            *pin = until;
-        }
-    }
-
     /// Acknowledges the pauses that have drained, and ends the pauses and pins that have expired.
     pub(super) fn advance_cuts(&mut self, io: &mut impl Effects) {
         self.advance_coordinator(io);
         if self.cuts.pins.is_empty() && self.cuts.pauses.is_empty() {
             return;
         }
-        let now = self.now;
+        let now = self.ctx.now;
         for cut in Vec::from_iter(self.cuts.pauses.keys().copied()) {
             if self.cuts.pauses[&cut].until <= now {
                 self.end_pause(cut, io);
@@ -196,7 +216,7 @@ impl<S: Storage> Shard<S> {
         let must_compact =
             self.cuts.pins.is_empty() || self.cuts.log_budget == 1 || self.persistence.is_stuck();
         if must_compact && std::mem::take(&mut self.cuts.log_budget) > 0 {
-            self.want_overdue_snapshots();
+            self.snapshots.want_overdue(&self.ctx);
         }
     }
 
@@ -204,22 +224,28 @@ impl<S: Storage> Shard<S> {
     /// Proposals that wait for full disks or a quorum do not count: they are not acknowledged.
     fn finish_draining(&mut self, cut: u64, io: &mut impl Effects) -> Option<ReplyTo> {
         let mut pause = self.cuts.pauses.remove(&cut)?;
-        let is_full = self.persistence.is_full(self.now);
+        let is_full = self.persistence.is_full(self.ctx.now);
         pause.busy.retain(|group| {
-            let is_busy = self.replicas.get(*group).is_some_and(|r| self.has_proposals(r));
-            let mut is_stalled =
-                || self.waits_for_full_disks(*group) || self.commit_stall(*group).is_some();
+            let is_busy =
+                self.ctx.replicas.get(*group).is_some_and(|r| has_proposals(&self.disk, r));
+            let mut is_stalled = || {
+                self.stalls.waits_for_full_disks(&self.ctx, &self.leadership, *group)
+                    || self.stalls.commit_stall(&self.ctx, *group).is_some()
+            };
             is_busy && !is_full && !is_stalled()
         });
         let waiter = pause.waiter.take_if(|_| pause.busy.is_empty());
         if waiter.is_some() {
-            let leaders = self.replicas().filter(|r| r.leading && r.is_established());
+            let leaders = self.ctx.replicas.iter().filter(|r| r.leading && r.is_established());
             let leaders = leaders.filter(|replica| !self.disk.is_applying(replica.id));
             pause.positions = leaders.map(|replica| (replica.id, replica.applied)).collect();
-            if self.disk.is_enabled() {
+            if self.ctx.is_on_disk {
                 // A follower's state is not after the cut, and its log leads there.
-                let running = Vec::from_iter(self.replicas().filter(|r| !r.stopped).map(|r| r.id));
-                running.into_iter().for_each(|group| self.pin_state(group, io));
+                let running =
+                    Vec::from_iter(self.ctx.replicas.iter().filter(|r| !r.stopped).map(|r| r.id));
+                running.into_iter().for_each(|group| {
+                    self.disk.pin_state(&mut self.ctx, &mut self.snapshots, group, io)
+                });
             }
         }
         self.cuts.pauses.insert(cut, pause);
@@ -234,4 +260,9 @@ impl<S: Storage> Shard<S> {
             self.reply(waiter, Err(RequestError::Stopped), io);
         }
     }
+}
+
+/// Whether a replica leads, and its state lacks entries that it has proposed.
+fn has_proposals(disk: &DiskMachines, replica: &Replica) -> bool {
+    replica.leading && (!replica.is_drained() || disk.is_applying(replica.id))
 }

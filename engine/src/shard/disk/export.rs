@@ -15,11 +15,13 @@ use raft_core::{
     Tick,
 };
 
+use super::DiskMachines;
 use super::task::Job;
 use crate::api::request::RequestError;
 use crate::plant::Plant;
 use crate::shard::membership::inactive::ASK_TICKS;
-use crate::shard::{Effects, Shard, SnapshotJob};
+use crate::shard::snapshot::Snapshots;
+use crate::shard::{Context, Effects, Shard, SnapshotJob};
 
 /// An export ends after at least this many election timeouts without use.
 const IDLE_TIMEOUTS: u64 = 10;
@@ -62,38 +64,49 @@ enum Stage {
     Written(u64),
 }
 
-impl<S: Storage> Shard<S> {
+impl DiskMachines {
     fn export(&mut self, group: GroupId) -> Option<&mut Export> {
-        self.disk.replicas.get_mut(&group)?.export.as_deref_mut()
+        self.replicas.get_mut(&group)?.export.as_deref_mut()
     }
 
     /// Queues a regular checkpoint, unless there is nothing new. An export delays it.
-    pub(in crate::shard) fn request_checkpoint(&mut self, group: GroupId, io: &mut impl Effects) {
+    pub(in crate::shard) fn request_checkpoint(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        snapshots: &Snapshots,
+        group: GroupId,
+        io: &mut impl Effects,
+    ) {
         if let Some(export) = self.export(group) {
             export.is_checkpoint_due = true;
             return;
         }
-        let disk = self.disk.replicas.get(&group);
+        let disk = self.replicas.get(&group);
         let follows_extra = disk.is_some_and(|disk| disk.regular_checkpoint.is_some());
-        if !follows_extra && !self.is_snapshot_useful(group) {
+        if !follows_extra && !snapshots.is_useful(ctx, group) {
             return;
         }
-        let checkpoint = self.queue_checkpoint(group, false);
+        let checkpoint = self.queue_checkpoint(ctx, group, false);
         if let Some(meta) = checkpoint.filter(|_| Plant::EarlyCompaction.is_enabled()) {
             io.compact(group, meta.last.index);
-            let _ = self.raft.compacted(group, meta.last.index);
+            let _ = ctx.raft.compacted(group, meta.last.index);
         }
     }
 
-    fn queue_checkpoint(&mut self, group: GroupId, is_extra: bool) -> Option<SnapshotMeta> {
-        let replica = self.replicas.get_mut(group).filter(|replica| !replica.stopped)?;
+    fn queue_checkpoint(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        group: GroupId,
+        is_extra: bool,
+    ) -> Option<SnapshotMeta> {
+        let replica = ctx.replicas.get_mut(group).filter(|replica| !replica.stopped)?;
         let last = Some(replica.applied).filter(|last| last.index > Index(0))?;
         if !is_extra {
             replica.log_bytes = 0;
         }
-        let conf = self.raft.replica(group)?.conf_at(last.index)?.clone();
+        let conf = ctx.raft.replica(group)?.conf_at(last.index)?.clone();
         let meta = SnapshotMeta { last, conf };
-        self.disk.enqueue(group).jobs.push_back(Job::Checkpoint(Box::new(meta.clone())));
+        self.enqueue(group).jobs.push_back(Job::Checkpoint(Box::new(meta.clone())));
         Some(meta)
     }
 
@@ -102,11 +115,12 @@ impl<S: Storage> Shard<S> {
     /// if it is an extra checkpoint.
     pub(in crate::shard) fn finish_checkpoint(
         &mut self,
+        ctx: &Context<impl Storage>,
         group: GroupId,
         older: Index,
         newest: Index,
     ) -> Index {
-        let Some(disk) = self.disk.replicas.get_mut(&group) else { return older };
+        let Some(disk) = self.replicas.get_mut(&group) else { return older };
         let export = disk.export.as_deref_mut().filter(|it| it.meta.last.index == newest);
         if export.is_some_and(|it| std::mem::take(&mut it.awaits_extra_checkpoint)) {
             disk.regular_checkpoint = disk.regular_checkpoint.or(Some(older));
@@ -114,30 +128,36 @@ impl<S: Storage> Shard<S> {
         }
         let Some(regular) = disk.regular_checkpoint.take() else { return older };
         // A snapshot may have been installed since.
-        let compacted = self.raft.replica(group).map(|core| core.storage().first_index().prev());
+        let compacted = ctx.raft.replica(group).map(|core| core.storage().first_index().prev());
         regular.max(compacted.unwrap_or_default())
     }
 
     /// Pins the current state for a cut, unless the group has a recent export.
-    pub(in crate::shard) fn pin_state(&mut self, group: GroupId, io: &mut impl Effects) {
-        if self.is_export_outdated(group) && !self.is_sending_snapshot(group) {
-            self.end_export(group, io);
+    pub(in crate::shard) fn pin_state(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        snapshots: &mut Snapshots,
+        group: GroupId,
+        io: &mut impl Effects,
+    ) {
+        if self.is_export_outdated(ctx, group) && !is_sending_snapshot(ctx, group) {
+            self.end_export(snapshots, group, io);
         }
-        self.begin_export(group, Purpose::Cut);
-        self.renew_export(group);
+        self.begin_export(ctx, group, Purpose::Cut);
+        self.renew_export(ctx, group);
     }
 
-    fn begin_export(&mut self, group: GroupId, purpose: Purpose) {
-        let disk = self.disk.replicas.get(&group);
-        let is_free = disk.is_some_and(|it| it.export.is_none() && it.export_retry_at <= self.now);
-        if !is_free || self.disk.is_unavailable(group, self.now) {
+    fn begin_export(&mut self, ctx: &mut Context<impl Storage>, group: GroupId, purpose: Purpose) {
+        let disk = self.replicas.get(&group);
+        let is_free = disk.is_some_and(|it| it.export.is_none() && it.export_retry_at <= ctx.now);
+        if !is_free || self.is_unavailable(group, ctx.now) {
             return;
         }
-        let log_bytes = self.replicas.get(group).map_or(0, |replica| replica.log_bytes);
-        let is_extra = purpose == Purpose::Cut && log_bytes < self.limits.snapshot_log_bytes;
-        let Some(meta) = self.queue_checkpoint(group, is_extra) else { return };
-        let (serial, expires_at) = (self.disk.next_serial(), self.after_timeouts(IDLE_TIMEOUTS));
-        let disk = self.disk.watch(group);
+        let log_bytes = ctx.replicas.get(group).map_or(0, |replica| replica.log_bytes);
+        let is_extra = purpose == Purpose::Cut && log_bytes < ctx.limits.snapshot_log_bytes;
+        let Some(meta) = self.queue_checkpoint(ctx, group, is_extra) else { return };
+        let (serial, expires_at) = (self.next_serial(), ctx.after_timeouts(IDLE_TIMEOUTS));
+        let disk = self.watch(group);
         disk.jobs.push_back(Job::BeginExport(serial));
         disk.export = Some(Box::new(Export {
             serial,
@@ -151,6 +171,160 @@ impl<S: Storage> Shard<S> {
         }));
     }
 
+    /// Sends the export to an inactive replica once it is written, if it covers `through`.
+    pub(in crate::shard) fn await_export(&mut self, group: GroupId, to: NodeId, through: Index) {
+        if let Some(export) = self.export(group).filter(|it| it.meta.last.index >= through) {
+            export.requesters.insert(to);
+        }
+    }
+
+    pub(super) fn note_pinned(&mut self, ctx: &Context<impl Storage>, group: GroupId, serial: u64) {
+        let Some(export) = self.export(group).filter(|it| it.serial == serial) else { return };
+        export.is_pinned = true;
+        if export.stage == Stage::Wanted {
+            self.exports_due.push_back(group);
+        }
+        self.renew_export(ctx, group);
+    }
+
+    pub(super) fn note_failed_export(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        snapshots: &mut Snapshots,
+        group: GroupId,
+        serial: u64,
+        cause: &str,
+        io: &mut impl Effects,
+    ) {
+        self.suspect_machine(ctx, group, &format!("snapshot: {cause}"));
+        snapshots.note_failure(ctx, group);
+        if let Some(export) = self.export(group).filter(|it| it.serial == serial) {
+            let index = export.meta.last.index;
+            self.fail_export(ctx, snapshots, group, index, io);
+        }
+    }
+
+    /// Whether a group may export its state for a follower now.
+    fn admit_transfer(&mut self, ctx: &Context<impl Storage>, group: GroupId) -> bool {
+        let mut groups = std::mem::take(&mut self.transfers);
+        groups.retain(|&other| match self.export(other).map(|export| export.stage) {
+            Some(Stage::Written(_)) => is_sending_snapshot(ctx, other),
+            Some(Stage::Wanted | Stage::Reading) => !self.is_unavailable(other, ctx.now),
+            Some(Stage::Unused) | None => false,
+        });
+        let is_written = self.export(group).is_some_and(|it| matches!(it.stage, Stage::Written(_)));
+        if groups.len() < TRANSFERS_MAX || is_written {
+            groups.insert(group);
+        }
+        self.transfers = groups;
+        self.transfers.contains(&group)
+    }
+
+    /// Asks for the next chunks of the file that is being written, or starts the next file.
+    pub(in crate::shard) fn advance_exports(
+        &mut self,
+        snapshots: &mut Snapshots,
+        io: &mut impl Effects,
+    ) {
+        while !snapshots.is_writing() {
+            let Some(group) = self.exports_due.pop_front() else { return };
+            if let Some(export) =
+                self.export(group).filter(|it| it.is_pinned && it.stage == Stage::Wanted)
+            {
+                let meta = export.meta.clone();
+                snapshots.begin_file(group, meta, io);
+            }
+        }
+        let Some(group) = snapshots.awaiting_chunk() else { return };
+        if let Some(export) = self.export(group).filter(|it| it.stage == Stage::Wanted) {
+            export.stage = Stage::Reading;
+            let job = Job::ExportChunks(export.serial);
+            self.enqueue(group).jobs.push_back(job);
+        }
+    }
+
+    pub(super) fn write_export(
+        &mut self,
+        snapshots: &mut Snapshots,
+        group: GroupId,
+        serial: u64,
+        chunks: Vec<Vec<u8>>,
+        io: &mut impl Effects,
+    ) {
+        let Some(export) = self.export(group).filter(|it| it.serial == serial) else { return };
+        export.stage = Stage::Wanted;
+        let (index, is_last) = (export.meta.last.index, chunks.is_empty());
+        snapshots.write_chunks(chunks, is_last, io);
+        if is_last {
+            let disk = self.enqueue(group);
+            disk.jobs.push_back(Job::EndExport);
+            disk.files.insert(index);
+        }
+    }
+
+    /// Ends the export at `index`, if any, and begins no other for a while.
+    pub(in crate::shard) fn fail_export(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        snapshots: &mut Snapshots,
+        group: GroupId,
+        index: Index,
+        io: &mut impl Effects,
+    ) {
+        if self.export(group).is_some_and(|export| export.meta.last.index == index) {
+            self.end_export(snapshots, group, io);
+            self.watch(group).export_retry_at = ctx.after_timeouts(IDLE_TIMEOUTS);
+        }
+    }
+
+    pub(in crate::shard) fn renew_export(&mut self, ctx: &Context<impl Storage>, group: GroupId) {
+        // It must last until an inactive replica asks again.
+        let expires_at = ctx.after_timeouts(IDLE_TIMEOUTS).max(Tick(ctx.now.0 + 2 * ASK_TICKS));
+        self.export(group).into_iter().for_each(|export| export.expires_at = expires_at);
+    }
+
+    fn end_export(&mut self, snapshots: &mut Snapshots, group: GroupId, io: &mut impl Effects) {
+        snapshots.abort(group, io);
+        let disk = self.enqueue(group);
+        disk.jobs.push_back(Job::EndExport);
+        if disk.export.take().is_some_and(|export| export.is_checkpoint_due) {
+            snapshots.want(group);
+        }
+    }
+
+    /// Whether an export retains more log than it is worth. One that is being written never does.
+    fn is_export_outdated(&mut self, ctx: &Context<impl Storage>, group: GroupId) -> bool {
+        let bytes = match self.export(group).map(|export| export.stage) {
+            Some(Stage::Unused) => 0,
+            Some(Stage::Written(bytes)) => bytes,
+            _ => return false,
+        };
+        let budget = ctx.limits.snapshot_log_bytes.saturating_mul(LOG_FACTOR).max(2 * bytes);
+        ctx.replicas.get(group).is_some_and(|it| it.log_bytes > budget)
+    }
+
+    /// Deletes the snapshot files that the state includes, except that of the export.
+    pub(super) fn delete_obsolete_files(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+        io: &mut impl Effects,
+    ) {
+        let disk = self.replicas.get_mut(&group);
+        let disk = disk.filter(|disk| !disk.is_restoring && !disk.lacks_checkpoint);
+        let Some((disk, replica)) = disk.zip(ctx.replicas.get(group)) else { return };
+        let exported = disk.export.as_ref().map(|export| export.meta.last.index);
+        disk.files.retain(|&index| {
+            let is_obsolete = index <= replica.applied.index && Some(index) != exported;
+            if is_obsolete {
+                io.snapshot(SnapshotJob::Reject { group, index });
+            }
+            !is_obsolete
+        });
+    }
+}
+
+impl<S: Storage> Shard<S> {
     /// Returns the index of a snapshot file that covers `through`. If there is none, starts writing
     /// one, and the caller asks again later.
     pub(in crate::shard) fn request_export(
@@ -159,15 +333,15 @@ impl<S: Storage> Shard<S> {
         through: Index,
         io: &mut impl Effects,
     ) -> Option<Index> {
-        self.replicas.get(group).filter(|replica| replica.applied.index >= through)?;
-        if self.export(group).is_some_and(|export| export.meta.last.index < through) {
-            if self.is_sending_snapshot(group) || self.cuts.retains(0) {
+        self.ctx.replicas.get(group).filter(|replica| replica.applied.index >= through)?;
+        if self.disk.export(group).is_some_and(|export| export.meta.last.index < through) {
+            if is_sending_snapshot(&self.ctx, group) || self.cuts.delays_snapshots() {
                 return None;
             }
-            self.end_export(group, io);
+            self.disk.end_export(&mut self.snapshots, group, io);
         }
-        self.begin_export(group, Purpose::Snapshot);
-        let export = self.export(group)?;
+        self.disk.begin_export(&mut self.ctx, group, Purpose::Snapshot);
+        let export = self.disk.export(group)?;
         match export.stage {
             Stage::Written(_) => return Some(export.meta.last.index),
             Stage::Unused => export.stage = Stage::Wanted,
@@ -179,37 +353,6 @@ impl<S: Storage> Shard<S> {
         None
     }
 
-    /// Sends the export to an inactive replica once it is written, if it covers `through`.
-    pub(in crate::shard) fn await_export(&mut self, group: GroupId, to: NodeId, through: Index) {
-        if let Some(export) = self.export(group).filter(|it| it.meta.last.index >= through) {
-            export.requesters.insert(to);
-        }
-    }
-
-    pub(super) fn note_pinned(&mut self, group: GroupId, serial: u64) {
-        let Some(export) = self.export(group).filter(|it| it.serial == serial) else { return };
-        export.is_pinned = true;
-        if export.stage == Stage::Wanted {
-            self.disk.exports_due.push_back(group);
-        }
-        self.renew_export(group);
-    }
-
-    pub(super) fn note_failed_export(
-        &mut self,
-        group: GroupId,
-        serial: u64,
-        cause: &str,
-        io: &mut impl Effects,
-    ) {
-        self.suspect_machine(group, &format!("snapshot: {cause}"));
-        self.note_snapshot_failure(group);
-        if let Some(export) = self.export(group).filter(|it| it.serial == serial) {
-            let index = export.meta.last.index;
-            self.fail_export(group, index, io);
-        }
-    }
-
     /// Returns the snapshot from which a cut at `last` is read. Zero means that the log is
     /// complete.
     pub(in crate::shard) fn export_for_cut(
@@ -218,14 +361,14 @@ impl<S: Storage> Shard<S> {
         last: Index,
         io: &mut impl Effects,
     ) -> Result<Index, RequestError> {
-        if self.replicas.get(group).is_some_and(|replica| replica.applied.index == last) {
-            self.begin_export(group, Purpose::Cut);
+        if self.ctx.replicas.get(group).is_some_and(|replica| replica.applied.index == last) {
+            self.disk.begin_export(&mut self.ctx, group, Purpose::Cut);
         }
-        if self.export(group).is_some_and(|export| export.meta.last.index <= last) {
-            self.renew_export(group);
+        if self.disk.export(group).is_some_and(|export| export.meta.last.index <= last) {
+            self.disk.renew_export(&self.ctx, group);
             return self.request_export(group, Index(0), io).ok_or(RequestError::Replaying);
         }
-        let first = self.raft.replica(group).map(|core| core.storage().first_index());
+        let first = self.ctx.raft.replica(group).map(|core| core.storage().first_index());
         if first == Some(Index(1)) { Ok(Index(0)) } else { Err(RequestError::Stopped) }
     }
 
@@ -241,8 +384,8 @@ impl<S: Storage> Shard<S> {
             batch.messages.retain(|(group, message)| {
                 let Message::InstallSnapshot(install) = message else { return true };
                 let index = install.snapshot.last.index;
-                if self.has_dependent_child(*group)
-                    || !self.admit_transfer(*group)
+                if self.handovers.has_dependent_child(&self.membership, *group)
+                    || !self.disk.admit_transfer(&self.ctx, *group)
                     || self.request_export(*group, Index(0), io) != Some(index)
                 {
                     self.report_snapshot(*group, batch.to, SnapshotStatus::Failed);
@@ -253,59 +396,6 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Whether a group may export its state for a follower now.
-    fn admit_transfer(&mut self, group: GroupId) -> bool {
-        let mut groups = std::mem::take(&mut self.disk.transfers);
-        groups.retain(|&other| match self.export(other).map(|export| export.stage) {
-            Some(Stage::Written(_)) => self.is_sending_snapshot(other),
-            Some(Stage::Wanted | Stage::Reading) => !self.disk.is_unavailable(other, self.now),
-            Some(Stage::Unused) | None => false,
-        });
-        let is_written = self.export(group).is_some_and(|it| matches!(it.stage, Stage::Written(_)));
-        if groups.len() < TRANSFERS_MAX || is_written {
-            groups.insert(group);
-        }
-        self.disk.transfers = groups;
-        self.disk.transfers.contains(&group)
-    }
-
-    /// Asks for the next chunks of the file that is being written, or starts the next file.
-    pub(in crate::shard) fn advance_exports(&mut self, io: &mut impl Effects) {
-        while !self.is_writing_snapshot() {
-            let Some(group) = self.disk.exports_due.pop_front() else { return };
-            if let Some(export) =
-                self.export(group).filter(|it| it.is_pinned && it.stage == Stage::Wanted)
-            {
-                let meta = export.meta.clone();
-                self.begin_snapshot_file(group, meta, io);
-            }
-        }
-        let Some(group) = self.snapshot_awaiting_chunk() else { return };
-        if let Some(export) = self.export(group).filter(|it| it.stage == Stage::Wanted) {
-            export.stage = Stage::Reading;
-            let job = Job::ExportChunks(export.serial);
-            self.disk.enqueue(group).jobs.push_back(job);
-        }
-    }
-
-    pub(super) fn write_export(
-        &mut self,
-        group: GroupId,
-        serial: u64,
-        chunks: Vec<Vec<u8>>,
-        io: &mut impl Effects,
-    ) {
-        let Some(export) = self.export(group).filter(|it| it.serial == serial) else { return };
-        export.stage = Stage::Wanted;
-        let (index, is_last) = (export.meta.last.index, chunks.is_empty());
-        self.write_snapshot_chunks(chunks, is_last, io);
-        if is_last {
-            let disk = self.disk.enqueue(group);
-            disk.jobs.push_back(Job::EndExport);
-            disk.files.insert(index);
-        }
-    }
-
     /// Records that the file of an export is durable.
     pub(in crate::shard) fn finish_export(
         &mut self,
@@ -313,93 +403,39 @@ impl<S: Storage> Shard<S> {
         bytes: u64,
         io: &mut impl Effects,
     ) {
-        let Some(export) = self.export(group) else { return };
+        let Some(export) = self.disk.export(group) else { return };
         export.stage = Stage::Written(bytes);
         for to in std::mem::take(&mut export.requesters) {
             self.send_repair_snapshot(to, group, Index(0), io);
         }
-        self.renew_export(group);
-    }
-
-    /// Ends the export at `index`, if any, and begins no other for a while.
-    pub(in crate::shard) fn fail_export(
-        &mut self,
-        group: GroupId,
-        index: Index,
-        io: &mut impl Effects,
-    ) {
-        if self.export(group).is_some_and(|export| export.meta.last.index == index) {
-            self.end_export(group, io);
-            self.disk.watch(group).export_retry_at = self.after_timeouts(IDLE_TIMEOUTS);
-        }
-    }
-
-    pub(in crate::shard) fn renew_export(&mut self, group: GroupId) {
-        // It must last until an inactive replica asks again.
-        let expires_at = self.after_timeouts(IDLE_TIMEOUTS).max(Tick(self.now.0 + 2 * ASK_TICKS));
-        self.export(group).into_iter().for_each(|export| export.expires_at = expires_at);
-    }
-
-    fn end_export(&mut self, group: GroupId, io: &mut impl Effects) {
-        self.abort_snapshot(group, io);
-        let disk = self.disk.enqueue(group);
-        disk.jobs.push_back(Job::EndExport);
-        if disk.export.take().is_some_and(|export| export.is_checkpoint_due) {
-            self.want_snapshot(group);
-        }
-    }
-
-    fn is_sending_snapshot(&self, group: GroupId) -> bool {
-        let mut peers = self.raft.replica(group).into_iter().flat_map(RaftCore::peers);
-        peers.any(|peer| peer.state == PeerState::Snapshot)
-    }
-
-    /// Whether an export retains more log than it is worth. One that is being written never does.
-    fn is_export_outdated(&mut self, group: GroupId) -> bool {
-        let bytes = match self.export(group).map(|export| export.stage) {
-            Some(Stage::Unused) => 0,
-            Some(Stage::Written(bytes)) => bytes,
-            _ => return false,
-        };
-        let budget = self.limits.snapshot_log_bytes.saturating_mul(LOG_FACTOR).max(2 * bytes);
-        self.replica(group).is_some_and(|it| it.log_bytes > budget)
+        self.disk.renew_export(&self.ctx, group);
     }
 
     /// Ends an export that nobody needs.
     pub(super) fn check_export(&mut self, group: GroupId, io: &mut impl Effects) {
-        let Some(export) = self.export(group) else { return };
+        let Some(export) = self.disk.export(group) else { return };
         let (stage, expires_at, index) = (export.stage, export.expires_at, export.meta.last.index);
         let is_writing = matches!(stage, Stage::Wanted | Stage::Reading);
         // A follower that is restoring the file needs the log after it.
-        let is_awaited = self.cuts.retains(0) || self.has_lagging_follower(group);
+        let is_awaited = self.cuts.delays_snapshots() || self.ctx.has_lagging_follower(group);
         // A shard writes one file at a time.
         let blocks_others = stage == Stage::Reading
             && !self.disk.exports_due.is_empty()
-            && self.disk.has_stalled(&self.disk.replicas[&group], self.now);
-        if blocks_others || self.persistence.is_full(self.now) {
-            self.fail_export(group, index, io);
+            && self.disk.has_stalled(&self.disk.replicas[&group], self.ctx.now);
+        if blocks_others || self.persistence.is_full(self.ctx.now) {
+            self.disk.fail_export(&self.ctx, &mut self.snapshots, group, index, io);
         } else if is_writing
-            || self.is_sending_snapshot(group)
-            || is_awaited && !self.is_export_outdated(group)
+            || is_sending_snapshot(&self.ctx, group)
+            || is_awaited && !self.disk.is_export_outdated(&self.ctx, group)
         {
-            self.renew_export(group);
-        } else if expires_at <= self.now {
-            self.end_export(group, io);
+            self.disk.renew_export(&self.ctx, group);
+        } else if expires_at <= self.ctx.now {
+            self.disk.end_export(&mut self.snapshots, group, io);
         }
     }
+}
 
-    /// Deletes the snapshot files that the state includes, except that of the export.
-    pub(super) fn delete_obsolete_files(&mut self, group: GroupId, io: &mut impl Effects) {
-        let disk = self.disk.replicas.get_mut(&group);
-        let disk = disk.filter(|disk| !disk.is_restoring && !disk.lacks_checkpoint);
-        let Some((disk, replica)) = disk.zip(self.replicas.get(group)) else { return };
-        let exported = disk.export.as_ref().map(|export| export.meta.last.index);
-        disk.files.retain(|&index| {
-            let is_obsolete = index <= replica.applied.index && Some(index) != exported;
-            if is_obsolete {
-                io.snapshot(SnapshotJob::Reject { group, index });
-            }
-            !is_obsolete
-        });
-    }
+fn is_sending_snapshot(ctx: &Context<impl Storage>, group: GroupId) -> bool {
+    let mut peers = ctx.raft.replica(group).into_iter().flat_map(RaftCore::peers);
+    peers.any(|peer| peer.state == PeerState::Snapshot)
 }

@@ -35,7 +35,7 @@ use self::stalls::{HeldTransfer, Offers, PoolProgress, RunningTask};
 pub use self::task::{DiskReport, DiskTask, disk_placeholder};
 use self::task::{Job, Output, Spares};
 use super::config::ShardLimits;
-use super::{Effects, Shard};
+use super::{Context, Effects, Shard};
 use crate::api::id_map::GroupMap;
 
 /// The first and lowest limit on the entries in one call of `apply`. A state machine may take all
@@ -84,7 +84,6 @@ struct DiskReplica {
 /// The on-disk state machines of a shard.
 #[derive(Debug, Default)]
 pub(super) struct DiskMachines {
-    is_enabled: bool,
     timeout_ticks: u64,
     replicas: GroupMap<DiskReplica>,
     /// The replicas that wait for a [`Job::Open`], with their newest snapshot files.
@@ -123,12 +122,6 @@ impl DiskMachines {
         Self { timeout_ticks, queue_bytes_max: limits.wal_pending_bytes_max, ..Self::default() }
     }
 
-    /// Whether the state machines of this shard are on disk.
-    #[inline]
-    pub(super) fn is_enabled(&self) -> bool {
-        self.is_enabled
-    }
-
     /// Whether a group has a state, which may still be waiting for its destruction.
     pub(super) fn contains(&self, group: GroupId) -> bool {
         self.replicas.contains_key(&group)
@@ -160,13 +153,11 @@ impl DiskMachines {
         has_no_state.then_some(Index(0)).or(replica.unapplied.after())
     }
 
-    /// Queues a [`Job::Create`], if the state machines are on disk.
+    /// Queues a [`Job::Create`].
     pub(super) fn create(&mut self, group: GroupId, is_new_group: bool) {
-        if self.is_enabled {
-            let replica = self.enqueue(group);
-            replica.lacks_state = true;
-            replica.jobs.push_back(Job::Create { is_new_group });
-        }
+        let replica = self.enqueue(group);
+        replica.lacks_state = true;
+        replica.jobs.push_back(Job::Create { is_new_group });
     }
 
     /// Queues the destruction of a state, if there is one. The tombstone must be durable.
@@ -236,6 +227,38 @@ impl DiskMachines {
         self.last_serial += 1;
         self.last_serial
     }
+
+    /// Passes the tasks that are due to `start`. Call it after each turn.
+    fn start_tasks(&mut self, ctx: &Context<impl Storage>, mut start: impl FnMut(DiskTask)) {
+        let slice = ctx.limits.slice.on_disk();
+        let Self { ready, replicas, watched, pool, spares, outages, .. } = self;
+        let mut waiting = Vec::new();
+        for group in ready.drain(..) {
+            let Some(replica) = replicas.get_mut(&group) else { continue };
+            // Until the log is reset, a restart needs the old state.
+            let awaits_log = |job: &Job| {
+                let (Job::Restore(meta), Some(core)) = (job, ctx.raft.replica(group)) else {
+                    return false;
+                };
+                core.storage().term_at(meta.last.index) != Ok(meta.last.term)
+            };
+            let jobs = outages.jobs(group).unwrap_or(&mut replica.jobs);
+            replica.is_ready = replica.is_restoring && jobs.iter().any(awaits_log);
+            if replica.is_ready {
+                waiting.push(group);
+            } else if let Some(first) = jobs.front() {
+                assert!(replica.task.is_none(), "a group has one task at a time");
+                replica.task = Some(pool.start(first, ctx.now));
+                insert_once(watched, group, &mut replica.is_watched);
+                let mut task = spares.task();
+                (task.group, task.slice) = (group, slice);
+                task.entries_max = BATCH_ENTRIES_MIN << replica.batch_doublings;
+                std::mem::swap(&mut task.jobs, jobs);
+                start(DiskTask(task));
+            }
+        }
+        ready.append(&mut waiting);
+    }
 }
 
 #[inline]
@@ -248,46 +271,19 @@ fn insert_once(list: &mut Vec<GroupId>, group: GroupId, is_listed: &mut bool) {
 impl<S: Storage> Shard<S> {
     /// Declares that all state machines are on disk. Call it before the first turn.
     pub(crate) fn use_disk_machines(&mut self) {
-        self.disk.is_enabled = true;
+        self.ctx.is_on_disk = true;
     }
 
     /// Passes the tasks that are due to `start`. Call it after each turn.
-    pub(crate) fn start_disk_tasks(&mut self, mut start: impl FnMut(DiskTask)) {
-        let slice = self.limits.slice.on_disk();
-        let DiskMachines { ready, replicas, watched, pool, spares, outages, .. } = &mut self.disk;
-        let mut waiting = Vec::new();
-        for group in ready.drain(..) {
-            let Some(replica) = replicas.get_mut(&group) else { continue };
-            // Until the log is reset, a restart needs the old state.
-            let awaits_log = |job: &Job| {
-                let (Job::Restore(meta), Some(core)) = (job, self.raft.replica(group)) else {
-                    return false;
-                };
-                core.storage().term_at(meta.last.index) != Ok(meta.last.term)
-            };
-            let jobs = outages.jobs(group).unwrap_or(&mut replica.jobs);
-            replica.is_ready = replica.is_restoring && jobs.iter().any(awaits_log);
-            if replica.is_ready {
-                waiting.push(group);
-            } else if let Some(first) = jobs.front() {
-                assert!(replica.task.is_none(), "a group has one task at a time");
-                replica.task = Some(pool.start(first, self.now));
-                insert_once(watched, group, &mut replica.is_watched);
-                let mut task = spares.task();
-                (task.group, task.slice) = (group, slice);
-                task.entries_max = BATCH_ENTRIES_MIN << replica.batch_doublings;
-                std::mem::swap(&mut task.jobs, jobs);
-                start(DiskTask(task));
-            }
-        }
-        ready.append(&mut waiting);
+    pub(crate) fn start_disk_tasks(&mut self, start: impl FnMut(DiskTask)) {
+        self.disk.start_tasks(&self.ctx, start);
     }
 
     /// Processes the result of a task.
     pub(crate) fn finish_disk_task(&mut self, report: DiskReport, io: &mut impl Effects) {
         let (group, has_opened, DiskReport(mut task)) =
             (report.group(), report.has_opened(), report);
-        self.disk.pool.finish(self.now);
+        self.disk.pool.finish(self.ctx.now);
         if !self.disk.outages.is_empty() && task.out_of_space.is_none() {
             self.finish_retry(group, io);
         }
@@ -296,11 +292,12 @@ impl<S: Storage> Shard<S> {
             self.finish_job(group, opened, io);
         }
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
-        let was_slow = disk.finish_task(self.now, self.disk.timeout_ticks);
+        let was_slow = disk.finish_task(self.ctx.now, self.disk.timeout_ticks);
         disk.lacks_checkpoint = !task.has_checkpoint;
-        let Some(replica) = self.replicas.get_mut(group).filter(|replica| !replica.stopped) else {
+        let Some(replica) = self.ctx.replicas.get_mut(group).filter(|replica| !replica.stopped)
+        else {
             if let Some(cause) = task.out_of_space.take() {
-                return self.begin_inactive_outage(group, &cause, task.jobs);
+                return self.disk.begin_inactive_outage(&self.ctx, group, &cause, task.jobs);
             }
             if let Some(Output::Failed(cause)) = task.outputs.back() {
                 tracing::warn!(%group, cause, "the state machine of a stopped replica failed");
@@ -358,25 +355,41 @@ impl<S: Storage> Shard<S> {
                 let log = |cause: &String| tracing::error!(%group, cause, "digest failed");
                 self.digests.finish(group, index, digest.inspect_err(log).ok().flatten());
             }
-            Output::Barrier(term) => self.publish_ready(group, term),
-            Output::Ping(serial) => self.release_transfer(group, serial),
-            Output::Checkpointed(meta) => self.compact_to_snapshot(group, &meta, io),
-            Output::CheckpointSkipped => self.postpone_checkpoint(group, io),
-            Output::Reached(index) => _ = self.continue_replay(group, index, io),
-            Output::Pinned(serial) => self.note_pinned(group, serial),
-            Output::Chunks(serial, chunks) => self.write_export(group, serial, chunks, io),
-            Output::ExportFailed(serial, cause) => {
-                self.note_failed_export(group, serial, &cause, io)
+            Output::Barrier(term) => self.ctx.publish_ready(group, term),
+            Output::Ping(serial) => self.disk.release_transfer(&mut self.ctx, group, serial),
+            Output::Checkpointed(meta) => self.snapshots.compact_to_snapshot(
+                &mut self.ctx,
+                &mut self.cuts,
+                &mut self.disk,
+                group,
+                &meta,
+                io,
+            ),
+            Output::CheckpointSkipped => {
+                self.disk.postpone_checkpoint(&self.ctx, &mut self.snapshots, group, io)
             }
+            Output::Reached(index) => _ = self.continue_replay(group, index, io),
+            Output::Pinned(serial) => self.disk.note_pinned(&self.ctx, group, serial),
+            Output::Chunks(serial, chunks) => {
+                self.disk.write_export(&mut self.snapshots, group, serial, chunks, io)
+            }
+            Output::ExportFailed(serial, cause) => self.disk.note_failed_export(
+                &self.ctx,
+                &mut self.snapshots,
+                group,
+                serial,
+                &cause,
+                io,
+            ),
             Output::SummaryFailed(cause) => {
                 self.disk.watch(group).lacks_summary = true;
-                self.suspect_machine(group, &cause);
+                self.disk.suspect_machine(&self.ctx, group, &cause);
             }
             Output::Restored(last) => {
                 let disk = self.disk.watch(group);
                 disk.is_restoring = false;
                 disk.unapplied.advance_to(last.index);
-                self.publish_installed(group, last);
+                self.ctx.publish_installed(group, last);
             }
             Output::Failed(cause) => self.stop_failed(group, &cause, io),
         }
@@ -388,7 +401,7 @@ impl<S: Storage> Shard<S> {
             return;
         }
         self.fail_disk_requests(group, io);
-        self.abort_snapshot(group, io);
+        self.snapshots.abort(group, io);
         self.disk.opening.remove(&group);
         self.disk.outages.remove(group);
         self.disk.paused.remove(&group);
@@ -403,33 +416,33 @@ impl<S: Storage> Shard<S> {
     /// Handles stalls, unused exports and obsolete files, once per election timeout.
     pub(super) fn check_disk_machines(&mut self, io: &mut impl Effects) {
         if !self.disk.paused.is_empty() {
-            self.note_overload();
+            self.backlog.note_overload(&self.ctx);
         }
-        self.expire_held_transfers();
+        self.disk.expire_held_transfers(&mut self.ctx);
         self.advance_outages(io);
         self.monitor.set_lacks_space(self.disk.lacks_space());
-        if self.now < self.disk.next_check {
+        if self.ctx.now < self.disk.next_check {
             return;
         }
-        self.disk.next_check = self.after_timeouts(1);
+        self.disk.next_check = self.ctx.after_timeouts(1);
         if self.disk.has_full_logs {
-            self.count_uncommitted();
+            self.disk.count_uncommitted(&self.ctx);
         }
-        self.check_pool();
+        self.disk.check_pool(self.ctx.now);
         if self.disk.space.must_reopen() {
             self.disk.close_idle_machines();
         }
         for group in std::mem::take(&mut self.disk.watched) {
             let Some(disk) = self.disk.replicas.get_mut(&group) else { continue };
             disk.is_watched = false;
-            if self.replicas.get(group).is_none_or(|replica| replica.stopped) {
+            if self.ctx.replicas.get(group).is_none_or(|replica| replica.stopped) {
                 continue;
             }
             self.check_view_reads(group, io);
             self.check_stall(group, io);
-            self.retry_checkpoint(group);
+            self.disk.retry_checkpoint(&mut self.snapshots, group);
             self.check_export(group, io);
-            self.delete_obsolete_files(group, io);
+            self.disk.delete_obsolete_files(&self.ctx, group, io);
             let disk = &self.disk.replicas[&group];
             let may_delete = !disk.files.is_empty() && !disk.lacks_checkpoint;
             if disk.task.is_some()
@@ -439,7 +452,7 @@ impl<S: Storage> Shard<S> {
                 || disk.callers.view_reads() > 0
                 || self.disk.outages.contains(group)
                 || disk.slow_checks > 0
-                || self.now < disk.suspect_until
+                || self.ctx.now < disk.suspect_until
             {
                 self.disk.watch(group);
             }

@@ -10,10 +10,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft_core::{Entry, EntryKind, GroupId, Index, Storage, StorageError, Tick};
 
-use super::BATCH_ENTRIES_MIN;
 use super::task::Job;
+use super::{BATCH_ENTRIES_MIN, DiskMachines};
 use crate::plant::Plant;
-use crate::shard::{Effects, Shard};
+use crate::shard::apply::backlog::Backlog;
+use crate::shard::apply::digests::Digests;
+use crate::shard::{Context, Effects, Shard};
 
 /// The first pause is one election timeout. It doubles this many times.
 const PAUSE_DOUBLINGS_MAX: u8 = 3;
@@ -93,35 +95,19 @@ impl Outages {
     }
 }
 
-impl<S: Storage> Shard<S> {
-    /// Begins or restarts the outage of a running replica.
-    #[cold]
-    pub(super) fn begin_outage(&mut self, group: GroupId, cause: String, io: &mut impl Effects) {
-        self.pause_outage(group, &cause);
-        self.fail_disk_requests(group, io);
-        // The lost batch may have completed deferred replies.
-        self.fail_deferred(group, io);
-        self.abandon_export(group, io);
-        let disk = self.disk.watch(group);
-        disk.owes_checkpoint = true;
-        disk.jobs.retain(Job::outlasts_outage);
-        if disk.is_restoring {
-            self.faults.note_failed_restore(group, cause);
-        }
-        self.recount_unapplied(group);
-    }
-
+impl DiskMachines {
     /// Like [`Shard::begin_outage`], for a replica that does not run. Only its opening or its
     /// destruction is tried again. `left` are the remaining jobs of its task.
     #[cold]
     pub(super) fn begin_inactive_outage(
         &mut self,
+        ctx: &Context<impl Storage>,
         group: GroupId,
         cause: &str,
         mut left: VecDeque<Job>,
     ) {
-        let is_opening = self.disk.is_opening(group);
-        let disk = self.disk.watch(group);
+        let is_opening = self.is_opening(group);
+        let disk = self.watch(group);
         left.append(&mut disk.jobs);
         left.retain(|job| match job {
             Job::Open { .. } | Job::Adopt(_) => is_opening,
@@ -129,26 +115,75 @@ impl<S: Storage> Shard<S> {
         });
         disk.jobs = left;
         if !disk.jobs.is_empty() {
-            self.pause_outage(group, cause);
+            self.pause_outage(ctx, group, cause);
         }
     }
 
-    fn pause_outage(&mut self, group: GroupId, cause: &str) {
-        let earlier = self.disk.outages.by_group.get(&group).map(|outage| outage.doublings);
+    fn pause_outage(&mut self, ctx: &Context<impl Storage>, group: GroupId, cause: &str) {
+        let earlier = self.outages.by_group.get(&group).map(|outage| outage.doublings);
         // The attempts after the longest pause would fill the log output.
         if earlier.is_none_or(|doublings| doublings < PAUSE_DOUBLINGS_MAX) {
             tracing::error!(%group, cause, "state machine lacks space or descriptors; retrying");
         }
         let doublings = earlier.map_or(0, |doublings| PAUSE_DOUBLINGS_MAX.min(doublings + 1));
-        let until = self.after_timeouts(1 << doublings);
+        let until = ctx.after_timeouts(1 << doublings);
         let outage = Outage { stage: Stage::PausedUntil(until), doublings, jobs: VecDeque::new() };
-        self.disk.outages.by_group.insert(group, outage);
-        self.disk.outages.schedule(until);
+        self.outages.by_group.insert(group, outage);
+        self.outages.schedule(until);
+    }
+
+    /// Lets the queue run from its first job that needs no open state. Returns false without one.
+    fn retry_queue(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        backlog: &Backlog,
+        digests: &mut Digests,
+        group: GroupId,
+    ) -> bool {
+        let jobs = &mut self.enqueue(group).jobs;
+        let Some(first) = jobs.iter().position(|job| job.repetition().is_some()) else {
+            return false;
+        };
+        for job in Vec::from_iter(jobs.drain(..first)) {
+            if let Job::Digest(index) = job {
+                digests.finish(group, index, None);
+            }
+        }
+        self.recount_unapplied(ctx, backlog, group);
+        self.outages.set_stage(group, Stage::Retrying);
+        true
+    }
+
+    fn queue_outage_job(&mut self, group: GroupId, job: Job) {
+        if let Some(outage) = self.outages.by_group.get_mut(&group) {
+            outage.stage = Stage::Working;
+            outage.jobs.push_back(job);
+            self.enqueue(group);
+        }
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// Begins or restarts the outage of a running replica.
+    #[cold]
+    pub(super) fn begin_outage(&mut self, group: GroupId, cause: String, io: &mut impl Effects) {
+        self.disk.pause_outage(&self.ctx, group, &cause);
+        self.fail_disk_requests(group, io);
+        // The lost batch may have completed deferred replies.
+        self.fail_deferred(group, io);
+        self.disk.abandon_export(&mut self.snapshots, group, io);
+        let disk = self.disk.watch(group);
+        disk.owes_checkpoint = true;
+        disk.jobs.retain(Job::outlasts_outage);
+        if disk.is_restoring {
+            self.ctx.faults.note_failed_restore(group, cause);
+        }
+        self.disk.recount_unapplied(&mut self.ctx, &self.backlog, group);
     }
 
     /// Ends the pauses that are over, and continues the replays that wait for the WAL.
     pub(super) fn advance_outages(&mut self, io: &mut impl Effects) {
-        let now = self.now;
+        let now = self.ctx.now;
         if self.disk.outages.next_step.take_if(|at| *at <= now).is_none() {
             return;
         }
@@ -158,8 +193,13 @@ impl<S: Storage> Shard<S> {
             match stage {
                 Stage::PausedUntil(until) if now < until => self.disk.outages.schedule(until),
                 Stage::PausedUntil(_) => {
-                    if !self.retry_queue(group) {
-                        self.queue_outage_job(group, Job::Reopen);
+                    if !self.disk.retry_queue(
+                        &mut self.ctx,
+                        &self.backlog,
+                        &mut self.digests,
+                        group,
+                    ) {
+                        self.disk.queue_outage_job(group, Job::Reopen);
                     }
                 }
                 Stage::Fetching(reached) if fetches < FETCHES_MAX => {
@@ -173,30 +213,6 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Lets the queue run from its first job that needs no open state. Returns false without one.
-    fn retry_queue(&mut self, group: GroupId) -> bool {
-        let jobs = &mut self.disk.enqueue(group).jobs;
-        let Some(first) = jobs.iter().position(|job| job.repetition().is_some()) else {
-            return false;
-        };
-        for job in Vec::from_iter(jobs.drain(..first)) {
-            if let Job::Digest(index) = job {
-                self.digests.finish(group, index, None);
-            }
-        }
-        self.recount_unapplied(group);
-        self.disk.outages.set_stage(group, Stage::Retrying);
-        true
-    }
-
-    fn queue_outage_job(&mut self, group: GroupId, job: Job) {
-        if let Some(outage) = self.disk.outages.by_group.get_mut(&group) {
-            outage.stage = Stage::Working;
-            outage.jobs.push_back(job);
-            self.disk.enqueue(group);
-        }
-    }
-
     /// Takes the next step for a state that has `reached` an index. If the next entries must be
     /// fetched first, returns the last one that it needs.
     pub(super) fn continue_replay(
@@ -206,25 +222,27 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) -> Option<Index> {
         // A snapshot may have replaced the log meanwhile.
-        if !self.disk.outages.contains(group) || self.retry_queue(group) {
+        if !self.disk.outages.contains(group)
+            || self.disk.retry_queue(&mut self.ctx, &self.backlog, &mut self.digests, group)
+        {
             return None;
         }
         let queued = self.disk.replicas[&group].jobs.iter().flat_map(Job::entries).next();
-        let applied = self.replicas.get(group)?.applied.index;
+        let applied = self.ctx.replicas.get(group)?.applied.index;
         let last = queued.map_or(applied, |first| first.id.index.prev());
         if reached >= last || Plant::OutageSkipsReplay.is_enabled() {
             self.end_outage(group);
             return None;
         }
-        match self.read_log(group, reached.next(), last) {
+        match read_log(&self.ctx, group, reached.next(), last) {
             Ok(mut entries) => {
                 let end = entries[entries.len() - 1].id.index;
                 entries.retain(|entry| entry.kind == EntryKind::Normal);
-                self.queue_outage_job(group, Job::Replay(entries.into(), end));
+                self.disk.queue_outage_job(group, Job::Replay(entries.into(), end));
             }
             Err(StorageError::Pending) => {
                 self.disk.outages.set_stage(group, Stage::Fetching(reached));
-                self.disk.outages.schedule(Tick(self.now.0 + 1));
+                self.disk.outages.schedule(Tick(self.ctx.now.0 + 1));
                 return Some(last);
             }
             Err(error) => {
@@ -235,27 +253,6 @@ impl<S: Storage> Shard<S> {
         None
     }
 
-    /// Returns at least one of the committed entries from `first` to `last`.
-    fn read_log(
-        &self,
-        group: GroupId,
-        first: Index,
-        last: Index,
-    ) -> Result<Vec<Entry>, StorageError> {
-        let Some(core) = self.raft.replica(group) else { unreachable!("the replica runs") };
-        let (log, mut entries) = (core.storage(), Vec::new());
-        let end = last.min(log.last_index()).next().min(Index(first.0 + BATCH_ENTRIES_MIN as u64));
-        if first < end {
-            log.entries(first, end, REPLAY_BYTES, &mut entries)?;
-        }
-        // The durable log may still lack the committed entries, or have those that they replace.
-        let is_committed = |entry: &Entry| core.term_at(entry.id.index) == Some(entry.id.term);
-        match entries.last().is_some_and(is_committed) {
-            true => Ok(entries),
-            false => Err(StorageError::Pending),
-        }
-    }
-
     /// Call it after a task that has not lacked space, before its outputs are processed.
     #[cold]
     pub(super) fn finish_retry(&mut self, group: GroupId, io: &mut impl Effects) {
@@ -263,7 +260,7 @@ impl<S: Storage> Shard<S> {
             // The jobs of these requests may have been dropped.
             self.fail_disk_requests(group, io);
             if self.disk.is_restoring(group) {
-                self.clear_fault(group);
+                self.ctx.clear_fault(group);
             }
             self.end_outage(group);
         }
@@ -274,5 +271,26 @@ impl<S: Storage> Shard<S> {
         self.disk.outages.remove(group);
         self.repeat_handovers(group);
         self.disk.enqueue(group);
+    }
+}
+
+/// Returns at least one of the committed entries from `first` to `last`.
+fn read_log(
+    ctx: &Context<impl Storage>,
+    group: GroupId,
+    first: Index,
+    last: Index,
+) -> Result<Vec<Entry>, StorageError> {
+    let Some(core) = ctx.raft.replica(group) else { unreachable!("the replica runs") };
+    let (log, mut entries) = (core.storage(), Vec::new());
+    let end = last.min(log.last_index()).next().min(Index(first.0 + BATCH_ENTRIES_MIN as u64));
+    if first < end {
+        log.entries(first, end, REPLAY_BYTES, &mut entries)?;
+    }
+    // The durable log may still lack the committed entries, or have those that they replace.
+    let is_committed = |entry: &Entry| core.term_at(entry.id.index) == Some(entry.id.term);
+    match entries.last().is_some_and(is_committed) {
+        true => Ok(entries),
+        false => Err(StorageError::Pending),
     }
 }

@@ -6,7 +6,7 @@ use super::task::{Job, Summary};
 use crate::api::error::StartError;
 use crate::api::state_machine::StateMachine;
 use crate::plant::Plant;
-use crate::shard::{Effects, InactiveReplica, Shard};
+use crate::shard::{Context, Effects, InactiveReplica, Shard};
 
 /// The state in which [`DiskRunner::open`](super::DiskRunner::open) has found a state machine.
 #[derive(Debug)]
@@ -78,21 +78,21 @@ impl<S: Storage> Shard<S> {
         self.add_inactive(
             group,
             InactiveReplica { lacks: None, ..inactive },
-            self.placeholder(group),
+            self.ctx.placeholder(group),
         );
-        self.replica(group).into_iter().for_each(|replica| replica.preferred = is_preferred);
-        let has_log = self.inactive_log(group).is_some_and(|(_, log)| log.last_index() > Index(0));
+        self.ctx
+            .replicas
+            .get_mut(group)
+            .into_iter()
+            .for_each(|replica| replica.preferred = is_preferred);
+        let has_log = self
+            .membership
+            .inactive_log(&self.ctx, group)
+            .is_some_and(|(_, log)| log.last_index() > Index(0));
         self.disk.opening.insert(group, newest_file);
         let disk = self.disk.enqueue(group);
         disk.files.extend(files);
         disk.jobs.push_back(Job::Open { has_log });
-    }
-
-    pub(super) fn placeholder(&self, group: GroupId) -> Box<dyn StateMachine> {
-        let Some(machines) = &self.snapshots.machines else {
-            unreachable!("the constructor is set before a state is opened");
-        };
-        machines(group)
     }
 
     /// Returns the groups whose state machines are not open yet.
@@ -107,9 +107,10 @@ impl<S: Storage> Shard<S> {
         opened: Result<Box<DiskRecovery>, String>,
         io: &mut impl Effects,
     ) {
-        let waiting = self.disk.opening.remove(&group).zip(self.inactive_log(group));
+        let waiting =
+            self.disk.opening.remove(&group).zip(self.membership.inactive_log(&self.ctx, group));
         let Some((newest_file, (_, log))) = waiting else { return };
-        if self.awaits_first_state(group) {
+        if self.membership.awaits_first_state(&self.ctx, group) {
             return self.finish_first_open(group, opened, io);
         }
         let mut state = match opened {
@@ -122,44 +123,46 @@ impl<S: Storage> Shard<S> {
                 self.allow_rebuild(group);
                 let remedy = "Check the data directory; if the log is lost, repair the replica";
                 let cause = format!("its state machine is ahead of its log: {cause}");
-                return self.note_not_started(group, &cause, remedy);
+                return note_not_started(&mut self.ctx, group, &cause, remedy);
             }
         };
-        match self.activate(group, snapshot.as_ref(), self.placeholder(group), io) {
+        match self.activate(group, snapshot.as_ref(), self.ctx.placeholder(group), io) {
             Ok(()) => self.recover_on_disk(group, Some(*state), &[]),
             Err(StartError::Group { error: BootError::SnapshotGap { first, .. }, .. }) => {
-                self.allow_snapshot_repair(group);
+                self.membership.allow_snapshot_repair(&self.ctx, group);
                 let cause = format!(
                     "its state was rolled back or has no checkpoint, and its log begins at {first}"
                 );
                 let remedy = "The state is kept until another replica sends a snapshot. If files \
                               were moved, stop the node and put them back";
-                self.note_not_started(group, &cause, remedy);
+                note_not_started(&mut self.ctx, group, &cause, remedy);
             }
             Err(StartError::Group {
                 error: BootError::Storage(StorageError::Unavailable), ..
             }) => {
                 let remedy = "Check the limit on open files, and restart the node";
-                self.note_not_started(group, "its log could not be opened", remedy);
+                note_not_started(&mut self.ctx, group, "its log could not be opened", remedy);
             }
-            Err(error) => self.note_not_started(group, &error.to_string(), "Replace the replica"),
+            Err(error) => {
+                note_not_started(&mut self.ctx, group, &error.to_string(), "Replace the replica")
+            }
         }
     }
 
     fn fail_open(&mut self, group: GroupId, cause: &str) {
         let mut remedy = "If the state is lost, restart with auto_repair to rebuild it";
-        if self.repairs_automatically() {
+        if self.repair.is_automatic() {
             // A rebuild needs a leader. Without one, any replica can send a snapshot.
             self.allow_rebuild(group);
-            self.allow_snapshot_repair(group);
+            self.membership.allow_snapshot_repair(&self.ctx, group);
             remedy = "It is rebuilt from its peers";
         }
-        self.note_not_started(group, &format!("its state machine failed to open: {cause}"), remedy);
-    }
-
-    fn note_not_started(&mut self, group: GroupId, cause: &str, remedy: &str) {
-        tracing::error!(%group, cause, "replica not started. {remedy}");
-        self.note_fault(group, cause);
+        note_not_started(
+            &mut self.ctx,
+            group,
+            &format!("its state machine failed to open: {cause}"),
+            remedy,
+        );
     }
 
     /// Attaches an on-disk state machine to a replica that was just added. `recovery` is `None` if
@@ -171,7 +174,7 @@ impl<S: Storage> Shard<S> {
         files: &[Index],
     ) {
         self.disk.watch(group).files.extend(files);
-        let replica = self.replicas.get_mut(group).filter(|replica| !replica.stopped);
+        let replica = self.ctx.replicas.get_mut(group).filter(|replica| !replica.stopped);
         let Some((replica, recovery)) = replica.zip(recovery) else { return };
         if recovery.must_restore {
             return self.disk.restore(group, recovery.snapshot);
@@ -182,14 +185,14 @@ impl<S: Storage> Shard<S> {
             return self.disk.create(group, false);
         };
         replica.machine = summary;
-        let term = self.raft.replica(group).and_then(|core| core.term_at(recovery.applied));
+        let term = self.ctx.raft.replica(group).and_then(|core| core.term_at(recovery.applied));
         if let Some(term) = term.filter(|_| !Plant::AppliedIndexIgnored.is_enabled()) {
             replica.applied = LogId::new(term, recovery.applied);
             // Cannot fail: the group exists.
-            let _ = self.raft.applied(group, Applied(recovery.applied));
+            let _ = self.ctx.raft.applied(group, Applied(recovery.applied));
         }
         if Plant::HandoverNotResumed.is_enabled() {
-            return self.skip_handovers(group);
+            return self.handovers.skip_handovers(&self.ctx, &self.disk, group);
         }
         self.notice_splits(group);
     }
@@ -199,4 +202,18 @@ impl<S: Storage> Shard<S> {
         self.disk.watch(group);
         self.disk.destroy(group);
     }
+}
+
+impl<S: Storage> Context<S> {
+    pub(super) fn placeholder(&self, group: GroupId) -> Box<dyn StateMachine> {
+        let Some(machines) = &self.machines else {
+            unreachable!("the constructor is set before a state is opened");
+        };
+        machines(group)
+    }
+}
+
+fn note_not_started(ctx: &mut Context<impl Storage>, group: GroupId, cause: &str, remedy: &str) {
+    tracing::error!(%group, cause, "replica not started. {remedy}");
+    ctx.note_fault(group, cause);
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use net::health::Monitor;
 use raft_core::{Entry, GroupId, Index, LogId, Storage, Term, Tick};
 
 use super::task::Job;
@@ -11,9 +12,12 @@ use crate::api::apply_batch::Replies;
 use crate::api::busy::BusyCause;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
+use crate::shard::apply::backlog::Backlog;
+use crate::shard::forward::Forwarding;
+use crate::shard::leadership::Leadership;
 use crate::shard::replication::persist::weight;
-use crate::shard::writes::proposals::BUSY_RETRY;
-use crate::shard::{Effects, Shard};
+use crate::shard::requests::BUSY_RETRY;
+use crate::shard::{Context, Effects, Shard};
 
 /// All queues of a shard share this many times the limit of one.
 const SHARD_QUEUES: usize = 4;
@@ -153,71 +157,148 @@ impl DiskMachines {
     pub(in crate::shard) fn log_bytes_max(&self, group: GroupId) -> usize {
         if self.paused.contains(&group) { self.queue_limit() } else { usize::MAX }
     }
-}
 
-impl<S: Storage> Shard<S> {
     /// Returns why a leader must refuse a request, if it must. While its followers' state machines
     /// are blocked, its entries stay uncommitted, so those have a budget too.
     #[inline(never)]
-    pub(in crate::shard) fn disk_refusal(&mut self, group: GroupId, op: &Op) -> Option<BusyCause> {
-        if self.disk.outages.contains(group) {
+    pub(in crate::shard) fn refusal(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        leadership: &Leadership,
+        monitor: &Monitor,
+        group: GroupId,
+        op: &Op,
+    ) -> Option<BusyCause> {
+        if self.outages.contains(group) {
             return Some(BusyCause::DiskFull);
         }
         let Op::Write(command) = op else {
-            return self.is_disk_machine_busy(group).then_some(BusyCause::Requests);
+            return self.is_busy(ctx, group).then_some(BusyCause::Requests);
         };
-        if self.is_group_full(group) && self.needs_space(group, op) {
+        if self.is_group_full(ctx, leadership, monitor, group) && self.needs_space(ctx, group, op) {
             return Some(BusyCause::DiskFull);
         }
-        self.disk.uncounted_bytes += command.len();
-        if self.disk.uncounted_bytes > self.disk.queue_bytes_max {
-            self.count_uncommitted();
+        self.uncounted_bytes += command.len();
+        if self.uncounted_bytes > self.queue_bytes_max {
+            self.count_uncommitted(ctx);
         }
-        let is_log_full =
-            self.disk.has_full_logs && self.uncommitted_bytes(group) > QUEUE_BYTES_MIN;
-        let disk = self.disk.replicas.get(&group);
-        (is_log_full || self.is_queue_busy(group, disk)).then_some(BusyCause::Requests)
-    }
-
-    fn uncommitted_bytes(&self, group: GroupId) -> usize {
-        self.raft.replica(group).map_or(0, |core| core.uncommitted_bytes())
+        let is_log_full = self.has_full_logs && uncommitted_bytes(ctx, group) > QUEUE_BYTES_MIN;
+        let disk = self.replicas.get(&group);
+        (is_log_full || self.is_queue_busy(ctx, group, disk)).then_some(BusyCause::Requests)
     }
 
     #[cold]
-    pub(super) fn count_uncommitted(&mut self) {
-        let logs = self.replicas().filter(|it| it.leading).map(|it| self.uncommitted_bytes(it.id));
-        self.disk.has_full_logs = logs.sum::<usize>() > self.disk.shard_budget();
-        self.disk.uncounted_bytes = 0;
+    pub(super) fn count_uncommitted(&mut self, ctx: &Context<impl Storage>) {
+        let logs =
+            ctx.replicas.iter().filter(|it| it.leading).map(|it| uncommitted_bytes(ctx, it.id));
+        self.has_full_logs = logs.sum::<usize>() > self.shard_budget();
+        self.uncounted_bytes = 0;
     }
 
     /// Whether a group must refuse reads. Those on views have a share of their own, so that they
     /// keep no write out.
     #[inline(never)]
-    pub(in crate::shard) fn is_disk_machine_busy(&self, group: GroupId) -> bool {
-        let disk = self.disk.replicas.get(&group);
-        disk.is_some_and(|it| it.callers.view_reads() > self.limits.requests_max / REQUEST_SHARES)
-            || self.disk.outages.contains(group)
-            || self.is_queue_busy(group, disk)
+    pub(in crate::shard) fn is_busy(&self, ctx: &Context<impl Storage>, group: GroupId) -> bool {
+        let disk = self.replicas.get(&group);
+        disk.is_some_and(|it| it.callers.view_reads() > ctx.limits.requests_max / REQUEST_SHARES)
+            || self.outages.contains(group)
+            || self.is_queue_busy(ctx, group, disk)
     }
 
     /// Whether a group must refuse requests, so that it does not use up the limits of its shard.
     #[inline(always)]
-    fn is_queue_busy(&self, group: GroupId, disk: Option<&DiskReplica>) -> bool {
+    fn is_queue_busy(
+        &self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+        disk: Option<&DiskReplica>,
+    ) -> bool {
         let active = disk.filter(|it| it.task.is_some() || it.is_ready);
-        self.disk.is_exhausted() || active.is_some_and(|it| self.is_active_queue_busy(group, it))
+        self.is_exhausted() || active.is_some_and(|it| self.is_active_queue_busy(ctx, group, it))
     }
 
-    fn is_active_queue_busy(&self, group: GroupId, disk: &DiskReplica) -> bool {
-        let Some(replica) = self.replicas.get(group) else { return false };
+    fn is_active_queue_busy(
+        &self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+        disk: &DiskReplica,
+    ) -> bool {
+        let Some(replica) = ctx.replicas.get(group) else { return false };
         let reads = disk.callers.reads.len() - disk.callers.view_reads();
         let requests = disk.callers.writes.len() + reads + replica.writes.len();
-        let timeouts = if self.requests > self.limits.requests_max / 2 { 1 } else { BUSY_TIMEOUTS };
+        let timeouts = if ctx.requests > ctx.limits.requests_max / 2 { 1 } else { BUSY_TIMEOUTS };
         disk.is_restoring
-            || self.disk.paused.contains(&group)
-            || self.disk.lags(disk, timeouts, self.now)
-            || disk.task.is_some() && requests > self.limits.requests_max / REQUEST_SHARES
+            || self.paused.contains(&group)
+            || self.lags(disk, timeouts, ctx.now)
+            || disk.task.is_some() && requests > ctx.limits.requests_max / REQUEST_SHARES
     }
 
+    /// Queues a read behind the entries that count as applied.
+    #[inline(never)]
+    pub(in crate::shard) fn queue_read(&mut self, group: GroupId, query: Bytes, to: ReplyTo) {
+        let serial = self.next_serial();
+        let disk = self.enqueue(group);
+        disk.callers.reads.push_back((serial, to));
+        disk.jobs.push_back(Job::Read(serial, query));
+    }
+
+    /// Counts the entries in a group's queue again, after some were lost or dropped. The group must
+    /// have no task.
+    pub(super) fn recount_unapplied(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        backlog: &Backlog,
+        group: GroupId,
+    ) {
+        let Self { replicas, unapplied_bytes, paused, .. } = self;
+        let Some(disk) = replicas.get_mut(&group) else { return };
+        *unapplied_bytes -= std::mem::take(&mut disk.unapplied).bytes;
+        for entries in disk.jobs.iter().map(Job::entries).filter(|it| !it.is_empty()) {
+            disk.unapplied.add(entries[0].id.index, weight(entries), ctx.now);
+        }
+        *unapplied_bytes += disk.unapplied.bytes;
+        // Otherwise the next batch that finishes ends the pause.
+        if disk.unapplied.is_empty() && paused.remove(&group) {
+            // Cannot fail: the group exists.
+            let _ = ctx.raft.pause_apply(group, backlog.contains(group));
+        }
+    }
+
+    #[cold]
+    fn read_error(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        forwarding: &mut Forwarding,
+        group: GroupId,
+        cause: &str,
+        to: &ReplyTo,
+    ) -> RequestError {
+        if self.next_read_error <= ctx.now {
+            self.next_read_error = ctx.after_timeouts(1);
+            tracing::error!(%group, cause, "a read of the state machine failed");
+        }
+        forwarding.machine_error(to)
+    }
+
+    /// Tells the origins of forwarded writes to keep waiting, also if the leader changes.
+    pub(super) fn defer_requests(&self, forwarding: &mut Forwarding, group: GroupId) {
+        let Callers { writes, reads, .. } = &self.replicas[&group].callers;
+        let forwarded = |to: &ReplyTo| match to {
+            ReplyTo::Forwarded(from) => Some(*from),
+            _ => None,
+        };
+        let writes = writes.iter().filter_map(|(_, to)| forwarded(to));
+        let last_writes = BTreeMap::from_iter(writes.clone().map(|from| (from.session, from.id)));
+        // A read before a deferred write is deferred too, because its retry could see that write.
+        let reads = reads.iter().filter_map(|(_, to)| forwarded(to));
+        let reads = reads.filter(|from| last_writes.get(&from.session) > Some(&from.id));
+        for from in Vec::from_iter(reads.chain(writes)) {
+            forwarding.announce_deferral(from);
+        }
+    }
+}
+
+impl<S: Storage> Shard<S> {
     /// Queues committed commands.
     #[inline(never)]
     pub(in crate::shard) fn queue_entries(
@@ -226,7 +307,7 @@ impl<S: Storage> Shard<S> {
         entries: &[Entry],
         io: &mut impl Effects,
     ) {
-        if let Some(replica) = self.replicas.get_mut(group).filter(|it| !it.writes.is_empty()) {
+        if let Some(replica) = self.ctx.replicas.get_mut(group).filter(|it| !it.writes.is_empty()) {
             // Usually the entries are the oldest waiting writes, which need no further lookups.
             let (callers, mut rest) = (&mut self.disk.enqueue(group).callers.writes, entries);
             while replica.writes.front().zip(rest.first()).is_some_and(|(a, b)| a.id == b.id) {
@@ -254,22 +335,13 @@ impl<S: Storage> Shard<S> {
             batch.add(entries);
             disk.jobs.push_back(Job::Apply(batch));
         }
-        disk.unapplied.add(entries[0].id.index, bytes, self.now);
+        disk.unapplied.add(entries[0].id.index, bytes, self.ctx.now);
         let queued_bytes = disk.unapplied.bytes;
         if self.disk.is_queue_full(queued_bytes) {
             self.disk.paused.insert(group);
             // Cannot fail: the group exists.
-            let _ = self.raft.pause_apply(group, true);
+            let _ = self.ctx.raft.pause_apply(group, true);
         }
-    }
-
-    /// Queues a read behind the entries that count as applied.
-    #[inline(never)]
-    pub(in crate::shard) fn queue_disk_read(&mut self, group: GroupId, query: Bytes, to: ReplyTo) {
-        let serial = self.disk.next_serial();
-        let disk = self.disk.enqueue(group);
-        disk.callers.reads.push_back((serial, to));
-        disk.jobs.push_back(Job::Read(serial, query));
     }
 
     pub(super) fn finish_entries(
@@ -282,7 +354,7 @@ impl<S: Storage> Shard<S> {
         let bytes = weight(entries);
         self.disk.unapplied_bytes -= bytes;
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
-        disk.unapplied.remove(entries[entries.len() - 1].id.index, bytes, self.now);
+        disk.unapplied.remove(entries[entries.len() - 1].id.index, bytes, self.ctx.now);
         let answered = if disk.callers.writes.is_empty() { &[] } else { entries };
         let queued_bytes = disk.unapplied.bytes;
         if !self.disk.paused.is_empty()
@@ -290,32 +362,15 @@ impl<S: Storage> Shard<S> {
             && self.disk.paused.remove(&group)
         {
             // Cannot fail: the group exists.
-            let _ = self.raft.pause_apply(group, self.backlog.contains(group));
+            let _ = self.ctx.raft.pause_apply(group, self.backlog.contains(group));
         }
-        self.metrics.entries_applied.add(entries.len() as u64);
+        self.ctx.metrics.entries_applied.add(entries.len() as u64);
         if answered.is_empty() && !replies.has_deferrals() {
             return;
         }
         self.deliver_replies(group, answered, replies, io, |shard, id, _| {
             shard.disk.replicas.get_mut(&group)?.callers.take_write(id)
         });
-    }
-
-    /// Counts the entries in a group's queue again, after some were lost or dropped. The group must
-    /// have no task.
-    pub(super) fn recount_unapplied(&mut self, group: GroupId) {
-        let DiskMachines { replicas, unapplied_bytes, paused, .. } = &mut self.disk;
-        let Some(disk) = replicas.get_mut(&group) else { return };
-        *unapplied_bytes -= std::mem::take(&mut disk.unapplied).bytes;
-        for entries in disk.jobs.iter().map(Job::entries).filter(|it| !it.is_empty()) {
-            disk.unapplied.add(entries[0].id.index, weight(entries), self.now);
-        }
-        *unapplied_bytes += disk.unapplied.bytes;
-        // Otherwise the next batch that finishes ends the pause.
-        if disk.unapplied.is_empty() && paused.remove(&group) {
-            // Cannot fail: the group exists.
-            let _ = self.raft.pause_apply(group, self.backlog.contains(group));
-        }
     }
 
     /// Delivers the result of a read, from a task or from a reader thread.
@@ -327,46 +382,22 @@ impl<S: Storage> Shard<S> {
         reply: Result<Bytes, String>,
         io: &mut impl Effects,
     ) {
-        self.metrics.reads.add(1);
+        self.ctx.metrics.reads.add(1);
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
         disk.failed_reads = if reply.is_ok() { 0 } else { disk.failed_reads.saturating_add(1) };
         if let Some(to) = disk.callers.take_read(serial) {
-            let outcome = reply.map_err(|cause| self.read_error(group, &cause, &to));
+            let outcome = reply.map_err(|cause| {
+                self.disk.read_error(&self.ctx, &mut self.forwarding, group, &cause, &to)
+            });
             self.reply(to, outcome, io);
-        }
-    }
-
-    #[cold]
-    fn read_error(&mut self, group: GroupId, cause: &str, to: &ReplyTo) -> RequestError {
-        if self.disk.next_read_error <= self.now {
-            self.disk.next_read_error = self.after_timeouts(1);
-            tracing::error!(%group, cause, "a read of the state machine failed");
-        }
-        self.machine_error(to)
-    }
-
-    /// Tells the origins of forwarded writes to keep waiting, also if the leader changes.
-    pub(super) fn defer_disk_requests(&mut self, group: GroupId) {
-        let Callers { writes, reads, .. } = &self.disk.replicas[&group].callers;
-        let forwarded = |to: &ReplyTo| match to {
-            ReplyTo::Forwarded(from) => Some(*from),
-            _ => None,
-        };
-        let writes = writes.iter().filter_map(|(_, to)| forwarded(to));
-        let last_writes = BTreeMap::from_iter(writes.clone().map(|from| (from.session, from.id)));
-        // A read before a deferred write is deferred too, because its retry could see that write.
-        let reads = reads.iter().filter_map(|(_, to)| forwarded(to));
-        let reads = reads.filter(|from| last_writes.get(&from.session) > Some(&from.id));
-        for from in Vec::from_iter(reads.chain(writes)) {
-            self.announce_deferral(from);
         }
     }
 
     /// Fails the requests that wait for room in a full queue.
     pub(super) fn fail_unqueued_requests(&mut self, group: GroupId, io: &mut impl Effects) {
-        let Some(replica) = self.replica(group) else { return };
+        let Some(replica) = self.ctx.replicas.get_mut(group) else { return };
         let reads = std::mem::take(&mut replica.reads_asked).into_iter().flat_map(|it| it.reads);
-        let reads = self.hold_reads(group, reads);
+        let reads = self.pipelines.hold_reads(&self.ctx, group, reads);
         self.give_up(group, Term(u64::MAX), io);
         reads.into_iter().for_each(|read| self.refuse(group, read.reply_to, BUSY_RETRY, io));
     }
@@ -392,4 +423,8 @@ impl<S: Storage> Shard<S> {
             self.reply(to, Err(error), io);
         }
     }
+}
+
+fn uncommitted_bytes(ctx: &Context<impl Storage>, group: GroupId) -> usize {
+    ctx.raft.replica(group).map_or(0, |core| core.uncommitted_bytes())
 }

@@ -3,12 +3,15 @@
 //! A shard *lacks space* while its database has less than its reserve left, or a state machine has
 //! an [outage](super::outage). It then avoids leading, and tells its peers in its health reports.
 
+use net::health::Monitor;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use super::DiskMachines;
 use super::task::Job;
 use crate::api::request::Op;
-use crate::shard::{Effects, Shard};
+use crate::shard::leadership::Leadership;
+use crate::shard::snapshot::Snapshots;
+use crate::shard::{Context, Effects, Shard};
 
 /// After a skipped checkpoint, no export begins for this many election timeouts.
 const EXPORT_RETRY_TIMEOUTS: u64 = 10;
@@ -49,6 +52,86 @@ impl DiskMachines {
             self.ping(group);
         }
     }
+
+    /// Whether a request is a write that may not use the reserve. Without a filter, any write may
+    /// be the deletion that frees space.
+    pub(in crate::shard) fn needs_space(
+        &self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+        op: &Op,
+    ) -> bool {
+        let Op::Write(command) = op else { return false };
+        let filter = self.space.may_use_reserve;
+        filter.is_some_and(|filter| ctx.panics.query(group, || filter(command)) != Some(true))
+    }
+
+    /// Whether a group that this shard leads has no room for writes.
+    #[inline]
+    pub(super) fn is_group_full(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        leadership: &Leadership,
+        monitor: &Monitor,
+        group: GroupId,
+    ) -> bool {
+        let space = &mut self.space;
+        if std::mem::replace(&mut space.updated, ctx.now) != ctx.now {
+            space.full_peers = monitor.peers_without_space().collect();
+        }
+        let has_full_peers = !space.full_peers.is_empty();
+        // With a successor, this replica soon follows, and would apply the write anyway.
+        self.lacks_space() && leadership.successors(ctx, group).next().is_none()
+            || (has_full_peers || self.lacks_space()) && self.needs_full_voter(ctx, group)
+    }
+
+    /// Whether the connected voters that have space are no quorum.
+    #[cold]
+    fn needs_full_voter(&self, ctx: &Context<impl Storage>, group: GroupId) -> bool {
+        let is_full = |node: &NodeId| match *node == ctx.node {
+            true => self.lacks_space(),
+            false => self.space.full_peers.contains(node),
+        };
+        let is_down = |node: &NodeId| *node != ctx.node && !ctx.view.is_connected(*node);
+        let voters = ctx.voters(group);
+        let out = voters.iter().filter(|node| is_full(node) || is_down(node)).count();
+        voters.iter().any(is_full) && 2 * out >= voters.len()
+    }
+
+    /// The runner has skipped a checkpoint, whose failure would have closed the state machine.
+    pub(super) fn postpone_checkpoint(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        snapshots: &mut Snapshots,
+        group: GroupId,
+        io: &mut impl Effects,
+    ) {
+        self.abandon_export(snapshots, group, io);
+        let retry_at = ctx.after_timeouts(EXPORT_RETRY_TIMEOUTS);
+        let disk = self.watch(group);
+        (disk.owes_checkpoint, disk.export_retry_at) = (true, retry_at);
+    }
+
+    /// Asks again for a checkpoint that a lack of space may have prevented.
+    pub(super) fn retry_checkpoint(&mut self, snapshots: &mut Snapshots, group: GroupId) {
+        let has_space = !self.lacks_space();
+        let disk = self.replicas.get_mut(&group).filter(|_| has_space);
+        if disk.is_some_and(|disk| std::mem::take(&mut disk.owes_checkpoint)) {
+            snapshots.want(group);
+        }
+    }
+
+    /// Ends the export of a group, if any, without asking for the next checkpoint.
+    pub(super) fn abandon_export(
+        &mut self,
+        snapshots: &mut Snapshots,
+        group: GroupId,
+        io: &mut impl Effects,
+    ) {
+        snapshots.abort(group, io);
+        let disk = self.enqueue(group);
+        disk.jobs.extend(disk.export.take().map(|_| Job::EndExport));
+    }
 }
 
 impl<S: Storage> Shard<S> {
@@ -61,68 +144,10 @@ impl<S: Storage> Shard<S> {
     #[inline]
     pub(crate) fn set_database_state(&mut self, is_low: bool, must_reopen: bool) {
         if std::mem::replace(&mut self.disk.space.is_low, is_low) && !is_low {
-            self.disk.outages.retry_at(self.now);
+            self.disk.outages.retry_at(self.ctx.now);
         }
         if !std::mem::replace(&mut self.disk.space.must_reopen, must_reopen) && must_reopen {
             self.disk.close_idle_machines();
         }
-    }
-
-    /// Whether a request is a write that may not use the reserve. Without a filter, any write may
-    /// be the deletion that frees space.
-    pub(in crate::shard) fn needs_space(&self, group: GroupId, op: &Op) -> bool {
-        let Op::Write(command) = op else { return false };
-        let filter = self.disk.space.may_use_reserve;
-        filter.is_some_and(|filter| self.panics.query(group, || filter(command)) != Some(true))
-    }
-
-    /// Whether a group that this shard leads has no room for writes.
-    #[inline]
-    pub(super) fn is_group_full(&mut self, group: GroupId) -> bool {
-        let space = &mut self.disk.space;
-        if std::mem::replace(&mut space.updated, self.now) != self.now {
-            space.full_peers = self.monitor.peers_without_space().collect();
-        }
-        let has_full_peers = !space.full_peers.is_empty();
-        // With a successor, this replica soon follows, and would apply the write anyway.
-        self.disk.lacks_space() && self.successors(group).next().is_none()
-            || (has_full_peers || self.disk.lacks_space()) && self.needs_full_voter(group)
-    }
-
-    /// Whether the connected voters that have space are no quorum.
-    #[cold]
-    fn needs_full_voter(&self, group: GroupId) -> bool {
-        let is_full = |node: &NodeId| match *node == self.node {
-            true => self.disk.lacks_space(),
-            false => self.disk.space.full_peers.contains(node),
-        };
-        let is_down = |node: &NodeId| *node != self.node && !self.view.is_connected(*node);
-        let voters = self.voters(group);
-        let out = voters.iter().filter(|node| is_full(node) || is_down(node)).count();
-        voters.iter().any(is_full) && 2 * out >= voters.len()
-    }
-
-    /// The runner has skipped a checkpoint, whose failure would have closed the state machine.
-    pub(super) fn postpone_checkpoint(&mut self, group: GroupId, io: &mut impl Effects) {
-        self.abandon_export(group, io);
-        let retry_at = self.after_timeouts(EXPORT_RETRY_TIMEOUTS);
-        let disk = self.disk.watch(group);
-        (disk.owes_checkpoint, disk.export_retry_at) = (true, retry_at);
-    }
-
-    /// Asks again for a checkpoint that a lack of space may have prevented.
-    pub(super) fn retry_checkpoint(&mut self, group: GroupId) {
-        let has_space = !self.disk.lacks_space();
-        let disk = self.disk.replicas.get_mut(&group).filter(|_| has_space);
-        if disk.is_some_and(|disk| std::mem::take(&mut disk.owes_checkpoint)) {
-            self.want_snapshot(group);
-        }
-    }
-
-    /// Ends the export of a group, if any, without asking for the next checkpoint.
-    pub(super) fn abandon_export(&mut self, group: GroupId, io: &mut impl Effects) {
-        self.abort_snapshot(group, io);
-        let disk = self.disk.enqueue(group);
-        disk.jobs.extend(disk.export.take().map(|_| Job::EndExport));
     }
 }

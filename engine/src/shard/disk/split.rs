@@ -32,12 +32,14 @@ impl<S: Storage> Shard<S> {
             Ok(state) => state,
             Err(cause) => {
                 tracing::error!(%group, cause, "failed to open the first state of a replica");
-                self.note_fault(group, &format!("its state machine failed to open: {cause}"));
-                return self.resume_waiting(group, true);
+                self.ctx.note_fault(group, &format!("its state machine failed to open: {cause}"));
+                return self.adoptions.resume_waiting(&self.ctx, &mut self.membership, group, true);
             }
         };
-        let Some(meta) = state.exact_checkpoint() else { return self.resume_waiting(group, false) };
-        self.start_child(group, &meta, self.placeholder(group), io);
+        let Some(meta) = state.exact_checkpoint() else {
+            return self.adoptions.resume_waiting(&self.ctx, &mut self.membership, group, false);
+        };
+        self.start_child(group, &meta, self.ctx.placeholder(group), io);
         self.recover_on_disk(group, Some(*state), &[]);
     }
 }

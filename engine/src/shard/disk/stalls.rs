@@ -9,7 +9,7 @@ use raft_core::{GroupId, Message, NodeId, Storage, Term, Tick, TimeoutNow};
 use super::task::Job;
 use super::{DiskMachines, DiskReplica};
 use crate::plant::Plant;
-use crate::shard::{Effects, Shard, earliest};
+use crate::shard::{Context, Effects, Part, Shard, earliest};
 
 /// This many tasks of a shard run at a time. The others start in their order.
 pub(crate) const THREADS_MAX: usize = 64;
@@ -104,19 +104,6 @@ pub(super) struct Offers {
 }
 
 impl DiskMachines {
-    pub(in crate::shard) fn next_deadline(&self) -> Option<Tick> {
-        if !self.is_enabled {
-            return None;
-        }
-        let needs_check =
-            !self.watched.is_empty() || self.pool.is_full() || self.space.must_reopen();
-        earliest([
-            needs_check.then_some(self.next_check),
-            self.held_transfers.values().map(|held| held.until).min(),
-            self.outages.next_deadline(),
-        ])
-    }
-
     #[inline]
     pub(in crate::shard) fn is_exhausted(&self) -> bool {
         self.pool.is_exhausted
@@ -156,6 +143,106 @@ impl DiskMachines {
             .task
             .is_some_and(|it| it.ticks(now) >= replica.stall_timeouts() * self.timeout_ticks)
     }
+
+    pub(super) fn check_pool(&mut self, now: Tick) {
+        let Self { pool, timeout_ticks, .. } = self;
+        let is_blocked = now.0 >= pool.moved_at.0 + EXHAUSTION_TIMEOUTS * *timeout_ticks;
+        if is_blocked && pool.is_full() && !std::mem::replace(&mut pool.is_exhausted, true) {
+            tracing::warn!("all state machine threads are blocked; transferring leadership");
+        }
+    }
+
+    /// Records a failure that does not stop the replica, but may not occur on the others.
+    pub(super) fn suspect_machine(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+        cause: &str,
+    ) {
+        let until = ctx.after_timeouts(SUSPECT_TIMEOUTS);
+        if std::mem::replace(&mut self.watch(group).suspect_until, until) <= ctx.now {
+            tracing::error!(%group, cause, "state machine failed; its replica avoids leading");
+        }
+    }
+
+    /// Delays a leadership transfer until the queued jobs are complete, because their number does
+    /// not tell how long they take, or declines it after a failure. Returns false to accept it now.
+    pub(in crate::shard) fn hold_transfer(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        group: GroupId,
+        from: NodeId,
+        request: TimeoutNow,
+    ) -> bool {
+        let (now, span) = (ctx.now, INSISTENCE_TIMEOUTS * self.timeout_ticks);
+        let Some(disk) = self.replicas.get_mut(&group) else { return false };
+        let earlier =
+            disk.offers.take().filter(|it| it.term == request.term && now.0 <= it.last.0 + span);
+        let first = earlier.map_or(now, |offers| offers.first);
+        disk.offers = Some(Box::new(Offers { term: request.term, first, last: now }));
+        if now.0 >= first.0 + span {
+            return false;
+        }
+        if now < disk.suspect_until {
+            // Cannot fail: the group exists.
+            let _ = ctx.raft.decline_transfer(group, from, request);
+            return true;
+        }
+        if disk.task.is_none() && disk.jobs.is_empty() {
+            return false;
+        }
+        if !self.held_transfers.contains_key(&group) {
+            let until = Tick(ctx.now.0 + self.timeout_ticks.div_ceil(TRANSFER_WAIT_PARTS));
+            let serial = self.ping(group);
+            self.held_transfers.insert(group, HeldTransfer { from, request, serial, until });
+        }
+        true
+    }
+
+    pub(super) fn release_transfer(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        group: GroupId,
+        serial: u64,
+    ) {
+        let held = self.held_transfers.get(&group).filter(|held| held.serial == serial);
+        if let Some(&HeldTransfer { from, request, .. }) = held {
+            self.held_transfers.remove(&group);
+            // For Raft, the network has delayed the message.
+            let _ = ctx.raft.step(group, from, Message::TimeoutNow(request));
+        }
+    }
+
+    pub(super) fn expire_held_transfers(&mut self, ctx: &mut Context<impl Storage>) {
+        self.held_transfers.retain(|group, held| {
+            if held.until <= ctx.now {
+                // Cannot fail: the group exists.
+                let _ = ctx.raft.decline_transfer(*group, held.from, held.request);
+            }
+            ctx.now < held.until
+        });
+    }
+}
+
+/// The state of a destroyed replica stays until its [`Job::Destroy`] has run.
+impl Part for DiskMachines {
+    #[inline]
+    fn next_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
+        if !ctx.is_on_disk {
+            return None;
+        }
+        let needs_check =
+            !self.watched.is_empty() || self.pool.is_full() || self.space.must_reopen();
+        earliest([
+            needs_check.then_some(self.next_check),
+            self.held_transfers.values().map(|held| held.until).min(),
+            self.outages.next_deadline(),
+        ])
+    }
+
+    fn forget(&mut self, group: GroupId, _: bool) {
+        self.transfers.remove(&group);
+    }
 }
 
 impl DiskReplica {
@@ -180,35 +267,19 @@ impl DiskReplica {
 }
 
 impl<S: Storage> Shard<S> {
-    pub(super) fn check_pool(&mut self) {
-        let DiskMachines { pool, timeout_ticks, .. } = &mut self.disk;
-        let is_blocked = self.now.0 >= pool.moved_at.0 + EXHAUSTION_TIMEOUTS * *timeout_ticks;
-        if is_blocked && pool.is_full() && !std::mem::replace(&mut pool.is_exhausted, true) {
-            tracing::warn!("all state machine threads are blocked; transferring leadership");
-        }
-    }
-
-    /// Records a failure that does not stop the replica, but may not occur on the others.
-    pub(super) fn suspect_machine(&mut self, group: GroupId, cause: &str) {
-        let until = self.after_timeouts(SUSPECT_TIMEOUTS);
-        if std::mem::replace(&mut self.disk.watch(group).suspect_until, until) <= self.now {
-            tracing::error!(%group, cause, "state machine failed; its replica avoids leading");
-        }
-    }
-
     /// Fails the reads of a replica once one of them has stalled on a reader thread.
     pub(super) fn check_view_reads(&mut self, group: GroupId, io: &mut impl Effects) {
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
         if disk.callers.age_oldest_view_read() >= STALL_TIMEOUTS {
             self.fail_disk_reads(group, io);
             self.disk.enqueue(group).jobs.push_back(Job::CancelReads);
-            self.suspect_machine(group, "a read does not return");
+            self.disk.suspect_machine(&self.ctx, group, "a read does not return");
         }
     }
 
     /// Moves leadership away from a state machine that cannot serve requests.
     pub(super) fn check_stall(&mut self, group: GroupId, io: &mut impl Effects) {
-        let lags = self.disk.lags(&self.disk.replicas[&group], 1, self.now);
+        let lags = self.disk.lags(&self.disk.replicas[&group], 1, self.ctx.now);
         let DiskMachines { replicas, pool, .. } = &mut self.disk;
         let Some(disk) = replicas.get_mut(&group) else { return };
         if let Some(task) = disk.task.as_mut().filter(|it| !pool.has_thread(it.number)) {
@@ -221,82 +292,30 @@ impl<S: Storage> Shard<S> {
         };
         if disk.failed_reads >= FAILED_READS_MAX {
             disk.failed_reads = 0;
-            self.suspect_machine(group, "all recent reads failed");
+            self.disk.suspect_machine(&self.ctx, group, "all recent reads failed");
         } else if disk.lacks_summary && disk.task.is_none() {
             self.disk.ping(group);
         }
         let disk = &self.disk.replicas[&group];
         let is_slow = disk.slow_checks == SLOW_CHECKS_MAX;
-        let has_stalled = self.disk.has_stalled(disk, self.now);
+        let has_stalled = self.disk.has_stalled(disk, self.ctx.now);
         let must_move =
-            has_stalled || is_slow || disk.is_restoring || self.now < disk.suspect_until;
+            has_stalled || is_slow || disk.is_restoring || self.ctx.now < disk.suspect_until;
         if has_stalled || self.disk.outages.contains(group) {
             self.fail_disk_requests(group, io);
             self.fail_unqueued_requests(group, io);
         } else if lags {
-            self.defer_disk_requests(group);
+            self.disk.defer_requests(&mut self.forwarding, group);
         }
-        if must_move && !self.is_transferring(group) && !Plant::UnfitLeaderStays.is_enabled() {
-            let targets = Vec::from_iter(self.successors(group));
+        if must_move && !self.ctx.is_transferring(group) && !Plant::UnfitLeaderStays.is_enabled() {
+            let targets = Vec::from_iter(self.leadership.successors(&self.ctx, group));
             // The followers take turns, because one may decline.
-            let turn = self.now.0 / self.disk.timeout_ticks;
+            let turn = self.ctx.now.0 / self.disk.timeout_ticks;
             if let Some(&to) = targets.get(turn as usize % targets.len().max(1)) {
                 tracing::warn!(%group, %to, "state machine is slow or fails; offering leadership");
                 // Cannot fail: this node leads, and the target is another voter.
-                let _ = self.raft.transfer_leader(group, to);
+                let _ = self.ctx.raft.transfer_leader(group, to);
             }
         }
-    }
-
-    /// Delays a leadership transfer until the queued jobs are complete, because their number does
-    /// not tell how long they take, or declines it after a failure. Returns false to accept it now.
-    pub(in crate::shard) fn hold_transfer(
-        &mut self,
-        group: GroupId,
-        from: NodeId,
-        request: TimeoutNow,
-    ) -> bool {
-        let (now, span) = (self.now, INSISTENCE_TIMEOUTS * self.disk.timeout_ticks);
-        let Some(disk) = self.disk.replicas.get_mut(&group) else { return false };
-        let earlier =
-            disk.offers.take().filter(|it| it.term == request.term && now.0 <= it.last.0 + span);
-        let first = earlier.map_or(now, |offers| offers.first);
-        disk.offers = Some(Box::new(Offers { term: request.term, first, last: now }));
-        if now.0 >= first.0 + span {
-            return false;
-        }
-        if now < disk.suspect_until {
-            // Cannot fail: the group exists.
-            let _ = self.raft.decline_transfer(group, from, request);
-            return true;
-        }
-        if disk.task.is_none() && disk.jobs.is_empty() {
-            return false;
-        }
-        if !self.disk.held_transfers.contains_key(&group) {
-            let until = Tick(self.now.0 + self.disk.timeout_ticks.div_ceil(TRANSFER_WAIT_PARTS));
-            let serial = self.disk.ping(group);
-            self.disk.held_transfers.insert(group, HeldTransfer { from, request, serial, until });
-        }
-        true
-    }
-
-    pub(super) fn release_transfer(&mut self, group: GroupId, serial: u64) {
-        let held = self.disk.held_transfers.get(&group).filter(|held| held.serial == serial);
-        if let Some(&HeldTransfer { from, request, .. }) = held {
-            self.disk.held_transfers.remove(&group);
-            // For Raft, the network has delayed the message.
-            let _ = self.raft.step(group, from, Message::TimeoutNow(request));
-        }
-    }
-
-    pub(super) fn expire_held_transfers(&mut self) {
-        self.disk.held_transfers.retain(|group, held| {
-            if held.until <= self.now {
-                // Cannot fail: the group exists.
-                let _ = self.raft.decline_transfer(*group, held.from, held.request);
-            }
-            self.now < held.until
-        });
     }
 }

@@ -200,10 +200,11 @@ impl Spares {
     }
 
     #[inline]
-    pub(super) fn keep_task(&mut self, task: Box<Task>) {
+    pub(super) fn keep_task(&mut self, mut task: Box<Task>) {
         debug_assert!(task.jobs.is_empty() && task.outputs.is_empty() && !task.is_destroyed);
         let items = task.jobs.capacity().max(task.outputs.capacity());
         if items <= SPARE_ITEMS_MAX && self.tasks.len() < SPARES_MAX {
+            task.group = GroupId::default();
             self.tasks.push(task);
         }
     }

@@ -10,14 +10,14 @@ use raft_core::{GroupId, Storage};
 
 use super::origin::ATTEMPT_TIMEOUTS;
 use super::wire::{Body, ForwardingError, Record};
-use super::{CONGESTED_BYTES, Link};
+use super::{CONGESTED_BYTES, Forwarding, Link};
 use crate::api::codec::consume;
 use crate::api::cut::{CutRequest, is_address};
 use crate::api::limits::soft_output_limit;
 use crate::api::reply::{Access, Forwarded};
 use crate::api::request::{Op, Outcome, RequestError};
-use crate::shard::writes::proposals::BUSY_RETRY;
-use crate::shard::{Effects, Shard};
+use crate::shard::requests::BUSY_RETRY;
+use crate::shard::{Context, Effects, Shard};
 
 /// A reply of this size takes over a millisecond at 100 Mbit/s.
 const LARGE_BYTES: usize = 16 << 10;
@@ -70,26 +70,30 @@ impl Link {
     }
 }
 
-impl<S: Storage> Shard<S> {
+impl Forwarding {
     /// Queues a large reply, or tells the origin that there is no room for it.
     #[cold]
-    pub(super) fn queue_large_reply(&mut self, to: Forwarded, outcome: Outcome) {
-        let unsent = self.large_reply_bytes() + self.forwarding.client_output_bytes;
-        let Some(Link { large_replies: Some(stream), output, .. }) =
-            self.forwarding.session(to.session)
+    pub(super) fn queue_large_reply(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        to: Forwarded,
+        outcome: Outcome,
+    ) {
+        let unsent = self.large_reply_bytes() + self.client_output_bytes;
+        let Some(Link { large_replies: Some(stream), output, .. }) = self.session(to.session)
         else {
             unreachable!("a reply is large only on a link with that stream");
         };
         let queued = stream.output.len();
         let exceeds = |limit: usize| queued > EXEMPT_BYTES && unsent > limit;
         let is_full = queued > stream.output_bytes_max
-            || exceeds(soft_output_limit(self.limits.output_bytes_max));
+            || exceeds(soft_output_limit(ctx.limits.output_bytes_max));
         let substitute = match to.access {
             // Clients that keep the stream full must not make a backup fail.
             Access::CutData => stream.is_congested().then_some(Body::Outcome(Err(BUSY))),
             access if access.is_read() => is_full.then_some(Body::Postponed),
             // The write is applied, and any other error would deny that.
-            _ => exceeds(self.limits.output_bytes_max)
+            _ => exceeds(ctx.limits.output_bytes_max)
                 .then_some(Body::Outcome(Err(RequestError::LOST))),
         };
         let (body, output) = match substitute {
@@ -97,24 +101,24 @@ impl<S: Storage> Shard<S> {
             None => (Body::Outcome(outcome), &mut stream.output),
         };
         Record { group: to.group, id: to.id, body }.encode(output);
-        self.forwarding.has_large_replies = true;
+        self.has_large_replies = true;
     }
 
     /// Whether the last flush left large replies, or any were queued since.
     pub(crate) fn has_large_replies(&self) -> bool {
-        self.forwarding.has_large_replies
+        self.has_large_replies
     }
 
     /// Returns the bytes of the unsent large replies over all links.
     pub(crate) fn large_reply_bytes(&self) -> usize {
-        let links = self.forwarding.links.iter().flat_map(|(_, link)| link);
+        let links = self.links.iter().flat_map(|(_, link)| link);
         links.flat_map(|link| &link.large_replies).map(|stream| stream.output.len()).sum()
     }
 
     /// Sets the bytes of the clients' unsent replies. Call it after each flush of large replies.
     pub(crate) fn note_client_output(&mut self, bytes: usize) {
         // Without a further flush, the number would become stale.
-        self.forwarding.client_output_bytes = if self.has_large_replies() { bytes } else { 0 };
+        self.client_output_bytes = if self.has_large_replies() { bytes } else { 0 };
     }
 
     /// The peer of a new connection accepts the stream of large replies.
@@ -128,7 +132,7 @@ impl<S: Storage> Shard<S> {
         reply_bytes_min: usize,
         output_bytes_max: usize,
     ) {
-        if let Some(link) = self.forwarding.link(peer) {
+        if let Some(link) = self.link(peer) {
             let (input, output) = (BytesMut::new(), BytesMut::new());
             link.large_replies =
                 Some(LargeReplies { reply_bytes_min, output_bytes_max, input, output });
@@ -138,20 +142,22 @@ impl<S: Storage> Shard<S> {
     /// Offers the pending large replies for each peer to `send`, until it returns false.
     #[inline]
     pub(crate) fn flush_large_replies(&mut self, mut send: impl FnMut(PeerShard, &[u8]) -> bool) {
-        if !std::mem::take(&mut self.forwarding.has_large_replies) {
+        if !std::mem::take(&mut self.has_large_replies) {
             return;
         }
-        for (peer, link) in &mut self.forwarding.links {
+        for (peer, link) in &mut self.links {
             let Some(stream) = link.as_mut().and_then(|it| it.large_replies.as_mut()) else {
                 continue;
             };
             let chunks = stream.output.chunks(CHUNK_BYTES).take_while(|chunk| send(*peer, chunk));
             let sent = chunks.map(<[u8]>::len).sum();
             consume(&mut stream.output, sent);
-            self.forwarding.has_large_replies |= stream.has_output();
+            self.has_large_replies |= stream.has_output();
         }
     }
+}
 
+impl<S: Storage> Shard<S> {
     /// Handles the next bytes of a peer's stream of large replies.
     pub(crate) fn receive_large_replies(
         &mut self,
@@ -168,7 +174,7 @@ impl<S: Storage> Shard<S> {
         bytes: &[u8],
         io: &mut impl Effects,
     ) -> Result<(), ForwardingError> {
-        let backlog_until = self.after_timeouts(ATTEMPT_TIMEOUTS);
+        let backlog_until = self.ctx.after_timeouts(ATTEMPT_TIMEOUTS);
         let Ok(place) = self.forwarding.place_of(peer) else { return Ok(()) };
         let Some(link) = &mut self.forwarding.links[place].1 else { return Ok(()) };
         let input = &mut link.large_replies.as_mut().ok_or(ForwardingError::Malformed)?.input;

@@ -27,8 +27,9 @@ use self::wire::{
 };
 use super::reads::leases::LeaseMessage;
 use super::replicas::replica::Replica;
-use super::writes::proposals::BUSY_RETRY;
-use super::{Effects, Shard};
+use super::requests::BUSY_RETRY;
+use super::{Context, Effects, Part, Shard, earliest};
+use crate::api::admin::AdminError;
 use crate::api::codec::consume;
 use crate::api::cut::is_address;
 use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo, Request};
@@ -77,7 +78,7 @@ impl Link {
 
 /// The forwarding state of a shard.
 #[derive(Debug, Default)]
-pub(super) struct Forwarding {
+pub(crate) struct Forwarding {
     /// The connected peers, sorted. A peer whose version cannot forward has no link.
     links: Vec<(PeerShard, Option<Link>)>,
     sessions: u32,
@@ -136,6 +137,155 @@ impl Forwarding {
         let holders = self.links.iter().filter(move |(peer, _)| peer.holds(group));
         holders.map(|(peer, link)| (peer.node(), link.is_some()))
     }
+
+    /// The peer of a new connection is too old to decode [`RequestError::Refused`].
+    pub(crate) fn disable_refusals(&mut self, peer: PeerShard) {
+        if let Some(link) = self.link(peer) {
+            link.takes_refusals = false;
+        }
+    }
+
+    /// The peer of a new connection accepts this node's term with each read.
+    pub(crate) fn enable_read_terms(&mut self, peer: PeerShard) {
+        if let Some(link) = self.link(peer) {
+            link.takes_terms = true;
+        }
+    }
+
+    /// Offers the pending bytes for each peer to `send`, until it returns false.
+    fn flush(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        mut send: impl FnMut(PeerShard, &[u8]) -> bool,
+    ) {
+        let backlog_until = ctx.after_timeouts(ATTEMPT_TIMEOUTS);
+        for (node, link) in &mut self.links {
+            let Some(link) = link.as_mut().filter(|it| !it.output.is_empty()) else { continue };
+            let chunks = link.output.chunks(CHUNK_BYTES).take_while(|chunk| send(*node, chunk));
+            let sent = chunks.map(<[u8]>::len).sum();
+            if sent == link.output.len() && link.output.capacity() == RESERVED_BYTES_MIN {
+                link.output.clear();
+            } else {
+                consume(&mut link.output, sent);
+            }
+            if sent >= CHUNK_BYTES {
+                (link.unread_bytes, link.backlog_until) = (0, backlog_until);
+            }
+        }
+    }
+
+    /// Until when a late outcome from `node` may merely be behind other records.
+    fn backlog_until(&mut self, node: NodeId, group: GroupId) -> Tick {
+        self.link_to(node, group).map_or(Tick(0), |link| link.backlog_until)
+    }
+
+    /// Tells `leader` that the local replica still follows it, before the read with this ID.
+    fn send_term(&mut self, ctx: &Context<impl Storage>, leader: NodeId, group: GroupId, id: u64) {
+        let group = ctx.resolve(group);
+        let Some(link) = self.link_to(leader, group).filter(|it| it.takes_terms) else {
+            return;
+        };
+        let runs = ctx.replicas.get(group).is_some_and(|replica| !replica.stopped);
+        let Some(core) = ctx.raft.replica(group).filter(|_| runs) else { return };
+        if let Some(term) = core.term_following(leader) {
+            Record { group, id, body: Body::Term(term) }.encode(&mut link.output);
+        }
+    }
+
+    fn decodes_refusals(&mut self, from: &Forwarded) -> bool {
+        self.session(from.session).is_none_or(|link| link.takes_refusals)
+    }
+
+    /// Refuses all further requests of other nodes. Called at shutdown.
+    pub(crate) fn refuse_forwarded(&mut self) {
+        self.refusing = true;
+    }
+
+    /// Whether any bytes wait for [`Self::flush`] or [`Self::flush_large_replies`].
+    pub(crate) fn has_output(&self) -> bool {
+        let mut links = self.links.iter().flat_map(|(_, link)| link);
+        self.has_large_replies || links.any(|link| !link.output.is_empty())
+    }
+
+    /// Congests the link to `node`, and leaves `room` bytes for unread replies.
+    #[cfg(test)]
+    pub(super) fn fill_output(&mut self, node: NodeId, room: usize) {
+        let link = self.link(node.into()).unwrap();
+        link.output = BytesMut::zeroed(CONGESTED_BYTES + 1);
+        link.unread_bytes = UNREAD_BYTES_MAX - room;
+    }
+
+    /// Whether the connection that carried a request still exists.
+    pub(super) fn is_origin_connected(&mut self, from: &Forwarded) -> bool {
+        from.session == LOCAL_SESSION || self.session(from.session).is_some()
+    }
+
+    /// Tells the origin of a request not to wait for it before it sends the next round. That round
+    /// may carry the mail that completes the request. A repetition restarts the origin's timeout.
+    pub(super) fn announce_deferral(&mut self, Forwarded { session, group, id, .. }: Forwarded) {
+        if session == LOCAL_SESSION {
+            self.origin.record_deferral(group, id);
+        } else if let Some(link) = self.session(session) {
+            Record { group, id, body: Body::Deferred }.encode(&mut link.output);
+        }
+    }
+
+    /// Returns the outcome of a forwarded request to its origin.
+    pub(super) fn reply_forwarded(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        to: Forwarded,
+        mut outcome: Outcome,
+    ) {
+        let Forwarded { session, group, id, .. } = to;
+        if session == LOCAL_SESSION {
+            return self.origin.record_outcome(group, id, outcome);
+        }
+        // Without the link, the origin has already counted the request as lost.
+        let Some(link) = self.session(session) else {
+            return;
+        };
+        let bytes = outcome.as_ref().map_or(0, |reply| reply.len());
+        if bytes > link.payload_bytes_max() && to.access.is_read() {
+            outcome = Err(RequestError::TooLarge);
+        } else if bytes > link.payload_bytes_max()
+            || bytes > SMALL_REPLY_BYTES
+                && link.is_congested()
+                && (to.access.is_read() || link.output.len() > ctx.limits.output_bytes_max)
+        {
+            outcome = Err(RequestError::LOST);
+        } else if outcome.as_ref().is_ok_and(|reply| link.is_large_reply(&to, reply)) {
+            return self.queue_large_reply(ctx, to, outcome);
+        }
+        let (was_congested, before) = (link.is_congested(), link.output.len());
+        Record { group, id, body: Body::Outcome(outcome) }.encode(&mut link.output);
+        if was_congested {
+            link.unread_bytes += (link.output.len() - before).min(SMALL_REPLY_BYTES);
+        }
+    }
+
+    /// Returns the error for a request on which the state machine has failed.
+    pub(super) fn machine_error(&mut self, to: &ReplyTo) -> RequestError {
+        match to {
+            ReplyTo::Forwarded(from) if !self.decodes_refusals(from) => RequestError::LOST,
+            _ => RequestError::Refused(AdminError::NotMade),
+        }
+    }
+}
+
+impl Part for Forwarding {
+    const IS_URGENT: bool = true;
+
+    #[inline(always)]
+    fn next_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
+        earliest([self.origin.next_deadline(ctx.now), self.relays.next_deadline()])
+    }
+
+    fn forget(&mut self, group: GroupId, _: bool) {
+        for link in self.links.iter_mut().flat_map(|(_, link)| link) {
+            link.confirmed.take_if(|(confirmed, _)| *confirmed == group);
+        }
+    }
 }
 
 impl<S: Storage> Shard<S> {
@@ -161,23 +311,9 @@ impl<S: Storage> Shard<S> {
         self.forwarding.links.insert(place, (node, supported.then_some(link)));
     }
 
-    /// The peer of a new connection is too old to decode [`RequestError::Refused`].
-    pub(crate) fn disable_refusals(&mut self, peer: PeerShard) {
-        if let Some(link) = self.forwarding.link(peer) {
-            link.takes_refusals = false;
-        }
-    }
-
-    /// The peer of a new connection accepts this node's term with each read.
-    pub(crate) fn enable_read_terms(&mut self, peer: PeerShard) {
-        if let Some(link) = self.forwarding.link(peer) {
-            link.takes_terms = true;
-        }
-    }
-
     pub(super) fn close_forwarding(&mut self, node: PeerShard) {
         let Ok(place) = self.forwarding.place_of(node) else { return };
-        self.remove_lease_peer(node);
+        self.leases.remove_peer(&self.ctx, &self.monitor, node);
         if let (_, Some(link)) = self.forwarding.links.remove(place) {
             self.forwarding.origin.peer_lost(node);
             self.forwarding.relays.peer_lost(node);
@@ -186,26 +322,8 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Offers the pending bytes for each peer to `send`, until it returns false.
-    pub(crate) fn flush_forwarding(&mut self, mut send: impl FnMut(PeerShard, &[u8]) -> bool) {
-        let backlog_until = self.after_timeouts(ATTEMPT_TIMEOUTS);
-        for (node, link) in &mut self.forwarding.links {
-            let Some(link) = link.as_mut().filter(|it| !it.output.is_empty()) else { continue };
-            let chunks = link.output.chunks(CHUNK_BYTES).take_while(|chunk| send(*node, chunk));
-            let sent = chunks.map(<[u8]>::len).sum();
-            if sent == link.output.len() && link.output.capacity() == RESERVED_BYTES_MIN {
-                link.output.clear();
-            } else {
-                consume(&mut link.output, sent);
-            }
-            if sent >= CHUNK_BYTES {
-                (link.unread_bytes, link.backlog_until) = (0, backlog_until);
-            }
-        }
-    }
-
-    /// Until when a late outcome from `node` may merely be behind other records.
-    fn backlog_until(&mut self, node: NodeId, group: GroupId) -> Tick {
-        self.forwarding.link_to(node, group).map_or(Tick(0), |link| link.backlog_until)
+    pub(crate) fn flush_forwarding(&mut self, send: impl FnMut(PeerShard, &[u8]) -> bool) {
+        self.forwarding.flush(&self.ctx, send);
     }
 
     /// Handles the next bytes of a peer's stream. `unix_ms` is this node's wall clock.
@@ -227,7 +345,7 @@ impl<S: Storage> Shard<S> {
         unix_ms: u64,
         io: &mut impl Effects,
     ) -> Result<(), ForwardingError> {
-        let backlog_until = self.after_timeouts(ATTEMPT_TIMEOUTS);
+        let backlog_until = self.ctx.after_timeouts(ATTEMPT_TIMEOUTS);
         let Some(link) = self.forwarding.link(node) else { return Ok(()) };
         if bytes.len() >= CHUNK_BYTES {
             link.backlog_until = backlog_until;
@@ -245,10 +363,10 @@ impl<S: Storage> Shard<S> {
                 Body::Outcome(outcome) if is_address(group) => self.finish_relay(id, outcome, io),
                 Body::Outcome(outcome) => self.forwarding.origin.record_outcome(group, id, outcome),
                 Body::Deferred => self.forwarding.origin.record_deferral(group, id),
-                Body::Postponed => self.forwarding.origin.postpone(group, id, self.now),
-                Body::Lease(message) => self.receive_lease_message(node, group, id, message),
+                Body::Postponed => self.forwarding.origin.postpone(group, id, self.ctx.now),
+                Body::Lease(message) => self.leases.receive(&self.ctx, node, group, id, message),
                 Body::Term(term) => {
-                    let core = self.raft.replica(group);
+                    let core = self.ctx.raft.replica(group);
                     let confirms = core.is_some_and(|it| it.is_confirmed_by(node.node(), term));
                     confirmed = confirms.then_some((group, id));
                 }
@@ -257,10 +375,10 @@ impl<S: Storage> Shard<S> {
                     if unread > UNREAD_BYTES_MAX {
                         return Err(ForwardingError::UnreadReplies);
                     }
-                    self.metrics.messaging().forwarded_served.add(1);
+                    self.ctx.metrics.messaging().forwarded_served.add(1);
                     let access = match (Access::of(&op), confirmed) {
                         _ if reads_cut_data(group, &op) => Access::CutData,
-                        (Access::Read, Some(it)) if it == (self.resolve(group), id) => {
+                        (Access::Read, Some(it)) if it == (self.ctx.resolve(group), id) => {
                             Access::ConfirmedRead
                         }
                         (access, _) => access,
@@ -287,16 +405,16 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         if self.forwarding.refusing {
-            return self.reply_forwarded(from, Err(RequestError::Stopped));
+            return self.forwarding.reply_forwarded(&self.ctx, from, Err(RequestError::Stopped));
         }
         let is_congested = self.forwarding.session(from.session).is_some_and(|link| {
             link.is_congested()
                 || link.large_replies.as_ref().is_some_and(LargeReplies::is_congested)
         });
-        let replica = self.replicas.get(self.resolve(from.group));
+        let replica = self.ctx.replicas.get(self.ctx.resolve(from.group));
         if let Some(Replica { id, machine, stopped: false, .. }) = replica {
             let is_packet = match &op {
-                Op::Write(command) => self.panics.query(*id, || {
+                Op::Write(command) => self.ctx.panics.query(*id, || {
                     machine.mailbox().is_some_and(|mailbox| mailbox.is_packet(command))
                 }),
                 _ => Some(false),
@@ -305,13 +423,13 @@ impl<S: Storage> Shard<S> {
                 // A write cannot be repeated for its reply, so the limit applies before it.
                 // After a panic it may be a packet, which `restamp` must not get.
                 if is_congested && !from.access.is_read() || is_packet.is_none() {
-                    self.requests += 1;
+                    self.ctx.requests += 1;
                     return self.refuse(from.group, ReplyTo::Forwarded(from), BUSY_RETRY, io);
                 }
                 let kind = discriminant(&op);
-                let Some(restamped) = self.panics.query(*id, || machine.restamp(op, unix_ms))
+                let Some(restamped) = self.ctx.panics.query(*id, || machine.restamp(op, unix_ms))
                 else {
-                    self.requests += 1;
+                    self.ctx.requests += 1;
                     return self.reject_after_panic(*id, ReplyTo::Forwarded(from), io);
                 };
                 op = restamped;
@@ -321,83 +439,11 @@ impl<S: Storage> Shard<S> {
         self.request(Request::new(from.group, op, ReplyTo::Forwarded(from)), io);
     }
 
-    /// Tells `leader` that the local replica still follows it, before the read with this ID.
-    fn send_term(&mut self, leader: NodeId, group: GroupId, id: u64) {
-        let group = self.resolve(group);
-        let Some(link) = self.forwarding.link_to(leader, group).filter(|it| it.takes_terms) else {
-            return;
-        };
-        let runs = self.replicas.get(group).is_some_and(|replica| !replica.stopped);
-        let Some(core) = self.raft.replica(group).filter(|_| runs) else { return };
-        if let Some(term) = core.term_following(leader) {
-            Record { group, id, body: Body::Term(term) }.encode(&mut link.output);
-        }
+    pub(crate) fn forwarding(&self) -> &Forwarding {
+        &self.forwarding
     }
 
-    pub(super) fn decodes_refusals(&mut self, from: &Forwarded) -> bool {
-        self.forwarding.session(from.session).is_none_or(|link| link.takes_refusals)
-    }
-
-    /// Refuses all further requests of other nodes. Called at shutdown.
-    pub(crate) fn refuse_forwarded(&mut self) {
-        self.forwarding.refusing = true;
-    }
-
-    /// Whether any bytes wait for [`Shard::flush_forwarding`] or [`Shard::flush_large_replies`].
-    pub(crate) fn has_forwarding_output(&self) -> bool {
-        let mut links = self.forwarding.links.iter().flat_map(|(_, link)| link);
-        self.forwarding.has_large_replies || links.any(|link| !link.output.is_empty())
-    }
-
-    /// Congests the link to `node`, and leaves `room` bytes for unread replies.
-    #[cfg(test)]
-    pub(super) fn fill_forwarding_output(&mut self, node: NodeId, room: usize) {
-        let link = self.forwarding.link(node.into()).unwrap();
-        link.output = BytesMut::zeroed(CONGESTED_BYTES + 1);
-        link.unread_bytes = UNREAD_BYTES_MAX - room;
-    }
-
-    /// Whether the connection that carried a request still exists.
-    pub(super) fn is_origin_connected(&mut self, from: &Forwarded) -> bool {
-        from.session == LOCAL_SESSION || self.forwarding.session(from.session).is_some()
-    }
-
-    /// Tells the origin of a request not to wait for it before it sends the next round. That round
-    /// may carry the mail that completes the request. A repetition restarts the origin's timeout.
-    pub(super) fn announce_deferral(&mut self, Forwarded { session, group, id, .. }: Forwarded) {
-        if session == LOCAL_SESSION {
-            self.forwarding.origin.record_deferral(group, id);
-        } else if let Some(link) = self.forwarding.session(session) {
-            Record { group, id, body: Body::Deferred }.encode(&mut link.output);
-        }
-    }
-
-    /// Returns the outcome of a forwarded request to its origin.
-    pub(super) fn reply_forwarded(&mut self, to: Forwarded, mut outcome: Outcome) {
-        let Forwarded { session, group, id, .. } = to;
-        if session == LOCAL_SESSION {
-            return self.forwarding.origin.record_outcome(group, id, outcome);
-        }
-        // Without the link, the origin has already counted the request as lost.
-        let Some(link) = self.forwarding.session(session) else {
-            return;
-        };
-        let bytes = outcome.as_ref().map_or(0, |reply| reply.len());
-        if bytes > link.payload_bytes_max() && to.access.is_read() {
-            outcome = Err(RequestError::TooLarge);
-        } else if bytes > link.payload_bytes_max()
-            || bytes > SMALL_REPLY_BYTES
-                && link.is_congested()
-                && (to.access.is_read() || link.output.len() > self.limits.output_bytes_max)
-        {
-            outcome = Err(RequestError::LOST);
-        } else if outcome.as_ref().is_ok_and(|reply| link.is_large_reply(&to, reply)) {
-            return self.queue_large_reply(to, outcome);
-        }
-        let (was_congested, before) = (link.is_congested(), link.output.len());
-        Record { group, id, body: Body::Outcome(outcome) }.encode(&mut link.output);
-        if was_congested {
-            link.unread_bytes += (link.output.len() - before).min(SMALL_REPLY_BYTES);
-        }
+    pub(crate) fn forwarding_mut(&mut self) -> &mut Forwarding {
+        &mut self.forwarding
     }
 }

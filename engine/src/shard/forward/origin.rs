@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
+use super::Forwarding;
 use super::detached::Detached;
 use super::stream::{Attempt, BACKOFF_TICKS_MAX, Outcomes, Queued, Stream};
 use super::wire::{Body, HEADER_BYTES, PAYLOAD_BYTES_MAX, Record};
@@ -20,9 +21,9 @@ use crate::api::protocol::PipelineId;
 use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::GroupSpec;
+use crate::shard::requests::BUSY_RETRY;
 use crate::shard::requests::deferred::DEFERRAL_TIMEOUTS;
-use crate::shard::writes::proposals::BUSY_RETRY;
-use crate::shard::{Effects, Shard, earliest};
+use crate::shard::{Context, Effects, Shard, earliest};
 
 /// How long the oldest attempt of a round may take, in election timeouts.
 pub(super) const ATTEMPT_TIMEOUTS: u64 = 6;
@@ -85,6 +86,46 @@ impl Origin {
         }
         self.abandon_deferred(|receiver, group| peer.serves(receiver, group));
     }
+
+    /// When [`Shard::advance_forwarding`] has work next.
+    #[inline(always)]
+    pub(super) fn next_deadline(&self, now: Tick) -> Option<Tick> {
+        let is_due = !self.outcomes.is_empty() || !self.due.is_empty();
+        let next = if is_due { Some(now) } else { self.timers.first().map(|(at, _)| *at) };
+        earliest([next, self.deferred.next_deadline()])
+    }
+}
+
+impl Forwarding {
+    /// The number of forwarded requests whose reply is deferred.
+    pub(in crate::shard) fn deferred_elsewhere(&self) -> usize {
+        self.origin.deferred.len()
+    }
+
+    /// Follows a redirect, and stays with a busy leader. Otherwise alternates between the leader
+    /// hint, which may be stale, and a search. A local voter learns the leader by itself; without
+    /// one, the search asks each reachable node in turn.
+    fn choose_receiver(
+        &self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+        stream: &Stream,
+    ) -> NodeId {
+        let peers = self.peers_for(group).filter(|(_, forwards)| *forwards);
+        let nodes = [ctx.node].into_iter().chain(peers.map(|(node, _)| node));
+        let hint = match stream.error {
+            Some(RequestError::NotLeader { leader }) => Some(leader),
+            Some(RequestError::Busy { .. } | RequestError::Replaying) => Some(stream.receiver),
+            _ => stream.leader.filter(|_| stream.failures % 2 == 0),
+        };
+        if let Some(hinted) = nodes.clone().find(|node| Some(*node) == hint) {
+            return hinted;
+        }
+        let runs = ctx.replicas.of_number(group).is_some_and(|replica| !replica.stopped);
+        let votes = runs && ctx.voters(ctx.resolve(group)).contains(&ctx.node);
+        let turn = if votes { 0 } else { (stream.failures / 2) as usize % nodes.clone().count() };
+        nodes.clone().nth(turn).unwrap_or(ctx.node)
+    }
 }
 
 impl<S: Storage> Shard<S> {
@@ -96,14 +137,14 @@ impl<S: Storage> Shard<S> {
         reply_to: ReplyTo,
         io: &mut impl Effects,
     ) {
-        let retry_until = self.after_timeouts(RETRY_TIMEOUTS);
+        let retry_until = self.ctx.after_timeouts(RETRY_TIMEOUTS);
         let origin = &mut self.forwarding.origin;
         if op.bytes() > PAYLOAD_BYTES_MAX {
             return self.reject(group, reply_to, RequestError::TooLarge, io);
         }
         // A group without a quorum can fill the budget. Other groups still get one request each.
         let has_requests = || origin.streams.get(&group).is_some_and(|it| !it.is_empty());
-        let budget = op.share_of(self.limits.parked_bytes_max);
+        let budget = op.share_of(self.ctx.limits.parked_bytes_max);
         if origin.bytes > budget
             && (origin.bytes > budget.saturating_mul(2) || has_requests())
             && (!reply_to.is_mail() || reply_to.is_datagram())
@@ -118,31 +159,17 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// The number of forwarded requests whose reply is deferred.
-    pub(in crate::shard) fn deferred_elsewhere(&self) -> usize {
-        self.forwarding.origin.deferred.len()
-    }
-
-    /// When `advance_forwarding` has work next.
-    #[inline(always)]
-    pub(in crate::shard) fn next_forwarding(&self) -> Option<Tick> {
-        let Origin { outcomes, due, timers, deferred, .. } = &self.forwarding.origin;
-        let is_due = !outcomes.is_empty() || !due.is_empty();
-        let next = if is_due { Some(self.now) } else { timers.first().map(|(at, _)| *at) };
-        earliest([next, deferred.next_deadline(), self.forwarding.relays.next_deadline()])
-    }
-
     /// Delivers outcomes, and sends the requests that are due.
     pub(in crate::shard) fn advance_forwarding(&mut self, io: &mut impl Effects) {
         self.settle_forwarded(io);
-        if self.forwarding.origin.deferred.next_deadline().is_some_and(|at| at <= self.now) {
+        if self.forwarding.origin.deferred.next_deadline().is_some_and(|at| at <= self.ctx.now) {
             self.expire_detached(io);
         }
         if self.forwarding.relays.next_deadline().is_some() {
-            self.expire_relays(self.now, io);
+            self.expire_relays(self.ctx.now, io);
         }
         let Origin { timers, due, .. } = &mut self.forwarding.origin;
-        while timers.first().is_some_and(|(at, _)| *at <= self.now) {
+        while timers.first().is_some_and(|(at, _)| *at <= self.ctx.now) {
             due.extend(timers.pop_first().map(|(_, group)| group));
         }
         // Groups are served in ascending order.
@@ -159,9 +186,10 @@ impl<S: Storage> Shard<S> {
         let mut stream = std::mem::replace(place, origin.placeholder.take().unwrap_or_default());
         let next = self.advance_stream(group, &mut stream, io);
         let origin = &mut self.forwarding.origin;
-        let next = next.map(|at| at.max(Tick(self.now.0 + 1)));
+        let next = next.map(|at| at.max(Tick(self.ctx.now.0 + 1)));
         // A timer that is too early does no harm, so most requests change none.
-        if stream.timer.zip(next).is_none_or(|(timer, next)| timer <= self.now || next < timer) {
+        if stream.timer.zip(next).is_none_or(|(timer, next)| timer <= self.ctx.now || next < timer)
+        {
             if let Some(old) = std::mem::replace(&mut stream.timer, next) {
                 origin.timers.remove(&(old, group));
             }
@@ -177,10 +205,12 @@ impl<S: Storage> Shard<S> {
     /// Gives up on the deferred replies that are overdue.
     #[cold]
     fn expire_detached(&mut self, io: &mut impl Effects) {
-        for (id, receiver, group) in Vec::from_iter(self.forwarding.origin.deferred.due(self.now)) {
+        for (id, receiver, group) in
+            Vec::from_iter(self.forwarding.origin.deferred.due(self.ctx.now))
+        {
             let (excused, origin) =
-                (self.backlog_until(receiver, group), &mut self.forwarding.origin);
-            if excused > self.now {
+                (self.forwarding.backlog_until(receiver, group), &mut self.forwarding.origin);
+            if excused > self.ctx.now {
                 origin.deferred.renew(id, excused);
             } else {
                 origin.record_outcome(group, id, Err(RequestError::LOST));
@@ -199,7 +229,7 @@ impl<S: Storage> Shard<S> {
         self.forwarding.origin.timers.clear();
         self.forwarding.origin.due.clear();
         for (group, mut stream) in std::mem::take(&mut self.forwarding.origin.streams) {
-            stream.end_round(self.now);
+            stream.end_round(self.ctx.now);
             for request in stream.postponed.into_iter().chain(stream.waiting) {
                 self.finish_forwarded(group, request, Err(RequestError::Stopped), io);
             }
@@ -217,8 +247,8 @@ impl<S: Storage> Shard<S> {
     #[inline(never)]
     fn settle_outcomes(&mut self, io: &mut impl Effects) {
         while let Some((group, id, outcome)) = self.forwarding.origin.outcomes.pop_front() {
-            let lost_at = self.after_timeouts(REPLY_LOST_TIMEOUTS);
-            let next_lost_at = self.after_timeouts(ATTEMPT_TIMEOUTS);
+            let lost_at = self.ctx.after_timeouts(REPLY_LOST_TIMEOUTS);
+            let next_lost_at = self.ctx.after_timeouts(ATTEMPT_TIMEOUTS);
             let origin = &mut self.forwarding.origin;
             if outcome.is_none() && origin.deferred.renew(id, lost_at) {
                 continue;
@@ -269,7 +299,7 @@ impl<S: Storage> Shard<S> {
 
     #[cold]
     fn refuse_postponed(&mut self, group: GroupId, read: Queued, io: &mut impl Effects) {
-        self.metrics.requests_refused.add(1);
+        self.ctx.metrics.requests_refused.add(1);
         self.finish_forwarded(group, read, Err(RequestError::Busy { retry_after: BUSY_RETRY }), io);
     }
 
@@ -280,32 +310,35 @@ impl<S: Storage> Shard<S> {
         stream: &mut Stream,
         io: &mut impl Effects,
     ) -> Option<Tick> {
-        if let Some(oldest) = stream.sent.front_mut().filter(|oldest| oldest.lost_at <= self.now) {
-            oldest.lost_at = self.backlog_until(stream.receiver, group);
+        if let Some(oldest) =
+            stream.sent.front_mut().filter(|oldest| oldest.lost_at <= self.ctx.now)
+        {
+            oldest.lost_at = self.forwarding.backlog_until(stream.receiver, group);
             // A closed round holds up all later requests.
-            let leads = stream.round.is_some() && self.view.leader(group) == Some(stream.receiver);
-            if oldest.lost_at <= self.now && leads && oldest.extensions < EXTENSIONS_MAX {
-                oldest.lost_at = self.after_timeouts(ATTEMPT_TIMEOUTS);
+            let leads =
+                stream.round.is_some() && self.ctx.view.leader(group) == Some(stream.receiver);
+            if oldest.lost_at <= self.ctx.now && leads && oldest.extensions < EXTENSIONS_MAX {
+                oldest.lost_at = self.ctx.after_timeouts(ATTEMPT_TIMEOUTS);
                 oldest.extensions += 1;
             }
         }
-        if stream.next_repetition().is_some_and(|at| at <= self.now) {
-            for read in stream.repeat_postponed(self.now) {
+        if stream.next_repetition().is_some_and(|at| at <= self.ctx.now) {
+            for read in stream.repeat_postponed(self.ctx.now) {
                 self.refuse_postponed(group, read, io);
             }
         }
         match stream.sent.front() {
-            Some(oldest) if oldest.lost_at <= self.now => {
+            Some(oldest) if oldest.lost_at <= self.ctx.now => {
                 stream.abandon(group, &mut self.forwarding.origin.outcomes)
             }
-            Some(_) => self.check_receiver(group, stream),
+            Some(_) => check_receiver(&self.ctx, group, stream),
             None => self.begin_round(group, stream, io),
         }
         if stream.refused.is_empty() {
             self.send_waiting(group, stream, io);
         }
         let idle = stream.waiting.front().map(|_| stream.resume_at);
-        let check = Tick(self.now.0 + BACKOFF_TICKS_MAX);
+        let check = Tick(self.ctx.now.0 + BACKOFF_TICKS_MAX);
         stream
             .sent
             .front()
@@ -314,27 +347,18 @@ impl<S: Storage> Shard<S> {
             .or(stream.next_repetition())
     }
 
-    /// If a peer was replaced as the leader, it may be frozen: sends it nothing more, and waits one
-    /// more election timeout for its outcomes.
-    fn check_receiver(&self, group: GroupId, stream: &mut Stream) {
-        let is_new = |leader| leader != stream.receiver && Some(leader) != stream.leader;
-        let replaced = stream.receiver != self.node && self.view.leader(group).is_some_and(is_new);
-        if replaced && stream.round.take().is_some() {
-            let deadline = self.after_timeouts(1);
-            stream.sent.iter_mut().for_each(|sent| sent.lost_at = sent.lost_at.min(deadline));
-        }
-    }
-
     /// Nothing is in flight: fails the requests that cannot succeed, and chooses the next receiver.
     fn begin_round(&mut self, group: GroupId, stream: &mut Stream, io: &mut impl Effects) {
         if !stream.refused.is_empty() {
-            stream.end_round(self.now);
+            stream.end_round(self.ctx.now);
         }
-        let leader = self.view.leader(group);
+        let leader = self.ctx.view.leader(group);
         let exists = |spec: &GroupSpec| spec.id == group || group.generation() == 0;
         let error = match stream.error.unwrap_or(RequestError::NoLeader) {
             // The last receiver merely had no replica.
-            RequestError::UnknownGroup(_) if self.view.with_group(group, exists) == Some(true) => {
+            RequestError::UnknownGroup(_)
+                if self.ctx.view.with_group(group, exists) == Some(true) =>
+            {
                 leader
                     .filter(|leader| self.forwarding.peers_for(group).any(|(id, _)| id == *leader))
                     .map_or(RequestError::NoLeader, |leader| RequestError::NotLeader { leader })
@@ -352,19 +376,22 @@ impl<S: Storage> Shard<S> {
             }
             _ => false,
         };
-        while stream.waiting.front().is_some_and(|first| is_final || first.retry_until <= self.now)
+        while stream
+            .waiting
+            .front()
+            .is_some_and(|first| is_final || first.retry_until <= self.ctx.now)
         {
             let Some(request) = stream.waiting.pop_front() else { break };
             self.finish_forwarded(group, request, Err(error), io);
         }
-        if self.disk.is_enabled() && error.busy_cause() == Some(BusyCause::DiskFull) {
+        if self.ctx.is_on_disk && error.busy_cause() == Some(BusyCause::DiskFull) {
             self.fail_blocking_writes(group, stream, error, io);
         }
-        if !stream.waiting.is_empty() && stream.resume_at <= self.now {
+        if !stream.waiting.is_empty() && stream.resume_at <= self.ctx.now {
             let pipeline = self.forwarding.origin.last_pipeline.next();
             self.forwarding.origin.last_pipeline = pipeline;
             (stream.round, stream.leader) = (Some(pipeline), leader);
-            stream.receiver = self.choose_receiver(group, stream);
+            stream.receiver = self.forwarding.choose_receiver(&self.ctx, group, stream);
         }
     }
 
@@ -377,34 +404,15 @@ impl<S: Storage> Shard<S> {
         error: RequestError,
         io: &mut impl Effects,
     ) {
-        let last = stream.waiting.iter().rposition(|it| !self.needs_space(group, &it.op));
+        let last =
+            stream.waiting.iter().rposition(|it| !self.disk.needs_space(&self.ctx, group, &it.op));
         let Some(last) = last else { return };
         for (place, request) in std::mem::take(&mut stream.waiting).into_iter().enumerate() {
-            match place < last && self.needs_space(group, &request.op) {
+            match place < last && self.disk.needs_space(&self.ctx, group, &request.op) {
                 true => self.finish_forwarded(group, request, Err(error), io),
                 false => stream.waiting.push_back(request),
             }
         }
-    }
-
-    /// Follows a redirect, and stays with a busy leader. Otherwise alternates between the leader
-    /// hint, which may be stale, and a search. A local voter learns the leader by itself; without
-    /// one, the search asks each reachable node in turn.
-    fn choose_receiver(&self, group: GroupId, stream: &Stream) -> NodeId {
-        let peers = self.forwarding.peers_for(group).filter(|(_, forwards)| *forwards);
-        let nodes = [self.node].into_iter().chain(peers.map(|(node, _)| node));
-        let hint = match stream.error {
-            Some(RequestError::NotLeader { leader }) => Some(leader),
-            Some(RequestError::Busy { .. } | RequestError::Replaying) => Some(stream.receiver),
-            _ => stream.leader.filter(|_| stream.failures % 2 == 0),
-        };
-        if let Some(hinted) = nodes.clone().find(|node| Some(*node) == hint) {
-            return hinted;
-        }
-        let runs = self.replicas.of_number(group).is_some_and(|replica| !replica.stopped);
-        let votes = runs && self.voters(self.resolve(group)).contains(&self.node);
-        let turn = if votes { 0 } else { (stream.failures / 2) as usize % nodes.clone().count() };
-        nodes.clone().nth(turn).unwrap_or(self.node)
     }
 
     fn send_waiting(&mut self, group: GroupId, stream: &mut Stream, io: &mut impl Effects) {
@@ -424,27 +432,27 @@ impl<S: Storage> Shard<S> {
                 continue;
             }
             let is_retry = std::mem::replace(&mut request.attempted, true);
-            self.metrics.messaging().forwarding_retries.add(is_retry.into());
+            self.ctx.metrics.messaging().forwarding_retries.add(is_retry.into());
             self.forwarding.origin.last_id += 1;
             let (id, op) = (self.forwarding.origin.last_id, request.op.clone());
             let follows = request.reply_to.follows_writes();
             stream.sent.push_back(Attempt {
                 id,
-                lost_at: self.after_timeouts(ATTEMPT_TIMEOUTS),
+                lost_at: self.ctx.after_timeouts(ATTEMPT_TIMEOUTS),
                 extensions: 0,
                 request,
                 is_overtaken: false,
             });
             if matches!(op, Op::Read(_)) {
-                self.send_term(node, group, id);
-                self.metrics.leases().remote_reads.add((node != self.node).into());
+                self.forwarding.send_term(&self.ctx, node, group, id);
+                self.ctx.metrics.leases().remote_reads.add((node != self.ctx.node).into());
             }
             if let Some(link) = self.forwarding.link_to(node, group) {
                 Record { group, id, body: Body::Request { op, pipeline, follows } }
                     .encode(&mut link.output);
-                self.metrics.messaging().forwarded_sent.add(1);
+                self.ctx.metrics.messaging().forwarded_sent.add(1);
             } else {
-                assert_eq!(node, self.node, "a round ends with its peer connection");
+                assert_eq!(node, self.ctx.node, "a round ends with its peer connection");
                 let to = ReplyTo::Forwarded(Forwarded {
                     session: LOCAL_SESSION,
                     group,
@@ -454,10 +462,21 @@ impl<S: Storage> Shard<S> {
                     follows,
                 });
                 // The request was admitted when it was queued.
-                self.requests += 1;
+                self.ctx.requests += 1;
                 self.pipelines.lift_older(group, &to);
-                self.route(self.resolve(group), op, to, None, io);
+                self.route(self.ctx.resolve(group), op, to, None, io);
             }
         }
+    }
+}
+
+/// If a peer was replaced as the leader, it may be frozen: sends it nothing more, and waits one
+/// more election timeout for its outcomes.
+fn check_receiver(ctx: &Context<impl Storage>, group: GroupId, stream: &mut Stream) {
+    let is_new = |leader| leader != stream.receiver && Some(leader) != stream.leader;
+    let replaced = stream.receiver != ctx.node && ctx.view.leader(group).is_some_and(is_new);
+    if replaced && stream.round.take().is_some() {
+        let deadline = ctx.after_timeouts(1);
+        stream.sent.iter_mut().for_each(|sent| sent.lost_at = sent.lost_at.min(deadline));
     }
 }

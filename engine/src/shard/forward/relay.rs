@@ -8,6 +8,7 @@ use bytes::Bytes;
 use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
+use super::Forwarding;
 use super::large_replies::reads_cut_data;
 use super::wire::{Body, Record};
 use crate::api::protocol::PipelineId;
@@ -62,6 +63,13 @@ impl Relays {
     }
 }
 
+impl Forwarding {
+    /// A connected peer whose version has no forwarding stream, if there is one.
+    pub(in crate::shard) fn peer_without_forwarding(&self) -> Option<NodeId> {
+        self.links.iter().find(|(_, link)| link.is_none()).map(|(peer, _)| peer.node())
+    }
+}
+
 impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn relay(
         &mut self,
@@ -73,7 +81,7 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         let (id, deadline) =
-            (self.forwarding.relays.last_id + 1, self.after_timeouts(REPLY_TIMEOUTS));
+            (self.forwarding.relays.last_id + 1, self.ctx.after_timeouts(REPLY_TIMEOUTS));
         if self.forwarding.peers_for(address).any(|peer| peer == (node, false)) {
             // Its version has no forwarding stream, and so no shard addresses.
             return self.reply_relayed(to, Err(RequestError::UnknownGroup(address)), io);
@@ -111,18 +119,15 @@ impl<S: Storage> Shard<S> {
         let due = self.forwarding.relays.pending.iter().filter(|(_, it)| it.deadline <= now);
         for id in Vec::from_iter(due.map(|(id, _)| *id)) {
             let Some(mut late) = self.forwarding.relays.pending.remove(&id) else { continue };
-            if late.extensions_left > 0 && self.backlog_until(late.node, late.address) > now {
+            if late.extensions_left > 0
+                && self.forwarding.backlog_until(late.node, late.address) > now
+            {
                 late.extensions_left -= 1;
-                late.deadline = self.after_timeouts(REPLY_TIMEOUTS);
+                late.deadline = self.ctx.after_timeouts(REPLY_TIMEOUTS);
                 self.forwarding.relays.pending.insert(id, late);
             } else {
                 self.reply_relayed(late.to, Err(late.if_lost), io);
             }
         }
-    }
-
-    /// A connected peer whose version has no forwarding stream, if there is one.
-    pub(in crate::shard) fn peer_without_forwarding(&self) -> Option<NodeId> {
-        self.forwarding.links.iter().find(|(_, link)| link.is_none()).map(|(peer, _)| peer.node())
     }
 }

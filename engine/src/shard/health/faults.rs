@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use raft_core::{GroupId, Storage};
 
-use crate::shard::Shard;
+use crate::shard::{Context, Shard};
 use crate::telemetry::events::Event;
 
 /// A cause is cut after this many characters. The log output has all of it.
@@ -33,6 +33,13 @@ impl Faults {
 impl<S: Storage> Shard<S> {
     /// Counts and publishes that a replica has stopped or could not start.
     pub(crate) fn note_fault(&mut self, group: GroupId, cause: &str) {
+        self.ctx.note_fault(group, cause);
+    }
+}
+
+impl<S: Storage> Context<S> {
+    /// Counts and publishes that a replica has stopped or could not start.
+    pub(in crate::shard) fn note_fault(&mut self, group: GroupId, cause: &str) {
         self.keep_fault(group, cause);
         self.view.events().publish(Event::Faulted { group });
     }

@@ -18,10 +18,6 @@ impl<S: Storage> Shard<S> {
         &mut self.monitor
     }
 
-    pub(in crate::shard) fn penalty_of(&self, peer: PeerShard) -> Penalty {
-        self.monitor.penalty_of((peer.node(), peer.shard()))
-    }
-
     /// Runs a check of the monitor and publishes its result. Returns the reports to send.
     pub(crate) fn check_health(
         &mut self,
@@ -31,11 +27,11 @@ impl<S: Storage> Shard<S> {
         // A replay ends by itself, and its replica declines transfers until then.
         let lags = |group| !self.replays.contains(group) && self.is_lagging(group);
         let is_lagging = self.backlog.groups().any(lags);
-        self.balance_request_rates(now);
-        let reports = self.monitor.check(now, is_lagging, self.rates.total(), segments);
-        self.view.note_conditions(self.index, self.monitor.conditions(self.node));
-        self.metrics.stalls().impaired.set(self.monitor.impairment().is_some().into());
-        self.update_lease_obstacle();
+        self.leadership.balance_request_rates(&mut self.ctx, &self.monitor, now);
+        let reports = self.monitor.check(now, is_lagging, self.leadership.request_rate(), segments);
+        self.ctx.view.note_conditions(self.ctx.index, self.monitor.conditions(self.ctx.node));
+        self.ctx.metrics.stalls().impaired.set(self.monitor.impairment().is_some().into());
+        self.leases.update_obstacle(&self.ctx, &self.monitor);
         reports
     }
 
@@ -44,7 +40,7 @@ impl<S: Storage> Shard<S> {
         if self.monitor.impairment() == Some(Impairment::StalledDisk) {
             // Only durable entries are applied, so these callers can learn more from a new leader.
             for group in self.deferred.groups() {
-                if self.replicas.get(group).is_some_and(|replica| !replica.leading) {
+                if self.ctx.replicas.get(group).is_some_and(|replica| !replica.leading) {
                     self.fail_deferred(group, io);
                 }
             }
@@ -52,4 +48,8 @@ impl<S: Storage> Shard<S> {
             self.probe_disk(io);
         }
     }
+}
+
+pub(in crate::shard) fn penalty_of(monitor: &Monitor, peer: PeerShard) -> Penalty {
+    monitor.penalty_of((peer.node(), peer.shard()))
 }

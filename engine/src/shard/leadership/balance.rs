@@ -13,12 +13,15 @@
 use std::collections::BTreeMap;
 
 use multi_raft::PeerShard;
-use net::health::Penalty;
-use raft_core::{GroupId, Index, NodeId, RaftCore, Storage, Tick};
+use net::health::{Monitor, Penalty};
+use raft_core::{GroupId, NodeId, RaftCore, Storage, Tick};
 
+use super::Leadership;
 use crate::plant::Plant;
-use crate::shard::Shard;
+use crate::shard::health::monitor::penalty_of;
 use crate::shard::membership::control::ControlMessage;
+use crate::shard::replication::persist::Persistence;
+use crate::shard::{Context, Shard};
 
 /// Maximum lag of a transfer target, in entries. It catches up before it takes over.
 const LAG_MAX: u64 = 256;
@@ -184,126 +187,64 @@ impl Balance {
     }
 }
 
-impl<S: Storage> Shard<S> {
-    /// Returns the balancer's next deadline.
-    pub(in crate::shard) fn next_balance(&self) -> Option<Tick> {
-        let next = self.balance.next_check(self.led, self.avoids_leading());
-        next.into_iter().chain(self.has_misplaced_leaders().then_some(self.balance.next)).min()
-    }
-
+impl Leadership {
     /// Whether this shard leads groups although it has a penalty.
-    fn has_misplaced_leaders(&self) -> bool {
-        self.monitor.penalty() != Penalty::default()
-            && self.led > 0
+    fn has_misplaced_leaders(&self, ctx: &Context<impl Storage>, monitor: &Monitor) -> bool {
+        monitor.penalty() != Penalty::default()
+            && ctx.led > 0
             && self.preferences.allows_balancing()
     }
 
-    fn is_no_worse(&self, peer: PeerShard) -> bool {
-        self.penalty_of(peer) <= self.monitor.penalty() || Plant::FlappingBalancer.is_enabled()
-    }
-
     /// Whether `node` may receive `group`, whatever its load.
-    pub(super) fn accepts(&self, node: NodeId, group: GroupId) -> bool {
+    pub(super) fn accepts(&self, monitor: &Monitor, node: NodeId, group: GroupId) -> bool {
         let target = self.balance.load_of(node, group);
-        target.is_some_and(|(peer, load)| self.balance.is_settled(&load) && self.is_no_worse(peer))
+        target.is_some_and(|(peer, load)| {
+            self.balance.is_settled(&load) && is_no_worse(monitor, peer)
+        })
     }
 
     /// The peers that may receive groups to even out the load.
-    pub(super) fn balancing_targets(&self) -> Vec<PeerShard> {
+    pub(super) fn balancing_targets(&self, monitor: &Monitor) -> Vec<PeerShard> {
         let peers = self.balance.settled_peers().filter(|_| self.preferences.allows_balancing());
-        peers.filter(|peer| self.is_no_worse(*peer)).collect()
+        peers.filter(|peer| is_no_worse(monitor, *peer)).collect()
     }
 
     /// Whether a group that this shard leads may go to `peer` to even out the load.
-    pub(super) fn can_move(&self, group: GroupId, peer: PeerShard) -> bool {
+    pub(super) fn can_move(
+        &self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+        peer: PeerShard,
+    ) -> bool {
         peer.holds(group)
-            && !self.is_transferring(group)
+            && !ctx.is_transferring(group)
             && self.preferences.of(group).is_none()
-            && self.successors(group).any(|id| id == peer.node())
-    }
-
-    /// Whether this shard is draining, its disk is full, or its state machine threads are blocked.
-    pub(in crate::shard) fn avoids_leading(&self) -> bool {
-        self.membership.draining
-            || self.persistence.is_full(self.now)
-            || self.disk.lacks_space()
-            || self.disk.is_exhausted()
-    }
-
-    /// Tells a newly connected peer this shard's load, leaderships and destroyed groups.
-    pub(crate) fn greet(&mut self, peer: impl Into<PeerShard>) {
-        let peer = peer.into();
-        let node = peer.node();
-        self.balance.lost(peer);
-        // The peer's earlier membership checks may concern a previous replica.
-        self.membership.asked.retain(|(group, from), _| !peer.serves(*from, *group));
-        let (led, draining) = (self.led, self.avoids_leading());
-        self.membership.send(node, ControlMessage::Load { led, draining });
-        let untold = self.replicas().filter(|r| r.leading && !self.voters(r.id).contains(&node));
-        for group in untold.map(|r| r.id).filter(|id| peer.holds(*id)).collect::<Vec<_>>() {
-            self.announce_leader(group, Some(node));
-        }
-        // A replica that never campaigns would not ask, and neither would a node without one.
-        for group in
-            self.raft.tombstones().filter(|t| t.gone && peer.holds(t.group)).map(|t| t.group)
-        {
-            self.membership.send(node, ControlMessage::Gone { group, epoch: Index(0), gone: true });
-        }
-    }
-
-    /// Reports this shard's load to peers, and transfers groups if it leads too many.
-    pub(in crate::shard) fn balance_leaders(&mut self) {
-        let now = self.now;
-        self.balance.now = now;
-        let state = (self.led, self.avoids_leading());
-        if state != self.balance.reported && now.0 >= self.balance.reported_at.0 + SHORT_TICKS {
-            (self.balance.reported, self.balance.reported_at) = (state, now);
-            let (led, draining) = state;
-            for node in self.view.nodes().iter().map(|n| n.id).filter(|id| *id != self.node) {
-                self.membership.send(node, ControlMessage::Load { led, draining });
-            }
-        }
-        self.transfer_to_preferred();
-        if now < self.balance.next {
-            return;
-        }
-        let pause = if state.1 { SHORT_TICKS } else { self.balance.interval };
-        self.balance.next = Tick(now.0 + pause);
-        if state.1 {
-            self.transfer_all(None);
-            return;
-        }
-        if self.has_misplaced_leaders() && self.transfer_all(Some(self.monitor.penalty())) > 0 {
-            self.balance.next = Tick(now.0 + SHORT_TICKS);
-            return;
-        }
-        // The least loaded peer may have a replica of none of these groups.
-        let mut targets = self.balancing_targets();
-        while let Some((peer, count)) = self.balance.least_loaded(state.0, &targets) {
-            if self.transfer_to(peer, count) > 0 {
-                self.balance.next = Tick(now.0 + self.balance.pause(state.0, count));
-                break;
-            }
-            targets.retain(|target| *target != peer);
-        }
+            && self.successors(ctx, group).any(|id| id == peer.node())
     }
 
     /// Transfers the leadership of up to `count` groups to `peer`. Earlier transfers that have not
     /// ended count toward the batch, so a slow peer sets the pace. Returns the size of the batch.
-    fn transfer_to(&mut self, peer: PeerShard, count: u64) -> u64 {
+    fn transfer_to(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        monitor: &Monitor,
+        peer: PeerShard,
+        count: u64,
+    ) -> u64 {
         let node = peer.node();
-        let mut led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
-        led.sort_by_key(|group| self.may_be_hot(*group, peer));
-        let (mut transferred, mut pending, mut excess) = (0, 0, self.rate_excess(peer));
+        let mut led: Vec<GroupId> =
+            ctx.replicas.iter().filter(|r| r.leading).map(|r| r.id).collect();
+        led.sort_by_key(|group| self.may_be_hot(monitor, *group, peer));
+        let (mut transferred, mut pending, mut excess) = (0, 0, self.rate_excess(monitor, peer));
         for group in led.into_iter().filter(|group| peer.holds(*group)) {
-            if transferred == count || transferred + pending == batch_max(self.led) {
+            if transferred == count || transferred + pending == batch_max(ctx.led) {
                 break;
             }
-            if self.is_transferring(group) {
+            if ctx.is_transferring(group) {
                 pending += 1;
-            } else if self.hot_rate(group) <= excess && self.can_move(group, peer) {
+            } else if self.hot_rate(group) <= excess && self.can_move(ctx, group, peer) {
                 excess = excess.saturating_sub(2 * self.hot_rate(group));
-                transferred += u64::from(self.raft.transfer_leader(group, node).is_ok());
+                transferred += u64::from(ctx.raft.transfer_leader(group, node).is_ok());
             }
         }
         if transferred > 0 {
@@ -313,35 +254,40 @@ impl<S: Storage> Shard<S> {
         transferred + pending
     }
 
-    pub(in crate::shard) fn is_transferring(&self, group: GroupId) -> bool {
-        self.raft.status(group).is_some_and(|status| status.transfer.is_some())
-    }
-
     /// Transfers each group to the eligible voter with the lowest penalty, and then load. With a
     /// `limit`, that penalty must be lower. Returns the number of transfers.
-    fn transfer_all(&mut self, limit: Option<Penalty>) -> u64 {
-        let led: Vec<GroupId> = self.replicas().filter(|r| r.leading).map(|r| r.id).collect();
-        let is_stalled = self.monitor.impairment() == Some(net::Impairment::StalledDisk);
-        let has_working_wal = !is_stalled && !self.persistence.is_full(self.now);
-        let can_vote = self.membership.draining || has_working_wal;
+    fn transfer_all(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        monitor: &Monitor,
+        persistence: &Persistence,
+        limit: Option<Penalty>,
+    ) -> u64 {
+        let led: Vec<GroupId> = ctx.replicas.iter().filter(|r| r.leading).map(|r| r.id).collect();
+        let is_stalled = monitor.impairment() == Some(net::Impairment::StalledDisk);
+        let has_working_wal = !is_stalled && !persistence.is_full(ctx.now);
+        let can_vote = self.is_draining || has_working_wal;
         let mut transferred = 0;
         for group in led {
             if transferred == DRAIN_TRANSFERS_MAX {
                 break;
             }
-            if self.is_transferring(group) || !can_vote && !self.can_elect_alone(group) {
+            if ctx.is_transferring(group) || !can_vote && !self.can_elect_alone(ctx, group) {
                 continue;
             }
-            let loads = self.successors(group).filter_map(|id| self.balance.load_of(id, group));
+            let loads =
+                self.successors(ctx, group).filter_map(|id| self.balance.load_of(id, group));
             let targets = loads.filter(|(peer, load)| {
-                limit.is_none_or(|it| self.penalty_of(*peer) < it && self.now >= load.backoff.until)
+                limit.is_none_or(|it| {
+                    penalty_of(monitor, *peer) < it && ctx.now >= load.backoff.until
+                })
             });
             let rank = |(peer, load): &(PeerShard, Load)| {
                 let (failed_at, led) = self.balance.drain_rank(load);
-                (failed_at, self.penalty_of(*peer), led)
+                (failed_at, penalty_of(monitor, *peer), led)
             };
             let Some((peer, _)) = targets.min_by_key(rank) else { continue };
-            if self.raft.transfer_leader(group, peer.node()).is_ok() {
+            if ctx.raft.transfer_leader(group, peer.node()).is_ok() {
                 transferred += 1;
                 self.balance.note_transfers(peer, 1);
             }
@@ -350,12 +296,16 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Returns the eligible transfer targets of a group that this node leads.
-    pub(in crate::shard) fn successors(&self, group: GroupId) -> impl Iterator<Item = NodeId> + '_ {
-        let core = self.raft.replica(group).filter(|core| core.status().established);
+    pub(in crate::shard) fn successors(
+        &self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+    ) -> impl Iterator<Item = NodeId> {
+        let core = ctx.raft.replica(group).filter(|core| core.status().established);
         let last = core.map_or(0, |core| core.status().last.index.0);
         let peers = core.into_iter().flat_map(RaftCore::peers);
         let fit = peers.filter(move |p| p.voter && p.active && p.matched.0 + LAG_MAX >= last);
-        let ids = fit.map(|p| p.id).filter(|id| self.view.is_connected(*id));
+        let ids = fit.map(|p| p.id).filter(|id| ctx.view.is_connected(*id));
         ids.filter(move |id| {
             self.balance.load_of(*id, group).is_some_and(|(_, load)| !load.draining)
         })
@@ -363,14 +313,91 @@ impl<S: Storage> Shard<S> {
 
     /// Whether the peers can elect a leader without this node, which cannot persist a vote on a
     /// full disk. If not, it stays leader and can still serve reads.
-    fn can_elect_alone(&self, group: GroupId) -> bool {
-        self.successors(group).count() > self.voters(group).len() / 2
+    fn can_elect_alone(&self, ctx: &Context<impl Storage>, group: GroupId) -> bool {
+        self.successors(ctx, group).count() > ctx.voters(group).len() / 2
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// Returns the balancer's next deadline.
+    pub(in crate::shard) fn next_balance(&self) -> Option<Tick> {
+        let next = self.leadership.balance.next_check(self.ctx.led, self.avoids_leading());
+        next.into_iter()
+            .chain(
+                self.leadership
+                    .has_misplaced_leaders(&self.ctx, &self.monitor)
+                    .then_some(self.leadership.balance.next),
+            )
+            .min()
+    }
+
+    /// Whether this shard is draining, its disk is full, or its state machine threads are blocked.
+    pub(in crate::shard) fn avoids_leading(&self) -> bool {
+        self.leadership.is_draining
+            || self.persistence.is_full(self.ctx.now)
+            || self.disk.lacks_space()
+            || self.disk.is_exhausted()
+    }
+
+    /// Reports this shard's load to peers, and transfers groups if it leads too many.
+    pub(in crate::shard) fn balance_leaders(&mut self) {
+        let now = self.ctx.now;
+        self.leadership.balance.now = now;
+        let state = (self.ctx.led, self.avoids_leading());
+        if state != self.leadership.balance.reported
+            && now.0 >= self.leadership.balance.reported_at.0 + SHORT_TICKS
+        {
+            (self.leadership.balance.reported, self.leadership.balance.reported_at) = (state, now);
+            let (led, draining) = state;
+            for node in self.ctx.view.nodes().iter().map(|n| n.id).filter(|id| *id != self.ctx.node)
+            {
+                self.membership.send(node, ControlMessage::Load { led, draining });
+            }
+        }
+        self.leadership.transfer_to_preferred(&mut self.ctx, &self.monitor);
+        if now < self.leadership.balance.next {
+            return;
+        }
+        let pause = if state.1 { SHORT_TICKS } else { self.leadership.balance.interval };
+        self.leadership.balance.next = Tick(now.0 + pause);
+        if state.1 {
+            self.leadership.transfer_all(&mut self.ctx, &self.monitor, &self.persistence, None);
+            return;
+        }
+        if self.leadership.has_misplaced_leaders(&self.ctx, &self.monitor)
+            && self.leadership.transfer_all(
+                &mut self.ctx,
+                &self.monitor,
+                &self.persistence,
+                Some(self.monitor.penalty()),
+            ) > 0
+        {
+            self.leadership.balance.next = Tick(now.0 + SHORT_TICKS);
+            return;
+        }
+        // The least loaded peer may have a replica of none of these groups.
+        let mut targets = self.leadership.balancing_targets(&self.monitor);
+        while let Some((peer, count)) = self.leadership.balance.least_loaded(state.0, &targets) {
+            if self.leadership.transfer_to(&mut self.ctx, &self.monitor, peer, count) > 0 {
+                self.leadership.balance.next =
+                    Tick(now.0 + self.leadership.balance.pause(state.0, count));
+                break;
+            }
+            targets.retain(|target| *target != peer);
+        }
     }
 
     /// Whether any group that this shard leads has an eligible transfer target.
     pub(crate) fn can_transfer_leaders(&self) -> bool {
-        self.replicas().any(|r| r.leading && self.successors(r.id).next().is_some())
+        self.ctx
+            .replicas
+            .iter()
+            .any(|r| r.leading && self.leadership.successors(&self.ctx, r.id).next().is_some())
     }
+}
+
+fn is_no_worse(monitor: &Monitor, peer: PeerShard) -> bool {
+    penalty_of(monitor, peer) <= monitor.penalty() || Plant::FlappingBalancer.is_enabled()
 }
 
 #[cfg(test)]

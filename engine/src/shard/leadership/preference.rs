@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use net::health::Monitor;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
-use crate::shard::Shard;
+use super::Leadership;
+use crate::shard::{Context, Shard};
 
 /// Maximum transfers per election timeout.
 const TRANSFERS_MAX: usize = 256;
@@ -17,7 +19,7 @@ pub(crate) struct LeaderPolicy {
     pub(crate) preferred: Option<Arc<dyn Fn(GroupId) -> Option<NodeId> + Send + Sync>>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(in crate::shard) struct Preferences {
     policy: LeaderPolicy,
     /// The groups that this shard may lead although they prefer another voter, by that voter.
@@ -44,37 +46,58 @@ impl Preferences {
     pub(in crate::shard) fn next_deadline(&self) -> Option<Tick> {
         (!self.misplaced.is_empty()).then_some(self.next_round)
     }
+
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.misplaced.retain(|_, groups| {
+            groups.remove(&group);
+            !groups.is_empty()
+        });
+    }
 }
 
-impl<S: Storage> Shard<S> {
-    pub(crate) fn set_leader_policy(&mut self, policy: LeaderPolicy) {
-        self.preferences.policy = policy;
+impl std::fmt::Debug for LeaderPolicy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LeaderPolicy")
+            .field("is_balancing_off", &self.is_balancing_off)
+            .finish_non_exhaustive()
     }
+}
 
+impl Leadership {
     /// Transfers the groups whose preferred node is ready to lead them.
-    pub(super) fn transfer_to_preferred(&mut self) {
-        if self.preferences.next_deadline().is_none_or(|at| self.now < at) {
+    pub(super) fn transfer_to_preferred(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        monitor: &Monitor,
+    ) {
+        if self.preferences.next_deadline().is_none_or(|at| ctx.now < at) {
             return;
         }
-        self.preferences.next_round = self.after_timeouts(1);
+        self.preferences.next_round = ctx.after_timeouts(1);
         let (mut misplaced, mut transfers) = (std::mem::take(&mut self.preferences.misplaced), 0);
         // The groups of a node that is down cost nothing.
         for (&to, groups) in &mut misplaced {
-            if !self.view.is_connected(to) {
+            if !ctx.view.is_connected(to) {
                 continue;
             }
             groups.retain(|&group| {
-                let leads = self.replicas.get(group).is_some_and(|replica| replica.leading);
+                let leads = ctx.replicas.get(group).is_some_and(|replica| replica.leading);
                 let is_wanted = leads && self.preferences.of(group) == Some(to);
-                let can_lead = self.successors(group).any(|it| it == to);
-                let is_ready = is_wanted && can_lead && self.accepts(to, group);
-                if is_ready && transfers < TRANSFERS_MAX && !self.is_transferring(group) {
-                    transfers += usize::from(self.raft.transfer_leader(group, to).is_ok());
+                let can_lead = self.successors(ctx, group).any(|it| it == to);
+                let is_ready = is_wanted && can_lead && self.accepts(monitor, to, group);
+                if is_ready && transfers < TRANSFERS_MAX && !ctx.is_transferring(group) {
+                    transfers += usize::from(ctx.raft.transfer_leader(group, to).is_ok());
                 }
-                is_wanted && self.voters(group).contains(&to)
+                is_wanted && ctx.voters(group).contains(&to)
             });
         }
         misplaced.retain(|_, groups| !groups.is_empty());
         self.preferences.misplaced = misplaced;
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    pub(crate) fn set_leader_policy(&mut self, policy: LeaderPolicy) {
+        self.leadership.preferences.policy = policy;
     }
 }

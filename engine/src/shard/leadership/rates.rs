@@ -7,9 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use multi_raft::PeerShard;
+use net::health::Monitor;
 use raft_core::{GroupId, Storage};
 
-use crate::shard::Shard;
+use super::Leadership;
+use crate::shard::Context;
 
 /// One request in this many is counted. It is prime, so that it falls on each group of a cycle.
 const SAMPLE_INTERVAL: u8 = 61;
@@ -54,7 +56,7 @@ impl RequestRates {
         self.newest = Some(group);
     }
 
-    pub(in crate::shard) fn total(&self) -> u64 {
+    pub(super) fn total(&self) -> u64 {
         self.total
     }
 
@@ -71,18 +73,24 @@ impl RequestRates {
         self.rates.retain(|_, rate| *rate >= HOT_RATE);
         true
     }
+
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.samples.remove(&group);
+        self.rates.remove(&group);
+        self.newest.take_if(|newest| *newest == group);
+    }
 }
 
-impl<S: Storage> Shard<S> {
+impl Leadership {
     /// How many more requests per second this shard serves than `peer`. Unlimited if unknown.
-    pub(super) fn rate_excess(&self, peer: PeerShard) -> u64 {
-        let load = self.monitor.load_of((peer.node(), peer.shard()));
+    pub(super) fn rate_excess(&self, monitor: &Monitor, peer: PeerShard) -> u64 {
+        let load = monitor.load_of((peer.node(), peer.shard()));
         load.map_or(u64::MAX, |load| self.rates.total.saturating_sub(load))
     }
 
     /// Whether `peer` may just have transferred this group for its rate.
-    pub(super) fn may_be_hot(&self, group: GroupId, peer: PeerShard) -> bool {
-        let load = || self.monitor.load_of((peer.node(), peer.shard()));
+    pub(super) fn may_be_hot(&self, monitor: &Monitor, group: GroupId, peer: PeerShard) -> bool {
+        let load = || monitor.load_of((peer.node(), peer.shard()));
         self.rates.newest == Some(group) && load().is_some_and(|load| load >= HOT_RATE)
     }
 
@@ -92,19 +100,24 @@ impl<S: Storage> Shard<S> {
     }
 
     /// At the end of a window, transfers at most one hot group to a much less busy peer.
-    pub(in crate::shard) fn balance_request_rates(&mut self, now: Duration) {
+    pub(in crate::shard) fn balance_request_rates(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        monitor: &Monitor,
+        now: Duration,
+    ) {
         if !self.rates.advance(now) {
             return;
         }
         let earlier = std::mem::take(&mut self.rates.uneven);
-        let mut peers = self.balancing_targets();
-        peers.sort_by_key(|peer| std::cmp::Reverse(self.rate_excess(*peer)));
+        let mut peers = self.balancing_targets(monitor);
+        peers.sort_by_key(|peer| std::cmp::Reverse(self.rate_excess(monitor, *peer)));
         for peer in peers {
-            let Some(group) = self.hot_group_for(peer) else { continue };
+            let Some(group) = self.hot_group_for(ctx, monitor, peer) else { continue };
             let windows = earlier.get(&peer).unwrap_or(&0) + 1;
             if windows < UNEVEN_WINDOWS {
                 self.rates.uneven.insert(peer, windows);
-            } else if self.raft.transfer_leader(group, peer.node()).is_ok() {
+            } else if ctx.raft.transfer_leader(group, peer.node()).is_ok() {
                 tracing::info!(%group, to = %peer.node(), "transferring the leader of a hot group");
                 return self.rates.uneven.clear();
             }
@@ -112,14 +125,20 @@ impl<S: Storage> Shard<S> {
     }
 
     /// The hottest group whose transfer would clearly help, if `peer` has at most half the load.
-    fn hot_group_for(&self, peer: PeerShard) -> Option<GroupId> {
-        let (total, excess) = (self.rates.total, self.rate_excess(peer));
+    fn hot_group_for(
+        &self,
+        ctx: &Context<impl Storage>,
+        monitor: &Monitor,
+        peer: PeerShard,
+    ) -> Option<GroupId> {
+        let (total, excess) = (self.rates.total, self.rate_excess(monitor, peer));
         if !(total / 2..=total).contains(&excess) {
             return None;
         }
         let helps = |rate: u64| (2 * HOT_RATE..=excess * 3 / 5).contains(&rate);
         let hot = self.rates.rates.iter();
-        let movable = hot.filter(|(group, rate)| helps(**rate) && self.can_move(**group, peer));
+        let movable =
+            hot.filter(|(group, rate)| helps(**rate) && self.can_move(ctx, **group, peer));
         movable.max_by_key(|(_, rate)| **rate).map(|(group, _)| *group)
     }
 }

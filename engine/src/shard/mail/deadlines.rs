@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::{GroupId, Storage, Tick};
 
-use super::outbox::{MailPacket, UNTRACKED};
-use crate::shard::Shard;
+use super::{MailPacket, UNTRACKED};
+use crate::shard::{Context, Part};
 
 /// The minimum interval between the commands of one group, in milliseconds.
 const INTERVAL_MIN_MS: u64 = 10;
@@ -40,34 +40,44 @@ impl Deadlines {
         self.by_group.remove(&group);
         Some(group)
     }
-}
 
-impl<S: Storage> Shard<S> {
     /// Schedules the deadline of a group that this shard leads.
-    pub(in crate::shard) fn schedule_deadline(&mut self, group: GroupId, at: u64) {
-        self.deadlines.schedule(group, at.max(self.unix_ms + INTERVAL_MIN_MS));
-    }
-
-    /// Returns the tick by which the earliest deadline has passed.
-    pub(in crate::shard) fn next_machine_deadline(&self) -> Option<Tick> {
-        let (at, _) = self.deadlines.by_time.first()?;
-        let ticks = at.saturating_sub(self.unix_ms).saturating_mul(1000) / self.limits.tick_micros;
-        Some(Tick(self.now.0.saturating_add(ticks).saturating_add(1)))
+    pub(in crate::shard) fn schedule_deadline(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+        at: u64,
+    ) {
+        self.schedule(group, at.max(ctx.unix_ms + INTERVAL_MIN_MS));
     }
 
     /// Takes the next deadline command that is due.
-    pub(super) fn take_deadline_packet(&mut self) -> Option<MailPacket> {
-        let unix_ms = self.unix_ms;
+    pub(super) fn take_packet(&mut self, ctx: &Context<impl Storage>) -> Option<MailPacket> {
+        let unix_ms = ctx.unix_ms;
         loop {
-            let group = self.deadlines.take_due(unix_ms)?;
-            let Some(at) = self.ask_leader(group, |it| it.next_deadline()) else { continue };
+            let group = self.take_due(unix_ms)?;
+            let Some(at) = ctx.ask_leader(group, |it| it.next_deadline()) else { continue };
             if at > unix_ms {
-                self.deadlines.schedule(group, at);
-            } else if let Some(command) = self.ask_leader(group, |it| it.deadline_command(unix_ms))
-            {
-                self.deadlines.schedule(group, unix_ms + RETRY_MS);
+                self.schedule(group, at);
+            } else if let Some(command) = ctx.ask_leader(group, |it| it.deadline_command(unix_ms)) {
+                self.schedule(group, unix_ms + RETRY_MS);
                 return Some(MailPacket { ticket: UNTRACKED, group, command });
             }
+        }
+    }
+}
+
+impl Part for Deadlines {
+    #[inline]
+    fn next_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
+        let (at, _) = self.by_time.first()?;
+        let ticks = at.saturating_sub(ctx.unix_ms).saturating_mul(1000) / ctx.limits.tick_micros;
+        Some(Tick(ctx.now.0.saturating_add(ticks).saturating_add(1)))
+    }
+
+    fn forget(&mut self, group: GroupId, _: bool) {
+        if let Some(at) = self.by_group.remove(&group) {
+            self.by_time.remove(&(at, group));
         }
     }
 }

@@ -5,28 +5,37 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use raft_core::{ConfState, GroupId, HardState, Index, NodeId, Role, Storage, Term};
 
-use super::Ack;
 use super::catalogue::Record;
 use super::control::ControlMessage;
+use super::{Ack, Membership};
 use crate::api::admin::{AdminError, AdminOp, DRAINING};
 use crate::api::nodes::NodeRecord;
 use crate::api::reply::ReplyTo;
 use crate::api::report::{FAULT_KEY, GroupReport};
 use crate::api::request::{Outcome, RequestError};
 use crate::shard::seeding::NOT_NOW;
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Shard};
 
 fn text(words: impl ToString) -> Outcome {
     Ok(Bytes::from(words.to_string()))
 }
 
-impl<S: Storage> Shard<S> {
-    /// Whether this node leads the group and its latest configuration is not at index `epoch`.
-    fn has_changed(&self, group: GroupId, epoch: Index) -> bool {
-        let replica = self.raft.replica(group).filter(|replica| replica.role() == Role::Leader);
-        replica.is_some_and(|replica| replica.conf_index() != epoch)
+impl Membership {
+    /// Whether a locally known configuration at or after index `epoch` may include this node.
+    pub(super) fn is_member_after(
+        &self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+        epoch: Index,
+    ) -> bool {
+        match (ctx.raft.replica(group), self.inactive.get(&group)) {
+            (Some(core), _) => core.may_be_member_since(epoch),
+            (None, inactive) => inactive.is_some_and(|l| l.is_member_after(epoch)),
+        }
     }
+}
 
+impl<S: Storage> Shard<S> {
     /// Executes an administrative operation.
     pub(crate) fn admin(
         &mut self,
@@ -35,23 +44,23 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
         io: &mut impl Effects,
     ) {
-        let here = self.resolve(group);
+        let here = self.ctx.resolve(group);
         let joins = op == AdminOp::Join;
         match op {
             AdminOp::Status => {
                 let report = self.report(here).ok_or(RequestError::UnknownGroup(group));
-                let fault = self.faults.cause(here).map(|cause| format!("{FAULT_KEY}{cause}"));
-                let transfers = self.view.transfers().into_iter().filter(|it| it.group == here);
+                let fault = self.ctx.faults.cause(here).map(|cause| format!("{FAULT_KEY}{cause}"));
+                let transfers = self.ctx.view.transfers().into_iter().filter(|it| it.group == here);
                 let rest = String::from_iter(transfers.map(|it| it.encode()).chain(fault));
                 let line = report.map(|report| format!("{report}{rest}"));
                 self.reply(to, line.and_then(text), io);
             }
             AdminOp::Groups => {
-                let groups: Vec<GroupId> = self.replicas().map(|r| r.id).collect();
+                let groups: Vec<GroupId> = self.ctx.replicas.iter().map(|r| r.id).collect();
                 let lines =
                     groups.into_iter().filter_map(|g| Some(format!("{}\n", self.report(g)?)));
                 let mut all: String = lines.collect();
-                for (group, leader) in self.missing_replicas() {
+                for (group, leader) in self.repair.missing_replicas(&self.ctx) {
                     all += &format!("{}\n", GroupReport::inactive(group, Term(0), Some(leader)));
                 }
                 if self.avoids_leading() {
@@ -60,29 +69,35 @@ impl<S: Storage> Shard<S> {
                 }
                 self.reply(to, text(all), io);
             }
-            AdminOp::Change { epoch: Some(epoch), .. } if self.has_changed(here, epoch) => {
+            AdminOp::Change { epoch: Some(epoch), .. } if has_changed(&self.ctx, here, epoch) => {
                 self.reply(to, Err(RequestError::Refused(AdminError::Changed)), io);
             }
-            AdminOp::Change { .. } if self.may_be_splitting(here) => {
+            AdminOp::Change { .. }
+                if self.handovers.may_be_splitting(&self.ctx, &self.disk, here) =>
+            {
                 self.reply(to, Err(NOT_NOW), io);
             }
-            AdminOp::Change { change, .. } => match self.raft.propose_conf_change(here, &change) {
-                Ok(id) => self.await_outcome(here, id, to),
-                Err(multi_raft::ConfChangeError::UnknownGroup) => {
-                    self.reply(to, Err(RequestError::UnknownGroup(group)), io);
+            AdminOp::Change { change, .. } => {
+                match self.ctx.raft.propose_conf_change(here, &change) {
+                    Ok(id) => self.ctx.await_outcome(here, id, to),
+                    Err(multi_raft::ConfChangeError::UnknownGroup) => {
+                        self.reply(to, Err(RequestError::UnknownGroup(group)), io);
+                    }
+                    Err(multi_raft::ConfChangeError::Refused(why)) => {
+                        let error = match why {
+                            raft_core::ConfChangeError::NotLeader { leader } => {
+                                led_by(&self.ctx, leader)
+                            }
+                            why => RequestError::Refused(why.into()),
+                        };
+                        self.reply(to, Err(error), io);
+                    }
                 }
-                Err(multi_raft::ConfChangeError::Refused(why)) => {
-                    let error = match why {
-                        raft_core::ConfChangeError::NotLeader { leader } => self.led_by(leader),
-                        why => RequestError::Refused(why.into()),
-                    };
-                    self.reply(to, Err(error), io);
-                }
-            },
-            AdminOp::Life => self.reply(to, text(self.first_live_generation(group)), io),
+            }
+            AdminOp::Life => self.reply(to, text(self.ctx.first_live_generation(group)), io),
             AdminOp::Transfer(node) => self.transfer_leader(here, node, to, io),
             AdminOp::Create(_) | AdminOp::Join | AdminOp::Drop { .. }
-                if self.is_unknown_generation(group, joins) =>
+                if self.membership.is_unknown_generation(&self.ctx, group, joins) =>
             {
                 self.refuse_admin(to, AdminError::Life, io);
             }
@@ -90,7 +105,7 @@ impl<S: Storage> Shard<S> {
             AdminOp::Join => self.join(group, to, io),
             AdminOp::Drop { epoch, gone } => self.drop_group(group, epoch, gone, to, io),
             AdminOp::Campaign => {
-                let asked = self.raft.campaign(here);
+                let asked = self.ctx.raft.campaign(here);
                 let outcome = asked.map_err(|_| RequestError::UnknownGroup(group));
                 self.reply(to, outcome.and_then(|()| text("ok")), io);
             }
@@ -101,7 +116,7 @@ impl<S: Storage> Shard<S> {
                 self.reply(to, text(all), io);
             }
             AdminOp::Drain(draining) => {
-                self.membership.draining = draining;
+                self.leadership.set_draining(draining);
                 self.reply(to, text("ok"), io);
             }
             AdminOp::Snapshot(through) => {
@@ -115,33 +130,16 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Returns the ID that a group number has here, or would be created with.
-    pub(in crate::shard) fn first_live_generation(&self, group: GroupId) -> GroupId {
-        let there = self.replicas.of_number(group).map_or(group, |replica| replica.id);
-        // The last generation has no successor; creating it again is refused.
-        let next = |t: multi_raft::Tombstone| {
-            if t.gone { t.group.next_generation().unwrap_or(t.group) } else { t.group }
-        };
-        self.raft.tombstone(group).map_or(there, next).max(there)
-    }
-
-    /// Returns the error that redirects a caller to `leader`.
-    fn led_by(&self, leader: Option<NodeId>) -> RequestError {
-        match leader.filter(|leader| *leader != self.node) {
-            Some(leader) => RequestError::NotLeader { leader },
-            None => RequestError::NoLeader,
-        }
-    }
-
     fn report(&mut self, group: GroupId) -> Option<GroupReport> {
-        let replica = self.replica(group)?;
+        let replica = self.ctx.replicas.get(group)?;
         let (stopped, leader) = (replica.stopped, replica.leader);
-        let inactive = || GroupReport::inactive(group, self.inactive_term(group), leader);
-        let mut report = GroupReport::of(&self.raft, group, stopped).unwrap_or_else(inactive);
+        let inactive =
+            || GroupReport::inactive(group, self.membership.inactive_term(group), leader);
+        let mut report = GroupReport::of(&self.ctx.raft, group, stopped).unwrap_or_else(inactive);
         report.applied = self.disk.applied_index(group).unwrap_or(report.applied);
         // A placement change would replace a stopped replica.
         report.stopped &= !self.is_starting(group);
-        report.stopped |= self.is_sealed(group);
+        report.stopped |= self.membership.is_sealed(group);
         Some(report)
     }
 
@@ -152,13 +150,13 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
         io: &mut impl Effects,
     ) {
-        if self.balance.is_draining(node) {
+        if self.leadership.balance().is_draining(node) {
             // The target would transfer the group again at once, wasting an election.
             return self.refuse_admin(to, AdminError::Unwilling(node), io);
         }
-        let error = match self.raft.transfer_leader(group, node) {
+        let error = match self.ctx.raft.transfer_leader(group, node) {
             Ok(()) => {
-                if let Some(replica) = self.replica(group) {
+                if let Some(replica) = self.ctx.replicas.get_mut(group) {
                     replica.transfer_waiters.push_back((node, to));
                 }
                 return;
@@ -168,8 +166,8 @@ impl<S: Storage> Shard<S> {
                 raft_core::TransferError::NotLeader { leader: Some(leader) } if leader == node => {
                     return self.reply(to, text("ok"), io);
                 }
-                raft_core::TransferError::NotLeader { leader } => self.led_by(leader),
-                raft_core::TransferError::NotAVoter(_) if node == self.node => {
+                raft_core::TransferError::NotLeader { leader } => led_by(&self.ctx, leader),
+                raft_core::TransferError::NotAVoter(_) if node == self.ctx.node => {
                     return self.reply(to, text("ok"), io);
                 }
                 why => RequestError::Refused(why.into()),
@@ -186,7 +184,7 @@ impl<S: Storage> Shard<S> {
         failed: Option<NodeId>,
         io: &mut impl Effects,
     ) {
-        let Some(replica) = self.replica(group) else { return };
+        let Some(replica) = self.ctx.replicas.get_mut(group) else { return };
         let (ended, others): (VecDeque<_>, VecDeque<_>) =
             std::mem::take(&mut replica.transfer_waiters)
                 .into_iter()
@@ -198,24 +196,6 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Fails unless this node may become one of the initial voters of a group.
-    pub(in crate::shard) fn check_new_group(
-        &self,
-        group: GroupId,
-        voters: &[NodeId],
-    ) -> Result<(), AdminError> {
-        let known = |id: &NodeId| self.view.node_spec(*id).is_some();
-        if !voters.contains(&self.node) || !voters.iter().all(known) {
-            Err(AdminError::Voters)
-        } else if self.replicas.of_number(group).is_some() {
-            Err(AdminError::Exists)
-        } else if self.raft.tombstone(group).is_some_and(|t| t.group >= group) {
-            Err(AdminError::Destroyed)
-        } else {
-            Ok(())
-        }
-    }
-
     fn create_group(
         &mut self,
         group: GroupId,
@@ -224,8 +204,8 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         let conf = ConfState::of_voters(voters);
-        let is_repeated = self.raft.replica(group).is_some_and(|core| *core.conf() == conf);
-        match self.check_new_group(group, &conf.voters) {
+        let is_repeated = self.ctx.raft.replica(group).is_some_and(|core| *core.conf() == conf);
+        match self.ctx.check_new_group(group, &conf.voters) {
             Ok(()) => {}
             Err(AdminError::Exists) if is_repeated => {
                 return self.reply_when_durable(to, text("ok"), io);
@@ -236,22 +216,22 @@ impl<S: Storage> Shard<S> {
         let (acks, voters) = (vec![Ack::Reply(to, text("ok"))], conf.voters.clone());
         let created = self.create_replica(group, &record, HardState::default(), conf, acks, io);
         if created.is_ok() {
-            self.note_voter_runs(group, &voters);
+            self.repair.note_voter_runs(group, &voters);
         }
         self.reply_on_error(created, io);
     }
 
     fn join(&mut self, group: GroupId, to: ReplyTo, io: &mut impl Effects) {
-        let there = self.replicas.of_number(group).map(|r| r.id);
+        let there = self.ctx.replicas.of_number(group).map(|r| r.id);
         if let Some(there) = there.filter(|there| *there >= group) {
             if there == group {
                 // A retry. The current term is at least the initial term.
-                let term = self.raft.replica(group).map_or(Term(0), |core| core.term());
+                let term = self.ctx.raft.replica(group).map_or(Term(0), |core| core.term());
                 return self.reply_when_durable(to, text(term), io);
             }
             return self.refuse_admin(to, AdminError::Destroyed, io);
         }
-        let tombstone = self.raft.tombstone(group).filter(|t| t.group >= group);
+        let tombstone = self.ctx.raft.tombstone(group).filter(|t| t.group >= group);
         if tombstone.is_some_and(|t| t.group > group || t.gone) {
             return self.refuse_admin(to, AdminError::Destroyed, io);
         }
@@ -299,29 +279,29 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
         io: &mut impl Effects,
     ) {
-        if !self.may_hold(group) {
+        if !self.ctx.may_hold(group) {
             return self.refuse_admin(to, AdminError::Number, io);
         }
-        let tombstone = self.raft.tombstone(group);
-        let there = self.replica(group).is_some();
+        let tombstone = self.ctx.raft.tombstone(group);
+        let there = self.ctx.replicas.get(group).is_some();
         let is_over = tombstone.is_some_and(|t| t.group > group || t.group == group && t.gone);
         // Destroying a generation destroys all earlier ones, so ignore an unknown one: the ID may
         // be mistyped.
         let is_known = tombstone.is_some()
             || group.generation() == 0
-            || self.current_generation(group).is_some();
+            || self.membership.current_generation(&self.ctx, group).is_some();
         if !there {
-            self.cancel_rebuild(group);
+            self.repair.cancel_rebuild(group);
         }
         if !there && (!gone || is_over || !is_known) {
             return self.reply_when_durable(to, text("ok"), io);
         }
-        if there && !gone && self.is_member_after(group, epoch) {
+        if there && !gone && self.membership.is_member_after(&self.ctx, group, epoch) {
             return self.refuse_admin(to, AdminError::Member, io);
         }
         if there && gone {
             // A quiescent replica, or a node without one, would not ask.
-            for node in self.view.nodes().iter().filter(|node| node.id != self.node) {
+            for node in self.ctx.view.nodes().iter().filter(|node| node.id != self.ctx.node) {
                 self.membership
                     .send(node.id, ControlMessage::Gone { group, epoch: Index(0), gone });
             }
@@ -329,16 +309,8 @@ impl<S: Storage> Shard<S> {
         self.destroy_replica(group, gone, vec![Ack::Reply(to, text("ok"))], io);
     }
 
-    /// Whether a locally known configuration at or after index `epoch` may include this node.
-    pub(super) fn is_member_after(&self, group: GroupId, epoch: Index) -> bool {
-        match (self.raft.replica(group), self.membership.inactive.get(&group)) {
-            (Some(core), _) => core.may_be_member_since(epoch),
-            (None, inactive) => inactive.is_some_and(|l| l.is_member_after(epoch)),
-        }
-    }
-
     fn set_node(&mut self, record: NodeRecord, to: ReplyTo, io: &mut impl Effects) {
-        let own_end = record.removed && record.spec.id == self.node;
+        let own_end = record.removed && record.spec.id == self.ctx.node;
         let known = self.membership.nodes.get(record.spec.id);
         if known == Some(&record) {
             return self.reply_when_durable(to, text("ok"), io);
@@ -361,5 +333,49 @@ impl<S: Storage> Shard<S> {
 
     fn refuse_admin(&mut self, to: ReplyTo, why: AdminError, io: &mut impl Effects) {
         self.reply(to, Err(RequestError::Refused(why)), io);
+    }
+}
+
+impl<S: Storage> Context<S> {
+    /// Returns the ID that a group number has here, or would be created with.
+    pub(in crate::shard) fn first_live_generation(&self, group: GroupId) -> GroupId {
+        let there = self.replicas.of_number(group).map_or(group, |replica| replica.id);
+        // The last generation has no successor; creating it again is refused.
+        let next = |t: multi_raft::Tombstone| {
+            if t.gone { t.group.next_generation().unwrap_or(t.group) } else { t.group }
+        };
+        self.raft.tombstone(group).map_or(there, next).max(there)
+    }
+
+    /// Fails unless this node may become one of the initial voters of a group.
+    pub(in crate::shard) fn check_new_group(
+        &self,
+        group: GroupId,
+        voters: &[NodeId],
+    ) -> Result<(), AdminError> {
+        let known = |id: &NodeId| self.view.node_spec(*id).is_some();
+        if !voters.contains(&self.node) || !voters.iter().all(known) {
+            Err(AdminError::Voters)
+        } else if self.replicas.of_number(group).is_some() {
+            Err(AdminError::Exists)
+        } else if self.raft.tombstone(group).is_some_and(|t| t.group >= group) {
+            Err(AdminError::Destroyed)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Whether this node leads the group and its latest configuration is not at index `epoch`.
+fn has_changed(ctx: &Context<impl Storage>, group: GroupId, epoch: Index) -> bool {
+    let replica = ctx.raft.replica(group).filter(|replica| replica.role() == Role::Leader);
+    replica.is_some_and(|replica| replica.conf_index() != epoch)
+}
+
+/// Returns the error that redirects a caller to `leader`.
+fn led_by(ctx: &Context<impl Storage>, leader: Option<NodeId>) -> RequestError {
+    match leader.filter(|leader| *leader != ctx.node) {
+        Some(leader) => RequestError::NotLeader { leader },
+        None => RequestError::NoLeader,
     }
 }

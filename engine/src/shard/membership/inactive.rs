@@ -7,16 +7,18 @@
 //! acknowledged.
 
 use raft_core::{
-    ConfState, Config, Entry, GroupId, HardState, Index, InstallSnapshot, LogId, Message, NodeId,
-    Role, SnapshotMeta, Storage, Term, Tick,
+    BootError, ConfState, Config, Entry, GroupId, HardState, Index, InstallSnapshot, LogId,
+    Message, NodeId, Role, SnapshotMeta, Storage, Term, Tick,
 };
 
+use super::Membership;
 use super::control::ControlMessage;
 use crate::api::error::StartError;
 use crate::api::state_machine::StateMachine;
 use crate::plant::Plant;
+use crate::shard::snapshot::Snapshots;
 use crate::shard::snapshot::jobs::{Arrived, NO_TERM, SnapshotJob};
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Shard};
 
 /// Ticks between snapshot requests while no chunk arrives.
 pub(in crate::shard) const ASK_TICKS: u64 = 500;
@@ -79,6 +81,91 @@ fn newest_membership(
     }
 }
 
+impl Membership {
+    /// Records that a replica does not run.
+    pub(in crate::shard) fn deactivate(&mut self, group: GroupId, inactive: InactiveReplica) {
+        self.inactive.insert(group, inactive);
+    }
+
+    /// Keeps an inactive replica from requesting or accepting a snapshot.
+    pub(in crate::shard) fn forbid_snapshot_repair(&mut self, group: GroupId) {
+        self.inactive.entry(group).and_modify(|inactive| inactive.lacks = None);
+    }
+
+    /// Returns the term of an inactive replica.
+    pub(in crate::shard) fn inactive_term(&self, group: GroupId) -> Term {
+        self.inactive.get(&group).map_or(Term(0), |inactive| inactive.hard.term)
+    }
+
+    /// Whether the replica is inactive and a snapshot would repair it.
+    pub(in crate::shard) fn needs_snapshot(&self, group: GroupId) -> bool {
+        self.inactive.get(&group).is_some_and(|inactive| inactive.lacks.is_some())
+    }
+
+    /// Asks a peer for a snapshot, if that would repair the replica, unless one was requested
+    /// recently or has arrived.
+    pub(in crate::shard) fn request_snapshot(
+        &mut self,
+        now: Tick,
+        snapshots: &Snapshots,
+        group: GroupId,
+        peer: NodeId,
+    ) {
+        let on_its_way = snapshots.pending_files().any(|arrived| arrived.group == group);
+        let Some(inactive) = self.inactive.get_mut(&group) else { return };
+        let Some(through) = inactive.lacks.filter(|_| now >= inactive.ask_at && !on_its_way) else {
+            return;
+        };
+        inactive.ask_at = Tick(now.0 + ASK_TICKS);
+        self.send(peer, ControlMessage::Lacks { group, through });
+    }
+
+    /// Returns the Raft configuration and the log of an inactive replica.
+    pub(in crate::shard) fn inactive_log<S: Storage>(
+        &self,
+        ctx: &Context<S>,
+        group: GroupId,
+    ) -> Option<(Config, S)> {
+        let InactiveReplica { hard, origin, .. } = self.inactive.get(&group)?;
+        Some(ctx.replica_factory.as_ref()?(group, *hard, origin.clone()))
+    }
+
+    /// Lets an inactive replica with an intact log request a snapshot.
+    pub(in crate::shard) fn allow_snapshot_repair(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+    ) {
+        let lacks = self.inactive_log(ctx, group).map(|(_, log)| log.first_index().prev());
+        self.inactive.entry(group).and_modify(|inactive| inactive.lacks = lacks);
+    }
+
+    /// Whether a seeded replica has never run.
+    pub(in crate::shard) fn awaits_first_state(
+        &self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+    ) -> bool {
+        self.annotations.seed(group).is_some()
+            && self.inactive_log(ctx, group).is_some_and(|(_, log)| log.last_index() == Index(0))
+    }
+
+    /// Fails if a seeded replica is about to start without a snapshot.
+    pub(in crate::shard) fn check_seeded_start(
+        &self,
+        group: GroupId,
+        snapshot: Index,
+    ) -> Result<(), StartError> {
+        match self.annotations.seed(group) {
+            Some(seed) if snapshot == Index(0) && !Plant::SeededReplicaStartsEmpty.is_enabled() => {
+                let error = BootError::SnapshotGap { snapshot, first: seed.last.index.next() };
+                Err(StartError::Group { group, error })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 impl<S: Storage> Shard<S> {
     /// Adds a replica that cannot run. Its requests are redirected or fail with `Stopped`.
     pub(crate) fn add_inactive(
@@ -87,40 +174,17 @@ impl<S: Storage> Shard<S> {
         inactive: InactiveReplica,
         machine: Box<dyn StateMachine>,
     ) {
-        self.membership.inactive.insert(group, inactive);
+        self.membership.deactivate(group, inactive);
         self.add(group, false, LogId::default(), machine);
-        self.watch_reservation(group);
-        if let Some(replica) = self.replica(group) {
+        self.reservations.watch(&self.ctx, &self.membership, group);
+        if let Some(replica) = self.ctx.replicas.get_mut(group) {
             replica.stopped = true;
         }
     }
 
-    /// Returns the term of an inactive replica.
-    pub(in crate::shard) fn inactive_term(&self, group: GroupId) -> Term {
-        self.membership.inactive.get(&group).map_or(Term(0), |inactive| inactive.hard.term)
-    }
-
-    /// Whether the replica is inactive and a snapshot would repair it.
-    pub(in crate::shard) fn needs_snapshot(&self, group: GroupId) -> bool {
-        self.membership.inactive.get(&group).is_some_and(|inactive| inactive.lacks.is_some())
-    }
-
-    /// Asks a peer for a snapshot, if that would repair the replica, unless one was requested
-    /// recently or has arrived.
-    pub(in crate::shard) fn request_snapshot(&mut self, group: GroupId, peer: NodeId) {
-        let now = self.now;
-        let on_its_way = self.pending_snapshots().any(|arrived| arrived.group == group);
-        let Some(inactive) = self.membership.inactive.get_mut(&group) else { return };
-        let Some(through) = inactive.lacks.filter(|_| now >= inactive.ask_at && !on_its_way) else {
-            return;
-        };
-        inactive.ask_at = Tick(now.0 + ASK_TICKS);
-        self.membership.send(peer, ControlMessage::Lacks { group, through });
-    }
-
     /// Postpones the next snapshot request. Called when a chunk arrives.
     pub(crate) fn defer_snapshot_request(&mut self, group: GroupId) {
-        let ask_at = Tick(self.now.0 + ASK_TICKS);
+        let ask_at = Tick(self.ctx.now.0 + ASK_TICKS);
         if let Some(inactive) = self.membership.inactive.get_mut(&group) {
             inactive.ask_at = ask_at;
         }
@@ -135,9 +199,9 @@ impl<S: Storage> Shard<S> {
         through: Index,
         io: &mut impl Effects,
     ) {
-        let runs = self.replicas.get(group).is_some_and(|replica| !replica.stopped)
-            && !self.is_sealed(group);
-        let Some(core) = self.raft.replica(group).filter(|it| runs && it.conf().contains(to))
+        let runs = self.ctx.replicas.get(group).is_some_and(|replica| !replica.stopped)
+            && !self.membership.is_sealed(group);
+        let Some(core) = self.ctx.raft.replica(group).filter(|it| runs && it.conf().contains(to))
         else {
             return;
         };
@@ -147,13 +211,13 @@ impl<S: Storage> Shard<S> {
             _ => NO_TERM,
         };
         let snapshot = Box::new(core.storage().snapshot_meta());
-        if self.disk.is_enabled() && self.request_export(group, through, io).is_none() {
-            return self.await_export(group, to, through);
+        if self.ctx.is_on_disk && self.request_export(group, through, io).is_none() {
+            return self.disk.await_export(group, to, through);
         }
         if snapshot.last.index < through.max(Index(1)) {
-            return self.want_snapshot(group);
+            return self.snapshots.want(group);
         }
-        self.renew_export(group);
+        self.disk.renew_export(&self.ctx, group);
         tracing::info!(%group, %to, last = %snapshot.last, "sending a repair snapshot");
         io.send(to, group, &Message::InstallSnapshot(InstallSnapshot { term, snapshot }));
     }
@@ -166,34 +230,22 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         let (group, last) = (arrived.group, arrived.meta.last);
-        self.panics.guard(group, || machine.installed());
+        self.ctx.panics.guard(group, || machine.installed());
         if let Err(error) = self.activate(group, Some(&arrived.meta), machine, io) {
             // Another snapshot would fail too, so none is requested.
             tracing::error!(%group, %last, %error, "repair snapshot does not match the log");
-            return self.note_fault(group, &error.to_string());
+            return self.ctx.note_fault(group, &error.to_string());
         }
         tracing::info!(%group, %last, from = %arrived.from, "replica repaired with a snapshot");
-        if self.replica(group).is_some_and(|replica| !replica.stopped) {
-            self.cancel_rebuild(group);
-            self.forget_loss(group);
-            match self.disk.is_enabled() {
+        if self.ctx.replicas.get_mut(group).is_some_and(|replica| !replica.stopped) {
+            self.repair.cancel_rebuild(group);
+            self.repair.forget_loss(&mut self.ctx, group);
+            match self.ctx.is_on_disk {
                 true => self.disk.restore(group, arrived.meta.clone()),
-                false => self.publish_installed(group, last),
+                false => self.ctx.publish_installed(group, last),
             }
         }
         io.snapshot(SnapshotJob::Installed { group, index: last.index });
-    }
-
-    /// Returns the Raft configuration and the log of an inactive replica.
-    pub(in crate::shard) fn inactive_log(&self, group: GroupId) -> Option<(Config, S)> {
-        let InactiveReplica { hard, origin, .. } = self.membership.inactive.get(&group)?;
-        Some(self.membership.replica_factory.as_ref()?(group, *hard, origin.clone()))
-    }
-
-    /// Lets an inactive replica with an intact log request a snapshot.
-    pub(in crate::shard) fn allow_snapshot_repair(&mut self, group: GroupId) {
-        let lacks = self.inactive_log(group).map(|(_, log)| log.first_index().prev());
-        self.membership.inactive.entry(group).and_modify(|inactive| inactive.lacks = lacks);
     }
 
     /// Starts an inactive replica. On an error it stays inactive, and requests no snapshot.
@@ -205,18 +257,20 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) -> Result<(), StartError> {
         snapshot.into_iter().for_each(|meta| io.keep_snapshot(group, meta));
-        let (config, log) =
-            self.inactive_log(group).ok_or(StartError::Config("no replica factory"))?;
-        let is_preferred = self.replicas.get(group).is_some_and(|replica| replica.preferred);
-        let first = Vec::from_iter(is_preferred.then_some(self.node));
+        let (config, log) = self
+            .membership
+            .inactive_log(&self.ctx, group)
+            .ok_or(StartError::Config("no replica factory"))?;
+        let is_preferred = self.ctx.replicas.get(group).is_some_and(|replica| replica.preferred);
+        let first = Vec::from_iter(is_preferred.then_some(self.ctx.node));
         let created = self.create(group, first, config, log, machine);
         if created.is_ok() {
             self.membership.inactive.remove(&group);
             // The new replica has replaced the inactive one.
-            self.metrics.groups.set(self.metrics.groups.read() - 1);
+            self.ctx.metrics.groups.set(self.ctx.metrics.groups.read() - 1);
         } else {
             io.drop_snapshot(group);
-            self.membership.inactive.entry(group).and_modify(|inactive| inactive.lacks = None);
+            self.membership.forbid_snapshot_repair(group);
         }
         created
     }

@@ -2,13 +2,12 @@
 //!
 //! - `catalogue` and `records`: the durable list of this shard's replicas and tombstones.
 //! - `annotations`: the seeds, seals and invitations in that list.
-//! - `seeding`: creates groups from existing state, and seals survivors for a recovery.
 //! - `lifecycle`: creates and destroys replicas. `inactive`: replicas that cannot start.
 //! - `publish`: lists the groups in the node's view.
 //! - `admin`: executes operator requests. `admin_request`: relays and checks them.
+//! - `joining`: whom a new node asks to add it, and whom a member adds.
+//! - `layout` and `redistribute`: change the shard count of a stopped node.
 //! - `control` and `gossip`: control messages between nodes, and their handling.
-//! - `balance`: leader balancing. `preference`: the leaders that an embedder chooses.
-//! - `repair`: detects a rolled-back data directory and rebuilds lost replicas.
 
 pub(super) mod admin;
 mod admin_request;
@@ -25,8 +24,8 @@ mod records;
 mod redistribute;
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 
+use multi_raft::PeerShard;
 use raft_core::{ConfState, Config, GroupId, HardState, Index, NodeId, ReadId, Storage, Term};
 
 use self::annotations::Annotations;
@@ -34,9 +33,7 @@ use self::catalogue::Mark;
 use self::control::ControlMessage;
 use self::inactive::InactiveReplica;
 use self::records::Renewal;
-use super::Shard;
-use super::repair::Repair;
-use super::seeding::Seeding;
+use super::{Part, Shard};
 use crate::api::nodes::{NodeRecord, NodeTable};
 use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
@@ -68,47 +65,41 @@ pub(crate) enum Ack {
 /// A peer's announcement that it leads a group.
 #[derive(Clone, Copy, Debug)]
 struct LeaderHint {
-    pub(super) group: GroupId,
-    pub(super) term: Term,
-    pub(super) leader: NodeId,
+    group: GroupId,
+    term: Term,
+    leader: NodeId,
 }
 
-/// The membership state of a shard.
-pub(crate) struct Membership<S> {
-    /// Required to create replicas at run time.
-    pub(super) replica_factory: Option<Rc<ReplicaFactory<S>>>,
+/// The catalogue of a shard's replicas, and what it has heard about other nodes and leaders.
+#[derive(Debug)]
+pub(crate) struct Membership {
     /// The index of the next catalogue record.
-    pub(super) next: Index,
+    next: Index,
     renewal: Renewal,
     /// Actions whose records have become durable since the last turn.
     acked: Vec<Ack>,
     /// Outgoing control messages.
     notes: Vec<(NodeId, ControlMessage)>,
     /// The nodes of the cluster; kept by shard 0.
-    pub(super) nodes: NodeTable,
+    nodes: NodeTable,
     /// Whether the node table has changed since the host last checked.
-    pub(super) nodes_changed: bool,
+    nodes_changed: bool,
     /// The changed records that the connected peers have yet to be sent.
     node_changes: Vec<NodeRecord>,
     /// The latest announced leader of each group number. Leaders announce only to non-voters.
     leader_hints: BTreeMap<u64, LeaderHint>,
     /// Pending membership checks, with the read that confirms leadership for each.
-    pub(super) asked: BTreeMap<(GroupId, NodeId), ReadId>,
+    asked: BTreeMap<(GroupId, NodeId), ReadId>,
     /// The replicas that do not run.
-    pub(super) inactive: BTreeMap<GroupId, InactiveReplica>,
+    inactive: BTreeMap<GroupId, InactiveReplica>,
     /// Restrictions on replicas that their logs do not record.
-    pub(super) marks: BTreeMap<GroupId, Mark>,
-    /// The shard is giving up all leadership.
-    pub(super) draining: bool,
-    pub(super) annotations: Annotations,
-    pub(super) seeding: Seeding,
-    pub(super) repair: Repair,
+    marks: BTreeMap<GroupId, Mark>,
+    annotations: Annotations,
 }
 
-impl<S> Membership<S> {
+impl Membership {
     pub(crate) fn new() -> Self {
         Self {
-            replica_factory: None,
             next: Index(1),
             renewal: Renewal::default(),
             acked: Vec::new(),
@@ -120,10 +111,7 @@ impl<S> Membership<S> {
             asked: BTreeMap::new(),
             inactive: BTreeMap::new(),
             marks: BTreeMap::new(),
-            draining: false,
             annotations: Annotations::default(),
-            seeding: Seeding::default(),
-            repair: Repair::default(),
         }
     }
 
@@ -139,37 +127,34 @@ impl<S> Membership<S> {
     pub(crate) fn send(&mut self, node: NodeId, note: ControlMessage) {
         self.notes.push((node, note));
     }
-}
 
-impl<S: Storage> Shard<S> {
-    /// Sets the constructor of replicas. Without it no replica is created at run time.
-    pub(crate) fn set_replica_factory(&mut self, factory: Rc<ReplicaFactory<S>>) {
-        self.membership.replica_factory = Some(factory);
+    pub(super) fn annotations(&self) -> &Annotations {
+        &self.annotations
     }
 
-    /// Starts transferring away the leadership of every group.
-    pub(crate) fn drain_leaders(&mut self) {
-        self.membership.draining = true;
+    pub(super) fn mark_of(&self, group: GroupId) -> Option<Mark> {
+        self.marks.get(&group).copied()
     }
 
-    /// The cluster's nodes.
-    pub(crate) fn nodes(&self) -> Vec<NodeSpec> {
-        self.membership.nodes.specs(self.node)
+    /// Returns the node records that differ from the configuration.
+    pub(super) fn node_updates(&self) -> Vec<NodeRecord> {
+        self.nodes.updates()
     }
 
-    /// Whether the node table has changed since the last call.
-    pub(crate) fn take_nodes_changed(&mut self) -> bool {
-        std::mem::take(&mut self.membership.nodes_changed)
+    /// Drops the membership checks of a peer that has reconnected. They may concern a previous
+    /// replica.
+    fn forget_checks_of(&mut self, peer: PeerShard) {
+        self.asked.retain(|(group, from), _| !peer.serves(*from, *group));
     }
 
     /// Takes the node records that have changed since the last call, as control messages.
-    pub(crate) fn take_node_changes(&mut self) -> Vec<ControlMessage> {
-        node_messages(&std::mem::take(&mut self.membership.node_changes))
+    pub(super) fn take_node_changes(&mut self) -> Vec<ControlMessage> {
+        node_messages(&std::mem::take(&mut self.node_changes))
     }
 
     /// Offers the changed node records to `send` for each peer. If it returns false, the whole
     /// table is queued for that peer.
-    pub(crate) fn broadcast_node_changes(
+    pub(super) fn broadcast_node_changes(
         &mut self,
         peers: impl IntoIterator<Item = NodeId>,
         mut send: impl FnMut(NodeId, &ControlMessage) -> bool,
@@ -185,10 +170,54 @@ impl<S: Storage> Shard<S> {
     }
 
     /// Queues all node records that differ from the configuration for `peer`.
-    pub(crate) fn send_node_updates(&mut self, peer: NodeId) {
-        for update in node_messages(&self.membership.nodes.updates()) {
-            self.membership.send(peer, update);
+    pub(super) fn send_node_updates(&mut self, peer: NodeId) {
+        for update in node_messages(&self.node_updates()) {
+            self.send(peer, update);
         }
+    }
+
+    #[inline]
+    pub(super) fn is_sealed(&self, group: GroupId) -> bool {
+        self.annotations.is_sealed(group)
+    }
+}
+
+impl Part for Membership {
+    fn forget(&mut self, group: GroupId, is_gone: bool) {
+        self.inactive.remove(&group);
+        self.marks.remove(&group);
+        self.annotations.remove(group);
+        self.asked.retain(|(of, _), _| *of != group);
+        if is_gone && self.leader_hints.get(&group.number()).is_some_and(|it| it.group == group) {
+            self.leader_hints.remove(&group.number());
+        }
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// The cluster's nodes.
+    pub(crate) fn nodes(&self) -> Vec<NodeSpec> {
+        self.membership.nodes.specs(self.ctx.node)
+    }
+
+    /// Whether the node table has changed since the last call.
+    pub(crate) fn take_nodes_changed(&mut self) -> bool {
+        std::mem::take(&mut self.membership.nodes_changed)
+    }
+
+    /// Offers the changed node records to `send` for each peer. If it returns false, the whole
+    /// table is queued for that peer.
+    pub(crate) fn broadcast_node_changes(
+        &mut self,
+        peers: impl IntoIterator<Item = NodeId>,
+        send: impl FnMut(NodeId, &ControlMessage) -> bool,
+    ) {
+        self.membership.broadcast_node_changes(peers, send);
+    }
+
+    /// Queues all node records that differ from the configuration for `peer`.
+    pub(crate) fn send_node_updates(&mut self, peer: NodeId) {
+        self.membership.send_node_updates(peer);
     }
 }
 

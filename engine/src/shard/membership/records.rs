@@ -7,10 +7,10 @@
 use multi_raft::MultiReady;
 use raft_core::{ConfState, Event, GroupId, HardState, Index, LogId, Storage, Term};
 
-use super::Ack;
 use super::annotations::Annotation;
 use super::catalogue::{Mark, Record};
-use crate::shard::{Effects, Shard};
+use super::{Ack, Membership};
+use crate::shard::{Context, Effects, Shard};
 
 /// Group numbers whose records are rewritten with each new record.
 const RENEWED_AT_ONCE: usize = 4;
@@ -22,6 +22,26 @@ pub(crate) struct Renewal {
     since: Index,
     /// The next position in the replica list.
     place: usize,
+}
+
+impl Membership {
+    /// Returns the record of the replica at this position in the replica list.
+    fn record_of(&self, ctx: &Context<impl Storage>, place: usize) -> Option<Record> {
+        let group = ctx.replicas.at(place)?.id;
+        if self.annotations.seed(group).is_some() {
+            // Its annotation creates it.
+            return None;
+        }
+        let (hard, conf) = match self.inactive.get(&group) {
+            Some(inactive) => (inactive.hard, inactive.origin.clone()),
+            None => {
+                let began = ctx.raft.replica(group)?.storage().initial_state().ok()?;
+                (began.hard, began.conf)
+            }
+        };
+        let is_successor = ctx.raft.tombstone(group).is_some_and(|t| t.group == group);
+        Some(origin_record(group, hard, conf, is_successor))
+    }
 }
 
 impl<S: Storage> Shard<S> {
@@ -51,7 +71,7 @@ impl<S: Storage> Shard<S> {
 
     /// Writes a record that changes nothing, so that the disk can be timed.
     pub(in crate::shard) fn probe_disk(&mut self, io: &mut impl Effects) {
-        if !self.failed && !self.is_founding() {
+        if !self.ctx.failed && !self.repair.is_founding() {
             self.record(&Record::Begun, Vec::new(), io);
         }
     }
@@ -73,25 +93,26 @@ impl<S: Storage> Shard<S> {
         if place == 0 {
             since = self.membership.next;
             records.push(Record::Begun);
-            records.extend(self.membership.nodes.updates().into_iter().map(Record::Node));
+            records.extend(self.membership.node_updates().into_iter().map(Record::Node));
         }
-        let shards = self.shards as usize;
-        let last = self.raft.last_tombstone().map_or(0, |t| t.group.number() as usize / shards + 1);
-        let end = last.max(self.replicas.places());
+        let shards = self.ctx.shards as usize;
+        let last =
+            self.ctx.raft.last_tombstone().map_or(0, |t| t.group.number() as usize / shards + 1);
+        let end = last.max(self.ctx.replicas.places());
         let next = (place + RENEWED_AT_ONCE).min(end);
         for place in place..next {
-            let number = GroupId((place * shards + self.index) as u64);
-            records.extend(self.raft.tombstone(number).map(Record::Buried));
-            records.extend(self.record_of(place));
-            if let Some(group) = self.replicas.at(place).map(|replica| replica.id) {
+            let number = GroupId((place * shards + self.ctx.index) as u64);
+            records.extend(self.ctx.raft.tombstone(number).map(Record::Buried));
+            records.extend(self.membership.record_of(&self.ctx, place));
+            if let Some(group) = self.ctx.replicas.at(place).map(|replica| replica.id) {
                 let annotations = self.membership.annotations.of(group);
                 records
                     .extend(annotations.map(|annotation| Record::Annotated { group, annotation }));
             }
-            records.extend(self.mark_of(place));
+            records.extend(self.membership.mark_record_of(&self.ctx, place));
         }
         for record in records {
-            if self.failed {
+            if self.ctx.failed {
                 return None;
             }
             self.append_record(&record, Vec::new(), io);
@@ -100,38 +121,38 @@ impl<S: Storage> Shard<S> {
         self.membership.renewal = Renewal { since, place: if over { 0 } else { next } };
         over.then(|| since.prev())
     }
+}
 
-    /// Returns the record of the replica at this position in the replica list.
-    fn record_of(&self, place: usize) -> Option<Record> {
-        let group = self.replicas.at(place)?.id;
-        if self.membership.annotations.seed(group).is_some() {
-            // Its annotation creates it.
-            return None;
-        }
-        let (hard, conf) = match self.membership.inactive.get(&group) {
-            Some(inactive) => (inactive.hard, inactive.origin.clone()),
-            None => {
-                let began = self.raft.replica(group)?.storage().initial_state().ok()?;
-                (began.hard, began.conf)
-            }
+impl Membership {
+    fn mark_record_of(&self, ctx: &Context<impl Storage>, place: usize) -> Option<Record> {
+        let group = ctx.replicas.at(place)?.id;
+        let mark = *self.marks.get(&group)?;
+        Some(Record::Marked { group, mark })
+    }
+
+    /// Applies the recorded mark to a new replica. Returns whether the replica may participate.
+    pub(in crate::shard) fn apply_mark(
+        &self,
+        ctx: &mut Context<impl Storage>,
+        group: GroupId,
+    ) -> bool {
+        let known = match self.marks.get(&group) {
+            Some(Mark::Stopped | Mark::Lost) => return ctx.raft.stop(group).is_err(),
+            Some(Mark::Succeeds(term)) => Some(LogId::end_of(*term)),
+            None => None,
         };
-        let is_successor = self.raft.tombstone(group).is_some_and(|t| t.group == group);
-        Some(origin_record(group, hard, conf, is_successor))
+        // Cannot fail: the replica was just created.
+        let _ = ctx.raft.set_predecessor(group, known);
+        true
     }
 }
 
 impl<S: Storage> Shard<S> {
-    fn mark_of(&self, place: usize) -> Option<Record> {
-        let group = self.replicas.at(place)?.id;
-        let mark = *self.membership.marks.get(&group)?;
-        Some(Record::Marked { group, mark })
-    }
-
     /// Records a mark, ahead of everything persisted later. Rewrites no other records, because many
     /// replicas may be marked at once.
     pub(in crate::shard) fn mark(&mut self, group: GroupId, mark: Mark, io: &mut impl Effects) {
         self.membership.marks.insert(group, mark);
-        if !self.failed {
+        if !self.ctx.failed {
             self.append_record(&Record::Marked { group, mark }, Vec::new(), io);
         }
     }
@@ -149,18 +170,6 @@ impl<S: Storage> Shard<S> {
                 self.mark(*group, Mark::Succeeds(*predecessor), io);
             }
         }
-    }
-
-    /// Applies the recorded mark to a new replica. Returns whether the replica may participate.
-    pub(in crate::shard) fn apply_mark(&mut self, group: GroupId) -> bool {
-        let known = match self.membership.marks.get(&group) {
-            Some(Mark::Stopped | Mark::Lost) => return self.raft.stop(group).is_err(),
-            Some(Mark::Succeeds(term)) => Some(LogId::end_of(*term)),
-            None => None,
-        };
-        // Cannot fail: the replica was just created.
-        let _ = self.raft.set_predecessor(group, known);
-        true
     }
 }
 

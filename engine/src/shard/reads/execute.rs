@@ -10,13 +10,27 @@ use crate::api::reply::{ReplyTo, copy_reply};
 use crate::api::request::RequestError;
 use crate::shard::apply::backlog::SuspendedRead;
 use crate::shard::replicas::replica::WaitingRead;
-use crate::shard::writes::proposals::BUSY_RETRY;
+use crate::shard::requests::BUSY_RETRY;
 use crate::shard::{Effects, Shard};
 
 /// The retry delay for a read refused as busy.
 const ANSWERS_RETRY: Duration = Duration::from_millis(10);
 /// Capacity retained in the reply buffer, in bytes.
 const SCRATCH_MAX: usize = 1 << 20;
+
+/// The buffer into which a state machine writes its reply. It is reused.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct ReplyBuffer(Vec<u8>);
+
+impl ReplyBuffer {
+    #[inline]
+    fn clear(&mut self) {
+        self.0.clear();
+        if self.0.capacity() > SCRATCH_MAX {
+            self.0.shrink_to(SCRATCH_MAX);
+        }
+    }
+}
 
 impl<S: Storage> Shard<S> {
     /// Serves a read from the current state. `early` means that entries proposed before it are
@@ -43,28 +57,28 @@ impl<S: Storage> Shard<S> {
         count: impl FnOnce(&Self),
         io: &mut impl Effects,
     ) -> Option<WaitingRead> {
-        if self.disk.is_enabled() {
+        if self.ctx.is_on_disk {
             count(self);
-            self.queue_disk_read(group, read.query, read.reply_to);
+            self.disk.queue_read(group, read.query, read.reply_to);
             return None;
         }
         // All replies stay in memory until the turn ends.
-        if self.read_reply_bytes > self.limits.read_reply_bytes_max {
+        if self.budget.read_reply_bytes > self.ctx.limits.read_reply_bytes_max {
             self.refuse_read(group, read, io);
             return None;
         }
-        let answer = &mut self.answer_scratch;
-        let machine = &mut self.replicas.get_mut(group)?.machine;
+        let answer = &mut self.reply_buffer.0;
+        let machine = &mut self.ctx.replicas.get_mut(group)?.machine;
         let mut progress = ReadProgress::default();
-        let served = self.panics.query(group, || {
+        let served = self.ctx.panics.query(group, || {
             let shared = machine.read_step(&read.query, &mut progress, answer);
             let is_checked = early && !progress.is_suspended();
             let waits = is_checked && !machine.is_final(shared.as_deref().unwrap_or(&answer[..]));
             (shared, waits)
         });
         let Some((shared, waits)) = served else {
-            self.clear_answer();
-            let later = self.write_after(group, &read);
+            self.reply_buffer.clear();
+            let later = self.ctx.write_after(group, &read);
             let error = later.map_or(RequestError::Stopped, |id| RequestError::Uncertain { id });
             let error = self.error_after_panic(group, &read.reply_to).unwrap_or(error);
             self.reject(group, read.reply_to, error, io);
@@ -72,32 +86,24 @@ impl<S: Storage> Shard<S> {
         };
         if progress.is_suspended() {
             count(self);
-            let answer = std::mem::take(&mut self.answer_scratch);
+            let answer = std::mem::take(&mut self.reply_buffer.0);
             self.continue_read(group, SuspendedRead::new(read, progress, answer), io);
             return None;
         }
         let read = if waits {
-            self.clear_answer();
+            self.reply_buffer.clear();
             self.await_floor(group, read, io)
         } else {
             count(self);
-            self.read_reply_bytes += self.answer_scratch.len();
-            self.metrics.reads.add(1);
-            let answer = shared.unwrap_or_else(|| copy_reply(&self.answer_scratch));
-            self.clear_answer();
+            self.budget.read_reply_bytes += self.reply_buffer.0.len();
+            self.ctx.metrics.reads.add(1);
+            let answer = shared.unwrap_or_else(|| copy_reply(&self.reply_buffer.0));
+            self.reply_buffer.clear();
             self.reply(read.reply_to, Ok(answer), io);
             None
         };
-        self.slice.charge();
+        self.budget.slice.charge();
         read
-    }
-
-    #[inline]
-    fn clear_answer(&mut self) {
-        self.answer_scratch.clear();
-        if self.answer_scratch.capacity() > SCRATCH_MAX {
-            self.answer_scratch.shrink_to(SCRATCH_MAX);
-        }
     }
 
     /// Returns a read whose reply is not final, to be served after its floor.
@@ -124,27 +130,27 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
         io: &mut impl Effects,
     ) {
-        let is_busy = self.disk.is_enabled() && self.is_disk_machine_busy(group);
-        if is_busy || self.read_reply_bytes > self.limits.read_reply_bytes_max {
+        let is_busy = self.ctx.is_on_disk && self.disk.is_busy(&self.ctx, group);
+        if is_busy || self.budget.read_reply_bytes > self.ctx.limits.read_reply_bytes_max {
             return self.refuse(group, to, BUSY_RETRY, io);
         }
-        if self.disk.is_enabled() {
-            return self.queue_disk_read(group, query, to);
+        if self.ctx.is_on_disk {
+            return self.disk.queue_read(group, query, to);
         }
         let mut answer = Vec::new();
-        let served = self.replicas.get_mut(group).and_then(|replica| {
-            self.panics.query(group, || replica.machine.read_shared(&query, &mut answer))
+        let served = self.ctx.replicas.get_mut(group).and_then(|replica| {
+            self.ctx.panics.query(group, || replica.machine.read_shared(&query, &mut answer))
         });
         let Some(shared) = served else { return self.reject_after_panic(group, to, io) };
-        self.read_reply_bytes += answer.len();
-        self.metrics.reads.add(1);
+        self.budget.read_reply_bytes += answer.len();
+        self.ctx.metrics.reads.add(1);
         self.reply(to, Ok(shared.unwrap_or_else(|| answer.into())), io);
     }
 
     /// Refuses a read as busy, unless a retry could see a later write of its pipeline.
     #[cold]
     fn refuse_read(&mut self, group: GroupId, read: WaitingRead, io: &mut impl Effects) {
-        match self.write_after(group, &read) {
+        match self.ctx.write_after(group, &read) {
             Some(id) => self.reject(group, read.reply_to, RequestError::Uncertain { id }, io),
             None => self.refuse(group, read.reply_to, ANSWERS_RETRY, io),
         }

@@ -16,9 +16,11 @@ use crate::api::reply::{ReplyTo, Source};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::slice::Slice;
 use crate::plant::Plant;
+use crate::shard::disk::DiskMachines;
 use crate::shard::forward::Requester;
 use crate::shard::replicas::replica::{Replica, WaitingRead};
-use crate::shard::{Effects, Shard};
+use crate::shard::turn::Budget;
+use crate::shard::{Context, Effects, Part, Shard};
 
 /// A read that has its index.
 #[derive(Debug)]
@@ -79,15 +81,20 @@ pub(in crate::shard) struct FollowerReads {
     followers: BTreeMap<(GroupId, ReadId), ReplyTo>,
 }
 
-impl FollowerReads {
-    pub(in crate::shard) fn next_deadline(&self) -> Option<Tick> {
+fn memory_of(read: &WaitingRead) -> usize {
+    size_of::<WaitingRead>() + read.query.len()
+}
+
+impl Part for FollowerReads {
+    #[inline]
+    fn next_deadline(&self, _: &Context<impl Storage>) -> Option<Tick> {
         let oldest = self.groups.values().filter_map(|reads| reads.confirmed.front());
         oldest.map(|read| read.until).min()
     }
-}
 
-fn memory_of(read: &WaitingRead) -> usize {
-    size_of::<WaitingRead>() + read.query.len()
+    fn forget(&mut self, group: GroupId, _: bool) {
+        self.first.take_if(|first| *first == group);
+    }
 }
 
 impl<S: Storage> Shard<S> {
@@ -99,12 +106,12 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         let is_local = !matches!(reply_to, ReplyTo::Forwarded(_));
-        if self.failed || !is_local || self.view.shard_of(group) != self.index {
+        if self.ctx.failed || !is_local || self.ctx.view.shard_of(group) != self.ctx.index {
             return self.reply(reply_to, Err(RequestError::Stopped), io);
         }
         // Only the leader can order a read behind writes in flight.
         if reply_to.follows_writes()
-            || self.follower_reads.bytes > self.limits.parked_bytes_max
+            || self.follower_reads.bytes > self.ctx.limits.parked_bytes_max
             || self.pipelines.fence(group, &reply_to).is_some()
         {
             return self.forward(group, Op::Read(query), reply_to, io);
@@ -116,7 +123,7 @@ impl<S: Storage> Shard<S> {
             awaits_floor: false,
             may_be_stale: false,
         };
-        if self.uses_leases() {
+        if self.ctx.uses_leases() {
             self.follower_reads.bytes += memory_of(&read);
             self.follower_reads.arrived.push_back((group, read));
         } else {
@@ -129,11 +136,11 @@ impl<S: Storage> Shard<S> {
         let needs_leader = |replica: &Replica| {
             replica.leading || replica.stopped || replica.machine.defers_replies()
         };
-        if self.replicas.get(self.resolve(group)).is_none_or(needs_leader) {
+        if self.ctx.replicas.get(self.ctx.resolve(group)).is_none_or(needs_leader) {
             return self.forward(group, Op::Read(read.query), read.reply_to, io);
         }
         self.follower_reads.bytes += memory_of(&read);
-        let reads = self.follower_reads.groups.entry(self.resolve(group)).or_default();
+        let reads = self.follower_reads.groups.entry(self.ctx.resolve(group)).or_default();
         if Plant::FollowerReadJoinsRound.is_enabled() && !reads.asked.is_empty() {
             return reads.asked.push(read);
         }
@@ -149,32 +156,24 @@ impl<S: Storage> Shard<S> {
 
     /// Serves a new read under the group's lease, at once if no unapplied entry conflicts with it.
     fn read_under_lease(&mut self, named: GroupId, read: WaitingRead, io: &mut impl Effects) {
-        let group = self.resolve(named);
+        let group = self.ctx.resolve(named);
         let Some(index) = self.local_read_index(group, &read.query) else {
             return self.read_without_lease(named, read, io);
         };
-        let is_applied = self.is_applied(group, index);
+        let is_applied = self.backlog.is_applied(&self.ctx, group, index);
         let waiting = self.follower_reads.groups.get(&group);
         if is_applied
             && waiting.is_none_or(|reads| !reads.holds_back(&read.reply_to))
-            && self.has_read_budget()
-            && !self.is_machine_blocked(group)
+            && has_read_budget(&self.ctx, &self.budget)
+            && !is_machine_blocked(&self.ctx, &self.disk, group)
         {
             return self.serve_or_forward(group, read, true, io);
         }
-        self.metrics.leases().local_reads_delayed.add((!is_applied).into());
+        self.ctx.metrics.leases().local_reads_delayed.add((!is_applied).into());
         self.follower_reads.bytes += memory_of(&read);
-        let read = ConfirmedRead { index, until: self.after_timeouts(1), is_leased: true, read };
+        let read =
+            ConfirmedRead { index, until: self.ctx.after_timeouts(1), is_leased: true, read };
         self.follower_reads.groups.entry(group).or_default().confirm(read);
-    }
-
-    fn has_read_budget(&self) -> bool {
-        self.read_reply_bytes <= self.limits.read_reply_bytes_max && !self.slice.is_spent()
-    }
-
-    fn is_machine_blocked(&mut self, group: GroupId) -> bool {
-        self.disk.is_enabled()
-            && (self.disk.is_unfit(group, self.now) || self.is_disk_machine_busy(group))
     }
 
     fn serve_or_forward(
@@ -184,7 +183,7 @@ impl<S: Storage> Shard<S> {
         is_leased: bool,
         io: &mut impl Effects,
     ) {
-        let count = |shard: &Self| shard.count_own_reads(1, !is_leased);
+        let count = |shard: &Self| shard.ctx.count_own_reads(1, !is_leased);
         if let Some(read) = self.serve_counted_read(group, read, true, count, io) {
             // The leader may have proposed entries that a reply which is not final depends on.
             self.forward(group, Op::Read(read.query), read.reply_to, io);
@@ -193,8 +192,8 @@ impl<S: Storage> Shard<S> {
 
     #[inline(never)]
     fn advance_waiting_groups(&mut self, io: &mut impl Effects) -> bool {
-        if matches!(self.slice, Slice::Unlimited) {
-            self.slice = self.limits.slice.start();
+        if matches!(self.budget.slice, Slice::Unlimited) {
+            self.budget.slice = self.ctx.limits.slice.start();
         }
         while let Some((group, read)) = self.follower_reads.arrived.pop_front() {
             self.follower_reads.bytes -= memory_of(&read);
@@ -206,7 +205,7 @@ impl<S: Storage> Shard<S> {
         groups.rotate_left(skipped);
         let mut more = false;
         for group in groups {
-            if self.slice.is_spent() {
+            if self.budget.slice.is_spent() {
                 self.follower_reads.first.get_or_insert(group);
             }
             self.request_index_from_leader(group, io);
@@ -223,10 +222,11 @@ impl<S: Storage> Shard<S> {
             return;
         };
         reads.asked = std::mem::take(&mut reads.open);
-        let Some(leader) = self.raft.leader(group).filter(|leader| *leader != self.node) else {
+        let Some(leader) = self.ctx.raft.leader(group).filter(|leader| *leader != self.ctx.node)
+        else {
             return self.receive_read_index(group, &Err(RequestError::NoLeader), io);
         };
-        let address = address_on(leader, group, &self.view);
+        let address = address_on(leader, group, &self.ctx.view);
         let request = CutRequest::ReadIndex { group }.encode(leader);
         let requester = Requester::FollowerReads(group);
         self.relay(leader, address, request, requester, RequestError::NoLeader, io);
@@ -239,7 +239,7 @@ impl<S: Storage> Shard<S> {
         outcome: &Outcome,
         io: &mut impl Effects,
     ) {
-        let until = self.after_timeouts(1);
+        let until = self.ctx.after_timeouts(1);
         let Some(reads) = self.follower_reads.groups.get_mut(&group) else { return };
         let asked = std::mem::take(&mut reads.asked).into_iter();
         match outcome.as_ref().ok().and_then(|reply| take_words(&mut &reply[..])) {
@@ -258,13 +258,17 @@ impl<S: Storage> Shard<S> {
     /// Returns whether a read is due, but must wait for the next turn.
     fn serve_follower_reads(&mut self, group: GroupId, io: &mut impl Effects) -> bool {
         loop {
-            let (is_busy, has_budget) = (self.is_machine_blocked(group), self.has_read_budget());
-            let replica = self.replicas.get(group).filter(|replica| !replica.stopped && !is_busy);
+            let (is_busy, has_budget) = (
+                is_machine_blocked(&self.ctx, &self.disk, group),
+                has_read_budget(&self.ctx, &self.budget),
+            );
+            let replica =
+                self.ctx.replicas.get(group).filter(|replica| !replica.stopped && !is_busy);
             let Some(reads) = self.follower_reads.groups.get_mut(&group) else { return false };
             let Some(&ConfirmedRead { index, until, .. }) = reads.confirmed.front() else {
                 return false;
             };
-            let local = replica.filter(|_| self.now < until);
+            let local = replica.filter(|_| self.ctx.now < until);
             if let Some(replica) = local {
                 if replica.applied.index < index && !Plant::FollowerReadSkipsWait.is_enabled() {
                     return false;
@@ -279,7 +283,7 @@ impl<S: Storage> Shard<S> {
             };
             self.follower_reads.bytes -= memory_of(&read);
             let is_allowed = local.and_then(|replica| {
-                self.panics.query(group, || replica.machine.allows_local_read(&read.query))
+                self.ctx.panics.query(group, || replica.machine.allows_local_read(&read.query))
             });
             if is_allowed == Some(true) {
                 self.serve_or_forward(group, read, is_leased, io);
@@ -296,9 +300,9 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
         io: &mut impl Effects,
     ) {
-        let id = self.new_read();
-        let leads = self.replicas.get(group).is_some_and(|replica| replica.leading);
-        if leads && self.raft.read_index(group, id).is_ok() {
+        let id = self.ctx.new_read();
+        let leads = self.ctx.replicas.get(group).is_some_and(|replica| replica.leading);
+        if leads && self.ctx.raft.read_index(group, id).is_ok() {
             self.follower_reads.followers.insert((group, id), to);
         } else {
             self.reply(to, Err(RequestError::NoLeader), io);
@@ -319,7 +323,7 @@ impl<S: Storage> Shard<S> {
             return self.reply(to, Err(RequestError::NoLeader), io);
         };
         // Fails only if the group has been removed since.
-        let _ = self.raft.commit_awaited(group);
+        let _ = self.ctx.raft.commit_awaited(group);
         self.reply(to, Ok(encode([index.0])), io);
     }
 
@@ -345,4 +349,12 @@ impl<S: Storage> Shard<S> {
             }
         }
     }
+}
+
+fn has_read_budget(ctx: &Context<impl Storage>, budget: &Budget) -> bool {
+    budget.read_reply_bytes <= ctx.limits.read_reply_bytes_max && !budget.slice.is_spent()
+}
+
+fn is_machine_blocked(ctx: &Context<impl Storage>, disk: &DiskMachines, group: GroupId) -> bool {
+    ctx.is_on_disk && (disk.is_unfit(group, ctx.now) || disk.is_busy(ctx, group))
 }

@@ -33,18 +33,18 @@ impl ImmediateReads {
 
 impl<S: Storage> LocalReader for Shard<S> {
     fn read_now(&mut self, group: GroupId, query: &[u8]) -> Option<LocalReply<'_>> {
-        let group = self.resolve(group);
+        let group = self.ctx.resolve(group);
         let is_spent = self.immediate_reads.slice.as_ref().is_some_and(Slice::is_spent)
-            || self.immediate_reads.reply_bytes > self.limits.read_reply_bytes_max;
-        if is_spent || self.failed || !self.is_readable_now(group, query) {
+            || self.immediate_reads.reply_bytes > self.ctx.limits.read_reply_bytes_max;
+        if is_spent || self.ctx.failed || !self.is_readable_now(group, query) {
             return None;
         }
-        let replica = self.replicas.get_mut(group)?;
+        let replica = self.ctx.replicas.get_mut(group)?;
         let ImmediateReads { slice, reply_bytes, buffer } = &mut self.immediate_reads;
-        let slice = slice.get_or_insert_with(|| self.limits.slice.start());
+        let slice = slice.get_or_insert_with(|| self.ctx.limits.slice.start());
         buffer.clear();
         let mut shared = None;
-        let is_served = self.panics.query(group, || {
+        let is_served = self.ctx.panics.query(group, || {
             let mut progress = ReadProgress::default();
             shared = replica.machine.read_step(query, &mut progress, buffer);
             let reply = shared.as_deref().unwrap_or(buffer.as_slice());
@@ -56,18 +56,18 @@ impl<S: Storage> LocalReader for Shard<S> {
             shared.get_or_insert(Bytes::from(std::mem::take(buffer)));
         }
         let Some(is_served) = is_served else {
-            self.check_intact(group, true, AfterPanic::Reload);
+            self.ctx.check_intact(group, true, AfterPanic::Reload);
             return None;
         };
         if !is_served {
             return None;
         }
         if replica.leading {
-            self.rates.count(group);
+            self.leadership.count_request(group);
         }
-        self.metrics.requests.add(1);
-        self.metrics.reads.add(1);
-        self.count_own_reads(1, false);
+        self.ctx.metrics.requests.add(1);
+        self.ctx.metrics.reads.add(1);
+        self.ctx.count_own_reads(1, false);
         Some(match shared {
             Some(reply) => reply.into(),
             None => self.immediate_reads.buffer.as_slice().into(),
@@ -75,12 +75,14 @@ impl<S: Storage> LocalReader for Shard<S> {
     }
 
     fn may_read(&self, group: GroupId) -> bool {
-        self.uses_leases() || self.voters(self.resolve(group)).len() == 1
+        self.ctx.uses_leases() || self.ctx.voters(self.ctx.resolve(group)).len() == 1
     }
 
     fn prefetch_reads(&mut self, group: GroupId, queries: &mut dyn Iterator<Item = &[u8]>) {
-        if let Some(replica) = self.replicas.get(self.resolve(group)).filter(|it| !it.stopped) {
-            self.panics.query(replica.id, || replica.machine.prefetch_reads(queries));
+        if let Some(replica) =
+            self.ctx.replicas.get(self.ctx.resolve(group)).filter(|it| !it.stopped)
+        {
+            self.ctx.panics.query(replica.id, || replica.machine.prefetch_reads(queries));
         }
     }
 }

@@ -1,11 +1,11 @@
 //! The incarnations that have run on a data directory, and the latest one seen of each peer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 
 use raft_core::NodeId;
 
 use crate::plant::Plant;
+use std::fmt::Write as _;
 
 /// The incarnations up to the floor that stay listed.
 const OLD_RUNS_MAX: usize = 64;

@@ -9,10 +9,55 @@ use std::collections::BTreeSet;
 
 use raft_core::{GroupId, Index, NodeId, Storage};
 
+use super::Repair;
 use super::wire::RepairMessage;
 use crate::api::request::RequestError;
+use crate::shard::membership::Membership;
 use crate::shard::membership::annotations::Annotation;
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Shard};
+
+impl Repair {
+    pub(super) fn send_invitations(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        membership: &Membership,
+        peer: NodeId,
+    ) {
+        for group in Vec::from_iter(membership.annotations().groups_inviting(peer)) {
+            self.send_invitation(ctx, membership, group, peer);
+        }
+    }
+
+    fn send_invitation(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        membership: &Membership,
+        group: GroupId,
+        node: NodeId,
+    ) {
+        self.send(node, RepairMessage::Invitation(group));
+        self.offer_late_start(ctx, membership, group, node);
+    }
+
+    pub(super) fn receive_invitation(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        from: NodeId,
+        group: GroupId,
+    ) {
+        match ctx.replicas.get(group) {
+            // Only then is the replica's record certainly durable.
+            Some(replica) if replica.applied.index > Index(0) => {
+                self.send(from, RepairMessage::HasReplica(group));
+            }
+            // The sender may have missed the destruction of the group.
+            None if ctx.may_hold(group) && ctx.first_live_generation(group) <= group => {
+                self.invitations.insert(group);
+            }
+            _ => {}
+        }
+    }
+}
 
 impl<S: Storage> Shard<S> {
     /// Records and sends invitations to a group that has a replica here.
@@ -22,46 +67,27 @@ impl<S: Storage> Shard<S> {
         nodes: &[NodeId],
         io: &mut impl Effects,
     ) -> Result<(), RequestError> {
-        self.replicas.get(group).ok_or(RequestError::UnknownGroup(group))?;
-        let known = self.membership.annotations.invitees(group);
-        let is_peer = |node: &NodeId| *node != self.node && self.view.node_spec(*node).is_some();
+        self.ctx.replicas.get(group).ok_or(RequestError::UnknownGroup(group))?;
+        let known = self.membership.annotations().invitees(group);
+        let is_peer =
+            |node: &NodeId| *node != self.ctx.node && self.ctx.view.node_spec(*node).is_some();
         let all = BTreeSet::from_iter(known.iter().chain(nodes).copied().filter(is_peer));
         self.set_invitees(group, Vec::from_iter(all), io);
         self.record_invited_runs(group, io);
-        nodes.iter().for_each(|node| self.send_invitation(group, *node));
+        nodes.iter().for_each(|node| {
+            self.repair.send_invitation(&self.ctx, &self.membership, group, *node)
+        });
         Ok(())
     }
 
     fn set_invitees(&mut self, group: GroupId, nodes: Vec<NodeId>, io: &mut impl Effects) {
-        if nodes != self.membership.annotations.invitees(group) && !self.failed {
+        if nodes != self.membership.annotations().invitees(group) && !self.ctx.failed {
             self.annotate(group, Annotation::Invites(nodes), io);
         }
     }
 
-    pub(super) fn send_invitations(&mut self, peer: NodeId) {
-        for group in Vec::from_iter(self.membership.annotations.groups_inviting(peer)) {
-            self.send_invitation(group, peer);
-        }
-    }
-
-    fn send_invitation(&mut self, group: GroupId, node: NodeId) {
-        self.membership.repair.send(node, RepairMessage::Invitation(group));
-        self.offer_late_start(group, node);
-    }
-
-    pub(super) fn receive_invitation(&mut self, from: NodeId, group: GroupId) {
-        match self.replicas.get(group) {
-            // Only then is the replica's record certainly durable.
-            Some(replica) if replica.applied.index > Index(0) => {
-                self.membership.repair.send(from, RepairMessage::HasReplica(group));
-            }
-            None if self.may_hold(group) => _ = self.membership.repair.invitations.insert(group),
-            _ => {}
-        }
-    }
-
     pub(super) fn end_invitation(&mut self, node: NodeId, group: GroupId, io: &mut impl Effects) {
-        let mut nodes = self.membership.annotations.invitees(group).to_vec();
+        let mut nodes = self.membership.annotations().invitees(group).to_vec();
         nodes.retain(|other| *other != node);
         self.set_invitees(group, nodes, io);
     }

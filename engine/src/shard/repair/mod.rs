@@ -20,14 +20,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{GroupId, NodeId, Storage};
+use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use self::incarnations::Incarnations;
 use self::late_start::LateStarts;
 use self::rebuild::Rebuilds;
 use self::rollback::RollbackCheck;
 use self::wire::RepairMessage;
-use super::{Effects, Shard};
+use super::{Context, Effects, Part, Shard};
 
 /// Maximum queued messages. Requests are repeated, so more are dropped.
 const OUTBOX_MAX: usize = 1 << 16;
@@ -56,34 +56,50 @@ impl Repair {
             self.outbox.push((to, message));
         }
     }
+
+    /// Whether this node rebuilds its lost replicas.
+    pub(super) fn is_automatic(&self) -> bool {
+        self.is_automatic
+    }
+}
+
+impl Part for Repair {
+    #[inline]
+    fn next_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
+        self.late_starts.next_deadline().filter(|_| !ctx.failed).map(|due| due.max(ctx.now))
+    }
+
+    fn forget(&mut self, group: GroupId, is_gone: bool) {
+        self.rebuilds.forget(group);
+        self.late_starts.forget(group);
+        // A rebuild destroys the lost replica, and then goes on.
+        if is_gone {
+            self.cancel_rebuild(group);
+        }
+    }
 }
 
 impl<S: Storage> Shard<S> {
     /// Enables rollback detection and, if `is_automatic`, the rebuilding of lost replicas. Call it
     /// before the first turn.
     pub(crate) fn enable_repair(&mut self, incarnations: Arc<Incarnations>, is_automatic: bool) {
-        let repair = &mut self.membership.repair;
+        let repair = &mut self.repair;
         (repair.incarnations, repair.is_automatic) = (Some(incarnations), is_automatic);
-        self.begin_rollback_check();
-    }
-
-    /// Whether this node rebuilds its lost replicas.
-    pub(super) fn repairs_automatically(&self) -> bool {
-        self.membership.repair.is_automatic
+        self.repair.begin_rollback_check(&self.ctx);
     }
 
     /// Reports a new connection, before any of its messages. `is_supported` says whether the peer
     /// understands repair messages.
     pub(crate) fn open_repair(&mut self, peer: NodeId, is_supported: bool) {
-        let repair = &mut self.membership.repair;
+        let repair = &mut self.repair;
         if is_supported {
             repair.peers.insert(peer);
         } else {
             repair.peers.remove(&peer);
             repair.outbox.retain(|(to, _)| *to != peer);
         }
-        self.exchange_incarnations(peer, is_supported);
-        self.send_invitations(peer);
+        self.repair.exchange_incarnations(&self.ctx, peer, is_supported);
+        self.repair.send_invitations(&self.ctx, &self.membership, peer);
     }
 
     /// Processes a repair message. Returns false if it is malformed.
@@ -98,9 +114,13 @@ impl<S: Storage> Shard<S> {
             Some(RepairMessage::Group(group, attempt, step)) => {
                 self.receive_rebuild(from, group, attempt, step, io);
             }
-            Some(RepairMessage::Invitation(group)) => self.receive_invitation(from, group),
+            Some(RepairMessage::Invitation(group)) => {
+                self.repair.receive_invitation(&self.ctx, from, group)
+            }
             Some(RepairMessage::HasReplica(group)) => self.end_invitation(from, group, io),
-            Some(RepairMessage::LateStart(start)) => self.schedule_late_start(start),
+            Some(RepairMessage::LateStart(start)) => {
+                self.repair.schedule_late_start(&self.ctx, &self.membership, start)
+            }
             None => return false,
         }
         true
@@ -112,7 +132,7 @@ impl<S: Storage> Shard<S> {
         &mut self,
         mut send: impl FnMut(NodeId, Option<GroupId>, Bytes) -> bool,
     ) {
-        let outbox = &mut self.membership.repair.outbox;
+        let outbox = &mut self.repair.outbox;
         outbox.retain(|(to, message)| !send(*to, message.group(), message.encode()));
     }
 
@@ -120,7 +140,7 @@ impl<S: Storage> Shard<S> {
     /// a rolled-back directory send nothing.
     pub(super) fn advance_repair(&mut self, io: &mut impl Effects) {
         self.advance_rollback_check(io);
-        self.expire_rebuilds();
+        self.repair.expire_rebuilds(&self.ctx);
         self.run_late_starts(io);
     }
 }

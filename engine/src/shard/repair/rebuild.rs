@@ -19,10 +19,13 @@ use raft_core::{
     ReadOutcome, Storage, Term, Tick,
 };
 
+use super::Repair;
 use super::wire::{AttemptId, Rebuild, RepairMessage};
 use crate::plant::Plant;
+use crate::shard::leadership::Leadership;
+use crate::shard::membership::Membership;
 use crate::shard::membership::catalogue::{Mark, Record};
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Shard};
 
 /// Maximum requests per shard within [`WINDOW_TICKS`]. Each may cause an election.
 const REQUESTS_MAX: u32 = 32;
@@ -63,66 +66,81 @@ pub(super) struct Rebuilds {
     confirming: BTreeMap<(GroupId, NodeId), (ReadId, AttemptId)>,
 }
 
+impl Rebuilds {
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.corrupt.remove(&group);
+        self.confirming.retain(|(of, _), _| *of != group);
+    }
+}
+
 /// The side of the node that lost its replica.
-impl<S: Storage> Shard<S> {
+impl Repair {
     /// Whether this node rebuilds its replica of the group, which is lost or missing.
-    fn needs_rebuild(&self, group: GroupId) -> bool {
-        let is_permitted =
-            self.repairs_automatically() || self.membership.repair.invitations.contains(&group);
-        if !is_permitted || self.failed || !self.may_hold(group) {
+    fn needs_rebuild(
+        &self,
+        ctx: &Context<impl Storage>,
+        membership: &Membership,
+        group: GroupId,
+    ) -> bool {
+        let is_permitted = self.is_automatic() || self.invitations.contains(&group);
+        if !is_permitted || ctx.failed || !ctx.may_hold(group) {
             return false;
         }
-        match self.replicas.of_number(group) {
-            Some(replica) => replica.id == group && self.is_lost(group),
+        match ctx.replicas.of_number(group) {
+            Some(replica) => replica.id == group && self.is_lost(membership, group),
             None => {
                 let is_destroyed = |t: Tombstone| t.group > group || t.group == group && t.gone;
-                !self.raft.tombstone(group).is_some_and(is_destroyed) && !self.is_superseded(group)
+                !ctx.raft.tombstone(group).is_some_and(is_destroyed)
+                    && !membership.is_superseded(ctx, group)
             }
         }
     }
 
-    /// Makes a stopped replica eligible for a rebuild, unless its log conflicts with its group's.
-    /// The caller finds the same fault again after a restart, so nothing is recorded.
-    pub(crate) fn allow_rebuild(&mut self, group: GroupId) {
-        if self.repairs_automatically() && self.membership.marks.get(&group) != Some(&Mark::Stopped)
-        {
-            self.membership.repair.rebuilds.corrupt.insert(group);
-        }
+    fn is_lost(&self, membership: &Membership, group: GroupId) -> bool {
+        membership.mark_of(group) == Some(Mark::Lost) || self.rebuilds.corrupt.contains(&group)
     }
 
-    fn is_lost(&self, group: GroupId) -> bool {
-        self.membership.marks.get(&group) == Some(&Mark::Lost)
-            || self.membership.repair.rebuilds.corrupt.contains(&group)
-    }
-
-    /// Reports that a replica is being destroyed or repaired. An alert on it ends.
-    pub(in crate::shard) fn forget_loss(&mut self, group: GroupId) {
-        self.membership.repair.rebuilds.corrupt.remove(&group);
-        self.clear_fault(group);
+    /// Reports that a replica was repaired. An alert on it ends.
+    pub(in crate::shard) fn forget_loss(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        group: GroupId,
+    ) {
+        self.rebuilds.corrupt.remove(&group);
+        ctx.clear_fault(group);
     }
 
     /// Whether an attempt to rebuild the replica is in progress.
     pub(in crate::shard) fn is_rebuilding(&self, group: GroupId) -> bool {
-        self.membership.repair.rebuilds.attempts.contains_key(&group)
+        self.rebuilds.attempts.contains_key(&group)
     }
 
     /// The groups whose leaders expect a replica here that does not exist yet, with each leader.
-    pub(in crate::shard) fn missing_replicas(&self) -> impl Iterator<Item = (GroupId, NodeId)> {
-        let attempts = self.membership.repair.rebuilds.attempts.iter();
-        let missing = attempts.filter(|(group, _)| self.replicas.of_number(**group).is_none());
+    pub(in crate::shard) fn missing_replicas(
+        &self,
+        ctx: &Context<impl Storage>,
+    ) -> impl Iterator<Item = (GroupId, NodeId)> {
+        let attempts = self.rebuilds.attempts.iter();
+        let missing = attempts.filter(|(group, _)| ctx.replicas.of_number(**group).is_none());
         missing.map(|(group, attempt)| (*group, attempt.leader))
     }
 
     /// Handles a message from the leader of a group that has no running replica here. Returns
     /// whether the replica is being rebuilt.
-    pub(in crate::shard) fn request_rebuild(&mut self, group: GroupId, leader: NodeId) -> bool {
-        let repair = &self.membership.repair;
-        let incarnation = repair.incarnations.as_ref().map(|incarnations| incarnations.own());
-        let Some(incarnation) = incarnation.filter(|_| self.needs_rebuild(group)) else {
+    pub(in crate::shard) fn request_rebuild(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        membership: &Membership,
+        group: GroupId,
+        leader: NodeId,
+    ) -> bool {
+        let incarnation = self.incarnations.as_ref().map(|incarnations| incarnations.own());
+        let Some(incarnation) = incarnation.filter(|_| self.needs_rebuild(ctx, membership, group))
+        else {
             return false;
         };
-        let (now, expires_at) = (self.now, self.after_timeouts(EXPIRY_TIMEOUTS));
-        let Rebuilds { attempts, next_serial, window, .. } = &mut self.membership.repair.rebuilds;
+        let (now, expires_at) = (ctx.now, ctx.after_timeouts(EXPIRY_TIMEOUTS));
+        let Rebuilds { attempts, next_serial, window, .. } = &mut self.rebuilds;
         let attempt = attempts.entry(group).or_insert_with(|| {
             tracing::warn!(%group, %leader, "replica is lost; rebuilding it from its peers");
             *next_serial += 1;
@@ -138,54 +156,60 @@ impl<S: Storage> Shard<S> {
         }
         if now >= attempt.retry_at && window.1 < REQUESTS_MAX {
             window.1 += 1;
-            self.send_rebuild_request(group);
+            self.send_rebuild_request(ctx, membership, group);
         }
         true
     }
 
-    fn send_rebuild_request(&mut self, group: GroupId) {
-        let own_term = self.last_own_term(group);
-        let repair = &mut self.membership.repair;
-        let Some(attempt) = repair.rebuilds.attempts.get_mut(&group) else { return };
-        attempt.retry_at = Tick(self.now.0 + (RETRY_TICKS << attempt.requests.min(DOUBLINGS_MAX)));
+    fn send_rebuild_request(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        membership: &Membership,
+        group: GroupId,
+    ) {
+        let own_term = last_own_term(ctx, membership, group);
+        let Some(attempt) = self.rebuilds.attempts.get_mut(&group) else { return };
+        attempt.retry_at = Tick(ctx.now.0 + (RETRY_TICKS << attempt.requests.min(DOUBLINGS_MAX)));
         attempt.requests += 1;
         let step = match attempt.confirmed {
             None => Rebuild::AskTerm,
             Some(term) => Rebuild::AskLeaderAfter(term.max(own_term)),
         };
         let (leader, id) = (attempt.leader, attempt.id);
-        repair.send(leader, RepairMessage::Group(group, id, step));
+        self.send(leader, RepairMessage::Group(group, id, step));
     }
 
-    /// The latest term that this node remembers of its earlier replicas of the group.
-    fn last_own_term(&self, group: GroupId) -> Term {
-        let tombstone = self.raft.tombstone(group).filter(|tombstone| tombstone.group == group);
-        let stopped = self.raft.replica(group).map_or(self.inactive_term(group), RaftCore::term);
-        stopped.max(tombstone.map_or(Term(0), |tombstone| tombstone.term))
+    /// Ends the attempt for a group. Its replies say nothing about a replica created since.
+    pub(in crate::shard) fn cancel_rebuild(&mut self, group: GroupId) {
+        self.rebuilds.attempts.remove(&group);
+        self.invitations.remove(&group);
+    }
+
+    /// Gives up the attempts of groups that have removed this node or have no leader.
+    pub(super) fn expire_rebuilds(&mut self, ctx: &Context<impl Storage>) {
+        let rebuilds = &mut self.rebuilds;
+        if !rebuilds.attempts.is_empty() && ctx.now >= rebuilds.next_expiry {
+            rebuilds.attempts.retain(|_, attempt| ctx.now < attempt.expires_at);
+            rebuilds.next_expiry = ctx.after_timeouts(1);
+        }
+    }
+}
+
+/// The side of the node that lost its replica.
+impl<S: Storage> Shard<S> {
+    /// Makes a stopped replica eligible for a rebuild, unless its log conflicts with its group's.
+    /// The caller finds the same fault again after a restart, so nothing is recorded.
+    pub(crate) fn allow_rebuild(&mut self, group: GroupId) {
+        if self.repair.is_automatic() && self.membership.mark_of(group) != Some(Mark::Stopped) {
+            self.repair.rebuilds.corrupt.insert(group);
+        }
     }
 
     /// Records a peer's report of a destroyed group. Repairing the nodes one after another would
     /// otherwise erase every tombstone, and the group's ID could be used again.
     pub(in crate::shard) fn restore_tombstone(&mut self, group: GroupId, io: &mut impl Effects) {
-        if self.needs_rebuild(group) {
+        if self.repair.needs_rebuild(&self.ctx, &self.membership, group) {
             self.destroy_replica(group, true, Vec::new(), io);
-        }
-    }
-
-    /// Ends the attempt for a group. Its replies say nothing about a replica created since.
-    pub(in crate::shard) fn cancel_rebuild(&mut self, group: GroupId) {
-        self.membership.repair.rebuilds.attempts.remove(&group);
-        self.membership.repair.invitations.remove(&group);
-    }
-
-    /// Gives up the attempts of groups that have removed this node or have no leader.
-    pub(super) fn expire_rebuilds(&mut self) {
-        let rebuilds = &self.membership.repair.rebuilds;
-        if !rebuilds.attempts.is_empty() && self.now >= rebuilds.next_expiry {
-            let (now, next) = (self.now, self.after_timeouts(1));
-            let rebuilds = &mut self.membership.repair.rebuilds;
-            rebuilds.attempts.retain(|_, attempt| now < attempt.expires_at);
-            rebuilds.next_expiry = next;
         }
     }
 
@@ -197,17 +221,19 @@ impl<S: Storage> Shard<S> {
         step: Rebuild,
         io: &mut impl Effects,
     ) {
-        let attempts = &mut self.membership.repair.rebuilds.attempts;
+        let attempts = &mut self.repair.rebuilds.attempts;
         let attempt = attempts.get_mut(&group).filter(|attempt| attempt.id == id);
         match (step, attempt) {
-            (Rebuild::AskTerm, _) => self.confirm_term(from, group, id),
-            (Rebuild::AskLeaderAfter(term), _) => self.grant_rebuild(from, group, id, term),
+            (Rebuild::AskTerm, _) => self.repair.confirm_term(&mut self.ctx, from, group, id),
+            (Rebuild::AskLeaderAfter(term), _) => {
+                self.repair.grant_rebuild(&mut self.ctx, &self.leadership, from, group, id, term)
+            }
             (Rebuild::Term(term), Some(attempt)) if attempt.confirmed.is_none() => {
                 (attempt.confirmed, attempt.leader, attempt.requests) = (Some(term), from, 0);
-                self.send_rebuild_request(group);
+                self.repair.send_rebuild_request(&self.ctx, &self.membership, group);
             }
             (Rebuild::Granted { term, initial_voters }, Some(attempt)) => {
-                (attempt.requests, attempt.retry_at) = (0, self.now);
+                (attempt.requests, attempt.retry_at) = (0, self.ctx.now);
                 let is_later = attempt.confirmed.is_some_and(|confirmed| confirmed < term);
                 if is_later || Plant::RebuildInSameTerm.is_enabled() {
                     self.recreate(group, term, ConfState::of_voters(initial_voters), io);
@@ -219,98 +245,133 @@ impl<S: Storage> Shard<S> {
 
     /// Replaces the lost replica with an empty one in `term`.
     fn recreate(&mut self, group: GroupId, term: Term, conf: ConfState, io: &mut impl Effects) {
-        if !self.needs_rebuild(group) || term <= self.last_own_term(group) {
+        if !self.repair.needs_rebuild(&self.ctx, &self.membership, group)
+            || term <= last_own_term(&self.ctx, &self.membership, group)
+        {
             return;
         }
-        if self.replica(group).is_some() {
+        if self.ctx.replicas.get(group).is_some() {
             // The deletion takes a WAL write. The next request is granted at once.
             return self.destroy_replica(group, false, Vec::new(), io);
         }
         let tombstone = Tombstone::of_term(group, Term(term.0 - 1), false);
-        if self.raft.tombstone(group) != Some(tombstone) {
-            self.raft.add_tombstone(tombstone);
+        if self.ctx.raft.tombstone(group) != Some(tombstone) {
+            self.ctx.raft.add_tombstone(tombstone);
             self.record(&Record::Buried(tombstone), Vec::new(), io);
         }
         let record = Record::Rebuilt { group, term, voters: conf.voters.clone() };
         let hard = HardState { term, ..HardState::default() };
-        if !self.failed && self.create_replica(group, &record, hard, conf, Vec::new(), io).is_ok() {
+        if !self.ctx.failed
+            && self.create_replica(group, &record, hard, conf, Vec::new(), io).is_ok()
+        {
             tracing::info!(%group, %term, "lost replica recreated; catching up from the leader");
         }
     }
 }
 
-/// The side of the leader.
-impl<S: Storage> Shard<S> {
-    /// Returns the local replica if it is the established leader of a group that includes `member`.
-    fn leader_of_member(&self, group: GroupId, member: NodeId) -> Option<&RaftCore<S>> {
-        let is_running = self.replicas.of_number(group).is_some_and(|replica| !replica.stopped);
-        let core = self.raft.replica(group).filter(|_| is_running && member != self.node)?;
-        (core.status().established && core.conf().contains(member)).then_some(core)
-    }
+/// The latest term that this node remembers of its earlier replicas of the group.
+fn last_own_term(ctx: &Context<impl Storage>, membership: &Membership, group: GroupId) -> Term {
+    let tombstone = ctx.raft.tombstone(group).filter(|tombstone| tombstone.group == group);
+    let stopped = ctx.raft.replica(group).map_or(membership.inactive_term(group), RaftCore::term);
+    stopped.max(tombstone.map_or(Term(0), |tombstone| tombstone.term))
+}
 
-    fn confirm_term(&mut self, from: NodeId, group: GroupId, attempt: AttemptId) {
-        if self.leader_of_member(group, from).is_none() {
+/// The side of the leader.
+impl Repair {
+    fn confirm_term(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        from: NodeId,
+        group: GroupId,
+        attempt: AttemptId,
+    ) {
+        if leader_of_member(ctx, group, from).is_none() {
             return;
         }
-        let read = self.new_read();
-        if self.raft.read_index(group, read).is_ok() {
-            self.membership.repair.rebuilds.confirming.insert((group, from), (read, attempt));
+        let read = ctx.new_read();
+        if ctx.raft.read_index(group, read).is_ok() {
+            self.rebuilds.confirming.insert((group, from), (read, attempt));
         }
     }
 
     /// Replies to the attempt that waited for `read`, if any.
     pub(in crate::shard) fn finish_term_confirmation(
         &mut self,
+        ctx: &Context<impl Storage>,
         group: GroupId,
         read: ReadId,
         outcome: ReadOutcome,
     ) {
-        let confirming = &mut self.membership.repair.rebuilds.confirming;
+        let confirming = &mut self.rebuilds.confirming;
         let mut of_group = confirming.range((group, NodeId(0))..=(group, NodeId(u64::MAX)));
         let Some((&key, &(_, attempt))) = of_group.find(|(_, (id, _))| *id == read) else { return };
         confirming.remove(&key);
         // If the term has advanced since the read, the later term is a valid bound too.
-        let term = self.raft.replica(group).map(RaftCore::term);
+        let term = ctx.raft.replica(group).map(RaftCore::term);
         if let (ReadOutcome::Ready { .. }, Some(term)) = (outcome, term) {
             let reply = RepairMessage::Group(group, attempt, Rebuild::Term(term));
-            self.membership.repair.send(key.1, reply);
+            self.send(key.1, reply);
         }
     }
 
-    fn grant_rebuild(&mut self, from: NodeId, group: GroupId, attempt: AttemptId, after: Term) {
-        let Some(core) = self.leader_of_member(group, from) else { return };
+    fn grant_rebuild(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        leadership: &Leadership,
+        from: NodeId,
+        group: GroupId,
+        attempt: AttemptId,
+        after: Term,
+    ) {
+        let Some(core) = leader_of_member(ctx, group, from) else { return };
         let term = core.term();
         if term <= after && !Plant::RebuildInSameTerm.is_enabled() {
-            return self.end_term(group, from);
+            return end_term(ctx, leadership, group, from);
         }
         // The log names the members only from their first change on.
         let Ok(initial) = core.storage().initial_state() else { return };
         let granted = Rebuild::Granted { term, initial_voters: initial.conf.voters };
-        self.membership.repair.send(from, RepairMessage::Group(group, attempt, granted));
+        self.send(from, RepairMessage::Group(group, attempt, granted));
     }
+}
 
-    /// Causes an election in a group that this node leads, without the member `lost`.
-    fn end_term(&mut self, group: GroupId, lost: NodeId) {
-        let Some(core) = self.raft.replica(group) else { return };
-        let status = core.status();
-        if status.transfer.is_some() {
-            return;
-        }
-        // These calls fail only if leadership has changed, in which case the request is repeated.
-        if core.conf().voters == [self.node] && !core.conf().is_joint() {
-            // A sole voter steps down when it sees a later term, and then elects itself.
-            let reply = HeartbeatReply { term: status.hard.term.next(), round: 0 };
-            let _ = self.raft.step(group, lost, Message::HeartbeatReply(reply));
-            let _ = self.raft.campaign(group);
-            return;
-        }
-        let is_fit = |peer: &PeerStatus| {
-            let is_close = peer.matched.0 + LAG_MAX >= status.hard.commit.0;
-            peer.id != lost && peer.voter && peer.active && is_close
-        };
-        let rank = |peer: &PeerStatus| (!self.balance.is_draining(peer.id), peer.matched);
-        if let Some(target) = core.peers().filter(is_fit).max_by_key(rank) {
-            let _ = self.raft.transfer_leader(group, target.id);
-        }
+/// Returns the local replica if it is the established leader of a group that includes `member`.
+fn leader_of_member<S: Storage>(
+    ctx: &Context<S>,
+    group: GroupId,
+    member: NodeId,
+) -> Option<&RaftCore<S>> {
+    let is_running = ctx.replicas.of_number(group).is_some_and(|replica| !replica.stopped);
+    let core = ctx.raft.replica(group).filter(|_| is_running && member != ctx.node)?;
+    (core.status().established && core.conf().contains(member)).then_some(core)
+}
+
+/// Causes an election in a group that this node leads, without the member `lost`.
+fn end_term(
+    ctx: &mut Context<impl Storage>,
+    leadership: &Leadership,
+    group: GroupId,
+    lost: NodeId,
+) {
+    let Some(core) = ctx.raft.replica(group) else { return };
+    let status = core.status();
+    if status.transfer.is_some() {
+        return;
+    }
+    // These calls fail only if leadership has changed, in which case the request is repeated.
+    if core.conf().voters == [ctx.node] && !core.conf().is_joint() {
+        // A sole voter steps down when it sees a later term, and then elects itself.
+        let reply = HeartbeatReply { term: status.hard.term.next(), round: 0 };
+        let _ = ctx.raft.step(group, lost, Message::HeartbeatReply(reply));
+        let _ = ctx.raft.campaign(group);
+        return;
+    }
+    let is_fit = |peer: &PeerStatus| {
+        let is_close = peer.matched.0 + LAG_MAX >= status.hard.commit.0;
+        peer.id != lost && peer.voter && peer.active && is_close
+    };
+    let rank = |peer: &PeerStatus| (!leadership.balance().is_draining(peer.id), peer.matched);
+    if let Some(target) = core.peers().filter(is_fit).max_by_key(rank) {
+        let _ = ctx.raft.transfer_leader(group, target.id);
     }
 }

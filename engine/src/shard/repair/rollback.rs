@@ -9,12 +9,13 @@ use std::collections::BTreeSet;
 
 use raft_core::{GroupId, Message, NodeId, Storage, Tick};
 
+use super::Repair;
 use super::wire::{NodeNote, RepairMessage};
 use crate::api::view::NodeSpec;
 use crate::plant::Plant;
 use crate::shard::membership::Ack;
 use crate::shard::membership::catalogue::Mark;
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Shard};
 
 /// Maximum Raft messages held back. Raft retransmits those that are dropped.
 const HELD_MAX: usize = 1 << 14;
@@ -38,57 +39,123 @@ pub(super) struct RollbackCheck {
     has_stopped_replicas: bool,
 }
 
-impl<S: Storage> Shard<S> {
-    fn other_nodes(&self) -> Vec<NodeSpec> {
-        self.view.nodes().iter().filter(|node| node.id != self.node).cloned().collect()
-    }
-
-    pub(super) fn begin_rollback_check(&mut self) {
-        let (peers, warn_at) = (self.other_nodes(), self.after_timeouts(WARN_TIMEOUTS.0));
-        let repair = &mut self.membership.repair;
-        let waits = repair.incarnations.as_ref().is_some_and(|i| !i.awaited(&peers).is_empty());
-        repair.check.founding = waits.then_some(warn_at);
+impl Repair {
+    pub(super) fn begin_rollback_check(&mut self, ctx: &Context<impl Storage>) {
+        let (peers, warn_at) = (other_nodes(ctx), ctx.after_timeouts(WARN_TIMEOUTS.0));
+        let waits = self.incarnations.as_ref().is_some_and(|i| !i.awaited(&peers).is_empty());
+        self.check.founding = waits.then_some(warn_at);
     }
 
     /// Whether Raft is paused until every peer has said if this node has run before. Two emptied
     /// nodes would otherwise take their groups for new ones and elect a leader.
     pub(in crate::shard) fn is_founding(&self) -> bool {
-        self.membership.repair.check.founding.is_some()
+        self.check.founding.is_some()
     }
 
     /// The time of the next Raft timer or, while Raft is paused, of the next check.
-    pub(in crate::shard) fn next_raft_deadline(&self) -> Option<Tick> {
+    pub(in crate::shard) fn next_raft_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
         match self.is_founding() {
-            true => Some(Tick(self.now.0 + POLL_TICKS)),
-            false => self.raft.next_deadline(),
+            true => Some(Tick(ctx.now.0 + POLL_TICKS)),
+            false => ctx.raft.next_deadline(),
         }
     }
 
-    pub(super) fn exchange_incarnations(&mut self, peer: NodeId, is_supported: bool) {
-        let peers = self.other_nodes();
-        let repair = &mut self.membership.repair;
-        let Some(incarnations) = &repair.incarnations else { return };
+    pub(super) fn exchange_incarnations(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        peer: NodeId,
+        is_supported: bool,
+    ) {
+        let peers = other_nodes(ctx);
+        let Some(incarnations) = &self.incarnations else { return };
         if !is_supported {
             // An earlier release keeps no record, and may change its disk without one.
             incarnations.see(peer, 0);
-            repair.check.unchecked.remove(&peer);
+            self.check.unchecked.remove(&peer);
             return incarnations.check(peer, 0, &peers);
         }
-        if !repair.check.checked.contains(&peer) {
-            repair.check.unchecked.insert(peer);
+        if !self.check.checked.contains(&peer) {
+            self.check.unchecked.insert(peer);
         }
         let seen = NodeNote::Seen(incarnations.seen(peer));
-        repair.send(peer, RepairMessage::Node(seen));
+        self.send(peer, RepairMessage::Node(seen));
     }
 
+    /// Whether the Raft messages of a node must wait for the rollback check.
+    #[inline]
+    pub(in crate::shard) fn holds_messages_from(&self, node: NodeId) -> bool {
+        let check = &self.check;
+        check.founding.is_some() || !check.unchecked.is_empty() && check.unchecked.contains(&node)
+    }
+
+    /// Keeps a Raft message until the rollback check has ended.
+    #[cold]
+    pub(in crate::shard) fn hold_message(
+        &mut self,
+        group: GroupId,
+        from: NodeId,
+        message: Message,
+    ) {
+        let held = &mut self.check.held;
+        if held.len() < HELD_MAX {
+            held.push((group, from, message));
+        }
+    }
+
+    fn advance_founding(&mut self, ctx: &mut Context<impl Storage>) {
+        let (peers, next_warning) = (other_nodes(ctx), ctx.after_timeouts(WARN_TIMEOUTS.1));
+        let Some(incarnations) = &self.incarnations else { return };
+        let awaited = incarnations.awaited(&peers);
+        // Another shard may have detected a rollback since this one looked.
+        if awaited.is_empty() && incarnations.is_rolled_back() == self.check.has_stopped_replicas {
+            self.check.founding = None;
+            ctx.raft.advance_to(ctx.now);
+        } else if ctx.index == 0 && self.check.founding.is_some_and(|at| at <= ctx.now) {
+            self.check.founding = Some(next_warning);
+            if awaited.len() == peers.len() {
+                // No peer connects without a cluster UUID, and that wait has its own warning.
+                return;
+            }
+            tracing::warn!(
+                nodes = ?awaited.iter().map(|node| node.0).collect::<Vec<_>>(),
+                "waiting for these nodes to start: the data directory is new, and only they can \
+                 confirm that it does not replace a lost one. If it does, set `join`. To create a \
+                 cluster without them, start once without automatic self (in FlareDB, \
+                 on_wal_corruption = \"fail\")"
+            );
+        }
+    }
+
+    fn announce_incarnation(&mut self) {
+        let Some(incarnations) = &self.incarnations else { return };
+        if self.check.unannounced.is_empty() || !incarnations.may_announce() {
+            return;
+        }
+        let running = NodeNote::Running(incarnations.announced());
+        for peer in std::mem::take(&mut self.check.unannounced) {
+            self.send(peer, RepairMessage::Node(running));
+        }
+    }
+
+    /// Reports that the marks of [`Shard::stop_rolled_back`] are durable.
+    pub(in crate::shard) fn rollback_recorded(&self, ctx: &Context<impl Storage>) {
+        if let Some(incarnations) = self.incarnations.as_ref() {
+            if !ctx.failed {
+                incarnations.shard_stopped();
+            }
+        }
+    }
+}
+
+impl<S: Storage> Shard<S> {
     pub(super) fn receive_node_note(
         &mut self,
         from: NodeId,
         note: NodeNote,
         io: &mut impl Effects,
     ) {
-        let peers = self.other_nodes();
-        let repair = &mut self.membership.repair;
+        let peers = other_nodes(&self.ctx);
+        let repair = &mut self.repair;
         let Some(incarnations) = &repair.incarnations else { return };
         match note {
             NodeNote::Running(incarnation) => incarnations.see(from, incarnation),
@@ -102,112 +169,48 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Whether the Raft messages of a node must wait for the rollback check.
-    #[inline]
-    pub(in crate::shard) fn holds_messages_from(&self, node: NodeId) -> bool {
-        let check = &self.membership.repair.check;
-        check.founding.is_some() || !check.unchecked.is_empty() && check.unchecked.contains(&node)
-    }
-
-    /// Keeps a Raft message until the rollback check has ended.
-    #[cold]
-    pub(in crate::shard) fn hold_message(
-        &mut self,
-        group: GroupId,
-        from: NodeId,
-        message: Message,
-    ) {
-        let held = &mut self.membership.repair.check.held;
-        if held.len() < HELD_MAX {
-            held.push((group, from, message));
-        }
-    }
-
     pub(super) fn advance_rollback_check(&mut self, io: &mut impl Effects) {
-        let repair = &self.membership.repair;
+        let repair = &self.repair;
         let Some(incarnations) = &repair.incarnations else { return };
         if incarnations.is_rolled_back() && !repair.check.has_stopped_replicas {
             self.stop_rolled_back(io);
         }
-        if self.is_founding() {
-            self.advance_founding();
+        if self.repair.is_founding() {
+            self.repair.advance_founding(&mut self.ctx);
         }
-        let check = &self.membership.repair.check;
+        let check = &self.repair.check;
         let has_work = !check.held.is_empty() || !check.unannounced.is_empty();
-        if has_work && !self.is_founding() {
-            for (group, from, message) in std::mem::take(&mut self.membership.repair.check.held) {
+        if has_work && !self.repair.is_founding() {
+            for (group, from, message) in std::mem::take(&mut self.repair.check.held) {
                 self.step(group, from, message);
             }
-            self.announce_incarnation();
-        }
-    }
-
-    fn advance_founding(&mut self) {
-        let (peers, next_warning) = (self.other_nodes(), self.after_timeouts(WARN_TIMEOUTS.1));
-        let repair = &mut self.membership.repair;
-        let Some(incarnations) = &repair.incarnations else { return };
-        let awaited = incarnations.awaited(&peers);
-        // Another shard may have detected a rollback since this one looked.
-        if awaited.is_empty() && incarnations.is_rolled_back() == repair.check.has_stopped_replicas
-        {
-            repair.check.founding = None;
-            self.raft.advance_to(self.now);
-        } else if self.index == 0 && repair.check.founding.is_some_and(|at| at <= self.now) {
-            repair.check.founding = Some(next_warning);
-            if awaited.len() == peers.len() {
-                // No peer connects without a cluster UUID, and that wait has its own warning.
-                return;
-            }
-            tracing::warn!(
-                nodes = ?awaited.iter().map(|node| node.0).collect::<Vec<_>>(),
-                "waiting for these nodes to start: the data directory is new, and only they can \
-                 confirm that it does not replace a lost one. If it does, set `join`. To create a \
-                 cluster without them, start once without automatic repair (in FlareDB, \
-                 on_wal_corruption = \"fail\")"
-            );
-        }
-    }
-
-    fn announce_incarnation(&mut self) {
-        let repair = &mut self.membership.repair;
-        let Some(incarnations) = &repair.incarnations else { return };
-        if repair.check.unannounced.is_empty() || !incarnations.may_announce() {
-            return;
-        }
-        let running = NodeNote::Running(incarnations.announced());
-        for peer in std::mem::take(&mut repair.check.unannounced) {
-            repair.send(peer, RepairMessage::Node(running));
+            self.repair.announce_incarnation();
         }
     }
 
     /// Durably stops every replica.
     fn stop_rolled_back(&mut self, io: &mut impl Effects) {
-        self.membership.repair.check.has_stopped_replicas = true;
-        let groups = self.replicas().map(|replica| (replica.id, replica.stopped));
+        self.repair.check.has_stopped_replicas = true;
+        let groups = self.ctx.replicas.iter().map(|replica| (replica.id, replica.stopped));
         let groups = groups.filter(|_| !Plant::RolledBackReplicaVotes.is_enabled());
         for (group, was_stopped) in groups.collect::<Vec<_>>() {
             // Fails only for an inactive replica, which has no core.
-            let _ = self.raft.stop(group);
+            let _ = self.ctx.raft.stop(group);
             if !was_stopped {
-                self.note_fault(group, "the data directory was rolled back");
+                self.ctx.note_fault(group, "the data directory was rolled back");
                 self.stop_replica(group, io);
             }
             // A log that conflicts with its group's is kept for the operator.
-            if self.membership.marks.get(&group) != Some(&Mark::Stopped) {
+            if self.membership.mark_of(group) != Some(Mark::Stopped) {
                 self.mark(group, Mark::Lost, io);
             }
         }
         if self.persistence.behind_records(Ack::RollbackRecorded).is_some() {
-            self.rollback_recorded();
+            self.repair.rollback_recorded(&self.ctx);
         }
     }
+}
 
-    /// Reports that the marks of [`Shard::stop_rolled_back`] are durable.
-    pub(in crate::shard) fn rollback_recorded(&self) {
-        if let Some(incarnations) = self.membership.repair.incarnations.as_ref() {
-            if !self.failed {
-                incarnations.shard_stopped();
-            }
-        }
-    }
+fn other_nodes(ctx: &Context<impl Storage>) -> Vec<NodeSpec> {
+    ctx.view.nodes().iter().filter(|node| node.id != ctx.node).cloned().collect()
 }

@@ -15,11 +15,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use raft_core::{GroupId, Storage, Tick};
 
-use crate::api::admin::AdminError;
 use crate::api::panics::panic_message;
 use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Shard};
 
 /// What follows a panic that may have damaged the state.
 #[derive(Clone, Copy, Debug)]
@@ -129,20 +128,20 @@ impl Panics {
 impl<S: Storage> Shard<S> {
     /// Makes a panic of a state machine stop its replica, instead of unwinding the shard.
     pub(crate) fn catch_panics(&mut self) {
-        self.panics.is_enabled = true;
+        self.ctx.panics.is_enabled = true;
     }
 
     #[inline(always)]
     pub(in crate::shard) fn stop_panicked(&mut self, io: &mut impl Effects) {
-        while self.panics.has_caught() {
+        while self.ctx.panics.has_caught() {
             // It stays listed meanwhile, so that its suspended read does not continue.
-            let (group, cause, after) = self.panics.caught.get_mut()[0].clone();
+            let (group, cause, after) = self.ctx.panics.caught.get_mut()[0].clone();
             match after {
                 AfterPanic::Stop => self.stop_failed(group, &cause, io),
                 AfterPanic::Reload => self.reload(group, &cause, io),
             }
-            self.panics.caught.get_mut().remove(0);
-            self.panics.has_caught.set(!self.panics.caught.get_mut().is_empty());
+            self.ctx.panics.caught.get_mut().remove(0);
+            self.ctx.panics.has_caught.set(!self.ctx.panics.caught.get_mut().is_empty());
         }
     }
 
@@ -150,22 +149,12 @@ impl<S: Storage> Shard<S> {
     /// splits. Does so once per election timeout at most, because they may panic each time.
     #[inline]
     pub(in crate::shard) fn repeat_queries(&mut self) {
-        if self.panics.next_deadline().is_some_and(|at| at <= self.now) {
-            self.panics.next_repetition = self.after_timeouts(1);
-            for group in self.panics.to_ask_again.take() {
+        if self.ctx.panics.next_deadline().is_some_and(|at| at <= self.ctx.now) {
+            self.ctx.panics.next_repetition = self.ctx.after_timeouts(1);
+            for group in self.ctx.panics.to_ask_again.take() {
                 self.schedule_own_commands(group);
                 self.notice_splits(group);
             }
-        }
-    }
-
-    /// Call it after a failed [`Panics::query`] that could change the state temporarily.
-    #[cold]
-    pub(in crate::shard) fn check_intact(&self, group: GroupId, default: bool, after: AfterPanic) {
-        let Some(replica) = self.replicas.get(group) else { return };
-        let is_intact = || replica.machine.is_intact().unwrap_or(default);
-        if self.panics.guard_with(group, after, is_intact) == Some(false) {
-            self.panics.add(group, "a panic interrupted a temporary change".to_owned(), after);
         }
     }
 
@@ -177,9 +166,9 @@ impl<S: Storage> Shard<S> {
         group: GroupId,
         to: &ReplyTo,
     ) -> Option<RequestError> {
-        (!self.panics.contains(group)).then(|| {
-            self.check_intact(group, true, AfterPanic::Reload);
-            self.machine_error(to)
+        (!self.ctx.panics.contains(group)).then(|| {
+            self.ctx.check_intact(group, true, AfterPanic::Reload);
+            self.forwarding.machine_error(to)
         })
     }
 
@@ -195,14 +184,6 @@ impl<S: Storage> Shard<S> {
         self.reject(group, to, error, io);
     }
 
-    /// Returns the error for a request on which the state machine has failed.
-    pub(in crate::shard) fn machine_error(&mut self, to: &ReplyTo) -> RequestError {
-        match to {
-            ReplyTo::Forwarded(from) if !self.decodes_refusals(from) => RequestError::LOST,
-            _ => RequestError::Refused(AdminError::NotMade),
-        }
-    }
-
     /// Stops a replica whose state machine has failed.
     #[cold]
     pub(in crate::shard) fn stop_failed(
@@ -216,8 +197,20 @@ impl<S: Storage> Shard<S> {
             "replica stopped: its state machine failed. Other groups are unaffected; remove the \
              cause and restart the node"
         );
-        if self.replicas.get(group).is_some_and(|replica| !replica.stopped) {
+        if self.ctx.replicas.get(group).is_some_and(|replica| !replica.stopped) {
             self.stop_faulted(group, &format!("its state machine failed: {cause}"), io);
+        }
+    }
+}
+
+impl<S: Storage> Context<S> {
+    /// Call it after a failed [`Panics::query`] that could change the state temporarily.
+    #[cold]
+    pub(in crate::shard) fn check_intact(&self, group: GroupId, default: bool, after: AfterPanic) {
+        let Some(replica) = self.replicas.get(group) else { return };
+        let is_intact = || replica.machine.is_intact().unwrap_or(default);
+        if self.panics.guard_with(group, after, is_intact) == Some(false) {
+            self.panics.add(group, "a panic interrupted a temporary change".to_owned(), after);
         }
     }
 }

@@ -8,7 +8,7 @@ use std::mem::offset_of;
 use raft_core::{Entries, EntryKind, GroupId, Prefetcher, Storage};
 
 use super::replica::Replica;
-use crate::shard::Shard;
+use crate::shard::{Context, Shard};
 
 /// The number of groups whose committed entries are prefetched together.
 pub(in crate::shard) const APPLY_BATCH: usize = 16;
@@ -51,25 +51,27 @@ fn load_line(address: *const u8) {
 impl<S: Storage> Shard<S> {
     /// Prefetches the groups that get messages next.
     pub(crate) fn prefetch_groups(&self, groups: impl Iterator<Item = GroupId> + Clone) {
-        if self.raft.is_crowded() {
-            let replicas = groups.clone().filter_map(|group| self.replicas.entry(group));
+        if self.ctx.raft.is_crowded() {
+            let replicas = groups.clone().filter_map(|group| self.ctx.replicas.entry(group));
             replicas.for_each(|replica| CACHE.load_start(replica, offset_of!(Replica, snapshot)));
-            self.raft.prefetch_with(groups, || CACHE);
+            self.ctx.raft.prefetch_with(groups, || CACHE);
         }
     }
 
     /// Prefetches the groups that get requests next.
     pub(crate) fn prefetch_requests(&self, groups: impl Iterator<Item = GroupId> + Clone) {
-        if !self.raft.is_crowded() {
+        if !self.ctx.raft.is_crowded() {
             return;
         }
         self.prefetch_groups(groups.clone());
-        for replica in groups.filter_map(|group| self.replicas.of_number(group)) {
+        for replica in groups.filter_map(|group| self.ctx.replicas.of_number(group)) {
             CACHE.load(&*replica.machine);
             CACHE.load(&*replica.writes);
         }
     }
+}
 
+impl<S: Storage> Context<S> {
     /// Prefetches what applying the first entry of each part needs.
     pub(in crate::shard) fn prefetch_apply(&self, parts: &[(GroupId, Entries)]) {
         if !self.raft.is_crowded() {

@@ -3,21 +3,25 @@
 use raft_core::{GroupId, LogId, Storage, Tick};
 
 use crate::api::request::RequestError;
+use crate::shard::apply::defragment::Defragmentation;
 use crate::shard::membership::Ack;
+use crate::shard::reads::leader::LeaderReads;
+use crate::shard::requests::parking::Parking;
+use crate::shard::writes::outcomes::OutcomeDeadlines;
 use crate::shard::{Effects, Shard};
 use crate::telemetry::events::Event;
 
 impl<S: Storage> Shard<S> {
     /// Stops all replicas after a permanent WAL failure, and fails their pending requests.
     pub(crate) fn fail(&mut self, io: &mut impl Effects) {
-        self.failed = true;
+        self.ctx.failed = true;
         tracing::error!("WAL failed; stopping all replicas of this shard");
         self.end(io);
     }
 
     /// Stops all replicas and fails their pending requests.
     pub(crate) fn end(&mut self, io: &mut impl Effects) {
-        let groups: Vec<GroupId> = self.replicas().map(|r| r.id).collect();
+        let groups: Vec<GroupId> = self.ctx.replicas.iter().map(|r| r.id).collect();
         for group in groups {
             self.stop_replica(group, io);
         }
@@ -29,15 +33,14 @@ impl<S: Storage> Shard<S> {
                 self.reply(to, Err(RequestError::Uncertain { id: unknown }), io);
             }
         }
-        self.defragmentation = None;
+        self.defragmentation = Defragmentation::default();
         self.end_cuts(io);
         self.end_follower_reads(io);
         self.end_forwarding(io);
         self.wake_sleepers(Tick(u64::MAX), io);
-        self.parked.clear();
-        self.parked_bytes = 0;
-        self.outcome_deadlines.clear();
-        self.reads_open.clear();
+        self.parking = Parking::default();
+        self.outcome_deadlines = OutcomeDeadlines::default();
+        self.leader_reads = LeaderReads::default();
     }
 
     /// Stops a replica and its Raft core, and reports the fault.
@@ -47,16 +50,16 @@ impl<S: Storage> Shard<S> {
         cause: &str,
         io: &mut impl Effects,
     ) {
-        self.note_fault(group, cause);
+        self.ctx.note_fault(group, cause);
         self.stop_replica(group, io);
         // Fails only if the group has been removed since.
-        let _ = self.raft.stop(group);
+        let _ = self.ctx.raft.stop(group);
     }
 
     /// Stops one replica. Proposed writes fail with `Uncertain`, other requests with `Stopped`.
     pub(in crate::shard) fn stop_replica(&mut self, group: GroupId, io: &mut impl Effects) {
-        self.cancel_staging(group);
-        let Some(replica) = self.replica(group) else {
+        self.staged.cancel(&mut self.ctx, &mut self.parking, group);
+        let Some(replica) = self.ctx.replicas.get_mut(group) else {
             return;
         };
         replica.stopped = true;
@@ -67,10 +70,15 @@ impl<S: Storage> Shard<S> {
         let parked = std::mem::take(&mut replica.parked);
         let transfer_waiters =
             std::mem::take(&mut replica.transfer_waiters).into_iter().map(|(_, reply_to)| reply_to);
-        self.parked_bytes -= parked.iter().map(|p| p.op.queued_bytes()).sum::<usize>();
+        parked.iter().for_each(|request| self.parking.release(&request.op));
         self.stop_disk_machine(group, io);
-        let reads = self.hold_reads(group, asked.chain(open)).into_iter().map(|r| r.reply_to);
-        let writes = self.replica(group).map(|replica| std::mem::take(&mut replica.writes));
+        let reads = self
+            .pipelines
+            .hold_reads(&self.ctx, group, asked.chain(open))
+            .into_iter()
+            .map(|r| r.reply_to);
+        let writes =
+            self.ctx.replicas.get_mut(group).map(|replica| std::mem::take(&mut replica.writes));
         for write in writes.unwrap_or_default() {
             let id = write.id;
             self.fail_write(group, write, RequestError::Uncertain { id }, io);
@@ -78,18 +86,18 @@ impl<S: Storage> Shard<S> {
         self.drop_backlog(group, io);
         self.fail_deferred(group, io);
         self.fail_read_indexes(group, io);
-        self.digests.forget(group);
+        self.digests.cancel(group);
         for reply_to in reads.chain(parked.into_iter().map(|p| p.reply_to)) {
             self.reject(group, reply_to, RequestError::Stopped, io);
         }
         for reply_to in transfer_waiters {
             self.reply(reply_to, Err(RequestError::Stopped), io);
         }
-        self.view.note_leader(group, None);
+        self.ctx.view.note_leader(group, None);
         if led {
-            self.view.events().publish(Event::Leader { group, leader: None, term });
+            self.ctx.view.events().publish(Event::Leader { group, leader: None, term });
         }
-        self.count_led(led, false);
-        self.end_replay(group);
+        self.ctx.count_led(led, false);
+        self.replays.end(&self.ctx, group);
     }
 }

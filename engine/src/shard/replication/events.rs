@@ -1,9 +1,7 @@
 //! Handles events of the Raft cores: role changes, faults, membership changes and fetches.
 
 use multi_raft::MultiReady;
-use raft_core::{
-    Event, Fault, GroupId, Index, LogId, NodeId, Role, Storage, StorageError, Term, Tick,
-};
+use raft_core::{Event, Fault, GroupId, Index, LogId, NodeId, Role, Storage, StorageError, Term};
 
 use crate::shard::membership::catalogue::Mark;
 use crate::shard::{Effects, Shard};
@@ -20,14 +18,14 @@ impl<S: Storage> Shard<S> {
                 }
                 Event::Established { term } => {
                     tracing::debug!(%group, %term, "leader established");
-                    self.announce_leader(group, None);
+                    self.membership.announce_leader(&self.ctx, group, None);
                 }
                 Event::Fault(fault) => {
                     tracing::error!(%group, ?fault, "replica stopped after a fault");
-                    self.note_fault(group, &format!("Raft detected a fault: {fault:?}"));
+                    self.ctx.note_fault(group, &format!("Raft detected a fault: {fault:?}"));
                     self.stop_replica(group, io);
                     match fault {
-                        Fault::CommitBeyondLog { .. } if self.repairs_automatically() => {
+                        Fault::CommitBeyondLog { .. } if self.repair.is_automatic() => {
                             self.mark(group, Mark::Lost, io);
                         }
                         Fault::Storage { error: StorageError::Corrupt, .. } => {
@@ -46,22 +44,22 @@ impl<S: Storage> Shard<S> {
                 Event::Lost { .. } => {}
                 Event::Uncertain { id } => {
                     if held.replace(group) != Some(group) {
-                        self.hold_pending_reads(group);
+                        self.pipelines.hold_pending_reads(&mut self.ctx, group);
                     }
                     self.reply_uncertain(group, id, io);
                 }
                 Event::ConfChanged { index } => {
                     tracing::debug!(%group, %index, "membership changed");
-                    self.view.events().publish(events::Event::Members { group, index });
-                    self.publish_group(group);
+                    self.ctx.view.events().publish(events::Event::Members { group, index });
+                    self.membership.publish_group(&self.ctx, &self.repair, group);
                     self.review_leases(group);
-                    if self.replicas.get(group).is_some_and(|replica| replica.leading) {
-                        self.preferences.note_leader(group, self.node);
+                    if self.ctx.replicas.get(group).is_some_and(|replica| replica.leading) {
+                        self.leadership.note_new_members(group, self.ctx.node);
                     }
                 }
                 Event::TransferAborted { to } => {
                     tracing::debug!(%group, %to, "leadership transfer aborted");
-                    self.balance.note_aborted(to, group);
+                    self.leadership.balance_mut().note_aborted(to, group);
                     self.finish_transfer(group, Some(to), io);
                     self.unpark(group, io);
                 }
@@ -69,7 +67,8 @@ impl<S: Storage> Shard<S> {
                 Event::Succeeds { .. } => {}
                 Event::Fetch { from, to } => {
                     // Only a follower can need entries that are already applied here.
-                    let behind = self.replica(group).is_some_and(|r| from <= r.applied.index);
+                    let behind =
+                        self.ctx.replicas.get(group).is_some_and(|r| from <= r.applied.index);
                     let begun = match behind {
                         true => io.fetch_for_follower(group, from, to),
                         false => io.fetch(group, from, to),
@@ -91,13 +90,13 @@ impl<S: Storage> Shard<S> {
              `join` to start a node that lost its disk"
         );
         self.destroy_replica(group, false, Vec::new(), io);
-        self.keep_fault(group, "its data was lost");
+        self.ctx.keep_fault(group, "its data was lost");
     }
 
     /// Reports that fetched entries are in memory. The core reads them in the next turn.
     pub(crate) fn fetched(&mut self, group: GroupId) {
         // Fails only if the group has been removed since.
-        let _ = self.raft.fetched(group);
+        let _ = self.ctx.raft.fetched(group);
     }
 
     fn changed(
@@ -108,11 +107,10 @@ impl<S: Storage> Shard<S> {
         leader: Option<NodeId>,
         io: &mut impl Effects,
     ) {
-        self.cancel_staging(group);
+        self.staged.cancel(&mut self.ctx, &mut self.parking, group);
         self.review_leases(group);
-        let deadline = Tick(self.now.0 + self.limits.outcome_timeout_ticks);
-        let last = self.raft.status(group).map(|status| status.last);
-        let Some(replica) = self.replica(group).filter(|r| !r.stopped) else { return };
+        let last = self.ctx.raft.status(group).map(|status| status.last);
+        let Some(replica) = self.ctx.replicas.get_mut(group).filter(|r| !r.stopped) else { return };
         let (led, before) = (replica.leading, replica.leader);
         replica.leading = role == Role::Leader;
         replica.leader = leader;
@@ -125,24 +123,24 @@ impl<S: Storage> Shard<S> {
         let newest_write = replica.writes.iter().map(|w| w.id.term).max();
         if led && !leading {
             let applied = replica.applied.index;
-            self.outcome_deadlines
-                .extend(newest_write.map(|term| (deadline, group, term, applied)));
+            if let Some(term) = newest_write {
+                self.outcome_deadlines.start(&self.ctx, group, term, applied);
+            }
             self.reroute_all(group, io);
         }
-        self.view.note_leader(group, leader);
+        self.ctx.view.note_leader(group, leader);
         if before != leader {
-            self.view.events().publish(events::Event::Leader { group, leader, term });
+            self.ctx.view.events().publish(events::Event::Leader { group, leader, term });
         }
-        self.count_led(led, leading);
+        self.ctx.count_led(led, leading);
         if leading && !led {
-            self.metrics.elections_won.add(1);
-            self.schedule_mail(group);
-            self.preferences.note_leader(group, self.node);
+            self.ctx.metrics.elections_won.add(1);
+            self.mail.schedule_group(&self.ctx, group);
+            self.leadership.note_election(group, self.ctx.node);
             self.watch_new_leader(group, term);
-            self.rates.note_leader(group);
             tracing::info!(%group, %term, "became leader");
         }
-        if leading || leader.is_some_and(|l| l != self.node) {
+        if leading || leader.is_some_and(|l| l != self.ctx.node) {
             self.unpark(group, io);
         }
         if led && !leading {

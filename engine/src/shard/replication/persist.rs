@@ -13,11 +13,12 @@ use std::slice;
 use multi_raft::{MultiReady, Receipt};
 use raft_core::{Entries, Entry, EntryKind, GroupId, HardState, LogId, Storage, Tick};
 
+use crate::shard::disk::DiskMachines;
 use crate::shard::effects::Persisted;
 use crate::shard::membership::Ack;
 use crate::shard::membership::catalogue::CATALOGUE;
 use crate::shard::replicas::prefetch::CACHE;
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Part, Shard};
 use crate::telemetry::events::Event;
 
 /// Maximum size of an atomic WAL unit, in bytes. Longer runs of entries are split, which is safe
@@ -182,10 +183,6 @@ impl Persistence {
         self.in_flight.is_empty() && self.records.is_empty()
     }
 
-    pub(in crate::shard) fn next_try(&self, now: Tick) -> Option<Tick> {
-        self.is_stuck().then_some(Tick(now.0 + RETRY_TICKS))
-    }
-
     /// Appends or queues a unit. Returns false if the WAL has failed.
     #[inline(always)]
     fn add(
@@ -310,6 +307,155 @@ impl Persistence {
     pub(in crate::shard) fn take_acks(&mut self) -> impl Iterator<Item = Ack> {
         std::mem::take(&mut self.records).into_iter().flat_map(|(_, acks)| acks)
     }
+
+    /// Returns the receipts of durable batches to Raft, until they hold `parts_max` parts. Returns
+    /// whether a durable batch remains.
+    fn release_batches(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        mark: u64,
+        parts_max: usize,
+    ) -> bool {
+        if std::mem::replace(&mut self.durable, mark) < mark && self.stuck_since.is_none() {
+            ctx.raft.note_disk_progress();
+        }
+        let has_durable =
+            |log: &Self| log.in_flight.front().is_some_and(|batch| is_durable(batch.at, mark));
+        let (mut newest, mut parts) = (None, 0);
+        while parts < parts_max && has_durable(self) {
+            let Some(batch) = self.in_flight.pop_front() else { break };
+            self.bytes -= batch.bytes;
+            (newest, parts) = (Some(batch.receipt), parts + batch.parts);
+        }
+        if let Some(receipt) = newest {
+            ctx.raft.persisted_with(receipt, || CACHE);
+        }
+        has_durable(self)
+    }
+
+    /// Appends the state in `ready` to the WAL as atomic units. Returns false if the WAL has
+    /// failed.
+    #[inline(never)]
+    pub(in crate::shard) fn append(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        ready: &mut MultiReady,
+        io: &mut impl Effects,
+    ) -> bool {
+        let Some(receipt) = ready.receipt.take() else { return true };
+        if ctx.raft.is_crowded() {
+            io.prefetch_logs(ready.entries_to_persist.iter().map(|(group, _)| *group), CACHE);
+        }
+        let unit_bytes_max = ctx.limits.unit_bytes_max;
+        // A batch that appends nothing is durable with the previous batch.
+        let mut mark = self.in_flight.back().and_then(|batch| batch.at).unwrap_or(0);
+        let (mut states, mut parts) = (&ready.hard_states[..], &ready.entries_to_persist[..]);
+        let mut bytes_in_all = 0;
+        loop {
+            // On a crowded shard, most groups have only entries.
+            let other = lower(first_group(states), self.restarts.front().map(|(group, _)| *group));
+            while let Some(((group, part), rest)) = parts.split_first() {
+                let bytes = part_weight(part);
+                if bytes > unit_bytes_max || other.is_some_and(|other| other <= *group) {
+                    break;
+                } else if !self.add(*group, None, None, part, &mut mark, io) {
+                    return false;
+                }
+                (parts, bytes_in_all) = (rest, bytes_in_all + bytes);
+            }
+            // All lists are in ascending order of group; any may skip a group.
+            let Some(group) = lower(other, first_group(parts)) else { break };
+            let mut restart = self.take_restart(group);
+            let mut state = take_first(&mut states, group).copied();
+            // Later iterations append the group's other parts as separate units.
+            let part = take_first(&mut parts, group);
+            let (mut rest, bytes) = part.map_or((&[][..], 0), |part| (&**part, part_weight(part)));
+            bytes_in_all += bytes;
+            loop {
+                let fits = bytes <= unit_bytes_max;
+                let unit;
+                (unit, rest) =
+                    rest.split_at(if fits { rest.len() } else { fitting(rest, unit_bytes_max) });
+                if !self.add(group, restart.take(), state.take(), unit, &mut mark, io) {
+                    return false;
+                }
+                if rest.is_empty() {
+                    break;
+                }
+            }
+        }
+        let parts = ready.entries_to_persist.len();
+        ready.entries_to_persist.clear();
+        let at = match self.backlog.back_mut() {
+            None => Some(mark),
+            Some(unit) => {
+                unit.batches += 1;
+                None
+            }
+        };
+        self.in_flight.push_back(Batch { at, receipt, bytes: bytes_in_all, parts });
+        self.bytes += bytes_in_all;
+        true
+    }
+
+    /// Reports when the WAL or the database runs out of space, and when both have recovered.
+    pub(in crate::shard) fn report_disk_space(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        disk: &DiskMachines,
+        io: &impl Effects,
+    ) {
+        let now = ctx.now;
+        let may_wait = self.is_stuck() && self.stuck_since.is_none() && io.is_preparing_segment();
+        let since = may_wait.then(|| self.awaits_segment_since.unwrap_or(now));
+        self.awaits_segment_since = since.filter(|since| now.0 < since.0 + SEGMENT_TICKS);
+        let stuck = self.is_stuck() && !self.awaits_segment();
+        self.stuck_since = stuck.then_some(self.stuck_since.unwrap_or(now));
+        let full = stuck || disk.lacks_space();
+        if std::mem::replace(&mut self.is_reported_full, full) == full {
+            return;
+        }
+        let shard = ctx.index;
+        let event = if full { Event::DiskFull { shard } } else { Event::DiskHasRoom { shard } };
+        ctx.metrics.disk_full.set(u64::from(full));
+        let message = if stuck {
+            "disk full: the WAL has no space, so writes are refused until space is freed"
+        } else if full {
+            "disk full: the database lacks space, so writes are refused until space is freed"
+        } else if ctx.is_on_disk {
+            "the WAL and the database have space again"
+        } else {
+            "the WAL has space again"
+        };
+        tracing::warn!(shard, full, "{message}");
+        ctx.view.events().publish(event);
+    }
+
+    /// Retries the appends that waited for space. Returns false if the WAL has failed.
+    pub(in crate::shard) fn append_backlog(&mut self, io: &mut impl Effects) -> bool {
+        if !self.take_steps(io) {
+            return false;
+        }
+        while let Some(unit) = self.backlog.front().filter(|_| self.steps.is_empty()) {
+            let added = io.persist(unit.group, unit.restart, unit.hard_state, &unit.entries);
+            let mark = match added {
+                Persisted::At(mark) => mark,
+                Persisted::Later => return true,
+                Persisted::Failed => return false,
+            };
+            let batches = unit.batches;
+            self.backlog.pop_front();
+            self.complete(batches, mark);
+        }
+        true
+    }
+}
+
+impl Part for Persistence {
+    #[inline]
+    fn next_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
+        self.is_stuck().then_some(Tick(ctx.now.0 + RETRY_TICKS))
+    }
 }
 
 impl<S: Storage> Shard<S> {
@@ -324,7 +470,7 @@ impl<S: Storage> Shard<S> {
         while log.records.front().is_some_and(|(at, _)| is_durable(*at, mark)) {
             self.membership.ack(log.records.pop_front().into_iter().flat_map(|(_, acks)| acks));
         }
-        self.release_batches(mark, usize::MAX);
+        self.persistence.release_batches(&mut self.ctx, mark, usize::MAX);
     }
 
     /// Like [`Shard::durable`], but stops after the batches of about `groups` groups. Returns
@@ -332,144 +478,9 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn durable_in_part(&mut self, mark: u64, groups: usize) -> bool {
         // A catalogue record must not be overtaken by the batches behind it.
         if self.persistence.records.is_empty() {
-            return self.release_batches(mark, groups);
+            return self.persistence.release_batches(&mut self.ctx, mark, groups);
         }
         self.durable(mark);
         false
-    }
-
-    /// Returns the receipts of durable batches to Raft, until they hold `parts_max` parts. Returns
-    /// whether a durable batch remains.
-    fn release_batches(&mut self, mark: u64, parts_max: usize) -> bool {
-        let log = &mut self.persistence;
-        if std::mem::replace(&mut log.durable, mark) < mark && log.stuck_since.is_none() {
-            self.raft.note_disk_progress();
-        }
-        let has_durable = |log: &Persistence| {
-            log.in_flight.front().is_some_and(|batch| is_durable(batch.at, mark))
-        };
-        let (mut newest, mut parts) = (None, 0);
-        while parts < parts_max && has_durable(log) {
-            let Some(batch) = log.in_flight.pop_front() else { break };
-            log.bytes -= batch.bytes;
-            (newest, parts) = (Some(batch.receipt), parts + batch.parts);
-        }
-        if let Some(receipt) = newest {
-            self.raft.persisted_with(receipt, || CACHE);
-        }
-        has_durable(log)
-    }
-
-    /// Appends the state in `ready` to the WAL as atomic units. Returns false if the WAL has
-    /// failed.
-    #[inline(never)]
-    pub(in crate::shard) fn persist(
-        &mut self,
-        ready: &mut MultiReady,
-        io: &mut impl Effects,
-    ) -> bool {
-        let Some(receipt) = ready.receipt.take() else { return true };
-        if self.raft.is_crowded() {
-            io.prefetch_logs(ready.entries_to_persist.iter().map(|(group, _)| *group), CACHE);
-        }
-        let unit_bytes_max = self.limits.unit_bytes_max;
-        let log = &mut self.persistence;
-        // A batch that appends nothing is durable with the previous batch.
-        let mut mark = log.in_flight.back().and_then(|batch| batch.at).unwrap_or(0);
-        let (mut states, mut parts) = (&ready.hard_states[..], &ready.entries_to_persist[..]);
-        let mut bytes_in_all = 0;
-        loop {
-            // On a crowded shard, most groups have only entries.
-            let other = lower(first_group(states), log.restarts.front().map(|(group, _)| *group));
-            while let Some(((group, part), rest)) = parts.split_first() {
-                let bytes = part_weight(part);
-                if bytes > unit_bytes_max || other.is_some_and(|other| other <= *group) {
-                    break;
-                } else if !log.add(*group, None, None, part, &mut mark, io) {
-                    return false;
-                }
-                (parts, bytes_in_all) = (rest, bytes_in_all + bytes);
-            }
-            // All lists are in ascending order of group; any may skip a group.
-            let Some(group) = lower(other, first_group(parts)) else { break };
-            let mut restart = log.take_restart(group);
-            let mut state = take_first(&mut states, group).copied();
-            // Later iterations append the group's other parts as separate units.
-            let part = take_first(&mut parts, group);
-            let (mut rest, bytes) = part.map_or((&[][..], 0), |part| (&**part, part_weight(part)));
-            bytes_in_all += bytes;
-            loop {
-                let fits = bytes <= unit_bytes_max;
-                let unit;
-                (unit, rest) =
-                    rest.split_at(if fits { rest.len() } else { fitting(rest, unit_bytes_max) });
-                if !log.add(group, restart.take(), state.take(), unit, &mut mark, io) {
-                    return false;
-                }
-                if rest.is_empty() {
-                    break;
-                }
-            }
-        }
-        let parts = ready.entries_to_persist.len();
-        ready.entries_to_persist.clear();
-        let at = match log.backlog.back_mut() {
-            None => Some(mark),
-            Some(unit) => {
-                unit.batches += 1;
-                None
-            }
-        };
-        log.in_flight.push_back(Batch { at, receipt, bytes: bytes_in_all, parts });
-        log.bytes += bytes_in_all;
-        true
-    }
-
-    /// Reports when the WAL or the database runs out of space, and when both have recovered.
-    pub(in crate::shard) fn report_disk_space(&mut self, io: &impl Effects) {
-        let (log, now) = (&mut self.persistence, self.now);
-        let may_wait = log.is_stuck() && log.stuck_since.is_none() && io.is_preparing_segment();
-        let since = may_wait.then(|| log.awaits_segment_since.unwrap_or(now));
-        log.awaits_segment_since = since.filter(|since| now.0 < since.0 + SEGMENT_TICKS);
-        let stuck = log.is_stuck() && !log.awaits_segment();
-        log.stuck_since = stuck.then_some(log.stuck_since.unwrap_or(now));
-        let full = stuck || self.disk.lacks_space();
-        if std::mem::replace(&mut log.is_reported_full, full) == full {
-            return;
-        }
-        let shard = self.index;
-        let event = if full { Event::DiskFull { shard } } else { Event::DiskHasRoom { shard } };
-        self.metrics.disk_full.set(u64::from(full));
-        let message = if stuck {
-            "disk full: the WAL has no space, so writes are refused until space is freed"
-        } else if full {
-            "disk full: the database lacks space, so writes are refused until space is freed"
-        } else if self.disk.is_enabled() {
-            "the WAL and the database have space again"
-        } else {
-            "the WAL has space again"
-        };
-        tracing::warn!(shard, full, "{message}");
-        self.view.events().publish(event);
-    }
-
-    /// Retries the appends that waited for space. Returns false if the WAL has failed.
-    pub(in crate::shard) fn persist_backlog(&mut self, io: &mut impl Effects) -> bool {
-        let log = &mut self.persistence;
-        if !log.take_steps(io) {
-            return false;
-        }
-        while let Some(unit) = log.backlog.front().filter(|_| log.steps.is_empty()) {
-            let added = io.persist(unit.group, unit.restart, unit.hard_state, &unit.entries);
-            let mark = match added {
-                Persisted::At(mark) => mark,
-                Persisted::Later => return true,
-                Persisted::Failed => return false,
-            };
-            let batches = unit.batches;
-            log.backlog.pop_front();
-            log.complete(batches, mark);
-        }
-        true
     }
 }

@@ -13,7 +13,7 @@ use crate::shard::{Effects, Shard};
 
 impl<S: Storage> Shard<S> {
     #[inline(never)]
-    pub(in crate::shard) fn addressed_request(
+    pub(super) fn addressed_request(
         &mut self,
         address: GroupId,
         op: Op,
@@ -32,13 +32,14 @@ impl<S: Storage> Shard<S> {
         if let Some(request) = SeedingRequest::decode(&bytes) {
             return self.seeding_request(address, request, to, io);
         }
-        let is_served =
-            |(_, request): &(_, _)| !self.failed || matches!(*request, CutRequest::Health { .. });
+        let is_served = |(_, request): &(_, _)| {
+            !self.ctx.failed || matches!(*request, CutRequest::Health { .. })
+        };
         let Some((node, request)) = CutRequest::decode(&bytes).filter(is_served) else {
             return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
         };
-        if node != self.node && node != NodeId(0) {
-            if self.failed {
+        if node != self.ctx.node && node != NodeId(0) {
+            if self.ctx.failed {
                 return self.reply(to, Err(RequestError::Stopped), io);
             }
             // A node that is computing a digest may reply late.
@@ -47,7 +48,7 @@ impl<S: Storage> Shard<S> {
             return self.relay(node, address, bytes, Requester::Caller(to), if_lost, io);
         }
         let outcome = match request {
-            CutRequest::Take(options) => return self.queue_cut(options, to),
+            CutRequest::Take(options) => return self.cuts.queue_cut(options, to),
             CutRequest::Pause { cut, ticks } => return self.pause(cut, ticks, to, io),
             CutRequest::Part { group, snapshot, offset, bytes } => {
                 return self.read_snapshot(group, snapshot, offset, bytes, to, io);
@@ -55,24 +56,24 @@ impl<S: Storage> Shard<S> {
             CutRequest::ReadIndex { group } => return self.serve_read_index(group, to, io),
             CutRequest::Digest { group, index } => self.poll_digest(group, index),
             CutRequest::PinAll { cut, keep } => {
-                self.pin_everywhere(cut, keep);
+                self.cuts.pin_everywhere(&self.ctx, cut, keep);
                 Ok(Bytes::new())
             }
             CutRequest::Pin { cut, keep } => {
-                self.renew_pin(cut, keep);
+                self.cuts.renew_pin(&self.ctx, cut, keep);
                 Ok(Bytes::new())
             }
             CutRequest::Health { with_details } => Ok(self.health().encode(with_details)),
             CutRequest::Probe => Ok(self.report_replicas(|replica| Some(replica.applied))),
             CutRequest::Resume { cut } => self.resume(cut, io).ok_or(RequestError::NoLeader),
             CutRequest::Base { group, .. } | CutRequest::Entries { group, .. }
-                if self.is_sealed(group) =>
+                if self.membership.is_sealed(group) =>
             {
                 Err(RequestError::Stopped)
             }
             CutRequest::Base { group, last } => self.export_base(group, last, io),
             CutRequest::Entries { group, first, last, bytes } => {
-                self.export_log(group, first, last, bytes, io)
+                self.ctx.export_log(group, first, last, bytes, io)
             }
         };
         self.reply(to, outcome, io);

@@ -12,11 +12,9 @@ use crate::api::apply_batch::Replies;
 use crate::api::protocol::Ticket;
 use crate::api::reply::{Caller, ReplyTo, Source};
 use crate::api::request::{Op, Outcome, RequestError};
-use crate::shard::mail::outbox::{MailPacket, UNTRACKED};
-use crate::shard::{Effects, Shard};
+use crate::shard::forward::Forwarding;
+use crate::shard::{Context, Effects, Part, Shard};
 
-/// The period of a state machine's timer, in election timeouts.
-const TIMER_TIMEOUTS: u64 = 2;
 /// A deferred reply becomes `Uncertain` after this many election timeouts without a renewal.
 pub(in crate::shard) const DEFERRAL_TIMEOUTS: u64 = 20;
 
@@ -37,7 +35,7 @@ struct Hold {
     later: VecDeque<(Op, ReplyTo)>,
 }
 
-/// The deferred replies, held requests and timers of a shard.
+/// The deferred replies and held requests of a shard.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Deferred {
     /// By the applied entry.
@@ -46,20 +44,12 @@ pub(in crate::shard) struct Deferred {
     holds: BTreeMap<(Source, GroupId), Hold>,
     /// The number of requests in all holds.
     held: usize,
-    /// In the order of their deadlines.
-    timers: VecDeque<(Tick, GroupId)>,
-    armed: BTreeSet<GroupId>,
 }
 
 impl Deferred {
     /// The number of requests that wait for other requests.
     pub(in crate::shard) fn len(&self) -> usize {
         self.callers.len() + self.held
-    }
-
-    pub(in crate::shard) fn next_deadline(&self) -> Option<Tick> {
-        let reply = self.deadlines.first().map(|(at, ..)| *at);
-        reply.into_iter().chain(self.timers.front().map(|(at, _)| *at)).min()
     }
 
     /// Holds back the requests that the connection of `to` sends to `group` from now on.
@@ -104,7 +94,7 @@ impl Deferred {
         self.callers.keys().map(|(group, _)| *group).collect()
     }
 
-    pub(in crate::shard) fn has_holds(&self) -> bool {
+    pub(super) fn has_holds(&self) -> bool {
         !self.holds.is_empty()
     }
 
@@ -120,6 +110,35 @@ impl Deferred {
         self.deadlines.remove(&(check_at, group, id));
         Some(to)
     }
+
+    /// Keeps the caller of an applied entry until the state machine completes it.
+    pub(in crate::shard) fn defer(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+        id: LogId,
+        to: ReplyTo,
+    ) {
+        let at = ctx.after_timeouts(DEFERRAL_TIMEOUTS);
+        self.callers.insert((group, id), Waiting { to, check_at: at, expires_at: at });
+        self.deadlines.insert((at, group, id));
+    }
+
+    fn announce_if_forwarded(&self, forwarding: &mut Forwarding, group: GroupId, id: LogId) {
+        let waiting = self.callers.get(&(group, id));
+        if let Some(&Waiting { to: ReplyTo::Forwarded(to), .. }) = waiting {
+            forwarding.announce_deferral(to);
+        }
+    }
+}
+
+impl Part for Deferred {
+    const IS_URGENT: bool = true;
+
+    #[inline]
+    fn next_deadline(&self, _: &Context<impl Storage>) -> Option<Tick> {
+        self.deadlines.first().map(|(at, ..)| *at)
+    }
 }
 
 /// The connection and ticket of a request that belongs to a pipeline of this node.
@@ -131,7 +150,7 @@ fn pipelined(to: &ReplyTo) -> Option<(Source, Ticket)> {
 impl<S: Storage> Shard<S> {
     /// Delivers an outcome, then routes the requests that were held back for it.
     #[cold]
-    pub(in crate::shard) fn reply_and_release(
+    pub(super) fn reply_and_release(
         &mut self,
         to: ReplyTo,
         outcome: Outcome,
@@ -155,13 +174,6 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Keeps the caller of an applied entry until the state machine completes it.
-    pub(in crate::shard) fn defer(&mut self, group: GroupId, id: LogId, to: ReplyTo) {
-        let at = self.after_timeouts(DEFERRAL_TIMEOUTS);
-        self.deferred.callers.insert((group, id), Waiting { to, check_at: at, expires_at: at });
-        self.deferred.deadlines.insert((at, group, id));
-    }
-
     /// Delivers the replies that a batch has completed. A former leader does so too.
     pub(in crate::shard) fn complete_deferred(
         &mut self,
@@ -175,7 +187,7 @@ impl<S: Storage> Shard<S> {
                 // The refusal is final, and concerns no other request of the origin's round.
                 (Some(to @ ReplyTo::Forwarded(from)), None) => {
                     if replies.deferred().binary_search(id).is_ok() {
-                        self.announce_deferral(from);
+                        self.forwarding.announce_deferral(from);
                     }
                     self.reply(to, Err(RequestError::NoLeader), io);
                 }
@@ -184,27 +196,21 @@ impl<S: Storage> Shard<S> {
             }
         }
         for id in replies.deferred() {
-            self.announce_if_forwarded(group, *id);
+            self.deferred.announce_if_forwarded(&mut self.forwarding, group, *id);
         }
         for id in replies.renewed() {
-            let expires_at = self.after_timeouts(DEFERRAL_TIMEOUTS);
+            let expires_at = self.ctx.after_timeouts(DEFERRAL_TIMEOUTS);
             self.deferred.callers.entry((group, *id)).and_modify(|it| it.expires_at = expires_at);
-        }
-    }
-
-    fn announce_if_forwarded(&mut self, group: GroupId, id: LogId) {
-        let waiting = self.deferred.callers.get(&(group, id));
-        if let Some(&Waiting { to: ReplyTo::Forwarded(to), .. }) = waiting {
-            self.announce_deferral(to);
         }
     }
 
     pub(in crate::shard) fn expire_deferred(&mut self, io: &mut impl Effects) {
         while let Some(&(_, group, id)) =
-            self.deferred.deadlines.first().filter(|d| d.0 <= self.now)
+            self.deferred.deadlines.first().filter(|d| d.0 <= self.ctx.now)
         {
             let Deferred { callers, deadlines, .. } = &mut self.deferred;
-            let Some(renewed) = callers.get_mut(&(group, id)).filter(|it| it.expires_at > self.now)
+            let Some(renewed) =
+                callers.get_mut(&(group, id)).filter(|it| it.expires_at > self.ctx.now)
             else {
                 self.abandon_deferred(group, id, io);
                 continue;
@@ -213,7 +219,7 @@ impl<S: Storage> Shard<S> {
             renewed.check_at = renewed.expires_at;
             deadlines.insert((renewed.check_at, group, id));
             // Not sooner: an origin of an older version takes the repetition for a lost reply.
-            self.announce_if_forwarded(group, id);
+            self.deferred.announce_if_forwarded(&mut self.forwarding, group, id);
         }
     }
 
@@ -228,26 +234,6 @@ impl<S: Storage> Shard<S> {
     fn abandon_deferred(&mut self, group: GroupId, id: LogId, io: &mut impl Effects) {
         if let Some(to) = self.deferred.take_caller(group, id) {
             self.reply(to, Err(RequestError::Uncertain { id }), io);
-        }
-    }
-
-    /// Starts the timer of a group that this shard leads, unless it is running.
-    pub(in crate::shard) fn start_timer(&mut self, group: GroupId) {
-        if self.deferred.armed.insert(group) {
-            self.deferred.timers.push_back((self.after_timeouts(TIMER_TIMEOUTS), group));
-        }
-    }
-
-    /// Takes the next timer command that is due. If it is lost, the next period repeats it.
-    pub(in crate::shard) fn take_timer_packet(&mut self) -> Option<MailPacket> {
-        loop {
-            let &(_, group) = self.deferred.timers.front().filter(|(at, _)| *at <= self.now)?;
-            self.deferred.timers.pop_front();
-            self.deferred.armed.remove(&group);
-            if let Some(command) = self.ask_leader(group, |machine| machine.timer_command()) {
-                self.start_timer(group);
-                return Some(MailPacket { ticket: UNTRACKED, group, command });
-            }
         }
     }
 }

@@ -14,8 +14,9 @@ use raft_core::{Entry, GroupId, LogId, Storage, Tick};
 use crate::api::protocol::PipelineId;
 use crate::api::reply::{Pipeline, ReplyTo, Source};
 use crate::api::request::RequestError;
+use crate::shard::forward::Forwarding;
 use crate::shard::replicas::replica::{WaitingRead, WaitingWrite};
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Part, Shard};
 
 /// The lifetime of a client connection's fence, in outcome timeouts. The shard does not learn when
 /// a connection closes. The fence only has to outlast the commands that the node has received.
@@ -95,7 +96,86 @@ impl Pipelines {
     pub(in crate::shard) fn take_held(&mut self, group: GroupId, write: LogId) -> Vec<WaitingRead> {
         self.held.remove(&(group, write)).unwrap_or_default()
     }
+
+    /// Why the leader must refuse a request to keep its pipeline in order, if it must.
+    #[inline(always)]
+    pub(in crate::shard) fn order_violation(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        forwarding: &mut Forwarding,
+        group: GroupId,
+        to: &ReplyTo,
+    ) -> Option<RequestError> {
+        let pipeline = to.pipeline()?;
+        if self.has_fences() {
+            if let Some(error) = self.fence(group, to) {
+                return Some(error);
+            }
+        }
+        // A parked request can outlive its peer connection, and with it its fence.
+        if matches!(to, ReplyTo::Forwarded(from) if !forwarding.is_origin_connected(from)) {
+            return Some(RequestError::Stopped);
+        }
+        // A write from an earlier term of this leader may still turn out to be lost.
+        let replica = ctx.replicas.get_mut(group).filter(|replica| replica.has_old_writes)?;
+        let mut old = replica.writes.iter().filter(|w| w.id.term < replica.newest.term).peekable();
+        let any_old = old.peek().is_some();
+        let blocked = old.any(|write| write.reply_to.pipeline() == Some(pipeline));
+        replica.has_old_writes = any_old;
+        blocked.then_some(RequestError::NoLeader)
+    }
+
+    /// Holds the reads that a logged write follows. Returns the others, which may be refused.
+    pub(in crate::shard) fn hold_reads(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+        reads: impl IntoIterator<Item = WaitingRead>,
+    ) -> Vec<WaitingRead> {
+        let mut others = Vec::new();
+        for read in reads {
+            match ctx.write_after(group, &read) {
+                Some(write) => self.held.entry((group, write)).or_default().push(read),
+                None => others.push(read),
+            }
+        }
+        others
+    }
+
+    /// Holds reads while their writes are still pending. At a fault or a snapshot installation, the
+    /// core reports writes as uncertain before it reports the end of the leadership.
+    pub(in crate::shard) fn hold_pending_reads(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        group: GroupId,
+    ) {
+        let Some(replica) = ctx.replicas.get_mut(group).filter(|r| r.leading) else { return };
+        let mut batches = std::mem::take(&mut replica.reads_asked);
+        let mut open = std::mem::take(&mut replica.reads_open);
+        for reads in batches.iter_mut().map(|batch| &mut batch.reads).chain([&mut open]) {
+            *reads = self.hold_reads(ctx, group, std::mem::take(reads)).into();
+        }
+        if let Some(replica) = ctx.replicas.get_mut(group) {
+            (replica.reads_asked, replica.reads_open) = (batches, open);
+        }
+    }
+
+    pub(in crate::shard) fn expire(&mut self, ctx: &Context<impl Storage>) {
+        if ctx.now < self.next_expiry {
+            return;
+        }
+        let (now, lifetime) = (ctx.now.0, FENCE_TIMEOUTS * ctx.limits.outcome_timeout_ticks);
+        self.next_expiry = Tick(now + lifetime);
+        self.clients.retain(|_, (_, at)| now < at.0 + lifetime);
+        // Callers can name any number of unknown groups.
+        self.nodes.retain(|_, (error, at)| {
+            now < at.0 + lifetime || !matches!(error, RequestError::UnknownGroup(_))
+        });
+    }
 }
+
+/// A fence belongs to its connection, and so outlasts the replica that has set it.
+impl Part for Pipelines {}
 
 impl<S: Storage> Shard<S> {
     /// Fails a read or write, and fences its pipeline if the caller may resend it.
@@ -108,7 +188,9 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         if let Some(Pipeline { source, id }) = to.pipeline().filter(|_| error.is_retryable()) {
-            self.pipelines.fences(source).insert((source, group.number(), id), (error, self.now));
+            self.pipelines
+                .fences(source)
+                .insert((source, group.number(), id), (error, self.ctx.now));
         }
         self.reply(to, Err(error), io);
     }
@@ -127,86 +209,19 @@ impl<S: Storage> Shard<S> {
         }
         self.reject(group, write.reply_to, error, io);
     }
+}
 
-    /// Why the leader must refuse a request to keep its pipeline in order, if it must.
-    #[inline(always)]
-    pub(in crate::shard) fn order_violation(
-        &mut self,
-        group: GroupId,
-        to: &ReplyTo,
-    ) -> Option<RequestError> {
-        let pipeline = to.pipeline()?;
-        if self.pipelines.has_fences() {
-            if let Some(error) = self.pipelines.fence(group, to) {
-                return Some(error);
-            }
-        }
-        // A parked request can outlive its peer connection, and with it its fence.
-        if matches!(to, ReplyTo::Forwarded(from) if !self.is_origin_connected(from)) {
-            return Some(RequestError::Stopped);
-        }
-        // A write from an earlier term of this leader may still turn out to be lost.
-        let replica = self.replica(group).filter(|replica| replica.has_old_writes)?;
-        let mut old = replica.writes.iter().filter(|w| w.id.term < replica.newest.term).peekable();
-        let any_old = old.peek().is_some();
-        let blocked = old.any(|write| write.reply_to.pipeline() == Some(pipeline));
-        replica.has_old_writes = any_old;
-        blocked.then_some(RequestError::NoLeader)
-    }
-
+impl<S: Storage> Context<S> {
     /// The first write in the log that follows `read` in its pipeline.
     pub(in crate::shard) fn write_after(
-        &mut self,
+        &self,
         group: GroupId,
         read: &WaitingRead,
     ) -> Option<LogId> {
         let pipeline = read.reply_to.pipeline()?;
-        let writes = &self.replica(group)?.writes;
+        let writes = &self.replicas.get(group)?.writes;
         let later = writes.partition_point(|write| write.id.index <= read.floor.index);
         let mut later = writes.range(later..).filter(|write| write.id.term >= read.floor.term);
         later.find(|write| write.reply_to.pipeline() == Some(pipeline)).map(|write| write.id)
-    }
-
-    /// Holds the reads that a logged write follows. Returns the others, which may be refused.
-    pub(in crate::shard) fn hold_reads(
-        &mut self,
-        group: GroupId,
-        reads: impl IntoIterator<Item = WaitingRead>,
-    ) -> Vec<WaitingRead> {
-        let mut others = Vec::new();
-        for read in reads {
-            match self.write_after(group, &read) {
-                Some(write) => self.pipelines.held.entry((group, write)).or_default().push(read),
-                None => others.push(read),
-            }
-        }
-        others
-    }
-
-    /// Holds reads while their writes are still pending. At a fault or a snapshot installation, the
-    /// core reports writes as uncertain before it reports the end of the leadership.
-    pub(in crate::shard) fn hold_pending_reads(&mut self, group: GroupId) {
-        let Some(replica) = self.replica(group).filter(|r| r.leading) else { return };
-        let mut batches = std::mem::take(&mut replica.reads_asked);
-        let mut open = std::mem::take(&mut replica.reads_open);
-        for reads in batches.iter_mut().map(|batch| &mut batch.reads).chain([&mut open]) {
-            *reads = self.hold_reads(group, std::mem::take(reads)).into();
-        }
-        if let Some(replica) = self.replica(group) {
-            (replica.reads_asked, replica.reads_open) = (batches, open);
-        }
-    }
-
-    pub(in crate::shard) fn expire_fences(&mut self) {
-        if self.now < self.pipelines.next_expiry {
-            return;
-        }
-        let (now, lifetime) = (self.now.0, FENCE_TIMEOUTS * self.limits.outcome_timeout_ticks);
-        self.pipelines.next_expiry = Tick(now + lifetime);
-        self.pipelines.clients.retain(|_, (_, at)| now < at.0 + lifetime);
-        // Callers can name any number of unknown groups.
-        self.pipelines.nodes.retain(|_, (error, at)| {
-            now < at.0 + lifetime || !matches!(error, RequestError::UnknownGroup(_))
-        });
     }
 }

@@ -5,17 +5,15 @@
 //! campaigns. The others then request it like any replica that has lost its snapshot.
 
 use net::Piece;
-use raft_core::{BootError, ConfState, GroupId, HardState, Index, Storage};
+use raft_core::{ConfState, GroupId, HardState, Storage};
 
 use super::NOT_NOW;
 use crate::api::admin::AdminError;
 use crate::api::cut::encode;
-use crate::api::error::StartError;
 use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
 use crate::api::seeding::{Seed, Stage, UploadPart};
 use crate::api::view::GroupSpec;
-use crate::plant::Plant;
 use crate::shard::membership::annotations::Annotation;
 use crate::shard::{Effects, InactiveReplica, NO_TERM, OPERATOR, Shard, SnapshotJob};
 
@@ -32,8 +30,8 @@ impl<S: Storage> Shard<S> {
     ) -> Result<(), AdminError> {
         let voters = seed.voters.clone();
         self.create_seeded(group, seed, io)?;
-        if self.awaits_first_state(group) {
-            self.note_voter_runs(group, &voters);
+        if self.membership.awaits_first_state(&self.ctx, group) {
+            self.repair.note_voter_runs(group, &voters);
         }
         Ok(())
     }
@@ -45,41 +43,26 @@ impl<S: Storage> Shard<S> {
         seed: Seed,
         io: &mut impl Effects,
     ) -> Result<(), AdminError> {
-        if self.membership.annotations.seed(group) == Some(&seed) {
+        if self.membership.annotations().seed(group) == Some(&seed) {
             return Ok(());
         }
-        if self.is_unknown_generation(group, false) {
+        if self.membership.is_unknown_generation(&self.ctx, group, false) {
             return Err(AdminError::Life);
         }
-        self.check_new_group(group, &seed.voters)?;
+        self.ctx.check_new_group(group, &seed.voters)?;
         // The members come from the snapshot, as for a replica that joins.
         let (hard, conf) = (HardState::default(), ConfState::default());
         let (_, log, machine) = self.prepare_replica(group, hard, conf.clone())?;
         tracing::info!(%group, last = %seed.last, "replica created; waiting for its state");
-        self.view.note_group(GroupSpec { id: group, replicas: seed.voters.clone() });
-        let inactive = InactiveReplica::new(self.node, (hard, conf), &log, false);
+        self.ctx.view.note_group(GroupSpec { id: group, replicas: seed.voters.clone() });
+        let inactive = InactiveReplica::new(self.ctx.node, (hard, conf), &log, false);
         self.add_inactive(group, inactive, machine);
-        if self.disk.is_enabled() {
+        if self.ctx.is_on_disk {
             self.recover_on_disk(group, None, &[]);
         }
-        self.cancel_rebuild(group);
+        self.repair.cancel_rebuild(group);
         self.annotate(group, Annotation::Seeded(seed), io);
         Ok(())
-    }
-
-    /// Fails if a seeded replica is about to start without a snapshot.
-    pub(in crate::shard) fn check_seeded_start(
-        &self,
-        group: GroupId,
-        snapshot: Index,
-    ) -> Result<(), StartError> {
-        match self.membership.annotations.seed(group) {
-            Some(seed) if snapshot == Index(0) && !Plant::SeededReplicaStartsEmpty.is_enabled() => {
-                let error = BootError::SnapshotGap { snapshot, first: seed.last.index.next() };
-                Err(StartError::Group { group, error })
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Passes a part of a seed's file to the snapshot worker, which verifies and stores it. The
@@ -98,18 +81,18 @@ impl<S: Storage> Shard<S> {
             return self.reply(to, Err(RequestError::Refused(AdminError::Exists)), io);
         };
         let is_wanted = replica.stage == Stage::Waiting && replica.last <= seed.last;
-        if !is_wanted || self.membership.seeding.uploads.len() >= UPLOAD_PARTS_MAX {
+        if !is_wanted || self.seeding.uploads.len() >= UPLOAD_PARTS_MAX {
             return self.reply(to, Err(NOT_NOW), io);
         }
         self.defer_snapshot_request(group);
-        self.membership.seeding.uploads.push_back(to);
+        self.seeding.uploads.push_back(to);
         let piece = Piece { group, term: NO_TERM, snapshot: seed.meta(), file_bytes, offset, data };
         io.snapshot(SnapshotJob::Keep { from: OPERATOR, piece });
     }
 
     /// Replies to the oldest uploaded part. `next` is `None` if the worker has refused the file.
     pub(in crate::shard) fn finish_upload(&mut self, next: Option<u64>, io: &mut impl Effects) {
-        if let Some(to) = self.membership.seeding.uploads.pop_front() {
+        if let Some(to) = self.seeding.uploads.pop_front() {
             let reply = next.map(|offset| encode([offset]));
             self.reply(to, reply.ok_or(RequestError::Refused(AdminError::NotMade)), io);
         }

@@ -12,14 +12,10 @@ use crate::api::request::RequestError;
 use crate::plant::Plant;
 use crate::shard::membership::Ack;
 use crate::shard::membership::annotations::Annotation;
-use crate::shard::{Effects, Shard};
+use crate::shard::snapshot::Snapshots;
+use crate::shard::{Context, Effects, Shard};
 
 impl<S: Storage> Shard<S> {
-    #[inline]
-    pub(in crate::shard) fn is_sealed(&self, group: GroupId) -> bool {
-        self.membership.annotations.is_sealed(group)
-    }
-
     /// Seals a replica. It commits its log once the seal is durable. A restart may undo that
     /// commit, so the caller repeats the request until it has its snapshot.
     pub(super) fn seal(
@@ -27,7 +23,7 @@ impl<S: Storage> Shard<S> {
         group: GroupId,
         io: &mut impl Effects,
     ) -> Result<(), RequestError> {
-        let replica = self.replicas.get(group).ok_or(RequestError::UnknownGroup(group))?;
+        let replica = self.ctx.replicas.get(group).ok_or(RequestError::UnknownGroup(group))?;
         if replica.stopped {
             return Err(RequestError::Stopped);
         }
@@ -35,8 +31,8 @@ impl<S: Storage> Shard<S> {
         if replica.leading || !replica.writes.is_empty() {
             return Err(NOT_NOW);
         }
-        if !self.is_sealed(group) {
-            self.check_snapshot_support(group)?;
+        if !self.membership.is_sealed(group) {
+            check_snapshot_support(&mut self.ctx, &self.snapshots, group)?;
             tracing::warn!(%group, "replica sealed for a recovery; it has left its group");
             self.annotate(group, Annotation::Sealed, io);
         }
@@ -46,28 +42,35 @@ impl<S: Storage> Shard<S> {
         Ok(())
     }
 
-    /// Fails if the state could not be exported, in which case a seal would only do harm.
-    fn check_snapshot_support(&mut self, group: GroupId) -> Result<(), RequestError> {
-        let is_writing = self.is_writing_snapshot();
-        let replica = self.replicas.get_mut(group).ok_or(RequestError::UnknownGroup(group))?;
-        if self.disk.is_enabled() || replica.snapshot > Index(0) {
-            return Ok(());
-        }
-        if is_writing {
-            return Err(NOT_NOW);
-        }
-        // The snapshot of the export abandons this one.
-        match self.panics.query(group, || replica.machine.begin_snapshot()) {
-            Some(true) => Ok(()),
-            _ => Err(RequestError::Refused(AdminError::NotMade)),
-        }
-    }
-
     /// Commits the whole log of a replica whose seal is durable.
     pub(in crate::shard) fn commit_sealed(&mut self, group: GroupId) {
-        if self.is_sealed(group) && !self.failed && !Plant::SealCommitsNothing.is_enabled() {
+        if self.membership.is_sealed(group)
+            && !self.ctx.failed
+            && !Plant::SealCommitsNothing.is_enabled()
+        {
             // Fails only for an inactive replica, which has no core.
-            let _ = self.raft.force_commit(group);
+            let _ = self.ctx.raft.force_commit(group);
         }
+    }
+}
+
+/// Fails if the state could not be exported, in which case a seal would only do harm.
+fn check_snapshot_support(
+    ctx: &mut Context<impl Storage>,
+    snapshots: &Snapshots,
+    group: GroupId,
+) -> Result<(), RequestError> {
+    let is_writing = snapshots.is_writing();
+    let replica = ctx.replicas.get_mut(group).ok_or(RequestError::UnknownGroup(group))?;
+    if ctx.is_on_disk || replica.snapshot > Index(0) {
+        return Ok(());
+    }
+    if is_writing {
+        return Err(NOT_NOW);
+    }
+    // The snapshot of the export abandons this one.
+    match ctx.panics.query(group, || replica.machine.begin_snapshot()) {
+        Some(true) => Ok(()),
+        _ => Err(RequestError::Refused(AdminError::NotMade)),
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::{GroupId, Index, Storage};
 
+use super::Snapshots;
 use super::create::Creating;
 use super::jobs::{OPERATOR, SnapshotJob};
 use crate::api::admin::{AdminError, SNAPSHOT_PART_BYTES};
@@ -21,6 +22,7 @@ const READ_RETRY: Duration = Duration::from_millis(50);
 const COLLECTED_BYTES_MAX: usize = 8 << 20;
 
 /// A request for one or more consecutive chunks of a snapshot file.
+#[derive(Debug)]
 pub(super) struct Reader {
     to: ReplyTo,
     snapshot: (GroupId, Index),
@@ -28,6 +30,14 @@ pub(super) struct Reader {
     wanted_bytes: usize,
     /// The chunks so far.
     data: Vec<u8>,
+}
+
+impl Snapshots {
+    fn read_next_chunk(&mut self, reader: Reader, io: &mut impl Effects) {
+        let ((group, index), offset) = (reader.snapshot, reader.offset + reader.data.len() as u64);
+        self.readers.push_back(reader);
+        io.snapshot(SnapshotJob::Read { to: OPERATOR, group, index, offset });
+    }
 }
 
 impl<S: Storage> Shard<S> {
@@ -39,16 +49,16 @@ impl<S: Storage> Shard<S> {
         through: Index,
         io: &mut impl Effects,
     ) -> Option<Index> {
-        let replica = self.replica(group).filter(|replica| !replica.stopped)?;
+        let replica = self.ctx.replicas.get(group).filter(|replica| !replica.stopped)?;
         let newest = replica.snapshot;
-        if self.disk.is_enabled() {
+        if self.ctx.is_on_disk {
             return Some(self.request_export(group, through, io).unwrap_or_default());
         }
         // The caller polls until a corrupt snapshot has been replaced.
-        let newest = if self.is_snapshot_corrupt(group, newest) { Index(0) } else { newest };
+        let newest = if self.snapshots.is_corrupt(group, newest) { Index(0) } else { newest };
         let covers = |creating: &Creating| creating.covers(group, through);
         if newest < through && !self.snapshots.creating.as_ref().is_some_and(covers) {
-            self.want_snapshot(group);
+            self.snapshots.want(group);
         }
         Some(newest)
     }
@@ -64,21 +74,16 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         if self.snapshots.readers.len() >= READERS_MAX {
-            self.metrics.requests_refused.add(1);
+            self.ctx.metrics.requests_refused.add(1);
             return self.reply(to, Err(RequestError::Busy { retry_after: READ_RETRY }), io);
         }
-        if self.is_snapshot_corrupt(group, index) {
+        if self.snapshots.is_corrupt(group, index) {
             return self.reply(to, Err(RequestError::Refused(AdminError::NoSnapshot)), io);
         }
-        self.renew_export(group);
+        self.disk.renew_export(&self.ctx, group);
         let (snapshot, wanted_bytes) = ((group, index), bytes.unwrap_or(SNAPSHOT_PART_BYTES));
-        self.read_next_chunk(Reader { to, snapshot, offset, wanted_bytes, data: Vec::new() }, io);
-    }
-
-    fn read_next_chunk(&mut self, reader: Reader, io: &mut impl Effects) {
-        let ((group, index), offset) = (reader.snapshot, reader.offset + reader.data.len() as u64);
-        self.snapshots.readers.push_back(reader);
-        io.snapshot(SnapshotJob::Read { to: OPERATOR, group, index, offset });
+        self.snapshots
+            .read_next_chunk(Reader { to, snapshot, offset, wanted_bytes, data: Vec::new() }, io);
     }
 
     /// Gives a chunk to the oldest pending export read. The worker completes reads in order.
@@ -91,7 +96,7 @@ impl<S: Storage> Shard<S> {
         let share = COLLECTED_BYTES_MAX / (self.snapshots.readers.len() + 1);
         let wants_more = reader.data.len() < reader.wanted_bytes.min(share);
         if chunk.len() == SNAPSHOT_PART_BYTES && wants_more {
-            return self.read_next_chunk(reader, io);
+            return self.snapshots.read_next_chunk(reader, io);
         }
         self.reply(reader.to, Ok(reader.data.into()), io);
     }

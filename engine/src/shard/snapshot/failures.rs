@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use raft_core::{GroupId, Storage, Tick};
 
-use crate::shard::{Shard, earliest};
+use super::Snapshots;
+use crate::shard::cut::Cuts;
+use crate::shard::{Context, earliest};
 use crate::telemetry::events::NodeEvent;
 
 /// Election timeouts before the first retry. The delay doubles up to [`DOUBLINGS_MAX`] times,
@@ -38,58 +40,57 @@ impl Failures {
     }
 }
 
-impl<S: Storage> Shard<S> {
+impl Snapshots {
     /// Counts and publishes that a snapshot has panicked or could not be written.
-    pub(in crate::shard) fn note_snapshot_failure(&mut self, group: GroupId) {
-        let doublings = self.snapshots.failures.groups.get(&group).map_or(0, |it| it.doublings);
-        self.keep_snapshot_failure(group, doublings);
-        self.metrics.snapshots().snapshot_failures.add(1);
-        self.view.events().publish_to_streams(NodeEvent::SnapshotFailed { group });
+    pub(in crate::shard) fn note_failure(&mut self, ctx: &Context<impl Storage>, group: GroupId) {
+        let doublings = self.failures.groups.get(&group).map_or(0, |it| it.doublings);
+        self.keep_failure(ctx, group, doublings);
+        ctx.metrics.snapshots().snapshot_failures.add(1);
+        ctx.view.events().publish_to_streams(NodeEvent::SnapshotFailed { group });
     }
 
-    fn keep_snapshot_failure(&mut self, group: GroupId, doublings: u32) {
-        let timeouts =
-            if self.disk.is_enabled() { EXPIRY_TIMEOUTS } else { RETRY_TIMEOUTS << doublings };
-        let due = self.after_timeouts(timeouts);
-        let Failures { groups, next_check } = &mut self.snapshots.failures;
+    fn keep_failure(&mut self, ctx: &Context<impl Storage>, group: GroupId, doublings: u32) {
+        let timeouts = if ctx.is_on_disk { EXPIRY_TIMEOUTS } else { RETRY_TIMEOUTS << doublings };
+        let due = ctx.after_timeouts(timeouts);
+        let Failures { groups, next_check } = &mut self.failures;
         groups.insert(group, Failure { due, doublings });
         *next_check = earliest([*next_check, Some(due)]);
-        self.metrics.snapshots().snapshots_failing.set(groups.len() as u64);
+        ctx.metrics.snapshots().snapshots_failing.set(groups.len() as u64);
     }
 
-    pub(super) fn clear_snapshot_failure(&mut self, group: GroupId) {
-        let groups = &mut self.snapshots.failures.groups;
+    pub(super) fn clear_failure(&mut self, ctx: &Context<impl Storage>, group: GroupId) {
+        let groups = &mut self.failures.groups;
         groups.remove(&group);
-        self.metrics.snapshots().snapshots_failing.set(groups.len() as u64);
+        ctx.metrics.snapshots().snapshots_failing.set(groups.len() as u64);
     }
 
     /// The groups whose latest snapshot has failed.
-    pub(in crate::shard) fn failing_snapshots(&self) -> impl Iterator<Item = GroupId> {
-        self.snapshots.failures.groups.keys().copied()
+    pub(in crate::shard) fn failing_groups(&self) -> impl Iterator<Item = GroupId> {
+        self.failures.groups.keys().copied()
     }
 
     /// Retries the failed snapshots that are due, and forgets those that are no longer needed.
     #[inline]
-    pub(super) fn check_snapshot_failures(&mut self) {
-        if self.snapshots.failures.next_check.is_some_and(|at| at <= self.now) {
-            self.retry_failed_snapshots();
+    pub(super) fn check_failures(&mut self, ctx: &Context<impl Storage>, cuts: &Cuts) {
+        if self.failures.next_check.is_some_and(|at| at <= ctx.now) {
+            self.retry_failed_snapshots(ctx, cuts);
         }
     }
 
     #[cold]
-    fn retry_failed_snapshots(&mut self) {
-        let due = self.snapshots.failures.groups.iter().filter(|(_, it)| it.due <= self.now);
+    fn retry_failed_snapshots(&mut self, ctx: &Context<impl Storage>, cuts: &Cuts) {
+        let due = self.failures.groups.iter().filter(|(_, it)| it.due <= ctx.now);
         for (group, doublings) in Vec::from_iter(due.map(|(group, it)| (*group, it.doublings))) {
-            if self.disk.is_enabled() || !self.is_snapshot_useful(group) {
-                self.clear_snapshot_failure(group);
+            if ctx.is_on_disk || !self.is_useful(ctx, group) {
+                self.clear_failure(ctx, group);
                 continue;
             }
-            self.keep_snapshot_failure(group, (doublings + 1).min(DOUBLINGS_MAX));
-            if !self.is_being_snapshotted(group) && !self.cuts.retains(0) {
-                self.want_snapshot(group);
+            self.keep_failure(ctx, group, (doublings + 1).min(DOUBLINGS_MAX));
+            if !self.is_writing_for(group) && !cuts.delays_snapshots() {
+                self.want(group);
             }
         }
-        let Failures { groups, next_check } = &mut self.snapshots.failures;
+        let Failures { groups, next_check } = &mut self.failures;
         *next_check = groups.values().map(|failure| failure.due).min();
     }
 }

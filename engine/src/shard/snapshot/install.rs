@@ -8,8 +8,9 @@ use raft_core::{GroupId, Index, InstallSnapshot, LogId, Message, SnapshotMeta, S
 use super::jobs::{Arrived, NO_TERM, OPERATOR, SnapshotEvent, SnapshotJob};
 use crate::api::error::RestoreError;
 use crate::api::state_machine::StateMachine;
+use crate::shard::membership::Membership;
 use crate::shard::replicas::replica::Replica;
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Shard};
 use crate::telemetry::events::Event;
 
 /// Where a snapshot that is to be restored comes from.
@@ -43,13 +44,21 @@ impl Staging {
     }
 }
 
+impl std::fmt::Debug for Staging {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Staging").field("arrived", &self.arrived).finish_non_exhaustive()
+    }
+}
+
 impl<S: Storage> Shard<S> {
     /// Processes the result of a snapshot job.
     pub(crate) fn snapshot_news(&mut self, event: SnapshotEvent, io: &mut impl Effects) {
         match event {
-            SnapshotEvent::Wrote => self.snapshot_wrote(),
+            SnapshotEvent::Wrote => self.snapshots.chunk_written(),
             SnapshotEvent::Taken { group, meta } => self.snapshot_taken(group, &meta, io),
-            SnapshotEvent::NotTaken { group, index } => self.snapshot_not_taken(group, index, io),
+            SnapshotEvent::NotTaken { group, index } => {
+                self.snapshots.snapshot_not_taken(&mut self.ctx, &mut self.disk, group, index, io)
+            }
             SnapshotEvent::Loaded { group, index, piece } => {
                 let staging = self.snapshots.staging.as_mut();
                 let Some(staging) = staging.filter(|s| s.waits_for(group, index)) else {
@@ -58,7 +67,7 @@ impl<S: Storage> Shard<S> {
                 let begun = io.clock();
                 let mut restore = |piece: &[u8]| {
                     let restored =
-                        self.panics.query(group, || staging.machine.restore_chunk(piece));
+                        self.ctx.panics.query(group, || staging.machine.restore_chunk(piece));
                     restored.unwrap_or(Err(RestoreError("the state machine panicked")))
                 };
                 match piece {
@@ -82,7 +91,7 @@ impl<S: Storage> Shard<S> {
                                 "failed to restore a received snapshot; deleting it and keeping \
                                  the current state"
                             );
-                            self.faults.note_failed_restore(group, error.to_string());
+                            self.ctx.faults.note_failed_restore(group, error.to_string());
                             io.snapshot(SnapshotJob::Reject { group, index });
                             self.unstage(io);
                         }
@@ -94,7 +103,7 @@ impl<S: Storage> Shard<S> {
                 if self.snapshots.staging.as_ref().is_some_and(|s| s.waits_for(group, index)) {
                     self.unstage(io);
                 } else {
-                    self.snapshot_unreadable(group, index, io);
+                    self.snapshots.snapshot_unreadable(&self.ctx, &mut self.disk, group, index, io);
                 }
             }
             SnapshotEvent::Arrived(arrived) => {
@@ -112,29 +121,31 @@ impl<S: Storage> Shard<S> {
     /// Starts restoring the next received snapshot.
     pub(super) fn stage_next(&mut self, io: &mut impl Effects) {
         // A paused core would accept the snapshot only after its state machine has been discarded.
-        while self.snapshots.staging.is_none() && !self.is_founding() {
-            let must_wait = |group| self.disk.is_restoring(group) || self.must_replay_split(group);
+        while self.snapshots.staging.is_none() && !self.repair.is_founding() {
+            let must_wait = |group| {
+                self.disk.is_restoring(group)
+                    || self.handovers.must_replay_split(&self.ctx, &self.membership, group)
+            };
             let next = self.snapshots.arrived.iter().position(|(it, _)| !must_wait(it.group));
             let queue = &mut self.snapshots.arrived;
             let Some((arrived, source)) = next.and_then(|place| queue.remove(place)) else {
                 return;
             };
             let (group, index) = (arrived.group, arrived.meta.last.index);
-            let needs_snapshot = self.needs_snapshot(group);
+            let needs_snapshot = self.membership.needs_snapshot(group);
             // A snapshot without a term must not reach Raft, which would follow its sender.
-            let is_wanted =
-                |r: &&mut Replica| needs_snapshot || !r.stopped && arrived.term != NO_TERM;
-            let Some(replica) = self.replica(group).filter(is_wanted) else {
+            let is_wanted = |r: &&Replica| needs_snapshot || !r.stopped && arrived.term != NO_TERM;
+            let Some(replica) = self.ctx.replicas.get(group).filter(is_wanted) else {
                 continue;
             };
             if index <= replica.applied.index {
                 // There is nothing to install, but the leader needs a reply.
-                self.offer_snapshot(&arrived);
-            } else if let Some(machines) = &self.snapshots.machines {
+                offer_snapshot(&mut self.ctx, &self.membership, &arrived);
+            } else if let Some(machines) = &self.ctx.machines {
                 let machine = machines(group);
                 self.snapshots.staging =
                     Some(Staging { arrived, source, machine, complete: false });
-                if self.disk.is_enabled() {
+                if self.ctx.is_on_disk {
                     self.staged(io);
                     continue;
                 }
@@ -149,26 +160,15 @@ impl<S: Storage> Shard<S> {
         if let Some(mut staging) = self.snapshots.staging.take() {
             let group = staging.arrived.group;
             if staging.source == Source::Reload {
-                self.panics.guard(group, || staging.machine.installed());
+                self.ctx.panics.guard(group, || staging.machine.installed());
                 return self.finish_reload(group, staging.machine, io);
             }
-            if self.needs_snapshot(group) {
+            if self.membership.needs_snapshot(group) {
                 return self.reactivate(&staging.arrived, staging.machine, io);
             }
             staging.complete = true;
-            self.offer_snapshot(&staging.arrived);
+            offer_snapshot(&mut self.ctx, &self.membership, &staging.arrived);
             self.snapshots.staging = Some(staging);
-        }
-    }
-
-    fn offer_snapshot(&mut self, arrived: &Arrived) {
-        if self.is_sealed(arrived.group) {
-            return;
-        }
-        let Arrived { from, term, group, meta, .. } = arrived;
-        let message = InstallSnapshot { term: *term, snapshot: Box::new(meta.clone()) };
-        if let Err(error) = self.raft.step(*group, *from, Message::InstallSnapshot(message)) {
-            tracing::debug!(%group, %from, %error, "snapshot rejected");
         }
     }
 
@@ -177,9 +177,9 @@ impl<S: Storage> Shard<S> {
         self.snapshots.arrived.retain(|(arrived, _)| arrived.group != group);
         self.snapshots.replacements.remove(&group);
         self.snapshots.reloads.cancel(group);
-        self.clear_snapshot_failure(group);
+        self.snapshots.clear_failure(&self.ctx, group);
         if let Some(ended) = self.snapshots.staging.take_if(|s| s.arrived.group == group) {
-            self.snapshots.retired.push_back(ended.machine);
+            self.garbage.retire(ended.machine);
             self.stage_next(io);
         }
     }
@@ -188,7 +188,7 @@ impl<S: Storage> Shard<S> {
     fn unstage(&mut self, io: &mut impl Effects) {
         if let Some(Staging { arrived, machine, .. }) = self.snapshots.staging.take() {
             self.snapshots.refused.push(arrived);
-            self.snapshots.retired.push_back(machine);
+            self.garbage.retire(machine);
         }
         self.stage_next(io);
     }
@@ -199,17 +199,11 @@ impl<S: Storage> Shard<S> {
         if !self.is_receiving_snapshots() {
             return false;
         }
-        let unwanted = self.snapshots.staging.take_if(|staging| staging.complete);
-        self.snapshots.retired.extend(unwanted.map(|staging| staging.machine));
+        if let Some(unwanted) = self.snapshots.staging.take_if(|staging| staging.complete) {
+            self.garbage.retire(unwanted.machine);
+        }
         self.stage_next(io);
         self.snapshots.staging.as_ref().is_some_and(|staging| staging.complete)
-    }
-
-    /// Announces that the state machine has the state of a snapshot.
-    pub(in crate::shard) fn publish_installed(&self, group: GroupId, last: LogId) {
-        self.metrics.snapshots_installed.add(1);
-        self.view.events().publish(Event::SnapshotInstalled { group, last });
-        tracing::info!(%group, %last, "snapshot installed");
     }
 
     /// Replaces a group's state with the snapshot that the core accepted. Returns false if it is
@@ -224,7 +218,7 @@ impl<S: Storage> Shard<S> {
             s.complete && s.arrived.group == group && s.arrived.meta.last == meta.last
         };
         let staged = self.snapshots.staging.take_if(fits);
-        let Some(replica) = self.replicas.get_mut(group) else {
+        let Some(replica) = self.ctx.replicas.get_mut(group) else {
             return false;
         };
         let old = match staged {
@@ -234,25 +228,45 @@ impl<S: Storage> Shard<S> {
             None if replica.applied == meta.last => None,
             None => return false,
         };
-        self.panics.guard(group, || replica.machine.installed());
-        if self.disk.is_enabled() && old.is_some() {
+        self.ctx.panics.guard(group, || replica.machine.installed());
+        if self.ctx.is_on_disk && old.is_some() {
             self.disk.restore(group, meta.clone());
         }
         replica.applied = meta.last;
         replica.snapshot = meta.last.index;
         replica.log_bytes = 0;
-        self.note_replayed(group, meta.last, 0);
-        self.clear_fault(group);
-        if !self.disk.is_enabled() {
-            self.publish_installed(group, meta.last);
+        self.replays.note_replayed(&self.ctx, group, meta.last, 0);
+        self.ctx.clear_fault(group);
+        if !self.ctx.is_on_disk {
+            self.ctx.publish_installed(group, meta.last);
         }
-        self.snapshots.retired.extend(old);
+        old.into_iter().for_each(|machine| self.garbage.retire(machine));
         self.snapshots.replacements.remove(&group);
-        self.abort_snapshot(group, io);
+        self.snapshots.abort(group, io);
         self.fail_deferred(group, io);
         self.notice_splits(group);
         io.keep_snapshot(group, meta);
         io.snapshot(SnapshotJob::Installed { group, index: meta.last.index });
         true
+    }
+}
+
+impl<S: Storage> Context<S> {
+    /// Announces that the state machine has the state of a snapshot.
+    pub(in crate::shard) fn publish_installed(&self, group: GroupId, last: LogId) {
+        self.metrics.snapshots_installed.add(1);
+        self.view.events().publish(Event::SnapshotInstalled { group, last });
+        tracing::info!(%group, %last, "snapshot installed");
+    }
+}
+
+fn offer_snapshot(ctx: &mut Context<impl Storage>, membership: &Membership, arrived: &Arrived) {
+    if membership.is_sealed(arrived.group) {
+        return;
+    }
+    let Arrived { from, term, group, meta, .. } = arrived;
+    let message = InstallSnapshot { term: *term, snapshot: Box::new(meta.clone()) };
+    if let Err(error) = ctx.raft.step(*group, *from, Message::InstallSnapshot(message)) {
+        tracing::debug!(%group, %from, %error, "snapshot rejected");
     }
 }

@@ -19,8 +19,6 @@ mod replace;
 mod schedule;
 
 use std::collections::VecDeque;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::rc::Rc;
 
 use raft_core::{GroupId, Storage, Tick};
 
@@ -31,20 +29,15 @@ use self::jobs::Arrived;
 use self::lag::Lag;
 use self::reload::Reloads;
 use self::replace::Replacements;
-use super::{Effects, Shard, earliest};
-use crate::api::state_machine::StateMachine;
-
-/// A state machine constructor that stays on one shard and need not be `Send`.
-pub(crate) type LocalFactory = dyn Fn(GroupId) -> Box<dyn StateMachine>;
+use super::{Context, Effects, Part, Shard, earliest};
 
 /// The snapshot state of a shard.
+#[derive(Debug)]
 pub(crate) struct Snapshots {
     /// Bytes of applied log that trigger a snapshot of a small state.
     pub(super) log_bytes_max: u64,
     /// Bytes of log applied since the shared budget was checked.
     unchecked_bytes: u64,
-    /// Creates state machines. Required to install snapshots.
-    pub(super) machines: Option<Rc<LocalFactory>>,
     /// Groups that are due for a snapshot.
     due: VecDeque<GroupId>,
     creating: Option<Creating>,
@@ -56,8 +49,6 @@ pub(crate) struct Snapshots {
     staging: Option<Staging>,
     /// Received snapshots that failed to restore, to be reported to their senders.
     refused: Vec<Arrived>,
-    /// Replaced state machines, freed incrementally.
-    retired: VecDeque<Box<dyn StateMachine>>,
     /// The pending export reads, in the order of their jobs.
     readers: VecDeque<export::Reader>,
 }
@@ -67,7 +58,6 @@ impl Snapshots {
         Self {
             log_bytes_max,
             unchecked_bytes: 0,
-            machines: None,
             due: VecDeque::new(),
             creating: None,
             lag: Lag::new(log_bytes_max),
@@ -77,7 +67,6 @@ impl Snapshots {
             arrived: VecDeque::new(),
             staging: None,
             refused: Vec::new(),
-            retired: VecDeque::new(),
             readers: VecDeque::new(),
         }
     }
@@ -87,48 +76,32 @@ impl Snapshots {
         self.staging.iter().filter_map(Staging::unfinished).chain(waiting)
     }
 
-    /// Queues a state machine to be freed incrementally.
-    pub(super) fn retire(&mut self, machine: Box<dyn StateMachine>) {
-        self.retired.push_back(machine);
+    /// The snapshots that are being restored or wait for their turn, including those of reloads.
+    pub(super) fn pending_files(&self) -> impl Iterator<Item = &Arrived> {
+        self.pending().map(|(arrived, _)| arrived)
     }
+}
 
-    /// Frees part of a retired state machine. Returns whether more remains.
-    pub(super) fn free_retired(&mut self) -> bool {
-        let Some(mut machine) = self.retired.pop_front() else { return false };
-        // A state machine that has panicked before may be inconsistent, and panic again.
-        if catch_unwind(AssertUnwindSafe(|| machine.drop_step())).unwrap_or(false) {
-            self.retired.push_front(machine);
-        } else {
-            let _ = catch_unwind(AssertUnwindSafe(|| drop(machine)));
-        }
-        !self.retired.is_empty()
+/// Forgetting a replica needs the snapshot worker, so [`Shard::unstage_group`] does it.
+impl Part for Snapshots {
+    #[inline]
+    fn next_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
+        let next = earliest([self.reloads.next_deadline(ctx.now), self.failures.next_deadline()]);
+        next.filter(|_| !ctx.failed)
     }
 }
 
 impl<S: Storage> Shard<S> {
-    /// Sets the constructor of state machines. Without it no snapshot is installed.
-    pub(crate) fn set_machines(&mut self, machines: Rc<LocalFactory>) {
-        self.snapshots.machines = Some(machines);
-    }
-
     /// Advances the reloads, and retries the failed snapshots that are due.
     #[inline]
     pub(super) fn recover_from_failures(&mut self, io: &mut impl Effects) {
         self.advance_reloads(io);
-        self.check_snapshot_failures();
-    }
-
-    /// The time at which [`Shard::recover_from_failures`] has work.
-    #[inline]
-    pub(super) fn next_recovery(&self) -> Option<Tick> {
-        let Snapshots { reloads, failures, .. } = &self.snapshots;
-        let next = earliest([reloads.next_deadline(self.now), failures.next_deadline()]);
-        next.filter(|_| !self.failed)
+        self.snapshots.check_failures(&self.ctx, &self.cuts);
     }
 
     /// The snapshots that are being restored or wait for their turn, including those of reloads.
     pub(crate) fn pending_snapshots(&self) -> impl Iterator<Item = &Arrived> {
-        self.snapshots.pending().map(|(arrived, _)| arrived)
+        self.snapshots.pending_files()
     }
 
     /// Takes the received snapshots that failed to restore since the last call.

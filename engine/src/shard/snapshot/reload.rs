@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use raft_core::{GroupId, HardState, Index, InitialState, Status, Storage, Tick};
 
+use super::Snapshots;
 use super::install::Source;
 use super::jobs::{Arrived, NO_TERM};
 use crate::api::state_machine::StateMachine;
@@ -43,12 +44,19 @@ fn hard_state_to_keep(status: &Status) -> HardState {
     HardState { commit: status.hard.commit.min(status.durable), ..status.hard }
 }
 
+impl Snapshots {
+    pub(super) fn is_reloading(&self, group: GroupId) -> bool {
+        self.reloads.positions.contains_key(&group)
+            || self.pending().any(|(it, from)| it.group == group && from == Source::Reload)
+    }
+}
+
 impl<S: Storage> Shard<S> {
     /// Stops a replica whose state machine has failed, and reloads it if that is possible.
     pub(in crate::shard) fn reload(&mut self, group: GroupId, cause: &str, io: &mut impl Effects) {
-        let runs = self.replicas.get(group).is_some_and(|replica| !replica.stopped)
-            && self.raft.replica(group).is_some_and(|core| !core.is_stopped());
-        if !runs || self.disk.is_enabled() || self.snapshots.machines.is_none() {
+        let runs = self.ctx.replicas.get(group).is_some_and(|replica| !replica.stopped)
+            && self.ctx.raft.replica(group).is_some_and(|core| !core.is_stopped());
+        if !runs || self.ctx.is_on_disk || self.ctx.machines.is_none() {
             return self.stop_failed(group, cause, io);
         }
         tracing::error!(
@@ -62,15 +70,8 @@ impl<S: Storage> Shard<S> {
     /// Whether a replica that does not run is about to, because it is being opened or reloaded.
     pub(in crate::shard) fn is_starting(&self, group: GroupId) -> bool {
         self.disk.is_opening(group)
-            || !self.failed && (self.is_reloading(group) || self.is_adopting(group))
-    }
-
-    pub(super) fn is_reloading(&self, group: GroupId) -> bool {
-        self.snapshots.reloads.positions.contains_key(&group)
-            || self
-                .snapshots
-                .pending()
-                .any(|(it, from)| it.group == group && from == Source::Reload)
+            || !self.ctx.failed
+                && (self.snapshots.is_reloading(group) || self.adoptions.is_adopting(group))
     }
 
     /// Advances the replicas that are in the first step.
@@ -85,18 +86,18 @@ impl<S: Storage> Shard<S> {
     fn unload_durable_replicas(&mut self, io: &mut impl Effects) {
         for (group, position) in self.snapshots.reloads.positions.clone() {
             let is_durable = position.is_some_and(|it| self.persistence.has_reached(it));
-            if self.failed {
+            if self.ctx.failed {
                 return;
             } else if position.is_none() {
                 self.save_hard_state(group, io);
-            } else if is_durable && !self.is_being_snapshotted(group) {
+            } else if is_durable && !self.snapshots.is_writing_for(group) {
                 self.unload(group, io);
             }
         }
     }
 
     fn save_hard_state(&mut self, group: GroupId, io: &mut impl Effects) {
-        let Some(status) = self.raft.status(group) else {
+        let Some(status) = self.ctx.raft.status(group) else {
             unreachable!("destroying a replica cancels its reload");
         };
         match self.persistence.append_hard_state(group, hard_state_to_keep(&status), io) {
@@ -110,9 +111,9 @@ impl<S: Storage> Shard<S> {
     fn unload(&mut self, group: GroupId, io: &mut impl Effects) {
         self.unstage_group(group, io);
         let (Some(core), Some(replica), Some(machines)) = (
-            self.raft.replica(group),
-            self.replicas.get_mut(group),
-            self.snapshots.machines.clone(),
+            self.ctx.raft.replica(group),
+            self.ctx.replicas.get_mut(group),
+            self.ctx.machines.clone(),
         ) else {
             unreachable!("destroying a replica cancels its reload");
         };
@@ -122,17 +123,17 @@ impl<S: Storage> Shard<S> {
             return;
         };
         let (hard, meta) = (hard_state_to_keep(&core.status()), log.snapshot_meta());
-        let inactive = InactiveReplica::new(self.node, (hard, conf), log, false);
-        self.membership.inactive.insert(group, inactive);
+        let inactive = InactiveReplica::new(self.ctx.node, (hard, conf), log, false);
+        self.membership.deactivate(group, inactive);
         (replica.applied, replica.snapshot) = Default::default();
-        self.snapshots.retire(std::mem::replace(&mut replica.machine, machines(group)));
+        self.garbage.retire(std::mem::replace(&mut replica.machine, machines(group)));
         // Cannot fail: the group exists.
-        let _ = self.raft.unload(group);
+        let _ = self.ctx.raft.unload(group);
         if meta.last.index == Index(0) {
             return self.finish_reload(group, machines(group), io);
         }
         // Only the sender of a snapshot needs its size.
-        let own = Arrived { from: self.node, term: NO_TERM, group, meta, file_bytes: 0 };
+        let own = Arrived { from: self.ctx.node, term: NO_TERM, group, meta, file_bytes: 0 };
         self.snapshots.arrived.push_front((own, Source::Reload));
         self.stage_next(io);
     }
@@ -144,21 +145,21 @@ impl<S: Storage> Shard<S> {
         machine: Box<dyn StateMachine>,
         io: &mut impl Effects,
     ) {
-        if self.failed {
-            return self.snapshots.retire(machine);
+        if self.ctx.failed {
+            return self.garbage.retire(machine);
         }
-        self.clear_fault(group);
+        self.ctx.clear_fault(group);
         if let Err(error) = self.activate(group, None, machine, io) {
             tracing::error!(%group, %error, "replica not reloaded; restart the node");
-            return self.note_fault(group, &error.to_string());
+            return self.ctx.note_fault(group, &error.to_string());
         }
-        let last = self.raft.status(group).map(|status| status.last).unwrap_or_default();
+        let last = self.ctx.raft.status(group).map(|status| status.last).unwrap_or_default();
         tracing::info!(%group, %last, "replica reloaded; replaying its log");
         // The size of the entries is unknown, so progress is estimated from their number.
-        self.begin_replay(group, |_| (last, 0));
-        if self.voters(group) == [self.node] {
+        self.replays.begin(&self.ctx, group, |_| (last, 0));
+        if self.ctx.voters(group) == [self.ctx.node] {
             // Cannot fail: the group exists.
-            let _ = self.raft.campaign(group);
+            let _ = self.ctx.raft.campaign(group);
         }
     }
 }

@@ -7,8 +7,11 @@ use std::collections::BTreeMap;
 
 use raft_core::{GroupId, Index, Storage};
 
+use super::Snapshots;
 use super::jobs::SnapshotJob;
-use crate::shard::{Effects, Shard};
+use crate::shard::cut::Cuts;
+use crate::shard::disk::DiskMachines;
+use crate::shard::{Context, Effects, Shard};
 
 /// The corrupt files that a group's next snapshot replaces. A zero index stands for none.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,48 +25,32 @@ pub(super) struct Replacement {
 /// The groups with corrupt files.
 pub(super) type Replacements = BTreeMap<GroupId, Replacement>;
 
-impl<S: Storage> Shard<S> {
-    /// Handles a snapshot file that the scrub has found corrupt.
-    pub(crate) fn snapshot_corrupt(&mut self, group: GroupId, index: Index, io: &mut impl Effects) {
-        if self.replica(group).is_some_and(|r| !r.stopped && index < r.snapshot) {
-            io.snapshot(SnapshotJob::Reject { group, index });
-        } else {
-            self.snapshot_unreadable(group, index, io);
-        }
-    }
-
+impl Snapshots {
     /// Schedules a new snapshot if the unreadable one at `index` is the group's newest.
-    pub(crate) fn snapshot_unreadable(
+    pub(in crate::shard) fn snapshot_unreadable(
         &mut self,
+        ctx: &Context<impl Storage>,
+        disk: &mut DiskMachines,
         group: GroupId,
         index: Index,
         io: &mut impl Effects,
     ) {
-        if self.disk.is_enabled() {
-            return self.fail_export(group, index, io);
+        if ctx.is_on_disk {
+            return disk.fail_export(ctx, self, group, index, io);
         }
-        let is_newest = self.replica(group).is_some_and(|r| !r.stopped && r.snapshot == index);
+        let is_newest = ctx.replicas.get(group).is_some_and(|r| !r.stopped && r.snapshot == index);
         if is_newest && index > Index(0) {
-            if !self.is_snapshot_corrupt(group, index) {
+            if !self.is_corrupt(group, index) {
                 tracing::error!(%group, %index, "snapshot is corrupt; replacing it");
             }
-            self.snapshots.replacements.entry(group).or_default().snapshot = index;
-            self.want_snapshot(group);
-        }
-    }
-
-    /// Schedules a snapshot after which the log is purged up to the corrupt entry at `through`.
-    pub(crate) fn purge_corrupt_entries(&mut self, group: GroupId, through: Index) {
-        if self.replica(group).is_some_and(|replica| !replica.stopped) {
-            tracing::warn!(%group, %through, "purging the log to free a corrupt WAL segment");
-            self.snapshots.replacements.entry(group).or_default().entry = through;
-            self.want_snapshot(group);
+            self.replacements.entry(group).or_default().snapshot = index;
+            self.want(group);
         }
     }
 
     /// Whether the snapshot at `index` waits to be replaced.
-    pub(in crate::shard) fn is_snapshot_corrupt(&self, group: GroupId, index: Index) -> bool {
-        let replacement = self.snapshots.replacements.get(&group);
+    pub(in crate::shard) fn is_corrupt(&self, group: GroupId, index: Index) -> bool {
+        let replacement = self.replacements.get(&group);
         index > Index(0) && replacement.is_some_and(|replacement| replacement.snapshot == index)
     }
 
@@ -71,22 +58,44 @@ impl<S: Storage> Shard<S> {
     /// `older`. Returns the index up to which the log should be purged.
     pub(super) fn finish_replacement(
         &mut self,
+        ctx: &Context<impl Storage>,
+        cuts: &mut Cuts,
         group: GroupId,
         (older, newest): (Index, Index),
         io: &mut impl Effects,
     ) -> Index {
-        if self.is_snapshot_corrupt(group, older) {
+        if self.is_corrupt(group, older) {
             tracing::info!(%group, index = %newest, "corrupt snapshot replaced");
-            self.metrics.scrub().snapshots_replaced.add(1);
+            ctx.metrics.scrub().snapshots_replaced.add(1);
             if older < newest {
                 io.snapshot(SnapshotJob::Reject { group, index: older });
             }
         } else if older < newest {
-            self.cuts.snapshot_replaced(group, older);
+            cuts.snapshot_replaced(group, older);
         }
-        let entry = self.snapshots.replacements.remove(&group).unwrap_or_default().entry;
+        let entry = self.replacements.remove(&group).unwrap_or_default().entry;
         // A snapshot that was rewritten in place keeps its fallback, and the log after that.
         let fallback = if older < newest { older } else { Index(0) };
         fallback.max(entry.min(newest))
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// Handles a snapshot file that the scrub has found corrupt.
+    pub(crate) fn snapshot_corrupt(&mut self, group: GroupId, index: Index, io: &mut impl Effects) {
+        if self.ctx.replicas.get(group).is_some_and(|r| !r.stopped && index < r.snapshot) {
+            io.snapshot(SnapshotJob::Reject { group, index });
+        } else {
+            self.snapshots.snapshot_unreadable(&self.ctx, &mut self.disk, group, index, io);
+        }
+    }
+
+    /// Schedules a snapshot after which the log is purged up to the corrupt entry at `through`.
+    pub(crate) fn purge_corrupt_entries(&mut self, group: GroupId, through: Index) {
+        if self.ctx.replicas.get(group).is_some_and(|replica| !replica.stopped) {
+            tracing::warn!(%group, %through, "purging the log to free a corrupt WAL segment");
+            self.snapshots.replacements.entry(group).or_default().entry = through;
+            self.snapshots.want(group);
+        }
     }
 }

@@ -15,12 +15,13 @@ mod reservation;
 use bytes::Bytes;
 use raft_core::{GroupId, NodeId, Storage};
 
-pub(super) use self::adoption::Children;
-pub(super) use self::handover::Parents;
+pub(super) use self::adoption::Adoptions;
+pub(super) use self::handover::Handovers;
+use self::propose::{check_split_support, deciding_entry, splits_of};
 pub(super) use self::reservation::Reservations;
-use super::mail::outbox::MailPacket;
+use super::mail::MailPacket;
 use super::seeding::NOT_NOW;
-use super::{Effects, Shard};
+use super::{Context, Effects, Shard};
 use crate::api::cut::address_on;
 use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
@@ -48,36 +49,39 @@ impl<S: Storage> Shard<S> {
     ) {
         match op {
             SplitOp::Check => {
-                let outcome = self.check_split_support(group).map(|()| Bytes::new());
+                let outcome =
+                    check_split_support(&self.ctx, &self.disk, group).map(|()| Bytes::new());
                 self.reply(to, outcome, io);
             }
             SplitOp::Query(child) => {
-                let entry = self.splits_of(group).map(|splits| splits.query_entry(child));
+                let entry =
+                    splits_of(&self.ctx, &self.disk, group).map(|splits| splits.query_entry(child));
                 self.propose_split_entry(group, entry, to, io);
             }
             SplitOp::Reserve { parent, seed } => {
                 match self.reserve_child(parent, group, seed, io) {
-                    Ok(()) if self.failed => self.reply(to, Err(RequestError::LOST), io),
+                    Ok(()) if self.ctx.failed => self.reply(to, Err(RequestError::LOST), io),
                     Ok(()) => self.reply_when_durable(to, Ok(Bytes::new()), io),
                     Err(why) => self.reply(to, Err(RequestError::Refused(why)), io),
                 }
             }
             SplitOp::Propose { child, seed, argument } => {
-                let entry = self.deciding_entry(group, child, &seed, &argument);
+                let entry = deciding_entry(&self.ctx, &self.disk, group, child, &seed, &argument);
                 self.propose_split_entry(group, entry, to, io);
             }
             SplitOp::Cancel { child, fingerprint } => {
-                let entry = self.splits_of(group).map(|it| it.refusal_entry(child, fingerprint));
+                let entry = splits_of(&self.ctx, &self.disk, group)
+                    .map(|it| it.refusal_entry(child, fingerprint));
                 self.propose_split_entry(group, entry, to, io);
             }
             SplitOp::Confirm { split, fingerprint } => {
-                let seed = self.membership.annotations.seed(group);
-                let outcome = if self.is_independent(group, split) {
+                let seed = self.membership.annotations().seed(group);
+                let outcome = if self.ctx.is_independent(group, split) {
                     Ok(Bytes::from_static(CONFIRMED))
                 } else if seed.is_some_and(|seed| seed.fingerprint == fingerprint) {
                     Err(NOT_NOW)
                 } else {
-                    Ok([NOT_RESERVED].into_iter().chain(self.node.0.to_le_bytes()).collect())
+                    Ok([NOT_RESERVED].into_iter().chain(self.ctx.node.0.to_le_bytes()).collect())
                 };
                 self.reply(to, outcome, io);
             }
@@ -87,15 +91,11 @@ impl<S: Storage> Shard<S> {
             }
         }
     }
+}
 
+impl<S: Storage> Context<S> {
     fn split_packet(&self, ticket: u64, node: NodeId, group: GroupId, op: SplitOp) -> MailPacket {
         let command = SeedingRequest { node, group, op: SeedingOp::Split(op) }.encode();
         MailPacket { ticket, group: address_on(node, group, &self.view), command }
-    }
-
-    /// Call it when a replica is replaced or removed. Its handovers continue.
-    pub(super) fn forget_splits(&mut self, group: GroupId) {
-        self.membership.seeding.parents.forget(group);
-        self.membership.seeding.children.forget(group);
     }
 }

@@ -10,9 +10,10 @@ use raft_core::{GroupId, Storage, Tick};
 use crate::api::request::Outcome;
 use crate::api::splits::Verdict;
 use crate::api::splits::request::SplitOp;
-use crate::shard::mail::outbox::MailPacket;
+use crate::shard::mail::MailPacket;
+use crate::shard::membership::Membership;
 use crate::shard::membership::annotations::Annotation;
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Part, Shard};
 
 /// Tells cancellations from the other packets that take the same way through the host.
 const TICKET_FLAG: u64 = 1 << 58;
@@ -29,6 +30,63 @@ pub(in crate::shard) struct Reservations {
     refusals: Vec<Verdict>,
 }
 
+impl Part for Reservations {
+    const IS_URGENT: bool = true;
+
+    #[inline]
+    fn next_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
+        if !self.refusals.is_empty() && !ctx.failed {
+            return Some(ctx.now);
+        }
+        self.timers.first().map(|(at, _)| ctx.now.max(*at))
+    }
+}
+
+impl Reservations {
+    /// Schedules the cancellation, if an inactive replica is the child of a split.
+    pub(in crate::shard) fn watch(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        membership: &Membership,
+        group: GroupId,
+    ) {
+        if membership.annotations().parent(group).is_some() {
+            let at = ctx.after_timeouts(RESERVATION_TIMEOUTS);
+            self.timers.insert((at, group));
+        }
+    }
+
+    /// Takes the next cancellation that is due.
+    pub(in crate::shard) fn take_packet(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        membership: &Membership,
+    ) -> Option<MailPacket> {
+        while self.timers.first()?.0 <= ctx.now {
+            let (_, child) = self.timers.pop_first()?;
+            let Some((parent, fingerprint)) = open_reservation(ctx, membership, child) else {
+                continue;
+            };
+            self.watch(ctx, membership, child);
+            let Some(leader) = ctx.view.leader(parent) else { continue };
+            self.last_ticket += 1;
+            let ticket = TICKET_FLAG | self.last_ticket;
+            self.in_flight.insert(ticket);
+            let op = SplitOp::Cancel { child, fingerprint };
+            return Some(ctx.split_packet(ticket, leader, parent, op));
+        }
+        None
+    }
+
+    /// Handles the outcome of a packet, if that was a cancellation.
+    pub(in crate::shard) fn note_outcome(&mut self, ticket: u64, outcome: &Outcome) {
+        if self.in_flight.remove(&ticket) {
+            let verdict = outcome.as_ref().ok().and_then(|reply| Verdict::take(&mut &reply[..]));
+            self.refusals.extend(verdict.filter(|verdict| !verdict.is_accepted));
+        }
+    }
+}
+
 impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn record_reservation(
         &mut self,
@@ -36,70 +94,33 @@ impl<S: Storage> Shard<S> {
         child: GroupId,
         io: &mut impl Effects,
     ) {
-        if self.membership.annotations.parent(child).is_none() && !self.failed {
+        if self.membership.annotations().parent(child).is_none() && !self.ctx.failed {
             self.annotate(child, Annotation::ChildOf(parent), io);
-            self.watch_reservation(child);
-        }
-    }
-
-    /// Schedules the cancellation, if an inactive replica is the child of a split.
-    pub(in crate::shard) fn watch_reservation(&mut self, group: GroupId) {
-        if self.membership.annotations.parent(group).is_some() {
-            let at = self.after_timeouts(RESERVATION_TIMEOUTS);
-            self.membership.seeding.reservations.timers.insert((at, group));
-        }
-    }
-
-    #[inline]
-    pub(in crate::shard) fn next_cancellation(&self) -> Option<Tick> {
-        let Reservations { timers, refusals, .. } = &self.membership.seeding.reservations;
-        if !refusals.is_empty() && !self.failed {
-            return Some(self.now);
-        }
-        timers.first().map(|(at, _)| self.now.max(*at))
-    }
-
-    /// Takes the next cancellation that is due.
-    pub(in crate::shard) fn take_cancellation(&mut self) -> Option<MailPacket> {
-        while self.membership.seeding.reservations.timers.first()?.0 <= self.now {
-            let (_, child) = self.membership.seeding.reservations.timers.pop_first()?;
-            let Some((parent, fingerprint)) = self.open_reservation(child) else { continue };
-            self.watch_reservation(child);
-            let Some(leader) = self.view.leader(parent) else { continue };
-            let reservations = &mut self.membership.seeding.reservations;
-            reservations.last_ticket += 1;
-            let ticket = TICKET_FLAG | reservations.last_ticket;
-            reservations.in_flight.insert(ticket);
-            let op = SplitOp::Cancel { child, fingerprint };
-            return Some(self.split_packet(ticket, leader, parent, op));
-        }
-        None
-    }
-
-    /// Returns the parent and the fingerprint of a child that has never run here.
-    fn open_reservation(&self, child: GroupId) -> Option<(GroupId, u64)> {
-        let annotations = &self.membership.annotations;
-        let reservation = (annotations.parent(child)?, annotations.seed(child)?.fingerprint);
-        self.awaits_first_state(child).then_some(reservation)
-    }
-
-    /// Handles the outcome of a packet, if that was a cancellation.
-    pub(in crate::shard) fn cancellation_outcome(&mut self, ticket: u64, outcome: &Outcome) {
-        let reservations = &mut self.membership.seeding.reservations;
-        if reservations.in_flight.remove(&ticket) {
-            let verdict = outcome.as_ref().ok().and_then(|reply| Verdict::take(&mut &reply[..]));
-            reservations.refusals.extend(verdict.filter(|verdict| !verdict.is_accepted));
+            self.reservations.watch(&self.ctx, &self.membership, child);
         }
     }
 
     #[inline]
     pub(in crate::shard) fn destroy_refused_children(&mut self, io: &mut impl Effects) {
-        while let Some(refusal) = self.membership.seeding.reservations.refusals.pop() {
+        while let Some(refusal) = self.reservations.refusals.pop() {
             let Verdict { child, fingerprint, .. } = refusal;
-            if self.open_reservation(child).is_some_and(|(_, own)| own == fingerprint) {
+            if open_reservation(&self.ctx, &self.membership, child)
+                .is_some_and(|(_, own)| own == fingerprint)
+            {
                 tracing::warn!(group = %child, "split abandoned; destroying its empty new group");
                 self.destroy_replica(child, true, Vec::new(), io);
             }
         }
     }
+}
+
+/// Returns the parent and the fingerprint of a child that has never run here.
+fn open_reservation(
+    ctx: &Context<impl Storage>,
+    membership: &Membership,
+    child: GroupId,
+) -> Option<(GroupId, u64)> {
+    let annotations = &membership.annotations();
+    let reservation = (annotations.parent(child)?, annotations.seed(child)?.fingerprint);
+    membership.awaits_first_state(ctx, child).then_some(reservation)
 }

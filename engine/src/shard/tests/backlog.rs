@@ -9,7 +9,7 @@ use crate::api::slice::SliceLength;
 /// A cluster that node 1 leads, in which each slice has room for one entry or read.
 fn sliced() -> Cluster {
     let mut cluster = Cluster::led();
-    cluster.members.iter_mut().for_each(|m| m.shard.limits.slice = SliceLength::Steps(1));
+    cluster.members.iter_mut().for_each(|m| m.shard.ctx.limits.slice = SliceLength::Steps(1));
     cluster
 }
 
@@ -77,18 +77,18 @@ fn later_reads_do_not_overtake_those_in_the_backlog() {
 #[test]
 fn a_follower_refuses_entries_while_too_many_wait_to_be_applied() {
     let mut cluster = sliced();
-    cluster.members[0].shard.limits.slice = SliceLength::Unlimited;
-    cluster.members[1].shard.limits.wal_pending_bytes_max = 2000;
+    cluster.members[0].shard.ctx.limits.slice = SliceLength::Unlimited;
+    cluster.members[1].shard.ctx.limits.wal_pending_bytes_max = 2000;
     let mut most = 0;
     for ticket in 0..600 {
         cluster.ask(0, ticket, Op::Write(Bytes::from_static(&[1])));
         if ticket % 10 == 0 {
             cluster.turn_all();
-            let follower = cluster.members[1].shard.raft.replica(GROUP).unwrap();
+            let follower = cluster.members[1].shard.ctx.raft.replica(GROUP).unwrap();
             most = most.max(follower.cached_log_bytes());
         }
     }
-    assert!(cluster.members[1].shard.metrics.appends_dropped().read() > 0);
+    assert!(cluster.members[1].shard.ctx.metrics.appends_dropped().read() > 0);
     assert!(most < 12_000, "{most} bytes in memory");
     for _ in 0..2000 {
         cluster.now += 1;
@@ -104,11 +104,11 @@ fn a_snapshot_replaces_the_backlog() {
     (1..=10).for_each(|ticket| cluster.write(0, ticket));
     turn_until_backlog(&mut cluster, 1);
     let machines = |_| Box::<cluster::Journal>::default() as Box<dyn StateMachine>;
-    cluster.members[1].shard.snapshots.machines = Some(std::rc::Rc::new(machines));
+    cluster.members[1].shard.ctx.machines = Some(std::rc::Rc::new(machines));
     snapshots::install(&mut cluster, &snapshots::meta(1, 50));
     let Member { shard, .. } = &mut cluster.members[1];
     assert!(!shard.has_backlog());
-    assert_eq!(shard.replica(GROUP).unwrap().machine.digest(), 9);
+    assert_eq!(shard.ctx.replicas.get_mut(GROUP).unwrap().machine.digest(), 9);
 }
 
 #[test]
@@ -180,7 +180,8 @@ impl StateMachine for Stepped {
 #[test]
 fn no_entry_is_applied_between_the_steps_of_a_read() {
     let mut cluster = sliced();
-    cluster.members[0].shard.replica(GROUP).unwrap().machine = Box::<Stepped>::default();
+    cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().machine =
+        Box::<Stepped>::default();
     for round in 0..5 {
         cluster.ask(0, 10 + round, Op::Read(Bytes::new()));
         cluster.read_alone(0, 20 + round);
@@ -193,13 +194,14 @@ fn no_entry_is_applied_between_the_steps_of_a_read() {
         let Some(Ok(alone)) = cluster.outcome(0, 20 + round) else { panic!("no reply") };
         assert_eq!(alone[..], [alone[0]; 3]);
     }
-    assert_eq!(cluster.members[0].shard.replica(GROUP).unwrap().machine.digest(), 5);
+    assert_eq!(cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().machine.digest(), 5);
 }
 
 #[test]
 fn a_suspended_read_is_finished_when_its_replica_stops() {
     let mut cluster = sliced();
-    cluster.members[0].shard.replica(GROUP).unwrap().machine = Box::<Stepped>::default();
+    cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().machine =
+        Box::<Stepped>::default();
     cluster.read_alone(0, 1);
     turn_until_backlog(&mut cluster, 0);
     assert_eq!(cluster.outcome(0, 1), None);
@@ -239,13 +241,17 @@ impl StateMachine for Preparing {
 #[test]
 fn an_entry_is_prepared_over_several_slices_and_applied_once() {
     let mut cluster = sliced();
-    cluster.members[0].shard.replica(GROUP).unwrap().machine = Box::<Preparing>::default();
+    cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().machine =
+        Box::<Preparing>::default();
     cluster.write(0, 1);
     cluster.ask(0, 10, Op::Read(Bytes::new()));
     cluster.write(0, 2);
     turn_until_backlog(&mut cluster, 0);
     for steps in 1..=3 {
-        assert_eq!(cluster.members[0].shard.replica(GROUP).unwrap().machine.digest(), steps);
+        assert_eq!(
+            cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().machine.digest(),
+            steps
+        );
         assert_eq!(cluster.outcome(0, 1), None);
         cluster.turn_all();
     }
@@ -289,15 +295,16 @@ impl StateMachine for Repeating {
 #[test]
 fn reads_digests_and_snapshots_wait_for_a_partly_applied_entry() {
     let mut cluster = sliced();
-    cluster.members[0].shard.replica(GROUP).unwrap().machine = Box::<Repeating>::default();
+    cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().machine =
+        Box::<Repeating>::default();
     cluster.write(0, 1);
     turn_until_backlog(&mut cluster, 0);
     let shard = &mut cluster.members[0].shard;
-    let replica = shard.replica(GROUP).unwrap();
+    let replica = shard.ctx.replicas.get_mut(GROUP).unwrap();
     let applied = replica.applied.index;
     assert_eq!(replica.machine.digest(), 1);
     assert_eq!(shard.poll_digest(GROUP, applied), Ok(DigestReply::Pending.encode()));
-    shard.want_snapshot(GROUP);
+    shard.snapshots.want(GROUP);
     cluster.read_alone(0, 10);
     cluster.settle();
     assert_eq!(cluster.outcome(0, 1), Some(&Ok(vec![3].into())));

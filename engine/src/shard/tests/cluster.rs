@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::super::*;
 pub(super) use super::mem_log::MemLog;
+use super::*;
 use crate::api::apply_batch::ApplyBatch;
 use crate::api::error::RestoreError;
 use crate::api::evaluation::EvaluationBatch;
@@ -289,7 +289,7 @@ impl Cluster {
         let mut cluster = Self::new();
         cluster.members[0].shard.campaign_where_preferred(|_| true);
         cluster.settle();
-        assert!(cluster.members[0].shard.replica(GROUP).unwrap().leading);
+        assert!(cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().leading);
         cluster
     }
 
@@ -297,14 +297,14 @@ impl Cluster {
     pub(super) fn add_group(&mut self, group: GroupId) {
         let replicas = Vec::from_iter((1..=3).map(NodeId));
         for Member { shard, world, .. } in &mut self.members {
-            let (config, log) = (Config::new(shard.node), world.logs.entry(group).or_default());
-            shard.view.note_group(GroupSpec { id: group, replicas: replicas.clone() });
+            let (config, log) = (Config::new(shard.ctx.node), world.logs.entry(group).or_default());
+            shard.ctx.view.note_group(GroupSpec { id: group, replicas: replicas.clone() });
             let machine = Box::<Journal>::default();
             shard.create(group, replicas.clone(), config, log.clone(), machine).unwrap();
         }
         self.members[0].shard.campaign_where_preferred(|_| true);
         self.settle();
-        assert!(self.members[0].shard.replica(group).unwrap().leading);
+        assert!(self.members[0].shard.ctx.replicas.get_mut(group).unwrap().leading);
     }
 
     /// A cluster in which node 1 has been transferring leadership to a disconnected node for so
@@ -313,7 +313,7 @@ impl Cluster {
         let mut cluster = Self::led();
         cluster.disconnect = Some(1);
         cluster.pass(45);
-        cluster.members[0].shard.raft.transfer_leader(GROUP, NodeId(2)).unwrap();
+        cluster.members[0].shard.ctx.raft.transfer_leader(GROUP, NodeId(2)).unwrap();
         cluster.pass(40);
         cluster
     }
@@ -349,7 +349,7 @@ impl Cluster {
                 true
             });
             quiet &= forwarded.is_empty();
-            let settled = shard.failed || shard.persistence.is_idle();
+            let settled = shard.ctx.failed || shard.persistence.is_idle();
             quiet &= !more && world.sent.is_empty() && settled;
             for (to, group, message) in std::mem::take(&mut world.sent) {
                 let there = to.0 as usize - 1;
@@ -410,8 +410,9 @@ impl Cluster {
 
     pub(super) fn leader(&self) -> Option<usize> {
         let cut = self.disconnect;
-        let leads =
-            |(p, m): &(usize, &Member)| Some(*p) != cut && m.shard.replicas().all(|r| r.leading);
+        let leads = |(p, m): &(usize, &Member)| {
+            Some(*p) != cut && m.shard.ctx.replicas.iter().all(|r| r.leading)
+        };
         self.members.iter().enumerate().find(leads).map(|(place, _)| place)
     }
 

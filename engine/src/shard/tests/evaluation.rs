@@ -8,7 +8,7 @@ use super::pipeline::{READ, count, write};
 use crate::api::request::{Op, RequestError};
 
 fn proposals(cluster: &Cluster) -> u64 {
-    cluster.members[0].shard.metrics.proposals.read()
+    cluster.members[0].shard.ctx.metrics.proposals.read()
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn a_replacement_sees_all_earlier_writes_and_keeps_its_place() {
     for (ticket, commands) in (1..).zip([1, 2, 2, 3, 4, 4]) {
         assert_eq!(cluster.outcome(0, ticket), Some(&count(commands)), "request {ticket}");
     }
-    assert_eq!(cluster.members[0].shard.parked_bytes, 0);
+    assert_eq!(cluster.members[0].shard.parking.bytes(), 0);
 }
 
 #[test]

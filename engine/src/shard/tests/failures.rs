@@ -31,11 +31,11 @@ fn a_reload_waits_until_the_latest_vote_is_durable() {
         world.log_is_full = is_full;
         shard.turn(world);
         assert_eq!(world.log.hard_state().vote, Some(NodeId(stored_vote)));
-        assert!(shard.replica(GROUP).unwrap().stopped && world.sent.is_empty());
+        assert!(shard.ctx.replicas.get_mut(GROUP).unwrap().stopped && world.sent.is_empty());
         assert_eq!(shard.health().replicas, [(GROUP, ReplicaState::CatchingUp)]);
     }
     cluster.settle();
-    let replica = cluster.members[1].shard.replica(GROUP).unwrap();
+    let replica = cluster.members[1].shard.ctx.replicas.get_mut(GROUP).unwrap();
     assert_eq!((replica.stopped, replica.machine.digest()), (false, 1));
 }
 
@@ -49,24 +49,27 @@ fn destroying_a_replica_ends_its_reload() {
     shard.destroy_replica(GROUP, false, Vec::new(), world);
     cluster.settle();
     let shard = &mut cluster.members[1].shard;
-    assert!(shard.replica(GROUP).is_none() && shard.next_recovery().is_none());
+    assert!(
+        shard.ctx.replicas.get(GROUP).is_none()
+            && shard.snapshots.next_deadline(&shard.ctx).is_none()
+    );
 }
 
 #[test]
 fn an_idle_replica_retries_a_failed_snapshot_with_a_growing_delay() {
     let mut cluster = with_one_write();
-    cluster.members[1].shard.want_snapshot(GROUP);
+    cluster.members[1].shard.snapshots.want(GROUP);
     cluster.settle();
     for delay in [1000, 2000] {
         let Member { shard, world, .. } = &mut cluster.members[1];
         shard.snapshot_news(SnapshotEvent::NotTaken { group: GROUP, index: Index(2) }, world);
-        assert!(shard.failing_snapshots().eq([GROUP]));
+        assert!(shard.snapshots.failing_groups().eq([GROUP]));
         cluster.pass(delay - 1);
-        assert!(!cluster.members[1].shard.is_writing_snapshot());
+        assert!(!cluster.members[1].shard.snapshots.is_writing());
         cluster.pass(1);
-        assert!(cluster.members[1].shard.is_writing_snapshot());
+        assert!(cluster.members[1].shard.snapshots.is_writing());
     }
     let Member { shard, world, .. } = &mut cluster.members[1];
     shard.snapshot_news(SnapshotEvent::Taken { group: GROUP, meta: meta(1, 2) }, world);
-    assert_eq!(shard.failing_snapshots().count(), 0);
+    assert_eq!(shard.snapshots.failing_groups().count(), 0);
 }

@@ -11,9 +11,9 @@ fn groups_take_turns_when_a_slice_ends() {
     cluster.add_group(OTHER);
     cluster.pass(30);
     let Member { shard, world, .. } = &mut cluster.members[2];
-    shard.limits.slice = SliceLength::Steps(1);
+    shard.ctx.limits.slice = SliceLength::Steps(1);
     for (group, ticket) in (0..10).map(|ticket| (GROUP, ticket)).chain([(OTHER, 10)]) {
-        let (address, op) = follower_read(group, &[], &shard.view);
+        let (address, op) = follower_read(group, &[], &shard.ctx.view);
         shard.request(Request::new(address, op, caller(ticket, false)), world);
     }
     let served = |cluster: &Cluster| cluster.members[2].world.outcomes.len();

@@ -8,6 +8,7 @@ use crate::api::protocol::PipelineId;
 use crate::api::reply::{Access, Forwarded, Request};
 use crate::api::request::{Op, RequestError};
 use crate::plant::Plant;
+use crate::shard::Part;
 use crate::shard::forward::ForwardingError;
 
 pub(super) fn connected() -> Cluster {
@@ -37,9 +38,9 @@ fn requests_keep_their_order_across_transfers_and_overload() {
         forward(&mut cluster, GROUP, 100 + u64::from(n), READ);
         if let Some(leader) = cluster.leader().filter(|_| n % 3 == 0) {
             let next = NodeId((leader as u64 + 1) % 3 + 1);
-            let _ = cluster.members[leader].shard.raft.transfer_leader(GROUP, next);
+            let _ = cluster.members[leader].shard.ctx.raft.transfer_leader(GROUP, next);
         }
-        cluster.members[1].shard.limits.requests_max = if n % 7 == 0 { 0 } else { 100 };
+        cluster.members[1].shard.ctx.limits.requests_max = if n % 7 == 0 { 0 } else { 100 };
         if n % 10 == 0 {
             cluster.pass(2);
         }
@@ -52,8 +53,8 @@ fn requests_keep_their_order_across_transfers_and_overload() {
         assert_eq!(cluster.outcome(2, 100 + u64::from(n)), Some(&count(n)));
     }
     for Member { shard, .. } in &cluster.members {
-        assert!(shard.metrics.elections_won.read() > 0);
-        assert_eq!((shard.requests, shard.next_forwarding()), (0, None));
+        assert!(shard.ctx.metrics.elections_won.read() > 0);
+        assert_eq!((shard.ctx.requests, shard.forwarding.next_deadline(&shard.ctx)), (0, None));
     }
 }
 
@@ -132,17 +133,17 @@ fn a_parked_write_does_not_outlive_its_connection() {
     connect(&mut cluster, 0, 2);
     forward(&mut cluster, GROUP, 1, write(1));
     cluster.settle();
-    assert_eq!(cluster.members[0].shard.requests, 1);
+    assert_eq!(cluster.members[0].shard.ctx.requests, 1);
     connect(&mut cluster, 0, 2);
     cluster.pass(65);
-    assert_eq!(cluster.members[0].shard.requests, 0);
+    assert_eq!(cluster.members[0].shard.ctx.requests, 0);
     cluster.assert_equal_journals(&[]);
 }
 
 #[test]
 fn a_leader_that_is_shutting_down_refuses_with_certainty() {
     let mut cluster = connected();
-    cluster.members[0].shard.refuse_forwarded();
+    cluster.members[0].shard.forwarding.refuse_forwarded();
     forward(&mut cluster, GROUP, 1, write(1));
     cluster.pass(820);
     assert!(cluster.outcome(2, 1).unwrap().clone().unwrap_err().is_retryable());
@@ -153,7 +154,7 @@ fn a_leader_that_is_shutting_down_refuses_with_certainty() {
 fn requests_and_retries_are_counted() {
     let mut cluster = connected();
     let counts = |cluster: &Cluster, member: usize| {
-        let metrics = cluster.members[member].shard.metrics.messaging();
+        let metrics = cluster.members[member].shard.ctx.metrics.messaging();
         [&metrics.forwarded_sent, &metrics.forwarded_served, &metrics.forwarding_retries]
             .map(|counter| counter.read())
     };
@@ -161,7 +162,7 @@ fn requests_and_retries_are_counted() {
     cluster.pass(5);
     let [_, _, retries] = counts(&cluster, 2);
     assert_eq!((counts(&cluster, 2), counts(&cluster, 0)), ([1, 0, retries], [0, 1, 0]));
-    cluster.members[0].shard.limits.requests_max = 0;
+    cluster.members[0].shard.ctx.limits.requests_max = 0;
     forward(&mut cluster, GROUP, 2, write(2));
     cluster.pass(5);
     let [sent, _, later] = counts(&cluster, 2);
@@ -183,12 +184,12 @@ fn a_peer_that_reads_no_replies_is_disconnected() {
 
     // Each request gets an error reply of 40 bytes.
     let Member { shard, world, .. } = &mut cluster.members[0];
-    shard.refuse_forwarded();
-    shard.fill_forwarding_output(NodeId(3), 100);
+    shard.forwarding.refuse_forwarded();
+    shard.forwarding.fill_output(NodeId(3), 100);
     assert_eq!(shard.receive_forwarding(NodeId(3), &request.repeat(3), 0, world), Ok(()));
     let refused = shard.receive_forwarding(NodeId(3), &request, 0, world);
     assert_eq!(refused, Err(ForwardingError::UnreadReplies));
-    assert!(!shard.has_forwarding_output(), "the replies are freed");
+    assert!(!shard.forwarding.has_output(), "the replies are freed");
 }
 
 /// Forwards writes to a leader that does not see them. Their request IDs count from 1.
@@ -236,7 +237,7 @@ fn a_slow_read_is_not_repeated_while_its_receiver_leads() {
     receive(&mut cluster, REPLY, 1);
     cluster.pass(1);
     assert_eq!(cluster.outcome(2, 1), Some(&Ok("".into())));
-    assert_eq!(cluster.members[2].shard.metrics.messaging().forwarded_sent.read(), 1);
+    assert_eq!(cluster.members[2].shard.ctx.metrics.messaging().forwarded_sent.read(), 1);
 }
 
 #[test]
@@ -301,7 +302,7 @@ fn a_receiver_that_regains_leadership_gets_no_more_time() {
     let mut cluster = Cluster::led();
     forward_unseen(&mut cluster, 1);
     for (from, to) in [(0, NodeId(2)), (1, NodeId(1))] {
-        cluster.members[from].shard.raft.transfer_leader(GROUP, to).unwrap();
+        cluster.members[from].shard.ctx.raft.transfer_leader(GROUP, to).unwrap();
         cluster.pass(20);
         assert_eq!(cluster.leader(), Some(1 - from));
     }
@@ -320,10 +321,10 @@ fn a_congested_link_refuses_a_write_before_it_is_proposed() {
         true
     });
     let Member { shard, world, .. } = &mut cluster.members[0];
-    shard.fill_forwarding_output(NodeId(3), 100);
+    shard.forwarding.fill_output(NodeId(3), 100);
     shard.receive_forwarding(NodeId(3), &request, 0, world).unwrap();
-    let counts = (shard.metrics.requests_refused.read(), shard.metrics.proposals.read());
-    assert_eq!((counts, shard.requests), ((1, 0), 0));
+    let counts = (shard.ctx.metrics.requests_refused.read(), shard.ctx.metrics.proposals.read());
+    assert_eq!((counts, shard.ctx.requests), ((1, 0), 0));
 }
 
 #[test]
@@ -336,11 +337,11 @@ fn a_congested_link_drops_a_long_reply_to_a_write_only_above_the_output_limit() 
         (Access::Read, 65, ERROR, 16),
         (Access::Write, 64, ERROR, 16),
     ] {
-        shard.limits.output_bytes_max = limit_mib << 20;
-        shard.fill_forwarding_output(NodeId(3), 100);
+        shard.ctx.limits.output_bytes_max = limit_mib << 20;
+        shard.forwarding.fill_output(NodeId(3), 100);
         let pipeline = PipelineId::FIRST;
         let to = Forwarded { session: 1, group: GROUP, id: 1, pipeline, access, follows: false };
-        shard.reply_forwarded(to, Ok(vec![7; 2000].into()));
+        shard.forwarding.reply_forwarded(&shard.ctx, to, Ok(vec![7; 2000].into()));
         let mut last_chunk = Vec::new();
         shard.flush_forwarding(|_, chunk| {
             last_chunk = chunk.to_vec();
@@ -373,7 +374,7 @@ fn a_follower_confirms_its_read_and_its_earlier_ones_without_a_heartbeat() {
         forward_only(&mut cluster, 2, 0);
         forward_only(&mut cluster, 0, 2);
         assert_eq!([1, ticket].map(|it| cluster.outcome(2, it)), [expected; 2]);
-        cluster.members[2].shard.enable_read_terms(NodeId(1).into());
+        cluster.members[2].shard.forwarding.enable_read_terms(NodeId(1).into());
     }
     assert_eq!(cluster.outcome(0, 9), None);
 }
@@ -383,7 +384,7 @@ fn an_isolated_leader_serves_no_read_with_the_term_of_an_earlier_read() {
     for plant in [Some(Plant::TermReadTooEarly), None] {
         crate::plant_switch::set(plant);
         let mut cluster = connected();
-        cluster.members[2].shard.enable_read_terms(NodeId(1).into());
+        cluster.members[2].shard.forwarding.enable_read_terms(NodeId(1).into());
         forward(&mut cluster, GROUP, 1, READ);
         cluster.settle();
         assert_eq!(cluster.outcome(2, 1), Some(&count(0)));
@@ -409,7 +410,7 @@ fn a_read_that_may_be_stale_confirms_no_other_read() {
 fn only_a_voter_in_the_term_of_the_leader_confirms_it() {
     let cluster = connected();
     let [leader, follower] =
-        [0, 2].map(|it| cluster.members[it].shard.raft.replica(GROUP).unwrap());
+        [0, 2].map(|it| cluster.members[it].shard.ctx.raft.replica(GROUP).unwrap());
     let term = leader.term();
     assert_eq!([1, 2].map(|node| follower.term_following(NodeId(node))), [Some(term), None]);
     assert_eq!(
@@ -425,7 +426,7 @@ fn only_a_voter_in_the_term_of_the_leader_confirms_it() {
 #[test]
 fn a_confirmed_read_that_follows_a_write_is_served_behind_an_unconfirmed_one() {
     let mut cluster = connected();
-    cluster.members[2].shard.enable_read_terms(NodeId(1).into());
+    cluster.members[2].shard.forwarding.enable_read_terms(NodeId(1).into());
     forward(&mut cluster, GROUP, 1, write(1));
     forward_only(&mut cluster, 2, 0);
     let appends = std::mem::take(&mut cluster.members[0].world.sent);

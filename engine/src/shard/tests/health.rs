@@ -44,7 +44,7 @@ fn draining_followers_count_as_full_only_if_they_do_not_acknowledge() {
     let mut cluster = Cluster::led();
     let announce = |cluster: &mut Cluster| {
         for node in [2, 3].map(NodeId) {
-            cluster.members[0].shard.balance.heard(node, 0, true);
+            cluster.members[0].shard.leadership.balance_mut().heard(node, 0, true);
         }
     };
     for ticket in [1, 3] {

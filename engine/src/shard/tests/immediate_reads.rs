@@ -50,7 +50,7 @@ fn sole_voter() -> Cluster {
     cluster.members[0].world.log.is_sole_voter = true;
     cluster.restart(0);
     let shard = &mut cluster.members[0].shard;
-    shard.replica(GROUP).unwrap().machine = Box::new(Echo);
+    shard.ctx.replicas.get_mut(GROUP).unwrap().machine = Box::new(Echo);
     shard.catch_panics();
     shard.campaign_where_preferred(|_| true);
     cluster.pass(3);
@@ -71,13 +71,13 @@ fn a_declined_read_is_not_counted_and_leaves_no_partial_reply() {
     }
     let shard = &mut cluster.members[0].shard;
     assert!(shard.read_now(GroupId(2), b"a").is_none());
-    assert_eq!((shard.metrics.requests.read(), shard.metrics.reads.read()), (4, 4));
+    assert_eq!((shard.ctx.metrics.requests.read(), shard.ctx.metrics.reads.read()), (4, 4));
 }
 
 #[test]
 fn each_turn_renews_the_slice_and_the_reply_bytes() {
     let mut cluster = sole_voter();
-    cluster.members[0].shard.limits.slice = SliceLength::Steps(2);
+    cluster.members[0].shard.ctx.limits.slice = SliceLength::Steps(2);
     assert_eq!([b"a"; 3].map(|query| is_served(&mut cluster, query)), [true, true, false]);
     cluster.turn_all();
     assert!(is_served(&mut cluster, "x".repeat(1 << 20).as_bytes()));

@@ -12,6 +12,7 @@ use crate::api::cut::{CutRequest, REPLY_BYTES_MAX, address};
 use crate::api::protocol::{PipelineId, Ticket};
 use crate::api::reply::{Access, Caller, Forwarded, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
+use crate::shard::Part;
 use crate::shard::{OPERATOR, SnapshotEvent};
 
 /// A read whose reply has two bytes, and is therefore large here.
@@ -33,7 +34,7 @@ enum Client {
 fn with_stream(bytes_max: usize) -> Cluster {
     let mut cluster = connected();
     for (own, peer) in [(0, NodeId(3)), (2, NodeId(1))] {
-        cluster.members[own].shard.enable_large_replies_with(peer.into(), 2, bytes_max);
+        cluster.members[own].shard.forwarding.enable_large_replies_with(peer.into(), 2, bytes_max);
     }
     cluster
 }
@@ -59,7 +60,7 @@ fn forward(cluster: &mut Cluster, client: Client, ticket: u64, op: Op) {
 /// Delivers the stream in parts that split its records.
 fn deliver(cluster: &mut Cluster) {
     let mut bytes = Vec::new();
-    cluster.members[0].shard.flush_large_replies(|_, chunk| {
+    cluster.members[0].shard.forwarding.flush_large_replies(|_, chunk| {
         bytes.extend_from_slice(chunk);
         true
     });
@@ -75,13 +76,13 @@ fn a_write_passes_a_large_reply() {
     let mut cluster = with_stream(usize::MAX);
     forward(&mut cluster, Client::A, 1, READ);
     // The peer connection has no room.
-    cluster.members[0].shard.flush_large_replies(|_, _| false);
+    cluster.members[0].shard.forwarding.flush_large_replies(|_, _| false);
     forward(&mut cluster, Client::B, 2, write(2));
     assert_eq!([1, 2].map(|ticket| cluster.outcome(2, ticket)), [None, Some(&count(1))]);
-    assert!(cluster.members[0].shard.has_forwarding_output());
+    assert!(cluster.members[0].shard.forwarding.has_output());
     deliver(&mut cluster);
     assert_eq!(cluster.outcome(2, 1), Some(&read_reply(0)));
-    assert!(!cluster.members[0].shard.has_forwarding_output());
+    assert!(!cluster.members[0].shard.forwarding.has_output());
 }
 
 #[test]
@@ -137,7 +138,7 @@ fn all_reads_of_a_pipeline_are_postponed_without_ending_the_round() {
 fn the_large_reply_to_a_write_joins_a_full_stream() {
     let mut cluster = connected();
     for (own, peer) in [(0, NodeId(3)), (2, NodeId(1))] {
-        cluster.members[own].shard.enable_large_replies_with(peer.into(), 1, 0);
+        cluster.members[own].shard.forwarding.enable_large_replies_with(peer.into(), 1, 0);
     }
     (1..=2).for_each(|n| forward(&mut cluster, Client::A, n.into(), write(n)));
     assert_eq!(cluster.outcome(2, 1), None);
@@ -148,36 +149,37 @@ fn the_large_reply_to_a_write_joins_a_full_stream() {
 /// Gives node 1 ten replies of 2 MiB for `node`, and returns how many it keeps.
 fn queue_replies(cluster: &mut Cluster, node: u32, access: Access) -> usize {
     let shard = &mut cluster.members[0].shard;
-    shard.limits.output_bytes_max = 7 << 20;
-    let (before, session, pipeline) = (shard.large_reply_bytes(), node - 1, PipelineId::FIRST);
+    shard.ctx.limits.output_bytes_max = 7 << 20;
+    let (before, session, pipeline) =
+        (shard.forwarding.large_reply_bytes(), node - 1, PipelineId::FIRST);
     for id in 100..110 {
         let to = Forwarded { session, group: GROUP, id, pipeline, access, follows: false };
-        shard.reply_forwarded(to, Ok(vec![0; 2 << 20].into()));
+        shard.forwarding.reply_forwarded(&shard.ctx, to, Ok(vec![0; 2 << 20].into()));
     }
-    (shard.large_reply_bytes() - before) / (2 << 20)
+    (shard.forwarding.large_reply_bytes() - before) / (2 << 20)
 }
 
 #[test]
 fn links_and_clients_share_the_output_limit() {
     let mut cluster = with_stream(usize::MAX);
     assert_eq!(queue_replies(&mut cluster, 3, Access::Read), 2);
-    cluster.members[0].shard.note_client_output(2 << 20);
+    cluster.members[0].shard.forwarding.note_client_output(2 << 20);
     assert_eq!(queue_replies(&mut cluster, 3, Access::Write), 1);
-    cluster.members[0].shard.note_client_output(0);
+    cluster.members[0].shard.forwarding.note_client_output(0);
     assert_eq!(queue_replies(&mut cluster, 3, Access::Write), 1);
-    cluster.members[0].shard.enable_large_replies(NodeId(2).into());
+    cluster.members[0].shard.forwarding.enable_large_replies(NodeId(2).into());
     assert_eq!(queue_replies(&mut cluster, 2, Access::Write), 1, "an idle link takes one");
 }
 
 #[test]
 fn a_write_whose_reply_exceeds_the_output_limit_is_uncertain_and_applied_once() {
     let mut cluster = with_stream(0);
-    cluster.members[0].shard.enable_large_replies_with(NodeId(3).into(), 1, 0);
+    cluster.members[0].shard.forwarding.enable_large_replies_with(NodeId(3).into(), 1, 0);
     assert_eq!(queue_replies(&mut cluster, 3, Access::Write), 4);
     forward(&mut cluster, Client::A, 1, write(1));
     cluster.pass(20);
     assert_eq!(cluster.outcome(2, 1), Some(&Err(RequestError::LOST)));
-    cluster.members[0].shard.flush_large_replies(|_, _| true);
+    cluster.members[0].shard.forwarding.flush_large_replies(|_, _| true);
     forward(&mut cluster, Client::B, 2, write(2));
     cluster.pass(20);
     deliver(&mut cluster);
@@ -205,7 +207,7 @@ fn a_postponed_read_ends_as_busy_at_its_deadline() {
     assert_eq!(cluster.outcome(2, 1), Some(&read_reply(0)));
     cluster.pass(20);
     let origin = &cluster.members[2].shard;
-    assert_eq!((origin.requests, origin.next_forwarding()), (0, None));
+    assert_eq!((origin.ctx.requests, origin.forwarding.next_deadline(&origin.ctx)), (0, None));
 }
 
 fn part_of(bytes: usize) -> CutRequest {
@@ -246,7 +248,7 @@ fn only_the_data_of_a_cut_waits_in_the_stream_and_outlasts_its_timeout_there() {
     // Only the start of the stream arrives within three election timeouts.
     let [leader, _, Member { shard, world, .. }] = &mut cluster.members[..] else { panic!() };
     let mut is_first = true;
-    leader.shard.flush_large_replies(|_, chunk| {
+    leader.shard.forwarding.flush_large_replies(|_, chunk| {
         std::mem::take(&mut is_first)
             && shard.receive_large_replies(NodeId(1).into(), chunk, world).is_ok()
     });

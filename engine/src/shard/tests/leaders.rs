@@ -60,13 +60,13 @@ impl Nodes {
         let ids = Vec::from_iter(self.running.keys().copied());
         for from in (0..ticks).flat_map(|_| ids.iter().copied()) {
             let (shard, world) = self.running.get_mut(&from).unwrap();
-            shard.advance_to(Tick(shard.now.0 + 1));
+            shard.advance_to(Tick(shard.ctx.now.0 + 1));
             shard.durable(world.mark);
             for (group, requests) in self.hot.iter().map(|(id, count)| (GroupId(*id), *count)) {
-                let leads = shard.replica(group).unwrap().leading;
-                (0..requests).filter(|_| leads).for_each(|_| shard.rates.count(group));
+                let leads = shard.ctx.replicas.get_mut(group).unwrap().leading;
+                (0..requests).filter(|_| leads).for_each(|_| shard.leadership.count_request(group));
             }
-            let now = Duration::from_millis(10 * shard.now.0);
+            let now = Duration::from_millis(10 * shard.ctx.now.0);
             let reports = shard.monitor.is_due(now).then(|| shard.check_health(now, |_| None));
             shard.turn(world);
             let sent = std::mem::take(&mut world.sent);
@@ -79,7 +79,7 @@ impl Nodes {
                 for (_, group, message) in sent.iter().filter(|m| m.0 == *node) {
                     match message {
                         Message::TimeoutNow(request) if self.declining == Some(*node) => {
-                            shard.raft.decline_transfer(*group, from, *request).unwrap();
+                            shard.ctx.raft.decline_transfer(*group, from, *request).unwrap();
                         }
                         _ => shard.step(*group, from, message.clone()),
                     }
@@ -98,13 +98,13 @@ impl Nodes {
     }
 
     fn led(&self) -> Vec<u64> {
-        self.running.values().map(|(shard, _)| shard.led).collect()
+        self.running.values().map(|(shard, _)| shard.ctx.led).collect()
     }
 }
 
 /// Does what the host does for a new connection.
 fn connect(shard: &mut Shard<MemLog>, peer: NodeId) {
-    let (view, own) = (Arc::clone(&shard.view), shard.node);
+    let (view, own) = (Arc::clone(&shard.ctx.view), shard.ctx.node);
     view.note_connected(peer, true);
     shard.peer_up(peer, true);
     shard.campaign_where_preferred(|node| node == own || view.is_connected(node));
@@ -183,11 +183,14 @@ fn started(groups: u64) -> Nodes {
 #[test]
 fn a_node_without_replicas_does_not_stop_the_balancing() {
     let mut nodes = started(18);
-    nodes.running.values_mut().for_each(|(shard, _)| shard.balance.heard(NodeId(4), 0, false));
+    nodes
+        .running
+        .values_mut()
+        .for_each(|(shard, _)| shard.leadership.balance_mut().heard(NodeId(4), 0, false));
     nodes.pass(5 * TIMEOUT + 1);
     for (shard, _) in nodes.running.values_mut() {
         // Only the leader of each group succeeds.
-        (1..=12).for_each(|group| _ = shard.raft.transfer_leader(GroupId(group), NodeId(1)));
+        (1..=12).for_each(|group| _ = shard.ctx.raft.transfer_leader(GroupId(group), NodeId(1)));
     }
     nodes.pass(TIMEOUT / 2);
     assert_eq!(nodes.led(), [14, 2, 2]);
@@ -200,7 +203,7 @@ fn hot_groups_spread_over_the_nodes_and_then_stay() {
     // Node 1 leads them all at first.
     let mut nodes = Nodes { hot: vec![(3, 50), (6, 40), (9, 60)], ..started(9) };
     nodes.pass(100 * TIMEOUT);
-    let view = Arc::clone(&nodes.running[&NodeId(1)].0.view);
+    let view = Arc::clone(&nodes.running[&NodeId(1)].0.ctx.view);
     let leaders = BTreeSet::from([3, 6, 9].map(|group| view.leader(GroupId(group))));
     assert_eq!((leaders.len(), nodes.led()), (3, vec![3, 3, 3]));
     let transfers = nodes.transfers;
@@ -215,7 +218,12 @@ fn a_former_leader_with_a_stalled_disk_gives_up_its_deferred_replies() {
     let (shard, world) = nodes.running.get_mut(&NodeId(1)).unwrap();
     // It leads only group 3.
     for group in [1, 3] {
-        shard.defer(GroupId(group), LogId::default(), super::cluster::caller(group, false));
+        shard.deferred.defer(
+            &shard.ctx,
+            GroupId(group),
+            LogId::default(),
+            super::cluster::caller(group, false),
+        );
     }
     shard.monitor.disk().submitted(u64::MAX, Duration::from_secs(4));
     for (second, waiting) in [(5, &[1, 3][..]), (6, &[3])] {

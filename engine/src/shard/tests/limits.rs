@@ -24,10 +24,10 @@ fn a_log_that_cannot_keep_up_refuses_writes_and_answers_reads() {
         shard.request(Request::new(GROUP, op, reply_to), world);
         shard.turn(world);
     }
-    assert!(shard.persistence.bytes() > shard.limits.wal_pending_bytes_max);
+    assert!(shard.persistence.bytes() > shard.ctx.limits.wal_pending_bytes_max);
     assert_eq!(cluster.outcome(0, 2), None, "it waits for the disk");
     assert!(matches!(cluster.outcome(0, 3), Some(Err(RequestError::Busy { .. }))));
-    assert_eq!(cluster.members[0].shard.metrics.requests_refused.read(), 1);
+    assert_eq!(cluster.members[0].shard.ctx.metrics.requests_refused.read(), 1);
     // The disk completes the writes: all get replies, and new writes are accepted again.
     cluster.settle();
     assert_eq!(cluster.members[0].shard.persistence.bytes(), 0);
@@ -44,7 +44,7 @@ fn writes_that_wait_leave_room_for_reads_and_operators() {
     cluster.write(0, 0);
     cluster.settle();
     cluster.fill_others(true);
-    let writes = cluster.members[0].shard.limits.requests_max as u64 + 1;
+    let writes = cluster.members[0].shard.ctx.limits.requests_max as u64 + 1;
     (1..=writes).for_each(|ticket| cluster.write(0, ticket));
     cluster.settle_stuck();
     assert_eq!(cluster.outcome(0, 1), None);
@@ -65,9 +65,9 @@ fn a_slow_segment_is_no_full_disk_until_it_takes_three_seconds() {
     cluster.settle_stuck();
     let Member { shard, world, .. } = &mut cluster.members[1];
     for is_full in [0, 1, 1] {
-        shard.now.0 += 200;
-        shard.report_disk_space(world);
-        assert_eq!(shard.metrics.disk_full.read(), is_full);
+        shard.ctx.now.0 += 200;
+        shard.persistence.report_disk_space(&shard.ctx, &shard.disk, world);
+        assert_eq!(shard.ctx.metrics.disk_full.read(), is_full);
     }
 }
 
@@ -84,7 +84,7 @@ fn a_wal_on_its_reserve_queues_no_command_and_counts_as_full() {
         assert_eq!(cause, is_leader.then_some(Some(BusyCause::DiskFull)));
         let Member { shard, world, .. } = &mut cluster.members[place];
         assert!(shard.persistence.is_idle(), "a vote or a no-op would wait behind the command");
-        assert_eq!(shard.metrics.disk_full.read(), 1);
+        assert_eq!(shard.ctx.metrics.disk_full.read(), 1);
 
         world.log_is_full = false;
         shard.set_wal_on_reserve(false);
@@ -93,7 +93,7 @@ fn a_wal_on_its_reserve_queues_no_command_and_counts_as_full() {
         assert!(matches!(cluster.outcome(0, 2), Some(Ok(_))));
         let last = |place: usize| cluster.members[place].world.log.last_index();
         assert_eq!(last(place), last(2));
-        assert_eq!(cluster.members[place].shard.metrics.disk_full.read(), 0);
+        assert_eq!(cluster.members[place].shard.ctx.metrics.disk_full.read(), 0);
     }
 }
 
@@ -120,9 +120,9 @@ fn a_follower_that_cannot_keep_up_defers_entries_and_gets_them_later() {
     let mut cluster = Cluster::led();
     let entries = |cluster: &mut Cluster| {
         let Member { shard, world, .. } = &mut cluster.members[1];
-        let before = shard.metrics.appends_dropped().read();
+        let before = shard.ctx.metrics.appends_dropped().read();
         shard.turn(world);
-        shard.metrics.appends_dropped().read() - before
+        shard.ctx.metrics.appends_dropped().read() - before
     };
     for ticket in 1..=6 {
         write_large(&mut cluster, 0, ticket);
@@ -142,8 +142,10 @@ fn a_follower_that_cannot_keep_up_defers_entries_and_gets_them_later() {
         assert!(matches!(cluster.outcome(0, ticket), Some(Ok(_))), "a majority has it");
     }
     let follower = &cluster.members[1].shard;
-    assert!(follower.metrics.appends_dropped().read() > 0, "everything was taken");
-    assert!(follower.persistence.bytes() < 2 * follower.limits.wal_pending_bytes_max + 2 * LARGE);
+    assert!(follower.ctx.metrics.appends_dropped().read() > 0, "everything was taken");
+    assert!(
+        follower.persistence.bytes() < 2 * follower.ctx.limits.wal_pending_bytes_max + 2 * LARGE
+    );
     // It never lost contact with its leader, and catches up after the next heartbeats.
     cluster.pass(60);
     assert_eq!(cluster.leader(), Some(0));
@@ -162,14 +164,17 @@ fn a_leader_that_replays_a_long_log_says_so_and_then_answers() {
     }
     (0..3).for_each(|place| cluster.restart(place));
     cluster.members[0].shard.campaign_where_preferred(|_| true);
-    while !cluster.members[0].shard.replica(GROUP).unwrap().leading {
+    while !cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().leading {
         cluster.turn_all();
     }
     cluster.write(0, 1);
     cluster.ask(0, 2, Op::Read(Bytes::new()));
     cluster.turn_all();
     let shard = &mut cluster.members[0].shard;
-    assert!(shard.replica(GROUP).unwrap().is_replaying(), "the log is too short for this test");
+    assert!(
+        shard.ctx.replicas.get_mut(GROUP).unwrap().is_replaying(),
+        "the log is too short for this test"
+    );
     // So much time passes for a request, and little for the state machine.
     shard.advance_to(Tick(cluster.now + 71));
     cluster.turn_all();
@@ -184,7 +189,7 @@ fn a_leader_that_replays_a_long_log_says_so_and_then_answers() {
 #[test]
 fn reads_whose_answers_are_long_together_are_refused_and_can_be_asked_again() {
     let mut cluster = Cluster::led();
-    let asked = cluster.members[0].shard.limits.read_reply_bytes_max as u64 + 20;
+    let asked = cluster.members[0].shard.ctx.limits.read_reply_bytes_max as u64 + 20;
     (1..=asked).for_each(|ticket| cluster.ask(0, ticket, Op::Read(Bytes::new())));
     cluster.settle();
     let refused =

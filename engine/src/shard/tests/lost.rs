@@ -42,7 +42,7 @@ fn a_log_that_lost_its_end_stops_for_good() {
     cluster.members[1].world.log.lose_after(2);
     cluster.restart(1);
     cluster.pass(20);
-    assert!(cluster.members[1].shard.replicas().all(|replica| replica.stopped));
+    assert!(cluster.members[1].shard.ctx.replicas.iter().all(|replica| replica.stopped));
     cluster.disconnect = Some(0);
     cluster.restart(1);
     cluster.pass(1000);

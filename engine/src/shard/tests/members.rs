@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use super::super::*;
 use super::cluster::{Cluster, GROUP, Member, caller};
+use super::*;
 use crate::api::admin::{AdminError, AdminOp};
 use crate::api::request::RequestError;
 use crate::api::view::NodeSpec;
@@ -22,7 +22,7 @@ fn changed_members_are_no_command() {
     cluster.write(0, 1);
     cluster.settle();
     let change = ConfChange::new([ConfStep::Remove(NodeId(3))]);
-    cluster.members[0].shard.raft.propose_conf_change(GROUP, &change).unwrap();
+    cluster.members[0].shard.ctx.raft.propose_conf_change(GROUP, &change).unwrap();
     cluster.write(0, 2);
     cluster.settle();
     cluster.pass(30);
@@ -49,9 +49,9 @@ fn a_write_during_a_transfer_waits_for_its_end() {
 #[test]
 fn leadership_that_is_handed_over_is_taken() {
     let mut cluster = Cluster::led();
-    cluster.members[0].shard.raft.transfer_leader(GROUP, NodeId(2)).unwrap();
+    cluster.members[0].shard.ctx.raft.transfer_leader(GROUP, NodeId(2)).unwrap();
     cluster.settle();
-    assert!(cluster.members[1].shard.replica(GROUP).unwrap().leading);
+    assert!(cluster.members[1].shard.ctx.replicas.get_mut(GROUP).unwrap().leading);
     cluster.write(1, 1);
     cluster.settle();
     assert_eq!(cluster.outcome(1, 1), Some(&Ok(Bytes::from_static(&[1]))));
@@ -147,7 +147,7 @@ fn a_change_of_the_members_is_answered_when_it_is_committed() {
     let other = if leader == 1 { 3 } else { 2 };
     admin(&mut cluster, leader, 8, remove(other));
     assert!(said(&cluster, leader, 8).parse::<u64>().is_ok(), "{}", said(&cluster, leader, 8));
-    let there = cluster.members[leader].shard.view.with_group(GROUP, |g| g.replicas.len());
+    let there = cluster.members[leader].shard.ctx.view.with_group(GROUP, |g| g.replicas.len());
     assert_eq!(there, Some(2), "who routes by the view knows");
     cluster.assert_equal_journals(&[7]);
 }
@@ -171,7 +171,7 @@ fn a_replica_is_dropped_only_when_it_is_no_member() {
     cluster.write(2, 5);
     let unknown = Some(Err(RequestError::UnknownGroup(GROUP)));
     assert_eq!(cluster.outcome(2, 5), unknown.as_ref());
-    assert_eq!(cluster.members[2].shard.requests, 0);
+    assert_eq!(cluster.members[2].shard.ctx.requests, 0);
     cluster.write(0, 6);
     cluster.settle();
     assert!(matches!(cluster.outcome(0, 6), Some(Ok(_))));
@@ -237,14 +237,14 @@ fn leadership_goes_where_an_operator_wants_it() {
 /// Enables a node to create replicas.
 pub(super) fn found(cluster: &mut Cluster, place: usize) {
     let Member { shard, world, journal } = &mut cluster.members[place];
-    let (log, node, journal) = (world.log.clone(), shard.node, Rc::clone(journal));
+    let (log, node, journal) = (world.log.clone(), shard.ctx.node, Rc::clone(journal));
     let replica_factory = move |_, hard, _: ConfState| (Config::new(node), log.created(hard));
-    shard.membership.replica_factory = Some(Rc::new(replica_factory));
+    shard.ctx.replica_factory = Some(Rc::new(replica_factory));
     let machine = move |_| -> Box<dyn StateMachine> {
         journal.borrow_mut().clear();
         Box::new(super::cluster::Journal(Rc::clone(&journal)))
     };
-    shard.snapshots.machines = Some(Rc::new(machine));
+    shard.ctx.machines = Some(Rc::new(machine));
 }
 
 #[test]
@@ -258,7 +258,10 @@ fn a_replica_that_comes_back_is_not_taken_for_the_one_that_left() {
     admin(&mut cluster, 2, 1, AdminOp::Drop { epoch, gone: false });
     assert_eq!(said(&cluster, 2, 1), "ok");
     cluster.pass(20);
-    assert!(cluster.members[2].shard.replica(GROUP).is_none(), "nothing brings it back by itself");
+    assert!(
+        cluster.members[2].shard.ctx.replicas.get(GROUP).is_none(),
+        "nothing brings it back by itself"
+    );
     admin(&mut cluster, 2, 2, AdminOp::Join);
     admin(&mut cluster, 2, 3, AdminOp::Join);
     assert_eq!((said(&cluster, 2, 2), said(&cluster, 2, 3)), ("2".into(), "2".into()));
@@ -270,8 +273,8 @@ fn a_replica_that_comes_back_is_not_taken_for_the_one_that_left() {
     let late = raft_core::AppendEntriesReply { term: Term(1), outcome };
     cluster.members[0].shard.step(GROUP, NodeId(3), Message::AppendEntriesReply(late));
     cluster.pass(300);
-    let leader = cluster.members.iter().position(|m| m.shard.led == 1).unwrap();
-    let term = cluster.members[leader].shard.raft.status(GROUP).unwrap().hard.term;
+    let leader = cluster.members.iter().position(|m| m.shard.ctx.led == 1).unwrap();
+    let term = cluster.members[leader].shard.ctx.raft.status(GROUP).unwrap().hard.term;
     assert!(term > Term(2), "the leader of before stepped down: {term}");
     cluster.write(leader, 9);
     cluster.pass(30);
@@ -286,8 +289,8 @@ fn a_replica_that_was_left_out_comes_back_in_a_later_term() {
     let Member { shard, world, .. } = &mut cluster.members[2];
     shard.stop_replica(GROUP, world);
     shard.remove_replica(GROUP);
-    shard.raft = multi_raft::MultiRaft::new(NodeId(3));
-    shard.raft.advance_to(Tick(cluster.now));
+    shard.ctx.raft = multi_raft::MultiRaft::new(NodeId(3));
+    shard.ctx.raft.advance_to(Tick(cluster.now));
     let machine = Box::new(super::cluster::Journal::default());
     let hard = HardState { term: Term(7), ..HardState::default() };
     let origin = ConfState::of_voters((1..=3).map(NodeId));
@@ -297,7 +300,7 @@ fn a_replica_that_was_left_out_comes_back_in_a_later_term() {
     shard.add_inactive(GROUP, inactive, machine);
     // Its record is from a join in the term before.
     world.records = vec![Record::Joined { group: GROUP, term: Term(6) }.entry(Index(1)).1];
-    shard.membership.next = Index(2);
+    shard.remember(&Catalogue::read(&world.records).unwrap());
     admin(&mut cluster, 2, 1, AdminOp::Status);
     let report =
         crate::api::report::GroupReport::parse(&said(&cluster, 2, 1)).expect("it is there");
@@ -312,7 +315,7 @@ fn a_replica_that_was_left_out_comes_back_in_a_later_term() {
         ControlMessage::Gone { group: GROUP, epoch: Index(5), gone: false },
         world,
     );
-    assert!(shard.replica(GROUP).is_some());
+    assert!(shard.ctx.replicas.get(GROUP).is_some());
     admin(&mut cluster, 2, 2, AdminOp::Drop { epoch: Index(6), gone: false });
     assert_eq!(said(&cluster, 2, 2), "ok");
     let catalogue = Catalogue::read(&cluster.members[2].world.records).unwrap();
@@ -332,22 +335,22 @@ fn a_lost_replica_does_not_come_back_by_itself() {
     let Member { shard, world, .. } = &mut cluster.members[2];
     shard.stop_replica(GROUP, world);
     shard.remove_replica(GROUP);
-    shard.raft = multi_raft::MultiRaft::new(NodeId(3));
-    shard.raft.advance_to(Tick(cluster.now));
+    shard.ctx.raft = multi_raft::MultiRaft::new(NodeId(3));
+    shard.ctx.raft.advance_to(Tick(cluster.now));
     *world = super::cluster::World::default();
     let log = world.log.clone();
     let replica_factory = move |_, hard, _: ConfState| (Config::new(NodeId(3)), log.created(hard));
-    shard.membership.replica_factory = Some(Rc::new(replica_factory));
+    shard.ctx.replica_factory = Some(Rc::new(replica_factory));
     let machine = |_| -> Box<dyn StateMachine> { Box::<super::cluster::Journal>::default() };
-    shard.snapshots.machines = Some(Rc::new(machine));
+    shard.ctx.machines = Some(Rc::new(machine));
     let last = LogId::new(Term(9), Index(99));
     let vote = raft_core::RequestVote { term: Term(9), last, transfer: true };
     shard.step(GROUP, NodeId(2), Message::RequestVote(vote));
     cluster.write(0, 1);
     cluster.pass(40);
     let Member { shard, world, .. } = &mut cluster.members[2];
-    assert!(shard.replica(GROUP).is_none() && world.records.is_empty());
-    assert_eq!(shard.view.leader(GROUP), Some(NodeId(1)), "callers know where to go");
+    assert!(shard.ctx.replicas.get(GROUP).is_none() && world.records.is_empty());
+    assert_eq!(shard.ctx.view.leader(GROUP), Some(NodeId(1)), "callers know where to go");
     // It is removed, and joins as a new replica.
     admin(&mut cluster, 0, 2, remove(3));
     admin(&mut cluster, 2, 1, AdminOp::Join);
@@ -358,11 +361,11 @@ fn a_lost_replica_does_not_come_back_by_itself() {
     cluster.pass(40);
     let Member { shard, world, .. } = &mut cluster.members[2];
     assert_eq!(Catalogue::read(&world.records).unwrap().origins().count(), 1);
-    assert_eq!(shard.raft.status(GROUP).unwrap().applied, Index(4));
+    assert_eq!(shard.ctx.raft.status(GROUP).unwrap().applied, Index(4));
     // It has no vote, so it never campaigns.
     cluster.disconnect = Some(2);
     cluster.pass(400);
-    assert_eq!(cluster.members[2].shard.raft.status(GROUP).unwrap().hard.term, Term(1));
+    assert_eq!(cluster.members[2].shard.ctx.raft.status(GROUP).unwrap().hard.term, Term(1));
 }
 
 /// Otherwise, pending work for the old replica would be applied to the new one.
@@ -427,14 +430,14 @@ fn who_cannot_write_hands_over_if_the_others_can_elect() {
         shard.admin(GroupId(9), drop, caller(1, true), world);
         for _ in 0..300 {
             let shard = &mut cluster.members[0].shard;
-            shard.balance.heard(NodeId(2), 0, false);
-            shard.balance.heard(NodeId(3), 0, others_full);
+            shard.leadership.balance_mut().heard(NodeId(2), 0, false);
+            shard.leadership.balance_mut().heard(NodeId(3), 0, others_full);
             cluster.now += 1;
             let now = Tick(cluster.now);
             cluster.members.iter_mut().for_each(|m| m.shard.advance_to(now));
             cluster.settle_stuck();
         }
-        let leads = cluster.members[0].shard.replica(GROUP).unwrap().leading;
+        let leads = cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().leading;
         assert_eq!(leads, others_full);
         let told = std::mem::take(&mut cluster.members[0].world.notes);
         let unfit = |(_, note): &(_, ControlMessage)| {
@@ -466,6 +469,6 @@ fn only_the_changed_record_of_a_node_table_is_passed_on() {
         let record = crate::api::nodes::NodeRecord { spec, version: 1, removed: false };
         table.push(record.clone());
         shard.noted(NodeId(2), ControlMessage::Nodes(table.clone()), world);
-        assert_eq!(shard.take_node_changes(), [ControlMessage::Nodes(vec![record])]);
+        assert_eq!(shard.membership.take_node_changes(), [ControlMessage::Nodes(vec![record])]);
     }
 }

@@ -29,10 +29,15 @@ mod versions;
 
 use super::membership::catalogue::Catalogue;
 use super::*;
+use crate::api::reply::{ReplyTo, Request};
 use crate::api::request::RequestError;
+use crate::api::request::{Op, Outcome};
+use crate::api::state_machine::StateMachine;
 use bytes::Bytes;
 use cluster::{Cluster, GROUP, Member, caller};
-use raft_core::{Index, Message};
+use raft_core::{Config, GroupId, Index, LogId, Message, NodeId, Term};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 #[test]
 fn a_write_is_answered_once_and_applied_everywhere() {
@@ -47,7 +52,7 @@ fn a_write_is_answered_once_and_applied_everywhere() {
     }
     cluster.pass(30);
     cluster.assert_equal_journals(&[1, 2, 3]);
-    assert_eq!(cluster.members[0].shard.requests, 0);
+    assert_eq!(cluster.members[0].shard.ctx.requests, 0);
 }
 
 #[test]
@@ -61,7 +66,7 @@ fn a_follower_names_the_leader() {
 #[test]
 fn a_request_waits_rather_than_be_sent_to_a_dead_leader() {
     let mut cluster = Cluster::led();
-    cluster.members[1].shard.view.note_connected(NodeId(1), false);
+    cluster.members[1].shard.ctx.view.note_connected(NodeId(1), false);
     cluster.disconnect = Some(0);
     cluster.write(1, 1);
     assert_eq!(cluster.outcome(1, 1), None);
@@ -159,7 +164,8 @@ fn a_former_leader_waits_for_its_writes_while_it_applies_entries() {
     cluster.disconnect = None;
     cluster.pass(40);
     assert!(cluster.outcome(0, 1).is_some());
-    let (deadline, ..) = cluster.members[0].shard.outcome_deadlines[0];
+    let shard = &cluster.members[0].shard;
+    let deadline = shard.outcome_deadlines.next_deadline(&shard.ctx).unwrap();
     cluster.pass(deadline.0 + 1 - cluster.now);
     assert_eq!(cluster.outcome(0, 2), None);
     cluster.pass(200);
@@ -212,7 +218,7 @@ fn writes_of_two_leaderships_at_one_place_get_their_own_answers() {
     let other = cluster.leader().unwrap();
     // The empty entry that opens the other's term takes the first place at node 1, uncommitted
     // there.
-    let term = cluster.members[other].shard.raft.status(GROUP).unwrap().hard.term;
+    let term = cluster.members[other].shard.ctx.raft.status(GROUP).unwrap().hard.term;
     let id = LogId::new(term, Index(2));
     let entry = raft_core::Entry { id, kind: raft_core::EntryKind::NoOp, data: Bytes::new() };
     let append = Message::AppendEntries(raft_core::AppendEntries {
@@ -225,9 +231,9 @@ fn writes_of_two_leaderships_at_one_place_get_their_own_answers() {
     cluster.disconnect = Some(other);
     cluster.settle();
     cluster.pass(110);
-    cluster.members[0].shard.raft.campaign(GROUP).unwrap();
+    cluster.members[0].shard.ctx.raft.campaign(GROUP).unwrap();
     cluster.settle();
-    assert!(cluster.members[0].shard.replica(GROUP).unwrap().leading);
+    assert!(cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().leading);
     for ticket in 11..=14 {
         cluster.write(0, ticket);
     }
@@ -275,7 +281,7 @@ fn a_replica_whose_disk_was_lost_ends_for_good() {
     cluster.restart(2);
     cluster.pass(30);
     let Member { shard, world, .. } = &mut cluster.members[2];
-    assert!(shard.replica(GROUP).is_none());
+    assert!(shard.ctx.replicas.get(GROUP).is_none());
     let catalogue = Catalogue::read(&world.records).unwrap();
     assert!(catalogue.is_dead(GROUP), "nor does the next start bring it back");
     cluster.write(0, 2);

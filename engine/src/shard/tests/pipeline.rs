@@ -88,9 +88,9 @@ fn a_held_read_is_not_retryable_while_the_write_is_uncertain() {
 #[test]
 fn a_refusal_fences_only_its_own_pipeline() {
     let mut cluster = Cluster::led();
-    cluster.members[0].shard.limits.requests_max = 0;
+    cluster.members[0].shard.ctx.limits.requests_max = 0;
     submit(&mut cluster, FIRST, 1, write(1));
-    cluster.members[0].shard.limits.requests_max = 100;
+    cluster.members[0].shard.ctx.limits.requests_max = 100;
     submit(&mut cluster, FIRST, 2, write(2));
     cluster.write(0, 3);
     submit(&mut cluster, FIRST.next(), 4, write(4));
@@ -123,7 +123,7 @@ fn a_forwarding_queue_does_not_lift_the_fence_of_another_generation() {
     let other = GROUP.next_generation().unwrap();
     for (group, pipeline, limit) in [(GROUP, FIRST, 0), (other, FIRST.next(), 9), (GROUP, FIRST, 9)]
     {
-        shard.limits.requests_max = limit;
+        shard.ctx.limits.requests_max = limit;
         let from = Forwarded {
             session: 1,
             group,
@@ -145,7 +145,7 @@ fn a_read_is_not_retryable_when_the_core_reports_its_write_as_uncertain_first() 
     submit(&mut cluster, FIRST, 2, write(2));
     let Member { shard, world, .. } = &mut cluster.members[0];
     shard.turn(world);
-    let id = shard.replica(GROUP).unwrap().newest;
+    let id = shard.ctx.replicas.get_mut(GROUP).unwrap().newest;
     let mut ready = multi_raft::MultiReady::default();
     ready.events.push((GROUP, raft_core::Event::Uncertain { id }));
     shard.observe(&mut ready, world);
@@ -174,7 +174,7 @@ fn full_disks_end_every_request_and_no_read_is_retried_past_a_write() {
             submit(&mut cluster, FIRST, ticket, op);
         }
         for node in [2, 3].into_iter().filter(|_| !is_leader_full) {
-            cluster.members[0].shard.balance.heard(NodeId(node), 0, true);
+            cluster.members[0].shard.leadership.balance_mut().heard(NodeId(node), 0, true);
         }
         pass_stuck(&mut cluster, 150);
         assert_eq!(cluster.outcome(0, 1), None, "space may be freed soon");

@@ -1,7 +1,7 @@
 //! The writes that a read sees, and those that it waits for.
 
-use super::super::*;
 use super::cluster::{Cluster, GROUP, Member};
+use super::*;
 use crate::api::request::RequestError;
 use bytes::Bytes;
 use raft_core::Message;
@@ -79,7 +79,7 @@ fn nobody_waits_for_the_writes_of_others() {
     cluster.fill_others(false);
     cluster.pass(20);
     assert_eq!(cluster.outcome(0, 6), Some(&Ok(Bytes::from_static(&[2]))));
-    assert!(cluster.members[0].shard.replica(GROUP).unwrap().reads_asked.is_empty());
+    assert!(cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().reads_asked.is_empty());
 }
 
 #[test]
@@ -119,13 +119,13 @@ fn no_read_waits_for_an_entry_of_a_lost_leadership() {
     cluster.write(0, 2);
     cluster.ask(0, 3, Op::Read(Bytes::new()));
     cluster.settle_stuck();
-    assert!(cluster.members[0].shard.replica(GROUP).unwrap().reads_asked[0].confirmed);
+    assert!(cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().reads_asked[0].confirmed);
     // The leader learns of a higher term before the entry is anywhere else.
     let ask = raft_core::RequestVote { term: Term(9), last: LogId::default(), transfer: true };
     let Member { shard, world, .. } = &mut cluster.members[0];
     shard.step(GROUP, NodeId(2), Message::RequestVote(ask));
     shard.turn(world);
-    assert!(shard.replica(GROUP).unwrap().reads_asked.is_empty());
+    assert!(shard.ctx.replicas.get_mut(GROUP).unwrap().reads_asked.is_empty());
     cluster.disconnect = Some(0);
     cluster.fill_others(false);
     cluster.pass(400);
@@ -158,7 +158,7 @@ fn a_read_waits_for_the_next_leader_ahead_of_a_parked_write() {
     let Member { shard, world, .. } = &mut cluster.members[0];
     shard.turn(world);
     assert_eq!((cluster.outcome(0, 1), cluster.outcome(0, 2)), (None, None));
-    let parked = &cluster.members[0].shard.replica(GROUP).unwrap().parked;
+    let parked = &cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().parked;
     assert!(matches!(
         Vec::from_iter(parked.iter().map(|p| &p.op))[..],
         [Op::Read(_), Op::Write(_)]

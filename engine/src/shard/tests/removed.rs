@@ -1,8 +1,8 @@
 //! Removed replicas, and how they learn of their removal.
 
-use super::super::*;
 use super::cluster::{Cluster, GROUP, Member, caller};
 use super::members::{admin, found, remove, said};
+use super::*;
 use crate::api::admin::{AdminError, AdminOp};
 use crate::api::request::RequestError;
 use crate::shard::membership::catalogue::Catalogue;
@@ -21,7 +21,7 @@ fn a_removed_replica_is_told_so_and_ends() {
     cluster.disconnect = Some(2);
     admin(&mut cluster, 0, 2, remove(3));
     cluster.pass(300);
-    assert!(cluster.members[2].shard.replica(GROUP).is_some(), "it has not heard");
+    assert!(cluster.members[2].shard.ctx.replicas.get(GROUP).is_some(), "it has not heard");
     cluster.disconnect = None;
     cluster.pass(200);
     let notes = std::mem::take(&mut cluster.members[0].world.notes);
@@ -35,7 +35,7 @@ fn a_removed_replica_is_told_so_and_ends() {
     shard.noted(NodeId(1), note.clone(), world);
     cluster.settle();
     let Member { shard, world, .. } = &mut cluster.members[2];
-    assert!(shard.replica(GROUP).is_none());
+    assert!(shard.ctx.replicas.get(GROUP).is_none());
     assert_eq!(world.deleted, [GROUP]);
     assert!(world.jobs.iter().any(|job| matches!(job, SnapshotJob::Forget { group: GROUP })));
     assert_eq!(Catalogue::read(&world.records).unwrap().tombstones().count(), 1);
@@ -43,7 +43,7 @@ fn a_removed_replica_is_told_so_and_ends() {
     let heartbeat = Heartbeat { term: Term(1), commit: Index(0), round: 0 };
     shard.step(GROUP, NodeId(1), Message::Heartbeat(heartbeat));
     cluster.settle();
-    assert!(cluster.members[2].shard.replica(GROUP).is_none());
+    assert!(cluster.members[2].shard.ctx.replicas.get(GROUP).is_none());
     // A member ignores a removal notice from a stale leader.
     let Member { shard, world, .. } = &mut cluster.members[1];
     shard.noted(
@@ -51,7 +51,7 @@ fn a_removed_replica_is_told_so_and_ends() {
         ControlMessage::Gone { group: GROUP, epoch: Index(1), gone: false },
         world,
     );
-    assert!(shard.replica(GROUP).is_some());
+    assert!(shard.ctx.replicas.get(GROUP).is_some());
 }
 
 /// Delivers control messages between the nodes until there are none left.
@@ -84,7 +84,7 @@ fn a_learner_that_was_removed_while_it_was_away_ends_when_it_is_back() {
     admin(&mut cluster, 0, 1, AdminOp::Change { change: demote, epoch: None });
     cluster.pass(30);
     spread_notes(&mut cluster);
-    assert!(cluster.members[2].shard.replica(GROUP).is_some(), "a learner is a member");
+    assert!(cluster.members[2].shard.ctx.replicas.get(GROUP).is_some(), "a learner is a member");
     cluster.disconnect = Some(2);
     admin(&mut cluster, 0, 2, remove(3));
     spread_notes(&mut cluster);
@@ -93,7 +93,7 @@ fn a_learner_that_was_removed_while_it_was_away_ends_when_it_is_back() {
     cluster.members[0].shard.greet(NodeId(3));
     spread_notes(&mut cluster);
     let Member { shard, world, .. } = &mut cluster.members[2];
-    assert!(shard.replica(GROUP).is_none());
+    assert!(shard.ctx.replicas.get(GROUP).is_none());
     assert_eq!(world.deleted, [GROUP]);
 }
 
@@ -109,11 +109,11 @@ fn who_may_have_been_deposed_ends_no_replica() {
     world.notes.clear();
     shard.greet(NodeId(3));
     spread_notes(&mut cluster);
-    assert!(cluster.members[2].shard.replica(GROUP).is_some());
+    assert!(cluster.members[2].shard.ctx.replicas.get(GROUP).is_some());
     cluster.disconnect = None;
     cluster.pass(30);
     spread_notes(&mut cluster);
-    assert!(cluster.members[2].shard.replica(GROUP).is_none(), "now it is certain");
+    assert!(cluster.members[2].shard.ctx.replicas.get(GROUP).is_none(), "now it is certain");
 }
 
 #[test]
@@ -122,9 +122,9 @@ fn a_removed_replica_redirects_to_the_leader_that_was_announced_while_it_voted()
     let Member { shard, world, .. } = &mut cluster.members[2];
     let led = ControlMessage::Led { group: GROUP, term: Term(9), voters: vec![NodeId(2)] };
     shard.noted(NodeId(2), led, world);
-    assert_eq!(shard.view.leader(GROUP), Some(NodeId(1)));
+    assert_eq!(shard.ctx.view.leader(GROUP), Some(NodeId(1)));
     shard.destroy_replica(GROUP, false, Vec::new(), world);
-    assert_eq!(shard.view.leader(GROUP), Some(NodeId(2)));
+    assert_eq!(shard.ctx.view.leader(GROUP), Some(NodeId(2)));
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn a_deposed_leader_does_not_replace_the_announced_one() {
     for (term, leader) in [(8, 2), (10, 1)] {
         let heartbeat = Heartbeat { term: Term(term), commit: Index(0), round: 0 };
         shard.step(GROUP, NodeId(1), Message::Heartbeat(heartbeat));
-        assert_eq!(shard.view.leader(GROUP), Some(NodeId(leader)));
+        assert_eq!(shard.ctx.view.leader(GROUP), Some(NodeId(leader)));
     }
 }
 
@@ -167,14 +167,14 @@ fn a_replica_that_waits_to_be_added_is_not_ended() {
     found(&mut cluster, 2);
     admin(&mut cluster, 0, 1, remove(3));
     spread_notes(&mut cluster);
-    assert!(cluster.members[2].shard.replica(GROUP).is_none(), "it was told at once");
+    assert!(cluster.members[2].shard.ctx.replicas.get(GROUP).is_none(), "it was told at once");
     admin(&mut cluster, 2, 1, AdminOp::Join);
     cluster.members[0].shard.greet(NodeId(3));
     spread_notes(&mut cluster);
     let Member { shard, world, .. } = &mut cluster.members[2];
     let gone = ControlMessage::Gone { group: GROUP, epoch: Index(9), gone: false };
     shard.noted(NodeId(1), gone, world);
-    assert!(shard.replica(GROUP).is_some());
+    assert!(shard.ctx.replicas.get(GROUP).is_some());
 }
 
 /// A node that was disconnected knows of the removal, but not that the replica was added again.
@@ -186,7 +186,7 @@ fn a_replica_that_catches_up_is_not_ended_by_who_was_away() {
     let removed = Index(said(&cluster, 0, 1).parse().unwrap());
     let add = ConfChange::new([ConfStep::AddLearner(NodeId(3))]);
     admin(&mut cluster, 0, 2, AdminOp::Change { change: add, epoch: None });
-    let status = cluster.members[0].shard.raft.status(GROUP).unwrap();
+    let status = cluster.members[0].shard.ctx.raft.status(GROUP).unwrap();
     // The first message from the leader, which does not yet know how short this log is. The entry
     // that adds this node may not be committed yet.
     let probe = raft_core::AppendEntries {
@@ -199,10 +199,10 @@ fn a_replica_that_catches_up_is_not_ended_by_who_was_away() {
     shard.step(GROUP, NodeId(1), Message::AppendEntries(probe));
     let gone = ControlMessage::Gone { group: GROUP, epoch: removed.next(), gone: false };
     shard.noted(NodeId(2), gone, world);
-    assert!(shard.replica(GROUP).is_some());
+    assert!(shard.ctx.replicas.get(GROUP).is_some());
     cluster.disconnect = None;
     cluster.pass(50);
-    let learner = cluster.members[2].shard.raft.replica(GROUP).unwrap();
+    let learner = cluster.members[2].shard.ctx.raft.replica(GROUP).unwrap();
     assert_eq!(learner.conf().learners, [NodeId(3)]);
 }
 
@@ -217,16 +217,16 @@ fn who_removed_itself_in_vain_is_still_a_member() {
     cluster.ask(0, 2, Op::Admin(Box::new(remove(1))));
     cluster.pass(300);
     let Member { shard, world, .. } = &mut cluster.members[0];
-    assert!(!shard.raft.replica(GROUP).unwrap().conf().contains(NodeId(1)));
+    assert!(!shard.ctx.raft.replica(GROUP).unwrap().conf().contains(NodeId(1)));
     // One notice from a node that has not seen that configuration, and one with a newer epoch.
     shard.noted(NodeId(2), ControlMessage::Gone { group: GROUP, epoch, gone: false }, world);
-    assert!(shard.replica(GROUP).is_some());
+    assert!(shard.ctx.replicas.get(GROUP).is_some());
     shard.noted(
         NodeId(3),
         ControlMessage::Gone { group: GROUP, epoch: epoch.next(), gone: false },
         world,
     );
-    assert!(shard.replica(GROUP).is_none());
+    assert!(shard.ctx.replicas.get(GROUP).is_none());
 }
 
 fn destroy(cluster: &mut Cluster, place: usize) {
@@ -243,7 +243,9 @@ fn a_destroyed_group_ends_where_it_is_led() {
         cluster.pass(100);
         spread_notes(&mut cluster);
     }
-    assert!(cluster.members.iter_mut().all(|member| member.shard.replica(GROUP).is_none()));
+    assert!(
+        cluster.members.iter_mut().all(|member| member.shard.ctx.replicas.get(GROUP).is_none())
+    );
 }
 
 /// A sole voter sends no messages to the other replicas of its group.
@@ -257,10 +259,13 @@ fn a_joining_replica_learns_at_a_reconnection_that_its_group_was_destroyed() {
     destroy(&mut cluster, 0);
     cluster.members[0].world.notes.clear();
     cluster.pass(300);
-    assert!(cluster.members[2].shard.replica(GROUP).is_some(), "the announcement was lost");
+    assert!(
+        cluster.members[2].shard.ctx.replicas.get(GROUP).is_some(),
+        "the announcement was lost"
+    );
     cluster.members[0].shard.greet(NodeId(3));
     spread_notes(&mut cluster);
-    assert!(cluster.members[2].shard.replica(GROUP).is_none());
+    assert!(cluster.members[2].shard.ctx.replicas.get(GROUP).is_none());
 }
 
 #[test]
@@ -274,10 +279,10 @@ fn a_destroyed_group_ends_where_it_has_its_only_voter() {
     cluster.disconnect = Some(0);
     destroy(&mut cluster, 1);
     cluster.disconnect = None;
-    assert!(cluster.members[0].shard.replica(GROUP).unwrap().leading);
+    assert!(cluster.members[0].shard.ctx.replicas.get_mut(GROUP).unwrap().leading);
     cluster.members[0].shard.greet(NodeId(2));
     spread_notes(&mut cluster);
-    assert!(cluster.members[0].shard.replica(GROUP).is_none());
+    assert!(cluster.members[0].shard.ctx.replicas.get(GROUP).is_none());
 }
 
 /// A leader may learn in one turn that its change is committed and that its term is over.
@@ -289,14 +294,14 @@ fn who_was_deposed_does_not_say_that_it_leads_the_next_term() {
     cluster.settle();
     let Member { shard, world, .. } = &mut cluster.members[0];
     world.notes.clear();
-    let matched = shard.raft.status(GROUP).unwrap().last.index;
+    let matched = shard.ctx.raft.status(GROUP).unwrap().last.index;
     let outcome = AppendOutcome::Accepted { matched };
     let reply = AppendEntriesReply { term: Term(1), outcome };
     shard.step(GROUP, NodeId(2), Message::AppendEntriesReply(reply));
     let heartbeat = Heartbeat { term: Term(2), commit: Index(0), round: 0 };
     shard.step(GROUP, NodeId(2), Message::Heartbeat(heartbeat));
     shard.turn(world);
-    assert_eq!(shard.raft.status(GROUP).unwrap().hard.commit, matched);
+    assert_eq!(shard.ctx.raft.status(GROUP).unwrap().hard.commit, matched);
     assert_eq!(world.notes, []);
 }
 
@@ -320,12 +325,12 @@ fn a_step_for_a_later_life_ends_no_earlier_one() {
             assert_eq!(world.outcomes.remove(&ticket), Some(refused.clone()), "{step:?}");
             spread_notes(&mut cluster);
             let Member { shard, world, .. } = &mut cluster.members[2];
-            assert_eq!(shard.replica(GROUP).is_some(), has_replica);
+            assert_eq!(shard.ctx.replicas.get(GROUP).is_some(), has_replica);
             let origins = Catalogue::read(&world.records).unwrap();
             assert!(!origins.is_dead(GROUP) || !has_replica, "it would end at the next start");
             cluster.members[0].shard.greet(NodeId(3));
             spread_notes(&mut cluster);
-            assert!(cluster.members[0].shard.replica(GROUP).is_some());
+            assert!(cluster.members[0].shard.ctx.replicas.get(GROUP).is_some());
         }
         cluster.members[0].world.outcomes.clear();
         admin(&mut cluster, 0, 100, remove(3));
@@ -362,8 +367,8 @@ fn who_leads_an_earlier_life_is_not_where_clients_go() {
     shard.noted(NodeId(2), ControlMessage::Led { group: earlier, term: Term(7), voters }, world);
     let heartbeat = Heartbeat { term: Term(7), commit: Index(0), round: 0 };
     shard.step(earlier, NodeId(2), Message::Heartbeat(heartbeat));
-    assert_eq!(shard.view.leader(later), Some(NodeId(1)));
-    assert_eq!(shard.view.with_group(later, |group| group.id), Some(later));
+    assert_eq!(shard.ctx.view.leader(later), Some(NodeId(1)));
+    assert_eq!(shard.ctx.view.with_group(later, |group| group.id), Some(later));
 }
 
 /// A learner sends nothing unprompted, so no reply would tell it of the destruction.
@@ -381,7 +386,7 @@ fn who_hears_of_a_later_life_asks_whether_its_own_is_over() {
         let led = ControlMessage::Led { group: later, term: Term(1), voters: vec![NodeId(2)] };
         shard.noted(NodeId(2), led, world);
         spread_notes(&mut cluster);
-        assert_eq!(cluster.members[2].shard.replica(GROUP).is_none(), ends);
+        assert_eq!(cluster.members[2].shard.ctx.replicas.get(GROUP).is_none(), ends);
     }
 }
 
@@ -404,10 +409,25 @@ fn a_later_life_comes_when_the_earlier_one_is_known_to_be_over() {
     assert_eq!(join(&mut cluster, 1), Some(refused.clone()));
     cluster.disconnect = None;
     spread_notes(&mut cluster);
-    assert!(cluster.members[2].shard.replica(GROUP).is_none());
+    assert!(cluster.members[2].shard.ctx.replicas.get(GROUP).is_none());
     assert_eq!(join(&mut cluster, 2), Some(refused), "nobody has told of it");
     let Member { shard, world, .. } = &mut cluster.members[2];
     let led = ControlMessage::Led { group: later, term: Term(1), voters: vec![NodeId(1)] };
     shard.noted(NodeId(1), led, world);
     assert_eq!(join(&mut cluster, 3), Some(Ok(Bytes::from_static(b"0"))));
+}
+
+#[test]
+fn no_part_of_a_shard_names_a_destroyed_group() {
+    let mut cluster = Cluster::led();
+    cluster.write(0, 1);
+    let Member { shard, .. } = &mut cluster.members[0];
+    shard.deadlines.schedule_deadline(&shard.ctx, GROUP, u64::MAX - 1);
+    assert!(shard.state_naming(GROUP).iter().any(|state| state.starts_with("Deadlines")));
+    cluster.settle();
+    admin(&mut cluster, 0, 2, AdminOp::Drop { epoch: Index(0), gone: true });
+    cluster.pass(1);
+    let Member { shard, .. } = &cluster.members[0];
+    assert!(shard.ctx.raft.tombstone(GROUP).is_some());
+    assert_eq!(shard.state_naming(GROUP), [""; 0]);
 }

@@ -24,7 +24,7 @@ fn restarted() -> Cluster {
 
 /// Returns the number of replaying groups, the total bytes to replay, and the bytes replayed.
 fn replays(cluster: &Cluster, place: usize) -> (u64, u64, u64) {
-    let metrics = &cluster.members[place].shard.metrics;
+    let metrics = &cluster.members[place].shard.ctx.metrics;
     (metrics.groups_replaying.read(), metrics.replay_bytes.read(), metrics.replayed_bytes.read())
 }
 
@@ -91,9 +91,9 @@ fn a_replica_that_stops_has_nothing_to_replay() {
 fn elected_during_replay(replaying: &[usize]) -> Cluster {
     let mut cluster = restarted();
     for (place, member) in cluster.members.iter_mut().enumerate() {
-        member.shard.raft.pause_apply(GROUP, replaying.contains(&place)).unwrap();
+        member.shard.ctx.raft.pause_apply(GROUP, replaying.contains(&place)).unwrap();
         let peers = (1..=3).filter(|node| *node != place as u64 + 1);
-        peers.for_each(|node| member.shard.balance.heard(NodeId(node), 0, false));
+        peers.for_each(|node| member.shard.leadership.balance_mut().heard(NodeId(node), 0, false));
     }
     cluster.members[0].shard.campaign_where_preferred(|_| true);
     cluster.settle();
@@ -102,7 +102,7 @@ fn elected_during_replay(replaying: &[usize]) -> Cluster {
 }
 
 fn finish_replay(cluster: &mut Cluster, place: usize) {
-    cluster.members[place].shard.raft.pause_apply(GROUP, false).unwrap();
+    cluster.members[place].shard.ctx.raft.pause_apply(GROUP, false).unwrap();
     cluster.settle();
 }
 
@@ -127,7 +127,7 @@ fn a_replaying_leader_transfers_to_the_first_follower_that_has_caught_up() {
     for first in [1, 2] {
         let mut cluster = elected_during_replay(&[0, 1, 2]);
         cluster.pass(200);
-        assert_eq!(cluster.members[0].shard.metrics.elections_won.read(), 1);
+        assert_eq!(cluster.members[0].shard.ctx.metrics.elections_won.read(), 1);
         assert_eq!(cluster.leader(), Some(0));
         finish_replay(&mut cluster, first);
         cluster.pass(60);
@@ -142,13 +142,14 @@ fn a_leader_that_finishes_its_replay_first_stays_leader() {
     (0..3).for_each(|place| finish_replay(&mut cluster, place));
     cluster.pass(200);
     assert_eq!(cluster.leader(), Some(0));
-    assert_eq!(cluster.members[0].shard.lagging_leaders.next_deadline(), None);
+    let shard = &cluster.members[0].shard;
+    assert_eq!(shard.leadership.next_deadline(&shard.ctx), None);
 }
 
 #[test]
 fn a_draining_leader_passes_over_a_replaying_follower() {
     let mut cluster = elected_during_replay(&[1]);
-    cluster.members[0].shard.balance.heard(NodeId(3), 1000, false);
+    cluster.members[0].shard.leadership.balance_mut().heard(NodeId(3), 1000, false);
     cluster.members[0].shard.drain_leaders();
     cluster.pass(120);
     assert_eq!(cluster.leader(), Some(2));

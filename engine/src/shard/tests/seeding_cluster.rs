@@ -280,14 +280,15 @@ impl Nodes {
     /// Returns the number of commands in the state of each node's replica, if that runs.
     pub(super) fn counts(&self) -> [Option<u64>; 3] {
         [1, 2, 3].map(|node: u64| {
-            let replica = self.running.get(&node)?.0.replicas().find(|it| !it.stopped)?;
+            let replica = self.running.get(&node)?.0.ctx.replicas.iter().find(|it| !it.stopped)?;
             Some(replica.machine.digest())
         })
     }
 
     pub(super) fn leader(&self) -> Option<u64> {
         let mut all = self.running.iter();
-        all.find(|(_, (shard, _))| shard.replicas().any(|it| it.leading)).map(|(node, _)| *node)
+        all.find(|(_, (shard, _))| shard.ctx.replicas.iter().any(|it| it.leading))
+            .map(|(node, _)| *node)
     }
 
     /// Returns whether a node sends `message` when node 3 connects.

@@ -32,7 +32,7 @@ impl StateMachine for Endless {
 /// Returns a member that has begun a snapshot and has written its first chunk.
 fn snapshotting(chunk_bytes: usize) -> Member {
     let mut member = Cluster::led().members.remove(0);
-    member.shard.replica(GROUP).unwrap().machine = Box::new(Endless { chunk_bytes });
+    member.shard.ctx.replicas.get_mut(GROUP).unwrap().machine = Box::new(Endless { chunk_bytes });
     assert_eq!(turn(&mut member, MIB), 1);
     write(&mut member, 1);
     member
@@ -40,8 +40,15 @@ fn snapshotting(chunk_bytes: usize) -> Member {
 
 /// Applies `log_bytes`. Returns the number of chunks that the shard then produces.
 fn turn(Member { shard, world, .. }: &mut Member, log_bytes: usize) -> usize {
-    let applied = shard.replica(GROUP).unwrap().applied;
-    shard.note_applied(GROUP, applied, log_bytes as u64);
+    let applied = shard.ctx.replicas.get_mut(GROUP).unwrap().applied;
+    shard.snapshots.note_applied(
+        &mut shard.ctx,
+        &mut shard.cuts,
+        &mut shard.replays,
+        GROUP,
+        applied,
+        log_bytes as u64,
+    );
     world.jobs.clear();
     shard.take_snapshots(world);
     world.jobs.iter().filter(|job| matches!(job, SnapshotJob::Piece(_))).count()
@@ -68,7 +75,7 @@ fn a_snapshot_keeps_pace_with_a_fast_log() {
 #[test]
 fn an_urgent_snapshot_yields_at_the_end_of_a_slice() {
     let mut member = snapshotting(CHUNK);
-    member.shard.limits.slice = SliceLength::Steps(10);
+    member.shard.ctx.limits.slice = SliceLength::Steps(10);
     assert_eq!([100 * MIB, 0].map(|log_bytes| turn(&mut member, log_bytes)), [10, 10]);
     assert!(member.shard.take_snapshots(&mut member.world), "another turn must follow");
 }
@@ -95,10 +102,10 @@ fn a_stalled_worker_limits_the_chunks_in_memory() {
 fn the_lag_ends_when_no_snapshot_is_due() {
     let mut member = snapshotting(CHUNK);
     turn(&mut member, 100 * MIB);
-    member.shard.abort_snapshot(GROUP, &mut member.world);
+    member.shard.snapshots.abort(GROUP, &mut member.world);
     assert_eq!(turn(&mut member, 0), 0);
     assert!(!member.world.has_urgent_snapshots);
-    member.shard.want_snapshot(GROUP);
+    member.shard.snapshots.want(GROUP);
     assert_eq!(turn(&mut member, 0), 1);
 }
 
@@ -106,8 +113,8 @@ fn the_lag_ends_when_no_snapshot_is_due() {
 fn the_lag_continues_between_two_snapshots() {
     let mut member = snapshotting(CHUNK);
     assert_eq!(turn(&mut member, MIB + CHUNK), 1);
-    member.shard.want_snapshot(GROUP);
-    member.shard.abort_snapshot(GROUP, &mut member.world);
+    member.shard.snapshots.want(GROUP);
+    member.shard.snapshots.abort(GROUP, &mut member.world);
     assert_eq!(turn(&mut member, 10 * CHUNK), 10);
 }
 

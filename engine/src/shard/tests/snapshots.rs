@@ -21,9 +21,16 @@ fn drawn() -> (Cluster, SnapshotMeta) {
     cluster.settle();
     cluster.pass(30);
     let Member { shard, world, .. } = &mut cluster.members[1];
-    shard.snapshots.machines = Some(Rc::new(|_| Box::new(Journal::default())));
-    let applied = shard.replica(GROUP).unwrap().applied;
-    shard.note_applied(GROUP, applied, 1 << 20);
+    shard.ctx.machines = Some(Rc::new(|_| Box::new(Journal::default())));
+    let applied = shard.ctx.replicas.get_mut(GROUP).unwrap().applied;
+    shard.snapshots.note_applied(
+        &mut shard.ctx,
+        &mut shard.cuts,
+        &mut shard.replays,
+        GROUP,
+        applied,
+        1 << 20,
+    );
     shard.take_snapshots(world);
     let [SnapshotJob::Begin { meta, .. }, SnapshotJob::Piece(_), SnapshotJob::End] =
         &world.jobs[..]
@@ -64,7 +71,7 @@ fn a_snapshot_that_is_durable_too_late_changes_nothing() {
     shard.snapshot_news(SnapshotEvent::Taken { group: GROUP, meta: taken }, world);
     assert_eq!(world.kept, [meta(1, 50)], "the newest snapshot is still the one installed");
     assert_eq!(world.compacted, []);
-    assert_eq!(shard.replica(GROUP).unwrap().snapshot, Index(50));
+    assert_eq!(shard.ctx.replicas.get_mut(GROUP).unwrap().snapshot, Index(50));
 }
 
 #[test]
@@ -82,7 +89,7 @@ fn a_snapshot_waits_while_a_new_directory_awaits_its_peers() {
     }
     shard.snapshot_news(end_of_file(), world);
     shard.turn(world);
-    assert!(!shard.replica(GROUP).unwrap().stopped);
+    assert!(!shard.ctx.replicas.get_mut(GROUP).unwrap().stopped);
     assert_eq!(world.kept, [meta(1, 50)]);
 }
 
@@ -106,7 +113,7 @@ fn the_pieces_of_a_leader_that_was_deposed_are_not_wanted() {
     cluster.disconnect = Some(0);
     cluster.pass(250);
     assert!(cluster.leader().is_some_and(|leader| leader != 0));
-    let term = cluster.members[1].shard.raft.status(GROUP).unwrap().hard.term;
+    let term = cluster.members[1].shard.ctx.raft.status(GROUP).unwrap().hard.term;
     assert!(cluster.members[1].shard.is_stale_term(GROUP, Term(1)));
     assert!(!cluster.members[1].shard.is_stale_term(GROUP, term));
     assert!(
@@ -156,7 +163,7 @@ impl crate::api::state_machine::StateMachine for Stubborn {
 fn a_snapshot_that_cannot_be_restored_is_refused_and_removed() {
     let (mut cluster, _) = drawn();
     let Member { shard, world, .. } = &mut cluster.members[1];
-    shard.snapshots.machines = Some(Rc::new(|_| Box::new(Stubborn(3))));
+    shard.ctx.machines = Some(Rc::new(|_| Box::new(Stubborn(3))));
     for index in [50, 60] {
         shard.snapshot_news(SnapshotEvent::Arrived(arrived(index)), world);
     }
@@ -178,7 +185,7 @@ fn a_snapshot_that_cannot_be_restored_is_refused_and_removed() {
     );
     assert_eq!(world.restarts, [], "the state is the one before");
     // The partly restored state is freed in as many turns as it takes.
-    let turns = (1..10).take_while(|_| shard.snapshots.free_retired()).count();
+    let turns = (1..10).take_while(|_| shard.garbage.free_retired()).count();
     assert_eq!(turns, 2);
 }
 
@@ -186,10 +193,10 @@ fn a_snapshot_that_cannot_be_restored_is_refused_and_removed() {
 fn the_state_of_a_replica_that_ends_is_freed_in_as_many_turns_as_it_takes() {
     let mut cluster = Cluster::led();
     let Member { shard, world, .. } = &mut cluster.members[1];
-    shard.replica(GROUP).unwrap().machine = Box::new(Stubborn(3));
+    shard.ctx.replicas.get_mut(GROUP).unwrap().machine = Box::new(Stubborn(3));
     shard.stop_replica(GROUP, world);
     shard.remove_replica(GROUP);
-    let turns = (1..10).take_while(|_| shard.snapshots.free_retired()).count();
+    let turns = (1..10).take_while(|_| shard.garbage.free_retired()).count();
     assert_eq!(turns, 2);
 }
 
@@ -202,7 +209,7 @@ fn bare() -> Message {
 fn a_snapshot_without_its_content_is_refused_and_the_replica_goes_on() {
     let mut cluster = Cluster::led();
     cluster.members[1].shard.step(GROUP, NodeId(1), bare());
-    assert_eq!(cluster.members[1].shard.metrics.peers_refused.read(), 1);
+    assert_eq!(cluster.members[1].shard.ctx.metrics.peers_refused.read(), 1);
     cluster.write(0, 1);
     cluster.settle();
     cluster.pass(30);
@@ -218,14 +225,14 @@ fn a_replica_whose_snapshot_is_not_here_stops_alone() {
     cluster.pass(30);
     let before = cluster.members[1].world.log.hard_state();
     let Member { shard, world, .. } = &mut cluster.members[1];
-    shard.raft.step(GROUP, NodeId(1), bare()).unwrap();
+    shard.ctx.raft.step(GROUP, NodeId(1), bare()).unwrap();
     for _ in 0..3 {
         shard.turn(world);
         shard.durable(world.mark);
     }
     assert!(world.sent.is_empty(), "{:?}", world.sent);
     assert_eq!(world.log.hard_state(), before);
-    assert!(!shard.failed && shard.persistence.is_idle());
+    assert!(!shard.ctx.failed && shard.persistence.is_idle());
     cluster.write(1, 2);
     assert_eq!(cluster.outcome(1, 2), Some(&Err(RequestError::Stopped)));
     cluster.write(0, 3);
@@ -247,7 +254,14 @@ fn a_snapshot_that_could_not_be_written_is_tried_again_soon() {
     shard.snapshot_news(failed, world);
     shard.take_snapshots(world);
     assert_eq!(world.jobs.len(), before, "not at once");
-    shard.note_applied(GROUP, taken.last, usual / 8);
+    shard.snapshots.note_applied(
+        &mut shard.ctx,
+        &mut shard.cuts,
+        &mut shard.replays,
+        GROUP,
+        taken.last,
+        usual / 8,
+    );
     shard.take_snapshots(world);
     assert!(matches!(world.jobs[before], SnapshotJob::Begin { .. }));
 }
@@ -273,8 +287,15 @@ const MIB: u64 = 1 << 20;
 /// Pretends that `group` has applied a further entry of `bytes`. Returns the snapshots begun.
 fn apply_bytes(member: &mut Member, group: GroupId, bytes: u64) -> Vec<SnapshotMeta> {
     let Member { shard, world, .. } = member;
-    let applied = shard.replica(group).unwrap().applied;
-    shard.note_applied(group, applied, bytes);
+    let applied = shard.ctx.replicas.get_mut(group).unwrap().applied;
+    shard.snapshots.note_applied(
+        &mut shard.ctx,
+        &mut shard.cuts,
+        &mut shard.replays,
+        group,
+        applied,
+        bytes,
+    );
     world.jobs.clear();
     shard.take_snapshots(world);
     let begun = world.jobs.iter().filter_map(|job| match job {
@@ -369,10 +390,22 @@ fn only_an_unreadable_newest_snapshot_is_replaced() {
     member.shard.suggest_snapshot(GROUP);
     let (first, _) = finish_snapshot(member);
     for other in [first.prev(), first.next()] {
-        member.shard.snapshot_unreadable(GROUP, other, &mut member.world);
+        member.shard.snapshots.snapshot_unreadable(
+            &member.shard.ctx,
+            &mut member.shard.disk,
+            GROUP,
+            other,
+            &mut member.world,
+        );
         assert_eq!(apply_bytes(member, GROUP, 0), []);
     }
-    member.shard.snapshot_unreadable(GROUP, first, &mut member.world);
+    member.shard.snapshots.snapshot_unreadable(
+        &member.shard.ctx,
+        &mut member.shard.disk,
+        GROUP,
+        first,
+        &mut member.world,
+    );
     assert_eq!(member.shard.snapshot_through(GROUP, first, &mut member.world), Some(Index(0)));
     assert!(matches!(finish_snapshot(member), (index, []) if index == first), "in place");
     assert_eq!(member.shard.snapshot_through(GROUP, first, &mut member.world), Some(first));
@@ -381,7 +414,13 @@ fn only_an_unreadable_newest_snapshot_is_replaced() {
     cluster.write(0, 1);
     cluster.settle();
     let member = &mut cluster.members[0];
-    member.shard.snapshot_unreadable(GROUP, first, &mut member.world);
+    member.shard.snapshots.snapshot_unreadable(
+        &member.shard.ctx,
+        &mut member.shard.disk,
+        GROUP,
+        first,
+        &mut member.world,
+    );
     let (second, jobs) = finish_snapshot(member);
     assert!(second > first);
     assert!(matches!(jobs, [SnapshotJob::Reject { index, .. }] if *index == first), "{jobs:?}");

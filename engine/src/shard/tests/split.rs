@@ -43,7 +43,10 @@ fn split_at_c(nodes: &mut Nodes) -> SplitRequests {
 fn assert_parent_waits(nodes: &mut Nodes, must_wait: bool) {
     let change = nodes.admin(1, AdminOp::Change { change: ConfChange::Leave, epoch: None });
     assert_eq!(matches!(change, Err(RequestError::Busy { .. })), must_wait);
-    assert_eq!(nodes.shard(1, PARENT).replica(PARENT).unwrap().snapshot == Index(0), must_wait);
+    assert_eq!(
+        nodes.shard(1, PARENT).ctx.replicas.get_mut(PARENT).unwrap().snapshot == Index(0),
+        must_wait
+    );
 }
 
 /// Takes two snapshots of the parent on each node, which removes the split from its log.
@@ -51,7 +54,7 @@ fn compact_parent(nodes: &mut Nodes) {
     for text in ["x", "y"] {
         nodes.write(PARENT, text);
         nodes.pass(LONG);
-        (1..=3).for_each(|node| nodes.shard(node, PARENT).want_snapshot(PARENT));
+        (1..=3).for_each(|node| nodes.shard(node, PARENT).snapshots.want(PARENT));
         nodes.pass(BRIEFLY);
     }
 }
@@ -69,7 +72,7 @@ fn holds_unless(plant: Plant, scenario: impl Fn(&mut Nodes) -> bool) {
 fn both_halves_take_writes_without_a_copy_or_a_timeout() {
     let mut nodes = Nodes::new();
     let split = split_at_c(&mut nodes);
-    assert!(nodes.shard(1, CHILD).replica(CHILD).unwrap().leading);
+    assert!(nodes.shard(1, CHILD).ctx.replicas.get_mut(CHILD).unwrap().leading);
     nodes.write(PARENT, "c");
     nodes.write(CHILD, "e");
     assert!(propose(&mut nodes, &split), "a repetition gets the verdict, and has no effect");
@@ -107,7 +110,7 @@ fn a_parent_waits_until_a_majority_of_the_child_has_its_state() {
         }
         nodes.lose_messages_to(&[(1, CHILD), (2, CHILD), (3, CHILD)]);
         assert!(propose(&mut nodes, &split));
-        nodes.shard(1, PARENT).want_snapshot(PARENT);
+        nodes.shard(1, PARENT).snapshots.want(PARENT);
         for must_wait in [true, false] {
             nodes.pass(LONG);
             assert_parent_waits(&mut nodes, must_wait);
@@ -145,7 +148,7 @@ fn an_invited_voter_cancels_an_abandoned_reservation_too() {
     reserve_without_third(&mut nodes);
     for is_reserved in [true, false] {
         nodes.pass(if is_reserved { LONG / 3 } else { 3 * LONG });
-        assert_eq!(nodes.shard(3, CHILD).replica(CHILD).is_some(), is_reserved);
+        assert_eq!(nodes.shard(3, CHILD).ctx.replicas.get_mut(CHILD).is_some(), is_reserved);
     }
 }
 
@@ -155,7 +158,10 @@ fn a_hold_outlasts_compaction_and_a_restart() {
     plant_switch::set(Some(Plant::SnapshotBeforeHandover));
     let holds = |nodes: &mut Nodes| {
         nodes.pass(LONG);
-        [1, 2, 3].map(|node| nodes.shard(node, PARENT).has_dependent_child(PARENT))
+        [1, 2, 3].map(|node| {
+            let shard = nodes.shard(node, PARENT);
+            shard.handovers.has_dependent_child(&shard.membership, PARENT)
+        })
     };
     let mut nodes = Nodes::new();
     nodes.lose_messages_to(&[(1, CHILD), (2, CHILD), (3, CHILD)]);
@@ -181,7 +187,7 @@ fn a_corrupt_child_does_not_hold_up_its_parent() {
     let split = reserve(&mut nodes, &VOTERS, "c");
     nodes.corrupt_child(1);
     assert!(propose(&mut nodes, &split));
-    nodes.shard(1, PARENT).want_snapshot(PARENT);
+    nodes.shard(1, PARENT).snapshots.want(PARENT);
     nodes.pass(LONG);
     assert_eq!(nodes.texts(CHILD), ["-", "cd", "cd"]);
     assert_parent_waits(&mut nodes, false);
@@ -198,10 +204,13 @@ fn an_abandoned_reservation_is_cancelled() {
         nodes.pass(3 * LONG);
         for node in 1..=3 {
             let shard = nodes.shard(node, CHILD);
-            assert!(shard.replica(CHILD).is_none());
-            assert!(shard.view.groups().iter().all(|spec| spec.id != CHILD), "a cut requires it");
+            assert!(shard.ctx.replicas.get(CHILD).is_none());
+            assert!(
+                shard.ctx.view.groups().iter().all(|spec| spec.id != CHILD),
+                "a cut requires it"
+            );
         }
-        let leader = nodes.shard(1, PARENT).view.leader(PARENT).unwrap();
+        let leader = nodes.shard(1, PARENT).ctx.view.leader(PARENT).unwrap();
         let late = nodes.call(leader.0, |view| split.propose(view)).unwrap();
         assert_eq!(SplitRequests::verdict(&late), Some(false));
         assert_eq!(nodes.texts(PARENT), ["abcd"; 3]);
@@ -217,7 +226,7 @@ fn a_request_for_a_vote_waits_for_the_part() {
     assert_eq!(nodes.texts(CHILD), ["cd", "-", "-"]);
     nodes.lose_offers_on(&[]);
     nodes.pass(2 * BRIEFLY);
-    assert!(nodes.shard(1, CHILD).replica(CHILD).unwrap().leading);
+    assert!(nodes.shard(1, CHILD).ctx.replicas.get_mut(CHILD).unwrap().leading);
     assert!(nodes.copies().is_empty());
 }
 
@@ -242,7 +251,7 @@ fn a_child_gets_a_snapshot_if_its_parent_has_skipped_the_split() {
         split_at_c(nodes);
         for text in ["x", "y"] {
             nodes.write(PARENT, text);
-            nodes.shard(1, PARENT).want_snapshot(PARENT);
+            nodes.shard(1, PARENT).snapshots.want(PARENT);
             nodes.pass(BRIEFLY);
         }
         nodes.lose_messages_to(&[(3, CHILD)]);
@@ -260,7 +269,7 @@ fn a_crash_before_the_adoption_replays_the_split() {
     holds_unless(Plant::SnapshotBeforeHandover, |nodes| {
         nodes.lose_offers_on(&[1, 2, 3]);
         split_at_c(nodes);
-        (1..=3).for_each(|node| nodes.shard(node, PARENT).want_snapshot(PARENT));
+        (1..=3).for_each(|node| nodes.shard(node, PARENT).snapshots.want(PARENT));
         nodes.pass(BRIEFLY);
         nodes.restart();
         nodes.lose_offers_on(&[]);
@@ -306,7 +315,7 @@ fn membership_changes_and_snapshots_wait_for_the_handover() {
     let mut nodes = Nodes::new();
     nodes.lose_offers_on(&[1]);
     split_at_c(&mut nodes);
-    nodes.shard(1, PARENT).want_snapshot(PARENT);
+    nodes.shard(1, PARENT).snapshots.want(PARENT);
     for (ticks, must_wait) in [(BRIEFLY, true), (LONG, false)] {
         nodes.pass(ticks);
         assert_parent_waits(&mut nodes, must_wait);

@@ -178,7 +178,7 @@ impl Effects for World {
 
 /// Adds the replica that is on a shard's disk, in the same steps as the host.
 fn recover(shard: &mut Shard<Log>, disk: &Rc<RefCell<Disk>>) {
-    let (node, shared) = (shard.node, Rc::clone(disk));
+    let (node, shared) = (shard.ctx.node, Rc::clone(disk));
     let catalogue = Catalogue::read(&disk.borrow().records).unwrap();
     shard.remember(&catalogue);
     shard.set_machines(Rc::new(empty_machine));
@@ -295,7 +295,7 @@ impl Nodes {
     /// Makes a reserved replica one whose log was found to be corrupt.
     pub(super) fn corrupt_child(&mut self, node: u64) {
         let shard = self.shard(node, CHILD);
-        let (_, log) = shard.inactive_log(CHILD).unwrap();
+        let (_, log) = shard.membership.inactive_log(&shard.ctx, CHILD).unwrap();
         let inactive = InactiveReplica::new(NodeId(node), Default::default(), &log, true);
         shard.add_inactive(CHILD, inactive, empty_machine(CHILD));
     }
@@ -395,7 +395,7 @@ impl Nodes {
         node: u64,
         request: impl FnOnce(&NodeView) -> (GroupId, Op),
     ) -> Outcome {
-        let (group, op) = request(&self.shard(node, PARENT).view);
+        let (group, op) = request(&self.shard(node, PARENT).ctx.view);
         let (shard, world) = self.host(node, group);
         shard.request(Request::new(group, op, caller(1, false)), world);
         for _ in 0..1000 {
@@ -420,7 +420,7 @@ impl Nodes {
     pub(super) fn texts(&mut self, group: GroupId) -> [String; 3] {
         [1, 2, 3].map(|node| {
             let mut text = Vec::new();
-            match self.shard(node, group).replica(group).filter(|it| !it.stopped) {
+            match self.shard(node, group).ctx.replicas.get_mut(group).filter(|it| !it.stopped) {
                 Some(replica) => replica.machine.read(&[], &mut text),
                 None => text.push(b'-'),
             }

@@ -5,10 +5,10 @@ use super::*;
 impl Cluster {
     /// Sets a node's command version, and informs the other nodes.
     fn set_version(&mut self, place: usize, version: u8) {
-        self.members[place].shard.limits.command_version = version;
+        self.members[place].shard.ctx.limits.command_version = version;
         let id = NodeId(place as u64 + 1);
-        for other in self.members.iter().filter(|member| member.shard.node != id) {
-            other.shard.view.note_command_version(id, version);
+        for other in self.members.iter().filter(|member| member.shard.ctx.node != id) {
+            other.shard.ctx.view.note_command_version(id, version);
         }
     }
 }
@@ -50,7 +50,7 @@ fn a_replica_stops_before_what_it_does_not_understand_and_goes_on_when_it_does()
     cluster.restart(2);
     cluster.pass(30);
     assert_eq!(applied(&cluster, 2), [1, 2]);
-    assert!(cluster.members[2].shard.replicas().all(|replica| replica.stopped));
+    assert!(cluster.members[2].shard.ctx.replicas.iter().all(|replica| replica.stopped));
     cluster.restart(2);
     cluster.set_version(2, 1);
     cluster.pass(30);

@@ -11,13 +11,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::{GroupId, Storage, Tick};
 
+use super::staging::StagedWrites;
 use crate::api::evaluation::EvaluationBatch;
 use crate::api::reply::ReplyTo;
 use crate::api::request::Op;
 use crate::api::staging::Staging;
+use crate::shard::cut::Cuts;
 use crate::shard::replicas::panics::AfterPanic;
 use crate::shard::replicas::replica::Parked;
-use crate::shard::{Effects, Shard};
+use crate::shard::{Context, Effects, Part, Shard};
 
 /// No further write is evaluated in a turn after this time, so that heartbeats are not delayed.
 const TURN_TIME: Duration = Duration::from_millis(2);
@@ -43,6 +45,24 @@ impl Evaluations {
     pub(super) fn is_pending(&self, group: GroupId) -> bool {
         !self.groups.is_empty() && self.groups.contains(&group)
     }
+
+    /// Whether some group can evaluate its requests now.
+    pub(in crate::shard) fn has_ready(
+        &self,
+        ctx: &Context<impl Storage>,
+        cuts: &Cuts,
+        staged: &StagedWrites,
+    ) -> bool {
+        self.groups.iter().any(|group| is_evaluation_ready(ctx, cuts, staged, *group))
+    }
+}
+
+impl Part for Evaluations {
+    fn forget(&mut self, group: GroupId, _: bool) {
+        if self.last == group {
+            self.last = GroupId::default();
+        }
+    }
 }
 
 impl<S: Storage> Shard<S> {
@@ -59,19 +79,7 @@ impl<S: Storage> Shard<S> {
             return self.refuse(group, to, cause.retry_after(), io);
         }
         self.evaluations.groups.insert(group);
-        self.park(group, op, to, until.or(Some(self.after_timeouts(WAIT_TIMEOUTS))), io);
-    }
-
-    /// Whether some group can evaluate its requests now.
-    pub(in crate::shard) fn has_evaluation_ready(&self) -> bool {
-        self.evaluations.groups.iter().any(|group| self.is_evaluation_ready(*group))
-    }
-
-    /// Also true if nothing is left to wait for, so that the group is forgotten.
-    fn is_evaluation_ready(&self, group: GroupId) -> bool {
-        let replica = self.replicas.get(group);
-        let waits = replica.is_some_and(|r| r.leading && !r.parked.is_empty() && !r.is_drained());
-        !waits && !self.cuts.is_paused() && !self.staged.contains(group)
+        self.park(group, op, to, until.or(Some(self.ctx.after_timeouts(WAIT_TIMEOUTS))), io);
     }
 
     /// Evaluates and proposes the requests of the groups that are ready, within the turn's time.
@@ -83,7 +91,10 @@ impl<S: Storage> Shard<S> {
         let in_turn = groups.range(last..).filter(|group| *group != last);
         let in_turn = in_turn.chain(groups.range(..=last)).copied();
         let end = io.clock() + TURN_TIME;
-        for group in Vec::from_iter(in_turn.filter(|group| self.is_evaluation_ready(*group))) {
+        for group in Vec::from_iter(
+            in_turn
+                .filter(|group| is_evaluation_ready(&self.ctx, &self.cuts, &self.staged, *group)),
+        ) {
             self.evaluations.last = group;
             self.evaluations.groups.remove(&group);
             self.evaluate_group(group, end, io);
@@ -94,11 +105,12 @@ impl<S: Storage> Shard<S> {
     }
 
     fn evaluate_group(&mut self, group: GroupId, end: Duration, io: &mut impl Effects) {
-        let (view, unix_ms) = (&*self.view, self.unix_ms);
-        let has_staging = self.ask_leader(group, |machine| machine.staging()).is_some();
+        let (view, unix_ms) = (&*self.ctx.view, self.ctx.unix_ms);
+        let has_staging = self.ctx.ask_leader(group, |machine| machine.staging()).is_some();
         let bytes_max =
-            if has_staging { Staging::COMMAND_BYTES_MAX } else { self.limits.entry_bytes_max };
-        let Some(replica) = self.replicas.get_mut(group).filter(|r| r.leading && r.is_drained())
+            if has_staging { Staging::COMMAND_BYTES_MAX } else { self.ctx.limits.entry_bytes_max };
+        let Some(replica) =
+            self.ctx.replicas.get_mut(group).filter(|r| r.leading && r.is_drained())
         else {
             return;
         };
@@ -110,21 +122,21 @@ impl<S: Storage> Shard<S> {
         let in_time = writes.enumerate().take_while(|(place, _)| *place == 0 || io.clock() <= end);
         let mut writes = in_time.map(|(_, command)| command);
         let mut batch = EvaluationBatch::new(&mut writes, view, unix_ms, bytes_max);
-        let is_evaluated = self.panics.query(group, || replica.machine.evaluate(&mut batch));
+        let is_evaluated = self.ctx.panics.query(group, || replica.machine.evaluate(&mut batch));
         let mut replacements = batch.into_replacements().into_iter();
         if is_evaluated.is_none() {
             return self.fail_evaluation(group, parked, replacements.len(), io);
         }
         let (count, mut newest) = (parked.len(), replica.newest.index);
         for request in parked {
-            self.parked_bytes -= request.op.queued_bytes();
+            self.parking.release(&request.op);
             let is_write = matches!(request.op, Op::Write(_));
             let replacement = if is_write { replacements.next().flatten() } else { None };
             let held = self.deferred.len();
             self.resubmit(group, request, replacement, io);
             // The remaining replacements assume that exactly the writes before them are proposed.
             // A read may be logged between them, but its refusal may release other writes.
-            let proposed = self.replica(group).map(|replica| replica.newest.index);
+            let proposed = self.ctx.replicas.get(group).map(|replica| replica.newest.index);
             newest.0 +=
                 u64::from(is_write || proposed > Some(newest) && self.deferred.len() >= held);
             if proposed != Some(newest) {
@@ -132,7 +144,7 @@ impl<S: Storage> Shard<S> {
             }
         }
         // Nothing can be proposed during a leadership transfer. Its end unparks the requests.
-        if self.replica(group).is_some_and(|replica| replica.parked.len() == count) {
+        if self.ctx.replicas.get(group).is_some_and(|replica| replica.parked.len() == count) {
             self.evaluations.groups.remove(&group);
         }
     }
@@ -147,12 +159,12 @@ impl<S: Storage> Shard<S> {
         taken: usize,
         io: &mut impl Effects,
     ) {
-        self.parked_bytes -= parked.iter().map(|it| it.op.queued_bytes()).sum::<usize>();
+        parked.iter().for_each(|request| self.parking.release(&request.op));
         let writes = (0..parked.len()).filter(|place| matches!(parked[*place].op, Op::Write(_)));
-        let failed = writes.take(taken.max(1)).last().filter(|_| !self.panics.contains(group));
-        self.check_intact(group, false, AfterPanic::Reload);
+        let failed = writes.take(taken.max(1)).last().filter(|_| !self.ctx.panics.contains(group));
+        self.ctx.check_intact(group, false, AfterPanic::Reload);
         if let Some(to) = failed.map(|place| parked.remove(place).reply_to) {
-            let error = self.machine_error(&to);
+            let error = self.forwarding.machine_error(&to);
             self.reply(to, Err(error), io);
         }
         parked.into_iter().for_each(|request| self.resubmit(group, request, None, io));
@@ -171,4 +183,16 @@ impl<S: Storage> Shard<S> {
             self.submit(group, op, replacement, to, Some(until), io);
         }
     }
+}
+
+/// Also true if nothing is left to wait for, so that the group is forgotten.
+fn is_evaluation_ready(
+    ctx: &Context<impl Storage>,
+    cuts: &Cuts,
+    staged: &StagedWrites,
+    group: GroupId,
+) -> bool {
+    let replica = ctx.replicas.get(group);
+    let waits = replica.is_some_and(|r| r.leading && !r.parked.is_empty() && !r.is_drained());
+    !waits && !cuts.is_paused() && !staged.contains(group)
 }

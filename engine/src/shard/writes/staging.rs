@@ -15,7 +15,8 @@ use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
 use crate::api::staging::Staging;
 use crate::shard::replicas::replica::Parked;
-use crate::shard::{Effects, Shard};
+use crate::shard::requests::parking::Parking;
+use crate::shard::{Context, Effects, Part, Shard};
 
 /// The unapplied parts of all groups of a shard. This leaves room for other entries in the WAL and
 /// on the peer connections.
@@ -34,7 +35,7 @@ struct StagedWrite {
 }
 
 /// At most one write per group.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(in crate::shard) struct StagedWrites(BTreeMap<GroupId, StagedWrite>);
 
 impl StagedWrites {
@@ -43,8 +44,27 @@ impl StagedWrites {
         !self.0.is_empty() && self.0.contains_key(&group)
     }
 
+    /// Parks the request of a group that is no longer led here, ahead of those that waited for it.
+    pub(in crate::shard) fn cancel(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        parking: &mut Parking,
+        group: GroupId,
+    ) {
+        let Some(StagedWrite { request, .. }) = self.0.remove(&group) else { return };
+        let Some(replica) = ctx.replicas.get_mut(group) else {
+            unreachable!("a replica stops before it is removed");
+        };
+        let until = Tick(ctx.now.0 + ctx.limits.leaderless_wait_ticks);
+        parking.count(&request.op);
+        replica.parked.push_front(Parked { until, ..request });
+        parking.extend(ctx, group, until);
+    }
+}
+
+impl Part for StagedWrites {
     #[inline]
-    pub(in crate::shard) fn next_deadline(&self) -> Option<Tick> {
+    fn next_deadline(&self, _: &Context<impl Storage>) -> Option<Tick> {
         if self.0.is_empty() {
             return None;
         }
@@ -52,28 +72,13 @@ impl StagedWrites {
     }
 }
 
+impl std::fmt::Debug for StagedWrite {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StagedWrite").field("request", &self.request).finish_non_exhaustive()
+    }
+}
+
 impl<S: Storage> Shard<S> {
-    /// The command version of parts, if this shard leads the group and it has staging.
-    fn staging_version(&self, group: GroupId) -> Option<u8> {
-        self.ask_leader(group, |machine| {
-            Some(machine.command_version(&machine.staging()?.parts([0], 0, 0).next()?))
-        })
-    }
-
-    /// Whether every node is known to support the parts of that group.
-    pub(in crate::shard) fn supports_staging(&self, group: GroupId) -> bool {
-        let known = self.limits.command_version.min(self.view.lowest_peer_command_version());
-        self.staging_version(group).is_some_and(|version| version <= known)
-    }
-
-    /// Returns a node that is known to lack staging. It need not be a member of the group, because
-    /// mail can take the data there.
-    fn node_without_staging(&self, group: GroupId) -> Option<NodeId> {
-        let version = self.staging_version(group)?;
-        let lacks = |node: &NodeId| self.view.command_version(*node).is_some_and(|it| it < version);
-        self.view.nodes().iter().map(|node| node.id).filter(|id| *id != self.node).find(lacks)
-    }
-
     /// Begins to stage `command` for a request. Returns the request if the command should be
     /// proposed as one entry instead.
     #[cold]
@@ -85,20 +90,23 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) -> Option<(Op, ReplyTo)> {
         let is_wanted = match command.len() {
-            bytes if bytes <= self.limits.entry_bytes_max => self.supports_staging(group),
+            bytes if bytes <= self.ctx.limits.entry_bytes_max => self.ctx.supports_staging(group),
             bytes => bytes <= Staging::COMMAND_BYTES_MAX,
         };
-        let parts = self.ask_leader(group, |machine| {
+        let parts = self.ctx.ask_leader(group, |machine| {
             let (staging, version) = (machine.staging()?, machine.command_version(&command));
-            is_wanted.then(|| staging.parts(command.clone(), version, self.limits.packet_bytes_max))
+            is_wanted
+                .then(|| staging.parts(command.clone(), version, self.ctx.limits.packet_bytes_max))
         });
         let Some(parts) = parts else { return Some((op, reply_to)) };
         let mut parts: Parts = Iterator::peekable(Box::new(parts));
-        let outdated = self.node_without_staging(group).map(|node| RequestError::TooNew { node });
+        let outdated =
+            node_without_staging(&self.ctx, group).map(|node| RequestError::TooNew { node });
         match outdated.or_else(|| self.version_refusal(group, &parts.peek()?[..], &reply_to)) {
             Some(error) => self.reject(group, reply_to, error, io),
             None => {
-                let request = Parked { until: self.after_timeouts(STALL_TIMEOUTS), op, reply_to };
+                let request =
+                    Parked { until: self.ctx.after_timeouts(STALL_TIMEOUTS), op, reply_to };
                 let earlier = self.staged.0.insert(group, StagedWrite { request, command, parts });
                 assert!(earlier.is_none(), "a group stages one command at a time");
             }
@@ -128,10 +136,11 @@ impl<S: Storage> Shard<S> {
                 }
                 Ok(Some(id)) => {
                     self.note_proposal(group, id, &write.command, write.request.reply_to);
-                    self.extend_parked(group, self.after_timeouts(STALL_TIMEOUTS));
+                    let until = self.ctx.after_timeouts(STALL_TIMEOUTS);
+                    self.parking.extend(&mut self.ctx, group, until);
                 }
                 Err(error) => {
-                    self.metrics.requests_refused.add(error.busy_cause().is_some().into());
+                    self.ctx.metrics.requests_refused.add(error.busy_cause().is_some().into());
                     self.reject(group, write.request.reply_to, error, io);
                 }
             }
@@ -149,22 +158,26 @@ impl<S: Storage> Shard<S> {
         window: u64,
     ) -> Result<Option<LogId>, RequestError> {
         // An earlier request of its pipeline may have been refused since.
-        self.order_violation(group, &request.reply_to).map_or(Ok(()), Err)?;
+        self.pipelines
+            .order_violation(&mut self.ctx, &mut self.forwarding, group, &request.reply_to)
+            .map_or(Ok(()), Err)?;
         let cause = loop {
             if let Some(cause) = self.write_obstacle(group) {
                 break cause;
-            } else if self.persistence.bytes() > self.limits.wal_pending_bytes_max / 2 {
+            } else if self.persistence.bytes() > self.ctx.limits.wal_pending_bytes_max / 2 {
                 break BusyCause::WalBacklog;
             }
-            let replica = self.replicas.get_mut(group).ok_or(RequestError::UnknownGroup(group))?;
+            let replica =
+                self.ctx.replicas.get_mut(group).ok_or(RequestError::UnknownGroup(group))?;
             // Raft may have been elected again before its events are handled.
             let is_open =
-                self.raft.replica(group).is_some_and(|it| it.term() == replica.newest.term)
+                self.ctx.raft.replica(group).is_some_and(|it| it.term() == replica.newest.term)
                     && replica.newest.index.0 < replica.applied.index.0 + window
                     && !self.cuts.is_paused();
             let part = parts.peek().filter(|_| is_open);
             // A lost leadership cancels the write, and any other refusal is temporary.
-            let Some(id) = part.and_then(|part| self.raft.propose(group, part.clone()).ok()) else {
+            let Some(id) = part.and_then(|part| self.ctx.raft.propose(group, part.clone()).ok())
+            else {
                 break BusyCause::Replication;
             };
             replica.newest = id;
@@ -172,26 +185,37 @@ impl<S: Storage> Shard<S> {
             if parts.len() == 0 {
                 return Ok(Some(id));
             }
-            request.until = self.after_timeouts(STALL_TIMEOUTS);
+            request.until = self.ctx.after_timeouts(STALL_TIMEOUTS);
         };
         if self.backlog.contains(group) {
-            request.until = self.after_timeouts(STALL_TIMEOUTS);
+            request.until = self.ctx.after_timeouts(STALL_TIMEOUTS);
         }
-        if cause == BusyCause::DiskFull || request.until <= self.now {
+        if cause == BusyCause::DiskFull || request.until <= self.ctx.now {
             return Err(RequestError::Busy { retry_after: cause.retry_after() });
         }
         Ok(None)
     }
+}
 
-    /// Parks the request of a group that is no longer led here, ahead of those that waited for it.
-    pub(in crate::shard) fn cancel_staging(&mut self, group: GroupId) {
-        let Some(StagedWrite { request, .. }) = self.staged.0.remove(&group) else { return };
-        let Some(replica) = self.replicas.get_mut(group) else {
-            unreachable!("a replica stops before it is removed");
-        };
-        let until = Tick(self.now.0 + self.limits.leaderless_wait_ticks);
-        self.parked_bytes += request.op.queued_bytes();
-        replica.parked.push_front(Parked { until, ..request });
-        self.extend_parked(group, until);
+impl<S: Storage> Context<S> {
+    /// Whether every node is known to support the parts of that group.
+    pub(in crate::shard) fn supports_staging(&self, group: GroupId) -> bool {
+        let known = self.limits.command_version.min(self.view.lowest_peer_command_version());
+        staging_version(self, group).is_some_and(|version| version <= known)
     }
+}
+
+/// The command version of parts, if this shard leads the group and it has staging.
+fn staging_version(ctx: &Context<impl Storage>, group: GroupId) -> Option<u8> {
+    ctx.ask_leader(group, |machine| {
+        Some(machine.command_version(&machine.staging()?.parts([0], 0, 0).next()?))
+    })
+}
+
+/// Returns a node that is known to lack staging. It need not be a member of the group, because
+/// mail can take the data there.
+fn node_without_staging(ctx: &Context<impl Storage>, group: GroupId) -> Option<NodeId> {
+    let version = staging_version(ctx, group)?;
+    let lacks = |node: &NodeId| ctx.view.command_version(*node).is_some_and(|it| it < version);
+    ctx.view.nodes().iter().map(|node| node.id).filter(|id| *id != ctx.node).find(lacks)
 }

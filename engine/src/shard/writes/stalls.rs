@@ -12,8 +12,11 @@ use std::collections::BTreeMap;
 use raft_core::{GroupId, Index, NodeId, Storage, Term, Tick};
 
 use crate::api::busy::BusyCause;
+use crate::shard::leadership::Leadership;
 use crate::shard::replicas::replica::Replica;
-use crate::shard::{Effects, Shard};
+use crate::shard::replication::persist::Persistence;
+use crate::shard::requests::deferred::Deferred;
+use crate::shard::{Context, Effects, Part, Shard};
 
 /// The requests of a stalled group fail after this many election timeouts.
 const STALL_TIMEOUTS: u64 = 2;
@@ -48,34 +51,57 @@ pub(in crate::shard) struct Stalls {
     next_search: (Tick, usize),
 }
 
-impl<S: Storage> Shard<S> {
+/// The deadline is that of the next search. See also [`Stalls::next_stall_check`].
+impl Part for Stalls {
+    #[inline]
+    fn next_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
+        (ctx.requests > 0 && !ctx.failed).then_some(self.next_search.0)
+    }
+
+    fn forget(&mut self, group: GroupId, _: bool) {
+        self.waiting.remove(&group);
+        self.watched.remove(&group);
+        self.uncommitted.remove(&group);
+    }
+}
+
+impl Stalls {
     /// Whether a group that this shard leads has waited for draining peers for an election timeout.
     #[inline]
-    pub(in crate::shard) fn waits_for_full_disks(&mut self, group: GroupId) -> bool {
-        self.has_draining_peers() && self.is_stalled(group)
+    pub(in crate::shard) fn waits_for_full_disks(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        leadership: &Leadership,
+        group: GroupId,
+    ) -> bool {
+        self.has_draining_peers(ctx.now, leadership) && self.is_stalled(ctx, group)
     }
 
     #[inline]
-    fn has_draining_peers(&mut self) -> bool {
-        if self.stalls.updated != self.now {
-            self.update_draining_peers();
+    fn has_draining_peers(&mut self, now: Tick, leadership: &Leadership) -> bool {
+        if self.updated != now {
+            self.update_draining_peers(now, leadership);
         }
-        !self.stalls.draining.is_empty()
+        !self.draining.is_empty()
     }
 
     #[cold]
-    fn update_draining_peers(&mut self) {
-        self.stalls.updated = self.now;
-        self.stalls.draining = self.balance.draining_peers().collect();
-        if self.stalls.draining.is_empty() {
-            self.stalls.waiting.clear();
+    fn update_draining_peers(&mut self, now: Tick, leadership: &Leadership) {
+        self.updated = now;
+        self.draining = leadership.balance().draining_peers().collect();
+        if self.draining.is_empty() {
+            self.waiting.clear();
         }
     }
 
     /// Returns the commit index of a group whose uncommitted entries need a draining peer.
-    fn commit_awaiting_draining(&self, group: GroupId) -> Option<Index> {
-        let core = self.raft.replica(group)?;
-        let is_draining = |node: &NodeId| self.stalls.draining.contains(node);
+    fn commit_awaiting_draining(
+        &self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+    ) -> Option<Index> {
+        let core = ctx.raft.replica(group)?;
+        let is_draining = |node: &NodeId| self.draining.contains(node);
         let is_silent = |node: &NodeId| core.peers().any(|peer| peer.id == *node && !peer.active);
         let is_blocked = |voters: &Vec<NodeId>| {
             let out = voters.iter().filter(|node| is_draining(node) || is_silent(node)).count();
@@ -87,86 +113,86 @@ impl<S: Storage> Shard<S> {
     }
 
     #[cold]
-    fn is_stalled(&mut self, group: GroupId) -> bool {
-        let Some(commit) = self.commit_awaiting_draining(group) else {
-            self.stalls.waiting.remove(&group);
+    fn is_stalled(&mut self, ctx: &Context<impl Storage>, group: GroupId) -> bool {
+        let Some(commit) = self.commit_awaiting_draining(ctx, group) else {
+            self.waiting.remove(&group);
             return false;
         };
-        let fresh = (commit, self.after_timeouts(1));
-        let waiting = self.stalls.waiting.entry(group).or_insert(fresh);
+        let fresh = (commit, ctx.after_timeouts(1));
+        let waiting = self.waiting.entry(group).or_insert(fresh);
         if waiting.0 != commit {
             *waiting = fresh;
         }
-        waiting.1 <= self.now
+        waiting.1 <= ctx.now
     }
 
     /// Returns when [`Shard::expire_stalled`] may have work.
-    pub(in crate::shard) fn next_stall_check(&self) -> Option<Tick> {
+    pub(in crate::shard) fn next_stall_check(
+        &self,
+        ctx: &Context<impl Storage>,
+        leadership: &Leadership,
+        persistence: &Persistence,
+    ) -> Option<Tick> {
         let has_cause =
-            || self.persistence.is_stuck() || self.balance.draining_peers().next().is_some();
-        (self.requests > 0 && !self.failed && has_cause()).then_some(self.stalls.next_check)
+            || persistence.is_stuck() || leadership.balance().draining_peers().next().is_some();
+        (ctx.requests > 0 && !ctx.failed && has_cause()).then_some(self.next_check)
     }
 
+    /// Returns the cause if this leader has committed nothing for [`COMMIT_TIMEOUTS`].
+    #[inline]
+    pub(in crate::shard) fn commit_stall(
+        &self,
+        ctx: &Context<impl Storage>,
+        group: GroupId,
+    ) -> Option<BusyCause> {
+        let &(position @ (_, commit), from) = self.uncommitted.get(&group)?;
+        if ctx.now < from || commit_position(ctx, group) != Some(position) {
+            return None;
+        }
+        let is_durable = ctx.raft.replica(group)?.storage().last_index() > commit;
+        Some(if is_durable { BusyCause::Replication } else { BusyCause::WalBacklog })
+    }
+}
+
+impl<S: Storage> Shard<S> {
     /// Fails the requests of the groups that full disks have stalled. Checks once per election
     /// timeout, and visits the replicas only while a disk may be full.
     pub(in crate::shard) fn expire_stalled(&mut self, io: &mut impl Effects) {
-        if self.now < self.stalls.next_check {
+        if self.ctx.now < self.stalls.next_check {
             return;
         }
-        self.stalls.next_check = self.after_timeouts(1);
+        self.stalls.next_check = self.ctx.after_timeouts(1);
         let before = std::mem::take(&mut self.stalls.watched);
-        let is_full = self.persistence.is_full(self.now);
-        if self.requests == 0 || !is_full && !self.has_draining_peers() {
+        let is_full = self.persistence.is_full(self.ctx.now);
+        if self.ctx.requests == 0
+            || !is_full && !self.stalls.has_draining_peers(self.ctx.now, &self.leadership)
+        {
             return;
         }
-        let has_requests = |r: &&Replica| self.has_requests_in_flight(r);
-        let may_be_stalled =
-            |r: &&Replica| is_full || r.leading && self.commit_awaiting_draining(r.id).is_some();
+        let has_requests = |r: &&Replica| has_requests_in_flight(&self.deferred, r);
+        let may_be_stalled = |r: &&Replica| {
+            is_full || r.leading && self.stalls.commit_awaiting_draining(&self.ctx, r.id).is_some()
+        };
         let watch = |r: &Replica| {
             let earlier = before.get(&r.id).filter(|(applied, _)| *applied == r.applied.index);
-            let fresh = (r.applied.index, self.after_timeouts(STALL_TIMEOUTS));
+            let fresh = (r.applied.index, self.ctx.after_timeouts(STALL_TIMEOUTS));
             (r.id, earlier.copied().unwrap_or(fresh))
         };
-        let watched = self.replicas().filter(has_requests).filter(may_be_stalled).map(watch);
+        let watched =
+            self.ctx.replicas.iter().filter(has_requests).filter(may_be_stalled).map(watch);
         let watched = BTreeMap::from_iter(watched);
         for (group, (_, deadline)) in &watched {
-            if *deadline <= self.now {
+            if *deadline <= self.ctx.now {
                 self.fail_stalled(*group, BusyCause::DiskFull, io);
             }
         }
         self.stalls.watched = watched;
     }
 
-    fn has_requests_in_flight(&self, r: &Replica) -> bool {
-        !r.writes.is_empty() || !r.reads_asked.is_empty() || self.deferred.has_callers(r.id)
-    }
-
-    fn commit_position(&self, group: GroupId) -> Option<CommitPosition> {
-        self.replicas.get(group).filter(|replica| replica.leading)?;
-        let core = self.raft.replica(group)?;
-        (core.commit() < core.status().last.index).then(|| (core.term(), core.commit()))
-    }
-
-    /// Returns the cause if this leader has committed nothing for [`COMMIT_TIMEOUTS`].
-    #[inline]
-    pub(in crate::shard) fn commit_stall(&self, group: GroupId) -> Option<BusyCause> {
-        let &(position @ (_, commit), from) = self.stalls.uncommitted.get(&group)?;
-        if self.now < from || self.commit_position(group) != Some(position) {
-            return None;
-        }
-        let is_durable = self.raft.replica(group)?.storage().last_index() > commit;
-        Some(if is_durable { BusyCause::Replication } else { BusyCause::WalBacklog })
-    }
-
-    /// Returns when [`Shard::expire_uncommitted`] may have work.
-    pub(in crate::shard) fn next_commit_check(&self) -> Option<Tick> {
-        (self.requests > 0 && !self.failed).then_some(self.stalls.next_search.0)
-    }
-
     /// Searches for groups that commit nothing, and fails the requests of the stalled ones.
     #[inline]
     pub(in crate::shard) fn expire_uncommitted(&mut self, io: &mut impl Effects) {
-        if self.next_commit_check().is_some_and(|at| at <= self.now) {
+        if self.stalls.next_deadline(&self.ctx).is_some_and(|at| at <= self.ctx.now) {
             self.search_uncommitted(io);
         }
     }
@@ -174,23 +200,23 @@ impl<S: Storage> Shard<S> {
     #[cold]
     fn search_uncommitted(&mut self, io: &mut impl Effects) {
         let mut found = std::mem::take(&mut self.stalls.uncommitted);
-        found.retain(|group, (position, _)| self.commit_position(*group) == Some(*position));
+        found.retain(|group, (position, _)| commit_position(&self.ctx, *group) == Some(*position));
         let start = self.stalls.next_search.1;
-        let end = self.replicas.places().min(start + SEARCH_STEP);
-        let replicas = (start..end).filter_map(|place| self.replicas.at(place));
-        let busy = replicas.filter(|it| it.leading && self.has_requests_in_flight(it));
+        let end = self.ctx.replicas.places().min(start + SEARCH_STEP);
+        let replicas = (start..end).filter_map(|place| self.ctx.replicas.at(place));
+        let busy = replicas.filter(|it| it.leading && has_requests_in_flight(&self.deferred, it));
         let busy =
-            Vec::from_iter(busy.filter_map(|it| Some((it.id, self.commit_position(it.id)?))));
+            Vec::from_iter(busy.filter_map(|it| Some((it.id, commit_position(&self.ctx, it.id)?))));
         for &(group, position) in &busy {
-            found.entry(group).or_insert((position, self.after_timeouts(COMMIT_TIMEOUTS)));
+            found.entry(group).or_insert((position, self.ctx.after_timeouts(COMMIT_TIMEOUTS)));
         }
         self.stalls.uncommitted = found;
-        self.stalls.next_search = match end < self.replicas.places() {
-            true => (Tick(self.now.0 + 1), end),
-            false => (self.after_timeouts(SEARCH_TIMEOUTS), 0),
+        self.stalls.next_search = match end < self.ctx.replicas.places() {
+            true => (Tick(self.ctx.now.0 + 1), end),
+            false => (self.ctx.after_timeouts(SEARCH_TIMEOUTS), 0),
         };
         for (group, _) in busy {
-            if let Some(cause) = self.commit_stall(group) {
+            if let Some(cause) = self.stalls.commit_stall(&self.ctx, group) {
                 tracing::warn!(%group, ?cause, "the group commits nothing; failing its requests");
                 self.fail_stalled(group, cause, io);
             }
@@ -200,10 +226,10 @@ impl<S: Storage> Shard<S> {
     /// Fails the writes in the log with `Uncertain`, and refuses the reads that wait for them.
     fn fail_stalled(&mut self, group: GroupId, cause: BusyCause, io: &mut impl Effects) {
         // A read that a logged write follows must not be retried, so it fails with that write.
-        self.hold_pending_reads(group);
+        self.pipelines.hold_pending_reads(&mut self.ctx, group);
         self.give_up(group, Term(u64::MAX), io);
         self.fail_deferred(group, io);
-        let Some(replica) = self.replica(group) else { return };
+        let Some(replica) = self.ctx.replicas.get_mut(group) else { return };
         // Other reads wait only for their confirmation, which needs no disk space.
         let is_established = replica.is_established();
         let waiting = replica.reads_asked.iter_mut().filter(|b| b.confirmed || !is_established);
@@ -213,4 +239,14 @@ impl<S: Storage> Shard<S> {
             self.refuse(group, read.reply_to, cause.retry_after(), io);
         }
     }
+}
+
+fn has_requests_in_flight(deferred: &Deferred, r: &Replica) -> bool {
+    !r.writes.is_empty() || !r.reads_asked.is_empty() || deferred.has_callers(r.id)
+}
+
+fn commit_position(ctx: &Context<impl Storage>, group: GroupId) -> Option<CommitPosition> {
+    ctx.replicas.get(group).filter(|replica| replica.leading)?;
+    let core = ctx.raft.replica(group)?;
+    (core.commit() < core.status().last.index).then(|| (core.term(), core.commit()))
 }

@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use multi_raft::MultiReady;
+use net::health::Monitor;
 use raft_core::{GroupId, Index, NodeId, Storage, Term, Tick};
 
-use super::LeaseMessage;
 use super::conflicts::PendingWrites;
+use super::{LeaseMessage, Leases};
 use crate::api::id_map::GroupMap;
 use crate::api::view::leases::LeaseObstacle;
 use crate::plant::Plant;
-use crate::shard::Shard;
+use crate::shard::apply::backlog::Backlog;
+use crate::shard::forward::Forwarding;
+use crate::shard::{Context, Shard};
 
 /// The most leases of a shard. This bounds the cost of renewals; further groups do without.
 const LEASES_MAX: usize = 4096;
@@ -69,22 +72,116 @@ impl HeldLeases {
     }
 }
 
+impl Leases {
+    #[inline(never)]
+    fn has_conflict(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        backlog: &Backlog,
+        group: GroupId,
+        last: Index,
+        query: &[u8],
+    ) -> bool {
+        if Plant::MissedConflict.is_enabled() {
+            return false;
+        }
+        let lease = self.held.by_group.get_mut(&group);
+        let parts = lease.zip(ctx.raft.replica(group)).zip(ctx.replicas.get(group));
+        let Some(((lease, core), replica)) = parts else { return true };
+        let unapplied = (replica.applied.index, last);
+        let check = || lease.pending.conflict(core, &*replica.machine, unapplied, query);
+        backlog.contains(group) || ctx.panics.query(group, check).unwrap_or(true)
+    }
+
+    fn read_index(&self, ctx: &Context<impl Storage>, group: GroupId) -> Option<Index> {
+        let lease = self.held.by_group.get(&group)?;
+        let core = ctx.raft.replica(group).filter(|core| core.term() == lease.term)?;
+        let has_promised = |node| lease.promises.iter().any(|it| it.0 == node && ctx.now < it.1);
+        core.lease_read_index(lease.floor, has_promised)
+    }
+
+    fn request_promises(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        forwarding: &mut Forwarding,
+        group: GroupId,
+    ) {
+        self.schedule_renewal(ctx);
+        let Some(core) = ctx.raft.replica(group) else { return };
+        let (voters, leader) = (&core.conf().voters, core.leader());
+        // Of up to three voters, a follower and the leader are a quorum.
+        let needs_all = leader == Some(ctx.node) || voters.len() > 3 || core.conf().is_joint();
+        for &node in voters.iter().filter(|node| needs_all || Some(**node) == leader) {
+            let Some(peer) = self.peer_for(node, group) else { continue };
+            let Some(lease) = self.held.by_group.get_mut(&group) else { return };
+            if lease.promises.iter().all(|(asked, _)| *asked != node) {
+                lease.promises.push((node, Tick(0)));
+            }
+            let request = LeaseMessage::Request { term: lease.term, asked: ctx.now };
+            forwarding.send_lease(peer, group, lease.id, request);
+        }
+    }
+
+    pub(super) fn release(&mut self, forwarding: &mut Forwarding, group: GroupId) {
+        let Some(lease) = self.held.by_group.remove(&group) else { return };
+        for (node, _) in lease.promises {
+            self.send(forwarding, node, group, lease.id, LeaseMessage::Release);
+        }
+    }
+
+    pub(super) fn handle_refusal(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        forwarding: &mut Forwarding,
+        monitor: &Monitor,
+        leader: NodeId,
+        group: GroupId,
+        id: u64,
+    ) {
+        if self.held.by_group.get(&group).is_some_and(|lease| lease.id == id) {
+            self.release(forwarding, group);
+            self.held.refusals.insert(leader, Tick(ctx.now.0 + ctx.limits.lease_ticks));
+            self.held.refused_until = ctx.after_timeouts(1);
+            self.update_obstacle(ctx, monitor);
+        }
+    }
+
+    /// Tells the leaders of the entries that are about to be written, if this disk would delay
+    /// their commit. Otherwise the acknowledgement that follows the write is enough.
+    #[inline(never)]
+    pub(in crate::shard) fn report_receipts(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        forwarding: &mut Forwarding,
+        ready: &MultiReady,
+    ) {
+        if !self.held.reports_receipts {
+            return;
+        }
+        for &(group, _) in &ready.entries_to_persist {
+            let Some(lease) = self.held.by_group.get_mut(&group) else { continue };
+            let core = ctx.raft.replica(group).filter(|core| core.term() == lease.term);
+            let receipt = core.and_then(|core| core.leader().zip(core.received_index()));
+            if let Some((leader, index)) = receipt.filter(|(_, index)| *index > lease.floor) {
+                lease.floor = index;
+                let id = lease.id;
+                self.send(forwarding, leader, group, id, LeaseMessage::Received { index });
+            }
+        }
+    }
+}
+
 impl<S: Storage> Shard<S> {
     /// Returns whether the present state of an in-memory state machine answers `query`
     /// linearizably. The clock must have been read after the query arrived.
     #[inline]
     pub(crate) fn is_readable_now(&mut self, group: GroupId, query: &[u8]) -> bool {
         // Without leases, only a sole voter can. That is the cheapest test.
-        (self.uses_leases() || self.voters(group).len() == 1)
-            && !self.disk.is_enabled()
-            && self.local_read_index(group, query).is_some_and(|it| self.is_applied(group, it))
-    }
-
-    /// Whether the state machine has applied `index`, and is not within an entry or a read.
-    #[inline]
-    pub(in crate::shard::reads) fn is_applied(&self, group: GroupId, index: Index) -> bool {
-        self.replicas.get(group).is_some_and(|replica| replica.applied.index >= index)
-            && !self.backlog.contains(group)
+        (self.ctx.uses_leases() || self.ctx.voters(group).len() == 1)
+            && !self.ctx.is_on_disk
+            && self
+                .local_read_index(group, query)
+                .is_some_and(|it| self.backlog.is_applied(&self.ctx, group, it))
     }
 
     /// Returns the index that the local replica must apply before it serves `query`, or `None` if
@@ -95,25 +192,16 @@ impl<S: Storage> Shard<S> {
         group: GroupId,
         query: &[u8],
     ) -> Option<Index> {
-        let replica = self.replicas.get(group).filter(|it| !it.stopped && !self.failed)?;
+        let replica = self.ctx.replicas.get(group).filter(|it| !it.stopped && !self.ctx.failed)?;
         let applied = replica.applied.index;
-        self.panics.query(group, || replica.machine.allows_local_read(query)).filter(|it| *it)?;
+        self.ctx
+            .panics
+            .query(group, || replica.machine.allows_local_read(query))
+            .filter(|it| *it)?;
         let index = self.use_lease(group)?;
-        let must_wait = index > applied && self.has_conflict(group, index, query);
+        let must_wait = index > applied
+            && self.leases.has_conflict(&self.ctx, &self.backlog, group, index, query);
         Some(if must_wait { index } else { applied })
-    }
-
-    #[inline(never)]
-    fn has_conflict(&mut self, group: GroupId, last: Index, query: &[u8]) -> bool {
-        if Plant::MissedConflict.is_enabled() {
-            return false;
-        }
-        let lease = self.leases.held.by_group.get_mut(&group);
-        let parts = lease.zip(self.raft.replica(group)).zip(self.replicas.get(group));
-        let Some(((lease, core), replica)) = parts else { return true };
-        let unapplied = (replica.applied.index, last);
-        let check = || lease.pending.conflict(core, &*replica.machine, unapplied, query);
-        self.backlog.contains(group) || self.panics.query(group, check).unwrap_or(true)
     }
 
     /// Returns an index that no committed entry exceeds, if the local replica has a lease or is the
@@ -121,28 +209,21 @@ impl<S: Storage> Shard<S> {
     #[inline]
     pub(in crate::shard::reads) fn use_lease(&mut self, group: GroupId) -> Option<Index> {
         if let Some(lease) = self.leases.held.by_group.get_mut(&group) {
-            lease.last_read = self.now;
-            return self.lease_read_index(group);
+            lease.last_read = self.ctx.now;
+            return self.leases.read_index(&self.ctx, group);
         }
-        let index = self.raft.replica(group)?.lease_read_index(Index(0), |_| false);
-        if index.is_none() && self.uses_leases() {
+        let index = self.ctx.raft.replica(group)?.lease_read_index(Index(0), |_| false);
+        if index.is_none() && self.ctx.uses_leases() {
             self.begin_lease(group);
         }
         index
     }
 
-    fn lease_read_index(&self, group: GroupId) -> Option<Index> {
-        let lease = self.leases.held.by_group.get(&group)?;
-        let core = self.raft.replica(group).filter(|core| core.term() == lease.term)?;
-        let has_promised = |node| lease.promises.iter().any(|it| it.0 == node && self.now < it.1);
-        core.lease_read_index(lease.floor, has_promised)
-    }
-
     #[cold]
     fn begin_lease(&mut self, group: GroupId) {
         let HeldLeases { by_group, refusals, .. } = &self.leases.held;
-        let retry = self.raft.leader(group).and_then(|leader| refusals.get(&leader));
-        if by_group.len() >= LEASES_MAX || retry.is_some_and(|at| *at > self.now) {
+        let retry = self.ctx.raft.leader(group).and_then(|leader| refusals.get(&leader));
+        if by_group.len() >= LEASES_MAX || retry.is_some_and(|at| *at > self.ctx.now) {
             return;
         }
         let Some(term) = self.term_for_lease(group) else { return };
@@ -153,39 +234,22 @@ impl<S: Storage> Shard<S> {
             term,
             promises: Vec::new(),
             floor: Index(0),
-            last_read: self.now,
+            last_read: self.ctx.now,
             pending: PendingWrites::default(),
         };
         held.by_group.insert(group, lease);
-        self.request_promises(group);
+        self.leases.request_promises(&self.ctx, &mut self.forwarding, group);
     }
 
     /// Returns the current term, if the local replica is fit to hold a lease.
     fn term_for_lease(&self, group: GroupId) -> Option<Term> {
-        let leader = self.lease_leader(group).filter(|_| !self.leases.is_stopping)?;
+        let leader = self.leases.leader(&self.ctx, group).filter(|_| !self.leases.is_stopping)?;
         // Only the lease of a follower can delay writes.
-        let is_fit = leader == self.node
+        let is_fit = leader == self.ctx.node
             || self.leases.obstacle != Some(LeaseObstacle::Impaired)
                 && self.leases.peer_for(leader, group).is_some()
                 && !self.is_lagging(group);
-        self.raft.replica(group).filter(|_| is_fit).map(|core| core.term())
-    }
-
-    fn request_promises(&mut self, group: GroupId) {
-        self.schedule_renewal();
-        let Some(core) = self.raft.replica(group) else { return };
-        let (voters, leader) = (&core.conf().voters, core.leader());
-        // Of up to three voters, a follower and the leader are a quorum.
-        let needs_all = leader == Some(self.node) || voters.len() > 3 || core.conf().is_joint();
-        for &node in voters.iter().filter(|node| needs_all || Some(**node) == leader) {
-            let Some(peer) = self.leases.peer_for(node, group) else { continue };
-            let Some(lease) = self.leases.held.by_group.get_mut(&group) else { return };
-            if lease.promises.iter().all(|(asked, _)| *asked != node) {
-                lease.promises.push((node, Tick(0)));
-            }
-            let request = LeaseMessage::Request { term: lease.term, asked: self.now };
-            self.forwarding.send_lease(peer, group, lease.id, request);
-        }
+        self.ctx.raft.replica(group).filter(|_| is_fit).map(|core| core.term())
     }
 
     /// Renews the leases that are in use, and releases the others.
@@ -193,12 +257,12 @@ impl<S: Storage> Shard<S> {
         let mut valid = 0;
         for group in Vec::from_iter(self.leases.held.by_group.keys().copied()) {
             if self.review_lease(group) {
-                valid += u64::from(self.lease_read_index(group).is_some());
-                self.request_promises(group);
+                valid += u64::from(self.leases.read_index(&self.ctx, group).is_some());
+                self.leases.request_promises(&self.ctx, &mut self.forwarding, group);
             }
         }
-        self.metrics.leases().read_leases.set(valid);
-        self.leases.held.reports_receipts = self.has_slower_disk();
+        self.ctx.metrics.leases().read_leases.set(valid);
+        self.leases.held.reports_receipts = has_slower_disk(&self.ctx, &self.monitor);
         if self.leases.held.by_group.is_empty() {
             self.leases.held.by_group.shrink_to_fit();
         }
@@ -207,53 +271,18 @@ impl<S: Storage> Shard<S> {
     /// Releases the group's lease if it is idle or can no longer be used. Returns whether it stays.
     pub(super) fn review_lease(&mut self, group: GroupId) -> bool {
         let Some(lease) = self.leases.held.by_group.get(&group) else { return false };
-        let idle_ticks = self.timeout_ticks(IDLE_TIMEOUTS);
-        let stays = self.now.0 < lease.last_read.0 + idle_ticks
+        let idle_ticks = self.ctx.timeout_ticks(IDLE_TIMEOUTS);
+        let stays = self.ctx.now.0 < lease.last_read.0 + idle_ticks
             && self.term_for_lease(group) == Some(lease.term);
         if !stays {
-            self.release_lease(group);
+            self.leases.release(&mut self.forwarding, group);
         }
         stays
     }
+}
 
-    pub(super) fn release_lease(&mut self, group: GroupId) {
-        let Some(lease) = self.leases.held.by_group.remove(&group) else { return };
-        for (node, _) in lease.promises {
-            self.send_lease_message(node, group, lease.id, LeaseMessage::Release);
-        }
-    }
-
-    pub(super) fn handle_refusal(&mut self, leader: NodeId, group: GroupId, id: u64) {
-        if self.leases.held.by_group.get(&group).is_some_and(|lease| lease.id == id) {
-            self.release_lease(group);
-            self.leases.held.refusals.insert(leader, Tick(self.now.0 + self.limits.lease_ticks));
-            self.leases.held.refused_until = self.after_timeouts(1);
-            self.update_lease_obstacle();
-        }
-    }
-
-    fn has_slower_disk(&self) -> bool {
-        let mut latencies = self.monitor.conditions(self.node).map(|it| it.disk_latency);
-        let own = latencies.next().unwrap_or_default();
-        latencies.any(|other| !other.is_zero() && own > other + SLOWER_DISK)
-    }
-
-    /// Tells the leaders of the entries that are about to be written, if this disk would delay
-    /// their commit. Otherwise the acknowledgement that follows the write is enough.
-    #[inline(never)]
-    pub(in crate::shard) fn report_receipts(&mut self, ready: &MultiReady) {
-        if !self.leases.held.reports_receipts {
-            return;
-        }
-        for &(group, _) in &ready.entries_to_persist {
-            let Some(lease) = self.leases.held.by_group.get_mut(&group) else { continue };
-            let core = self.raft.replica(group).filter(|core| core.term() == lease.term);
-            let receipt = core.and_then(|core| core.leader().zip(core.received_index()));
-            if let Some((leader, index)) = receipt.filter(|(_, index)| *index > lease.floor) {
-                lease.floor = index;
-                let id = lease.id;
-                self.send_lease_message(leader, group, id, LeaseMessage::Received { index });
-            }
-        }
-    }
+fn has_slower_disk(ctx: &Context<impl Storage>, monitor: &Monitor) -> bool {
+    let mut latencies = monitor.conditions(ctx.node).map(|it| it.disk_latency);
+    let own = latencies.next().unwrap_or_default();
+    latencies.any(|other| !other.is_zero() && own > other + SLOWER_DISK)
 }

@@ -12,7 +12,7 @@ mod promises;
 use std::collections::{BTreeMap, BTreeSet};
 
 use multi_raft::PeerShard;
-use net::health::Penalty;
+use net::health::{Monitor, Penalty};
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use self::holder::HeldLeases;
@@ -22,7 +22,8 @@ use crate::api::config::promise_ticks;
 use crate::api::view::leases::LeaseObstacle;
 use crate::plant::Plant;
 use crate::shard::config::ShardLimits;
-use crate::shard::{Shard, earliest};
+use crate::shard::forward::Forwarding;
+use crate::shard::{Context, Part, Shard, earliest};
 
 /// A lease is renewed this many times during its length.
 const RENEWALS_PER_LEASE: u64 = 3;
@@ -60,10 +61,6 @@ impl Leases {
         Self { promises: Promises::new(forgotten_until), ..Self::default() }
     }
 
-    pub(in crate::shard) fn next_deadline(&self) -> Option<Tick> {
-        earliest([self.next_renewal, self.promises.next_expiry()])
-    }
-
     pub(in crate::shard) fn shrink_to_fit(&mut self) {
         self.inbox.shrink_to_fit();
     }
@@ -73,111 +70,157 @@ impl Leases {
         let mut peers = self.peers.iter().filter(|(_, support)| **support == Support::Enabled);
         peers.find_map(|(peer, _)| peer.serves(node, group).then_some(*peer))
     }
-}
-
-impl<S: Storage> Shard<S> {
-    #[inline]
-    pub(in crate::shard) fn uses_leases(&self) -> bool {
-        self.limits.lease_ticks > 0
-    }
-
-    /// Call it after [`Shard::open_forwarding`]. `supported` says whether the peer accepts lease
-    /// messages.
-    pub(crate) fn add_lease_peer(&mut self, peer: PeerShard, supported: bool) {
-        if !self.uses_leases() {
-            return;
-        }
-        if supported {
-            self.set_lease_support(peer, Support::Disabled);
-            self.forwarding.send_lease(peer, GroupId(0), 0, LeaseMessage::Enabled);
-        } else {
-            self.set_lease_support(peer, Support::Old);
-        }
-    }
 
     /// Promises to and from the peer keep running.
-    pub(in crate::shard) fn remove_lease_peer(&mut self, peer: PeerShard) {
-        if self.leases.peers.remove(&peer).is_some() {
+    pub(in crate::shard) fn remove_peer(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        monitor: &Monitor,
+        peer: PeerShard,
+    ) {
+        if self.peers.remove(&peer).is_some() {
             // A grant must not reach a later run of the peer. Its last releases still count.
-            self.leases
-                .inbox
-                .retain(|(from, .., it)| *from != peer || *it == LeaseMessage::Release);
-            self.update_lease_obstacle();
+            self.inbox.retain(|(from, .., it)| *from != peer || *it == LeaseMessage::Release);
+            self.update_obstacle(ctx, monitor);
         }
     }
 
-    fn set_lease_support(&mut self, peer: PeerShard, support: Support) {
-        self.leases.peers.insert(peer, support);
-        let had_old = !self.leases.old_nodes.is_empty();
+    fn set_support(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        monitor: &Monitor,
+        peer: PeerShard,
+        support: Support,
+    ) {
+        self.peers.insert(peer, support);
+        let had_old = !self.old_nodes.is_empty();
         match support {
-            Support::Old => self.leases.old_nodes.insert(peer.node()),
-            Support::Disabled | Support::Enabled => self.leases.old_nodes.remove(&peer.node()),
+            Support::Old => self.old_nodes.insert(peer.node()),
+            Support::Disabled | Support::Enabled => self.old_nodes.remove(&peer.node()),
         };
-        let has_old = !self.leases.old_nodes.is_empty();
+        let has_old = !self.old_nodes.is_empty();
         if has_old != had_old {
-            self.replicas.iter().for_each(|it| self.raft.honour_leader_leases(it.id, has_old));
+            ctx.replicas.iter().for_each(|it| ctx.raft.honour_leader_leases(it.id, has_old));
         }
-        self.update_lease_obstacle();
+        self.update_obstacle(ctx, monitor);
     }
 
     /// Call it when a replica starts. It inherits the promises of an earlier one, but no lease.
-    pub(in crate::shard) fn bind_new_replica(&mut self, group: GroupId) {
-        if self.uses_leases() {
-            self.release_lease(group);
-            self.update_votes(group);
-            self.raft.honour_leader_leases(group, !self.leases.old_nodes.is_empty());
+    pub(in crate::shard) fn bind_new_replica(
+        &mut self,
+        ctx: &mut Context<impl Storage>,
+        forwarding: &mut Forwarding,
+        group: GroupId,
+    ) {
+        if ctx.uses_leases() {
+            self.release(forwarding, group);
+            self.update_votes(ctx, group);
+            ctx.raft.honour_leader_leases(group, !self.old_nodes.is_empty());
+        }
+    }
+
+    /// Call it after each health check.
+    pub(in crate::shard) fn update_obstacle(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        monitor: &Monitor,
+    ) {
+        if !ctx.uses_leases() {
+            return;
+        }
+        let is_member = |node: &NodeId| ctx.view.node_spec(*node).is_some();
+        let has_old_peer = self.old_nodes.iter().any(is_member);
+        let has_disabled_peer = self.peers.values().any(|it| *it == Support::Disabled);
+        let is_impaired = monitor.impairment().is_some() || monitor.penalty() != Penalty::default();
+        let obstacles = [
+            (self.is_stopping, LeaseObstacle::Stopping),
+            (has_old_peer, LeaseObstacle::OldPeer),
+            (is_impaired, LeaseObstacle::Impaired),
+            (self.held.is_refused(ctx.now), LeaseObstacle::Refused),
+            (has_disabled_peer, LeaseObstacle::PeerDisabled),
+        ];
+        let obstacle = obstacles.into_iter().find_map(|(applies, it)| applies.then_some(it));
+        if std::mem::replace(&mut self.obstacle, obstacle) != obstacle {
+            ctx.view.note_lease_obstacle(ctx.index, obstacle);
+        }
+    }
+
+    pub(in crate::shard) fn receive(
+        &mut self,
+        ctx: &Context<impl Storage>,
+        from: PeerShard,
+        group: GroupId,
+        id: u64,
+        message: LeaseMessage,
+    ) {
+        if ctx.uses_leases() && !ctx.failed {
+            self.inbox.push((from, group, id, message));
+        }
+    }
+
+    fn schedule_renewal(&mut self, ctx: &Context<impl Storage>) {
+        let interval = (ctx.limits.lease_ticks / RENEWALS_PER_LEASE).max(1);
+        self.next_renewal.get_or_insert(Tick(ctx.now.0 + interval));
+    }
+
+    fn send(
+        &self,
+        forwarding: &mut Forwarding,
+        to: NodeId,
+        group: GroupId,
+        id: u64,
+        message: LeaseMessage,
+    ) {
+        if let Some(peer) = self.peer_for(to, group) {
+            forwarding.send_lease(peer, group, id, message);
+        }
+    }
+
+    /// Returns the group's leader, if the local replica may give or rely on a promise.
+    fn leader(&self, ctx: &Context<impl Storage>, group: GroupId) -> Option<NodeId> {
+        let is_running = ctx.replicas.get(group).is_some_and(|replica| !replica.stopped);
+        let is_allowed = self.obstacle != Some(LeaseObstacle::OldPeer);
+        ctx.raft.replica(group).filter(|_| is_running && is_allowed)?.lease_leader()
+    }
+}
+
+/// A promise outlasts its replica until it expires, and a lease until its next renewal.
+impl Part for Leases {
+    #[inline]
+    fn next_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
+        earliest([self.next_renewal, self.promises.next_expiry()]).filter(|_| !ctx.failed)
+    }
+}
+
+impl<S: Storage> Shard<S> {
+    /// Call it after [`Shard::open_forwarding`]. `supported` says whether the peer accepts lease
+    /// messages.
+    pub(crate) fn add_lease_peer(&mut self, peer: PeerShard, supported: bool) {
+        if !self.ctx.uses_leases() {
+            return;
+        }
+        if supported {
+            self.leases.set_support(&mut self.ctx, &self.monitor, peer, Support::Disabled);
+            self.forwarding.send_lease(peer, GroupId(0), 0, LeaseMessage::Enabled);
+        } else {
+            self.leases.set_support(&mut self.ctx, &self.monitor, peer, Support::Old);
         }
     }
 
     /// Call it when a group's term, leader or members have changed. An election or a commit may be
     /// waiting for a lease that has become useless.
     pub(in crate::shard) fn review_leases(&mut self, group: GroupId) {
-        if self.uses_leases() {
+        if self.ctx.uses_leases() {
             self.review_lease(group);
-            self.refuse_departed_holders(group);
+            self.leases.refuse_departed_holders(&self.ctx, &mut self.forwarding, group);
         }
     }
 
     /// Gives up all leases for good, so that no write waits for this node after it has stopped.
     pub(crate) fn stop_leases(&mut self) {
         self.leases.is_stopping = true;
-        self.update_lease_obstacle();
+        self.leases.update_obstacle(&self.ctx, &self.monitor);
         self.renew_leases();
-    }
-
-    /// Call it after each health check.
-    pub(in crate::shard) fn update_lease_obstacle(&mut self) {
-        if !self.uses_leases() {
-            return;
-        }
-        let is_member = |node: &NodeId| self.view.node_spec(*node).is_some();
-        let has_old_peer = self.leases.old_nodes.iter().any(is_member);
-        let has_disabled_peer = self.leases.peers.values().any(|it| *it == Support::Disabled);
-        let is_impaired =
-            self.monitor.impairment().is_some() || self.monitor.penalty() != Penalty::default();
-        let obstacles = [
-            (self.leases.is_stopping, LeaseObstacle::Stopping),
-            (has_old_peer, LeaseObstacle::OldPeer),
-            (is_impaired, LeaseObstacle::Impaired),
-            (self.leases.held.is_refused(self.now), LeaseObstacle::Refused),
-            (has_disabled_peer, LeaseObstacle::PeerDisabled),
-        ];
-        let obstacle = obstacles.into_iter().find_map(|(applies, it)| applies.then_some(it));
-        if std::mem::replace(&mut self.leases.obstacle, obstacle) != obstacle {
-            self.view.note_lease_obstacle(self.index, obstacle);
-        }
-    }
-
-    pub(in crate::shard) fn receive_lease_message(
-        &mut self,
-        from: PeerShard,
-        group: GroupId,
-        id: u64,
-        message: LeaseMessage,
-    ) {
-        if self.uses_leases() && !self.failed {
-            self.leases.inbox.push((from, group, id, message));
-        }
     }
 
     /// Handles the messages and timers of leases. The clock must have been read after the input.
@@ -188,12 +231,12 @@ impl<S: Storage> Shard<S> {
             self.handle_lease_message(from, group, id, message);
         }
         self.leases.inbox = inbox;
-        if self.leases.next_renewal.take_if(|at| *at <= self.now).is_some() {
+        if self.leases.next_renewal.take_if(|at| *at <= self.ctx.now).is_some() {
             self.renew_leases();
-            self.check_holders();
+            self.leases.check_holders(&self.ctx, &mut self.forwarding);
         }
-        if self.leases.promises.next_expiry().is_some_and(|at| at <= self.now) {
-            self.expire_promises();
+        if self.leases.promises.next_expiry().is_some_and(|at| at <= self.ctx.now) {
+            self.leases.expire_promises(&mut self.ctx);
         }
     }
 
@@ -206,38 +249,32 @@ impl<S: Storage> Shard<S> {
     ) {
         let node = from.node();
         match message {
-            LeaseMessage::Enabled => self.set_lease_support(from, Support::Enabled),
-            LeaseMessage::Release => self.end_promise(group, node),
+            LeaseMessage::Enabled => {
+                self.leases.set_support(&mut self.ctx, &self.monitor, from, Support::Enabled)
+            }
+            LeaseMessage::Release => self.leases.end_promise(&mut self.ctx, group, node),
             // Either node may run on a directory that has lost its votes.
-            _ if self.holds_messages_from(node) => {}
+            _ if self.repair.holds_messages_from(node) => {}
             LeaseMessage::Request { term, asked } => self.promise(from, group, id, term, asked),
-            LeaseMessage::Received { index } => self.note_received(node, group, id, index),
+            LeaseMessage::Received { index } => {
+                self.leases.note_received(&mut self.ctx, node, group, id, index)
+            }
             LeaseMessage::Grant { asked, micros, floor } => {
-                let since = if Plant::LeaseCountsFromGrant.is_enabled() { self.now } else { asked };
-                let ticks = self.limits.lease_ticks.min(micros / self.limits.tick_micros);
-                let until = Tick(since.min(self.now).0 + ticks);
+                let since =
+                    if Plant::LeaseCountsFromGrant.is_enabled() { self.ctx.now } else { asked };
+                let ticks = self.ctx.limits.lease_ticks.min(micros / self.ctx.limits.tick_micros);
+                let until = Tick(since.min(self.ctx.now).0 + ticks);
                 self.leases.held.extend(node, group, id, until, floor);
             }
-            LeaseMessage::Refusal => self.handle_refusal(node, group, id),
+            LeaseMessage::Refusal => self.leases.handle_refusal(
+                &self.ctx,
+                &mut self.forwarding,
+                &self.monitor,
+                node,
+                group,
+                id,
+            ),
             LeaseMessage::Unknown(_) => {}
         }
-    }
-
-    fn schedule_renewal(&mut self) {
-        let interval = (self.limits.lease_ticks / RENEWALS_PER_LEASE).max(1);
-        self.leases.next_renewal.get_or_insert(Tick(self.now.0 + interval));
-    }
-
-    fn send_lease_message(&mut self, to: NodeId, group: GroupId, id: u64, message: LeaseMessage) {
-        if let Some(peer) = self.leases.peer_for(to, group) {
-            self.forwarding.send_lease(peer, group, id, message);
-        }
-    }
-
-    /// Returns the group's leader, if the local replica may give or rely on a promise.
-    fn lease_leader(&self, group: GroupId) -> Option<NodeId> {
-        let is_running = self.replicas.get(group).is_some_and(|replica| !replica.stopped);
-        let is_allowed = self.leases.obstacle != Some(LeaseObstacle::OldPeer);
-        self.raft.replica(group).filter(|_| is_running && is_allowed)?.lease_leader()
     }
 }
