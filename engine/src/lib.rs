@@ -19,7 +19,8 @@
 //!
 //! [`Engine::spawn_on`] and [`Engine::spawn_on_each`] run futures on the shards. A task awaits
 //! requests without leaving its core, and uses the timers, sockets and files of [`glommio`]. See
-//! `examples/sharded_service.rs` for a listener per core on three nodes, and `docs/TASKS.md`.
+//! `examples/sharded_service.rs` for a listener per core on three nodes, and
+//! `docs/engine/TASKS.md`.
 //!
 //! # Source layout
 //!
@@ -140,19 +141,19 @@ pub use wal::scrub::ScrubConfig;
 
 /// Runs the examples of the manual as doctests. The crate `ranges` runs those of the guide.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/ON-DISK.md")]
+#[doc = include_str!("../docs/engine/ON-DISK.md")]
 struct OnDisk;
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/READS.md")]
+#[doc = include_str!("../docs/engine/READS.md")]
 struct Reads;
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/RESTORING.md")]
+#[doc = include_str!("../docs/engine/RESTORING.md")]
 struct Restoring;
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/SPLITTING.md")]
+#[doc = include_str!("../docs/engine/SPLITTING.md")]
 struct Splitting;
 
 // Names of earlier releases.

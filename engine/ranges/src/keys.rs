@@ -1,4 +1,4 @@
-//! The keys of the database. `docs/FORMATS.md` has the format.
+//! The keys of the database. `docs/internals/FORMATS.md` has the format.
 //!
 //! A range stores *items*: rows, locks, receipts and samples. An item has a [`Space`] and a *path*,
 //! which is its key in a form that keeps the order, and then its name. Paths are equal on all

@@ -8,7 +8,7 @@
 #![doc = include_str!("../examples/accounts.rs")]
 //! ```
 //!
-//! The manual is `docs/RANGES.md`.
+//! The manual is `docs/ranges/SERVICES.md`.
 //!
 //! # Source layout
 //!
@@ -87,11 +87,11 @@ pub mod bare {
 
 /// Runs the examples of the manual as doctests.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/RANGES-OPERATIONS.md")]
+#[doc = include_str!("../../docs/ranges/OPERATIONS.md")]
 struct Operations;
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/RANGES.md")]
+#[doc = include_str!("../../docs/ranges/SERVICES.md")]
 struct Manual;
 
 #[cfg(doctest)]

@@ -1,5 +1,5 @@
 //! Log entries, queries and their replies, in postcard. The order of fields and variants is a part
-//! of the format; see `docs/FORMATS.md`.
+//! of the format; see `docs/internals/FORMATS.md`.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;

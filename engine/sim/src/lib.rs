@@ -24,7 +24,8 @@
 //! among those of all nodes, and a *plant* is a deliberate bug that the checks must detect.
 //!
 //! Start reading at [`run`], then `cluster.rs` (event loop), `turn.rs` (one iteration of a node),
-//! `oracle.rs` (invariants) and `plant.rs` (planted bugs). See also `engine/docs/TESTING.md`.
+//! `oracle.rs` (invariants) and `plant.rs` (planted bugs). See also
+//! `engine/docs/internals/TESTING.md`.
 
 #![allow(clippy::needless_doctest_main, reason = "the system tier runs the example as a function")]
 

@@ -35,7 +35,7 @@ use crate::cli::Bug;
   sim plants                             check that every planted bug is detected
 
 On an invariant violation, prints a BROKEN line and a replay command, and exits with code 1.
-`sim invariants` explains its name. See engine/docs/TESTING.md for the fault model."
+`sim invariants` explains its name. See engine/docs/internals/TESTING.md for the fault model."
 )]
 struct Cli {
     #[command(subcommand)]

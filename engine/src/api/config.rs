@@ -73,7 +73,7 @@ pub struct EngineConfig {
     /// Lets every voter serve linearizable reads without a message, under a lease: leaders, and
     /// followers with [`Client::read_on_follower`](crate::Client::read_on_follower). Writes then
     /// wait for the followers that are being read. Safe as long as no node's clock runs twice as
-    /// fast as another's, which a paused virtual machine can violate; see `docs/READS.md`. A
+    /// fast as another's, which a paused virtual machine can violate; see `docs/engine/READS.md`. A
     /// rolling restart changes it. Default: `false`.
     pub read_leases: bool,
     /// How long a request waits for a leader to be elected. Default: 700 ms.

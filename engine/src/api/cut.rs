@@ -1,4 +1,5 @@
-//! The requests and replies of the consistent cut protocol. `docs/FORMATS.md` has the layout.
+//! The requests and replies of the consistent cut protocol. `docs/internals/FORMATS.md` has the
+//! layout.
 //!
 //! They travel as ordinary requests to a *shard address*: a group ID that no group can have, and
 //! that maps to the wanted shard.

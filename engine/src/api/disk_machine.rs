@@ -25,7 +25,7 @@ pub type SnapshotChunks = Box<dyn Iterator<Item = MachineResult<Vec<u8>>> + Send
 pub type ReadView = Box<dyn Fn(&[u8], &mut Vec<u8>) -> MachineResult + Send + Sync>;
 
 /// A replicated state machine that stores its own state, for example in redb or RocksDB. See
-/// `docs/ON-DISK.md`.
+/// `docs/engine/ON-DISK.md`.
 ///
 /// Its methods run on a thread pool, one at a time, and may block. `apply` must be
 /// [deterministic](crate::StateMachine#determinism). Return errors for local faults, and reply to

@@ -1,4 +1,4 @@
-//! The requests that create and recover groups. `docs/FORMATS.md` has the layout.
+//! The requests that create and recover groups. `docs/internals/FORMATS.md` has the layout.
 
 use bytes::{BufMut, Bytes};
 use raft_core::{ConfState, GroupId, Index, LogId, NodeId, SnapshotMeta, Term};

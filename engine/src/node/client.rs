@@ -128,7 +128,7 @@ impl Client {
     /// Runs a linearizable query on this node's replica, whatever its role. Under a
     /// [lease](crate::EngineConfig::read_leases), that takes no message. Otherwise the leader
     /// confirms a log index, once for all reads that wait. The reply may show writes that this
-    /// client submitted later. See `docs/READS.md`.
+    /// client submitted later. See `docs/engine/READS.md`.
     ///
     /// The read is [forwarded](Client::forwarding) to the leader instead if the replica is missing
     /// or lags by an election timeout, if this client has writes in flight, or if the state machine

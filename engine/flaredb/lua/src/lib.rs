@@ -2,8 +2,8 @@
 //! commands leave through [`Host`], and replies are RESP bytes.
 //!
 //! Each thread has one interpreter, created on first use. A script can neither leave state in it
-//! nor exceed its [`Limits`]. See `engine/docs/COMMANDS.md` and decision 0118, "The sandbox uses
-//! Lua's C API and meters its own libraries".
+//! nor exceed its [`Limits`]. See `engine/docs/flaredb/COMMANDS.md` and decision 0118, "The
+//! sandbox uses Lua's C API and meters its own libraries".
 //!
 //! The crate is internal to `flaredb`, and its API may change in any version.
 //!

@@ -1,4 +1,4 @@
-//! Users and their permissions, as in Redis's ACLs. Performs no I/O. See `docs/USERS.md`.
+//! Users and their permissions, as in Redis's ACLs. Performs no I/O. See `docs/flaredb/USERS.md`.
 //!
 //! The replicated [`Table`] holds each user as text. A [`Change`] edits it, [`replication`] commits
 //! the result and brings it to every node, and [`Users`] is its parsed form, which a node enforces.

@@ -1,7 +1,8 @@
 //! The autopilot: replaces dead replicas, balances nodes, and splits and merges groups.
 //!
 //! The crate `autopilot` has the protocol. This module adapts it to slots and their handoffs.
-//! Nothing here performs I/O, so the simulator runs it too. See `engine/docs/PROTOCOLS.md`.
+//! Nothing here performs I/O, so the simulator runs it too. See
+//! `engine/docs/internals/PROTOCOLS.md`.
 
 mod host;
 mod reshard;

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::*;
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
-const REFERENCE: &str = include_str!("../../../docs/CONFIGURATION.md");
+const REFERENCE: &str = include_str!("../../../docs/flaredb/CONFIGURATION.md");
 
 fn parse(text: &str) -> Result<Partial, toml::de::Error> {
     toml::from_str(text)

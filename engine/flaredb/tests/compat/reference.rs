@@ -1,4 +1,4 @@
-//! `docs/REFERENCE.md` lists the commands and metrics that a node serves.
+//! `docs/flaredb/REFERENCE.md` lists the commands and metrics that a node serves.
 //!
 //! With `DOCS_REWRITE=1`, the test regenerates the lists.
 
@@ -13,7 +13,7 @@ use test_support::wait::wait_for;
 
 use crate::support::cluster::Cluster;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/REFERENCE.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/flaredb/REFERENCE.md");
 
 /// Renders pairs of kind and name as a section, with one table row per kind.
 fn section<'a>(title: &str, items: impl Iterator<Item = (&'a str, String)>) -> String {

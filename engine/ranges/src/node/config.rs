@@ -51,7 +51,7 @@ pub struct Config {
     pub auto_repair: bool,
     /// Serves reads and scans from this node's replicas. They stay linearizable as long as no
     /// node's clock runs twice as fast as another's, which a paused virtual machine can violate;
-    /// see `docs/READS.md`. Default: `false`.
+    /// see `docs/engine/READS.md`. Default: `false`.
     pub read_leases: bool,
     /// The time without a leader after which a replica may campaign. Default: 800.
     pub election_timeout_ms: u64,

@@ -6,7 +6,7 @@ use engine::{GroupId, Op};
 /// No key-value command or query starts with either prefix.
 pub(super) const MAIL_PREFIX: &[u8] = b"\xffsim mail";
 const PREFIX: &[u8] = b"\xffsim list";
-/// The mailbox format of `engine/docs/FORMATS.md`.
+/// The mailbox format of `engine/docs/internals/FORMATS.md`.
 const PACKET_FORMAT: &[u8] = &[1];
 
 pub(super) fn encode_words(prefix: &[u8], words: &[u64]) -> Vec<u8> {

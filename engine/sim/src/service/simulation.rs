@@ -40,7 +40,7 @@ impl Settings {
 }
 
 /// Runs a [`Service`] on a simulated cluster under crashes, partitions, splits and merges. The
-/// manual is `docs/RANGES-TESTING.md`.
+/// manual is `docs/ranges/TESTING.md`.
 ///
 /// ```
 #[doc = include_str!("../../tests/system/bank.rs")]

@@ -39,7 +39,7 @@ fn scenario() -> Scenario {
 
 #[test]
 fn the_manual_has_the_tested_examples() {
-    let manual = include_str!("../../../docs/RANGES-TESTING.md");
+    let manual = include_str!("../../../docs/ranges/TESTING.md");
     assert!(manual.contains(include_str!("bank.rs")));
     assert!(manual.contains(include_str!("test_cluster.rs")));
 }

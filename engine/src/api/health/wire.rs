@@ -1,4 +1,4 @@
-//! A shard's reply to a health request. `docs/FORMATS.md` has the layout.
+//! A shard's reply to a health request. `docs/internals/FORMATS.md` has the layout.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Exactly-once client sessions (Raft thesis, section 6.3). `docs/FORMATS.md` has the formats.
+//! Exactly-once client sessions (Raft thesis, section 6.3). `docs/internals/FORMATS.md` has the
+//! formats.
 //!
 //! A session has one write in flight, so its record holds one sequence number and one reply.
 

@@ -1,4 +1,4 @@
-//! The replicated record of a group's splits. `docs/FORMATS.md` has the formats.
+//! The replicated record of a group's splits. `docs/internals/FORMATS.md` has the formats.
 //!
 //! A split *detaches* a *part* of the parent's state. The child's replica on the same node then
 //! *adopts* that part as its first state.
@@ -50,7 +50,7 @@ impl Verdict {
 }
 
 /// The splits of a group, as a part of its replicated state. Embed it to support
-/// [`ClusterAdmin::split_group`](crate::ClusterAdmin::split_group); see `docs/SPLITTING.md`.
+/// [`ClusterAdmin::split_group`](crate::ClusterAdmin::split_group); see `docs/engine/SPLITTING.md`.
 ///
 /// Offer every command to [`Splits::apply`], and include [`Splits::encode`] in snapshots. On disk,
 /// also store it with the applied index after each entry that it has taken.

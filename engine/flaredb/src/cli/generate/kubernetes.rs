@@ -7,7 +7,7 @@ const FOUNDERS: u16 = 3;
 
 const SETTINGS: &str = r#"auto_join = "@NAME@-{ordinal}.@DOMAIN@"
 advertise_hostnames = true
-# Before you turn this on, read "Whether to use leases" in the manual's READS.md.
+# Before you turn this on, read "Whether to use leases" in the manual's engine/READS.md.
 read_leases = false
 standalone = "0.0.0.0:6379"
 http = "0.0.0.0:9700"

@@ -2,7 +2,7 @@
 //!
 //! A node knows only its own subscribers, and sends every published message to all its peers. So
 //! there is no subscription state to replicate or repair, and sharded channels do not depend on
-//! leaders or slots. See `docs/COMMANDS.md`.
+//! leaders or slots. See `docs/flaredb/COMMANDS.md`.
 
 mod inbox;
 mod registry;

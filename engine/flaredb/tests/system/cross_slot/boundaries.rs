@@ -1,4 +1,4 @@
-//! Commands at the numbers of `docs/LIMITS.md`, and just above them.
+//! Commands at the numbers of `docs/flaredb/LIMITS.md`, and just above them.
 
 mod connections;
 mod data;

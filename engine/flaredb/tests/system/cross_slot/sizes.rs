@@ -1,4 +1,5 @@
-//! Large values, commands and scripts, just below and just above the numbers of `docs/LIMITS.md`.
+//! Large values, commands and scripts, just below and just above the numbers of
+//! `docs/flaredb/LIMITS.md`.
 //! With two groups, `b` and `c` are in the first, and `a` and `d` in the second.
 
 use bytes::Bytes;

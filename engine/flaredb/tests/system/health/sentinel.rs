@@ -30,7 +30,7 @@ fn wait_for_replicas(sentinel: &mut Connection, expected: [&str; 2]) {
 
 #[test]
 fn a_survivor_announces_the_loss_and_the_return_of_a_node_at_its_advertised_address() {
-    assert!(include_str!("../../../../docs/CLIENTS.md").contains(RULES));
+    assert!(include_str!("../../../../docs/flaredb/CLIENTS.md").contains(RULES));
     let mut cluster = Cluster::prepare_small("sentinel-events").with_standalone();
     let setting = |node| format!("advertise_standalone = 'db-{node}.test:16379'\n");
     cluster.layout.settings = (1..=3).map(setting).collect();

@@ -12,7 +12,7 @@ use crate::support::tools::{self, find, flaredb};
 
 /// Returns the arguments of the ACL SETUSER for this user in the manual.
 fn documented(user: &str) -> String {
-    let manual = include_str!("../../../../../docs/USERS.md");
+    let manual = include_str!("../../../../../docs/flaredb/USERS.md");
     let (_, rest) = manual.split_once(&format!("ACL SETUSER {user} on >PASSWORD ")).unwrap();
     format!("{user} on >{user}-secret {}", rest.lines().next().unwrap())
 }

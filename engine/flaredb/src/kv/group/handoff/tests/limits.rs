@@ -1,4 +1,4 @@
-//! Handoffs at the numbers of `docs/LIMITS.md`, and just above them.
+//! Handoffs at the numbers of `docs/flaredb/LIMITS.md`, and just above them.
 
 use std::sync::Arc;
 use std::time::Duration;
