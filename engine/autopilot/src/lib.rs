@@ -4,7 +4,7 @@
 //! its *home* group and executes the orders in the reply. The leader's node also runs the
 //! `coordinator`: `observer` turns the reports into an observation, `planner` chooses changes, and
 //! the coordinator records them and orders their steps. Nothing here performs I/O, so the simulator
-//! runs it too. See `engine/docs/internals/PROTOCOLS.md`.
+//! runs it too. See `engine/docs/internals/protocols/AUTOPILOT.md`.
 //!
 //! # Invariants
 //! - A change is in the record before its first step, and the record changes by compare-and-set.

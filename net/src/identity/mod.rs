@@ -12,7 +12,8 @@
 //! - `address`, `survey` and `unlisted`: the I/O before the start.
 //! - `agent`: the I/O after it. The other modules are pure.
 //!
-//! `engine/docs/internals/PROTOCOLS.md` has the rules, and `PROTOCOL.md` the wire format.
+//! `engine/docs/internals/protocols/CLUSTER-IDENTITY.md` has the rules, and `PROTOCOL.md` the
+//! wire format.
 
 mod address;
 mod agent;

@@ -2,7 +2,7 @@
 //!
 //! The crate `autopilot` has the protocol. This module adapts it to slots and their handoffs.
 //! Nothing here performs I/O, so the simulator runs it too. See
-//! `engine/docs/internals/PROTOCOLS.md`.
+//! `engine/docs/internals/protocols/AUTOPILOT.md`.
 
 mod host;
 mod reshard;

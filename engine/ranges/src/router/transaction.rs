@@ -1,5 +1,5 @@
 //! Runs the commands or queries of one request atomically.
-//! `docs/internals/PROTOCOLS.md` has an example.
+//! `docs/internals/protocols/RANGES.md` has an example.
 //!
 //! The keys are locked in ascending order, one range at a time. The range of the last keys commits
 //! without locking them, so a request within one range takes one log entry.

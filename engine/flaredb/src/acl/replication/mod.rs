@@ -1,5 +1,5 @@
-//! Commits changes of the user table, and keeps the copy of every node current. See "Users" in
-//! `docs/internals/PROTOCOLS.md`.
+//! Commits changes of the user table, and keeps the copy of every node current. See
+//! `docs/internals/protocols/USER-TABLE.md`.
 //!
 //! The home group holds the table and changes it by compare-and-set. Nodes store a copy, and pass
 //! newer ones on in [`Report`]s.
