@@ -1,8 +1,9 @@
 //! Read leases, under which any voter serves linearizable reads from its own state.
 //!
 //! A voter whose group is read asks the other voters for *promises* (`promises`), and is then the
-//! *holder* of a lease (`holder`). Decision 0173 has the safety argument. This file has the timing,
-//! the peers and the messages, which travel in order on the forwarding stream.
+//! *holder* of a lease (`holder`). `docs/internals/protocols/LEASES.md` has the safety argument.
+//! This file has the timing, the peers and the messages, which travel in order on the forwarding
+//! stream.
 
 mod conflicts;
 mod holder;
