@@ -177,7 +177,7 @@ impl EngineBuilder {
     /// `quarantine/` in the data directory. Default: `false`.
     ///
     /// With it, a node on an empty directory takes no part in elections until it has reached every
-    /// other node once, unless [`EngineConfig::join`] is set. See `docs/flaredb/RECOVERY.md`.
+    /// other node once, unless [`EngineConfig::join`] is set. See `docs/engine/OPERATIONS.md`.
     #[must_use]
     pub fn auto_repair(mut self, enabled: bool) -> Self {
         self.auto_repair = enabled;

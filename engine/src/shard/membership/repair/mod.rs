@@ -1,5 +1,5 @@
 //! Detects a data directory that was rolled back, and rebuilds lost replicas from their peers. See
-//! `docs/internals/protocols/REPAIR.md` and `docs/flaredb/RECOVERY.md`.
+//! `docs/internals/protocols/REPAIR.md` and `docs/engine/OPERATIONS.md`.
 //!
 //! - `history` and `incarnations`: the runs that a directory contains, and those seen of peers.
 //! - `rollback`: compares them on every new connection, and stops the replicas on a mismatch.
