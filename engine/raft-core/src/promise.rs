@@ -111,6 +111,9 @@ impl<S: Storage> RaftCore<S> {
 
     /// Keeps this replica's votes, including one for itself, from taking effect until
     /// [`RaftCore::release_votes`]. It still enters new terms and chooses its candidate.
+    ///
+    /// The sole voter of a committed configuration still counts its own vote and becomes leader,
+    /// because no other holder of a lease can exist.
     pub fn withhold_votes(&mut self) {
         self.vote_rules.withholds_votes = true;
     }
