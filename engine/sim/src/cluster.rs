@@ -93,7 +93,7 @@ pub(crate) struct Cluster {
     /// For each group, the start time of the operation that succeeded last.
     pub(crate) served: BTreeMap<GroupId, Nanos>,
     pub(crate) failure: Option<Failure>,
-    ended: bool,
+    pub(crate) ended: bool,
 }
 
 impl Cluster {
@@ -246,10 +246,12 @@ impl Cluster {
 
     /// Processes the next event. Returns false instead if the run has ended.
     pub(crate) fn process_event(&mut self) -> bool {
-        let Some((at, event)) = self.queue.pop() else { return false };
-        if self.failure.is_some() || self.ended || at > self.until {
+        if self.failure.is_some() || self.ended {
             return false;
         }
+        let Some((at, event)) = self.queue.pop().filter(|(at, _)| *at <= self.until) else {
+            return false;
+        };
         self.now = at;
         self.stats.events += 1;
         if self.stats.events > EVENTS_MAX {

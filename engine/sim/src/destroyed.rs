@@ -5,8 +5,7 @@ use raft_core::GroupId;
 use crate::cluster::Cluster;
 use crate::{NANOS_PER_MS, Nanos};
 
-/// How long a timer or a request may still name a destroyed group after the run: 100 election
-/// timeouts. The longest such timer is that of a pipeline fence.
+/// How long a timer may still name a destroyed group after the run: 100 election timeouts.
 const GRACE: Nanos = 80_000 * NANOS_PER_MS;
 const CHECK_INTERVAL: Nanos = 200 * NANOS_PER_MS;
 
@@ -51,8 +50,15 @@ impl Cluster {
         found
     }
 
-    fn state_naming(&self, place: usize, group: GroupId) -> Vec<String> {
-        let host = self.nodes[place].host.as_ref();
-        host.map(|host| host.shard.state_naming(group)).unwrap_or_default()
+    fn state_naming(&mut self, place: usize, group: GroupId) -> Vec<String> {
+        let Some(host) = &mut self.nodes[place].host else { return Vec::new() };
+        host.shard.expire_fences();
+        let mut states = host.shard.state_naming(group);
+        // In a request, generation 0 stands for the current one, whose fences must stay.
+        let is_successor = |other: GroupId| other.number() == group.number() && other > group;
+        if group.generation() == 0 && host.shard.raft().groups().any(is_successor) {
+            states.retain(|state| !state.starts_with("Pipelines"));
+        }
+        states
     }
 }

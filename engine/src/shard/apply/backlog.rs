@@ -6,6 +6,7 @@
 //! node".
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
 
 use bytes::Bytes;
 use raft_core::{Entries, GroupId, Index, Storage, Tick};
@@ -182,7 +183,7 @@ impl Backlog {
 }
 
 impl Part for Backlog {
-    fn forget(&mut self, group: GroupId, _: bool) {
+    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
         self.queue.retain(|other| *other != group);
     }
 }

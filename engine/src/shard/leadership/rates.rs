@@ -27,6 +27,8 @@ const UNEVEN_WINDOWS: u8 = 4;
 pub(in crate::shard) struct RequestRates {
     unsampled: u8,
     samples: BTreeMap<GroupId, u64>,
+    /// The samples of replicas that were destroyed in this window. They count toward the total.
+    samples_of_destroyed: u64,
     window_start: Duration,
     /// Those of the hot groups in the last window, per second.
     rates: BTreeMap<GroupId, u64>,
@@ -68,14 +70,15 @@ impl RequestRates {
         }
         (self.window_start, self.rates) = (now, std::mem::take(&mut self.samples));
         let per_second = |n: u64| n * u64::from(SAMPLE_INTERVAL) * 1000 / length.as_millis() as u64;
-        self.total = per_second(self.rates.values().sum());
+        let destroyed = std::mem::take(&mut self.samples_of_destroyed);
+        self.total = per_second(destroyed + self.rates.values().sum::<u64>());
         self.rates.values_mut().for_each(|count| *count = per_second(*count));
         self.rates.retain(|_, rate| *rate >= HOT_RATE);
         true
     }
 
     pub(super) fn forget(&mut self, group: GroupId) {
-        self.samples.remove(&group);
+        self.samples_of_destroyed += self.samples.remove(&group).unwrap_or(0);
         self.rates.remove(&group);
         self.newest.take_if(|newest| *newest == group);
     }

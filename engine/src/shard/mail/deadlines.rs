@@ -14,6 +14,8 @@ use crate::shard::{Context, Part};
 const INTERVAL_MIN_MS: u64 = 10;
 /// A command is repeated after this time if nothing has been applied since, in milliseconds.
 const RETRY_MS: u64 = 1000;
+/// A deadline is near if it is at most this many milliseconds away.
+const NEAR_MS: u64 = 60_000;
 
 /// When to ask the state machines again, in Unix milliseconds. An entry may be too early or belong
 /// to a group that is no longer led here, so it is checked when it is due.
@@ -75,8 +77,10 @@ impl Part for Deadlines {
         Some(Tick(ctx.now.0.saturating_add(ticks).saturating_add(1)))
     }
 
-    fn forget(&mut self, group: GroupId, _: bool) {
-        if let Some(at) = self.by_group.remove(&group) {
+    /// A near deadline is skipped when it is due, like any timer. A distant one must not stay.
+    fn forget(&mut self, ctx: &Context<impl Storage>, group: GroupId, _: bool) {
+        if let Some(&at) = self.by_group.get(&group).filter(|at| **at > ctx.unix_ms + NEAR_MS) {
+            self.by_group.remove(&group);
             self.by_time.remove(&(at, group));
         }
     }

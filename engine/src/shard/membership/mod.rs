@@ -24,6 +24,7 @@ mod records;
 mod redistribute;
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
 use multi_raft::PeerShard;
 use raft_core::{ConfState, Config, GroupId, HardState, Index, NodeId, ReadId, Storage, Term};
@@ -33,7 +34,7 @@ use self::catalogue::Mark;
 use self::control::ControlMessage;
 use self::inactive::InactiveReplica;
 use self::records::Renewal;
-use super::{Part, Shard};
+use super::{Context, Part, Shard};
 use crate::api::nodes::{NodeRecord, NodeTable};
 use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
@@ -183,7 +184,7 @@ impl Membership {
 }
 
 impl Part for Membership {
-    fn forget(&mut self, group: GroupId, is_gone: bool) {
+    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, is_gone: bool) {
         self.inactive.remove(&group);
         self.marks.remove(&group);
         self.annotations.remove(group);

@@ -29,7 +29,7 @@ type Fences = BTreeMap<(Source, u64, PipelineId), (RequestError, Tick)>;
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Pipelines {
     clients: Fences,
-    /// Kept until the peer connection ends, because the network delay has no bound.
+    /// Kept while the peer connection and the group exist, because the network delay has no bound.
     nodes: Fences,
     next_expiry: Tick,
     /// Reads by the write that follows them.
@@ -160,16 +160,29 @@ impl Pipelines {
         }
     }
 
+    /// Drops the old fences, once per lifetime.
+    #[inline]
     pub(in crate::shard) fn expire(&mut self, ctx: &Context<impl Storage>) {
-        if ctx.now < self.next_expiry {
-            return;
+        if self.next_expiry <= ctx.now {
+            self.next_expiry = Tick(ctx.now.0 + fence_lifetime(ctx));
+            self.expire_until(ctx, ctx.now);
         }
-        let (now, lifetime) = (ctx.now.0, FENCE_TIMEOUTS * ctx.limits.outcome_timeout_ticks);
-        self.next_expiry = Tick(now + lifetime);
-        self.clients.retain(|_, (_, at)| now < at.0 + lifetime);
-        // Callers can name any number of unknown groups.
-        self.nodes.retain(|_, (error, at)| {
-            now < at.0 + lifetime || !matches!(error, RequestError::UnknownGroup(_))
+    }
+
+    /// Drops the fences whose lifetime is over at `end`.
+    #[cold]
+    pub(in crate::shard) fn expire_until(&mut self, ctx: &Context<impl Storage>, end: Tick) {
+        let is_recent = |at: &Tick| end.0 < at.0 + fence_lifetime(ctx);
+        self.clients.retain(|_, (_, at)| is_recent(at));
+        // Callers can name any number of unknown or destroyed groups.
+        let is_destroyed = |source: &Source| {
+            let Source::Node { group, .. } = *source else { return false };
+            let group = ctx.resolve(group);
+            ctx.first_live_generation(group) > group
+        };
+        self.nodes.retain(|(source, ..), (error, at)| {
+            is_recent(at)
+                || !matches!(error, RequestError::UnknownGroup(_)) && !is_destroyed(source)
         });
     }
 }
@@ -224,4 +237,8 @@ impl<S: Storage> Context<S> {
         let mut later = writes.range(later..).filter(|write| write.id.term >= read.floor.term);
         later.find(|write| write.reply_to.pipeline() == Some(pipeline)).map(|write| write.id)
     }
+}
+
+fn fence_lifetime(ctx: &Context<impl Storage>) -> u64 {
+    FENCE_TIMEOUTS * ctx.limits.outcome_timeout_ticks
 }

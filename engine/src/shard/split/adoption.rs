@@ -5,6 +5,7 @@
 //! part requests a snapshot like any other.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
 use raft_core::{GroupId, Index, Message, NodeId, SnapshotMeta, Storage, Tick};
 
@@ -54,7 +55,7 @@ pub(in crate::shard) struct Adoptions {
 }
 
 impl Part for Adoptions {
-    fn forget(&mut self, group: GroupId, _: bool) {
+    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
         self.waiting.remove(&group);
     }
 }

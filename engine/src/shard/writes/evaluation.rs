@@ -6,6 +6,7 @@
 //! pipelines, and are redirected when leadership is lost.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,7 +59,7 @@ impl Evaluations {
 }
 
 impl Part for Evaluations {
-    fn forget(&mut self, group: GroupId, _: bool) {
+    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
         if self.last == group {
             self.last = GroupId::default();
         }
