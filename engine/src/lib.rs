@@ -99,6 +99,8 @@ pub use bytes::Bytes;
 pub use glommio;
 pub use host::handle::{LocalPending, ShardHandle};
 pub use host::tasks::{TaskError, TaskHandle};
+#[doc(hidden)]
+pub use io::disk::pool::stack_bytes_at_least;
 pub use io::disk::snapshot_files::SnapshotFiles;
 pub use io::identity::{check_data_directory, key_groups_of, shards_of};
 pub use io::runtime::SmallIoPages;

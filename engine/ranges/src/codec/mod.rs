@@ -117,8 +117,7 @@ pub(crate) fn with_enough_stack<T: Send>(run: impl Fn() -> io::Result<T> + Sync)
         if let Some(result) = result {
             return result;
         }
-        let requested = std::env::var("RUST_MIN_STACK").ok().and_then(|it| it.parse().ok());
-        stack_bytes = stack_bytes.max(requested.unwrap_or(0));
+        stack_bytes = engine::stack_bytes_at_least(stack_bytes);
         result = thread::scope(|scope| {
             let builder = thread::Builder::new().name("deep-value".into()).stack_size(stack_bytes);
             let thread = builder.spawn_scoped(scope, || {

@@ -5,7 +5,7 @@ mod commit;
 mod database;
 mod files;
 mod host;
-mod pool;
+pub(crate) mod pool;
 mod readers;
 pub(crate) mod snapshot_files;
 mod space;

@@ -17,6 +17,14 @@ use crate::shard::disk::THREADS_MAX;
 /// process. Only the pages in use take memory.
 const STACK_BYTES_MIN: usize = 16 << 20;
 
+/// Returns `bytes`, or the value of `RUST_MIN_STACK` if that is larger. The standard library
+/// ignores that variable for a thread whose stack size is set.
+#[must_use]
+pub fn stack_bytes_at_least(bytes: usize) -> usize {
+    let requested = std::env::var("RUST_MIN_STACK").ok().and_then(|it| it.parse().ok());
+    bytes.max(requested.unwrap_or(0))
+}
+
 /// The name and the CPUs of a shard's state machine threads.
 #[derive(Clone)]
 pub(super) struct Spawner {
@@ -32,8 +40,7 @@ impl Spawner {
 
     pub(super) fn spawn(&self, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let cpus = self.cpus;
-        let requested = std::env::var("RUST_MIN_STACK").ok().and_then(|it| it.parse().ok());
-        let stack_bytes = STACK_BYTES_MIN.max(requested.unwrap_or(0));
+        let stack_bytes = stack_bytes_at_least(STACK_BYTES_MIN);
         thread::Builder::new().name(self.name.clone()).stack_size(stack_bytes).spawn(
             move || {
                 if let Some(Err(error)) = cpus.map(|cpus| sched_setaffinity(None, &cpus)) {
