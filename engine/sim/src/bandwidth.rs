@@ -6,7 +6,6 @@
 //! A run without another workload is *calm*: filler saturates one link, and there is no other
 //! fault. The other runs add bursts of filler to their usual faults.
 
-use clap::ValueEnum;
 use multi_raft::PeerShard;
 use net::Bulk;
 use net::flow::Class;
@@ -39,7 +38,8 @@ const SATURATED_MS: u64 = 3000;
 const USED_PERCENT_MIN: u64 = 60;
 
 /// A deliberate bug in the use of a link's bandwidth.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
 #[non_exhaustive]
 pub enum BandwidthPlant {
     /// Peer connections send as much as the network accepts.

@@ -8,8 +8,6 @@ use std::sync::Arc;
 
 use engine::bare::{BareShard, CATALOGUE, Origin, disk_placeholder};
 use engine::{EngineConfig, GroupSpec, NodeSpec, NodeView, StartError, StateMachine};
-use flaredb::kv::{COMMAND_VERSION, Kv};
-use flaredb::slots::SlotRange;
 use net::{Hello, PROTOCOL_VERSION};
 use raft_core::{BootError, ConfState, GroupId, HardState, Index, NodeId, SnapshotMeta};
 use wal::log::Log;
@@ -20,9 +18,10 @@ use crate::catalogue::initial_voters;
 use crate::disk::{Disk, GroupStorage, NodeLog};
 use crate::faults::Plan;
 use crate::injection::shuffle::Shuffle;
+use crate::key_value::COMMAND_VERSION;
 use crate::links::PeerLinks;
-use crate::machine::{AppliedList, Machine, MachineFactory};
-use crate::messaging::{MessagingState, StaleReplies};
+use crate::machine::{AppliedList, MachineFactory};
+use crate::messaging::StaleReplies;
 use crate::node::{Host, Node, STORE};
 use crate::on_disk::{DiskMachine, Loss, Runners, SharedRunners};
 use crate::plant::Plant;
@@ -44,6 +43,11 @@ pub(crate) trait SharedNode {
 
     /// Returns the groups that have a state in the database.
     fn stored_groups(&self) -> Vec<GroupId>;
+}
+
+/// Returns the factory for a shard that has no state machine in memory.
+pub(crate) fn placeholders() -> MachineFactory {
+    Rc::new(|_| disk_placeholder::<DiskMachine>())
 }
 
 /// Stands for the table of all nodes' versions, which a node stores and sends to each new peer.
@@ -78,10 +82,10 @@ impl Node {
         shard.share_beats(&config, self.incarnation);
         let (applied, clock_ms) = (AppliedList::default(), Rc::new(Cell::new(self.wall_ms(now))));
         let (mut terms, newest) = (BTreeMap::new(), Newest::default());
-        let mut make = match (context, shared.and_then(SharedNode::machines)) {
+        let mut make = match (context, shared) {
             (Some(context), _) => context.machines(&applied),
-            (_, Some(machines)) => machines,
-            _ => self.machines(&applied, &clock_ms, plan, plant),
+            (None, Some(shared)) => shared.machines().unwrap_or_else(placeholders),
+            (None, None) => self.key_value_machines(&applied, &clock_ms, plan, plant),
         };
         let mut runners = is_on_disk
             .then(|| Runners::new(&self.store, Rc::clone(&make), shared.map(SharedNode::runners)));
@@ -89,7 +93,7 @@ impl Node {
             shard.use_disk_machines();
             // Lets the queues fill up in some runs.
             shard.limit_disk_queues(plan.snapshot_log_bytes.clamp(2000, 1 << 20) as usize);
-            make = Rc::new(|_| disk_placeholder::<DiskMachine>());
+            make = placeholders();
         }
         shard.set_founder(storage_factory(&log, &newest), &config);
         shard.set_machines(Rc::clone(&make));
@@ -217,33 +221,6 @@ impl Node {
         let log = RefCell::new(Log::new(setup(plan, self.shard, epoch), survey));
         let skips_checksums = plant == Some(Plant::DamageBelieved);
         Ok((Rc::new(NodeLog { log, disk: Rc::clone(&self.disk), skips_checksums }), next))
-    }
-
-    /// Returns a factory of empty state machines that report their entries to `applied`.
-    fn machines(
-        &self,
-        applied: &AppliedList,
-        clock_ms: &Rc<Cell<u64>>,
-        plan: &Plan,
-        plant: Option<Plant>,
-    ) -> MachineFactory {
-        let (node, applied, clock_ms) = (self.node, Rc::clone(applied), Rc::clone(clock_ms));
-        let messaging = plan.messaging;
-        Rc::new(move |group: GroupId| {
-            let messaging = messaging.map(|plan| MessagingState::new(group, plan.plant));
-            let kv = Kv::new(SlotRange::ALL, group.0, Arc::default());
-            let (applied, clock_ms) = (Rc::clone(&applied), Rc::clone(&clock_ms));
-            Box::new(Machine {
-                kv,
-                messaging,
-                group,
-                node,
-                applied,
-                clock_ms,
-                plant,
-                cached_replies: BTreeMap::new(),
-            })
-        })
     }
 
     /// Restores a state machine from the newest readable snapshot, and returns its metadata.

@@ -2,25 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flaredb::kv::session_number;
 use raft_core::{ConfState, GroupId, Index, NodeId, RaftCore, Role, Storage};
 
 use crate::bandwidth::Bandwidth;
 use crate::beyond::Beyond;
-use crate::clients::Clocks;
 use crate::cores::Cores;
 use crate::degraded::Degraded;
 use crate::disk::{GroupStorage, NodeLog};
 use crate::effects::TurnOutput;
 use crate::faults::{Plan, Step};
+use crate::key_value::KeyValue;
 use crate::leases::Leases;
 use crate::lifecycle::Lifecycle;
 use crate::machine_faults::MachineFaults;
 use crate::messaging::Messaging;
-use crate::model::Operation;
 use crate::network::Network;
 use crate::new_disk::{LostDisk, NewDisk};
-use crate::node::{Input, Node, WALL_START_MS};
+use crate::node::{Input, Node};
 use crate::operator::Operator;
 use crate::oracle::{CheckResult, Observation, Oracle, is_listed};
 use crate::plant::Plant;
@@ -34,8 +32,7 @@ use crate::splits::Splits;
 use crate::stalls::Stalls;
 use crate::strangers::Strangers;
 use crate::trace::Trace;
-use crate::workload::Client;
-use crate::{Failure, NANOS_PER_MS, Nanos, Report, Scenario};
+use crate::{Failure, Nanos, Report, Scenario};
 
 /// A run with more events than this is reported as a livelock.
 const EVENTS_MAX: u64 = 20_000_000;
@@ -54,9 +51,7 @@ pub(crate) struct Cluster {
     pub(crate) queue: Queue,
     pub(crate) network: Network,
     pub(crate) nodes: Vec<Node>,
-    pub(crate) clients: Vec<Client>,
-    pub(crate) history: BTreeMap<String, Vec<Operation>>,
-    pub(crate) clocks: Clocks,
+    pub(crate) kv: KeyValue,
     pub(crate) cores: Option<Cores>,
     pub(crate) has_short_turns: bool,
     pub(crate) has_follower_reads: bool,
@@ -97,35 +92,9 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new(seed: u64, scenario: Scenario) -> Self {
-        let mut rng = Rng::new(seed);
-        Self::with_plan(seed, scenario, Plan::draw(&mut rng, scenario.options), rng)
-    }
-
+    /// Returns a cluster whose nodes have not started. `plan` must already have its workload.
     pub(crate) fn with_plan(seed: u64, scenario: Scenario, mut plan: Plan, mut rng: Rng) -> Self {
         let options = scenario.options;
-        let machine_faults = MachineFaults::new(scenario, &mut plan, &mut rng);
-        if scenario.splits {
-            plan.use_splits(&mut rng);
-        } else if scenario.has_transactions() {
-            plan.use_transactions(&mut rng);
-            if scenario.has_scripts() {
-                plan.use_scripts();
-            }
-        } else if scenario.reshard || scenario.reshard_plant.is_some() {
-            plan.use_reshard(&mut rng);
-            if scenario.has_collections() {
-                plan.use_collections(&mut rng);
-            }
-        } else if scenario.messaging || scenario.messaging_plant.is_some() {
-            plan.add_messaging(scenario.messaging_plant, &mut rng);
-            if scenario.has_follower_reads() {
-                plan.overlap_follower_reads();
-            }
-        }
-        if scenario.staging {
-            plan.use_staging(&mut rng);
-        }
         let degraded = Degraded::new(scenario, &mut plan, &mut rng);
         let repair = Repair::new(scenario, &mut plan, &mut rng);
         let splits = Splits::new(scenario, repair.loses_disks(), &mut plan, &mut rng);
@@ -153,15 +122,7 @@ impl Cluster {
         if options.plant == Some(Plant::NewestSnapshotOnly) {
             nodes.iter().for_each(|node| node.store.borrow_mut().newest_only = true);
         }
-        let hints = vec![0; plan.groups as usize + 1];
-        let mut client = |number| {
-            // Only a client that keeps reading from a cut-off node can expose a stale lease.
-            let reads_at_home = rng.one_in(4) || plan.leases;
-            let home = reads_at_home.then(|| rng.index(plan.nodes));
-            let session = rng.one_in(2).then(|| session_number(WALL_START_MS, number as u64));
-            Client { hints: hints.clone(), home, session, ..Client::default() }
-        };
-        let clients = (0..plan.clients).map(&mut client).collect();
+        let kv = KeyValue::new(&plan, &mut rng);
         Self {
             seed,
             now: 0,
@@ -170,9 +131,7 @@ impl Cluster {
             queue: Queue::default(),
             network,
             nodes,
-            clients,
-            history: BTreeMap::new(),
-            clocks: Clocks::default(),
+            kv,
             cores,
             has_short_turns: scenario.short_turns,
             has_follower_reads: scenario.has_follower_reads(),
@@ -197,7 +156,7 @@ impl Cluster {
             stalls,
             degraded,
             bandwidth,
-            machine_faults,
+            machine_faults: None,
             healed: None,
             stalled_until: 0,
             quiet: false,
@@ -207,40 +166,6 @@ impl Cluster {
             plan,
             rng,
         }
-    }
-
-    /// Processes events until the run ends or an invariant is violated.
-    pub(crate) fn run(&mut self) {
-        self.start_strangers();
-        for node in 0..self.plan.nodes {
-            self.queue.push(0, Event::Start { node });
-        }
-        for client in 0..self.plan.clients {
-            let at = self.rng.between(0, 50) * NANOS_PER_MS;
-            self.queue.push(at, Event::Think { client });
-        }
-        if !self.plan.faults.is_empty() {
-            self.queue.push(1000 * NANOS_PER_MS, Event::Fault);
-        }
-        if self.plan.member_change_ms.is_some() {
-            self.queue.push(1000 * NANOS_PER_MS, Event::ChangeMembers);
-            self.queue.push(1000 * NANOS_PER_MS, Event::Operate);
-        }
-        self.queue.push(self.plan.faults_for, Event::Heal);
-        if self.beyond.is_some() {
-            self.plan_beyond();
-        }
-        self.plan_new_disk();
-        self.start_repair();
-        self.start_stalls();
-        self.start_degraded();
-        self.start_bandwidth();
-        self.start_machine_faults();
-        self.start_messaging();
-        self.start_reshard();
-        self.start_splits();
-        self.start_leases();
-        while self.process_event() {}
     }
 
     /// Processes the next event. Returns false instead if the run has ended.
@@ -306,6 +231,11 @@ impl Cluster {
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<usize> {
         let leaders = (0..self.plan.nodes).filter(|node| self.leads(*node, group));
         leaders.max_by_key(|node| self.replica_at(*node, group).map(RaftCore::term))
+    }
+
+    /// Returns when a message between a client and a node arrives, if it is sent now.
+    pub(crate) fn client_delay(&mut self) -> Nanos {
+        self.now + self.rng.between(50_000, 400_000)
     }
 
     /// Schedules a turn of the shard, unless an earlier one is scheduled.

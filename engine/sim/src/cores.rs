@@ -9,7 +9,6 @@ mod files;
 
 use std::fmt;
 
-use clap::ValueEnum;
 use engine::bare::{LayoutError, change_shards};
 use raft_core::RaftCore;
 
@@ -38,7 +37,8 @@ const STEPS: u64 = 30;
 pub const CORES_PLANT_SEEDS: u64 = 20;
 
 /// A deliberate bug in the handling of shard counts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
 #[non_exhaustive]
 pub enum CoresPlant {
     /// The rewrite of the WALs drops votes.

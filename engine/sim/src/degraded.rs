@@ -8,7 +8,6 @@ mod node_table;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use clap::ValueEnum;
 use engine::Outcome;
 use raft_core::{GroupId, Term};
 
@@ -41,7 +40,8 @@ const ROUND: Nanos = 2 * SECOND;
 const LATE_ELECTIONS_MAX: u64 = 2;
 
 /// A deliberate bug in the handling of lasting faults.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
 #[non_exhaustive]
 pub enum DegradedPlant {
     /// The balancer gives leaders to a shard with a higher penalty, which returns them.

@@ -3,7 +3,7 @@
 use engine::bare::SnapshotJob;
 
 use crate::NANOS_PER_MS;
-use engine::{GroupId, shard_of};
+use engine::{GroupId, Outcome, shard_of};
 
 use crate::bandwidth::Bandwidth;
 use crate::boot::SharedNode;
@@ -11,9 +11,13 @@ use crate::cluster::Cluster;
 use crate::cores::CoresPlant;
 use crate::disk::{PendingWrite, Stage};
 use crate::faults::Step;
+use crate::messaging::is_messaging;
 use crate::node::Input;
+use crate::operator::is_admin;
 use crate::plant::Plant;
 use crate::queue::Event;
+use crate::reshard::is_reshard;
+use crate::splits::is_of_splits;
 use wal::SyncMethod;
 use wal::record::BLOCK_BYTES;
 
@@ -50,12 +54,7 @@ impl Cluster {
                 self.follow_ledger();
             }
             Event::SnapshotJob { node, starts } => self.run_snapshot_job(node, starts),
-            Event::Request { node, client, ticket, group, action } => {
-                self.request(node, client, ticket, group, action);
-            }
-            Event::Reply { client, ticket, outcome } => self.receive_reply(client, ticket, outcome),
-            Event::Timeout { client, ticket } => self.time_out_request(client, ticket),
-            Event::Think { client } => self.think(client),
+            Event::Client(event) => self.client_event(event),
             Event::Burst { client, repeat } => self.burst(client, repeat),
             Event::LatePacket { node, group, command } => self.inject_packet(node, group, command),
             Event::CloseChannels => self.close_channels(),
@@ -95,6 +94,22 @@ impl Cluster {
                 self.run_final_checks();
                 self.check_quiescence();
             }
+        }
+    }
+
+    /// Routes an outcome to the sender of its request.
+    pub(crate) fn route_outcome(&mut self, place: usize, ticket: u64, outcome: Outcome) {
+        if is_messaging(ticket) {
+            self.messaging_outcome(ticket, outcome);
+        } else if is_reshard(ticket) {
+            self.reshard_outcome(ticket, outcome);
+        } else if is_of_splits(ticket) {
+            self.split_outcome(ticket, outcome);
+        } else if is_admin(ticket) {
+            let at = self.client_delay();
+            self.queue.push(at, Event::AdminReply { ticket, outcome });
+        } else {
+            self.key_value_outcome(place, ticket, outcome);
         }
     }
 

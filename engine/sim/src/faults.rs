@@ -9,7 +9,6 @@ use crate::plant::Plant;
 use crate::reshard::ReshardPlan;
 use crate::rng::Rng;
 use crate::service::ServicePlan;
-use crate::workload::{KINDS, Kind};
 use crate::{NANOS_PER_MS, Nanos, Options};
 
 /// A kind of fault.
@@ -142,6 +141,32 @@ pub(crate) const STEPS: [Step; 6] = [
     Step::WriteDone,
     Step::SegmentCreated,
     Step::SnapshotStored,
+];
+
+/// The type of an object of the key-value workload, which determines the commands that it gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Register,
+    Counter,
+    List,
+    /// Set if absent, replaced if present.
+    Lock,
+    /// Several keys of one slot.
+    MultiKey,
+    /// One key with several fields. The model treats each field as a key.
+    Hash,
+    /// A key with a TTL.
+    Expiring,
+}
+
+const KINDS: [Kind; 7] = [
+    Kind::Register,
+    Kind::Counter,
+    Kind::List,
+    Kind::Lock,
+    Kind::MultiKey,
+    Kind::Expiring,
+    Kind::Hash,
 ];
 
 /// The cluster size, settings and fault mix of one run.

@@ -120,8 +120,7 @@ impl Cluster {
             node = others.find(|node| self.leads_any(*node)).unwrap_or(node);
             lasts = lasts.max(2500 * NANOS_PER_MS);
             self.disturb_network(Fault::Isolate, node, node, lasts + 500 * NANOS_PER_MS);
-            // Half of the clients keep reading from that node.
-            self.clients.iter_mut().step_by(2).for_each(|client| client.home = Some(node));
+            self.kv.attract_readers(node);
         }
         self.freeze(fault, node, lasts);
     }

@@ -1,11 +1,10 @@
 //! Read leases: the setting and clock rate of each node, and the count of local reads.
 //!
 //! A lease lasts a third of an election timeout, so independent faults rarely test it. Runs with
-//! `--leases` add the compound faults of `episodes`, and check them with the requests of `probes`.
+//! `--leases` add the compound faults of `episodes`, which `key_value::probes` checks.
 
 mod episodes;
 mod plant;
-mod probes;
 
 use std::collections::BTreeMap;
 
@@ -14,8 +13,6 @@ use raft_core::NodeId;
 
 pub(crate) use self::episodes::LeaseEvent;
 pub use self::plant::LeasePlant;
-use self::probes::Probes;
-pub(crate) use self::probes::is_lease_probe;
 use crate::cluster::Cluster;
 use crate::faults::Plan;
 use crate::node::{Host, Node};
@@ -50,7 +47,6 @@ pub(crate) struct Leases {
     /// The checks of the autopilot and of strangers assume nearly equal clock rates.
     allows_drift: bool,
     plant: Option<LeasePlant>,
-    probes: Probes,
     /// The nodes that have turned leases off, and when their last promises end.
     delayed_starts: BTreeMap<usize, Nanos>,
     /// The local reads of the processes that have ended.
@@ -65,7 +61,6 @@ impl Leases {
             is_requested: options.leases || options.plant == Some(Plant::LeaseOutlivesStall),
             allows_drift: !has_autopilot && !scenario.has_strangers(),
             plant: scenario.lease_plant,
-            probes: Probes::default(),
             delayed_starts: BTreeMap::new(),
             earlier_reads: 0,
         }

@@ -20,6 +20,14 @@
 //!
 //! A [`Simulation`] runs your own [`ranges::Service`] and workload under the same faults.
 //!
+//! The default feature `scenarios` adds [`run`], [`Scenario`] and the `sim` command, which build
+//! FlareDB. A [`Simulation`] needs none of them, and a seed gives the same run without them:
+//!
+//! ```toml
+//! [dev-dependencies]
+//! sim = { git = "URL of this repository", default-features = false }
+//! ```
+//!
 //! In the source, a *turn* is one iteration of a shard's loop, a *place* is the index of a shard
 //! among those of all nodes, and a *plant* is a deliberate bug that the checks must detect.
 //!
@@ -27,31 +35,35 @@
 //! `oracle.rs` (invariants) and `plant.rs` (planted bugs). See also `engine/docs/TESTING.md`.
 
 #![allow(clippy::needless_doctest_main, reason = "the system tier runs the example as a function")]
+#![cfg_attr(
+    not(feature = "scenarios"),
+    allow(dead_code, unreachable_pub, reason = "only a `Scenario` uses all parts of the cluster")
+)]
 
 mod bandwidth;
 mod beyond;
 mod boot;
 mod catalogue;
-mod clients;
 mod cluster;
 mod cores;
 mod corruption;
 mod counts;
+mod cut_requests;
 mod degraded;
 mod disk;
 mod effects;
 mod events;
 mod faults;
 mod final_checks;
-mod front_end;
 mod injection;
+#[cfg_attr(not(feature = "scenarios"), path = "disabled/key_value.rs")]
+mod key_value;
 mod leases;
 mod lifecycle;
 mod links;
 mod machine;
 mod machine_faults;
 mod messaging;
-mod model;
 mod network;
 mod new_disk;
 mod node;
@@ -60,9 +72,10 @@ mod operator;
 mod oracle;
 mod plant;
 mod queue;
+#[cfg(feature = "scenarios")]
 mod range_workload;
 mod repair;
-mod requests;
+#[cfg_attr(not(feature = "scenarios"), path = "disabled/reshard.rs")]
 mod reshard;
 mod rng;
 mod scenario;
@@ -73,7 +86,6 @@ mod stalls;
 mod strangers;
 mod trace;
 mod turn;
-mod workload;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -82,50 +94,35 @@ pub use bandwidth::{BandwidthCounts, BandwidthPlant};
 pub use cores::{CORES_PLANT_SEEDS, CoresCounts, CoresPlant};
 pub use degraded::DegradedPlant;
 pub use faults::{FAULTS, Fault};
-pub use flaredb::plant::{AutopilotPlant, CollectionPlant, Plant as ReshardPlant, ScriptPlant};
 pub use leases::LeasePlant;
 pub use messaging::{MessagingCounts, MessagingPlant};
 pub use on_disk::DiskPlant;
 pub use plant::Plant;
-pub use range_workload::RangePlant;
 pub use repair::{RepairCounts, RepairPlant};
-pub use reshard::{
-    AUTOPILOT_PLANT_SEEDS, CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, TRANSACTION_PLANT_SEEDS,
-    TransactionCounts, TransactionPlant,
-};
-pub use reshard::{COLLECTION_PLANT_SEEDS, CollectionCounts};
-pub use scenario::{Scenario, ScenarioReport};
+#[cfg(not(feature = "scenarios"))]
+use scenario::Scenario;
+pub use scenario::ScenarioReport;
 pub use service::{Backup, ServiceCounts, Simulation, Task, World};
 pub use splits::{SplitCounts, SplitPlant};
 pub use stalls::StallPlant;
 pub use strangers::{StrangerCounts, StrangerPlant};
+#[cfg(feature = "scenarios")]
+pub use {
+    range_workload::RangePlant,
+    reshard::{
+        AUTOPILOT_PLANT_SEEDS, AutopilotPlant, COLLECTION_PLANT_SEEDS, CollectionCounts,
+        CollectionPlant, CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, ReshardPlant, ScriptPlant,
+        TRANSACTION_PLANT_SEEDS, TransactionCounts, TransactionPlant,
+    },
+    scenario::Scenario,
+    scenario::run::{INVARIANTS, run, run_elsewhere},
+};
 
 /// Virtual time, in nanoseconds since the start of the run.
 pub type Nanos = u64;
 
 /// Nanoseconds per millisecond.
 pub const NANOS_PER_MS: Nanos = 1_000_000;
-
-/// The kinds of runs, each with the invariants that it adds, as `Invariant Name: meaning`.
-pub const INVARIANTS: &[(&str, &[&str])] = &[
-    ("In every run", oracle::INVARIANTS),
-    ("With --messaging", messaging::INVARIANTS),
-    ("With --reshard, --transactions or --autopilot", reshard::INVARIANTS),
-    ("With --cuts or --transactions", reshard::CUT_INVARIANTS),
-    ("With --transactions", reshard::TRANSACTION_INVARIANTS),
-    ("With --collections", reshard::COLLECTION_INVARIANTS),
-    ("With --autopilot", reshard::AUTOPILOT_INVARIANTS),
-    ("With --cores", cores::INVARIANTS),
-    ("With --repair", repair::INVARIANTS),
-    ("With --strangers", strangers::INVARIANTS),
-    ("With --stalls", stalls::INVARIANTS),
-    ("With --degraded", degraded::INVARIANTS),
-    ("With --machine-faults", machine_faults::INVARIANTS),
-    ("With --bandwidth", bandwidth::INVARIANTS),
-    ("With --splits", splits::INVARIANTS),
-    ("With --ranges, and in the simulation of any service", service::INVARIANTS),
-    ("With --ranges", range_workload::INVARIANTS),
-];
 
 /// Settings of a run. The default is a complete run without a planted bug or a text trace.
 #[derive(Clone, Copy, Debug)]
@@ -238,19 +235,6 @@ fn describe_panic(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
     format!("{} {}", text.unwrap_or_default(), PANICKED_AT.take())
-}
-
-/// Runs one seed and returns its report. A panic during the run is reported as a [`Failure`].
-#[must_use]
-pub fn run(seed: u64, options: Options) -> Report {
-    Scenario::from(options).run(seed).report
-}
-
-/// Runs one seed on a new thread, with different heap addresses and hash map seeds. A report that
-/// differs from that of [`run`] reveals nondeterminism.
-#[must_use]
-pub fn run_elsewhere(seed: u64, options: Options) -> Report {
-    Scenario::from(options).run_elsewhere(seed).report
 }
 
 /// A checksum of bytes.

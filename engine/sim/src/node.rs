@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use engine::bare::{BareShard, DiskReport, SnapshotEvent, SnapshotJob};
-use engine::{AdminOp, NodeView, Op, Outcome};
+use engine::{AdminOp, NodeView, Outcome};
 use multi_raft::PeerShard;
 use raft_core::{GroupId, Index, NodeId, Role, SnapshotStatus, Term};
 use wal::log::Log;
@@ -17,8 +17,8 @@ use crate::boot::setup;
 use crate::disk::{Disk, GroupStorage, NodeLog, PendingWrite};
 use crate::effects::TurnOutput;
 use crate::faults::{Plan, Step};
-use crate::front_end::Advance;
 use crate::injection::shuffle::Shuffle;
+use crate::key_value::{Advance, ClientInput};
 use crate::links::PeerLinks;
 use crate::machine::AppliedList;
 use crate::messaging::{StaleReplies, Submission};
@@ -26,7 +26,6 @@ use crate::on_disk::Runners;
 use crate::plant::Plant;
 use crate::rng::Rng;
 use crate::snapshots::{Newest, SnapshotStore, SnapshotWorker};
-use crate::workload::Action;
 use crate::{NANOS_PER_MS, Nanos};
 
 pub(crate) const STORE: u128 = 0xF1A2E;
@@ -70,22 +69,12 @@ pub(crate) enum Input {
         ticket: u64,
         outcome: Outcome,
     },
-    Request {
-        ticket: u64,
-        group: GroupId,
-        action: Action,
-    },
+    Client(ClientInput),
     /// An admin request of the operator.
     Admin {
         ticket: u64,
         group: GroupId,
         op: AdminOp,
-    },
-    /// The next step of a read that found the group clock behind.
-    ContinueRead {
-        ticket: u64,
-        group: GroupId,
-        op: Op,
     },
 }
 

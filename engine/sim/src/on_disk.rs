@@ -6,7 +6,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use clap::ValueEnum;
 use engine::bare::{DiskRecovery, DiskReport, DiskRunner, DiskTask, ReplicaFiles};
 use engine::{
     ApplyBatch, DiskStateMachine, Entry, GroupId, Index, MachineResult, Mailbox, Replies,
@@ -27,7 +26,8 @@ use crate::{NANOS_PER_MS, Nanos};
 const FLUSH_EVERY: u64 = 29;
 
 /// A deliberate bug in the handling of on-disk state machines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
 #[non_exhaustive]
 pub enum DiskPlant {
     /// The log is compacted before the checkpoint is durable.

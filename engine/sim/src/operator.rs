@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engine::placement::conductor::Conductor;
+use engine::placement::goals::{Goal, Goals};
+use engine::placement::plan::{Seen, Step};
 use engine::{
     AdminOp, ConfChange, ConfStep, GroupId, GroupReport, Index, NodeId, Outcome, Term, shard_of,
 };
-use flaredb::admin::conductor::Conductor;
-use flaredb::admin::goals::{Goal, Goals};
-use flaredb::admin::plan::{Seen, Step};
 
 use crate::NANOS_PER_MS;
 use crate::cluster::Cluster;

@@ -4,10 +4,9 @@
 //! new leader sends its own first entry together with its log; the tests of `raft-core` cover that
 //! case. A corrupt snapshot is caught by the state machine's own digest.
 
-use clap::ValueEnum;
-
 /// A deliberate bug in the simulated host, disk, state machine or clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
 pub enum Plant {
     /// The host acknowledges a WAL batch before it is durable.
     AckBeforeDurable,

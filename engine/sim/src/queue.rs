@@ -9,6 +9,7 @@ use wal::op::OpId;
 use crate::Nanos;
 use crate::bandwidth::BandwidthEvent;
 use crate::faults::ActiveFault;
+use crate::key_value::ClientEvent;
 use crate::leases::LeaseEvent;
 use crate::network::Side;
 use crate::repair::RepairEvent;
@@ -17,7 +18,6 @@ use crate::service::ServiceEvent;
 use crate::splits::SplitEvent;
 use crate::stalls::StallEvent;
 use crate::strangers::StrangerEvent;
-use crate::workload::Action;
 
 /// An event of the simulation.
 #[derive(Clone, Debug)]
@@ -46,14 +46,8 @@ pub(crate) enum Event {
     MachineFaults,
     /// An on-disk state machine runs its task.
     DiskTask { node: usize, starts: u64, group: GroupId },
-    /// A client's request reaches a node.
-    Request { node: usize, client: usize, ticket: u64, group: GroupId, action: Action },
-    /// A reply reaches a client. `outcome` is `None` if the connection was closed.
-    Reply { client: usize, ticket: u64, outcome: Option<Outcome> },
-    /// A client's request times out.
-    Timeout { client: usize, ticket: u64 },
-    /// A client's think time ends, and it starts its next operation.
-    Think { client: usize },
+    /// An event of the key-value workload.
+    Client(ClientEvent),
     /// A pipelining client sends its next requests. With `repeat`, it schedules the next burst.
     Burst { client: usize, repeat: bool },
     /// A delayed copy of a mail packet is submitted.

@@ -36,6 +36,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use engine::{EngineConfig, GroupId, Op, Outcome, Ticket};
 use flaredb::kv::COMMAND_VERSION;
+pub use flaredb::plant::{AutopilotPlant, CollectionPlant, Plant as ReshardPlant, ScriptPlant};
 
 pub use self::autopilot::AUTOPILOT_PLANT_SEEDS;
 use self::clients::DataClient;
@@ -47,7 +48,6 @@ use self::counts::Count;
 pub use self::counts::ReshardCounts;
 use self::crashes::Crashes;
 pub use self::cuts::CutPlant;
-pub(crate) use self::cuts::{base_of_cut, release_of_cut};
 use self::final_checks::Phase;
 use self::history::History;
 use self::host::Servers;

@@ -1,13 +1,12 @@
 //! Runs with optional workloads.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::thread;
+#[cfg(feature = "scenarios")]
+pub(crate) mod run;
 
-use crate::cluster::Cluster;
-use crate::{
-    CoresCounts, CoresPlant, CutPlant, MessagingCounts, MessagingPlant, Options, Report,
-    ReshardCounts, ReshardPlant, TransactionCounts, TransactionPlant,
+use crate::reshard::{
+    AutopilotPlant, CollectionPlant, CutPlant, ReshardPlant, ScriptPlant, TransactionPlant,
 };
+use crate::{CoresCounts, CoresPlant, MessagingCounts, MessagingPlant, Options, Report};
 
 /// [`Options`] together with the optional workloads. Create it with `Scenario::from(options)`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,7 +38,7 @@ pub struct Scenario {
     /// Run the transaction workload, and send most of its requests as Lua scripts.
     pub scripts: bool,
     /// The bug to plant in the evaluation of scripts, if any. Implies `scripts`.
-    pub script_plant: Option<crate::ScriptPlant>,
+    pub script_plant: Option<ScriptPlant>,
     /// Also corrupt, empty and roll back disks, which the nodes repair by themselves.
     pub repair: bool,
     /// The bug to plant in repair, if any. Implies `repair`.
@@ -47,11 +46,11 @@ pub struct Scenario {
     /// Run the resharding workload with the autopilot in place of the operator.
     pub autopilot: bool,
     /// The bug to plant in the autopilot, if any. Implies `autopilot`.
-    pub autopilot_plant: Option<crate::AutopilotPlant>,
+    pub autopilot_plant: Option<AutopilotPlant>,
     /// Run the resharding workload with clients of queues, some of which block.
     pub collections: bool,
     /// The bug to plant in collections or blocking, if any. Implies `collections`.
-    pub collection_plant: Option<crate::CollectionPlant>,
+    pub collection_plant: Option<CollectionPlant>,
     /// Run short turns between messages and between durable batches, as busy shards do.
     pub short_turns: bool,
     /// Also stall single shards, and end time slices after a few entries or reads.
@@ -89,6 +88,7 @@ pub struct Scenario {
     /// only leases and the trace apply.
     pub ranges: bool,
     /// The bug to plant in that crate or service, if any. Implies `ranges`.
+    #[cfg(feature = "scenarios")]
     pub range_plant: Option<crate::RangePlant>,
     /// The bug to plant in read leases, if any. Implies [`Options::leases`].
     pub lease_plant: Option<crate::LeasePlant>,
@@ -105,14 +105,17 @@ pub struct ScenarioReport {
     /// The statistics of the messaging workload; all zero without it.
     pub messaging: MessagingCounts,
     /// The statistics of the resharding workload; all zero without it.
-    pub reshard: ReshardCounts,
+    #[cfg(feature = "scenarios")]
+    pub reshard: crate::ReshardCounts,
     /// The statistics of the transaction workload; all zero without it.
-    pub transactions: TransactionCounts,
+    #[cfg(feature = "scenarios")]
+    pub transactions: crate::TransactionCounts,
     /// The statistics of repair; all zero without it.
     pub repair: crate::RepairCounts,
     /// The statistics of the stranger scenario; all zero without it.
     pub strangers: crate::StrangerCounts,
     /// The statistics of the collection workload; all zero without it.
+    #[cfg(feature = "scenarios")]
     pub collections: crate::CollectionCounts,
     /// The statistics of flow control; all zero without [`Scenario::bandwidth`].
     pub bandwidth: crate::BandwidthCounts,
@@ -122,26 +125,6 @@ pub struct ScenarioReport {
     pub service: crate::ServiceCounts,
     /// The linearizable reads that needed no message; zero in a [`Simulation`](crate::Simulation).
     pub local_reads: u64,
-}
-
-impl ScenarioReport {
-    /// Returns each feature of [`Scenario::combined`], and how often it took effect in the run.
-    pub fn features(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let sum = |area: &str, labels: &[&str]| {
-            let counts = self.reshard.iter().chain(self.transactions.iter());
-            counts.filter(|count| count.0 == area && labels.contains(&count.1)).map(|c| c.2).sum()
-        };
-        let changes = ["moves off dead nodes", "moves for balance", "splits", "merges"];
-        [
-            ("rebuilt replicas", self.repair.rebuilt),
-            ("autopilot changes", sum("autopilot", &changes)),
-            ("core changes", self.cores.changes),
-            ("handoffs", sum("steps", &["owned"])),
-            ("transactions", sum("locks", &["end"])),
-            ("scripts", sum("scripts", &["in one slot", "across slots"])),
-        ]
-        .into_iter()
-    }
 }
 
 impl From<Options> for Scenario {
@@ -227,99 +210,5 @@ impl Scenario {
 
     pub(crate) fn has_scripts(self) -> bool {
         self.scripts || self.script_plant.is_some()
-    }
-
-    /// Returns the bug to plant in the engine, which takes one at a time.
-    fn engine_plant(self) -> Option<engine::plant::Plant> {
-        self.messaging_plant
-            .and_then(MessagingPlant::in_follower_reads)
-            .or(self.disk_plant.map(crate::DiskPlant::in_engine))
-            .or(self.degraded_plant.and_then(crate::DegradedPlant::in_engine))
-            .or(self.stall_plant.and_then(crate::StallPlant::in_engine))
-            .or(self.repair_plant.and_then(crate::RepairPlant::in_engine))
-            .or(self.split_plant.and_then(crate::SplitPlant::in_engine))
-            .or(self.lease_plant.and_then(crate::LeasePlant::in_engine))
-    }
-
-    /// Returns the split workload, with those settings that apply to it.
-    fn only_splits(self) -> Self {
-        let Self { repair, on_disk, short_turns, split_plant, .. } = self;
-        let Options { leases, trace_from, until, .. } = self.options;
-        let options = Options { leases, trace_from, until, ..Options::default() };
-        Self { splits: true, repair, on_disk, short_turns, split_plant, ..options.into() }
-    }
-
-    /// Like [`run`](crate::run), for this scenario.
-    #[must_use]
-    pub fn run(mut self, seed: u64) -> ScenarioReport {
-        self.options.leases |= self.lease_plant.is_some();
-        self.transactions |= self.lease_plant == Some(crate::LeasePlant::VoteReleasedEarly);
-        if self.ranges || self.range_plant.is_some() {
-            return crate::range_workload::run(seed, self.options, self.range_plant);
-        }
-        if self.splits || self.split_plant.is_some() {
-            self = self.only_splits();
-        }
-        let cuts = self.cuts || self.cut_plant.is_some();
-        let autopilot = self.autopilot || self.autopilot_plant.is_some();
-        let reshard = self.reshard || cuts || autopilot || self.has_collections();
-        let mut cluster = Cluster::new(seed, self.with_reshard(reshard));
-        crate::CollectionPlant::set(self.collection_plant);
-        if autopilot {
-            cluster.enable_autopilot();
-        }
-        flaredb::plant::set_autopilot(self.autopilot_plant);
-        if cuts {
-            cluster.reshard.enable_cuts(self.cut_plant);
-        }
-        cluster.reshard.plant_in_transactions(self.transaction_plant);
-        crate::ScriptPlant::set(self.script_plant);
-        flaredb::plant::set(self.reshard_plant);
-        if let Some(plant) = self.engine_plant() {
-            engine::plant::set(Some(plant));
-        }
-        let ended = catch_unwind(AssertUnwindSafe(|| cluster.run()));
-        engine::plant_switch::clear();
-        if let Err(panic) = ended {
-            cluster.fail(format!("panic: {}", crate::describe_panic(&*panic)));
-        }
-        let (messaging, reshard) = (cluster.messaging.counts.clone(), cluster.reshard.counts());
-        let transactions = cluster.reshard.transaction_counts();
-        let splits = cluster.splits.counts();
-        let repair = cluster.repair.counts;
-        let strangers = cluster.strangers.as_ref().map(|it| it.counts).unwrap_or_default();
-        let cores = cluster.cores.as_ref().map(|cores| cores.counts).unwrap_or_default();
-        let bandwidth = cluster.bandwidth.take().map(|it| it.counts).unwrap_or_default();
-        let (collections, report) = (cluster.reshard.collection_counts(), cluster.take_report());
-        ScenarioReport {
-            cores,
-            messaging,
-            reshard,
-            transactions,
-            repair,
-            strangers,
-            collections,
-            bandwidth,
-            splits,
-            service: crate::ServiceCounts::default(),
-            local_reads: cluster.local_reads(),
-            report,
-        }
-    }
-
-    /// Like [`run_elsewhere`](crate::run_elsewhere), for this scenario.
-    #[must_use]
-    pub fn run_elsewhere(self, seed: u64) -> ScenarioReport {
-        let ran = thread::scope(|scope| {
-            let thread = scope.spawn(|| {
-                let ballast: Vec<Vec<u8>> = (1..200).map(|n| vec![1; n * 37]).collect();
-                let kept: Vec<&Vec<u8>> = ballast.iter().step_by(3).collect();
-                std::hint::black_box(&kept);
-                self.run(seed)
-            });
-            thread.join()
-        });
-        let report = Report { seed, ..Report::default() };
-        ran.unwrap_or(ScenarioReport { report, ..ScenarioReport::default() })
     }
 }

@@ -37,10 +37,10 @@ pub use self::plant::SplitPlant;
 use self::recovery::Recovery;
 use self::split::Split;
 use crate::cluster::Cluster;
+use crate::cut_requests::release_of_cut;
 use crate::faults::{Fault, Plan};
 use crate::operator::Purpose;
 use crate::queue::Event;
-use crate::reshard::release_of_cut;
 use crate::rng::Rng;
 use crate::{NANOS_PER_MS, Nanos, Scenario};
 

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use clap::ValueEnum;
 use raft_core::{GroupId, Message, NodeId, Role, Tick};
 
 use crate::cluster::Cluster;
@@ -40,7 +39,8 @@ const HANG: Nanos = GRACE + 5 * SECOND;
 const SLOW_SLICE: Nanos = 10 * NANOS_PER_MS;
 
 /// A deliberate bug in the handling of stalls.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
 #[non_exhaustive]
 pub enum StallPlant {
     /// Raft time stands still during a stall, so a lease survives it.
@@ -235,7 +235,7 @@ impl Cluster {
             // Without notices the others elect a leader, which the stalled one does not hear of.
             self.disturb_network(Fault::Isolate, first, first, lasts + SECOND / 2);
             if self.plan.leases {
-                self.clients.iter_mut().step_by(2).for_each(|client| client.home = Some(first));
+                self.kv.attract_readers(first);
             }
         }
         let next = now + 2 * lasts + self.rng.between(300, 2000) * NANOS_PER_MS;

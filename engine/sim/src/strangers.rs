@@ -13,7 +13,6 @@ mod foreign;
 
 use std::collections::BTreeSet;
 
-use clap::ValueEnum;
 use net::identity::IdentityState;
 
 use self::agents::{FOREIGN_UUID, Member};
@@ -39,7 +38,8 @@ pub(crate) const INVARIANTS: &[&str] = &[
 const TICK_MS: u64 = 20;
 
 /// A deliberate bug in the host's use of the cluster identity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
 #[non_exhaustive]
 pub enum StrangerPlant {
     /// Peers connect without an exchange of credentials.

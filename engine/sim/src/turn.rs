@@ -147,9 +147,7 @@ impl Cluster {
                     host.with_shard(|shard, io| shard.finish_disk_task(report, io));
                 }
                 Input::PeerBusy(node) => host.mark_peers_busy(node, host.shard.now(), clock),
-                Input::Request { ticket, group, action } => {
-                    self.receive_request(place, host, ticket, group, &action);
-                }
+                Input::Client(input) => self.receive_client_input(place, host, input),
                 Input::Admin { ticket, group, op } => {
                     host.pending.insert(ticket, false);
                     host.with_shard(|shard, io| {
@@ -161,10 +159,6 @@ impl Cluster {
                     host.with_shard(|shard, io| shard.submit(group, op, ticket, options, io));
                 }
                 Input::MailOutcome { ticket, outcome } => host.shard.mail_outcome(ticket, &outcome),
-                Input::ContinueRead { ticket, group, op } => {
-                    host.pending.insert(ticket, false);
-                    self.submit_request(host, group, op, ticket);
-                }
             }
         }
         let log = host.log.log.borrow();

@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "test code")]
 
+mod features;
 mod glibc;
 mod layers;
 mod packaging;

@@ -31,12 +31,8 @@ impl Cluster {
             self.require(checked);
         }
         self.end_connections(node, silent);
-        for (client, state) in self.clients.iter().enumerate() {
-            let (ticket, group) = (state.ticket, state.group.number() as usize);
-            if !silent && ticket != 0 && state.hints[group] == node {
-                let at = self.now + NANOS_PER_MS;
-                self.queue.push(at, Event::Reply { client, ticket, outcome: None });
-            }
+        if !silent {
+            self.disconnect_clients(node);
         }
         let longest = [40, 3000][self.rng.index(2)];
         let down = if self.healed.is_some() { 100 } else { self.rng.between(1, longest) };

@@ -1,10 +1,10 @@
 //! Planted bugs in read leases.
 
-use clap::ValueEnum;
 use engine::plant::Plant;
 
 /// A deliberate bug in read leases.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
 #[non_exhaustive]
 pub enum LeasePlant {
     /// A voter helps to elect a new leader while its promise lasts.

@@ -1,9 +1,8 @@
 //! Planted bugs in forwarding, pipelines and mail.
 
-use clap::ValueEnum;
-
 /// A deliberate bug in the simulated host or state machine of the messaging workload.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
 #[non_exhaustive]
 pub enum MessagingPlant {
     /// A leader transmits a message when it proposes the sending entry, before that commits.

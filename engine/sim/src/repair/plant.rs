@@ -1,10 +1,10 @@
 //! Planted bugs in repair.
 
-use clap::ValueEnum;
 use engine::plant::Plant as InEngine;
 
 /// A deliberate bug in rollback detection or in the rebuilding of replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
 #[non_exhaustive]
 pub enum RepairPlant {
     /// A lost replica is recreated in place, in the term of a leader that still counts on it.

@@ -18,7 +18,7 @@ use super::runtime::Runtime;
 use crate::NANOS_PER_MS;
 use crate::boot::new_view;
 use crate::cluster::Cluster;
-use crate::reshard::{base_of_cut, release_of_cut};
+use crate::cut_requests::{base_of_cut, release_of_cut};
 use crate::snapshots::{PART_BYTES, Snapshot, frames_of};
 
 /// A replica is asked for its file this often, while it writes that.

@@ -42,6 +42,8 @@ impl Settings {
 /// Runs a [`Service`] on a simulated cluster under crashes, partitions, splits and merges. The
 /// manual is `docs/RANGES-TESTING.md`.
 ///
+/// Depend on this crate with `default-features = false`, so that your tests do not build FlareDB.
+///
 /// ```
 #[doc = include_str!("../../tests/system/bank.rs")]
 /// ```

@@ -1,10 +1,10 @@
 //! The planted bugs of the split workload.
 
-use clap::ValueEnum;
 use engine::plant::Plant;
 
 /// A deliberate bug in splits, restores, recoveries or the handling of a full database.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "scenarios", derive(clap::ValueEnum))]
 #[non_exhaustive]
 pub enum SplitPlant {
     /// The part of a split replaces the state of a child that already runs.

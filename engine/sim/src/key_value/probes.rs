@@ -1,4 +1,4 @@
-//! Probes: increments and reads of one counter per group, sent without waiting for replies.
+//! Lease probes: increments and reads of one counter per group, sent without waiting for replies.
 //!
 //! A sequential client that meets a fault waits for seconds, and so misses the short time in which
 //! a wrong lease shows. A probe's read must return at least the highest value that any probe had
@@ -17,7 +17,7 @@ use crate::node::Input;
 /// Set in the tickets of probes.
 const TICKET: u64 = 1 << 59;
 
-pub(crate) fn is_lease_probe(ticket: u64) -> bool {
+pub(super) fn is_lease_probe(ticket: u64) -> bool {
     ticket & TICKET != 0
 }
 
@@ -56,20 +56,20 @@ fn value_of(reply: &[u8]) -> Option<i64> {
 
 impl Cluster {
     /// Whether the run can take probes. The other workloads account for every key themselves.
-    pub(super) fn has_lease_probes(&self) -> bool {
+    pub(crate) fn has_lease_probes(&self) -> bool {
         self.plan.reshard.is_none() && !self.plan.splits_groups()
     }
 
     /// Increments the counter on the group's newest leader, if there is one.
-    pub(super) fn increment_counter(&mut self, group: GroupId, holder: usize) {
+    pub(crate) fn increment_counter(&mut self, group: GroupId, holder: usize) {
         let Some(leader) = self.leader_of(group) else { return };
         let stamp_ms = self.nodes[leader].wall_ms(self.now);
-        self.clocks.issued(group, stamp_ms);
+        self.kv.clocks.issued(group, stamp_ms);
         let op = Op::Write(Write::Add { key: &key_of(group), delta: 1 }.encode(stamp_ms));
         self.submit_lease_probe(leader, (group, op), (group, Probe::Increment { holder }));
     }
 
-    pub(super) fn read_counter(&mut self, group: GroupId, node: usize) {
+    pub(crate) fn read_counter(&mut self, group: GroupId, node: usize) {
         let Some(host) = &self.nodes[node].host else { return };
         let query = Query::Get(&key_of(group)).encode(self.nodes[node].wall_ms(self.now));
         let request = if self.leads(node, group) && self.rng.one_in(2) {
@@ -77,7 +77,7 @@ impl Cluster {
         } else {
             follower_read(group, &query, &host.view)
         };
-        let at_least = self.leases.probes.highest.get(&group).copied().unwrap_or(0);
+        let at_least = self.kv.probes.highest.get(&group).copied().unwrap_or(0);
         self.submit_lease_probe(node, request, (group, Probe::Read { node, at_least }));
     }
 
@@ -87,7 +87,7 @@ impl Cluster {
         (group, op): (GroupId, Op),
         probe: (GroupId, Probe),
     ) {
-        let probes = &mut self.leases.probes;
+        let probes = &mut self.kv.probes;
         probes.last_ticket += 1;
         let ticket = TICKET | probes.last_ticket;
         probes.in_flight.insert(ticket, probe);
@@ -96,15 +96,15 @@ impl Cluster {
         self.push_input(self.plan.place_of(node, group), Input::Submit(submission));
     }
 
-    pub(crate) fn finish_lease_probe(&mut self, ticket: u64, outcome: Outcome) {
-        let Some((group, probe)) = self.leases.probes.in_flight.remove(&ticket) else { return };
+    pub(super) fn finish_lease_probe(&mut self, ticket: u64, outcome: Outcome) {
+        let Some((group, probe)) = self.kv.probes.in_flight.remove(&ticket) else { return };
         self.trace.note(self.now, &[101, ticket, outcome.is_ok().into()], || {
             format!("probe of group {group}: {probe:?} -> {outcome:?}")
         });
         // The next generation of a destroyed group may have replied.
         let reply = outcome.ok().filter(|_| self.lifecycle.has(group));
         let Some(value) = reply.and_then(|reply| value_of(&reply)) else { return };
-        let highest = self.leases.probes.highest.entry(group).or_default();
+        let highest = self.kv.probes.highest.entry(group).or_default();
         *highest = value.max(*highest);
         match probe {
             Probe::Increment { holder } => self.read_counter(group, holder),

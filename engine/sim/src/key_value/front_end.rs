@@ -6,17 +6,13 @@ use engine::bare::RequestOptions;
 use engine::{GroupId, Op, Outcome, RequestError};
 use flaredb::kv::{Answer, Query, Write};
 
+use super::ClientInput;
+use super::probes::is_lease_probe;
+use super::workload::{Action, Command};
 use crate::cluster::Cluster;
 use crate::effects::done;
-use crate::leases::is_lease_probe;
-use crate::messaging::is_messaging;
 use crate::node::{Host, Input};
-use crate::operator::is_admin;
 use crate::plant::Plant;
-use crate::queue::Event;
-use crate::reshard::is_reshard;
-use crate::splits::is_of_splits;
-use crate::workload::{Action, Command};
 
 /// A read that waits for the group's clock.
 #[derive(Clone, Debug)]
@@ -26,8 +22,25 @@ pub(crate) struct Advance {
 }
 
 impl Cluster {
+    pub(crate) fn receive_client_input(
+        &mut self,
+        place: usize,
+        host: &mut Host,
+        input: ClientInput,
+    ) {
+        match input {
+            ClientInput::Request { ticket, group, action } => {
+                self.receive_request(place, host, ticket, group, &action);
+            }
+            ClientInput::ContinueRead { ticket, group, op } => {
+                host.pending.insert(ticket, false);
+                self.submit_request(host, group, op, ticket);
+            }
+        }
+    }
+
     /// Gives a client's request its timestamp, and submits it to the shard.
-    pub(crate) fn receive_request(
+    fn receive_request(
         &mut self,
         place: usize,
         host: &mut Host,
@@ -61,7 +74,7 @@ impl Cluster {
         self.submit_request(host, group, op, ticket);
     }
 
-    pub(crate) fn submit_request(&mut self, host: &mut Host, group: GroupId, op: Op, ticket: u64) {
+    fn submit_request(&mut self, host: &mut Host, group: GroupId, op: Op, ticket: u64) {
         let client = (ticket % self.plan.clients as u64) as usize;
         let is_local = matches!(op, Op::Read(_)) && self.reads_locally(client);
         let options = RequestOptions::default().forward(is_local || self.forwards(client));
@@ -74,24 +87,11 @@ impl Cluster {
         host.with_shard(|shard, io| shard.submit(group, op, ticket, options, io));
     }
 
-    /// Routes an outcome to the sender of its request. If a read found the group clock behind, this
+    /// Returns an outcome to its client or probe. If a read found the group clock behind, this
     /// continues the read instead.
-    pub(crate) fn route_outcome(&mut self, place: usize, ticket: u64, outcome: Outcome) {
-        if is_messaging(ticket) {
-            return self.messaging_outcome(ticket, outcome);
-        }
-        if is_reshard(ticket) {
-            return self.reshard_outcome(ticket, outcome);
-        }
-        if is_of_splits(ticket) {
-            return self.split_outcome(ticket, outcome);
-        }
+    pub(crate) fn key_value_outcome(&mut self, place: usize, ticket: u64, outcome: Outcome) {
         if is_lease_probe(ticket) {
             return self.finish_lease_probe(ticket, outcome);
-        }
-        if is_admin(ticket) {
-            let at = self.client_delay();
-            return self.queue.push(at, Event::AdminReply { ticket, outcome });
         }
         let wall_ms = self.nodes[place].wall_ms(self.now);
         let Some(host) = &mut self.nodes[place].host else {
@@ -99,8 +99,10 @@ impl Cluster {
         };
         if let Some(Advance { group, query }) = host.advancing.remove(&ticket) {
             return match outcome {
-                Ok(_) => self
-                    .push_input(place, Input::ContinueRead { ticket, group, op: Op::Read(query) }),
+                Ok(_) => {
+                    let input = ClientInput::ContinueRead { ticket, group, op: Op::Read(query) };
+                    self.push_input(place, Input::Client(input));
+                }
                 // The client's request is a read, so it is safe to retry in either case.
                 Err(RequestError::Uncertain { .. }) => {
                     self.send_reply(ticket, Err(RequestError::NoLeader));
@@ -114,7 +116,7 @@ impl Cluster {
         };
         let (query, then) = (bytes.slice_ref(query), bytes.slice_ref(then));
         let stamp_ms = Query::decode(&query).map_or(0, |(stamp, _)| stamp).max(wall_ms);
-        let client = &self.clients[(ticket % self.plan.clients as u64) as usize];
+        let client = &self.kv.clients[(ticket % self.plan.clients as u64) as usize];
         if client.ticket != ticket {
             // The client has given up on this request.
             return;
@@ -124,8 +126,8 @@ impl Cluster {
             return self.send_reply(ticket, Ok(then));
         }
         host.advancing.insert(ticket, Advance { group, query });
-        self.clocks.issued(group, stamp_ms);
+        self.kv.clocks.issued(group, stamp_ms);
         let op = Op::Write(Write::AdvanceClock.encode(stamp_ms));
-        self.push_input(place, Input::ContinueRead { ticket, group, op });
+        self.push_input(place, Input::Client(ClientInput::ContinueRead { ticket, group, op }));
     }
 }

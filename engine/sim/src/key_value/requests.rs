@@ -5,7 +5,7 @@ use engine::Op;
 use flaredb::kv::entry::{self, ExpireIf, HashSet, Life, Presence, SetAnswer, Step};
 use flaredb::kv::{Answer, Query, Write, query};
 
-use crate::workload::{Action, Command, Once, Reply, Watched};
+use super::workload::{Action, Command, Once, Reply, Watched};
 
 /// The maximum length of a value.
 const VALUE_BYTES_MAX: u64 = 1 << 20;

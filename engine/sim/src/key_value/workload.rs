@@ -4,36 +4,11 @@ use bytes::Bytes;
 use engine::GroupId;
 
 use crate::Nanos;
+use crate::faults::Kind;
 use crate::rng::Rng;
 
 /// The number of keys in a multi-key object, and of fields in a hash.
 pub(crate) const KEYS_MAX: usize = 3;
-
-/// The type of an object, which determines the commands that clients send to it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Register,
-    Counter,
-    List,
-    /// Set if absent, replaced if present.
-    Lock,
-    /// Several keys of one slot.
-    MultiKey,
-    /// One key with several fields. The model treats each field as a key.
-    Hash,
-    /// A key with a TTL.
-    Expiring,
-}
-
-pub(crate) const KINDS: [Kind; 7] = [
-    Kind::Register,
-    Kind::Counter,
-    Kind::List,
-    Kind::Lock,
-    Kind::MultiKey,
-    Kind::Expiring,
-    Kind::Hash,
-];
 
 /// A command on an object.
 #[derive(Clone, Debug, PartialEq, Eq)]

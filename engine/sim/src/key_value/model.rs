@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 
+use super::workload::{Action, Command, Reply};
 use crate::Nanos;
-use crate::workload::{Action, Command, Reply};
 
 /// The contents of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -206,7 +206,7 @@ fn apply_to_many(command: &Command, state: &mut State) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::{Exec, Watched};
+    use crate::key_value::workload::{Exec, Watched};
     use linearizability::{Verdict, check};
 
     fn operation(started: u64, ended: u64, command: Command, reply: Reply) -> Operation {
