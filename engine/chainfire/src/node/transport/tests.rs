@@ -14,6 +14,21 @@ async fn transport(node: u64) -> (Transport, mpsc::Receiver<Inbound>) {
     Transport::open(&identity, crate::node::cluster::founded(&identity), GroupId(1), None, listener)
 }
 
+/// Connects node 1 to a node 2 that does only the handshake. Returns node 1, its events, node 2's
+/// end of the connection, and the rest of node 2, which the test must keep.
+async fn connect_to_manual_peer() -> (Transport, mpsc::Receiver<Inbound>, PeerStream, impl Sized) {
+    let ((one, mut inbound), (other, other_inbound)) = (transport(1).await, transport(2).await);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    one.set_peer_address(NodeId(2), address);
+    other.set_peer_address(NodeId(1), address);
+    let (stream, _) = listener.accept().await.unwrap();
+    let (_, mut peer, _) = accept_handshake(&other.0, stream).await.unwrap().unwrap();
+    peer.try_flush().unwrap();
+    assert!(matches!(inbound.recv().await, Some(Inbound::Reset(NodeId(2)))));
+    (one, inbound, peer, (other, other_inbound, listener))
+}
+
 #[tokio::test]
 async fn commands_do_not_pin_the_receive_buffer() {
     let steps = async {
@@ -57,15 +72,7 @@ async fn commands_do_not_pin_the_receive_buffer() {
 #[tokio::test]
 async fn peer_that_stops_reading_is_disconnected() {
     let steps = async {
-        let ((one, mut inbound), (other, _inbound)) = (transport(1).await, transport(2).await);
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        one.set_peer_address(NodeId(2), address);
-        other.set_peer_address(NodeId(1), address);
-        let (stream, _) = listener.accept().await.unwrap();
-        let (_, mut stalled, _) = accept_handshake(&other.0, stream).await.unwrap().unwrap();
-        stalled.try_flush().unwrap();
-        assert!(matches!(inbound.recv().await, Some(Inbound::Reset(NodeId(2)))));
+        let (one, mut inbound, _stalled, _other) = connect_to_manual_peer().await;
         // An RPC is not sent to a peer whose version predates it.
         let check = Rpc::CheckMembership { conf: Index(1) };
         assert!(one.send_rpc(NodeId(2), &check));
@@ -87,15 +94,7 @@ async fn peer_that_stops_reading_is_disconnected() {
 #[tokio::test]
 async fn only_a_proposal_that_was_not_written_is_rejected_when_the_peer_closes() {
     let steps = async {
-        let ((one, mut inbound), (other, _inbound)) = (transport(1).await, transport(2).await);
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        one.set_peer_address(NodeId(2), address);
-        other.set_peer_address(NodeId(1), address);
-        let (stream, _) = listener.accept().await.unwrap();
-        let (_, mut leader, _) = accept_handshake(&other.0, stream).await.unwrap().unwrap();
-        leader.try_flush().unwrap();
-        assert!(matches!(inbound.recv().await, Some(Inbound::Reset(NodeId(2)))));
+        let (one, mut inbound, leader, _other) = connect_to_manual_peer().await;
         let propose = |request_id| {
             let proposal = Proposal::Command("x".into());
             assert!(one.send_rpc(NodeId(2), &Rpc::Propose { request_id, proposal }));
