@@ -23,6 +23,7 @@ use super::transport::own_hello;
 
 const REMEDY: &str = "A majority of them is enough. To join a running cluster, set `join`";
 /// Debian gives a machine's own name this address, at which a copy on a namesake finds itself.
+/// `server-common` has the same rule, but `NodeOptions::host_names` also works without that crate.
 const DEBIAN_HOST_IP: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 /// Copies of the event loop's state, for the handshakes and for the thread that polls the peers.
