@@ -13,10 +13,15 @@ impl Cluster {
     /// Continues a run that has ended, until no shard names a destroyed group. The hash of the
     /// trace stays that of the run.
     pub(crate) fn check_destroyed_groups(&mut self) {
+        // A run that was stopped early has not healed.
+        if !self.ended {
+            return;
+        }
         self.trace.freeze_hash();
+        self.ended = false;
         let deadline = self.now + GRACE;
         let mut remaining = self.destroyed_groups();
-        while self.ended && self.failure.is_none() {
+        while self.failure.is_none() && self.now < self.until {
             remaining.retain(|&(place, group)| !self.state_naming(place, group).is_empty());
             let Some(&(place, group)) = remaining.first() else { return };
             if self.now >= deadline {
@@ -27,10 +32,8 @@ impl Cluster {
                 ));
             }
             let next_check = self.now + CHECK_INTERVAL;
-            self.ended = false;
             while self.now < next_check && self.process_event() {}
-            // Otherwise the run was told to stop here.
-            self.ended = self.now >= next_check;
+            self.now = self.now.max(next_check);
         }
     }
 
@@ -53,12 +56,24 @@ impl Cluster {
     fn state_naming(&mut self, place: usize, group: GroupId) -> Vec<String> {
         let Some(host) = &mut self.nodes[place].host else { return Vec::new() };
         host.shard.expire_fences();
-        let mut states = host.shard.state_naming(group);
-        // In a request, generation 0 stands for the current one, whose fences must stay.
-        let is_successor = |other: GroupId| other.number() == group.number() && other > group;
-        if group.generation() == 0 && host.shard.raft().groups().any(is_successor) {
-            states.retain(|state| !state.starts_with("Pipelines"));
-        }
-        states
+        host.shard.state_naming(group)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Options, Scenario};
+
+    #[test]
+    fn a_run_with_membership_changes_has_destroyed_groups_to_check() {
+        let scenario = Scenario::from(Options { members: true, ..Options::default() });
+        let has_checked = |seed| {
+            let mut cluster = Cluster::new(seed, scenario);
+            cluster.run();
+            assert_eq!(cluster.failure, None);
+            !cluster.destroyed_groups().is_empty()
+        };
+        assert!((0..20).any(has_checked));
     }
 }

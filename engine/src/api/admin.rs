@@ -17,7 +17,8 @@ pub const SNAPSHOT_PART_BYTES: usize = CHUNK_BYTES;
 /// except for [`AdminOp::SnapshotPart`]. [`AdminStep`](crate::AdminStep) gives typed results.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AdminOp {
-    /// Returns the [`crate::GroupReport`] of the local replica.
+    /// Returns the [`crate::GroupReport`] of the local replica. Words of the form `key=value` may
+    /// follow it, and the last may be the cause of a fault.
     Status,
     /// Returns one report line per replica of the shard, then [`DRAINING`] if the shard is draining
     /// or its disk is full.

@@ -148,4 +148,13 @@ impl<S: Storage> Context<S> {
     pub(super) fn uses_leases(&self) -> bool {
         self.limits.lease_ticks > 0
     }
+
+    /// Whether a request with this ID is known to be for a destroyed group.
+    pub(super) fn reaches_no_group(&self, named: GroupId) -> bool {
+        let group = self.resolve(named);
+        // Without a local replica, generation 0 may stand for a later one that runs elsewhere.
+        let runs_elsewhere =
+            group.generation() == 0 && self.raft.tombstone(group).is_some_and(|it| !it.gone);
+        !runs_elsewhere && self.first_live_generation(group) > group
+    }
 }

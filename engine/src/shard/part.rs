@@ -1,8 +1,9 @@
 //! What a shard asks of all its parts: their deadlines, and to forget a destroyed replica.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use raft_core::{GroupId, Storage, Tick};
+use raft_core::{GroupId, NodeId, Storage, Tick};
 
 use super::{Context, Shard};
 
@@ -24,7 +25,8 @@ pub(super) trait Part: Debug {
     }
 
     /// Drops the state of a replica that has stopped and is destroyed. With `is_gone`, its whole
-    /// group is. Entries that end by themselves, such as a timer that is skipped, may stay.
+    /// group is. Otherwise the shard may get a new replica with the same ID. It may also have had
+    /// none. Entries that end by themselves, such as a timer that is skipped, may stay.
     fn forget(&mut self, _ctx: &Context<impl Storage>, _group: GroupId, _is_gone: bool) {}
 }
 
@@ -58,6 +60,14 @@ macro_rules! for_each_part {
             $body
         }),*]
     }};
+}
+
+/// Removes the entries of one group, without visiting the others.
+pub(super) fn remove_group<T>(map: &mut BTreeMap<(GroupId, NodeId), T>, group: GroupId) {
+    let of_group = (group, NodeId(0))..=(group, NodeId(u64::MAX));
+    while let Some((&key, _)) = map.range(of_group.clone()).next() {
+        map.remove(&key);
+    }
 }
 
 /// Returns the earliest deadline. Unlike `flatten().min()`, it compiles to a few comparisons.
@@ -127,6 +137,8 @@ impl<S: Storage> Shard<S> {
         states.extend(for_each_part!(self, |part| format!("{part:?}")));
         let name = format!("{group:?}");
         states.retain(|state| state.contains(&name));
+        // In a request, generation 0 stands for the current one, whose fences must stay.
+        states.retain(|state| !state.starts_with("Pipelines") || ctx.reaches_no_group(group));
         states
     }
 }

@@ -35,7 +35,7 @@ impl<S: Storage> Shard<S> {
     /// Runs one turn and passes its effects to `io`. Returns whether more work is ready.
     ///
     /// The input since the last turn has already reached the Raft cores and the queues of the
-    /// parts. Each phase says why it stands where it does.
+    /// parts. The comments on the phases explain their order.
     pub(crate) fn turn(&mut self, io: &mut impl Effects) -> bool {
         if self.ctx.failed {
             return false;
@@ -139,8 +139,9 @@ impl<S: Storage> Shard<S> {
         more
     }
 
-    /// Phase 6: fails the requests that have timed out, and runs the other timers. It follows all
-    /// phases that complete requests, so that none fails whose outcome has arrived.
+    /// Phase 6: fails the parked, pending and deferred requests that have timed out, and runs the
+    /// other timers. It follows the phases that complete them, so that an outcome of this turn
+    /// takes precedence.
     #[inline(always)]
     fn expire_timeouts(&mut self, io: &mut impl Effects) {
         self.wake_sleepers(self.ctx.now, io);
@@ -150,7 +151,7 @@ impl<S: Storage> Shard<S> {
         self.expire_stalled(io);
         self.expire_uncommitted(io);
         self.pipelines.expire(&self.ctx);
-        self.seeding.expire_claims(self.ctx.now);
+        self.seeding.expire_claims(&self.ctx);
         self.repeat_queries();
     }
 
@@ -163,7 +164,7 @@ impl<S: Storage> Shard<S> {
         self.membership.flush_control(io);
     }
 
-    /// Whether a later phase has left work for an earlier one.
+    /// Whether work remains for the next turn, or for [`Shard::run_backlog`].
     #[inline(always)]
     fn has_work(&self) -> bool {
         self.leader_reads.has_open()

@@ -196,7 +196,7 @@ impl Cluster {
     }
 
     /// Processes events until the run ends or an invariant is violated.
-    fn run(&mut self) {
+    pub(crate) fn run(&mut self) {
         self.start_strangers();
         for node in 0..self.plan.nodes {
             self.queue.push(0, Event::Start { node });

@@ -6,7 +6,6 @@
 //! node".
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt::Debug;
 
 use bytes::Bytes;
 use raft_core::{Entries, GroupId, Index, Storage, Tick};
@@ -107,6 +106,13 @@ impl Backlog {
         self.read_order.retain(|other| *other != group);
     }
 
+    /// Drops the groups that would be skipped, once no other is left.
+    fn clear_unused_queue(&mut self) {
+        if self.parts.is_empty() {
+            self.queue.clear();
+        }
+    }
+
     fn pop(&mut self) -> Option<(GroupId, VecDeque<Entries>)> {
         std::iter::from_fn(|| self.queue.pop_front()).find_map(|id| self.parts.remove_entry(&id))
     }
@@ -171,7 +177,7 @@ impl Backlog {
 
     /// Whether the state machine has applied `index`, and is not within an entry or a read.
     #[inline]
-    pub(in crate::shard) fn is_applied(
+    pub(in crate::shard) fn is_readable_at(
         &self,
         ctx: &Context<impl Storage>,
         group: GroupId,
@@ -183,8 +189,8 @@ impl Backlog {
 }
 
 impl Part for Backlog {
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
-        self.queue.retain(|other| *other != group);
+    fn forget(&mut self, _: &Context<impl Storage>, _: GroupId, _: bool) {
+        self.clear_unused_queue();
     }
 }
 
@@ -209,6 +215,7 @@ impl<S: Storage> Shard<S> {
             self.resume_entries(group, parts, io);
             self.resume_reads(group, io);
         }
+        self.backlog.clear_unused_queue();
         self.backlog.note_overrun(&self.ctx, &self.budget);
         self.ctx.metrics.stages.apply.record(io.clock().saturating_sub(begun));
     }

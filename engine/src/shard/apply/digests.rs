@@ -2,7 +2,6 @@
 //! caller names an index that lies ahead on every replica, and polls.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 
 use raft_core::{Entry, GroupId, Index, Storage, Tick};
 

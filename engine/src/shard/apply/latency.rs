@@ -1,6 +1,5 @@
 //! Samples the commit latency of a shard, one write at a time.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use raft_core::{GroupId, LogId, Storage};

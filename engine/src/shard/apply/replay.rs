@@ -1,7 +1,6 @@
 //! Tracks the progress of log replay after a start.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 
 use raft_core::{GroupId, Index, LogId, Storage, Tick};
 

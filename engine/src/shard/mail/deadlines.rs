@@ -70,6 +70,7 @@ impl Deadlines {
 }
 
 impl Part for Deadlines {
+    /// Returns the tick by which the earliest deadline has passed.
     #[inline]
     fn next_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
         let (at, _) = self.by_time.first()?;

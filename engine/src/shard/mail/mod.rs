@@ -4,7 +4,7 @@
 //! - `timers`: the periodic command of a state machine.
 //! - `deadlines`: its command for a time on the wall clock.
 //!
-//! The host takes each as a [`MailPacket`]. The requests of cuts and splits take the same way.
+//! The host takes each as a [`MailPacket`]. The requests of cuts and splits use the same path.
 
 pub(super) mod deadlines;
 pub(super) mod outbox;

@@ -24,7 +24,6 @@ mod records;
 mod redistribute;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 
 use multi_raft::PeerShard;
 use raft_core::{ConfState, Config, GroupId, HardState, Index, NodeId, ReadId, Storage, Term};
@@ -34,6 +33,7 @@ use self::catalogue::Mark;
 use self::control::ControlMessage;
 use self::inactive::InactiveReplica;
 use self::records::Renewal;
+use super::part::remove_group;
 use super::{Context, Part, Shard};
 use crate::api::nodes::{NodeRecord, NodeTable};
 use crate::api::reply::ReplyTo;
@@ -188,7 +188,7 @@ impl Part for Membership {
         self.inactive.remove(&group);
         self.marks.remove(&group);
         self.annotations.remove(group);
-        self.asked.retain(|(of, _), _| *of != group);
+        remove_group(&mut self.asked, group);
         if is_gone && self.leader_hints.get(&group.number()).is_some_and(|it| it.group == group) {
             self.leader_hints.remove(&group.number());
         }

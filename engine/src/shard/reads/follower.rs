@@ -160,7 +160,7 @@ impl<S: Storage> Shard<S> {
         let Some(index) = self.local_read_index(group, &read.query) else {
             return self.read_without_lease(named, read, io);
         };
-        let is_applied = self.backlog.is_applied(&self.ctx, group, index);
+        let is_applied = self.backlog.is_readable_at(&self.ctx, group, index);
         let waiting = self.follower_reads.groups.get(&group);
         if is_applied
             && waiting.is_none_or(|reads| !reads.holds_back(&read.reply_to))

@@ -52,7 +52,8 @@ impl Repair {
             }
             // The sender may have missed the destruction of the group.
             None if ctx.may_hold(group) && ctx.first_live_generation(group) <= group => {
-                self.invitations.insert(group);
+                let latest = self.invitations.entry(group.number()).or_insert(group);
+                *latest = group.max(*latest);
             }
             _ => {}
         }

@@ -79,11 +79,10 @@ impl Repair {
     }
 }
 
-/// The side of the voters that have a replica.
 impl<S: Storage> Shard<S> {
     /// Stores the noted runs of the invited voters.
     pub(super) fn record_invited_runs(&mut self, group: GroupId, io: &mut impl Effects) {
-        let annotations = &self.membership.annotations();
+        let annotations = self.membership.annotations();
         let noted = self.repair.late_starts.runs_at_creation.get(&group);
         let mut runs = Runs::from_iter(noted.into_iter().flatten().copied());
         runs.retain(|node, _| annotations.invitees(group).contains(node));
@@ -101,7 +100,7 @@ fn late_start_of(
     group: GroupId,
     node: NodeId,
 ) -> Option<LateStart> {
-    let annotations = &membership.annotations();
+    let annotations = membership.annotations();
     let incarnation = *annotations.invited_runs(group)?.get(&node)?;
     let core = ctx.raft.replica(group);
     if core.is_some_and(|core| !core.conf().contains(node)) {
@@ -158,7 +157,6 @@ impl Repair {
     }
 }
 
-/// The side of the invited voter.
 impl<S: Storage> Shard<S> {
     pub(super) fn run_late_starts(&mut self, io: &mut impl Effects) {
         while self.repair.next_deadline(&self.ctx) == Some(self.ctx.now) {

@@ -16,7 +16,7 @@ mod rebuild;
 mod rollback;
 pub(super) mod wire;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -39,8 +39,8 @@ pub(crate) struct Repair {
     incarnations: Option<Arc<Incarnations>>,
     /// Whether this node rebuilds its own replicas. It helps its peers in any case.
     is_automatic: bool,
-    /// The groups whose missing replicas it rebuilds even if repair is not automatic.
-    invitations: BTreeSet<GroupId>,
+    /// The groups whose missing replicas it rebuilds even if repair is not automatic, by number.
+    invitations: BTreeMap<u64, GroupId>,
     /// The peers that understand repair messages.
     peers: BTreeSet<NodeId>,
     outbox: Vec<(NodeId, RepairMessage)>,

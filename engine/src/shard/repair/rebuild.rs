@@ -25,6 +25,7 @@ use crate::plant::Plant;
 use crate::shard::leadership::Leadership;
 use crate::shard::membership::Membership;
 use crate::shard::membership::catalogue::{Mark, Record};
+use crate::shard::part::remove_group;
 use crate::shard::{Context, Effects, Shard};
 
 /// Maximum requests per shard within [`WINDOW_TICKS`]. Each may cause an election.
@@ -69,7 +70,7 @@ pub(super) struct Rebuilds {
 impl Rebuilds {
     pub(super) fn forget(&mut self, group: GroupId) {
         self.corrupt.remove(&group);
-        self.confirming.retain(|(of, _), _| *of != group);
+        remove_group(&mut self.confirming, group);
     }
 }
 
@@ -82,7 +83,8 @@ impl Repair {
         membership: &Membership,
         group: GroupId,
     ) -> bool {
-        let is_permitted = self.is_automatic() || self.invitations.contains(&group);
+        let is_permitted =
+            self.is_automatic() || self.invitations.get(&group.number()) == Some(&group);
         if !is_permitted || ctx.failed || !ctx.may_hold(group) {
             return false;
         }
@@ -182,7 +184,9 @@ impl Repair {
     /// Ends the attempt for a group. Its replies say nothing about a replica created since.
     pub(in crate::shard) fn cancel_rebuild(&mut self, group: GroupId) {
         self.rebuilds.attempts.remove(&group);
-        self.invitations.remove(&group);
+        if self.invitations.get(&group.number()).is_some_and(|invited| *invited <= group) {
+            self.invitations.remove(&group.number());
+        }
     }
 
     /// Gives up the attempts of groups that have removed this node or have no leader.
@@ -195,7 +199,6 @@ impl Repair {
     }
 }
 
-/// The side of the node that lost its replica.
 impl<S: Storage> Shard<S> {
     /// Makes a stopped replica eligible for a rebuild, unless its log conflicts with its group's.
     /// The caller finds the same fault again after a restart, so nothing is recorded.

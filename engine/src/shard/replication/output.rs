@@ -21,8 +21,8 @@ impl<S: Storage> Shard<S> {
     /// Returns false if the WAL has failed.
     ///
     /// The messages of a poll need none of its writes, so they go first. A snapshot resets its log
-    /// before that is appended to. Entries are applied before the events are handled, so that a
-    /// deposed leader still replies to the writes that it has committed.
+    /// before that is appended to. Entries are applied before the events are handled, so that the
+    /// handlers see only the writes that are still pending.
     #[inline(never)]
     fn carry_out(&mut self, ready: &mut MultiReady, io: &mut impl Effects) -> bool {
         self.send(ready, io);

@@ -175,11 +175,7 @@ impl Pipelines {
         let is_recent = |at: &Tick| end.0 < at.0 + fence_lifetime(ctx);
         self.clients.retain(|_, (_, at)| is_recent(at));
         // Callers can name any number of unknown or destroyed groups.
-        let is_destroyed = |source: &Source| {
-            let Source::Node { group, .. } = *source else { return false };
-            let group = ctx.resolve(group);
-            ctx.first_live_generation(group) > group
-        };
+        let is_destroyed = |source: &Source| matches!(*source, Source::Node { group, .. } if ctx.reaches_no_group(group));
         self.nodes.retain(|(source, ..), (error, at)| {
             is_recent(at)
                 || !matches!(error, RequestError::UnknownGroup(_)) && !is_destroyed(source)

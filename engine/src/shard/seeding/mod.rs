@@ -30,15 +30,18 @@ pub(super) const NOT_NOW: RequestError =
 pub(super) struct Seeding {
     /// The token and the end of each claim.
     claims: BTreeMap<GroupId, (u64, Tick)>,
+    /// When the claims that have ended are dropped next.
+    next_expiry: Tick,
     /// The callers whose parts the snapshot worker is storing, in the order of their jobs.
     uploads: VecDeque<ReplyTo>,
 }
 
 impl Seeding {
     #[inline]
-    pub(super) fn expire_claims(&mut self, now: Tick) {
-        if !self.claims.is_empty() {
-            self.claims.retain(|_, (_, end)| now < *end);
+    pub(super) fn expire_claims(&mut self, ctx: &Context<impl Storage>) {
+        if !self.claims.is_empty() && self.next_expiry <= ctx.now {
+            self.claims.retain(|_, (_, end)| ctx.now < *end);
+            self.next_expiry = ctx.after_timeouts(1);
         }
     }
 
@@ -48,8 +51,7 @@ impl Seeding {
         group: GroupId,
         token: u64,
     ) -> Result<(), RequestError> {
-        self.expire_claims(ctx.now);
-        if self.claims.get(&group).is_some_and(|(holder, _)| *holder != token) {
+        if self.claims.get(&group).is_some_and(|(holder, end)| *holder != token && ctx.now < *end) {
             return Err(NOT_NOW);
         }
         self.claims.insert(group, (token, ctx.after_timeouts(CLAIM_TIMEOUTS)));

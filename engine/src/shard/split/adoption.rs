@@ -5,7 +5,6 @@
 //! part requests a snapshot like any other.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 
 use raft_core::{GroupId, Index, Message, NodeId, SnapshotMeta, Storage, Tick};
 

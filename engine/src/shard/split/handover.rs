@@ -285,8 +285,7 @@ impl<S: Storage> Shard<S> {
 
     /// Handles the outcome of a packet, if that belongs to a handover.
     pub(in crate::shard) fn offer_outcome(&mut self, ticket: u64, outcome: &Outcome) {
-        let handovers = &mut self.handovers;
-        let Some(handover) = handovers.by_ticket.get_mut(&ticket) else { return };
+        let Some(handover) = self.handovers.by_ticket.get_mut(&ticket) else { return };
         match outcome.as_deref() {
             Ok(CONFIRMED) => handover.needs_confirmation = false,
             Ok([NOT_RESERVED, node @ ..]) => {

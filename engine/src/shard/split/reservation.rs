@@ -120,7 +120,7 @@ fn open_reservation(
     membership: &Membership,
     child: GroupId,
 ) -> Option<(GroupId, u64)> {
-    let annotations = &membership.annotations();
+    let annotations = membership.annotations();
     let reservation = (annotations.parent(child)?, annotations.seed(child)?.fingerprint);
     membership.awaits_first_state(ctx, child).then_some(reservation)
 }

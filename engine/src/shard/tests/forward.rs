@@ -19,6 +19,19 @@ pub(super) fn connected() -> Cluster {
     cluster
 }
 
+/// Like [`connected`], with read leases.
+pub(super) fn with_leases() -> Cluster {
+    let mut cluster = connected();
+    for (own, Member { shard, .. }) in (1..).zip(&mut cluster.members) {
+        shard.ctx.limits.lease_ticks = 30;
+        for peer in (1..=3).filter(|peer| *peer != own) {
+            shard.add_lease_peer(NodeId(peer).into(), true);
+        }
+    }
+    cluster.pass(3);
+    cluster
+}
+
 pub(super) fn connect(cluster: &mut Cluster, a: usize, b: usize) {
     for (own, peer) in [(a, b), (b, a)] {
         cluster.members[own].shard.open_forwarding(NodeId(peer as u64 + 1), true);

@@ -6,7 +6,6 @@
 //! pipelines, and are redirected when leadership is lost.
 
 use std::collections::BTreeSet;
-use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -181,7 +181,7 @@ impl<S: Storage> Shard<S> {
             && !self.ctx.is_on_disk
             && self
                 .local_read_index(group, query)
-                .is_some_and(|it| self.backlog.is_applied(&self.ctx, group, it))
+                .is_some_and(|it| self.backlog.is_readable_at(&self.ctx, group, it))
     }
 
     /// Returns the index that the local replica must apply before it serves `query`, or `None` if

@@ -1,7 +1,6 @@
 //! The promises that a shard has given to holders, and the suspension of holders that delay writes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Debug;
 use std::ops::RangeInclusive;
 
 use multi_raft::PeerShard;
