@@ -27,7 +27,7 @@ pub(super) trait Part: Debug {
     /// Drops the state of a replica that has stopped and is destroyed. With `is_gone`, its whole
     /// group is. Otherwise the shard may get a new replica with the same ID. It may also have had
     /// none. Entries that end by themselves, such as a timer that is skipped, may stay.
-    fn forget(&mut self, _ctx: &Context<impl Storage>, _group: GroupId, _is_gone: bool) {}
+    fn forget(&mut self, _group: GroupId, _is_gone: bool) {}
 }
 
 /// Evaluates `$body` for each part of a shard, and returns an array of the results. The pattern
@@ -118,7 +118,7 @@ impl<S: Storage> Shard<S> {
     /// Makes all parts [forget](Part::forget) a replica.
     pub(super) fn forget(&mut self, group: GroupId, is_gone: bool) {
         self.ctx.clear_fault(group);
-        for_each_part!(self, |part| part.forget(&self.ctx, group, is_gone));
+        for_each_part!(self, |part| part.forget(group, is_gone));
     }
 
     /// Describes the state that still names a group, apart from its tombstone. Searching the

@@ -189,7 +189,7 @@ impl Backlog {
 }
 
 impl Part for Backlog {
-    fn forget(&mut self, _: &Context<impl Storage>, _: GroupId, _: bool) {
+    fn forget(&mut self, _: GroupId, _: bool) {
         self.clear_unused_queue();
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use raft_core::{GroupId, LogId, Storage};
+use raft_core::{GroupId, LogId};
 
-use crate::shard::{Context, Effects, Part};
+use crate::shard::{Effects, Part};
 use crate::telemetry::metrics::ShardMetrics;
 
 /// A sample is abandoned after this time: its write was lost.
@@ -50,7 +50,7 @@ impl CommitLatency {
 }
 
 impl Part for CommitLatency {
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
+    fn forget(&mut self, group: GroupId, _: bool) {
         self.0.take_if(|(of, ..)| *of == group);
     }
 }

@@ -97,7 +97,7 @@ impl Part for Cuts {
         next.map(|at| at.max(ctx.now))
     }
 
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
+    fn forget(&mut self, group: GroupId, _: bool) {
         self.older_snapshots.remove(&group);
     }
 }

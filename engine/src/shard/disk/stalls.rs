@@ -240,7 +240,7 @@ impl Part for DiskMachines {
         ])
     }
 
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
+    fn forget(&mut self, group: GroupId, _: bool) {
         self.transfers.remove(&group);
     }
 }

@@ -281,7 +281,7 @@ impl Part for Forwarding {
         earliest([self.origin.next_deadline(ctx.now), self.relays.next_deadline()])
     }
 
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
+    fn forget(&mut self, group: GroupId, _: bool) {
         for link in self.links.iter_mut().flat_map(|(_, link)| link) {
             link.confirmed.take_if(|(confirmed, _)| *confirmed == group);
         }

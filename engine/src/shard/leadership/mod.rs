@@ -86,7 +86,7 @@ impl Part for Leadership {
         earliest([self.preferences.next_deadline(), self.lagging.next_deadline()])
     }
 
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
+    fn forget(&mut self, group: GroupId, _: bool) {
         self.preferences.forget(group);
         self.rates.forget(group);
     }

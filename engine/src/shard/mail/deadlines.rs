@@ -14,14 +14,13 @@ use crate::shard::{Context, Part};
 const INTERVAL_MIN_MS: u64 = 10;
 /// A command is repeated after this time if nothing has been applied since, in milliseconds.
 const RETRY_MS: u64 = 1000;
-/// A deadline is near if it is at most this many milliseconds away.
-const NEAR_MS: u64 = 60_000;
 
 /// When to ask the state machines again, in Unix milliseconds. An entry may be too early or belong
 /// to a group that is no longer led here, so it is checked when it is due.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct Deadlines {
-    by_time: BTreeSet<(u64, GroupId)>,
+    /// The group is `None` once it is destroyed.
+    by_time: BTreeSet<(u64, Option<GroupId>)>,
     by_group: BTreeMap<GroupId, u64>,
 }
 
@@ -30,17 +29,20 @@ impl Deadlines {
     fn schedule(&mut self, group: GroupId, at: u64) {
         let scheduled = self.by_group.entry(group).or_insert(u64::MAX);
         if at < *scheduled {
-            self.by_time.remove(&(*scheduled, group));
-            self.by_time.insert((at, group));
+            self.by_time.remove(&(*scheduled, Some(group)));
+            self.by_time.insert((at, Some(group)));
             *scheduled = at;
         }
     }
 
     fn take_due(&mut self, unix_ms: u64) -> Option<GroupId> {
-        let &(_, group) = self.by_time.first().filter(|(at, _)| *at <= unix_ms)?;
-        self.by_time.pop_first();
-        self.by_group.remove(&group);
-        Some(group)
+        loop {
+            self.by_time.first().filter(|(at, _)| *at <= unix_ms)?;
+            if let Some((_, Some(group))) = self.by_time.pop_first() {
+                self.by_group.remove(&group);
+                return Some(group);
+            }
+        }
     }
 
     /// Schedules the deadline of a group that this shard leads.
@@ -78,11 +80,11 @@ impl Part for Deadlines {
         Some(Tick(ctx.now.0.saturating_add(ticks).saturating_add(1)))
     }
 
-    /// A near deadline is skipped when it is due, like any timer. A distant one must not stay.
-    fn forget(&mut self, ctx: &Context<impl Storage>, group: GroupId, _: bool) {
-        if let Some(&at) = self.by_group.get(&group).filter(|at| **at > ctx.unix_ms + NEAR_MS) {
-            self.by_group.remove(&group);
-            self.by_time.remove(&(at, group));
+    /// The timer stays, and is skipped like that of a group that is no longer led here.
+    fn forget(&mut self, group: GroupId, is_gone: bool) {
+        if let Some(at) = is_gone.then(|| self.by_group.remove(&group)).flatten() {
+            self.by_time.remove(&(at, Some(group)));
+            self.by_time.insert((at, None));
         }
     }
 }

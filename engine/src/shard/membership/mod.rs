@@ -34,7 +34,7 @@ use self::control::ControlMessage;
 use self::inactive::InactiveReplica;
 use self::records::Renewal;
 use super::part::remove_group;
-use super::{Context, Part, Shard};
+use super::{Part, Shard};
 use crate::api::nodes::{NodeRecord, NodeTable};
 use crate::api::reply::ReplyTo;
 use crate::api::request::Outcome;
@@ -184,7 +184,7 @@ impl Membership {
 }
 
 impl Part for Membership {
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, is_gone: bool) {
+    fn forget(&mut self, group: GroupId, is_gone: bool) {
         self.inactive.remove(&group);
         self.marks.remove(&group);
         self.annotations.remove(group);

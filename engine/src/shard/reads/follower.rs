@@ -92,7 +92,7 @@ impl Part for FollowerReads {
         oldest.map(|read| read.until).min()
     }
 
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
+    fn forget(&mut self, group: GroupId, _: bool) {
         self.first.take_if(|first| *first == group);
     }
 }

@@ -69,7 +69,7 @@ impl Part for Repair {
         self.late_starts.next_deadline().filter(|_| !ctx.failed).map(|due| due.max(ctx.now))
     }
 
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, is_gone: bool) {
+    fn forget(&mut self, group: GroupId, is_gone: bool) {
         self.rebuilds.forget(group);
         self.late_starts.forget(group);
         // A rebuild destroys the lost replica, and then goes on.

@@ -60,8 +60,8 @@ impl<S: Storage> Shard<S> {
         machine: Box<dyn StateMachine>,
     ) {
         // The new state may have other splits than that of an inactive replica.
-        self.handovers.forget(&self.ctx, group, false);
-        self.adoptions.forget(&self.ctx, group, false);
+        self.handovers.forget(group, false);
+        self.adoptions.forget(group, false);
         // Requests may have waited for the child of a split to start.
         let parked =
             self.ctx.replicas.get_mut(group).map(|inactive| std::mem::take(&mut inactive.parked));

@@ -54,7 +54,7 @@ pub(in crate::shard) struct Adoptions {
 }
 
 impl Part for Adoptions {
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
+    fn forget(&mut self, group: GroupId, _: bool) {
         self.waiting.remove(&group);
     }
 }

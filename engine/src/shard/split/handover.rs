@@ -257,7 +257,7 @@ impl Part for Handovers {
         self.timers.first().map(|(at, _)| ctx.now.max(*at))
     }
 
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
+    fn forget(&mut self, group: GroupId, _: bool) {
         self.seen.remove(&group);
         self.proposals.remove(&group);
     }

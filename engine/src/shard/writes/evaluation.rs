@@ -58,7 +58,7 @@ impl Evaluations {
 }
 
 impl Part for Evaluations {
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
+    fn forget(&mut self, group: GroupId, _: bool) {
         if self.last == group {
             self.last = GroupId::default();
         }

@@ -58,7 +58,7 @@ impl Part for Stalls {
         (ctx.requests > 0 && !ctx.failed).then_some(self.next_search.0)
     }
 
-    fn forget(&mut self, _: &Context<impl Storage>, group: GroupId, _: bool) {
+    fn forget(&mut self, group: GroupId, _: bool) {
         self.waiting.remove(&group);
         self.watched.remove(&group);
         self.uncommitted.remove(&group);
