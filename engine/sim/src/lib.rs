@@ -89,6 +89,8 @@ pub use on_disk::DiskPlant;
 pub use plant::Plant;
 pub use range_workload::RangePlant;
 pub use repair::{RepairCounts, RepairPlant};
+#[doc(hidden)]
+pub use reshard::ManualCluster;
 pub use reshard::{
     AUTOPILOT_PLANT_SEEDS, CutPlant, RESHARD_PLANT_SEEDS, ReshardCounts, TRANSACTION_PLANT_SEEDS,
     TransactionCounts, TransactionPlant,

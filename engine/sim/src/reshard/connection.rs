@@ -153,7 +153,7 @@ impl Cluster {
     }
 
     /// The client closes its end. The server's stays open, as it does while it owes a reply.
-    #[cfg(test)]
+    #[expect(clippy::unwrap_used, reason = "only tests call it")]
     pub(super) fn close_input(&mut self, connection: u64) {
         self.reshard.connections.socket(connection).unwrap().is_input_closed = true;
     }

@@ -12,6 +12,7 @@ mod leases;
 mod plants;
 mod regressions;
 mod repair;
+mod round_trips;
 mod seeds;
 mod services;
 mod smoke;

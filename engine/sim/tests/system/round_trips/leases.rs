@@ -3,12 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use flaredb::slots::slot_of;
+use sim::{Fault, NANOS_PER_MS, Nanos, Scenario};
+use test_support::settings::Rng;
 
 use super::{Deployment, script};
-use crate::faults::Fault;
-use crate::rng::Rng;
-use crate::{NANOS_PER_MS, Nanos, Scenario};
 
 const RTT: Nanos = 10 * NANOS_PER_MS;
 const SECOND: Nanos = 1000 * NANOS_PER_MS;
@@ -25,8 +23,8 @@ const WRITER: usize = 3;
 impl Deployment {
     /// Returns a cluster with health checks, in which each node has just read every group.
     fn after_reads(leases: bool) -> Self {
-        let mut scenario = Scenario { degraded: true, ..Scenario::default() };
-        scenario.options.leases = leases;
+        let mut scenario = Scenario::default();
+        (scenario.degraded, scenario.options.leases) = (true, leases);
         let mut deployment = Self::with_scenario(3, 1, RTT, scenario);
         deployment.run(0..1, &format!("MSET{};", " ? 1 % 1".repeat(200)), 1);
         deployment.read_every_group();
@@ -40,12 +38,6 @@ impl Deployment {
         self.wait(5 * RTT);
     }
 
-    /// Sums a metric over all shards.
-    fn total(&self, metric: impl Fn(&engine::ShardMetrics) -> u64) -> u64 {
-        let shards = self.cluster.nodes.iter();
-        shards.map(|it| metric(&it.host.as_ref().unwrap().view.shards()[it.shard])).sum()
-    }
-
     /// Has each client send single commands, with pauses of up to `pause`. Returns the latencies of
     /// each client in round trips. That of an error is infinite.
     fn sample(
@@ -55,34 +47,33 @@ impl Deployment {
         duration: Nanos,
         mut command_of: impl FnMut(usize) -> String,
     ) -> BTreeMap<usize, Vec<f64>> {
-        let (end, mut rng) = (self.cluster.now + duration, Rng::new(1));
-        let mut pausing = Vec::from_iter(clients.iter().map(|client| (*client, self.cluster.now)));
+        let (end, mut rng) = (self.cluster.now() + duration, Rng::new(1));
+        let mut pausing =
+            Vec::from_iter(clients.iter().map(|client| (*client, self.cluster.now())));
         let mut in_flight = BTreeMap::<u64, (usize, Nanos)>::new();
         let mut latencies = BTreeMap::<usize, Vec<f64>>::new();
-        while self.cluster.now < end || !in_flight.is_empty() {
-            let now = self.cluster.now;
+        while self.cluster.now() < end || !in_flight.is_empty() {
+            let now = self.cluster.now();
             while let Some(due) = pausing.iter().position(|(_, at)| (*at..end).contains(&now)) {
                 let (client, _) = pausing.swap_remove(due);
-                let connection = self.connect(client);
-                self.send(connection, &command_of(client));
+                let connection = self.cluster.connect(client);
+                self.cluster.send(connection, &command_of(client));
                 in_flight.insert(connection, (client, now));
             }
             let Some((connection, reply)) = self.step() else { continue };
             let (client, sent) = in_flight.remove(&connection).unwrap();
-            let round_trips = (self.cluster.now - sent) as f64 / RTT as f64;
+            let round_trips = (self.cluster.now() - sent) as f64 / RTT as f64;
             let latency = if reply.starts_with(b"-") { f64::INFINITY } else { round_trips };
             latencies.entry(client).or_default().push(latency);
-            pausing.push((client, self.cluster.now + rng.below(pause)));
+            pausing.push((client, self.cluster.now() + rng.below(pause)));
         }
         latencies
     }
 
     /// Returns a hash tag whose group node 0 leads.
     fn tag_of_first_node(&self) -> String {
-        let ownership = self.cluster.reshard.ownership.borrow();
-        let group_of = |tag: &str| ownership.last_owner(slot_of(tag.as_bytes())).unwrap();
         let mut tags = (0..1000).map(|number| format!("{{{number}}}"));
-        tags.find(|tag| self.cluster.leads(0, group_of(tag))).unwrap()
+        tags.find(|tag| self.cluster.leads(0, self.cluster.group_of(tag))).unwrap()
     }
 
     /// Samples [`WRITER`], and readers of another key in its slot.
@@ -134,9 +125,9 @@ fn leases_add_no_round_trip_to_a_write() {
     ] {
         let [without, with] = deployments.each_mut().map(|deployment| {
             // Every node sends the same keys, so it does not matter which node leads them.
-            let first_key = deployment.last_key;
+            let first_key = deployment.cluster.last_key;
             let by_node = [0, 1, 2].map(|node| {
-                deployment.last_key = first_key;
+                deployment.cluster.last_key = first_key;
                 deployment.read_every_group();
                 deployment.run(node..node + 1, &pipeline, 8)
             });
@@ -152,7 +143,7 @@ fn leases_add_no_round_trip_to_a_write() {
 fn few_reads_among_writes_to_uniform_keys_send_a_message() {
     let mut deployment = Deployment::after_reads(true);
     let counts = |it: &Deployment| {
-        (it.cluster.local_reads(), it.total(|shard| shard.leases().remote_reads.read()))
+        (it.cluster.local_reads(), it.cluster.total(|shard| shard.leases().remote_reads.read()))
     };
     let (before, mut rng, mut reads) = (counts(&deployment), Rng::new(2), 0);
     deployment.sample(&[0, 1, 2, 3, 4, 5], RTT / 10, SECOND, |_| {
@@ -188,7 +179,7 @@ fn a_lost_holder_delays_writes_once_and_the_reads_of_others_never() {
         let mut deployment = Deployment::after_reads(true);
         let tag = deployment.tag_of_first_node();
         if fault == Fault::Kill {
-            deployment.cluster.kill(HOLDER, false);
+            deployment.cluster.kill(HOLDER);
         }
         // The cuts also keep a killed node away when it restarts.
         let cut = if fault == Fault::Kill { Fault::Isolate } else { fault };
@@ -213,11 +204,11 @@ fn an_impaired_holder_delays_no_write_after_ten_seconds() {
         let cluster = &mut deployment.cluster;
         if fault == Fault::SlowDisk {
             // A WAL write takes 100 ms.
-            cluster.plan.places(HOLDER).for_each(|place| cluster.nodes[place].disk_slowness = 1000);
+            cluster.slow_down_disk(HOLDER, 1000);
         } else {
             for other in 0..HOLDER {
-                cluster.network.link(HOLDER, other).loss = 100;
-                cluster.network.link(other, HOLDER).loss = 100;
+                cluster.set_loss(HOLDER, other, 100);
+                cluster.set_loss(other, HOLDER, 100);
             }
         }
         let [early, late] = [10, 4].map(|seconds| {
@@ -231,7 +222,7 @@ fn an_impaired_holder_delays_no_write_after_ten_seconds() {
 
 #[test]
 fn idle_groups_hold_no_leases_and_send_no_more_than_without() {
-    let held = |it: &Deployment| it.total(|shard| shard.leases().read_leases.read());
+    let held = |it: &Deployment| it.cluster.total(|shard| shard.leases().read_leases.read());
     let [without, with] = [false, true].map(|leases| {
         let mut deployment = Deployment::after_reads(leases);
         // The next renewal updates the gauge.
@@ -240,9 +231,9 @@ fn idle_groups_hold_no_leases_and_send_no_more_than_without() {
         // A lease is renewed for eight election timeouts after its last read.
         deployment.wait(9 * SECOND);
         assert_eq!(held(&deployment), 0);
-        let before = deployment.peer_bytes;
+        let before = deployment.cluster.peer_bytes;
         deployment.wait(3 * SECOND);
-        deployment.peer_bytes - before
+        deployment.cluster.peer_bytes - before
     });
     // The interval may contain one more round of heartbeats.
     assert!(100 * with <= 105 * without, "{with} bytes with leases, {without} without");

@@ -5,30 +5,16 @@ mod progress;
 
 use std::collections::BTreeMap;
 
-use flaredb::resp::reply::{Reply, put_command};
-use flaredb::slots::slot_of;
-
-use super::connection::Peer;
-use super::{ReshardEvent, STARTUP};
-use crate::cluster::Cluster;
-use crate::lifecycle::Lifecycle;
-use crate::network::Network;
-use crate::node::Node;
-use crate::queue::Event;
-use crate::rng::Rng;
-use crate::{NANOS_PER_MS, Nanos, Scenario};
+use flaredb::resp::reply::Reply;
+use sim::{ManualCluster, NANOS_PER_MS, Nanos, Scenario};
 
 const RTT: Nanos = 20 * NANOS_PER_MS;
-const CORES: usize = 4;
 const INCREMENT_ALL: &str = "for\ti=1,#KEYS\tdo\tn=redis.call('INCR',KEYS[i])end";
 
 /// A cluster without faults or workload. The tests are its only clients.
 struct Deployment {
-    cluster: Cluster,
+    cluster: ManualCluster,
     rtt: Nanos,
-    last_key: u64,
-    /// The bytes that nodes have received from each other.
-    peer_bytes: usize,
     /// A connection that repeats one command while other clients run.
     background: Option<(u64, String)>,
 }
@@ -42,97 +28,33 @@ impl Deployment {
         Self::with_scenario(nodes, seed, RTT, Scenario::default())
     }
 
-    fn with_scenario(nodes: usize, seed: u64, rtt: Nanos, mut scenario: Scenario) -> Self {
-        let groups = (2 * nodes * CORES) as u64;
-        (scenario.transactions, scenario.scripts) = (true, true);
-        let (mut cluster, mut rng) = (Cluster::new(seed, scenario), Rng::new(seed));
-        let plan = &mut cluster.plan;
-        (plan.nodes, plan.shards, plan.groups) = (nodes, CORES, groups);
-        plan.leases = scenario.options.leases;
-        (plan.write_nanos, plan.snapshot_log_bytes, plan.segment_bytes) =
-            (100_000, 1 << 30, 1 << 20);
-        plan.faults.clear();
-        let reshard = plan.reshard.as_mut().unwrap();
-        (reshard.hop, reshard.requests_max, reshard.entry_bytes) = (50_000, 1024, 128 << 10);
-        let node = |place| Node::new(place % nodes, place / nodes, &mut Rng::new(1));
-        cluster.nodes = (0..nodes * CORES).map(node).collect();
-        cluster.lifecycle = Lifecycle::new(groups);
-        cluster.network = Network::new(vec![CORES; nodes], Rng::new(rng.next()));
-        for node in 0..nodes {
-            (0..nodes).for_each(|to| cluster.network.link(node, to).delay = rtt / 2);
-            cluster.queue.push(0, Event::Start { node });
-        }
-        cluster.start_clocks();
-        let mut deployment = Self { cluster, rtt, last_key: 0, peer_bytes: 0, background: None };
-        deployment.wait(STARTUP);
-        deployment
+    fn with_scenario(nodes: usize, seed: u64, rtt: Nanos, scenario: Scenario) -> Self {
+        Self { cluster: ManualCluster::start(nodes, seed, rtt, scenario), rtt, background: None }
     }
 
     fn wait(&mut self, duration: Nanos) {
-        let end = self.cluster.now + duration;
-        while self.cluster.now < end {
+        let end = self.cluster.now() + duration;
+        while self.cluster.now() < end {
             self.step();
         }
     }
 
     /// Handles one event. Returns the bytes for a client, with its connection.
     fn step(&mut self) -> Option<(u64, Vec<u8>)> {
-        let (at, event) = self.cluster.queue.pop().unwrap();
-        assert!(
-            at < 100_000 * NANOS_PER_MS && self.cluster.failure.is_none(),
-            "{:?}",
-            self.cluster.failure
-        );
-        self.cluster.now = at;
-        if let Event::Reshard(ReshardEvent::Output { connection, bytes }) = event {
-            if let Some((_, command)) = self.background.clone().filter(|it| it.0 == connection) {
-                assert!(!bytes.starts_with(b"-"), "{command}: {}", bytes.escape_ascii());
-                self.send(connection, &command);
-            }
-            return Some((connection, bytes));
+        let (connection, bytes) = self.cluster.step()?;
+        if let Some((_, command)) = self.background.as_ref().filter(|it| it.0 == connection) {
+            assert!(!bytes.starts_with(b"-"), "{command}: {}", bytes.escape_ascii());
+            self.cluster.send(connection, command);
         }
-        if let Event::Arrive { bytes, .. } = &event {
-            self.peer_bytes += bytes.len();
-        }
-        self.cluster.handle_event(event);
-        None
-    }
-
-    fn connect(&mut self, client: usize) -> u64 {
-        // Odd clients use the standalone port.
-        self.cluster
-            .connect(Peer::Transactions(2 * client + 1), client % self.cluster.plan.nodes)
-            .unwrap()
-    }
-
-    fn proposals(&self) -> u64 {
-        let hosts = self.cluster.nodes.iter().map(|node| (node.host.as_ref().unwrap(), node.shard));
-        hosts.map(|(host, shard)| host.view.shards()[shard].proposals.read()).sum()
+        Some((connection, bytes))
     }
 
     /// Returns keys of two groups whose replicas are on these nodes.
     fn keys_on(&self, nodes: [usize; 3]) -> [String; 2] {
-        let ownership = self.cluster.reshard.ownership.borrow();
-        let group_of = |key: &str| ownership.last_owner(slot_of(key.as_bytes())).unwrap();
         let keys = (0..1000).map(|number| format!("k{number}"));
-        let mut by_group = BTreeMap::from_iter(keys.map(|key| (group_of(&key), key)));
-        by_group.retain(|group, _| self.cluster.replicas_of(*group) == nodes);
+        let mut by_group = BTreeMap::from_iter(keys.map(|key| (self.cluster.group_of(&key), key)));
+        by_group.retain(|group, _| self.cluster.has_replicas_on(*group, &nodes));
         [(); 2].map(|()| by_group.pop_first().unwrap().1)
-    }
-
-    /// Sends a pipeline whose commands end with `;`. Each `?` becomes a new key, and each `%` one
-    /// of 30 keys.
-    fn send(&mut self, connection: u64, pipeline: &str) {
-        let mut bytes = Vec::new();
-        for command in pipeline.split_terminator(';') {
-            let words = Vec::from_iter(command.split(' ').map(|word| {
-                self.last_key += 1;
-                let random = crate::hash(&self.last_key.to_le_bytes());
-                word.replace('?', &random.to_string()).replace('%', &(random % 30).to_string())
-            }));
-            put_command(&mut bytes, &Vec::from_iter(words.iter().map(String::as_bytes)));
-        }
-        self.cluster.receive_input(connection, &bytes);
     }
 
     /// Has each client repeat a pipeline. Returns the mean latency in round trips.
@@ -147,10 +69,10 @@ impl Deployment {
         times: usize,
     ) -> f64 {
         let commands = |pipeline: &str| pipeline.matches(';').count();
-        let (mut owed, mut total, started) = (BTreeMap::new(), 0, self.cluster.now);
+        let (mut owed, mut total, started) = (BTreeMap::new(), 0, self.cluster.now());
         for (client, pipeline) in clients {
-            let connection = self.connect(client);
-            self.send(connection, pipeline);
+            let connection = self.cluster.connect(client);
+            self.cluster.send(connection, pipeline);
             owed.insert(connection, (pipeline, times * commands(pipeline)));
         }
         while owed.values().any(|(_, replies)| *replies > 0) {
@@ -162,9 +84,9 @@ impl Deployment {
                 (rest, *left) = (&rest[length..], *left - 1);
             }
             if *left == 0 {
-                total += self.cluster.now - started;
+                total += self.cluster.now() - started;
             } else if *left % commands(pipeline) == 0 {
-                self.send(connection, pipeline);
+                self.cluster.send(connection, pipeline);
             }
         }
         total as f64 / (self.rtt as usize * owed.len() * times) as f64
@@ -245,8 +167,8 @@ fn a_lost_quorum_leaves_the_hot_keys_of_other_groups_unlocked() {
         deployment.run(0..10, &both, 5);
         deployment.run_each(clients.clone(), 80);
         for (client, pipeline) in clients {
-            let connection = deployment.connect(client);
-            deployment.send(connection, pipeline);
+            let connection = deployment.cluster.connect(client);
+            deployment.cluster.send(connection, pipeline);
         }
         deployment.wait(2 * RTT);
         for (node, other) in
@@ -265,10 +187,11 @@ fn a_lost_quorum_leaves_the_hot_keys_of_other_groups_unlocked() {
 fn consecutive_transactions_take_three_entries_per_participant() {
     let mut deployment = Deployment::start(5);
     let [a, b] = deployment.keys_on([0, 1, 2]);
-    let before = deployment.proposals();
+    let proposals = |it: &Deployment| it.cluster.total(|shard| shard.proposals.read());
+    let before = proposals(&deployment);
     deployment.run(0..1, &format!("MSET {a} 1 {b} 1;"), 20);
     // Begin, then lock, vote and commit. `Done` shares the entry of the next vote.
-    let entries = deployment.proposals() - before;
+    let entries = proposals(&deployment) - before;
     assert!((75..=85).contains(&entries), "{entries} entries");
 }
 
@@ -278,11 +201,11 @@ fn a_script_of_many_runs_does_not_slow_down_the_scripts_of_its_core() {
     let prices = String::from_iter((1..=200).map(|id| format!(" p{id} 1")));
     deployment.run(0..1, &format!("MSET{prices};"), 1);
     let sum = script("for\ti=1,14\tdo\tn=n+redis.call('GET','p'..i)end", "a b");
-    let connection = deployment.connect(0);
-    deployment.send(connection, &sum);
+    let connection = deployment.cluster.connect(0);
+    deployment.cluster.send(connection, &sum);
     deployment.background = Some((connection, sum));
     // One of them shares its core.
-    for client in (1..=2 * CORES).map(|number| 3 * number) {
+    for client in (1..=2 * ManualCluster::CORES).map(|number| 3 * number) {
         let mean = deployment.run([client].into_iter(), &script("", "? ? ? ?"), 8);
         assert!(mean <= 6.0, "client {client} waits for {mean} round trips");
     }
@@ -295,8 +218,8 @@ fn a_client_that_disconnects_holds_up_neither_its_keys_nor_others() {
         deployment.run(0..1, &format!("MSET{};", " ? 1".repeat(200)), 1);
         deployment.run(0..6, &own, 3);
         for half_trips in 0..10 {
-            let leaving = [0, 1, 2].map(|client| deployment.connect(client));
-            leaving.iter().for_each(|connection| deployment.send(*connection, &own));
+            let leaving = [0, 1, 2].map(|client| deployment.cluster.connect(client));
+            leaving.iter().for_each(|connection| deployment.cluster.send(*connection, &own));
             deployment.wait(half_trips * RTT / 2);
             leaving.iter().for_each(|connection| deployment.cluster.disconnect(*connection));
             let others = deployment.run(0..3, &script("", "? ? ? ?"), 1);

@@ -4,11 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use flaredb::resp::reply::Reply;
-use test_support::settings::seeds;
+use sim::{NANOS_PER_MS, Nanos, ScriptPlant};
+use test_support::settings::{Rng, seeds};
 
 use super::{Deployment, RTT};
-use crate::rng::Rng;
-use crate::{NANOS_PER_MS, Nanos, ScriptPlant};
 
 /// The bound on a request, in round trips. It is a fixed part, and a part for each client that can
 /// be ahead in the lock queue.
@@ -56,13 +55,13 @@ impl Deployment {
         // Each with the time of its last request, and the number of its replies.
         let (mut clients, mut longest) = (BTreeMap::new(), 0);
         for (client, pipeline) in pipelines.iter().enumerate() {
-            let connection = self.connect(client);
-            self.send(connection, pipeline);
-            clients.insert(connection, (*pipeline, self.cluster.now, 0));
+            let connection = self.cluster.connect(client);
+            self.cluster.send(connection, pipeline);
+            clients.insert(connection, (*pipeline, self.cluster.now(), 0));
         }
         let mut unsatisfied = BTreeSet::from_iter(clients.keys().copied());
         while !clients.is_empty() {
-            let (output, now) = (self.step(), self.cluster.now);
+            let (output, now) = (self.step(), self.cluster.now());
             if let Some((pipeline, ..)) = clients.values().find(|it| now - it.1 > limit) {
                 return Err(format!("Progress: {pipeline} starves among {pipelines:?}"));
             }
@@ -82,7 +81,7 @@ impl Deployment {
             if unsatisfied.is_empty() {
                 clients.remove(&connection);
             } else {
-                self.send(connection, pipeline);
+                self.cluster.send(connection, pipeline);
             }
         }
         Ok(longest / RTT)
@@ -91,13 +90,13 @@ impl Deployment {
     /// Has clients repeat a command, and reconnect if its reply takes longer than `timeout`.
     /// Returns the useful replies after the first timeout, and the most open connections.
     fn overload(&mut self, command: &str, clients: u64, timeout: Nanos) -> (u64, usize) {
-        let (start, mut useful, mut open_max) = (self.cluster.now, 0, 0);
+        let (start, mut useful, mut open_max) = (self.cluster.now(), 0, 0);
         let (mut waiting, mut closed, mut next) = (BTreeMap::new(), BTreeSet::new(), 0);
         // The clients arrive one after another, as if an earlier request had timed out.
         let mut deadlines =
             VecDeque::from_iter((0..clients).map(|it| (start + it * timeout / clients, None)));
-        while self.cluster.now < start + 4 * timeout {
-            let (output, now) = (self.step(), self.cluster.now);
+        while self.cluster.now() < start + 4 * timeout {
+            let (output, now) = (self.step(), self.cluster.now());
             let mut ready = Vec::new();
             match output {
                 Some((connection, _)) if closed.remove(&connection) => {
@@ -121,10 +120,10 @@ impl Deployment {
                     self.cluster.close_input(old);
                 }
                 next += 1;
-                ready.push(self.connect(next));
+                ready.push(self.cluster.connect(next));
             }
             for connection in ready {
-                self.send(connection, command);
+                self.cluster.send(connection, command);
                 waiting.insert(connection, now + timeout);
                 deadlines.push_back((now + timeout, Some(connection)));
             }
@@ -152,7 +151,8 @@ fn no_request_starves_in_a_random_mix() {
     let kinds = kinds();
     for seed in seeds(4) {
         let mut rng = Rng::new(seed);
-        let mix = Vec::from_iter((0..rng.between(4, 16)).map(|_| &kinds[rng.index(kinds.len())]));
+        let clients = 0..4 + rng.below(13);
+        let mix = Vec::from_iter(clients.map(|_| &kinds[rng.below(kinds.len() as u64) as usize]));
         let longest = Deployment::with_hot_list(seed).check_progress(&mix);
         println!("seed {seed}, {} clients: {longest:?}", mix.len());
         assert!(longest.is_ok(), "seed {seed}");
