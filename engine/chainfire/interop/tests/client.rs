@@ -1,35 +1,57 @@
 //! Runs the `etcd-client` crate against a three-node cluster.
 
+use std::net::SocketAddr;
 use std::path::Path;
+use std::process::Command;
+use std::{env, fs};
 
-use chainfire::{Config, NodeEntry, Server};
 use etcd_client::{
     AlarmAction, AlarmType, Client, Compare, CompareOp, ConnectOptions, EventType, GetOptions,
     LockOptions, MemberAddOptions, Permission, ProclaimOptions, PutOptions, ResignOptions, Txn,
     TxnOp, WatchOptions,
 };
-use test_support::ports::address;
+use test_support::ports::addresses;
+use test_support::process::Process;
 use test_support::temp_dir;
 use test_support::wait::wait_for_async;
 
-async fn cluster(dir: &Path) -> (Vec<Server>, Client) {
-    let entry = |id| NodeEntry { id, peer: address(), client: address() };
-    let nodes: Vec<_> = (1..=3).map(entry).collect();
-    let mut servers = Vec::new();
-    for id in 1..=3 {
-        let data = dir.join(format!("node-{id}"));
-        let config = Config::new(id, "interop", data, nodes.clone());
-        servers.push(Server::start(&config).await.unwrap());
+struct Member {
+    address: SocketAddr,
+    process: Process,
+}
+
+fn endpoints(members: &[Member]) -> Vec<String> {
+    members.iter().map(|member| format!("http://{}", member.address)).collect()
+}
+
+/// Starts three members, and waits until each serves reads.
+async fn cluster(dir: &Path) -> (Vec<Member>, Client) {
+    let program = env::var_os("CHAINFIRE_BIN").expect("CHAINFIRE_BIN must name the server");
+    let (peers, clients) = (addresses(3), addresses(3));
+    let mut text = format!("cluster = 'interop'\ndata = {dir:?}\n");
+    for (id, (peer, client)) in (1..).zip(peers.iter().zip(&clients)) {
+        text += &format!("[[nodes]]\nid = {id}\npeer = '{peer}'\nclient = '{client}'\n");
     }
-    let endpoints: Vec<_> = nodes.iter().map(|node| format!("http://{}", node.client)).collect();
-    let client = Client::connect(endpoints, None).await.unwrap();
-    (servers, client)
+    let config = dir.join("chainfire.toml");
+    fs::write(&config, text).unwrap();
+    let members = Vec::from_iter((1..).zip(clients).map(|(id, address)| {
+        let (mut command, data) = (Command::new(&program), dir.join(format!("node-{id}")));
+        command.args(["start", "--node", &id.to_string(), "--config"]).arg(&config);
+        command.arg("--data").arg(&data);
+        Member { address, process: Process::spawn(command, &data.with_extension("log")) }
+    }));
+    for endpoint in endpoints(&members) {
+        let read = async || Client::connect([&endpoint], None).await?.get("a", None).await;
+        wait_for_async("a read succeeds", read).await;
+    }
+    let client = Client::connect(endpoints(&members), None).await.unwrap();
+    (members, client)
 }
 
 #[tokio::test]
 async fn the_crate_finds_what_it_expects() {
     let dir = temp_dir();
-    let (servers, mut client) = cluster(dir.path()).await;
+    let (mut members, mut client) = cluster(dir.path()).await;
 
     let put = client.put("a", "1", None).await.unwrap();
     let first = put.header().unwrap().revision();
@@ -99,18 +121,15 @@ async fn the_crate_finds_what_it_expects() {
     assert!(!file.message().await.unwrap().unwrap().blob().is_empty());
 
     // The client goes on when the node that leads has ended.
-    let leader =
-        servers.iter().position(|server| server.status().leader == Some(server.status().node));
-    let mut servers = servers;
-    servers.remove(leader.unwrap()).shutdown().await;
+    let leader = client.status().await.unwrap().leader();
+    members[leader as usize - 1].process.terminate();
     wait_for_async("a put succeeds", async || client.put("after", "x", None).await).await;
 }
 
 #[tokio::test]
 async fn locks_and_elections_work_with_authentication() {
     let dir = temp_dir();
-    let (servers, mut anonymous) = cluster(dir.path()).await;
-    wait_for_async("a read succeeds", async || anonymous.get("a", None).await).await;
+    let (members, mut anonymous) = cluster(dir.path()).await;
     for name in ["root", "app"] {
         anonymous.user_add(name, "password", None).await.unwrap();
         anonymous.role_add(name).await.unwrap();
@@ -121,9 +140,8 @@ async fn locks_and_elections_work_with_authentication() {
     anonymous.auth_enable().await.unwrap();
     assert!(anonymous.get("app/a", None).await.is_err());
 
-    let endpoints: Vec<_> = servers.iter().map(|it| it.client_address().to_string()).collect();
     let options = ConnectOptions::new().with_user("app", "password");
-    let mut client = Client::connect(endpoints, Some(options)).await.unwrap();
+    let mut client = Client::connect(endpoints(&members), Some(options)).await.unwrap();
     assert_eq!(client.role_get("app").await.unwrap().permissions().len(), 1);
     assert!(client.put("other", "1", None).await.is_err());
     let first = client.lease_grant(600, None).await.unwrap().id();
