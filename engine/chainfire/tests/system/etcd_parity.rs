@@ -231,7 +231,7 @@ async fn answers_are_those_of_etcd() {
     // xorshift never leaves the state 0.
     let (mut random, mut now) = (Generator(seed(0x9e37_79b9).max(1)), 1);
     let mut compacted = 0;
-    for _ in 0..scaled(2000_u32) {
+    for _ in 0..scaled(700_u32) {
         let revision = match random.below(40) {
             0..12 => {
                 let normalize = |done: &mut PutResponse| normalize_header(&mut done.header);

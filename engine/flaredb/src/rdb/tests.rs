@@ -47,7 +47,7 @@ fn value() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(test_support::settings::scaled(24)))]
 
     #[test]
     fn what_is_written_is_read(

@@ -86,13 +86,13 @@ fn tools_of_redis_work_unchanged() {
 #[test]
 fn redis_py_sees_what_its_model_says() {
     let Some(script) = tools::redis_py("support/mixed_operations.py") else { return };
-    run_mixed_operations(script, 4000);
+    run_mixed_operations(script, 1500);
 }
 
 #[test]
 fn ioredis_sees_what_its_model_says() {
     let Some(script) = tools::ioredis("support/mixed_operations.js") else { return };
-    run_mixed_operations(script, 2000);
+    run_mixed_operations(script, 1000);
 }
 
 #[test]

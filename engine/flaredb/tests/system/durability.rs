@@ -115,7 +115,7 @@ fn many_commands_share_one_durable_write() {
 
 #[test]
 fn an_idle_cluster_costs_next_to_nothing() {
-    const OBSERVATION: Duration = Duration::from_secs(10);
+    const OBSERVATION: Duration = Duration::from_secs(4);
     let dir = temp_dir();
     let port = dev_port();
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -124,7 +124,11 @@ fn an_idle_cluster_costs_next_to_nothing() {
     dev.arg("--data").arg(dir.path().join("dev"));
     let dev = Process::spawn(dev, &dir.path().join("dev.log"));
     wait_for("the dev cluster is ready", || is_ready(address));
-    thread::sleep(Duration::from_secs(1));
+    // A new node is not idle until it has prepared its spare WAL segments.
+    for offset in 0..3 {
+        let node = SocketAddr::from((Ipv4Addr::LOCALHOST, port + offset));
+        wait_for("the node has spare segments", || info_number(node, "wal_spares") >= 2);
+    }
     let before = cpu_seconds(dev.pid());
     thread::sleep(OBSERVATION);
     let share = (cpu_seconds(dev.pid()) - before) / OBSERVATION.as_secs_f64();

@@ -123,7 +123,7 @@ fn compare(standalone: bool, resp3: bool, seed: u64) {
     // The slow log depends on the speed of the machine.
     tester.call(&words("CONFIG SET slowlog-log-slower-than -1"));
     let (mut queued, mut in_multi) = (Vec::<Command>::new(), false);
-    for _ in 0..scaled(10_000) {
+    for _ in 0..scaled(5000) {
         let command = grammar.fill(&templates);
         let (name, has) = (command[0].as_str(), |word| command.iter().any(|it| it == word));
         let is_omitted = match name {

@@ -11,10 +11,11 @@ use test_support::process::run;
 use crate::nesting::assert_too_deep;
 use crate::trees::{Command, Query, Reply, Trees};
 
-fn unpack() -> TempDir {
+/// Extracts these members of the archive, or all if there are none.
+fn unpack(members: &[&str]) -> TempDir {
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/cluster-0.1.3.tar.gz");
     let dir = test_support::temp_dir();
-    run(process::Command::new("tar").args(["-xzf", archive]).current_dir(&dir));
+    run(process::Command::new("tar").args(["-xzf", archive]).args(members).current_dir(&dir));
     dir
 }
 
@@ -52,7 +53,7 @@ fn check_and_repair(cluster: &TestCluster<Trees>) {
 
 #[test]
 fn a_cluster_of_0_1_3_starts_after_a_stack_overflow_and_is_repaired() {
-    let dir = unpack();
+    let dir = unpack(&[]);
     let cluster = TestCluster::new(dir.path(), 3, Trees).unwrap();
     assert_numbers(
         &cluster,
@@ -65,7 +66,7 @@ fn a_cluster_of_0_1_3_starts_after_a_stack_overflow_and_is_repaired() {
 
 #[test]
 fn a_backup_of_0_1_3_is_restored_and_repaired() {
-    let dir = unpack();
+    let dir = unpack(&["--occurrence", "backup"]);
     let cluster = TestCluster::new(dir.path().join("new"), 1, Trees).unwrap();
     cluster.admin(1).restore(dir.path().join("backup"), drop).unwrap();
     check_and_repair(&cluster);

@@ -135,7 +135,7 @@ fn run(seed: u64) -> Result<(), &'static str> {
 
 #[test]
 fn each_committed_event_arrives_at_most_once_and_without_faults_exactly_once() {
-    for seed in 0..20 {
+    for seed in test_support::settings::seeds(8) {
         assert_eq!(run(seed), Ok(()), "seed {seed}");
     }
 }

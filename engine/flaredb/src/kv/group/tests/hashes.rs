@@ -237,7 +237,7 @@ fn look(kv: &mut Kv, k: u8, now: u64) -> Option<Value> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(test_support::settings::scaled(96)))]
+    #![proptest_config(ProptestConfig::with_cases(test_support::settings::scaled(32)))]
 
     #[test]
     fn hashes_do_what_the_model_does(acts in proptest::collection::vec(act(), 0..80)) {

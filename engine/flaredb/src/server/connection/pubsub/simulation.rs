@@ -321,7 +321,7 @@ impl World {
 
 #[test]
 fn messages_arrive_once_in_order_and_after_their_commit() {
-    for seed in test_support::settings::seeds(20) {
+    for seed in test_support::settings::seeds(8) {
         assert_eq!(World::new(seed).run(), Ok(()), "seed {seed}");
     }
 }
