@@ -21,6 +21,8 @@ impl Cluster {
         self.ended = false;
         let deadline = self.now + GRACE;
         let mut remaining = self.destroyed_groups();
+        let count = remaining.len();
+        self.trace.print(self.now, || format!("{count} destroyed groups must be forgotten"));
         while self.failure.is_none() && self.now < self.until {
             remaining.retain(|&(place, group)| !self.state_naming(place, group).is_empty());
             let Some(&(place, group)) = remaining.first() else { return };
@@ -57,23 +59,5 @@ impl Cluster {
         let Some(host) = &mut self.nodes[place].host else { return Vec::new() };
         host.shard.expire_fences();
         host.shard.state_naming(group)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{Options, Scenario};
-
-    #[test]
-    fn a_run_with_membership_changes_has_destroyed_groups_to_check() {
-        let scenario = Scenario::from(Options { members: true, ..Options::default() });
-        let has_checked = |seed| {
-            let mut cluster = Cluster::new(seed, scenario);
-            cluster.run();
-            assert_eq!(cluster.failure, None);
-            !cluster.destroyed_groups().is_empty()
-        };
-        assert!((0..20).any(has_checked));
     }
 }

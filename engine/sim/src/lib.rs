@@ -101,6 +101,9 @@ pub use messaging::{MessagingCounts, MessagingPlant};
 pub use on_disk::DiskPlant;
 pub use plant::Plant;
 pub use repair::{RepairCounts, RepairPlant};
+#[cfg(feature = "scenarios")]
+#[doc(hidden)]
+pub use reshard::ManualCluster;
 #[cfg(not(feature = "scenarios"))]
 use scenario::Scenario;
 pub use scenario::ScenarioReport;

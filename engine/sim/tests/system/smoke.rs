@@ -18,6 +18,15 @@ fn bad_days_break_no_law() {
 }
 
 #[test]
+fn the_shards_forget_destroyed_groups() {
+    let report =
+        run(5, Options { members: true, leases: true, trace_from: 0, ..Options::default() });
+    assert_eq!(report.failure, None);
+    let line = report.trace.iter().find(|line| line.ends_with("groups must be forgotten"));
+    assert!(line.is_some_and(|line| !line.contains(" 0 destroyed")), "{line:?}");
+}
+
+#[test]
 fn a_node_may_die_at_any_operation_of_its_log() {
     let dies = |dies_at| run(1, Options { dies_at: Some(dies_at), ..Options::default() });
     let all = dies(0).log_operations;
