@@ -175,7 +175,10 @@ impl Pipelines {
         let is_recent = |at: &Tick| end.0 < at.0 + fence_lifetime(ctx);
         self.clients.retain(|_, (_, at)| is_recent(at));
         // Callers can name any number of unknown or destroyed groups.
-        let is_destroyed = |source: &Source| matches!(*source, Source::Node { group, .. } if ctx.reaches_no_group(group));
+        let is_destroyed = |source: &Source| match *source {
+            Source::Node { group, .. } => ctx.reaches_no_group(group),
+            Source::Connection { .. } => false,
+        };
         self.nodes.retain(|(source, ..), (error, at)| {
             is_recent(at)
                 || !matches!(error, RequestError::UnknownGroup(_)) && !is_destroyed(source)
