@@ -13,7 +13,7 @@ use super::cut::{put_words, take_words};
 use super::nodes::NodeRecord;
 
 /// The requests of cuts have the lower numbers.
-const KIND: u64 = 11;
+pub(super) const KIND: u64 = 11;
 const TRANSITIONS: [Transition; 3] =
     [Transition::Auto, Transition::JointAuto, Transition::JointExplicit];
 const STEPS: [fn(NodeId) -> ConfStep; 3] =

@@ -28,15 +28,21 @@ pub(crate) fn address_on(node: NodeId, group: GroupId, view: &NodeView) -> Group
 }
 
 /// The kind of a follower read, which never leaves its node.
-const FOLLOWER_READ: u64 = 14;
+pub(super) const FOLLOWER_READ: u64 = 14;
 
 /// Returns the request that serves a linearizable query on this node's replica of `group`.
 #[must_use]
 pub fn follower_read(group: GroupId, query: &[u8], view: &NodeView) -> (GroupId, Op) {
+    let request = encode_follower_read(group, query);
+    (address(view.shard_of(group), view.shards().len()), Op::Read(request))
+}
+
+#[inline]
+pub(super) fn encode_follower_read(group: GroupId, query: &[u8]) -> Bytes {
     let mut request = Vec::with_capacity(3 * 8 + query.len());
     put_words(&mut request, [0, FOLLOWER_READ, group.0]);
     request.put_slice(query);
-    (address(view.shard_of(group), view.shards().len()), Op::Read(request.into()))
+    request.into()
 }
 
 /// Returns the group and the query of a [`follower_read`].

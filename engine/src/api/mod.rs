@@ -33,6 +33,7 @@ pub(crate) mod report;
 pub(crate) mod request;
 pub(crate) mod seeding;
 pub(crate) mod sessions;
+pub(crate) mod shard_request;
 pub(crate) mod slice;
 pub(crate) mod splits;
 pub(crate) mod staging;

@@ -8,7 +8,7 @@ use super::cut::{put_words, take_words};
 use super::splits::request::SplitOp;
 
 /// The kind of these requests among those to a [shard address](super::cut).
-const KIND: u64 = 15;
+pub(super) const KIND: u64 = 15;
 /// The size of an uploaded part of a snapshot file. Only the last one is shorter.
 pub(crate) const UPLOAD_PART_BYTES: usize = 256 << 10;
 
