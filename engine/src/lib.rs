@@ -28,6 +28,7 @@
 //! | Layer | Responsibility |
 //! |---|---|
 //! | `node` | Startup, [`Client`], Prometheus output, offline recovery |
+//! | `procedure` | The steps of a split, an export, a restore and a recovery, as async functions |
 //! | `host` | The event loop of a shard, async tasks, queues between shards, shutdown |
 //! | `transport` | Peer connections, client connections, snapshot transfers |
 //! | `io` | io_uring, the WAL, snapshot files, threads and their glommio executors |
@@ -50,6 +51,8 @@ pub mod plant;
 mod plant;
 #[doc(hidden)]
 pub mod plant_switch;
+#[doc(hidden)]
+pub mod procedure;
 mod shard;
 mod telemetry;
 mod transport;
@@ -115,15 +118,17 @@ pub use net::{Impairment, NodeCondition};
 pub use node::admin::PendingAdmin;
 pub use node::builder::EngineBuilder;
 pub use node::client::{Client, Pending};
-pub use node::cluster_admin::{ClusterAdmin, ClusterAdminError, GroupRecovery};
+pub use node::cluster_admin::ClusterAdmin;
 pub use node::cut::{CutReader, CutTransport};
 pub use node::engine::Engine;
 pub use node::inquiry::{ClusterDiscovery, ask_key_groups, find_cluster};
 pub use node::offline::{OfflineError, OfflineNode, OfflineReplica, Replayed};
 pub use node::prometheus::Metrics;
 pub use node::session::Session;
-pub use node::snapshot_file::write_snapshot_file;
 pub use node::test_cluster::TestCluster;
+pub use procedure::error::ClusterAdminError;
+pub use procedure::recover::GroupRecovery;
+pub use procedure::snapshot_file::write_snapshot_file;
 pub use raft_core::{
     ConfChange, ConfChangeError, ConfState, ConfStep, Entry, EntryKind, GroupId, Index, LogId,
     NodeId, Prefetcher, Term, TransferError, Transition,

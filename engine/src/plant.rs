@@ -109,6 +109,10 @@ pub enum Plant {
     RestartForgetsPromises,
     /// An invited voter creates its replica without a leader, although it may have lost one.
     LateStartAfterLoss,
+    /// A repeated split reserves its child again, without asking for an earlier verdict.
+    SplitSkipsQuery,
+    /// The rename of an exported file is not durable when a recovery destroys the group.
+    ExportNotSynced,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -229,8 +229,17 @@ impl FileReader<VecDeque<u8>> {
         self.over
     }
 
+    /// Adds the next bytes of the file, for [`FileReader::next`]. Not part of the API.
+    #[doc(hidden)]
+    pub fn append(&mut self, part: &[u8]) {
+        self.input.extend(part);
+    }
+
     /// Returns whether the next chunk or the trailer is fully buffered, or has an invalid length.
-    fn holds_next(&self) -> bool {
+    /// Not part of the API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holds_next(&self) -> bool {
         let mut length = [0; 4];
         length.iter_mut().zip(&self.input).for_each(|(to, from)| *to = *from);
         let bytes = match u32::from_le_bytes(length) {

@@ -16,6 +16,7 @@ use crate::api::reply::{ClientReply, ReplyTo, Request};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::view::NodeView;
 use crate::host::mesh::{Mesh, SendError, ShardMessage};
+use crate::procedure::{self, Clock, Files, Io, LocalFiles, Transport};
 use crate::telemetry::blocking;
 use crate::transport::client::split_connection_id;
 
@@ -93,11 +94,6 @@ impl Future for Pending {
 impl Client {
     pub(crate) fn new(mesh: Mesh, view: Arc<NodeView>, opened_at: Instant) -> Self {
         Self { mesh, view, writes: Arc::default(), forward: false, opened_at }
-    }
-
-    /// Returns the node's uptime without the time that it took to open its data.
-    pub(super) fn time_since_open(&self) -> Duration {
-        self.opened_at.elapsed()
     }
 
     /// Returns a client whose writes and reads reach the group's leader on any node, even if this
@@ -214,6 +210,43 @@ impl Client {
             }
         }
         Pending(receiver)
+    }
+}
+
+// The futures of these traits block in their first poll, so a procedure needs a thread of its own.
+#[doc(hidden)]
+impl Transport for Client {
+    type Pending = Pending;
+
+    fn ask(&self, request: procedure::Request) -> Pending {
+        let (group, op) = request.route(&self.view);
+        self.submit(group, op)
+    }
+
+    async fn wait(&self, pending: Pending, timeout: Duration) -> Option<Outcome> {
+        pending.wait_timeout(timeout)
+    }
+}
+
+#[doc(hidden)]
+impl Clock for Client {
+    fn now(&self) -> Duration {
+        self.opened_at.elapsed()
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        std::thread::sleep(duration);
+    }
+}
+
+#[doc(hidden)]
+impl Io for Client {
+    fn view(&self) -> &NodeView {
+        &self.view
+    }
+
+    fn files(&self) -> &dyn Files {
+        &LocalFiles
     }
 }
 

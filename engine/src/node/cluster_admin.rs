@@ -1,32 +1,24 @@
 //! Changes the nodes and groups of a whole cluster, from a thread that may block.
 
-mod create;
-mod error;
-mod export;
-mod progress;
-mod recover;
-mod restore;
-mod split;
-mod survey;
+mod groups;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use futures_lite::future;
 use raft_core::{ConfChange, GroupId, NodeId, Term};
 
-pub use self::error::ClusterAdminError;
-pub use self::recover::GroupRecovery;
 use super::client::Client;
 use super::comparison;
-use crate::api::admin_step::{AdminStep, AdminStepError};
+use crate::api::admin_step::AdminStep;
 use crate::api::digest::ReplicaDigests;
 use crate::api::nodes::NodeRecord;
-use crate::api::report::ShardReport;
-use crate::api::request::RequestError;
 use crate::api::view::NodeSpec;
 use crate::placement::goals::{self, GoalError, Goals};
 use crate::placement::plan::{Seen, Step};
 use crate::placement::{self, Executor, POLL_INTERVAL};
+use crate::procedure::error::ClusterAdminError;
+use crate::procedure::{Procedures, Result};
 use crate::telemetry::blocking;
 use crate::telemetry::transfers::SnapshotTransfer;
 
@@ -43,8 +35,6 @@ pub struct ClusterAdmin {
     client: Client,
     timeout: Duration,
 }
-
-type Result<T = (), E = ClusterAdminError> = std::result::Result<T, E>;
 
 impl Client {
     /// Returns an interface for changes that take several steps. A change fails after `timeout`
@@ -67,7 +57,7 @@ impl ClusterAdmin {
         self.retry(|| self.run(view.node(), GroupId(0), self.record_step(spec, false)?))?;
         // The first connection reveals the number of shards. The others may open later.
         self.retry(|| self.run(spec.id, GroupId(0), AdminStep::nodes()))?;
-        self.retry(|| self.reports(spec.id).map(drop))
+        self.retry(|| block_on(self.procedures().reports(spec.id)).map(drop))
     }
 
     /// Moves every replica of a node, which may be down, to the other nodes.
@@ -145,15 +135,9 @@ impl ClusterAdmin {
         let mut voters = seen.reports.values().flat_map(|report| &report.conf.voters);
         let Some(&first) = voters.clone().next() else { return Ok(()) };
         if voters.all(|node| seen.reports.get(node).is_some_and(|report| report.stopped)) {
-            return Err(self.replica_failure(first, group));
+            return Err(future::block_on(self.procedures().replica_failure(first, group)));
         }
         Ok(())
-    }
-
-    fn replica_failure(&self, node: NodeId, group: GroupId) -> ClusterAdminError {
-        let cause = self.run(node, group, AdminStep::fault()).ok().flatten();
-        let cause = cause.unwrap_or_else(|| "it does not run".to_owned());
-        ClusterAdminError::ReplicaFailed(node, group, cause)
     }
 
     /// Compares the digests of a group's replicas at one log index, while writes continue. A member
@@ -169,21 +153,7 @@ impl ClusterAdmin {
 
     /// Returns the replicas of each group on the nodes that respond.
     pub fn observe(&self) -> Result<BTreeMap<GroupId, Seen>> {
-        check_thread()?;
-        let mut reports = Vec::new();
-        for node in self.client.view().nodes().iter() {
-            match self.reports(node.id) {
-                Err(error) if error.is_retryable() => {}
-                shards => reports.extend(shards?),
-            }
-        }
-        Ok(Seen::collect(reports))
-    }
-
-    /// Returns the reports of all shards of a node.
-    fn reports(&self, node: NodeId) -> Result<Vec<(NodeId, ShardReport)>> {
-        let shards = 0..self.client.view().shards_of(node) as u64;
-        shards.map(|it| Ok((node, self.run(node, GroupId(it), AdminStep::groups())?))).collect()
+        block_on(self.procedures().observe())
     }
 
     /// Returns all groups, including those whose replicas do not respond.
@@ -236,25 +206,26 @@ impl ClusterAdmin {
         Ok(AdminStep::set_node(record))
     }
 
+    fn procedures(&self) -> Procedures<'_, Client> {
+        Procedures::new(&self.client, self.timeout)
+    }
+
     fn run<T>(&self, node: NodeId, group: GroupId, step: AdminStep<T>) -> Result<T> {
-        let result = self.client.admin_step(group, step.on(node)).wait_timeout(self.timeout);
-        result.unwrap_or(Err(RequestError::LOST.into())).map_err(|error| match error {
-            AdminStepError::Request(RequestError::Stopped) => ClusterAdminError::Unreachable(node),
-            error => ClusterAdminError::Step(node, error),
-        })
+        future::block_on(self.procedures().run(node, group, step))
     }
 
     /// Repeats `attempt` while it fails for a reason that may pass, until the timeout.
     fn retry<T>(&self, attempt: impl Fn() -> Result<T>) -> Result<T> {
-        self.retry_with_progress(|_| attempt())
+        block_on(self.procedures().retry(async || attempt()))
     }
 }
 
-fn check_thread() -> Result {
-    match blocking::refuse("ClusterAdmin") {
-        true => Err(ClusterAdminError::Usage("this call would block a shard's thread")),
-        false => Ok(()),
+/// Runs a procedure to its end, unless this is a shard's thread.
+fn block_on<T>(procedure: impl Future<Output = Result<T>>) -> Result<T> {
+    if blocking::refuse("ClusterAdmin") {
+        return Err(ClusterAdminError::Usage("this call would block a shard's thread"));
     }
+    future::block_on(procedure)
 }
 
 impl Executor for &ClusterAdmin {

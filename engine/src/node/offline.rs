@@ -7,13 +7,13 @@ use raft_core::{Entry, EntryKind, GroupId, Index, LogId};
 use wal::OpenError;
 use wal::inspect::{Export, Files, InspectError};
 
-use super::rebuilt::Rebuilt;
 use crate::api::state_machine::StateMachine;
 use crate::io::identity;
 use crate::io::identity::key_groups_of;
 use crate::io::layout::shard_dir;
 use crate::io::snapshot::dir::SnapshotDir;
 use crate::io::snapshot::restore::restore_one;
+use crate::procedure::Rebuilt;
 use crate::shard::{CATALOGUE, Catalogue, Mark, Origin};
 
 /// The approximate size of an apply batch, in bytes.

@@ -13,6 +13,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "engine/src/",
         &[
             "node",
+            "procedure",
             "host",
             "transport",
             "io",

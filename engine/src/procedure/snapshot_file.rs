@@ -1,19 +1,18 @@
 //! Snapshot files outside a data directory: backups, and the input of a restore.
 
-use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Write};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
 use raft_core::{ConfState, GroupId, Index, LogId, NodeId, SnapshotMeta, Term};
 use wal::alias::require_chunk;
 use wal::snapshot::{FileError, FileReader, FileWriter};
 
+use super::files::{File, Files, LocalFiles};
 use crate::api::cut::CutGroup;
 use crate::api::disk_machine::{DiskStateMachine, DiskStore, MachineResult};
-use crate::api::seeding::{Seed, UPLOAD_PART_BYTES, UploadPart};
+use crate::api::seeding::{Seed, UploadPart};
 use crate::api::state_machine::{CHUNK_BYTES, StateMachine};
+use crate::plant::Plant;
 
 /// Writes a file for [`ClusterAdmin::restore_group`](crate::ClusterAdmin::restore_group) from
 /// chunks that the state machine can restore. It replaces `path` once it is complete and durable.
@@ -29,11 +28,22 @@ pub fn write_snapshot_file(
     last: LogId,
     chunks: impl IntoIterator<Item = MachineResult<Vec<u8>>>,
 ) -> MachineResult {
+    write_snapshot(&LocalFiles, path.as_ref(), group, last, chunks)
+}
+
+/// Like [`write_snapshot_file`], on any file system.
+pub fn write_snapshot(
+    files: &dyn Files,
+    path: &Path,
+    group: GroupId,
+    last: LogId,
+    chunks: impl IntoIterator<Item = MachineResult<Vec<u8>>>,
+) -> MachineResult {
     let last = LogId::new(last.term.max(Term(1)), last.index.max(Index(1)));
     // The format needs a voter. A restore replaces it.
     let meta = SnapshotMeta { last, conf: ConfState::of_voters([NodeId(1)]) };
-    let partial = PartialFile::create(path.as_ref())?;
-    let mut writer = FileWriter::new(BufWriter::new(&partial.file), group, &meta)?;
+    let mut partial = PartialFile::create(files, path)?;
+    let mut writer = FileWriter::new(BufWriter::new(&mut partial.file), group, &meta)?;
     for chunk in chunks {
         writer.piece(&chunk?)?;
     }
@@ -78,48 +88,46 @@ impl CutGroup {
 }
 
 /// A snapshot file under a temporary name. Dropping it deletes the file, unless it was published.
-pub(super) struct PartialFile {
-    file: File,
+pub(super) struct PartialFile<'a> {
+    files: &'a dyn Files,
+    file: Box<dyn File>,
     temporary: PathBuf,
     target: PathBuf,
 }
 
-impl PartialFile {
-    pub(super) fn create(target: &Path) -> io::Result<Self> {
+impl<'a> PartialFile<'a> {
+    pub(super) fn create(files: &'a dyn Files, target: &Path) -> io::Result<Self> {
         let target = std::path::absolute(target)?;
-        // Concurrent callers may have the same target.
-        let mut name = target.clone().into_os_string();
-        name.push(format!(".{}.partial", UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos()));
-        let file = File::options().write(true).create_new(true).mode(0o600).open(&name)?;
-        Ok(Self { file, temporary: name.into(), target })
+        let temporary = files.partial_path(&target);
+        Ok(Self { files, file: files.create_new(&temporary, 0o600)?, temporary, target })
     }
 
-    pub(super) fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        self.file.write_all_at(data, offset)
+    pub(super) fn append(&mut self, data: &[u8]) -> io::Result<()> {
+        self.file.write_all(data)
     }
 
     /// Verifies the file, and durably renames it to its target.
     pub(super) fn publish(&self) -> Result<VerifiedFile, FileError> {
-        self.file.sync_all()?;
-        let verified = VerifiedFile::open(&self.temporary)?;
-        fs::rename(&self.temporary, &self.target)?;
-        if let Some(dir) = self.target.parent() {
-            File::open(dir)?.sync_all()?;
+        self.file.sync()?;
+        let verified = VerifiedFile::open(self.files, &self.temporary)?;
+        self.files.rename(&self.temporary, &self.target)?;
+        if let Some(dir) = self.target.parent().filter(|_| !Plant::ExportNotSynced.is_enabled()) {
+            self.files.sync(dir)?;
         }
         Ok(verified)
     }
 }
 
-impl Drop for PartialFile {
+impl Drop for PartialFile<'_> {
     fn drop(&mut self) {
         // A published file no longer has this name.
-        let _ = fs::remove_file(&self.temporary);
+        let _ = self.files.remove(&self.temporary);
     }
 }
 
 /// A snapshot file that has been read to its end.
 pub(super) struct VerifiedFile {
-    file: File,
+    file: Box<dyn File>,
     group: GroupId,
     last: LogId,
     header_bytes: u64,
@@ -129,9 +137,9 @@ pub(super) struct VerifiedFile {
 }
 
 impl VerifiedFile {
-    pub(super) fn open(path: &Path) -> Result<Self, FileError> {
-        let file = File::open(path)?;
-        let mut reader = FileReader::new(BufReader::new(file.try_clone()?))?;
+    pub(super) fn open(files: &dyn Files, path: &Path) -> Result<Self, FileError> {
+        let mut file = files.open(path)?;
+        let mut reader = FileReader::new(BufReader::new(&mut file))?;
         if !reader.meta().is_valid() {
             return Err(FileError::Damaged("invalid snapshot metadata"));
         }
@@ -142,7 +150,7 @@ impl VerifiedFile {
         }
         let (group, last) = (reader.group(), reader.meta().last);
         let header_bytes = encode_header(group, reader.meta())?.len() as u64;
-        let body_bytes = file.metadata()?.len().checked_sub(header_bytes);
+        let body_bytes = file.size()?.checked_sub(header_bytes);
         let body_bytes = body_bytes.ok_or(FileError::Damaged("it is not a regular file"))?;
         Ok(Self { file, group, last, header_bytes, body_bytes, checksum })
     }
@@ -168,6 +176,7 @@ impl VerifiedFile {
         group: GroupId,
         seed: &Seed,
         offset: u64,
+        part_bytes: usize,
     ) -> io::Result<Option<UploadPart>> {
         let header = encode_header(group, &seed.meta())?;
         let file_bytes = header.len() as u64 + self.body_bytes;
@@ -176,7 +185,8 @@ impl VerifiedFile {
         }
         let mut data = header.get(offset as usize..).unwrap_or_default().to_vec();
         let (filled, in_body) = (data.len(), offset.saturating_sub(header.len() as u64));
-        data.resize((file_bytes - offset).min(UPLOAD_PART_BYTES as u64) as usize, 0);
+        debug_assert!(filled <= part_bytes, "the first part has the whole header");
+        data.resize((file_bytes - offset).min(part_bytes as u64) as usize, 0);
         self.file.read_exact_at(&mut data[filled..], self.header_bytes + in_body)?;
         let fingerprint = seed.fingerprint;
         Ok(Some(UploadPart { fingerprint, file_bytes, offset, data: data.into() }))
@@ -192,15 +202,18 @@ fn encode_header(group: GroupId, meta: &SnapshotMeta) -> io::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::seeding::UPLOAD_PART_BYTES;
 
     #[test]
     fn the_parts_form_a_snapshot_of_the_new_group() {
         let dir = tempfile::tempdir().unwrap();
         let (path, state) = (dir.path().join("state"), vec![7; UPLOAD_PART_BYTES]);
         write_snapshot_file(&path, GroupId(1), LogId::default(), [Ok(state.clone())]).unwrap();
-        let file = VerifiedFile::open(&path).unwrap();
+        let file = VerifiedFile::open(&LocalFiles, &path).unwrap();
         let (seed, mut bytes) = (file.seed(&[NodeId(4), NodeId(5)]), Vec::new());
-        while let Some(part) = file.part(GroupId(9), &seed, bytes.len() as u64).unwrap() {
+        while let Some(part) =
+            file.part(GroupId(9), &seed, bytes.len() as u64, UPLOAD_PART_BYTES).unwrap()
+        {
             bytes.extend_from_slice(&part.data);
         }
         let (mut reader, mut chunk) = (FileReader::new(&bytes[..]).unwrap(), Vec::new());
@@ -216,7 +229,7 @@ mod tests {
         write_snapshot_file(&path, GroupId(1), LogId::default(), [Ok(vec![1])]).unwrap();
         let chunks = [Ok(vec![2]), Err("failed".into())];
         assert!(write_snapshot_file(&path, GroupId(2), LogId::default(), chunks).is_err());
-        assert_eq!(VerifiedFile::open(&path).unwrap().group(), GroupId(1));
+        assert_eq!(VerifiedFile::open(&LocalFiles, &path).unwrap().group(), GroupId(1));
         assert_eq!(dir.path().read_dir().unwrap().count(), 1);
     }
 }

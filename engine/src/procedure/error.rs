@@ -1,4 +1,4 @@
-//! The errors of [`ClusterAdmin`](super::ClusterAdmin).
+//! The errors of [`ClusterAdmin`](crate::ClusterAdmin).
 
 use std::path::{Path, PathBuf};
 

@@ -3,7 +3,7 @@
 use raft_core::{ConfState, GroupId, Index, NodeId};
 
 use super::survey::require_quorum;
-use super::{ClusterAdmin, ClusterAdminError, Result};
+use super::{ClusterAdminError, Io, Procedures, Result};
 use crate::api::admin_step::{AdminStep, AdminStepError};
 use crate::api::cut::encode;
 use crate::api::report::GroupReport;
@@ -17,52 +17,44 @@ pub(super) fn claim(voters: &[NodeId], fingerprint: Option<u64>) -> SeedingOp {
     SeedingOp::Claim(crc32c::crc32c(&arguments).into())
 }
 
-impl ClusterAdmin {
-    /// Creates an empty group on `voters`, and returns its ID with its generation. A majority of
-    /// them must respond. The others get their replicas when they return.
-    ///
-    /// Of concurrent calls with one number and different voters, one succeeds. A node that does not
-    /// respond cannot report an earlier use of the number, so **take numbers from a replicated
-    /// counter** if nodes may be down. If the group has entries already, the voters without a
-    /// replica are added as new members.
-    pub fn create_group(&self, number: u64, voters: &[NodeId]) -> Result<GroupId> {
+impl<I: Io> Procedures<'_, I> {
+    /// Returns the group's ID, and whether it had entries already. If so, it gets no replica.
+    pub(crate) async fn create_group(
+        &self,
+        number: u64,
+        voters: &[NodeId],
+    ) -> Result<(GroupId, bool)> {
         let sorted = self.check_voters(voters)?;
-        let (group, has_entries) =
-            self.retry(|| self.try_create(GroupId(number), voters, &sorted))?;
-        if has_entries {
-            // This does nothing for a voter that works or is down.
-            voters.iter().try_for_each(|node| self.change_replicas(group, Some(*node), None))?;
-        }
-        Ok(group)
+        self.retry(async || self.try_create(GroupId(number), voters, &sorted).await).await
     }
 
-    /// Destroys exactly this generation of a group, **with all its data**. Nodes that do not
-    /// respond delete their replicas when they connect to one that has.
-    pub fn destroy_group(&self, group: GroupId) -> Result {
-        self.retry(|| {
-            let destroy = |node| self.run(node, group, AdminStep::destroy_group());
-            destroy(self.client.view().node())?;
-            self.ask_each(&self.all_nodes(), destroy).map(drop)
+    /// Destroys exactly this generation of a group, on all nodes that respond.
+    pub async fn destroy_group(&self, group: GroupId) -> Result {
+        let destroy = async |node| self.run(node, group, AdminStep::destroy_group()).await;
+        self.retry(async || {
+            destroy(self.io.view().node()).await?;
+            self.ask_each(&self.all_nodes(), &destroy).await.map(drop)
         })
+        .await
     }
 
-    /// Returns the group's ID, and whether it had entries already.
-    fn try_create(
+    async fn try_create(
         &self,
         number: GroupId,
         voters: &[NodeId],
         sorted: &[NodeId],
     ) -> Result<(GroupId, bool)> {
         let nodes = self.all_nodes();
-        let ids = self.ask_each(&nodes, |node| self.run(node, number, AdminStep::generation()))?;
+        let generation = async |node| self.run(node, number, AdminStep::generation()).await;
+        let ids = self.ask_each(&nodes, generation).await?;
         let group = ids.values().copied().fold(number, GroupId::max);
         let responding = Vec::from_iter(ids.into_keys());
         require_quorum(sorted, &responding)?;
         // The first check reports a conflict without waiting for the other caller's claim to end.
-        self.find_replicas(group, sorted, &responding)?;
+        self.find_replicas(group, sorted, &responding).await?;
         let silent = nodes.iter().copied().find(|node| !responding.contains(node));
         for node in &responding {
-            match (self.ask(*node, group, claim(sorted, None)), silent) {
+            match (self.ask(*node, group, claim(sorted, None)).await, silent) {
                 (Ok(_), _) | (Err(ClusterAdminError::Outdated(_)), None) => {}
                 (Err(ClusterAdminError::Outdated(outdated)), Some(unreachable)) => {
                     return Err(ClusterAdminError::NeedsAllNodes { outdated, unreachable });
@@ -70,23 +62,23 @@ impl ClusterAdmin {
                 (Err(error), _) => return Err(error),
             }
         }
-        let (mut holders, has_entries) = self.find_replicas(group, sorted, &responding)?;
+        let (mut holders, has_entries) = self.find_replicas(group, sorted, &responding).await?;
         let (present, absent): (Vec<NodeId>, Vec<NodeId>) =
             voters.iter().copied().partition(|node| responding.contains(node));
         if !has_entries {
             for node in &present {
-                self.run(*node, group, AdminStep::create(sorted.iter().copied()))?;
+                self.run(*node, group, AdminStep::create(sorted.iter().copied())).await?;
             }
-            self.run(present[0], group, AdminStep::campaign())?;
+            self.run(present[0], group, AdminStep::campaign()).await?;
             holders = present;
         }
-        self.invite(group, &holders, &absent)?;
+        self.invite(group, &holders, &absent).await?;
         Ok((group, has_entries))
     }
 
     /// Returns the nodes that have a replica, and whether any of these has entries. Fails if the
     /// group may exist with other voters.
-    fn find_replicas(
+    async fn find_replicas(
         &self,
         group: GroupId,
         voters: &[NodeId],
@@ -94,7 +86,7 @@ impl ClusterAdmin {
     ) -> Result<(Vec<NodeId>, bool)> {
         let (mut holders, mut reports) = (Vec::new(), Vec::new());
         for node in responding {
-            let report = match self.run(*node, group, AdminStep::status()) {
+            let report = match self.run(*node, group, AdminStep::status()).await {
                 Err(ClusterAdminError::Step(_, error)) if is_missing(error) => continue,
                 report => report?,
             };
@@ -118,7 +110,7 @@ impl ClusterAdmin {
 
     /// Returns the voters of a new group in ascending order.
     pub(super) fn check_voters(&self, voters: &[NodeId]) -> Result<Vec<NodeId>> {
-        let view = self.client.view();
+        let view = self.io.view();
         if let Some(node) = voters.iter().find(|node| view.node_spec(**node).is_none()) {
             return Err(ClusterAdminError::UnknownNode(*node));
         }
@@ -134,7 +126,7 @@ impl ClusterAdmin {
 
     /// Fails if this node has heard of this or a later generation on a node that does not respond.
     pub(super) fn check_not_listed(&self, group: GroupId, responding: &[NodeId]) -> Result {
-        let listed = self.client.view().with_group(group, GroupSpec::clone);
+        let listed = self.io.view().with_group(group, GroupSpec::clone);
         let Some(listed) = listed.filter(|spec| spec.id >= group) else { return Ok(()) };
         let may_have_it =
             |node: &NodeId| listed.replicas.contains(node) && !responding.contains(node);
@@ -142,16 +134,6 @@ impl ClusterAdmin {
             Some(node) => Err(ClusterAdminError::Unreachable(node)),
             None => Ok(()),
         }
-    }
-
-    /// Has the replicas on `holders` invite the voters in `absent`.
-    pub(super) fn invite(&self, group: GroupId, holders: &[NodeId], absent: &[NodeId]) -> Result {
-        if !absent.is_empty() {
-            for node in holders {
-                self.ask(*node, group, SeedingOp::Invite(absent.to_vec()))?;
-            }
-        }
-        Ok(())
     }
 }
 

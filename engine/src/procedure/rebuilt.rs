@@ -7,15 +7,28 @@ use crate::api::disk_machine::{DiskStateMachine, MachineResult};
 use crate::api::state_machine::StateMachine;
 
 /// The operations that both kinds of state machine have.
-pub(super) trait Rebuilt {
+pub trait Rebuilt {
     /// Whether it can fail for a local reason. Otherwise, an error means invalid data.
     const DOES_IO: bool = false;
 
+    /// Restores the next chunk of the snapshot.
     fn load_chunk(&mut self, chunk: &[u8]) -> MachineResult;
+
+    /// Follows the last chunk. It is not called if there is no snapshot.
     fn end_restore(&mut self) -> MachineResult;
+
+    /// Returns the version of a command, or `u8::MAX` if it is unknown.
     fn version_of(&self, command: &[u8]) -> u8;
+
+    /// Applies at least one entry of the batch.
     fn apply_batch(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult;
 
+    /// Follows the last entry, if the state was read from any replica of a cut.
+    fn make_durable(&mut self) -> MachineResult {
+        Ok(())
+    }
+
+    /// Applies all of `commands`.
     fn apply_all(&mut self, mut commands: &[Entry]) -> MachineResult {
         let mut replies = Replies::default();
         while !commands.is_empty() {
@@ -47,7 +60,7 @@ impl<M: StateMachine> Rebuilt for M {
     }
 }
 
-pub(super) struct OnDisk<M>(pub(super) M);
+pub(crate) struct OnDisk<M>(pub(crate) M);
 
 impl<M: DiskStateMachine> Rebuilt for OnDisk<M> {
     const DOES_IO: bool = true;
@@ -66,5 +79,9 @@ impl<M: DiskStateMachine> Rebuilt for OnDisk<M> {
 
     fn apply_batch(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
         self.0.apply(batch)
+    }
+
+    fn make_durable(&mut self) -> MachineResult {
+        self.0.sync()
     }
 }

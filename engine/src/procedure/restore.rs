@@ -11,40 +11,30 @@ use raft_core::{GroupId, NodeId};
 
 use super::create::claim;
 use super::progress::Progress;
+use super::snapshot_file::VerifiedFile;
 use super::survey::{Survey, require_quorum};
-use super::{ClusterAdmin, ClusterAdminError, Result, check_thread};
+use super::{ClusterAdminError, Io, Procedures, Result};
 use crate::api::admin_step::{AdminStep, AdminStepError};
 use crate::api::cut::take_words;
 use crate::api::quorum::is_majority;
-use crate::api::seeding::{ReplicaSummary, Seed, SeedingOp, SeedingRequest, Stage};
-use crate::node::snapshot_file::VerifiedFile;
+use crate::api::seeding::{ReplicaSummary, Seed, SeedingOp, Stage};
 
 /// The uploaded parts in flight.
 const UPLOAD_WINDOW: usize = 4;
 
-impl ClusterAdmin {
-    /// Creates a group on `voters` with the state in a snapshot file, which does not pass through
-    /// the log. Returns its ID, once it has a leader and a majority of its voters has the state.
-    /// The ID is `group`, or a later generation if that one was destroyed.
-    ///
-    /// The file may be of any group and cluster. It comes from [`ClusterAdmin::export_group`],
-    /// [`CutGroup::save`](crate::CutGroup::save) or
-    /// [`write_snapshot_file`](crate::write_snapshot_file). The rules of
-    /// [`ClusterAdmin::create_group`] on absent nodes apply.
-    ///
-    /// An existing group is never changed. After an error, repeat the call with the same file and
-    /// voters, or give up with [`ClusterAdmin::destroy_group`].
-    pub fn restore_group(
+impl<I: Io> Procedures<'_, I> {
+    /// Creates a group from a snapshot file, and returns its ID once it serves.
+    pub async fn restore_group(
         &self,
         group: GroupId,
         voters: &[NodeId],
-        path: impl AsRef<Path>,
+        path: &Path,
     ) -> Result<GroupId> {
-        check_thread()?;
-        let (voters, path) = (self.check_voters(voters)?, path.as_ref());
-        let file = VerifiedFile::open(path).map_err(|it| ClusterAdminError::of_file(path, it))?;
-        let group = self.retry(|| {
-            let survey = self.survey(group, &self.all_nodes())?;
+        let voters = self.check_voters(voters)?;
+        let file = VerifiedFile::open(self.io.files(), path);
+        let file = file.map_err(|it| ClusterAdminError::of_file(path, it))?;
+        let choose_generation = async || {
+            let survey = self.survey_all(group).await?;
             let current = survey.current();
             if survey.replicas(current).is_empty() {
                 self.check_not_listed(current, &survey.nodes())?;
@@ -52,15 +42,16 @@ impl ClusterAdmin {
                 return Err(ClusterAdminError::Exists(current));
             }
             Ok(current.max(group))
-        })?;
-        Restore::new(self, group, &voters, (&file, path)).run()?;
+        };
+        let group = self.retry(choose_generation).await?;
+        Restore::new(self, group, &voters, (&file, path)).run().await?;
         Ok(group)
     }
 }
 
 /// The restore of one file as one generation of a group.
-pub(super) struct Restore<'a> {
-    admin: &'a ClusterAdmin,
+pub(super) struct Restore<'a, I> {
+    procedures: &'a Procedures<'a, I>,
     group: GroupId,
     seed: Seed,
     file: &'a VerifiedFile,
@@ -69,52 +60,55 @@ pub(super) struct Restore<'a> {
     uploaded_to: Option<NodeId>,
 }
 
-impl<'a> Restore<'a> {
+impl<'a, I: Io> Restore<'a, I> {
     pub(super) fn new(
-        admin: &'a ClusterAdmin,
+        procedures: &'a Procedures<'a, I>,
         group: GroupId,
         voters: &[NodeId],
         (file, path): (&'a VerifiedFile, &'a Path),
     ) -> Self {
-        Self { admin, group, seed: file.seed(voters), file, path, uploaded_to: None }
+        Self { procedures, group, seed: file.seed(voters), file, path, uploaded_to: None }
     }
 
-    pub(super) fn run(mut self) -> Result {
-        let admin = self.admin;
-        admin.retry(|| self.choose_seed())?;
-        admin.retry_with_progress(|progress| self.advance(progress))
+    pub(super) async fn run(mut self) -> Result {
+        let procedures = self.procedures;
+        procedures.retry(async || self.choose_seed().await).await?;
+        procedures.retry_with_progress(async |progress| self.advance(progress).await).await
     }
 
     /// Keeps other callers from creating the group for a while.
-    pub(super) fn claim(&self, nodes: &[NodeId]) -> Result {
+    pub(super) async fn claim(&self, nodes: &[NodeId]) -> Result {
         let op = claim(&self.seed.voters, Some(self.seed.fingerprint));
-        nodes.iter().try_for_each(|node| self.admin.ask(*node, self.group, op.clone()).map(drop))
+        for node in nodes {
+            self.procedures.ask(*node, self.group, op.clone()).await?;
+        }
+        Ok(())
     }
 
     /// Gives the seed to a majority of the voters, and invites the others.
-    fn choose_seed(&self) -> Result {
-        let (admin, group) = (self.admin, self.group);
-        let mut survey = admin.survey(group, &admin.all_nodes())?;
+    async fn choose_seed(&self) -> Result {
+        let (procedures, group) = (self.procedures, self.group);
+        let mut survey = procedures.survey_all(group).await?;
         if !voters_to_seed(&survey, group, &self.seed)?.is_empty() {
             if survey.replicas(group).is_empty() {
-                admin.check_not_listed(group, &survey.nodes())?;
+                procedures.check_not_listed(group, &survey.nodes())?;
             }
-            self.claim(&survey.nodes())?;
-            survey = admin.survey(group, &survey.nodes())?;
+            self.claim(&survey.nodes()).await?;
+            survey = procedures.survey(group, &survey.nodes()).await?;
         }
         let mut holders = Vec::from_iter(survey.replicas(group).into_keys());
         for node in voters_to_seed(&survey, group, &self.seed)? {
-            admin.ask(node, group, SeedingOp::Create(self.seed.clone()))?;
+            procedures.ask(node, group, SeedingOp::Create(self.seed.clone())).await?;
             holders.push(node);
         }
         let absent = self.seed.voters.iter().copied().filter(|node| !holders.contains(node));
-        admin.invite(group, &holders, &Vec::from_iter(absent))
+        procedures.invite(group, &holders, &Vec::from_iter(absent)).await
     }
 
     /// Takes the next step after the seed is chosen. Succeeds once the group serves.
-    fn advance(&mut self, progress: &mut Progress) -> Result {
-        let (admin, group, base) = (self.admin, self.group, self.seed.last);
-        let survey = admin.survey(group, &admin.all_nodes())?;
+    async fn advance(&mut self, progress: &mut Progress) -> Result {
+        let (procedures, group, base) = (self.procedures, self.group, self.seed.last);
+        let survey = procedures.survey_all(group).await?;
         if survey.current() > group {
             return Err(ClusterAdminError::Destroyed(group));
         }
@@ -123,7 +117,7 @@ impl<'a> Restore<'a> {
         let (mut ready, mut waiting, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         let mut is_loading = false;
         for (&node, replica) in &replicas {
-            admin.record_transfers(node, group, progress);
+            procedures.record_transfers(progress, node, group).await;
             match replica.stage {
                 stage if stage.takes_part() && replica.applied >= base.index => ready.push(node),
                 _ if replica.seed.as_ref() != Some(&self.seed) => {}
@@ -137,40 +131,42 @@ impl<'a> Restore<'a> {
         let can_finish =
             !ready.is_empty() && is_majority(&self.seed.voters, |node| !failed.contains(node));
         if let Some(node) = failed.first().filter(|_| !can_finish) {
-            return Err(admin.replica_failure(*node, group));
+            return Err(procedures.replica_failure(*node, group).await);
         }
         let has_leader = replicas.values().any(|replica| replica.stage == Stage::Leading);
         if has_leader && is_majority(&self.seed.voters, |node| ready.contains(node)) {
             return Ok(());
         }
-        let local = admin.client.view().node();
+        let local = procedures.io.view().node();
         if let Some(first) = ready.first() {
             // A campaign makes the waiting voters request the state.
-            if progress.record(local, "ready replicas", ready.len() as u64) && !has_leader {
-                admin.run(*first, group, AdminStep::campaign())?;
+            if procedures.record(progress, local, "ready replicas", ready.len() as u64)
+                && !has_leader
+            {
+                procedures.run(*first, group, AdminStep::campaign()).await?;
             }
         } else if let Some(first) = waiting.first().filter(|_| !is_loading) {
             let target = if waiting.contains(&local) { local } else { *first };
-            self.upload(target, progress)?;
+            self.upload(target, progress).await?;
             self.uploaded_to = Some(target);
         }
         Err(ClusterAdminError::Stalled(group, "a majority of its voters to restore the state"))
     }
 
-    fn upload(&self, node: NodeId, progress: &mut Progress) -> Result {
-        let (admin, group) = (self.admin, self.group);
+    async fn upload(&self, node: NodeId, progress: &mut Progress) -> Result {
+        let (procedures, group) = (self.procedures, self.group);
         let (mut offset, mut in_flight) = (0, VecDeque::new());
         loop {
             while in_flight.len() < UPLOAD_WINDOW {
-                let part = self.file.part(group, &self.seed, offset);
+                let part = self.file.part(group, &self.seed, offset, I::UPLOAD_PART_BYTES);
                 let part = part.map_err(|it| ClusterAdminError::of_file(self.path, it))?;
                 let Some(part) = part else { break };
                 offset += part.data.len() as u64;
-                let request = SeedingRequest { node, group, op: SeedingOp::Upload(part) };
-                in_flight.push_back((offset, admin.send(node, group, request.encode())));
+                in_flight
+                    .push_back((offset, procedures.send_op(node, group, SeedingOp::Upload(part))));
             }
             let Some((end, pending)) = in_flight.pop_front() else { return Ok(()) };
-            let mut reply = match admin.receive(node, &pending) {
+            let mut reply = match procedures.receive(node, pending).await {
                 Err(error) if error.is_local_failure() => Err(ClusterAdminError::Upload(node)),
                 reply => reply,
             }?;
@@ -179,7 +175,7 @@ impl<'a> Restore<'a> {
             if stored < end {
                 return Err(ClusterAdminError::Stalled(group, "the upload of its file"));
             }
-            progress.record(node, "uploaded", stored);
+            procedures.record(progress, node, "uploaded", stored);
             // An earlier or concurrent call may have sent more.
             offset = stored.max(offset);
         }

@@ -1,18 +1,16 @@
-//! Asks the nodes of a cluster about a group number, and sends them [`SeedingOp`]s.
+//! Asks the nodes of a cluster about a group number, and about their replicas.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use raft_core::{GroupId, NodeId};
 
-use super::{ClusterAdmin, ClusterAdminError, Result};
-use crate::api::admin_step::AdminStepError;
-use crate::api::cut::address_on;
+use super::{ClusterAdminError, Io, Procedures, Result};
+use crate::api::admin_step::{AdminStep, AdminStepError};
 use crate::api::quorum::is_majority;
-use crate::api::request::RequestError;
-use crate::api::seeding::{NumberState, ReplicaSummary, SeedingOp, SeedingRequest};
-use crate::node::client::Pending;
+use crate::api::report::ShardReport;
+use crate::api::seeding::{NumberState, ReplicaSummary, SeedingOp};
+use crate::placement::plan::Seen;
 
 /// The time in which running peers connect to a node that has started: twice their longest backoff.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,22 +55,22 @@ pub(super) fn require_quorum(voters: &[NodeId], responding: &[NodeId]) -> Result
     }
 }
 
-impl ClusterAdmin {
+impl<I: Io> Procedures<'_, I> {
     pub(super) fn all_nodes(&self) -> Vec<NodeId> {
-        self.client.view().nodes().iter().map(|node| node.id).collect()
+        self.io.view().nodes().iter().map(|node| node.id).collect()
     }
 
     /// Returns the replies of those of `nodes` that respond. Just after this node's start, silence
     /// does not mean that a peer is down, so all must respond.
-    pub(super) fn ask_each<T>(
+    pub(super) async fn ask_each<T>(
         &self,
         nodes: &[NodeId],
-        ask: impl Fn(NodeId) -> Result<T>,
+        ask: impl AsyncFn(NodeId) -> Result<T>,
     ) -> Result<BTreeMap<NodeId, T>> {
-        let is_connecting = self.client.time_since_open() < CONNECT_TIMEOUT;
+        let is_connecting = self.io.now() < CONNECT_TIMEOUT;
         let mut replies = BTreeMap::new();
         for node in nodes {
-            match ask(*node) {
+            match ask(*node).await {
                 Err(error) if error.is_silence() && !is_connecting => {}
                 reply => _ = replies.insert(*node, reply?),
             }
@@ -80,29 +78,40 @@ impl ClusterAdmin {
         Ok(replies)
     }
 
-    pub(super) fn survey(&self, group: GroupId, nodes: &[NodeId]) -> Result<Survey> {
-        let states = self.ask_each(nodes, |node| {
-            let state = NumberState::decode(&self.ask(node, group, SeedingOp::Inspect)?);
+    pub(super) async fn survey(&self, group: GroupId, nodes: &[NodeId]) -> Result<Survey> {
+        let inspect = async |node| {
+            let state = NumberState::decode(&self.ask(node, group, SeedingOp::Inspect).await?);
             state.ok_or(ClusterAdminError::Step(node, AdminStepError::MalformedReply))
-        })?;
+        };
+        let states = self.ask_each(nodes, inspect).await?;
         if states.is_empty() {
-            return Err(ClusterAdminError::Unreachable(self.client.view().node()));
+            return Err(ClusterAdminError::Unreachable(self.io.view().node()));
         }
         Ok(Survey::new(states))
     }
 
-    pub(super) fn ask(&self, node: NodeId, group: GroupId, op: SeedingOp) -> Result<Bytes> {
-        let request = SeedingRequest { node, group, op }.encode();
-        self.receive(node, &self.send(node, group, request))
+    pub(super) async fn survey_all(&self, group: GroupId) -> Result<Survey> {
+        self.survey(group, &self.all_nodes()).await
     }
 
-    /// Sends a request to the shard of `group` on `node`.
-    pub(super) fn send(&self, node: NodeId, group: GroupId, request: Bytes) -> Pending {
-        self.client.read(address_on(node, group, self.client.view()), request)
+    /// Returns the replicas of each group on the nodes that respond.
+    pub async fn observe(&self) -> Result<BTreeMap<GroupId, Seen>> {
+        let mut reports = Vec::new();
+        for node in self.all_nodes() {
+            match self.reports(node).await {
+                Err(error) if error.is_retryable() => {}
+                shards => reports.extend(shards?),
+            }
+        }
+        Ok(Seen::collect(reports))
     }
 
-    pub(super) fn receive(&self, node: NodeId, pending: &Pending) -> Result<Bytes> {
-        let outcome = pending.wait_timeout(self.timeout).unwrap_or(Err(RequestError::LOST));
-        outcome.map_err(|error| ClusterAdminError::of_request(node, error))
+    /// Returns the reports of all shards of a node.
+    pub(crate) async fn reports(&self, node: NodeId) -> Result<Vec<(NodeId, ShardReport)>> {
+        let mut reports = Vec::new();
+        for shard in 0..self.io.view().shards_of(node) as u64 {
+            reports.push((node, self.run(node, GroupId(shard), AdminStep::groups()).await?));
+        }
+        Ok(reports)
     }
 }

@@ -2,21 +2,19 @@
 //! file, destroys the group, and restores the file as the next generation.
 
 use std::fmt;
-use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
-use std::time::Instant;
 
 use raft_core::{GroupId, Index, LogId, NodeId};
 use wal::snapshot::{FileError, FileReader};
 
 use super::progress::Progress;
 use super::restore::Restore;
+use super::snapshot_file::{PartialFile, VerifiedFile};
 use super::survey::{Survey, require_quorum};
-use super::{ClusterAdmin, ClusterAdminError, Result};
+use super::{ClusterAdminError, Files, Io, Procedures, Result};
 use crate::api::quorum::is_majority;
 use crate::api::seeding::{ReplicaSummary, SeedingOp, Stage};
-use crate::node::snapshot_file::{PartialFile, VerifiedFile};
 use crate::placement::POLL_INTERVAL;
 
 /// A quorum counts as lost once it has been missing for this many election timeouts. A node that
@@ -47,101 +45,93 @@ impl fmt::Display for GroupRecovery {
     }
 }
 
-impl ClusterAdmin {
-    /// Returns the outcome that [`ClusterAdmin::recover_group`] would have now. Changes nothing.
-    pub fn preview_recovery(&self, group: GroupId) -> Result<GroupRecovery> {
-        self.retry(|| {
-            let survey = self.survey(group, &self.all_nodes())?;
+impl<I: Io> Procedures<'_, I> {
+    pub(crate) async fn preview_recovery(&self, group: GroupId) -> Result<GroupRecovery> {
+        self.retry(async || {
+            let survey = self.survey_all(group).await?;
             let (_, survivor) = choose_survivor(&survey, group)?;
             Ok(GroupRecovery { group: successor(group)?, last: survivor.last })
         })
+        .await
     }
 
-    /// Replaces a group that has lost its quorum with a new generation on `voters`, which starts
-    /// from the most advanced replica that responds. **Acknowledged writes may be lost.** `group`
-    /// must name the exact generation, so that a repeated call does not recover the new one.
-    ///
-    /// The call is refused while a quorum responds. It cannot tell a lost node from one behind a
-    /// partition, so **make sure that the missing nodes are down**. When they return, they delete
-    /// their old replicas.
-    ///
-    /// The state is saved to `path` first, which must not hold a snapshot of another group. **For a
-    /// while, that file is the only copy:** put it on a durable disk, and after an error or a crash
-    /// repeat the call with the same arguments. Delete it once the call has succeeded.
-    pub fn recover_group(
+    /// Replaces a group that has lost its quorum. The file at `path` is durable before the group is
+    /// destroyed, and is all that a repeated call needs after that.
+    pub async fn recover_group(
         &self,
         group: GroupId,
         voters: &[NodeId],
-        path: impl AsRef<Path>,
+        path: &Path,
     ) -> Result<GroupRecovery> {
-        let (voters, path, next) = (self.check_voters(voters)?, path.as_ref(), successor(group)?);
-        let file = match self.save_survivor(group, &voters, path) {
-            Err(ClusterAdminError::Destroyed(_)) => open_saved(group, path),
+        let (voters, next) = (self.check_voters(voters)?, successor(group)?);
+        let file = match self.save_survivor(group, &voters, path).await {
+            Err(ClusterAdminError::Destroyed(_)) => open_saved(self.io.files(), group, path),
             saved => saved,
         }?;
         let recovery = GroupRecovery { group: next, last: file.last() };
         tracing::warn!(file = %path.display(), "recovering a group: {recovery}");
-        self.destroy_group(group)?;
-        Restore::new(self, next, &voters, (&file, path)).run()?;
+        self.destroy_group(group).await?;
+        Restore::new(self, next, &voters, (&file, path)).run().await?;
         Ok(recovery)
     }
 
     /// Returns the saved state, once the group may be destroyed.
-    fn save_survivor(
+    async fn save_survivor(
         &self,
         group: GroupId,
         voters: &[NodeId],
         path: &Path,
     ) -> Result<VerifiedFile> {
-        self.retry(|| self.confirm_loss(group, voters))?;
+        self.retry(async || self.confirm_loss(group, voters).await).await?;
         // A wrong path must fail before a replica is sealed.
-        check_target(group, path)?;
+        check_target(self.io.files(), group, path)?;
         loop {
-            let file = self.retry_with_progress(|it| self.try_export_survivor(group, path, it))?;
+            let export = async |it: &mut Progress| self.try_export_survivor(group, path, it).await;
+            let file = self.retry_with_progress(export).await?;
             // Replicas may have returned meanwhile.
-            let is_latest = self.retry(|| {
-                let survey = self.survey(group, &self.all_nodes())?;
+            let claim_if_latest = async || {
+                let survey = self.survey_all(group).await?;
                 require_quorum(voters, &survey.nodes())?;
                 if choose_survivor(&survey, group)?.1.last > file.last() {
                     return Ok(false);
                 }
                 let restore = Restore::new(self, successor(group)?, voters, (&file, path));
-                restore.claim(&survey.nodes()).map(|()| true)
-            })?;
-            if is_latest {
+                restore.claim(&survey.nodes()).await.map(|()| true)
+            };
+            if self.retry(claim_if_latest).await? {
                 return Ok(file);
             }
         }
     }
 
     /// Watches the group for the grace period, and fails as soon as it cannot be recovered.
-    fn confirm_loss(&self, group: GroupId, voters: &[NodeId]) -> Result {
-        let started = Instant::now();
+    async fn confirm_loss(&self, group: GroupId, voters: &[NodeId]) -> Result {
+        let started = self.io.now();
         loop {
-            let survey = self.survey(group, &self.all_nodes())?;
+            let survey = self.survey_all(group).await?;
             choose_survivor(&survey, group)?;
             require_quorum(voters, &survey.nodes())?;
-            if started.elapsed() >= survey.election_timeout() * GRACE_TIMEOUTS {
+            if self.io.now() - started >= survey.election_timeout() * GRACE_TIMEOUTS {
                 return Ok(());
             }
-            std::thread::sleep(POLL_INTERVAL);
+            self.io.sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn try_export_survivor(
+    async fn try_export_survivor(
         &self,
         group: GroupId,
         path: &Path,
         progress: &mut Progress,
     ) -> Result<VerifiedFile> {
-        let survey = self.survey(group, &self.all_nodes())?;
+        let survey = self.survey_all(group).await?;
         let (node, survivor) = choose_survivor(&survey, group)?;
-        match self.ask(node, group, SeedingOp::Seal) {
+        match self.ask(node, group, SeedingOp::Seal).await {
             Err(error) if error.is_local_failure() => {
                 Err(ClusterAdminError::Usage("a recovery needs a state machine with snapshots"))
             }
             Err(error) => Err(error),
-            Ok(_) => self.try_export(node, (group, survivor.last.index), path, progress),
+            Ok(_) => self.try_export(node, (group, survivor.last.index), path, progress).await,
         }
     }
 }
@@ -151,8 +141,8 @@ fn successor(group: GroupId) -> Result<GroupId> {
 }
 
 /// Fails unless the state of `group` may be saved to `path`.
-fn check_target(group: GroupId, path: &Path) -> Result {
-    match File::open(path).map_err(FileError::Io).and_then(FileReader::new) {
+fn check_target(files: &dyn Files, group: GroupId, path: &Path) -> Result {
+    match files.open(path).map_err(FileError::Io).and_then(FileReader::new) {
         Ok(existing) if existing.group() != group => {
             let cause = format!(
                 "it may be the only copy of group {}; choose another path, or delete the file if \
@@ -164,13 +154,15 @@ fn check_target(group: GroupId, path: &Path) -> Result {
         Err(FileError::Io(error)) if error.kind() != ErrorKind::NotFound => {
             Err(ClusterAdminError::of_file(path, error))
         }
-        _ => PartialFile::create(path).map(drop).map_err(|it| ClusterAdminError::of_file(path, it)),
+        _ => PartialFile::create(files, path)
+            .map(drop)
+            .map_err(|it| ClusterAdminError::of_file(path, it)),
     }
 }
 
 /// Opens the file that an earlier call has saved before it destroyed the group.
-fn open_saved(group: GroupId, path: &Path) -> Result<VerifiedFile> {
-    match VerifiedFile::open(path) {
+fn open_saved(files: &dyn Files, group: GroupId, path: &Path) -> Result<VerifiedFile> {
+    match VerifiedFile::open(files, path) {
         Ok(file) if file.group() == group => Ok(file),
         Ok(_) => Err(ClusterAdminError::Destroyed(group)),
         Err(FileError::Io(error)) if error.kind() == ErrorKind::NotFound => {
