@@ -79,6 +79,7 @@ pub mod bare {
     pub use crate::bounds::{Bounds, FIRST_RANGE, HOME};
     pub use crate::client::inbox::{Caller, Inbox};
     pub use crate::machine::{Machine, Store};
+    pub use crate::node::{AdminIo, AdminProcedures, Manifest};
     pub use crate::placement::{Agent, is_stored, parse_record, read_record, write_record};
     pub use crate::registry::{RangeInfo, Registry};
     pub use crate::router::{Completion, Router};

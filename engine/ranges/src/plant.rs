@@ -29,6 +29,10 @@ pub enum Plant {
     MergeSharesNamespace,
     /// A node uses its own clock although the majority's differs.
     OwnClockTrusted,
+    /// A backup does not sync the file of a range.
+    BackupFileNotSynced,
+    /// A restore removes the cluster's first range without recording which backup it loads.
+    RestoreNotRecorded,
 }
 
 /// Enables one bug, or none, on the calling thread.

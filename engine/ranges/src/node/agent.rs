@@ -91,7 +91,7 @@ fn run(
     }
 }
 
-pub(super) fn submit(client: &Client, group: GroupId, op: Op) -> Pending {
+fn submit(client: &Client, group: GroupId, op: Op) -> Pending {
     match op {
         Op::Write(command) => client.write(group, command),
         Op::Read(query) => client.read(group, query),

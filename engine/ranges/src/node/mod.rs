@@ -11,7 +11,10 @@ mod test_cluster;
 
 use engine::Engine;
 
-pub use self::admin::{Admin, NodeStatus, Progress, RangeCheck, RangeStatus, Status};
+pub use self::admin::{
+    Admin, AdminIo, AdminProcedures, Manifest, NodeStatus, Progress, RangeCheck, RangeStatus,
+    Status,
+};
 use self::agent::AgentThread;
 pub use self::builder::NodeBuilder;
 pub use self::config::{Config, Tls};

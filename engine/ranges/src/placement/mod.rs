@@ -5,7 +5,7 @@
 //! - `agent` runs on every node. It also finishes merges and destroys retired ranges.
 //! - `host` describes a node's ranges to the autopilot.
 //! - `resharder` runs on the leader of the home group, and records splits and merges.
-//! - `split` sends the requests of one recorded split.
+//! - `split` polls the engine's procedure for one recorded split.
 
 mod agent;
 mod host;

@@ -11,10 +11,11 @@ use autopilot::message::{Command, GroupUsage};
 use autopilot::planner::{Observation, Plan, Proposal, SplitProposal};
 use autopilot::{Reshard, Split};
 use bytes::Bytes;
+use engine::procedure::RequestSummary;
 use engine::{GROUP_NUMBER_MAX, GroupId, NodeId, NodeView, Op, Outcome};
 use serde::{Deserialize, Serialize};
 
-use super::split::{Attempt, Stage};
+use super::split::Attempt;
 use crate::bounds::HOME;
 use crate::wire::{self, Query};
 
@@ -84,7 +85,7 @@ pub(super) enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Request {
     Key { parent: u64 },
-    Split { child: u64, stage: Stage, node: NodeId },
+    Split { child: u64, request: RequestSummary },
 }
 
 /// The search for the key at which to split a range.
@@ -181,8 +182,8 @@ impl Resharder for RangeResharder {
             requests.push((Request::Key { parent }, GroupId(parent), Op::Read(query)));
         }
         for (&child, attempt) in &self.attempts {
-            for (stage, node, address, op) in attempt.requests(view) {
-                requests.push((Request::Split { child, stage, node }, address, op));
+            for (request, address, op) in attempt.requests(view) {
+                requests.push((Request::Split { child, request }, address, op));
             }
         }
         requests
@@ -194,8 +195,8 @@ impl Resharder for RangeResharder {
                 Some(key) => _ = self.searches.entry(parent).and_modify(|it| it.reply = Some(key)),
                 None => _ = self.searches.remove(&parent),
             },
-            Request::Split { child, stage, node } => {
-                self.attempts.entry(child).and_modify(|it| it.outcome(stage, node, outcome));
+            Request::Split { child, request } => {
+                self.attempts.entry(child).and_modify(|it| it.outcome(request, outcome));
             }
         }
     }

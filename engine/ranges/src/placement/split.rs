@@ -1,59 +1,95 @@
-//! One attempt to decide a recorded split, in the order that [`SplitRequests`] requires.
+//! One attempt to decide a recorded split. It polls the engine's procedure.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use autopilot::Split;
-use engine::bare::SplitRequests;
-use engine::{GroupId, NodeId, NodeView, Op, Outcome};
+use engine::procedure::{self, Procedures, Request, RequestSummary, Transport};
+use engine::{ClusterAdminError, GroupId, NodeId, NodeView, Op, Outcome};
+use futures_lite::future;
 
 use crate::registry::RangeInfo;
-use crate::wire;
+use crate::wire::{self, Query};
 
-/// The request that an attempt is sending.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
-    Query,
-    /// A parent that has retired before the split was recorded may be destroyed at any time, so it
-    /// gets no child. One that retires later is kept until the split has left the record.
-    Describe,
-    Reserve,
-    Invite,
-    Propose,
-    /// Replaces the later stages if the parent has retired, or too few voters have reserved.
-    Cancel,
+type Result<T> = std::result::Result<T, ClusterAdminError>;
+
+/// The requests in flight, each with its outcome once that has arrived.
+///
+/// The autopilot may deliver the outcome of an earlier attempt. Its key makes it that of the same
+/// operation on the same node.
+#[derive(Clone, Default)]
+struct Link(Rc<RefCell<BTreeMap<RequestSummary, InFlight>>>);
+
+enum InFlight {
+    Sent(Request),
+    Ended(Outcome),
 }
 
-#[derive(Debug)]
+impl Link {
+    async fn outcome(&self, key: RequestSummary) -> Outcome {
+        future::poll_fn(|_| {
+            let mut requests = self.0.borrow_mut();
+            match requests.remove(&key) {
+                Some(InFlight::Ended(outcome)) => return Poll::Ready(outcome),
+                sent => requests.extend(sent.map(|sent| (key, sent))),
+            }
+            Poll::Pending
+        })
+        .await
+    }
+}
+
+impl Transport for Link {
+    type Pending = RequestSummary;
+
+    fn ask(&self, request: Request) -> RequestSummary {
+        let key = request.summary();
+        self.0.borrow_mut().insert(key, InFlight::Sent(request));
+        key
+    }
+
+    /// Needs no timeout, because the node limits the time of each request.
+    async fn wait(&self, key: RequestSummary, _: Duration) -> Option<Outcome> {
+        Some(self.outcome(key).await)
+    }
+}
+
+/// Returns whether the parent has accepted the split.
+async fn decide(link: Link, split: Split, leader: NodeId, reachable: Vec<NodeId>) -> Result<bool> {
+    let (parent, child) = (GroupId(split.parent), GroupId(split.child));
+    let voters = split.voters.into_iter().map(NodeId).collect();
+    let split = procedure::Split::new(parent, child, split.key.into(), voters, leader);
+    // A parent that has retired before the split was recorded may be destroyed at any time, so it
+    // gets no child. One that retires later is kept until the split has left the record.
+    let available = async || {
+        let describe = link.ask(Request::new(parent, Op::Read(Query::Describe.encode())));
+        let reply = link.outcome(describe).await;
+        let reply = reply.map_err(|error| ClusterAdminError::Step(leader, error.into()))?;
+        let is_retired = wire::decode::<RangeInfo>(&reply).is_some_and(|info| info.is_retired);
+        Ok(if is_retired { Vec::new() } else { reachable })
+    };
+    Procedures::new(&link, Duration::MAX).attempt_recorded_split(&split, available).await
+}
+
 pub(super) struct Attempt {
-    requests: SplitRequests,
-    parent: GroupId,
-    leader: NodeId,
-    voters: BTreeSet<NodeId>,
-    /// The reachable voters, without those whose reservation has failed.
-    present: BTreeSet<NodeId>,
-    stage: Stage,
-    /// The nodes that have yet to reply in this stage. Empty once the attempt has ended.
-    awaited: BTreeSet<NodeId>,
+    link: Link,
+    /// `None` once the attempt has ended.
+    procedure: Option<Pin<Box<dyn Future<Output = Result<bool>>>>>,
     verdict: Option<bool>,
 }
 
 impl Attempt {
     pub(super) fn new(split: &Split, leader: NodeId, reachable: &BTreeSet<NodeId>) -> Self {
-        let voters = Vec::from_iter(split.voters.iter().copied().map(NodeId));
-        let (parent, child) = (GroupId(split.parent), GroupId(split.child));
-        let requests = SplitRequests::new(parent, child, &voters, split.key.clone().into());
-        let voters = BTreeSet::from_iter(voters);
-        let (present, awaited) = (&voters & reachable, [leader].into());
-        Self {
-            requests,
-            parent,
-            leader,
-            voters,
-            present,
-            stage: Stage::Query,
-            awaited,
-            verdict: None,
-        }
+        let (link, reachable) = (Link::default(), reachable.iter().copied().collect());
+        let procedure = Box::pin(decide(link.clone(), split.clone(), leader, reachable));
+        let mut attempt = Self { link, procedure: Some(procedure), verdict: None };
+        attempt.poll();
+        attempt
     }
 
     /// Returns whether the parent has accepted the split, once that is known.
@@ -62,62 +98,38 @@ impl Attempt {
     }
 
     pub(super) fn has_failed(&self) -> bool {
-        self.awaited.is_empty() && self.verdict.is_none()
+        self.procedure.is_none() && self.verdict.is_none()
     }
 
     /// Returns the requests that have no outcome yet.
-    pub(super) fn requests(&self, view: &NodeView) -> Vec<(Stage, NodeId, GroupId, Op)> {
-        let request = |node: &NodeId| {
-            let requests = self.requests.clone().on(*node);
-            let (address, op) = match self.stage {
-                Stage::Query => requests.query(view),
-                Stage::Describe => (self.parent, Op::Read(wire::Query::Describe.encode())),
-                Stage::Reserve => requests.reserve(view),
-                Stage::Invite => {
-                    requests.invite(&Vec::from_iter(&self.voters - &self.present), view)
-                }
-                Stage::Propose => requests.propose(view),
-                Stage::Cancel => requests.cancel(view),
-            };
-            (self.stage, *node, address, op)
+    pub(super) fn requests(&self, view: &NodeView) -> Vec<(RequestSummary, GroupId, Op)> {
+        let route = |(key, request): (&RequestSummary, &InFlight)| {
+            let InFlight::Sent(request) = request else { return None };
+            let (address, op) = request.clone().route(view);
+            Some((*key, address, op))
         };
-        self.awaited.iter().map(request).collect()
+        self.link.0.borrow().iter().filter_map(route).collect()
     }
 
-    pub(super) fn outcome(&mut self, stage: Stage, node: NodeId, outcome: Outcome) {
-        if stage != self.stage || !self.awaited.remove(&node) {
-            return;
-        }
-        match (stage, outcome) {
-            (Stage::Reserve | Stage::Invite, Ok(_)) => {}
-            (Stage::Reserve, Err(_)) => _ = self.present.remove(&node),
-            (Stage::Describe, Ok(reply)) => {
-                if wire::decode::<RangeInfo>(&reply).is_some_and(|info| info.is_retired) {
-                    self.present.clear();
-                }
-            }
-            (_, Ok(reply)) => self.verdict = SplitRequests::verdict(&reply),
-            (_, Err(error)) => {
-                tracing::debug!(?stage, %node, %error, "step of a split failed; retrying");
-                return self.awaited.clear();
-            }
-        }
-        if self.awaited.is_empty() && self.verdict.is_none() {
-            self.advance();
-        }
+    pub(super) fn outcome(&mut self, key: RequestSummary, outcome: Outcome) {
+        self.link.0.borrow_mut().entry(key).and_modify(|it| *it = InFlight::Ended(outcome));
+        self.poll();
     }
 
-    fn advance(&mut self) {
-        let (leader, present) = ([self.leader].into(), self.present.clone());
-        let has_quorum = present.contains(&self.leader) && 2 * present.len() > self.voters.len();
-        (self.stage, self.awaited) = match self.stage {
-            Stage::Propose | Stage::Cancel => return,
-            _ if !has_quorum => (Stage::Cancel, leader),
-            Stage::Query => (Stage::Describe, leader),
-            Stage::Describe => (Stage::Reserve, present),
-            Stage::Reserve if present != self.voters => (Stage::Invite, present),
-            Stage::Reserve | Stage::Invite => (Stage::Propose, leader),
-        };
+    fn poll(&mut self) {
+        let Some(procedure) = &mut self.procedure else { return };
+        match procedure.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Pending => return,
+            Poll::Ready(Ok(is_accepted)) => self.verdict = Some(is_accepted),
+            Poll::Ready(Err(error)) => tracing::debug!(%error, "step of a split failed; retrying"),
+        }
+        self.procedure = None;
+    }
+}
+
+impl fmt::Debug for Attempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Attempt").field("verdict", &self.verdict).finish_non_exhaustive()
     }
 }
 
@@ -126,41 +138,51 @@ mod tests {
     use bytes::Bytes;
     use engine::RequestError;
 
-    use super::Stage::{Cancel, Describe, Invite, Propose, Query, Reserve};
     use super::*;
 
-    /// Returns the stages of an attempt whose leader is node 1 of 3, if these requests fail.
-    fn stages(failing: &[(Stage, u64)]) -> Vec<Stage> {
+    /// Returns the operations of an attempt whose leader is node 1 of 3.
+    fn operations(reply: impl Fn(&str, u64) -> Outcome) -> String {
         let split = Split::new(2, 3, b"k".into(), vec![1, 2, 3]);
         let mut attempt = Attempt::new(&split, NodeId(1), &[1, 2, 3].map(NodeId).into());
-        let mut stages = Vec::new();
-        while let Some(node) = attempt.awaited.first().copied() {
-            stages.push(attempt.stage);
-            let fails = failing.contains(&(attempt.stage, node.0));
-            let outcome = if fails { Err(RequestError::NoLeader) } else { Ok(Bytes::new()) };
-            attempt.outcome(attempt.stage, node, outcome);
+        let mut operations = Vec::new();
+        while attempt.procedure.is_some() {
+            let key = *attempt.link.0.borrow().keys().next().unwrap();
+            operations.push(key.operation);
+            attempt.outcome(key, reply(key.operation, key.node.unwrap_or_default().0));
         }
-        stages.dedup();
-        stages
+        operations.dedup();
+        operations.join(" ")
+    }
+
+    fn with_failures(failing: &[(&str, u64)]) -> String {
+        operations(|operation, node| match failing.contains(&(operation, node)) {
+            true => Err(RequestError::NoLeader),
+            false => Ok(Bytes::new()),
+        })
     }
 
     #[test]
     fn a_split_is_proposed_only_after_a_majority_with_the_leader_has_reserved_it() {
-        assert_eq!(stages(&[]), [Query, Describe, Reserve, Propose]);
-        assert_eq!(stages(&[(Query, 1)]), [Query]);
-        assert_eq!(stages(&[(Reserve, 3)]), [Query, Describe, Reserve, Invite, Propose]);
-        assert_eq!(stages(&[(Reserve, 3), (Invite, 1)]), [Query, Describe, Reserve, Invite]);
-        assert_eq!(stages(&[(Reserve, 1)]), [Query, Describe, Reserve, Cancel]);
-        assert_eq!(stages(&[(Reserve, 2), (Reserve, 3)]), [Query, Describe, Reserve, Cancel]);
+        assert_eq!(with_failures(&[]), "Query Read Reserve Propose");
+        assert_eq!(with_failures(&[("Query", 1)]), "Query");
+        assert_eq!(with_failures(&[("Reserve", 3)]), "Query Read Reserve Invite Propose");
+        assert_eq!(with_failures(&[("Reserve", 3), ("Invite", 1)]), "Query Read Reserve Invite");
+        assert_eq!(with_failures(&[("Reserve", 1)]), "Query Read Reserve Cancel");
+        assert_eq!(with_failures(&[("Reserve", 2), ("Reserve", 3)]), "Query Read Reserve Cancel");
     }
 
     #[test]
     fn a_retired_parent_gets_no_child() {
-        let (split, node) = (Split::new(2, 3, b"k".into(), vec![1]), NodeId(1));
-        let mut attempt = Attempt::new(&split, node, &[node].into());
-        let retired = RangeInfo { is_retired: true, ..RangeInfo::default() };
-        attempt.outcome(Query, node, Ok(Bytes::new()));
-        attempt.outcome(Describe, node, Ok(wire::encode(&retired).into()));
-        assert_eq!(attempt.stage, Cancel);
+        let retired = wire::encode(&RangeInfo { is_retired: true, ..RangeInfo::default() });
+        let reply = |operation: &str, _| match operation {
+            "Read" => Ok(retired.clone().into()),
+            _ => Ok(Bytes::new()),
+        };
+        assert_eq!(operations(reply), "Query Read Cancel");
+    }
+
+    #[test]
+    fn a_malformed_verdict_reserves_nothing() {
+        assert_eq!(operations(|_, _| Ok(Bytes::from_static(b"?"))), "Query");
     }
 }

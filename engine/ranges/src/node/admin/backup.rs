@@ -1,19 +1,19 @@
 //! Saves all ranges as they were at one instant.
 
-use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
-use engine::{Cut, CutError, CutGroup, CutReader, GroupId};
+use engine::procedure::{Clock as _, CutReading, Files, take_cut};
+use engine::{Cut, CutError, CutGroup, GroupId};
+use futures_lite::future::block_on;
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{Manifest, range_path};
+use super::procedures::{AdminIo, AdminProcedures, RENEW_INTERVAL};
 use super::range_file::{RangeWriter, covers_all_keys, inspect};
 use super::record::{Await, check_not_paused};
 use super::{Admin, AdminError, Result, unavailable};
 use crate::bounds::HOME;
-use crate::request_id::unix_ms;
 
 /// Exists while a backup is written, and keeps other callers out of its directory.
 const LOCK_FILE: &str = "INCOMPLETE";
@@ -49,41 +49,48 @@ impl Admin {
     ///
     /// Requests continue, except that writes pause once for about a commit. Every range needs a
     /// leader. A failed call deletes its files.
-    pub fn backup(
-        &self,
-        dir: impl AsRef<Path>,
-        mut report: impl FnMut(Progress),
-    ) -> Result<Progress> {
-        self.check_caller()?;
-        let dir = dir.as_ref();
+    pub fn backup(&self, dir: impl AsRef<Path>, report: impl FnMut(Progress)) -> Result<Progress> {
+        block_on(self.procedures().backup(dir.as_ref(), report))
+    }
+}
+
+impl<I: AdminIo> AdminProcedures<'_, I> {
+    /// Saves all keys to a new or empty directory. The manifest is written last, so a directory
+    /// without one is the rest of an interrupted call.
+    pub async fn backup(&self, dir: &Path, mut report: impl FnMut(Progress)) -> Result<Progress> {
+        self.io.check_caller()?;
         let failed = |error| AdminError::backup(dir, error);
-        lock_directory(dir).map_err(failed)?;
-        let saved = self
-            .holding(Await::SplitsAndMerges, || self.retry(|| self.try_backup(dir, &mut report)));
-        let unlocked = fs::remove_file(dir.join(LOCK_FILE)).map_err(failed);
+        lock_directory(self.files(), dir).map_err(failed)?;
+        let attempts = self.retry(async || self.try_backup(dir, &mut report).await);
+        let saved = self.holding(Await::SplitsAndMerges, attempts).await;
+        let unlocked = self.files().remove(&dir.join(LOCK_FILE)).map_err(failed);
         saved.and_then(|totals| unlocked.map(|()| totals))
     }
 
-    fn try_backup(&self, dir: &Path, report: &mut dyn FnMut(Progress)) -> Result<Progress> {
-        let (_, record) = self.read_record()?;
+    async fn try_backup(&self, dir: &Path, report: &mut dyn FnMut(Progress)) -> Result<Progress> {
+        let (engine, (_, record)) = (self.io.engine(), self.read_record().await?);
         check_not_paused(&record, "back up")?;
-        let keyless = self.keyless_groups()?;
-        let cut = Cut::take(&mut self.client.clone(), self.timeout)?;
+        let keyless = self.keyless_groups().await?;
+        let cut = take_cut(engine, self.timeout, false).await?;
         let numbers = || cut.groups().iter().map(|at| at.group.number());
         let last_number = numbers().fold(record.last_number, u64::max);
-        let manifest = Manifest::new(unix_ms(), self.service_version, last_number);
-        let saved = self.save(&cut, &keyless, manifest, dir, report);
+        let manifest = Manifest::new(self.io.unix_ms(), self.io.service_version(), last_number);
+        let mut reading = CutReading::new(&cut, engine.now());
+        let renew = async |io: &I| reading.renew_now(io.engine()).await;
+        let save = self.save(&cut, &keyless, manifest, dir, report);
+        let saved = self.io.repeat_during(RENEW_INTERVAL, renew, save).await;
+        reading.release(engine).await;
         for group in numbers().filter(|_| saved.is_err()) {
             // The attempt may not have reached this range.
-            let _ = fs::remove_file(range_path(dir, group));
+            let _ = self.files().remove(&range_path(dir, group));
         }
         saved
     }
 
     /// Returns the numbers of the groups that will never have keys. Fails during a merge.
-    fn keyless_groups(&self) -> Result<Vec<u64>> {
+    async fn keyless_groups(&self) -> Result<Vec<u64>> {
         let mut keyless = vec![HOME.number()];
-        for (group, info) in self.describe_ranges() {
+        for (group, info) in self.describe_ranges().await {
             match info {
                 Some(info) if info.is_retired => keyless.push(group.number()),
                 Some(info) if info.is_merging => return Err(merging(group)),
@@ -93,7 +100,7 @@ impl Admin {
         Ok(keyless)
     }
 
-    fn save(
+    async fn save(
         &self,
         cut: &Cut,
         keyless: &[u64],
@@ -104,16 +111,16 @@ impl Admin {
         let has_keys = |at: &&CutGroup| !keyless.contains(&at.group.number());
         let ranges = cut.groups().iter().filter(has_keys);
         let mut progress = Progress { ranges: ranges.clone().count(), ..Progress::default() };
-        let (mut transport, mut bounds) = (self.client.clone(), Vec::new());
-        let mut reader = CutReader::new(cut, &mut transport);
+        let engine = self.io.engine();
+        let (mut reading, mut bounds) = (CutReading::new(cut, engine.now()), Vec::new());
         report(progress);
         for at in ranges {
-            match reader.read_on_disk(at, || RangeWriter::create(self, at, dir)) {
+            match reading.read(engine, at, || RangeWriter::create(self.io, at, dir)).await {
                 Err(error @ CutError::Unavailable(_)) => return Err(unavailable(error)),
                 written => drop(written?),
             }
             let group = at.group.number();
-            let (saved, info) = inspect(self, dir, group)
+            let (saved, info) = inspect(self.io, dir, group)
                 .map_err(|error| AdminError::backup(&range_path(dir, group), error))?;
             // A merge can have begun if the hold has lapsed.
             let owned =
@@ -126,7 +133,7 @@ impl Admin {
         if !covers_all_keys(bounds) {
             return Err(unavailable("the ranges do not cover all keys"));
         }
-        manifest.write(dir).map_err(|error| AdminError::backup(dir, error))?;
+        manifest.write(self.files(), dir).map_err(|error| AdminError::backup(dir, error))?;
         Ok(progress)
     }
 }
@@ -135,10 +142,9 @@ fn merging(group: GroupId) -> AdminError {
     unavailable(format!("range {} is being merged", group.number()))
 }
 
-fn lock_directory(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    if dir.read_dir()?.next().is_some() {
+fn lock_directory(files: &dyn Files, dir: &Path) -> io::Result<()> {
+    if !files.create_dir(dir)? {
         return Err(io::Error::other("the directory is not empty; name a new one"));
     }
-    File::create_new(dir.join(LOCK_FILE)).map(drop)
+    files.create_new(&dir.join(LOCK_FILE), 0o666).map(drop)
 }

@@ -1,10 +1,10 @@
 //! The file that lists the ranges of a backup. It is written last, so it marks a complete backup.
 
-use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use engine::GROUP_NUMBER_MAX;
+use engine::procedure::Files;
 use serde::{Deserialize, Serialize};
 
 use super::{AdminError, Result};
@@ -13,8 +13,9 @@ const FILE: &str = "manifest.json";
 const PARTIAL_FILE: &str = "manifest.partial";
 const FORMAT: u64 = 1;
 
+/// The list of the ranges of a backup.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Manifest {
+pub struct Manifest {
     format: u64,
     pub(super) unix_ms: u64,
     pub(super) service_version: u8,
@@ -37,9 +38,15 @@ impl Manifest {
         Self { format: FORMAT, unix_ms, service_version, last_number, ranges: Vec::new() }
     }
 
-    pub(super) fn read(dir: &Path) -> Result<Self> {
-        let path = dir.join(FILE);
-        let text = fs::read(&path).map_err(|error| {
+    /// Returns the highest group number that the cluster had used.
+    #[must_use]
+    pub fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
+    pub(super) fn read(files: &dyn Files, dir: &Path) -> Result<Self> {
+        let (path, mut text) = (dir.join(FILE), Vec::new());
+        files.open(&path).and_then(|mut file| file.read_to_end(&mut text)).map_err(|error| {
             AdminError::backup(&path, format!("{error}; name the directory of a finished backup"))
         })?;
         Self::parse(&text).map_err(|cause| AdminError::backup(&path, cause))
@@ -60,14 +67,14 @@ impl Manifest {
     }
 
     /// Durably completes the backup. The contents of the other files must be durable.
-    pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
-        let (partial, sync) = (dir.join(PARTIAL_FILE), |path: &Path| File::open(path)?.sync_all());
-        fs::write(&partial, serde_json::to_vec(self)?)?;
-        sync(&partial)?;
-        sync(dir)?;
-        fs::rename(partial, dir.join(FILE))?;
-        sync(dir)?;
-        sync(&dir.join(".."))
+    pub(super) fn write(&self, files: &dyn Files, dir: &Path) -> io::Result<()> {
+        let partial = dir.join(PARTIAL_FILE);
+        files.create(&partial, 0o666)?.write_all(&serde_json::to_vec(self)?)?;
+        files.sync(&partial)?;
+        files.sync(dir)?;
+        files.rename(&partial, &dir.join(FILE))?;
+        files.sync(dir)?;
+        files.sync(&dir.join(".."))
     }
 }
 
@@ -77,6 +84,10 @@ pub(super) fn range_path(dir: &Path, group: u64) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use engine::procedure::LocalFiles;
+
     use super::*;
 
     const FIXTURE: &str = concat!(
@@ -88,9 +99,9 @@ mod tests {
     fn the_format_is_stable() {
         let (dir, mut manifest) = (tempfile::tempdir().unwrap(), Manifest::new(5, 6, 7));
         manifest.ranges.push(SavedRange { group: 2, bytes: 8, crc32c: 9 });
-        manifest.write(dir.path()).unwrap();
+        manifest.write(&LocalFiles, dir.path()).unwrap();
         assert_eq!(fs::read_to_string(dir.path().join("manifest.json")).unwrap(), FIXTURE);
-        assert_eq!(Manifest::read(dir.path()).unwrap(), manifest);
+        assert_eq!(Manifest::read(&LocalFiles, dir.path()).unwrap(), manifest);
     }
 
     #[test]

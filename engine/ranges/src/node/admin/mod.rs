@@ -1,8 +1,10 @@
 //! Changes and inspects the whole cluster, from a thread that may block.
 
 mod backup;
+mod blocking;
 mod horizons;
 mod manifest;
+mod procedures;
 mod range_file;
 mod record;
 mod restore;
@@ -11,15 +13,16 @@ mod status;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use autopilot::Split;
-use engine::{AdminStep, Bytes, ClusterAdmin, Engine, GroupId, NodeId, Op};
+use engine::{AdminStep, ClusterAdmin, Engine, GroupId, NodeId};
 
 pub use self::backup::Progress;
+pub use self::manifest::Manifest;
+pub use self::procedures::{AdminIo, AdminProcedures};
 pub use self::status::{NodeStatus, RangeCheck, RangeStatus, Status};
-use super::agent::submit;
 use super::config::node_spec;
 use super::{AdminError, Config};
 use crate::bounds::HOME;
@@ -28,8 +31,6 @@ use crate::machine::Store;
 use crate::registry::Registry;
 use crate::service::Service;
 use crate::storage::Storage;
-
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 type Result<T = (), E = AdminError> = std::result::Result<T, E>;
 
@@ -154,7 +155,7 @@ impl Admin {
         let voters = voters.ok_or_else(|| unavailable("the key's range has been merged"))?;
         let mut voters = Vec::from_iter(voters.iter().map(|node| node.0));
         voters.sort_unstable();
-        record.last_number = self.last_number(&record) + 1;
+        record.last_number = self.procedures().last_number(&record) + 1;
         record.splits.push(Split::new(parent.0, record.last_number, key.to_vec(), voters));
         self.write_record(version, &record)?;
         Err(unavailable("the split has not finished"))
@@ -179,48 +180,6 @@ impl Admin {
 
     fn cluster(&self) -> ClusterAdmin {
         self.client.cluster_admin(self.timeout)
-    }
-
-    /// Returns the time after which a group or node that has not replied counts as unavailable.
-    fn reply_timeout(&self) -> Duration {
-        Duration::from_millis(3 * self.config.election_timeout_ms).min(self.timeout)
-    }
-
-    fn request(&self, group: GroupId, op: Op) -> Result<Bytes> {
-        let outcome = submit(&self.client, group, op).wait_timeout(self.reply_timeout());
-        let name = group_name(group);
-        outcome
-            .ok_or_else(|| unavailable(format!("{name} does not reply")))?
-            .map_err(|error| unavailable(format!("{name}: {error}")))
-    }
-
-    fn step<T>(&self, node: NodeId, group: GroupId, step: AdminStep<T>) -> Result<T> {
-        let pending = self.client.admin_step(group, step.on(node));
-        pending
-            .wait_timeout(self.reply_timeout())
-            .ok_or_else(|| unavailable(format!("node {node} does not reply")))?
-            .map_err(|error| unavailable(format!("node {node}: {error}")))
-    }
-
-    /// Repeats `attempt` while it fails with [`AdminError::Unavailable`], until the timeout.
-    fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-        let started = Instant::now();
-        loop {
-            self.check_caller()?;
-            match attempt() {
-                Err(AdminError::Unavailable(_)) if started.elapsed() < self.timeout => {}
-                result => return result,
-            }
-            std::thread::sleep(RETRY_INTERVAL);
-        }
-    }
-
-    fn check_caller(&self) -> Result {
-        if crate::client::is_shard_thread() {
-            let cause = "`Admin` would block a shard's thread; call it from another thread";
-            return Err(AdminError::Refused(cause.into()));
-        }
-        if self.is_stopped.load(Ordering::Acquire) { Err(AdminError::Stopped) } else { Ok(()) }
     }
 }
 

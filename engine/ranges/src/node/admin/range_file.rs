@@ -4,78 +4,61 @@
 //! A follower, or a leader that still has an earlier pin, serves an older state and the log after
 //! it. Only then does the range pass through a scratch database, where that log is applied.
 
-use std::fs::{self, File};
 use std::io::{BufReader, BufWriter};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
+use engine::procedure::{File, Files, Io as _, Rebuilt, write_snapshot};
 use engine::{
-    ApplyBatch, ConfState, CutGroup, DiskStateMachine, DiskStore as _, GroupId, Index,
-    MachineResult, NodeId, SnapshotChunks,
+    ApplyBatch, ConfState, CutGroup, DiskStateMachine as _, DiskStore as _, GroupId, MachineResult,
+    NodeId,
 };
 use raft_core::SnapshotMeta;
 use wal::snapshot::{FileReader, FileWriter};
 
-use super::Admin;
+use super::AdminIo;
 use super::manifest::{SavedRange, range_path};
 use crate::bounds::{Bounds, FIRST_RANGE};
 use crate::machine::{Machine, Store};
+use crate::plant::Plant;
 use crate::registry::RangeInfo;
-use crate::storage::{DiskStorage, MemoryStorage};
 
-const SCRATCH_CACHE_BYTES: u64 = 16 << 20;
-const WRITE_ONLY: &str = "a backup file is not readable while it is written";
-
-/// Receives a range from a `CutReader`. Its file is complete after `sync`.
-pub(super) struct RangeWriter {
-    admin: Admin,
-    at: CutGroup,
+/// Receives a range from a cut. Its file is complete after `make_durable`.
+pub(super) struct RangeWriter<'a, I: AdminIo> {
+    io: &'a I,
+    at: &'a CutGroup,
     path: PathBuf,
-    file: Option<FileWriter<BufWriter<File>>>,
-    scratch: Option<Scratch>,
+    file: Option<FileWriter<BufWriter<Box<dyn File>>>>,
+    scratch: Option<Scratch<I>>,
 }
 
 /// The fields are dropped in this order.
-struct Scratch {
+struct Scratch<I: AdminIo> {
     machine: Machine,
     store: Store,
-    _dir: ScratchDir,
+    _dir: I::ScratchDir,
 }
 
-struct ScratchDir(PathBuf);
-
-impl Drop for ScratchDir {
-    fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.0) {
-            tracing::warn!(path = ?self.0, %error, "failed to delete a scratch database");
-        }
-    }
-}
-
-impl RangeWriter {
-    pub(super) fn create(admin: &Admin, at: &CutGroup, dir: &Path) -> MachineResult<Self> {
+impl<'a, I: AdminIo> RangeWriter<'a, I> {
+    pub(super) fn create(io: &'a I, at: &'a CutGroup, dir: &Path) -> MachineResult<Self> {
         let path = range_path(dir, at.group.number());
-        let file =
-            File::options().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
+        let file = io.engine().files().create(&path, 0o600)?;
         // The format needs a voter. A restore replaces it.
         let meta = SnapshotMeta { last: at.last, conf: ConfState::of_voters([NodeId(1)]) };
         let file = Some(FileWriter::new(BufWriter::new(file), at.group, &meta)?);
-        Ok(Self { admin: admin.clone(), at: at.clone(), path, file, scratch: None })
+        Ok(Self { io, at, path, file, scratch: None })
     }
 
     /// Returns the scratch database, with the state that has been received so far.
-    fn take_scratch(&mut self) -> MachineResult<Scratch> {
+    fn take_scratch(&mut self) -> MachineResult<Scratch<I>> {
         if let Some(scratch) = self.scratch.take() {
             return Ok(scratch);
         }
-        let dir = ScratchDir(self.path.with_extension("scratch"));
-        fs::create_dir(&dir.0)?;
-        let storage = DiskStorage::open(&dir.0, SCRATCH_CACHE_BYTES)?;
-        let store = (self.admin.new_store)(Arc::new(storage))?;
-        let mut machine = store.open(self.at.group, &dir.0)?;
+        let path = self.path.with_extension("scratch");
+        // If the rest fails, the store is dropped before its directory.
+        let (dir, store) = self.io.scratch_store(&path)?;
+        let mut machine = store.open(self.at.group, &path)?;
         if self.has_snapshot() {
-            read_chunks(&self.path, |chunk| machine.restore(chunk))?;
+            read_chunks(self.io.engine().files(), &self.path, |chunk| machine.restore(chunk))?;
             machine.finish_restore()?;
         }
         Ok(Scratch { machine, store, _dir: dir })
@@ -87,52 +70,51 @@ impl RangeWriter {
     }
 }
 
-impl DiskStateMachine for RangeWriter {
-    fn restore(&mut self, chunk: &[u8]) -> MachineResult {
+impl<I: AdminIo> Rebuilt for RangeWriter<'_, I> {
+    const DOES_IO: bool = true;
+
+    fn load_chunk(&mut self, chunk: &[u8]) -> MachineResult {
         Ok(self.file.as_mut().ok_or("a chunk follows the end of its snapshot")?.piece(chunk)?)
     }
 
-    fn finish_restore(&mut self) -> MachineResult {
+    fn end_restore(&mut self) -> MachineResult {
         if let Some(file) = self.file.take() {
-            file.finish()?.into_inner()?;
+            file.finish()?.into_inner().map_err(|error| error.into_error())?;
         }
         Ok(())
     }
 
-    fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
+    fn version_of(&self, command: &[u8]) -> u8 {
+        Machine::command_version(command)
+    }
+
+    fn apply_batch(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
         let scratch = self.take_scratch()?;
         let Scratch { machine, store, .. } = self.scratch.insert(scratch);
         machine.apply(batch)?;
         store.commit_applied(&mut [machine])
     }
 
-    fn sync(&mut self) -> MachineResult {
+    fn make_durable(&mut self) -> MachineResult {
+        let files = self.io.engine().files();
         if self.has_snapshot() && self.scratch.is_none() {
-            return Ok(File::open(&self.path)?.sync_all()?);
+            if !Plant::BackupFileNotSynced.is_enabled() {
+                files.sync(&self.path)?;
+            }
+            return Ok(());
         }
         let mut scratch = self.take_scratch()?;
-        self.at.save_on_disk(&scratch.store, &mut scratch.machine, &self.path)
-    }
-
-    fn command_version(command: &[u8]) -> u8 {
-        Machine::command_version(command)
-    }
-
-    fn applied_index(&self) -> Index {
-        self.scratch.as_ref().map_or(Index(0), |scratch| scratch.machine.applied_index())
-    }
-
-    fn read(&mut self, _: &[u8], _: &mut Vec<u8>) -> MachineResult {
-        Err(WRITE_ONLY.into())
-    }
-
-    fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {
-        Err(WRITE_ONLY.into())
+        scratch.store.commit_applied(&mut [&mut scratch.machine])?;
+        write_snapshot(files, &self.path, self.at.group, self.at.last, scratch.machine.snapshot()?)
     }
 }
 
-fn read_chunks(path: &Path, mut visit: impl FnMut(&[u8]) -> MachineResult) -> MachineResult {
-    let (mut reader, mut chunk) = (FileReader::new(BufReader::new(File::open(path)?))?, Vec::new());
+fn read_chunks(
+    files: &dyn Files,
+    path: &Path,
+    mut visit: impl FnMut(&[u8]) -> MachineResult,
+) -> MachineResult {
+    let (mut reader, mut chunk) = (FileReader::new(BufReader::new(files.open(path)?))?, Vec::new());
     while reader.next(&mut chunk)? {
         visit(&chunk)?;
     }
@@ -141,14 +123,14 @@ fn read_chunks(path: &Path, mut visit: impl FnMut(&[u8]) -> MachineResult) -> Ma
 
 /// Verifies the checksums of a range's file, and describes it. The first chunk has the bounds.
 pub(super) fn inspect(
-    admin: &Admin,
+    io: &impl AdminIo,
     dir: &Path,
     group: u64,
 ) -> MachineResult<(SavedRange, RangeInfo)> {
-    let store = (admin.new_store)(Arc::new(MemoryStorage::default()))?;
+    let store = io.memory_store()?;
     let mut machine = store.open(GroupId(group), dir)?;
     let mut saved = SavedRange { group, bytes: 0, crc32c: 0 };
-    read_chunks(&range_path(dir, group), |chunk| {
+    read_chunks(io.engine().files(), &range_path(dir, group), |chunk| {
         if saved.bytes == 0 {
             machine.restore(chunk)?;
         }

@@ -1,17 +1,12 @@
 //! Access to the autopilot's record, and the hold that keeps the autopilot away from a call.
 
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::time::Duration;
-
 use autopilot::Record;
 use engine::NodeId;
 
+use super::procedures::{AdminIo, AdminProcedures, RENEW_INTERVAL};
 use super::{Admin, AdminError, Result, unavailable};
 use crate::bounds::{FIRST_RANGE, HOME};
 use crate::placement::{self, Placement};
-
-/// A hold lasts five seconds, and the pins of a cut last at least six.
-const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The running changes of the autopilot that must end before a call begins.
 #[derive(Clone, Copy)]
@@ -35,61 +30,6 @@ impl Admin {
         self.change_record(|record| placement.apply_to(record))
     }
 
-    pub(super) fn read_record(&self) -> Result<(u64, Record)> {
-        let reply = self.request(HOME, placement::read_record())?;
-        let (version, mut record) = placement::parse_record(&reply).ok_or_else(|| {
-            AdminError::Refused("cannot read the autopilot's record; upgrade this node".into())
-        })?;
-        if version == 0 {
-            // The first writer stores the initial settings.
-            self.config.placement.apply_to(&mut record);
-        }
-        Ok((version, record))
-    }
-
-    /// Applies `change` to the latest record. After a lost reply, it is applied again.
-    pub(super) fn update_record(&self, change: impl Fn(&mut Record) -> Result) -> Result {
-        self.retry(|| {
-            let (version, mut record) = self.read_record()?;
-            change(&mut record)?;
-            self.write_record(version, &record)
-        })
-    }
-
-    /// Stores `record` if the stored one still has this version.
-    pub(super) fn write_record(&self, version: u64, record: &Record) -> Result {
-        let reply = self.request(HOME, placement::write_record(version, record))?;
-        let stored = placement::is_stored(&reply).then_some(());
-        stored.ok_or_else(|| unavailable("the autopilot's record keeps changing"))
-    }
-
-    pub(super) fn change_record(&self, change: impl Fn(&mut Record)) -> Result {
-        self.update_record(|record| {
-            change(record);
-            Ok(())
-        })
-    }
-
-    /// Returns the highest group number that has been used.
-    pub(super) fn last_number(&self, record: &Record) -> u64 {
-        let known = self.client.view().groups().last().map_or(FIRST_RANGE, |group| group.id);
-        record.last_number.max(known.number())
-    }
-
-    /// Runs `work` while the autopilot starts no change. The hold expires by itself, because other
-    /// callers may share it.
-    pub(super) fn holding<T>(&self, awaited: Await, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        let hold = |record: &mut Record| record.holds += 1;
-        self.change_record(hold)?;
-        let renewer = self.with_timeout(self.reply_timeout());
-        let renew = || {
-            if let Err(error) = renewer.change_record(hold) {
-                tracing::debug!(%error, "failed to renew the hold on the autopilot");
-            }
-        };
-        renewing(renew, || self.await_changes(awaited).and_then(|()| work()))
-    }
-
     /// Runs `work`, which changes groups, under a hold. That must not happen during a restore.
     pub(super) fn changing(&self, work: impl FnOnce() -> Result) -> Result {
         self.holding(Await::AllChanges, || {
@@ -97,22 +37,82 @@ impl Admin {
             work()
         })
     }
+}
+
+impl<I: AdminIo> AdminProcedures<'_, I> {
+    pub(super) async fn read_record(&self) -> Result<(u64, Record)> {
+        let reply = self.request(HOME, placement::read_record()).await?;
+        let (version, mut record) = placement::parse_record(&reply).ok_or_else(|| {
+            AdminError::Refused("cannot read the autopilot's record; upgrade this node".into())
+        })?;
+        if version == 0 {
+            // The first writer stores the initial settings.
+            self.io.config().placement.apply_to(&mut record);
+        }
+        Ok((version, record))
+    }
+
+    /// Stores `record` if the stored one still has this version.
+    pub(super) async fn write_record(&self, version: u64, record: &Record) -> Result {
+        let reply = self.request(HOME, placement::write_record(version, record)).await?;
+        let stored = placement::is_stored(&reply).then_some(());
+        stored.ok_or_else(|| unavailable("the autopilot's record keeps changing"))
+    }
+
+    /// Applies `change` to the latest record. After a lost reply, it is applied again.
+    pub(super) async fn change_record(&self, change: impl Fn(&mut Record)) -> Result {
+        self.retry(async || {
+            let (version, mut record) = self.read_record().await?;
+            change(&mut record);
+            self.write_record(version, &record).await
+        })
+        .await
+    }
+
+    /// Returns the highest group number that has been used.
+    pub(super) fn last_number(&self, record: &Record) -> u64 {
+        let known = self.view().groups().last().map_or(FIRST_RANGE, |group| group.id);
+        record.last_number.max(known.number())
+    }
+
+    /// Runs `work` while the autopilot starts no change. The hold expires by itself, because other
+    /// callers may share it.
+    pub(super) async fn holding<T>(
+        &self,
+        awaited: Await,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let hold = |record: &mut Record| record.holds += 1;
+        self.change_record(hold).await?;
+        let timeout = self.reply_timeout();
+        let renew = async |io: &I| {
+            if let Err(error) = AdminProcedures::new(io, timeout).change_record(hold).await {
+                tracing::debug!(%error, "failed to renew the hold on the autopilot");
+            }
+        };
+        let work = async {
+            self.await_changes(awaited).await?;
+            work.await
+        };
+        self.io.repeat_during(RENEW_INTERVAL, renew, work).await
+    }
 
     /// Each change that ends restarts the timeout.
-    fn await_changes(&self, awaited: Await) -> Result {
+    async fn await_changes(&self, awaited: Await) -> Result {
         let mut left = usize::MAX;
         while left > 0 {
-            left = self.retry(|| {
-                let (_, record) = self.read_record()?;
+            let count_fewer = async || {
+                let (_, record) = self.read_record().await?;
                 let targets = record.moves.values().filter_map(|change| change.add);
-                let stuck = targets.filter(|node| !self.client.view().is_connected(NodeId(*node)));
+                let stuck = targets.filter(|node| !self.view().is_connected(NodeId(*node)));
                 let running = match awaited {
                     Await::AllChanges => record.running() - stuck.count(),
                     Await::SplitsAndMerges => record.running() - record.moves.len(),
                 };
                 let stalled = || unavailable(format!("the autopilot still runs {running} changes"));
                 (running < left).then_some(running).ok_or_else(stalled)
-            })?;
+            };
+            left = self.retry(count_fewer).await?;
         }
         Ok(())
     }
@@ -123,17 +123,4 @@ pub(super) fn check_not_paused(record: &Record, action: &str) -> Result {
     Err(AdminError::Refused(format!(
         "cannot {action}: {operation} is unfinished; repeat that call, or start a new cluster"
     )))
-}
-
-/// Runs `work`, while another thread calls `renew` every [`RENEW_INTERVAL`].
-fn renewing<T>(mut renew: impl FnMut() + Send, work: impl FnOnce() -> T) -> T {
-    std::thread::scope(|scope| {
-        let (_working, finished) = mpsc::channel::<()>();
-        scope.spawn(move || {
-            while finished.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                renew();
-            }
-        });
-        work()
-    })
 }

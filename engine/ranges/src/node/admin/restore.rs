@@ -9,12 +9,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use engine::{AdminStep, GroupId, NodeId, Op};
+use futures_lite::future::block_on;
 
 use super::manifest::{Manifest, SavedRange, range_path};
+use super::procedures::{AdminIo, AdminProcedures};
 use super::range_file::{covers_all_keys, inspect};
 use super::record::{Await, check_not_paused};
 use super::{Admin, AdminError, Progress, Result, unavailable};
 use crate::bounds::FIRST_RANGE;
+use crate::plant::Plant;
 use crate::wire::{self, Entry};
 
 /// The time in which the nodes of a new cluster report their zones.
@@ -32,29 +35,31 @@ impl Admin {
     /// Checks that a backup is complete and intact, and that this node's version can restore it.
     /// Reads all its files, and changes nothing.
     pub fn verify_backup(&self, dir: impl AsRef<Path>) -> Result {
-        self.verified_manifest(dir.as_ref()).map(drop)
+        self.procedures().verified_manifest(dir.as_ref()).map(drop)
     }
 
     /// [Verifies](Self::verify_backup) a backup on this machine, loads it into this cluster, and
     /// returns the totals. The cluster may have any size, but must be new, with all nodes running.
     ///
     /// After an interruption, repeat the call with the same backup. Start clients once it succeeds.
-    pub fn restore(
-        &self,
-        dir: impl AsRef<Path>,
-        mut report: impl FnMut(Progress),
-    ) -> Result<Progress> {
-        let dir = dir.as_ref();
+    pub fn restore(&self, dir: impl AsRef<Path>, report: impl FnMut(Progress)) -> Result<Progress> {
+        block_on(self.procedures().restore(dir.as_ref(), report))
+    }
+}
+
+impl<I: AdminIo> AdminProcedures<'_, I> {
+    /// Loads a backup into a new cluster, or continues an interrupted call with the same backup.
+    pub async fn restore(&self, dir: &Path, mut report: impl FnMut(Progress)) -> Result<Progress> {
         let manifest = self.verified_manifest(dir)?;
-        self.retry(|| self.check_versions(manifest.service_version))?;
-        self.holding(Await::AllChanges, || self.begin_restore(&manifest))?;
-        let plan = self.plan_voters(&manifest)?;
+        self.retry(async || self.check_versions(manifest.service_version)).await?;
+        self.holding(Await::AllChanges, self.begin_restore(&manifest)).await?;
+        let plan = self.plan_voters(&manifest).await?;
         let mut progress = Progress { ranges: plan.len(), ..Progress::default() };
         report(progress);
         // Routers find all ranges through the first, so requests wait until the others exist.
         let (first, others) = plan.split_at(1);
         for batch in others.rchunks(PARALLEL_RANGES).chain([first]) {
-            self.restore_ranges(dir, batch)?;
+            self.restore_ranges(dir, batch).await?;
             for (range, _) in batch {
                 progress.add_range(range.bytes);
                 report(progress);
@@ -63,16 +68,17 @@ impl Admin {
         self.change_record(|record| {
             record.last_number = record.last_number.max(manifest.last_number);
             record.paused_by = None;
-        })?;
+        })
+        .await?;
         Ok(progress)
     }
 
     /// Returns the ranges in ascending order of group. Those that an interrupted call has created
     /// keep their voters.
-    fn plan_voters(&self, manifest: &Manifest) -> Result<Vec<PlacedRange>> {
-        let mut plan = spread(&manifest.ranges, &self.zones()?, self.config.replicas);
+    async fn plan_voters(&self, manifest: &Manifest) -> Result<Vec<PlacedRange>> {
+        let mut plan = spread(&manifest.ranges, &self.zones().await?, self.io.config().replicas);
         plan.sort_by_key(|(range, _)| range.group);
-        let existing = self.cluster().observe()?;
+        let existing = self.cluster().observe().await?;
         for (range, voters) in &mut plan {
             let earlier = existing
                 .iter()
@@ -86,30 +92,28 @@ impl Admin {
         Ok(plan)
     }
 
-    fn restore_ranges(&self, dir: &Path, ranges: &[PlacedRange]) -> Result {
-        self.check_caller()?;
-        std::thread::scope(|scope| {
-            let threads = Vec::from_iter(ranges.iter().map(|(range, voters)| {
-                let (group, path) = (GroupId(range.group), range_path(dir, range.group));
-                scope.spawn(move || self.cluster().restore_group(group, voters, path))
-            }));
-            for thread in threads {
-                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-            }
-            Ok(())
-        })
+    async fn restore_ranges(&self, dir: &Path, ranges: &[PlacedRange]) -> Result {
+        self.io.check_caller()?;
+        let timeout = self.timeout;
+        let restore = async |io: &I, (range, voters): &PlacedRange| {
+            let (group, path) = (GroupId(range.group), range_path(dir, range.group));
+            AdminProcedures::new(io, timeout).cluster().restore_group(group, voters, &path).await
+        };
+        let results = self.io.for_each(ranges, restore).await;
+        Ok(results.into_iter().try_for_each(|restored| restored.map(drop))?)
     }
 
-    fn verified_manifest(&self, dir: &Path) -> Result<Manifest> {
-        self.check_caller()?;
-        let (manifest, mut bounds) = (Manifest::read(dir)?, Vec::new());
-        if manifest.service_version > self.service_version {
-            return Err(outdated(self.client.view().node(), manifest.service_version));
+    /// Reads all files of a backup, and returns its manifest if they are intact.
+    pub fn verified_manifest(&self, dir: &Path) -> Result<Manifest> {
+        self.io.check_caller()?;
+        let (manifest, mut bounds) = (Manifest::read(self.files(), dir)?, Vec::new());
+        if manifest.service_version > self.io.service_version() {
+            return Err(outdated(self.view().node(), manifest.service_version));
         }
         for range in &manifest.ranges {
             let path = range_path(dir, range.group);
             let corrupt = |cause| AdminError::backup(&path, format!("{cause}; use another copy"));
-            let (found, info) = inspect(self, dir, range.group).map_err(corrupt)?;
+            let (found, info) = inspect(self.io, dir, range.group).map_err(corrupt)?;
             let owned = info.bounds.filter(|_| found == *range);
             let owned = owned.ok_or_else(|| corrupt("it does not match the manifest".into()))?;
             bounds.push((range.group, owned));
@@ -123,7 +127,7 @@ impl Admin {
 
     /// Fails unless every peer runs, with at least this version of the service.
     fn check_versions(&self, needed: u8) -> Result {
-        let view = self.client.view();
+        let view = self.view();
         for node in view.nodes().iter().map(|node| node.id).filter(|node| *node != view.node()) {
             let version = view.command_version(node).filter(|_| view.is_connected(node));
             if version.ok_or_else(|| unavailable(format!("node {node} is down")))? < needed {
@@ -134,32 +138,37 @@ impl Admin {
     }
 
     /// Records the restore, and removes the cluster's empty range.
-    fn begin_restore(&self, manifest: &Manifest) -> Result {
+    async fn begin_restore(&self, manifest: &Manifest) -> Result {
         let checksum = manifest.ranges.iter().fold(0, |all, range| all ^ range.crc32c);
         let name = Some(format!("the restore of backup {}-{checksum:08x}", manifest.unix_ms));
-        self.update_record(|record| {
+        self.retry(async || {
+            let (version, mut record) = self.read_record().await?;
             if record.paused_by != name {
-                check_not_paused(record, "restore another backup")?;
-                if self.last_number(record) > FIRST_RANGE.number() || !self.has_initial_range()? {
+                check_not_paused(&record, "restore another backup")?;
+                let has_split = self.last_number(&record) > FIRST_RANGE.number();
+                if has_split || !self.has_initial_range().await? {
                     return Err(AdminError::NotEmpty);
                 }
-                record.paused_by.clone_from(&name);
+                if !Plant::RestoreNotRecorded.is_enabled() {
+                    record.paused_by.clone_from(&name);
+                }
             }
-            Ok(())
-        })?;
-        let is_retired = self.retry(|| {
-            if !self.has_initial_range()? {
+            self.write_record(version, &record).await
+        })
+        .await?;
+        let retire = async || {
+            if !self.has_initial_range().await? {
                 return Ok(true);
             }
-            let reply = self.request(FIRST_RANGE, Op::Write(Entry::RetireIfEmpty.encode()))?;
+            let reply = self.request(FIRST_RANGE, Op::Write(Entry::RetireIfEmpty.encode())).await?;
             Ok(wire::decode(&reply) == Some(true))
-        })?;
-        if !is_retired {
-            self.change_record(|record| record.paused_by = None)?;
+        };
+        if !self.retry(retire).await? {
+            self.change_record(|record| record.paused_by = None).await?;
             return Err(AdminError::NotEmpty);
         }
-        self.cluster().destroy_group(FIRST_RANGE)?;
-        if self.client.view().groups().iter().any(|group| group.id > FIRST_RANGE) {
+        self.cluster().destroy_group(FIRST_RANGE).await?;
+        if self.view().groups().iter().any(|group| group.id > FIRST_RANGE) {
             // An earlier call has got as far as restoring a range.
             return Ok(());
         }
@@ -168,16 +177,16 @@ impl Admin {
         let saved = BTreeSet::from_iter(manifest.ranges.iter().map(|range| range.group));
         let used = FIRST_RANGE.number()..=manifest.last_number;
         for number in used.filter(|number| !saved.contains(number)) {
-            self.check_caller()?;
-            self.cluster().destroy_group(GroupId(number))?;
+            self.io.check_caller()?;
+            self.cluster().destroy_group(GroupId(number)).await?;
         }
         Ok(())
     }
 
     /// Returns whether no node has destroyed the range with which the cluster was founded.
-    fn has_initial_range(&self) -> Result<bool> {
-        for node in self.client.view().nodes().iter() {
-            if self.step(node.id, FIRST_RANGE, AdminStep::generation())? != FIRST_RANGE {
+    async fn has_initial_range(&self) -> Result<bool> {
+        for node in self.view().nodes().iter() {
+            if self.step(node.id, FIRST_RANGE, AdminStep::generation()).await? != FIRST_RANGE {
                 return Ok(false);
             }
         }
@@ -185,17 +194,21 @@ impl Admin {
     }
 
     /// If this node has a zone, waits a little for those of all nodes.
-    fn zones(&self) -> Result<Zones> {
-        let nodes = self.client.view().nodes();
-        let read = |needs_all: bool| {
-            let (_, record) = self.read_record()?;
+    async fn zones(&self) -> Result<Zones> {
+        let nodes = self.view().nodes();
+        let read = async |needs_all: bool| {
+            let (_, record) = self.read_record().await?;
             if needs_all && record.enabled && record.zones.len() < nodes.len() {
                 return Err(unavailable("a node has reported no zone"));
             }
             Ok(nodes.iter().map(|node| (node.id, record.zones.get(&node.id.0).cloned())).collect())
         };
-        let complete = self.with_timeout(ZONES_TIMEOUT).retry(|| read(self.config.zone.is_some()));
-        complete.or_else(|_| self.retry(|| read(false)))
+        let (briefly, has_zone) =
+            (Self::new(self.io, ZONES_TIMEOUT), self.io.config().zone.is_some());
+        match briefly.retry(async || read(has_zone).await).await {
+            Err(_) => self.retry(async || read(false).await).await,
+            complete => complete,
+        }
     }
 }
 

@@ -3,21 +3,16 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{SocketAddr, TcpStream};
-use std::time::Instant;
 
 use autopilot::Record;
 use engine::{AdminStep, GroupId, GroupSpec, NodeId, Op, ReplicaFault};
 use serde::{Deserialize, Serialize};
 
 use super::record::Await;
-use super::{Admin, Result, group_name};
-use crate::bounds::HOME;
+use super::{Admin, AdminIo as _, Result, group_name};
 use crate::placement::Placement;
 use crate::registry::RangeInfo;
 use crate::wire::{self, Query};
-
-/// The ranges that are asked at once. More could overflow the queue of a shard.
-const DESCRIBE_WINDOW: usize = 1024;
 
 /// A cluster as one node sees it. Its parts are not read at one instant, so during a split or a
 /// merge the ranges may overlap or leave a gap. `Display` prints a line for each node and range.
@@ -162,23 +157,6 @@ impl Admin {
             ranges.retain(|_, info| !info.as_ref().is_some_and(|info| info.is_retired));
             ranges.into_keys().map(compare).collect()
         })
-    }
-
-    /// Asks the leader of every known range. One that does not reply has `None`.
-    pub(super) fn describe_ranges(&self) -> BTreeMap<GroupId, Option<RangeInfo>> {
-        let (view, mut ranges) = (self.client.view(), BTreeMap::new());
-        for groups in view.groups().chunks(DESCRIBE_WINDOW) {
-            let groups = groups.iter().map(|it| it.id).filter(|it| it.number() != HOME.number());
-            let ask = |group| (group, self.client.read(group, Query::Describe.encode()));
-            let started = Instant::now();
-            for (group, pending) in Vec::from_iter(groups.map(ask)) {
-                let left = self.reply_timeout().saturating_sub(started.elapsed());
-                let info = pending.wait_timeout(left).and_then(|it| wire::decode(&it.ok()?));
-                ranges.insert(group, info);
-            }
-        }
-        ranges.retain(|group, _| view.with_group(*group, |it| it.id) == Some(*group));
-        ranges
     }
 
     /// Returns `None` for a range that has been merged away.
