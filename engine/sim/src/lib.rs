@@ -31,6 +31,7 @@
 mod bandwidth;
 mod beyond;
 mod boot;
+mod calls;
 mod catalogue;
 mod clients;
 mod cluster;

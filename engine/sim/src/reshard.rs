@@ -47,7 +47,7 @@ use self::counts::Count;
 pub use self::counts::ReshardCounts;
 use self::crashes::Crashes;
 pub use self::cuts::CutPlant;
-pub(crate) use self::cuts::{base_of_cut, release_of_cut};
+pub(crate) use self::cuts::release_of_cut;
 use self::final_checks::Phase;
 use self::history::History;
 use self::host::Servers;

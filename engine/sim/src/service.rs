@@ -3,7 +3,7 @@
 //! `simulation` and `world` are the public API. The `runtime` alternates between the events of the
 //! cluster and the tasks of the workload. Each node runs a `process` with the production router and
 //! agent, and a `store` whose states the `ledger` compares. `recovery` has the checks after
-//! healing, and `backup` models the operator's backup and restore.
+//! healing, and `backup` calls the production backup and restore.
 
 mod backup;
 mod counts;
@@ -48,6 +48,7 @@ pub(crate) const INVARIANTS: &[&str] = &[
      node's database, each row belongs to exactly one replica or part.",
     "Requests End: Every request ends within its timeout.",
     "Recovery: After healing, every merge ends, dead nodes are replaced, and no request times out.",
+    "Backup Is Durable: A backup that has succeeded is complete and intact after a crash.",
     "Entry Size: Each log entry fits the simulated WAL.",
     "Workload: The workload ends, none of its assertions fails, and the service never panics.",
 ];

@@ -1,16 +1,18 @@
 //! Simulated snapshot storage and transfer. Durable snapshots survive a crash, and snapshot work
 //! takes virtual time. The real shard decides when to take, send, restore and install a snapshot.
-//! Snapshot files are covered by the engine's own tests.
+//! Only the files that an operator uploads or downloads have the real format.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, Read};
 use std::rc::Rc;
 
 use bytes::Bytes;
 use engine::bare::{Arrived, SnapshotEvent, SnapshotJob};
-use engine::{GroupId, Index};
+use engine::{GroupId, Index, SNAPSHOT_PART_BYTES};
 use net::{Bulk, Piece};
 use raft_core::{LogId, NodeId, SnapshotMeta, Term};
+use wal::snapshot::{FileError, FileReader, FileWriter};
 
 use crate::Nanos;
 use crate::on_disk::DurableState;
@@ -37,6 +39,22 @@ pub(crate) struct Snapshot {
 impl Snapshot {
     pub(crate) fn new(meta: SnapshotMeta, chunks: Vec<Vec<u8>>) -> Self {
         Self { meta, checksum: crate::hash(&chunks.concat()), chunks, corruption: None }
+    }
+
+    /// Reads a file in the real format.
+    pub(crate) fn decode(file: impl Read) -> Result<Self, FileError> {
+        let (mut reader, mut chunks, mut chunk) = (FileReader::new(file)?, Vec::new(), Vec::new());
+        while reader.next(&mut chunk)? {
+            chunks.push(std::mem::take(&mut chunk));
+        }
+        Ok(Self::new(reader.meta().clone(), chunks))
+    }
+
+    /// Returns its file in the real format.
+    fn encode(&self, group: GroupId) -> io::Result<Vec<u8>> {
+        let mut writer = FileWriter::new(Vec::new(), group, &self.meta)?;
+        self.chunks.iter().try_for_each(|chunk| writer.piece(chunk))?;
+        writer.finish()
     }
 
     /// Flips one bit, unless the snapshot is already corrupt. Returns whether it did.
@@ -233,8 +251,16 @@ impl SnapshotWorker {
             }
             // The store has already deleted older snapshots.
             SnapshotJob::Installed { .. } => Vec::new(),
-            // `frames_of` encodes a whole snapshot at once, without read jobs.
-            SnapshotJob::Read { .. } => Vec::new(),
+            // Only operators read. For a peer, `frames_of` encodes a whole snapshot at once.
+            SnapshotJob::Read { to, group, index, offset } => {
+                let file = store.find(group, index).and_then(|kept| kept.encode(group).ok());
+                let file_bytes = file.as_ref().map_or(0, |file| file.len() as u64);
+                let part = |file: Vec<u8>| {
+                    file.into_iter().skip(offset as usize).take(SNAPSHOT_PART_BYTES).collect()
+                };
+                let data = file.map(part);
+                vec![SnapshotEvent::ToSend { to, group, index, file_bytes, offset, data }]
+            }
             SnapshotJob::Forget { group } => {
                 store.forget(group);
                 Vec::new()
@@ -268,7 +294,15 @@ impl SnapshotWorker {
         if !is_next || (file.len() as u64) < file_bytes {
             return events;
         }
-        let chunks = unpack(&self.receiving.remove(&key).unwrap_or_default());
+        let file = self.receiving.remove(&key).unwrap_or_default();
+        let chunks = if from == UPLOADER {
+            let Ok(uploaded) = Snapshot::decode(&file[..]) else {
+                return vec![SnapshotEvent::Kept { from, group, last: meta.last, next: None }];
+            };
+            uploaded.chunks
+        } else {
+            unpack(&file)
+        };
         store.keep(group, Snapshot::new(meta.clone(), chunks));
         events.push(SnapshotEvent::Arrived(Arrived { from, term, group, meta, file_bytes }));
         events

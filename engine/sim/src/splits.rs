@@ -1,9 +1,10 @@
 //! The `--splits` workload: groups split in place, and are recovered from a surviving replica.
 //!
 //! Each group holds a `range` of keys, in memory or in its node's shared `database`. The `clients`
-//! append to the keys, and the `ledger` checks every state against a model. `split` and `recovery`
-//! send the requests of `ClusterAdmin`, as `jobs`. The faults, the repairs and the operator are
-//! those of the other runs, except that an `absence` adds a loss while a node is down.
+//! append to the keys, and the `ledger` checks every state against a model. The `jobs` make
+//! [calls](crate::calls) of the production procedures, for a `split`, a `recovery` or an export.
+//! The faults, the repairs and the operator are those of the other runs, except that an `absence`
+//! adds a loss while a node is down.
 
 mod absence;
 mod clients;
@@ -36,6 +37,7 @@ use self::ledger::SharedLedger;
 pub use self::plant::SplitPlant;
 use self::recovery::Recovery;
 use self::split::Split;
+use crate::calls::{CallEvent, Calls};
 use crate::cluster::Cluster;
 use crate::faults::{Fault, Plan};
 use crate::operator::Purpose;
@@ -49,11 +51,15 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "One Owner: Each key is in the committed state of exactly one group. In a node's database, no \
      row belongs to two states or parts.",
     "Writes Kept: A group's state has every write to its keys, also after a split, a full database \
-     or a recovery. A read sees every acknowledged write.",
+     or a recovery. A read and an export have every acknowledged write.",
+    "Split Is Reserved: When a split takes effect, a quorum of its parent has reserved the child.",
+    "True Verdict: A call of a split returns its child if it has taken effect, and a refusal only \
+     if it has not.",
     "Write Once: A write that is repeated, at any group, is applied once.",
     "Cut Covers Keys: A cut has each key once, unless a group is unknown to its coordinator, to \
      the nodes that respond, and to the tables of splits in the cut.",
-    "Recovery: After healing, every split and recovery ends, and every group takes a write.",
+    "Recovery: After healing, every split, recovery and export ends, and every group takes a \
+     write.",
 ];
 
 /// An event of this workload.
@@ -63,11 +69,10 @@ pub(crate) enum SplitEvent {
     Client(usize),
     /// A random operation begins.
     Operate,
-    /// The job that creates this group continues, unless it has done so since.
-    Continue {
-        group: GroupId,
-        serial: u64,
-    },
+    /// The job with this key continues.
+    Continue(GroupId),
+    /// Something happens to the call with this ID.
+    Call(u64, CallEvent),
     /// A packet leaves its shard, unless that has restarted.
     Mail {
         place: usize,
@@ -100,9 +105,10 @@ pub(crate) struct Splits {
     /// The requests in flight, by ticket.
     callers: BTreeMap<u64, Caller>,
     last_ticket: u64,
-    /// By the group that each creates.
+    pub(crate) calls: Calls,
+    /// By the group that each creates or exports.
     jobs: BTreeMap<GroupId, Job>,
-    /// The unfinished splits, by child.
+    /// The unfinished splits, by the keys of their jobs.
     pending: BTreeMap<GroupId, Split>,
     splits_begun: u64,
     absence: Option<Absence>,
@@ -125,7 +131,7 @@ impl Plan {
         self.shards = [1, 2, 2, 3][rng.index(4)];
         (self.groups, self.clients, self.objects) = (1, 0, Vec::new());
         self.member_change_ms = None;
-        self.faults_for = rng.between(4000, 7000) * NANOS_PER_MS;
+        self.faults_for = rng.between(5000, 9000) * NANOS_PER_MS;
         self.segment_bytes = 64 << 10;
         self.snapshot_log_bytes = [100, 300, 1000, 20_000][rng.index(4)];
     }
@@ -188,11 +194,11 @@ impl Splits {
     }
 
     pub(crate) fn pending_children(&self) -> impl Iterator<Item = GroupId> {
-        self.pending.keys().copied()
+        self.pending.values().map(Split::child)
     }
 
     pub(crate) fn is_pending(&self, child: GroupId) -> bool {
-        self.pending.contains_key(&child)
+        self.pending_children().any(|pending| pending == child)
     }
 
     pub(crate) fn counts(&self) -> SplitCounts {
@@ -227,7 +233,8 @@ impl Cluster {
     pub(crate) fn split_event(&mut self, event: SplitEvent) {
         match event {
             SplitEvent::Client(client) => self.run_range_client(client),
-            SplitEvent::Continue { group, serial } => self.continue_job(group, serial),
+            SplitEvent::Continue(key) => self.continue_job(key),
+            SplitEvent::Call(id, event) => self.call_event(id, event),
             SplitEvent::Mail { place, starts, packet } => self.deliver_mail(place, starts, packet),
             SplitEvent::Settle => self.settle_splits(),
             _ if self.healed.is_some() => {}
@@ -245,12 +252,13 @@ impl Cluster {
         if self.advance_absence(group, node) {
             return;
         }
-        match self.rng.below(12) {
+        match self.rng.below(13) {
             0..=3 => self.begin_split(group),
             4 => self.move_group(group),
             5 | 6 => self.request_cut(),
             7 => self.request_snapshots(group),
             8 => self.fill_database(node),
+            9 => self.begin_export(group),
             _ => self.begin_recovery(group),
         }
     }

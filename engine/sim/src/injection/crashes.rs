@@ -25,6 +25,7 @@ impl Cluster {
         self.plan.places(node).for_each(|place| self.kill_shard(place));
         self.stop_server(node);
         self.splits.note_crash(node);
+        self.interrupt_calls(node);
         self.stop_service(node);
         for group in self.groups() {
             let checked = self.check_durable(group);

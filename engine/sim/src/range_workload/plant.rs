@@ -31,6 +31,10 @@ pub enum RangePlant {
     ServiceKeepsState,
     /// A node uses its own clock although the majority's differs.
     OwnClockTrusted,
+    /// A backup does not sync the file of a range.
+    BackupFileNotSynced,
+    /// A restore removes the cluster's first range without recording which backup it loads.
+    RestoreNotRecorded,
 }
 
 impl RangePlant {
@@ -50,6 +54,8 @@ impl RangePlant {
             Self::MergeDropsReceipts => Plant::MergeDropsReceipts,
             Self::MergeSharesNamespace => Plant::MergeSharesNamespace,
             Self::OwnClockTrusted => Plant::OwnClockTrusted,
+            Self::BackupFileNotSynced => Plant::BackupFileNotSynced,
+            Self::RestoreNotRecorded => Plant::RestoreNotRecorded,
             Self::ServiceKeepsState => return None,
         })
     }

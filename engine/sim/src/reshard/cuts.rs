@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use clap::ValueEnum;
-use engine::{Cut, CutGroup, GroupId, Index, LogId, NodeId, Op, Outcome, shard_of};
+use engine::{Cut, GroupId, Index, LogId, Op, Outcome};
 
 use super::host::Caller;
 use super::{Count, Reshard, ReshardEvent};
@@ -33,7 +33,6 @@ const PROBE: u64 = 3;
 const PAUSE: u64 = 4;
 const RESUME: u64 = 5;
 const PIN: u64 = 6;
-const BASE: u64 = 7;
 
 /// A deliberate bug in the simulated host or state machine while it takes cuts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -139,13 +138,6 @@ fn encode(words: &[u64]) -> Bytes {
 /// Returns the request that unpins the replicas of the cut in `reply`.
 pub(crate) fn release_of_cut(reply: &[u8]) -> (GroupId, Op) {
     (Cut::request(0).0, Op::Read(encode(&[0, PIN_ALL, words(reply)[1], 0, 0])))
-}
-
-/// Returns the request for the index of the snapshot from which a replica's log leads to a cut.
-pub(crate) fn base_of_cut(at: &CutGroup, node: NodeId, shards: usize) -> (GroupId, Op) {
-    let (GroupId(first), _) = Cut::request(0);
-    let address = first.next_multiple_of(shards as u64) + shard_of(at.group, shards) as u64;
-    (GroupId(address), Op::Read(encode(&[node.0, BASE, at.group.0, at.last.index.0, 0])))
 }
 
 impl Reshard {

@@ -1,177 +1,257 @@
-//! The requests of `Admin::backup` and `Admin::restore`, on simulated snapshot files.
+//! The operator's calls of the production backup and restore, which it repeats until they succeed.
 
-use std::path::Path;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-use engine::bare::RestoreRequests;
-use engine::{
-    AdminOp, ApplyBatch, ConfState, Cut, CutGroup, DiskStateMachine, DiskStore, GroupId, Index,
-    MachineResult, NodeId, NodeView, Op, Replies, RequestError, Term,
-};
-use net::Bulk;
-use raft_core::{EntryKind, SnapshotMeta};
-use ranges::bare::{Entry, FIRST_RANGE, HOME, RangeInfo, is_stored, write_record};
+use engine::procedure::Clock as _;
+use engine::{DiskStateMachine, DiskStore, GroupId, LogId, MachineResult};
+use futures_lite::future;
+use ranges::bare::{AdminIo, AdminProcedures, FIRST_RANGE, Store};
 use ranges::storage::MemoryStorage;
+use ranges::{AdminError, Config, Progress};
 
-use super::ledger::is_chain;
 use super::runtime::Runtime;
+use super::simulation::Settings;
 use crate::NANOS_PER_MS;
-use crate::boot::new_view;
+use crate::calls::{CallIo, MemoryFiles, Operation, Procedure, TIMEOUT};
 use crate::cluster::Cluster;
-use crate::reshard::{base_of_cut, release_of_cut};
-use crate::snapshots::{PART_BYTES, Snapshot, frames_of};
+use crate::node::WALL_START_MS;
+use crate::snapshots::Snapshot;
 
-/// A replica is asked for its file this often, while it writes that.
-const EXPORT_POLLS: u64 = 50;
-const EXPORT_POLL_MS: u64 = 10;
+const DIRECTORY: &str = "/backup";
+
+type AdminResult<T> = Result<T, AdminError>;
 
 /// All keys of a simulated cluster at one instant. See [`World::backup`](crate::World::backup).
 #[derive(Clone, Debug)]
 pub struct Backup {
-    /// The group number and the file of each range, in ascending order of number.
-    ranges: Vec<(u64, Snapshot)>,
+    files: BTreeMap<PathBuf, Vec<u8>>,
+    /// The highest group number that the cluster had used.
     last_number: u64,
 }
 
-impl Runtime {
-    pub(super) async fn backup(&self) -> Backup {
-        let explain = |cause| format!("Recovery: the backup fails: {cause}");
-        self.eventually(async || self.try_backup().await.map_err(explain)).await
+impl Backup {
+    /// Returns the group number and the file of each range.
+    fn ranges(&self) -> impl Iterator<Item = (u64, Snapshot)> {
+        self.files.iter().filter_map(|(path, data)| {
+            let number = path.file_stem()?.to_str()?.strip_prefix("range-")?.parse().ok()?;
+            Some((number, Snapshot::decode(&data[..]).ok()?))
+        })
+    }
+}
+
+/// The node of an `Admin`.
+struct AdminNode {
+    io: CallIo,
+    config: Config,
+    settings: Settings,
+    /// The time at which the call began.
+    unix_ms: u64,
+}
+
+impl AdminIo for AdminNode {
+    type Engine = CallIo;
+    type ScratchDir = ();
+
+    fn engine(&self) -> &CallIo {
+        &self.io
     }
 
-    async fn try_backup(&self) -> MachineResult<Backup> {
-        let (node, (address, request)) = (self.cluster().draw_member(), Cut::request(2));
-        let reply = self.call(node, (address, Op::Read(request))).await?;
-        let backup = self.save(node, &Cut::parse(&reply)?).await;
-        // After a failure, the pins expire.
-        let _ = self.call(node, release_of_cut(&reply)).await;
+    fn config(&self) -> &Config {
+        &self.config
+    }
+
+    fn service_version(&self) -> u8 {
+        self.settings.command_version
+    }
+
+    fn unix_ms(&self) -> u64 {
+        self.unix_ms
+    }
+
+    fn check_caller(&self) -> AdminResult<()> {
+        Ok(())
+    }
+
+    fn memory_store(&self) -> io::Result<Store> {
+        Ok(self.settings.open_store(MemoryStorage::default()))
+    }
+
+    fn scratch_store(&self, _: &Path) -> io::Result<((), Store)> {
+        Ok(((), self.memory_store()?))
+    }
+
+    async fn repeat_during<T>(
+        &self,
+        interval: Duration,
+        chore: impl AsyncFn(&Self) + Sync,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let repeat = async {
+            loop {
+                self.io.sleep(interval).await;
+                chore(self).await;
+            }
+        };
+        future::or(work, repeat).await
+    }
+
+    async fn for_each<A: Sync, T: Send>(
+        &self,
+        items: &[A],
+        job: impl AsyncFn(&Self, &A) -> T + Sync,
+    ) -> Vec<T> {
+        let mut jobs = Vec::from_iter(items.iter().map(|item| (Box::pin(job(self, item)), None)));
+        future::poll_fn(|context| {
+            for (job, result) in jobs.iter_mut().filter(|(_, result)| result.is_none()) {
+                if let Poll::Ready(ended) = job.as_mut().poll(context) {
+                    *result = Some(ended);
+                }
+            }
+            match jobs.iter().all(|(_, result)| result.is_some()) {
+                true => Poll::Ready(jobs.drain(..).filter_map(|(_, result)| result).collect()),
+                false => Poll::Pending,
+            }
+        })
+        .await
+    }
+}
+
+impl Runtime {
+    /// Makes one call of an operation. Fails if that is interrupted.
+    async fn call_admin<T: 'static>(
+        &self,
+        operation: &RefCell<Operation>,
+        procedure: impl AsyncFnOnce(AdminProcedures<'_, AdminNode>) -> AdminResult<T> + 'static,
+    ) -> Result<T, String> {
+        let call = {
+            let mut cluster = self.cluster();
+            let (settings, mut config) =
+                (cluster.service().settings.clone(), Config::new(0, "", []));
+            (config.placement, config.replicas) =
+                (settings.placement.clone(), cluster.plan.replicas);
+            let unix_ms = WALL_START_MS + cluster.now / NANOS_PER_MS;
+            cluster.begin_call(&operation.borrow(), |io| async move {
+                let node = AdminNode { io, config, settings, unix_ms };
+                procedure(AdminProcedures::new(&node, TIMEOUT)).await
+            })
+        };
+        let failure = match call {
+            None => "its node is down".to_owned(),
+            Some(call) => match call.await {
+                Ok(Ok(value)) => return Ok(value),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => {
+                    operation.borrow_mut().interruptions += 1;
+                    "it was interrupted".to_owned()
+                }
+            },
+        };
+        Err(format!("Recovery: the {:?} fails: {failure}", operation.borrow().procedure))
+    }
+
+    pub(super) async fn backup(&self) -> Backup {
+        let operation = RefCell::new(Operation::new(Procedure::Backup, GroupId(0)));
+        let attempt = async || {
+            // Each call needs an empty directory.
+            let files = MemoryFiles::default();
+            operation.borrow_mut().files = files.clone();
+            self.call_admin(&operation, async move |admin| {
+                admin.backup(Path::new(DIRECTORY), |_| {}).await?;
+                files.lose_unsynced();
+                Ok(admin.verified_manifest(Path::new(DIRECTORY)))
+            })
+            .await
+        };
+        let manifest = self.eventually(attempt).await;
+        let (mut cluster, operation) = (self.cluster(), operation.into_inner());
+        let last_number = manifest.as_ref().map_or(0, |manifest| manifest.last_number());
+        let backup = Backup { files: operation.files.contents(), last_number };
+        match manifest.map_err(Into::into).and_then(|_| cluster.locks_in(&backup)) {
+            Ok(locks) => cluster.count("backups", "locks in backups", locks),
+            Err(error) => cluster.fail(format!("Backup Is Durable: after a crash, {error}")),
+        }
+        let has_faults = cluster.healed.is_none();
+        cluster.note(format!("OPERATOR has a backup of {} ranges", backup.ranges().count()));
+        cluster.count("backups", "backups", true);
+        cluster.count("backups", "backups during faults", has_faults);
+        cluster.count("backups", "backups after an interruption", operation.interruptions > 0);
         backup
     }
 
-    async fn save(&self, node: usize, cut: &Cut) -> MachineResult<Backup> {
-        let (mut ranges, mut owners, mut locks) = (Vec::new(), Vec::new(), 0);
-        for at in cut.groups().iter().filter(|at| at.group != HOME) {
-            let (file, info) = self.export(node, at).await?;
-            let bounds = info.bounds.filter(|_| !info.is_merging).ok_or("a merge is running")?;
-            owners.push((at.group, bounds));
-            ranges.push((at.group.number(), file));
-            locks += info.locks;
-        }
-        owners.sort_by(|a, b| a.1.start().cmp(b.1.start()));
-        if !is_chain(&owners) {
-            return Err("its ranges do not cover all keys".into());
-        }
-        let last_number = self.read_record().await?.1.last_number.max(FIRST_RANGE.number());
-        let mut cluster = self.cluster();
-        let has_faults = cluster.healed.is_none();
-        cluster.note(format!("OPERATOR has a backup of {cut:?}"));
-        cluster.count("backups", "backups", true);
-        cluster.count("backups", "backups during faults", has_faults);
-        cluster.count("backups", "locks in backups", locks);
-        Ok(Backup { ranges, last_number })
-    }
-
-    async fn export(&self, node: usize, at: &CutGroup) -> MachineResult<(Snapshot, RangeInfo)> {
-        let source = at.replicas[self.cluster().rng.index(at.replicas.len())];
-        let request = base_of_cut(at, source, self.cluster().plan.shards);
-        for _ in 0..EXPORT_POLLS {
-            match self.call(node, request.clone()).await {
-                Err(RequestError::Busy { .. } | RequestError::Replaying) => {}
-                reply => return self.cluster().rebuild(at, source, Index(reply?.get_u64_le())),
-            }
-            self.sleep(EXPORT_POLL_MS * NANOS_PER_MS).await;
-        }
-        Err(format!("node {source} does not export group {}", at.group).into())
-    }
-
-    /// Loads a backup into the cluster, which is new and has no faults.
+    /// Loads a backup into the cluster, which is new. Its only faults are those that aim at calls.
     pub(super) async fn restore(&self, backup: &Backup) {
+        let restored = |(number, file): (u64, Snapshot)| {
+            // The cluster was founded with the first generation of the first range.
+            let next = GroupId(number).next_generation().filter(|_| number == FIRST_RANGE.number());
+            (next.unwrap_or(GroupId(number)), file.meta.last)
+        };
+        let ranges: Vec<(GroupId, LogId)> = backup.ranges().map(restored).collect();
         self.cluster().service().ledger.borrow_mut().skip_splits_up_to(backup.last_number);
-        self.change_record(|record| record.paused_by = Some("a restore".to_owned())).await;
-        self.insist(0, |_| (FIRST_RANGE, Op::Write(Entry::RetireIfEmpty.encode()))).await;
-        let nodes = self.cluster().living_members();
-        let is_saved = |number: &u64| backup.ranges.iter().any(|(saved, _)| saved == number);
-        let merged = (FIRST_RANGE.number()..=backup.last_number).filter(|it| !is_saved(it));
-        for group in merged.map(GroupId).chain([FIRST_RANGE]) {
-            let destroy = AdminOp::Drop { epoch: Index(0), gone: true };
-            for node in &nodes {
-                self.insist(*node, |_| (group, Op::Admin(destroy.clone().into()))).await;
-            }
-        }
-        for (position, (number, file)) in backup.ranges.iter().rev().enumerate() {
-            let group = GroupId(*number);
-            let group = group.next_generation().filter(|_| group == FIRST_RANGE).unwrap_or(group);
-            let replicas = self.cluster().plan.replicas;
-            let voters = nodes.iter().copied().cycle().skip(position * replicas).take(replicas);
-            self.restore_group(group, voters.collect(), file).await;
-        }
-        self.change_record(|it| (it.last_number, it.paused_by) = (backup.last_number, None)).await;
-        self.eventually(async || self.cluster().check_service_recovered()).await;
-        let mut cluster = self.cluster();
-        cluster.note(format!("OPERATOR has restored the backup on {} nodes", nodes.len()));
-        cluster.count("backups", "restores", true);
-        cluster.count("backups", "restored ranges", backup.ranges.len() as u64);
-    }
-
-    async fn restore_group(&self, group: GroupId, mut nodes: Vec<usize>, file: &Snapshot) {
-        nodes.sort_unstable();
-        let voters = Vec::from_iter(nodes.iter().map(|node| NodeId(*node as u64 + 1)));
-        let requests = RestoreRequests::new(group, file.meta.last, &voters);
-        self.cluster().oracle.record_seed(group, file.meta.last);
-        self.cluster().lifecycle.active.insert(group.number(), group);
-        for node in &nodes {
-            self.insist(*node, |view| requests.create(view)).await;
-        }
-        for frame in frames_of(group, Term(0), file, PART_BYTES) {
-            if let Bulk::Piece(piece) = frame {
-                self.insist(nodes[0], |view| requests.upload(piece, view)).await;
-            }
-        }
-    }
-
-    /// Repeats a request of a restore until it succeeds.
-    async fn insist(&self, node: usize, request: impl FnOnce(&NodeView) -> (GroupId, Op)) -> Bytes {
-        let request = request(&new_view(NodeId(node as u64 + 1), &self.cluster().plan));
-        let explain = |error| format!("Recovery: the restore fails at {request:?}: {error}");
-        self.eventually(async || self.call(node, request.clone()).await.map_err(explain)).await
-    }
-
-    async fn change_record(&self, change: impl Fn(&mut autopilot::Record)) {
+        ranges.iter().for_each(|(group, last)| self.cluster().oracle.record_seed(*group, *last));
+        let files = MemoryFiles::with(&backup.files);
+        let operation = Operation { files, ..Operation::new(Procedure::Restore, GroupId(0)) };
+        let (operation, has_all_ranges) = (RefCell::new(operation), Rc::new(Cell::new(false)));
+        let attempt = async || {
+            let has_all_ranges = Rc::clone(&has_all_ranges);
+            self.call_admin(&operation, async move |admin| {
+                let report = |it: Progress| {
+                    has_all_ranges.set(has_all_ranges.get() || it.ranges_done == it.ranges);
+                };
+                match admin.restore(Path::new(DIRECTORY), report).await {
+                    // An earlier call was interrupted after its last change.
+                    Err(AdminError::NotEmpty) if has_all_ranges.get() => Ok(()),
+                    restored => restored.map(drop),
+                }
+            })
+            .await
+        };
+        self.eventually(attempt).await;
+        self.cluster().lifecycle.active.extend(ranges.iter().map(|(id, _)| (id.number(), *id)));
         self.eventually(async || {
-            let (version, mut record) = self.read_record().await?;
-            change(&mut record);
-            let reply = self.insist(0, |_| (HOME, write_record(version, &record))).await;
-            is_stored(&reply).then_some(()).ok_or("Recovery: the record keeps changing".to_owned())
+            if let Some(operation) = self.read_record().await?.1.paused_by {
+                return Err(format!("Recovery: {operation} is unfinished"));
+            }
+            self.cluster().check_service_recovered()
         })
         .await;
+        let (mut cluster, was_interrupted) = (self.cluster(), operation.borrow().interruptions > 0);
+        cluster.note("OPERATOR has restored the backup".to_owned());
+        cluster.count("backups", "restores", true);
+        cluster.count("backups", "restores after an interruption", was_interrupted);
+        cluster.count("backups", "restored ranges", ranges.len() as u64);
     }
 }
 
 impl Cluster {
-    /// Returns the state at a cut, from a replica's snapshot file at `base` and its log.
-    fn rebuild(
-        &self,
-        at: &CutGroup,
-        source: NodeId,
-        base: Index,
-    ) -> MachineResult<(Snapshot, RangeInfo)> {
-        let shard = &self.nodes[self.plan.place_of(source.0 as usize - 1, at.group)];
-        let store = self.service().settings.open_store(MemoryStorage::default());
-        let mut machine = store.open(at.group, Path::new(""))?;
-        if base > Index(0) {
-            let files = shard.store.borrow();
-            let file = files.find(at.group, base).ok_or("a snapshot file is gone")?;
+    /// Loads each range of a backup, and returns the number of their locks.
+    fn locks_in(&self, backup: &Backup) -> MachineResult<u64> {
+        let mut locks = 0;
+        for (number, file) in backup.ranges() {
+            let store = self.service().settings.open_store(MemoryStorage::default());
+            let mut machine = store.open(GroupId(number), Path::new(""))?;
             file.chunks.iter().try_for_each(|chunk| machine.restore(chunk))?;
+            locks += machine.info().locks;
         }
-        let log = shard.log.as_ref().ok_or("a log is gone")?;
-        for index in base.0 + 1..=at.last.index.0 {
-            let entry = log.entry(&log.log.borrow(), at.group, Index(index))?;
-            if entry.kind == EntryKind::Normal {
-                machine.apply(&mut ApplyBatch::new(&[entry], &mut Replies::default()))?;
-                store.commit_applied(&mut [&mut machine])?;
-            }
-        }
-        let meta = SnapshotMeta { last: at.last, conf: ConfState::of_voters([source]) };
-        Ok((Snapshot::new(meta, machine.snapshot()?.collect::<Result<_, _>>()?), machine.info()))
+        Ok(locks)
+    }
+
+    pub(crate) fn count_admin_interruption(
+        &mut self,
+        procedure: Procedure,
+        step: &'static str,
+        has_crashed: bool,
+    ) {
+        let (area, labels) = match procedure {
+            Procedure::Backup => ("backup at", ["backups dropped", "backups ended by a crash"]),
+            _ => ("restore at", ["restores dropped", "restores ended by a crash"]),
+        };
+        self.count("interrupted", labels[usize::from(has_crashed)], true);
+        self.count(area, step, true);
     }
 }

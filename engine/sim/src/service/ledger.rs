@@ -112,7 +112,7 @@ impl Ledger {
 }
 
 /// Whether these sorted ranges have all keys, and each names the next.
-pub(super) fn is_chain(ranges: &[(GroupId, Bounds)]) -> bool {
+fn is_chain(ranges: &[(GroupId, Bounds)]) -> bool {
     let mut next = Some((FIRST_RANGE, bytes::Bytes::new()));
     for (group, bounds) in ranges {
         if next != Some((GroupId(group.number()), bounds.start().clone())) {

@@ -138,14 +138,15 @@ impl<S: Service> World<S> {
         self.runtime.cluster().kill_for_good(index);
     }
 
-    /// Takes a backup, in as many attempts as the faults require.
+    /// Takes a backup with the code of [`Admin::backup`](ranges::Admin::backup). That call may be
+    /// interrupted, and is repeated until it succeeds.
     pub async fn backup(&self) -> Backup {
         self.runtime.backup().await
     }
 
     /// Replaces the cluster with a new one of `nodes` nodes, which starts from a backup. The other
     /// spawned tasks are cancelled, the old cluster gets its final checks, and its clients stop.
-    /// The faults begin again when the call returns.
+    /// The restore may be interrupted and repeated. The faults begin again when the call returns.
     ///
     /// # Panics
     /// Unless `nodes` is 1 to 16.

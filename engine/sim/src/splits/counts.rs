@@ -34,4 +34,70 @@ crate::counts::counts! {
         Outages "full databases reopened",
         Recoveries "groups recovered and restored",
     }
+    "split calls" {
+        SplitsDropped "dropped",
+        SplitsCrashed "ended by a crash",
+        SplitsCompleted "completed",
+        SplitsResumed "completed after an interruption",
+    }
+    "recoveries" {
+        RecoveriesDropped "dropped",
+        RecoveriesCrashed "ended by a crash",
+        RecoveriesAfterDestruction "interrupted after the destruction",
+        RecoveriesCompleted "completed",
+        RecoveriesResumed "completed after an interruption",
+    }
+    "exports" {
+        ExportsDropped "dropped",
+        ExportsCrashed "ended by a crash",
+        ExportsCompleted "completed",
+        ExportsResumed "completed after an interruption",
+    }
+    "stopped at" {
+        AtInspect "inspect",
+        AtCheck "check",
+        AtQuery "query",
+        AtClaim "claim",
+        AtReserve "reserve",
+        AtInvite "invite",
+        AtPropose "propose",
+        AtStatus "status",
+        AtReadIndex "readindex",
+        AtSeal "seal",
+        AtSnapshot "snapshot",
+        AtPart "part",
+        AtDestroy "destroy",
+        AtCreate "create",
+        AtUpload "upload",
+        AtCampaign "campaign",
+        AtSleep "sleeping",
+    }
+}
+
+impl Count {
+    /// Returns the count of the calls that were interrupted at this step.
+    pub(super) fn of_step(step: &str) -> Option<Self> {
+        use Count::*;
+
+        let steps = [
+            AtInspect,
+            AtCheck,
+            AtQuery,
+            AtClaim,
+            AtReserve,
+            AtInvite,
+            AtPropose,
+            AtStatus,
+            AtReadIndex,
+            AtSeal,
+            AtSnapshot,
+            AtPart,
+            AtDestroy,
+            AtCreate,
+            AtUpload,
+            AtCampaign,
+            AtSleep,
+        ];
+        steps.into_iter().find(|count| LABELS[*count as usize].1.eq_ignore_ascii_case(step))
+    }
 }

@@ -9,10 +9,19 @@ use crate::{NANOS_PER_MS, Nanos};
 const POLL_INTERVAL: Nanos = 200 * NANOS_PER_MS;
 /// A reserved child tries to cancel its split every 30 election timeouts.
 const SETTLE_TIMEOUT: Nanos = 60_000 * NANOS_PER_MS;
+/// How long after healing a recovery may still begin.
+const LATE_RECOVERY_TIMEOUT: Nanos = 5000 * NANOS_PER_MS;
 
 impl Cluster {
     pub(super) fn settle_splits(&mut self) {
         self.end_absence(None);
+        if !self.quiet && self.now < self.plan.faults_for + LATE_RECOVERY_TIMEOUT {
+            // The faults rarely leave a moment at which a quorum can be lost without any write.
+            let groups = self.groups();
+            if let Some(group) = groups.get(self.rng.index(groups.len())) {
+                self.begin_recovery(*group);
+            }
+        }
         let serving = self.check_ranges_serve();
         self.quiet |= serving.is_ok();
         let settled = serving.and_then(|()| self.check_ranges_converged());
@@ -27,7 +36,7 @@ impl Cluster {
     fn check_ranges_serve(&self) -> CheckResult {
         if let Some(group) = self.splits.jobs.keys().chain(self.lifecycle.destroying.keys()).next()
         {
-            return Err(format!("Recovery: the split or recovery of group {group} has not ended"));
+            return Err(format!("Recovery: the job for group {group} has not ended"));
         }
         if let Some(key) = self.unserved_key() {
             let group = self.splits.ledger.lock().owner(key);

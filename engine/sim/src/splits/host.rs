@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use engine::bare::{MailPacket, RequestOptions};
+use engine::procedure::RequestSummary;
 use engine::{GroupId, NodeView, Op, Outcome, RequestError};
 
 use super::database::{Database, Name};
@@ -32,7 +33,7 @@ pub(crate) fn is_of_splits(ticket: u64) -> bool {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Caller {
     Client { client: usize, group: GroupId, sent: Nanos },
-    Job { group: GroupId, serial: u64 },
+    Call { id: u64, ticket: u64, request: RequestSummary },
     Mail { place: usize, ticket: u64 },
     Cut { node: usize, started: Nanos },
     Service(Recipient),
@@ -83,6 +84,7 @@ impl Splits {
 
 impl Cluster {
     pub(crate) fn start_split_node(&mut self, node: usize) {
+        self.splits.calls.note_start(node, self.now);
         if !self.plan.has_splits {
             return;
         }
@@ -133,9 +135,12 @@ impl Cluster {
         if self.nodes[node].host.is_none() {
             return self.split_outcome(ticket, Err(RequestError::Stopped));
         }
-        let options = RequestOptions::default().forward(!matches!(caller, Caller::Job { .. }));
+        // Unlike the `Admin` of a service, `ClusterAdmin` needs no forwarding.
+        let is_forwarded = self.service.is_some() || !matches!(caller, Caller::Call { .. });
+        let options = RequestOptions::default().forward(is_forwarded);
         // A read that follows writes is never served under a follower's lease.
-        let is_client = matches!(caller, Caller::Client { .. } | Caller::Service(_));
+        let is_client =
+            matches!(caller, Caller::Client { .. } | Caller::Service(_) | Caller::Call { .. });
         let may_be_local = self.plan.leases && is_client && matches!(op, Op::Read(_));
         let options = options.follows_writes(!may_be_local);
         let submission = Submission { ticket, group, op, options };
@@ -151,7 +156,12 @@ impl Cluster {
             Caller::Client { client, group, sent } => {
                 self.finish_range_request(client, (group, sent), outcome);
             }
-            Caller::Job { group, serial } => self.finish_step(group, serial, outcome),
+            Caller::Call { id, ticket, request } => {
+                if outcome.is_ok() {
+                    self.note_destruction(request);
+                }
+                self.call_outcome(id, ticket, outcome);
+            }
             Caller::Mail { place, ticket } => {
                 self.push_input(place, Input::MailOutcome { ticket, outcome });
             }

@@ -1,148 +1,220 @@
-//! Runs the requests of a split or a recovery one after another.
-//!
-//! Like a call of `ClusterAdmin`, a *job* makes attempts until one succeeds. It plans each from the
-//! current state of the nodes. A request may still take effect after its attempt has timed out.
+//! The users of `ClusterAdmin`. A *job* repeats its call after each error or interruption.
 
-use std::collections::VecDeque;
+use std::path::Path;
 
-use engine::{GroupId, NodeId, NodeView, Op, Outcome};
+use engine::procedure::{Files as _, Procedures};
+use engine::{ClusterAdminError, GroupId, Index, LogId, NodeId};
+use oneshot::TryRecvError;
 
-use super::SplitEvent;
-use super::host::Caller;
-use crate::NANOS_PER_MS;
-use crate::boot::{SharedNode, new_view};
+use super::{Count, SplitEvent, Splits};
+use crate::calls::{CallIo, MemoryFiles, Operation, Procedure, TIMEOUT};
 use crate::cluster::Cluster;
-use crate::queue::Event;
+use crate::snapshots::Snapshot;
 
-const TIMEOUT_MS: u64 = 700;
+/// The longest pause until a job looks for the result of its call, and until it repeats the call.
+const POLL_MS_MAX: u64 = 40;
 const RETRY_MS_MAX: u64 = 200;
+/// The file of a recovery or an export.
+const PATH: &str = "/state";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Query,
-    Reserve,
-    Invite,
-    Propose,
-    Seal,
-    Export,
-    Destroy,
-    Create,
-    Upload,
+/// The arguments of a job's calls.
+#[derive(Clone, Debug)]
+pub(super) enum Arguments {
+    Split {
+        parent: GroupId,
+        number: u64,
+        key: u8,
+    },
+    Recovery {
+        group: GroupId,
+        voters: Vec<NodeId>,
+    },
+    /// `committed` is the group's commit index before the first call.
+    Export {
+        group: GroupId,
+        committed: Index,
+    },
 }
 
-/// One request of an attempt.
-pub(super) struct Step {
-    kind: Kind,
-    node: NodeId,
-    request: (GroupId, Op),
+impl Arguments {
+    /// Returns the group that the call has created or exported.
+    async fn call(self, io: CallIo) -> Result<GroupId, ClusterAdminError> {
+        let (procedures, path) = (Procedures::new(&io, TIMEOUT), Path::new(PATH));
+        match self {
+            Self::Split { parent, number, key } => {
+                procedures.split_group(parent, number, &[key]).await
+            }
+            Self::Recovery { group, voters } => {
+                Ok(procedures.recover_group(group, &voters, path).await?.group)
+            }
+            Self::Export { group, .. } => procedures.export_group(group, path).await.map(|_| group),
+        }
+    }
 }
 
-#[derive(Default)]
+enum State {
+    /// The next call is due.
+    Idle,
+    Calling(oneshot::Receiver<Result<GroupId, ClusterAdminError>>),
+    /// A call has created this group, which has yet to commit an entry of its own.
+    Created(GroupId),
+    /// The user has given up on a split. It must finish or be cancelled by itself.
+    Orphaned,
+}
+
 pub(super) struct Job {
-    /// The rest of the current attempt.
-    steps: VecDeque<Step>,
-    in_flight: Option<Kind>,
-    /// Only the timer and the outcome with this number count.
-    serial: u64,
+    operation: Operation,
+    arguments: Arguments,
+    state: State,
 }
 
 pub(super) fn index_of(node: NodeId) -> usize {
     node.0 as usize - 1
 }
 
+/// Reads the file of a recovery or an export.
+pub(super) fn saved_file(files: &MemoryFiles) -> Option<Snapshot> {
+    Snapshot::decode(files.open(Path::new(PATH)).ok()?).ok()
+}
+
 impl Cluster {
-    pub(super) fn job_step(
-        &self,
-        kind: Kind,
-        node: NodeId,
-        request: impl FnOnce(&NodeView) -> (GroupId, Op),
-    ) -> Step {
-        let running = self.splits.node(index_of(node)).map(|it| it.view());
-        Step {
-            kind,
-            node,
-            request: request(&running.unwrap_or_else(|| new_view(node, &self.plan))),
+    /// `key` is the group that the job creates or exports. That of a split has generation 0.
+    pub(super) fn begin_job(&mut self, key: GroupId, arguments: Arguments) {
+        let procedure = match arguments {
+            Arguments::Split { .. } => Procedure::Split,
+            Arguments::Recovery { .. } => Procedure::Recovery,
+            Arguments::Export { .. } => Procedure::Export,
+        };
+        let job = Job { operation: Operation::new(procedure, key), arguments, state: State::Idle };
+        self.splits.jobs.insert(key, job);
+        self.continue_job(key);
+    }
+
+    pub(super) fn begin_export(&mut self, group: GroupId) {
+        if !self.splits.jobs.contains_key(&group) {
+            let committed = self.oracle.top(group).index;
+            self.begin_job(group, Arguments::Export { group, committed });
         }
     }
 
-    /// Returns the voters that run and those that do not, if the former are a majority.
-    pub(super) fn running_majority(&self, voters: &[NodeId]) -> Option<(Vec<NodeId>, Vec<NodeId>)> {
-        let (present, absent): (Vec<_>, Vec<_>) =
-            voters.iter().partition(|node| self.splits.node(index_of(**node)).is_some());
-        (present.len() > absent.len()).then_some((present, absent))
-    }
-
-    pub(super) fn begin_job(&mut self, group: GroupId) {
-        self.splits.jobs.insert(group, Job::default());
-        self.continue_job(group, 0);
-    }
-
-    pub(super) fn continue_job(&mut self, group: GroupId, serial: u64) {
-        let Some(job) = self.splits.jobs.get_mut(&group).filter(|it| it.serial == serial) else {
-            return;
+    pub(super) fn continue_job(&mut self, key: GroupId) {
+        let Some(mut job) = self.splits.jobs.remove(&key) else { return };
+        let Some(state) = self.next_state(key, &mut job) else {
+            return self.trace.note(self.now, &[94, key.0], || format!("JOB for group {key} ends"));
         };
-        let (has_timed_out, mut steps) =
-            (job.in_flight.take().is_some(), std::mem::take(&mut job.steps));
-        if has_timed_out || steps.is_empty() {
-            let is_split = self.splits.is_pending(group);
-            let planned = if is_split { self.plan_split(group) } else { self.plan_recovery() };
-            steps = planned.unwrap_or_default().into();
-        }
-        let Some(Step { kind, node, request }) = steps.pop_front() else {
-            return self.pause_job(group, RETRY_MS_MAX);
-        };
-        self.trace.note(self.now, &[93, group.0, kind as u64, node.0], || {
-            format!("JOB for group {group}: {kind:?} on node {node}")
-        });
-        let serial = serial + 1;
-        self.splits.jobs.insert(group, Job { steps, in_flight: Some(kind), serial });
-        let timeout = Event::Splits(SplitEvent::Continue { group, serial });
-        self.queue.push(self.now + TIMEOUT_MS * NANOS_PER_MS, timeout);
-        self.call(index_of(node), request, Caller::Job { group, serial });
+        let is_waiting = matches!(state, State::Calling(_) | State::Created(_));
+        self.splits.jobs.insert(key, Job { state, ..job });
+        let pause_ms = if is_waiting { POLL_MS_MAX } else { RETRY_MS_MAX };
+        self.splits_within(pause_ms, SplitEvent::Continue(key));
     }
 
-    fn pause_job(&mut self, group: GroupId, ms_max: u64) {
-        let Some(job) = self.splits.jobs.get_mut(&group) else { return };
-        job.serial += 1;
-        let serial = job.serial;
-        self.splits_within(ms_max, SplitEvent::Continue { group, serial });
-    }
-
-    pub(super) fn finish_step(&mut self, group: GroupId, serial: u64, outcome: Outcome) {
-        let Some(job) = self.splits.jobs.get_mut(&group).filter(|it| it.serial == serial) else {
-            return;
-        };
-        let (kind, mut steps) = (job.in_flight.take(), std::mem::take(&mut job.steps));
-        match (kind, outcome) {
-            (_, Err(_)) => steps.clear(),
-            (Some(Kind::Query | Kind::Propose), Ok(reply)) => {
-                let is_decided = self.receive_verdict(group, &reply);
-                if is_decided {
-                    steps.clear();
-                }
+    /// Returns `None` once the job has ended.
+    fn next_state(&mut self, key: GroupId, job: &mut Job) -> Option<State> {
+        let Job { operation, arguments, state } = job;
+        match std::mem::replace(state, State::Idle) {
+            State::Idle => {
+                let call = self.begin_call(operation, |io| arguments.clone().call(io));
+                Some(call.map_or(State::Idle, State::Calling))
             }
-            _ if steps.is_empty() => self.advance_recovery(),
-            _ => {}
+            State::Calling(call) => match call.try_recv() {
+                Ok(result) => self.take_result(key, job, result),
+                Err(TryRecvError::Empty) => Some(State::Calling(call)),
+                Err(TryRecvError::Disconnected) => {
+                    operation.interruptions += 1;
+                    Some(if self.orphans_split(key) { State::Orphaned } else { State::Idle })
+                }
+            },
+            State::Created(group) if self.activate(group) => {
+                match operation.procedure {
+                    Procedure::Split => _ = self.splits.pending.remove(&key),
+                    _ => self.end_recovery(),
+                }
+                None
+            }
+            State::Orphaned if self.end_orphaned_split(key) => None,
+            unchanged => Some(unchanged),
         }
-        let pause_ms = match steps.front().map(|step| step.kind) {
-            Some(Kind::Propose) if self.orphan_split(group) => return self.pause_job(group, 1),
-            Some(Kind::Propose) => self.disturb_reservation(group),
-            Some(_) => 2,
-            None => RETRY_MS_MAX,
-        };
-        self.splits.jobs.entry(group).and_modify(|job| job.steps = steps);
-        self.pause_job(group, pause_ms);
     }
 
-    /// Ends the job of a group that has committed an entry of its own. Returns whether it did.
-    pub(super) fn finish_job(&mut self, group: GroupId) -> bool {
+    fn take_result(
+        &mut self,
+        key: GroupId,
+        Job { operation, arguments, .. }: &Job,
+        result: Result<GroupId, ClusterAdminError>,
+    ) -> Option<State> {
+        self.trace.note(self.now, &[88, key.0, result.is_ok().into()], || {
+            format!("JOB for group {key}: {arguments:?} returns {result:?}")
+        });
+        let state = match (arguments, result) {
+            (Arguments::Split { .. }, Err(ClusterAdminError::SplitRefused(_))) => {
+                self.end_refused_split(key);
+                None
+            }
+            (_, Err(_)) => return Some(State::Idle),
+            (Arguments::Split { .. }, Ok(child)) => {
+                self.check_verdict(key, Some(child));
+                Some(State::Created(child))
+            }
+            (Arguments::Recovery { .. }, Ok(group)) => Some(State::Created(group)),
+            (Arguments::Export { committed, .. }, Ok(group)) => {
+                self.check_export(group, *committed, &operation.files);
+                None
+            }
+        };
+        self.splits.count_completion(operation);
+        state
+    }
+
+    /// An exported file is durable, and has a state of its group with every earlier write.
+    fn check_export(&mut self, group: GroupId, committed: Index, files: &MemoryFiles) {
+        files.lose_unsynced();
+        let file = saved_file(files);
+        let is_right = file.as_ref().is_some_and(|Snapshot { meta, chunks, .. }| {
+            let digest = self.splits.ledger.lock().digest_at(group, meta.last.index);
+            meta.last.index >= committed && crate::hash(&chunks.concat()) == digest
+        });
+        if !is_right {
+            let last: Option<LogId> = file.map(|file| file.meta.last);
+            self.fail(format!(
+                "Writes Kept: the export of group {group} after index {committed} is wrong or \
+                 missing; it ends at {last:?}"
+            ));
+        }
+    }
+
+    /// Lets the workload use a new group once it has committed an entry. Returns whether it has.
+    pub(super) fn activate(&mut self, group: GroupId) -> bool {
         let leader = self.leader_of(group).and_then(|node| self.replica_at(node, group));
         let serves = leader.is_some_and(|core| core.status().established);
         if serves {
-            self.trace.note(self.now, &[94, group.0], || format!("JOB for group {group} ends"));
-            self.splits.jobs.remove(&group);
             self.lifecycle.active.insert(group.number(), group);
         }
         serves
+    }
+}
+
+impl Splits {
+    pub(crate) fn count_interruption(&self, procedure: Procedure, step: &str, has_crashed: bool) {
+        self.count(match (procedure, has_crashed) {
+            (Procedure::Split, false) => Count::SplitsDropped,
+            (Procedure::Split, true) => Count::SplitsCrashed,
+            (Procedure::Recovery, false) => Count::RecoveriesDropped,
+            (Procedure::Recovery, true) => Count::RecoveriesCrashed,
+            (_, false) => Count::ExportsDropped,
+            (_, true) => Count::ExportsCrashed,
+        });
+        Count::of_step(step).into_iter().for_each(|count| self.count(count));
+        let is_only_copy = procedure == Procedure::Recovery && self.has_destroyed_group();
+        self.ledger.lock().counts().add_if(is_only_copy, Count::RecoveriesAfterDestruction);
+    }
+
+    fn count_completion(&self, operation: &Operation) {
+        let (completed, resumed) = match operation.procedure {
+            Procedure::Split => (Count::SplitsCompleted, Count::SplitsResumed),
+            Procedure::Recovery => (Count::RecoveriesCompleted, Count::RecoveriesResumed),
+            _ => (Count::ExportsCompleted, Count::ExportsResumed),
+        };
+        self.count(completed);
+        self.ledger.lock().counts().add_if(operation.interruptions > 0, resumed);
     }
 }

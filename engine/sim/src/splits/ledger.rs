@@ -78,7 +78,11 @@ impl Ledger {
     }
 
     pub(super) fn latest_digest(&self, group: GroupId) -> u64 {
-        self.state_at(group, Index(u64::MAX)).1
+        self.digest_at(group, Index(u64::MAX))
+    }
+
+    pub(super) fn digest_at(&self, group: GroupId, index: Index) -> u64 {
+        self.state_at(group, index).1
     }
 
     fn state_at(&self, group: GroupId, index: Index) -> (Bounds, u64) {

@@ -39,6 +39,10 @@ pub enum SplitPlant {
     SealCommitsNothing,
     /// A voter that has missed a split creates its replica again after it has lost the first.
     LateStartAfterLoss,
+    /// A repeated split reserves its child again, without asking for an earlier verdict.
+    SplitSkipsQuery,
+    /// The rename of an exported file is not durable.
+    ExportNotSynced,
 }
 
 impl SplitPlant {
@@ -60,6 +64,8 @@ impl SplitPlant {
             Self::SeededReplicaStartsEmpty => Plant::SeededReplicaStartsEmpty,
             Self::SealCommitsNothing => Plant::SealCommitsNothing,
             Self::LateStartAfterLoss => Plant::LateStartAfterLoss,
+            Self::SplitSkipsQuery => Plant::SplitSkipsQuery,
+            Self::ExportNotSynced => Plant::ExportNotSynced,
             Self::SplitIgnoresTransaction
             | Self::RestoreReusesNamespace
             | Self::DestroyIgnoresBounds => return None,

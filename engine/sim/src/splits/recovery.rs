@@ -1,28 +1,27 @@
-//! The steps of `ClusterAdmin::recover_group`, which end with those of `restore_group`.
+//! The loss of a quorum, which a job repairs with `ClusterAdmin::recover_group`.
 //!
 //! All voters of a group but one go down. The survivor has every committed entry in its log, so no
-//! write may be lost. The others return with their old replicas once it has destroyed the group.
+//! write may be lost. The others return with their old replicas once the group is destroyed.
 
-use engine::bare::RestoreRequests;
-use engine::{AdminOp, GroupId, Index, NodeId, Op, Term};
-use net::Bulk;
+use std::collections::BTreeSet;
 
-use super::jobs::{Kind, Step, index_of};
-use super::{Absence, Count, SplitEvent, Splits};
+use engine::procedure::RequestSummary;
+use engine::{GroupId, NodeId};
+
+use super::jobs::{Arguments, index_of, saved_file};
+use super::{Absence, Count, Splits};
 use crate::NANOS_PER_MS;
+use crate::calls::MemoryFiles;
 use crate::cluster::Cluster;
-use crate::faults::Fault;
 use crate::queue::Event;
-use crate::snapshots::{Snapshot, frames_of};
 
-const UPLOAD_PART_BYTES: usize = 200;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    Exporting,
+    Saving,
+    /// A call has begun to destroy the group.
     Destroying,
-    Seeding,
-    Uploading,
+    /// A node has confirmed that.
+    Destroyed,
 }
 
 #[derive(Clone, Debug)]
@@ -30,18 +29,23 @@ pub(super) struct Recovery {
     stage: Stage,
     old: GroupId,
     new: GroupId,
-    survivor: NodeId,
     lost: Vec<NodeId>,
-    /// The voters of the new generation.
-    voters: Vec<NodeId>,
-    file: Option<Snapshot>,
+}
+
+fn is_destruction(request: &RequestSummary) -> bool {
+    request.operation.eq_ignore_ascii_case("destroy")
 }
 
 impl Splits {
     pub(crate) fn keeps_down(&self, node: usize) -> bool {
-        let recovery = self.recovery.as_ref().filter(|it| it.stage < Stage::Seeding);
+        let recovery = self.recovery.as_ref().filter(|it| it.stage != Stage::Destroyed);
         recovery.is_some_and(|it| it.lost.iter().any(|lost| index_of(*lost) == node))
             || self.absence.and_then(Absence::node_kept_down) == Some(node)
+    }
+
+    /// Whether the file of a recovery may be the only copy of its group.
+    pub(super) fn has_destroyed_group(&self) -> bool {
+        self.recovery.as_ref().is_some_and(|it| it.stage == Stage::Destroyed)
     }
 }
 
@@ -68,102 +72,55 @@ impl Cluster {
         self.lifecycle.active.remove(&old.number());
         self.operator.remove_goal(old);
         self.splits.abandoned = Some(old);
-        let (stage, voters) = (Stage::Exporting, self.draw_voters());
-        self.splits.recovery =
-            Some(Recovery { stage, old, new, survivor, lost, voters, file: None });
-        self.begin_job(new);
-    }
-
-    pub(super) fn plan_recovery(&mut self) -> Option<Vec<Step>> {
-        let Recovery { stage, old, new, survivor, voters, file, .. } =
-            self.splits.recovery.clone()?;
-        if self.finish_job(new) {
-            (self.splits.recovery, self.splits.recovered_at) = (None, self.now);
-            self.splits.count(Count::Recoveries);
-            return None;
-        }
-        let Some(file) = file else {
-            let last = self.replica_at(index_of(survivor), old)?.status().last;
-            return Some(vec![
-                self.job_step(Kind::Seal, survivor, |view| RestoreRequests::seal(old, view)),
-                self.admin_step(Kind::Export, survivor, old, AdminOp::Snapshot(last.index)),
-            ]);
-        };
-        let destroy = |node| {
-            self.admin_step(Kind::Destroy, node, old, AdminOp::Drop { epoch: Index(0), gone: true })
-        };
-        if stage == Stage::Destroying {
-            return Some(vec![destroy(survivor)]);
-        }
-        let requests = RestoreRequests::new(new, file.meta.last, &voters);
-        let (present, absent) = self.running_majority(&voters)?;
-        if stage == Stage::Uploading {
-            let target = present[self.rng.index(present.len())];
-            return Some(self.plan_upload(new, target, &requests, &file));
-        }
-        let mut steps = Vec::from_iter(present.iter().copied().map(destroy));
-        for node in &present {
-            steps.push(self.job_step(Kind::Create, *node, |view| requests.create(view)));
-        }
-        for node in present.iter().filter(|_| !absent.is_empty()) {
-            steps.push(self.job_step(Kind::Invite, *node, |view| requests.invite(&absent, view)));
-        }
-        Some(steps)
-    }
-
-    fn plan_upload(
-        &self,
-        group: GroupId,
-        target: NodeId,
-        requests: &RestoreRequests,
-        file: &Snapshot,
-    ) -> Vec<Step> {
-        if !self.replicas_of(group).is_empty() {
-            // Its campaign makes the other voters request the state.
-            return Vec::new();
-        }
-        let upload = |frame| {
-            let Bulk::Piece(piece) = frame else { return None };
-            Some(self.job_step(Kind::Upload, target, |view| requests.upload(piece, view)))
-        };
-        frames_of(group, Term(0), file, UPLOAD_PART_BYTES).into_iter().filter_map(upload).collect()
-    }
-
-    fn admin_step(&self, kind: Kind, node: NodeId, group: GroupId, op: AdminOp) -> Step {
-        self.job_step(kind, node, |_| (group, Op::Admin(Box::new(op))))
-    }
-
-    /// Call it when all steps of an attempt have succeeded.
-    pub(super) fn advance_recovery(&mut self) {
-        let Some(mut recovery) = self.splits.recovery.take() else { return };
-        match recovery.stage {
-            Stage::Exporting => {
-                recovery.file = self.exported_file(index_of(recovery.survivor), recovery.old);
-                if let Some(file) = &recovery.file {
-                    self.splits.ledger.lock().note_recovered(recovery.old, recovery.new);
-                    self.oracle.record_seed(recovery.new, file.meta.last);
-                    recovery.stage = Stage::Destroying;
-                }
+        // Its export could never end.
+        self.splits.jobs.remove(&old);
+        let mut voters = self.draw_voters();
+        // A majority of the new voters must respond.
+        while 2 * voters.iter().filter(|node| lost.contains(node)).count() >= voters.len() {
+            match voters.iter().position(|node| lost.contains(node)) {
+                Some(position) => _ = voters.remove(position),
+                None => voters.push(survivor),
             }
-            Stage::Destroying => {
-                for node in recovery.lost.iter().copied().map(index_of) {
-                    let at = self.now + self.rng.below(1000 * NANOS_PER_MS);
-                    self.queue.push(at, Event::Start { node });
-                }
-                recovery.stage = Stage::Seeding;
-            }
-            Stage::Seeding | Stage::Uploading => recovery.stage = Stage::Uploading,
         }
-        if self.rng.one_in(6) {
-            let node = self.rng.index(self.plan.nodes);
-            self.splits_within(20, SplitEvent::Fault(Fault::Kill, node));
-        }
-        self.splits.recovery = Some(recovery);
+        self.splits.recovery = Some(Recovery { stage: Stage::Saving, old, new, lost });
+        self.begin_job(new, Arguments::Recovery { group: old, voters });
     }
 
-    /// Returns the snapshot that covers the whole log of a replica.
-    fn exported_file(&self, node: usize, group: GroupId) -> Option<Snapshot> {
-        let last = self.replica_at(node, group)?.status().last;
-        self.nodes[self.plan.place_of(node, group)].store.borrow().find(group, last.index).cloned()
+    /// Gives the keys to the new generation when a call begins to destroy the old one.
+    pub(crate) fn watch_recovery(&mut self, files: &MemoryFiles, requests: &[RequestSummary]) {
+        let destroys = requests.iter().any(is_destruction);
+        let recovery = self.splits.recovery.as_mut();
+        let Some(recovery) = recovery.filter(|it| destroys && it.stage == Stage::Saving) else {
+            return;
+        };
+        recovery.stage = Stage::Destroying;
+        let Recovery { old, new, .. } = *recovery;
+        let Some(file) = saved_file(files) else {
+            return self.fail(format!("Writes Kept: group {old} is destroyed before it is saved"));
+        };
+        self.splits.ledger.lock().note_recovered(old, new);
+        self.oracle.record_seed(new, file.meta.last);
+    }
+
+    /// Lets the lost nodes return if `request`, which has succeeded, has destroyed their group.
+    pub(super) fn note_destruction(&mut self, request: RequestSummary) {
+        let is_awaited = |it: &&mut Recovery| {
+            it.stage == Stage::Destroying && is_destruction(&request) && request.group == it.old
+        };
+        let Some(recovery) = self.splits.recovery.as_mut().filter(is_awaited) else { return };
+        recovery.stage = Stage::Destroyed;
+        for node in recovery.lost.iter().copied().map(index_of) {
+            let at = self.now + self.rng.below(1000 * NANOS_PER_MS);
+            self.queue.push(at, Event::Start { node });
+        }
+    }
+
+    /// Call it once the new generation serves. It then gets voters on the nodes that have returned.
+    pub(super) fn end_recovery(&mut self) {
+        let Some(Recovery { new, .. }) = self.splits.recovery.take() else { return };
+        self.splits.recovered_at = self.now;
+        self.splits.count(Count::Recoveries);
+        let voters = BTreeSet::from_iter(self.draw_voters());
+        self.set_goal(new, voters);
     }
 }

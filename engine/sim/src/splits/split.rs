@@ -1,14 +1,17 @@
-//! The steps of `ClusterAdmin::split_group`, and the faults that aim at them.
+//! The splits that jobs make with `ClusterAdmin::split_group`, and the faults that aim at them.
 
-use engine::bare::SplitRequests;
-use engine::{GroupId, NodeId};
+use std::collections::BTreeSet;
 
-use super::jobs::{Kind, Step, index_of};
+use engine::procedure::RequestSummary;
+use engine::{GroupId, Index, NodeId};
+
+use super::jobs::{Arguments, index_of};
 use super::ledger::Accepted;
 use super::range::FIRST_GROUP;
 use super::{Count, SplitEvent};
 use crate::cluster::Cluster;
 use crate::faults::Fault;
+use crate::oracle::is_quorum;
 
 /// The splits of a run, and those at one time.
 const SPLITS_MAX: u64 = 6;
@@ -18,16 +21,24 @@ const PENDING_MAX: usize = 2;
 #[derive(Clone, Debug)]
 pub(super) struct Split {
     parent: GroupId,
+    /// A call that is repeated after a refusal uses the next generation.
+    child: GroupId,
+    /// The parent's voters before the first call.
     voters: Vec<NodeId>,
-    requests: SplitRequests,
+    /// The nodes that any call has asked to reserve the child.
+    asked: BTreeSet<NodeId>,
     has_absent_voter: bool,
     has_lost_disk: bool,
-    /// The caller has died after the reservation.
-    is_orphaned: bool,
+    /// The latest call has reserved the child.
+    is_reserved: bool,
     is_accepted: bool,
 }
 
 impl Split {
+    pub(super) fn child(&self) -> GroupId {
+        self.child
+    }
+
     pub(super) fn tolerates_loss(&self) -> bool {
         !self.has_absent_voter && !self.has_lost_disk
     }
@@ -63,67 +74,85 @@ impl Cluster {
         self.trace.note(self.now, &[95, parent.0, at.into()], || {
             format!("SPLIT group {parent} at key {at} into group {child} on {voters:?}")
         });
-        let requests = SplitRequests::new(parent, child, &voters, vec![at].into());
         let split = Split {
             parent,
+            child,
             voters,
-            requests,
+            asked: BTreeSet::new(),
             has_absent_voter: false,
             has_lost_disk: false,
-            is_orphaned: false,
+            is_reserved: false,
             is_accepted: false,
         };
         splits.pending.insert(child, split);
-        self.begin_job(child);
+        self.begin_job(child, Arguments::Split { parent, number: child.number(), key: at });
     }
 
-    pub(super) fn plan_split(&mut self, child: GroupId) -> Option<Vec<Step>> {
-        let Split { parent, voters, requests, is_accepted, is_orphaned, .. } =
-            self.splits.pending.get(&child)?.clone();
-        if is_accepted || is_orphaned {
-            if self.finish_job(child) {
-                self.splits.pending.remove(&child);
-            } else if is_orphaned && self.has_no_replica(child) {
-                self.splits.count(Count::Cancelled);
-                self.end_refused_split(child);
+    /// Follows the requests that a call is about to send. Returns their longest delay, in ms.
+    pub(crate) fn watch_split(&mut self, key: GroupId, requests: &[RequestSummary]) -> u64 {
+        let (Some(split), Some(first)) = (self.splits.pending.get_mut(&key), requests.first())
+        else {
+            return 1;
+        };
+        match first.operation.to_ascii_lowercase().as_str() {
+            "reserve" => {
+                split.has_absent_voter |= requests.len() < split.voters.len();
+                if first.group > split.child {
+                    self.splits.refused.push(std::mem::replace(&mut split.child, first.group));
+                    self.lifecycle.destroyed += 1;
+                    split.asked.clear();
+                }
+                split.asked.extend(requests.iter().filter_map(|request| request.node));
             }
-            return None;
-        }
-        let (leader, _) = self.stable_members(parent)?;
-        let (present, absent) = self.running_majority(&voters)?;
-        self.splits.pending.get_mut(&child)?.has_absent_voter |= !absent.is_empty();
-        let mut steps = vec![self.job_step(Kind::Query, leader, |view| requests.query(view))];
-        for node in &present {
-            steps.push(self.job_step(Kind::Reserve, *node, |view| requests.reserve(view)));
-        }
-        for node in present.iter().filter(|_| !absent.is_empty()) {
-            steps.push(self.job_step(Kind::Invite, *node, |view| requests.invite(&absent, view)));
-        }
-        steps.push(self.job_step(Kind::Propose, leader, |view| requests.propose(view)));
-        Some(steps)
-    }
-
-    /// Returns whether the reply decides the split.
-    pub(super) fn receive_verdict(&mut self, child: GroupId, reply: &[u8]) -> bool {
-        let Some(is_accepted) = SplitRequests::verdict(reply) else { return false };
-        if is_accepted {
-            self.splits.pending.entry(child).and_modify(|split| split.is_accepted = true);
-        } else if let Some(Split { parent, voters, .. }) = self.splits.pending.get(&child).cloned()
-        {
-            if self.stable_members(parent).is_some_and(|(_, current)| current != voters) {
-                self.splits.count(Count::RefusedForVoters);
+            "propose" => {
+                split.is_reserved = true;
+                return self.disturb_reservation(key);
             }
-            self.end_refused_split(child);
-            self.lifecycle.destroying.insert(child, self.all_nodes());
+            "query" | "destroy" => split.is_reserved = false,
+            _ => {}
         }
-        true
+        1
     }
 
-    fn end_refused_split(&mut self, child: GroupId) {
-        self.splits.pending.remove(&child);
-        self.splits.jobs.remove(&child);
+    /// Checks the result of a call: the child, or `None` for a refusal.
+    pub(super) fn check_verdict(&mut self, key: GroupId, result: Option<GroupId>) {
+        let Some(split) = self.splits.pending.get(&key) else { return };
+        let accepted = split.is_accepted.then_some(split.child);
+        if result != accepted {
+            self.fail(format!("True Verdict: a split returns {result:?} instead of {accepted:?}"));
+        }
+    }
+
+    pub(super) fn end_refused_split(&mut self, key: GroupId) {
+        self.check_verdict(key, None);
+        let Some(Split { parent, child, voters, .. }) = self.splits.pending.remove(&key) else {
+            return;
+        };
+        if self.stable_members(parent).is_some_and(|(_, current)| current != voters) {
+            self.splits.count(Count::RefusedForVoters);
+        }
         self.splits.refused.push(child);
         self.lifecycle.destroyed += 1;
+    }
+
+    /// Decides whether the user gives up on a split after an interruption.
+    pub(super) fn orphans_split(&mut self, key: GroupId) -> bool {
+        let is_reserved = self.splits.pending.get(&key).is_some_and(|split| split.is_reserved);
+        is_reserved && self.healed.is_none() && self.rng.one_in(3)
+    }
+
+    /// Ends a split without a caller if its child serves or has been cancelled. Returns whether so.
+    pub(super) fn end_orphaned_split(&mut self, key: GroupId) -> bool {
+        let Some(&Split { child, is_accepted, .. }) = self.splits.pending.get(&key) else {
+            return true;
+        };
+        if self.activate(child) {
+            self.splits.pending.remove(&key);
+        } else if !is_accepted && self.has_no_replica(child) {
+            self.splits.count(Count::Cancelled);
+            self.end_refused_split(key);
+        }
+        !self.splits.pending.contains_key(&key)
     }
 
     /// Whether all nodes run, and none has even a waiting replica of a group.
@@ -132,16 +161,9 @@ impl Cluster {
         hosts.all(|host| host.is_some_and(|host| host.shard.machine(group).is_none()))
     }
 
-    /// Rarely lets the caller die before it proposes the split. Returns whether it has died.
-    pub(super) fn orphan_split(&mut self, child: GroupId) -> bool {
-        let dies = self.healed.is_none() && self.rng.one_in(80);
-        self.splits.pending.entry(child).and_modify(|split| split.is_orphaned = dies);
-        dies
-    }
-
     /// Often disturbs a split just before its entry. Returns the longest delay of that, in ms.
-    pub(super) fn disturb_reservation(&mut self, child: GroupId) -> u64 {
-        let split = self.splits.pending.get(&child).filter(|_| self.healed.is_none());
+    fn disturb_reservation(&mut self, key: GroupId) -> u64 {
+        let split = self.splits.pending.get(&key).filter(|_| self.healed.is_none());
         let Some(Split { parent, voters, .. }) = split else { return 1 };
         let (parent, voter) = (*parent, index_of(voters[self.rng.index(voters.len())]));
         // A sole voter can move away from all reserved replicas.
@@ -176,6 +198,8 @@ impl Cluster {
             format!("SPLIT of group {child} takes effect at entry {entry} of group {parent}")
         });
         self.oracle.record_seed(child, entry);
+        self.splits.pending.entry(GroupId(child.number())).and_modify(|it| it.is_accepted = true);
+        self.check_reserved(child, entry.index);
         self.count_split(parent, child);
         if self.healed.is_some() {
             return;
@@ -197,13 +221,27 @@ impl Cluster {
         }
     }
 
+    /// Checks a split that has taken effect at this index of its parent.
+    fn check_reserved(&mut self, child: GroupId, index: Index) {
+        let Some(split) = self.splits.pending.get(&GroupId(child.number())) else { return };
+        let replicas = (0..self.plan.nodes).filter_map(|node| self.replica_at(node, split.parent));
+        let conf = replicas.filter(|it| it.commit() >= index).find_map(|it| it.conf_at(index));
+        if let Some(conf) = conf.filter(|conf| !is_quorum(conf, &split.asked)) {
+            self.fail(format!(
+                "Split Is Reserved: group {child} is reserved at most on {:?}, but its parent has \
+                 {conf:?}",
+                split.asked
+            ));
+        }
+    }
+
     fn count_split(&self, parent: GroupId, child: GroupId) {
         let mut ledger = self.splits.ledger.lock();
         let counts = ledger.counts();
         counts.add(if self.is_on_disk { Count::OnDisk } else { Count::InMemory });
         let is_across = self.plan.place_of(0, parent) != self.plan.place_of(0, child);
         counts.add_if(is_across, Count::AcrossShards);
-        let Some(split) = self.splits.pending.get(&child) else { return };
+        let Some(split) = self.splits.pending.get(&GroupId(child.number())) else { return };
         counts.add_if(split.has_absent_voter, Count::WithAbsentVoter);
         let is_lost = |voter: &NodeId| self.repair.is_missing(index_of(*voter), parent);
         counts.add_if(split.voters.iter().any(is_lost), Count::RepairsDuringSplits);

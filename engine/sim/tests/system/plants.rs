@@ -362,7 +362,7 @@ fn split_bugs_are_found() {
         (SplitPlant::SkippedSplitStartsEmpty, "Equal States"),
         (SplitPlant::SnapshotBeforeHandover, "Recovery"),
         (SplitPlant::HandoverNotResumed, "Recovery"),
-        (SplitPlant::SplitIgnoresVoters, "Recovery"),
+        (SplitPlant::SplitIgnoresVoters, "Split Is Reserved"),
         (SplitPlant::CutOmitsWaitingChild, "Cut Covers Keys"),
         (SplitPlant::CutOmitsSilentChild, "Cut Covers Keys"),
         (SplitPlant::SplitIgnoresTransaction, "One Owner"),
@@ -374,6 +374,8 @@ fn split_bugs_are_found() {
         (SplitPlant::SeededReplicaStartsEmpty, "Recovery"),
         (SplitPlant::SealCommitsNothing, "Recovery"),
         (SplitPlant::LateStartAfterLoss, "Lost Replicas Are Silent"),
+        (SplitPlant::SplitSkipsQuery, "Recovery"),
+        (SplitPlant::ExportNotSynced, "Writes Kept"),
     ] {
         let mut scenario = Scenario::default();
         scenario.split_plant = Some(plant);
@@ -387,6 +389,8 @@ fn range_bugs_are_found() {
         let invariant = match plant {
             RangePlant::ServiceKeepsState | RangePlant::EndIgnored => "Deterministic Service",
             RangePlant::MergeSharesNamespace => "One Owner",
+            RangePlant::BackupFileNotSynced => "Backup Is Durable",
+            RangePlant::RestoreNotRecorded => "Recovery",
             _ => "Workload",
         };
         let mut scenario = Scenario::default();

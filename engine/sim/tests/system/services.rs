@@ -49,7 +49,9 @@ fn ranges_are_safe_with_each_ingredient() {
     let expected = "reads, writes, rejected writes, multi-key reads, multi-key writes, scans, \
         repeated IDs, expired IDs, cancelled, uncertain, with skewed clocks, automatic merges, \
         replicas on added nodes, backups during faults, locks in backups, pages with locks, \
-        splits with locks, repeated_batches, redirects, resolved_locks, requests after healing";
+        splits with locks, repeated_batches, redirects, resolved_locks, requests after healing, \
+        backups dropped, backups ended by a crash, backups after an interruption, \
+        restores dropped, restores ended by a crash, restores after an interruption";
     let mut missing = Vec::from_iter(expected.split(", "));
     for seed in 0..100 {
         let run = scenario().run(seed);

@@ -13,7 +13,9 @@ pub(crate) fn scenario() -> Scenario {
 #[test]
 fn splits_are_safe_with_each_ingredient() {
     for (area, label, _) in SplitCounts::default().iter() {
-        seeds::assert_any(&format!("splits count {area}: {label}"), scenario(), 200, |run| {
+        // Only about one run in a hundred is interrupted at a given step of a recovery.
+        let budget = if area == "stopped at" { 2000 } else { 200 };
+        seeds::assert_any(&format!("splits count {area}: {label}"), scenario(), budget, |run| {
             let seed = run.report.seed;
             assert_eq!(run.report.failure, None, "see `sim run --splits --seed {seed}`");
             run.splits.iter().any(|count| (count.0, count.1) == (area, label) && count.2 > 0)
