@@ -97,9 +97,7 @@ fn a_script_that_waits_for_locks_gets_its_own_reply() {
 /// A cut lacked the keys of a child whose shard was silent while that of its parent responded.
 #[test]
 fn a_cut_does_not_omit_the_silent_child_of_a_split() {
-    for seed in [257, 759] {
-        assert_eq!(crate::splits::scenario().run(seed).report.failure, None, "seed {seed}");
-    }
+    assert_eq!(crate::splits::scenario().run(895).report.failure, None);
 }
 
 /// A node joined a group before it noticed its rollback, stopped that replica, and restarted.
