@@ -44,6 +44,7 @@
 mod bandwidth;
 mod beyond;
 mod boot;
+mod calls;
 mod catalogue;
 mod cluster;
 mod cores;

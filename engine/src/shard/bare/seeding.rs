@@ -1,64 +1,17 @@
-//! Restores, recoveries and shared databases, for this workspace's simulator. Not part of the API.
+//! Seeded replicas and shared databases, for this workspace's simulator. Not part of the API.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use net::Piece;
-use raft_core::{GroupId, LogId, NodeId, Storage, StorageError};
+use raft_core::{GroupId, Storage, StorageError};
 
-use super::split::request;
 use super::{BareShard, DiskRunner, ReplicaFiles};
 use crate::api::disk_machine::ReadView;
 use crate::api::disk_space::is_shortage;
-use crate::api::request::Op;
-use crate::api::seeding::{Seed, SeedingOp, UploadPart};
 use crate::api::state_machine::StateMachine;
-use crate::api::view::NodeView;
 use crate::shard::InactiveReplica;
 use crate::shard::disk::RunnerHost;
-
-/// Like [`SplitRequests`](super::SplitRequests), for a restore and a recovery.
-#[doc(hidden)]
-#[derive(Clone, Debug)]
-pub struct RestoreRequests {
-    group: GroupId,
-    seed: Seed,
-}
-
-impl RestoreRequests {
-    /// `last` is the last entry of the file, and `voters` are in ascending order.
-    #[must_use]
-    pub fn new(group: GroupId, last: LogId, voters: &[NodeId]) -> Self {
-        Self { group, seed: Seed { last, fingerprint: group.0, voters: voters.to_vec() } }
-    }
-
-    /// Makes a replica the source of a recovery.
-    #[must_use]
-    pub fn seal(group: GroupId, view: &NodeView) -> (GroupId, Op) {
-        request(group, SeedingOp::Seal, view)
-    }
-
-    /// Creates a replica that waits for its state.
-    #[must_use]
-    pub fn create(&self, view: &NodeView) -> (GroupId, Op) {
-        request(self.group, SeedingOp::Create(self.seed.clone()), view)
-    }
-
-    /// Has a replica invite the voters that have none.
-    #[must_use]
-    pub fn invite(&self, absent: &[NodeId], view: &NodeView) -> (GroupId, Op) {
-        request(self.group, SeedingOp::Invite(absent.to_vec()), view)
-    }
-
-    /// Uploads a part of the file. A majority must have created its replicas.
-    #[must_use]
-    pub fn upload(&self, piece: Piece, view: &NodeView) -> (GroupId, Op) {
-        let Piece { file_bytes, offset, data, .. } = piece;
-        let part = UploadPart { fingerprint: self.seed.fingerprint, file_bytes, offset, data };
-        request(self.group, SeedingOp::Upload(part), view)
-    }
-}
 
 #[doc(hidden)]
 impl<S: Storage> BareShard<S> {

@@ -81,15 +81,7 @@ impl SplitRequests {
     }
 
     fn request(&self, group: GroupId, op: SeedingOp, view: &NodeView) -> (GroupId, Op) {
-        request_on(self.receiver.unwrap_or(view.node()), group, op, view)
+        let node = self.receiver.unwrap_or(view.node());
+        (address_on(node, group, view), Op::Read(SeedingRequest { node, group, op }.encode()))
     }
-}
-
-#[cfg(feature = "planted-bugs")]
-pub(super) fn request(group: GroupId, op: SeedingOp, view: &NodeView) -> (GroupId, Op) {
-    request_on(view.node(), group, op, view)
-}
-
-fn request_on(node: NodeId, group: GroupId, op: SeedingOp, view: &NodeView) -> (GroupId, Op) {
-    (address_on(node, group, view), Op::Read(SeedingRequest { node, group, op }.encode()))
 }

@@ -3,11 +3,10 @@
 use bytes::Bytes;
 use raft_core::{GroupId, NodeId, Storage};
 
-use crate::api::admin_wire::AdminRequest;
-use crate::api::cut::{CutRequest, decode_follower_read};
+use crate::api::cut::CutRequest;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
-use crate::api::seeding::SeedingRequest;
+use crate::api::shard_request::ShardRequest;
 use crate::shard::forward::Requester;
 use crate::shard::{Effects, Shard};
 
@@ -23,20 +22,21 @@ impl<S: Storage> Shard<S> {
         let (Op::Read(bytes) | Op::Write(bytes)) = op else {
             return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
         };
-        if let Some(request) = AdminRequest::decode(&bytes) {
-            return self.admin_request(address, request, to, io);
-        }
-        if let Some((group, query)) = decode_follower_read(&bytes) {
-            return self.queue_follower_read(group, query, to, io);
-        }
-        if let Some(request) = SeedingRequest::decode(&bytes) {
-            return self.seeding_request(address, request, to, io);
-        }
-        let is_served = |(_, request): &(_, _)| {
-            !self.ctx.failed || matches!(*request, CutRequest::Health { .. })
-        };
-        let Some((node, request)) = CutRequest::decode(&bytes).filter(is_served) else {
-            return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
+        let is_served = |request| !self.ctx.failed || matches!(request, CutRequest::Health { .. });
+        let (node, request) = match ShardRequest::decode(&bytes) {
+            Some(ShardRequest::Admin(request)) => {
+                return self.admin_request(address, request, to, io);
+            }
+            Some(ShardRequest::FollowerRead { group, query }) => {
+                return self.queue_follower_read(group, query, to, io);
+            }
+            Some(ShardRequest::Seeding(request)) => {
+                return self.seeding_request(address, request, to, io);
+            }
+            Some(ShardRequest::Cut { node, request }) if is_served(request) => (node, request),
+            Some(ShardRequest::Cut { .. }) | None => {
+                return self.reply(to, Err(RequestError::UnknownGroup(address)), io);
+            }
         };
         if node != self.ctx.node && node != NodeId(0) {
             if self.ctx.failed {
