@@ -1,6 +1,7 @@
 //! The requests that go to a [shard address](super::cut) instead of a group.
 //!
-//! Each begins with two words: the receiving node, and its kind. `docs/internals/FORMATS.md` has the rest.
+//! Each begins with two words: the receiving node, and its kind. `docs/internals/FORMATS.md` has
+//! the rest.
 
 use bytes::Bytes;
 use raft_core::{GroupId, NodeId};
