@@ -109,7 +109,7 @@ pub enum Plant {
     RestartForgetsPromises,
     /// An invited voter creates its replica without a leader, although it may have lost one.
     LateStartAfterLoss,
-    /// A repeated split reserves its child again, without asking for an earlier verdict.
+    /// A repeated split ignores an earlier verdict, and reserves its child again.
     SplitSkipsQuery,
     /// The rename of an exported file is not durable when a recovery destroys the group.
     ExportNotSynced,

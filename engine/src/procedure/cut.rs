@@ -236,6 +236,14 @@ impl<'a> CutReading<'a> {
             let _ = read(io, pin_request(self.cut, false)).await;
         }
     }
+
+    /// Like [`CutReading::release`], for a destructor, which cannot wait for the outcome.
+    pub fn begin_release(&mut self, io: &impl Transport) {
+        if self.renewed_at.take().is_some() {
+            let (address, request) = pin_request(self.cut, false);
+            io.ask(Request::new(address, Op::Read(request)));
+        }
+    }
 }
 
 /// Reads a shard address. It needs no timeout, because the node limits the time of each request.

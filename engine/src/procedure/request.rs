@@ -22,7 +22,7 @@ pub struct Request {
     op: Op,
 }
 
-/// Tells a request from the others that its procedure has in flight.
+/// Identifies a request among those that its procedure has in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct RequestSummary {

@@ -20,8 +20,8 @@ type Result<T> = std::result::Result<T, ClusterAdminError>;
 
 /// The requests in flight, each with its outcome once that has arrived.
 ///
-/// The autopilot may deliver the outcome of an earlier attempt. Its key makes it that of the same
-/// operation on the same node.
+/// The autopilot may deliver the outcome of an earlier attempt. It has the same key, so it belongs
+/// to the same operation on the same node.
 #[derive(Clone, Default)]
 struct Link(Rc<RefCell<BTreeMap<RequestSummary, InFlight>>>);
 

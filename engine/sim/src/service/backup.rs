@@ -162,7 +162,11 @@ impl Runtime {
             let files = MemoryFiles::default();
             operation.borrow_mut().files = files.clone();
             self.call_admin(&operation, async move |admin| {
-                admin.backup(Path::new(DIRECTORY), |_| {}).await?;
+                if let Err(error) = admin.backup(Path::new(DIRECTORY), |_| {}).await {
+                    let left = Vec::from_iter(files.contents().into_keys());
+                    assert!(left.is_empty(), "a failed backup has left {left:?}: {error}");
+                    return Err(error);
+                }
                 files.lose_unsynced();
                 Ok(admin.verified_manifest(Path::new(DIRECTORY)))
             })

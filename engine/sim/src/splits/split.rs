@@ -94,8 +94,8 @@ impl Cluster {
         else {
             return 1;
         };
-        match first.operation.to_ascii_lowercase().as_str() {
-            "reserve" => {
+        match first.operation {
+            "Reserve" => {
                 split.has_absent_voter |= requests.len() < split.voters.len();
                 if first.group > split.child {
                     self.splits.refused.push(std::mem::replace(&mut split.child, first.group));
@@ -104,11 +104,11 @@ impl Cluster {
                 }
                 split.asked.extend(requests.iter().filter_map(|request| request.node));
             }
-            "propose" => {
+            "Propose" => {
                 split.is_reserved = true;
                 return self.disturb_reservation(key);
             }
-            "query" | "destroy" => split.is_reserved = false,
+            "Query" | "Destroy" => split.is_reserved = false,
             _ => {}
         }
         1

@@ -68,6 +68,20 @@ fn ranges_are_safe_with_each_ingredient() {
 }
 
 #[test]
+fn backups_and_restores_are_interrupted_at_their_main_steps() {
+    let backup = ["Cut", "Base", "Part", "Pin"].map(|step| ("backup at", step));
+    let restore =
+        ["Write", "Destroy", "Claim", "Create", "Upload"].map(|step| ("restore at", step));
+    for (area, step) in backup.into_iter().chain(restore) {
+        crate::seeds::assert_any(&format!("ranges count {area}: {step}"), scenario(), 400, |run| {
+            let seed = run.report.seed;
+            assert_eq!(run.report.failure, None, "see `sim run --ranges --seed {seed}`");
+            run.service.iter().any(|count| (count.0, count.1) == (area, step))
+        });
+    }
+}
+
+#[test]
 fn a_run_with_ranges_is_deterministic() {
     for seed in 0..2 {
         let (first, second) = (scenario().run(seed), scenario().run_elsewhere(seed));

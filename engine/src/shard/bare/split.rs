@@ -1,4 +1,4 @@
-//! The requests of a split, for pure code that takes the place of `ClusterAdmin`.
+//! Builds single requests of a split, for tests of a shard. The steps are in `procedure::split`.
 
 use bytes::Bytes;
 use raft_core::{GroupId, NodeId};

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use engine::procedure::{Clock as _, CutReading, Files, take_cut};
+use engine::procedure::{Clock as _, CutReading, Files, Transport, take_cut};
 use engine::{Cut, CutError, CutGroup, GroupId};
 use futures_lite::future::block_on;
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,18 @@ impl std::fmt::Display for Progress {
     }
 }
 
+/// Releases the pins of a cut if its backup panics or is dropped. They would delay compaction.
+struct Pins<'a, T: Transport> {
+    reading: CutReading<'a>,
+    engine: &'a T,
+}
+
+impl<T: Transport> Drop for Pins<'_, T> {
+    fn drop(&mut self) {
+        self.reading.begin_release(self.engine);
+    }
+}
+
 impl Admin {
     /// Saves all keys as they were at one instant to a new or empty directory on this machine, and
     /// returns the totals. It has every write that was acknowledged before the call.
@@ -56,7 +68,7 @@ impl Admin {
 
 impl<I: AdminIo> AdminProcedures<'_, I> {
     /// Saves all keys to a new or empty directory. The manifest is written last, so a directory
-    /// without one is the rest of an interrupted call.
+    /// without one was left by an interrupted call.
     pub async fn backup(&self, dir: &Path, mut report: impl FnMut(Progress)) -> Result<Progress> {
         self.io.check_caller()?;
         let failed = |error| AdminError::backup(dir, error);
@@ -75,11 +87,12 @@ impl<I: AdminIo> AdminProcedures<'_, I> {
         let numbers = || cut.groups().iter().map(|at| at.group.number());
         let last_number = numbers().fold(record.last_number, u64::max);
         let manifest = Manifest::new(self.io.unix_ms(), self.io.service_version(), last_number);
-        let mut reading = CutReading::new(&cut, engine.now());
+        let reading = CutReading::new(&cut, engine.now());
+        let mut pins = Pins { reading, engine };
         let renew = async |io: &I| reading.renew_now(io.engine()).await;
         let save = self.save(&cut, &keyless, manifest, dir, report);
         let saved = self.io.repeat_during(RENEW_INTERVAL, renew, save).await;
-        reading.release(engine).await;
+        pins.reading.release(engine).await;
         for group in numbers().filter(|_| saved.is_err()) {
             // The attempt may not have reached this range.
             let _ = self.files().remove(&range_path(dir, group));

@@ -1,7 +1,8 @@
 //! The administrative procedures, as async functions over [`AdminIo`].
 //!
 //! `Admin` blocks on them, and the simulator polls them. They keep the invariants of the engine's
-//! [procedures](engine::procedure), so each may be dropped at any `.await` and then be repeated.
+//! [procedures](engine::procedure), so each may be dropped at any `.await`. A restore is then
+//! repeated with the same backup, and a backup with a new directory.
 
 use std::collections::BTreeMap;
 use std::io;
