@@ -192,7 +192,8 @@ impl Cluster {
             };
             let delay = self.rng.below(delay_ms * NANOS_PER_MS);
             // The parts of an upload go to one shard, which a real node keeps in order.
-            let delay = if step == Some("Upload") { 0 } else { delay };
+            let delay =
+                if step.is_some_and(|it| it.eq_ignore_ascii_case("upload")) { 0 } else { delay };
             if let Some(step) = step {
                 self.aim_at_step(id, step, delay);
             }

@@ -33,7 +33,7 @@ pub(super) struct Recovery {
 }
 
 fn is_destruction(request: &RequestSummary) -> bool {
-    request.operation == "Destroy"
+    request.operation.eq_ignore_ascii_case("destroy")
 }
 
 impl Splits {

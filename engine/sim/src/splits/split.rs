@@ -94,8 +94,8 @@ impl Cluster {
         else {
             return 1;
         };
-        match first.operation {
-            "Reserve" => {
+        match first.operation.to_ascii_lowercase().as_str() {
+            "reserve" => {
                 split.has_absent_voter |= requests.len() < split.voters.len();
                 if first.group > split.child {
                     self.splits.refused.push(std::mem::replace(&mut split.child, first.group));
@@ -104,11 +104,11 @@ impl Cluster {
                 }
                 split.asked.extend(requests.iter().filter_map(|request| request.node));
             }
-            "Propose" => {
+            "propose" => {
                 split.is_reserved = true;
                 return self.disturb_reservation(key);
             }
-            "Query" | "Destroy" => split.is_reserved = false,
+            "query" | "destroy" => split.is_reserved = false,
             _ => {}
         }
         1
