@@ -1,6 +1,7 @@
 //! The catalogue's facts about the creation and recovery of groups. Each ends with its replica.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use bytes::BufMut;
 use raft_core::{GroupId, NodeId};
@@ -68,13 +69,29 @@ impl Annotation {
 }
 
 /// The annotations of a shard's replicas.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(in crate::shard) struct Annotations {
     seeds: BTreeMap<GroupId, Seed>,
     sealed: BTreeSet<GroupId>,
     invitees: BTreeMap<GroupId, Vec<NodeId>>,
     parents: BTreeMap<GroupId, GroupId>,
     invited_runs: BTreeMap<GroupId, Runs>,
+}
+
+/// Lists the children of splits without their parents, which the simulator would report once they
+/// are destroyed. A parent's ID is part of the child's creation record, from which a voter that
+/// starts late creates the child. It ends with the child.
+impl fmt::Debug for Annotations {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { seeds, sealed, invitees, parents, invited_runs } = self;
+        f.debug_struct("Annotations")
+            .field("seeds", seeds)
+            .field("sealed", sealed)
+            .field("invitees", invitees)
+            .field("children", &parents.keys())
+            .field("invited_runs", invited_runs)
+            .finish()
+    }
 }
 
 impl Annotations {

@@ -54,12 +54,22 @@ impl Seeding {
         if self.claims.get(&group).is_some_and(|(holder, end)| *holder != token && ctx.now < *end) {
             return Err(NOT_NOW);
         }
-        self.claims.insert(group, (token, ctx.after_timeouts(CLAIM_TIMEOUTS)));
+        // Nobody can create a destroyed group again.
+        if ctx.first_live_generation(group) <= group {
+            self.claims.insert(group, (token, ctx.after_timeouts(CLAIM_TIMEOUTS)));
+        }
         Ok(())
     }
 }
 
-impl Part for Seeding {}
+impl Part for Seeding {
+    /// A shard without groups takes no turn in which the claim would expire.
+    fn forget(&mut self, group: GroupId, is_gone: bool) {
+        if is_gone {
+            self.claims.remove(&group);
+        }
+    }
+}
 
 impl<S: Storage> Shard<S> {
     pub(super) fn seeding_request(
