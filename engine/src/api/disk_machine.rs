@@ -59,6 +59,17 @@ pub trait DiskStateMachine: 'static {
         Ok(None)
     }
 
+    /// Returns a reply for a query that a [view](Self::read_view) is running, if that takes too
+    /// long through its own fault. The view's own reply is then discarded. `query` is the very
+    /// slice that the view got.
+    ///
+    /// It is called for all running queries once the group's oldest read has waited for 8 election
+    /// timeouts. At 10, the database counts as stalled, and a new leader repeats the reads.
+    fn expire_read(&mut self, query: &[u8]) -> Option<Vec<u8>> {
+        let _ = query;
+        None
+    }
+
     /// Makes the current state durable. The engine may then compact the log.
     fn sync(&mut self) -> MachineResult;
 

@@ -3,14 +3,17 @@
 //! Each begins with two words: the receiving node, and its kind. `docs/internals/FORMATS.md` has
 //! the rest.
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use raft_core::{GroupId, NodeId};
 
 use super::admin_wire::{self, AdminRequest};
 use super::cut::{
-    CutRequest, FOLLOWER_READ, decode_follower_read, encode_follower_read, take_words,
+    CutRequest, FOLLOWER_READ, decode_follower_read, encode_follower_read, put_words, take_words,
 };
 use super::seeding::{self, SeedingRequest};
+
+/// The kind of a [`ReplicaRequest`].
+const REPLICA: u64 = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ShardRequest {
@@ -20,6 +23,8 @@ pub(crate) enum ShardRequest {
     FollowerRead { group: GroupId, query: Bytes },
     /// A step of creating, splitting or recovering a group.
     Seeding(SeedingRequest),
+    /// A request for one node's replica of a group.
+    Replica(ReplicaRequest),
     /// A step of a cut, or a request for a report. Node 0 stands for the node that gets it.
     Cut { node: NodeId, request: CutRequest },
 }
@@ -30,6 +35,7 @@ impl ShardRequest {
             Self::Admin(request) => request.encode(),
             Self::FollowerRead { group, query } => encode_follower_read(*group, query),
             Self::Seeding(request) => request.encode(),
+            Self::Replica(request) => request.encode(),
             Self::Cut { node, request } => request.encode(*node),
         }
     }
@@ -42,8 +48,52 @@ impl ShardRequest {
             FOLLOWER_READ => decode_follower_read(bytes)
                 .map(|(group, query)| Self::FollowerRead { group, query }),
             seeding::KIND => SeedingRequest::decode(bytes).map(Self::Seeding),
+            REPLICA => ReplicaRequest::decode(bytes).map(Self::Replica),
             _ => CutRequest::decode(bytes).map(|(node, request)| Self::Cut { node, request }),
         }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReplicaRequest {
+    pub(crate) node: NodeId,
+    pub(crate) group: GroupId,
+    pub(crate) op: ReplicaOp,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ReplicaOp {
+    /// Runs a query on the replica's state, however old that is.
+    Read(Bytes),
+    /// Stops the replica for this cause, and rebuilds it from the others.
+    Rebuild(Bytes),
+    /// Has the replica avoid leading for a while, for this cause.
+    Suspect(Bytes),
+}
+
+impl ReplicaRequest {
+    pub(crate) fn encode(&self) -> Bytes {
+        let (code, operand) = match &self.op {
+            ReplicaOp::Read(query) => (1, query),
+            ReplicaOp::Rebuild(cause) => (2, cause),
+            ReplicaOp::Suspect(cause) => (3, cause),
+        };
+        let mut out = Vec::new();
+        put_words(&mut out, [self.node.0, REPLICA, self.group.0, code]);
+        out.put_slice(operand);
+        out.into()
+    }
+
+    fn decode(bytes: &Bytes) -> Option<Self> {
+        let mut rest = &bytes[..];
+        let [node, _, group, code] = take_words(&mut rest)?;
+        let op = match code {
+            1 => ReplicaOp::Read(bytes.slice_ref(rest)),
+            2 => ReplicaOp::Rebuild(bytes.slice_ref(rest)),
+            3 => ReplicaOp::Suspect(bytes.slice_ref(rest)),
+            _ => return None,
+        };
+        Some(Self { node: NodeId(node), group: GroupId(group), op })
     }
 }
 
@@ -59,7 +109,11 @@ mod tests {
         let (node, group) = (NodeId(2), GroupId(7));
         let admin = AdminRequest { node, group, is_checked: false, op: AdminOp::Campaign };
         let seal = SeedingRequest { node, group, op: SeedingOp::Seal };
-        let fixtures: [(&[u64], ShardRequest); 4] = [
+        let replica = |op| ShardRequest::Replica(ReplicaRequest { node, group, op });
+        let fixtures: [(&[u64], ShardRequest); 7] = [
+            (&[2, 16, 7, 3, 5], replica(ReplicaOp::Suspect(encode([5])))),
+            (&[2, 16, 7, 1, 5], replica(ReplicaOp::Read(encode([5])))),
+            (&[2, 16, 7, 2, 5], replica(ReplicaOp::Rebuild(encode([5])))),
             (&[2, 11, 7, 0, 9], ShardRequest::Admin(admin)),
             (&[0, 14, 7, 5], ShardRequest::FollowerRead { group, query: encode([5]) }),
             (&[2, 15, 7, 6], ShardRequest::Seeding(seal)),
@@ -75,7 +129,7 @@ mod tests {
     #[test]
     fn unknown_and_malformed_requests_are_rejected() {
         let invalid: [&[u64]; 6] =
-            [&[], &[2], &[2, 16, 0, 0, 0], &[2, 11, 7, 2, 9], &[2, 14, 7, 0, 0], &[2, 15, 7, 6, 0]];
+            [&[], &[2], &[2, 17, 0, 0, 0], &[2, 11, 7, 2, 9], &[2, 14, 7, 0, 0], &[2, 15, 7, 6, 0]];
         for words in invalid {
             assert_eq!(ShardRequest::decode(&encode(words.iter().copied())), None, "{words:?}");
         }

@@ -9,7 +9,7 @@ use crate::api::admin_step::AdminStep;
 use crate::api::cut::{CutRequest, address_on, is_address};
 use crate::api::request::{Op, Outcome, RequestError};
 use crate::api::seeding::{SeedingOp, SeedingRequest};
-use crate::api::shard_request::ShardRequest;
+use crate::api::shard_request::{ReplicaOp, ReplicaRequest, ShardRequest};
 use crate::api::splits::request::SplitOp;
 use crate::api::view::NodeView;
 
@@ -48,6 +48,32 @@ impl Request {
         Self::new(group, op)
     }
 
+    /// Returns a query for the replica on `node`, which answers from its own state, however old.
+    /// A node before release 0.1.4 replies with [`RequestError::UnknownGroup`].
+    #[must_use]
+    pub fn read_on(node: NodeId, group: GroupId, query: Bytes) -> Self {
+        Self::for_replica(node, group, ReplicaOp::Read(query))
+    }
+
+    /// Returns the request that stops the replica on `node` because its state is wrong, and has it
+    /// rebuilt from the others. It is refused without automatic repair, and fails with
+    /// [`RequestError::NoLeader`] while the group needs that replica for a quorum.
+    #[must_use]
+    pub fn rebuild(node: NodeId, group: GroupId, cause: &str) -> Self {
+        Self::for_replica(node, group, ReplicaOp::Rebuild(Bytes::from(cause.to_owned())))
+    }
+
+    /// Returns the request that has the on-disk replica on `node` avoid leading for a while.
+    #[must_use]
+    pub fn suspect(node: NodeId, group: GroupId, cause: &str) -> Self {
+        Self::for_replica(node, group, ReplicaOp::Suspect(Bytes::from(cause.to_owned())))
+    }
+
+    fn for_replica(node: NodeId, group: GroupId, op: ReplicaOp) -> Self {
+        let op = Op::Read(ReplicaRequest { node, group, op }.encode());
+        Self { shard_on: Some(node), group, op }
+    }
+
     /// Returns the arguments with which to submit the request on the node of `view`.
     #[must_use]
     pub fn route(self, view: &NodeView) -> (GroupId, Op) {
@@ -75,6 +101,7 @@ impl Request {
                     Some(ShardRequest::Seeding(it)) => {
                         (seeding_name(&it.op), Some(it.node), it.group)
                     }
+                    Some(ShardRequest::Replica(it)) => ("Replica", Some(it.node), it.group),
                     Some(ShardRequest::Cut { node, request }) => {
                         (cut_name(request), Some(node).filter(|it| *it != NodeId(0)), self.group)
                     }

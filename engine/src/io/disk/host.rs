@@ -48,6 +48,10 @@ impl<S: DiskStore> RunnerHost for ReplicaHost<S> {
         self.reads.iter().for_each(|reads| reads.cancel());
     }
 
+    fn running_reads(&self) -> Vec<(u64, Bytes)> {
+        self.reads.as_ref().map(|reads| reads.running()).unwrap_or_default()
+    }
+
     fn await_reads(&mut self) {
         self.reads.iter().for_each(|reads| reads.wait());
     }

@@ -41,7 +41,8 @@ pub(super) struct ReadQueue {
 #[derive(Default)]
 struct State {
     waiting: VecDeque<Read>,
-    running: usize,
+    /// The serial number and the query of each.
+    running: Vec<(u64, Bytes)>,
     turns: usize,
     is_awaited: bool,
 }
@@ -67,10 +68,14 @@ impl ReadQueue {
         waiting.into_iter().for_each(|(view, ..)| release(view));
     }
 
+    pub(super) fn running(&self) -> Vec<(u64, Bytes)> {
+        lock(&self.state).running.clone()
+    }
+
     /// Blocks until no read waits or runs.
     pub(super) fn wait(&self) {
         let mut state = lock(&self.state);
-        while state.running > 0 || !state.waiting.is_empty() {
+        while !state.running.is_empty() || !state.waiting.is_empty() {
             state.is_awaited = true;
             state = self.has_progress.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
@@ -83,7 +88,7 @@ impl ReadQueue {
             state.turns -= 1;
             return false;
         };
-        state.running += 1;
+        state.running.push((serial, query.clone()));
         drop(state);
 
         let mut reply = Vec::new();
@@ -92,7 +97,7 @@ impl ReadQueue {
         release(view);
 
         let mut state = lock(&self.state);
-        state.running -= 1;
+        state.running.retain(|(running, _)| *running != serial);
         if std::mem::take(&mut state.is_awaited) {
             self.has_progress.notify_one();
         }

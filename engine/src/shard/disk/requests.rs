@@ -237,7 +237,12 @@ impl DiskMachines {
     #[inline(never)]
     pub(in crate::shard) fn queue_read(&mut self, group: GroupId, query: Bytes, to: ReplyTo) {
         let serial = self.next_serial();
-        let disk = self.enqueue(group);
+        let Some(disk) = self.replicas.get_mut(&group) else {
+            unreachable!("a replica has a state")
+        };
+        if disk.task.is_none() {
+            insert_once(&mut self.ready, group, &mut disk.is_ready);
+        }
         disk.callers.reads.push_back((serial, to));
         disk.jobs.push_back(Job::Read(serial, query));
     }

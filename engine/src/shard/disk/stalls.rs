@@ -17,7 +17,9 @@ pub(crate) const THREADS_MAX: usize = 64;
 // These times are in election timeouts.
 /// A task stalls after this time.
 const STALL_TIMEOUTS: u64 = 10;
-/// The same for a task that reads a snapshot, which would block the next leader as well.
+/// From this time on, the state machine may answer a read on a view that is still running.
+const READ_EXPIRY_TIMEOUTS: u64 = 8;
+/// The stall time of a task that reads a snapshot, which would block the next leader as well.
 const EXPORT_STALL_TIMEOUTS: u64 = 30;
 /// A full pool is exhausted if no task has ended for this time.
 const EXHAUSTION_TIMEOUTS: u64 = 3;
@@ -153,7 +155,7 @@ impl DiskMachines {
     }
 
     /// Records a failure that does not stop the replica, but may not occur on the others.
-    pub(super) fn suspect_machine(
+    pub(in crate::shard) fn suspect_machine(
         &mut self,
         ctx: &Context<impl Storage>,
         group: GroupId,
@@ -267,10 +269,14 @@ impl DiskReplica {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Fails the reads of a replica once one of them has stalled on a reader thread.
+    /// Fails the reads of a replica once one of them has stalled on a reader thread, unless its
+    /// state machine has blamed the query by then.
     pub(super) fn check_view_reads(&mut self, group: GroupId, io: &mut impl Effects) {
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
-        if disk.callers.age_oldest_view_read() >= STALL_TIMEOUTS {
+        let timeouts = disk.callers.age_oldest_view_read();
+        if (READ_EXPIRY_TIMEOUTS..STALL_TIMEOUTS).contains(&timeouts) {
+            self.disk.enqueue(group).jobs.push_front(Job::ExpireReads);
+        } else if timeouts >= STALL_TIMEOUTS {
             self.fail_disk_reads(group, io);
             self.disk.enqueue(group).jobs.push_back(Job::CancelReads);
             self.disk.suspect_machine(&self.ctx, group, "a read does not return");

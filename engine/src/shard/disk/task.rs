@@ -76,6 +76,8 @@ pub(super) enum Job {
     Read(u64, Bytes),
     /// Drops the reads that wait for a reader thread.
     CancelReads,
+    /// Offers the state machine to answer the reads that are running.
+    ExpireReads,
     Digest(Index),
     /// Does nothing. It follows the first entry of a term in which this replica leads.
     Barrier(Term),
@@ -120,7 +122,7 @@ impl Job {
             Self::Apply(_) | Self::Digest(_) | Self::Barrier(_) | Self::Adopt(_) => true,
             Self::Read(..) | Self::CancelReads | Self::Ping(_) | Self::Checkpoint(_) => false,
             Self::BeginExport(_) | Self::ExportChunks(_) | Self::EndExport => false,
-            Self::Reopen | Self::Replay(..) | Self::Discard(_) => false,
+            Self::Reopen | Self::Replay(..) | Self::Discard(_) | Self::ExpireReads => false,
         }
     }
 

@@ -21,6 +21,8 @@ use raft_core::{
 
 use super::Repair;
 use super::wire::{AttemptId, Rebuild, RepairMessage};
+use crate::api::admin::AdminError;
+use crate::api::request::RequestError;
 use crate::plant::Plant;
 use crate::shard::leadership::Leadership;
 use crate::shard::membership::Membership;
@@ -208,6 +210,34 @@ impl<S: Storage> Shard<S> {
         }
     }
 
+    /// Stops a replica whose state is wrong, and makes it eligible for a rebuild. One that its
+    /// group needs for a quorum goes on, and avoids leading.
+    pub(in crate::shard) fn stop_for_rebuild(
+        &mut self,
+        group: GroupId,
+        cause: &str,
+        io: &mut impl Effects,
+    ) -> Result<(), RequestError> {
+        let is_running = self.ctx.replicas.get(group).is_some_and(|replica| !replica.stopped);
+        let refusal = match self.repair.is_automatic() {
+            true if !is_running || others_are_quorum(&self.ctx, group) => None,
+            true => Some(RequestError::NoLeader),
+            false => Some(RequestError::Refused(AdminError::NotMade)),
+        };
+        if let Some(refusal) = refusal {
+            if is_running && self.ctx.is_on_disk {
+                self.disk.suspect_machine(&self.ctx, group, cause);
+            }
+            return Err(refusal);
+        }
+        if is_running {
+            tracing::error!(%group, cause, "replica stopped; it is rebuilt from its peers");
+            self.stop_faulted(group, cause, io);
+        }
+        self.allow_rebuild(group);
+        Ok(())
+    }
+
     /// Records a peer's report of a destroyed group. Repairing the nodes one after another would
     /// otherwise erase every tombstone, and the group's ID could be used again.
     pub(in crate::shard) fn restore_tombstone(&mut self, group: GroupId, io: &mut impl Effects) {
@@ -270,6 +300,13 @@ impl<S: Storage> Shard<S> {
             tracing::info!(%group, %term, "lost replica recreated; catching up from the leader");
         }
     }
+}
+
+/// Whether the connected voters other than this node are a majority.
+fn others_are_quorum(ctx: &Context<impl Storage>, group: GroupId) -> bool {
+    let voters = ctx.voters(group);
+    let others = voters.iter().filter(|node| **node != ctx.node && ctx.view.is_connected(**node));
+    2 * others.count() > voters.len()
 }
 
 /// The latest term that this node remembers of its earlier replicas of the group.

@@ -33,6 +33,9 @@ impl<S: Storage> Shard<S> {
             Some(ShardRequest::Seeding(request)) => {
                 return self.seeding_request(address, request, to, io);
             }
+            Some(ShardRequest::Replica(request)) => {
+                return self.replica_request(address, request, to, io);
+            }
             Some(ShardRequest::Cut { node, request }) if is_served(request) => (node, request),
             Some(ShardRequest::Cut { .. }) | None => {
                 return self.reply(to, Err(RequestError::UnknownGroup(address)), io);

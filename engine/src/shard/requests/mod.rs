@@ -12,6 +12,7 @@ mod addressed;
 pub(super) mod deferred;
 pub(super) mod parking;
 pub(super) mod pipeline;
+mod replica;
 mod route;
 pub(super) mod sleepers;
 

@@ -15,6 +15,11 @@ pub(crate) trait RunnerHost: Send {
     /// Drops the reads that have not begun. They get no result.
     fn cancel_reads(&mut self);
 
+    /// Returns the serial number and the query of each read that is running.
+    fn running_reads(&self) -> Vec<(u64, Bytes)> {
+        Vec::new()
+    }
+
     /// Blocks until all reads have ended, and their views are dropped.
     fn await_reads(&mut self);
 

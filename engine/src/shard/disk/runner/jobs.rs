@@ -145,6 +145,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
                         None => task.last_view_read = Some(serial),
                     }
                 }
+                Job::ExpireReads => self.expire_reads(task),
                 job => {
                     task.is_destroyed = matches!(job, Job::Destroy);
                     task.outputs.extend(self.run_other(job, task.slice)?);
@@ -185,6 +186,16 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         buffer.fill(|reply| machine.read(&query, reply)).map(Some)
     }
 
+    #[cold]
+    fn expire_reads(&mut self, task: &mut Task) {
+        let (Some(host), Some(machine)) = (&self.host, &mut self.machine) else { return };
+        for (serial, query) in host.running_reads() {
+            if let Ok(Some(reply)) = catch_failure(|| Ok(machine.expire_read(&query))) {
+                task.outputs.push_back(Output::Read(serial, Ok(reply.into())));
+            }
+        }
+    }
+
     /// Calls a method that changes nothing. Its failure is the inner error.
     fn query<T>(
         &mut self,
@@ -201,7 +212,9 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     #[cold]
     fn run_other(&mut self, job: Job, slice: Slice) -> MachineResult<Option<Output>> {
         Ok(Some(match job {
-            Job::Apply(_) | Job::Read(..) => unreachable!("the caller runs these"),
+            Job::Apply(_) | Job::Read(..) | Job::ExpireReads => {
+                unreachable!("the caller runs these")
+            }
             Job::Open { has_log } => self.run_opening(|runner| runner.open(has_log))?,
             Job::Adopt(meta) => self.run_opening(|runner| runner.attempt(|it| it.adopt(&meta)))?,
             Job::Discard(child) => return self.files.discard_part(child).map(|()| None),
