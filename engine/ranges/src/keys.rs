@@ -1,6 +1,6 @@
 //! The keys of the database. `docs/internals/FORMATS.md` has the format.
 //!
-//! A range stores *items*: rows, locks, receipts and samples. An item has a [`Space`] and a *path*,
+//! A range stores *items*: rows, locks, receipts and the sums of buckets. An item has a [`Space`] and a *path*,
 //! which is its key in a form that keeps the order, and then its name. Paths are equal on all
 //! replicas. In the database, a node puts a *namespace* before each, so that two of its replicas at
 //! different points of their logs can hold the same key.
@@ -24,12 +24,12 @@ pub(crate) enum Space {
     Rows = 1,
     Locks = 2,
     Receipts = 3,
-    Samples = 4,
+    Buckets = 4,
 }
 
 impl Space {
     pub(crate) const REPLICATED: [Self; 3] = [Self::Rows, Self::Locks, Self::Receipts];
-    pub(crate) const ALL: [Self; 4] = [Self::Rows, Self::Locks, Self::Receipts, Self::Samples];
+    pub(crate) const ALL: [Self; 4] = [Self::Rows, Self::Locks, Self::Receipts, Self::Buckets];
 
     fn database_key(self, namespace: u64, path: &[u8]) -> Vec<u8> {
         [&[self as u8][..], &namespace.to_be_bytes(), path].concat()
@@ -85,6 +85,11 @@ impl Layout {
     pub(crate) fn new(bounds: &Bounds, namespace: u64) -> Self {
         let segments = vec![(first_path(bounds.start()), namespace)];
         Self { segments, end: bounds.end().map(first_path), can_grow: true }
+    }
+
+    /// Returns the lowest path, unless the replica has never had keys.
+    pub(crate) fn start(&self) -> Option<&[u8]> {
+        self.segments.first().map(|(start, _)| &start[..])
     }
 
     fn namespace_of(&self, path: &[u8]) -> u64 {

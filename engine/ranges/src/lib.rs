@@ -19,8 +19,9 @@
 //! | `client` | Typed calls from any thread, and the task that runs a router on each shard |
 //! | `router` | Batches, redirects, retries, transactions and merges, without I/O |
 //! | `agreement` | The time and the entry format on which the nodes agree |
+//! | `health` | Finds damaged replicas, and has them rebuilt |
 //! | `machine` | The state machine of a range |
-//! | `rows`, `view`, `keys` | The place of a key's data in the database |
+//! | `rows`, `view`, `keys`, `spans` | The place of a key's data in the database |
 //! | `wire` | Log entries, queries and replies |
 //! | `codec` | The encoding of the service's types, and the limit on their depth |
 //! | [`storage`] | The database |
@@ -34,6 +35,7 @@ mod client;
 mod codec;
 mod counters;
 mod error;
+mod health;
 mod home;
 mod keys;
 pub mod kv;
@@ -51,6 +53,7 @@ mod request_id;
 mod router;
 mod rows;
 mod service;
+mod spans;
 pub mod storage;
 mod sync;
 mod view;

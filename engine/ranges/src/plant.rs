@@ -33,6 +33,14 @@ pub enum Plant {
     BackupFileNotSynced,
     /// A restore removes the cluster's first range without recording which backup it loads.
     RestoreNotRecorded,
+    /// A replica does not compare the items that it reads with their checksums.
+    SumsNotVerified,
+    /// Nothing reads the items that no request needs.
+    NoScrub,
+    /// A merge and the destruction of its source go on at one replica's word.
+    MergeNotConfirmed,
+    /// The replicas of a range are never compared.
+    NoComparison,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use engine::GroupId;
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::agreement::Agreement;
 use crate::bounds::{Bounds, HOME};
+use crate::health::{Activity, Board, Incidents};
 use crate::home::Home;
 use crate::request_id::unix_ms;
 use crate::sync::lock;
@@ -17,6 +19,8 @@ use crate::sync::lock;
 /// One operation in this many records its key. A prime, to sample periodic clients fairly.
 const KEY_SAMPLE_INTERVAL: u64 = 13;
 const RECENT_KEYS_MAX: usize = 128;
+/// A replica keeps its digests of this many comparisons. Successive leaders may each run one.
+const DIGESTS_MAX: usize = 4;
 
 /// The state of one replica of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +28,7 @@ const RECENT_KEYS_MAX: usize = 128;
 pub struct RangeInfo {
     /// Its keys, unless it has none.
     pub bounds: Option<Bounds>,
-    /// The estimated size of its rows.
+    /// The size of its rows, locks and receipts.
     pub bytes: u64,
     /// The requests that it has served or applied since it was opened.
     pub operations: u64,
@@ -36,21 +40,47 @@ pub struct RangeInfo {
     pub is_retired: bool,
 }
 
+/// What the leader of a range needs to schedule its [checks](crate::health::Checks).
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Upkeep {
+    /// The entries that the replica has applied since it was opened, except comparisons.
+    pub(crate) changes: u64,
+    /// The age at which receipts expire, if there are enough for a sweep.
+    pub(crate) sweep_retention_ms: Option<u64>,
+}
+
 /// The part of a replica that other threads read. Not replicated.
 #[derive(Debug, Default)]
 pub(crate) struct Gauges {
-    info: Mutex<RangeInfo>,
+    info: Mutex<(RangeInfo, Upkeep)>,
+    /// The index and the digest of the latest comparisons.
+    digests: Mutex<VecDeque<(u64, u64)>>,
+    activity: Activity,
     operations: AtomicU64,
     recent_keys: Mutex<VecDeque<Bytes>>,
 }
 
 impl Gauges {
-    pub(crate) fn publish(&self, info: RangeInfo) {
-        *lock(&self.info) = info;
+    pub(crate) fn publish(&self, info: RangeInfo, upkeep: Upkeep) {
+        *lock(&self.info) = (info, upkeep);
+    }
+
+    pub(crate) fn add_digest(&self, index: u64, digest: u64) {
+        let mut digests = lock(&self.digests);
+        digests.truncate(DIGESTS_MAX - 1);
+        digests.push_front((index, digest));
+    }
+
+    pub(crate) fn digest(&self, index: u64) -> Option<u64> {
+        lock(&self.digests).iter().find(|(at, _)| *at == index).map(|(_, digest)| *digest)
+    }
+
+    pub(crate) fn activity(&self) -> &Activity {
+        &self.activity
     }
 
     pub(crate) fn info(&self) -> RangeInfo {
-        RangeInfo { operations: self.operations(), ..lock(&self.info).clone() }
+        RangeInfo { operations: self.operations(), ..lock(&self.info).0.clone() }
     }
 
     pub(crate) fn operations(&self) -> u64 {
@@ -76,6 +106,9 @@ pub struct Registry {
     replicas: Mutex<BTreeMap<GroupId, Weak<Gauges>>>,
     home: Home,
     agreement: Agreement,
+    incidents: Incidents,
+    board: Board,
+    query_limit: OnceLock<Duration>,
     /// Set by [`TestCluster`](crate::TestCluster).
     clock_ahead_ms: AtomicU64,
 }
@@ -92,9 +125,39 @@ impl Registry {
 
     /// Returns the ranges as this node has applied them.
     pub fn ranges(&self) -> Vec<(GroupId, RangeInfo)> {
+        self.gauges().into_iter().map(|(group, gauges)| (group, gauges.info())).collect()
+    }
+
+    /// Returns the groups whose replicas on this node are known to be damaged.
+    pub fn damaged(&self) -> Vec<GroupId> {
+        self.incidents.damaged().into_iter().map(|(group, _)| group).collect()
+    }
+
+    pub(crate) fn upkeep(&self) -> Vec<(GroupId, Upkeep)> {
+        self.gauges().into_iter().map(|(group, gauges)| (group, lock(&gauges.info).1)).collect()
+    }
+
+    pub(crate) fn gauges(&self) -> Vec<(GroupId, Arc<Gauges>)> {
         let mut replicas = lock(&self.replicas);
         replicas.retain(|_, gauges| gauges.strong_count() > 0);
-        replicas.iter().filter_map(|(group, it)| Some((*group, it.upgrade()?.info()))).collect()
+        replicas.iter().filter_map(|(group, it)| Some((*group, it.upgrade()?))).collect()
+    }
+
+    pub(crate) fn incidents(&self) -> &Incidents {
+        &self.incidents
+    }
+
+    pub(crate) fn board(&self) -> &Board {
+        &self.board
+    }
+
+    /// Returns the time after which a call of the service counts as too slow.
+    pub(crate) fn query_limit(&self) -> Duration {
+        self.query_limit.get().copied().unwrap_or(Duration::MAX)
+    }
+
+    pub(crate) fn set_query_limit(&self, limit: Duration) {
+        self.query_limit.get_or_init(|| limit);
     }
 
     pub(crate) fn home(&self) -> &Home {

@@ -13,9 +13,10 @@ use crate::limits::{
     FORMAT_1_DEPTH_MAX, KEY_BYTES_MAX, OUTPUT_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX,
     check_size,
 };
+use crate::spans::Span;
 use crate::storage::Pair;
 use crate::sync::catch_panic;
-use crate::view::{Changes, View, overlay};
+use crate::view::{Changes, View};
 use crate::wire::Fault;
 
 /// The rows of one key: values by name, in ascending order of their names. The empty name is valid.
@@ -43,7 +44,7 @@ impl<'a> Rows<'a> {
     pub fn get(&self, name: impl AsRef<[u8]>) -> Option<Vec<u8>> {
         let path = self.path_of(name.as_ref());
         match (self.changes.get(&path), &self.prefetched) {
-            (Some(value), _) => value.clone(),
+            (Some(value), _) => value,
             (None, Some((prefetched, value))) if *prefetched == path => Some(value.clone()),
             _ => self.read(|| self.view.get(Space::Rows, &path)),
         }
@@ -57,6 +58,16 @@ impl<'a> Rows<'a> {
     /// Deletes a row, if it exists.
     pub fn delete(&mut self, name: impl AsRef<[u8]>) {
         self.change(name.as_ref(), None);
+    }
+
+    /// Deletes the rows in a range of names. `rows.clear(..)` deletes the key.
+    ///
+    /// It is atomic with the rest of the request, and neither its time nor its limits depend on the
+    /// number of rows.
+    pub fn clear(&mut self, names: impl Into<KeyRange>) {
+        let (start, end) = self.span_of(&names.into());
+        self.count_written(start.len() + end.len());
+        self.changes.clear((start, end));
     }
 
     /// Returns the value that [`Rows::store`] has written. The request fails with
@@ -78,13 +89,8 @@ impl<'a> Rows<'a> {
 
     /// Returns the names and values of the rows in a range of names, lazily and in order.
     pub fn scan(&self, names: impl Into<KeyRange>) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
-        let names = names.into();
-        // No name is this long, so further bytes change no comparison.
-        let bound = |name: &[u8]| path(self.key, &name[..name.len().min(KEY_BYTES_MAX + 1)]);
-        let end = names.end().map_or_else(|| first_path(successor(self.key)), |end| bound(end));
-        let start = bound(names.start()).min(end.clone());
-        let stored = self.view.range(Space::Rows, &start, Some(&end));
-        let mut pairs = overlay(stored, self.changes.range(start..end));
+        let read = |(start, end): Span| self.view.range(Space::Rows, &start, Some(&end));
+        let mut pairs = self.changes.range(self.span_of(&names.into()), read);
         let rows = std::iter::from_fn(move || self.read(|| pairs.next().transpose()));
         rows.map(|(path, value)| (parse_path(&path).1.to_vec(), value))
     }
@@ -132,10 +138,22 @@ impl<'a> Rows<'a> {
         let path = self.path_of(name);
         let value_bytes = value.as_ref().map_or(0, Vec::len);
         self.require(check_size("a value", value_bytes, VALUE_BYTES_MAX), Fault::TooLarge);
-        self.written_bytes += ROW_OVERHEAD_BYTES + path.len() + value_bytes;
+        self.count_written(path.len() + value_bytes);
+        self.changes.set(path, value);
+    }
+
+    fn count_written(&mut self, bytes: usize) {
+        self.written_bytes += ROW_OVERHEAD_BYTES + bytes;
         let fits = check_size("the set of written rows", self.written_bytes, OUTPUT_BYTES_MAX);
         self.require(fits, Fault::TooLarge);
-        self.changes.insert(path, value);
+    }
+
+    /// Returns the paths of the rows with these names.
+    fn span_of(&self, names: &KeyRange) -> Span {
+        // No name is this long, so further bytes change no comparison.
+        let bound = |name: &[u8]| path(self.key, &name[..name.len().min(KEY_BYTES_MAX + 1)]);
+        let end = names.end().map_or_else(|| first_path(successor(self.key)), |end| bound(end));
+        (bound(names.start()).min(end.clone()), end)
     }
 
     fn path_of(&self, name: &[u8]) -> Vec<u8> {

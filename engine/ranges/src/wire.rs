@@ -12,8 +12,12 @@ use crate::request_id::RequestId;
 
 /// The first byte of a query, a snapshot and an entry that every release applies.
 pub(crate) const FORMAT: u8 = 1;
-/// Entries of format 2 limit the depth of rows and replies, and may reset horizons.
-pub(crate) const NEWEST_ENTRY_FORMAT: u8 = 2;
+/// Entries of this format limit the depth of rows and replies, and may reset horizons.
+pub(crate) const RESET_FORMAT: u8 = 2;
+/// Entries of this format may compare replicas, sweep receipts and delete spans of keys. A node
+/// that applies them also answers the queries of merges and comparisons.
+pub(crate) const UPKEEP_FORMAT: u8 = 3;
+pub(crate) const NEWEST_ENTRY_FORMAT: u8 = UPKEEP_FORMAT;
 /// The first byte of the entries of [`engine::Splits`].
 pub(crate) const SPLIT_PREFIX: &[u8] = &[0];
 
@@ -64,13 +68,25 @@ pub enum Entry {
     RetireIfEmpty,
     /// Needs format 2.
     ResetHorizons(ResetHorizons),
+    /// Has each replica take a digest of its state. Replies with its own index. Needs format 3.
+    Compare,
+    /// Deletes some expired receipts. Replies whether it has reached the last key. Needs format 3.
+    Sweep {
+        /// The agreed time.
+        unix_ms: u64,
+    },
 }
 
 impl Entry {
     /// Returns the command for the log.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        Class::INTERNAL.frame(self).into()
+        let format = match self {
+            Self::ResetHorizons(_) => RESET_FORMAT,
+            Self::Compare | Self::Sweep { .. } => UPKEEP_FORMAT,
+            _ => FORMAT,
+        };
+        Class { format, ..Class::INTERNAL }.frame(self).into()
     }
 }
 
@@ -95,6 +111,47 @@ pub enum Query {
     Report(Report),
     /// Replies with the range's horizons.
     Horizons,
+    /// Replies with the replica's digest at the [`Entry::Compare`] with this index, if it has one.
+    Digest(u64),
+    /// Tells a replica that a majority had another digest than this one.
+    Diverged {
+        /// The index of the comparison.
+        index: u64,
+        /// The replica's digest at that index.
+        digest: u64,
+        /// A description for the operator.
+        cause: String,
+    },
+    /// Replies with the replica's `MergeState`.
+    MergeState,
+    /// Verifies some buckets, from this path on. Replies with `Scrubbed`.
+    Scrub(Bytes),
+    /// To the home group: stores the warnings of a node, or else replies with those of all nodes.
+    Warnings(Option<(u64, Vec<String>)>),
+    /// Has the node's database begin to return the space of deleted data.
+    ReclaimSpace,
+}
+
+/// How far a replica has got as the source of a merge.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum MergeState {
+    NotMerging,
+    /// The page that starts at this key is in transit, and has this hash.
+    InTransit(Bytes, u64),
+    Retired,
+}
+
+impl MergeState {
+    pub(crate) fn of_page(page: &MergePage) -> Self {
+        Self::InTransit(page.bounds.start().clone(), xxhash_rust::xxh3::xxh3_64(&encode(page)))
+    }
+}
+
+/// The size of the verified buckets, and the path of the next one.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Scrubbed {
+    pub(crate) bytes: u64,
+    pub(crate) next: Option<Bytes>,
 }
 
 impl Query {
@@ -180,13 +237,18 @@ pub(crate) enum Request {
         attempt: Attempt,
         has_committed: bool,
     },
+    /// Deletes keys, up to the end of the range or its first locked key. The response is that of a
+    /// scan without items. Needs format 3.
+    Clear {
+        range: KeyRange,
+    },
 }
 
 impl Request {
     pub(crate) fn key(&self) -> Option<&Bytes> {
         match self {
             Self::Run(run) => run.steps.first().map(|step| &step.key),
-            Self::Scan { range, .. } => Some(range.start()),
+            Self::Scan { range, .. } | Self::Clear { range } => Some(range.start()),
             Self::Unlock { keys, .. } => keys.first(),
             Self::Resolve { key, .. }
             | Self::Forget { key, .. }
@@ -238,7 +300,7 @@ pub(crate) struct Step {
 
 impl Step {
     pub(crate) fn is_command(&self) -> bool {
-        self.kind == StepKind::Command
+        matches!(self.kind, StepKind::Command | StepKind::Clear)
     }
 }
 
@@ -248,6 +310,8 @@ pub(crate) enum StepKind {
     Query,
     /// A scan's query for a locked key, as the only step. A key without rows gives no reply.
     QueryIfExists,
+    /// The deletion of a locked key for [`Request::Clear`], as the only step. Needs format 3.
+    Clear,
 }
 
 /// One attempt at a transaction. A lower one is older, and gets a contended lock first.
@@ -391,12 +455,6 @@ pub(crate) struct Horizons {
 pub struct ResetHorizons {
     pub(crate) seen: Horizons,
     pub(crate) unix_ms: u64,
-}
-
-impl ResetHorizons {
-    pub(crate) fn into_entry(self) -> Bytes {
-        Class { format: 2, ..Class::INTERNAL }.frame(&Entry::ResetHorizons(self)).into()
-    }
 }
 
 /// The space, path and value of an item.

@@ -105,6 +105,16 @@ impl<S: Service> Client<S> {
         self.submit(Self::encode_scan(range.into(), &query, limit), page)
     }
 
+    /// Deletes all keys of `range` with their rows, without calling the service. Its time depends
+    /// on the number of ranges, and hardly on their size. It goes on when the disks are full.
+    ///
+    /// It deletes the keys in ascending order, each of them atomically, but not all at one instant.
+    /// After an error that [may have been applied](Failure::may_have_been_applied), repeat it.
+    pub fn delete_keys(&self, range: impl Into<KeyRange>) -> Pending<(), S::Error> {
+        let range = range.into();
+        self.submit(check_bounds(&range).map(|()| (Operation::Clear(range), 0)), |_| Ok(()))
+    }
+
     /// Returns a client whose requests end after `timeout`.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
@@ -199,9 +209,7 @@ impl<S: Service> Client<S> {
         if limit == 0 {
             return Err(Failure::Malformed("the limit of a scan must be at least 1".to_owned()));
         }
-        // A page can end just above the longest key.
-        let longest = range.start().len().max(range.end().map_or(0, |end| end.len()));
-        check_size("a bound of the scan", longest, KEY_BYTES_MAX + 1).map_err(Failure::TooLarge)?;
+        check_bounds(&range)?;
         let query = encode("query", query, DEPTH_MAX)?;
         let bytes = query.len();
         check_size("the query", bytes, REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
@@ -217,6 +225,12 @@ impl<S: Service> Client<S> {
         }
         Ok(class)
     }
+}
+
+fn check_bounds(range: &KeyRange) -> Result<(), Failure> {
+    // A page can end just above the longest key.
+    let longest = range.start().len().max(range.end().map_or(0, |end| end.len()));
+    check_size("a bound of the keys", longest, KEY_BYTES_MAX + 1).map_err(Failure::TooLarge)
 }
 
 impl<S> Clone for Client<S> {

@@ -3,11 +3,12 @@
 use std::io;
 
 use bytes::Bytes;
-use engine::{GroupId, LogId};
+use engine::{ApplyBatch, GroupId, LogId};
 
 use super::receipts::{Receipt, ReceiptName};
 use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Metadata};
 use crate::bounds::{Bounds, copy};
+use crate::health::RunningGuard;
 use crate::keys::Space;
 use crate::limits::{DEPTH_MAX, KEY_BYTES_MAX, OUTPUT_BYTES_MAX};
 use crate::plant::Plant;
@@ -18,7 +19,8 @@ use crate::wire::{self, BatchHeader, BatchReply, Class, Entry, Request, Response
 /// A state machine during one call of `apply`.
 pub(super) struct Applier<'a> {
     pub(super) machine: &'a mut Machine,
-    snapshot: &'a dyn Snapshot,
+    pub(super) snapshot: &'a dyn Snapshot,
+    pub(super) running: &'a RunningGuard<'a>,
     /// The size of the rows that the current batch has written.
     pub(super) written_bytes: usize,
     /// The limit for the rows and replies of the current entry.
@@ -26,20 +28,42 @@ pub(super) struct Applier<'a> {
 }
 
 impl<'a> Applier<'a> {
-    pub(super) fn new(machine: &'a mut Machine, snapshot: &'a dyn Snapshot) -> Self {
-        Self { machine, snapshot, written_bytes: 0, depth_max: DEPTH_MAX }
+    pub(super) fn new(
+        machine: &'a mut Machine,
+        snapshot: &'a dyn Snapshot,
+        running: &'a RunningGuard<'a>,
+    ) -> Self {
+        Self { machine, snapshot, running, written_bytes: 0, depth_max: DEPTH_MAX }
     }
 
     pub(super) fn view(&self) -> View<'_> {
         self.machine.items.view(self.snapshot)
     }
 
-    /// Fails only if the database does. A malformed entry gets an empty reply.
-    pub(super) fn apply(&mut self, id: LogId, entry: &[u8], reply: &mut Vec<u8>) -> io::Result<()> {
+    /// Stages the new value of an item, or its deletion.
+    pub(super) fn set(
+        &mut self,
+        space: Space,
+        path: &[u8],
+        value: Option<Vec<u8>>,
+    ) -> io::Result<()> {
+        self.machine.items.set(self.snapshot, space, path, value)
+    }
+
+    /// Fails only if the database does, or returns wrong items.
+    pub(super) fn apply_all(mut self, batch: &mut ApplyBatch<'_>) -> io::Result<()> {
+        while let Some((id, entry, reply)) = batch.next_entry() {
+            self.apply(id, entry, reply)?;
+        }
+        self.machine.items.balance_buckets(self.snapshot)
+    }
+
+    /// A malformed entry gets an empty reply.
+    fn apply(&mut self, id: LogId, entry: &[u8], reply: &mut Vec<u8>) -> io::Result<()> {
         self.machine.progress.applied = id.index.0;
         if entry.starts_with(SPLIT_PREFIX) {
-            self.apply_split(id, entry, reply);
-            return Ok(());
+            self.machine.changes += 1;
+            return self.apply_split(id, entry, reply);
         }
         let Some((class, mut body)) = Class::of(entry) else { return Ok(()) };
         if class.version > self.machine.descriptor.version {
@@ -47,7 +71,9 @@ impl<'a> Applier<'a> {
         }
         self.depth_max = class.depth_max();
         self.machine.store.registry().agreement().raise_entry_format(class.format);
-        match wire::take(&mut body) {
+        let entry = wire::take(&mut body);
+        self.machine.changes += u64::from(!matches!(entry, Some(Entry::Compare)));
+        match entry {
             Some(Entry::Batch(header)) => reply.extend_from_slice(&self.apply_once(&header, body)?),
             Some(Entry::Release(release)) => {
                 self.continue_merge(release)?;
@@ -62,8 +88,15 @@ impl<'a> Applier<'a> {
                 let state = &mut self.machine.descriptor_mut().home;
                 store.registry().home().apply(state, &command, reply);
             }
-            Some(Entry::RetireIfEmpty) => wire::append(reply, &self.retire_if_empty()?),
+            Some(Entry::RetireIfEmpty) => wire::append(reply, &self.retire_if_empty()),
             Some(Entry::ResetHorizons(reset)) => self.machine.progress.expiry.reset(&reset),
+            Some(Entry::Compare) => {
+                self.machine.gauges.add_digest(id.index.0, self.machine.state_digest());
+                wire::append(reply, &id.index.0);
+            }
+            Some(Entry::Sweep { unix_ms }) => {
+                wire::append(reply, &self.sweep_many_receipts(unix_ms)?)
+            }
             None => {}
         }
         Ok(())
@@ -133,28 +166,34 @@ impl<'a> Applier<'a> {
         Ok((BatchReply::Served { responses, bounds }, error_texts))
     }
 
-    fn apply_split(&mut self, id: LogId, entry: &[u8], reply: &mut Vec<u8>) {
-        let mut splits = self.machine.splits.clone();
-        splits.apply(id, entry, reply, |child, key| self.detach(child, key));
+    fn apply_split(&mut self, id: LogId, entry: &[u8], reply: &mut Vec<u8>) -> io::Result<()> {
+        let (mut splits, mut result) = (self.machine.splits.clone(), Ok(()));
+        splits.apply(id, entry, reply, |child, key| {
+            self.detach(child, key).unwrap_or_else(|error| {
+                result = Err(error);
+                false
+            })
+        });
         let mut encoded = Vec::new();
         splits.encode(&mut encoded);
         self.machine.descriptor_mut().splits = Some(encoded.into());
         self.machine.splits = splits;
+        result
     }
 
     /// Sets the keys from `key` on aside for `child`. Returns `false` to refuse the split.
-    fn detach(&mut self, child: GroupId, key: &[u8]) -> bool {
+    fn detach(&mut self, child: GroupId, key: &[u8]) -> io::Result<bool> {
         let machine = &mut *self.machine;
         let Descriptor { bounds: Some(bounds), in_transit: None, .. } = machine.descriptor_mut()
         else {
-            return false;
+            return Ok(false);
         };
         if key.len() > KEY_BYTES_MAX || !bounds.can_split_at(key) {
-            return false;
+            return Ok(false);
         }
         let bounds = Some(bounds.split_off(copy(key), child));
         let part = Metadata {
-            layout: machine.items.split_off(key),
+            layout: machine.items.split_off(self.snapshot, key)?,
             descriptor: Descriptor {
                 bounds,
                 version: machine.descriptor.version,
@@ -163,18 +202,18 @@ impl<'a> Applier<'a> {
             progress: machine.progress.clone(),
         };
         machine.detached.push((child, part));
-        true
+        Ok(true)
     }
 
-    fn retire_if_empty(&mut self) -> io::Result<bool> {
+    fn retire_if_empty(&mut self) -> bool {
         let is_empty = self.machine.descriptor.bounds == Some(Bounds::default())
             && self.machine.items.locks().is_empty()
-            && self.view().range(Space::Rows, &[], None).next().transpose()?.is_none();
+            && self.machine.items.total().only(Space::Rows).items() == 0;
         if is_empty {
             let descriptor = self.machine.descriptor_mut();
             descriptor.bounds = None;
             descriptor.is_retired = true;
         }
-        Ok(self.machine.descriptor.is_retired)
+        self.machine.descriptor.is_retired
     }
 }

@@ -5,6 +5,7 @@ use std::io;
 use bytes::Bytes;
 
 use crate::codec::with_enough_stack;
+use crate::health::RunningGuard;
 use crate::limits::{OUTPUT_BYTES_MAX, check_size};
 use crate::rows::Rows;
 use crate::service::EncodedService;
@@ -26,8 +27,9 @@ pub(super) fn execute<'a>(
     view: View<'_>,
     steps: &'a [Step],
     depth_max: usize,
+    running: &RunningGuard<'_>,
 ) -> io::Result<Result<Executed<'a>, StepError>> {
-    with_enough_stack(|| execute_here(service, view, steps, depth_max))
+    with_enough_stack(|| execute_here(service, view, steps, depth_max, running))
 }
 
 fn execute_here<'a>(
@@ -35,6 +37,7 @@ fn execute_here<'a>(
     view: View<'_>,
     steps: &'a [Step],
     depth_max: usize,
+    running: &RunningGuard<'_>,
 ) -> io::Result<Result<Executed<'a>, StepError>> {
     let (mut executed, mut reply_bytes) = (Executed::default(), 0);
     for steps in steps.chunk_by(|a, b| a.key == b.key) {
@@ -42,7 +45,12 @@ fn execute_here<'a>(
         let mut rows = Rows::new(view, key, executed.written_bytes, depth_max);
         for step in steps {
             let reply = rows.run(|rows| {
+                begin_call(running, step.position, key, &step.input)?;
                 let reply = match step.kind {
+                    StepKind::Clear => {
+                        rows.clear(..);
+                        Bytes::new()
+                    }
                     StepKind::Command => service.run_command(key, &step.input, rows)?,
                     StepKind::QueryIfExists if rows.scan(..).next().is_none() => return Ok(None),
                     _ => service.run_query(key, &step.input, rows)?,
@@ -60,6 +68,23 @@ fn execute_here<'a>(
         executed.written_bytes = written_bytes;
     }
     Ok(Ok(executed))
+}
+
+/// Records the next call of the service, or refuses a query that is known to take too long.
+pub(super) fn begin_call(
+    running: &RunningGuard<'_>,
+    position: usize,
+    key: &Bytes,
+    input: &Bytes,
+) -> Result<(), Fault> {
+    running.begin_call(position, key, input).then_some(()).ok_or_else(|| too_slow(key))
+}
+
+pub(super) fn too_slow(key: &[u8]) -> Fault {
+    Fault::TooLarge(format!(
+        "the query for key \"{}\" takes longer than 8 election timeouts; read in pages",
+        key.escape_ascii()
+    ))
 }
 
 pub(super) fn check_reply_size(bytes: usize) -> Result<(), Fault> {

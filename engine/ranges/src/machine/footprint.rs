@@ -14,7 +14,11 @@ const BATCH_BYTES_MAX: usize = 64 << 10;
 /// Returns `None` if the entry may change any key.
 pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
     let mut body = small_body(entry)?;
-    let Entry::Batch(_) = wire::take::<Entry>(&mut body)? else { return None };
+    match wire::take::<Entry>(&mut body)? {
+        Entry::Batch(_) => {}
+        Entry::Compare | Entry::Sweep { .. } => return Some(()),
+        _ => return None,
+    }
     while !body.is_empty() {
         match wire::take::<Request>(&mut body)? {
             Request::Run(run) => {
@@ -24,7 +28,9 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
             Request::Unlock { keys, .. } => keys.iter().for_each(|key| footprint.add_key(key)),
             // These change only receipts.
             Request::Resolve { .. } | Request::Forget { .. } | Request::Reject { .. } => {}
-            Request::UnlockAll { .. } | Request::Scan { .. } => return None,
+            Request::UnlockAll { .. } | Request::Scan { .. } | Request::Clear { .. } => {
+                return None;
+            }
         }
     }
     Some(())

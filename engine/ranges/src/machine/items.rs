@@ -1,19 +1,18 @@
 //! The staged changes of a replica's items, and the indexes of them that it keeps in memory.
 //!
-//! The size of a range is estimated from a *sample* of its rows, which the hash of a path selects
-//! in proportion to the row's size. So a write need not read the old row, and a split scans
-//! nothing.
+//! Each change also updates the [sums](super::sums) of its bucket, which are committed with it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::decode_stored;
+use super::sums::{self, Sums};
 use crate::bounds::Bounds;
 use crate::keys::{Layout, Space, first_path, parse_path};
-use crate::limits::ROW_OVERHEAD_BYTES;
 use crate::storage::Snapshot;
 use crate::view::{Changes, View};
 use crate::wire::{self, Holder};
@@ -26,37 +25,46 @@ pub(super) struct Items {
     layout: Arc<Layout>,
     locks: Arc<Locks>,
     staged: Changes,
-    /// The bytes that each sampled row stands for, by path.
-    samples: BTreeMap<Vec<u8>, u64>,
-    estimated_bytes: u64,
-    /// On average, one row is sampled for this many bytes.
-    sample_bytes: u64,
+    /// By fence. No item lies below the first one.
+    buckets: BTreeMap<Vec<u8>, Sums>,
+    /// The fences of the buckets that have changed or ended since they were staged.
+    changed: BTreeSet<Vec<u8>>,
+    total: Sums,
+    /// A larger bucket is divided.
+    bucket_bytes: u64,
 }
 
 impl Items {
+    /// Unless the database `has_sums`, this reads all items, and stages their sums.
     pub(super) fn open(
         snapshot: &dyn Snapshot,
         layout: Layout,
-        sample_bytes: u64,
+        bucket_bytes: u64,
+        has_sums: bool,
     ) -> io::Result<Self> {
         let view = View::new(snapshot, &layout);
-        let (mut locks, mut samples) = (Locks::new(), BTreeMap::<_, u64>::new());
+        let (mut locks, mut buckets, mut changed) =
+            (Locks::new(), BTreeMap::new(), BTreeSet::new());
         for lock in view.range(Space::Locks, &[], None) {
             let (path, lock) = lock?;
             locks.insert(parse_path(&path).0, decode_stored(&lock)?);
         }
-        for sample in view.range(Space::Samples, &[], None) {
-            let (path, weight) = sample?;
-            samples.insert(path, decode_stored(&weight)?);
+        for bucket in view.range(Space::Buckets, &[], None) {
+            let (fence, sums) = bucket?;
+            match has_sums {
+                true => _ = buckets.insert(fence, decode_stored(&sums)?),
+                // It is a sample of release 0.1.3, or a bucket which that has not updated.
+                false => _ = changed.insert(fence),
+            }
         }
-        Ok(Self {
-            layout: Arc::new(layout),
-            locks: Arc::new(locks),
-            staged: Changes::new(),
-            estimated_bytes: samples.values().sum(),
-            samples,
-            sample_bytes,
-        })
+        if let Some(start) = layout.start().filter(|_| !has_sums) {
+            buckets.extend(sums::divide(view, start, None, bucket_bytes / 2)?);
+            changed.extend(buckets.keys().cloned());
+        }
+        let mut total = Sums::default();
+        buckets.values().for_each(|sums| total.add(sums));
+        let (layout, locks, staged) = (Arc::new(layout), Arc::new(locks), Changes::default());
+        Ok(Self { layout, locks, staged, buckets, changed, total, bucket_bytes })
     }
 
     pub(super) fn layout(&self) -> &Arc<Layout> {
@@ -67,8 +75,9 @@ impl Items {
         &self.locks
     }
 
-    pub(super) fn estimated_bytes(&self) -> u64 {
-        self.estimated_bytes
+    /// Returns the sums of all items, which are equal on all replicas.
+    pub(super) fn total(&self) -> &Sums {
+        &self.total
     }
 
     pub(super) fn view<'a>(&'a self, snapshot: &'a dyn Snapshot) -> View<'a> {
@@ -77,62 +86,186 @@ impl Items {
 
     /// Returns the changes for the database.
     pub(super) fn take_staged(&mut self) -> Changes {
+        self.stage_buckets();
         std::mem::take(&mut self.staged)
     }
 
     /// Stages the new value of an item, or its deletion. A lock's value starts with its holder.
     pub(super) fn set(
         &mut self,
+        snapshot: &dyn Snapshot,
         space: Space,
         path: &[u8],
         value: Option<Vec<u8>>,
     ) -> io::Result<()> {
-        match (space, &value) {
-            (Space::Rows, _) => self.update_sample(path, value.as_deref()),
-            (Space::Locks, Some(lock)) => {
-                Arc::make_mut(&mut self.locks).insert(parse_path(path).0, decode_stored(lock)?);
-            }
-            (Space::Locks, None) => {
-                Arc::make_mut(&mut self.locks).remove(&parse_path(path).0);
-            }
-            (Space::Receipts | Space::Samples, _) => {}
+        let old = self.view(snapshot).get(space, path)?;
+        self.replace(space, path, old.as_deref(), value)
+    }
+
+    /// Like [`Items::set`], for a caller that knows the old value.
+    pub(super) fn replace(
+        &mut self,
+        space: Space,
+        path: &[u8],
+        old: Option<&[u8]>,
+        value: Option<Vec<u8>>,
+    ) -> io::Result<()> {
+        if space == Space::Locks {
+            let (locks, key) = (Arc::make_mut(&mut self.locks), parse_path(path).0);
+            match &value {
+                Some(lock) => locks.insert(key, decode_stored(lock)?),
+                None => locks.remove(&key),
+            };
         }
-        self.staged.insert(self.layout.database_key(space, path), value);
+        if old.is_some() || value.is_some() {
+            let [old, new] = [old, value.as_deref()]
+                .map(|value| value.map(|it| Sums::of_item(space, path, it)).unwrap_or_default());
+            self.update(path, &old, &new);
+            self.staged.set(self.layout.database_key(space, path), value);
+        }
         Ok(())
     }
 
-    fn update_sample(&mut self, path: &[u8], value: Option<&[u8]>) {
-        let bytes = value.map_or(0, |it| ROW_OVERHEAD_BYTES + path.len() + it.len()) as u64;
-        let is_sampled = hash(path) % self.sample_bytes < bytes;
-        let weight = is_sampled.then_some(bytes.max(self.sample_bytes));
-        let old = match weight {
-            Some(weight) => self.samples.insert(path.to_vec(), weight),
-            None => self.samples.remove(path),
-        };
-        if old != weight {
-            self.estimated_bytes = self.estimated_bytes - old.unwrap_or(0) + weight.unwrap_or(0);
-            let key = self.layout.database_key(Space::Samples, path);
-            self.staged.insert(key, weight.as_ref().map(wire::encode));
+    /// Stages the deletion of the rows from the path `start` to `end`. Only those in the first and
+    /// the last bucket are read.
+    pub(super) fn clear_rows(
+        &mut self,
+        snapshot: &dyn Snapshot,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> io::Result<()> {
+        let before = self.total;
+        for (fence, next) in self.buckets_within(start, end) {
+            let to = [next.as_deref(), end].into_iter().flatten().min();
+            let deleted = match *start <= *fence && to == next.as_deref() {
+                true => self.buckets[&fence].only(Space::Rows),
+                false => sums::measure(self.view(snapshot), &[Space::Rows], start.max(&fence), to)?,
+            };
+            if deleted != Sums::default() {
+                self.update(&fence, &deleted, &Sums::default());
+            }
         }
+        if self.total != before {
+            let spans = self.layout.intervals(Space::Rows, start, end);
+            spans.into_iter().for_each(|span| self.staged.clear(span));
+        }
+        Ok(())
+    }
+
+    /// Reads the buckets that have paths from `start` to `end`, and fails if one has wrong items.
+    pub(super) fn verify(
+        &self,
+        snapshot: &dyn Snapshot,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> io::Result<()> {
+        self.buckets_within(start, end).into_iter().try_for_each(|(fence, next)| {
+            let found =
+                sums::measure(self.view(snapshot), &Space::REPLICATED, &fence, next.as_deref())?;
+            self.buckets[&fence].require(&found, &fence)
+        })
+    }
+
+    /// Divides the buckets that have grown too large, and joins small ones to their predecessors.
+    pub(super) fn balance_buckets(&mut self, snapshot: &dyn Snapshot) -> io::Result<()> {
+        let is_unbalanced = |fence: &&Vec<u8>| {
+            self.buckets.get(*fence).is_some_and(|sums| {
+                sums.bytes() > self.bucket_bytes && sums.items() > 1
+                    || sums.bytes() < self.bucket_bytes / 8
+            })
+        };
+        for fence in Vec::from_iter(self.changed.iter().filter(is_unbalanced).cloned()) {
+            let sums = self.buckets[&fence];
+            if sums.bytes() > self.bucket_bytes {
+                let next = self.next_fence(&fence).map(Vec::as_slice);
+                let parts = sums::divide(self.view(snapshot), &fence, next, self.bucket_bytes / 2)?;
+                self.replace_bucket(&fence, parts)?;
+                continue;
+            }
+            let mut earlier = self.buckets.range_mut::<[u8], _>((Unbounded, Excluded(&fence[..])));
+            let has_room = |(_, it): &(&Vec<u8>, &mut Sums)| {
+                sums.items() == 0 || it.bytes() < self.bucket_bytes / 2
+            };
+            match earlier.next_back().filter(has_room) {
+                Some((previous, previous_sums)) => {
+                    previous_sums.add(&sums);
+                    self.changed.insert(previous.clone());
+                }
+                None if sums == Sums::default() => {}
+                None => continue,
+            }
+            self.buckets.remove(&fence);
+        }
+        Ok(())
     }
 
     /// Gives up the items from `key` on, which stay in the database. Returns their layout.
-    pub(super) fn split_off(&mut self, key: &[u8]) -> Layout {
+    pub(super) fn split_off(&mut self, snapshot: &dyn Snapshot, key: &[u8]) -> io::Result<Layout> {
+        let at = first_path(key);
+        if let Some(fence) = self.fence_of(&at).filter(|fence| **fence < at).cloned() {
+            let (view, next) = (self.view(snapshot), self.next_fence(&at).map(Vec::as_slice));
+            let left = sums::measure(view, &Space::REPLICATED, &fence, Some(&at))?;
+            let right = sums::measure(view, &Space::REPLICATED, &at, next)?;
+            self.replace_bucket(&fence, vec![(fence.clone(), left), (at.clone(), right)])?;
+        }
+        self.stage_buckets();
+        self.buckets.split_off(&at).values().for_each(|sums| self.total.subtract(sums));
         Arc::make_mut(&mut self.locks).retain(|locked, _| locked[..] < *key);
-        self.estimated_bytes -= self.samples.split_off(&first_path(key)).values().sum::<u64>();
-        Arc::make_mut(&mut self.layout).split_off(key)
+        Ok(Arc::make_mut(&mut self.layout).split_off(key))
     }
 
     /// Makes room for the items of the following keys.
     pub(super) fn append(&mut self, following: &Bounds, new_namespace: impl FnOnce() -> u64) {
         Arc::make_mut(&mut self.layout).append(following, new_namespace);
     }
-}
 
-/// A CRC is linear, so that of similar keys needs mixing.
-fn hash(path: &[u8]) -> u64 {
-    let mixed = u64::from(crc32c::crc32c(path)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    mixed ^ (mixed >> 32)
+    fn update(&mut self, path: &[u8], old: &Sums, new: &Sums) {
+        if self.fence_of(path).is_none() {
+            self.buckets.insert(self.layout.start().unwrap_or(path).to_vec(), Sums::default());
+        }
+        let mut buckets = self.buckets.range_mut::<[u8], _>((Unbounded, Included(path)));
+        let Some((fence, sums)) = buckets.next_back() else { unreachable!("it has a bucket") };
+        for sums in [sums, &mut self.total] {
+            sums.add(new);
+            sums.subtract(old);
+        }
+        if !self.changed.contains(fence) {
+            self.changed.insert(fence.clone());
+        }
+    }
+
+    /// Fails if the parts, which were read from the database, do not add up to the bucket.
+    fn replace_bucket(&mut self, fence: &[u8], parts: Vec<(Vec<u8>, Sums)>) -> io::Result<()> {
+        let mut found = Sums::default();
+        parts.iter().for_each(|(_, sums)| found.add(sums));
+        self.buckets[fence].require(&found, fence)?;
+        self.changed.extend(parts.iter().map(|(fence, _)| fence.clone()));
+        self.buckets.extend(parts);
+        Ok(())
+    }
+
+    fn stage_buckets(&mut self) {
+        for fence in std::mem::take(&mut self.changed) {
+            let sums = self.buckets.get(&fence).map(wire::encode);
+            self.staged.set(self.layout.database_key(Space::Buckets, &fence), sums);
+        }
+    }
+
+    fn fence_of(&self, path: &[u8]) -> Option<&Vec<u8>> {
+        self.buckets.range::<[u8], _>((Unbounded, Included(path))).next_back().map(|it| it.0)
+    }
+
+    fn next_fence(&self, path: &[u8]) -> Option<&Vec<u8>> {
+        self.buckets.range::<[u8], _>((Excluded(path), Unbounded)).next().map(|it| it.0)
+    }
+
+    /// Returns the fence of each bucket that has paths from `start` to `end`, and the next fence.
+    fn buckets_within(&self, start: &[u8], end: Option<&[u8]>) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
+        let first = self.fence_of(start).map_or(start, Vec::as_slice);
+        let fences = self.buckets.range::<[u8], _>((Included(first), Unbounded)).map(|it| it.0);
+        let within = fences.take_while(|fence| end.is_none_or(|end| fence[..] < *end));
+        within.map(|fence| (fence.clone(), self.next_fence(fence).cloned())).collect()
+    }
 }
 
 /// Returns the key that divides the weights of these sorted keys most evenly. Each side gets at

@@ -77,9 +77,11 @@ impl Applier<'_> {
                 page.items.push((space, path.into(), value.into()));
             }
         }
-        for (space, path, _) in &page.items {
-            self.machine.items.set(*space, path, None)?;
+        for (space, path, value) in &page.items {
+            self.machine.items.replace(*space, path, Some(value), None)?;
         }
+        // An item that the page lacks or has wrong has left its hash in its bucket.
+        self.machine.items.verify(self.snapshot, &start, end.as_deref())?;
         let descriptor = self.machine.descriptor_mut();
         descriptor.bounds = rest;
         descriptor.in_transit = Some(page);
@@ -104,8 +106,8 @@ impl Applier<'_> {
         for (space, path, value) in page.items {
             let is_dropped = space == Space::Locks && Plant::MergeDropsLocks.is_enabled()
                 || space == Space::Receipts && Plant::MergeDropsReceipts.is_enabled();
-            if !is_dropped {
-                machine.items.set(space, &path, Some(value.into()))?;
+            if !is_dropped && Space::REPLICATED.contains(&space) {
+                machine.items.replace(space, &path, None, Some(value.into()))?;
             }
         }
         Ok(true)

@@ -5,6 +5,7 @@
 //! - A key belongs to one range, or is in the page that a merging range has released.
 //! - A receipt is deleted only with a rise of the horizon, which also goes with the keys. Only
 //!   an operator lowers a horizon.
+//! - Items leave a replica, in a page or a snapshot, only if they match their sums.
 
 mod apply;
 mod execute;
@@ -13,8 +14,10 @@ mod items;
 mod merge;
 mod read;
 mod receipts;
+mod scrub;
 mod snapshot;
 mod store;
+mod sums;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -37,8 +40,10 @@ use self::receipts::Expiry;
 pub use self::store::Store;
 use self::transactions::Reservations;
 use crate::bounds::Bounds;
-use crate::keys::Layout;
-use crate::registry::{Gauges, RangeInfo};
+use crate::health::Damage;
+use crate::keys::{Layout, Space};
+use crate::registry::{Gauges, RangeInfo, Upkeep};
+use crate::storage::Snapshot;
 use crate::wire::{self, Class, MergePage, SPLIT_PREFIX};
 
 /// A batch ends once its replies have this size. Its other requests are sent again.
@@ -95,12 +100,23 @@ pub struct Machine {
     /// The parts that the next commit stores, by child.
     detached: Vec<(GroupId, Metadata)>,
     gauges: Arc<Gauges>,
+    damage: Damage,
+    /// That of the store's database when the replica was opened.
+    generation: u64,
+    /// The entries since then, except comparisons.
+    changes: u64,
     /// A restore has read the first chunk.
     is_restoring: bool,
 }
 
 impl Machine {
-    fn open(store: Store, group: GroupId, metadata: Metadata) -> MachineResult<Self> {
+    fn open(
+        store: Store,
+        group: GroupId,
+        metadata: Metadata,
+        has_sums: bool,
+        generation: u64,
+    ) -> MachineResult<Self> {
         let Metadata { layout, descriptor, progress } = metadata;
         let (needed, own) = (descriptor.version, store.service().version());
         if needed > own {
@@ -116,14 +132,22 @@ impl Machine {
             descriptor: Arc::new(descriptor),
             is_descriptor_stored: false,
             progress,
-            items: Items::open(&*store.storage().snapshot()?, layout, store.sample_bytes())?,
+            items: Items::open(
+                &*store.snapshot(generation)?,
+                layout,
+                store.bucket_bytes(),
+                has_sums,
+            )?,
             splits,
             detached: Vec::new(),
             gauges: store.registry().register(group),
+            damage: Damage::new(Arc::clone(store.registry()), group),
+            generation,
+            changes: 0,
             is_restoring: false,
             store,
         };
-        machine.gauges.publish(machine.info());
+        machine.publish();
         Ok(machine)
     }
 
@@ -132,12 +156,31 @@ impl Machine {
     pub fn info(&self) -> RangeInfo {
         RangeInfo {
             bounds: self.descriptor.bounds.clone(),
-            bytes: self.items.estimated_bytes(),
+            bytes: self.items.total().bytes(),
             operations: self.gauges.operations(),
             locks: self.items.locks().len() as u64,
             is_merging: self.descriptor.in_transit.is_some(),
             is_retired: self.descriptor.is_retired,
         }
+    }
+
+    fn publish(&self) {
+        // The few receipts of batches are not worth an entry.
+        let has_receipts =
+            self.items.total().only(Space::Receipts).bytes() > self.store.bucket_bytes() / 8;
+        let sweep_retention_ms = self.progress.expiry.retention_ms().filter(|_| has_receipts);
+        self.gauges.publish(self.info(), Upkeep { changes: self.changes, sweep_retention_ms });
+    }
+
+    fn pin(&self) -> io::Result<Box<dyn Snapshot>> {
+        self.damage.check(self.store.snapshot(self.generation))
+    }
+
+    /// Returns a hash of all replicated state. It reads no item.
+    fn state_digest(&self) -> u64 {
+        let items = self.descriptor.bounds.as_ref().map(|_| self.items.total());
+        let state = (items, &*self.descriptor, &self.progress);
+        xxhash_rust::xxh3::xxh3_64(&wire::encode(&state))
     }
 
     fn descriptor_mut(&mut self) -> &mut Descriptor {
@@ -152,21 +195,23 @@ impl DiskStateMachine for Machine {
     }
 
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
-        let snapshot = self.store.storage().snapshot()?;
-        let mut applier = Applier::new(self, &*snapshot);
-        while let Some((id, entry, reply)) = batch.next_entry() {
-            applier.apply(id, entry, reply)?;
-        }
-        Ok(())
+        let (snapshot, gauges) = (self.pin()?, Arc::clone(&self.gauges));
+        let running = gauges.activity().begin(None);
+        let applied = Applier::new(self, &*snapshot, &running).apply_all(batch);
+        Ok(self.damage.check(applied)?)
     }
 
     fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) -> MachineResult {
-        Ok(Reader::pin(self)?.read(query, reply)?)
+        Ok(Reader::pin(self)?.read(query, false, reply)?)
     }
 
     fn read_view(&mut self) -> MachineResult<Option<ReadView>> {
         let reader = Reader::pin(self)?;
-        Ok(Some(Box::new(move |query, reply| Ok(reader.read(query, reply)?))))
+        Ok(Some(Box::new(move |query, reply| Ok(reader.read(query, true, reply)?))))
+    }
+
+    fn expire_read(&mut self, query: &[u8]) -> Option<Vec<u8>> {
+        read::expire(self, query)
     }
 
     fn sync(&mut self) -> MachineResult {
@@ -174,7 +219,8 @@ impl DiskStateMachine for Machine {
     }
 
     fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {
-        snapshot::export(self)
+        self.damage.require_none()?;
+        Ok(snapshot::export(self)?)
     }
 
     fn restore(&mut self, chunk: &[u8]) -> MachineResult {
@@ -226,7 +272,12 @@ impl fmt::Debug for Machine {
 
 /// Decodes the start of a value from the database.
 fn decode_stored<T: DeserializeOwned>(mut bytes: &[u8]) -> io::Result<T> {
-    wire::take(&mut bytes).ok_or_else(|| {
+    take_stored(&mut bytes)
+}
+
+/// Like [`decode_stored`], and advances past the value.
+fn take_stored<T: DeserializeOwned>(bytes: &mut &[u8]) -> io::Result<T> {
+    wire::take(bytes).ok_or_else(|| {
         let message = format!("the database has a corrupt {}", std::any::type_name::<T>());
         io::Error::new(io::ErrorKind::InvalidData, message)
     })

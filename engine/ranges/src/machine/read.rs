@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::execute::{check_reply_size, execute};
+use super::execute::{begin_call, check_reply_size, execute, too_slow};
 use super::items::{Locks, median};
-use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Store, decode_stored};
+use super::sums::Sums;
+use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Store, decode_stored, scrub};
 use crate::bounds::{Bounds, KeyRange, successor};
 use crate::codec::with_enough_stack;
+use crate::health::{Damage, Kind, RunningGuard};
 use crate::keys::{Layout, Space, first_path, parse_path};
 use crate::limits::{DEPTH_MAX, ROW_OVERHEAD_BYTES};
 use crate::plant::Plant;
@@ -18,7 +20,9 @@ use crate::registry::Gauges;
 use crate::rows::Rows;
 use crate::storage::Snapshot;
 use crate::view::View;
-use crate::wire::{self, BatchReply, Class, Horizons, Query, Request, Response, Step, StepError};
+use crate::wire::{
+    self, BatchReply, Class, Horizons, MergeState, Query, Request, Response, Step, StepError,
+};
 
 /// A scan returns at most this many keys per request, so that no read runs for long.
 const SCAN_KEYS_MAX: usize = 1024;
@@ -35,20 +39,36 @@ pub(super) struct Reader {
     layout: Arc<Layout>,
     locks: Arc<Locks>,
     horizons: Horizons,
+    total: Sums,
     gauges: Arc<Gauges>,
+    damage: Damage,
+}
+
+/// Returns the reply for a batch whose current query has taken too long. The other requests are
+/// sent again.
+pub(super) fn expire(machine: &Machine, query: &[u8]) -> Option<Vec<u8>> {
+    let call = machine.gauges.activity().expire(query, machine.store.registry().query_limit())?;
+    let (range, key) = (machine.group.number(), call.key.escape_ascii());
+    tracing::warn!(range, %key, "a query has taken too long, and has failed");
+    let error = StepError { position: call.position, fault: too_slow(&call.key) };
+    let earlier = std::iter::repeat_with(|| Response::Moved).take(call.request);
+    let responses = earlier.chain([Response::Finished(Err(error))]).collect();
+    Some(wire::encode(&BatchReply::Served { responses, bounds: None }))
 }
 
 impl Reader {
     pub(super) fn pin(machine: &Machine) -> io::Result<Self> {
         let ignores_locks = Plant::ReadIgnoresLocks.is_enabled();
         Ok(Self {
-            snapshot: machine.store.storage().snapshot()?,
+            snapshot: machine.pin()?,
             store: machine.store.clone(),
             descriptor: Arc::clone(&machine.descriptor),
             layout: Arc::clone(machine.items.layout()),
             locks: if ignores_locks { Arc::default() } else { Arc::clone(machine.items.locks()) },
             horizons: machine.progress.expiry.horizons(),
+            total: *machine.items.total(),
             gauges: Arc::clone(&machine.gauges),
+            damage: machine.damage.clone(),
         })
     }
 
@@ -56,12 +76,24 @@ impl Reader {
         View::new(&*self.snapshot, &self.layout)
     }
 
-    /// Fails only if the database does. A malformed query gets an empty reply.
-    pub(super) fn read(&self, query: &[u8], reply: &mut Vec<u8>) -> io::Result<()> {
+    /// Fails only if the database does, or the replica is damaged. A malformed query gets an empty
+    /// reply. Only the batches of a read view `may_expire`.
+    pub(super) fn read(
+        &self,
+        query: &[u8],
+        may_expire: bool,
+        reply: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        self.damage.check(self.dispatch(query, may_expire, reply))
+    }
+
+    fn dispatch(&self, query: &[u8], may_expire: bool, reply: &mut Vec<u8>) -> io::Result<()> {
         let Some((class, mut body)) = Class::of(query) else { return Ok(()) };
         match wire::take(&mut body) {
             Some(Query::Batch) => {
-                let served = self.serve_batch(class, body)?;
+                self.damage.require_none()?;
+                let running = self.gauges.activity().begin(may_expire.then_some(query));
+                let served = self.serve_batch(class, body, &running)?;
                 reply.reserve(wire::encoded_size(&served));
                 wire::append(reply, &served);
             }
@@ -79,24 +111,64 @@ impl Reader {
                 wire::append(reply, &self.store.registry().agreement().receive(report));
             }
             Some(Query::Horizons) => wire::append(reply, &self.horizons),
+            Some(Query::Digest(index)) => wire::append(reply, &self.gauges.digest(index)),
+            Some(Query::Diverged { index, digest, cause }) => {
+                // A replica that was rebuilt meanwhile has no such digest.
+                if self.gauges.digest(index) == Some(digest) {
+                    self.damage.report(Kind::Diverged, cause);
+                }
+            }
+            Some(Query::MergeState) => wire::append(reply, &self.merge_state()),
+            Some(Query::Scrub(start)) => {
+                wire::append(reply, &scrub::step(self.view(), &self.total, &start)?)
+            }
+            Some(Query::Warnings(own)) => {
+                let board = self.store.registry().board();
+                match own {
+                    Some((node, warnings)) => board.post(node, warnings),
+                    None => wire::append(reply, &board.read()),
+                }
+            }
+            Some(Query::ReclaimSpace) => {
+                wire::append(reply, &self.store.storage().reclaim_space().map(|()| true)?)
+            }
             None => {}
         }
         Ok(())
     }
 
-    fn serve_batch(&self, class: Class, mut requests: &[u8]) -> io::Result<BatchReply> {
+    fn merge_state(&self) -> MergeState {
+        match &self.descriptor.in_transit {
+            Some(page) => MergeState::of_page(page),
+            None if self.descriptor.is_retired => MergeState::Retired,
+            None => MergeState::NotMerging,
+        }
+    }
+
+    fn serve_batch(
+        &self,
+        class: Class,
+        mut requests: &[u8],
+        running: &RunningGuard<'_>,
+    ) -> io::Result<BatchReply> {
         let Some(own) = &self.descriptor.bounds else { return Ok(BatchReply::Moved(None)) };
         if class.version > self.store.service().version() {
             return Ok(BatchReply::TooNew);
         }
         let (mut responses, mut bounds, mut reply_bytes) = (Vec::new(), None, 0);
+        let snapshot = running.watch(&*self.snapshot);
+        let view = View::new(&snapshot, &self.layout);
         while reply_bytes < BATCH_REPLY_BYTES {
             let Some(request) = wire::take::<Request>(&mut requests) else { break };
+            if !responses.is_empty() && running.is_spent() {
+                break;
+            }
+            running.set_request(responses.len());
             let key = request.key().filter(|key| own.contains(key));
             let response = match (key.inspect(|key| self.gauges.count_operation(key)), &request) {
-                (Some(_), Request::Run(run)) => self.run(own, &run.steps)?,
+                (Some(_), Request::Run(run)) => self.run(view, running, own, &run.steps)?,
                 (Some(_), Request::Scan { range, query, limit }) => {
-                    with_enough_stack(|| self.scan(own, range, query, *limit))?
+                    with_enough_stack(|| self.scan(view, running, own, (range, query, *limit)))?
                 }
                 _ => {
                     bounds = Some(own.clone());
@@ -110,29 +182,34 @@ impl Reader {
     }
 
     /// The holder of a lock may have committed, so its key must be read through the log.
-    fn run(&self, own: &Bounds, steps: &[Step]) -> io::Result<Response> {
+    fn run(
+        &self,
+        view: View<'_>,
+        running: &RunningGuard<'_>,
+        own: &Bounds,
+        steps: &[Step],
+    ) -> io::Result<Response> {
         let is_locked = |key| self.locks.get::<Bytes>(key).is_some_and(|holder| holder.writes);
         if steps.iter().any(|step| !own.contains(&step.key) || is_locked(&step.key)) {
             return Ok(Response::Locked { replies: Vec::new(), conflict: None });
         }
-        let executed = execute(self.store.service(), self.view(), steps, DEPTH_MAX)?;
+        let executed = execute(self.store.service(), view, steps, DEPTH_MAX, running)?;
         Ok(Response::Finished(executed.map(|executed| executed.replies)))
     }
 
     /// Runs a query on each key, up to the end of this range or its first locked key.
     fn scan(
         &self,
+        view: View<'_>,
+        running: &RunningGuard<'_>,
         own: &Bounds,
-        range: &KeyRange,
-        query: &[u8],
-        limit: usize,
+        (range, query, limit): (&KeyRange, &Bytes, usize),
     ) -> io::Result<Response> {
         let mut locks = self.locks.range::<Bytes, _>(range.start()..);
         let locked = locks.find(|(_, holder)| holder.writes).map(|(key, _)| key);
         let end = [range.end(), own.end(), locked].into_iter().flatten().min();
         let end_path = end.map(first_path);
-        let seek =
-            |key: &Bytes| self.view().range(Space::Rows, &first_path(key), end_path.as_deref());
+        let seek = |key: &Bytes| view.range(Space::Rows, &first_path(key), end_path.as_deref());
         let mut stored = seek(range.start());
         let (mut items, mut bytes, mut skipped) = (Vec::<(Bytes, Bytes)>::new(), 0, 0);
         while let Some(row) = stored.next().transpose()? {
@@ -144,16 +221,17 @@ impl Reader {
                 }
                 continue;
             }
-            if items.len() >= limit.min(SCAN_KEYS_MAX) || bytes >= BATCH_REPLY_BYTES {
+            let is_full = items.len() >= limit.min(SCAN_KEYS_MAX) || bytes >= BATCH_REPLY_BYTES;
+            if is_full || !items.is_empty() && running.is_spent() {
                 // A key that is created below `key` in the meantime must not be skipped.
                 let next = items.last().map_or(key, |(last, _)| successor(last));
                 return Ok(Response::Scanned { items, next: Some(next), is_locked: false });
             }
-            let reply =
-                Rows::new(self.view(), &key, 0, DEPTH_MAX).with_prefetched(row).run(|rows| {
-                    let reply = self.store.service().run_query(&key, query, rows)?;
-                    check_reply_size(reply.len()).map(|()| reply)
-                });
+            let reply = Rows::new(view, &key, 0, DEPTH_MAX).with_prefetched(row).run(|rows| {
+                begin_call(running, 0, &key, query)?;
+                let reply = self.store.service().run_query(&key, query, rows)?;
+                check_reply_size(reply.len()).map(|()| reply)
+            });
             let reply = match reply? {
                 Ok(reply) => reply,
                 Err(fault) => return Ok(Response::Finished(Err(StepError { position: 0, fault }))),
@@ -173,9 +251,9 @@ impl Reader {
             weighted.extend(keys.filter(|key| self.descriptor.owns(key)).map(|key| (key, 1)));
             weighted.sort_unstable();
         } else {
-            for sample in self.view().range(Space::Samples, &[], None) {
-                let (path, weight) = sample?;
-                weighted.push((parse_path(&path).0, decode_stored(&weight)?));
+            for bucket in self.view().range(Space::Buckets, &[], None) {
+                let (fence, sums) = bucket?;
+                weighted.push((parse_path(&fence).0, decode_stored::<Sums>(&sums)?.bytes()));
             }
         }
         Ok(median(&weighted, SPLIT_PARTS))

@@ -20,6 +20,8 @@ const SWEEP_INTERVAL_MS: u64 = 10_000;
 const SWEEP_AFTER_RECEIPTS: usize = 64;
 /// A sweep examines this many receipts for each new one, so about a quarter at most are overdue.
 const SWEEP_RATIO: usize = 4;
+/// The receipts that an entry examines which only sweeps.
+const SWEEP_ENTRY_RECEIPTS: usize = 4096;
 
 /// The name of a receipt under its key.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -78,6 +80,11 @@ impl Expiry {
         }
     }
 
+    /// Returns the age at which receipts expire, if they do.
+    pub(super) fn retention_ms(&self) -> Option<u64> {
+        self.retention_ms.filter(|retention_ms| *retention_ms < u64::MAX)
+    }
+
     pub(super) fn set_retention(&mut self, retention_ms: u64) {
         self.retention_ms = Some(retention_ms);
     }
@@ -121,43 +128,53 @@ impl Applier<'_> {
             self.machine.progress.expiry.new_receipts += 1;
         }
         let stored = wire::encode(&(issued_ms, receipt));
-        self.machine.items.set(Space::Receipts, &name.path(key), Some(stored))
+        self.set(Space::Receipts, &name.path(key), Some(stored))
     }
 
     pub(super) fn delete_receipt(&mut self, key: &[u8], name: ReceiptName) -> io::Result<()> {
-        self.machine.items.set(Space::Receipts, &name.path(key), None)
+        self.set(Space::Receipts, &name.path(key), None)
     }
 
-    /// Deletes some expired receipts, if a sweep is due. Writes pay for it, so an idle range does
-    /// no work.
+    /// Deletes some expired receipts, if a sweep is due. Writes pay for it.
     pub(super) fn sweep_receipts(&mut self, unix_ms: u64) -> io::Result<()> {
-        let current = &self.machine.progress.expiry;
-        let Expiry { retention_ms: Some(retention_ms), ref cursor, swept_ms, new_receipts, .. } =
-            *current
+        let Expiry { retention_ms: Some(retention_ms), swept_ms, new_receipts, .. } =
+            self.machine.progress.expiry
         else {
             return Ok(());
         };
         let is_due = new_receipts >= SWEEP_AFTER_RECEIPTS
             || unix_ms.abs_diff(swept_ms) >= SWEEP_INTERVAL_MS.min(retention_ms);
-        if !is_due {
-            return Ok(());
-        }
+        let receipts = SWEEP_RATIO * new_receipts.max(SWEEP_AFTER_RECEIPTS);
+        if is_due { self.sweep(unix_ms, receipts) } else { Ok(()) }
+    }
+
+    /// Continues the sweep without a write. Returns whether it has reached the last key.
+    pub(super) fn sweep_many_receipts(&mut self, unix_ms: u64) -> io::Result<bool> {
+        self.sweep(unix_ms, SWEEP_ENTRY_RECEIPTS)?;
+        Ok(self.machine.progress.expiry.cursor.is_empty())
+    }
+
+    /// Examines this many receipts from the cursor on, and deletes those that have expired.
+    fn sweep(&mut self, unix_ms: u64, receipts: usize) -> io::Result<()> {
+        let current = &self.machine.progress.expiry;
+        let oldest_ms = unix_ms.saturating_sub(current.retention_ms.unwrap_or(u64::MAX));
         let mut expiry =
             Expiry { cursor: Bytes::new(), swept_ms: unix_ms, new_receipts: 0, ..*current };
-        let mut expired = Vec::new();
-        for (examined, receipt) in self.view().range(Space::Receipts, cursor, None).enumerate() {
+        let (mut expired, stored) =
+            (Vec::new(), self.view().range(Space::Receipts, &current.cursor, None));
+        for (examined, receipt) in stored.enumerate() {
             let (path, receipt) = receipt?;
-            if examined == SWEEP_RATIO * new_receipts.max(SWEEP_AFTER_RECEIPTS) {
+            if examined == receipts {
                 expiry.cursor = path.into();
                 break;
             }
-            let is_expired = |issued_ms: &u64| *issued_ms < unix_ms.saturating_sub(retention_ms);
+            let is_expired = |issued_ms: &u64| *issued_ms < oldest_ms;
             if let Some(issued_ms) = decode_stored::<Option<u64>>(&receipt)?.filter(is_expired) {
                 expiry.note_expired(decode_stored(parse_path(&path).1)?, issued_ms);
                 expired.push(path);
             }
         }
         self.machine.progress.expiry = expiry;
-        expired.iter().try_for_each(|path| self.machine.items.set(Space::Receipts, path, None))
+        expired.iter().try_for_each(|path| self.set(Space::Receipts, path, None))
     }
 }

@@ -1,10 +1,16 @@
 //! Snapshots: a chunk with the replicated metadata, and then chunks of items.
+//!
+//! An export ends with an error unless its items have the replica's sums. So a database that
+//! returns wrong items passes them on to no other replica, and to no backup.
 
+use std::io;
 use std::sync::Arc;
 
 use engine::{DiskStore, MachineResult, SnapshotChunks};
 
+use super::sums::Sums;
 use super::{Descriptor, Machine, Progress};
+use crate::health::{Damage, Pin};
 use crate::keys::{Layout, Space, parse_path};
 use crate::storage::Snapshot;
 use crate::view::View;
@@ -20,10 +26,14 @@ struct Export {
     spaces: &'static [Space],
     /// The next path in the first of `spaces`.
     cursor: Vec<u8>,
+    expected: Sums,
+    found: Sums,
+    damage: Damage,
+    _pin: Pin,
 }
 
 impl Export {
-    fn next_chunk(&mut self) -> MachineResult<Option<Vec<u8>>> {
+    fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
         let (view, mut chunk) = (View::new(&*self.snapshot, &self.layout), Vec::new());
         while let Some((space, later)) = self.spaces.split_first() {
             for item in view.range(*space, &std::mem::take(&mut self.cursor), None) {
@@ -32,25 +42,36 @@ impl Export {
                     self.cursor = path;
                     return Ok(Some(chunk));
                 }
+                self.found.add(&Sums::of_item(*space, &path, &value));
                 let item: Item = (*space, path.into(), value.into());
                 wire::append(&mut chunk, &item);
             }
             self.spaces = later;
         }
+        self.expected.require(&self.found, self.layout.start().unwrap_or_default())?;
         Ok(Some(chunk).filter(|chunk| !chunk.is_empty()))
     }
 }
 
 /// Returns chunks that are equal on all replicas.
-pub(super) fn export(machine: &Machine) -> MachineResult<SnapshotChunks> {
+pub(super) fn export(machine: &Machine) -> io::Result<SnapshotChunks> {
     let header = wire::encode(&(FORMAT, &*machine.descriptor, &machine.progress));
+    // A range that was retired as empty may still have receipts.
+    let has_keys = machine.descriptor.bounds.is_some();
     let mut export = Export {
-        snapshot: machine.store.storage().snapshot()?,
+        snapshot: machine.pin()?,
         layout: Arc::clone(machine.items.layout()),
-        spaces: if machine.descriptor.bounds.is_some() { &Space::REPLICATED } else { &[] },
+        spaces: if has_keys { &Space::REPLICATED } else { &[] },
         cursor: Vec::new(),
+        expected: if has_keys { *machine.items.total() } else { Sums::default() },
+        found: Sums::default(),
+        damage: machine.damage.clone(),
+        _pin: machine.gauges.activity().pin(),
     };
-    let items = std::iter::from_fn(move || export.next_chunk().transpose());
+    let items = std::iter::from_fn(move || {
+        let chunk = export.next_chunk();
+        export.damage.check(chunk).map_err(Into::into).transpose()
+    });
     Ok(Box::new(std::iter::once(Ok(header)).chain(items)))
 }
 
@@ -63,14 +84,18 @@ pub(super) fn restore(machine: &mut Machine, mut chunk: &[u8]) -> MachineResult 
     let store = machine.store.clone();
     if machine.is_restoring {
         while !chunk.is_empty() {
-            let is_own = |(_, path, _): &Item| machine.descriptor.owns(&parse_path(path).0);
+            let is_own = |(space, path, _): &Item| {
+                Space::REPLICATED.contains(space) && machine.descriptor.owns(&parse_path(path).0)
+            };
             let (space, path, value) = wire::take(&mut chunk).filter(is_own).ok_or(MALFORMED)?;
-            machine.items.set(space, &path, Some(value.into()))?;
+            machine.items.replace(space, &path, None, Some(value.into()))?;
         }
+        let balanced = machine.pin().and_then(|snapshot| machine.items.balance_buckets(&*snapshot));
+        machine.damage.check(balanced)?;
     } else {
         let (descriptor, progress) = decode_header(chunk)?;
         let metadata = store.in_new_namespace(descriptor, progress);
-        *machine = Machine::open(store.clone(), machine.group, metadata)?;
+        *machine = Machine::open(store.clone(), machine.group, metadata, true, machine.generation)?;
         machine.is_restoring = true;
     }
     store.commit_applied(&mut [machine])

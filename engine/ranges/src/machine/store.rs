@@ -1,26 +1,31 @@
 //! The metadata of a node's replicas in its database: commits, parts of splits, and deletions.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::{fmt, io};
 
-use engine::{DiskStore, GroupId, MachineResult};
+use engine::{DiskStateMachine as _, DiskStore, GroupId, MachineResult};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Descriptor, Machine, Metadata, Progress, decode_stored};
+use super::{Descriptor, Machine, Metadata, Progress, decode_stored, snapshot};
 use crate::bounds::{Bounds, FIRST_RANGE};
+use crate::health::{Kind, keep_rows};
 use crate::keys::{Layout, Space};
 use crate::registry::Registry;
 use crate::service::{EncodedService, Service};
-use crate::storage::{Change, Storage};
+use crate::spans::Span;
+use crate::storage::{Change, Snapshot, Storage};
 use crate::sync::lock;
 use crate::wire::{self, FORMAT, NEWEST_ENTRY_FORMAT};
 
-/// A range of the split size has this many samples, which gives its size within about 3%.
-const SAMPLES_PER_RANGE: u64 = 1024;
-const SAMPLE_BYTES_MAX: u64 = 1 << 20;
+/// A range of the split size has at least this many buckets. A split reads one of them.
+const BUCKETS_PER_RANGE: u64 = 512;
+const BUCKET_BYTES_MAX: u64 = 1 << 20;
+/// Follows the progress and the part of a replica whose buckets have their sums. Release 0.1.3
+/// ignores it, and drops it with its first change.
+const HAS_SUMS: u8 = 1;
 
 /// The kinds of metadata. A record's key is a zero, its kind and its ID.
 #[derive(Clone, Copy)]
@@ -59,7 +64,11 @@ struct Shared {
     service: Arc<dyn EncodedService>,
     storage: Arc<dyn Storage>,
     registry: Arc<Registry>,
-    sample_bytes: u64,
+    bucket_bytes: u64,
+    /// Rises when the database is replaced, after which the older replicas must not use it.
+    generation: RwLock<u64>,
+    /// The directory for the rows of diverged replicas.
+    quarantine: OnceLock<PathBuf>,
     last_namespace: AtomicU64,
     stored_entry_format: AtomicU8,
     /// Held from reading a record with a layout until the write that changes it.
@@ -67,7 +76,7 @@ struct Shared {
 }
 
 impl Store {
-    /// Opens the store in `storage`. `split_bytes` sets the precision of the size estimates.
+    /// Opens the store in `storage`. `split_bytes` sets the size of the buckets.
     ///
     /// # Errors
     /// If the database fails, or needs a newer version of this crate or of the service.
@@ -76,24 +85,60 @@ impl Store {
         storage: Arc<dyn Storage>,
         split_bytes: u64,
     ) -> io::Result<Self> {
-        let sample_bytes = match split_bytes {
-            0 => SAMPLE_BYTES_MAX,
-            bytes => (bytes / SAMPLES_PER_RANGE).clamp(1, SAMPLE_BYTES_MAX),
-        };
-        let (registry, last_namespace, stored_entry_format, layouts) = Default::default();
-        let shared = Shared {
-            service,
-            storage,
-            registry,
-            sample_bytes,
-            last_namespace,
-            stored_entry_format,
-            layouts,
-        };
-        let store = Self(Arc::new(shared));
+        let store = Self::unopened(service, storage, split_bytes);
         store.recover()?;
         store.check_service_version()?;
         Ok(store)
+    }
+
+    /// Returns a store for a corrupt database, which must be [replaced](Self::replace_database).
+    pub(crate) fn unopened<S: Service>(
+        service: Arc<S>,
+        storage: Arc<dyn Storage>,
+        split_bytes: u64,
+    ) -> Self {
+        let bucket_bytes = match split_bytes {
+            0 => BUCKET_BYTES_MAX,
+            bytes => (bytes / BUCKETS_PER_RANGE).clamp(1, BUCKET_BYTES_MAX),
+        };
+        Self(Arc::new(Shared {
+            service,
+            storage,
+            registry: Arc::default(),
+            bucket_bytes,
+            generation: RwLock::default(),
+            quarantine: OnceLock::new(),
+            last_namespace: AtomicU64::default(),
+            stored_entry_format: AtomicU8::default(),
+            layouts: Mutex::default(),
+        }))
+    }
+
+    pub(crate) fn set_quarantine(&self, dir: PathBuf) {
+        self.0.quarantine.get_or_init(|| dir);
+    }
+
+    /// Calls `replace`, which empties the database. The replicas that are open then fail.
+    pub(crate) fn replace_database(
+        &self,
+        replace: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut generation = self.0.generation.write().unwrap_or_else(PoisonError::into_inner);
+        *generation += 1;
+        replace()?;
+        self.recover()
+    }
+
+    /// Keeps the database from being replaced.
+    fn generation(&self) -> RwLockReadGuard<'_, u64> {
+        self.0.generation.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Pins the database for a replica that was opened in this generation.
+    pub(super) fn snapshot(&self, generation: u64) -> io::Result<Box<dyn Snapshot>> {
+        let current = self.generation();
+        require_current(generation, *current)?;
+        self.storage().snapshot()
     }
 
     /// A downgraded node must not start, or a rolling rollback would go on to stop every replica.
@@ -143,8 +188,8 @@ impl Store {
         &*self.0.service
     }
 
-    pub(super) fn sample_bytes(&self) -> u64 {
-        self.0.sample_bytes
+    pub(super) fn bucket_bytes(&self) -> u64 {
+        self.0.bucket_bytes
     }
 
     /// The counter is stored with the layout that has the result.
@@ -187,6 +232,19 @@ impl Store {
         self.storage().snapshot()?.get(&kind.key(id))?.map(|it| decode_stored(&it)).transpose()
     }
 
+    /// Like [`Store::get`], and returns whether the record says that the replica has its sums.
+    fn get_marked<T: DeserializeOwned>(
+        &self,
+        kind: Record,
+        id: u64,
+    ) -> io::Result<Option<(T, bool)>> {
+        let Some(stored) = self.storage().snapshot()?.get(&kind.key(id))? else { return Ok(None) };
+        match wire::decode::<(T, u8)>(&stored) {
+            Some((value, mark)) => Ok(Some((value, mark == HAS_SUMS))),
+            None => Ok(Some((decode_stored(&stored)?, false))),
+        }
+    }
+
     /// Returns the keys of all records of a kind, each with the decoded start of its value.
     fn records<T: DeserializeOwned>(&self, kind: Record) -> io::Result<Vec<(Vec<u8>, T)>> {
         let snapshot = self.storage().snapshot()?;
@@ -198,6 +256,7 @@ impl Store {
     /// if the node crashes meanwhile.
     fn write_layouts(
         &self,
+        spans: Vec<Span>,
         mut changes: Vec<Change>,
         replaced: &[(Record, u64)],
     ) -> io::Result<()> {
@@ -211,9 +270,27 @@ impl Store {
             }
         }
         changes.push(self.node_record());
-        self.storage().write(changes)?;
+        self.write(spans, changes)?;
         drop(guard);
         self.delete_garbage(garbage)
+    }
+
+    fn write(&self, spans: Vec<Span>, changes: Vec<Change>) -> io::Result<()> {
+        match spans.is_empty() {
+            true => self.storage().write(changes),
+            false => self.storage().clear_and_write(spans, changes),
+        }
+    }
+
+    /// Saves the state of a replica that is about to be destroyed.
+    fn keep_rows(&self, group: GroupId, dir: &Path) -> MachineResult {
+        let machine = self.open(group, dir)?;
+        keep_rows(
+            dir,
+            (group, machine.applied_index()),
+            machine.info().bytes,
+            snapshot::export(&machine)?,
+        )
     }
 
     /// The record has the entry format, so that a release that lacks it does not start. Call this
@@ -238,60 +315,79 @@ impl DiskStore for Store {
     type Machine = Machine;
 
     fn open(&self, group: GroupId, _: &Path) -> MachineResult<Machine> {
-        let progress = self.get(Record::Progress, group.0)?;
-        let metadata = match (self.get(Record::Descriptor, group.0)?, progress) {
-            (Some((layout, descriptor)), Some(progress)) => {
-                Metadata { layout, descriptor, progress }
+        let generation = *self.generation();
+        let progress = self.get_marked(Record::Progress, group.0)?;
+        let (metadata, has_sums) = match (self.get(Record::Descriptor, group.0)?, progress) {
+            (Some((layout, descriptor)), Some((progress, has_sums))) => {
+                (Metadata { layout, descriptor, progress }, has_sums)
             }
             (None, None) => {
                 let bounds = (group == FIRST_RANGE).then(Bounds::default);
                 let descriptor = Descriptor { bounds, ..Descriptor::default() };
-                self.in_new_namespace(descriptor, Progress::default())
+                (self.in_new_namespace(descriptor, Progress::default()), true)
             }
             _ => return Err("the database has only a part of the range's metadata".into()),
         };
-        Machine::open(self.clone(), group, metadata)
+        let mut machine = Machine::open(self.clone(), group, metadata, has_sums, generation)?;
+        if !has_sums {
+            self.commit_applied(&mut [&mut machine])?;
+        }
+        Ok(machine)
     }
 
     fn commit_applied(&self, machines: &mut [&mut Machine]) -> MachineResult {
-        let (mut changes, mut parts, mut has_layouts) = (Vec::new(), Vec::new(), false);
+        let generation = self.generation();
+        machines.iter().try_for_each(|machine| require_current(machine.generation, *generation))?;
+        let (mut spans, mut changes) = (Vec::new(), Vec::new());
+        let (mut parts, mut has_layouts) = (Vec::new(), false);
         for machine in machines.iter_mut() {
             let GroupId(group) = machine.group;
-            changes.extend(machine.items.take_staged());
-            changes.push(Record::Progress.put(group, &machine.progress));
+            let (cleared, values) = machine.items.take_staged().into_parts();
+            spans.extend(cleared);
+            changes.extend(values);
+            changes.push(Record::Progress.put(group, &(&machine.progress, HAS_SUMS)));
             if !std::mem::replace(&mut machine.is_descriptor_stored, true) {
                 let record = (&**machine.items.layout(), &*machine.descriptor);
                 changes.push(Record::Descriptor.put(group, &record));
                 has_layouts = true;
             }
             for (GroupId(child), part) in machine.detached.drain(..) {
-                changes.push(Record::Part.put(child, &part));
+                changes.push(Record::Part.put(child, &(part, HAS_SUMS)));
                 parts.push((Record::Part, child));
             }
         }
         let entry_format = self.registry().agreement().entry_format();
         let has_new_format = entry_format > self.0.stored_entry_format.load(Relaxed);
         match has_layouts || has_new_format {
-            true => self.write_layouts(changes, &parts)?,
-            false => self.storage().write(changes)?,
+            true => self.write_layouts(spans, changes, &parts)?,
+            false => self.write(spans, changes)?,
         }
         self.0.stored_entry_format.fetch_max(entry_format, Relaxed);
-        machines.iter().for_each(|machine| machine.gauges.publish(machine.info()));
+        machines.iter().for_each(|machine| machine.publish());
         Ok(())
     }
 
-    fn destroy(&self, GroupId(group): GroupId) -> MachineResult {
+    fn destroy(&self, id @ GroupId(group): GroupId) -> MachineResult {
+        let has_diverged = self.registry().incidents().damage_of(id) == Some(Kind::Diverged);
+        if let Some(dir) = self.0.quarantine.get().filter(|_| has_diverged)
+            && let Err(error) = self.keep_rows(id, dir)
+        {
+            tracing::warn!(range = id.number(), %error, "failed to save a diverged replica");
+        }
+        let _generation = self.generation();
         let changes = vec![Record::Descriptor.delete(group), Record::Progress.delete(group)];
-        self.write_layouts(changes, &[(Record::Descriptor, group)])?;
+        self.write_layouts(Vec::new(), changes, &[(Record::Descriptor, group)])?;
+        self.registry().incidents().note_destroyed(id);
         Ok(self.storage().sync()?)
     }
 
     fn adopt_part(&self, GroupId(child): GroupId, _: &Path) -> MachineResult {
-        let _guard = lock(&self.0.layouts);
-        if let Some(Metadata { layout, descriptor, progress }) = self.get(Record::Part, child)? {
+        let (_generation, _guard) = (self.generation(), lock(&self.0.layouts));
+        if let Some((part, has_sums)) = self.get_marked(Record::Part, child)? {
+            let Metadata { layout, descriptor, progress } = part;
             let mut changes = vec![
                 Record::Descriptor.put(child, &(layout, descriptor)),
-                Record::Progress.put(child, &progress),
+                Record::Progress.put(child, &(progress, u8::from(has_sums))),
                 Record::Part.delete(child),
             ];
             // An interrupted restore of the child has left items, which the next start deletes.
@@ -305,7 +401,8 @@ impl DiskStore for Store {
     }
 
     fn discard_part(&self, GroupId(child): GroupId) -> MachineResult {
-        Ok(self.write_layouts(vec![Record::Part.delete(child)], &[(Record::Part, child)])?)
+        let (_generation, changes) = (self.generation(), vec![Record::Part.delete(child)]);
+        Ok(self.write_layouts(Vec::new(), changes, &[(Record::Part, child)])?)
     }
 
     fn shares_database(&self) -> bool {
@@ -319,6 +416,13 @@ impl DiskStore for Store {
     fn reopen(&self) -> MachineResult {
         self.storage().reopen()?;
         Ok(self.recover()?)
+    }
+}
+
+fn require_current(generation: u64, current: u64) -> io::Result<()> {
+    match generation == current {
+        true => Ok(()),
+        false => Err(io::Error::other("the database was corrupt, and was set aside")),
     }
 }
 

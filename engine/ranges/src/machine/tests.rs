@@ -11,11 +11,13 @@ use crate::bounds::copy;
 use crate::request_id::RequestId;
 use crate::rows::Rows;
 use crate::service::Service;
-use crate::storage::MemoryStorage;
+use crate::storage::{MemoryStorage, Storage as _};
 use crate::wire::{
     Attempt, BatchHeader, BatchReply, Entry, Fault, Query, Release, ReleaseCause, Request,
     ResetHorizons, Response, Run, Step, StepError, StepKind,
 };
+
+const FORMAT_1: &str = include_str!("format-1.txt");
 
 const LEFT: u64 = 2;
 const RIGHT: u64 = 3;
@@ -190,7 +192,77 @@ fn history(panic_text: &'static str) -> History {
 #[test]
 fn the_format_is_stable() {
     let transcript = history("zero").transcript;
-    assert!(transcript == include_str!("format-1.txt"), "the bytes are now:\n{transcript}");
+    let is_replicated = |line: &&str| !line.starts_with("key ") && !line.starts_with("value ");
+    let [found, expected] = [&transcript, FORMAT_1].map(|text| text.lines().filter(is_replicated));
+    assert!(found.eq(expected), "the bytes are now:\n{transcript}");
+}
+
+/// The inverse of `escape_ascii`.
+fn unescape(mut text: &str) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while !text.is_empty() {
+        let escaped = |byte: &u8| text.strip_prefix(&byte.escape_ascii().to_string());
+        let (byte, rest) = (0..=u8::MAX).find_map(|byte| Some((byte, escaped(&byte)?))).unwrap();
+        bytes.push(byte);
+        text = rest;
+    }
+    bytes
+}
+
+#[test]
+fn a_database_of_format_1_gets_its_sums_when_it_is_opened() {
+    let last_state = FORMAT_1.rsplit_once("\nchunk ").unwrap().1.lines().skip(1);
+    let words = Vec::from_iter(last_state.map(|line| unescape(line.split_once(' ').unwrap().1)));
+    let storage = MemoryStorage::default();
+    storage
+        .write(words.chunks(2).map(|it| (it[0].clone(), Some(it[1].clone()))).collect())
+        .unwrap();
+    let (old, new) =
+        (Store::new(Arc::new(Sums::<1>("")), Arc::new(storage), 1).unwrap(), history("zero").store);
+    old.adopt_part(GroupId(RIGHT + 1), Path::new("")).unwrap();
+    new.adopt_part(GroupId(RIGHT + 1), Path::new("")).unwrap();
+    // The second opening reads the sums that the first has stored.
+    for group in [LEFT, RIGHT + 1].repeat(2) {
+        let [mut old, mut new] =
+            [&old, &new].map(|it| it.open(GroupId(group), Path::new("")).unwrap());
+        assert!(old.info().bytes > 0);
+        assert_eq!(
+            (old.state_digest(), old.digest().unwrap()),
+            (new.state_digest(), new.digest().unwrap())
+        );
+    }
+    old.check_disjoint().unwrap();
+}
+
+#[test]
+fn entry_format_3_and_the_stored_sums_are_stable() {
+    let mut node = history("zero");
+    node.store.adopt_part(GroupId(RIGHT + 1), Path::new("")).unwrap();
+    (node.format, node.transcript) = (3, String::new());
+    let step = Step { position: 0, key: copy("z"), kind: StepKind::Clear, input: Bytes::new() };
+    let clear = Run { steps: vec![step], last_key: Some(copy("zz")), ..add(6, "z", 0) };
+    node.call(RIGHT + 1, Request::Run(clear));
+    let stopped = node.call(RIGHT + 1, Request::Clear { range: ("m"..).into() });
+    assert!(matches!(stopped, Response::Scanned { is_locked: true, .. }), "{stopped:?}");
+    node.note_state();
+    let keys = vec![copy("z")];
+    node.call(RIGHT + 1, Request::Unlock { keys, attempt: attempt(6), has_committed: true });
+    assert_eq!(node.apply(RIGHT + 1, &Entry::Sweep { unix_ms: 200 }.encode()), [1]);
+    assert_eq!(node.open(RIGHT + 1).info().bytes, 0);
+    node.apply(LEFT, &Entry::Compare.encode());
+    node.note("digest", &node.open(LEFT).state_digest().to_le_bytes());
+    let diverged = Query::Diverged { index: 1, digest: 2, cause: "cause".into() };
+    let warnings = Query::Warnings(Some((1, vec!["warning".into()])));
+    let others = [Query::MergeState, Query::Scrub(Bytes::new()), Query::ReclaimSpace];
+    for query in [Query::Digest(1), diverged, warnings, Query::Warnings(None)].iter().chain(&others)
+    {
+        let mut reply = Vec::new();
+        node.open(LEFT).read(&query.encode(), &mut reply).unwrap();
+        node.note("query", &query.encode());
+        node.note("reply", &reply);
+    }
+    let transcript = &node.transcript;
+    assert!(transcript == include_str!("format-3.txt"), "the bytes are now:\n{transcript}");
 }
 
 #[test]
@@ -205,7 +277,7 @@ fn entry_format_2_is_stable_and_a_node_remembers_it() {
     node.store.commit_applied(&mut [&mut machine]).unwrap();
     // The second entry is late, and has not seen the current horizons.
     for unix_ms in [100, 50] {
-        node.apply(LEFT, &ResetHorizons { seen, unix_ms }.into_entry());
+        node.apply(LEFT, &Entry::ResetHorizons(ResetHorizons { seen, unix_ms }).encode());
         let wire::Horizons { batches_ms, attempts_ms, callers_ms } = horizons(&node);
         assert_eq!([batches_ms, attempts_ms, callers_ms], [900, 100, 100]);
     }

@@ -12,11 +12,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::apply::Applier;
-use super::decode_stored;
 use super::execute::{Executed, execute};
 use super::receipts::{Receipt, ReceiptName};
+use super::take_stored;
+use crate::bounds::KeyRange;
 use crate::keys::{Space, first_path};
 use crate::plant::Plant;
+use crate::spans::Span;
+use crate::storage::Change;
 use crate::wire::{
     self, Attempt, CallerId, Conflict, Holder, Request, Response, Run, Step, StepError, Verdict,
 };
@@ -26,6 +29,7 @@ const RESERVATION_MS: u64 = 1000;
 /// Reservations are written with every commit, so their number is limited.
 const RESERVATIONS_MAX: usize = 256;
 
+/// If its command has cleared rows, the spans of their paths follow it.
 #[derive(Serialize, Deserialize)]
 struct Lock {
     holder: Holder,
@@ -101,8 +105,32 @@ impl Applier<'_> {
                 self.record_outcome(&key, id, Err(error.clone()))?;
                 Ok(Response::Recorded(Err(error)))
             }
+            Request::Clear { range } => self.clear_keys(&range),
             Request::Scan { .. } => Ok(Response::Moved),
         }
+    }
+
+    /// Deletes keys, up to the end of this range or its first locked key.
+    fn clear_keys(&mut self, range: &KeyRange) -> io::Result<Response> {
+        let locked = self.machine.items.locks().range::<Bytes, _>(range.start()..).next();
+        let locked = locked.map(|(key, _)| key);
+        let own_end = self.machine.descriptor.bounds.as_ref().and_then(|own| own.end());
+        let next = [range.end(), own_end, locked].into_iter().flatten().min().cloned();
+        let is_locked = locked.is_some() && locked == next.as_ref();
+        let (start, end) = (first_path(range.start()), next.as_ref().map(first_path));
+        self.machine.items.clear_rows(self.snapshot, &start, end.as_deref())?;
+        Ok(Response::Scanned { items: Vec::new(), next, is_locked })
+    }
+
+    fn write_rows(
+        &mut self,
+        cleared: impl IntoIterator<Item = Span>,
+        changes: impl IntoIterator<Item = Change>,
+    ) -> io::Result<()> {
+        for (start, end) in cleared {
+            self.machine.items.clear_rows(self.snapshot, &start, Some(&end))?;
+        }
+        changes.into_iter().try_for_each(|(path, value)| self.set(Space::Rows, &path, value))
     }
 
     fn run(&mut self, run: Run, unix_ms: u64) -> io::Result<Response> {
@@ -162,7 +190,13 @@ impl Applier<'_> {
     }
 
     fn execute<'s>(&mut self, steps: &'s [Step]) -> io::Result<Result<Executed<'s>, StepError>> {
-        let executed = execute(self.machine.store.service(), self.view(), steps, self.depth_max)?;
+        let executed = execute(
+            self.machine.store.service(),
+            self.view(),
+            steps,
+            self.depth_max,
+            self.running,
+        )?;
         Ok(executed.inspect(|executed| self.written_bytes += executed.written_bytes))
     }
 
@@ -171,8 +205,8 @@ impl Applier<'_> {
             Ok(executed) => executed,
             Err(error) => return Ok(Err(error)),
         };
-        for (path, value) in changes.into_iter().flat_map(|(_, rows)| rows) {
-            self.machine.items.set(Space::Rows, &path, value)?;
+        for (cleared, rows) in changes.into_iter().map(|(_, rows)| rows.into_parts()) {
+            self.write_rows(cleared, rows)?;
         }
         if run.holds_locks && run.steps.iter().any(Step::is_command) {
             // It must outlast every lock, so it does not expire.
@@ -198,9 +232,12 @@ impl Applier<'_> {
         };
         for (key, rows) in changes {
             let holder = Holder { writes: !rows.is_empty(), ..holder.clone() };
-            let rows = rows.into_iter().map(|(path, value)| (path.into(), value.map(Bytes::from)));
-            let lock = Lock { holder, changes: rows.collect() };
-            self.machine.items.set(Space::Locks, &first_path(key), Some(wire::encode(&lock)))?;
+            let (cleared, rows) = rows.into_parts();
+            let rows = rows.map(|(path, value)| (path.into(), value.map(Bytes::from)));
+            let mut lock = wire::encode(&Lock { holder, changes: rows.collect() });
+            cleared.for_each(|span| wire::append(&mut lock, &span));
+            // The key is free, so it has no lock.
+            self.machine.items.replace(Space::Locks, &first_path(key), None, Some(lock))?;
         }
         let reservations = &mut self.machine.progress.reservations;
         let conflict = rest.first().map(|Step { key, .. }| Conflict {
@@ -216,13 +253,17 @@ impl Applier<'_> {
             return Ok(());
         }
         let path = first_path(key);
+        let stored = self.view().get(Space::Locks, &path)?.unwrap_or_default();
         if has_committed {
-            let stored = self.view().get(Space::Locks, &path)?.unwrap_or_default();
             self.written_bytes += stored.len();
-            for (path, value) in decode_stored::<Lock>(&stored)?.changes {
-                self.machine.items.set(Space::Rows, &path, value.map(Vec::from))?;
-            }
+            let mut rest = &stored[..];
+            let Lock { changes, .. } = take_stored(&mut rest)?;
+            let cleared = std::iter::from_fn(|| wire::take::<Span>(&mut rest));
+            self.write_rows(
+                cleared,
+                changes.into_iter().map(|(path, it)| (path.into(), it.map(Vec::from))),
+            )?;
         }
-        self.machine.items.set(Space::Locks, &path, None)
+        self.machine.items.replace(Space::Locks, &path, Some(&stored), None)
     }
 }

@@ -12,6 +12,7 @@ use engine::{Client, Engine, GroupId, Op, Pending};
 
 use super::Config;
 use super::memory::Trimmer;
+use crate::health::Quarantine;
 use crate::placement::Agent;
 use crate::registry::Registry;
 use crate::request_id::random;
@@ -27,14 +28,17 @@ impl AgentThread {
         engine: &Engine,
         config: &Config,
         registry: Arc<Registry>,
+        quarantine: Option<Quarantine>,
     ) -> io::Result<Self> {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let (client, flag) = (engine.client().forwarding(), Arc::clone(&is_stopped));
         let Config { node, placement, zone, replicas, cache_bytes, .. } = config.clone();
-        let process = random();
+        let (process, scrub_interval_ms) = (random(), config.scrub_interval_ms);
         let thread =
             thread::Builder::new().name(format!("n{node}-autopilot")).spawn(move || {
-                let agent = Agent::new(process, placement, zone, replicas, Arc::clone(&registry));
+                let agent = Agent::new(process, placement, zone, replicas, Arc::clone(&registry))
+                    .with_scrub_interval(scrub_interval_ms)
+                    .with_quarantine(quarantine);
                 run(agent, Trimmer::new(cache_bytes), &registry, &client, &flag);
             })?;
         Ok(Self { is_stopped, thread: Some(thread) })

@@ -9,12 +9,18 @@ use engine::{Engine, EngineBuilder, EngineConfig};
 use super::agent::AgentThread;
 use super::{Admin, Config, Node, Parts, StartError};
 use crate::client::Client;
+use crate::health::Quarantine;
 use crate::machine::Store;
 use crate::service::Service;
 use crate::storage::{DiskStorage, Storage};
 
 /// The default database within the data directory. The engine leaves unknown names there alone.
 const DATABASE_DIR: &str = "database";
+/// The engine keeps its own corrupt data there too.
+const QUARANTINE_DIR: &str = "quarantine";
+/// A query that has run for this many election timeouts is to blame if the engine offers to expire
+/// it, which that does after 8.
+const QUERY_TIMEOUTS: u32 = 6;
 /// The size of a log entry that the engine must accept.
 const ENTRY_BYTES: usize = 4 << 20;
 /// The smallest WAL segment that takes such an entry.
@@ -35,6 +41,8 @@ pub(super) struct Opened<S> {
     config: Config,
     service: Arc<S>,
     store: Store,
+    /// `None` with another database than the default.
+    quarantine: Option<Quarantine>,
 }
 
 impl<S: Service> NodeBuilder<S> {
@@ -79,19 +87,27 @@ impl<S: Service> NodeBuilder<S> {
         self.validate()?;
         let Self { config, service, storage, engine_config, hooks } = self;
         let failed = |error| StartError::Storage(config.data.clone(), error);
-        let storage = match storage {
-            Some(storage) => storage,
-            None => Arc::new(open_database(&config).map_err(failed)?),
+        let (store, quarantine) = match storage {
+            Some(storage) => {
+                let store = Store::new(Arc::clone(&service), storage, config.placement.split_bytes);
+                (store.map_err(failed)?, None)
+            }
+            None => open_default_store(&config, &service).map_err(failed)?,
         };
-        let store = Store::new(Arc::clone(&service), storage, config.placement.split_bytes)
-            .map_err(failed)?;
+        store.set_quarantine(config.data.join(QUARANTINE_DIR));
+        let timeout =
+            engine_config.tick.saturating_mul(engine_config.election_timeout_ticks as u32);
+        store.registry().set_query_limit(timeout.saturating_mul(QUERY_TIMEOUTS));
         let mut builder = Engine::builder(engine_config).auto_repair(config.auto_repair);
         if let Some(address) = config.listen {
             // Without a protocol, the engine binds no client address.
             builder = builder.listen_on(address, address);
         }
         let builder = hooks.into_iter().fold(builder, |builder, adjust| adjust(builder));
-        Ok((builder.disk_state_machine(store.clone()), Opened { config, service, store }))
+        Ok((
+            builder.disk_state_machine(store.clone()),
+            Opened { config, service, store, quarantine },
+        ))
     }
 
     fn validate(&self) -> Result<(), StartError> {
@@ -111,12 +127,38 @@ impl<S: Service> NodeBuilder<S> {
     }
 }
 
+/// Opens the store on the default database. A node that others can fill again also starts if that
+/// is corrupt, and then replaces it.
+fn open_default_store<S: Service>(
+    config: &Config,
+    service: &Arc<S>,
+) -> io::Result<(Store, Option<Quarantine>)> {
+    let (storage, split_bytes) = (Arc::new(open_database(config)?), config.placement.split_bytes);
+    let store = match Store::new(Arc::clone(service), storage.clone(), split_bytes) {
+        Err(error) if storage.corruption().is_some() && !can_repair(config) => {
+            let remedy = "keep the files, and restore a backup into a new cluster. If other nodes \
+                          have replicas, list them in `nodes` and set `auto_repair`";
+            return Err(io::Error::new(error.kind(), format!("{error}; {remedy}")));
+        }
+        Err(error) if storage.corruption().is_some() => {
+            tracing::error!(%error, "the database is corrupt; rebuilding it from the other nodes");
+            Store::unopened(Arc::clone(service), storage.clone(), split_bytes)
+        }
+        store => store?,
+    };
+    let dir = config.auto_repair.then(|| config.data.join(QUARANTINE_DIR));
+    Ok((store.clone(), Some(Quarantine::new(storage, store, dir))))
+}
+
+fn can_repair(config: &Config) -> bool {
+    config.auto_repair && config.nodes.len() > 1 && config.replicas > 1
+}
+
 /// Opens the default database. Replaces a lost one only if other nodes can fill it again.
 fn open_database(config: &Config) -> io::Result<DiskStorage> {
     let dir = config.data.join(DATABASE_DIR);
     if has_run(config) && !dir.try_exists()? {
-        let can_repair = config.auto_repair && config.nodes.len() > 1 && config.replicas > 1;
-        if !can_repair {
+        if !can_repair(config) {
             let message = format!(
                 "`{DATABASE_DIR}/` is missing, but the node has run before; put it back, or \
                  restore a backup into a new cluster. If other nodes have replicas, list them in \
@@ -126,7 +168,7 @@ fn open_database(config: &Config) -> io::Result<DiskStorage> {
         }
         tracing::warn!(?dir, "the database is missing; rebuilding it from the other nodes");
     }
-    DiskStorage::open(&dir, config.cache_bytes)
+    DiskStorage::open_even_if_corrupt(&dir, config.cache_bytes)
 }
 
 fn has_run(config: &Config) -> bool {
@@ -154,11 +196,11 @@ fn name_settings(config: &Config, error: engine::StartError) -> StartError {
 impl<S: Service> Opened<S> {
     /// Starts the routers and the autopilot.
     pub(super) fn attach(self, engine: &Engine) -> Result<Parts<S>, StartError> {
-        let Self { config, service, store } = self;
+        let Self { config, service, store, quarantine } = self;
         let [timeout, retention] =
             [config.request_timeout_ms, config.retention_ms].map(Duration::from_millis);
         let client = Client::start(engine, store.registry(), timeout, retention)?;
-        let agent = AgentThread::start(engine, &config, Arc::clone(store.registry()))
+        let agent = AgentThread::start(engine, &config, Arc::clone(store.registry()), quarantine)
             .map_err(StartError::Thread)?;
         let admin =
             Admin::new(engine, config, service, Arc::clone(store.registry()), agent.stop_flag());

@@ -49,6 +49,9 @@ pub struct Config {
     /// Rebuilds corrupt and lost replicas from the other nodes. A node on an empty directory then
     /// votes only after it has reached every other node, unless it joins. Default: `true`.
     pub auto_repair: bool,
+    /// The time in which the node reads all its rows once, to find corruption. Zero turns that
+    /// off. Default: one day.
+    pub scrub_interval_ms: u64,
     /// Serves reads and scans from this node's replicas. They stay linearizable as long as no
     /// node's clock runs twice as fast as another's, which a paused virtual machine can violate;
     /// see `docs/engine/READS.md`. Default: `false`.
@@ -106,6 +109,7 @@ impl Config {
             pin: false,
             cache_bytes: 256 << 20,
             auto_repair: true,
+            scrub_interval_ms: DAY_MS,
             read_leases: false,
             election_timeout_ms: 800,
             request_timeout_ms: 30_000,
@@ -175,6 +179,7 @@ impl Config {
             ("election_timeout_ms", self.election_timeout_ms, 100, 60_000),
             ("request_timeout_ms", self.request_timeout_ms, 1, DAY_MS),
             ("retention_ms", self.retention_ms, self.request_timeout_ms, 365 * DAY_MS),
+            ("scrub_interval_ms", self.scrub_interval_ms, 0, 365 * DAY_MS),
             ("admin_timeout_ms", self.admin_timeout_ms, 1, DAY_MS),
         ] {
             if !(min..=max).contains(&value) {

@@ -4,6 +4,7 @@ use engine::Engine;
 use engine::prometheus::{Kind, describe, sample};
 
 use super::Parts;
+use crate::health::Kind as Damage;
 use crate::registry::RangeInfo;
 use crate::service::Service;
 
@@ -25,13 +26,41 @@ pub(super) fn render<S: Service>(prefix: &str, engine: &Engine, parts: &Parts<S>
     for (name, help, value) in [
         ("ranges", "Ranges with a replica on this node.", ranges.len() as u64),
         ("ranges_merging", "Local ranges that are being merged.", sum(|it| it.is_merging.into())),
-        ("range_bytes", "Estimated bytes of rows in the local ranges.", sum(|it| it.bytes)),
+        (
+            "range_bytes",
+            "Bytes of rows, locks and receipts in the local ranges.",
+            sum(|it| it.bytes),
+        ),
         ("range_locks", "Locked keys in the local ranges.", sum(|it| it.locks)),
     ] {
         add(name, Kind::Gauge, help, value);
     }
     if let Ok(bytes) = parts.store.storage().disk_bytes() {
         add("database_bytes", Kind::Gauge, "Size of the database's files, in bytes.", bytes);
+    }
+    let registry = parts.store.registry();
+    let ages = registry.gauges().into_iter().filter_map(|(_, it)| it.activity().oldest_snapshot());
+    let help = "Age of the oldest snapshot that a query, a backup or a move holds, in seconds.";
+    add("oldest_snapshot_seconds", Kind::Gauge, help, ages.max().unwrap_or_default().as_secs());
+    let help = "1 if the database is corrupt, or was replaced within the last hour.";
+    add("database_corrupt", Kind::Gauge, help, registry.incidents().has_database().into());
+    for (name, kind, help) in [
+        (
+            "range_corrupt",
+            Damage::Corrupt,
+            "1 for a local replica that was corrupt within the last hour.",
+        ),
+        (
+            "range_diverged",
+            Damage::Diverged,
+            "1 for a range whose replicas differed within the last hour.",
+        ),
+    ] {
+        let name = format!("{prefix}{name}");
+        describe(&mut page, &name, Kind::Gauge, help);
+        for range in registry.incidents().ranges(kind) {
+            sample(&mut page, &name, &[("range", &range.to_string())], 1);
+        }
     }
     page
 }

@@ -11,11 +11,16 @@ use super::resharder::RangeResharder;
 use super::{Placement, parse_record, read_record, write_record};
 use crate::agreement::Reporter;
 use crate::bounds::HOME;
+use crate::health::{Check, Checks, Quarantine, Repair, RepairRequest, Scrubber, local_warnings};
+use crate::plant::Plant;
 use crate::registry::Registry;
-use crate::router::Router;
+use crate::router::{Maintenance, Router};
+use crate::wire::{Query, UPKEEP_FORMAT};
 
 /// The interval between checks for merging and retired ranges.
 const CHECK_INTERVAL_MS: u64 = 250;
+/// The interval at which a node that has warnings sends them.
+const WARNINGS_INTERVAL_MS: u64 = 1000;
 /// The longest pause while an outcome is awaited.
 const BUSY_PAUSE_MS: u64 = 10;
 
@@ -25,6 +30,9 @@ enum Sender {
     Autopilot(u64),
     Router(u64),
     Reporter,
+    Warnings,
+    Scrubber,
+    Repair(RepairRequest),
     /// The next check repeats the request to this group if it has had no effect.
     Check(GroupId),
     /// Reads the record, to learn whether this retired range can be destroyed.
@@ -35,6 +43,9 @@ enum Sender {
 enum Duty {
     Merge(GroupId),
     Locks(GroupId),
+    /// Asks the voters whether this range has retired.
+    Retirement(GroupId),
+    Check(GroupId, Check),
 }
 
 /// Does all placement for one node. The caller supplies time and submits the requests.
@@ -42,6 +53,9 @@ pub struct Agent {
     autopilot: autopilot::agent::Agent<RangeResharder>,
     router: Router<Duty>,
     reporter: Reporter,
+    checks: Checks,
+    scrubber: Scrubber,
+    repair: Repair,
     registry: Arc<Registry>,
     configured: Placement,
     zone: Option<String>,
@@ -50,7 +64,10 @@ pub struct Agent {
     duties: BTreeSet<Duty>,
     /// The ranges that were retired at the last check.
     retired: BTreeSet<GroupId>,
+    /// The time of the last poll.
+    now_ms: u64,
     next_check_ms: u64,
+    next_warnings_ms: u64,
     in_flight: BTreeMap<u64, Sender>,
     last_ticket: u64,
     requests: Vec<(u64, GroupId, Op)>,
@@ -72,29 +89,44 @@ impl Agent {
             autopilot: autopilot::agent::Agent::new(process),
             router: router(process, &configured).with_registry(Arc::clone(&registry)),
             reporter: Reporter::default(),
+            checks: Checks::default(),
+            scrubber: Scrubber::new(process),
+            repair: Repair::default(),
             registry,
             configured,
             zone,
             replicas,
             duties: BTreeSet::new(),
             retired: BTreeSet::new(),
+            now_ms: 0,
             next_check_ms: 0,
+            next_warnings_ms: 0,
             in_flight: BTreeMap::new(),
             last_ticket: 0,
             requests: Vec::new(),
         }
     }
 
+    /// Has the agent verify all local replicas once per `interval_ms`. Zero turns that off.
+    #[must_use]
+    pub fn with_scrub_interval(mut self, interval_ms: u64) -> Self {
+        self.scrubber.set_interval(interval_ms);
+        self
+    }
+
+    /// Has the agent replace the database if that is corrupt.
+    pub(crate) fn with_quarantine(mut self, quarantine: Option<Quarantine>) -> Self {
+        quarantine.into_iter().for_each(|quarantine| self.repair.set_quarantine(quarantine));
+        self
+    }
+
     /// Returns the requests to submit with forwarding, each with a ticket for [`Agent::outcome`].
     /// `now_ms` is the monotonic time of the node's routers.
     pub fn poll(&mut self, view: &NodeView, now_ms: u64, unix_ms: u64) -> Vec<(u64, GroupId, Op)> {
-        let mut node = LocalNode::new(view, &self.registry, self.zone.as_deref(), self.replicas);
-        let requests = self.autopilot.poll(&mut node, view, now_ms);
-        if let Some(group) = node.ordered_merge() {
-            self.begin_merge(group);
-        }
-        for (ticket, group, op) in requests {
-            self.request(Sender::Autopilot(ticket), group, op);
+        self.now_ms = now_ms;
+        // Without heartbeats, the node counts as absent, so the autopilot moves nothing to it.
+        if !self.repair.is_database_corrupt() {
+            self.poll_autopilot(view);
         }
         if let Some(op) = self.reporter.poll(self.registry.agreement(), view, now_ms, unix_ms) {
             self.request(Sender::Reporter, HOME, op);
@@ -102,12 +134,24 @@ impl Agent {
         if now_ms >= self.next_check_ms {
             self.next_check_ms = now_ms + CHECK_INTERVAL_MS;
             self.check(view);
+            self.check_health(view);
+        }
+        if let Some((group, op)) = self.scrubber.poll(&self.registry, now_ms) {
+            self.request(Sender::Scrubber, group, op);
         }
         for (ticket, group, op) in self.router.poll(view, now_ms, unix_ms) {
             self.request(Sender::Router(ticket), group, op);
         }
-        for (duty, _) in self.router.take_finished() {
+        for (duty, completion) in self.router.take_finished() {
             self.duties.remove(&duty);
+            let has_passed = completion.failure().is_none();
+            match duty {
+                Duty::Retirement(group) if has_passed => {
+                    self.request_unless_in_flight(Sender::Retired(group), HOME, read_record());
+                }
+                Duty::Check(group, check) => self.checks.finish(group, check, has_passed, now_ms),
+                _ => {}
+            }
         }
         std::mem::take(&mut self.requests)
     }
@@ -127,17 +171,23 @@ impl Agent {
                     self.request_unless_in_flight(Sender::Check(group), group, destroy());
                 }
             }
-            Some(Sender::Check(_)) | None => {}
+            Some(Sender::Scrubber) => self.scrubber.outcome(outcome, self.now_ms),
+            Some(Sender::Repair(request)) => self.repair.outcome(request, &outcome, self.now_ms),
+            Some(Sender::Check(_) | Sender::Warnings) | None => {}
         }
     }
 
     /// Returns how long the caller may wait before the next [`Agent::poll`], in milliseconds.
     #[must_use]
     pub fn pause_ms(&self, now_ms: u64) -> u64 {
-        let deadlines = [self.router.next_deadline_ms(), self.reporter.next_deadline_ms()];
+        let deadlines = [
+            self.router.next_deadline_ms(),
+            self.reporter.next_deadline_ms(),
+            self.scrubber.next_deadline_ms(),
+        ];
         let deadline = deadlines.into_iter().flatten().fold(self.next_check_ms, u64::min);
-        let longest =
-            if self.in_flight.is_empty() { self.autopilot.pause_ms(now_ms) } else { BUSY_PAUSE_MS };
+        let is_idle = self.in_flight.is_empty() && !self.repair.is_database_corrupt();
+        let longest = if is_idle { self.autopilot.pause_ms(now_ms) } else { BUSY_PAUSE_MS };
         deadline.saturating_sub(now_ms).clamp(1, longest)
     }
 
@@ -150,6 +200,45 @@ impl Agent {
     fn request_unless_in_flight(&mut self, sender: Sender, group: GroupId, op: Op) {
         if !self.in_flight.values().any(|other| *other == sender) {
             self.request(sender, group, op);
+        }
+    }
+
+    fn poll_autopilot(&mut self, view: &NodeView) {
+        let mut node = LocalNode::new(view, &self.registry, self.zone.as_deref(), self.replicas);
+        let requests = self.autopilot.poll(&mut node, view, self.now_ms);
+        if let Some(group) = node.ordered_merge() {
+            self.begin_merge(group);
+        }
+        for (ticket, group, op) in requests {
+            self.request(Sender::Autopilot(ticket), group, op);
+        }
+    }
+
+    /// Begins the checks and the repairs that are due, and reports the node's warnings.
+    fn check_health(&mut self, view: &NodeView) {
+        let (registry, now_ms) = (Arc::clone(&self.registry), self.now_ms);
+        registry.board().advance(now_ms);
+        registry.incidents().advance(now_ms, |group| leads(view, group));
+        if registry.agreement().entry_format() >= UPKEEP_FORMAT {
+            for (group, check) in self.checks.due(&registry, view, now_ms) {
+                let work = match check {
+                    Check::Compare if Plant::NoComparison.is_enabled() => Maintenance::Sweep,
+                    Check::Compare => Maintenance::Compare,
+                    Check::Sweep => Maintenance::Sweep,
+                };
+                self.router.maintain(group, work, Duty::Check(group, check));
+            }
+        }
+        for (request, address, op) in self.repair.poll(&registry, view, now_ms) {
+            self.request(Sender::Repair(request), address, op);
+        }
+        if now_ms >= self.next_warnings_ms {
+            self.next_warnings_ms = now_ms + WARNINGS_INTERVAL_MS;
+            let warnings = local_warnings(&registry, view.node().0);
+            if !warnings.is_empty() {
+                let query = Query::Warnings(Some((view.node().0, warnings))).encode();
+                self.request_unless_in_flight(Sender::Warnings, HOME, Op::Read(query));
+            }
         }
     }
 
@@ -170,13 +259,17 @@ impl Agent {
         let retired_earlier = std::mem::take(&mut self.retired);
         for (group, info) in self.registry.ranges() {
             if info.locks > 0 && leads(view, group) && self.duties.insert(Duty::Locks(group)) {
-                self.router.release_abandoned_locks(group, Duty::Locks(group));
+                self.router.maintain(group, Maintenance::Locks, Duty::Locks(group));
             }
             if info.is_retired {
                 self.retired.insert(group);
                 // The delay lets the range answer the requests that it has already logged.
-                if retired_earlier.contains(&group) {
-                    self.request_unless_in_flight(Sender::Retired(group), HOME, read_record());
+                if retired_earlier.contains(&group) && self.duties.insert(Duty::Retirement(group)) {
+                    self.router.maintain(
+                        group,
+                        Maintenance::ConfirmRetirement,
+                        Duty::Retirement(group),
+                    );
                 }
             } else if info.is_merging
                 && leads(view, group)

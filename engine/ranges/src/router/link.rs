@@ -10,11 +10,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::{GroupId, Op, Outcome, RequestError};
+use engine::{GroupId, NodeId, Op, Outcome, RequestError};
 use futures_lite::future;
 
 use super::Completion;
 use super::table::RangeTable;
+use super::votes::{Ballot, Votes};
 use crate::counters::{Count, Counters};
 use crate::error::Failure;
 use crate::limits::{ENTRY_BYTES_MAX, check_size};
@@ -55,6 +56,10 @@ pub(super) enum Wait {
     Call(Call),
     /// For the outcome of a request of its own.
     Request(GroupId, Op),
+    /// For the outcome of a query to one node's replica.
+    ReadOn(NodeId, GroupId, Bytes),
+    /// For the answers of a group's voters.
+    Votes(Ballot),
     /// For this many milliseconds.
     Sleep(u64),
     /// For the older waiters of a key.
@@ -66,6 +71,7 @@ pub(super) enum Event {
     Ready,
     Response(Response),
     Outcome(Outcome),
+    Votes(Votes),
     /// The call had no effect, and may succeed after a pause.
     Refused(RequestError),
     Failed(Failure),
@@ -182,7 +188,7 @@ impl Link {
                 }
                 Event::Failed(failure) => return Err(failure),
                 Event::TimedOut => return Err(Failure::Unavailable(cause.into_owned())),
-                Event::Ready | Event::Outcome(_) => 0,
+                Event::Ready | Event::Outcome(_) | Event::Votes(_) => 0,
             };
             self.sleep(pause_ms, &cause).await?;
         }
@@ -193,6 +199,26 @@ impl Link {
         match self.suspend(Wait::Request(group, op)).await {
             Event::Outcome(outcome) => Ok(outcome),
             _ => Err(Failure::Uncertain),
+        }
+    }
+
+    /// Sends a query to the replica of one node, whatever its role.
+    pub(super) async fn read_on(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        query: Bytes,
+    ) -> Result<Outcome, Failure> {
+        match self.suspend(Wait::ReadOn(node, group, query)).await {
+            Event::Outcome(outcome) => Ok(outcome),
+            _ => Err(Failure::Unavailable(format!("node {node} did not reply"))),
+        }
+    }
+
+    pub(super) async fn ask_voters(&self, ballot: Ballot) -> Result<Votes, Failure> {
+        match self.suspend(Wait::Votes(ballot)).await {
+            Event::Votes(votes) => Ok(votes),
+            _ => Err(Failure::Unavailable("the voters of a range did not reply".to_owned())),
         }
     }
 

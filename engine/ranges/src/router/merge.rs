@@ -1,13 +1,24 @@
 //! Carries the pages of a merge from a range to the preceding one. Each step is safe to repeat, so
 //! several nodes may do this at once.
+//!
+//! A page comes from the source's leader, and its delivery has the other replicas delete their own.
+//! So a majority must confirm it first, and likewise the retirement of the source.
 
 use bytes::Bytes;
 use engine::{GroupId, Op, RequestError};
 
 use super::link::{Link, RETRY_MS};
+use super::votes::{Ballot, Votes};
 use crate::bounds::Bounds;
 use crate::error::Failure;
-use crate::wire::{self, Class, Entry, MergePage, Release, ReleaseCause};
+use crate::plant::Plant;
+use crate::wire::{
+    self, Class, Entry, MergePage, MergeState, Query, Release, ReleaseCause, UPKEEP_FORMAT,
+};
+
+/// The pauses before each attempt to have a page confirmed. Followers apply an entry after their
+/// leader. After the last, the source is asked for its page again.
+const PAUSES_MS: [u64; 10] = [0, 1, 2, 4, 8, 16, 32, 64, 128, 256];
 
 /// Returns once `source` has no page in transit.
 pub(super) async fn run(
@@ -26,14 +37,62 @@ pub(super) async fn run(
             Ok(reply) => {
                 let page = wire::decode::<Option<MergePage>>(&reply);
                 let Some(page) = page.ok_or_else(Failure::unexpected_reply)? else { return Ok(()) };
-                cause = ReleaseCause::Absorbed(page.bounds.start().clone());
-                deliver(link, page).await?;
+                cause = ReleaseCause::Resume;
+                if is_page_confirmed(link, source, &page).await? {
+                    cause = ReleaseCause::Absorbed(page.bounds.start().clone());
+                    deliver(link, page).await?;
+                }
             }
             // It has retired, and was destroyed.
             Err(RequestError::UnknownGroup(_)) => return Ok(()),
             Err(error) => link.sleep(RETRY_MS, &error.to_string()).await?,
         }
     }
+}
+
+/// Succeeds if a majority of the voters of `source` has retired, so that it can be destroyed.
+pub(super) async fn confirm_retirement(link: &Link, source: GroupId) -> Result<(), Failure> {
+    let retired = Bytes::from(wire::encode(&MergeState::Retired));
+    if !can_confirm(link) || ask(link, source, &retired).await?.majority() == Some(&retired) {
+        return Ok(());
+    }
+    Err(Failure::Unavailable("no majority of the range has retired".to_owned()))
+}
+
+async fn is_page_confirmed(
+    link: &Link,
+    source: GroupId,
+    page: &MergePage,
+) -> Result<bool, Failure> {
+    if !can_confirm(link) {
+        return Ok(true);
+    }
+    let expected = Bytes::from(wire::encode(&MergeState::of_page(page)));
+    for pause_ms in PAUSES_MS {
+        link.sleep(pause_ms, "no majority of the range has confirmed its page").await?;
+        let mut votes = ask(link, source, &expected).await?;
+        votes.retain(|answer| {
+            matches!(wire::decode(answer), Some(MergeState::InTransit(start, _)) if start == page.bounds.start())
+        });
+        // If no version of the page has a majority, none is better, and its keys must have an owner.
+        match votes.majority() {
+            Some(answer) if *answer == expected => return Ok(true),
+            None if votes.has_all() => return Ok(true),
+            _ => {}
+        }
+    }
+    Ok(false)
+}
+
+/// Nodes of release 0.1.3 cannot answer.
+fn can_confirm(link: &Link) -> bool {
+    link.shared().registry.agreement().entry_format() >= UPKEEP_FORMAT
+        && !Plant::MergeNotConfirmed.is_enabled()
+}
+
+async fn ask(link: &Link, group: GroupId, expected: &Bytes) -> Result<Votes, Failure> {
+    let (query, sufficient) = (Query::MergeState.encode(), Some(expected.clone()));
+    link.ask_voters(Ballot { group, query, sufficient }).await
 }
 
 async fn deliver(link: &Link, page: MergePage) -> Result<(), Failure> {

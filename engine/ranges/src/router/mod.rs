@@ -1,17 +1,20 @@
 //! Turns the operations of clients into requests for ranges. It performs no I/O, so the simulator
 //! runs it too.
 //!
-//! Each operation is a *job*: an async function in `transaction`, `scan` or `merge`. A job makes
+//! Each operation is a *job*: an async function in `transaction`, `scan`, `clear`, `merge` or `upkeep`. A job makes
 //! one *call* at a time, and the calls for one range share a *batch*.
 
 mod abandoned;
 mod batches;
+mod clear;
 mod jobs;
 mod link;
 mod merge;
 mod scan;
 mod table;
 mod transaction;
+mod upkeep;
+mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,11 +22,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engine::procedure::Request;
 use engine::{GroupId, NodeId, NodeView, Op, Outcome, RequestError};
 
 use self::batches::{Batch, Batcher};
 use self::jobs::{JobFuture, Jobs};
 use self::link::{Event, Link, Wait};
+use self::votes::Votes;
 use crate::bounds::{HOME, KeyRange};
 use crate::counters::{COUNTERS, Counters};
 use crate::error::{Error, Failure};
@@ -52,17 +57,18 @@ pub(crate) enum Operation {
         limit: usize,
         class: Class,
     },
+    Clear(KeyRange),
 }
 
 impl Operation {
     pub(crate) fn is_write(&self) -> bool {
-        let Self::Steps { steps, .. } = self else { return false };
+        let Self::Steps { steps, .. } = self else { return matches!(self, Self::Clear(_)) };
         steps.iter().any(Step::is_command)
     }
 
     /// Fails if any node is known to lack its version, because keys can move to every node.
     fn check_version(&self, view: &NodeView) -> Result<(), Failure> {
-        let (Self::Steps { class, .. } | Self::Scan { class, .. }) = self;
+        let (Self::Steps { class, .. } | Self::Scan { class, .. }) = self else { return Ok(()) };
         if class.version <= view.lowest_peer_command_version() {
             return Ok(());
         }
@@ -80,6 +86,11 @@ impl Operation {
             Self::Steps { steps, id, class } => Box::pin(transaction::run(link, steps, id, class)),
             Self::Scan { range, query, limit, class } => Box::pin(async move {
                 link.complete(Completion(scan::run(&link, range, query, limit, class).await));
+            }),
+            Self::Clear(range) => Box::pin(async move {
+                link.complete(Completion(
+                    clear::run(&link, range).await.map(|()| Output::default()),
+                ));
             }),
         }
     }
@@ -124,9 +135,15 @@ impl Completion {
 }
 
 /// A job of the placement agent, for one range.
-enum Maintenance {
+pub(crate) enum Maintenance {
     Merge(ReleaseCause),
+    /// Succeeds if a majority of the range has retired.
+    ConfirmRetirement,
+    /// Watches the locks for 20 seconds, and ends those that stay.
     Locks,
+    /// Succeeds if all connected voters have the same state.
+    Compare,
+    Sweep,
 }
 
 /// The use of an outcome.
@@ -134,6 +151,10 @@ enum Purpose {
     Batch(Batch),
     /// It ends the wait with this ID.
     Job(u64),
+    /// Likewise, but the request went to one replica, so its outcome says nothing about the group.
+    Replica(u64),
+    /// It is this node's answer for the wait with this ID.
+    Vote(u64, NodeId),
     Discovery,
 }
 
@@ -147,6 +168,8 @@ pub struct Router<T> {
     submitted: Vec<(Operation, Duration, T)>,
     maintenance: Vec<(GroupId, Maintenance, T)>,
     in_flight: BTreeMap<u64, (GroupId, Purpose)>,
+    /// The answers so far, by the ID of the wait.
+    ballots: BTreeMap<u64, Votes>,
     last_ticket: u64,
     requests: Vec<(u64, GroupId, Op)>,
     /// The groups that are being asked for their bounds.
@@ -169,6 +192,7 @@ impl<T> Router<T> {
             submitted: Vec::new(),
             maintenance: Vec::new(),
             in_flight: BTreeMap::new(),
+            ballots: BTreeMap::new(),
             last_ticket: 0,
             requests: Vec::new(),
             discovering: BTreeSet::new(),
@@ -198,9 +222,8 @@ impl<T> Router<T> {
         self.maintenance.push((group, Maintenance::Merge(cause), caller));
     }
 
-    /// Watches the locks of `group` for 20 seconds, and ends those that stay.
-    pub(crate) fn release_abandoned_locks(&mut self, group: GroupId, caller: T) {
-        self.maintenance.push((group, Maintenance::Locks, caller));
+    pub(crate) fn maintain(&mut self, group: GroupId, work: Maintenance, caller: T) {
+        self.maintenance.push((group, work, caller));
     }
 
     /// Makes the pages of later merges smaller than the default of 256 KiB.
@@ -223,17 +246,20 @@ impl<T> Router<T> {
                     Maintenance::Merge(cause) => {
                         merge::run(&link, group, cause, page_bytes, version_max).await
                     }
+                    Maintenance::ConfirmRetirement => merge::confirm_retirement(&link, group).await,
                     Maintenance::Locks => abandoned::release(&link, group).await,
+                    Maintenance::Compare => upkeep::compare(&link, group).await,
+                    Maintenance::Sweep => upkeep::sweep(&link, group).await,
                 };
                 link.complete(Completion(result.map(|()| Output::default()).map_err(Error::from)));
             });
             self.jobs.start(job, MAINTENANCE_TIMEOUT_MS, caller);
         }
-        for id in self.jobs.run() {
-            match self.jobs.wait(id) {
-                Some(Wait::Call(call)) => self.batcher.enqueue(id, call, &self.link.shared()),
-                Some(Wait::Request(group, op)) => self.send(*group, op.clone(), Purpose::Job(id)),
-                _ => {}
+        loop {
+            self.jobs.run().into_iter().for_each(|id| self.begin_wait(id, view));
+            // A ballot without connected voters has ended at once.
+            if self.link.shared().woken.is_empty() {
+                break;
             }
         }
         let batches = self.batcher.flush(&mut self.jobs, &self.link.shared());
@@ -255,6 +281,16 @@ impl<T> Router<T> {
     /// Reports the outcome of a request from [`Router::poll`].
     pub fn outcome(&mut self, ticket: u64, outcome: Outcome) {
         let Some((group, purpose)) = self.in_flight.remove(&ticket) else { return };
+        match purpose {
+            Purpose::Replica(id) => {
+                return self.link.shared().woken.push((id, Event::Outcome(outcome)));
+            }
+            Purpose::Vote(id, node) => {
+                self.ballots.entry(id).and_modify(|votes| votes.add(node, outcome));
+                return self.close_ballot(id);
+            }
+            _ => {}
+        }
         if let (Err(error), Purpose::Batch(_) | Purpose::Job(_)) = (&outcome, &purpose) {
             self.suspect(group, *error);
         }
@@ -265,6 +301,7 @@ impl<T> Router<T> {
                 self.needs_discovery |= self.batcher.receive(group, batch, outcome, shared);
             }
             Purpose::Job(id) => shared.woken.push((id, Event::Outcome(outcome))),
+            Purpose::Replica(_) | Purpose::Vote(..) => unreachable!("these were handled"),
             Purpose::Discovery => {
                 self.discovering.remove(&group);
                 match outcome.map(|reply| wire::decode::<RangeInfo>(&reply)) {
@@ -311,6 +348,34 @@ impl<T> Router<T> {
         shared.unix_ms = agreed_ms.unwrap_or(unix_ms);
         shared.is_time_agreed = agreed_ms.is_some();
         shared.issued_ms = shared.issued_ms.max(shared.unix_ms);
+    }
+
+    fn begin_wait(&mut self, id: u64, view: &NodeView) {
+        match self.jobs.wait(id) {
+            Some(Wait::Call(call)) => self.batcher.enqueue(id, call, &self.link.shared()),
+            Some(Wait::Request(group, op)) => self.send(*group, op.clone(), Purpose::Job(id)),
+            Some(Wait::ReadOn(node, group, query)) => {
+                let request = Request::read_on(*node, *group, query.clone()).route(view);
+                self.send_addressed(*group, request, Purpose::Replica(id));
+            }
+            Some(Wait::Votes(ballot)) => {
+                let (group, (votes, requests)) = (ballot.group, ballot.open(view));
+                self.ballots.insert(id, votes);
+                for (node, request) in requests {
+                    self.send_addressed(group, request, Purpose::Vote(id, node));
+                }
+                self.close_ballot(id);
+            }
+            Some(Wait::Sleep(_) | Wait::Turn) | None => {}
+        }
+    }
+
+    /// Resumes the job of a ballot if that has finished.
+    fn close_ballot(&mut self, id: u64) {
+        if self.ballots.get(&id).is_some_and(Votes::is_finished) {
+            let votes = self.ballots.remove(&id).unwrap_or_default();
+            self.link.shared().woken.push((id, Event::Votes(votes)));
+        }
     }
 
     fn send(&mut self, group: GroupId, op: Op, purpose: Purpose) {

@@ -98,13 +98,17 @@ impl Random {
     }
 }
 
-fn write(storage: &dyn Storage, model: &mut Model, batch: Vec<Change>) -> io::Result<()> {
-    for (key, value) in batch.clone() {
+fn apply(model: &mut Model, batch: Vec<Change>) {
+    for (key, value) in batch {
         match value {
             Some(value) => model.insert(key, value),
             None => model.remove(&key),
         };
     }
+}
+
+fn write(storage: &dyn Storage, model: &mut Model, batch: Vec<Change>) -> io::Result<()> {
+    apply(model, batch.clone());
     rule("valid writes succeed", storage.write(batch))
 }
 
@@ -127,7 +131,17 @@ fn random_changes(storage: &dyn Storage) -> io::Result<()> {
         model.retain(|key, _| *key < start || *key >= end);
         rule("delete_range deletes exactly its range", compare(&*storage.snapshot()?, &model))?;
 
+        let (start, end) = random.bounds();
+        let changes = random.batch();
+        storage.clear_and_write(vec![(start.clone(), end.clone())], changes.clone())?;
+        model.retain(|key, _| *key < start || *key >= end);
+        apply(&mut model, changes);
+        rule("clear_and_write deletes, and then writes", compare(&*storage.snapshot()?, &model))?;
+
         storage.sync()?;
+        if round % 6 == 5 {
+            storage.reclaim_space()?;
+        }
         for (snapshot, model) in &snapshots {
             rule("a snapshot never changes", compare(&**snapshot, model))?;
         }

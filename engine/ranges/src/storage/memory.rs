@@ -4,7 +4,7 @@ use std::ops::Bound::{Excluded, Included};
 use std::sync::{Arc, Mutex};
 use std::{fmt, io, mem};
 
-use super::{Change, Pairs, Snapshot, Storage, delete_in_batches, validate};
+use super::{Change, Pairs, Snapshot, Storage, validate};
 use crate::sync::lock;
 
 /// Small, so that simulated crashes often interrupt the deletion of a range.
@@ -71,7 +71,9 @@ impl Storage for MemoryStorage {
     }
 
     fn delete_range(&self, start: &[u8], end: &[u8]) -> io::Result<()> {
-        delete_in_batches(self, start, end, DELETE_BATCH_KEYS)
+        let snapshot = self.snapshot()?;
+        let deletions = Vec::from_iter(snapshot.range(start, end).flatten().map(|it| (it.0, None)));
+        deletions.chunks(DELETE_BATCH_KEYS).try_for_each(|batch| self.write(batch.to_vec()))
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -21,6 +21,7 @@ mod check;
 mod disk;
 mod memory;
 
+use std::collections::BTreeMap;
 use std::io;
 
 pub use check::check;
@@ -41,13 +42,32 @@ pub type Pairs<'a> = Box<dyn Iterator<Item = io::Result<Pair>> + 'a>;
 
 /// An ordered key-value database. Many threads call it at once, and it may block.
 ///
-/// Keys have 1 byte to 16 KiB, and are compared as bytes. Values have up to 32 MiB.
+/// Keys have 1 byte to 16 KiB, and are compared as bytes. Values have up to 32 MiB. Report
+/// corruption as [`io::ErrorKind::InvalidData`], so that the replica which meets it is rebuilt.
 pub trait Storage: Send + Sync + 'static {
     /// Applies changes atomically. `None` deletes a key, and no key appears twice.
     ///
     /// They need not be durable. But if a crash undoes a call, it must also undo every call that
     /// began after that one had returned.
     fn write(&self, changes: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> io::Result<()>;
+
+    /// Like [`Storage::write`], but first deletes the keys of each span, from its start up to but
+    /// excluding its end, in the same atomic step. The spans are disjoint and not empty, and no
+    /// other call writes their keys meanwhile.
+    ///
+    /// The default reads all those keys into memory. Replace it if the database can delete a span.
+    fn clear_and_write(
+        &self,
+        spans: Vec<(Vec<u8>, Vec<u8>)>,
+        changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    ) -> io::Result<()> {
+        let (snapshot, mut all) = (self.snapshot()?, BTreeMap::new());
+        for pair in spans.iter().flat_map(|(start, end)| snapshot.range(start, end)) {
+            all.insert(pair?.0, None);
+        }
+        all.extend(changes);
+        self.write(all.into_iter().collect())
+    }
 
     /// Pins a state that has all completed writes. It is called for each batch of requests, so it
     /// must be quick.
@@ -62,6 +82,12 @@ pub trait Storage: Send + Sync + 'static {
 
     /// Returns the size of the database's files, in bytes.
     fn disk_bytes(&self) -> io::Result<u64>;
+
+    /// Begins to return the space of all deleted and overwritten values, and does not wait for
+    /// that. [`Admin::reclaim_space`](crate::Admin::reclaim_space) calls it.
+    fn reclaim_space(&self) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Returns whether the database is unusable after a lack of space or of file descriptors,
     /// until it is [reopened](Self::reopen).
@@ -96,28 +122,6 @@ fn validate(changes: &[Change]) -> io::Result<()> {
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
-    }
-    Ok(())
-}
-
-/// Deletes a range with ordinary writes of up to `batch_keys` keys each.
-fn delete_in_batches(
-    storage: &impl Storage,
-    start: &[u8],
-    end: &[u8],
-    batch_keys: usize,
-) -> io::Result<()> {
-    let mut start = start.to_vec();
-    while start.as_slice() < end {
-        let batch = storage
-            .snapshot()?
-            .range(&start, end)
-            .take(batch_keys)
-            .map(|pair| Ok((pair?.0, None)))
-            .collect::<io::Result<Vec<Change>>>()?;
-        let Some((last, _)) = batch.last() else { break };
-        start.clone_from(last);
-        storage.write(batch)?;
     }
     Ok(())
 }

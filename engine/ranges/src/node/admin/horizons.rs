@@ -5,7 +5,7 @@ use engine::{GroupId, Op};
 use super::{Admin, Result, group_name, unavailable};
 use crate::bounds::HOME;
 use crate::limits::CLOCK_SKEW_MS_MAX;
-use crate::wire::{self, Horizons, NEWEST_ENTRY_FORMAT, Query, ResetHorizons};
+use crate::wire::{self, Entry, Horizons, Query, RESET_FORMAT, ResetHorizons};
 
 impl Admin {
     /// Makes all ranges accept new [request IDs](crate::RequestId) again, after clocks that were
@@ -37,7 +37,7 @@ impl Admin {
             if view.with_group(group, |it| it.id) != Some(group) {
                 return Ok(was_ahead);
             }
-            if agreement.entry_format() < NEWEST_ENTRY_FORMAT {
+            if agreement.entry_format() < RESET_FORMAT {
                 return Err(unavailable("a node is down or has yet to be upgraded from 0.1.3"));
             }
             let reply = self.request(group, Op::Read(Query::Horizons.encode()))?;
@@ -49,7 +49,10 @@ impl Admin {
                 return Ok(was_ahead);
             }
             was_ahead = true;
-            self.request(group, Op::Write(ResetHorizons { seen, unix_ms }.into_entry()))?;
+            self.request(
+                group,
+                Op::Write(Entry::ResetHorizons(ResetHorizons { seen, unix_ms }).encode()),
+            )?;
             Err(unavailable(format!("{} still refuses new request IDs", group_name(group))))
         })
     }

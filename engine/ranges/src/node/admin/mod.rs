@@ -7,6 +7,7 @@ mod manifest;
 mod procedures;
 mod range_file;
 mod record;
+mod replicas;
 mod restore;
 mod status;
 

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::record::Await;
 use super::{Admin, AdminIo as _, Result, group_name};
+use crate::bounds::HOME;
+use crate::health::local_warnings;
 use crate::placement::Placement;
 use crate::registry::RangeInfo;
 use crate::wire::{self, Query};
@@ -50,7 +52,7 @@ pub struct NodeStatus {
     pub is_drained: bool,
     /// The number of ranges in which it votes.
     pub ranges: usize,
-    /// The estimated size of their rows, as far as it is known.
+    /// The size of their rows, locks and receipts, as far as it is known.
     pub bytes: u64,
 }
 
@@ -64,7 +66,7 @@ pub struct RangeStatus {
     pub start: Option<Vec<u8>>,
     /// The first key of the next range, if there is one.
     pub end: Option<Vec<u8>>,
-    /// The estimated size of its rows.
+    /// The size of its rows, locks and receipts.
     pub bytes: u64,
     /// Its leader, or `None` if none has replied.
     pub leader: Option<u64>,
@@ -218,6 +220,13 @@ impl Admin {
         if let Some(operation) = record.and_then(|record| record.paused_by.as_ref()) {
             warnings.push(format!("{operation} is unfinished; repeat it unless it is running"));
         }
+        // Without the record, the home group would not reply now either.
+        let reply =
+            record.and_then(|_| self.request(HOME, Op::Read(Query::Warnings(None).encode())).ok());
+        let mut by_node: BTreeMap<u64, Vec<String>> =
+            reply.and_then(|it| wire::decode(&it)).unwrap_or_default();
+        by_node.insert(view.node().0, local_warnings(&self.registry, view.node().0));
+        warnings.extend(by_node.into_values().flatten());
         warnings
     }
 

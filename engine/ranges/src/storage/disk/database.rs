@@ -3,19 +3,23 @@
 //! Each batch has a sequence number, and a snapshot sees the batches below its own. A memtable
 //! holds whole batches, and memtables are flushed in order, so a crash leaves a prefix of them.
 
-use std::collections::btree_map::{BTreeMap, Entry};
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
-use std::{io, iter, thread};
+use std::{fs, io, thread};
 
-use lsm_tree::{AbstractTree, SegmentId, SeqNo, Tree};
+use lsm_tree::{InternalValue, Memtable, SeqNo, Slice, ValueType};
 
-use super::checksums::{self, catch_malformed, is_corruption, verify_value};
-use super::descriptors::{Descriptors, file_limit, lacks_descriptors};
-use super::directory::Directory;
-use super::{copy, describe, to_io};
-use crate::storage::{Change, KEY_BYTES_MAX, Pairs, Snapshot};
+use super::directory::{Directory, table_files};
+use super::errors::{copy, describe, is_corruption};
+use super::garbage::{Purge, Skipped};
+use super::manifest::{self, Manifest};
+use super::merge::write_newest;
+use super::migration;
+use super::table::{Files, TableWriter};
+use super::version::{Clear, Tables, Version, memtable_range};
+use crate::spans::Span;
+use crate::storage::Change;
 use crate::sync::lock;
 
 const MEMTABLE_BYTES_MIN: u64 = 256 << 10;
@@ -24,33 +28,31 @@ const MEMTABLE_BYTES_MIN: u64 = 256 << 10;
 const MEMTABLE_BYTES_MAX: u64 = 4 << 20;
 
 /// The memory of a memtable's entry, beyond its key and value.
-const ENTRY_BYTES: usize = 128;
+pub(super) const ENTRY_BYTES: usize = 128;
 
 /// Deletions free no space while they are in the memtable, so it is flushed at least this often.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time for which a flush waits for older snapshots. Most last for one batch.
-const SNAPSHOT_WAIT: Duration = Duration::from_millis(1);
-
-/// Writes are throttled while level 0 has more segments than this.
-const THROTTLE_SEGMENTS: usize = 12;
+/// Writes are throttled while level 0 has more runs than this.
+const THROTTLE_RUNS: usize = 12;
 
 /// Well below an election timeout, so that throttling moves no leader.
 const THROTTLE_DELAY_MAX: Duration = Duration::from_millis(200);
 
 pub(super) struct Database {
-    tree: Tree,
     memtable_bytes_max: u64,
-    /// Locked during a write, and before `readers`.
+    /// Locked during a write, and before `current`.
     state: Mutex<State>,
     /// Signalled when a flush is due, begins or ends, and when the database stops.
     changed: Condvar,
-    readers: Mutex<Readers>,
-    descriptors: Descriptors,
+    /// The newest version, and a copy of `State::next`, so that a snapshot waits for no write.
+    current: Mutex<(Arc<Version>, SeqNo)>,
+    /// Locked while the tables change, and before `current`.
+    manifest: Mutex<()>,
+    skipped: Mutex<Skipped>,
     /// The reason why reads fail.
     corruption: OnceLock<io::Error>,
-    /// Dropped after the tree.
-    directory: Directory,
+    files: Arc<Files>,
 }
 
 #[derive(Default)]
@@ -62,56 +64,61 @@ struct State {
     /// A sync waits for the batches below this.
     sync_target: SeqNo,
     memtable_bytes: u64,
-    /// The segment of the latest flush, which may still be running.
-    last_flush: Option<SegmentId>,
-    /// The segments of level 0 beyond `THROTTLE_SEGMENTS`.
+    /// It begins after the next flush.
+    requested_purge: Option<Purge>,
+    due_purge: Option<Purge>,
+    /// The runs of level 0 beyond `THROTTLE_RUNS`.
     backlog: u64,
     throttled_until: Option<Instant>,
     /// The reason why writes and syncs fail.
     stopped: Option<io::Error>,
 }
 
-struct Readers {
-    /// A copy of `State::next`, so that a snapshot waits for no write.
-    visible: SeqNo,
-    /// The number of open snapshots at each sequence number.
-    snapshots: BTreeMap<SeqNo, usize>,
-}
-
 impl Database {
+    /// Deletes no file unless the manifest and all its tables have opened.
     pub(super) fn open(dir: &Path, cache_bytes: u64) -> io::Result<Self> {
         let directory = Directory::lock(dir)?;
-        let memtable_bytes_max = (cache_bytes / 8).clamp(MEMTABLE_BYTES_MIN, MEMTABLE_BYTES_MAX);
-        let descriptors = Descriptors::new(file_limit());
-        // The block cache counts only keys and values, and small rows take four times that.
-        let tree = directory.open_tree(cache_bytes / 4, descriptors.table())?;
-        let next = tree.get_highest_persisted_seqno().map_or(0, |last| last + 1);
+        // A killed process may not have synced its last rename.
+        directory.sync()?;
+        let last_id = table_files(dir)?.into_iter().map(|(id, _)| id).max();
+        let has_existed = dir.join(manifest::FILE).try_exists()?
+            || dir.join(migration::OLD_TREE).try_exists()?
+            || last_id.is_some();
+        // The allocator and the cache's own index need up to a quarter.
+        let next_id = last_id.map_or(1, |id| id.saturating_add(1));
+        let files = Files::new(directory, cache_bytes / 4 * 3, next_id);
+        if migration::is_due(files.directory())? {
+            migration::run(&files)?;
+        } else if !has_existed {
+            Manifest::default().write(files.directory())?;
+        }
+        let manifest = Manifest::read(files.directory())?;
+        let tables = Tables::open(&files, &manifest)?;
+        remove_leftovers(files.directory(), &tables);
+        let next = tables.durable;
         Ok(Self {
-            tree,
-            memtable_bytes_max,
+            memtable_bytes_max: (cache_bytes / 8).clamp(MEMTABLE_BYTES_MIN, MEMTABLE_BYTES_MAX),
             state: Mutex::new(State { next, durable: next, ..State::default() }),
             changed: Condvar::new(),
-            readers: Mutex::new(Readers { visible: next, snapshots: BTreeMap::new() }),
-            descriptors,
+            current: Mutex::new((Arc::new(Version::new(tables, manifest.clears)), next)),
+            manifest: Mutex::default(),
+            skipped: Mutex::default(),
             corruption: OnceLock::new(),
-            directory,
+            files,
         })
     }
 
-    pub(super) fn tree(&self) -> &Tree {
-        &self.tree
-    }
-
-    pub(super) fn directory(&self) -> &Directory {
-        &self.directory
+    pub(super) fn files(&self) -> &Arc<Files> {
+        &self.files
     }
 
     pub(super) fn memtable_bytes_max(&self) -> u64 {
         self.memtable_bytes_max
     }
 
-    pub(super) fn last_flush(&self) -> Option<SegmentId> {
-        lock(&self.state).last_flush
+    /// Returns the newest version, and the sequence number below which its batches are complete.
+    pub(super) fn current(&self) -> (Arc<Version>, SeqNo) {
+        lock(&self.current).clone()
     }
 
     pub(super) fn is_writable(&self) -> bool {
@@ -124,54 +131,51 @@ impl Database {
         self.changed.notify_all();
     }
 
-    /// Stops the database after an error. Corruption also stops reads, so that leaders move away.
-    pub(super) fn fail(&self, operation: &str, error: &io::Error) {
-        let error = describe(operation, self.directory.path(), error);
-        tracing::error!(%error, "the database has stopped");
-        if is_corruption(&error) {
-            self.corruption.get_or_init(|| copy(&error));
+    /// Returns the error of an operation, with the database's name. Corruption stops all later
+    /// reads, so that leaders move away. Writes and syncs go on, because they read nothing.
+    pub(super) fn note_error(&self, operation: &str, error: &io::Error) -> io::Error {
+        let error = describe(operation, self.files.directory().path(), error);
+        if is_corruption(&error) && self.corruption.set(copy(&error)).is_ok() {
+            tracing::error!(%error, "the database is corrupt, and serves no more reads");
         }
-        self.stop(error);
+        error
     }
 
-    fn check_readable(&self) -> io::Result<()> {
+    pub(super) fn check_readable(&self) -> io::Result<()> {
         self.corruption.get().map_or(Ok(()), |error| Err(copy(error)))
     }
 
-    /// Runs one call that may read from segments.
-    fn read<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        self.check_readable()?;
-        let _permit = self.descriptors.acquire();
-        catch_malformed(call).map_err(|error| {
-            // After a failed open, the library miscounts its descriptors. It would hang or panic
-            // once a compaction removes that segment.
-            if is_corruption(&error) || lacks_descriptors(&error) && self.is_writable() {
-                self.fail("read", &error);
-            }
-            describe("read", self.directory.path(), &error)
-        })
-    }
-
-    pub(super) fn write(&self, mut changes: Vec<Change>) -> io::Result<()> {
-        for (key, value) in &mut changes {
-            if let Some(value) = value {
-                checksums::append(key, value);
-            }
-        }
+    /// Deletes `spans` without reading them, and then applies `changes`, as one batch.
+    pub(super) fn write(&self, spans: Vec<Span>, changes: Vec<Change>) -> io::Result<()> {
         let mut state = self.wait_until(Duration::MAX, |state| !self.is_memtable_full(state))?;
-        if changes.is_empty() {
+        if changes.is_empty() && spans.is_empty() {
             return Ok(());
         }
+        let (memtable, seqno) = (Arc::clone(&lock(&self.current).0.active), state.next);
         let mut bytes = 0;
+        let mut insert = |entry: InternalValue| {
+            bytes += (ENTRY_BYTES + entry.key.user_key.len() + entry.value.len()) as u64;
+            memtable.insert(entry);
+        };
+        for (start, end) in &spans {
+            let entries = memtable_range(&memtable, start.into(), end.into(), seqno).flatten();
+            let mut keys = Vec::from_iter(entries.map(|entry| entry.key.user_key));
+            keys.dedup();
+            keys.into_iter().for_each(|key| insert(InternalValue::new_tombstone(key, seqno)));
+        }
         for (key, value) in changes {
-            bytes += (ENTRY_BYTES + key.len() + value.as_ref().map_or(0, Vec::len)) as u64;
-            match value {
-                Some(value) => self.tree.insert(key, value, state.next),
-                None => self.tree.remove(key, state.next),
-            };
+            insert(match value {
+                Some(value) => InternalValue::from_components(key, value, seqno, ValueType::Value),
+                None => InternalValue::new_tombstone(key, seqno),
+            });
         }
         state.next += 1;
-        lock(&self.readers).visible = state.next;
+        let mut current = lock(&self.current);
+        current.1 = state.next;
+        for (start, end) in spans {
+            Arc::make_mut(&mut current.0).clears.push(Clear { start, end, seqno });
+        }
+        drop(current);
         state.memtable_bytes += bytes;
         if self.is_memtable_full(&state) {
             self.changed.notify_all();
@@ -191,62 +195,92 @@ impl Database {
         self.wait_until(Duration::MAX, |state| state.durable >= target).map(drop)
     }
 
-    pub(super) fn snapshot(self: Arc<Self>) -> io::Result<Box<dyn Snapshot>> {
-        self.check_readable()?;
-        let mut readers = lock(&self.readers);
-        let seqno = readers.visible;
-        *readers.snapshots.entry(seqno).or_default() += 1;
-        drop(readers);
-        Ok(Box::new(Pinned { database: self, seqno }))
+    /// Records that a scan has passed over dead entries between two keys.
+    pub(super) fn note_skipped(&self, first: &Slice, last: &Slice, entries: u64) {
+        let purge = lock(&self.skipped).add(first, last, entries);
+        purge.into_iter().for_each(|purge| self.request_purge(purge));
     }
 
-    /// Returns the *watermark*: every open or future snapshot sees the batches below it.
-    pub(super) fn watermark(&self) -> SeqNo {
-        let readers = lock(&self.readers);
-        readers.snapshots.keys().next().copied().unwrap_or(readers.visible)
+    /// Flushes the memtable, and then has compaction remove garbage.
+    pub(super) fn request_purge(&self, purge: Purge) {
+        purge.merge_into(&mut lock(&self.state).requested_purge);
+        self.changed.notify_all();
     }
 
-    /// Returns the library's threshold for discarding versions from data of batches up to `newest`.
-    ///
-    /// The library discards an overwritten version that is below the threshold even if its
-    /// successor is above it. So it may discard only if all snapshots see all of the data.
-    pub(super) fn discard_threshold(&self, newest: SeqNo) -> SeqNo {
-        if newest < self.watermark() { SeqNo::MAX } else { 0 }
+    pub(super) fn take_purge(&self) -> Option<Purge> {
+        lock(&self.state).due_purge.take()
     }
 
     /// Flushes memtables until the database stops.
     pub(super) fn run_flushes(&self) -> io::Result<()> {
-        let is_due = |it: &State| self.is_memtable_full(it) || it.sync_target > it.durable;
+        let is_due = |it: &State| {
+            self.is_memtable_full(it) || it.sync_target > it.durable || it.requested_purge.is_some()
+        };
         while let Ok(mut state) = self.wait_until(FLUSH_INTERVAL, is_due) {
-            let Some((id, memtable)) = self.tree.rotate_memtable() else { continue };
-            let end = state.next;
-            state.memtable_bytes = 0;
-            state.last_flush = Some(id);
-            drop(state);
-            self.changed.notify_all();
-
-            if self.watermark() < end {
-                thread::sleep(SNAPSHOT_WAIT);
+            let (end, purge) = (state.next, state.requested_purge.take());
+            if end > state.durable {
+                let memtable = self.freeze(end);
+                state.memtable_bytes = 0;
+                drop(state);
+                self.changed.notify_all();
+                self.flush(&memtable, end)?;
+                state = lock(&self.state);
+                state.durable = end;
+            } else if purge.is_none() {
+                continue;
             }
-            let threshold = self.discard_threshold(end - 1);
-            let segment = self.tree.flush_memtable(id, &memtable, threshold).map_err(to_io)?;
-            self.tree.register_segments(segment.as_slice()).map_err(to_io)?;
-            lock(&self.state).durable = end;
+            purge.into_iter().for_each(|purge| purge.merge_into(&mut state.due_purge));
             self.changed.notify_all();
-            self.update_backlog();
         }
         Ok(())
     }
 
-    pub(super) fn update_backlog(&self) {
-        let segments = self.tree.level_segment_count(0).unwrap_or(0);
-        lock(&self.state).backlog = segments.saturating_sub(THROTTLE_SEGMENTS) as u64;
+    fn freeze(&self, end: SeqNo) -> Arc<Memtable> {
+        let mut current = lock(&self.current);
+        let version = Arc::make_mut(&mut current.0);
+        let frozen = std::mem::replace(&mut version.active, Arc::new(Memtable::new(0)));
+        version.frozen = Some((Arc::clone(&frozen), end));
+        frozen
     }
 
-    /// Waits until the next flush ends, the time is up or the database stops.
-    pub(super) fn wait_for_flush(&self, timeout: Duration) {
-        let durable = lock(&self.state).durable;
-        drop(self.wait_until(timeout, |state| state.durable > durable));
+    fn flush(&self, memtable: &Memtable, end: SeqNo) -> io::Result<()> {
+        let older = Arc::clone(&self.current().0.tables);
+        let mut writer = TableWriter::new(&self.files, end, u64::MAX);
+        write_newest(memtable.iter().map(Ok), &older.runs, |entry| writer.add(entry))?;
+        let run = writer.finish(|_, _| true)?;
+        self.change_tables(|tables| {
+            tables.durable = end;
+            if !run.is_empty() {
+                tables.runs.insert(0, run);
+                tables.level_0 += 1;
+            }
+        })
+    }
+
+    /// Durably changes the tables, and publishes them. After an error the database must stop,
+    /// because the manifest may list either the old or the new tables.
+    pub(super) fn change_tables(&self, change: impl FnOnce(&mut Tables)) -> io::Result<()> {
+        let _guard = lock(&self.manifest);
+        let (old, _) = self.current();
+        let mut tables = Tables::clone(&old.tables);
+        change(&mut tables);
+        tables.manifest(&old.clears).write(self.files.directory())?;
+        let backlog = tables.level_0.saturating_sub(THROTTLE_RUNS) as u64;
+        let mut current = lock(&self.current);
+        let version = Arc::make_mut(&mut current.0);
+        version.clears.retain(|clear| tables.needs(clear));
+        version.frozen.take_if(|(_, end)| *end <= tables.durable);
+        version.tables = Arc::new(tables);
+        drop(current);
+        // Nothing compacts a corrupt database.
+        lock(&self.state).backlog = if self.check_readable().is_ok() { backlog } else { 0 };
+        Ok(())
+    }
+
+    /// Waits until a flush ends after `durable`, a purge is due, the time is up or the database
+    /// stops.
+    pub(super) fn wait_for_work(&self, durable: SeqNo, timeout: Duration) {
+        drop(self.wait_until(timeout, |it| it.durable > durable || it.due_purge.is_some()));
     }
 
     /// Waits until the time is up or the database stops.
@@ -274,6 +308,19 @@ impl Database {
     }
 }
 
+/// Deletes the tables that a crash has left unfinished or obsolete. A database must open on a full
+/// or read-only disk, so a failure is only logged.
+fn remove_leftovers(directory: &Directory, tables: &Tables) {
+    let listed = std::collections::BTreeSet::from_iter(tables.all().map(|table| table.id()));
+    let removed = table_files(directory.path()).and_then(|files| {
+        let mut unlisted = files.into_iter().filter(|(id, _)| !listed.contains(id));
+        unlisted.try_for_each(|(_, path)| fs::remove_file(path))
+    });
+    if let Err(error) = removed.and(migration::clean_up(directory)) {
+        tracing::warn!(dir = ?directory.path(), %error, "failed to delete obsolete files");
+    }
+}
+
 impl State {
     /// Returns the delay for a write. All writers together get 1 GB/s divided by the square of the
     /// backlog, so they settle at the rate of compaction and never stop.
@@ -289,52 +336,4 @@ impl State {
         // Short delays add up until they are worth a system call.
         Duration::from_millis(delay.as_millis() as u64)
     }
-}
-
-/// A snapshot. It holds back the watermark, but keeps no memtable or segment alive.
-struct Pinned {
-    database: Arc<Database>,
-    seqno: SeqNo,
-}
-
-impl Snapshot for Pinned {
-    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.database.read(|| {
-            let stored = self.database.tree.get(shorten(key), Some(self.seqno)).map_err(to_io)?;
-            stored.map(|stored| verify_value(key, &stored)).transpose()
-        })
-    }
-
-    fn range(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
-        let keys = shorten(start)..shorten(end);
-        let mut remaining = Some(self.database.tree.range(keys, Some(self.seqno), None));
-        Box::new(iter::from_fn(move || {
-            // An error ends the iteration.
-            let mut pairs = remaining.take()?;
-            let pair = self.database.read(|| {
-                let Some(pair) = pairs.next() else { return Ok(None) };
-                let (key, stored) = pair.map_err(to_io)?;
-                Ok(Some((key.to_vec(), verify_value(&key, &stored)?)))
-            });
-            remaining = pair.is_ok().then_some(pairs);
-            pair.transpose()
-        }))
-    }
-}
-
-impl Drop for Pinned {
-    fn drop(&mut self) {
-        let mut readers = lock(&self.database.readers);
-        if let Entry::Occupied(mut count) = readers.snapshots.entry(self.seqno) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
-            }
-        }
-    }
-}
-
-/// The library panics at keys of 64 KiB. The result compares with every stored key as `key` does.
-fn shorten(key: &[u8]) -> &[u8] {
-    &key[..key.len().min(KEY_BYTES_MAX + 1)]
 }

@@ -1,27 +1,24 @@
-//! The files of a database: their lock, their creation and their size.
+//! The directory of a database: its lock, its files and its free space.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use lsm_tree::descriptor_table::FileDescriptorTable;
-use lsm_tree::file::{MANIFEST_FILE, SEGMENTS_FOLDER};
-use lsm_tree::{Cache, Config, SegmentId, Tree};
 use rustix::fs::{FlockOperation, flock};
 
-use super::to_io;
-
-const TREE: &str = "tree";
-const NEW_TREE: &str = "tree.new";
-
-/// More than any disk fills. It is stored when a database is created.
-const LEVELS: u8 = 16;
+const TABLE_EXTENSION: &str = "table";
 
 /// A directory that is locked until this is dropped.
 pub(super) struct Directory {
     path: PathBuf,
     handle: File,
+}
+
+/// The size of a file system and its free part, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct DiskSpace {
+    pub(super) total: u64,
+    pub(super) free: u64,
 }
 
 impl Directory {
@@ -42,42 +39,22 @@ impl Directory {
         &self.path
     }
 
-    pub(super) fn open_tree(
-        &self,
-        block_cache_bytes: u64,
-        descriptors: FileDescriptorTable,
-    ) -> io::Result<Tree> {
-        let (path, new) = (self.path.join(TREE), self.path.join(NEW_TREE));
-        if !path.try_exists()? {
-            // The library cannot open a tree whose creation was interrupted.
-            if new.try_exists()? {
-                fs::remove_dir_all(&new)?;
-            }
-            Config::new(&new).level_count(LEVELS).open().map_err(to_io)?;
-            fs::rename(&new, &path)?;
-        } else if !path.join(MANIFEST_FILE).try_exists()? {
-            // The library would replace the tree with an empty one.
-            return Err(to_io(lsm_tree::Error::Unrecoverable));
-        }
-        // A killed process may not have synced its last rename.
-        self.handle.sync_all()?;
-        File::open(&path)?.sync_all()?;
-        Config::new(path)
-            .use_cache(Arc::new(Cache::with_capacity_bytes(block_cache_bytes)))
-            .descriptor_table(Arc::new(descriptors))
-            .open()
-            .map_err(to_io)
+    pub(super) fn table_path(&self, id: u64) -> PathBuf {
+        self.path.join(format!("{id}.{TABLE_EXTENSION}"))
     }
 
-    /// Returns whether the process could open this many files now.
-    pub(super) fn can_open(&self, files: usize) -> bool {
-        (0..files).map(|_| self.handle.try_clone()).collect::<io::Result<Vec<_>>>().is_ok()
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.handle.sync_all()
     }
 
-    pub(super) fn free_bytes(&self) -> io::Result<u64> {
+    pub(super) fn space(&self) -> io::Result<DiskSpace> {
         let disk = rustix::fs::fstatvfs(&self.handle)?;
         // A file system without a size, such as ramfs, reports zeros.
-        Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
+        let bytes = |blocks: u64| match disk.f_blocks {
+            0 => u64::MAX,
+            _ => blocks.saturating_mul(disk.f_frsize),
+        };
+        Ok(DiskSpace { total: bytes(disk.f_blocks), free: bytes(disk.f_bavail) })
     }
 }
 
@@ -88,29 +65,32 @@ impl Drop for Directory {
     }
 }
 
-fn create_durably(path: &Path) -> io::Result<()> {
+pub(super) fn create_durably(path: &Path) -> io::Result<()> {
     let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
     create_durably(parent)?;
     fs::create_dir_all(path)?;
     File::open(parent)?.sync_all()
 }
 
-/// Lists all segment files, including unfinished and obsolete ones.
-pub(super) fn segment_files(dir: &Path) -> io::Result<Vec<(SegmentId, PathBuf)>> {
+/// Lists all table files with their IDs, including unfinished and obsolete ones. Files with other
+/// names are ignored.
+pub(super) fn table_files(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut files = Vec::new();
-    for entry in fs::read_dir(dir.join(TREE).join(SEGMENTS_FOLDER))? {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        if let Ok(id) = entry.file_name().to_string_lossy().parse() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let id = name.split_once('.').and_then(|(id, _)| id.parse::<u64>().ok());
+        if let Some(id) = id.filter(|id| name == format!("{id}.{TABLE_EXTENSION}")) {
             files.push((id, entry.path()));
         }
     }
     Ok(files)
 }
 
-pub(super) fn segment_bytes(dir: &Path) -> io::Result<u64> {
-    let size = |(_, path): (SegmentId, PathBuf)| match path.metadata() {
+pub(super) fn table_bytes(dir: &Path) -> io::Result<u64> {
+    let size = |(_, path): (u64, PathBuf)| match path.metadata() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
         metadata => Ok(metadata?.len()),
     };
-    segment_files(dir)?.into_iter().map(size).sum()
+    table_files(dir)?.into_iter().map(size).sum()
 }

@@ -1,54 +1,105 @@
-//! The default database: the crate `lsm-tree`, and the two threads that maintain it.
+//! The default database: a log-structured merge tree of the memtables and tables of `lsm-tree`.
 //!
-//! Writes go to a *memtable*. A *flush* stores that as a sorted file, a *segment*, and *compaction*
-//! merges segments. There is no journal, because the Raft log has every write since the last sync.
+//! Writes go to a *memtable*. A *flush* stores that as a sorted file, a *table*, and *compaction*
+//! merges tables. There is no journal, because the Raft log has every write since the last sync.
 //! See `docs/decisions/0170-default-database.md`.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `database`, `snapshot` | Writes, syncs and flushes; reads |
+//! | `version`, `manifest` | The current memtables and tables, and the file that lists those |
+//! | `table` | The library's files |
+//! | `compaction`, `garbage`, `merge` | The choice of the next step, and its execution |
+//! | `migration` | The databases of release 0.1.3 |
 
-mod checksums;
 mod compaction;
 mod database;
-mod descriptors;
 mod directory;
+mod errors;
+mod garbage;
+mod manifest;
+mod merge;
+mod migration;
+mod snapshot;
+mod table;
 #[cfg(test)]
 mod tests;
+mod version;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
-use std::{fmt, io};
+use std::{fmt, fs, io};
 
-use self::database::Database;
-use super::{Change, Snapshot, Storage, delete_in_batches, validate};
-use crate::sync::lock;
-
-const DELETE_BATCH_KEYS: usize = 512;
+use self::database::{Database, ENTRY_BYTES};
+use self::errors::{copy, describe, is_corruption};
+use self::garbage::Purge;
+use self::snapshot::{Pinned, shorten};
+use super::{Change, Snapshot, Storage, validate};
+use crate::spans::Span;
+use crate::sync::{catch_panic, lock};
 
 /// The default [`Storage`]: a log-structured merge tree in a directory of its own.
 ///
 /// Dropping it loses the writes since the last [`sync`](Storage::sync), as a crash may. The space
 /// of deleted and overwritten values returns in the background, once no older snapshot exists.
-/// Once it finds corruption, reads and writes fail with [`io::ErrorKind::InvalidData`].
+/// It verifies every byte before using it. Once it finds corruption, all reads fail with
+/// [`io::ErrorKind::InvalidData`].
 pub struct DiskStorage {
     dir: PathBuf,
     cache_bytes: u64,
-    /// The error is that of the last attempt to reopen.
+    /// The error is that of the last attempt to open the database.
     running: Mutex<io::Result<Running>>,
 }
 
 impl DiskStorage {
-    /// Opens the database in `dir`, or creates both.
+    /// Opens the database in `dir`, or creates both. One of release 0.1.3 is migrated first, which
+    /// needs free space for a copy of it.
     ///
     /// Its memory stays within `cache_bytes`, plus 64 MiB, 2 bytes per stored key, and the values
     /// in use. It starts two threads, and uses up to a quarter of the limit on open files.
     ///
     /// # Errors
     /// [`ResourceBusy`](io::ErrorKind::ResourceBusy) if the database is open in any process, or a
-    /// snapshot of it still exists. Other kinds if its files cannot be read or created.
+    /// snapshot of it still exists. [`InvalidData`](io::ErrorKind::InvalidData) if a file is
+    /// corrupt or missing. Other kinds if its files cannot be read or created.
     pub fn open(dir: impl AsRef<Path>, cache_bytes: u64) -> io::Result<Self> {
+        let storage = Self::open_even_if_corrupt(dir.as_ref(), cache_bytes)?;
+        storage.database()?;
+        Ok(storage)
+    }
+
+    /// Like [`DiskStorage::open`], but a corrupt database only fails all later calls.
+    pub(crate) fn open_even_if_corrupt(dir: &Path, cache_bytes: u64) -> io::Result<Self> {
         let dir = std::path::absolute(dir)?;
-        let running = Running::start(&dir, cache_bytes)?;
-        Ok(Self { dir, cache_bytes, running: Mutex::new(Ok(running)) })
+        match Running::start(&dir, cache_bytes) {
+            Err(error) if !is_corruption(&error) => Err(error),
+            running => Ok(Self { dir, cache_bytes, running: Mutex::new(running) }),
+        }
+    }
+
+    /// Returns the corruption that the database has found, if any.
+    pub(crate) fn corruption(&self) -> Option<io::Error> {
+        self.database().and_then(|it| it.check_readable()).err().filter(is_corruption)
+    }
+
+    /// Moves the files to `target`, on the same file system, and continues as an empty database.
+    /// Older snapshots must already fail. After an error, the call can be repeated.
+    pub(crate) fn set_aside(&self, target: &Path) -> io::Result<()> {
+        let mut running = lock(&self.running);
+        if let Ok(Running { database, .. }) = &*running {
+            database.files().note_moved();
+            let closed = || io::Error::other("the database is closed");
+            *running = Err(database.check_readable().err().unwrap_or_else(closed));
+        }
+        if self.dir.try_exists()? {
+            let parent = target.parent().unwrap_or(target);
+            directory::create_durably(parent)?;
+            fs::rename(&self.dir, target)?;
+            fs::File::open(parent)?.sync_all()?;
+        }
+        *running = Ok(Running::start(&self.dir, self.cache_bytes)?);
+        Ok(())
     }
 
     fn database(&self) -> io::Result<Arc<Database>> {
@@ -65,15 +116,40 @@ impl fmt::Debug for DiskStorage {
 impl Storage for DiskStorage {
     fn write(&self, changes: Vec<Change>) -> io::Result<()> {
         validate(&changes)?;
-        self.database()?.write(changes)
+        self.database()?.write(Vec::new(), changes)
+    }
+
+    /// A span with less data than a memtable gets a tombstone for each key. A larger one is only
+    /// recorded, and compaction rewrites the tables at its ends and drops the others.
+    fn clear_and_write(&self, spans: Vec<Span>, changes: Vec<Change>) -> io::Result<()> {
+        validate(&changes)?;
+        let database = self.database()?;
+        let snapshot = Pinned::new(Arc::clone(&database))?;
+        let (mut large, mut deletions) = (Vec::new(), Vec::new());
+        for (start, end) in spans {
+            let (mut bytes, earlier) = (0, deletions.len());
+            for pair in snapshot.range(&start, &end) {
+                let (key, value) = pair?;
+                bytes += (ENTRY_BYTES + key.len() + value.len()) as u64;
+                deletions.push((key, None));
+                if bytes > database.memtable_bytes_max() {
+                    deletions.truncate(earlier);
+                    large.push((shorten(&start).to_vec(), shorten(&end).to_vec()));
+                    break;
+                }
+            }
+        }
+        // Of two changes of a key in one batch, the memtable keeps the later.
+        deletions.extend(changes);
+        database.write(large, deletions)
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Snapshot>> {
-        self.database()?.snapshot()
+        Ok(Box::new(Pinned::new(self.database()?)?))
     }
 
     fn delete_range(&self, start: &[u8], end: &[u8]) -> io::Result<()> {
-        delete_in_batches(self, start, end, DELETE_BATCH_KEYS)
+        self.clear_and_write(vec![(start.to_vec(), end.to_vec())], Vec::new())
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -81,7 +157,11 @@ impl Storage for DiskStorage {
     }
 
     fn disk_bytes(&self) -> io::Result<u64> {
-        directory::segment_bytes(&self.dir)
+        directory::table_bytes(&self.dir)
+    }
+
+    fn reclaim_space(&self) -> io::Result<()> {
+        self.database().map(|database| database.request_purge(Purge::All))
     }
 
     fn needs_reopen(&self) -> bool {
@@ -115,10 +195,11 @@ impl Running {
     fn spawn(&mut self, job: &'static str, run: fn(&Database) -> io::Result<()>) -> io::Result<()> {
         let database = Arc::clone(&self.database);
         let thread = thread::Builder::new().name(format!("storage-{job}")).spawn(move || {
-            let result = catch_unwind(AssertUnwindSafe(|| run(&database)))
-                .unwrap_or_else(|_| Err(io::Error::other("its thread panicked")));
-            if let Err(error) = result {
-                database.fail(job, &error);
+            let panicked = |message| Err(io::Error::other(format!("it panicked: {message}")));
+            if let Err(error) = catch_panic(|| run(&database)).unwrap_or_else(panicked) {
+                let error = database.note_error(job, &error);
+                tracing::error!(%error, "the database has stopped");
+                database.stop(error);
             }
         })?;
         self.threads.push(thread);
@@ -133,28 +214,5 @@ impl Drop for Running {
             // The threads catch and report their own panics.
             let _ = thread.join();
         }
-    }
-}
-
-fn copy(error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), error.to_string())
-}
-
-fn describe(operation: &str, dir: &Path, error: &io::Error) -> io::Error {
-    let message = format!("cannot {operation} the database in {}: {error}", dir.display());
-    io::Error::new(error.kind(), message)
-}
-
-/// Keeps the kind of an I/O error, by which the engine recognises a full disk.
-fn to_io(error: lsm_tree::Error) -> io::Error {
-    use lsm_tree::{DecodeError, EncodeError, Error};
-    match error {
-        Error::Io(error)
-        | Error::Encode(EncodeError::Io(error))
-        | Error::Decode(DecodeError::Io(error)) => match error.kind() {
-            io::ErrorKind::UnexpectedEof => checksums::corruption(error),
-            _ => error,
-        },
-        other => checksums::corruption(format!("{other:?}")),
     }
 }

@@ -1,0 +1,84 @@
+//! The warnings that only one node knows. A node that has any sends them to the leader of the home
+//! group every second, and `Admin::status` reads them there.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use crate::registry::Registry;
+use crate::sync::lock;
+
+/// The leader forgets a node's warnings after this time.
+const AGE_MS_MAX: u64 = 3000;
+/// A node reports this many warnings, and counts the others.
+const WARNINGS_MAX: usize = 16;
+/// An older snapshot gets a warning. A backup or a move of a large range may take minutes.
+const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(600);
+/// A key is cut to this many bytes.
+const KEY_BYTES_MAX: usize = 200;
+
+/// The warnings that a node has received as the leader of the home group.
+#[derive(Debug, Default)]
+pub(crate) struct Board(Mutex<Posts>);
+
+#[derive(Debug, Default)]
+struct Posts {
+    now_ms: u64,
+    /// Each node's warnings, with the time of their arrival.
+    by_node: BTreeMap<u64, (u64, Vec<String>)>,
+}
+
+impl Board {
+    pub(crate) fn advance(&self, now_ms: u64) {
+        let mut posts = lock(&self.0);
+        posts.now_ms = now_ms;
+        posts.by_node.retain(|_, (at_ms, _)| now_ms <= *at_ms + AGE_MS_MAX);
+    }
+
+    pub(crate) fn post(&self, node: u64, warnings: Vec<String>) {
+        let posts = &mut *lock(&self.0);
+        posts.by_node.insert(node, (posts.now_ms, warnings));
+    }
+
+    /// Returns the warnings of each node.
+    pub(crate) fn read(&self) -> BTreeMap<u64, Vec<String>> {
+        lock(&self.0).by_node.iter().map(|(node, (_, it))| (*node, it.clone())).collect()
+    }
+}
+
+/// Returns the warnings of this node.
+pub(crate) fn local_warnings(registry: &Registry, node: u64) -> Vec<String> {
+    let (mut warnings, mut oldest, mut has_slow_call) = (Vec::new(), None, false);
+    for (group, gauges) in registry.gauges() {
+        let (range, activity) = (group.number(), gauges.activity());
+        oldest = oldest.max(activity.oldest_snapshot().map(|age| (age, range)));
+        let is_slow = |(call, _): &(super::activity::Call, bool)| {
+            call.started.elapsed() >= registry.query_limit()
+        };
+        if let Some((call, is_read)) = activity.longest_call().filter(is_slow) {
+            let kind = if is_read { "query" } else { "logged command or query" };
+            let key = call.key[..call.key.len().min(KEY_BYTES_MAX)].escape_ascii();
+            warnings.push(format!(
+                "range {range}: a {kind} for key \"{key}\" has run on node {node} for {} s; if it \
+                 never ends, correct the service and restart the node",
+                call.started.elapsed().as_secs()
+            ));
+            has_slow_call = true;
+        }
+    }
+    if let Some((age, range)) = oldest.filter(|(age, _)| has_slow_call || *age > SNAPSHOT_AGE_MAX) {
+        let warning = format!(
+            "node {node}: the oldest snapshot, of range {range}, is {} s old, and keeps the files \
+             of that time on disk",
+            age.as_secs()
+        );
+        warnings.insert(0, warning);
+    }
+    warnings.splice(0..0, registry.incidents().warnings(node));
+    if warnings.len() > WARNINGS_MAX {
+        let others = warnings.drain(WARNINGS_MAX..).count();
+        warnings
+            .push(format!("node {node} has {others} more warnings; see its metrics and its log"));
+    }
+    warnings
+}

@@ -1,0 +1,146 @@
+//! The sizes and checksums of a replica's items.
+//!
+//! The checksum of a set of items is the sum of their hashes, so a write updates it without reading
+//! the others. The paths of a replica are divided into *buckets*, each of which starts at a *fence*
+//! and has its own sums. Fences differ between replicas, but the sums of all buckets do not.
+
+use std::io;
+use std::iter::Peekable;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::keys::{Space, parse_path};
+use crate::limits::ROW_OVERHEAD_BYTES;
+use crate::plant::Plant;
+use crate::view::View;
+
+/// Describes a set of items of one space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Sum {
+    bytes: u64,
+    items: u64,
+    #[serde(with = "postcard::fixint::le")]
+    hash: u64,
+}
+
+/// Describes a set of items: its rows, its locks and its receipts. Release 0.1.3 reads the first
+/// number of a stored bucket, the size of its rows, as the weight of a sample.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Sums([Sum; 3]);
+
+impl Sums {
+    pub(super) fn of_item(space: Space, path: &[u8], value: &[u8]) -> Self {
+        let mut sums = Self::default();
+        sums.0[index(space)] = Sum {
+            bytes: (ROW_OVERHEAD_BYTES + path.len() + value.len()) as u64,
+            items: 1,
+            hash: xxh3_64_with_seed(value, xxh3_64_with_seed(path, 0)),
+        };
+        sums
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.0.iter().map(|sum| sum.bytes).sum()
+    }
+
+    pub(super) fn items(&self) -> u64 {
+        self.0.iter().map(|sum| sum.items).sum()
+    }
+
+    /// Returns the part for one space.
+    pub(super) fn only(&self, space: Space) -> Self {
+        let mut sums = Self::default();
+        sums.0[index(space)] = self.0[index(space)];
+        sums
+    }
+
+    pub(super) fn add(&mut self, other: &Self) {
+        for (sum, other) in self.0.iter_mut().zip(other.0) {
+            sum.bytes = sum.bytes.saturating_add(other.bytes);
+            sum.items = sum.items.saturating_add(other.items);
+            sum.hash = sum.hash.wrapping_add(other.hash);
+        }
+    }
+
+    /// A wrong item leaves a wrong hash behind, which the next verification finds.
+    pub(super) fn subtract(&mut self, other: &Self) {
+        for (sum, other) in self.0.iter_mut().zip(other.0) {
+            sum.bytes = sum.bytes.saturating_sub(other.bytes);
+            sum.items = sum.items.saturating_sub(other.items);
+            sum.hash = sum.hash.wrapping_sub(other.hash);
+        }
+    }
+
+    /// Fails unless the items that were `found` from the path `start` on have these sums.
+    pub(super) fn require(&self, found: &Self, start: &[u8]) -> io::Result<()> {
+        if self == found || Plant::SumsNotVerified.is_enabled() {
+            return Ok(());
+        }
+        let message = format!(
+            "the items from key \"{}\" on do not match their checksum: {} were written, and {} \
+             were read",
+            parse_path(start).0.escape_ascii(),
+            self.items(),
+            found.items()
+        );
+        Err(io::Error::new(io::ErrorKind::InvalidData, message))
+    }
+}
+
+fn index(space: Space) -> usize {
+    space as usize - Space::Rows as usize
+}
+
+/// Reads the items of some spaces from `start` to `end`, and returns their sums.
+pub(super) fn measure(
+    view: View<'_>,
+    spaces: &[Space],
+    start: &[u8],
+    end: Option<&[u8]>,
+) -> io::Result<Sums> {
+    let mut sums = Sums::default();
+    for space in spaces {
+        for item in view.range(*space, start, end) {
+            let (path, value) = item?;
+            sums.add(&Sums::of_item(*space, &path, &value));
+        }
+    }
+    Ok(sums)
+}
+
+/// Reads the items from `start` to `end`, and divides them into buckets. Each has at most `bytes`,
+/// or only one path. The first fence is `start`.
+pub(super) fn divide(
+    view: View<'_>,
+    start: &[u8],
+    end: Option<&[u8]>,
+    bytes: u64,
+) -> io::Result<Vec<(Vec<u8>, Sums)>> {
+    let mut spaces =
+        Space::REPLICATED.map(|space| (space, view.range(space, start, end).peekable()));
+    let (mut buckets, mut current) = (Vec::new(), (start.to_vec(), Sums::default()));
+    let mut previous = Vec::new();
+    while let Some((space, items)) = lowest(&mut spaces) {
+        let Some((path, value)) = items.next().transpose()? else { break };
+        let item = Sums::of_item(*space, &path, &value);
+        if current.1.items() > 0 && current.1.bytes() + item.bytes() > bytes && path > previous {
+            buckets.push(std::mem::replace(&mut current, (path.clone(), Sums::default())));
+        }
+        current.1.add(&item);
+        previous = path;
+    }
+    buckets.push(current);
+    Ok(buckets)
+}
+
+/// Returns the space whose next item is an error, or else has the lowest path.
+fn lowest<I: Iterator<Item = io::Result<(Vec<u8>, Vec<u8>)>>>(
+    spaces: &mut [(Space, Peekable<I>)],
+) -> Option<&mut (Space, Peekable<I>)> {
+    let heads = spaces.iter_mut().enumerate().filter_map(|(index, (_, items))| {
+        Some((items.peek()?.as_ref().ok().map(|(path, _)| path), index))
+    });
+    let (_, index) = heads.min()?;
+    Some(&mut spaces[index])
+}

@@ -1,0 +1,70 @@
+//! The calls that concern the replicas and the database of single nodes.
+
+use engine::procedure::{Request, Transport as _};
+use engine::{GroupId, NodeId, RequestError};
+
+use super::{Admin, AdminError, Result, unavailable};
+use crate::wire::{self, Query};
+
+impl Admin {
+    /// Has every running node begin to return the disk space of deleted and overwritten rows. The
+    /// default database then rewrites all its files once; `database_bytes` shows the progress.
+    ///
+    /// Without this call, it does so only where much of a file is garbage, or the disk is nearly
+    /// full.
+    pub fn reclaim_space(&self) -> Result {
+        let view = self.client.view();
+        for node in view.nodes().iter().map(|node| node.id) {
+            self.retry(|| {
+                let groups = view.groups();
+                let mut held = groups.iter().filter(|it| it.replicas.contains(&node)).peekable();
+                let has_begun = |group: GroupId| {
+                    let reply = self.ask_replica(Request::read_on(
+                        node,
+                        group,
+                        Query::ReclaimSpace.encode(),
+                    ));
+                    reply.is_ok_and(|reply| wire::decode(&reply) == Some(true))
+                };
+                let is_running = node == view.node() || view.is_connected(node);
+                match !is_running || held.peek().is_none() || held.any(|it| has_begun(it.id)) {
+                    true => Ok(()),
+                    false => Err(unavailable(format!("node {node} does not reply, or runs 0.1.3"))),
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Replaces one node's replica of a range with a copy of another replica. Returns once the
+    /// rebuild has begun.
+    ///
+    /// Nodes do this by themselves for a replica that is corrupt or differs from a majority. Call
+    /// it if the replicas have diverged without a majority. The node needs
+    /// [`auto_repair`](crate::Config::auto_repair), and the range's other voters must be a quorum.
+    pub fn rebuild_replica(&self, range: u64, node: u64) -> Result {
+        self.retry(|| {
+            let request = Request::rebuild(
+                NodeId(node),
+                GroupId(range),
+                "an operator has asked for its rebuild",
+            );
+            let cause = match self.ask_replica(request) {
+                Ok(_) => return Ok(()),
+                Err(RequestError::UnknownGroup(_)) => "the node has no such replica, or runs 0.1.3",
+                Err(RequestError::Refused(_)) => "the node runs without `auto_repair`",
+                Err(RequestError::NoLeader) => "the other voters are no quorum",
+                Err(_) if self.client.view().node_spec(NodeId(node)).is_none() => "it is no member",
+                Err(error) => return Err(unavailable(format!("node {node}: {error}"))),
+            };
+            Err(AdminError::Refused(format!(
+                "cannot rebuild range {range} on node {node}: {cause}"
+            )))
+        })
+    }
+
+    fn ask_replica(&self, request: Request) -> engine::Outcome {
+        let outcome = self.client.wait(self.client.ask(request), self.reply_timeout());
+        futures_lite::future::block_on(outcome).unwrap_or(Err(RequestError::Stopped))
+    }
+}

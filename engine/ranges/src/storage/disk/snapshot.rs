@@ -1,0 +1,83 @@
+//! The reads of a pinned version.
+
+use std::sync::Arc;
+use std::{io, iter};
+
+use lsm_tree::{InternalValue, SeqNo, Slice};
+
+use super::database::Database;
+use super::errors::to_io;
+use super::version::Version;
+use crate::storage::{KEY_BYTES_MAX, Pair, Pairs, Snapshot};
+
+/// A scan reports the dead entries between two pairs from this number on.
+const SKIPPED_MIN: u64 = 64;
+
+/// A snapshot. It keeps up to two memtables in memory, and the tables of its time on disk.
+pub(super) struct Pinned {
+    version: Arc<Version>,
+    seqno: SeqNo,
+    database: Arc<Database>,
+}
+
+impl Pinned {
+    pub(super) fn new(database: Arc<Database>) -> io::Result<Self> {
+        database.check_readable()?;
+        let (version, seqno) = database.current();
+        Ok(Self { version, seqno, database })
+    }
+
+    fn read<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.database.check_readable()?;
+        call().map_err(|error| self.database.note_error("read", &error))
+    }
+
+    /// Returns the next live pair. `previous` is the key of the last entry.
+    fn next_pair(
+        &self,
+        entries: &mut impl Iterator<Item = lsm_tree::Result<InternalValue>>,
+        previous: &mut Slice,
+    ) -> io::Result<Option<Pair>> {
+        let (mut skipped, mut first_skipped, mut pair) = (0, None, None);
+        for entry in entries {
+            let entry = entry.map_err(to_io)?;
+            let is_live = entry.key.user_key != *previous && !entry.is_tombstone();
+            *previous = entry.key.user_key;
+            if is_live {
+                pair = Some((previous.to_vec(), entry.value.to_vec()));
+                break;
+            }
+            skipped += 1;
+            first_skipped.get_or_insert_with(|| previous.clone());
+        }
+        if let Some(first) = first_skipped.filter(|_| skipped >= SKIPPED_MIN) {
+            self.database.note_skipped(&first, previous, skipped);
+        }
+        Ok(pair)
+    }
+}
+
+impl Snapshot for Pinned {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.read(|| Ok(self.version.get(shorten(key), self.seqno)?.map(|value| value.to_vec())))
+    }
+
+    fn range(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
+        let (start, end) = (shorten(start), shorten(end));
+        let mut entries = (start < end).then(|| self.version.entries(start, end, self.seqno));
+        let mut previous = Slice::empty();
+        Box::new(iter::from_fn(move || {
+            let remaining = entries.as_mut()?;
+            let pair = self.read(|| self.next_pair(remaining, &mut previous));
+            if pair.is_err() {
+                entries = None;
+            }
+            pair.transpose()
+        }))
+    }
+}
+
+/// The library panics at keys of 64 KiB. The result compares with every stored key as `key` does.
+pub(super) fn shorten(key: &[u8]) -> &[u8] {
+    &key[..key.len().min(KEY_BYTES_MAX + 1)]
+}
