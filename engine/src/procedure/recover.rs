@@ -126,6 +126,7 @@ impl<I: Io> Procedures<'_, I> {
     ) -> Result<VerifiedFile> {
         let survey = self.survey_all(group).await?;
         let (node, survivor) = choose_survivor(&survey, group)?;
+        check_not_newer(self.io.files(), group, path, survivor.last)?;
         match self.ask(node, group, SeedingOp::Seal).await {
             Err(error) if error.is_local_failure() => {
                 Err(ClusterAdminError::Usage("a recovery needs a state machine with snapshots"))
@@ -142,8 +143,30 @@ fn successor(group: GroupId) -> Result<GroupId> {
 
 /// Fails unless the state of `group` may be saved to `path`.
 fn check_target(files: &dyn Files, group: GroupId, path: &Path) -> Result {
+    last_saved(files, group, path)?;
+    PartialFile::create(files, path).map(drop).map_err(|it| ClusterAdminError::of_file(path, it))
+}
+
+/// Fails if `path` has a later state than the survivor's. An earlier call may have saved it from a
+/// replica that has been lost since. It may also be from another cluster, so the caller chooses.
+fn check_not_newer(files: &dyn Files, group: GroupId, path: &Path, survivor: LogId) -> Result {
+    let Some(saved) = last_saved(files, group, path)?.filter(|saved| *saved > survivor) else {
+        return Ok(());
+    };
+    let cause = format!(
+        "it has group {group} up to entry {saved}, but the best survivor only up to {survivor}; to \
+         recover from the file, destroy the group and repeat the call; to recover from the \
+         survivor, choose another path"
+    );
+    Err(ClusterAdminError::File(path.to_owned(), cause))
+}
+
+/// Returns the last entry of the snapshot at `path`, if there is one. Fails if that is of another
+/// group.
+fn last_saved(files: &dyn Files, group: GroupId, path: &Path) -> Result<Option<LogId>> {
     match files.open(path).map_err(FileError::Io).and_then(FileReader::new) {
-        Ok(existing) if existing.group() != group => {
+        Ok(existing) if existing.group() == group => Ok(Some(existing.meta().last)),
+        Ok(existing) => {
             let cause = format!(
                 "it may be the only copy of group {}; choose another path, or delete the file if \
                  that group's recovery has succeeded",
@@ -154,9 +177,7 @@ fn check_target(files: &dyn Files, group: GroupId, path: &Path) -> Result {
         Err(FileError::Io(error)) if error.kind() != ErrorKind::NotFound => {
             Err(ClusterAdminError::of_file(path, error))
         }
-        _ => PartialFile::create(files, path)
-            .map(drop)
-            .map_err(|it| ClusterAdminError::of_file(path, it)),
+        Err(_) => Ok(None),
     }
 }
 

@@ -85,9 +85,10 @@ impl ClusterAdmin {
     /// partition, so **make sure that the missing nodes are down**. When they return, they delete
     /// their old replicas.
     ///
-    /// The state is saved to `path` first, which must not hold a snapshot of another group. **For a
-    /// while, that file is the only copy:** put it on a durable disk, and after an error or a crash
-    /// repeat the call with the same arguments. Delete it once the call has succeeded.
+    /// The state is saved to `path` first, which must not hold a snapshot of another group, or a
+    /// later state than that replica's. **For a while, that file is the only copy:** put it on a
+    /// durable disk, and after an error or a crash repeat the call with the same arguments. Delete
+    /// it once the call has succeeded.
     pub fn recover_group(
         &self,
         group: GroupId,

@@ -168,6 +168,40 @@ fn a_recovery_in_memory_resumes_from_its_file() {
 }
 
 #[test]
+fn a_recovery_keeps_a_file_that_is_newer_than_the_survivor() {
+    let (mut cluster, dir) = (start(), temp_dir());
+    let [path, other] = ["state", "other"].map(|name| dir.path().join(name));
+    for group in [GROUP, NEIGHBOUR] {
+        cluster.client(1).write(group, "abc").wait().unwrap();
+        wait_for_length(&cluster, 1, group, 3);
+    }
+    cluster.stop(1);
+    // The files of calls that have saved a better survivor, which is then lost too.
+    for (group, path) in [(GROUP, &path), (NEIGHBOUR, &other)] {
+        wait_for("a write", || cluster.client(2).write(group, "de").wait().is_ok());
+        admin(&cluster, 2).export_group(group, path).unwrap();
+    }
+    let (saved, length) = (fs::read(&path).unwrap(), cluster.client(2).read(GROUP, "").wait());
+    FOUNDERS[1..].iter().for_each(|node| cluster.nodes.kill(*node));
+    cluster.start(1);
+
+    let admin = admin(&cluster, 1);
+    let recover = |group, path: &Path| admin.recover_group(group, &FOUNDERS[..1], path);
+    for (group, path) in [(GROUP, &path), (NEIGHBOUR, &other)] {
+        let refused = recover(group, path);
+        assert!(matches!(refused, Err(ClusterAdminError::File(..))), "{refused:?}");
+    }
+    assert_eq!(fs::read(&path).unwrap(), saved);
+
+    // The error names both remedies.
+    admin.destroy_group(GROUP).unwrap();
+    let from_file = recover(GROUP, &path).unwrap().group;
+    assert_eq!(cluster.client(1).read(from_file, "").wait().unwrap(), length.unwrap());
+    let from_survivor = recover(NEIGHBOUR, &dir.path().join("new")).unwrap().group;
+    wait_for_length(&cluster, 1, from_survivor, 3);
+}
+
+#[test]
 fn a_repeated_recovery_starts_no_second_history_while_the_new_voters_are_down() {
     let (mut cluster, dir) = (start(), temp_dir());
     let (admin, path) = (admin(&cluster, 1), save(&dir, vec![0]));
