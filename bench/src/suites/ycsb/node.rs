@@ -45,6 +45,7 @@ fn run_node(args: &NodeArgs) -> io::Result<()> {
     let mut config = Config::new(args.id, &args.server.dir, (1..).zip(args.peers.clone()));
     config.listen = Some(args.listen_peer);
     config.cache_bytes = args.server.cache_bytes;
+    config.trim_heap = true;
     let node = Node::start(config, KeyValue).map_err(io::Error::other)?;
     let (address, client) = (args.server.listen, node.client());
     let listeners = node.engine().spawn_on_each(move |shard| listen(shard, address, client));

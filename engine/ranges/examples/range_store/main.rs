@@ -28,7 +28,9 @@ struct Settings {
 pub(crate) fn run(path: &str) -> Result {
     tracing_subscriber::fmt::init();
     let text = fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))?;
-    let Settings { client_address, admin_address, ranges } = toml::from_str(&text)?;
+    let Settings { client_address, admin_address, mut ranges } = toml::from_str(&text)?;
+    // This program has little heap of its own, so a trim is short.
+    ranges.trim_heap = true;
     let operators = TcpListener::bind(admin_address)
         .map_err(|error| format!("cannot listen on {admin_address}: {error}"))?;
 

@@ -1,4 +1,4 @@
-//! The thread that gives the autopilot its time, and submits its requests. It also trims the heap.
+//! The thread that gives the autopilot its time, and submits its requests. It may trim the heap.
 
 use std::io;
 use std::pin::Pin;
@@ -30,12 +30,13 @@ impl AgentThread {
     ) -> io::Result<Self> {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let (client, flag) = (engine.client().forwarding(), Arc::clone(&is_stopped));
-        let Config { node, placement, zone, replicas, cache_bytes, .. } = config.clone();
+        let Config { node, placement, zone, replicas, .. } = config.clone();
+        let trimmer = config.trim_heap.then(|| Trimmer::new(config.cache_bytes));
         let process = random();
         let thread =
             thread::Builder::new().name(format!("n{node}-autopilot")).spawn(move || {
                 let agent = Agent::new(process, placement, zone, replicas, Arc::clone(&registry));
-                run(agent, Trimmer::new(cache_bytes), &registry, &client, &flag);
+                run(agent, trimmer, &registry, &client, &flag);
             })?;
         Ok(Self { is_stopped, thread: Some(thread) })
     }
@@ -67,7 +68,7 @@ impl Wake for Unpark {
 
 fn run(
     mut agent: Agent,
-    mut trimmer: Trimmer,
+    mut trimmer: Option<Trimmer>,
     registry: &Registry,
     client: &Client,
     is_stopped: &AtomicBool,
@@ -79,7 +80,9 @@ fn run(
         for (ticket, group, op) in agent.poll(client.view(), now_ms, registry.unix_ms()) {
             in_flight.push((ticket, submit(client, group, op)));
         }
-        trimmer.poll(now_ms);
+        if let Some(trimmer) = &mut trimmer {
+            trimmer.poll(now_ms);
+        }
         let submitted = in_flight.len();
         in_flight.retain_mut(|(ticket, pending)| {
             let polled = Pin::new(pending).poll(&mut Context::from_waker(&waker));

@@ -46,6 +46,10 @@ pub struct Config {
     pub pin: bool,
     /// The cache of the default database, in bytes. Default: 256 MiB.
     pub cache_bytes: u64,
+    /// Has glibc return freed memory to the kernel while the process exceeds `cache_bytes` and
+    /// grows. Each `malloc_trim` walks the heap of the whole program, and stalls its allocations
+    /// meanwhile. Default: `false`.
+    pub trim_heap: bool,
     /// Rebuilds corrupt and lost replicas from the other nodes. A node on an empty directory then
     /// votes only after it has reached every other node, unless it joins. Default: `true`.
     pub auto_repair: bool,
@@ -105,6 +109,7 @@ impl Config {
             cores: (cpus / 2).clamp(1, 4),
             pin: false,
             cache_bytes: 256 << 20,
+            trim_heap: false,
             auto_repair: true,
             read_leases: false,
             election_timeout_ms: 800,

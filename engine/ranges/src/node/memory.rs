@@ -1,4 +1,4 @@
-//! Returns freed memory to the kernel.
+//! Returns freed memory to the kernel, if the program sets `Config::trim_heap`.
 //!
 //! glibc keeps freed memory in the arena of the thread that allocated it. Changing threads fill the
 //! database's cache, so each arena could otherwise grow to the size of that cache.

@@ -4,6 +4,7 @@
 
 mod clocks;
 mod descriptors;
+mod heap;
 mod nesting;
 mod operations;
 mod placement;
