@@ -16,6 +16,7 @@
 //! |---|---|
 //! | `node` | Configuration, startup, administration and backups |
 //! | `placement`, `home` | The autopilot's splits and merges, and its record |
+//! | `load` | The key at which a busy range is split |
 //! | `client` | Typed calls from any thread, and the task that runs a router on each shard |
 //! | `router` | Batches, redirects, retries, transactions and merges, without I/O |
 //! | `agreement` | The time and the entry format on which the nodes agree |
@@ -38,6 +39,7 @@ mod home;
 mod keys;
 pub mod kv;
 mod limits;
+mod load;
 mod machine;
 mod node;
 mod placement;

@@ -1,6 +1,6 @@
 //! The sizes and the load of a node's replicas, for the autopilot and the metrics.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 use crate::agreement::Agreement;
 use crate::bounds::{Bounds, HOME};
 use crate::home::Home;
+use crate::load::RecentKeys;
 use crate::request_id::unix_ms;
 use crate::sync::lock;
 
 /// One operation in this many records its key. A prime, to sample periodic clients fairly.
 const KEY_SAMPLE_INTERVAL: u64 = 13;
-const RECENT_KEYS_MAX: usize = 128;
 
 /// The state of one replica of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub struct RangeInfo {
 pub(crate) struct Gauges {
     info: Mutex<RangeInfo>,
     operations: AtomicU64,
-    recent_keys: Mutex<VecDeque<Bytes>>,
+    recent_keys: Mutex<RecentKeys>,
 }
 
 impl Gauges {
@@ -59,14 +59,12 @@ impl Gauges {
 
     pub(crate) fn count_operation(&self, key: &Bytes) {
         if self.operations.fetch_add(1, Relaxed) % KEY_SAMPLE_INTERVAL == 0 {
-            let mut keys = lock(&self.recent_keys);
-            keys.truncate(RECENT_KEYS_MAX - 1);
-            keys.push_front(key.clone());
+            lock(&self.recent_keys).add(key.clone());
         }
     }
 
-    pub(crate) fn recent_keys(&self) -> Vec<Bytes> {
-        lock(&self.recent_keys).iter().cloned().collect()
+    pub(crate) fn split_key_by_load(&self, is_owned: impl Fn(&[u8]) -> bool) -> Option<Bytes> {
+        lock(&self.recent_keys).split_key(is_owned)
     }
 }
 

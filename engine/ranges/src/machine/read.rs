@@ -167,16 +167,13 @@ impl Reader {
     }
 
     fn split_key(&self, by_load: bool) -> io::Result<Option<Bytes>> {
-        let mut weighted = Vec::new();
         if by_load {
-            let keys = self.gauges.recent_keys().into_iter();
-            weighted.extend(keys.filter(|key| self.descriptor.owns(key)).map(|key| (key, 1)));
-            weighted.sort_unstable();
-        } else {
-            for sample in self.view().range(Space::Samples, &[], None) {
-                let (path, weight) = sample?;
-                weighted.push((parse_path(&path).0, decode_stored(&weight)?));
-            }
+            return Ok(self.gauges.split_key_by_load(|key| self.descriptor.owns(key)));
+        }
+        let mut weighted = Vec::new();
+        for sample in self.view().range(Space::Samples, &[], None) {
+            let (path, weight) = sample?;
+            weighted.push((parse_path(&path).0, decode_stored(&weight)?));
         }
         Ok(median(&weighted, SPLIT_PARTS))
     }
