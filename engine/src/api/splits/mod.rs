@@ -124,6 +124,12 @@ impl Splits {
         Ok(rest)
     }
 
+    /// Returns the groups that were split off, including those that no longer exist.
+    #[doc(hidden)]
+    pub fn children(&self) -> impl Iterator<Item = GroupId> {
+        self.verdicts.iter().filter(|verdict| verdict.is_accepted).map(|verdict| verdict.child)
+    }
+
     pub(crate) fn is_entry(&self, command: &[u8]) -> bool {
         command.starts_with(self.prefix)
     }

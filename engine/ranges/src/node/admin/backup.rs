@@ -133,7 +133,7 @@ impl<I: AdminIo> AdminProcedures<'_, I> {
                 written => drop(written?),
             }
             let group = at.group.number();
-            let (saved, info) = inspect(self.io, dir, group)
+            let (saved, info, _) = inspect(self.io, dir, group)
                 .map_err(|error| AdminError::backup(&range_path(dir, group), error))?;
             // A merge can have begun if the hold has lapsed.
             let owned =

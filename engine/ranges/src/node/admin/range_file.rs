@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use engine::procedure::{File, Files, Io as _, Rebuilt, write_snapshot};
 use engine::{
     ApplyBatch, ConfState, CutGroup, DiskStateMachine as _, DiskStore as _, GroupId, MachineResult,
-    NodeId,
+    NodeId, Splits,
 };
 use raft_core::SnapshotMeta;
 use wal::snapshot::{FileReader, FileWriter};
@@ -121,12 +121,13 @@ fn read_chunks(
     Ok(())
 }
 
-/// Verifies the checksums of a range's file, and describes it. The first chunk has the bounds.
+/// Verifies the checksums of a range's file. Returns its description, and the groups that were
+/// split off the range. The first chunk has those and the bounds.
 pub(super) fn inspect(
     io: &impl AdminIo,
     dir: &Path,
     group: u64,
-) -> MachineResult<(SavedRange, RangeInfo)> {
+) -> MachineResult<(SavedRange, RangeInfo, Vec<GroupId>)> {
     let store = io.memory_store()?;
     let mut machine = store.open(GroupId(group), dir)?;
     let mut saved = SavedRange { group, bytes: 0, crc32c: 0 };
@@ -138,7 +139,8 @@ pub(super) fn inspect(
         saved.crc32c = crc32c::crc32c_append(saved.crc32c, chunk);
         Ok(())
     })?;
-    Ok((saved, machine.info()))
+    let children = machine.splits().into_iter().flat_map(Splits::children).collect();
+    Ok((saved, machine.info(), children))
 }
 
 /// Returns whether these ranges, given with their group numbers, own every key exactly once.

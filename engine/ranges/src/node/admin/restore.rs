@@ -24,6 +24,8 @@ use crate::wire::{self, Entry};
 const ZONES_TIMEOUT: Duration = Duration::from_secs(5);
 /// The ranges that are restored at once, so that their transfers and elections overlap.
 const PARALLEL_RANGES: usize = 4;
+/// The groups that are destroyed at once, so that their tombstones share writes of the log.
+const PARALLEL_TOMBSTONES: usize = 32;
 
 /// A range and its voters.
 type PlacedRange = (SavedRange, Vec<NodeId>);
@@ -50,9 +52,9 @@ impl Admin {
 impl<I: AdminIo> AdminProcedures<'_, I> {
     /// Loads a backup into a new cluster, or continues an interrupted call with the same backup.
     pub async fn restore(&self, dir: &Path, mut report: impl FnMut(Progress)) -> Result<Progress> {
-        let manifest = self.verified_manifest(dir)?;
+        let (manifest, merged_children) = self.verify(dir)?;
         self.retry(async || self.check_versions(manifest.service_version)).await?;
-        self.holding(Await::AllChanges, self.begin_restore(&manifest)).await?;
+        self.holding(Await::AllChanges, self.begin_restore(&manifest, &merged_children)).await?;
         let plan = self.plan_voters(&manifest).await?;
         let mut progress = Progress { ranges: plan.len(), ..Progress::default() };
         report(progress);
@@ -105,24 +107,32 @@ impl<I: AdminIo> AdminProcedures<'_, I> {
 
     /// Reads all files of a backup, and returns its manifest if they are intact.
     pub fn verified_manifest(&self, dir: &Path) -> Result<Manifest> {
+        Ok(self.verify(dir)?.0)
+    }
+
+    /// Also returns the groups that were split off a saved range, and have been merged away since.
+    fn verify(&self, dir: &Path) -> Result<(Manifest, Vec<GroupId>)> {
         self.io.check_caller()?;
         let (manifest, mut bounds) = (Manifest::read(self.files(), dir)?, Vec::new());
         if manifest.service_version > self.io.service_version() {
             return Err(outdated(self.view().node(), manifest.service_version));
         }
+        let saved = BTreeSet::from_iter(manifest.ranges.iter().map(|range| range.group));
+        let mut merged_children = Vec::new();
         for range in &manifest.ranges {
             let path = range_path(dir, range.group);
             let corrupt = |cause| AdminError::backup(&path, format!("{cause}; use another copy"));
-            let (found, info) = inspect(self.io, dir, range.group).map_err(corrupt)?;
+            let (found, info, children) = inspect(self.io, dir, range.group).map_err(corrupt)?;
             let owned = info.bounds.filter(|_| found == *range);
             let owned = owned.ok_or_else(|| corrupt("it does not match the manifest".into()))?;
             bounds.push((range.group, owned));
+            merged_children.extend(children.into_iter().filter(|it| !saved.contains(&it.number())));
         }
         if !covers_all_keys(bounds) {
             let cause = "its ranges do not cover all keys; use another copy";
             return Err(AdminError::backup(dir, cause));
         }
-        Ok(manifest)
+        Ok((manifest, merged_children))
     }
 
     /// Fails unless every peer runs, with at least this version of the service.
@@ -138,15 +148,17 @@ impl<I: AdminIo> AdminProcedures<'_, I> {
     }
 
     /// Records the restore, and removes the cluster's empty range.
-    async fn begin_restore(&self, manifest: &Manifest) -> Result {
+    async fn begin_restore(&self, manifest: &Manifest, merged_children: &[GroupId]) -> Result {
         let checksum = manifest.ranges.iter().fold(0, |all, range| all ^ range.crc32c);
         let name = Some(format!("the restore of backup {}-{checksum:08x}", manifest.unix_ms));
         self.retry(async || {
+            // This asks every node, so it can take longer than the record stays unchanged.
+            let has_initial_range = self.has_initial_range().await?;
             let (version, mut record) = self.read_record().await?;
             if record.paused_by != name {
                 check_not_paused(&record, "restore another backup")?;
                 let has_split = self.last_number(&record) > FIRST_RANGE.number();
-                if has_split || !self.has_initial_range().await? {
+                if has_split || !has_initial_range {
                     return Err(AdminError::NotEmpty);
                 }
                 if !Plant::RestoreNotRecorded.is_enabled() {
@@ -174,11 +186,13 @@ impl<I: AdminIo> AdminProcedures<'_, I> {
         }
         // A range remembers its children. Unless those that were merged away are known to be
         // destroyed, a later backup would fail whenever a node is down.
-        let saved = BTreeSet::from_iter(manifest.ranges.iter().map(|range| range.group));
-        let used = FIRST_RANGE.number()..=manifest.last_number;
-        for number in used.filter(|number| !saved.contains(number)) {
+        let timeout = self.timeout;
+        let destroy = async |io: &I, child: &GroupId| {
+            AdminProcedures::new(io, timeout).cluster().destroy_group(*child).await
+        };
+        for children in merged_children.chunks(PARALLEL_TOMBSTONES) {
             self.io.check_caller()?;
-            self.cluster().destroy_group(GroupId(number)).await?;
+            self.io.for_each(children, destroy).await.into_iter().collect::<Result<(), _>>()?;
         }
         Ok(())
     }

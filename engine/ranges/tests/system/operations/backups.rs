@@ -3,6 +3,7 @@
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+use engine::{AdminOp, AdminStep, GroupId};
 use ranges::kv::{Command, Get, KeyValue};
 use ranges::{AdminError, Client, Progress, TestCluster};
 use test_support::temp_dir;
@@ -122,6 +123,28 @@ fn a_cluster_restored_after_a_merge_reuses_no_number_and_backs_up_with_a_node_do
     target.stop(3);
     assert_filled(&target.client(1));
     assert_eq!(admin.backup(dir.path().join("again"), |_| {}).unwrap().ranges, 2);
+}
+
+#[test]
+fn a_restore_does_nothing_for_the_group_numbers_that_no_range_remembers() {
+    let dir = temp_dir();
+    let (source, backup) = (start(&dir.path().join("source"), 1), dir.path().join("backup"));
+    fill(&source.client(1));
+    source.admin(1).backup(&backup, drop).unwrap();
+    // This is the backup of a cluster whose ranges 3 to 300 have been merged away.
+    let manifest = backup.join("manifest.json");
+    let text = fs::read_to_string(&manifest).unwrap();
+    fs::write(manifest, text.replace(r#""last_number":2"#, r#""last_number":300"#)).unwrap();
+
+    let target = start(&dir.path().join("target"), 1);
+    target.admin(1).restore(&backup, drop).unwrap();
+    assert_filled(&target.client(1));
+    for group in (3..=300).map(GroupId) {
+        let reply = target.engine(1).client().admin(group, AdminOp::Life).wait();
+        assert_eq!(AdminStep::generation().decode(reply).unwrap(), group, "it has a tombstone");
+    }
+    target.split_at("m").unwrap();
+    wait_for_status(&target, 1, |status| status.ranges.iter().any(|range| range.group == 301));
 }
 
 #[test]
