@@ -263,7 +263,7 @@ impl<R: Resharder> Coordinator<R> {
         if let Some(mut observation) = observation {
             note_nodes(&mut context, &observation, &mut self.last_seen, leading_until);
             self.backoffs.apply(&mut observation, record, now_ms);
-            self.resharder.restrict(&mut observation);
+            self.resharder.restrict(&mut observation, now_ms);
             let mut warnings = Vec::from_iter(outdated_node(view, cluster.required_version));
             if warnings.is_empty() {
                 let plan = planner::plan(&observation, record, MOVES_MAX.saturating_sub(running));

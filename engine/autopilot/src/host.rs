@@ -51,7 +51,7 @@ pub trait Resharder: Debug + Default {
     fn conduct(&mut self, context: &mut Context<'_, Self>, all_accounted_for: bool);
 
     /// Marks the groups that the next plan must not split or merge.
-    fn restrict(&mut self, _observation: &mut Observation<Self::Keys>) {}
+    fn restrict(&mut self, _observation: &mut Observation<Self::Keys>, _now_ms: u64) {}
 
     /// Prepares or records the splits and merges of a plan.
     fn propose(

@@ -63,6 +63,10 @@ pub struct GroupState<K> {
     pub is_split_deferred: bool,
     /// A recent attempt to merge it away has failed.
     pub is_merge_deferred: bool,
+    /// When the last attempt to split it in place has failed, unless one has succeeded since.
+    pub split_failed_at_ms: Option<u64>,
+    /// When the last attempt to merge it away has failed.
+    pub merge_failed_at_ms: Option<u64>,
 }
 
 /// The cluster at one time.

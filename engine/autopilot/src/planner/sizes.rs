@@ -2,6 +2,9 @@
 //!
 //! A merge leaves a group at no more than half of either split threshold, and a split leaves about
 //! twice the merge threshold or more, so neither undoes the other.
+//!
+//! Groups whose last attempt has failed take turns after all others. However many of them fail for
+//! ever, they then starve no group.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -83,7 +86,7 @@ pub(super) fn split_in_place<K: Keys>(layout: &mut Layout<'_, K>) -> Vec<SplitPr
     let (groups, wanted) = counts(layout);
     let mut candidates = Vec::from_iter(layout.observation.groups.iter().enumerate());
     candidates.retain(|(_, group)| group.keys.is_divisible() && !group.is_split_deferred);
-    candidates.sort_by_key(|(_, group)| Reverse(group.bytes));
+    candidates.sort_by_key(|(_, group)| (group.split_failed_at_ms, Reverse(group.bytes)));
     let mut splits: Vec<SplitProposal> = Vec::new();
     for (index, group) in candidates {
         let running = record.splits.len() + splits.len();
@@ -156,7 +159,8 @@ fn merge<K: Keys>(layout: &Layout<'_, K>) -> Option<Proposal> {
             && !K::may_be_home(GroupId(group.id));
         small.extend(is_small.then_some(index));
     }
-    small.sort_by_key(|index| layout.observation.groups[*index].bytes);
+    let all = &layout.observation.groups;
+    small.sort_by_key(|index| (all[*index].merge_failed_at_ms, all[*index].bytes));
     let is_within = |sum: u64, limit: u64| limit == 0 || sum <= limit / 2;
     small.into_iter().find_map(|index| {
         let from = &layout.observation.groups[index];

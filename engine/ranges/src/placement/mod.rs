@@ -5,11 +5,13 @@
 //! - `agent` runs on every node. It also finishes merges and destroys retired ranges.
 //! - `host` describes a node's ranges to the autopilot.
 //! - `resharder` runs on the leader of the home group, and records splits and merges.
+//! - `retries` defers the ranges whose split or merge has failed.
 //! - `split` polls the engine's procedure for one recorded split.
 
 mod agent;
 mod host;
 mod resharder;
+mod retries;
 mod settings;
 mod split;
 

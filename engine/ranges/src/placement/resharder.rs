@@ -3,7 +3,7 @@
 //! A planned split first *searches* its key. It is then recorded, and attempted until the parent
 //! has a verdict. A merge is recorded at once, and the leader of its source drives it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use autopilot::coordinator::Condition;
 use autopilot::host::{Keys, Resharder};
@@ -15,6 +15,7 @@ use engine::procedure::RequestSummary;
 use engine::{GROUP_NUMBER_MAX, GroupId, NodeId, NodeView, Op, Outcome};
 use serde::{Deserialize, Serialize};
 
+use super::retries::Retries;
 use super::split::Attempt;
 use crate::bounds::HOME;
 use crate::wire::{self, Query};
@@ -32,6 +33,8 @@ const SPLIT_RETRY_MS: u64 = 3000;
 const SPLIT_RETRY_MAX_MS: u64 = 600_000;
 /// A range that could not be merged is left alone for this long. A failing merge holds up others.
 const MERGE_RETRY_MS: u64 = 30_000;
+/// Each failure in a row doubles that time, up to this one.
+const MERGE_RETRY_MAX_MS: u64 = 3_600_000;
 
 type Context<'a> = autopilot::coordinator::Context<'a, RangeResharder>;
 
@@ -104,11 +107,10 @@ pub(super) struct RangeResharder {
     attempts: BTreeMap<u64, Attempt>,
     /// The recorded merge was seen running.
     has_merge_begun: bool,
-    /// The ranges whose last split has failed, each with the time of the next try.
-    deferred_splits: BTreeMap<u64, u64>,
-    deferred_merges: BTreeMap<u64, u64>,
-    /// The ranges whose last split was refused, each with the length of its deferral.
-    refusal_delays: BTreeMap<u64, u64>,
+    split_retries: Retries,
+    merge_retries: Retries,
+    /// The ranges that the log has named as too large and without a split key.
+    oversized: BTreeSet<u64>,
 }
 
 impl Resharder for RangeResharder {
@@ -118,8 +120,6 @@ impl Resharder for RangeResharder {
 
     fn conduct(&mut self, context: &mut Context<'_>, all_accounted_for: bool) {
         let now_ms = context.now_ms();
-        self.deferred_splits.retain(|_, until| now_ms < *until);
-        self.deferred_merges.retain(|_, until| now_ms < *until);
         let splits = std::mem::take(&mut context.next.splits);
         let is_recorded = |child: u64| splits.iter().any(|split| split.child == child);
         self.attempts.retain(|child, attempt| is_recorded(*child) && !attempt.has_failed());
@@ -127,12 +127,18 @@ impl Resharder for RangeResharder {
             match self.advance_split(context, &split, all_accounted_for) {
                 None => context.next.splits.push(split),
                 Some(true) => {
-                    self.refusal_delays.remove(&split.parent);
+                    self.split_retries.forget(split.parent);
+                    self.oversized.remove(&split.parent);
                     context.next.splits_done += 1;
                     context.events.push(format!("{split}: finished"));
                 }
                 Some(false) => {
-                    self.defer_refused_split(split.parent, now_ms);
+                    self.split_retries.back_off(
+                        split.parent,
+                        now_ms,
+                        SPLIT_RETRY_MS,
+                        SPLIT_RETRY_MAX_MS,
+                    );
                     context.events.push(format!("{split}: failed"));
                 }
             }
@@ -148,22 +154,33 @@ impl Resharder for RangeResharder {
                 context.events.push(format!("{merge}: finished"));
             }
             Some(false) => {
-                self.deferred_merges.insert(merge.from, now_ms + MERGE_RETRY_MS);
+                self.defer_failed_merge(merge.from, now_ms);
                 context.events.push(format!("{merge}: stopped early"));
             }
         }
     }
 
-    fn restrict(&mut self, observation: &mut Observation<Span>) {
+    fn restrict(&mut self, observation: &mut Observation<Span>, now_ms: u64) {
+        let ids = BTreeSet::from_iter(observation.groups.iter().map(|group| group.id));
+        self.split_retries.retain(|id| ids.contains(&id));
+        self.merge_retries.retain(|id| ids.contains(&id));
+        self.oversized.retain(|id| ids.contains(id));
         // A group without a leader may be a child that still needs its parent.
         let lacks_leader = observation.groups.iter().any(|group| !group.has_leader);
         for group in &mut observation.groups {
-            group.is_split_deferred = self.deferred_splits.contains_key(&group.id);
-            group.is_merge_deferred = lacks_leader || self.deferred_merges.contains_key(&group.id);
+            group.is_split_deferred = self.split_retries.is_deferred(group.id, now_ms);
+            group.split_failed_at_ms = self.split_retries.failed_at_ms(group.id);
+            group.is_merge_deferred =
+                lacks_leader || self.merge_retries.is_deferred(group.id, now_ms);
+            group.merge_failed_at_ms = self.merge_retries.failed_at_ms(group.id);
         }
     }
 
-    fn propose(&mut self, context: &mut Context<'_>, plan: &Plan, _: &Observation<Span>) {
+    fn propose(&mut self, context: &mut Context<'_>, plan: &Plan, observation: &Observation<Span>) {
+        let limit = context.next.policy.split_bytes;
+        for group in observation.groups.iter().filter(|it| it.has_leader && it.bytes <= limit) {
+            self.oversized.remove(&group.id);
+        }
         self.searches.retain(|parent, _| plan.splits.iter().any(|split| split.parent == *parent));
         for proposal in &plan.splits {
             self.prepare_split(context, proposal);
@@ -203,13 +220,17 @@ impl Resharder for RangeResharder {
 }
 
 impl RangeResharder {
-    /// Rounds repeat this call until the record is stored, so it changes no running deferral.
-    fn defer_refused_split(&mut self, parent: u64, now_ms: u64) {
-        self.deferred_splits.entry(parent).or_insert_with(|| {
-            let delay_ms = self.refusal_delays.entry(parent).or_default();
-            *delay_ms = (2 * *delay_ms).clamp(SPLIT_RETRY_MS, SPLIT_RETRY_MAX_MS);
-            now_ms + *delay_ms
-        });
+    fn defer_failed_merge(&mut self, source: u64, now_ms: u64) {
+        self.merge_retries.back_off(source, now_ms, MERGE_RETRY_MS, MERGE_RETRY_MAX_MS);
+    }
+
+    /// Logs once that a range has no key that divides its bytes, if it is above `split_bytes`.
+    fn report_oversized(&mut self, context: &Context<'_>, range: u64) {
+        let limit = context.next.policy.split_bytes;
+        let bytes = led(context, range).map_or(0, |(_, usage)| usage.bytes);
+        if limit > 0 && bytes > limit && self.oversized.insert(range) {
+            tracing::warn!("{}", oversized_warning(GroupId(range), bytes, limit));
+        }
     }
 
     /// Searches the key of a split, and records the split once that is known.
@@ -219,10 +240,16 @@ impl RangeResharder {
         let search = self.searches.entry(parent).or_insert(new);
         match search.reply.take() {
             None => {}
-            Some(None) if is_hot && !search.by_load => search.by_load = true,
             Some(None) => {
-                self.searches.remove(&parent);
-                self.deferred_splits.insert(parent, context.now_ms() + SPLIT_RETRY_MS);
+                let was_by_size = !std::mem::replace(&mut search.by_load, true);
+                if was_by_size {
+                    self.report_oversized(context, parent);
+                }
+                // A range that is also hot continues with the search by load.
+                if !(was_by_size && is_hot) {
+                    self.searches.remove(&parent);
+                    self.split_retries.defer(parent, context.now_ms(), SPLIT_RETRY_MS);
+                }
             }
             Some(Some(key)) => {
                 self.searches.remove(&parent);
@@ -304,6 +331,15 @@ impl RangeResharder {
     }
 }
 
+/// Describes a range that is above `split_bytes` and has no split key.
+pub(crate) fn oversized_warning(range: GroupId, bytes: u64, split_bytes: u64) -> String {
+    format!(
+        "range {} has {bytes} bytes, above split_bytes ({split_bytes}), but cannot be split: one \
+         key holds most of it; spread that key's rows over several keys, or raise split_bytes",
+        range.number()
+    )
+}
+
 /// Returns the leader of a range, and its report on the contents.
 fn led<'a>(context: &Context<'a>, id: u64) -> Option<(NodeId, &'a GroupUsage<Span>)> {
     let leader = context.observer.seen(GroupId(id)).leader()?.0;
@@ -312,9 +348,30 @@ fn led<'a>(context: &Context<'a>, id: u64) -> Option<(NodeId, &'a GroupUsage<Spa
 
 #[cfg(test)]
 mod tests {
-    use autopilot::planner::GroupState;
+    use autopilot::planner::{self, GroupState, NodeState, Status};
 
     use super::*;
+    use crate::Placement;
+
+    /// Plans for a node with ranges of this size, from 2 on. `last` is the last one and its size.
+    fn plan(resharder: &mut RangeResharder, now_ms: u64, bytes: u64, last: (u64, u64)) -> Plan {
+        let range = |id| GroupState {
+            id,
+            has_leader: true,
+            voters: vec![1],
+            bytes: if id == last.0 { last.1 } else { bytes },
+            ops_per_second: Some(0),
+            keys: if id == last.0 { Span::Last } else { Span::Before(id + 1) },
+            quiet_ms: u64::MAX,
+            ..GroupState::default()
+        };
+        let node = NodeState { id: 1, status: Status::Up, zone: None, cores: 1, memory_limit: 0 };
+        let groups = (2..=last.0).map(range).collect();
+        let mut observation =
+            Observation { nodes: vec![node], groups, initial_groups: 2, replicas: 1 };
+        resharder.restrict(&mut observation, now_ms);
+        planner::plan(&observation, &Placement::default().first_record(), 16)
+    }
 
     #[test]
     fn nothing_merges_while_a_group_has_no_leader() {
@@ -323,18 +380,40 @@ mod tests {
             let groups = vec![group(3, true), group(4, has_leader)];
             let mut observation =
                 Observation { nodes: Vec::new(), groups, initial_groups: 2, replicas: 3 };
-            RangeResharder::default().restrict(&mut observation);
+            RangeResharder::default().restrict(&mut observation, 0);
             assert_eq!(observation.groups[0].is_merge_deferred, !has_leader);
         }
     }
 
     #[test]
-    fn each_refusal_doubles_the_delay_once() {
+    fn failing_merges_back_off_and_starve_no_other() {
         let mut resharder = RangeResharder::default();
-        for delay_ms in [3000, 6000, 12_000] {
-            (0..2).for_each(|now_ms| resharder.defer_refused_split(2, now_ms));
-            assert_eq!(resharder.deferred_splits.remove(&2), Some(delay_ms));
+        let fail_merge = |now_ms| {
+            let planned = plan(&mut resharder, now_ms, 4 << 20, (11, 5 << 20)).reshard;
+            let Some(Proposal::Merge { from, .. }) = planned else { return None };
+            resharder.defer_failed_merge(from, now_ms + IDLE_MS);
+            Some(from)
+        };
+        let first_hour = (0..3_600_000).step_by(IDLE_MS as usize);
+        let sources = Vec::from_iter(first_hour.filter_map(fail_merge));
+        assert_eq!(sources[..9], Vec::from_iter(3..=11));
+        for range in 3..=11 {
+            // The delays are 30 seconds, and then 1, 2, 4, 8, 16 and 32 minutes.
+            assert_eq!(sources.iter().filter(|source| **source == range).count(), 7);
         }
+    }
+
+    #[test]
+    fn ranges_without_a_split_key_starve_no_other() {
+        let mut resharder = RangeResharder::default();
+        let is_last_planned = (0..20).map(|second| 1000 * second).any(|now_ms| {
+            let splits = plan(&mut resharder, now_ms, 2 << 30, (50, 1 << 30)).splits;
+            for split in &splits {
+                resharder.split_retries.defer(split.parent, now_ms, SPLIT_RETRY_MS);
+            }
+            splits.iter().any(|split| split.parent == 50)
+        });
+        assert!(is_last_planned);
     }
 
     #[test]
