@@ -237,7 +237,9 @@ impl Record {
     }
 
     /// Whether a group takes part in a running split or merge.
-    pub(crate) fn is_resharding(&self, id: u64) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_resharding(&self, id: u64) -> bool {
         self.reshard.as_ref().is_some_and(|job| [job.from, job.to].contains(&id))
             || self.splits.iter().any(|split| [split.parent, split.child].contains(&id))
     }

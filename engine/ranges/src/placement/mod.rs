@@ -20,6 +20,7 @@ use autopilot::register::Register;
 use engine::{NodeId, Op};
 
 pub use self::agent::Agent;
+pub(crate) use self::resharder::oversized_warning;
 pub use self::settings::Placement;
 use crate::{home, wire};
 

@@ -45,7 +45,7 @@ fn assert_loaded(cluster: &Cluster, node: u64, keys: Range<u8>) {
 }
 
 /// Waits until no change runs, every range has a leader, and `is_reached` holds.
-fn settle(cluster: &Cluster, node: u64, what: &str, is_reached: impl Fn(&Status) -> bool) {
+fn settle(cluster: &Cluster, node: u64, what: &str, mut is_reached: impl FnMut(&Status) -> bool) {
     wait_for(what, || {
         let status = cluster.admin(node).status().unwrap();
         let is_led = status.ranges.iter().all(|range| range.leader.is_some());
@@ -139,6 +139,41 @@ fn load_splits_a_range_until_each_hot_key_has_its_own() {
         assert!(status.ranges.len() <= 3, "{status}");
         status.ranges.iter().any(|range| range.start == Some(vec![4]))
     });
+}
+
+#[test]
+fn ascending_keys_are_not_split_by_load() {
+    let (_dir, cluster) = start(1, |config| {
+        (config.placement.split_bytes, config.placement.split_ops) = (0, 20);
+    });
+    cluster.split_at([1]).unwrap();
+    let (client, mut numbers) = (cluster.client(1), 0u64..);
+    // The two splits between the hot keys show that the autopilot had time for the last range too.
+    settle(&cluster, 1, "the splits between the hot keys", |status| {
+        for number in numbers.by_ref().take(200) {
+            let keys = [vec![0, (number % 3) as u8], [&[1], &number.to_be_bytes()[..]].concat()];
+            keys.into_iter().for_each(|key| _ = client.get(key).wait().unwrap());
+        }
+        assert_eq!(status.ranges.last().unwrap().start.as_ref().map_or(1, Vec::len), 1, "{status}");
+        status.ranges.len() == 4
+    });
+}
+
+#[test]
+fn a_key_that_is_too_large_to_split_is_reported_until_it_is_deleted() {
+    if test_support::ran_in_own_process() {
+        return;
+    }
+    let log = tempfile::NamedTempFile::new().unwrap();
+    tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).init();
+    let (_dir, cluster) = start(1, |_| {});
+    cluster.split_at([1]).unwrap();
+    cluster.client(1).put([7], vec![0; 1 << 20]).wait().unwrap();
+    let is_warning = |line: &str| line.contains("range 3 ") && line.contains("cannot be split");
+    settle(&cluster, 1, "the warning", |it| matches!(&it.warnings[..], [one] if is_warning(one)));
+    wait_for("the log", || std::fs::read_to_string(&log).unwrap().lines().any(is_warning));
+    cluster.client(1).delete([7]).wait().unwrap();
+    settle(&cluster, 1, "the end of the warning", |status| status.warnings.is_empty());
 }
 
 #[test]

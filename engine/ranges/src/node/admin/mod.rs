@@ -8,6 +8,7 @@ mod procedures;
 mod range_file;
 mod record;
 mod restore;
+mod split;
 mod status;
 
 use std::io;
@@ -16,7 +17,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use autopilot::Split;
 use engine::{AdminStep, ClusterAdmin, Engine, GroupId, NodeId};
 
 pub use self::backup::Progress;
@@ -26,7 +26,6 @@ pub use self::status::{NodeStatus, RangeCheck, RangeStatus, Status};
 use super::config::node_spec;
 use super::{AdminError, Config};
 use crate::bounds::HOME;
-use crate::limits::KEY_BYTES_MAX;
 use crate::machine::Store;
 use crate::registry::Registry;
 use crate::service::Service;
@@ -123,42 +122,6 @@ impl Admin {
     /// Removes a node that has no replicas from the cluster.
     pub fn remove_node(&self, node: u64) -> Result {
         self.changing(|| Ok(self.cluster().remove_node(NodeId(node))?))
-    }
-
-    /// Makes `key` the first key of a range, for example before a bulk load. The autopilot may
-    /// merge small ranges again after its cooldown.
-    pub fn split_at(&self, key: impl AsRef<[u8]>) -> Result {
-        let key = key.as_ref();
-        if key.len() > KEY_BYTES_MAX {
-            return Err(AdminError::Refused(format!(
-                "cannot split at a key of {} bytes; the limit is {KEY_BYTES_MAX}",
-                key.len()
-            )));
-        }
-        self.changing(|| self.retry(|| self.try_split(key)))
-    }
-
-    /// Records the split unless it is done. The autopilot then finishes it, also without a caller.
-    fn try_split(&self, key: &[u8]) -> Result {
-        let (version, mut record) = self.read_record()?;
-        if !record.splits.is_empty() || record.reshard.is_some() {
-            return Err(unavailable(record.changes().join("; ")));
-        }
-        let owner = self.describe_ranges().into_iter().find_map(|(group, info)| {
-            Some((group, info?.bounds.filter(|bounds| bounds.contains(key))?))
-        });
-        let (parent, bounds) = owner.ok_or_else(|| unavailable("no range serves the key"))?;
-        if bounds.start()[..] == *key {
-            return Ok(());
-        }
-        let voters = self.client.view().with_group(parent, |group| group.replicas.clone());
-        let voters = voters.ok_or_else(|| unavailable("the key's range has been merged"))?;
-        let mut voters = Vec::from_iter(voters.iter().map(|node| node.0));
-        voters.sort_unstable();
-        record.last_number = self.procedures().last_number(&record) + 1;
-        record.splits.push(Split::new(parent.0, record.last_number, key.to_vec(), voters));
-        self.write_record(version, &record)?;
-        Err(unavailable("the split has not finished"))
     }
 
     /// Keeps the engine from choosing a drained node as the target of another drain.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use engine::procedure::{Clock as _, Files, Io, Procedures, Request, Transport as _};
 use engine::{AdminStep, Bytes, GroupId, NodeId, NodeView, Op};
+use serde::de::DeserializeOwned;
 
 use super::{AdminError, Config, Result, group_name, unavailable};
 use crate::bounds::HOME;
@@ -22,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// A hold lasts five seconds, and the pins of a cut last at least six.
 pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The ranges that are asked at once. More could overflow the queue of a shard.
-const DESCRIBE_WINDOW: usize = 1024;
+const QUERY_WINDOW: usize = 1024;
 
 /// The node on which a procedure runs.
 pub trait AdminIo {
@@ -138,18 +139,29 @@ impl<'a, I: AdminIo> AdminProcedures<'a, I> {
 
     /// Asks the leader of every known range. One that does not reply has `None`.
     pub(super) async fn describe_ranges(&self) -> BTreeMap<GroupId, Option<RangeInfo>> {
-        let (engine, view, mut ranges) = (self.io.engine(), self.view(), BTreeMap::new());
-        for groups in view.groups().chunks(DESCRIBE_WINDOW) {
-            let groups = groups.iter().map(|it| it.id).filter(|it| it.number() != HOME.number());
-            let describe = |group| Request::new(group, Op::Read(Query::Describe.encode()));
-            let deadline = engine.now() + self.reply_timeout();
-            for (group, pending) in Vec::from_iter(groups.map(|it| (it, engine.ask(describe(it)))))
-            {
-                let outcome = engine.wait(pending, deadline.saturating_sub(engine.now())).await;
-                ranges.insert(group, outcome.and_then(|it| wire::decode(&it.ok()?)));
-            }
-        }
+        let view = self.view();
+        let mut groups = Vec::from_iter(view.groups().iter().map(|group| group.id));
+        groups.retain(|group| group.number() != HOME.number());
+        let mut ranges = self.ask_ranges(&groups, &Query::Describe).await;
         ranges.retain(|group, _| view.with_group(*group, |it| it.id) == Some(*group));
         ranges
+    }
+
+    /// Sends a query to the leaders of these ranges. One that does not reply has `None`.
+    pub(super) async fn ask_ranges<T: DeserializeOwned>(
+        &self,
+        groups: &[GroupId],
+        query: &Query,
+    ) -> BTreeMap<GroupId, Option<T>> {
+        let (engine, query, mut replies) = (self.io.engine(), query.encode(), BTreeMap::new());
+        for groups in groups.chunks(QUERY_WINDOW) {
+            let ask = |group| engine.ask(Request::new(group, Op::Read(query.clone())));
+            let deadline = engine.now() + self.reply_timeout();
+            for (group, pending) in Vec::from_iter(groups.iter().map(|it| (*it, ask(*it)))) {
+                let outcome = engine.wait(pending, deadline.saturating_sub(engine.now())).await;
+                replies.insert(group, outcome.and_then(|it| wire::decode(&it.ok()?)));
+            }
+        }
+        replies
     }
 }

@@ -14,6 +14,8 @@ pub(super) enum Await {
     /// Except the moves to nodes that are down, which may be waiting for this very call.
     AllChanges,
     SplitsAndMerges,
+    /// The call itself waits for the changes that concern it.
+    Nothing,
 }
 
 impl Admin {
@@ -52,7 +54,8 @@ impl<I: AdminIo> AdminProcedures<'_, I> {
         Ok((version, record))
     }
 
-    /// Stores `record` if the stored one still has this version.
+    /// Stores `record` if the stored one still has this version. A hold changes the version every
+    /// second, so no other request may come between the read and this write.
     pub(super) async fn write_record(&self, version: u64, record: &Record) -> Result {
         let reply = self.request(HOME, placement::write_record(version, record)).await?;
         let stored = placement::is_stored(&reply).then_some(());
@@ -108,6 +111,7 @@ impl<I: AdminIo> AdminProcedures<'_, I> {
                 let running = match awaited {
                     Await::AllChanges => record.running() - stuck.count(),
                     Await::SplitsAndMerges => record.running() - record.moves.len(),
+                    Await::Nothing => 0,
                 };
                 let stalled = || unavailable(format!("the autopilot still runs {running} changes"));
                 (running < left).then_some(running).ok_or_else(stalled)

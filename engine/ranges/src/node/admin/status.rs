@@ -131,7 +131,7 @@ impl Admin {
         Ok(Status {
             warnings: match is_forming {
                 true => vec![self.forming_warning(&down)],
-                false => self.warnings(&down, record.as_ref()),
+                false => self.warnings(&down, &ranges, record.as_ref()),
             },
             placement: record.as_ref().map(Placement::of),
             changes: record.as_ref().map(Record::changes).unwrap_or_default(),
@@ -194,7 +194,12 @@ impl Admin {
         }
     }
 
-    fn warnings(&self, down: &[u64], record: Option<&Record>) -> Vec<String> {
+    fn warnings(
+        &self,
+        down: &[u64],
+        ranges: &[RangeStatus],
+        record: Option<&Record>,
+    ) -> Vec<String> {
         let health = self.client.health(self.reply_timeout());
         let mut warnings = Vec::from_iter(down.iter().map(|node| format!("node {node} is down")));
         warnings.extend(health.full_disks.iter().map(|it| format!("node {it} has a full disk")));
@@ -215,6 +220,7 @@ impl Admin {
             let (name, voters) = (group_name(group.id), group.replicas.len());
             warnings.push(format!("{name} has {voters} of {wanted} voters"));
         }
+        warnings.extend(record.iter().flat_map(|record| self.oversized_warnings(ranges, record)));
         if let Some(operation) = record.and_then(|record| record.paused_by.as_ref()) {
             warnings.push(format!("{operation} is unfinished; repeat it unless it is running"));
         }
