@@ -35,6 +35,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "router",
             "machine",
             "registry",
+            "load",
             "agreement",
             "home",
             "service",

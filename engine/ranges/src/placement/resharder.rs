@@ -351,7 +351,7 @@ mod tests {
     use autopilot::planner::{self, GroupState, NodeState, Status};
 
     use super::*;
-    use crate::Placement;
+    use crate::placement::Placement;
 
     /// Plans for a node with ranges of this size, from 2 on. `last` is the last one and its size.
     fn plan(resharder: &mut RangeResharder, now_ms: u64, bytes: u64, last: (u64, u64)) -> Plan {
