@@ -13,12 +13,12 @@ use crate::agreement::Agreement;
 use crate::bounds::{Bounds, HOME};
 use crate::health::{Activity, Board, Incidents};
 use crate::home::Home;
+use crate::load::RecentKeys;
 use crate::request_id::unix_ms;
 use crate::sync::lock;
 
 /// One operation in this many records its key. A prime, to sample periodic clients fairly.
 const KEY_SAMPLE_INTERVAL: u64 = 13;
-const RECENT_KEYS_MAX: usize = 128;
 /// A replica keeps its digests of this many comparisons. Successive leaders may each run one.
 const DIGESTS_MAX: usize = 4;
 
@@ -57,7 +57,7 @@ pub(crate) struct Gauges {
     digests: Mutex<VecDeque<(u64, u64)>>,
     activity: Activity,
     operations: AtomicU64,
-    recent_keys: Mutex<VecDeque<Bytes>>,
+    recent_keys: Mutex<RecentKeys>,
 }
 
 impl Gauges {
@@ -89,14 +89,12 @@ impl Gauges {
 
     pub(crate) fn count_operation(&self, key: &Bytes) {
         if self.operations.fetch_add(1, Relaxed) % KEY_SAMPLE_INTERVAL == 0 {
-            let mut keys = lock(&self.recent_keys);
-            keys.truncate(RECENT_KEYS_MAX - 1);
-            keys.push_front(key.clone());
+            lock(&self.recent_keys).add(key.clone());
         }
     }
 
-    pub(crate) fn recent_keys(&self) -> Vec<Bytes> {
-        lock(&self.recent_keys).iter().cloned().collect()
+    pub(crate) fn split_key_by_load(&self, is_owned: impl Fn(&[u8]) -> bool) -> Option<Bytes> {
+        lock(&self.recent_keys).split_key(is_owned)
     }
 }
 

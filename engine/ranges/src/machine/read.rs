@@ -245,16 +245,13 @@ impl Reader {
     }
 
     fn split_key(&self, by_load: bool) -> io::Result<Option<Bytes>> {
-        let mut weighted = Vec::new();
         if by_load {
-            let keys = self.gauges.recent_keys().into_iter();
-            weighted.extend(keys.filter(|key| self.descriptor.owns(key)).map(|key| (key, 1)));
-            weighted.sort_unstable();
-        } else {
-            for bucket in self.view().range(Space::Buckets, &[], None) {
-                let (fence, sums) = bucket?;
-                weighted.push((parse_path(&fence).0, decode_stored::<Sums>(&sums)?.bytes()));
-            }
+            return Ok(self.gauges.split_key_by_load(|key| self.descriptor.owns(key)));
+        }
+        let mut weighted = Vec::new();
+        for bucket in self.view().range(Space::Buckets, &[], None) {
+            let (fence, sums) = bucket?;
+            weighted.push((parse_path(&fence).0, decode_stored::<Sums>(&sums)?.bytes()));
         }
         Ok(median(&weighted, SPLIT_PARTS))
     }

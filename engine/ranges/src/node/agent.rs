@@ -1,4 +1,4 @@
-//! The thread that gives the autopilot its time, and submits its requests. It also trims the heap.
+//! The thread that gives the autopilot its time, and submits its requests. It may trim the heap.
 
 use std::io;
 use std::pin::Pin;
@@ -32,14 +32,15 @@ impl AgentThread {
     ) -> io::Result<Self> {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let (client, flag) = (engine.client().forwarding(), Arc::clone(&is_stopped));
-        let Config { node, placement, zone, replicas, cache_bytes, .. } = config.clone();
-        let (process, scrub_interval_ms) = (random(), config.scrub_interval_ms);
+        let Config { node, placement, zone, replicas, scrub_interval_ms, .. } = config.clone();
+        let trimmer = config.trim_heap.then(|| Trimmer::new(config.cache_bytes));
+        let process = random();
         let thread =
             thread::Builder::new().name(format!("n{node}-autopilot")).spawn(move || {
                 let agent = Agent::new(process, placement, zone, replicas, Arc::clone(&registry))
                     .with_scrub_interval(scrub_interval_ms)
                     .with_quarantine(quarantine);
-                run(agent, Trimmer::new(cache_bytes), &registry, &client, &flag);
+                run(agent, trimmer, &registry, &client, &flag);
             })?;
         Ok(Self { is_stopped, thread: Some(thread) })
     }
@@ -71,7 +72,7 @@ impl Wake for Unpark {
 
 fn run(
     mut agent: Agent,
-    mut trimmer: Trimmer,
+    mut trimmer: Option<Trimmer>,
     registry: &Registry,
     client: &Client,
     is_stopped: &AtomicBool,
@@ -83,7 +84,9 @@ fn run(
         for (ticket, group, op) in agent.poll(client.view(), now_ms, registry.unix_ms()) {
             in_flight.push((ticket, submit(client, group, op)));
         }
-        trimmer.poll(now_ms);
+        if let Some(trimmer) = &mut trimmer {
+            trimmer.poll(now_ms);
+        }
         let submitted = in_flight.len();
         in_flight.retain_mut(|(ticket, pending)| {
             let polled = Pin::new(pending).poll(&mut Context::from_waker(&waker));

@@ -5,11 +5,13 @@
 //! - `agent` runs on every node. It also finishes merges and destroys retired ranges.
 //! - `host` describes a node's ranges to the autopilot.
 //! - `resharder` runs on the leader of the home group, and records splits and merges.
+//! - `retries` defers the ranges whose split or merge has failed.
 //! - `split` polls the engine's procedure for one recorded split.
 
 mod agent;
 mod host;
 mod resharder;
+mod retries;
 mod settings;
 mod split;
 
@@ -18,6 +20,7 @@ use autopilot::register::Register;
 use engine::{NodeId, Op};
 
 pub use self::agent::Agent;
+pub(crate) use self::resharder::oversized_warning;
 pub use self::settings::Placement;
 use crate::{home, wire};
 
