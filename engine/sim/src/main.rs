@@ -136,6 +136,9 @@ struct ScenarioArgs {
     #[arg(long, conflicts_with_all = NOT_WITH_SPLITS)]
     #[arg(conflicts_with_all = ["splits", "repair", "short_turns"])]
     ranges: bool,
+    /// With --ranges: give one node's replicas wrong rows, which must be found and spread nowhere.
+    #[arg(long, requires = "ranges")]
+    damage: bool,
 }
 
 impl ScenarioArgs {
@@ -155,6 +158,7 @@ impl ScenarioArgs {
         scenario.staging = self.staging;
         scenario.splits = self.splits;
         scenario.ranges = self.ranges;
+        scenario.damage = self.damage;
         scenario.follower_reads = self.follower_reads;
         let scenario = scenario
             .with_repair(self.repair)

@@ -5,6 +5,7 @@
 //! one large element, so that ranges split, and is later deleted, so that they merge.
 
 mod clients;
+mod damage;
 mod history;
 mod lists;
 mod plant;
@@ -26,10 +27,28 @@ pub(crate) const INVARIANTS: &[&str] =
 const LOADED_RANGES: usize = 3;
 /// The time for a split or merge that is due.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
+/// The retention in the runs that do not test its end. Receipts count towards the size of a range,
+/// so they must expire before ranges can merge.
+const RETENTION: Duration = Duration::from_secs(30);
 
-pub(crate) fn run(seed: u64, options: Options, plant: Option<RangePlant>) -> ScenarioReport {
-    let has_state = plant == Some(RangePlant::ServiceKeepsState);
-    let mut simulation = Simulation::new(move || Lists::new(has_state))
+pub(crate) fn run(
+    seed: u64,
+    options: Options,
+    has_damage: bool,
+    plant: Option<RangePlant>,
+) -> ScenarioReport {
+    ranges::plant::set(plant.and_then(RangePlant::in_ranges));
+    let report = match has_damage || plant.is_some_and(RangePlant::needs_damage) {
+        true => damage::run(seed, options),
+        false => run_lists(seed, options, plant == Some(RangePlant::ServiceKeepsState)),
+    };
+    ranges::plant::set(None);
+    report
+}
+
+fn run_lists(seed: u64, options: Options, has_state: bool) -> ScenarioReport {
+    let retention = if seed % 3 == 1 { Duration::from_secs(1) } else { RETENTION };
+    let simulation = Simulation::new(move || Lists::new(has_state))
         .spare_nodes(2)
         .faults_for(Duration::from_secs(5 + seed % 10))
         .options(options)
@@ -38,19 +57,12 @@ pub(crate) fn run(seed: u64, options: Options, plant: Option<RangePlant>) -> Sce
             placement.merge_bytes = 1100;
             placement.min_ranges = 2;
         });
-    let has_short_retention = seed % 3 == 1;
-    if has_short_retention {
-        simulation = simulation.retention(Duration::from_secs(1));
-    }
-    ranges::plant::set(plant.and_then(RangePlant::in_ranges));
-    let report = simulation.run(seed, |world| operate(world, has_short_retention));
-    ranges::plant::set(None);
-    report
+    simulation.retention(retention).run(seed, |world| operate(world, retention))
 }
 
-async fn operate(world: World<Lists>, has_short_retention: bool) {
+async fn operate(world: World<Lists>, retention: Duration) {
     let pause = async || world.sleep(Duration::from_millis(world.random(2000))).await;
-    let clients = Clients::new(world.clone(), has_short_retention);
+    let clients = Clients::new(world.clone(), retention);
     clients.change_cold_keys(Command::Load).await;
     clients.start();
     await_ranges(&world, |count| count >= LOADED_RANGES).await;

@@ -87,7 +87,9 @@ pub struct Scenario {
     /// Run a service on the crate `ranges`, instead of the other workloads. Of the other settings,
     /// only leases and the trace apply.
     pub ranges: bool,
-    /// The bug to plant in that crate or service, if any. Implies `ranges`.
+    /// With `ranges`: run another workload, in which one node's replicas get wrong rows.
+    pub damage: bool,
+    /// The bug to plant in `ranges` or its service, if any. Implies `ranges`.
     #[cfg(feature = "scenarios")]
     pub range_plant: Option<crate::RangePlant>,
     /// The bug to plant in read leases, if any. Implies [`Options::leases`].

@@ -3,10 +3,11 @@
 //! `simulation` and `world` are the public API. The `runtime` alternates between the events of the
 //! cluster and the tasks of the workload. Each node runs a `process` with the production router and
 //! agent, and a `store` whose states the `ledger` compares. `recovery` has the checks after
-//! healing, and `backup` calls the production backup and restore.
+//! healing, `backup` calls the production backup and restore, and `damage` gives a node wrong rows.
 
 mod backup;
 mod counts;
+mod damage;
 mod executor;
 mod ledger;
 mod process;
@@ -26,6 +27,8 @@ use ranges::bare::{FIRST_RANGE, Inbox};
 
 pub use self::backup::Backup;
 pub use self::counts::ServiceCounts;
+#[cfg(feature = "scenarios")]
+pub(crate) use self::damage::{Damage, Victim, WRONG_VALUE, take_divergence};
 use self::ledger::{Change, Ledger};
 use self::process::Process;
 pub(crate) use self::process::Recipient;
@@ -46,6 +49,7 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "Deterministic Service: The replicas of a range have equal digests at equal indexes.",
     "One Owner: No two ranges have the same key, and after healing every key has a range. In a \
      node's database, each row belongs to exactly one replica or part.",
+    "Damage Is Repaired: After healing, each replica of the damaged node is intact or rebuilt.",
     "Requests End: Every request ends within its timeout.",
     "Recovery: After healing, every merge ends, dead nodes are replaced, and no request times out.",
     "Backup Is Durable: A backup that has succeeded is complete and intact after a crash.",
@@ -94,6 +98,8 @@ pub(crate) enum ServiceEvent {
     /// A random range begins to merge.
     MergeAny,
     Merge(GroupId),
+    /// The victim gets some damage, and again later if this is true.
+    Damage(bool),
     Fault(Fault, usize),
     Heal,
 }
@@ -112,6 +118,8 @@ pub(crate) struct ServiceHost {
     ledger: Rc<RefCell<Ledger>>,
     /// The receivers of the operator's requests.
     replies: Vec<Option<oneshot::Sender<Outcome>>>,
+    /// The victim's items at its last damage.
+    earlier_items: Vec<ranges::storage::Pair>,
     has_skewed_clocks: bool,
     /// During the faults, the outcome of one write in this many is lost.
     loss_interval: u64,
@@ -121,6 +129,10 @@ pub(crate) struct ServiceHost {
 }
 
 impl ServiceHost {
+    pub(crate) fn is_victim(&self, node: usize) -> bool {
+        self.settings.victim.is_some_and(|victim| victim.node == node)
+    }
+
     pub(crate) fn shared_node(&self, node: usize) -> Option<&dyn SharedNode> {
         Some(self.processes.get(&node)?)
     }
@@ -148,6 +160,7 @@ impl Cluster {
             dead: BTreeSet::new(),
             ledger: Rc::default(),
             replies: Vec::new(),
+            earlier_items: Vec::new(),
             has_skewed_clocks: rng.one_in(2),
             loss_interval: [10, 30, 300][rng.index(3)],
             has_recovered: false,
@@ -155,7 +168,11 @@ impl Cluster {
             settings,
         };
         // Only health checks notice a dead peer with which a node shares no group.
-        let scenario = Scenario { degraded: true, ..host.settings.options.into() };
+        let scenario = Scenario {
+            degraded: true,
+            repair: host.settings.victim.is_some(),
+            ..host.settings.options.into()
+        };
         let mut cluster = Self::with_plan(seed, scenario, plan, rng);
         let has_skewed_clocks = host.has_skewed_clocks;
         (cluster.service, cluster.now, cluster.healed) = (Some(host), now, Some(now));
@@ -193,6 +210,9 @@ impl Cluster {
         self.queue.push(self.now + 500 * NANOS_PER_MS, Event::Fault);
         self.queue.push(self.plan.faults_for, Event::Service(ServiceEvent::Heal));
         self.service_within(MERGE_INTERVAL_MS, ServiceEvent::MergeAny);
+        if self.service().settings.victim.is_some() {
+            self.service_within(damage::INTERVAL_MS, ServiceEvent::Damage(true));
+        }
     }
 
     pub(crate) fn service_event(&mut self, event: ServiceEvent) {
@@ -213,6 +233,12 @@ impl Cluster {
                 }
             }
             ServiceEvent::Merge(group) => self.merge_range(group),
+            ServiceEvent::Damage(repeats) => {
+                self.damage_victim();
+                if repeats {
+                    self.service_within(damage::INTERVAL_MS, ServiceEvent::Damage(true));
+                }
+            }
             ServiceEvent::Fault(fault, node) => self.inject(fault, node),
             ServiceEvent::Heal => self.heal(),
         }
@@ -281,6 +307,15 @@ impl Cluster {
                 Change::Bounds { has_given_locks, .. } => {
                     self.count("ranges", "splits with locks", has_given_locks);
                 }
+                Change::Diverged(group) => {
+                    self.count("damage", "diverged commands", true);
+                    self.merge_damaged(group);
+                }
+                Change::Replaced => self.count("damage", "damaged replicas replaced", true),
+                Change::DivergenceCopied => {
+                    self.count("damage", "runs ended by a copy of a diverged replica", true);
+                    self.end();
+                }
                 Change::Retired(group) => {
                     self.lifecycle.active.remove(&group.number());
                     self.lifecycle.destroyed += 1;
@@ -292,6 +327,9 @@ impl Cluster {
 
     /// Aims a fault at one in `interval` steps of splits or merges.
     fn disturb_ranges(&mut self, interval: u64) {
+        if self.service().settings.victim.is_some() && self.rng.one_in(interval) {
+            self.service_within(2, ServiceEvent::Damage(false));
+        }
         if self.rng.one_in(interval) {
             let fault = [Fault::Kill, Fault::Power, Fault::Isolate][self.rng.index(3)];
             let node = self.draw_member();

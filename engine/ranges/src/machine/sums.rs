@@ -41,11 +41,11 @@ impl Sums {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.0.iter().map(|sum| sum.bytes).sum()
+        self.0.iter().map(|sum| sum.bytes).fold(0, u64::saturating_add)
     }
 
     pub(super) fn items(&self) -> u64 {
-        self.0.iter().map(|sum| sum.items).sum()
+        self.0.iter().map(|sum| sum.items).fold(0, u64::saturating_add)
     }
 
     /// Returns the part for one space.

@@ -55,6 +55,7 @@ pub(super) fn scenario(plant: Bug) -> Scenario {
     baseline.bandwidth = matches!(plant, Bug::Bandwidth(_));
     baseline.splits = matches!(plant, Bug::Split(_));
     baseline.ranges = matches!(plant, Bug::Range(_));
+    baseline.damage = matches!(plant, Bug::Range(it) if it.needs_damage());
     baseline.stalls = matches!(plant, Bug::Stall(_));
     baseline.on_disk = matches!(plant, Bug::Disk(_));
     baseline.machine_faults = matches!(plant, Bug::Disk(it) if it.needs_machine_faults());

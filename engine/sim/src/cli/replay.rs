@@ -61,6 +61,7 @@ pub(super) fn flags(scenario: Scenario) -> String {
     how += if scenario.bandwidth { " --bandwidth" } else { "" };
     how += if scenario.splits { " --splits" } else { "" };
     how += if scenario.ranges { " --ranges" } else { "" };
+    how += if scenario.damage { " --damage" } else { "" };
     how += if scenario.cores { " --cores" } else { "" };
     how += if scenario.autopilot { " --autopilot" } else { "" };
     how += if scenario.cuts { " --cuts" } else { "" };

@@ -19,6 +19,7 @@ const PAUSE_MS_MAX: u64 = 700;
 const BURST_MAX: u64 = 5;
 /// The lists must stay small enough for their ranges to merge.
 const ELEMENTS_MAX: Element = 400;
+const CLOCK_SKEW: Duration = Duration::from_secs(10);
 
 /// A write with an ID that was applied or rejected.
 #[derive(Clone)]
@@ -30,7 +31,7 @@ pub(super) struct Decided {
 
 pub(super) struct Clients {
     world: World<Lists>,
-    has_short_retention: bool,
+    retention: Duration,
     history: RefCell<History>,
     decided: RefCell<Vec<Decided>>,
     last_element: Cell<Element>,
@@ -53,18 +54,10 @@ fn is_decided(result: &WriteResult) -> bool {
 }
 
 impl Clients {
-    pub(super) fn new(world: World<Lists>, has_short_retention: bool) -> Rc<Self> {
+    pub(super) fn new(world: World<Lists>, retention: Duration) -> Rc<Self> {
         let (history, decided, is_running, tasks) = Default::default();
         let last_element = Cell::new(DELETED);
-        Rc::new(Self {
-            world,
-            has_short_retention,
-            history,
-            decided,
-            last_element,
-            is_running,
-            tasks,
-        })
+        Rc::new(Self { world, retention, history, decided, last_element, is_running, tasks })
     }
 
     pub(super) fn start(self: &Rc<Self>) {
@@ -107,6 +100,11 @@ impl Clients {
         self.world.random(n) == 0
     }
 
+    /// Whether the first request ID may be older than the retention, by clocks that differ.
+    fn may_expire(&self) -> bool {
+        self.world.now() + CLOCK_SKEW > self.retention
+    }
+
     fn hot_key(&self) -> Key {
         self.world.random(KEYS / HOT_INTERVAL) * HOT_INTERVAL
     }
@@ -131,7 +129,7 @@ impl Clients {
             world.count(match failure {
                 Failure::Uncertain => "uncertain",
                 Failure::Unavailable(_) | Failure::Stopped => "unavailable",
-                Failure::Expired if self.has_short_retention => "expired IDs",
+                Failure::Expired if self.may_expire() => "expired IDs",
                 _ => panic!("a request fails: {failure}"),
             });
         }

@@ -55,10 +55,7 @@ impl Service for Lists {
                 rows.store(LIST, &vec![LOADED]);
                 rows.put(PADDING, [0; PADDING_BYTES]);
             }
-            Command::Delete => {
-                rows.delete(LIST);
-                rows.delete(PADDING);
-            }
+            Command::Delete => rows.clear(..),
         }
         let is_rejected = matches!(command, Command::AppendIfEven(_)) && old.len() % 2 == 1;
         if is_rejected { Err(old) } else { self.read(key, (), rows) }

@@ -35,11 +35,28 @@ pub enum RangePlant {
     BackupFileNotSynced,
     /// A restore removes the cluster's first range without recording which backup it loads.
     RestoreNotRecorded,
+    /// A replica does not compare the items that it reads with their checksums.
+    SumsNotVerified,
+    /// Nothing reads the items that no request needs.
+    NoScrub,
+    /// A merge and the destruction of its source go on at one replica's word.
+    MergeNotConfirmed,
+    /// The replicas of a range are never compared.
+    NoComparison,
 }
 
 impl RangePlant {
     /// The seed budget: a seed in `0..SEEDS` must detect each bug.
     pub const SEEDS: u64 = 200;
+
+    /// Returns whether only [`Scenario::damage`](crate::Scenario::damage) reveals the bug.
+    #[must_use]
+    pub fn needs_damage(self) -> bool {
+        matches!(
+            self,
+            Self::SumsNotVerified | Self::NoScrub | Self::MergeNotConfirmed | Self::NoComparison
+        )
+    }
 
     pub(super) fn in_ranges(self) -> Option<Plant> {
         Some(match self {
@@ -56,6 +73,10 @@ impl RangePlant {
             Self::OwnClockTrusted => Plant::OwnClockTrusted,
             Self::BackupFileNotSynced => Plant::BackupFileNotSynced,
             Self::RestoreNotRecorded => Plant::RestoreNotRecorded,
+            Self::SumsNotVerified => Plant::SumsNotVerified,
+            Self::NoScrub => Plant::NoScrub,
+            Self::MergeNotConfirmed => Plant::MergeNotConfirmed,
+            Self::NoComparison => Plant::NoComparison,
             Self::ServiceKeepsState => return None,
         })
     }

@@ -12,9 +12,25 @@ use crate::oracle::CheckResult;
 #[derive(Debug)]
 #[expect(dead_code, reason = "some fields are only for the trace")]
 pub(super) enum Change {
-    Split { parent: GroupId, child: GroupId, entry: LogId },
-    Bounds { group: GroupId, bounds: Option<Bounds>, is_merging: bool, has_given_locks: bool },
+    Split {
+        parent: GroupId,
+        child: GroupId,
+        entry: LogId,
+    },
+    Bounds {
+        group: GroupId,
+        bounds: Option<Bounds>,
+        is_merging: bool,
+        has_given_locks: bool,
+    },
     Retired(GroupId),
+    /// The victim has applied a command of this range wrongly.
+    Diverged(GroupId),
+    /// The victim has deleted a replica that it knew to be damaged.
+    Replaced,
+    /// A snapshot has taken the victim's divergence to another node, before any comparison. Two
+    /// replicas then outvote the third, so the run has nothing left to check.
+    DivergenceCopied,
     Violation(String),
 }
 
@@ -32,6 +48,10 @@ pub(super) struct Ledger {
 impl Ledger {
     pub(super) fn take_changes(&mut self) -> Vec<Change> {
         std::mem::take(&mut self.changes)
+    }
+
+    pub(super) fn add(&mut self, change: Change) {
+        self.changes.push(change);
     }
 
     pub(super) fn require(&mut self, checked: CheckResult) {
@@ -64,17 +84,21 @@ impl Ledger {
         let (_, old) = self.latest.insert(group, (index, info.clone())).unwrap_or_default();
         let RangeInfo { bounds, is_merging, .. } = info;
         if bounds != old.bounds {
-            for (child, entry) in machine.splits().into_iter().flat_map(accepted_splits) {
-                if self.children.insert(child) {
-                    self.changes.push(Change::Split { parent: group, child, entry });
-                }
-            }
+            self.observe_splits(group, machine);
             let has_given_locks = info.locks < old.locks;
             self.changes.push(Change::Bounds { group, bounds, is_merging, has_given_locks });
             self.require(self.check_disjoint());
         }
         if info.is_retired && !old.is_retired {
             self.changes.push(Change::Retired(group));
+        }
+    }
+
+    pub(super) fn observe_splits(&mut self, group: GroupId, machine: &Machine) {
+        for (child, entry) in machine.splits().into_iter().flat_map(accepted_splits) {
+            if self.children.insert(child) {
+                self.changes.push(Change::Split { parent: group, child, entry });
+            }
         }
     }
 

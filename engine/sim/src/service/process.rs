@@ -28,6 +28,7 @@ const REFUSAL_DELAY: Nanos = 50 * NANOS_PER_MS;
 const LOSS_DELAY_MS: u64 = 1500;
 /// A wrong wall clock changes between right and a day ahead at this interval.
 const CLOCK_JUMP_INTERVAL: Nanos = 3000 * NANOS_PER_MS;
+const SCRUB_INTERVAL_MS: u64 = 10_000;
 const DAY_MS: u64 = 86_400_000;
 
 /// The sender of a request.
@@ -140,7 +141,8 @@ impl Cluster {
             None,
             self.plan.replicas,
             Arc::clone(&registry),
-        );
+        )
+        .with_scrub_interval(SCRUB_INTERVAL_MS);
         let mut router = Router::new(id, settings.retention).with_registry(registry);
         router.limit_merge_pages([500, 4000, 4000][self.rng.index(3)]);
         let process = Process {
@@ -239,7 +241,9 @@ impl Cluster {
     fn finish_service_request(&mut self, node: usize, request: Request, completion: Completion) {
         let failure = completion.failure();
         self.stats.answered += u64::from(!failure.is_some_and(Failure::may_have_been_applied));
-        if let Some(failure @ Failure::Panicked(_)) = failure {
+        if let Some(failure @ Failure::Panicked(_)) =
+            failure.filter(|_| self.service().settings.victim.is_none())
+        {
             self.fail(format!("Workload: {failure}"));
         }
         if request.must_succeed && self.service().has_recovered && !request.caller.has_left() {

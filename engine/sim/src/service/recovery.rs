@@ -144,8 +144,34 @@ impl Cluster {
         service.ledger.borrow().check_complete()
     }
 
+    /// Compares the stored state of each of the victim's replicas with that of another node.
+    pub(super) fn check_damage_repaired(&self) -> CheckResult {
+        let processes = &self.service().processes;
+        let Some((victim, process)) =
+            processes.iter().find(|(node, _)| self.service().is_victim(**node))
+        else {
+            return Ok(());
+        };
+        self.check_service_recovered()?;
+        for group in self.groups().into_iter().filter(|it| self.replica_at(*victim, *it).is_some())
+        {
+            let state = process.store().stored_state(group);
+            let mut others = processes.iter().filter(|(node, _)| *node != victim);
+            let is_equal =
+                state.is_ok() && others.any(|(_, it)| it.store().stored_state(group) == state);
+            if !is_equal || process.store().store().registry().damaged().contains(&group) {
+                let node = victim + 1;
+                return Err(format!(
+                    "Damage Is Repaired: group {group} on node {node} has {state:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     fn check_service_converged(&mut self) -> CheckResult {
         self.check_service_recovered()?;
+        self.check_damage_repaired()?;
         for (node, process) in &self.service().processes {
             if !process.is_idle() {
                 return Err(format!("Requests End: the router of node {} stays busy", node + 1));

@@ -10,6 +10,7 @@ use ranges::bare::Store;
 use ranges::storage::MemoryStorage;
 use ranges::{Placement, Service};
 
+use super::damage::Victim;
 use super::{ServiceCounts, World};
 use crate::{NANOS_PER_MS, Options, ScenarioReport};
 
@@ -29,6 +30,7 @@ pub(super) struct Settings {
     pub(super) retention: Duration,
     pub(super) entry_bytes: usize,
     pub(super) options: Options,
+    pub(super) victim: Option<Victim>,
 }
 
 impl Settings {
@@ -74,8 +76,15 @@ impl<S: Service> Simulation<S> {
             retention: Duration::from_secs(600),
             entry_bytes: 32 << 10,
             options: Options::default(),
+            victim: None,
         };
         Self { settings, service: PhantomData }
+    }
+
+    #[cfg(feature = "scenarios")]
+    pub(crate) fn with_victim(mut self, victim: Victim) -> Self {
+        self.settings.victim = Some(victim);
+        self
     }
 
     /// Sets the number of nodes at the start. Each range has up to three replicas.

@@ -1,6 +1,6 @@
 //! The production store of a node, on simulated files, with checks of its states.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
@@ -10,7 +10,8 @@ use engine::{DiskStateMachine, DiskStore, GroupId, Index, MachineResult};
 use ranges::bare::{Bounds, Machine, Store};
 use ranges::storage::MemoryStorage;
 
-use super::ledger::Ledger;
+use super::damage::{WRONG_VALUE, with_divergence};
+use super::ledger::{Change, Ledger};
 use super::simulation::Settings;
 use crate::on_disk::{Files, SharedRunners};
 
@@ -20,9 +21,19 @@ pub(super) struct Database {
     storage: MemoryStorage,
     /// The groups that have a directory.
     groups: Rc<RefCell<BTreeSet<GroupId>>>,
+    /// The service applies one of its next commands wrongly.
+    must_diverge: Rc<Cell<bool>>,
 }
 
 impl Database {
+    pub(super) fn storage(&self) -> &MemoryStorage {
+        &self.storage
+    }
+
+    pub(super) fn arm_divergence(&self) {
+        self.must_diverge.set(true);
+    }
+
     pub(super) fn crash(&self, choice: u64) {
         self.storage.lose_unsynced(choice);
     }
@@ -32,6 +43,9 @@ impl Database {
 #[derive(Clone)]
 pub(super) struct NodeStore {
     node: usize,
+    /// Its states may be wrong, so they are not checked until the end.
+    is_victim: bool,
+    settings: Settings,
     store: Store,
     database: Database,
     ledger: Rc<RefCell<Ledger>>,
@@ -47,7 +61,9 @@ impl NodeStore {
         ledger: Rc<RefCell<Ledger>>,
     ) -> Self {
         let store = settings.open_store(database.storage.clone());
-        Self { node, store, database, ledger, digests: Rc::default() }
+        let (is_victim, settings) =
+            (settings.victim.is_some_and(|it| it.node == node), settings.clone());
+        Self { node, is_victim, settings, store, database, ledger, digests: Rc::default() }
     }
 
     pub(super) fn store(&self) -> &Store {
@@ -64,11 +80,24 @@ impl NodeStore {
         !self.store.open(group, Path::new("")).is_ok_and(|it| it.applied_index() == Index(0))
     }
 
+    /// Returns the applied index and the digest of a stored replica. It uses a store of its own, so
+    /// that the node does not learn of any damage.
+    pub(super) fn stored_state(&self, group: GroupId) -> Result<(Index, Option<u64>), String> {
+        let store = self.settings.open_store(self.database.storage.clone());
+        let state = store
+            .open(group, Path::new(""))
+            .and_then(|mut it| Ok((it.applied_index(), it.digest()?)));
+        state.map_err(|error| error.to_string())
+    }
+
     pub(super) fn runners(&self) -> Box<dyn SharedRunners> {
         Box::new(Runners { shared: self.clone(), runners: BTreeMap::new() })
     }
 
     pub(super) fn check_rows(&self) {
+        if self.is_victim {
+            return;
+        }
         let explain =
             |error| format!("One Owner: in the database of node {}, {error}", self.node + 1);
         self.ledger.borrow_mut().require(self.store.check_disjoint().map_err(explain));
@@ -92,6 +121,10 @@ impl Replica {
     }
 
     fn observe(&self, machine: &mut Machine) -> MachineResult {
+        if self.shared.is_victim {
+            self.shared.ledger.borrow_mut().observe_splits(self.group, machine);
+            return Ok(());
+        }
         let (digest, index) = (self.take_digest(machine)?, machine.applied_index());
         let mut ledger = self.shared.ledger.borrow_mut();
         ledger.compare(self.shared.node, (self.group, index), digest);
@@ -108,7 +141,9 @@ impl ReplicaFiles for Replica {
         self.shared.database.groups.borrow_mut().insert(self.group);
         let mut machine = self.shared.store.open(self.group, Path::new(""))?;
         // It is not compared, because a crash may have interrupted its restore.
-        self.take_digest(&mut machine)?;
+        if !self.shared.is_victim {
+            self.take_digest(&mut machine)?;
+        }
         self.shared.check_rows();
         Ok(machine)
     }
@@ -116,6 +151,9 @@ impl ReplicaFiles for Replica {
     fn destroy(&mut self, calls_hook: bool) -> MachineResult {
         self.directory.destroy(calls_hook)?;
         if calls_hook {
+            if self.shared.store.registry().damaged().contains(&self.group) {
+                self.shared.ledger.borrow_mut().add(Change::Replaced);
+            }
             self.shared.store.destroy(self.group)?;
             self.shared.database.groups.borrow_mut().remove(&self.group);
             self.shared.check_rows();
@@ -132,7 +170,13 @@ impl ReplicaFiles for Replica {
     }
 
     fn restore(&self, index: Index, machine: &mut Machine) -> MachineResult {
-        self.directory.read_snapshot(index)?.iter().try_for_each(|chunk| machine.restore(chunk))
+        let chunks = self.directory.read_snapshot(index)?;
+        let has_diverged =
+            |chunk: &Vec<u8>| chunk.windows(WRONG_VALUE.len()).any(|it| it == WRONG_VALUE);
+        if self.shared.settings.victim.is_some() && chunks.iter().any(has_diverged) {
+            self.shared.ledger.borrow_mut().add(Change::DivergenceCopied);
+        }
+        chunks.iter().try_for_each(|chunk| machine.restore(chunk))
     }
 
     fn shares_database(&self) -> bool {
@@ -177,11 +221,23 @@ impl SharedRunners for Runners {
         let runner = self.runners.entry(group).or_insert_with(|| {
             DiskRunner::new(Replica { group, directory, shared: self.shared.clone(), bounds: None })
         });
-        runner.run(task)
+        let must_diverge = &self.shared.database.must_diverge;
+        if !must_diverge.get() {
+            return runner.run(task);
+        }
+        let (report, has_diverged) = with_divergence(|| runner.run(task));
+        if has_diverged {
+            must_diverge.set(false);
+            self.shared.ledger.borrow_mut().add(Change::Diverged(group));
+        }
+        report
     }
 
     fn digest(&self, group: GroupId) -> Option<u64> {
         self.runners.get(&group)?.machine()?;
-        self.shared.digests.borrow().get(&group).copied()
+        match self.shared.is_victim {
+            true => self.shared.stored_state(group).ok()?.1,
+            false => self.shared.digests.borrow().get(&group).copied(),
+        }
     }
 }

@@ -101,6 +101,12 @@ impl<S: Service> World<S> {
         self.runtime.heal().await;
     }
 
+    /// Waits until the damaged node has no replica that differs from those of the others.
+    #[cfg(feature = "scenarios")]
+    pub(crate) async fn await_equal_replicas(&self) {
+        self.runtime.eventually(async || self.runtime.cluster().check_damage_repaired()).await;
+    }
+
     /// Returns whether faults are still being injected.
     #[must_use]
     pub fn has_faults(&self) -> bool {
@@ -153,7 +159,7 @@ impl<S: Service> World<S> {
     pub async fn restore(&self, backup: &Backup, nodes: usize) {
         self.runtime.settle().await;
         let mut settings = self.runtime.cluster().service().settings.clone();
-        (settings.nodes, settings.spare_nodes) = (nodes, 0);
+        (settings.nodes, settings.spare_nodes, settings.victim) = (nodes, 0, None);
         let seed = self.runtime.cluster().seed;
         let (cluster, clients) = Self::new_cluster(seed, settings, self.runtime.now());
         self.clients.replace(clients);

@@ -68,6 +68,21 @@ fn ranges_are_safe_with_each_ingredient() {
 }
 
 #[test]
+fn each_kind_of_damage_is_repaired() {
+    let mut scenario = scenario();
+    scenario.damage = true;
+    let expected = "missing items, flipped keys, flipped values, old or deleted items, \
+        diverged commands, damaged replicas replaced, pages of merges, splits, restores";
+    let mut missing = Vec::from_iter(expected.split(", "));
+    for seed in 0..20 {
+        let run = scenario.run(seed);
+        assert_eq!(run.report.failure, None, "see `sim run --ranges --damage --seed {seed}`");
+        missing.retain(|label| run.service.get(label) == 0);
+    }
+    assert!(missing.is_empty(), "no run has {missing:?}");
+}
+
+#[test]
 fn backups_and_restores_are_interrupted_at_their_main_steps() {
     let backup = ["Cut", "Base", "Part", "Pin"].map(|step| ("backup at", step));
     let restore =
