@@ -314,7 +314,7 @@ impl Cluster {
                 Change::Replaced => self.count("damage", "damaged replicas replaced", true),
                 Change::DivergenceCopied => {
                     self.count("damage", "runs ended by a copy of a diverged replica", true);
-                    self.end();
+                    return self.end();
                 }
                 Change::Retired(group) => {
                     self.lifecycle.active.remove(&group.number());

@@ -114,7 +114,8 @@ impl Reader {
             Some(Query::Digest(index)) => wire::append(reply, &self.gauges.digest(index)),
             Some(Query::Diverged { index, digest, cause }) => {
                 // A replica that was rebuilt meanwhile has no such digest.
-                if self.gauges.digest(index) == Some(digest) {
+                let is_this_replica = self.gauges.digest(index) == Some(digest);
+                if is_this_replica {
                     self.damage.report(Kind::Diverged, cause);
                 }
             }

@@ -26,9 +26,12 @@ pub(super) struct Votes {
     sufficient: Option<Bytes>,
 }
 
+/// A voter, and the request that asks it.
+type Question = (NodeId, (GroupId, Op));
+
 impl Ballot {
     /// Returns the empty result, and the request for each connected voter.
-    pub(super) fn open(&self, view: &NodeView) -> (Votes, Vec<(NodeId, (GroupId, Op))>) {
+    pub(super) fn open(&self, view: &NodeView) -> (Votes, Vec<Question>) {
         let groups = view.groups();
         let spec = groups.iter().find(|spec| spec.id.number() == self.group.number());
         let voters = spec.map(|spec| spec.replicas.clone()).unwrap_or_default();

@@ -8,6 +8,7 @@ use ranges::TestCluster;
 use ranges::kv::KeyValue;
 use ranges::storage::{DiskStorage, Storage};
 use test_support::descriptors::Exhausted;
+use test_support::settings::Rng;
 use test_support::wait::wait_for;
 use test_support::{ran_in_own_process, temp_dir};
 
@@ -47,7 +48,7 @@ fn a_cluster_resumes_with_every_acknowledged_write() {
 }
 
 #[test]
-fn a_read_without_descriptors_asks_for_a_reopening() {
+fn a_read_without_descriptors_fails_alone() {
     if ran_in_own_process() {
         return;
     }
@@ -55,13 +56,11 @@ fn a_read_without_descriptors_asks_for_a_reopening() {
     let storage = DiskStorage::open(&dir, 0).unwrap();
     storage.write(vec![(vec![1], Some(vec![2]))]).and_then(|()| storage.sync()).unwrap();
     let exhausted = Exhausted::in_process(process::id());
-    storage.snapshot().unwrap().get(&[1]).unwrap_err();
-    assert!(storage.needs_reopen());
-    let error = storage.sync().unwrap_err();
+    let error = storage.snapshot().unwrap().get(&[1]).unwrap_err();
+    assert!(!storage.needs_reopen());
     assert!(error.to_string().contains("Too many open files"), "{error}");
     drop(exhausted);
     assert_eq!(storage.snapshot().unwrap().get(&[1]).unwrap(), Some(vec![2]));
-    storage.reopen().unwrap();
     storage.write(vec![(vec![1], None)]).and_then(|()| storage.sync()).unwrap();
 }
 
@@ -74,13 +73,12 @@ fn compaction_waits_for_descriptors() {
     let storage = DiskStorage::open(&dir, 0).unwrap();
     let limit = Exhausted::above(process::id(), 64);
     let mut files = Vec::from_iter(std::iter::from_fn(|| File::open("/dev/null").ok()));
-    // These are enough for a flush, and not for a merge of six segments.
+    // These are enough for a flush, and not for a merge of six tables.
     files.truncate(files.len() - 4);
+    let mut rng = Rng::new(1);
     for _ in 0..6 {
-        storage
-            .write(vec![(vec![1], Some(vec![2; 10_000]))])
-            .and_then(|()| storage.sync())
-            .unwrap();
+        let value = (0..10_000).map(|_| rng.next_u64() as u8).collect();
+        storage.write(vec![(vec![1], Some(value))]).and_then(|()| storage.sync()).unwrap();
     }
     // Five failures for another reason would have stopped the database by then.
     thread::sleep(Duration::from_secs(9));

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod clocks;
+mod damage;
 mod descriptors;
 mod heap;
 mod nesting;
@@ -11,6 +12,8 @@ mod placement;
 mod processes;
 mod releases;
 mod requests;
+mod slow_queries;
+mod space;
 mod storage;
 mod storage_check;
 #[path = "../fixtures/trees.rs"]

@@ -7,7 +7,8 @@ use std::{env, fs};
 
 use ranges::storage::{DiskStorage, Snapshot, Storage, check};
 use test_support::disks::{Disk, Format};
-use test_support::process::Process;
+use test_support::process::{Process, run};
+use test_support::settings::Rng;
 use test_support::wait::wait_for;
 use test_support::{own_arguments, ran_in_own_process, temp_dir};
 
@@ -20,7 +21,12 @@ const COUNT: &[u8] = &[0];
 fn batch(number: u64) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
     let row = |serial: u64| {
         let key = [&[1][..], &(serial * 7919 % 12_007).to_be_bytes()].concat();
-        (key, (serial % 5 > 0).then(|| serial.to_be_bytes().repeat(128)))
+        // The values must not compress.
+        let mut rng = Rng::new(serial);
+        (
+            key,
+            (serial % 5 > 0).then(|| (0..128).flat_map(|_| rng.next_u64().to_le_bytes()).collect()),
+        )
     };
     let count = (COUNT.to_vec(), Some((number + 1).to_be_bytes().to_vec()));
     (number * 16..(number + 1) * 16).map(row).chain([count]).collect()
@@ -126,4 +132,23 @@ fn a_full_disk_fails_writes_until_the_database_is_reopened() {
     storage.sync().unwrap();
     storage.reopen().unwrap();
     assert_eq!(verify(&*storage.snapshot().unwrap()), kept + 100);
+}
+
+#[test]
+fn a_migration_without_space_is_refused_and_changes_nothing() {
+    let dir = temp_dir();
+    let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 32 << 20) else { return };
+    let (fixture, data) = (
+        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/database-0.1.3"),
+        disk.path().join("data"),
+    );
+    run(Command::new("cp").arg("-r").arg(fixture).arg(&data));
+    disk.fill();
+    let error = DiskStorage::open(&data, CACHE_BYTES).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::StorageFull);
+    assert!(error.to_string().contains("needs up to 1081 bytes of free space"), "{error}");
+    run(Command::new("diff").arg("-r").arg(fixture).arg(&data));
+    disk.empty();
+    let snapshot = DiskStorage::open(&data, CACHE_BYTES).unwrap().snapshot().unwrap();
+    assert_eq!(snapshot.get(&[1]).unwrap(), Some(vec![11]));
 }

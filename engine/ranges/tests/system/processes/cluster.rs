@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use std::{env, fs, thread};
@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     fn spawn(&mut self, id: usize, program: Option<&Path>) {
-        let (client, admin, data) = (address(), address(), self.dir.path().join(id.to_string()));
+        let (client, admin, data) = (address(), address(), self.data_dir(id));
         let peers = (1..=id.max(self.founders)).zip(&self.peers);
         let peers = Vec::from_iter(peers.map(|(id, peer)| format!("{id} = '{peer}'"))).join(", ");
         let (listen, join) = (self.links.targets()[id - 1], id > self.founders);
@@ -106,6 +106,10 @@ impl Cluster {
         let process =
             Process::spawn(command, &data.with_extension(format!("{}.log", client.port())));
         self.nodes.insert(id, Node { process, client, admin });
+    }
+
+    pub(super) fn data_dir(&self, id: usize) -> PathBuf {
+        self.dir.path().join(id.to_string())
     }
 
     fn wait_for_start(&mut self, id: usize) {

@@ -1,7 +1,7 @@
 //! A rolling upgrade under load, from the `range_store` in `OLD_BIN_DIR` or else from this version.
 
-use std::env;
 use std::path::{Path, PathBuf};
+use std::{env, fs};
 
 use super::bulk::key;
 use super::cluster::{Cluster, serve_if_node};
@@ -24,6 +24,10 @@ impl Run {
     fn replace(&mut self, id: usize, program: Option<&Path>) {
         let killed = self.cluster.kill(id);
         self.workload.wait_for_progress(&self.cluster.addresses());
+        if program.is_some() {
+            // Release 0.1.3 cannot open a migrated database, and gets its rows from the others.
+            fs::remove_dir_all(self.cluster.data_dir(id).join("database")).unwrap();
+        }
         self.workload.add_clients(&[self.cluster.restart(id, program)]);
         self.exercise();
         for sample in self.workload.take_samples().iter().filter(|it| it.node != killed) {
