@@ -208,7 +208,7 @@ impl Chooser {
     }
 
     pub(super) fn key(&mut self) -> u64 {
-        let even = self.random() % 2 == 0;
+        let even = self.random().is_multiple_of(2);
         match self.access {
             Access::Hot if even => 0,
             Access::Zipf => self.rank().wrapping_mul(SCATTER) % self.keys.max(1),

@@ -88,7 +88,7 @@ impl Gauges {
     }
 
     pub(crate) fn count_operation(&self, key: &Bytes) {
-        if self.operations.fetch_add(1, Relaxed) % KEY_SAMPLE_INTERVAL == 0 {
+        if self.operations.fetch_add(1, Relaxed).is_multiple_of(KEY_SAMPLE_INTERVAL) {
             lock(&self.recent_keys).add(key.clone());
         }
     }

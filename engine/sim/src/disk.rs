@@ -151,7 +151,7 @@ impl NodeLog {
         let mut disk = self.disk.borrow_mut();
         let mut misread = disk.misreads > 0;
         disk.misreads -= u64::from(misread);
-        if misread && index.0 % 2 == 0 {
+        if misread && index.0.is_multiple_of(2) {
             // A misdirected read returns the intact previous entry.
             place = entries.place(index.prev()).unwrap_or(place);
             misread = false;

@@ -162,7 +162,7 @@ impl Cluster {
 
     /// Whether a sequential client reads on any replica. The others use the lease of a leader.
     pub(crate) fn reads_locally(&self, client: usize) -> bool {
-        self.plan.leases && client % 3 != 0 && self.may_forward()
+        self.plan.leases && !client.is_multiple_of(3) && self.may_forward()
     }
 
     /// For a planted bug: whether this turn follows a pause, but uses the time from before it.

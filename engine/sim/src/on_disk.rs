@@ -188,12 +188,12 @@ impl ReplicaFiles for Files {
     }
 
     fn shares_database(&self) -> bool {
-        self.group.0 % 2 == 0
+        self.group.0.is_multiple_of(2)
     }
 
     fn commit_applied(&mut self, machine: &mut DiskMachine) -> MachineResult {
         self.inject(Method::Commit).result()?;
-        if machine.applied.0 % FLUSH_EVERY == 0 { machine.sync() } else { Ok(()) }
+        if machine.applied.0.is_multiple_of(FLUSH_EVERY) { machine.sync() } else { Ok(()) }
     }
 }
 
@@ -319,10 +319,10 @@ impl Runners {
             let mut swap =
                 || loss.swap(store.borrow_mut().states.entry(group).or_default(), &mut aside);
             swap();
-            if let Ok((state, meta)) = self.recover(group, log, None) {
-                if meta.as_ref().map_or(Index(0), |it| it.last.index).next() >= log.first_index() {
-                    return Ok((state, meta));
-                }
+            if let Ok((state, meta)) = self.recover(group, log, None)
+                && meta.as_ref().map_or(Index(0), |it| it.last.index).next() >= log.first_index()
+            {
+                return Ok((state, meta));
             }
             self.runners.remove(&group);
             swap();

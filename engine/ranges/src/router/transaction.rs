@@ -30,10 +30,10 @@ const POLL_BYTES_PER_MS: usize = 16 << 10;
 
 /// The job of a request on one or more keys.
 pub(super) async fn run(link: Link, steps: Vec<Step>, id: Option<RequestId>, class: Class) {
-    if steps.iter().any(Step::is_command) {
-        if let Err(failure) = link.await_format().await {
-            return link.complete(Completion::new(Err(failure.into())));
-        }
+    if steps.iter().any(Step::is_command)
+        && let Err(failure) = link.await_format().await
+    {
+        return link.complete(Completion::new(Err(failure.into())));
     }
     let mut transaction = Transaction::new(&link, steps, id, class);
     let result = transaction.run().await.map(|replies| transaction.in_callers_order(replies));

@@ -149,7 +149,7 @@ fn progress(total: &Total, failed: usize, all: u64) {
         eprint!("\r{line} ");
         // Progress output is best effort.
         let _ = std::io::stderr().flush();
-    } else if total.runs % all.div_ceil(10) == 0 {
+    } else if total.runs.is_multiple_of(all.div_ceil(10)) {
         eprintln!("{line}");
     }
 }

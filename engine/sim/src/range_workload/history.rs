@@ -18,7 +18,7 @@ pub(super) type Commands = Vec<(Key, Command)>;
 pub(super) type WriteResult = Result<Vec<List>, Error<List>>;
 
 pub(super) fn is_cold(key: Key) -> bool {
-    key % HOT_INTERVAL != 0
+    !key.is_multiple_of(HOT_INTERVAL)
 }
 
 /// Nothing may be read before all cold keys are loaded.

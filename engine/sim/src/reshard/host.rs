@@ -118,10 +118,10 @@ impl Cluster {
         });
         server.disable_script_time_limits();
         // The workloads have only small values.
-        if node % 2 == 0 {
+        if node.is_multiple_of(2) {
             server.disable_small_script_copies();
         }
-        if self.seed % 3 == 0 && node > 0 {
+        if self.seed.is_multiple_of(3) && node > 0 {
             server.disable_fast_transactions();
         }
         let view = new_view(self.nodes[node].id(), &self.plan.of_node(node));

@@ -64,7 +64,7 @@ impl ObservedKv {
 
     /// Reports an applied entry. `is_latest` means that the state includes no later one.
     fn report(&self, entry: &Entry, is_latest: bool) {
-        let is_due = entry.id.index.0 % DIGEST_EVERY == 0 && is_latest;
+        let is_due = entry.id.index.0.is_multiple_of(DIGEST_EVERY) && is_latest;
         self.applied.borrow_mut().push(AppliedEntry {
             group: self.group,
             id: entry.id,

@@ -133,7 +133,7 @@ impl Database {
         self.check_space()?;
         let result = change(&mut self.tables.borrow_mut());
         self.commits.set(self.commits.get() + 1);
-        if self.commits.get() % FLUSH_EVERY == 0 {
+        if self.commits.get().is_multiple_of(FLUSH_EVERY) {
             self.sync()?;
         }
         Ok(result)

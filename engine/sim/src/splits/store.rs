@@ -135,7 +135,8 @@ impl DiskStateMachine for DiskRange {
     fn restore(&mut self, chunk: &[u8]) -> MachineResult {
         let (range, namespace) = (self.store.applier.restore(chunk)?, self.head.namespace);
         // A store may or may not restore its applied index.
-        let applied = if self.store.applier.node % 2 == 0 { range.applied } else { Index(0) };
+        let applied =
+            if self.store.applier.node.is_multiple_of(2) { range.applied } else { Index(0) };
         let head = Head { namespace, applied, range };
         self.head = self.store.commit(|tables| tables.store(self.store.name(), head))?;
         Ok(())

@@ -173,11 +173,12 @@ impl Cluster {
         self.send_pipeline(connection, &segments);
         // A retry then meets its first attempt in progress, or a batch loses a member.
         let commits = first.once.map(|_| 4).or(self.shares_batches().then_some(10));
-        if let Some(commits) = commits.filter(|_| self.has_traffic()) {
-            if !self.plan.faults.is_empty() && self.rng.one_in(3) {
-                let at = self.now + self.rng.below(commits * self.commit_time());
-                self.time_out_early(connection, at);
-            }
+        if let Some(commits) = commits.filter(|_| self.has_traffic())
+            && !self.plan.faults.is_empty()
+            && self.rng.one_in(3)
+        {
+            let at = self.now + self.rng.below(commits * self.commit_time());
+            self.time_out_early(connection, at);
         }
     }
 

@@ -235,7 +235,7 @@ impl Objects {
     pub(super) fn activate(&mut self, place: usize, kind: Kind, rng: &mut Rng) {
         let object = self.all.len();
         let names = Vec::from_iter((0..kind.keys()).map(|key| {
-            let is_shared = self.shares_slots && object % 2 == 0;
+            let is_shared = self.shares_slots && object.is_multiple_of(2);
             self.last_tag += usize::from(key == 0 || !is_shared && !rng.one_in(8));
             format!("{}:{object}", key_name(self.last_tag, key))
         }));
