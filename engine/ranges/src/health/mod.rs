@@ -1,5 +1,5 @@
 //! Finds damaged replicas, has them rebuilt, and reports what an operator should know. See decision
-//! 0173.
+//! 0177.
 //!
 //! A replica is *corrupt* if its database fails or returns items that do not match their checksums,
 //! and has *diverged* if a majority of the voters has another state at the same log index.

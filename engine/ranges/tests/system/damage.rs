@@ -101,7 +101,7 @@ fn random_flips_give_no_wrong_result_and_delete_no_file() {
     let storage = DiskStorage::open(&dir, 0).unwrap();
     for round in 0..3_u8 {
         let change = |key: u16| {
-            (key.to_be_bytes().to_vec(), (key % 7 != round.into()).then(|| vec![round; 16]))
+            (key.to_be_bytes().to_vec(), (key % 7 != u16::from(round)).then(|| vec![round; 16]))
         };
         let changes = Vec::from_iter((0..600).step_by(1 + usize::from(round)).map(change));
         model.extend(changes.clone());
@@ -164,7 +164,7 @@ fn a_node_with_a_flipped_key_replaces_its_database_once() {
     let (first, node) = (ranges::bare::FIRST_RANGE, engine::NodeId(2));
     wait_for("the node to find the damage", || {
         let step = engine::AdminStep::transfer(node).on_leader();
-        drop(cluster.engine(1).admin_step(first, step).wait());
+        drop(cluster.engine(1).client().admin_step(first, step).wait());
         assert_filled(&cluster.client(2));
         cluster.data_dir(2).join("quarantine").exists()
     });
