@@ -1,7 +1,7 @@
 //! The sizes and the load of a node's replicas, for the autopilot and the metrics.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -55,6 +55,8 @@ pub(crate) struct Gauges {
     info: Mutex<(RangeInfo, Upkeep)>,
     /// The index and the digest of the latest comparisons.
     digests: Mutex<VecDeque<(u64, u64)>>,
+    /// See [`Digest::is_copy`](crate::wire::Digest::is_copy). The next commit stores it.
+    is_copy: AtomicBool,
     activity: Activity,
     operations: AtomicU64,
     recent_keys: Mutex<RecentKeys>,
@@ -73,6 +75,14 @@ impl Gauges {
 
     pub(crate) fn digest(&self, index: u64) -> Option<u64> {
         lock(&self.digests).iter().find(|(at, _)| *at == index).map(|(_, digest)| *digest)
+    }
+
+    pub(crate) fn is_copy(&self) -> bool {
+        self.is_copy.load(Relaxed)
+    }
+
+    pub(crate) fn set_copy(&self, is_copy: bool) {
+        self.is_copy.store(is_copy, Relaxed);
     }
 
     pub(crate) fn activity(&self) -> &Activity {
@@ -126,7 +136,13 @@ impl Registry {
         self.gauges().into_iter().map(|(group, gauges)| (group, gauges.info())).collect()
     }
 
-    /// Returns the groups whose replicas on this node are known to be damaged.
+    /// Returns the ranges whose replicas on this node come from snapshots, and have not been
+    /// confirmed by a comparison.
+    pub fn copies(&self) -> Vec<GroupId> {
+        self.gauges().into_iter().filter(|(_, it)| it.is_copy()).map(|(group, _)| group).collect()
+    }
+
+    /// Returns the groups whose replicas on this node are known to be corrupt or to have diverged.
     pub fn damaged(&self) -> Vec<GroupId> {
         self.incidents.damaged().into_iter().map(|(group, _)| group).collect()
     }

@@ -61,16 +61,22 @@ impl Checks {
             let compare_at_ms =
                 schedule.compare_at_ms.into_iter().chain(schedule.retry_at_ms).min();
             let times = [(Check::Compare, compare_at_ms), (Check::Sweep, schedule.sweep_at_ms)];
-            let is_due = |(_, at_ms): &(Check, Option<u64>)| at_ms.is_some_and(|it| it <= now_ms);
-            for (check, _) in times.into_iter().filter(is_due) {
-                if self.running.len() < RUNNING_MAX && self.running.insert((group, check)) {
-                    schedule.begin(check, &state);
-                    due.push((group, check));
-                }
+            for (check, at_ms) in times {
+                let at_ms = at_ms.filter(|at_ms| *at_ms <= now_ms);
+                due.extend(at_ms.map(|at_ms| (at_ms, group, check, state.clone())));
             }
             self.led.insert(group, schedule);
         }
-        due
+        // The earliest go first, so that busy ranges starve no others.
+        due.sort_unstable();
+        let mut begun = Vec::new();
+        for (_, group, check, state) in due {
+            if self.running.len() < RUNNING_MAX && self.running.insert((group, check)) {
+                self.led.entry(group).or_default().begin(check, &state);
+                begun.push((group, check));
+            }
+        }
+        begun
     }
 
     pub(crate) fn finish(&mut self, group: GroupId, check: Check, has_passed: bool, now_ms: u64) {

@@ -1,6 +1,6 @@
 //! The damage that a node has found. None of it is stored: after a restart, it is found again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -9,6 +9,7 @@ use engine::GroupId;
 
 use crate::registry::Registry;
 use crate::sync::lock;
+use crate::wire::Condition;
 
 /// Damage that was repaired is reported for this long, because its cause may remain.
 const REPORT_MS: u64 = 3_600_000;
@@ -31,6 +32,8 @@ struct Incident {
 struct State {
     now_ms: u64,
     replicas: BTreeMap<GroupId, Incident>,
+    /// The damaged replicas that are about to stop for their rebuild, or have stopped.
+    stopping: BTreeSet<GroupId>,
     /// The ranges that this node leads and whose replicas differ, each with a description.
     differences: BTreeMap<GroupId, String>,
     database: Option<Incident>,
@@ -59,9 +62,18 @@ impl Incidents {
         state.replicas.get(&group).filter(|it| it.repaired_ms.is_none()).map(|it| it.kind)
     }
 
+    pub(crate) fn set_stopping(&self, group: GroupId, is_stopping: bool) {
+        let stopping = &mut lock(&self.state).stopping;
+        match is_stopping {
+            true => stopping.insert(group),
+            false => stopping.remove(&group),
+        };
+    }
+
     /// Records that the state of a replica was deleted.
     pub(crate) fn note_destroyed(&self, group: GroupId) {
         let state = &mut *lock(&self.state);
+        state.stopping.remove(&group);
         if let Some(incident) = state.replicas.get_mut(&group) {
             incident.repaired_ms.get_or_insert(state.now_ms);
         }
@@ -178,6 +190,15 @@ impl Damage {
                 self.report(Kind::Corrupt, error.to_string());
             }
         })
+    }
+
+    pub(crate) fn condition(&self) -> Condition {
+        let state = lock(&self.registry.incidents().state);
+        match state.replicas.get(&self.group).filter(|it| it.repaired_ms.is_none()) {
+            None => Condition::Intact,
+            Some(_) if state.stopping.contains(&self.group) => Condition::Rebuilding,
+            Some(_) => Condition::Damaged,
+        }
     }
 
     /// Fails if the replica is known to be damaged.

@@ -2,7 +2,8 @@
 //! 0177.
 //!
 //! A replica is *corrupt* if its database fails or returns items that do not match their checksums,
-//! and has *diverged* if a majority of the voters has another state at the same log index.
+//! and has *diverged* if a majority of the voters has another state at the same log index. Either way
+//! it is *damaged*.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -24,7 +25,7 @@ mod warnings;
 pub(crate) use self::activity::{Activity, Pin, RunningGuard};
 pub(crate) use self::checks::{Check, Checks};
 pub(crate) use self::incidents::{Damage, Incidents, Kind};
-pub(crate) use self::quarantine::{Quarantine, keep_rows};
+pub(crate) use self::quarantine::{Quarantine, save_diverged};
 pub(crate) use self::repair::{Repair, RepairRequest};
 pub(crate) use self::scrubber::Scrubber;
 pub(crate) use self::warnings::{Board, local_warnings};

@@ -42,9 +42,9 @@ impl Quarantine {
     }
 }
 
-/// Saves a diverged replica as a snapshot file, unless an earlier one of its range is there or the
-/// disk has little room.
-pub(crate) fn keep_rows(
+/// Saves a diverged replica as a snapshot file, unless an earlier one of its range is there or it
+/// would take a quarter of the free space.
+pub(crate) fn save_diverged(
     dir: &Path,
     (group, index): (GroupId, Index),
     bytes: u64,
@@ -53,8 +53,8 @@ pub(crate) fn keep_rows(
     fs::create_dir_all(dir)?;
     let (path, disk) =
         (dir.join(format!("range-{}.snapshot", group.number())), rustix::fs::statvfs(dir)?);
-    let spare_bytes = disk.f_bavail.saturating_sub(disk.f_blocks / 4).saturating_mul(disk.f_frsize);
-    if !path.try_exists()? && bytes < spare_bytes {
+    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+    if !path.try_exists()? && bytes < free_bytes / 4 {
         write_snapshot(&LocalFiles, &path, group, LogId::new(Term(1), index), chunks)?;
         tracing::info!(?path, "saved the rows of a diverged replica");
     }

@@ -7,7 +7,7 @@ use engine::{GroupId, NodeView, Op, Outcome, RequestError};
 
 use super::Quarantine;
 use crate::registry::Registry;
-use crate::wire::Query;
+use crate::wire::{Query, UPKEEP_FORMAT};
 
 /// The time between two requests for one replica.
 const RETRY_MS: u64 = 1000;
@@ -34,6 +34,11 @@ pub(crate) struct Repair {
     lost: BTreeSet<GroupId>,
     /// For each replica that was rebuilt: the earliest time of the next rebuild, and that delay.
     delays: BTreeMap<GroupId, (u64, u64)>,
+    /// The damaged replicas that are asking the other voters whether they can stop, and those
+    /// that can.
+    may_stop: BTreeMap<GroupId, bool>,
+    /// The replicas that have yet to send that question.
+    new_questions: Vec<GroupId>,
     /// The replicas that the engine has stopped, and whose state it has yet to delete.
     stopped: BTreeSet<GroupId>,
     in_flight: BTreeSet<RepairRequest>,
@@ -62,10 +67,11 @@ impl Repair {
         }
         let mut requests = match self.quarantine.as_ref().and_then(Quarantine::corruption) {
             Some(cause) => self.replace_database(registry, view, cause),
-            None => self.rebuild_replicas(registry, now_ms),
+            None => self.rebuild_replicas(registry, view, now_ms),
         };
         if !requests.is_empty() {
-            self.next_round_ms = now_ms + RETRY_MS;
+            // Two nodes that hold each other up must not do so in every round.
+            self.next_round_ms = now_ms + RETRY_MS + RETRY_MS * (view.node().0 % 4) / 4;
         }
         requests.retain(|(request, _)| self.in_flight.insert(*request));
         let routed = requests.into_iter().map(|(request, cause)| {
@@ -81,6 +87,22 @@ impl Repair {
             (request, address, op)
         });
         routed.collect()
+    }
+
+    /// Returns the ranges whose voters must be asked whether this node's replica can stop. Each
+    /// must be passed to [`Repair::answer`].
+    pub(crate) fn take_questions(&mut self) -> Vec<GroupId> {
+        std::mem::take(&mut self.new_questions)
+    }
+
+    pub(crate) fn answer(&mut self, registry: &Registry, group: GroupId, may_stop: bool) {
+        if may_stop {
+            self.may_stop.insert(group, true);
+            self.next_round_ms = 0;
+        } else {
+            self.may_stop.remove(&group);
+            registry.incidents().set_stopping(group, false);
+        }
     }
 
     pub(crate) fn outcome(&mut self, request: RepairRequest, outcome: &Outcome, now_ms: u64) {
@@ -104,26 +126,54 @@ impl Repair {
     fn rebuild_replicas(
         &mut self,
         registry: &Registry,
+        view: &NodeView,
         now_ms: u64,
     ) -> Vec<(RepairRequest, String)> {
+        if self.served_elsewhere.take().is_some() {
+            let report = "it was opened again, and has not failed since; check the disk";
+            registry.incidents().set_database(report.to_owned(), true);
+        }
         let damaged = registry.incidents().damaged();
+        let is_damaged = |group: &GroupId| damaged.iter().any(|(other, _)| other == group);
         self.delays.retain(|_, (until_ms, _)| now_ms < *until_ms + DELAY_MAX_MS);
-        self.stopped.retain(|group| damaged.iter().any(|(other, _)| other == group));
+        self.stopped.retain(is_damaged);
+        self.may_stop.retain(|group, may_stop| !*may_stop || is_damaged(group));
         let set_aside = |group: &GroupId| {
-            (
-                RepairRequest::Rebuild(*group),
-                "its database was corrupt, and was set aside".to_owned(),
-            )
+            let cause = "its database was corrupt, and was set aside";
+            (RepairRequest::Rebuild(*group), cause.to_owned())
         };
         let mut requests = Vec::from_iter(self.lost.iter().map(set_aside));
         for (group, cause) in damaged {
-            match self.delays.get(&group).is_some_and(|(until_ms, _)| now_ms < *until_ms) {
-                true if self.stopped.contains(&group) => {}
-                true => requests.push((RepairRequest::Suspect(group), cause)),
-                false => requests.push((RepairRequest::Rebuild(group), cause)),
+            let is_delayed =
+                self.delays.get(&group).is_some_and(|(until_ms, _)| now_ms < *until_ms);
+            if is_delayed && self.stopped.contains(&group) || self.lost.contains(&group) {
+                continue;
+            }
+            match !is_delayed && self.take_permission(registry, view, group) {
+                true => requests.push((RepairRequest::Rebuild(group), cause)),
+                false => requests.push((RepairRequest::Suspect(group), cause)),
             }
         }
         requests
+    }
+
+    /// Returns whether the other voters have just allowed the replica to stop, or else asks them.
+    /// It declares its intent first, so that of two replicas at least one sees the other's.
+    fn take_permission(&mut self, registry: &Registry, view: &NodeView, group: GroupId) -> bool {
+        // Nodes of release 0.1.3 cannot answer.
+        let can_ask = registry.agreement().entry_format() >= UPKEEP_FORMAT
+            && view.with_group(group, |spec| !spec.replicas.is_empty()) == Some(true);
+        match self.may_stop.get(&group) {
+            Some(true) => self.may_stop.remove(&group).is_some(),
+            Some(false) => false,
+            None if !can_ask => true,
+            None => {
+                registry.incidents().set_stopping(group, true);
+                self.may_stop.insert(group, false);
+                self.new_questions.push(group);
+                false
+            }
+        }
     }
 
     /// Sets the database aside once other nodes lead all its groups. Until then, it may have the
@@ -161,6 +211,11 @@ impl Repair {
                 self.served_elsewhere = None;
             }
             Err(obstacle) => {
+                // The old database may be gone, although the new one has failed to start.
+                let is_gone = self.quarantine.as_ref().is_some_and(|it| it.corruption().is_none());
+                if requests.is_empty() && is_gone {
+                    self.lost = groups.iter().map(|it| it.id).collect();
+                }
                 registry.incidents().set_database(format!("{cause}; {obstacle}"), false)
             }
         }

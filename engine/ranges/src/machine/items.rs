@@ -53,7 +53,7 @@ impl Items {
             let (fence, sums) = bucket?;
             match has_sums {
                 true => _ = buckets.insert(fence, decode_stored(&sums)?),
-                // It is a sample of release 0.1.3, or a bucket which that has not updated.
+                // Release 0.1.3 has written this sample, or has left this bucket outdated.
                 false => _ = changed.insert(fence),
             }
         }

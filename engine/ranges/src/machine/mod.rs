@@ -86,6 +86,16 @@ struct Metadata {
     progress: Progress,
 }
 
+/// The local facts about a replica, which are stored after its progress or its part. Release 0.1.3
+/// ignores them, and drops them with its first change.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Marks {
+    /// Its buckets have their sums.
+    has_sums: bool,
+    /// See [`wire::Digest::is_copy`].
+    is_copy: bool,
+}
+
 /// One replica of a range, or of the home group.
 pub struct Machine {
     store: Store,
@@ -101,9 +111,9 @@ pub struct Machine {
     detached: Vec<(GroupId, Metadata)>,
     gauges: Arc<Gauges>,
     damage: Damage,
-    /// That of the store's database when the replica was opened.
+    /// The generation of the store's database in which the replica was opened.
     generation: u64,
-    /// The entries since then, except comparisons.
+    /// The entries that it has applied since it was opened, except comparisons.
     changes: u64,
     /// A restore has read the first chunk.
     is_restoring: bool,
@@ -114,7 +124,7 @@ impl Machine {
         store: Store,
         group: GroupId,
         metadata: Metadata,
-        has_sums: bool,
+        marks: Marks,
         generation: u64,
     ) -> MachineResult<Self> {
         let Metadata { layout, descriptor, progress } = metadata;
@@ -136,7 +146,7 @@ impl Machine {
                 &*store.snapshot(generation)?,
                 layout,
                 store.bucket_bytes(),
-                has_sums,
+                marks.has_sums,
             )?,
             splits,
             detached: Vec::new(),
@@ -147,6 +157,7 @@ impl Machine {
             is_restoring: false,
             store,
         };
+        machine.gauges.set_copy(marks.is_copy);
         machine.publish();
         Ok(machine)
     }
@@ -170,6 +181,10 @@ impl Machine {
             self.items.total().only(Space::Receipts).bytes() > self.store.bucket_bytes() / 8;
         let sweep_retention_ms = self.progress.expiry.retention_ms().filter(|_| has_receipts);
         self.gauges.publish(self.info(), Upkeep { changes: self.changes, sweep_retention_ms });
+    }
+
+    fn marks(&self) -> Marks {
+        Marks { has_sums: true, is_copy: self.gauges.is_copy() }
     }
 
     fn pin(&self) -> io::Result<Box<dyn Snapshot>> {
@@ -215,7 +230,7 @@ impl DiskStateMachine for Machine {
     }
 
     fn sync(&mut self) -> MachineResult {
-        Ok(self.store.storage().sync()?)
+        Ok(self.store.sync()?)
     }
 
     fn snapshot(&mut self) -> MachineResult<SnapshotChunks> {

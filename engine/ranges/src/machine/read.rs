@@ -21,7 +21,8 @@ use crate::rows::Rows;
 use crate::storage::Snapshot;
 use crate::view::View;
 use crate::wire::{
-    self, BatchReply, Class, Horizons, MergeState, Query, Request, Response, Step, StepError,
+    self, BatchReply, Class, Condition, Digest, Horizons, MergeState, Query, Request, Response,
+    Step, StepError,
 };
 
 /// A scan returns at most this many keys per request, so that no read runs for long.
@@ -39,6 +40,7 @@ pub(super) struct Reader {
     layout: Arc<Layout>,
     locks: Arc<Locks>,
     horizons: Horizons,
+    applied: u64,
     total: Sums,
     gauges: Arc<Gauges>,
     damage: Damage,
@@ -66,6 +68,7 @@ impl Reader {
             layout: Arc::clone(machine.items.layout()),
             locks: if ignores_locks { Arc::default() } else { Arc::clone(machine.items.locks()) },
             horizons: machine.progress.expiry.horizons(),
+            applied: machine.progress.applied,
             total: *machine.items.total(),
             gauges: Arc::clone(&machine.gauges),
             damage: machine.damage.clone(),
@@ -111,14 +114,20 @@ impl Reader {
                 wire::append(reply, &self.store.registry().agreement().receive(report));
             }
             Some(Query::Horizons) => wire::append(reply, &self.horizons),
-            Some(Query::Digest(index)) => wire::append(reply, &self.gauges.digest(index)),
-            Some(Query::Diverged { index, digest, cause }) => {
-                // A replica that was rebuilt meanwhile has no such digest.
-                let is_this_replica = self.gauges.digest(index) == Some(digest);
-                if is_this_replica {
-                    self.damage.report(Kind::Diverged, cause);
-                }
+            Some(Query::Digest(index)) => {
+                let digest = |hash| Digest { hash, is_copy: self.gauges.is_copy() };
+                wire::append(reply, &self.gauges.digest(index).map(digest));
             }
+            Some(Query::Confirmed { index, digest }) if self.has_digest(index, digest) => {
+                self.gauges.set_copy(false);
+            }
+            Some(Query::Diverged { index, digest, cause }) if self.has_digest(index, digest) => {
+                self.damage.report(Kind::Diverged, cause);
+            }
+            Some(Query::Condition) if self.applied == 0 => {
+                wire::append(reply, &Condition::Rebuilding)
+            }
+            Some(Query::Condition) => wire::append(reply, &self.damage.condition()),
             Some(Query::MergeState) => wire::append(reply, &self.merge_state()),
             Some(Query::Scrub(start)) => {
                 wire::append(reply, &scrub::step(self.view(), &self.total, &start)?)
@@ -133,9 +142,14 @@ impl Reader {
             Some(Query::ReclaimSpace) => {
                 wire::append(reply, &self.store.storage().reclaim_space().map(|()| true)?)
             }
-            None => {}
+            Some(Query::Confirmed { .. } | Query::Diverged { .. }) | None => {}
         }
         Ok(())
+    }
+
+    /// A replica that was rebuilt since a comparison has no digest of it.
+    fn has_digest(&self, index: u64, digest: u64) -> bool {
+        self.gauges.digest(index) == Some(digest)
     }
 
     fn merge_state(&self) -> MergeState {

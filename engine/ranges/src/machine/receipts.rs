@@ -20,7 +20,7 @@ const SWEEP_INTERVAL_MS: u64 = 10_000;
 const SWEEP_AFTER_RECEIPTS: usize = 64;
 /// A sweep examines this many receipts for each new one, so about a quarter at most are overdue.
 const SWEEP_RATIO: usize = 4;
-/// The receipts that an entry examines which only sweeps.
+/// The number of receipts that one `Entry::Sweep` examines.
 const SWEEP_ENTRY_RECEIPTS: usize = 4096;
 
 /// The name of a receipt under its key.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use engine::{DiskStore, MachineResult, SnapshotChunks};
 
 use super::sums::Sums;
-use super::{Descriptor, Machine, Progress};
+use super::{Descriptor, Machine, Marks, Progress};
 use crate::health::{Damage, Pin};
 use crate::keys::{Layout, Space, parse_path};
 use crate::storage::Snapshot;
@@ -95,7 +95,8 @@ pub(super) fn restore(machine: &mut Machine, mut chunk: &[u8]) -> MachineResult 
     } else {
         let (descriptor, progress) = decode_header(chunk)?;
         let metadata = store.in_new_namespace(descriptor, progress);
-        *machine = Machine::open(store.clone(), machine.group, metadata, true, machine.generation)?;
+        let (marks, generation) = (Marks { has_sums: true, is_copy: true }, machine.generation);
+        *machine = Machine::open(store.clone(), machine.group, metadata, marks, generation)?;
         machine.is_restoring = true;
     }
     store.commit_applied(&mut [machine])

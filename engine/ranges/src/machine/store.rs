@@ -1,7 +1,7 @@
 //! The metadata of a node's replicas in its database: commits, parts of splits, and deletions.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::{fmt, io};
 
@@ -9,9 +9,9 @@ use engine::{DiskStateMachine as _, DiskStore, GroupId, MachineResult};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Descriptor, Machine, Metadata, Progress, decode_stored, snapshot};
+use super::{Descriptor, Machine, Marks, Metadata, Progress, decode_stored, snapshot};
 use crate::bounds::{Bounds, FIRST_RANGE};
-use crate::health::{Kind, keep_rows};
+use crate::health::{Kind, save_diverged};
 use crate::keys::{Layout, Space};
 use crate::registry::Registry;
 use crate::service::{EncodedService, Service};
@@ -23,9 +23,6 @@ use crate::wire::{self, FORMAT, NEWEST_ENTRY_FORMAT};
 /// A range of the split size has at least this many buckets. A split reads one of them.
 const BUCKETS_PER_RANGE: u64 = 512;
 const BUCKET_BYTES_MAX: u64 = 1 << 20;
-/// Follows the progress and the part of a replica whose buckets have their sums. Release 0.1.3
-/// ignores it, and drops it with its first change.
-const HAS_SUMS: u8 = 1;
 
 /// The kinds of metadata. A record's key is a zero, its kind and its ID.
 #[derive(Clone, Copy)]
@@ -67,6 +64,8 @@ struct Shared {
     bucket_bytes: u64,
     /// Rises when the database is replaced, after which the older replicas must not use it.
     generation: RwLock<u64>,
+    /// The engine trusts no sync after a failed one, until it has reopened the database.
+    has_failed_sync: AtomicBool,
     /// The directory for the rows of diverged replicas.
     quarantine: OnceLock<PathBuf>,
     last_namespace: AtomicU64,
@@ -107,6 +106,7 @@ impl Store {
             registry: Arc::default(),
             bucket_bytes,
             generation: RwLock::default(),
+            has_failed_sync: AtomicBool::default(),
             quarantine: OnceLock::new(),
             last_namespace: AtomicU64::default(),
             stored_entry_format: AtomicU8::default(),
@@ -124,9 +124,17 @@ impl Store {
         replace: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
         let mut generation = self.0.generation.write().unwrap_or_else(PoisonError::into_inner);
+        if self.0.has_failed_sync.load(Relaxed) {
+            return Err(io::Error::other("a sync has failed before; restart the node"));
+        }
         *generation += 1;
         replace()?;
         self.recover()
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        let _generation = self.generation();
+        self.storage().sync().inspect_err(|_| self.0.has_failed_sync.store(true, Relaxed))
     }
 
     /// Keeps the database from being replaced.
@@ -232,16 +240,16 @@ impl Store {
         self.storage().snapshot()?.get(&kind.key(id))?.map(|it| decode_stored(&it)).transpose()
     }
 
-    /// Like [`Store::get`], and returns whether the record says that the replica has its sums.
+    /// Like [`Store::get`], for a record that may end with marks.
     fn get_marked<T: DeserializeOwned>(
         &self,
         kind: Record,
         id: u64,
-    ) -> io::Result<Option<(T, bool)>> {
+    ) -> io::Result<Option<(T, Marks)>> {
         let Some(stored) = self.storage().snapshot()?.get(&kind.key(id))? else { return Ok(None) };
-        match wire::decode::<(T, u8)>(&stored) {
-            Some((value, mark)) => Ok(Some((value, mark == HAS_SUMS))),
-            None => Ok(Some((decode_stored(&stored)?, false))),
+        match wire::decode(&stored) {
+            Some(marked) => Ok(Some(marked)),
+            None => Ok(Some((decode_stored(&stored)?, Marks::default()))),
         }
     }
 
@@ -283,9 +291,9 @@ impl Store {
     }
 
     /// Saves the state of a replica that is about to be destroyed.
-    fn keep_rows(&self, group: GroupId, dir: &Path) -> MachineResult {
+    fn save_diverged(&self, group: GroupId, dir: &Path) -> MachineResult {
         let machine = self.open(group, dir)?;
-        keep_rows(
+        save_diverged(
             dir,
             (group, machine.applied_index()),
             machine.info().bytes,
@@ -317,19 +325,20 @@ impl DiskStore for Store {
     fn open(&self, group: GroupId, _: &Path) -> MachineResult<Machine> {
         let generation = *self.generation();
         let progress = self.get_marked(Record::Progress, group.0)?;
-        let (metadata, has_sums) = match (self.get(Record::Descriptor, group.0)?, progress) {
-            (Some((layout, descriptor)), Some((progress, has_sums))) => {
-                (Metadata { layout, descriptor, progress }, has_sums)
+        let (metadata, marks) = match (self.get(Record::Descriptor, group.0)?, progress) {
+            (Some((layout, descriptor)), Some((progress, marks))) => {
+                (Metadata { layout, descriptor, progress }, marks)
             }
             (None, None) => {
                 let bounds = (group == FIRST_RANGE).then(Bounds::default);
                 let descriptor = Descriptor { bounds, ..Descriptor::default() };
-                (self.in_new_namespace(descriptor, Progress::default()), true)
+                let marks = Marks { has_sums: true, is_copy: false };
+                (self.in_new_namespace(descriptor, Progress::default()), marks)
             }
             _ => return Err("the database has only a part of the range's metadata".into()),
         };
-        let mut machine = Machine::open(self.clone(), group, metadata, has_sums, generation)?;
-        if !has_sums {
+        let mut machine = Machine::open(self.clone(), group, metadata, marks, generation)?;
+        if !marks.has_sums {
             self.commit_applied(&mut [&mut machine])?;
         }
         Ok(machine)
@@ -341,18 +350,18 @@ impl DiskStore for Store {
         let (mut spans, mut changes) = (Vec::new(), Vec::new());
         let (mut parts, mut has_layouts) = (Vec::new(), false);
         for machine in machines.iter_mut() {
-            let GroupId(group) = machine.group;
+            let (GroupId(group), marks) = (machine.group, machine.marks());
             let (cleared, values) = machine.items.take_staged().into_parts();
             spans.extend(cleared);
             changes.extend(values);
-            changes.push(Record::Progress.put(group, &(&machine.progress, HAS_SUMS)));
+            changes.push(Record::Progress.put(group, &(&machine.progress, marks)));
             if !std::mem::replace(&mut machine.is_descriptor_stored, true) {
                 let record = (&**machine.items.layout(), &*machine.descriptor);
                 changes.push(Record::Descriptor.put(group, &record));
                 has_layouts = true;
             }
             for (GroupId(child), part) in machine.detached.drain(..) {
-                changes.push(Record::Part.put(child, &(part, HAS_SUMS)));
+                changes.push(Record::Part.put(child, &(part, marks)));
                 parts.push((Record::Part, child));
             }
         }
@@ -370,7 +379,7 @@ impl DiskStore for Store {
     fn destroy(&self, id @ GroupId(group): GroupId) -> MachineResult {
         let has_diverged = self.registry().incidents().damage_of(id) == Some(Kind::Diverged);
         if let Some(dir) = self.0.quarantine.get().filter(|_| has_diverged)
-            && let Err(error) = self.keep_rows(id, dir)
+            && let Err(error) = self.save_diverged(id, dir)
         {
             tracing::warn!(range = id.number(), %error, "failed to save a diverged replica");
         }
@@ -383,11 +392,11 @@ impl DiskStore for Store {
 
     fn adopt_part(&self, GroupId(child): GroupId, _: &Path) -> MachineResult {
         let (_generation, _guard) = (self.generation(), lock(&self.0.layouts));
-        if let Some((part, has_sums)) = self.get_marked(Record::Part, child)? {
+        if let Some((part, marks)) = self.get_marked(Record::Part, child)? {
             let Metadata { layout, descriptor, progress } = part;
             let mut changes = vec![
                 Record::Descriptor.put(child, &(layout, descriptor)),
-                Record::Progress.put(child, &(progress, u8::from(has_sums))),
+                Record::Progress.put(child, &(progress, marks)),
                 Record::Part.delete(child),
             ];
             // An interrupted restore of the child has left items, which the next start deletes.
@@ -415,6 +424,7 @@ impl DiskStore for Store {
 
     fn reopen(&self) -> MachineResult {
         self.storage().reopen()?;
+        self.0.has_failed_sync.store(false, Relaxed);
         Ok(self.recover()?)
     }
 }

@@ -253,7 +253,14 @@ fn entry_format_3_and_the_stored_sums_are_stable() {
     node.note("digest", &node.open(LEFT).state_digest().to_le_bytes());
     let diverged = Query::Diverged { index: 1, digest: 2, cause: "cause".into() };
     let warnings = Query::Warnings(Some((1, vec!["warning".into()])));
-    let others = [Query::MergeState, Query::Scrub(Bytes::new()), Query::ReclaimSpace];
+    let confirmed = Query::Confirmed { index: 1, digest: 2 };
+    let others = [
+        Query::MergeState,
+        Query::Scrub(Bytes::new()),
+        Query::ReclaimSpace,
+        confirmed,
+        Query::Condition,
+    ];
     for query in [Query::Digest(1), diverged, warnings, Query::Warnings(None)].iter().chain(&others)
     {
         let mut reply = Vec::new();

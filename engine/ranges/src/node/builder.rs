@@ -18,8 +18,8 @@ use crate::storage::{DiskStorage, Storage};
 const DATABASE_DIR: &str = "database";
 /// The engine keeps its own corrupt data there too.
 const QUARANTINE_DIR: &str = "quarantine";
-/// A query that has run for this many election timeouts is to blame if the engine offers to expire
-/// it, which that does after 8.
+/// The engine offers to expire a batch of reads after 8 election timeouts. The batch's current
+/// query then fails if it has run for this many.
 const QUERY_TIMEOUTS: u32 = 6;
 /// The size of a log entry that the engine must accept.
 const ENTRY_BYTES: usize = 4 << 20;

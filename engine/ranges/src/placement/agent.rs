@@ -46,6 +46,8 @@ enum Duty {
     /// Asks the voters whether this range has retired.
     Retirement(GroupId),
     Check(GroupId, Check),
+    /// Asks the voters whether the local replica of this range can stop for its rebuild.
+    Stop(GroupId),
 }
 
 /// Does all placement for one node. The caller supplies time and submits the requests.
@@ -150,6 +152,7 @@ impl Agent {
                     self.request_unless_in_flight(Sender::Retired(group), HOME, read_record());
                 }
                 Duty::Check(group, check) => self.checks.finish(group, check, has_passed, now_ms),
+                Duty::Stop(group) => self.repair.answer(&self.registry, group, has_passed),
                 _ => {}
             }
         }
@@ -231,6 +234,9 @@ impl Agent {
         }
         for (request, address, op) in self.repair.poll(&registry, view, now_ms) {
             self.request(Sender::Repair(request), address, op);
+        }
+        for group in self.repair.take_questions() {
+            self.router.maintain(group, Maintenance::ConfirmStop, Duty::Stop(group));
         }
         if now_ms >= self.next_warnings_ms {
             self.next_warnings_ms = now_ms + WARNINGS_INTERVAL_MS;

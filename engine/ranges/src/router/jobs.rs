@@ -71,7 +71,7 @@ impl<T> Jobs<T> {
             Wait::Sleep(ms) => job.deadline_ms.min(shared.now_ms + ms),
             // Under overload, each waiter would otherwise get its turn just before its deadline.
             Wait::Turn => job.deadline_ms - job.deadline_ms.saturating_sub(shared.now_ms) / 4,
-            Wait::Call(_) | Wait::Request(..) | Wait::ReadOn(..) | Wait::Votes(_) => {
+            Wait::Call(_) | Wait::Request(..) | Wait::ReadOn(..) | Wait::Answers(_) => {
                 job.deadline_ms
             }
         };

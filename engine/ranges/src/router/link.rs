@@ -14,8 +14,8 @@ use engine::{GroupId, NodeId, Op, Outcome, RequestError};
 use futures_lite::future;
 
 use super::Completion;
+use super::survey::{Answers, Survey};
 use super::table::RangeTable;
-use super::votes::{Ballot, Votes};
 use crate::counters::{Count, Counters};
 use crate::error::Failure;
 use crate::limits::{ENTRY_BYTES_MAX, check_size};
@@ -59,7 +59,7 @@ pub(super) enum Wait {
     /// For the outcome of a query to one node's replica.
     ReadOn(NodeId, GroupId, Bytes),
     /// For the answers of a group's voters.
-    Votes(Ballot),
+    Answers(Survey),
     /// For this many milliseconds.
     Sleep(u64),
     /// For the older waiters of a key.
@@ -71,7 +71,7 @@ pub(super) enum Event {
     Ready,
     Response(Response),
     Outcome(Outcome),
-    Votes(Votes),
+    Answers(Answers),
     /// The call had no effect, and may succeed after a pause.
     Refused(RequestError),
     Failed(Failure),
@@ -188,7 +188,7 @@ impl Link {
                 }
                 Event::Failed(failure) => return Err(failure),
                 Event::TimedOut => return Err(Failure::Unavailable(cause.into_owned())),
-                Event::Ready | Event::Outcome(_) | Event::Votes(_) => 0,
+                Event::Ready | Event::Outcome(_) | Event::Answers(_) => 0,
             };
             self.sleep(pause_ms, &cause).await?;
         }
@@ -215,9 +215,9 @@ impl Link {
         }
     }
 
-    pub(super) async fn ask_voters(&self, ballot: Ballot) -> Result<Votes, Failure> {
-        match self.suspend(Wait::Votes(ballot)).await {
-            Event::Votes(votes) => Ok(votes),
+    pub(super) async fn ask_voters(&self, survey: Survey) -> Result<Answers, Failure> {
+        match self.suspend(Wait::Answers(survey)).await {
+            Event::Answers(answers) => Ok(answers),
             _ => Err(Failure::Unavailable("the voters of a range did not reply".to_owned())),
         }
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use engine::{GroupId, Op, RequestError};
 
 use super::link::{Link, RETRY_MS};
-use super::votes::{Ballot, Votes};
+use super::survey::{Answers, Survey};
 use crate::bounds::Bounds;
 use crate::error::Failure;
 use crate::plant::Plant;
@@ -70,14 +70,14 @@ async fn is_page_confirmed(
     let expected = Bytes::from(wire::encode(&MergeState::of_page(page)));
     for pause_ms in PAUSES_MS {
         link.sleep(pause_ms, "no majority of the range has confirmed its page").await?;
-        let mut votes = ask(link, source, &expected).await?;
-        votes.retain(|answer| {
+        let mut answers = ask(link, source, &expected).await?;
+        answers.retain(|answer| {
             matches!(wire::decode(answer), Some(MergeState::InTransit(start, _)) if start == page.bounds.start())
         });
         // If no version of the page has a majority, none is better, and its keys must have an owner.
-        match votes.majority() {
+        match answers.majority() {
             Some(answer) if *answer == expected => return Ok(true),
-            None if votes.has_all() => return Ok(true),
+            None if answers.has_all() => return Ok(true),
             _ => {}
         }
     }
@@ -90,9 +90,9 @@ fn can_confirm(link: &Link) -> bool {
         && !Plant::MergeNotConfirmed.is_enabled()
 }
 
-async fn ask(link: &Link, group: GroupId, expected: &Bytes) -> Result<Votes, Failure> {
+async fn ask(link: &Link, group: GroupId, expected: &Bytes) -> Result<Answers, Failure> {
     let (query, sufficient) = (Query::MergeState.encode(), Some(expected.clone()));
-    link.ask_voters(Ballot { group, query, sufficient }).await
+    link.ask_voters(Survey { group, query, sufficient }).await
 }
 
 async fn deliver(link: &Link, page: MergePage) -> Result<(), Failure> {

@@ -11,10 +11,10 @@ mod jobs;
 mod link;
 mod merge;
 mod scan;
+mod survey;
 mod table;
 mod transaction;
 mod upkeep;
-mod votes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -28,7 +28,7 @@ use engine::{GroupId, NodeId, NodeView, Op, Outcome, RequestError};
 use self::batches::{Batch, Batcher};
 use self::jobs::{JobFuture, Jobs};
 use self::link::{Event, Link, Wait};
-use self::votes::Votes;
+use self::survey::Answers;
 use crate::bounds::{HOME, KeyRange};
 use crate::counters::{COUNTERS, Counters};
 use crate::error::{Error, Failure};
@@ -144,6 +144,8 @@ pub(crate) enum Maintenance {
     /// Succeeds if all connected voters have the same state.
     Compare,
     Sweep,
+    /// Succeeds if the range can do without the replicas that are about to be rebuilt.
+    ConfirmStop,
 }
 
 /// The use of an outcome.
@@ -169,7 +171,7 @@ pub struct Router<T> {
     maintenance: Vec<(GroupId, Maintenance, T)>,
     in_flight: BTreeMap<u64, (GroupId, Purpose)>,
     /// The answers so far, by the ID of the wait.
-    ballots: BTreeMap<u64, Votes>,
+    ballots: BTreeMap<u64, Answers>,
     last_ticket: u64,
     requests: Vec<(u64, GroupId, Op)>,
     /// The groups that are being asked for their bounds.
@@ -250,6 +252,7 @@ impl<T> Router<T> {
                     Maintenance::Locks => abandoned::release(&link, group).await,
                     Maintenance::Compare => upkeep::compare(&link, group).await,
                     Maintenance::Sweep => upkeep::sweep(&link, group).await,
+                    Maintenance::ConfirmStop => upkeep::confirm_stop(&link, group).await,
                 };
                 link.complete(Completion(result.map(|()| Output::default()).map_err(Error::from)));
             });
@@ -257,7 +260,7 @@ impl<T> Router<T> {
         }
         loop {
             self.jobs.run().into_iter().for_each(|id| self.begin_wait(id, view));
-            // A ballot without connected voters has ended at once.
+            // A survey without connected voters has ended at once.
             if self.link.shared().woken.is_empty() {
                 break;
             }
@@ -286,7 +289,7 @@ impl<T> Router<T> {
                 return self.link.shared().woken.push((id, Event::Outcome(outcome)));
             }
             Purpose::Vote(id, node) => {
-                self.ballots.entry(id).and_modify(|votes| votes.add(node, outcome));
+                self.ballots.entry(id).and_modify(|answers| answers.add(node, outcome));
                 return self.close_ballot(id);
             }
             _ => {}
@@ -358,9 +361,9 @@ impl<T> Router<T> {
                 let request = Request::read_on(*node, *group, query.clone()).route(view);
                 self.send_addressed(*group, request, Purpose::Replica(id));
             }
-            Some(Wait::Votes(ballot)) => {
-                let (group, (votes, requests)) = (ballot.group, ballot.open(view));
-                self.ballots.insert(id, votes);
+            Some(Wait::Answers(survey)) => {
+                let (group, (answers, requests)) = (survey.group, survey.open(view));
+                self.ballots.insert(id, answers);
                 for (node, request) in requests {
                     self.send_addressed(group, request, Purpose::Vote(id, node));
                 }
@@ -370,11 +373,11 @@ impl<T> Router<T> {
         }
     }
 
-    /// Resumes the job of a ballot if that has finished.
+    /// Resumes the job of a survey if that has finished.
     fn close_ballot(&mut self, id: u64) {
-        if self.ballots.get(&id).is_some_and(Votes::is_finished) {
-            let votes = self.ballots.remove(&id).unwrap_or_default();
-            self.link.shared().woken.push((id, Event::Votes(votes)));
+        if self.ballots.get(&id).is_some_and(Answers::is_finished) {
+            let answers = self.ballots.remove(&id).unwrap_or_default();
+            self.link.shared().woken.push((id, Event::Answers(answers)));
         }
     }
 

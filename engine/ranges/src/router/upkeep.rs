@@ -1,4 +1,4 @@
-//! The jobs with which the leader of a range compares its replicas and sweeps its receipts.
+//! The jobs that compare the replicas of a range, let one stop for its rebuild, and sweep receipts.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +6,9 @@ use bytes::Bytes;
 use engine::{GroupId, NodeId, Op};
 
 use super::link::Link;
-use super::votes::{Ballot, Votes};
+use super::survey::{Answers, Survey};
 use crate::error::Failure;
-use crate::wire::{self, Entry, Query};
+use crate::wire::{self, Condition, Digest, Entry, Query};
 
 /// The pauses before each attempt to get the digests. Followers apply an entry after their leader.
 const PAUSES_MS: [u64; 6] = [20, 100, 200, 400, 800, 1600];
@@ -19,45 +19,70 @@ const SWEEP_PAUSE_MS: u64 = 10;
 /// that differs from a majority is told so. Fails unless all connected voters have equal digests.
 pub(super) async fn compare(link: &Link, group: GroupId) -> Result<(), Failure> {
     let index: u64 = write(link, group, Entry::Compare).await?;
-    let mut votes = Votes::default();
+    let answers = collect_digests(link, group, index).await?;
+    let digests = answers.by_node().iter().filter_map(|(node, it)| Some((*node, digest_of(it)?)));
+    let mut sides = BTreeMap::<u64, Vec<(NodeId, Digest)>>::new();
+    digests.for_each(|(node, digest)| sides.entry(digest.hash).or_default().push((node, digest)));
+    let difference = (sides.len() > 1).then(|| describe(sides.values(), index));
+    if difference.is_some() || answers.has_all_connected() {
+        link.shared().registry.incidents().set_difference(group, difference.clone());
+    }
+    let is_agreed = |side: &Vec<(NodeId, Digest)>| {
+        let originals = side.iter().filter(|(_, digest)| !digest.is_copy).count();
+        answers.is_majority(originals) || sides.len() == 1 && answers.has_all()
+    };
+    if let Some((agreed, _)) = sides.iter().find(|(_, side)| is_agreed(side)) {
+        for (node, Digest { hash, is_copy }) in sides.values().flatten().copied() {
+            let verdict = match difference.clone().filter(|_| hash != *agreed) {
+                Some(cause) => Query::Diverged { index, digest: hash, cause },
+                None if is_copy => Query::Confirmed { index, digest: hash },
+                None => continue,
+            };
+            // The next comparison repeats a verdict that is lost.
+            let _ = link.read_on(node, group, verdict.encode()).await?;
+        }
+    }
+    match difference {
+        Some(difference) => Err(Failure::Unavailable(difference)),
+        None if answers.has_all_connected() => Ok(()),
+        None => Err(Failure::Unavailable("a replica has not taken its digest".to_owned())),
+    }
+}
+
+/// Returns the answers of the voters that have applied the comparison in time.
+async fn collect_digests(link: &Link, group: GroupId, index: u64) -> Result<Answers, Failure> {
+    let mut answers = Answers::default();
     for pause_ms in PAUSES_MS {
         link.sleep(pause_ms, "a replica has not taken its digest").await?;
-        votes = link
-            .ask_voters(Ballot { group, query: Query::Digest(index).encode(), sufficient: None })
-            .await?;
-        votes.retain(|answer| digest_of(answer).is_some());
-        if votes.has_all_connected() {
+        let query = Query::Digest(index).encode();
+        answers = link.ask_voters(Survey { group, query, sufficient: None }).await?;
+        answers.retain(|answer| digest_of(answer).is_some());
+        if answers.has_all_connected() {
             break;
         }
     }
-    let mut sides = BTreeMap::<&Bytes, Vec<u64>>::new();
-    votes.answers().iter().for_each(|(node, it)| sides.entry(it).or_default().push(node.0));
-    let registry = link.shared().registry.clone();
-    if sides.len() < 2 {
-        if !votes.has_all_connected() {
-            return Err(Failure::Unavailable("a replica has not taken its digest".to_owned()));
-        }
-        registry.incidents().set_difference(group, None);
-        return Ok(());
-    }
-    let difference = describe(sides.into_values().collect(), index);
-    registry.incidents().set_difference(group, Some(difference.clone()));
-    let is_outvoted =
-        |(_, it): &(&NodeId, &Bytes)| votes.majority().is_some_and(|most| most != *it);
-    for (node, answer) in votes.answers().iter().filter(is_outvoted) {
-        let digest = digest_of(answer).unwrap_or_default();
-        let verdict = Query::Diverged { index, digest, cause: difference.clone() };
-        // The next comparison repeats a verdict that is lost.
-        let _ = link.read_on(*node, group, verdict.encode()).await?;
-    }
-    Err(Failure::Unavailable(difference))
+    Ok(answers)
 }
 
-fn digest_of(answer: &Bytes) -> Option<u64> {
-    wire::decode::<Option<u64>>(answer).flatten()
+fn digest_of(answer: &Bytes) -> Option<Digest> {
+    wire::decode::<Option<Digest>>(answer).flatten()
 }
 
-fn describe(mut sides: Vec<Vec<u64>>, index: u64) -> String {
+/// Succeeds if a majority of the voters keeps running, and one of those can send a snapshot. The
+/// caller's replica must already report that it is being rebuilt.
+pub(super) async fn confirm_stop(link: &Link, group: GroupId) -> Result<(), Failure> {
+    let query = Query::Condition.encode();
+    let answers = link.ask_voters(Survey { group, query, sufficient: None }).await?;
+    let conditions = answers.by_node().values().filter_map(|answer| wire::decode(answer));
+    let running: Vec<Condition> = conditions.filter(|it| *it != Condition::Rebuilding).collect();
+    match answers.is_majority(running.len()) && running.contains(&Condition::Intact) {
+        true => Ok(()),
+        false => Err(Failure::Unavailable("the range needs this replica".to_owned())),
+    }
+}
+
+fn describe<'a>(sides: impl Iterator<Item = &'a Vec<(NodeId, Digest)>>, index: u64) -> String {
+    let mut sides = Vec::from_iter(sides.map(|it| Vec::from_iter(it.iter().map(|(id, _)| id.0))));
     sides.sort();
     let sides = Vec::from_iter(sides.iter().map(|nodes| format!("{nodes:?}")));
     format!(

@@ -16,7 +16,7 @@ use test_support::wait::wait_for;
 
 const KEYS: usize = 3000;
 
-/// Its end is unique and does not compress, so it stands in a file as it is.
+/// Its end is unique and rarely compresses, so most stand in a file as they are.
 fn key(number: usize) -> String {
     format!("key/{number:04}/{:016x}", Rng::new(number as u64 + 1).next_u64())
 }
@@ -63,21 +63,27 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
         let name = PathBuf::from(entry.file_name());
-        match fs::read(entry.path()) {
-            Ok(contents) => _ = found.insert(name, contents),
-            Err(_) => found
-                .extend(files(&entry.path()).into_iter().map(|(it, data)| (name.join(it), data))),
+        if entry.path().is_dir() {
+            found.extend(files(&entry.path()).into_iter().map(|(it, data)| (name.join(it), data)));
+        } else {
+            // A running node may have deleted it.
+            found.extend(fs::read(entry.path()).ok().map(|contents| (name, contents)));
         }
     }
     found
+}
+
+/// Returns the offset of a key's end in a file.
+fn find_key(contents: &[u8], number: usize) -> Option<usize> {
+    let end = &key(number).into_bytes()[12..];
+    contents.windows(end.len()).position(|it| it == end)
 }
 
 /// Flips a bit in each copy of a key, and returns their number.
 fn flip_key(database: &Path, number: usize) -> usize {
     let mut copies = 0;
     for (name, mut contents) in files(database) {
-        let end = &key(number).into_bytes()[12..];
-        if let Some(offset) = contents.windows(end.len()).position(|it| it == end) {
+        if let Some(offset) = find_key(&contents, number) {
             contents[offset] ^= 0x10;
             fs::write(database.join(name), contents).unwrap();
             copies += 1;
@@ -157,14 +163,20 @@ fn stray_files_are_ignored() {
 fn a_node_with_a_flipped_key_replaces_its_database_once() {
     let dir = temp_dir();
     let mut cluster = start(dir.path());
+    let database = cluster.data_dir(2).join("database");
+    cluster.admin(1).reclaim_space().unwrap();
+    let number = wait_for("the flush", || {
+        let files = files(&database);
+        (10..KEYS / 4).find(|number| files.values().any(|it| find_key(it, *number).is_some()))
+    });
     cluster.stop(2);
-    assert!(flip_key(&cluster.data_dir(2).join("database"), 10) > 0);
+    assert!(flip_key(&database, number) > 0);
     cluster.start(2).unwrap();
     // The node leads the range, unless it has found the damage before.
     let (first, node) = (ranges::bare::FIRST_RANGE, engine::NodeId(2));
     wait_for("the node to find the damage", || {
         let step = engine::AdminStep::transfer(node).on_leader();
-        drop(cluster.engine(1).client().admin_step(first, step).wait());
+        let _ = cluster.engine(1).client().admin_step(first, step).wait();
         assert_filled(&cluster.client(2));
         cluster.data_dir(2).join("quarantine").exists()
     });
@@ -192,6 +204,20 @@ fn a_database_that_does_not_open_stays_until_the_others_serve_its_ranges() {
     (2..=3).for_each(|node| cluster.start(node).unwrap());
     wait_for_equal_replicas(&cluster.admin(2));
     assert!(files(&cluster.data_dir(1).join("quarantine/database-1")) == before);
+    assert_filled(&cluster.client(1));
+}
+
+#[test]
+fn one_intact_database_refills_two_that_were_moved_away() {
+    let dir = temp_dir();
+    let mut cluster = start(dir.path());
+    for node in [1, 2] {
+        cluster.stop(node);
+        let data = cluster.data_dir(node);
+        fs::rename(data.join("database"), data.join("corrupt")).unwrap();
+    }
+    (1..=2).for_each(|node| cluster.start(node).unwrap());
+    wait_for_equal_replicas(&cluster.admin(3));
     assert_filled(&cluster.client(1));
 }
 

@@ -25,7 +25,8 @@ fn batch(number: u64) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
         let mut rng = Rng::new(serial);
         (
             key,
-            (serial % 5 > 0).then(|| (0..128).flat_map(|_| rng.next_u64().to_le_bytes()).collect()),
+            (!serial.is_multiple_of(5))
+                .then(|| (0..128).flat_map(|_| rng.next_u64().to_le_bytes()).collect()),
         )
     };
     let count = (COUNT.to_vec(), Some((number + 1).to_be_bytes().to_vec()));

@@ -36,6 +36,21 @@ impl Runtime {
         self.cluster().healed
     }
 
+    /// Waits until the victim's replicas equal the others. It rebuilds those that no majority can
+    /// outvote, as an operator would.
+    #[cfg(feature = "scenarios")]
+    pub(super) async fn await_equal_replicas(&self) {
+        self.eventually(async || {
+            let rebuilds = self.cluster().undecided_rebuilds();
+            for (node, request) in rebuilds {
+                let has_begun = self.call(node, request).await.is_ok();
+                self.cluster().count("damage", "replicas rebuilt by the operator", has_begun);
+            }
+            self.cluster().check_damage_repaired()
+        })
+        .await;
+    }
+
     pub(super) async fn heal(&self) {
         self.cluster().service_event(ServiceEvent::Heal);
         self.eventually(async || {
@@ -142,6 +157,29 @@ impl Cluster {
             return Err("Recovery: a state machine is still stalled".to_owned());
         }
         service.ledger.borrow().check_complete()
+    }
+
+    /// Returns a request for each replica of the victim that differs from an unconfirmed copy.
+    #[cfg(feature = "scenarios")]
+    fn undecided_rebuilds(&self) -> Vec<(usize, (GroupId, Op))> {
+        let processes = &self.service().processes;
+        let Some((victim, own)) = processes.iter().find(|(it, _)| self.service().is_victim(**it))
+        else {
+            return Vec::new();
+        };
+        let mut groups = std::collections::BTreeSet::new();
+        for process in processes.values() {
+            let differs = |group: &GroupId| {
+                let states = [own, process].map(|it| it.store().stored_state(*group));
+                matches!(states, [Ok((at, own)), Ok((index, other))] if at == index && own != other)
+            };
+            groups.extend(process.store().store().registry().copies().into_iter().filter(differs));
+        }
+        let view = crate::boot::SharedNode::view(own);
+        let rebuild = |group| {
+            engine::procedure::Request::rebuild(view.node(), group, "it has diverged").route(&view)
+        };
+        groups.into_iter().map(|group| (*victim, rebuild(group))).collect()
     }
 
     /// Compares the stored state of each of the victim's replicas with that of another node.

@@ -104,7 +104,7 @@ impl<S: Service> World<S> {
     /// Waits until the damaged node has no replica that differs from those of the others.
     #[cfg(feature = "scenarios")]
     pub(crate) async fn await_equal_replicas(&self) {
-        self.runtime.eventually(async || self.runtime.cluster().check_damage_repaired()).await;
+        self.runtime.await_equal_replicas().await;
     }
 
     /// Returns whether faults are still being injected.

@@ -64,7 +64,7 @@ struct State {
     /// A sync waits for the batches below this.
     sync_target: SeqNo,
     memtable_bytes: u64,
-    /// It begins after the next flush.
+    /// The purge that becomes due with the next flush.
     requested_purge: Option<Purge>,
     due_purge: Option<Purge>,
     /// The runs of level 0 beyond `THROTTLE_RUNS`.

@@ -130,11 +130,11 @@ pub(super) fn write_newest(
 }
 
 /// Asks the filters. Among short-lived keys, as in a queue, a filter that accepts a key is probably
-/// wrong, and its tombstone would slow scans down. So `is_doubtful` also reads the table.
-fn may_have_value(runs: &[Run], key: &[u8], is_doubtful: bool) -> bool {
+/// wrong, and its tombstone would slow scans down. So `needs_lookup` also reads the table.
+fn may_have_value(runs: &[Run], key: &[u8], needs_lookup: bool) -> bool {
     let hash = hash(key);
     for table in candidates(runs, key).filter(|table| table.may_contain(hash)) {
-        match is_doubtful.then(|| table.get(key, hash)) {
+        match needs_lookup.then(|| table.get(key, hash)) {
             Some(Ok(None)) => {}
             Some(Ok(Some(entry))) => return !entry.is_tombstone(),
             // A flush must not fail for another table's corruption.

@@ -17,7 +17,7 @@ use lsm_tree::{InternalValue, SeqNo, Slice, ValueType};
 
 use super::directory::{Directory, create_durably, table_files};
 use super::errors::{corruption, of_read, to_io};
-use super::manifest::Manifest;
+use super::manifest::{self, Manifest};
 use super::table::{Files, TableWriter};
 use super::version::Tables;
 use crate::wire;
@@ -44,7 +44,8 @@ pub(super) fn is_due(directory: &Directory) -> io::Result<bool> {
 /// Copies the live rows into tables, and makes those the database.
 pub(super) fn run(files: &Arc<Files>) -> io::Result<()> {
     let directory = files.directory();
-    if Manifest::read(directory).is_ok_and(|manifest| manifest.durable > FIRST_BATCH) {
+    let has_manifest = directory.path().join(manifest::FILE).try_exists()?;
+    if has_manifest && Manifest::read(directory)?.durable > FIRST_BATCH {
         let message = "it has both a current database and one of release 0.1.3 in `tree/`; move \
                        `tree/`, or all other files, out of the directory";
         return Err(io::Error::other(message));

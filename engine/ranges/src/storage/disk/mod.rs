@@ -119,15 +119,15 @@ impl Storage for DiskStorage {
         self.database()?.write(Vec::new(), changes)
     }
 
-    /// A span with less data than a memtable gets a tombstone for each key. A larger one is only
-    /// recorded, and compaction rewrites the tables at its ends and drops the others.
+    /// The spans get a tombstone for each key, up to a memtable's size of data in all. Further
+    /// spans are only recorded, and compaction rewrites the tables at their ends.
     fn clear_and_write(&self, spans: Vec<Span>, changes: Vec<Change>) -> io::Result<()> {
         validate(&changes)?;
         let database = self.database()?;
         let snapshot = Pinned::new(Arc::clone(&database))?;
-        let (mut large, mut deletions) = (Vec::new(), Vec::new());
+        let (mut large, mut deletions, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (start, end) in spans {
-            let (mut bytes, earlier) = (0, deletions.len());
+            let earlier = deletions.len();
             for pair in snapshot.range(&start, &end) {
                 let (key, value) = pair?;
                 bytes += (ENTRY_BYTES + key.len() + value.len()) as u64;

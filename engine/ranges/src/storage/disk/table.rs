@@ -272,8 +272,7 @@ impl<'a> TableWriter<'a> {
         Ok(())
     }
 
-    /// Returns the durable tables, each with the samples that `keeps` accepts for its first and
-    /// last key.
+    /// Returns the durable tables, each with the samples that `keeps` accepts.
     pub(super) fn finish(
         mut self,
         keeps: impl Fn(&Table, Sample) -> bool,

@@ -8,33 +8,31 @@ use engine::{GroupId, NodeId, NodeView, Op, Outcome};
 
 /// A query for all voters of a group.
 #[derive(Debug)]
-pub(super) struct Ballot {
+pub(super) struct Survey {
     pub(super) group: GroupId,
     pub(super) query: Bytes,
     /// It ends as soon as a majority has given this answer.
     pub(super) sufficient: Option<Bytes>,
 }
 
-/// The answers to a [`Ballot`].
+/// The answers to a [`Survey`].
 #[derive(Debug, Default)]
-pub(super) struct Votes {
+pub(super) struct Answers {
     voters: Vec<NodeId>,
     /// The voters that are connected, and whose outcome is missing.
     awaited: usize,
     connected: usize,
-    answers: BTreeMap<NodeId, Bytes>,
+    by_node: BTreeMap<NodeId, Bytes>,
     sufficient: Option<Bytes>,
 }
 
 /// A voter, and the request that asks it.
 type Question = (NodeId, (GroupId, Op));
 
-impl Ballot {
+impl Survey {
     /// Returns the empty result, and the request for each connected voter.
-    pub(super) fn open(&self, view: &NodeView) -> (Votes, Vec<Question>) {
-        let groups = view.groups();
-        let spec = groups.iter().find(|spec| spec.id.number() == self.group.number());
-        let voters = spec.map(|spec| spec.replicas.clone()).unwrap_or_default();
+    pub(super) fn open(&self, view: &NodeView) -> (Answers, Vec<Question>) {
+        let voters = view.with_group(self.group, |spec| spec.replicas.clone()).unwrap_or_default();
         let connected = voters.iter().filter(|it| **it == view.node() || view.is_connected(**it));
         let ask = |node: &NodeId| {
             (*node, Request::read_on(*node, self.group, self.query.clone()).route(view))
@@ -42,16 +40,16 @@ impl Ballot {
         let requests = Vec::from_iter(connected.map(ask));
         let (connected, sufficient) = (requests.len(), self.sufficient.clone());
         (
-            Votes { voters, awaited: connected, connected, answers: BTreeMap::new(), sufficient },
+            Answers { voters, awaited: connected, connected, by_node: BTreeMap::new(), sufficient },
             requests,
         )
     }
 }
 
-impl Votes {
+impl Answers {
     pub(super) fn add(&mut self, node: NodeId, outcome: Outcome) {
         self.awaited -= 1;
-        self.answers.extend(outcome.ok().map(|answer| (node, answer)));
+        self.by_node.extend(outcome.ok().map(|answer| (node, answer)));
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -61,24 +59,28 @@ impl Votes {
 
     /// Forgets the answers that `is_valid` does not accept.
     pub(super) fn retain(&mut self, is_valid: impl Fn(&Bytes) -> bool) {
-        self.answers.retain(|_, answer| is_valid(answer));
+        self.by_node.retain(|_, answer| is_valid(answer));
     }
 
-    pub(super) fn answers(&self) -> &BTreeMap<NodeId, Bytes> {
-        &self.answers
+    pub(super) fn by_node(&self) -> &BTreeMap<NodeId, Bytes> {
+        &self.by_node
     }
 
     pub(super) fn has_all_connected(&self) -> bool {
-        self.answers.len() == self.connected
+        self.by_node.len() == self.connected
     }
 
     pub(super) fn has_all(&self) -> bool {
-        self.answers.len() == self.voters.len() && !self.voters.is_empty()
+        self.by_node.len() == self.voters.len() && !self.voters.is_empty()
     }
 
     /// Returns the answer that most of the voters have given, including those that gave none.
     pub(super) fn majority(&self) -> Option<&Bytes> {
-        let count = |answer: &Bytes| self.answers.values().filter(|other| *other == answer).count();
-        self.answers.values().find(|answer| 2 * count(answer) > self.voters.len())
+        let count = |answer: &Bytes| self.by_node.values().filter(|other| *other == answer).count();
+        self.by_node.values().find(|answer| self.is_majority(count(answer)))
+    }
+
+    pub(super) fn is_majority(&self, count: usize) -> bool {
+        2 * count > self.voters.len()
     }
 }

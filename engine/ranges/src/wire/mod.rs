@@ -1,10 +1,13 @@
 //! Log entries, queries and their replies, in postcard. The order of fields and variants is a part
 //! of the format; see `docs/internals/FORMATS.md`.
 
+mod replica;
+
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::replica::{Condition, Digest, MergeState, Scrubbed};
 use crate::bounds::{Bounds, KeyRange};
 use crate::keys::Space;
 use crate::limits::{DEPTH_MAX, FORMAT_1_DEPTH_MAX};
@@ -111,7 +114,7 @@ pub enum Query {
     Report(Report),
     /// Replies with the range's horizons.
     Horizons,
-    /// Replies with the replica's digest at the [`Entry::Compare`] with this index, if it has one.
+    /// Replies with the replica's `Digest` at the [`Entry::Compare`] with this index, if it has one.
     Digest(u64),
     /// Tells a replica that a majority had another digest than this one.
     Diverged {
@@ -130,28 +133,15 @@ pub enum Query {
     Warnings(Option<(u64, Vec<String>)>),
     /// Has the node's database begin to return the space of deleted data.
     ReclaimSpace,
-}
-
-/// How far a replica has got as the source of a merge.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum MergeState {
-    NotMerging,
-    /// The page that starts at this key is in transit, and has this hash.
-    InTransit(Bytes, u64),
-    Retired,
-}
-
-impl MergeState {
-    pub(crate) fn of_page(page: &MergePage) -> Self {
-        Self::InTransit(page.bounds.start().clone(), xxhash_rust::xxh3::xxh3_64(&encode(page)))
-    }
-}
-
-/// The size of the verified buckets, and the path of the next one.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Scrubbed {
-    pub(crate) bytes: u64,
-    pub(crate) next: Option<Bytes>,
+    /// Tells a copy that its digest at the comparison with this index was the agreed one.
+    Confirmed {
+        /// The index of the comparison.
+        index: u64,
+        /// The agreed digest.
+        digest: u64,
+    },
+    /// Replies with the replica's `Condition`.
+    Condition,
 }
 
 impl Query {
