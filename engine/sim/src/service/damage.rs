@@ -55,6 +55,9 @@ fn items(snapshot: &dyn Snapshot) -> Vec<Pair> {
 impl Cluster {
     pub(super) fn damage_victim(&mut self) {
         let Some(Victim { node, damage }) = self.service().settings.victim else { return };
+        if !self.service().ledger.borrow().have_founders_caught_up() {
+            return;
+        }
         match damage {
             Damage::WrongItems => self.damage_item(node),
             Damage::Divergence => self.service().databases[node].arm_divergence(),

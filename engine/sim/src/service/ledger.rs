@@ -28,8 +28,8 @@ pub(super) enum Change {
     Diverged(GroupId),
     /// The victim has deleted a replica that it knew to be damaged.
     Replaced,
-    /// A snapshot has taken the victim's divergence to another node, before any comparison. Two
-    /// replicas then outvote the third, so the run has nothing left to check.
+    /// A snapshot has taken the victim's divergence to another node. The oracle then has no node
+    /// that it can trust, so the run ends.
     DivergenceCopied,
     Violation(String),
 }
@@ -42,6 +42,12 @@ pub(super) struct Ledger {
     latest: BTreeMap<GroupId, (Index, RangeInfo)>,
     /// The children of the splits that were reported.
     children: BTreeSet<GroupId>,
+    /// The parent and the index of each split that only the victim has applied.
+    early_splits: Vec<(GroupId, Index)>,
+    /// The digests of the states that a diverging victim has had.
+    victim_digests: BTreeSet<u64>,
+    /// The nodes other than the victim that have applied an entry of the first range.
+    caught_up: BTreeSet<usize>,
     changes: Vec<Change>,
 }
 
@@ -65,7 +71,14 @@ impl Ledger {
 
     pub(super) fn compare(&mut self, node: usize, (group, index): (GroupId, Index), digest: u64) {
         let (expected, first) = *self.digests.entry((group, index)).or_insert((digest, node));
-        if digest != expected {
+        if group == FIRST_RANGE && index > Index(0) {
+            self.caught_up.insert(node);
+        }
+        if digest != expected
+            && [digest, expected].iter().any(|it| self.victim_digests.contains(it))
+        {
+            self.add(Change::DivergenceCopied);
+        } else if digest != expected {
             let (node, first) = (node + 1, first + 1);
             self.require(Err(format!(
                 "Deterministic Service: after entry {index} of group {group}, node {node} has \
@@ -74,6 +87,16 @@ impl Ledger {
                  hash map order or state of their own"
             )));
         }
+    }
+
+    pub(super) fn note_victim_digest(&mut self, digest: u64) {
+        self.victim_digests.insert(digest);
+    }
+
+    /// Until a founder has received an entry, it counts as one that has lost its disk. Damage to
+    /// another node would then be a second fault.
+    pub(super) fn have_founders_caught_up(&self) -> bool {
+        self.caught_up.range(..3).count() >= 2
     }
 
     pub(super) fn observe(&mut self, group: GroupId, machine: &Machine) {
@@ -87,7 +110,14 @@ impl Ledger {
             self.observe_splits(group, machine);
             let has_given_locks = info.locks < old.locks;
             self.changes.push(Change::Bounds { group, bounds, is_merging, has_given_locks });
-            self.require(self.check_disjoint());
+            // A snapshot from the victim may show a child before any other node has split it off.
+            let has_applied = |(parent, index): &(GroupId, Index)| {
+                self.latest.get(parent).is_some_and(|(latest, _)| latest >= index)
+            };
+            self.early_splits.retain(|split| !has_applied(split));
+            if self.early_splits.is_empty() {
+                self.require(self.check_disjoint());
+            }
         }
         if info.is_retired && !old.is_retired {
             self.changes.push(Change::Retired(group));
@@ -97,6 +127,7 @@ impl Ledger {
     pub(super) fn observe_splits(&mut self, group: GroupId, machine: &Machine) {
         for (child, entry) in machine.splits().into_iter().flat_map(accepted_splits) {
             if self.children.insert(child) {
+                self.early_splits.push((group, entry.index));
                 self.changes.push(Change::Split { parent: group, child, entry });
             }
         }

@@ -1,10 +1,14 @@
 //! Ends the faults, and checks that the cluster recovers and converges.
 
+use std::collections::BTreeSet;
+
+use engine::procedure::Request;
 use engine::{GroupId, Op};
 use ranges::bare::{HOME, Query, parse_record, read_record};
 
-use super::ServiceEvent;
 use super::runtime::Runtime;
+use super::{Damage, ServiceEvent};
+use crate::boot::SharedNode as _;
 use crate::cluster::Cluster;
 use crate::oracle::{CheckResult, is_quorum};
 use crate::{NANOS_PER_MS, Nanos};
@@ -36,19 +40,23 @@ impl Runtime {
         self.cluster().healed
     }
 
-    /// Waits until the victim's replicas equal the others. It rebuilds those that no majority can
-    /// outvote, as an operator would.
+    /// Waits until the victim's replicas equal the others.
     #[cfg(feature = "scenarios")]
     pub(super) async fn await_equal_replicas(&self) {
         self.eventually(async || {
-            let rebuilds = self.cluster().undecided_rebuilds();
-            for (node, request) in rebuilds {
-                let has_begun = self.call(node, request).await.is_ok();
-                self.cluster().count("damage", "replicas rebuilt by the operator", has_begun);
-            }
+            self.rebuild_undecided().await;
             self.cluster().check_damage_repaired()
         })
         .await;
+    }
+
+    /// Rebuilds the replicas of the victim that no majority can outvote, as an operator would.
+    async fn rebuild_undecided(&self) {
+        let rebuilds = self.cluster().undecided_rebuilds();
+        for (node, request) in rebuilds {
+            let has_begun = self.call(node, request).await.is_ok();
+            self.cluster().count("damage", "replicas rebuilt by the operator", has_begun);
+        }
     }
 
     pub(super) async fn heal(&self) {
@@ -88,6 +96,7 @@ impl Runtime {
                 if record.running() > 0 {
                     return Err(format!("Recovery: these never end: {:?}", record.changes()));
                 }
+                self.rebuild_undecided().await;
                 self.cluster().check_service_converged().map(|()| record)
             })
             .await;
@@ -160,14 +169,13 @@ impl Cluster {
     }
 
     /// Returns a request for each replica of the victim that differs from an unconfirmed copy.
-    #[cfg(feature = "scenarios")]
     fn undecided_rebuilds(&self) -> Vec<(usize, (GroupId, Op))> {
         let processes = &self.service().processes;
-        let Some((victim, own)) = processes.iter().find(|(it, _)| self.service().is_victim(**it))
-        else {
+        let victim = self.service().settings.victim.filter(|it| it.damage == Damage::Divergence);
+        let Some((victim, own)) = victim.and_then(|it| processes.get_key_value(&it.node)) else {
             return Vec::new();
         };
-        let mut groups = std::collections::BTreeSet::new();
+        let mut groups = BTreeSet::new();
         for process in processes.values() {
             let differs = |group: &GroupId| {
                 let states = [own, process].map(|it| it.store().stored_state(*group));
@@ -175,10 +183,8 @@ impl Cluster {
             };
             groups.extend(process.store().store().registry().copies().into_iter().filter(differs));
         }
-        let view = crate::boot::SharedNode::view(own);
-        let rebuild = |group| {
-            engine::procedure::Request::rebuild(view.node(), group, "it has diverged").route(&view)
-        };
+        let view = own.view();
+        let rebuild = |group| Request::rebuild(view.node(), group, "it has diverged").route(&view);
         groups.into_iter().map(|group| (*victim, rebuild(group))).collect()
     }
 

@@ -10,7 +10,7 @@ use engine::{DiskStateMachine, DiskStore, GroupId, Index, MachineResult};
 use ranges::bare::{Bounds, Machine, Store};
 use ranges::storage::MemoryStorage;
 
-use super::damage::{WRONG_VALUE, with_divergence};
+use super::damage::{Damage, WRONG_VALUE, with_divergence};
 use super::ledger::{Change, Ledger};
 use super::simulation::Settings;
 use crate::on_disk::{Files, SharedRunners};
@@ -122,7 +122,11 @@ impl Replica {
 
     fn observe(&self, machine: &mut Machine) -> MachineResult {
         if self.shared.is_victim {
-            self.shared.ledger.borrow_mut().observe_splits(self.group, machine);
+            let mut ledger = self.shared.ledger.borrow_mut();
+            ledger.observe_splits(self.group, machine);
+            if self.shared.settings.victim.is_some_and(|it| it.damage == Damage::Divergence) {
+                ledger.note_victim_digest(machine.digest()?.ok_or("a range has no digest")?);
+            }
             return Ok(());
         }
         let (digest, index) = (self.take_digest(machine)?, machine.applied_index());

@@ -281,6 +281,8 @@ fn the_database_of_0_1_3_is_migrated() {
     // Old files that were put back must not replace newer data.
     fs::write(dir.path().join("tree/manifest"), "").unwrap();
     assert!(storage.reopen().unwrap_err().to_string().contains("has both"));
+    fs::write(dir.path().join("MANIFEST"), "flipped").unwrap();
+    assert_eq!(storage.reopen().unwrap_err().kind(), ErrorKind::InvalidData);
     assert_eq!(table_paths(dir.path()).len(), 2);
 }
 
