@@ -29,3 +29,11 @@ fn a_simulation_builds_only_the_dependencies_of_ranges() {
     );
     assert!(added_by(&["--package", "sim"]).contains(&"flaredb".to_owned()));
 }
+
+#[test]
+fn no_default_build_needs_rocksdb_or_libclang() {
+    let built = crates_built(&["--workspace", "--edges", "dev"]);
+    for name in ["librocksdb-sys", "clang-sys"] {
+        assert!(!built.contains(name), "put {name} behind a feature that is off by default");
+    }
+}

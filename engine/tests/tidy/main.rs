@@ -79,6 +79,7 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("io-uring", &["engine", "wal", "net"]),
     ("tokio", &["chainfire", "flaredb", "server-common", "test-support"]),
     ("lsm-tree", &["ranges"]),
+    ("rocksdb", &["ranges"]),
     ("memmap2", &["wal"]),
     ("rustls", &["net"]),
     ("raft", &["bench", "raft-differential"]),

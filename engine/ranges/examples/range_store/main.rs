@@ -24,6 +24,25 @@ struct Settings {
     ranges: ranges::Config,
 }
 
+/// Starts the node on the database that `RANGE_STORE_DATABASE` names.
+#[allow(unexpected_cfgs, reason = "a copy of this program need not have the feature")]
+fn start(config: ranges::Config) -> Result<Node<service::Store>> {
+    match &*env::var_os("RANGE_STORE_DATABASE").unwrap_or_default().to_string_lossy() {
+        "" => Ok(Node::start(config, service::Store)?),
+        #[cfg(feature = "rocksdb")]
+        "rocksdb" => {
+            let dir = config.data.join("rocksdb");
+            let storage = ranges::storage::RocksStorage::open(dir, config.cache_bytes)?;
+            Ok(Node::builder(config, service::Store).storage(storage).start()?)
+        }
+        other => Err(format!(
+            "RANGE_STORE_DATABASE is {other:?}; unset it, or set it to \"rocksdb\" and build with \
+             `--features rocksdb`"
+        )
+        .into()),
+    }
+}
+
 /// Runs a node until the process is killed.
 pub(crate) fn run(path: &str) -> Result {
     tracing_subscriber::fmt::init();
@@ -34,7 +53,7 @@ pub(crate) fn run(path: &str) -> Result {
     let operators = TcpListener::bind(admin_address)
         .map_err(|error| format!("cannot listen on {admin_address}: {error}"))?;
 
-    let node = Node::start(ranges, service::Store)?;
+    let node = start(ranges)?;
     let client = node.client();
     let listen = move |shard| data::listen(shard, client_address, client);
     for task in node.engine().spawn_on_each(listen)? {

@@ -1,7 +1,7 @@
 //! The ordered database that holds all ranges of a node.
 //!
-//! [`DiskStorage`] is the default, and [`MemoryStorage`] is for tests. To use another database,
-//! implement [`Storage`] and test it with [`check`].
+//! [`DiskStorage`] is the default, and [`MemoryStorage`] is for tests. The feature `rocksdb` adds
+//! `RocksStorage`. To use another database, implement [`Storage`] and test it with [`check`].
 //!
 //! ```
 //! use ranges::storage::{DiskStorage, Storage};
@@ -20,6 +20,8 @@
 mod check;
 mod disk;
 mod memory;
+#[cfg(feature = "rocksdb")]
+mod rocks;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,6 +29,8 @@ use std::io;
 pub use check::check;
 pub use disk::DiskStorage;
 pub use memory::MemoryStorage;
+#[cfg(feature = "rocksdb")]
+pub use rocks::RocksStorage;
 
 const KEY_BYTES_MAX: usize = 16 << 10;
 const VALUE_BYTES_MAX: usize = 32 << 20;

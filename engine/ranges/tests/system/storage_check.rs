@@ -1,5 +1,8 @@
 //! Tests of `MemoryStorage`, and of `check` with deliberately broken databases.
 
+#[cfg(feature = "rocksdb")]
+mod rocksdb;
+
 use std::io;
 
 use ranges::storage::{MemoryStorage, Pairs, Snapshot, Storage, check};

@@ -9,7 +9,7 @@ use rustix::fs::{FlockOperation, flock};
 const TABLE_EXTENSION: &str = "table";
 
 /// A directory that is locked until this is dropped.
-pub(super) struct Directory {
+pub(in crate::storage) struct Directory {
     path: PathBuf,
     handle: File,
 }
@@ -22,7 +22,7 @@ pub(super) struct DiskSpace {
 }
 
 impl Directory {
-    pub(super) fn lock(path: &Path) -> io::Result<Self> {
+    pub(in crate::storage) fn lock(path: &Path) -> io::Result<Self> {
         create_durably(path)?;
         let handle = File::open(path)?;
         match flock(&handle, FlockOperation::NonBlockingLockExclusive) {
@@ -35,7 +35,7 @@ impl Directory {
         }
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(in crate::storage) fn path(&self) -> &Path {
         &self.path
     }
 

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-pub(super) fn corruption(cause: impl Display) -> io::Error {
+pub(in crate::storage) fn corruption(cause: impl Display) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, format!("a file is corrupt or missing ({cause})"))
 }
 
@@ -17,11 +17,11 @@ pub(super) fn lacks_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-pub(super) fn copy(error: &io::Error) -> io::Error {
+pub(in crate::storage) fn copy(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), error.to_string())
 }
 
-pub(super) fn describe(operation: &str, dir: &Path, error: &io::Error) -> io::Error {
+pub(in crate::storage) fn describe(operation: &str, dir: &Path, error: &io::Error) -> io::Error {
     let message = format!("cannot {operation} the database in {}: {error}", dir.display());
     io::Error::new(error.kind(), message)
 }

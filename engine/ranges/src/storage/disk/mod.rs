@@ -14,14 +14,14 @@
 
 mod compaction;
 mod database;
-mod directory;
-mod errors;
+pub(super) mod directory;
+pub(super) mod errors;
 mod garbage;
 mod manifest;
 mod merge;
 mod migration;
 mod snapshot;
-mod table;
+pub(super) mod table;
 #[cfg(test)]
 mod tests;
 mod version;

@@ -92,7 +92,7 @@ impl Files {
 }
 
 /// Returns the soft limit on open files.
-fn file_limit() -> usize {
+pub(in crate::storage) fn file_limit() -> usize {
     let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
     let values = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
     values.and_then(|it| it.split_whitespace().next()?.parse().ok()).unwrap_or(USUAL_FILE_LIMIT)
