@@ -18,3 +18,14 @@ fn ycsb_gets_right_replies_to_reads_writes_and_scans() {
     let output = test_support::process::run(bench.args(line.split(' ')).arg(dir.path()));
     assert_eq!(output.matches("≥ 0.5 × bare database").count(), 2, "{output}");
 }
+
+#[cfg(feature = "rocksdb")]
+#[test]
+fn ycsb_compares_the_default_database_with_rocksdb() {
+    let dir = test_support::temp_dir();
+    let line = "ycsb --system ranges,rocksdb --workload a,e --size 5x --mib 5 --clients 24 \
+                --millis 600 --rounds 1 --quiet 0 --dir";
+    let mut bench = Command::new(env!("CARGO_BIN_EXE_bench"));
+    let output = test_support::process::run(bench.args(line.split(' ')).arg(dir.path()));
+    assert!(output.contains("ranges on RocksDB: loaded"), "{output}");
+}

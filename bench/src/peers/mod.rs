@@ -86,7 +86,7 @@ impl Cluster {
             Peer::Nats => nats::start(self),
             Peer::Etcd => etcd::start(self),
             Peer::Chainfire => etcd::start_chainfire(self),
-            Peer::Ranges | Peer::Unreplicated => ranges::start(self),
+            Peer::Ranges | Peer::RangesRocksdb | Peer::Unreplicated => ranges::start(self),
         }?;
         Ok(())
     }

@@ -41,7 +41,10 @@ pub(crate) enum Peer {
     /// Three processes with the key-value service of the crate `ranges`.
     #[value(skip)]
     Ranges,
-    /// One process with the same database and front end.
+    /// The same three processes on RocksDB.
+    #[value(skip)]
+    RangesRocksdb,
+    /// One process with the default database and the same front end.
     #[value(skip)]
     Unreplicated,
 }
@@ -67,6 +70,7 @@ impl Peer {
             Self::Etcd => "etcd",
             Self::ValkeyCluster => "Valkey",
             Self::Ranges => "ranges",
+            Self::RangesRocksdb => "ranges on RocksDB",
             Self::Unreplicated => "unreplicated",
         }
     }
@@ -104,6 +108,10 @@ impl Peer {
         matches!(self, Self::Flaredb | Self::FlaredbSingle | Self::FlaredbStandalone)
     }
 
+    pub(crate) fn is_ranges(self) -> bool {
+        matches!(self, Self::Ranges | Self::RangesRocksdb)
+    }
+
     /// Returns the name of its program, and the command that installs it.
     pub(super) fn program(self) -> (&'static str, &'static str) {
         match self {
@@ -119,7 +127,9 @@ impl Peer {
             }
             Self::Nats => ("nats-server", "apt-get install nats-server (2.10 or later)"),
             Self::Etcd => ("etcd", "apt-get install etcd-server"),
-            Self::Ranges | Self::Unreplicated => ("bench", "cargo build --release -p bench"),
+            Self::Ranges | Self::RangesRocksdb | Self::Unreplicated => {
+                ("bench", "cargo build --release -p bench")
+            }
         }
     }
 

@@ -8,12 +8,13 @@ pub(super) fn start(cluster: &mut Cluster) -> Result<Target, BenchError> {
     let nodes = cluster.network.nodes().to_vec();
     for (index, node) in nodes.iter().enumerate() {
         let mut command = cluster.command(index)?;
-        if cluster.peer() == Peer::Ranges {
+        if cluster.peer().is_ranges() {
             command
                 .args(["ycsb-node", &format!("--id={}", index + 1)])
                 .args(nodes.iter().map(|node| format!("--peer={}", node.peer)))
                 .arg(format!("--listen-peer={}", node.listen_peer))
-                .arg(format!("--control={}", node.http));
+                .arg(format!("--control={}", node.http))
+                .args((cluster.peer() == Peer::RangesRocksdb).then_some("--rocksdb"));
         } else {
             command.arg("ycsb-database");
         }

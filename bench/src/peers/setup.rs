@@ -29,7 +29,7 @@ pub(crate) struct Setup {
     pub(crate) has_standalone: bool,
     /// Whether they open the HTTP port that serves their metrics.
     pub(crate) has_metrics: bool,
-    /// Extra arguments for [`Peer::Ranges`] and [`Peer::Unreplicated`].
+    /// Extra arguments for the servers of `bench ycsb`, except etcd.
     pub(crate) arguments: Vec<String>,
 }
 

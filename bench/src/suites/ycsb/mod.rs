@@ -31,6 +31,7 @@ const EXAMPLES: &str = "Examples:
   bench ycsb --dir /var/lib/flaredb
   bench ycsb --system ranges,etcd --workload a --size 5x --rounds 1 --rtt 2
   bench ycsb --system ranges,etcd --workload a,b --size cached --mib 20 --clients 1
+  bench ycsb --system ranges,rocksdb --workload a,b,e
   bench ycsb --workload splits";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -149,6 +150,11 @@ impl YcsbArgs {
 }
 
 pub(crate) fn run(args: &YcsbArgs) -> Result<Report, BenchError> {
+    if args.system.contains(&System::Rocksdb) && !cfg!(feature = "rocksdb") {
+        let text = "this build lacks RocksDB; build and run it through .ci/rocksdb, with \
+                    --features rocksdb";
+        return Err(BenchError::Usage(text.to_owned()));
+    }
     let (mut results, mut report) = (Results::default(), Report::default());
     let has_rates = args.workload.iter().any(|load| *load != Load::Splits);
     let has_splits = args.workload.contains(&Load::Splits) && args.system.contains(&System::Ranges);

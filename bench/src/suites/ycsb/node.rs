@@ -31,6 +31,10 @@ pub(crate) struct NodeArgs {
     /// Address on which to report the status and accept placement settings.
     #[arg(long)]
     control: SocketAddr,
+    /// Keep the rows in RocksDB instead of the default database.
+    #[cfg(feature = "rocksdb")]
+    #[arg(long)]
+    rocksdb: bool,
     #[command(flatten)]
     server: ServerArgs,
 }
@@ -46,7 +50,16 @@ fn run_node(args: &NodeArgs) -> io::Result<()> {
     config.listen = Some(args.listen_peer);
     config.cache_bytes = args.server.cache_bytes;
     config.trim_heap = true;
-    let node = Node::start(config, KeyValue).map_err(io::Error::other)?;
+    let builder = Node::builder(config, KeyValue);
+    #[cfg(feature = "rocksdb")]
+    let builder = match args.rocksdb {
+        true => {
+            let ServerArgs { dir, cache_bytes, .. } = &args.server;
+            builder.storage(ranges::storage::RocksStorage::open(dir.join("rocksdb"), *cache_bytes)?)
+        }
+        false => builder,
+    };
+    let node = builder.start().map_err(io::Error::other)?;
     let (address, client) = (args.server.listen, node.client());
     let listeners = node.engine().spawn_on_each(move |shard| listen(shard, address, client));
     for listener in listeners.map_err(io::Error::other)? {

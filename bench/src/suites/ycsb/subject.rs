@@ -23,9 +23,11 @@ const WARM_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) enum System {
     /// Three nodes of the crate `ranges`.
     Ranges,
+    /// The same on RocksDB; needs a build with the feature `rocksdb`.
+    Rocksdb,
     /// Three etcd members.
     Etcd,
-    /// The database of `ranges` in one server, without replication.
+    /// The default database of `ranges` in one server, without replication.
     Unreplicated,
     /// That database in the harness's process, without sockets.
     Bare,
@@ -35,6 +37,7 @@ impl System {
     fn peer(self) -> Option<Peer> {
         match self {
             Self::Ranges => Some(Peer::Ranges),
+            Self::Rocksdb => Some(Peer::RangesRocksdb),
             Self::Etcd => Some(Peer::Etcd),
             Self::Unreplicated => Some(Peer::Unreplicated),
             Self::Bare => None,
@@ -115,7 +118,7 @@ impl Subject {
     /// Prints the number of ranges, if the system has any.
     pub(super) fn print_ranges(&self) -> Result<(), BenchError> {
         match self {
-            Self::Servers(cluster) if cluster.peer() == Peer::Ranges => {
+            Self::Servers(cluster) if cluster.peer().is_ranges() => {
                 println!("ranges in the cluster: {}", node::control(cluster, None)?.ranges.len());
             }
             _ => {}
