@@ -5,6 +5,7 @@ use std::io;
 use bytes::Bytes;
 use engine::{ApplyBatch, GroupId, LogId};
 
+use super::merge::PageEnd;
 use super::receipts::{Receipt, ReceiptName};
 use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Metadata};
 use crate::bounds::{Bounds, copy};
@@ -76,7 +77,11 @@ impl<'a> Applier<'a> {
         match entry {
             Some(Entry::Batch(header)) => reply.extend_from_slice(&self.apply_once(&header, body)?),
             Some(Entry::Release(release)) => {
-                self.continue_merge(release)?;
+                self.continue_merge(release, PageEnd::Local)?;
+                wire::append(reply, &self.machine.descriptor.in_transit);
+            }
+            Some(Entry::ReleaseBefore(release, end)) => {
+                self.continue_merge(release, PageEnd::Logged(end))?;
                 wire::append(reply, &self.machine.descriptor.in_transit);
             }
             Some(Entry::Absorb(page)) => {

@@ -10,14 +10,45 @@ use bytes::Bytes;
 use engine::GroupId;
 
 use super::apply::Applier;
-use crate::bounds::{Bounds, successor};
+use crate::bounds::{Bounds, copy, successor};
 use crate::keys::{Space, first_path, parse_path};
 use crate::limits::{ENTRY_BYTES_MAX, ROW_OVERHEAD_BYTES};
 use crate::plant::Plant;
+use crate::view::View;
 use crate::wire::{MergePage, Release, ReleaseCause};
 
+/// Returns the end of the next page, or `None` if all keys fit. A page has up to `page_bytes`
+/// in each space, or one key.
+pub(super) fn page_end(
+    view: View<'_>,
+    bounds: &Bounds,
+    page_bytes: usize,
+) -> io::Result<Option<Bytes>> {
+    let (start, mut ends) = (first_path(bounds.start()), Vec::new());
+    for space in Space::REPLICATED {
+        let mut bytes = 0;
+        for item in view.range(space, &start, None) {
+            let (path, value) = item?;
+            bytes += ROW_OVERHEAD_BYTES + path.len() + value.len();
+            if bytes > page_bytes {
+                ends.push(parse_path(&path).0.max(successor(bounds.start())));
+                break;
+            }
+        }
+    }
+    Ok(ends.into_iter().min())
+}
+
+/// Who chooses the end of a page.
+pub(super) enum PageEnd {
+    /// Each replica, from its own rows, as release 0.1.3 does.
+    Local,
+    /// The log entry. `None` stands for all keys.
+    Logged(Option<Bytes>),
+}
+
 impl Applier<'_> {
-    pub(super) fn continue_merge(&mut self, release: Release) -> io::Result<()> {
+    pub(super) fn continue_merge(&mut self, release: Release, end: PageEnd) -> io::Result<()> {
         let descriptor = &self.machine.descriptor;
         let is_due = match (&release.cause, &descriptor.in_transit, &descriptor.bounds) {
             (ReleaseCause::Begin(key), None, Some(own)) => !key.is_empty() && key == own.start(),
@@ -32,31 +63,18 @@ impl Applier<'_> {
         descriptor.in_transit = None;
         descriptor.is_retired = descriptor.bounds.is_none();
         let rest = descriptor.bounds.clone().filter(|_| descriptor.version <= release.version_max);
-        rest.map_or(Ok(()), |bounds| self.release_page(bounds, &release))
-    }
-
-    /// Returns the end of the next page, or `None` if all keys fit. A page has up to `page_bytes`
-    /// in each space, or one key.
-    fn page_end(&self, bounds: &Bounds, page_bytes: usize) -> io::Result<Option<Bytes>> {
-        let (start, mut ends) = (first_path(bounds.start()), Vec::new());
-        for space in Space::REPLICATED {
-            let mut bytes = 0;
-            for item in self.view().range(space, &start, None) {
-                let (path, value) = item?;
-                bytes += ROW_OVERHEAD_BYTES + path.len() + value.len();
-                if bytes > page_bytes {
-                    ends.push(parse_path(&path).0.max(successor(bounds.start())));
-                    break;
-                }
-            }
-        }
-        Ok(ends.into_iter().min().filter(|end| bounds.can_split_at(end)))
+        let Some(bounds) = rest else { return Ok(()) };
+        let end = match end {
+            PageEnd::Local => page_end(self.view(), &bounds, release.page_bytes)?,
+            PageEnd::Logged(end) => end.map(|end| copy(&end).max(successor(bounds.start()))),
+        };
+        let end = end.filter(|end| bounds.can_split_at(end));
+        self.release_page(bounds, end)
     }
 
     /// Moves the first keys into a page. The merge ends early if that would not fit a log entry.
-    fn release_page(&mut self, mut bounds: Bounds, release: &Release) -> io::Result<()> {
+    fn release_page(&mut self, mut bounds: Bounds, end: Option<Bytes>) -> io::Result<()> {
         let group = self.machine.group;
-        let end = self.page_end(&bounds, release.page_bytes)?;
         let rest = end.map(|end| bounds.split_off(end, group));
         let (start, end) = (first_path(bounds.start()), bounds.end().map(first_path));
         let mut page = MergePage {

@@ -129,6 +129,14 @@ impl Reader {
             }
             Some(Query::Condition) => wire::append(reply, &self.damage.condition()),
             Some(Query::MergeState) => wire::append(reply, &self.merge_state()),
+            Some(Query::Page) => wire::append(reply, &self.descriptor.in_transit),
+            Some(Query::PageEnd(bytes)) => {
+                let end = match &self.descriptor.bounds {
+                    Some(bounds) => super::merge::page_end(self.view(), bounds, bytes)?,
+                    None => None,
+                };
+                wire::append(reply, &(self.store.registry().agreement().entry_format(), end));
+            }
             Some(Query::Scrub(start)) => {
                 wire::append(reply, &scrub::step(self.view(), &self.total, &start)?)
             }

@@ -260,6 +260,7 @@ fn entry_format_3_and_the_stored_sums_are_stable() {
         Query::ReclaimSpace,
         confirmed,
         Query::Condition,
+        Query::Page,
     ];
     for query in [Query::Digest(1), diverged, warnings, Query::Warnings(None)].iter().chain(&others)
     {
@@ -268,6 +269,14 @@ fn entry_format_3_and_the_stored_sums_are_stable() {
         node.note("query", &query.encode());
         node.note("reply", &reply);
     }
+    let (query, mut reply) = (Query::PageEnd(30).encode(), Vec::new());
+    node.open(LEFT).read(&query, &mut reply).unwrap();
+    node.note("query", &query);
+    node.note("reply", &reply);
+    let cause = ReleaseCause::Begin(node.open(RIGHT + 1).info().bounds.unwrap().start().clone());
+    let release = Release { cause, page_bytes: 30, version_max: 1, unix_ms: 200 };
+    node.apply(RIGHT + 1, &Entry::ReleaseBefore(release, Some(copy("zz"))).encode());
+    assert_eq!(node.open(RIGHT + 1).info().bounds.unwrap().start(), "zz");
     let transcript = &node.transcript;
     assert!(transcript == include_str!("format-3.txt"), "the bytes are now:\n{transcript}");
 }

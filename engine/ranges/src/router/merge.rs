@@ -1,11 +1,11 @@
 //! Carries the pages of a merge from a range to the preceding one. Each step is safe to repeat, so
 //! several nodes may do this at once.
 //!
-//! A page comes from the source's leader, and its delivery has the other replicas delete their own.
-//! So a majority must confirm it first, and likewise the retirement of the source.
+//! The delivery of a page has all replicas of the source delete their own. So it is the page of a
+//! majority that is delivered, and a majority must also confirm the retirement of the source.
 
 use bytes::Bytes;
-use engine::{GroupId, Op, RequestError};
+use engine::{GroupId, Op, Outcome, RequestError};
 
 use super::link::{Link, RETRY_MS};
 use super::survey::{Answers, Survey};
@@ -31,14 +31,13 @@ pub(super) async fn run(
     loop {
         // The range sweeps by this time, with the retention of its last batch.
         let unix_ms = if link.shared().is_time_agreed { link.shared().unix_ms } else { 0 };
-        let entry =
-            Entry::Release(Release { cause: cause.clone(), page_bytes, version_max, unix_ms });
-        match link.request(source, Op::Write(entry.encode())).await? {
+        let release = Release { cause: cause.clone(), page_bytes, version_max, unix_ms };
+        match release_page(link, source, release).await? {
             Ok(reply) => {
                 let page = wire::decode::<Option<MergePage>>(&reply);
                 let Some(page) = page.ok_or_else(Failure::unexpected_reply)? else { return Ok(()) };
                 cause = ReleaseCause::Resume;
-                if is_page_confirmed(link, source, &page).await? {
+                if let Some(page) = confirm_page(link, source, page).await? {
                     cause = ReleaseCause::Absorbed(page.bounds.start().clone());
                     deliver(link, page).await?;
                 }
@@ -50,6 +49,24 @@ pub(super) async fn run(
     }
 }
 
+/// Asks the source where its next page ends, and logs that with the release.
+async fn release_page(link: &Link, source: GroupId, release: Release) -> Result<Outcome, Failure> {
+    let query = Query::PageEnd(release.page_bytes).encode();
+    let answer = match link.request(source, Op::Read(query)).await? {
+        Ok(reply) => wire::decode::<(u8, Option<Bytes>)>(&reply),
+        failed => return Ok(failed),
+    };
+    let entry = match answer.filter(|(format, _)| *format >= UPKEEP_FORMAT) {
+        Some((format, end)) => {
+            // A node that has just started may not know the format yet.
+            link.shared().registry.agreement().raise_entry_format(format);
+            Entry::ReleaseBefore(release, end)
+        }
+        None => Entry::Release(release),
+    };
+    link.request(source, Op::Write(entry.encode())).await
+}
+
 /// Succeeds if a majority of the voters of `source` has retired, so that it can be destroyed.
 pub(super) async fn confirm_retirement(link: &Link, source: GroupId) -> Result<(), Failure> {
     let retired = Bytes::from(wire::encode(&MergeState::Retired));
@@ -59,29 +76,42 @@ pub(super) async fn confirm_retirement(link: &Link, source: GroupId) -> Result<(
     Err(Failure::Unavailable("no majority of the range has retired".to_owned()))
 }
 
-async fn is_page_confirmed(
+/// Returns the version of the leader's `page` that a majority of the voters has, if there is one
+/// yet.
+async fn confirm_page(
     link: &Link,
     source: GroupId,
-    page: &MergePage,
-) -> Result<bool, Failure> {
+    page: MergePage,
+) -> Result<Option<MergePage>, Failure> {
     if !can_confirm(link) {
-        return Ok(true);
+        return Ok(Some(page));
     }
-    let expected = Bytes::from(wire::encode(&MergeState::of_page(page)));
+    let state_of = |page: &MergePage| Bytes::from(wire::encode(&MergeState::of_page(page)));
+    let has_same_start = |answer: &Bytes| match wire::decode(answer) {
+        Some(MergeState::InTransit(start, _)) => start == page.bounds.start(),
+        _ => false,
+    };
+    let expected = state_of(&page);
     for pause_ms in PAUSES_MS {
         link.sleep(pause_ms, "no majority of the range has confirmed its page").await?;
         let mut answers = ask(link, source, &expected).await?;
-        answers.retain(|answer| {
-            matches!(wire::decode(answer), Some(MergeState::InTransit(start, _)) if start == page.bounds.start())
-        });
-        // If no version of the page has a majority, none is better, and its keys must have an owner.
+        answers.retain(has_same_start);
         match answers.majority() {
-            Some(answer) if *answer == expected => return Ok(true),
-            None if answers.has_all() => return Ok(true),
-            _ => {}
+            Some(agreed) if *agreed == expected => return Ok(Some(page)),
+            Some(agreed) => {
+                let Some((node, _)) = answers.by_node().iter().find(|(_, it)| *it == agreed) else {
+                    continue;
+                };
+                let reply = link.read_on(*node, source, Query::Page.encode()).await?;
+                let other = reply.ok().and_then(|it| wire::decode::<Option<MergePage>>(&it)?);
+                return Ok(other.filter(|other| state_of(other) == *agreed));
+            }
+            // No version is better than another, and the keys must have an owner.
+            None if answers.has_all() => return Ok(Some(page)),
+            None => {}
         }
     }
-    Ok(false)
+    Ok(None)
 }
 
 /// Nodes of release 0.1.3 cannot answer.

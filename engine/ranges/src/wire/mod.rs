@@ -78,6 +78,9 @@ pub enum Entry {
         /// The agreed time.
         unix_ms: u64,
     },
+    /// Like [`Entry::Release`], but the next page ends before this key, or has all keys. Replicas
+    /// with different rows thus keep equal bounds. Needs format 3.
+    ReleaseBefore(Release, Option<Bytes>),
 }
 
 impl Entry {
@@ -86,7 +89,7 @@ impl Entry {
     pub fn encode(&self) -> Bytes {
         let format = match self {
             Self::ResetHorizons(_) => RESET_FORMAT,
-            Self::Compare | Self::Sweep { .. } => UPKEEP_FORMAT,
+            Self::Compare | Self::Sweep { .. } | Self::ReleaseBefore(..) => UPKEEP_FORMAT,
             _ => FORMAT,
         };
         Class { format, ..Class::INTERNAL }.frame(self).into()
@@ -142,6 +145,10 @@ pub enum Query {
     },
     /// Replies with the replica's `Condition`.
     Condition,
+    /// Replies with the node's entry format, and the end of a merge's next page of this size.
+    PageEnd(usize),
+    /// Replies with the replica's page in transit, if it has one.
+    Page,
 }
 
 impl Query {

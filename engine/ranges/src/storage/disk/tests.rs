@@ -163,6 +163,20 @@ fn a_large_span_is_cleared_without_tombstones_and_stays_so() {
     assert!(entries_in_tables(&storage) < 10);
 }
 
+#[test]
+fn many_small_spans_get_a_bounded_number_of_tombstones() {
+    let dir = temp_dir();
+    let storage = DiskStorage::open(&dir, 0).unwrap();
+    load(&storage, 1, 40_000, 50);
+    storage.sync().unwrap();
+    let database = storage.database().unwrap();
+    let memtable = std::sync::Arc::clone(&database.current().0.active);
+    let spans = (0..100).map(|span| (key(1, 400 * span), key(1, 400 * span + 399)));
+    storage.clear_and_write(spans.collect(), Vec::new()).unwrap();
+    assert!((1..2000).contains(&memtable.len()), "{} tombstones", memtable.len());
+    assert_eq!(storage.snapshot().unwrap().range(&[0], &[2]).count(), 100);
+}
+
 /// Mixes large clears with flushes, all kinds of compaction, and restarts.
 #[test]
 fn random_batches_and_clears_agree_with_a_model() {
