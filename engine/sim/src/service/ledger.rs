@@ -42,8 +42,8 @@ pub(super) struct Ledger {
     latest: BTreeMap<GroupId, (Index, RangeInfo)>,
     /// The children of the splits that were reported.
     children: BTreeSet<GroupId>,
-    /// The parent and the index of each split that only the victim has applied.
-    early_splits: Vec<(GroupId, Index)>,
+    /// The last entry of each range that the victim has applied.
+    victim_applied: BTreeMap<GroupId, Index>,
     /// The digests of the states that a diverging victim has had.
     victim_digests: BTreeSet<u64>,
     /// The nodes other than the victim that have applied an entry of the first range.
@@ -110,12 +110,11 @@ impl Ledger {
             self.observe_splits(group, machine);
             let has_given_locks = info.locks < old.locks;
             self.changes.push(Change::Bounds { group, bounds, is_merging, has_given_locks });
-            // A snapshot from the victim may show a child before any other node has split it off.
-            let has_applied = |(parent, index): &(GroupId, Index)| {
-                self.latest.get(parent).is_some_and(|(latest, _)| latest >= index)
+            // The victim may have passed keys on before any other node has given them up.
+            let is_observed = |(group, index): (&GroupId, &Index)| {
+                self.latest.get(group).is_some_and(|(latest, _)| latest >= index)
             };
-            self.early_splits.retain(|split| !has_applied(split));
-            if self.early_splits.is_empty() {
+            if self.victim_applied.iter().all(is_observed) {
                 self.require(self.check_disjoint());
             }
         }
@@ -124,10 +123,15 @@ impl Ledger {
         }
     }
 
-    pub(super) fn observe_splits(&mut self, group: GroupId, machine: &Machine) {
+    /// Records only the splits, because the victim's state may be wrong.
+    pub(super) fn observe_victim(&mut self, group: GroupId, machine: &Machine) {
+        self.victim_applied.insert(group, machine.applied_index());
+        self.observe_splits(group, machine);
+    }
+
+    fn observe_splits(&mut self, group: GroupId, machine: &Machine) {
         for (child, entry) in machine.splits().into_iter().flat_map(accepted_splits) {
             if self.children.insert(child) {
-                self.early_splits.push((group, entry.index));
                 self.changes.push(Change::Split { parent: group, child, entry });
             }
         }

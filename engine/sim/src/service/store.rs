@@ -123,7 +123,7 @@ impl Replica {
     fn observe(&self, machine: &mut Machine) -> MachineResult {
         if self.shared.is_victim {
             let mut ledger = self.shared.ledger.borrow_mut();
-            ledger.observe_splits(self.group, machine);
+            ledger.observe_victim(self.group, machine);
             if self.shared.settings.victim.is_some_and(|it| it.damage == Damage::Divergence) {
                 ledger.note_victim_digest(machine.digest()?.ok_or("a range has no digest")?);
             }

@@ -391,6 +391,7 @@ fn range_bugs_are_found() {
             RangePlant::MergeSharesNamespace => "One Owner",
             RangePlant::BackupFileNotSynced => "Backup Is Durable",
             RangePlant::RestoreNotRecorded => "Recovery",
+            RangePlant::NoScrub | RangePlant::NoComparison => "Damage Is Repaired",
             _ => "Workload",
         };
         let mut scenario = Scenario::default();
