@@ -1,11 +1,7 @@
-//! Keeps damaged data under `quarantine/` in the data directory. The node never deletes it.
+//! Keeps a corrupt database under `quarantine/` in the data directory. The node never deletes it.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-
-use engine::procedure::{LocalFiles, write_snapshot};
-use engine::{GroupId, Index, LogId, MachineResult, SnapshotChunks, Term};
 
 use crate::machine::Store;
 use crate::storage::DiskStorage;
@@ -40,23 +36,4 @@ impl Quarantine {
         let replaced = self.store.replace_database(|| self.storage.set_aside(&path));
         replaced.map(|()| path).map_err(|error| format!("failed to set it aside: {error}"))
     }
-}
-
-/// Saves a diverged replica as a snapshot file, unless an earlier one of its range is there or it
-/// would take a quarter of the free space.
-pub(crate) fn save_diverged(
-    dir: &Path,
-    (group, index): (GroupId, Index),
-    bytes: u64,
-    chunks: SnapshotChunks,
-) -> MachineResult {
-    fs::create_dir_all(dir)?;
-    let (path, disk) =
-        (dir.join(format!("range-{}.snapshot", group.number())), rustix::fs::statvfs(dir)?);
-    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if !path.try_exists()? && bytes < free_bytes / 4 {
-        write_snapshot(&LocalFiles, &path, group, LogId::new(Term(1), index), chunks)?;
-        tracing::info!(?path, "saved the rows of a diverged replica");
-    }
-    Ok(())
 }

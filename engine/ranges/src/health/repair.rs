@@ -105,7 +105,13 @@ impl Repair {
         }
     }
 
-    pub(crate) fn outcome(&mut self, request: RepairRequest, outcome: &Outcome, now_ms: u64) {
+    pub(crate) fn outcome(
+        &mut self,
+        registry: &Registry,
+        request: RepairRequest,
+        outcome: &Outcome,
+        now_ms: u64,
+    ) {
         self.in_flight.remove(&request);
         match (request, outcome) {
             (RepairRequest::Rebuild(group), Ok(_) | Err(RequestError::UnknownGroup(_))) => {
@@ -115,6 +121,9 @@ impl Repair {
                     let delay_ms = (2 * earlier_ms).clamp(DELAY_MIN_MS, DELAY_MAX_MS);
                     self.delays.insert(group, (now_ms + delay_ms, delay_ms));
                 }
+            }
+            (RepairRequest::Rebuild(group), Err(_)) => {
+                registry.incidents().set_stopping(group, false)
             }
             (RepairRequest::Probe(group), Ok(_)) => {
                 self.served_elsewhere.iter_mut().for_each(|served| _ = served.insert(group));

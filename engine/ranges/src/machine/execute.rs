@@ -5,8 +5,8 @@ use std::io;
 use bytes::Bytes;
 
 use crate::codec::with_enough_stack;
-use crate::health::RunningGuard;
 use crate::limits::{OUTPUT_BYTES_MAX, check_size};
+use crate::registry::RunningGuard;
 use crate::rows::Rows;
 use crate::service::EncodedService;
 use crate::view::{Changes, View};

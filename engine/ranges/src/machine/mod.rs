@@ -40,9 +40,8 @@ use self::receipts::Expiry;
 pub use self::store::Store;
 use self::transactions::Reservations;
 use crate::bounds::Bounds;
-use crate::health::Damage;
 use crate::keys::{Layout, Space};
-use crate::registry::{Gauges, RangeInfo, Upkeep};
+use crate::registry::{Damage, Gauges, RangeInfo, Upkeep};
 use crate::storage::Snapshot;
 use crate::wire::{self, Class, MergePage, SPLIT_PREFIX};
 

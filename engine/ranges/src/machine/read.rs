@@ -12,11 +12,10 @@ use super::sums::Sums;
 use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Store, decode_stored, scrub};
 use crate::bounds::{Bounds, KeyRange, successor};
 use crate::codec::with_enough_stack;
-use crate::health::{Damage, Kind, RunningGuard};
 use crate::keys::{Layout, Space, first_path, parse_path};
 use crate::limits::{DEPTH_MAX, ROW_OVERHEAD_BYTES};
 use crate::plant::Plant;
-use crate::registry::Gauges;
+use crate::registry::{Damage, Gauges, Kind, RunningGuard};
 use crate::rows::Rows;
 use crate::storage::Snapshot;
 use crate::view::View;
@@ -141,10 +140,10 @@ impl Reader {
                 wire::append(reply, &scrub::step(self.view(), &self.total, &start)?)
             }
             Some(Query::Warnings(own)) => {
-                let board = self.store.registry().board();
+                let cluster_warnings = self.store.registry().cluster_warnings();
                 match own {
-                    Some((node, warnings)) => board.post(node, warnings),
-                    None => wire::append(reply, &board.read()),
+                    Some((node, warnings)) => cluster_warnings.post(node, warnings),
+                    None => wire::append(reply, &cluster_warnings.read()),
                 }
             }
             Some(Query::ReclaimSpace) => {

@@ -3,15 +3,17 @@
 //! An export ends with an error unless its items have the replica's sums. So a database that
 //! returns wrong items passes them on to no other replica, and to no backup.
 
-use std::io;
+use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
-use engine::{DiskStore, MachineResult, SnapshotChunks};
+use engine::procedure::{LocalFiles, write_snapshot};
+use engine::{DiskStore, Index, LogId, MachineResult, SnapshotChunks, Term};
 
 use super::sums::Sums;
 use super::{Descriptor, Machine, Marks, Progress};
-use crate::health::{Damage, Pin};
 use crate::keys::{Layout, Space, parse_path};
+use crate::registry::{Damage, Pin};
 use crate::storage::Snapshot;
 use crate::view::View;
 use crate::wire::{self, FORMAT, Item};
@@ -73,6 +75,21 @@ pub(super) fn export(machine: &Machine) -> io::Result<SnapshotChunks> {
         export.damage.check(chunk).map_err(Into::into).transpose()
     });
     Ok(Box::new(std::iter::once(Ok(header)).chain(items)))
+}
+
+/// Saves a diverged replica as a snapshot file in `dir`, unless an earlier one of its range is
+/// there or it would take a quarter of the free space.
+pub(super) fn save_diverged(machine: &Machine, dir: &Path) -> MachineResult {
+    fs::create_dir_all(dir)?;
+    let path = dir.join(format!("range-{}.snapshot", machine.group.number()));
+    let disk = rustix::fs::statvfs(dir)?;
+    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+    if !path.try_exists()? && machine.info().bytes < free_bytes / 4 {
+        let last = LogId::new(Term(1), Index(machine.progress.applied));
+        write_snapshot(&LocalFiles, &path, machine.group, last, export(machine)?)?;
+        tracing::info!(?path, "saved the rows of a diverged replica");
+    }
+    Ok(())
 }
 
 fn decode_header(chunk: &[u8]) -> MachineResult<(Descriptor, Progress)> {

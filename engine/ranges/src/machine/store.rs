@@ -5,15 +5,14 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::{fmt, io};
 
-use engine::{DiskStateMachine as _, DiskStore, GroupId, MachineResult};
+use engine::{DiskStore, GroupId, MachineResult};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Descriptor, Machine, Marks, Metadata, Progress, decode_stored, snapshot};
 use crate::bounds::{Bounds, FIRST_RANGE};
-use crate::health::{Kind, save_diverged};
 use crate::keys::{Layout, Space};
-use crate::registry::Registry;
+use crate::registry::{Kind, Registry};
 use crate::service::{EncodedService, Service};
 use crate::spans::Span;
 use crate::storage::{Change, Snapshot, Storage};
@@ -290,17 +289,6 @@ impl Store {
         }
     }
 
-    /// Saves the state of a replica that is about to be destroyed.
-    fn save_diverged(&self, group: GroupId, dir: &Path) -> MachineResult {
-        let machine = self.open(group, dir)?;
-        save_diverged(
-            dir,
-            (group, machine.applied_index()),
-            machine.info().bytes,
-            snapshot::export(&machine)?,
-        )
-    }
-
     /// The record has the entry format, so that a release that lacks it does not start. Call this
     /// with the lock on the layouts.
     fn node_record(&self) -> Change {
@@ -379,7 +367,8 @@ impl DiskStore for Store {
     fn destroy(&self, id @ GroupId(group): GroupId) -> MachineResult {
         let has_diverged = self.registry().incidents().damage_of(id) == Some(Kind::Diverged);
         if let Some(dir) = self.0.quarantine.get().filter(|_| has_diverged)
-            && let Err(error) = self.save_diverged(id, dir)
+            && let Err(error) =
+                self.open(id, dir).and_then(|machine| snapshot::save_diverged(&machine, dir))
         {
             tracing::warn!(range = id.number(), %error, "failed to save a diverged replica");
         }

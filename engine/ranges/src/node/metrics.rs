@@ -4,7 +4,7 @@ use engine::Engine;
 use engine::prometheus::{Kind, describe, sample};
 
 use super::Parts;
-use crate::health::Kind as Damage;
+use crate::registry::Kind as Damage;
 use crate::registry::RangeInfo;
 use crate::service::Service;
 

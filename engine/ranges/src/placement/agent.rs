@@ -11,9 +11,9 @@ use super::resharder::RangeResharder;
 use super::{Placement, parse_record, read_record, write_record};
 use crate::agreement::Reporter;
 use crate::bounds::HOME;
-use crate::health::{Check, Checks, Quarantine, Repair, RepairRequest, Scrubber, local_warnings};
+use crate::health::{Check, Checks, Quarantine, Repair, RepairRequest, Scrubber};
 use crate::plant::Plant;
-use crate::registry::Registry;
+use crate::registry::{Registry, local_warnings};
 use crate::router::{Maintenance, Router};
 use crate::wire::{Query, UPKEEP_FORMAT};
 
@@ -175,7 +175,9 @@ impl Agent {
                 }
             }
             Some(Sender::Scrubber) => self.scrubber.outcome(outcome, self.now_ms),
-            Some(Sender::Repair(request)) => self.repair.outcome(request, &outcome, self.now_ms),
+            Some(Sender::Repair(request)) => {
+                self.repair.outcome(&self.registry, request, &outcome, self.now_ms)
+            }
             Some(Sender::Check(_) | Sender::Warnings) | None => {}
         }
     }
@@ -220,7 +222,7 @@ impl Agent {
     /// Begins the checks and the repairs that are due, and reports the node's warnings.
     fn check_health(&mut self, view: &NodeView) {
         let (registry, now_ms) = (Arc::clone(&self.registry), self.now_ms);
-        registry.board().advance(now_ms);
+        registry.cluster_warnings().advance(now_ms);
         registry.incidents().advance(now_ms, |group| leads(view, group));
         if registry.agreement().entry_format() >= UPKEEP_FORMAT {
             for (group, check) in self.checks.due(&registry, view, now_ms) {
@@ -249,6 +251,10 @@ impl Agent {
     }
 
     fn begin_merge(&mut self, group: GroupId) {
+        // The merge would destroy all states but one.
+        if self.registry.incidents().has_difference(group) {
+            return;
+        }
         let range = self.registry.ranges().into_iter().find(|(id, _)| *id == group);
         let Some(bounds) = range.and_then(|(_, info)| info.bounds) else { return };
         if self.duties.insert(Duty::Merge(group)) {

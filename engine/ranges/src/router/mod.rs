@@ -1,8 +1,8 @@
 //! Turns the operations of clients into requests for ranges. It performs no I/O, so the simulator
 //! runs it too.
 //!
-//! Each operation is a *job*: an async function in `transaction`, `scan`, `clear`, `merge` or `upkeep`. A job makes
-//! one *call* at a time, and the calls for one range share a *batch*.
+//! Each operation is a *job*: an async function in `transaction`, `scan`, `clear`, `merge` or
+//! `upkeep`. A job makes one *call* at a time, and the calls for one range share a *batch*.
 
 mod abandoned;
 mod batches;

@@ -16,7 +16,7 @@ const PAUSES_MS: [u64; 6] = [20, 100, 200, 400, 800, 1600];
 const SWEEP_PAUSE_MS: u64 = 10;
 
 /// Logs an entry at which each replica takes a digest of its state, and compares those. A replica
-/// that differs from a majority is told so. Fails unless all connected voters have equal digests.
+/// that differs from a majority is told so. Succeeds if no further comparison is needed.
 pub(super) async fn compare(link: &Link, group: GroupId) -> Result<(), Failure> {
     let index: u64 = write(link, group, Entry::Compare).await?;
     let answers = collect_digests(link, group, index).await?;
@@ -31,6 +31,7 @@ pub(super) async fn compare(link: &Link, group: GroupId) -> Result<(), Failure> 
         let originals = side.iter().filter(|(_, digest)| !digest.is_copy).count();
         answers.is_majority(originals) || sides.len() == 1 && answers.has_all()
     };
+    let mut has_verdicts = false;
     if let Some((agreed, _)) = sides.iter().find(|(_, side)| is_agreed(side)) {
         for (node, Digest { hash, is_copy }) in sides.values().flatten().copied() {
             let verdict = match difference.clone().filter(|_| hash != *agreed) {
@@ -38,12 +39,14 @@ pub(super) async fn compare(link: &Link, group: GroupId) -> Result<(), Failure> 
                 None if is_copy => Query::Confirmed { index, digest: hash },
                 None => continue,
             };
-            // The next comparison repeats a verdict that is lost.
+            // The next comparison repeats a lost verdict, and its entry stores a confirmation.
+            has_verdicts = true;
             let _ = link.read_on(node, group, verdict.encode()).await?;
         }
     }
     match difference {
         Some(difference) => Err(Failure::Unavailable(difference)),
+        None if has_verdicts => Err(Failure::Unavailable("a copy was confirmed".to_owned())),
         None if answers.has_all_connected() => Ok(()),
         None => Err(Failure::Unavailable("a replica has not taken its digest".to_owned())),
     }

@@ -117,7 +117,7 @@ pub enum Query {
     Report(Report),
     /// Replies with the range's horizons.
     Horizons,
-    /// Replies with the replica's `Digest` at the [`Entry::Compare`] with this index, if it has one.
+    /// Replies with the replica's `Digest` at the [`Entry::Compare`] with this index, if any.
     Digest(u64),
     /// Tells a replica that a majority had another digest than this one.
     Diverged {

@@ -387,7 +387,9 @@ fn split_bugs_are_found() {
 fn range_bugs_are_found() {
     for &plant in <RangePlant as clap::ValueEnum>::value_variants() {
         let invariant = match plant {
-            RangePlant::ServiceKeepsState | RangePlant::EndIgnored => "Deterministic Service",
+            RangePlant::ServiceKeepsState => "Deterministic Service",
+            // A replica finds the foreign items by their sums, and stops.
+            RangePlant::EndIgnored => "Sound Nodes Serve",
             RangePlant::MergeSharesNamespace => "One Owner",
             RangePlant::BackupFileNotSynced => "Backup Is Durable",
             RangePlant::RestoreNotRecorded => "Recovery",

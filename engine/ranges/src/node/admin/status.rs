@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::record::Await;
 use super::{Admin, AdminIo as _, Result, group_name};
 use crate::bounds::HOME;
-use crate::health::local_warnings;
 use crate::placement::Placement;
 use crate::registry::RangeInfo;
+use crate::registry::local_warnings;
 use crate::wire::{self, Query};
 
 /// A cluster as one node sees it. Its parts are not read at one instant, so during a split or a

@@ -11,7 +11,6 @@ use super::directory::Directory;
 use super::errors::{corruption, of_read};
 use super::table::TableRecord;
 use super::version::Clear;
-use crate::wire;
 
 pub(super) const FILE: &str = "MANIFEST";
 const NEW_FILE: &str = "MANIFEST.new";
@@ -38,7 +37,7 @@ impl Manifest {
         let body = bytes.split_last_chunk().filter(is_intact).map(|(body, _)| body);
         let malformed = || corruption(format!("{FILE}: wrong checksum or contents"));
         match body.and_then(|body| body.strip_prefix(MAGIC)).ok_or_else(malformed)? {
-            [FORMAT, encoded @ ..] => wire::decode(encoded).ok_or_else(malformed),
+            [FORMAT, encoded @ ..] => postcard::from_bytes(encoded).map_err(|_| malformed()),
             _ => Err(io::Error::new(
                 io::ErrorKind::Unsupported,
                 "it has the format of a later release; upgrade this program",
@@ -49,7 +48,7 @@ impl Manifest {
     /// Durably replaces the file. The tables must be durable.
     pub(super) fn write(&self, directory: &Directory) -> io::Result<()> {
         let mut bytes = [MAGIC, &[FORMAT]].concat();
-        wire::append(&mut bytes, self);
+        postcard::to_io(self, &mut bytes).map_err(io::Error::other)?;
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         let new = directory.path().join(NEW_FILE);
         let mut file = File::create(&new)?;

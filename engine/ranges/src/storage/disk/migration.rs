@@ -20,7 +20,6 @@ use super::errors::{corruption, of_read, to_io};
 use super::manifest::{self, Manifest};
 use super::table::{Files, TableWriter};
 use super::version::Tables;
-use crate::wire;
 
 pub(super) const OLD_TREE: &str = "tree";
 const OLD_MANIFEST: &str = "tree/manifest";
@@ -199,7 +198,7 @@ impl Segment {
 fn parse_block(mut rest: &[u8]) -> Option<Vec<InternalValue>> {
     let mut entries = Vec::new();
     for _ in 0..rest.try_get_u32().ok()? {
-        let (seqno, kind) = wire::take::<(SeqNo, u8)>(&mut rest)?;
+        let (seqno, kind) = take::<(SeqNo, u8)>(&mut rest)?;
         let key = take_slice(&mut rest).filter(|key| !key.is_empty())?;
         entries.push(if kind == 0 {
             let (value, checksum) = take_slice(&mut rest)?.split_last_chunk()?;
@@ -214,6 +213,14 @@ fn parse_block(mut rest: &[u8]) -> Option<Vec<InternalValue>> {
 }
 
 fn take_slice<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let length = wire::take::<usize>(rest)?;
+    let length = take::<usize>(rest)?;
     rest.split_off(..length)
+}
+
+/// Decodes the value at the start of `bytes`, and advances past it. The integers of `lsm-tree` 2
+/// have the encoding of postcard.
+fn take<T: serde::de::DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
+    let (value, rest) = postcard::take_from_bytes(bytes).ok()?;
+    *bytes = rest;
+    Some(value)
 }

@@ -76,17 +76,28 @@ impl Database {
                 Err(error) if error.kind() == rocksdb::ErrorKind::Incomplete => {}
                 result => return result.map_err(|error| self.fail("write", &of_write(error))),
             }
-            // Any other background error than a full disk would have failed the write itself.
-            if started.elapsed() > STALL_TIMEOUT && self.has_background_errors() {
-                let cause = "compaction lacks disk space; add space";
-                return Err(self.fail("write", &io::Error::new(ErrorKind::StorageFull, cause)));
-            }
-            thread::sleep(STALL_PAUSE);
+            self.pause_in_stall("write", started)?;
         }
     }
 
+    /// Fails once a stall has lasted too long for lack of space.
+    fn pause_in_stall(&self, operation: &str, started: Instant) -> io::Result<()> {
+        // Any other background error than a full disk would have failed a write.
+        if started.elapsed() > STALL_TIMEOUT && self.has_background_errors() {
+            let cause = "compaction lacks disk space; add space";
+            return Err(self.fail(operation, &io::Error::new(ErrorKind::StorageFull, cause)));
+        }
+        thread::sleep(STALL_PAUSE);
+        self.check_writable()
+    }
+
+    /// A flush that would stall writes waits inside RocksDB, so this waits for room in level 0.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.check_writable()?;
+        let started = Instant::now();
+        while self.is_level_0_nearly_full() {
+            self.pause_in_stall("sync", started)?;
+        }
         self.rocks.flush().map_err(|error| self.fail("sync", &of_write(error)))
     }
 
@@ -110,6 +121,12 @@ impl Database {
             tracing::error!(%error, "the database has stopped");
             error
         }))
+    }
+
+    /// It leaves room for the memtables that RocksDB may flush meanwhile.
+    fn is_level_0_nearly_full(&self) -> bool {
+        let tables = self.rocks.property_int_value("rocksdb.num-files-at-level0").ok().flatten();
+        tables.is_some_and(|tables| tables + 4 >= options::LEVEL_0_TABLES_MAX as u64)
     }
 
     fn has_background_errors(&self) -> bool {

@@ -16,7 +16,7 @@ const MEMTABLE_BYTES_MIN: u64 = 256 << 10;
 const MEMTABLE_BYTES_MAX: u64 = 16 << 20;
 
 /// Writes stall while level 0 has this many tables. It is RocksDB's default.
-const LEVEL_0_TABLES_MAX: i32 = 36;
+pub(super) const LEVEL_0_TABLES_MAX: i32 = 36;
 
 /// The settings for which the crate has no method:
 /// - Closing must not wait for a flush, and the Raft log has the writes.

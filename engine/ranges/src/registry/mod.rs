@@ -1,4 +1,9 @@
-//! The sizes and the load of a node's replicas, for the autopilot and the metrics.
+//! What a node knows about its replicas, for the autopilot, the repair and the metrics: their sizes
+//! and load, their `activity`, their `incidents` of damage, and the resulting `warnings`.
+
+mod activity;
+mod incidents;
+mod warnings;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -9,9 +14,11 @@ use bytes::Bytes;
 use engine::GroupId;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::activity::{Activity, Pin, RunningGuard};
+pub(crate) use self::incidents::{Damage, Incidents, Kind};
+pub(crate) use self::warnings::{ClusterWarnings, local_warnings};
 use crate::agreement::Agreement;
 use crate::bounds::{Bounds, HOME};
-use crate::health::{Activity, Board, Incidents};
 use crate::home::Home;
 use crate::load::RecentKeys;
 use crate::request_id::unix_ms;
@@ -115,7 +122,7 @@ pub struct Registry {
     home: Home,
     agreement: Agreement,
     incidents: Incidents,
-    board: Board,
+    cluster_warnings: ClusterWarnings,
     query_limit: OnceLock<Duration>,
     /// Set by [`TestCluster`](crate::TestCluster).
     clock_ahead_ms: AtomicU64,
@@ -161,8 +168,8 @@ impl Registry {
         &self.incidents
     }
 
-    pub(crate) fn board(&self) -> &Board {
-        &self.board
+    pub(crate) fn cluster_warnings(&self) -> &ClusterWarnings {
+        &self.cluster_warnings
     }
 
     /// Returns the time after which a call of the service counts as too slow.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::registry::Registry;
+use super::Registry;
 use crate::sync::lock;
 
 /// The leader forgets a node's warnings after this time.
@@ -19,25 +19,25 @@ const KEY_BYTES_MAX: usize = 200;
 
 /// The warnings that a node has received as the leader of the home group.
 #[derive(Debug, Default)]
-pub(crate) struct Board(Mutex<Posts>);
+pub(crate) struct ClusterWarnings(Mutex<Reports>);
 
 #[derive(Debug, Default)]
-struct Posts {
+struct Reports {
     now_ms: u64,
     /// Each node's warnings, with the time of their arrival.
     by_node: BTreeMap<u64, (u64, Vec<String>)>,
 }
 
-impl Board {
+impl ClusterWarnings {
     pub(crate) fn advance(&self, now_ms: u64) {
-        let mut posts = lock(&self.0);
-        posts.now_ms = now_ms;
-        posts.by_node.retain(|_, (at_ms, _)| now_ms <= *at_ms + AGE_MS_MAX);
+        let mut reports = lock(&self.0);
+        reports.now_ms = now_ms;
+        reports.by_node.retain(|_, (at_ms, _)| now_ms <= *at_ms + AGE_MS_MAX);
     }
 
     pub(crate) fn post(&self, node: u64, warnings: Vec<String>) {
-        let posts = &mut *lock(&self.0);
-        posts.by_node.insert(node, (posts.now_ms, warnings));
+        let reports = &mut *lock(&self.0);
+        reports.by_node.insert(node, (reports.now_ms, warnings));
     }
 
     /// Returns the warnings of each node.

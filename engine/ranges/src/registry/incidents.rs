@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use engine::GroupId;
 
-use crate::registry::Registry;
+use super::Registry;
 use crate::sync::lock;
 use crate::wire::Condition;
 
@@ -63,10 +63,11 @@ impl Incidents {
     }
 
     pub(crate) fn set_stopping(&self, group: GroupId, is_stopping: bool) {
-        let stopping = &mut lock(&self.state).stopping;
-        match is_stopping {
-            true => stopping.insert(group),
-            false => stopping.remove(&group),
+        let state = &mut *lock(&self.state);
+        let is_damaged = state.replicas.get(&group).is_some_and(|it| it.repaired_ms.is_none());
+        match is_stopping && is_damaged {
+            true => state.stopping.insert(group),
+            false => state.stopping.remove(&group),
         };
     }
 
@@ -94,6 +95,11 @@ impl Incidents {
         if differences.insert(group, difference.clone()).is_none() {
             tracing::error!(range = group.number(), difference, "the replicas have diverged");
         }
+    }
+
+    /// Returns whether the last comparison that this node has led found a difference.
+    pub(crate) fn has_difference(&self, group: GroupId) -> bool {
+        lock(&self.state).differences.contains_key(&group)
     }
 
     /// Records that the database is corrupt, or that it was set aside.
