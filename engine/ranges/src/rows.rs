@@ -1,6 +1,6 @@
 //! The rows of one key, as a service sees them.
 
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::{fmt, io};
 
 use serde::Serialize;
@@ -27,8 +27,9 @@ use crate::wire::Fault;
 pub struct Rows<'a> {
     view: View<'a>,
     key: &'a [u8],
-    /// The path and the value of a row that a scan has read already.
-    prefetched: Option<Pair>,
+    /// The path and the value of a row that a scan has read already. It serves one read, so that
+    /// an expired query still reaches the database, and fails there.
+    prefetched: RefCell<Option<Pair>>,
     /// By path.
     changes: Changes,
     /// Includes the rows of the request's earlier keys.
@@ -43,9 +44,10 @@ impl<'a> Rows<'a> {
     /// Returns the value of a row.
     pub fn get(&self, name: impl AsRef<[u8]>) -> Option<Vec<u8>> {
         let path = self.path_of(name.as_ref());
-        match (self.changes.get(&path), &self.prefetched) {
+        let prefetched = self.prefetched.borrow_mut().take_if(|(it, _)| *it == path);
+        match (self.changes.get(&path), prefetched) {
             (Some(value), _) => value,
-            (None, Some((prefetched, value))) if *prefetched == path => Some(value.clone()),
+            (None, Some((_, value))) => Some(value),
             _ => self.read(|| self.view.get(Space::Rows, &path)),
         }
     }
@@ -111,7 +113,7 @@ impl<'a> Rows<'a> {
     }
 
     pub(crate) fn with_prefetched(self, row: Pair) -> Self {
-        Self { prefetched: Some(row), ..self }
+        Self { prefetched: Some(row).into(), ..self }
     }
 
     /// Runs the service. The outer error is local to this node; the inner one is deterministic.

@@ -128,6 +128,7 @@ impl Reader {
             }
             Some(Query::Condition) => wire::append(reply, &self.damage.condition()),
             Some(Query::MergeState) => wire::append(reply, &self.merge_state()),
+            Some(Query::Applied) => wire::append(reply, &self.applied),
             Some(Query::Page) => wire::append(reply, &self.descriptor.in_transit),
             Some(Query::PageEnd(bytes)) => {
                 let end = match &self.descriptor.bounds {

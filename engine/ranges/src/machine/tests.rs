@@ -261,6 +261,7 @@ fn entry_format_3_and_the_stored_sums_are_stable() {
         confirmed,
         Query::Condition,
         Query::Page,
+        Query::Applied,
     ];
     for query in [Query::Digest(1), diverged, warnings, Query::Warnings(None)].iter().chain(&others)
     {

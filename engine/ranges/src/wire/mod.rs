@@ -149,6 +149,8 @@ pub enum Query {
     PageEnd(usize),
     /// Replies with the replica's page in transit, if it has one.
     Page,
+    /// Replies with the index of the replica's last applied entry.
+    Applied,
 }
 
 impl Query {

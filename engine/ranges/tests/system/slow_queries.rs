@@ -57,7 +57,7 @@ impl Service for Endless {
         while !self.0.may_end.load(SeqCst) {
             thread::sleep(Duration::from_millis(10));
             if matches!(query, Query::Poll) {
-                rows.get("other");
+                rows.get("");
             }
         }
         Ok(())

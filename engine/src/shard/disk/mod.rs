@@ -135,7 +135,7 @@ impl DiskMachines {
         self.replicas.get(&group).is_some_and(|replica| replica.is_restoring)
     }
 
-    pub(super) fn lacks_checkpoint(&self, group: GroupId) -> bool {
+    pub(in crate::shard) fn lacks_checkpoint(&self, group: GroupId) -> bool {
         self.replicas.get(&group).is_some_and(|replica| replica.lacks_checkpoint)
     }
 

@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use multi_raft::Tombstone;
 use raft_core::{
-    ConfState, GroupId, HardState, HeartbeatReply, Message, NodeId, PeerStatus, RaftCore, ReadId,
-    ReadOutcome, Storage, Term, Tick,
+    ConfState, GroupId, HardState, HeartbeatReply, Index, Message, NodeId, PeerStatus, RaftCore,
+    ReadId, ReadOutcome, Storage, Term, Tick,
 };
 
 use super::Repair;
@@ -39,6 +39,8 @@ const RETRY_TICKS: u64 = 10;
 const DOUBLINGS_MAX: u32 = 5;
 /// Election timeouts without a message from a leader after which an attempt is given up.
 const EXPIRY_TIMEOUTS: u64 = 10;
+/// Election timeouts after which a leader that cannot take a checkpoint lets its log be replayed.
+const CHECKPOINT_TIMEOUTS: u64 = 10;
 /// Maximum lag of a transfer target, in entries.
 const LAG_MAX: u64 = 256;
 
@@ -67,11 +69,14 @@ pub(super) struct Rebuilds {
     next_expiry: Tick,
     /// As leader: the reads that confirm the term for a peer's attempt.
     confirming: BTreeMap<(GroupId, NodeId), (ReadId, AttemptId)>,
+    /// As leader: until when the attempts of a group wait for its first checkpoint.
+    checkpoint_deadlines: BTreeMap<GroupId, Tick>,
 }
 
 impl Rebuilds {
     pub(super) fn forget(&mut self, group: GroupId) {
         self.corrupt.remove(&group);
+        self.checkpoint_deadlines.remove(&group);
         remove_group(&mut self.confirming, group);
     }
 }
@@ -259,6 +264,9 @@ impl<S: Storage> Shard<S> {
         match (step, attempt) {
             (Rebuild::AskTerm, _) => self.repair.confirm_term(&mut self.ctx, from, group, id),
             (Rebuild::AskLeaderAfter(term), _) => {
+                if self.awaits_checkpoint(group, term, io) {
+                    return;
+                }
                 self.repair.grant_rebuild(&mut self.ctx, &self.leadership, from, group, id, term)
             }
             (Rebuild::Term(term), Some(attempt)) if attempt.confirmed.is_none() => {
@@ -274,6 +282,32 @@ impl<S: Storage> Shard<S> {
             }
             _ => {}
         }
+    }
+
+    /// Has the leader of a term after `after` drop the first entry of an on-disk group's log, so
+    /// that a rebuilt replica gets a snapshot. Its program may have changed since the entries were
+    /// applied, and a replay would then give another state. Returns true while that needs a
+    /// checkpoint.
+    fn awaits_checkpoint(&mut self, group: GroupId, after: Term, io: &mut impl Effects) -> bool {
+        let (ctx, first) = (&mut self.ctx, Index(1));
+        let has_whole_log = ctx.raft.replica(group).is_some_and(|core| {
+            core.status().established
+                && core.term() > after
+                && core.storage().first_index() == first
+        });
+        let replica = ctx.replicas.get(group).filter(|_| ctx.is_on_disk && has_whole_log);
+        let Some(replica) = replica else { return false };
+        let deadlines = &mut self.repair.rebuilds.checkpoint_deadlines;
+        if replica.snapshot >= first && !self.disk.lacks_checkpoint(group) {
+            deadlines.remove(&group);
+            io.compact(group, first);
+            // Cannot fail: the group exists.
+            let _ = ctx.raft.compacted(group, first);
+            return false;
+        }
+        let deadline = *deadlines.entry(group).or_insert(ctx.after_timeouts(CHECKPOINT_TIMEOUTS));
+        self.disk.request_checkpoint(ctx, &self.snapshots, group, io);
+        ctx.now < deadline
     }
 
     /// Replaces the lost replica with an empty one in `term`.

@@ -1,10 +1,17 @@
 //! The calls that concern the replicas and the database of single nodes.
 
+use std::thread;
+use std::time::{Duration, Instant};
+
 use engine::procedure::{Request, Transport as _};
 use engine::{GroupId, NodeId, RequestError};
 
 use super::{Admin, AdminError, Result, unavailable};
 use crate::wire::{self, Query};
+
+/// A follower that lags by more returns its space only with its automatic compactions.
+const LAG_MAX: Duration = Duration::from_secs(1);
+const LAG_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Admin {
     /// Has every running node begin to return the disk space of deleted and overwritten rows. The
@@ -14,6 +21,7 @@ impl Admin {
     /// full.
     pub fn reclaim_space(&self) -> Result {
         let view = self.client.view();
+        view.groups().iter().for_each(|group| self.await_followers(group.id, &group.replicas));
         for node in view.nodes().iter().map(|node| node.id) {
             self.retry(|| {
                 let groups = view.groups();
@@ -26,7 +34,7 @@ impl Admin {
                     ));
                     reply.is_ok_and(|reply| wire::decode(&reply) == Some(true))
                 };
-                let is_running = node == view.node() || view.is_connected(node);
+                let is_running = self.is_running(node);
                 match !is_running || held.peek().is_none() || held.any(|it| has_begun(it.id)) {
                     true => Ok(()),
                     false => Err(unavailable(format!("node {node} does not reply, or runs 0.1.3"))),
@@ -36,13 +44,41 @@ impl Admin {
         Ok(())
     }
 
-    /// Replaces one node's replica of a range with a copy of another replica. Returns once the
-    /// rebuild has begun.
+    /// Gives the voters of a group some time to apply the deletions that any of them has applied.
+    fn await_followers(&self, group: GroupId, voters: &[NodeId]) {
+        let applied = |node: NodeId| {
+            let request = Request::read_on(node, group, Query::Applied.encode());
+            let reply = self.is_running(node).then(|| self.ask_replica(request))?;
+            wire::decode::<u64>(&reply.ok()?)
+        };
+        let target = voters.iter().filter_map(|node| applied(*node)).max();
+        let deadline = Instant::now() + LAG_MAX;
+        for node in voters {
+            while applied(*node).is_some_and(|it| Some(it) < target) && Instant::now() < deadline {
+                thread::sleep(LAG_POLL_INTERVAL);
+            }
+        }
+    }
+
+    fn is_running(&self, node: NodeId) -> bool {
+        let view = self.client.view();
+        node == view.node() || view.is_connected(node)
+    }
+
+    /// Replaces one node's replica of a range with a copy of another replica, and saves nothing of
+    /// it. `range` is a [`RangeStatus::group`](crate::RangeStatus::group). Returns once the rebuild
+    /// has begun.
     ///
     /// Nodes do this by themselves for a replica that is corrupt or differs from a majority. Call
     /// it if the replicas have diverged without a majority. The node needs
     /// [`auto_repair`](crate::Config::auto_repair), and the range's other voters must be a quorum.
     pub fn rebuild_replica(&self, range: u64, node: u64) -> Result {
+        if !self.is_running(NodeId(node)) {
+            let cause = "the node is down, or is no member";
+            return Err(AdminError::Refused(format!(
+                "cannot rebuild range {range} on node {node}: {cause}"
+            )));
+        }
         self.retry(|| {
             let request = Request::rebuild(
                 NodeId(node),
@@ -54,7 +90,6 @@ impl Admin {
                 Err(RequestError::UnknownGroup(_)) => "the node has no such replica, or runs 0.1.3",
                 Err(RequestError::Refused(_)) => "the node runs without `auto_repair`",
                 Err(RequestError::NoLeader) => "the other voters are no quorum",
-                Err(_) if self.client.view().node_spec(NodeId(node)).is_none() => "it is no member",
                 Err(error) => return Err(unavailable(format!("node {node}: {error}"))),
             };
             Err(AdminError::Refused(format!(

@@ -131,8 +131,6 @@ impl Service for Bank {
 fn deposit_with_fees(fees: [u64; 3]) -> (Nodes<Bank>, [Arc<AtomicU64>; 3]) {
     let fees = fees.map(|fee| Arc::new(AtomicU64::new(fee)));
     let cluster = Nodes::start(fees.clone().map(Bank), 0);
-    // A new replica of the first range would apply its whole log, and needs no snapshot.
-    cluster.nodes[0].admin().split_at("a").unwrap();
     // A replica that starts later would copy the balance.
     wait_for_equal_replicas(&cluster.nodes[0].admin());
     cluster.nodes[0].client().write("alice", 100).wait().unwrap();
@@ -143,30 +141,30 @@ fn deposit_with_fees(fees: [u64; 3]) -> (Nodes<Bank>, [Arc<AtomicU64>; 3]) {
 fn a_replica_with_another_fee_is_reported_and_rebuilt() {
     let (cluster, _) = deposit_with_fees([1, 1, 2]);
     let admin = cluster.nodes[0].admin();
-    wait_for_warning(&admin, &["range 3", "node 3 had diverged", "nodes [1, 2] and [3]"]);
-    assert!(cluster.nodes[2].prometheus("bank").contains("bank_range_diverged{range=\"3\"} 1"));
+    wait_for_warning(&admin, &["range 2", "node 3 had diverged", "nodes [1, 2] and [3]"]);
+    assert!(cluster.nodes[2].prometheus("bank").contains("bank_range_diverged{range=\"2\"} 1"));
     wait_for_equal_replicas(&admin);
     assert_eq!(cluster.nodes[2].client().read("alice", ()).wait(), Ok(99));
-    assert!(cluster.dir.path().join("3/quarantine/range-3.snapshot").exists());
+    assert!(cluster.dir.path().join("3/quarantine/range-2.snapshot").exists());
 }
 
 #[test]
 fn without_a_majority_nothing_is_rebuilt_until_the_operator_asks() {
     let (cluster, fees) = deposit_with_fees([1, 2, 3]);
     let admin = cluster.nodes[0].admin();
-    wait_for_warning(&admin, &["range 3: its replicas have diverged", "[1] and [2] and [3]"]);
-    let mut digests = Vec::from_iter(admin.check().unwrap().remove(1).digests.into_values());
+    wait_for_warning(&admin, &["range 2: its replicas have diverged", "[1] and [2] and [3]"]);
+    let mut digests = Vec::from_iter(admin.check().unwrap().remove(0).digests.into_values());
     digests.dedup();
     assert_eq!(digests.len(), 3);
 
-    for (range, node) in [(9, 3), (3, 9)] {
+    for (range, node) in [(9, 3), (2, 9)] {
         let refused = admin.rebuild_replica(range, node);
         assert!(matches!(refused, Err(AdminError::Refused(_))), "{refused:?}");
     }
 
     // A copy of one replica does not outvote the third.
     fees.iter().for_each(|fee| fee.store(0, Relaxed));
-    admin.rebuild_replica(3, 3).unwrap();
+    admin.rebuild_replica(2, 3).unwrap();
     let mut earlier = Vec::new();
     for _ in 0..3 {
         cluster.nodes[0].client().write("bob", 1).wait().unwrap();
@@ -178,8 +176,11 @@ fn without_a_majority_nothing_is_rebuilt_until_the_operator_asks() {
     }
     let odd = if earlier[0].contains("[1, 3]") { 2 } else { 1 };
     assert!(!cluster.dir.path().join(format!("{odd}/quarantine")).exists());
-    admin.rebuild_replica(3, odd).unwrap();
+    admin.rebuild_replica(2, odd).unwrap();
     wait_for_equal_replicas(&admin);
+    // Without the fees, a replay of the log would give 100.
+    let kept = 3 - odd;
+    assert_eq!(cluster.nodes[2].client().read("alice", ()).wait(), Ok(100 - kept));
 }
 
 #[test]
