@@ -35,12 +35,19 @@ fn start<S: Service>(dir: &std::path::Path, service: S) -> Node<S> {
 
 #[test]
 fn writes_resume_on_a_full_disk_once_the_oldest_fifth_is_deleted() {
+    delete_on_full_disk(u64::to_be_bytes);
+}
+
+#[test]
+fn writes_resume_on_a_full_disk_once_scattered_keys_are_deleted() {
+    delete_on_full_disk(|number| number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes());
+}
+
+fn delete_on_full_disk(key: fn(u64) -> [u8; 8]) {
     let dir = temp_dir();
     let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 512 << 20) else { return };
     let node = start(&disk.path().join("data"), KeyValue);
     let (client, value) = (node.client(), ranges::Bytes::from(noise(64 << 10)));
-    // The oldest keys are spread over all files.
-    let key = |number: u64| number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes();
     let put = |first: u64| {
         client
             .write_many((first..first + 16).map(|it| (key(it), Command::Put(value.clone()))))
@@ -54,7 +61,7 @@ fn writes_resume_on_a_full_disk_once_the_oldest_fifth_is_deleted() {
     wait_for("the deletion", || {
         client.write_many((0..written / 5).map(|it| (key(it), Command::Delete))).wait()
     });
-    for first in (written..written + written / 20).step_by(16) {
+    for first in (written..written + written / 10).step_by(16) {
         wait_for("a write", || put(first));
     }
     assert_eq!(client.get(key(written / 5)).wait().unwrap(), Some(value.clone()));
@@ -105,6 +112,9 @@ fn receipts_count_until_they_expire_without_a_write() {
     wait_for("the receipts to go", || range_bytes(&admin) <= 64 << 10);
 }
 
+/// The deletions of its rows, one by one, would exceed the limit of a request.
+const FOLDER: &str = "folders/of/a/user/who/has/very/many/files/and/a/long/name";
+
 /// Keeps numbered rows under each key. Every command replies with the number of the first row.
 struct Folders;
 
@@ -150,14 +160,14 @@ fn clearing_250_000_rows_is_atomic_with_its_request() {
     cluster.split_at("m").unwrap();
     let client = cluster.client(1);
     for first in (0..250_000).step_by(10_000) {
-        client.write("folder", Change::Add(first..first + 10_000)).wait().unwrap();
+        client.write(FOLDER, Change::Add(first..first + 10_000)).wait().unwrap();
     }
     client.write_many([("a", Change::Add(3..4)), ("g", Change::Add(4..5))]).wait().unwrap();
-    client.write_many([("folder", Change::Replace(9)), ("z", Change::Reject)]).wait().unwrap_err();
-    assert_eq!(client.write("folder", Change::ClearBelow(20_000)).wait(), Ok(Some(20_000)));
-    let both = client.write_many([("folder", Change::Replace(100_000)), ("z", Change::Add(1..2))]);
+    client.write_many([(FOLDER, Change::Replace(9)), ("z", Change::Reject)]).wait().unwrap_err();
+    assert_eq!(client.write(FOLDER, Change::ClearBelow(20_000)).wait(), Ok(Some(20_000)));
+    let both = client.write_many([(FOLDER, Change::Replace(100_000)), ("z", Change::Add(1..2))]);
     assert_eq!(both.wait(), Ok(vec![Some(100_000), Some(1)]));
-    assert_eq!(client.write("folder", Change::ClearBelow(100_001)).wait(), Ok(None));
+    assert_eq!(client.write(FOLDER, Change::ClearBelow(100_001)).wait(), Ok(None));
     cluster.stop(1);
     cluster.start(1).unwrap();
     let keys = cluster.client(1).scan(.., (), 9).wait().unwrap().items;
