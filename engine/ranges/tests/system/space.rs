@@ -30,7 +30,11 @@ fn database_bytes<S: Service>(node: &Node<S>) -> u64 {
 fn start<S: Service>(dir: &std::path::Path, service: S) -> Node<S> {
     let mut config = Config::new(1, dir, [(1, ([127, 0, 0, 1], 0).into())]);
     config.cores = 1;
-    Node::builder(config, service).engine_config(|it| it.segment_bytes = 16 << 20).start().unwrap()
+    // The WAL soon reaches its final size, and then leaves freed space to the database.
+    let builder = Node::builder(config, service).engine_config(|engine| {
+        (engine.segment_bytes, engine.snapshot_log_bytes) = (16 << 20, 16 << 20);
+    });
+    builder.start().unwrap()
 }
 
 #[test]
