@@ -49,6 +49,7 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "Deterministic Service: The replicas of a range have equal digests at equal indexes.",
     "One Owner: No two ranges have the same key, and after healing every key has a range. In a \
      node's database, each row belongs to exactly one replica or part.",
+    "Damage Is Contained: No merge of three voters takes a wrong row to another node.",
     "Damage Is Repaired: After healing, each replica of the damaged node is intact or rebuilt.",
     "Requests End: Every request ends within its timeout.",
     "Recovery: After healing, every merge ends, dead nodes are replaced, and no request times out.",
@@ -315,6 +316,14 @@ impl Cluster {
                 Change::DivergenceCopied => {
                     self.count("damage", "runs ended by a copy of a diverged replica", true);
                     return self.end();
+                }
+                // Two voters that differ have no majority, so the leader's page is delivered.
+                Change::DivergenceMerged(_) if self.is_merging_with_two_voters() => {
+                    self.count("damage", "runs ended by a merge of two differing voters", true);
+                    return self.end();
+                }
+                Change::DivergenceMerged(group) => {
+                    self.fail(format!("Damage Is Contained: group {group} has a wrong row"));
                 }
                 Change::Retired(group) => {
                     self.lifecycle.active.remove(&group.number());

@@ -107,7 +107,11 @@ async fn confirm_page(
                 return Ok(other.filter(|other| state_of(other) == *agreed));
             }
             // No version is better than another, and the keys must have an owner.
-            None if answers.has_all() => return Ok(Some(page)),
+            None if answers.has_all() => {
+                let (range, key) = (source.number(), page.bounds.start().escape_ascii());
+                tracing::error!(range, %key, "no majority; merging the leader's rows");
+                return Ok(Some(page));
+            }
             None => {}
         }
     }

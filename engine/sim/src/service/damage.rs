@@ -6,6 +6,7 @@ use engine::GroupId;
 use ranges::storage::{Pair, Snapshot, Storage};
 
 use super::ServiceEvent;
+use crate::boot::SharedNode as _;
 use crate::cluster::Cluster;
 
 /// A diverging service stores this in place of its value.
@@ -46,6 +47,10 @@ pub(crate) fn take_divergence() -> bool {
 pub(super) fn with_divergence<T>(task: impl FnOnce() -> T) -> (T, bool) {
     MUST_DIVERGE.set(true);
     (task(), !MUST_DIVERGE.take())
+}
+
+pub(super) fn has_wrong_value(chunk: &[u8]) -> bool {
+    chunk.windows(WRONG_VALUE.len()).any(|bytes| bytes == WRONG_VALUE)
 }
 
 fn items(snapshot: &dyn Snapshot) -> Vec<Pair> {
@@ -95,6 +100,14 @@ impl Cluster {
         let owners = self.service().ledger.borrow().owners();
         let owner = owners.iter().find(|(_, bounds)| bounds.contains(&key[PREFIX_BYTES..]));
         owner.into_iter().for_each(|(group, _)| self.merge_damaged(*group));
+    }
+
+    pub(super) fn is_merging_with_two_voters(&self) -> bool {
+        self.service().processes.values().any(|process| {
+            let has_two = |group| process.view().with_group(group, |it| it.replicas.len() == 2);
+            let ranges = process.store().store().registry().ranges();
+            ranges.into_iter().any(|(group, info)| info.is_merging && has_two(group) == Some(true))
+        })
     }
 
     /// A merge must often come before the checks that would find the damage.

@@ -31,6 +31,8 @@ pub(super) enum Change {
     /// A snapshot has taken the victim's divergence to another node. The oracle then has no node
     /// that it can trust, so the run ends.
     DivergenceCopied,
+    /// A merge has taken a wrong row of the victim to this range on another node.
+    DivergenceMerged(GroupId),
     Violation(String),
 }
 

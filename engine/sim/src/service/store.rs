@@ -10,7 +10,7 @@ use engine::{DiskStateMachine, DiskStore, GroupId, Index, MachineResult};
 use ranges::bare::{Bounds, Machine, Store};
 use ranges::storage::MemoryStorage;
 
-use super::damage::{Damage, WRONG_VALUE, with_divergence};
+use super::damage::{Damage, has_wrong_value, with_divergence};
 use super::ledger::{Change, Ledger};
 use super::simulation::Settings;
 use crate::on_disk::{Files, SharedRunners};
@@ -120,6 +120,17 @@ impl Replica {
         Ok(digest)
     }
 
+    /// Checks that no merge has brought a wrong row of the victim.
+    fn check_contained(&self, machine: &mut Machine) -> MachineResult {
+        if self.shared.settings.victim.is_none() || self.shared.is_victim {
+            return Ok(());
+        }
+        if machine.snapshot()?.flatten().any(|chunk| has_wrong_value(&chunk)) {
+            self.shared.ledger.borrow_mut().add(Change::DivergenceMerged(self.group));
+        }
+        Ok(())
+    }
+
     fn observe(&self, machine: &mut Machine) -> MachineResult {
         if self.shared.is_victim {
             let mut ledger = self.shared.ledger.borrow_mut();
@@ -175,9 +186,7 @@ impl ReplicaFiles for Replica {
 
     fn restore(&self, index: Index, machine: &mut Machine) -> MachineResult {
         let chunks = self.directory.read_snapshot(index)?;
-        let has_diverged =
-            |chunk: &Vec<u8>| chunk.windows(WRONG_VALUE.len()).any(|it| it == WRONG_VALUE);
-        if self.shared.settings.victim.is_some() && chunks.iter().any(has_diverged) {
+        if self.shared.settings.victim.is_some() && chunks.iter().any(|it| has_wrong_value(it)) {
             self.shared.ledger.borrow_mut().add(Change::DivergenceCopied);
         }
         chunks.iter().try_for_each(|chunk| machine.restore(chunk))
@@ -193,6 +202,7 @@ impl ReplicaFiles for Replica {
         if bounds != self.bounds {
             self.bounds = bounds;
             self.shared.check_rows();
+            self.check_contained(machine)?;
         }
         self.observe(machine)
     }

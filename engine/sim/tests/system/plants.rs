@@ -393,6 +393,7 @@ fn range_bugs_are_found() {
             RangePlant::MergeSharesNamespace => "One Owner",
             RangePlant::BackupFileNotSynced => "Backup Is Durable",
             RangePlant::RestoreNotRecorded => "Recovery",
+            RangePlant::MergeNotConfirmed => "Damage Is Contained",
             RangePlant::NoScrub | RangePlant::NoComparison => "Damage Is Repaired",
             _ => "Workload",
         };
