@@ -32,7 +32,8 @@ fn start<S: Service>(dir: &std::path::Path, service: S) -> Node<S> {
     config.cores = 1;
     // The WAL soon reaches its final size, and then leaves freed space to the database.
     let builder = Node::builder(config, service).engine_config(|engine| {
-        (engine.segment_bytes, engine.snapshot_log_bytes) = (16 << 20, 16 << 20);
+        (engine.segment_bytes, engine.snapshot_log_bytes) = (16 << 20, 8 << 20);
+        engine.log_space_bytes_max = 64 << 20;
     });
     builder.start().unwrap()
 }

@@ -6,8 +6,9 @@ use engine::procedure::Request;
 use engine::{GroupId, Op};
 use ranges::bare::{HOME, Query, parse_record, read_record};
 
+use super::ServiceEvent;
+use super::damage::Damage;
 use super::runtime::Runtime;
-use super::{Damage, ServiceEvent};
 use crate::boot::SharedNode as _;
 use crate::cluster::Cluster;
 use crate::oracle::{CheckResult, is_quorum};
