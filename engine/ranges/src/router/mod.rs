@@ -141,7 +141,7 @@ pub(crate) enum Maintenance {
     ConfirmRetirement,
     /// Watches the locks for 20 seconds, and ends those that stay.
     Locks,
-    /// Succeeds if all connected voters have the same state.
+    /// Succeeds if the replicas need no further comparison.
     Compare,
     Sweep,
     /// Succeeds if the range can do without the replicas that are about to be rebuilt.
@@ -156,7 +156,7 @@ enum Purpose {
     /// Likewise, but the request went to one replica, so its outcome says nothing about the group.
     Replica(u64),
     /// It is this node's answer for the wait with this ID.
-    Vote(u64, NodeId),
+    Answer(u64, NodeId),
     Discovery,
 }
 
@@ -171,7 +171,7 @@ pub struct Router<T> {
     maintenance: Vec<(GroupId, Maintenance, T)>,
     in_flight: BTreeMap<u64, (GroupId, Purpose)>,
     /// The answers so far, by the ID of the wait.
-    ballots: BTreeMap<u64, Answers>,
+    surveys: BTreeMap<u64, Answers>,
     last_ticket: u64,
     requests: Vec<(u64, GroupId, Op)>,
     /// The groups that are being asked for their bounds.
@@ -194,7 +194,7 @@ impl<T> Router<T> {
             submitted: Vec::new(),
             maintenance: Vec::new(),
             in_flight: BTreeMap::new(),
-            ballots: BTreeMap::new(),
+            surveys: BTreeMap::new(),
             last_ticket: 0,
             requests: Vec::new(),
             discovering: BTreeSet::new(),
@@ -288,8 +288,8 @@ impl<T> Router<T> {
             Purpose::Replica(id) => {
                 return self.link.shared().woken.push((id, Event::Outcome(outcome)));
             }
-            Purpose::Vote(id, node) => {
-                self.ballots.entry(id).and_modify(|answers| answers.add(node, outcome));
+            Purpose::Answer(id, node) => {
+                self.surveys.entry(id).and_modify(|answers| answers.add(node, outcome));
                 return self.close_ballot(id);
             }
             _ => {}
@@ -304,7 +304,7 @@ impl<T> Router<T> {
                 self.needs_discovery |= self.batcher.receive(group, batch, outcome, shared);
             }
             Purpose::Job(id) => shared.woken.push((id, Event::Outcome(outcome))),
-            Purpose::Replica(_) | Purpose::Vote(..) => unreachable!("these were handled"),
+            Purpose::Replica(_) | Purpose::Answer(..) => unreachable!("these were handled"),
             Purpose::Discovery => {
                 self.discovering.remove(&group);
                 match outcome.map(|reply| wire::decode::<RangeInfo>(&reply)) {
@@ -363,9 +363,9 @@ impl<T> Router<T> {
             }
             Some(Wait::Answers(survey)) => {
                 let (group, (answers, requests)) = (survey.group, survey.open(view));
-                self.ballots.insert(id, answers);
+                self.surveys.insert(id, answers);
                 for (node, request) in requests {
-                    self.send_addressed(group, request, Purpose::Vote(id, node));
+                    self.send_addressed(group, request, Purpose::Answer(id, node));
                 }
                 self.close_ballot(id);
             }
@@ -375,8 +375,8 @@ impl<T> Router<T> {
 
     /// Resumes the job of a survey if that has finished.
     fn close_ballot(&mut self, id: u64) {
-        if self.ballots.get(&id).is_some_and(Answers::is_finished) {
-            let answers = self.ballots.remove(&id).unwrap_or_default();
+        if self.surveys.get(&id).is_some_and(Answers::is_finished) {
+            let answers = self.surveys.remove(&id).unwrap_or_default();
             self.link.shared().woken.push((id, Event::Answers(answers)));
         }
     }

@@ -73,11 +73,11 @@ impl Admin {
     /// it if the replicas have diverged without a majority. The node needs
     /// [`auto_repair`](crate::Config::auto_repair), and the range's other voters must be a quorum.
     pub fn rebuild_replica(&self, range: u64, node: u64) -> Result {
+        let refusal = |cause: &str| {
+            AdminError::Refused(format!("cannot rebuild range {range} on node {node}: {cause}"))
+        };
         if !self.is_running(NodeId(node)) {
-            let cause = "the node is down, or is no member";
-            return Err(AdminError::Refused(format!(
-                "cannot rebuild range {range} on node {node}: {cause}"
-            )));
+            return Err(refusal("the node is down, or is no member"));
         }
         self.retry(|| {
             let request = Request::rebuild(
@@ -92,9 +92,7 @@ impl Admin {
                 Err(RequestError::NoLeader) => "the other voters are no quorum",
                 Err(error) => return Err(unavailable(format!("node {node}: {error}"))),
             };
-            Err(AdminError::Refused(format!(
-                "cannot rebuild range {range} on node {node}: {cause}"
-            )))
+            Err(refusal(cause))
         })
     }
 
