@@ -128,6 +128,11 @@ impl SlowLinks {
         self.shared.limits().is_rate_lifted = true;
     }
 
+    /// Limits links that were created with a round-trip time to 100 Mbit/s too.
+    pub fn limit_rate(&self) {
+        self.shared.limits().is_rate_lifted = false;
+    }
+
     /// Makes all links pause once they have together delivered `bytes` more. Ends an earlier pause.
     pub fn pause_after(&self, bytes: usize) {
         self.shared.set_budget(Some(bytes));

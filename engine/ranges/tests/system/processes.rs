@@ -6,6 +6,7 @@
 mod bulk;
 mod cluster;
 mod connection;
+mod damage;
 mod protocol;
 #[expect(dead_code, reason = "a node's process calls `run` instead of `main`")]
 #[path = "../../examples/range_store/main.rs"]

@@ -8,7 +8,7 @@ use ranges::storage::{DiskStorage, Storage};
 use ranges::{Admin, Config, Failure, KeyRange, Node, RequestId, Rows, Service, TestCluster};
 use serde::{Deserialize, Serialize};
 use test_support::disks::{Disk, Format};
-use test_support::settings::Rng;
+use test_support::settings::{Rng, scaled};
 use test_support::temp_dir;
 use test_support::wait::wait_for;
 
@@ -78,13 +78,52 @@ fn large_deleted_values_beside_small_rows_return_their_space() {
     let storage = DiskStorage::open(&dir, 64 << 20).unwrap();
     let (key, value) = (|number: u32| number.to_be_bytes().to_vec(), noise(1 << 20));
     storage.write((0..50_000).map(|it| (key(2 * it), Some(key(it)))).collect()).unwrap();
-    let large = || (0..100).map(|number| key(1000 * number + 1));
+    let count: u32 = scaled(100);
+    let large = || (0..count).map(|number| key(100_000 / count / 2 * 2 * number + 1));
     large().for_each(|key| storage.write(vec![(key, Some(value.clone()))]).unwrap());
     storage.sync().unwrap();
-    assert!(storage.disk_bytes().unwrap() > 100 << 20);
+    assert!(storage.disk_bytes().unwrap() > u64::from(count) << 20);
     storage.write(large().map(|key| (key, None)).collect()).and_then(|()| storage.sync()).unwrap();
     wait_for("the files to shrink", || storage.disk_bytes().unwrap() < 2 << 20);
     assert_eq!(storage.snapshot().unwrap().range(&[0], &[255]).count(), 50_000);
+}
+
+/// Returns the bytes that this thread has read from files.
+fn bytes_read() -> u64 {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).unwrap()
+}
+
+/// Without a cache, a pop reads every block that it passes over.
+#[test]
+fn the_cost_of_a_pop_does_not_grow_with_the_history_of_its_queue() {
+    const QUEUED: u64 = 200;
+    const WINDOW: u64 = 5000;
+    let (dir, value) = (temp_dir(), noise(64 << 10));
+    let storage = DiskStorage::open(&dir, 256 << 20).unwrap();
+    for number in 0..scaled(384_u32) {
+        let key = format!("{}/{number}", ["a", "z"][number as usize % 2]);
+        storage.write(vec![(key.into(), Some(value.clone()))]).unwrap();
+    }
+    storage.sync().unwrap();
+    drop(storage);
+
+    let storage = DiskStorage::open(&dir, 0).unwrap();
+    let name = |number: u64| format!("message/{number:020}").into_bytes();
+    let push = |number| (name(number), Some(vec![7; 20]));
+    storage.write((0..QUEUED).map(push).collect()).unwrap();
+    for first in (0..scaled(20_000)).step_by(WINDOW as usize) {
+        let before = bytes_read();
+        for number in first..first + WINDOW {
+            let snapshot = storage.snapshot().unwrap();
+            let (head, _) = snapshot.range(b"message/", b"message0").next().unwrap().unwrap();
+            assert_eq!(head, name(number));
+            storage.write(vec![(head, None), push(number + QUEUED)]).unwrap();
+        }
+        let per_pop = (bytes_read() - before) / WINDOW;
+        println!("{per_pop} bytes per pop after {first} messages");
+        assert!(per_pop < 16 << 10, "a pop reads {per_pop} bytes after {first} messages");
+    }
 }
 
 #[test]
@@ -103,16 +142,21 @@ fn an_admin_reclaims_the_space_of_a_few_deletions() {
 #[test]
 fn receipts_count_until_they_expire_without_a_write() {
     let dir = temp_dir();
-    let adjust =
-        |config: &mut Config| (config.request_timeout_ms, config.retention_ms) = (4000, 4000);
+    let (rounds, retention_ms): (u64, u64) = (scaled(1), 3600 + scaled(400));
+    let adjust = move |config: &mut Config| {
+        (config.request_timeout_ms, config.retention_ms) = (retention_ms, retention_ms);
+    };
     let cluster = TestCluster::with_config(dir.path(), 1, KeyValue, adjust).unwrap();
     let (client, admin) = (cluster.client(1), cluster.admin(1));
     wait_for("the receipts to count", || {
-        let delete = |key: u16| {
+        let delete = |key: u64| {
             client.write_with_id(RequestId::random(), key.to_be_bytes(), Command::Delete)
         };
-        Vec::from_iter((0..2000).map(delete)).into_iter().for_each(|write| drop(write.wait()));
-        range_bytes(&admin) > 250_000
+        for first in (0..rounds).map(|round| 2000 * round) {
+            let writes = Vec::from_iter((first..first + 2000).map(delete));
+            writes.into_iter().for_each(|write| drop(write.wait()));
+        }
+        range_bytes(&admin) > rounds * 250_000
     });
     wait_for("the receipts to go", || range_bytes(&admin) <= 64 << 10);
 }

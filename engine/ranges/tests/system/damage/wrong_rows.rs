@@ -77,6 +77,7 @@ fn a_merge_keeps_the_rows_that_one_replica_has_lost() {
         (placement.enabled, placement.min_ranges, placement.cooldown_ms) = (true, 1, 0);
         admin.set_placement(placement).unwrap();
         wait_for("the merge", || admin.status().unwrap().ranges.len() == 1);
+        assert_filled(&cluster.nodes[(damaged + 1) % 3].client());
         wait_for_warning(&admin, &[&format!("the replica on node {} was corrupt", damaged + 1)]);
         wait_for_equal_replicas(&admin);
         assert_filled(&cluster.nodes[damaged].client());

@@ -10,6 +10,7 @@ use std::{env, fs, thread};
 
 use ranges::Status;
 use tempfile::TempDir;
+use test_support::hosts::Hosts;
 use test_support::ports::{address, addresses};
 use test_support::process::{Process, peak_bytes};
 use test_support::settings::scaled;
@@ -22,6 +23,7 @@ use super::connection::Connection;
 const CONFIG_VARIABLE: &str = "RANGE_STORE_CONFIG";
 const NODES_MAX: usize = 5;
 const ROUND_TRIP: Duration = Duration::from_millis(2);
+const HOSTS_ROUND_TRIP: Duration = Duration::from_millis(10);
 
 /// Every test calls this first. In a node's process, it never returns.
 pub(super) fn serve_if_node() {
@@ -43,6 +45,8 @@ pub(super) struct Cluster {
     settings: String,
     peers: Vec<SocketAddr>,
     links: SlowLinks,
+    /// `None` on loopback.
+    hosts: Option<Hosts>,
     dir: TempDir,
 }
 
@@ -54,12 +58,24 @@ impl Cluster {
     /// Like [`Cluster::start`], with another build of the example if `program` is set.
     pub(super) fn start_program(program: Option<&Path>, founders: usize, settings: String) -> Self {
         let (peers, dir) = (addresses(NODES_MAX), test_support::temp_dir());
-        let links = SlowLinks::with_round_trip(&peers, ROUND_TRIP);
-        let mut cluster = Self { nodes: BTreeMap::new(), founders, settings, peers, links, dir };
-        (1..=founders).for_each(|id| cluster.spawn(id, program));
-        (1..=founders).for_each(|id| cluster.wait_for_start(id));
-        cluster.wait_until("the cluster is healthy", |status| status.warnings.is_empty());
-        cluster
+        let (links, nodes) = (SlowLinks::with_round_trip(&peers, ROUND_TRIP), BTreeMap::new());
+        Self { nodes, founders, settings, peers, links, hosts: None, dir }.bootstrap(program)
+    }
+
+    /// Starts a node on each host, behind links of 100 Mbit/s.
+    pub(super) fn start_on(hosts: &Hosts, settings: String) -> Self {
+        let (peers, dir) = (Hosts::relays(), test_support::temp_dir());
+        let links = SlowLinks::in_front_of(Hosts::peers(), &peers, HOSTS_ROUND_TRIP);
+        links.limit_rate();
+        let (nodes, hosts) = (BTreeMap::new(), Some(hosts.clone()));
+        Self { nodes, founders: peers.len(), settings, peers, links, hosts, dir }.bootstrap(None)
+    }
+
+    fn bootstrap(mut self, program: Option<&Path>) -> Self {
+        (1..=self.founders).for_each(|id| self.spawn(id, program));
+        (1..=self.founders).for_each(|id| self.wait_for_start(id));
+        self.wait_until("the cluster is healthy", |status| status.warnings.is_empty());
+        self
     }
 
     /// Starts a further node, adds it to the cluster, and returns its client address.
@@ -78,7 +94,11 @@ impl Cluster {
     }
 
     fn spawn(&mut self, id: usize, program: Option<&Path>) {
-        let (client, admin, data) = (address(), address(), self.data_dir(id));
+        let [client, admin] = [address(), address()].map(|local| match self.hosts {
+            Some(_) => SocketAddr::new(Hosts::clients()[id - 1].ip(), local.port()),
+            None => local,
+        });
+        let data = self.data_dir(id);
         let peers = (1..=id.max(self.founders)).zip(&self.peers);
         let peers = Vec::from_iter(peers.map(|(id, peer)| format!("{id} = '{peer}'"))).join(", ");
         let (listen, join) = (self.links.targets()[id - 1], id > self.founders);
@@ -96,7 +116,11 @@ impl Cluster {
         );
         let path = data.with_extension("toml");
         fs::write(&path, config).unwrap();
-        let mut command = Command::new(program.unwrap_or(&env::current_exe().unwrap()));
+        let executable = program.map_or_else(|| env::current_exe().unwrap(), Path::to_owned);
+        let mut command = match &self.hosts {
+            Some(hosts) => hosts.at(id, &executable),
+            None => Command::new(executable),
+        };
         match program {
             Some(_) => command.arg(path),
             None => command.args(test_support::own_arguments()).env(CONFIG_VARIABLE, path),
@@ -121,6 +145,14 @@ impl Cluster {
         let mut node = self.nodes.remove(&id).unwrap();
         node.process.kill();
         node.client
+    }
+
+    /// Stops a node's process for some time.
+    pub(super) fn pause(&mut self, id: usize, duration: Duration) {
+        let process = &mut self.nodes.get_mut(&id).unwrap().process;
+        process.pause();
+        thread::sleep(duration);
+        process.resume();
     }
 
     /// Returns the client addresses of the running nodes.
