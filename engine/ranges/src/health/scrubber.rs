@@ -38,8 +38,8 @@ impl Scrubber {
         if self.next_deadline_ms()? > now_ms || Plant::NoScrub.is_enabled() {
             return None;
         }
-        let ranges = registry.ranges();
-        self.total_bytes = ranges.iter().map(|(_, info)| info.bytes.max(1)).sum();
+        let ranges = registry.gauges();
+        self.total_bytes = ranges.iter().map(|(_, gauges)| gauges.bytes().max(1)).sum();
         let (group, start) = match self.position.take() {
             Some((group, Some(next))) => (group, next),
             last => {

@@ -100,6 +100,10 @@ impl Gauges {
         RangeInfo { operations: self.operations(), ..lock(&self.info).0.clone() }
     }
 
+    pub(crate) fn bytes(&self) -> u64 {
+        lock(&self.info).0.bytes
+    }
+
     pub(crate) fn operations(&self) -> u64 {
         self.operations.load(Relaxed)
     }

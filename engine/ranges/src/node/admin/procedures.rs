@@ -23,7 +23,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// A hold lasts five seconds, and the pins of a cut last at least six.
 pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// The ranges that are asked at once. More could overflow the queue of a shard.
-const QUERY_WINDOW: usize = 1024;
+pub(super) const QUERY_WINDOW: usize = 1024;
 
 /// The node on which a procedure runs.
 pub trait AdminIo {

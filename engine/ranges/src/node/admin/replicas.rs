@@ -1,11 +1,13 @@
 //! The calls that concern the replicas and the database of single nodes.
 
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use engine::procedure::{Request, Transport as _};
-use engine::{GroupId, NodeId, RequestError};
+use engine::{GroupId, GroupSpec, NodeId, RequestError};
 
+use super::procedures::QUERY_WINDOW;
 use super::{Admin, AdminError, Result, unavailable};
 use crate::wire::{self, Query};
 
@@ -21,7 +23,7 @@ impl Admin {
     /// full.
     pub fn reclaim_space(&self) -> Result {
         let view = self.client.view();
-        view.groups().iter().for_each(|group| self.await_followers(group.id, &group.replicas));
+        view.groups().chunks(QUERY_WINDOW).for_each(|groups| self.await_followers(groups));
         for node in view.nodes().iter().map(|node| node.id) {
             self.retry(|| {
                 let groups = view.groups();
@@ -44,20 +46,41 @@ impl Admin {
         Ok(())
     }
 
-    /// Gives the voters of a group some time to apply the deletions that any of them has applied.
-    fn await_followers(&self, group: GroupId, voters: &[NodeId]) {
-        let applied = |node: NodeId| {
-            let request = Request::read_on(node, group, Query::Applied.encode());
-            let reply = self.is_running(node).then(|| self.ask_replica(request))?;
-            wire::decode::<u64>(&reply.ok()?)
-        };
-        let target = voters.iter().filter_map(|node| applied(*node)).max();
-        let deadline = Instant::now() + LAG_MAX;
-        for node in voters {
-            while applied(*node).is_some_and(|it| Some(it) < target) && Instant::now() < deadline {
-                thread::sleep(LAG_POLL_INTERVAL);
-            }
+    /// Gives the voters of each group some time to apply the deletions that any of them has applied.
+    fn await_followers(&self, groups: &[GroupSpec]) {
+        let voters = groups.iter().flat_map(|it| it.replicas.iter().map(|node| (it.id, *node)));
+        let mut applied = self.applied_indexes(voters.filter(|(_, node)| self.is_running(*node)));
+        let mut targets = BTreeMap::new();
+        for ((group, _), index) in &applied {
+            let target = targets.entry(*group).or_insert(*index);
+            *target = (*index).max(*target);
         }
+        let deadline = Instant::now() + LAG_MAX;
+        loop {
+            applied.retain(|(group, _), index| *index < targets[group]);
+            if applied.is_empty() || Instant::now() >= deadline {
+                return;
+            }
+            thread::sleep(LAG_POLL_INTERVAL);
+            applied = self.applied_indexes(applied.into_keys());
+        }
+    }
+
+    /// Asks these replicas at once. The result lacks those that do not reply.
+    fn applied_indexes(
+        &self,
+        replicas: impl Iterator<Item = (GroupId, NodeId)>,
+    ) -> BTreeMap<(GroupId, NodeId), u64> {
+        let ask = |(group, node)| {
+            ((group, node), self.client.ask(Request::read_on(node, group, Query::Applied.encode())))
+        };
+        let (asked, deadline) =
+            (Vec::from_iter(replicas.map(ask)), Instant::now() + self.reply_timeout());
+        let indexes = asked.into_iter().filter_map(|(replica, pending)| {
+            let reply = self.await_reply(pending, deadline.saturating_duration_since(Instant::now()));
+            Some((replica, wire::decode(&reply.ok()?)?))
+        });
+        indexes.collect()
     }
 
     fn is_running(&self, node: NodeId) -> bool {
@@ -97,7 +120,11 @@ impl Admin {
     }
 
     fn ask_replica(&self, request: Request) -> engine::Outcome {
-        let outcome = self.client.wait(self.client.ask(request), self.reply_timeout());
+        self.await_reply(self.client.ask(request), self.reply_timeout())
+    }
+
+    fn await_reply(&self, pending: engine::Pending, timeout: Duration) -> engine::Outcome {
+        let outcome = self.client.wait(pending, timeout);
         futures_lite::future::block_on(outcome).unwrap_or(Err(RequestError::Stopped))
     }
 }
