@@ -1,4 +1,4 @@
-//! A sharded counter service on three nodes, with one glommio listener per core.
+//! A sharded counter service on three nodes, with one listener per core.
 //!
 //! A client sends lines such as `incr apples` or `get apples` to any core of any node. The key
 //! selects a Raft group, and the task of the connection awaits that group's reply.
@@ -8,10 +8,9 @@ use std::error::Error;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{self, Ipv4Addr, SocketAddr};
 
-use engine::glommio::net::{TcpListener, TcpStream};
 use engine::{
     ApplyBatch, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, ShardHandle,
-    StateMachine,
+    ShardStream, StateMachine,
 };
 use futures_lite::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 
@@ -40,8 +39,8 @@ impl StateMachine for Counters {
 
 /// Opens this core's listener, and returns its address.
 async fn listen(shard: ShardHandle) -> io::Result<SocketAddr> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let address = listener.local_addr()?;
+    let mut listener = shard.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+    let address = listener.local_addr();
     // A forwarding handle reaches the leader of a group on any node.
     let handle = shard.forwarding();
     // Dropping a task's handle leaves the task running until shutdown.
@@ -54,9 +53,9 @@ async fn listen(shard: ShardHandle) -> io::Result<SocketAddr> {
 }
 
 /// Serves one connection, until it ends or sends a line that is too long.
-async fn serve(shard: ShardHandle, stream: TcpStream) -> io::Result<()> {
+async fn serve(shard: ShardHandle, stream: ShardStream) -> io::Result<()> {
     let group = |key: &str| GroupId(u64::from(1 + crc32c::crc32c(key.as_bytes()) % GROUPS));
-    let mut stream = stream.buffered();
+    let mut stream = futures_lite::io::BufReader::new(stream);
     loop {
         let mut line = String::new();
         (&mut stream).take(LINE_BYTES_MAX).read_line(&mut line).await?;

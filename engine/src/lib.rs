@@ -66,7 +66,9 @@ pub use api::config::EngineConfig;
 pub use api::connection_stats::ConnectionStats;
 pub use api::cut::{Cut, CutError, CutGroup};
 pub use api::digest::ReplicaDigests;
-pub use api::disk_machine::{DiskStateMachine, DiskStore, MachineResult, ReadView, SnapshotChunks};
+pub use api::disk_machine::{
+    DiskStateMachine, DiskStore, ImmediateRead, MachineResult, ReadView, SnapshotChunks,
+};
 pub use api::disk_space::DiskSpace;
 pub use api::error::ForeignDirectory;
 pub use api::error::RestoreError;
@@ -83,6 +85,8 @@ pub use api::nodes::NodeRecord;
 pub use api::protocol::{
     ConnectionInfo, PipelineId, Protocol, ProtocolContext, ProtocolFactory, Ticket,
 };
+#[doc(hidden)]
+pub use api::read_mostly::ReadMostly;
 pub use api::read_progress::ReadProgress;
 pub use api::report::{GroupReport, PeerReport, ShardReport};
 pub use api::request::{Op, Outcome, RequestError};
@@ -102,7 +106,7 @@ pub use bytes::Bytes;
 /// The version of glommio that runs on the shards. Tasks use its timers, sockets and files.
 pub use glommio;
 pub use host::handle::{LocalPending, ShardHandle};
-pub use host::tasks::{TaskError, TaskHandle};
+pub use host::tasks::{ShardListener, ShardStream, Sleep, TaskError, TaskHandle};
 #[doc(hidden)]
 pub use io::disk::pool::stack_bytes_at_least;
 pub use io::disk::snapshot_files::SnapshotFiles;
@@ -150,6 +154,10 @@ pub use wal::scrub::ScrubConfig;
 #[cfg(doctest)]
 #[doc = include_str!("../docs/engine/ON-DISK.md")]
 struct OnDisk;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/engine/TASKS.md")]
+struct Tasks;
 
 #[cfg(doctest)]
 #[doc = include_str!("../docs/engine/READS.md")]

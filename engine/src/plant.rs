@@ -113,6 +113,8 @@ pub enum Plant {
     SplitSkipsQuery,
     /// The rename of an exported file is not durable when a recovery destroys the group.
     ExportNotSynced,
+    /// A read on the shard's thread overtakes the entries that are queued for its state machine.
+    ImmediateReadOvertakes,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -24,6 +24,27 @@ pub type SnapshotChunks = Box<dyn Iterator<Item = MachineResult<Vec<u8>>> + Send
 /// [`DiskStateMachine::read_view`].
 pub type ReadView = Box<dyn Fn(&[u8], &mut Vec<u8>) -> MachineResult + Send + Sync>;
 
+/// The result of [`DiskStateMachine::read_immediately`].
+#[non_exhaustive]
+pub enum ImmediateRead {
+    /// The reply is complete.
+    Served,
+    /// A reader thread runs the query on this [view](DiskStateMachine::read_view).
+    Pinned(ReadView),
+    /// The query takes the usual way.
+    Declined,
+}
+
+impl std::fmt::Debug for ImmediateRead {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Served => "Served",
+            Self::Pinned(_) => "Pinned(..)",
+            Self::Declined => "Declined",
+        })
+    }
+}
+
 /// A replicated state machine that stores its own state, for example in redb or RocksDB. See
 /// `docs/engine/ON-DISK.md`.
 ///
@@ -57,6 +78,17 @@ pub trait DiskStateMachine: 'static {
     /// before the state machine is, and so before its state is restored or destroyed.
     fn read_view(&mut self) -> MachineResult<Option<ReadView>> {
         Ok(None)
+    }
+
+    /// Serves a query, or pins a view for it, if that needs no waiting. This saves the read up to
+    /// three changes of thread. It is offered every query before the other methods are.
+    ///
+    /// **It may run on the shard's thread, and must not block:** no disk, no lock that is held
+    /// during I/O, and no more than about a millisecond of work. Decline on any error. A panic
+    /// declines too. Unless the query is served, what was appended to `reply` is discarded.
+    fn read_immediately(&mut self, query: &[u8], reply: &mut Vec<u8>) -> ImmediateRead {
+        let _ = (query, reply);
+        ImmediateRead::Declined
     }
 
     /// Returns a reply for a query that a [view](Self::read_view) is running, if that takes too
@@ -195,6 +227,7 @@ pub trait DiskStore: Send + Sync + 'static {
     /// replies are sent and before any other method runs.
     ///
     /// With a shared database, a call has up to 256 groups of one shard. An error stops them all.
+    /// Calls for other groups may run at the same time.
     fn commit_applied(&self, machines: &mut [&mut Self::Machine]) -> MachineResult {
         let _ = machines;
         Ok(())

@@ -26,7 +26,7 @@ pub(crate) mod nodes;
 pub(crate) mod panics;
 pub(crate) mod protocol;
 pub(crate) mod quorum;
-mod read_mostly;
+pub(crate) mod read_mostly;
 pub(crate) mod read_progress;
 pub(crate) mod reply;
 pub(crate) mod report;

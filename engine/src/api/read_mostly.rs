@@ -12,28 +12,32 @@ thread_local! {
 
 /// One value behind several locks. A reader takes that of its thread, and a writer takes all.
 #[derive(Debug)]
-pub(super) struct ReadMostly<T>(Box<[Stripe<T>]>);
+pub struct ReadMostly<T>(Box<[Stripe<T>]>);
 
 /// `None` only during an update.
 #[derive(Debug)]
 #[repr(align(64))]
 struct Stripe<T>(RwLock<Option<Arc<T>>>);
 
-pub(super) struct ReadGuard<'a, T>(RwLockReadGuard<'a, Option<Arc<T>>>);
+/// Dereferences to the value.
+#[derive(Debug)]
+pub struct ReadGuard<'a, T>(RwLockReadGuard<'a, Option<Arc<T>>>);
 
 impl<T: Clone> ReadMostly<T> {
-    pub(super) fn new(value: T, cores: usize) -> Self {
+    /// Creates a lock for each of `cores` readers.
+    pub fn new(value: T, cores: usize) -> Self {
         let value = Some(Arc::new(value));
         Self((0..cores.max(1).next_power_of_two()).map(|_| Stripe(value.clone().into())).collect())
     }
 
-    pub(super) fn read(&self) -> ReadGuard<'_, T> {
+    /// Blocks only during an update.
+    pub fn read(&self) -> ReadGuard<'_, T> {
         let stripe = &self.0[THREAD.with(|number| number & (self.0.len() - 1))];
         ReadGuard(stripe.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Copies the value only if a reader has kept its `Arc`. `change` must not panic.
-    pub(super) fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
+    pub fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
         let locked = self.0.iter().map(|it| it.0.write().unwrap_or_else(PoisonError::into_inner));
         let mut stripes = Vec::from_iter(locked);
         let value = stripes.iter_mut().fold(None, |_, stripe| stripe.take());

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use multi_raft::PeerShard;
 use net::flow::{Class, FEATURE_FLOW_CONTROL};
 use raft_core::{
@@ -15,7 +16,9 @@ use super::mesh::{SendError, ShardMessage};
 use crate::api::reply::{Caller, ReplyTo, Request};
 use crate::api::request::{Outcome, RequestError};
 use crate::io::catchup::{CatchUp, FetchRange};
+use crate::io::disk::DiskWorkers;
 use crate::io::snapshot::worker::Worker;
+use crate::shard::disk::StartedRead;
 use crate::shard::{ControlMessage, Effects, Persisted, SnapshotJob};
 use crate::telemetry::metrics::ShardMetrics;
 use crate::transport::peer::PeerConnections;
@@ -38,6 +41,7 @@ impl Outgoing {
 pub(crate) struct HostEffects<'a> {
     pub(super) index: usize,
     pub(super) wal: &'a mut Wal,
+    pub(super) disk: &'a mut Option<Box<dyn DiskWorkers>>,
     pub(super) peers: &'a mut PeerConnections,
     pub(super) outcomes: &'a mut Vec<(Caller, Outcome)>,
     pub(super) outgoing: &'a mut [Outgoing],
@@ -62,6 +66,15 @@ impl HostEffects<'_> {
 }
 
 impl Effects for HostEffects<'_> {
+    fn read_immediately(
+        &mut self,
+        group: GroupId,
+        serial: u64,
+        query: &Bytes,
+    ) -> Option<StartedRead> {
+        self.disk.as_mut()?.read_immediately(group, serial, query)
+    }
+
     fn send_to_node(&mut self, to: NodeId, message: NodeMessage) {
         self.send_to_shard(to.into(), message);
     }

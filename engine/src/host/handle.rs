@@ -2,17 +2,20 @@
 
 use std::cell::RefCell;
 use std::future::Future;
+use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::GroupId;
 use slab::Slab;
 
 use super::awaited::Awaited;
-use super::tasks::{Scheduler, TaskHandle};
+use super::tasks::{Endpoints, Scheduler, ShardListener, Sleep, TaskHandle, Timers};
 use crate::api::admin::AdminOp;
 use crate::api::admin_step::{AdminStep, AdminStepError};
 use crate::api::cut::follower_read;
@@ -41,6 +44,7 @@ pub(crate) struct ShardTask(pub(crate) Box<dyn FnOnce(&ShardHandle) + Send>);
 pub struct ShardHandle {
     inner: Rc<Inner>,
     forward: bool,
+    is_ordered: bool,
 }
 
 /// The state shared by the handles of a shard. It holds a single reference to the view, because all
@@ -50,6 +54,8 @@ struct Inner {
     view: Arc<NodeView>,
     queue: RefCell<Queue>,
     tasks: Scheduler,
+    timers: Rc<Timers>,
+    endpoints: Rc<RefCell<Endpoints>>,
 }
 
 #[derive(Default)]
@@ -69,8 +75,9 @@ impl Queue {
 
 impl ShardHandle {
     pub(super) fn new(shard: usize, view: Arc<NodeView>, tasks: Scheduler) -> Self {
-        let inner = Inner { shard, view, queue: RefCell::default(), tasks };
-        Self { inner: Rc::new(inner), forward: false }
+        let (queue, timers, endpoints) = Default::default();
+        let inner = Inner { shard, view, queue, tasks, timers, endpoints };
+        Self { inner: Rc::new(inner), forward: false, is_ordered: true }
     }
 
     /// Returns the index of this shard, starting at 0.
@@ -90,6 +97,13 @@ impl ShardHandle {
     #[must_use]
     pub fn forwarding(&self) -> Self {
         Self { forward: true, ..self.clone() }
+    }
+
+    /// Returns a handle whose requests may overtake the writes in flight of this shard's handles.
+    /// Its reads are still linearizable, and do not wait for those writes to commit.
+    #[must_use]
+    pub fn unordered(&self) -> Self {
+        Self { is_ordered: false, ..self.clone() }
     }
 
     /// Replicates a command; `then` runs on this shard with the state machine's reply.
@@ -156,6 +170,21 @@ impl ShardHandle {
         self.inner.tasks.spawn(future)
     }
 
+    /// Returns a future that completes `duration` after this call.
+    pub fn sleep(&self, duration: Duration) -> Sleep {
+        self.inner.timers.sleep(duration)
+    }
+
+    /// Listens for TCP connections on this shard's ring. It sets `SO_REUSEPORT`, so all shards can
+    /// bind the same address, and the kernel spreads the connections over them. Another process of
+    /// the same user can do so too, unnoticed.
+    ///
+    /// # Errors
+    /// The error of the operating system, for example if the address is in use.
+    pub fn bind(&self, address: SocketAddr) -> io::Result<ShardListener> {
+        ShardListener::bind(&self.inner.endpoints, address)
+    }
+
     fn submit(&self, group: GroupId, op: Op, then: Callback) {
         let mut queue = self.inner.queue.borrow_mut();
         let key = queue.callbacks.insert(then) as u64;
@@ -179,13 +208,21 @@ impl ShardHandle {
             key |= WRITE;
             queue.writes += 1;
         }
-        let caller = Caller::Handle { key, follows: queue.writes > 0 };
+        let caller = Caller::Handle { key, follows: self.is_ordered && queue.writes > 0 };
         let reply_to = ReplyTo::Shard { shard: self.inner.shard, caller };
         queue.requests.push(Request { group, op, reply_to, forward: self.forward });
     }
 
     pub(super) fn tasks(&self) -> &Scheduler {
         &self.inner.tasks
+    }
+
+    pub(super) fn timers(&self) -> &Timers {
+        &self.inner.timers
+    }
+
+    pub(super) fn endpoints(&self) -> &RefCell<Endpoints> {
+        &self.inner.endpoints
     }
 
     /// Returns the number of requests in flight.

@@ -33,6 +33,8 @@ impl Host {
                 if let Some((_, service)) = known {
                     let service = service.clone();
                     self.admit_client(AcceptedClient { fd, peer, service });
+                } else if self.is_task_socket(listener) {
+                    self.with_endpoints(|all, sockets| all.accepted(listener, (fd, peer), sockets));
                 } else {
                     let socket = self.sockets.adopt(fd);
                     self.handshakes.add(socket, peer, now, &mut self.sockets);
@@ -43,6 +45,8 @@ impl Host {
             SocketEvent::Sent { id } => {
                 if let Some(key) = self.connections.key_of(id) {
                     self.connections.sent(key, self.sockets.pending_output(id), now);
+                } else if self.is_task_socket(id) {
+                    self.with_endpoints(|all, sockets| all.sent(id, sockets));
                 } else {
                     self.relays.sent(id, &mut self.sockets);
                 }
@@ -84,6 +88,8 @@ impl Host {
             self.with_connections(|c, io| c.received(key, io));
         } else if self.peers.owns(id) {
             self.peer_received(id);
+        } else if self.is_task_socket(id) {
+            self.with_endpoints(|all, sockets| all.received(id, sockets));
         } else if !self.relays.received(id, &mut self.sockets)
             && !self.peers.receive_inquiry_reply(id, self.work.now, &mut self.sockets)
         {
@@ -305,6 +311,8 @@ impl Host {
         self.metrics.peers_refused.add(u64::from(refused.is_some()));
         if let Some(key) = self.connections.key_of(id) {
             return self.connections.remove(key);
+        } else if self.is_task_socket(id) {
+            return self.with_endpoints(|all, _| all.closed(id, error));
         } else if self.relays.closed(id, &mut self.sockets) {
             return;
         }

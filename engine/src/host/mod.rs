@@ -19,6 +19,7 @@ mod membership;
 pub(crate) mod mesh;
 mod node_messages;
 pub(crate) mod open;
+mod phases;
 mod recovery;
 pub(crate) mod repair;
 mod scrub;
@@ -26,6 +27,7 @@ mod short_turns;
 mod shutdown;
 mod sleep;
 mod snapshots;
+mod task_io;
 pub(crate) mod tasks;
 mod time;
 mod work;
@@ -46,6 +48,7 @@ use self::effects::HostEffects;
 use self::handle::ShardHandle;
 use self::listener::ClientListener;
 use self::mesh::{Mesh, MeshReceiver, ShardMessage};
+use self::phases::{Phase, PhaseClock};
 use self::shutdown::{EndGuard, Shutdown};
 use self::sleep::Pacing;
 use self::work::Work;
@@ -111,6 +114,7 @@ pub(crate) struct Host {
     /// None if the shard is pinned.
     yielding: Option<YieldPolicy>,
     pacing: Pacing,
+    phases: PhaseClock,
     shutdown: Shutdown,
     work: Work,
     /// Last, so that it is dropped after everything else.
@@ -183,7 +187,9 @@ impl Host {
             if self.shard.has_backlog() {
                 // The output of the turn must not wait for the slice.
                 self.ring.submit();
+                self.phases.begin();
                 self.run_backlog();
+                self.end_phase(Phase::Backlog);
             }
             let wait = if busy { Some(Duration::ZERO) } else { self.time_to_sleep(now) };
             if let Some(pause) = self.sleep(wait)? {
@@ -193,11 +199,10 @@ impl Host {
         }
     }
 
-    /// Polls woken tasks within `budget`. Returns whether any was polled.
-    fn run_tasks(&mut self, budget: &mut Duration) -> bool {
-        self.pacing.is_enabled() && {
-            self.handle.tasks().queue(self.receiver.take_woken_tasks());
-            self.handle.tasks().run(budget)
+    #[inline]
+    fn end_phase(&mut self, phase: Phase) {
+        if let Some(slow) = self.phases.end(phase) {
+            self.phases.log(self.index, slow);
         }
     }
 
@@ -206,16 +211,19 @@ impl Host {
         self.work.unix_micros = time::unix_micros();
         self.shard.set_unix_ms(self.work.unix_micros / 1000);
         self.work.now = now;
+        self.phases.begin();
         self.reap(now);
         let mut busy = self.adopt_accepted() | self.receive_messages(now);
         self.receive_disk_reports();
         let mut task_budget = TASK_BUDGET;
+        self.fire_task_timers(now);
         self.run_tasks(&mut task_budget);
         // Read the clock after the input, so that a lease never serves a read that arrived after it
         // expired.
         self.move_time();
         self.wake_connections();
         self.with_connections(Connections::resume);
+        self.end_phase(Phase::Input);
         let mut more = false;
         for _ in 0..ROUNDS_PER_TURN {
             let is_overdue = self.dispatch_requests();
@@ -240,7 +248,9 @@ impl Host {
         }
         busy |= more || !self.work.outcomes.is_empty() || !self.work.requests.is_empty();
         busy |= self.connections.has_resumable() || self.handle.has_requests();
+        self.end_phase(Phase::Apply);
         self.start_disk_tasks();
+        self.flush_task_sockets();
         self.broadcast_nodes();
         busy |= self.advance_transfers(now) | self.work.resend_nodes;
         self.flush_peers(now);
@@ -250,6 +260,7 @@ impl Host {
         busy |= self.submit(now);
         busy |= self.schedule_snapshots_for_wal();
         self.count();
+        self.end_phase(Phase::Output);
         busy | self.ring.is_full() | self.sockets.has_starved()
     }
 
@@ -336,6 +347,7 @@ impl Host {
         let mut io = HostEffects {
             index: self.index,
             wal: &mut self.wal,
+            disk: &mut self.disk,
             peers: &mut self.peers,
             outcomes: &mut self.work.outcomes,
             outgoing: &mut self.work.outgoing,
@@ -462,7 +474,7 @@ impl Host {
                 ShardMessage::Nodes(nodes) => self.take_nodes(&nodes),
                 ShardMessage::PeerBusy(node) => self.excuse_peers(node, self.shard.now()),
                 ShardMessage::Task(task) => {
-                    self.pacing.note_closure();
+                    self.pacing.note_closure(now);
                     self.handle.tasks().contain(|| (task.0)(&self.handle));
                 }
                 ShardMessage::Shutdown => self.begin_shutdown(now),

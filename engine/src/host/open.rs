@@ -48,6 +48,9 @@ use crate::transport::snapshots::Transfers;
 
 /// Maximum distinct configurations to deduplicate. A cluster has few, each used by many groups.
 const CONFS_SHARED_MAX: usize = 64;
+/// With on-disk state machines, the database needs the memory. So the shards divide the size of one
+/// WAL's tail cache among them, down to this.
+const DISK_TAIL_CACHE_BYTES_MIN: usize = 8 << 20;
 
 /// The code of the embedder that runs on every shard.
 #[derive(Clone)]
@@ -103,8 +106,12 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
     let now = Instant::now();
     let ring = Ring::new(&receiver).map_err(StartError::Uring)?;
     let sockets = Host::sockets(&ring).map_err(StartError::Uring)?;
-    let (mut wal, mut recovered) =
-        repair.open_wal(index, &config, wal_config(index, &config, identity))?;
+    let mut wal_config = wal_config(index, &config, identity);
+    if store.is_some() {
+        let share = wal_config.tail_cache_bytes_max / config.shards;
+        wal_config.tail_cache_bytes_max = share.max(DISK_TAIL_CACHE_BYTES_MIN);
+    }
+    let (mut wal, mut recovered) = repair.open_wal(index, &config, wal_config)?;
     view.shards()[index].wal_sync.set(wal.sync_number());
     let known = wal.register(&ring, config.shards);
     view.shards()[index].wal_registered_bytes.set(known as u64);
@@ -263,6 +270,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
             .map(|parts| NodeMessages::new(config.node, parts, receiver.waker().clone())),
         handle: ShardHandle::new(index, Arc::clone(&view), tasks),
         pacing: Pacing::default(),
+        phases: Default::default(),
         end,
         shutdown: Shutdown::Running,
         work: Work::new(mesh.shards()),

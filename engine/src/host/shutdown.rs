@@ -174,6 +174,7 @@ impl Host {
             self.run_tasks(&mut budget);
         }
         self.handle.tasks().close();
+        self.flush_task_sockets();
         if !self.shutdown.refuses_requests() {
             self.fail_requests();
         }

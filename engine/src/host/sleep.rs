@@ -1,7 +1,8 @@
 //! Where a shard waits between turns: in its own ring, or in glommio.
 //!
-//! Only glommio knows the timers and sockets of an embedder's tasks, so a shard that may have tasks
-//! has to sleep there. Its ring and the mesh then wake it through the doorbell. See decision 0096.
+//! Only glommio knows its own timers and sockets, so a shard whose tasks use those has to sleep
+//! there. Its ring and the mesh then wake it through the doorbell. glommio cannot be asked whether
+//! they do, so other shards probe it now and then. See decision 0096.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -11,13 +12,15 @@ use net::SocketEvent;
 use super::Host;
 use super::mesh::Sleep;
 use super::shutdown::Shutdown;
+use super::tasks::Scheduler;
 use crate::io::runtime::Pause;
+use crate::shard::earliest;
 
-/// How often a busy shard with tasks polls glommio's reactor.
+/// How often a busy shard polls glommio's reactor, if that is in use.
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
-/// The same without known tasks. A closure may have spawned one on glommio, which cannot be asked.
+/// The same if it is not known to be in use.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
-/// A task of glommio's own counts as known for this long after it ran.
+/// glommio counts as in use for this long after a task of its own ran, or a closure started tasks.
 const RECENT: Duration = Duration::from_secs(1);
 /// The longest park, in Raft ticks.
 const PARK_TICKS_MAX: u32 = 100;
@@ -31,6 +34,12 @@ pub(super) struct Pacing {
     resumed: Option<Instant>,
     /// When glommio last ran a task of its own.
     glommio_ran: Option<Instant>,
+    /// When the last closure ran.
+    closure_ran: Option<Instant>,
+    /// glommio has woken one of the engine's tasks.
+    has_woken_task: bool,
+    /// The tasks that waited for a poll when the last pause began.
+    ready_at_pause: usize,
     is_parked: bool,
 }
 
@@ -40,8 +49,14 @@ impl Pacing {
     }
 
     /// Records that an embedder's closure has run, and may have started I/O on glommio.
-    pub(super) fn note_closure(&mut self) {
-        (self.is_enabled, self.resumed) = (true, None);
+    pub(super) fn note_closure(&mut self, now: Instant) {
+        (self.is_enabled, self.resumed, self.closure_ran) = (true, None, Some(now));
+    }
+
+    /// Whether these tasks may be waiting for glommio.
+    fn needs_glommio(&self, tasks: &Scheduler, now: Instant) -> bool {
+        let is_new = || self.closure_ran.is_some_and(|ran| now < ran + RECENT);
+        !tasks.is_empty() && (self.has_woken_task || is_new())
     }
 
     /// Returns how long glommio has run no task of its own.
@@ -50,10 +65,13 @@ impl Pacing {
     }
 
     /// Returns how long the loop may keep the thread, whether it works or sleeps.
-    fn time_to_pause(&self, has_tasks: bool, sleeps: bool, now: Instant) -> Duration {
-        let interval = match (has_tasks || self.glommio_idle(now) < RECENT, sleeps) {
+    fn time_to_pause(&self, tasks: &Scheduler, sleeps: bool, now: Instant) -> Duration {
+        let is_used = self.needs_glommio(tasks, now) || self.glommio_idle(now) < RECENT;
+        let interval = match (is_used, sleeps) {
             (true, true) => Duration::ZERO,
             (true, false) => POLL_INTERVAL,
+            // Only a poll renews the time slice of `yield_if_needed`.
+            (false, false) if tasks.has_yielded() => POLL_INTERVAL,
             (false, _) => PROBE_INTERVAL,
         };
         self.resumed.map_or(Duration::ZERO, |at| (at + interval).saturating_duration_since(now))
@@ -71,19 +89,16 @@ impl Host {
     /// Submits I/O, and waits for an event for up to `wait`. Returns a pause if glommio is to run.
     pub(super) fn sleep(&mut self, wait: Option<Duration>) -> io::Result<Option<Pause>> {
         if !self.pacing.is_enabled {
-            self.sleep_in_ring(wait)?;
-            if wait != Some(Duration::ZERO) && self.has_only_sent() {
-                self.finish_sends()?;
-            }
-            return Ok(None);
+            return self.sleep_past_sends(wait, None).map(|()| None);
         }
         let (now, tasks) = (Instant::now(), self.handle.tasks());
-        let sleeps = wait != Some(Duration::ZERO) && !tasks.has_ready();
-        let left = self.pacing.time_to_pause(!tasks.is_empty(), sleeps, now);
+        let sleeps = wait != Some(Duration::ZERO) && !self.has_task_work();
+        let left = self.pacing.time_to_pause(tasks, sleeps, now);
         if !left.is_zero() {
             let wait = if sleeps { wait.unwrap_or(left).min(left) } else { Duration::ZERO };
-            return self.sleep_in_ring(Some(wait)).map(|()| None);
+            return self.sleep_past_sends(Some(wait), Some(left)).map(|()| None);
         }
+        self.pacing.ready_at_pause = tasks.ready_count();
         if !sleeps || !self.receiver.prepare_sleep(Sleep::InGlommio) {
             self.ring.enter(Some(Duration::ZERO))?;
         } else if self.ring.watch(self.receiver.doorbell())? {
@@ -93,7 +108,7 @@ impl Host {
             self.receiver.woke();
         }
         // The shard is busy after all, or was from the start.
-        let is_due = self.pacing.time_to_pause(!tasks.is_empty(), false, now).is_zero();
+        let is_due = self.pacing.time_to_pause(tasks, false, now).is_zero();
         Ok(is_due.then_some(Pause::Poll))
     }
 
@@ -108,15 +123,24 @@ impl Host {
             && self.shutdown == Shutdown::Running
     }
 
-    /// Most sends complete as they are submitted, which ends the sleep. Resumes it without a turn.
-    fn finish_sends(&mut self) -> io::Result<()> {
+    /// Sleeps in the ring. Most sends complete as they are submitted, which ends the sleep. It is
+    /// then resumed without a turn, for at most `limit`.
+    fn sleep_past_sends(
+        &mut self,
+        wait: Option<Duration>,
+        limit: Option<Duration>,
+    ) -> io::Result<()> {
+        self.sleep_in_ring(wait)?;
+        if wait == Some(Duration::ZERO) || !self.has_only_sent() {
+            return Ok(());
+        }
         let now = Instant::now();
         self.handle_socket_events(now);
         self.ring.fill(|sq| self.sockets.submit(sq));
-        if self.connections.has_resumable() || self.ring.is_full() {
+        if self.connections.has_resumable() || self.ring.is_full() || self.has_task_work() {
             return Ok(());
         }
-        self.sleep_in_ring(self.time_to_sleep(now))
+        self.sleep_in_ring(earliest([self.time_to_sleep(now), limit]))
     }
 
     fn sleep_in_ring(&mut self, wait: Option<Duration>) -> io::Result<()> {
@@ -132,6 +156,9 @@ impl Host {
     pub(super) fn resume(&mut self, tasks_ran: bool) {
         let now = Instant::now();
         self.pacing.resumed = Some(now);
+        self.pacing.has_woken_task |=
+            self.handle.tasks().ready_count() > self.pacing.ready_at_pause;
+        self.handle.tasks().clear_yielded();
         if tasks_ran {
             self.pacing.glommio_ran = Some(now);
         }

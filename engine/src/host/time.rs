@@ -102,6 +102,8 @@ impl Host {
         earliest([
             due.map(|due| due.saturating_duration_since(now)),
             is_active.then_some(self.tick),
+            // `now` is the start of the turn, which is too coarse for a task's timer.
+            self.handle.timers().time_to_next(),
         ])
     }
 

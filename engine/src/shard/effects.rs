@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use multi_raft::PeerShard;
 use raft_core::{
     Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, Prefetcher, SnapshotMeta,
 };
 
+use super::disk::StartedRead;
 use super::membership::control::ControlMessage;
 use super::snapshot::jobs::SnapshotJob;
 use crate::api::reply::ReplyTo;
@@ -57,6 +59,16 @@ pub(crate) trait Effects {
 
     /// Delivers the outcome of a request. Called exactly once per request.
     fn reply(&mut self, to: ReplyTo, outcome: Outcome);
+
+    /// Offers a read to an on-disk state machine that has no task. `None` means that it needs one.
+    fn read_immediately(
+        &mut self,
+        _group: GroupId,
+        _serial: u64,
+        _query: &Bytes,
+    ) -> Option<StartedRead> {
+        None
+    }
 
     /// Returns the shard's uptime, used only to time its work. Constant without a clock.
     fn clock(&mut self) -> Duration {

@@ -10,6 +10,7 @@ mod requests;
 #[path = "../../examples/sharded_service.rs"]
 #[expect(dead_code, reason = "its `main` uses fixed ports")]
 mod sharded_service;
+mod sockets;
 #[path = "../support/mod.rs"]
 mod support;
 mod wakeups;

@@ -61,8 +61,8 @@ impl Sockets {
                         received_in_own_buffer(socket, id, result, &mut self.buffers, events);
                     }
                     socket.has_more &= !socket.eof;
-                    let found_nothing =
-                        had_more && !socket.has_more && events.len() == events_before;
+                    let is_last = had_more && !socket.has_more || socket.eof && socket.reports_eof;
+                    let found_nothing = is_last && events.len() == events_before;
                     if found_nothing && socket.uses_pool && socket.close_state == CloseState::Open {
                         events.push(SocketEvent::Received { id });
                     }

@@ -5,8 +5,11 @@ use std::net::{SocketAddr, TcpListener};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use io_uring::types::Timespec;
 use socket2::{Domain, Protocol, Socket, Type};
 
+use super::socket::{self, Role};
+use super::{SocketId, Sockets};
 use crate::error::BindError;
 
 /// The length of the accept queue.
@@ -18,6 +21,30 @@ const BACKLOG: i32 = 1024;
 const BIND_TIMEOUT: Duration = Duration::from_secs(2);
 
 const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(5);
+
+impl Sockets {
+    /// Accepts connections from `listener` until it is closed; see [`bind_listener`].
+    pub fn listen(&mut self, listener: TcpListener) -> SocketId {
+        self.add_listener(listener, false)
+    }
+
+    /// Like [`Sockets::listen`], but accepts one connection per submission, and at most one more
+    /// once it is [paused](Sockets::pause). The others wait in the kernel's queue.
+    pub fn listen_pausable(&mut self, listener: TcpListener) -> SocketId {
+        self.add_listener(listener, true)
+    }
+
+    fn add_listener(&mut self, listener: TcpListener, is_pausable: bool) -> SocketId {
+        let backoff = Timespec::from(self.limits.accept_backoff);
+        let blocking = listener.set_nonblocking(false);
+        let role = Role::Listener { backoff, stalled: false, is_pausable };
+        let mut socket = socket::Socket::new(Some(listener.into()), role);
+        if let Err(error) = blocking {
+            socket.fail(error);
+        }
+        self.insert(socket)
+    }
+}
 
 /// Binds a TCP listener to `addr`. Sets `SO_REUSEADDR` for fast restarts, but not `SO_REUSEPORT`,
 /// which would let two servers share a port unnoticed. Retries for up to two seconds while the port

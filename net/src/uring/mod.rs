@@ -15,14 +15,13 @@ mod submit;
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::num::NonZeroU32;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use io_uring::Submitter;
-use io_uring::types::Timespec;
 use socket2::{Domain, Protocol, SockAddr, SockRef, TcpKeepalive, Type};
 
 use buffers::Buffers;
@@ -197,18 +196,6 @@ impl Sockets {
         })
     }
 
-    /// Accepts connections from `listener` until it is closed; see [`bind_listener`].
-    pub fn listen(&mut self, listener: TcpListener) -> SocketId {
-        let backoff = Timespec::from(self.limits.accept_backoff);
-        let blocking = listener.set_nonblocking(false);
-        let role = Role::Listener { backoff, stalled: false };
-        let mut socket = Socket::new(Some(listener.into()), role);
-        if let Err(error) = blocking {
-            socket.fail(error);
-        }
-        self.insert(socket)
-    }
-
     /// Takes ownership of a connected stream socket and starts receiving. Enables `TCP_NODELAY`,
     /// and keepalives that detect a dead peer in about two minutes.
     pub fn adopt(&mut self, fd: OwnedFd) -> SocketId {
@@ -314,7 +301,7 @@ impl Sockets {
     }
 
     /// While paused a socket does not receive, beyond a receive already in flight, and an end of
-    /// stream does not close it. A listener is not affected.
+    /// stream does not close it. Only a [pausable](Sockets::listen_pausable) listener is affected.
     pub fn pause(&mut self, id: SocketId, paused: bool) {
         if let Some(socket) = self.mark_dirty(id) {
             socket.paused = paused;
@@ -334,6 +321,14 @@ impl Sockets {
     pub fn hold(&mut self, id: SocketId, held: bool) {
         if let Some(socket) = self.mark_dirty(id) {
             socket.held = held;
+        }
+    }
+
+    /// [Holds](Self::hold) a connection that uses the shared buffers, and has its end of stream
+    /// reported by a [`SocketEvent::Received`].
+    pub fn allow_half_close(&mut self, id: SocketId) {
+        if let Some(socket) = self.mark_dirty(id) {
+            (socket.held, socket.reports_eof) = (true, true);
         }
     }
 

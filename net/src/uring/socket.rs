@@ -18,6 +18,8 @@ pub(super) enum Role {
         backoff: Timespec,
         /// Whether that wait is pending or in flight.
         stalled: bool,
+        /// Whether it accepts one connection at a time, and none while it is paused.
+        is_pausable: bool,
     },
     Connecting {
         addr: Box<SockAddr>,
@@ -60,6 +62,8 @@ pub(super) struct Socket {
     pub(super) extra_input_bytes: u32,
     /// Whether the owner keeps it open after end of stream, to send more output.
     pub(super) held: bool,
+    /// Whether the end of stream is reported as input.
+    pub(super) reports_eof: bool,
     /// Whether the peer has sent end of stream or `close_notify`.
     pub(super) eof: bool,
     /// Owned by the kernel while a receive is in flight. Allocated by the first receive that does
@@ -103,6 +107,7 @@ impl Socket {
             paused: false,
             extra_input_bytes: 0,
             held: false,
+            reports_eof: false,
             eof: false,
             receive_buffer: BytesMut::new(),
             recv_bytes: None,

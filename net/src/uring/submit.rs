@@ -110,12 +110,12 @@ impl Sockets {
 
 /// Builds the accept of a listener. A multishot accept takes the whole backlog before the caller
 /// can refuse anyone, which under a low limit would leave no descriptor for the WAL.
-fn accept(fd: Fd) -> squeue::Entry {
+fn accept(fd: Fd, is_pausable: bool) -> squeue::Entry {
     const MULTISHOT_FILES_MIN: libc::rlim_t = 16_384;
     let mut files = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the pointer is to a live value of the type that the call fills.
     unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut files) };
-    if files.rlim_cur >= MULTISHOT_FILES_MIN {
+    if files.rlim_cur >= MULTISHOT_FILES_MIN && !is_pausable {
         return opcode::AcceptMulti::new(fd).flags(libc::SOCK_CLOEXEC).build();
     }
     opcode::Accept::new(fd, ptr::null_mut(), ptr::null_mut()).flags(libc::SOCK_CLOEXEC).build()
@@ -129,11 +129,12 @@ fn arm(socket: &mut Socket, limits: &SocketLimits, q: &mut Queue<'_, '_>) -> Res
     if socket.close_state != CloseState::Now {
         let in_flight = &mut socket.in_flight;
         match &socket.role {
-            Role::Listener { backoff, stalled: true } => {
+            Role::Listener { backoff, stalled: true, .. } => {
                 q.start(in_flight, Op::Backoff, || opcode::Timeout::new(backoff).build())?;
             }
-            Role::Listener { stalled: false, .. } => {
-                q.start(in_flight, Op::Accept, || accept(fd))?;
+            Role::Listener { is_pausable: true, .. } if socket.paused => {}
+            Role::Listener { is_pausable, .. } => {
+                q.start(in_flight, Op::Accept, || accept(fd, *is_pausable))?;
             }
             Role::Connecting { addr } => {
                 let connect = opcode::Connect::new(fd, addr.as_ptr().cast(), addr.len());

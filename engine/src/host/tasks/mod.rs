@@ -1,9 +1,13 @@
 //! An embedder's async tasks, which the event loop polls within a time budget.
 //!
-//! glommio supplies their timers, sockets and files, but does not schedule them.
+//! Their `timers` and `sockets` run on the shard's own ring. They may also use those of glommio,
+//! and its files, but glommio does not schedule them.
 
 mod join;
 mod signal;
+mod sockets;
+mod tcp;
+mod timers;
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -18,6 +22,10 @@ use slab::Slab;
 use self::join::Control;
 pub use self::join::{TaskError, TaskHandle};
 use self::signal::with_ready;
+pub(super) use self::sockets::Endpoints;
+pub use self::tcp::{ShardListener, ShardStream};
+pub use self::timers::Sleep;
+pub(super) use self::timers::Timers;
 use super::handle::{ShardHandle, ShardTask};
 use super::mesh::{self, Mesh, SendError, ShardMessage};
 use crate::api::panics::panic_message;
@@ -59,6 +67,8 @@ pub(super) struct Scheduler {
     sweep_left: Cell<usize>,
     /// A sweep has ended since requests were last released.
     has_swept: Cell<bool>,
+    /// A task was woken during its own poll, as by glommio's `yield_if_needed`.
+    has_yielded: Cell<bool>,
     is_closed: Cell<bool>,
     shard: Arc<mesh::Waker>,
     metrics: Arc<ShardMetrics>,
@@ -71,6 +81,7 @@ impl Scheduler {
             tasks: RefCell::default(),
             sweep_left: Cell::new(0),
             has_swept: Cell::new(false),
+            has_yielded: Cell::new(false),
             is_closed: Cell::new(false),
             shard,
             metrics,
@@ -113,6 +124,20 @@ impl Scheduler {
         with_ready(|ready| !ready.is_empty())
     }
 
+    /// Returns the number of tasks that wait for a poll.
+    pub(super) fn ready_count(&self) -> usize {
+        with_ready(|ready| ready.len())
+    }
+
+    /// Whether a task has yielded since the last call of [`Scheduler::clear_yielded`].
+    pub(super) fn has_yielded(&self) -> bool {
+        self.has_yielded.get()
+    }
+
+    pub(super) fn clear_yielded(&self) {
+        self.has_yielded.set(false);
+    }
+
     /// Queues tasks that other threads have woken.
     pub(super) fn queue(&self, slots: impl Iterator<Item = usize>) {
         with_ready(|ready| ready.extend(slots));
@@ -128,12 +153,13 @@ impl Scheduler {
             0 => with_ready(|ready| ready.len()),
             left => left,
         };
-        let until = Instant::now() + *budget;
-        while left > 0 && !budget.is_zero() {
+        let mut now = Instant::now();
+        let until = now + *budget;
+        while left > 0 && now < until {
             with_ready(|ready| ready.pop_front()).into_iter().for_each(|slot| self.poll(slot));
-            left -= 1;
-            *budget = until.saturating_duration_since(Instant::now());
+            (left, now) = (left - 1, Instant::now());
         }
+        *budget = until.saturating_duration_since(now);
         self.sweep_left.set(left);
         self.has_swept.set(self.has_swept.get() || left == 0);
         true
@@ -154,7 +180,10 @@ impl Scheduler {
         }
         let mut context = Context::from_waker(&task.waker);
         match self.catch(|| task.future.as_mut().poll(&mut context)) {
-            Ok(Poll::Pending) => self.tasks.borrow_mut()[slot] = Some(task),
+            Ok(Poll::Pending) => {
+                self.has_yielded.set(self.has_yielded.get() || task.control.signal.is_woken());
+                self.tasks.borrow_mut()[slot] = Some(task);
+            }
             ended => self.end(slot, task, ended.map(drop)),
         }
     }

@@ -56,6 +56,10 @@ impl Signal {
         self.is_woken.swap(false, Ordering::AcqRel)
     }
 
+    pub(super) fn is_woken(&self) -> bool {
+        self.is_woken.load(Ordering::Relaxed)
+    }
+
     pub(super) fn cancel(self: &Arc<Self>) {
         self.is_cancelled.store(true, Ordering::Relaxed);
         self.wake_by_ref();

@@ -15,6 +15,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use crossbeam_channel::{Sender, unbounded};
 use raft_core::GroupId;
 use rustix::thread::sched_getaffinity;
@@ -29,7 +30,9 @@ use self::readers::{FinishedRead, ReaderPool};
 use self::space::SpaceMonitor;
 use crate::api::disk_machine::{DiskStateMachine, DiskStore};
 use crate::api::id_map::GroupMap;
-use crate::shard::disk::{DiskReport, DiskRunner, DiskTask, ReserveFilter};
+use crate::shard::disk::{
+    DiskReport, DiskRunner, DiskTask, ReadBuffer, ReserveFilter, StartedRead,
+};
 
 /// The interval at which a starting or stopping shard looks for reports.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -86,6 +89,14 @@ pub(crate) trait DiskWorkers {
     fn push(&mut self, task: DiskTask);
 
     fn submit(&mut self);
+
+    /// Offers a read to the state machine of a group that has no task, on this thread.
+    fn read_immediately(
+        &mut self,
+        group: GroupId,
+        serial: u64,
+        query: &Bytes,
+    ) -> Option<StartedRead>;
 
     /// Passes the results of the finished tasks to `take`. Returns whether there were any.
     fn take_reports(&mut self, take: &mut dyn FnMut(DiskReport)) -> bool;
@@ -147,6 +158,7 @@ struct Workers<S: DiskStore> {
     readers: Arc<ReaderPool>,
     reads: Arc<Reports<FinishedRead>>,
     spare_reads: Vec<FinishedRead>,
+    read_buffer: ReadBuffer,
     syncs_on_drop: bool,
 }
 
@@ -171,6 +183,7 @@ impl<S: DiskStore> Workers<S> {
             readers: Arc::new(readers::start_pool(spawner.clone(), Arc::clone(&reads))?),
             reads,
             spare_reads: Vec::new(),
+            read_buffer: ReadBuffer::default(),
             database,
             dir: Arc::new(dir),
             runners: GroupMap::default(),
@@ -218,12 +231,9 @@ fn run<S: DiskStore>(
     match work {
         Work::Task(task) => {
             let report = runner.stage(task);
-            let finished = match committer {
-                Some(committer) => committer.offer((runner, report)),
-                None => Some((runner, report)),
-            };
-            if let Some(finished) = finished {
-                reports.add(|all| all.push(finished));
+            match committer {
+                Some(committer) => committer.finish((runner, report)),
+                None => reports.add(|all| all.push((runner, report))),
             }
         }
         Work::Close { group, syncs, closed } => {
@@ -253,6 +263,19 @@ impl<S: DiskStore> DiskWorkers for Workers<S> {
             self.committer.iter().for_each(|it| it.expect(self.unsubmitted.len()));
             self.pool.submit(&mut self.unsubmitted);
         }
+    }
+
+    fn read_immediately(
+        &mut self,
+        group: GroupId,
+        serial: u64,
+        query: &Bytes,
+    ) -> Option<StartedRead> {
+        let runner = self.runners.get_mut(&group)?.as_mut()?;
+        if self.database.must_reopen() {
+            return None;
+        }
+        runner.read_immediately(serial, query, &mut self.read_buffer)
     }
 
     fn take_reports(&mut self, take: &mut dyn FnMut(DiskReport)) -> bool {

@@ -15,7 +15,7 @@ use crate::shard::disk::THREADS_MAX;
 
 /// A state machine may build and drop recursive values, and an overflow would end every replica's
 /// process. Only the pages in use take memory.
-const STACK_BYTES_MIN: usize = 16 << 20;
+pub(crate) const STACK_BYTES_MIN: usize = 16 << 20;
 
 /// Returns `bytes`, or the value of `RUST_MIN_STACK` if that is larger. The standard library
 /// ignores that variable for a thread whose stack size is set.

@@ -28,6 +28,7 @@ use self::notifier::LeakedReferences;
 pub(crate) use self::processors::{NodeCpus, ShardCpu};
 use crate::api::error::StartError;
 use crate::api::panics::panic_message;
+use crate::io::disk::pool::{STACK_BYTES_MIN, stack_bytes_at_least};
 
 /// The locked memory that glommio needs to start an executor, in KiB.
 pub(crate) const MEMLOCK_KIB: u64 = 512;
@@ -86,7 +87,9 @@ pub(crate) fn spawn(
     let start = |work: Receiver<Open>| {
         let placement = processor.map_or(Placement::Unbound, Placement::Fixed);
         let run = move || run_thread(placement, Box::new(move || work.recv().ok()?()));
-        thread::Builder::new().name(name.clone()).spawn(run)
+        // An on-disk state machine may read here too.
+        let stack_bytes = stack_bytes_at_least(STACK_BYTES_MIN);
+        thread::Builder::new().name(name.clone()).stack_size(stack_bytes).spawn(run)
     };
     hand_over(open, START_TIMEOUT, start).map(ShardThread).map_err(thread_error)
 }

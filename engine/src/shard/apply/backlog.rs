@@ -242,7 +242,9 @@ impl<S: Storage> Shard<S> {
             }
         }
         self.backlog.unfinished.remove(&group);
-        let _ = self.ctx.raft.pause_apply(group, self.backlog.suspended.contains_key(&group));
+        let stays_paused =
+            self.backlog.suspended.contains_key(&group) || self.disk.is_apply_paused(group);
+        let _ = self.ctx.raft.pause_apply(group, stays_paused);
     }
 
     /// Runs the steps of a read until it is complete or the slice is spent.

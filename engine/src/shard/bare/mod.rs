@@ -19,6 +19,7 @@ mod stalls;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use multi_raft::{MultiRaft, PeerShard};
 use raft_core::{
     ConfState, Entry, GroupId, HardState, Index, LogId, Message, NodeId, NodeMessage, SnapshotMeta,
@@ -27,6 +28,7 @@ use raft_core::{
 use wal::alias::forward;
 
 use super::config::{core_config, limits};
+use super::disk::StartedRead;
 use super::{Effects, Shard};
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
@@ -82,6 +84,12 @@ pub trait ShardIo {
 
     /// Delivers the outcome of the request with this ticket. Called exactly once per request.
     fn reply(&mut self, ticket: u64, outcome: Outcome);
+
+    /// Returns the result of [`DiskRunner::serve_immediately`] for a group that has no task. By
+    /// default, each read needs a task.
+    fn serve_immediately(&mut self, _group: GroupId, _query: &Bytes) -> Option<Bytes> {
+        None
+    }
 
     /// Queues a job on snapshot files. The shard stops reading chunks while two are in flight, or
     /// 64 if snapshots fall behind the log. One read of an on-disk state can add several chunks.
@@ -462,6 +470,10 @@ impl<W: ShardIo> Effects for Bridge<'_, W> {
     fn send_control(&mut self, to: NodeId, message: &ControlMessage) -> bool {
         self.0.send_control(to, message);
         true
+    }
+
+    fn read_immediately(&mut self, group: GroupId, _: u64, query: &Bytes) -> Option<StartedRead> {
+        self.0.serve_immediately(group, query).map(StartedRead::Served)
     }
 
     fn reply(&mut self, to: ReplyTo, outcome: Outcome) {

@@ -3,7 +3,9 @@
 //! Each replica has a queue of jobs, which its [`runner`] executes in order on another thread. The
 //! rest of the shard counts an entry as applied once it is queued: a read or a snapshot that is
 //! queued later sees it. Only the replies wait. A state machine with read views only pins its
-//! state at a read's place in the queue, and the query runs on a third thread.
+//! state at a read's place in the queue, and the query runs on a third thread. A read that finds
+//! the queue empty needs no job, if the state machine can serve it or pin its state without
+//! blocking.
 
 mod checkpoint;
 mod export;
@@ -34,6 +36,7 @@ pub(crate) use self::stalls::THREADS_MAX;
 use self::stalls::{HeldTransfer, Offers, PoolProgress, RunningTask};
 pub use self::task::{DiskReport, DiskTask, disk_placeholder};
 use self::task::{Job, Output, Spares};
+pub(crate) use self::task::{ReadBuffer, StartedRead};
 use super::config::ShardLimits;
 use super::{Context, Effects, Shard};
 use crate::api::id_map::GroupMap;

@@ -6,12 +6,13 @@ use bytes::Bytes;
 use net::health::Monitor;
 use raft_core::{Entry, GroupId, Index, LogId, Storage, Term, Tick};
 
-use super::task::Job;
+use super::task::{Job, StartedRead};
 use super::{DiskMachines, DiskReplica, insert_once};
 use crate::api::apply_batch::Replies;
 use crate::api::busy::BusyCause;
 use crate::api::reply::ReplyTo;
 use crate::api::request::{Op, RequestError};
+use crate::plant::Plant;
 use crate::shard::apply::backlog::Backlog;
 use crate::shard::forward::Forwarding;
 use crate::shard::leadership::Leadership;
@@ -233,18 +234,9 @@ impl DiskMachines {
             || disk.task.is_some() && requests > ctx.limits.requests_max / REQUEST_SHARES
     }
 
-    /// Queues a read behind the entries that count as applied.
-    #[inline(never)]
-    pub(in crate::shard) fn queue_read(&mut self, group: GroupId, query: Bytes, to: ReplyTo) {
-        let serial = self.next_serial();
-        let Some(disk) = self.replicas.get_mut(&group) else {
-            unreachable!("a replica has a state")
-        };
-        if disk.task.is_none() {
-            insert_once(&mut self.ready, group, &mut disk.is_ready);
-        }
-        disk.callers.reads.push_back((serial, to));
-        disk.jobs.push_back(Job::Read(serial, query));
+    /// Whether a group's queue is too long to take more entries.
+    pub(in crate::shard) fn is_apply_paused(&self, group: GroupId) -> bool {
+        self.paused.contains(&group)
     }
 
     /// Counts the entries in a group's queue again, after some were lost or dropped. The group must
@@ -304,6 +296,47 @@ impl DiskMachines {
 }
 
 impl<S: Storage> Shard<S> {
+    /// Starts a read behind the entries that count as applied.
+    #[inline(never)]
+    pub(in crate::shard) fn start_disk_read(
+        &mut self,
+        group: GroupId,
+        query: Bytes,
+        to: ReplyTo,
+        io: &mut impl Effects,
+    ) {
+        let serial = self.disk.next_serial();
+        let DiskMachines { replicas, ready, watched, outages, .. } = &mut self.disk;
+        let Some(disk) = replicas.get_mut(&group) else { unreachable!("a replica has a state") };
+        let is_idle = disk.task.is_none() && disk.jobs.is_empty() && !outages.contains(group)
+            || Plant::ImmediateReadOvertakes.is_enabled();
+        let has_budget = !self.budget.slice.is_spent()
+            && self.budget.read_reply_bytes <= self.ctx.limits.read_reply_bytes_max;
+        match (is_idle && has_budget).then(|| io.read_immediately(group, serial, &query)).flatten()
+        {
+            Some(StartedRead::Served(reply)) => {
+                disk.failed_reads = 0;
+                self.budget.slice.charge();
+                self.budget.read_reply_bytes += reply.len();
+                self.ctx.metrics.reads.add(1);
+                return self.reply(to, Ok(reply), io);
+            }
+            Some(StartedRead::OnView) => {
+                // The state machine may have tried to serve it first.
+                self.budget.slice.charge();
+                disk.callers.note_view_reads(serial);
+                insert_once(watched, group, &mut disk.is_watched);
+            }
+            None => {
+                if disk.task.is_none() {
+                    insert_once(ready, group, &mut disk.is_ready);
+                }
+                disk.jobs.push_back(Job::Read(serial, query));
+            }
+        }
+        disk.callers.reads.push_back((serial, to));
+    }
+
     /// Queues committed commands.
     #[inline(never)]
     pub(in crate::shard) fn queue_entries(

@@ -30,8 +30,9 @@ const SUSPECT_TIMEOUTS: u64 = 30;
 const INSISTENCE_TIMEOUTS: u64 = 5;
 
 /// A leader offers its group once it has lagged at this many more checks than it has not. Its lag
-/// alone would not show a slow database, because it refuses requests.
-const SLOW_CHECKS_MAX: u8 = 5;
+/// alone would not show a slow database, because it refuses requests. One slow command would delay
+/// the next leader as well, so five seconds are too few with the default timeout.
+const SLOW_CHECKS_MAX: u8 = 7;
 /// This many failed reads in a row point to the database, rather than to the queries.
 const FAILED_READS_MAX: u8 = 8;
 /// A leadership transfer waits for the target's queue for this fraction of an election timeout.

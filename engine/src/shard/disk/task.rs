@@ -1,13 +1,14 @@
 //! The messages between a shard and the [runner](super::runner) of an on-disk state machine.
 
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use raft_core::{Entry, GroupId, Index, LogId, SnapshotMeta, Term};
 
 use super::recovery::DiskRecovery;
 use crate::api::apply_batch::{ApplyBatch, Replies};
-use crate::api::disk_machine::{DiskStateMachine, MachineResult};
+use crate::api::disk_machine::{DiskStateMachine, ImmediateRead, MachineResult};
 use crate::api::footprint::Footprint;
 use crate::api::mailbox::Mailbox;
 use crate::api::reply::copy_reply;
@@ -39,9 +40,33 @@ impl Batch {
 
 /// The buffer into which a state machine writes the reply to a read.
 #[derive(Debug, Default)]
-pub(super) struct ReadBuffer(Vec<u8>);
+pub(crate) struct ReadBuffer(Vec<u8>);
+
+/// A read that has needed no task.
+#[derive(Debug)]
+pub(crate) enum StartedRead {
+    Served(Bytes),
+    /// A reader thread reports its result.
+    OnView,
+}
 
 impl ReadBuffer {
+    /// Like [`ReadBuffer::fill`], for a state machine that may not serve the read.
+    #[inline]
+    pub(super) fn try_fill(
+        &mut self,
+        read: impl FnOnce(&mut Vec<u8>) -> ImmediateRead,
+    ) -> Result<Bytes, ImmediateRead> {
+        match catch_unwind(AssertUnwindSafe(|| read(&mut self.0))) {
+            Ok(ImmediateRead::Served) => Ok(self.take_reply()),
+            unserved => {
+                self.0.clear();
+                self.0.shrink_to(SPARE_REPLY_BYTES_MAX);
+                Err(unserved.unwrap_or(ImmediateRead::Declined))
+            }
+        }
+    }
+
     /// Returns the reply that `read` writes. A small one is copied, so that the buffer is reused.
     #[inline]
     pub(super) fn fill(
@@ -50,13 +75,18 @@ impl ReadBuffer {
     ) -> MachineResult<Bytes> {
         let mut buffer = std::mem::take(&mut self.0);
         read(&mut buffer)?;
-        if buffer.capacity() > SPARE_REPLY_BYTES_MAX {
-            return Ok(buffer.into());
-        }
-        let reply = copy_reply(&buffer);
-        buffer.clear();
         self.0 = buffer;
-        Ok(reply)
+        Ok(self.take_reply())
+    }
+
+    #[inline]
+    fn take_reply(&mut self) -> Bytes {
+        if self.0.capacity() > SPARE_REPLY_BYTES_MAX {
+            return std::mem::take(&mut self.0).into();
+        }
+        let reply = copy_reply(&self.0);
+        self.0.clear();
+        reply
     }
 }
 

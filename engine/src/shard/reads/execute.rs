@@ -59,7 +59,7 @@ impl<S: Storage> Shard<S> {
     ) -> Option<WaitingRead> {
         if self.ctx.is_on_disk {
             count(self);
-            self.disk.queue_read(group, read.query, read.reply_to);
+            self.start_disk_read(group, read.query, read.reply_to, io);
             return None;
         }
         // All replies stay in memory until the turn ends.
@@ -130,12 +130,15 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
         io: &mut impl Effects,
     ) {
-        let is_busy = self.ctx.is_on_disk && self.disk.is_busy(&self.ctx, group);
-        if is_busy || self.budget.read_reply_bytes > self.ctx.limits.read_reply_bytes_max {
+        let is_busy = match self.ctx.is_on_disk {
+            true => self.disk.is_busy(&self.ctx, group),
+            false => self.budget.read_reply_bytes > self.ctx.limits.read_reply_bytes_max,
+        };
+        if is_busy {
             return self.refuse(group, to, BUSY_RETRY, io);
         }
         if self.ctx.is_on_disk {
-            return self.disk.queue_read(group, query, to);
+            return self.start_disk_read(group, query, to, io);
         }
         let mut answer = Vec::new();
         let served = self.ctx.replicas.get_mut(group).and_then(|replica| {

@@ -7,14 +7,14 @@ use raft_core::SnapshotMeta;
 
 use super::{DiskRunner, NOT_OPEN, catch_failure};
 use crate::api::apply_batch::ApplyBatch;
-use crate::api::disk_machine::{DiskStateMachine, MachineResult, ReadView};
+use crate::api::disk_machine::{DiskStateMachine, ImmediateRead, MachineResult, ReadView};
 use crate::api::disk_space::as_shortage;
 use crate::api::slice::Slice;
 use crate::plant::Plant;
 use crate::shard::disk::files::ReplicaFiles;
 use crate::shard::disk::recovery::DiskRecovery;
 use crate::shard::disk::task::{
-    Batch, DiskReport, DiskTask, Job, Output, ReadBuffer, Summary, Task,
+    Batch, DiskReport, DiskTask, Job, Output, ReadBuffer, StartedRead, Summary, Task,
 };
 
 /// A task ends once its replies exceed this many bytes.
@@ -173,6 +173,11 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         query: Bytes,
         buffer: &mut ReadBuffer,
     ) -> MachineResult<Option<Bytes>> {
+        match self.read_immediately(serial, &query, buffer) {
+            Some(StartedRead::Served(reply)) => return Ok(Some(reply)),
+            Some(StartedRead::OnView) => return Ok(None),
+            None => {}
+        }
         let machine = self.machine.as_mut().ok_or(NOT_OPEN)?;
         if let Some(host) = &mut self.host {
             if view.is_none() {
@@ -184,6 +189,31 @@ impl<F: ReplicaFiles> DiskRunner<F> {
             }
         }
         buffer.fill(|reply| machine.read(&query, reply)).map(Some)
+    }
+
+    /// Returns the reply to a query, if [`DiskStateMachine::read_immediately`] serves it.
+    pub fn serve_immediately(&mut self, query: &Bytes) -> Option<Bytes> {
+        let machine = self.machine.as_mut()?;
+        ReadBuffer::default().try_fill(|reply| machine.read_immediately(query, reply)).ok()
+    }
+
+    /// Starts a read without blocking, unless the state machine declines it.
+    #[inline]
+    pub(crate) fn read_immediately(
+        &mut self,
+        serial: u64,
+        query: &Bytes,
+        buffer: &mut ReadBuffer,
+    ) -> Option<StartedRead> {
+        let machine = self.machine.as_mut()?;
+        match buffer.try_fill(|reply| machine.read_immediately(query, reply)) {
+            Ok(reply) => Some(StartedRead::Served(reply)),
+            Err(ImmediateRead::Pinned(view)) => {
+                self.host.as_mut()?.start_read(Arc::new(view), serial, query.clone());
+                Some(StartedRead::OnView)
+            }
+            Err(ImmediateRead::Served | ImmediateRead::Declined) => None,
+        }
     }
 
     #[cold]
