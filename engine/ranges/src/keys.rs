@@ -17,6 +17,8 @@ pub(crate) const PREFIX_BYTES: usize = 1 + 8;
 /// In a path, one of these follows each zero byte up to the end of the key.
 const END_OF_KEY: u8 = 1;
 const ESCAPED_ZERO: u8 = 0xff;
+/// Room for the end of a key, and for a few escapes.
+const SPARE_BYTES: usize = 10;
 
 /// The kind of an item, and the first byte of its database key. Zero is for metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,20 +34,32 @@ impl Space {
     pub(crate) const ALL: [Self; 4] = [Self::Rows, Self::Locks, Self::Receipts, Self::Buckets];
 
     fn database_key(self, namespace: u64, path: &[u8]) -> Vec<u8> {
-        [&[self as u8][..], &namespace.to_be_bytes(), path].concat()
+        let mut key = Vec::with_capacity(PREFIX_BYTES + path.len());
+        key.extend_from_slice(&self.prefix(namespace));
+        key.extend_from_slice(path);
+        key
+    }
+
+    fn prefix(self, namespace: u64) -> [u8; PREFIX_BYTES] {
+        let mut prefix = [self as u8; PREFIX_BYTES];
+        prefix[1..].copy_from_slice(&namespace.to_be_bytes());
+        prefix
     }
 }
 
+/// Returns a path that has the capacity to become a database key.
+#[inline]
 pub(crate) fn path(key: &[u8], name: &[u8]) -> Vec<u8> {
-    let mut path = Vec::with_capacity(key.len() + name.len() + 16);
-    for byte in key {
-        path.push(*byte);
-        if *byte == 0 {
-            path.push(ESCAPED_ZERO);
-        }
+    let mut path = Vec::with_capacity(PREFIX_BYTES + key.len() + name.len() + SPARE_BYTES);
+    let mut rest = key;
+    while let Some(zero) = memchr::memchr(0, rest) {
+        path.extend_from_slice(&rest[..=zero]);
+        path.push(ESCAPED_ZERO);
+        rest = &rest[zero + 1..];
     }
-    path.extend([0, END_OF_KEY]);
-    path.extend(name);
+    path.extend_from_slice(rest);
+    path.extend_from_slice(&[0, END_OF_KEY]);
+    path.extend_from_slice(name);
     path
 }
 
@@ -55,14 +69,23 @@ pub(crate) fn first_path(key: impl AsRef<[u8]>) -> Vec<u8> {
 }
 
 /// Returns the key and the name of a path.
-pub(crate) fn parse_path(mut path: &[u8]) -> (Bytes, &[u8]) {
-    let mut key = Vec::with_capacity(path.len());
+pub(crate) fn parse_path(path: &[u8]) -> (Bytes, &[u8]) {
+    let mut key = Vec::new();
+    let name = parse_path_into(path, &mut key);
+    (key.into(), name)
+}
+
+/// Like [`parse_path`], but replaces the contents of `key`.
+pub(crate) fn parse_path_into<'a>(mut path: &'a [u8], key: &mut Vec<u8>) -> &'a [u8] {
+    key.clear();
     loop {
-        match path {
-            [0, END_OF_KEY, name @ ..] | name @ [] => return (key.into(), name),
-            [byte @ 0, _, rest @ ..] | [byte, rest @ ..] => {
-                key.push(*byte);
-                path = rest;
+        let (plain, rest) = path.split_at(memchr::memchr(0, path).unwrap_or(path.len()));
+        key.extend_from_slice(plain);
+        match rest {
+            [0, END_OF_KEY, name @ ..] | name @ [] => return name,
+            [_, _, after @ ..] | [_, after @ ..] => {
+                key.push(0);
+                path = after;
             }
         }
     }
@@ -92,6 +115,7 @@ impl Layout {
         self.segments.first().map(|(start, _)| &start[..])
     }
 
+    #[inline]
     fn namespace_of(&self, path: &[u8]) -> u64 {
         let after = self.segments.partition_point(|(start, _)| start[..] <= *path);
         assert!(after > 0, "a range uses only its own keys");
@@ -100,6 +124,16 @@ impl Layout {
 
     pub(crate) fn database_key(&self, space: Space, path: &[u8]) -> Vec<u8> {
         space.database_key(self.namespace_of(path), path)
+    }
+
+    /// Like [`Layout::database_key`], in the memory of `path`.
+    #[inline]
+    pub(crate) fn to_database_key(&self, space: Space, mut path: Vec<u8>) -> Vec<u8> {
+        let (prefix, length) = (space.prefix(self.namespace_of(&path)), path.len());
+        path.extend_from_slice(&prefix);
+        path.copy_within(..length, PREFIX_BYTES);
+        path[..PREFIX_BYTES].copy_from_slice(&prefix);
+        path
     }
 
     /// Returns the nonempty intervals of database keys for the paths from `start` to `end`.

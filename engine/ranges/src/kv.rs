@@ -24,7 +24,8 @@ use crate::service::Service;
 /// The name of a key's only row.
 const VALUE: &str = "";
 
-/// The service. A query replies with the value, and a command with `None`.
+/// The service. A query replies with the value, and a command with `None`. A key has one row, whose
+/// name is empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyValue;
 
@@ -89,6 +90,10 @@ impl Service for KeyValue {
 
     fn read(&self, _: &[u8], _: Get, rows: &Rows<'_>) -> Result<Option<Bytes>, Mismatch> {
         Ok(rows.get(VALUE).map(Bytes::from))
+    }
+
+    fn is_quick(_: &Get) -> bool {
+        true
     }
 
     fn frees_space(command: &Command) -> bool {

@@ -19,10 +19,11 @@
 //! | `load` | The key at which a busy range is split |
 //! | `client` | Typed calls from any thread, and the task that runs a router on each shard |
 //! | `router` | Batches, redirects, retries, transactions and merges, without I/O |
+//! | `range_table` | A cache of the owners of keys |
 //! | `agreement` | The time and the entry format on which the nodes agree |
 //! | `health` | Finds damaged replicas, and has them rebuilt |
 //! | `machine` | The state machine of a range |
-//! | `rows`, `view`, `keys`, `spans` | The place of a key's data in the database |
+//! | `rows`, `view`, `changes`, `keys`, `spans` | The place of a key's data in the database |
 //! | `wire` | Log entries, queries and replies |
 //! | `codec` | The encoding of the service's types, and the limit on their depth |
 //! | [`storage`] | The database |
@@ -32,6 +33,7 @@ compile_error!("`ranges` needs `panic = \"unwind\"`, or one bad command would st
 
 mod agreement;
 mod bounds;
+mod changes;
 mod client;
 mod codec;
 mod counters;
@@ -50,6 +52,7 @@ mod placement;
 pub mod plant;
 #[cfg(not(feature = "planted-bugs"))]
 mod plant;
+mod range_table;
 mod registry;
 mod request_id;
 mod router;

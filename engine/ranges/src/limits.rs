@@ -25,9 +25,12 @@ pub(crate) const ROW_OVERHEAD_BYTES: usize = 16;
 pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 
 /// Fails with a description if `subject` has more bytes than `limit`.
+#[inline]
 pub(crate) fn check_size(subject: &str, bytes: usize, limit: usize) -> Result<(), String> {
-    if bytes > limit {
-        return Err(format!("{subject} has {bytes} bytes, and the limit is {limit}"));
-    }
-    Ok(())
+    if bytes > limit { Err(describe_excess(subject, bytes, limit)) } else { Ok(()) }
+}
+
+#[cold]
+fn describe_excess(subject: &str, bytes: usize, limit: usize) -> String {
+    format!("{subject} has {bytes} bytes, and the limit is {limit}")
 }

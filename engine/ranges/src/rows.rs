@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::bounds::{KeyRange, successor};
+use crate::changes::Changes;
 use crate::codec::{decode, encode};
 use crate::keys::{Space, first_path, parse_path, path};
 use crate::limits::{
@@ -16,8 +17,8 @@ use crate::limits::{
 use crate::spans::Span;
 use crate::storage::Pair;
 use crate::sync::catch_panic;
-use crate::view::{Changes, View};
-use crate::wire::Fault;
+use crate::view::View;
+use crate::wire::{Fault, StepError};
 
 /// The rows of one key: values by name, in ascending order of their names. The empty name is valid.
 /// A key exists while it has a row.
@@ -30,6 +31,7 @@ pub struct Rows<'a> {
     /// The path and the value of a row that a scan has read already. It serves one read, so that
     /// an expired query still reaches the database, and fails there.
     prefetched: RefCell<Option<Pair>>,
+    prefetched_name_bytes: usize,
     /// By path.
     changes: Changes,
     /// Includes the rows of the request's earlier keys.
@@ -40,15 +42,37 @@ pub struct Rows<'a> {
     storage_error: OnceCell<io::Error>,
 }
 
+/// Why a call of the service has no result.
+#[derive(Debug)]
+pub(crate) enum Interruption {
+    /// Every replica has it in the same way.
+    Fault(Fault),
+    /// It is local to this node.
+    Storage(io::Error),
+}
+
+impl Interruption {
+    /// Returns the error of the step at `position`, unless the database has failed.
+    pub(crate) fn at(self, position: usize) -> io::Result<StepError> {
+        match self {
+            Self::Fault(fault) => Ok(StepError { position, fault }),
+            Self::Storage(error) => Err(error),
+        }
+    }
+}
+
 impl<'a> Rows<'a> {
     /// Returns the value of a row.
     pub fn get(&self, name: impl AsRef<[u8]>) -> Option<Vec<u8>> {
-        let path = self.path_of(name.as_ref());
-        let prefetched = self.prefetched.borrow_mut().take_if(|(it, _)| *it == path);
-        match (self.changes.get(&path), prefetched) {
-            (Some(value), _) => value,
-            (None, Some((_, value))) => Some(value),
-            _ => self.read(|| self.view.get(Space::Rows, &path)),
+        let (name, name_bytes) = (name.as_ref(), self.prefetched_name_bytes);
+        let is_wanted = |(path, _): &mut Pair| name.len() == name_bytes && path.ends_with(name);
+        if let Some((_, value)) = self.prefetched.borrow_mut().take_if(is_wanted) {
+            return Some(value);
+        }
+        let path = self.path_of(name);
+        match self.changes.get(&path) {
+            Some(value) => value.map(<[u8]>::to_vec),
+            None => self.read(|| self.view.get(Space::Rows, path)),
         }
     }
 
@@ -98,41 +122,59 @@ impl<'a> Rows<'a> {
         rows.map(|(path, value)| (parse_path(&path).1.to_vec(), value))
     }
 
+    #[inline]
     pub(crate) fn new(
         view: View<'a>,
         key: &'a [u8],
         written_bytes: usize,
         depth_max: usize,
     ) -> Self {
-        let (prefetched, changes, fault, storage_error) = Default::default();
-        Self { view, key, prefetched, changes, written_bytes, depth_max, fault, storage_error }
+        Self {
+            view,
+            key,
+            prefetched: RefCell::new(None),
+            prefetched_name_bytes: 0,
+            changes: Changes::None,
+            written_bytes,
+            depth_max,
+            fault: OnceCell::new(),
+            storage_error: OnceCell::new(),
+        }
+    }
+
+    pub(crate) fn key(&self) -> &'a [u8] {
+        self.key
     }
 
     pub(crate) fn depth_max(&self) -> usize {
         self.depth_max
     }
 
-    pub(crate) fn with_prefetched(self, row: Pair) -> Self {
-        Self { prefetched: Some(row).into(), ..self }
+    /// Only for a query, which changes no row. The row's path ends with its name.
+    pub(crate) fn set_prefetched(&mut self, row: Pair, name_bytes: usize) {
+        (*self.prefetched.get_mut(), self.prefetched_name_bytes) = (Some(row), name_bytes);
     }
 
-    /// Runs the service. The outer error is local to this node; the inner one is deterministic.
+    /// Runs the service.
+    #[inline]
     pub(crate) fn run<T>(
         &mut self,
         service: impl FnOnce(&mut Self) -> Result<T, Fault>,
-    ) -> io::Result<Result<T, Fault>> {
+    ) -> Result<T, Interruption> {
         let result = catch_panic(|| service(self));
         if let Some(error) = self.storage_error.take() {
-            return Err(error);
+            return Err(Interruption::Storage(error));
         }
-        Ok(match (self.fault.take(), result) {
-            (Some(fault), _) => Err(fault),
-            (None, Err(message)) => Err(Fault::Panicked(message)),
-            (None, Ok(result)) => result,
-        })
+        if self.fault.get().is_some()
+            && let Some(fault) = self.fault.take()
+        {
+            return Err(Interruption::Fault(fault));
+        }
+        result.unwrap_or_else(|message| Err(Fault::Panicked(message))).map_err(Interruption::Fault)
     }
 
     /// Returns the changes, and the bytes that the request has written so far.
+    #[inline]
     pub(crate) fn finish(self) -> (Changes, usize) {
         (self.changes, self.written_bytes)
     }

@@ -1,10 +1,9 @@
 //! The logic of a key.
 
-use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::codec::{decode, encode};
+use crate::codec::{decode, encode, encode_into};
 use crate::limits::{FORMAT_1_DEPTH_MAX, REQUEST_BYTES_MAX, check_size};
 use crate::rows::Rows;
 use crate::wire::Fault;
@@ -66,6 +65,16 @@ pub trait Service: Send + Sync + 'static {
         0
     }
 
+    /// Returns whether a query is *quick*: it calls only [`Rows::get`] and [`Rows::load`], a few
+    /// times, and neither waits, loops for long nor panics.
+    ///
+    /// A quick query on one key runs on the shard's thread if its rows are in memory. That saves
+    /// two changes of thread. **Nothing else of that core runs meanwhile, not even Raft.**
+    fn is_quick(query: &Self::Query) -> bool {
+        let _ = query;
+        false
+    }
+
     /// Returns whether a command only deletes. Such commands go on when the disks are nearly full.
     fn frees_space(command: &Self::Command) -> bool {
         let _ = command;
@@ -73,11 +82,28 @@ pub trait Service: Send + Sync + 'static {
     }
 }
 
-/// A service on encoded values, so that the rest of the crate is not generic.
+/// A service on encoded values, so that the rest of the crate is not generic. The methods append
+/// the reply to their last argument, and may leave a part of it there if they fail.
 pub(crate) trait EncodedService: Send + Sync {
     fn version(&self) -> u8;
-    fn run_command(&self, key: &[u8], command: &[u8], rows: &mut Rows<'_>) -> Result<Bytes, Fault>;
-    fn run_query(&self, key: &[u8], query: &[u8], rows: &Rows<'_>) -> Result<Bytes, Fault>;
+
+    fn run_command(
+        &self,
+        key: &[u8],
+        command: &[u8],
+        rows: &mut Rows<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Fault>;
+
+    /// Returns whether it has run the query. With `only_if_quick`, it does not run another one.
+    fn run_query(
+        &self,
+        key: &[u8],
+        query: &[u8],
+        only_if_quick: bool,
+        rows: &Rows<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<bool, Fault>;
 }
 
 impl<S: Service> EncodedService for S {
@@ -85,23 +111,41 @@ impl<S: Service> EncodedService for S {
         S::VERSION
     }
 
-    fn run_command(&self, key: &[u8], command: &[u8], rows: &mut Rows<'_>) -> Result<Bytes, Fault> {
+    fn run_command(
+        &self,
+        key: &[u8],
+        command: &[u8],
+        rows: &mut Rows<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<(), Fault> {
         let command = decode("command", command, FORMAT_1_DEPTH_MAX)?;
-        encode_result(self.apply(key, command, rows), rows.depth_max())
+        encode_result(self.apply(key, command, rows), rows.depth_max(), reply)
     }
 
-    fn run_query(&self, key: &[u8], query: &[u8], rows: &Rows<'_>) -> Result<Bytes, Fault> {
+    fn run_query(
+        &self,
+        key: &[u8],
+        query: &[u8],
+        only_if_quick: bool,
+        rows: &Rows<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<bool, Fault> {
         let query = decode("query", query, FORMAT_1_DEPTH_MAX)?;
-        encode_result(self.read(key, query, rows), rows.depth_max())
+        if only_if_quick && !S::is_quick(&query) {
+            return Ok(false);
+        }
+        encode_result(self.read(key, query, rows), rows.depth_max(), reply).map(|()| true)
     }
 }
 
+#[inline]
 fn encode_result(
     result: Result<impl Serialize, impl Serialize>,
     depth_max: usize,
-) -> Result<Bytes, Fault> {
+    out: &mut Vec<u8>,
+) -> Result<(), Fault> {
     match result {
-        Ok(reply) => Ok(encode("reply", &reply, depth_max)?.into()),
+        Ok(reply) => Ok(encode_into("reply", &reply, depth_max, out)?),
         Err(error) => {
             let error = encode("error", &error, depth_max)?;
             check_size("the service's error", error.len(), REQUEST_BYTES_MAX)

@@ -1,59 +1,13 @@
 //! Reads the items of one replica, including changes that are not in the database yet.
 
-use std::collections::BTreeMap;
 use std::io;
 
+use crate::changes::Changes;
 use crate::keys::{Layout, PREFIX_BYTES, Space};
-use crate::spans::{Span, Spans};
-use crate::storage::{Change, Pair, Snapshot};
+use crate::spans::Span;
+use crate::storage::{Pair, Snapshot};
 
-/// The deletion of some spans of keys, followed by changes of single keys.
-#[derive(Default)]
-pub(crate) struct Changes {
-    cleared: Spans,
-    /// `None` is a deletion.
-    values: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-}
-
-static NO_CHANGES: Changes = Changes { cleared: Spans::new(), values: BTreeMap::new() };
-
-impl Changes {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.cleared.is_empty() && self.values.is_empty()
-    }
-
-    pub(crate) fn set(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
-        self.values.insert(key, value);
-    }
-
-    pub(crate) fn clear(&mut self, (start, end): Span) {
-        while let Some((key, _)) =
-            self.values.range(start.clone()..).next().filter(|it| *it.0 < end)
-        {
-            self.values.remove(&key.clone());
-        }
-        self.cleared.insert((start, end));
-    }
-
-    /// Returns the new value of a key, if it has changed.
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Option<Vec<u8>>> {
-        self.values.get(key).cloned().or_else(|| self.cleared.contains(key).then_some(None))
-    }
-
-    /// Returns the pairs of a span as they are after the changes. `read` returns the older ones.
-    pub(crate) fn range<I: Iterator<Item = io::Result<Pair>>, F: FnMut(Span) -> I>(
-        &self,
-        (start, end): Span,
-        read: F,
-    ) -> impl Iterator<Item = io::Result<Pair>> + use<'_, I, F> {
-        let changes = self.values.range::<Vec<u8>, _>(&start..&end);
-        overlay(self.cleared.gaps((start, end)).flat_map(read), changes)
-    }
-
-    pub(crate) fn into_parts(self) -> (impl Iterator<Item = Span>, impl Iterator<Item = Change>) {
-        (self.cleared.into_iter(), self.values.into_iter())
-    }
-}
+static NO_CHANGES: Changes = Changes::None;
 
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
@@ -72,9 +26,13 @@ impl<'a> View<'a> {
         Self { staged, ..self }
     }
 
-    pub(crate) fn get(self, space: Space, path: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let key = self.layout.database_key(space, path);
-        self.staged.get(&key).map_or_else(|| self.snapshot.get(&key), Ok)
+    #[inline]
+    pub(crate) fn get(self, space: Space, path: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
+        let key = self.layout.to_database_key(space, path);
+        match self.staged.get(&key) {
+            Some(value) => Ok(value.map(<[u8]>::to_vec)),
+            None => self.snapshot.get(&key),
+        }
     }
 
     /// Returns the paths and values of the replica's items from `start` to `end`. The database is
@@ -93,26 +51,4 @@ impl<'a> View<'a> {
             Ok((key, value))
         })
     }
-}
-
-/// Returns the `stored` pairs as they are after `changes`. Both are in ascending order.
-fn overlay<'a>(
-    stored: impl Iterator<Item = io::Result<Pair>>,
-    changes: impl Iterator<Item = (&'a Vec<u8>, &'a Option<Vec<u8>>)>,
-) -> impl Iterator<Item = io::Result<Pair>> {
-    let (mut stored, mut changes) = (stored.peekable(), changes.peekable());
-    std::iter::from_fn(move || {
-        loop {
-            let change = changes.next_if(|(key, _)| match stored.peek() {
-                Some(Ok((next, _))) => *key <= next,
-                Some(Err(_)) => false,
-                None => true,
-            });
-            let Some((key, value)) = change else { return stored.next() };
-            stored.next_if(|pair| pair.as_ref().is_ok_and(|(replaced, _)| replaced == key));
-            if let Some(value) = value {
-                return Some(Ok((key.clone(), value.clone())));
-            }
-        }
-    })
 }

@@ -18,6 +18,7 @@ use crate::Nanos;
 use crate::disk::{GroupStorage, NodeLog};
 use crate::links::PeerLinks;
 use crate::node::Host;
+use crate::on_disk::Runners;
 use crate::oracle::{Observation, digest_of, observation_of};
 use crate::plant::Plant;
 use crate::snapshots::{Newest, SnapshotStore};
@@ -50,6 +51,7 @@ pub(crate) struct Effects<'a> {
     newest: &'a Newest,
     jobs: &'a mut Vec<SnapshotJob>,
     sending: &'a mut BTreeMap<(NodeId, GroupId), Nanos>,
+    runners: Option<&'a mut Runners>,
     output: &'a mut TurnOutput,
     plant: Option<Plant>,
     /// The requests to which a planted bug has sent a second reply.
@@ -72,6 +74,7 @@ impl Host {
             newest: &self.newest,
             jobs: &mut self.jobs,
             sending: &mut self.sending,
+            runners: self.runners.as_mut(),
             output: &mut self.output,
             plant: self.plant,
             twice: BTreeSet::new(),
@@ -81,6 +84,10 @@ impl Host {
 }
 
 impl ShardIo for Effects<'_> {
+    fn serve_immediately(&mut self, group: GroupId, query: &Bytes) -> Option<Bytes> {
+        self.runners.as_mut()?.serve_immediately(group, query)
+    }
+
     fn send(&mut self, to: NodeId, group: GroupId, message: &Message) {
         let durable = || self.log.last(group);
         self.output.observations.extend(observation_of(self.own, to, group, message, durable));

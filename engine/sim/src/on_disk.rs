@@ -6,6 +6,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use engine::bare::{DiskRecovery, DiskReport, DiskRunner, DiskTask, ReplicaFiles};
 use engine::{
     ApplyBatch, DiskStateMachine, Entry, GroupId, Index, MachineResult, Mailbox, Replies,
@@ -275,6 +276,10 @@ pub(crate) trait SharedRunners {
     /// `directory` has the checkpoint and the snapshot files of the task's replica.
     fn run(&mut self, task: DiskTask, directory: Files) -> DiskReport;
 
+    fn serve_immediately(&mut self, _group: GroupId, _query: &Bytes) -> Option<Bytes> {
+        None
+    }
+
     fn digest(&self, group: GroupId) -> Option<u64>;
 }
 
@@ -343,6 +348,10 @@ impl Runners {
             Some(shared) => shared.run(task, Files { group, ..self.files.clone() }),
             None => self.of(group).run(task),
         }
+    }
+
+    pub(crate) fn serve_immediately(&mut self, group: GroupId, query: &Bytes) -> Option<Bytes> {
+        self.shared.as_mut()?.serve_immediately(group, query)
     }
 
     pub(crate) fn digest(&self, group: GroupId) -> Option<u64> {

@@ -38,11 +38,12 @@ pub(crate) fn run(
     plant: Option<RangePlant>,
 ) -> ScenarioReport {
     ranges::plant::set(plant.and_then(RangePlant::in_ranges));
+    engine::plant::set(plant.and_then(RangePlant::in_engine));
     let report = match has_damage || plant.is_some_and(RangePlant::needs_damage) {
         true => damage::run(seed, options),
         false => run_lists(seed, options, plant == Some(RangePlant::ServiceKeepsState)),
     };
-    ranges::plant::set(None);
+    engine::plant_switch::clear();
     report
 }
 

@@ -67,7 +67,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("bench", &["raft-core", "multi-raft", "wal", "net", "engine", "ranges", "flaredb"]),
-    ("bench-cost", &["engine", "flaredb"]),
+    ("bench-cost", &["engine", "ranges", "flaredb"]),
 ];
 
 /// The pure crates may depend on these foreign crates and no others.

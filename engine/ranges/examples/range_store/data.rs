@@ -2,12 +2,9 @@
 
 use std::io::{self, BufRead};
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
-use engine::ShardHandle;
-use engine::glommio::net::{TcpListener, TcpStream};
-use engine::glommio::timer::sleep;
+use engine::{ShardHandle, ShardStream};
 use futures_lite::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, io::BufReader};
 use ranges::{Client, KeyRange};
 
@@ -28,22 +25,17 @@ pub(super) async fn listen(
     address: SocketAddr,
     client: Client<Store>,
 ) -> io::Result<()> {
-    let listener = TcpListener::bind(address)?;
+    let mut listener = shard.bind(address)?;
     shard.clone().spawn(async move {
-        loop {
-            match listener.accept().await {
-                Ok(stream) => drop(shard.spawn(serve(stream, client.clone()))),
-                // The process may be out of file descriptors.
-                Err(_) => sleep(Duration::from_millis(100)).await,
-            }
+        while let Ok(stream) = listener.accept().await {
+            shard.spawn(serve(stream, client.clone()));
         }
     });
     Ok(())
 }
 
 /// Serves one connection, until it ends or sends a line that is too long.
-async fn serve(stream: TcpStream, client: Client<Store>) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+async fn serve(stream: ShardStream, client: Client<Store>) -> io::Result<()> {
     let mut stream = BufReader::with_capacity(64 << 10, stream);
     loop {
         let mut line = Vec::new();

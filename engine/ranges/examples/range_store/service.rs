@@ -60,6 +60,10 @@ impl Service for Store {
         Ok(rows.get(VALUE).map(Bytes::from))
     }
 
+    fn is_quick(_: &Get) -> bool {
+        true
+    }
+
     fn frees_space(command: &Command) -> bool {
         matches!(command, Command::Delete)
     }

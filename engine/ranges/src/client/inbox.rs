@@ -125,17 +125,16 @@ impl Inbox {
         self.deliver_as(router, |caller, _| caller);
     }
 
-    /// Like [`Inbox::deliver`], but `wrap` gets each caller with its timeout.
+    /// Like [`Inbox::deliver`], but `wrap` gets each caller with its timeout. It must not use the
+    /// client.
     pub fn deliver_as<T>(
         &self,
         router: &mut Router<T>,
         mut wrap: impl FnMut(Caller, Duration) -> T,
     ) {
-        let delivered: Vec<_> = {
-            let operations = &mut lock(&self.0.state).operations;
-            operations.drain(..operations.len().min(DELIVERED_MAX)).collect()
-        };
-        for (operation, timeout, caller) in delivered {
+        let operations = &mut lock(&self.0.state).operations;
+        for (operation, timeout, caller) in operations.drain(..operations.len().min(DELIVERED_MAX))
+        {
             router.submit(operation, timeout, wrap(caller, timeout));
         }
     }

@@ -16,20 +16,46 @@ use self::inbox::{Inbox, Queue};
 use self::pending::{Decoder, all_replies, one_reply, page};
 pub use self::pending::{Page, Pending};
 pub(crate) use self::task::is_shard_thread;
-use self::task::{RouterTask, router_of_thread};
+use self::task::{RouterTask, own_shard};
 use crate::bounds::{KeyRange, copy};
-use crate::codec::encode;
+use crate::codec::{encode, encode_into};
 use crate::counters::COUNTERS;
 use crate::error::Failure;
 use crate::limits::{DEPTH_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, STEPS_MAX, check_size};
 use crate::registry::Registry;
 use crate::request_id::RequestId;
-use crate::router::Operation;
+use crate::router::{Operation, OwnedSingle, Scan};
 use crate::service::Service;
 use crate::wire::{Class, Step, StepKind};
 
 /// An operation and the size of its request.
 type Encoded = Result<(Operation, usize), Failure>;
+
+/// The encoded input of most requests fits into this.
+const INPUT_CAPACITY: usize = 160;
+
+/// The routers of a node.
+struct Routers {
+    /// One for each shard.
+    queues: Vec<Arc<Queue>>,
+    registry: Arc<Registry>,
+}
+
+impl Routers {
+    /// A shard uses its own router. Any other thread uses that of the shard which has the range, so
+    /// that its request reaches the range without another change of thread.
+    #[inline]
+    fn choose(&self, operation: &Encoded) -> &Arc<Queue> {
+        let shards = self.queues.len();
+        let of_range = || match operation {
+            Ok((operation, _)) if shards > 1 => {
+                engine::shard_of(self.registry.likely_owner(operation.key()), shards)
+            }
+            _ => 0,
+        };
+        &self.queues[own_shard().filter(|shard| *shard < shards).unwrap_or_else(of_range)]
+    }
+}
 
 /// Sends requests to any key of the cluster, from any thread or shard. Cheap to clone.
 ///
@@ -37,8 +63,7 @@ type Encoded = Result<(Operation, usize), Failure>;
 /// splits and merges until its timeout. It starts with the call, not with the first poll. Requests
 /// that are in flight together take effect in any order.
 pub struct Client<S> {
-    /// One for each shard.
-    queues: Arc<[Arc<Queue>]>,
+    routers: Arc<Routers>,
     timeout: Duration,
     service: PhantomData<fn() -> S>,
 }
@@ -46,12 +71,14 @@ pub struct Client<S> {
 impl<S: Service> Client<S> {
     /// Applies a command to a key.
     pub fn write(&self, key: impl AsRef<[u8]>, command: S::Command) -> Pending<S::Reply, S::Error> {
-        self.submit(Self::commands(None, [(key, command)]), one_reply)
+        let class = Self::class_of_command(&command);
+        self.submit(Self::encode_single(key.as_ref(), true, &command, class), one_reply)
     }
 
     /// Runs a query on a key.
     pub fn read(&self, key: impl AsRef<[u8]>, query: S::Query) -> Pending<S::Reply, S::Error> {
-        self.submit(Self::queries([(key, query)]), one_reply)
+        let class = Self::class_of_query(&query);
+        self.submit(Self::encode_single(key.as_ref(), false, &query, class), one_reply)
     }
 
     /// Applies commands to keys of any ranges atomically: if one fails, none is applied. The
@@ -112,7 +139,7 @@ impl<S: Service> Client<S> {
     /// After an error that [may have been applied](Failure::may_have_been_applied), repeat it.
     pub fn delete_keys(&self, range: impl Into<KeyRange>) -> Pending<(), S::Error> {
         let range = range.into();
-        self.submit(check_bounds(&range).map(|()| (Operation::Clear(range), 0)), |_| Ok(()))
+        self.submit(check_bounds(&range).map(|()| (Operation::Clear(range.into()), 0)), |_| Ok(()))
     }
 
     /// Returns a client whose requests end after `timeout`.
@@ -132,12 +159,13 @@ impl<S: Service> Client<S> {
         for shard in 0..engine.view().shards().len() {
             let inbox = Inbox::default();
             queues.push(inbox.queue());
-            let (reader, registry) = (engine.client().forwarding(), Arc::clone(registry));
+            let registry = Arc::clone(registry);
             engine.spawn_on(shard, move |shard| {
-                RouterTask::new(&shard, reader, inbox, registry, retention)
+                RouterTask::new(&shard, inbox, registry, retention)
             })?;
         }
-        Ok(Self { queues: queues.into(), timeout, service: PhantomData })
+        let routers = Arc::new(Routers { queues, registry: Arc::clone(registry) });
+        Ok(Self { routers, timeout, service: PhantomData })
     }
 
     /// For the simulator: returns a client whose operations wait in the inbox.
@@ -145,18 +173,20 @@ impl<S: Service> Client<S> {
     #[must_use]
     pub fn detached(timeout: Duration) -> (Self, Inbox) {
         let inbox = Inbox::default();
-        (Self { queues: [inbox.queue()].into(), timeout, service: PhantomData }, inbox)
+        let routers = Arc::new(Routers { queues: vec![inbox.queue()], registry: Arc::default() });
+        (Self { routers, timeout, service: PhantomData }, inbox)
     }
 
     /// Returns the name, the help text and the value of each counter.
     pub(crate) fn counters(&self) -> Vec<(&'static str, &'static str, u64)> {
-        let total = |index| self.queues.iter().map(|queue| queue.counters().get(index)).sum();
+        let total =
+            |index| self.routers.queues.iter().map(|queue| queue.counters().get(index)).sum();
         (0..).zip(COUNTERS).map(|(index, (name, help))| (name, help, total(index))).collect()
     }
 
     fn submit<T>(&self, operation: Encoded, decode: Decoder<T>) -> Pending<T, S::Error> {
         let is_write = operation.as_ref().is_ok_and(|(operation, _)| operation.is_write());
-        let queue = &self.queues[router_of_thread(self.queues.len())];
+        let queue = self.routers.choose(&operation);
         Pending::new(queue.push(operation, self.timeout), decode, is_write)
     }
 
@@ -164,11 +194,12 @@ impl<S: Service> Client<S> {
         id: Option<RequestId>,
         commands: impl IntoIterator<Item = (K, S::Command)>,
     ) -> Encoded {
-        Self::encode_steps(StepKind::Command, id, commands, |command| Class {
-            version: S::command_version(command),
-            may_use_reserve: S::frees_space(command),
-            ..Class::INTERNAL
-        })
+        Self::encode_steps(StepKind::Command, id, commands, Self::class_of_command)
+    }
+
+    fn class_of_command(command: &S::Command) -> Class {
+        let (version, may_use_reserve) = (S::command_version(command), S::frees_space(command));
+        Class { version, may_use_reserve, ..Class::INTERNAL }
     }
 
     fn queries<K: AsRef<[u8]>>(queries: impl IntoIterator<Item = (K, S::Query)>) -> Encoded {
@@ -177,6 +208,26 @@ impl<S: Service> Client<S> {
 
     fn class_of_query(query: &S::Query) -> Class {
         Class { version: S::query_version(query), ..Class::INTERNAL }
+    }
+
+    #[inline]
+    fn encode_single(
+        key: &[u8],
+        is_command: bool,
+        input: &impl Serialize,
+        class: Class,
+    ) -> Encoded {
+        let class = Self::supported(class)?;
+        check_size("a key", key.len(), KEY_BYTES_MAX).map_err(Failure::TooLarge)?;
+        let mut encoded = Vec::with_capacity(key.len() + INPUT_CAPACITY);
+        encoded.extend_from_slice(key);
+        encode_into("request", input, DEPTH_MAX, &mut encoded)?;
+        let bytes = encoded.len();
+        check_size("the request", bytes, REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
+        Ok((
+            Operation::Single(OwnedSingle::new(encoded, key.len() as u32, is_command), class),
+            bytes,
+        ))
     }
 
     fn encode_steps<K: AsRef<[u8]>, I: Serialize>(
@@ -213,7 +264,7 @@ impl<S: Service> Client<S> {
         let query = encode("query", query, DEPTH_MAX)?;
         let bytes = query.len();
         check_size("the query", bytes, REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
-        Ok((Operation::Scan { range, query: query.into(), limit, class }, bytes))
+        Ok((Operation::Scan(Box::new(Scan { range, query: query.into(), limit, class })), bytes))
     }
 
     fn supported(class: Class) -> Result<Class, Failure> {
@@ -235,7 +286,7 @@ fn check_bounds(range: &KeyRange) -> Result<(), Failure> {
 
 impl<S> Clone for Client<S> {
     fn clone(&self) -> Self {
-        Self { queues: Arc::clone(&self.queues), ..*self }
+        Self { routers: Arc::clone(&self.routers), ..*self }
     }
 }
 

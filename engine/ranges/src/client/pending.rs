@@ -84,18 +84,21 @@ fn decode_typed<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<T, S
 }
 
 pub(super) fn one_reply<R: DeserializeOwned>(output: Output) -> Result<R, String> {
-    match &output.replies[..] {
+    match output.replies() {
         [reply] => decode_typed("reply", reply),
         _ => Err("the request ID was first used for another request".to_owned()),
     }
 }
 
 pub(super) fn all_replies<R: DeserializeOwned>(output: Output) -> Result<Vec<R>, String> {
-    output.replies.iter().map(|reply| decode_typed("reply", reply)).collect()
+    output.replies().iter().map(|reply| decode_typed("reply", reply)).collect()
 }
 
 pub(super) fn page<R: DeserializeOwned>(output: Output) -> Result<Page<R>, String> {
-    let items = output.keys.into_iter().zip(output.replies);
-    let items = items.map(|(key, reply)| Ok((key.into(), decode_typed("reply", &reply)?)));
-    Ok(Page { items: items.collect::<Result<_, String>>()?, rest: output.rest })
+    let Output::Page(page) = output else { unreachable!("a scan gives a page") };
+    let mut items = Vec::with_capacity(page.items.len());
+    for (key, reply) in &page.items {
+        items.push((key.to_vec(), decode_typed("reply", reply)?));
+    }
+    Ok(Page { items, rest: page.rest })
 }

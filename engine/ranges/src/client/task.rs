@@ -5,12 +5,10 @@ use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use engine::glommio::timer::Timer;
-use engine::{GroupId, Op, Outcome, ShardHandle};
+use engine::{GroupId, Op, Outcome, ShardHandle, Sleep};
 
 use super::inbox::{Caller, Inbox};
 use crate::registry::Registry;
@@ -20,40 +18,36 @@ use crate::router::Router;
 /// While a router has work, it looks for callers that have left this often.
 const CANCEL_INTERVAL_MS: u64 = 50;
 
-static NEXT_THREAD: AtomicUsize = AtomicUsize::new(0);
-
 thread_local! {
     static SHARD: Cell<Option<usize>> = const { Cell::new(None) };
-    static THREAD: usize = NEXT_THREAD.fetch_add(1, Relaxed);
+}
+
+/// Returns the index of the shard that runs on this thread, if any.
+pub(super) fn own_shard() -> Option<usize> {
+    SHARD.get()
 }
 
 pub(crate) fn is_shard_thread() -> bool {
-    SHARD.get().is_some()
-}
-
-/// Chooses the router of the calling thread. A shard uses its own.
-pub(super) fn router_of_thread(routers: usize) -> usize {
-    SHARD.get().unwrap_or_else(|| THREAD.with(|thread| *thread)) % routers
+    own_shard().is_some()
 }
 
 /// Runs until the node shuts down.
 pub(super) struct RouterTask {
     shard: ShardHandle,
-    /// It never writes, so its reads do not wait for the router's writes in flight.
-    reader: engine::Client,
+    /// Its reads do not wait for the router's writes in flight.
+    reader: ShardHandle,
     inbox: Inbox,
     registry: Arc<Registry>,
     router: Router<Caller>,
     outcomes: Rc<RefCell<Vec<(u64, Outcome)>>>,
-    /// The time at which it fires. It may be early, because setting a timer is costly.
-    timer: Option<(u64, Timer)>,
+    /// The time at which it fires. It may be early, so that most polls leave it alone.
+    timer: Option<(u64, Sleep)>,
     next_cancel_ms: u64,
 }
 
 impl RouterTask {
     pub(super) fn new(
         shard: &ShardHandle,
-        reader: engine::Client,
         inbox: Inbox,
         registry: Arc<Registry>,
         retention: Duration,
@@ -66,7 +60,7 @@ impl RouterTask {
                 .with_registry(Arc::clone(&registry))
                 .with_counters(counters),
             registry,
-            reader,
+            reader: shard.forwarding().unordered(),
             inbox,
             outcomes: Rc::default(),
             timer: None,
@@ -82,10 +76,7 @@ impl RouterTask {
         };
         match op {
             Op::Write(command) => self.shard.write(group, command, then),
-            Op::Read(query) | Op::ReadHere(query) => {
-                let pending = self.reader.read(group, query);
-                self.shard.spawn(async move { then(pending.await) });
-            }
+            Op::Read(query) | Op::ReadHere(query) => self.reader.read(group, query, then),
             Op::Admin(step) => self.shard.admin(group, *step, then),
         }
     }
@@ -95,7 +86,7 @@ impl RouterTask {
         let Some(due_ms) = self.router.next_deadline_ms() else { return };
         let due_ms = due_ms.min(self.next_cancel_ms);
         if self.timer.as_ref().is_none_or(|(at_ms, _)| due_ms < *at_ms) {
-            let mut timer = Timer::new(Duration::from_millis(due_ms.saturating_sub(now_ms)));
+            let mut timer = self.shard.sleep(Duration::from_millis(due_ms.saturating_sub(now_ms)));
             if Pin::new(&mut timer).poll(context).is_ready() {
                 context.waker().wake_by_ref();
             }
@@ -121,7 +112,7 @@ impl Future for RouterTask {
         for request in task.router.poll(task.shard.view(), now_ms, task.registry.unix_ms()) {
             task.submit(request, context.waker().clone());
         }
-        for (caller, completion) in task.router.take_finished() {
+        for (caller, completion) in task.router.drain_finished() {
             caller.complete(completion);
         }
         task.set_timer(now_ms, context);

@@ -20,7 +20,7 @@ use self::de::Decoding;
 use self::ser::Encoding;
 use crate::error::Failure;
 use crate::limits::DEPTH_MAX;
-use crate::wire::Fault;
+use crate::wire::{self, Fault};
 
 const FIRST_STACK_BYTES: usize = 32 << 20;
 const STACK_GROWTH: usize = 4;
@@ -77,8 +77,20 @@ pub(crate) fn encode<T: Serialize + ?Sized>(
     value: &T,
     depth_max: usize,
 ) -> Result<Vec<u8>, CodecError> {
+    let mut out = Vec::new();
+    encode_into(subject, value, depth_max, &mut out).map(|()| out)
+}
+
+/// Like [`encode`], but appends to `out`, which may keep a part of the value after an error.
+#[inline]
+pub(crate) fn encode_into<T: Serialize + ?Sized>(
+    subject: &str,
+    value: &T,
+    depth_max: usize,
+    out: &mut Vec<u8>,
+) -> Result<(), CodecError> {
     let guard = Guard::new(depth_max);
-    let encoded = postcard::to_stdvec(&Encoding::new(value, guard.root()));
+    let encoded = wire::try_append(out, &Encoding::new(value, guard.root()));
     guard.finish(subject)?;
     encoded.map_err(|error| {
         CodecError::Malformed(format!("failed to encode the {subject} with postcard: {error}"))
@@ -86,6 +98,7 @@ pub(crate) fn encode<T: Serialize + ?Sized>(
 }
 
 /// The inverse of [`encode`].
+#[inline]
 pub(crate) fn decode<T: DeserializeOwned>(
     subject: &str,
     bytes: &[u8],
@@ -105,30 +118,50 @@ pub(crate) fn decode<T: DeserializeOwned>(
     Err(CodecError::Malformed(format!("failed to decode the {subject} as `{name}`: {cause}")))
 }
 
-/// Calls `run`, which must have no effects, until none of its values has lacked stack. Only the
-/// first call is on this thread.
-pub(crate) fn with_enough_stack<T: Send>(run: impl Fn() -> io::Result<T> + Sync) -> io::Result<T> {
-    let attempt = || {
-        LACKS_STACK.set(false);
-        Some(run()).filter(|_| !LACKS_STACK.get())
-    };
-    let (mut result, mut stack_bytes) = (attempt(), FIRST_STACK_BYTES);
+/// Calls `run`, and returns its result unless one of its values has lacked stack.
+#[inline]
+pub(crate) fn on_this_stack<T>(run: impl FnOnce() -> T) -> Option<T> {
+    LACKS_STACK.set(false);
+    Some(run()).filter(|_| !LACKS_STACK.get())
+}
+
+/// Calls `run` until none of its values has lacked stack. A call that has must fail without
+/// effects. Only the first call is on this thread.
+#[inline]
+pub(crate) fn with_enough_stack<T: Send>(
+    mut run: impl FnMut() -> io::Result<T> + Send,
+) -> io::Result<T> {
+    LACKS_STACK.set(false);
+    let result = run();
+    if LACKS_STACK.get() { on_larger_stacks(&mut run) } else { result }
+}
+
+#[cold]
+fn on_larger_stacks<T: Send>(run: &mut (dyn FnMut() -> io::Result<T> + Send)) -> io::Result<T> {
+    let mut stack_bytes = FIRST_STACK_BYTES;
     loop {
-        if let Some(result) = result {
-            return result;
-        }
         stack_bytes = engine::stack_bytes_at_least(stack_bytes);
-        result = thread::scope(|scope| {
+        let result = thread::scope(|scope| {
             let builder = thread::Builder::new().name("deep-value".into()).stack_size(stack_bytes);
             let thread = builder.spawn_scoped(scope, || {
                 // The other half is for the service's own recursion.
                 STACK_END.set(Some(stack_address().saturating_sub(stack_bytes / 2)));
-                attempt()
+                on_this_stack(&mut *run)
             })?;
             io::Result::Ok(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
         })?;
+        if let Some(result) = result {
+            return result;
+        }
         stack_bytes = stack_bytes.saturating_mul(STACK_GROWTH);
     }
+}
+
+/// Returns whether a value of the current call of [`with_enough_stack`] has lacked stack. The call
+/// is then repeated, also if the service has ignored that failure.
+#[inline]
+pub(crate) fn has_lacked_stack() -> bool {
+    LACKS_STACK.get()
 }
 
 /// Returns about the top of the stack, which grows downwards.
@@ -165,13 +198,17 @@ impl Guard {
     }
 
     /// Fails if any part was refused, also if the value's type has ignored that error.
+    #[inline]
     fn finish(&self, subject: &str) -> Result<(), CodecError> {
-        if self.has_refused.get() {
-            let limit = self.depth_max;
-            let text = format!("the {subject} is nested too deeply; the limit is {limit} levels");
-            return Err(CodecError::TooDeep(text));
-        }
-        Ok(())
+        if self.has_refused.get() { Err(self.refusal(subject)) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn refusal(&self, subject: &str) -> CodecError {
+        let limit = self.depth_max;
+        CodecError::TooDeep(format!(
+            "the {subject} is nested too deeply; the limit is {limit} levels"
+        ))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Applies log entries.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{ApplyBatch, GroupId, LogId};
@@ -15,7 +16,13 @@ use crate::plant::Plant;
 use crate::registry::RunningGuard;
 use crate::storage::Snapshot;
 use crate::view::View;
-use crate::wire::{self, BatchHeader, BatchReply, Class, Entry, Request, Response, SPLIT_PREFIX};
+use crate::wire::{
+    self, BatchHeader, BatchReply, Class, Entry, Request, Response, SPLIT_PREFIX, ServedWriter,
+    Single,
+};
+
+/// Enough for the usual reply to a batch of writes.
+const REPLY_CAPACITY: usize = 256;
 
 /// A state machine during one call of `apply`.
 pub(super) struct Applier<'a> {
@@ -45,7 +52,7 @@ impl<'a> Applier<'a> {
     pub(super) fn set(
         &mut self,
         space: Space,
-        path: &[u8],
+        path: Vec<u8>,
         value: Option<Vec<u8>>,
     ) -> io::Result<()> {
         self.machine.items.set(self.snapshot, space, path, value)
@@ -128,14 +135,16 @@ impl<'a> Applier<'a> {
         }
         self.machine.progress.reservations.expire(header.unix_ms);
         self.machine.progress.expiry.set_retention(header.retention_ms);
-        let (mut reply, error_texts) = self.serve_batch(requests, header.unix_ms)?;
-        let stored = encode(&reply);
+        let (stored, error_texts) = self.serve_batch(requests, header.unix_ms)?;
         let receipt = Receipt::Batch { sequence: header.sequence, reply: stored.clone() };
         self.store_receipt(&header.anchor, name, Some(header.issued_ms), &receipt)?;
         self.sweep_receipts(header.unix_ms)?;
         if error_texts.is_empty() {
             return Ok(stored);
         }
+        let Some(mut reply) = wire::decode::<BatchReply>(&stored) else {
+            unreachable!("it has just been encoded");
+        };
         if let BatchReply::Served { responses, .. } = &mut reply {
             let emptied = responses.iter_mut().filter_map(Response::error_text);
             emptied.zip(error_texts).for_each(|(empty, text)| *empty = text);
@@ -148,27 +157,38 @@ impl<'a> Applier<'a> {
         &mut self,
         mut requests: &[u8],
         unix_ms: u64,
-    ) -> io::Result<(BatchReply, Vec<String>)> {
-        let mut error_texts = Vec::new();
-        let (mut responses, mut bounds, mut reply_bytes) = (Vec::new(), None, 0);
+    ) -> io::Result<(Bytes, Vec<String>)> {
+        let (mut error_texts, mut bounds) = (Vec::new(), None);
+        let (gauges, mut reply) =
+            (Arc::clone(&self.machine.gauges), Vec::with_capacity(REPLY_CAPACITY));
+        let (mut responses, mut tally) = (ServedWriter::new(&mut reply), gauges.tally());
         self.written_bytes = 0;
-        while reply_bytes < BATCH_REPLY_BYTES && self.written_bytes < OUTPUT_BYTES_MAX {
-            let Some(request) = wire::take::<Request>(&mut requests) else { break };
-            let mut response = match request.key().filter(|key| self.machine.descriptor.owns(key)) {
-                Some(key) => {
-                    self.machine.gauges.count_operation(key);
-                    self.serve(request, unix_ms)?
-                }
-                None => {
-                    bounds.clone_from(&self.machine.descriptor.bounds);
-                    Response::Moved
+        while responses.bytes() < BATCH_REPLY_BYTES && self.written_bytes < OUTPUT_BYTES_MAX {
+            let single = Single::split(requests).filter(|(it, _)| self.is_uncontended(it.key));
+            let mut response = if let Some((single, rest)) = single {
+                requests = rest;
+                tally.count(single.key);
+                let Some(error) = self.commit_single(single, &mut responses)? else { continue };
+                Response::Finished(Err(error))
+            } else {
+                let Some(request) = wire::take::<Request>(&mut requests) else { break };
+                match request.key().filter(|key| self.machine.descriptor.owns(key)) {
+                    Some(key) => {
+                        tally.count(key);
+                        self.serve(request, unix_ms)?
+                    }
+                    None => {
+                        bounds.clone_from(&self.machine.descriptor.bounds);
+                        Response::Moved
+                    }
                 }
             };
             error_texts.extend(response.error_text().map(std::mem::take));
-            reply_bytes += wire::encoded_size(&response);
-            responses.push(response);
+            responses.push(&response);
         }
-        Ok((BatchReply::Served { responses, bounds }, error_texts))
+        responses.finish(bounds.as_ref());
+        tally.finish();
+        Ok((reply.into(), error_texts))
     }
 
     fn apply_split(&mut self, id: LogId, entry: &[u8], reply: &mut Vec<u8>) -> io::Result<()> {

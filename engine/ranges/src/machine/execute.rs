@@ -4,13 +4,24 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::codec::with_enough_stack;
+use crate::changes::Changes;
+use crate::codec::{has_lacked_stack, with_enough_stack};
 use crate::limits::{OUTPUT_BYTES_MAX, check_size};
 use crate::registry::RunningGuard;
-use crate::rows::Rows;
+use crate::rows::{Interruption, Rows};
 use crate::service::EncodedService;
-use crate::view::{Changes, View};
-use crate::wire::{Fault, Step, StepError, StepKind};
+use crate::view::View;
+use crate::wire::{Fault, ServedWriter, Single, Step, StepError, StepKind};
+
+/// What a step needs to run.
+#[derive(Clone, Copy)]
+pub(super) struct Executor<'a> {
+    pub(super) service: &'a dyn EncodedService,
+    pub(super) view: View<'a>,
+    /// The limit for rows and replies.
+    pub(super) depth_max: usize,
+    pub(super) running: &'a RunningGuard<'a>,
+}
 
 /// The results of steps that have all succeeded.
 #[derive(Default)]
@@ -21,63 +32,80 @@ pub(super) struct Executed<'a> {
     pub(super) written_bytes: usize,
 }
 
-/// Runs `steps`, which are sorted by key, until one fails.
-pub(super) fn execute<'a>(
-    service: &dyn EncodedService,
-    view: View<'_>,
-    steps: &'a [Step],
-    depth_max: usize,
-    running: &RunningGuard<'_>,
-) -> io::Result<Result<Executed<'a>, StepError>> {
-    with_enough_stack(|| execute_here(service, view, steps, depth_max, running))
-}
-
-fn execute_here<'a>(
-    service: &dyn EncodedService,
-    view: View<'_>,
-    steps: &'a [Step],
-    depth_max: usize,
-    running: &RunningGuard<'_>,
-) -> io::Result<Result<Executed<'a>, StepError>> {
-    let (mut executed, mut reply_bytes) = (Executed::default(), 0);
-    for steps in steps.chunk_by(|a, b| a.key == b.key) {
-        let key = &steps[0].key;
-        let mut rows = Rows::new(view, key, executed.written_bytes, depth_max);
-        for step in steps {
-            let reply = rows.run(|rows| {
-                begin_call(running, step.position, key, &step.input)?;
-                let reply = match step.kind {
-                    StepKind::Clear => {
-                        rows.clear(..);
-                        Bytes::new()
-                    }
-                    StepKind::Command => service.run_command(key, &step.input, rows)?,
-                    StepKind::QueryIfExists if rows.scan(..).next().is_none() => return Ok(None),
-                    _ => service.run_query(key, &step.input, rows)?,
-                };
-                reply_bytes += reply.len();
-                check_reply_size(reply_bytes).map(|()| Some(reply))
-            });
-            match reply? {
-                Ok(reply) => executed.replies.extend(reply),
-                Err(fault) => return Ok(Err(StepError { position: step.position, fault })),
-            }
-        }
-        let (changes, written_bytes) = rows.finish();
-        executed.changes.push((key, changes));
-        executed.written_bytes = written_bytes;
+impl Executor<'_> {
+    /// Runs `steps`, which are sorted by key, until one fails.
+    pub(super) fn run_steps(self, steps: &[Step]) -> io::Result<Result<Executed<'_>, StepError>> {
+        with_enough_stack(|| self.run_steps_here(steps))
     }
-    Ok(Ok(executed))
-}
 
-/// Records the next call of the service, or refuses a query that is known to take too long.
-pub(super) fn begin_call(
-    running: &RunningGuard<'_>,
-    position: usize,
-    key: &Bytes,
-    input: &Bytes,
-) -> Result<(), Fault> {
-    running.begin_call(position, key, input).then_some(()).ok_or_else(|| too_slow(key))
+    /// Adds the reply to `responses`, unless the step fails. Returns the changes and their size.
+    #[inline]
+    pub(super) fn run_single(
+        self,
+        single: Single<'_>,
+        responses: &mut ServedWriter<'_>,
+    ) -> io::Result<Result<(Changes, usize), StepError>> {
+        with_enough_stack(|| {
+            let mut rows = Rows::new(self.view, single.key, 0, self.depth_max);
+            let step = (0, single.kind(), single.input);
+            match responses.push_reply(|reply| self.run_step(&mut rows, step, 0, reply)) {
+                Ok(_) => Ok(Ok(rows.finish())),
+                Err(interruption) => interruption.at(0).map(Err),
+            }
+        })
+    }
+
+    fn run_steps_here(self, steps: &[Step]) -> io::Result<Result<Executed<'_>, StepError>> {
+        let (mut executed, mut reply_bytes) = (Executed::default(), 0);
+        for steps in steps.chunk_by(|a, b| a.key == b.key) {
+            let key = &steps[0].key;
+            let mut rows = Rows::new(self.view, key, executed.written_bytes, self.depth_max);
+            for Step { position, kind, input, .. } in steps {
+                let mut reply = Vec::new();
+                match self.run_step(&mut rows, (*position, *kind, input), reply_bytes, &mut reply) {
+                    Ok(true) => {
+                        reply_bytes += reply.len();
+                        executed.replies.push(reply.into());
+                    }
+                    Ok(false) => {}
+                    Err(interruption) => return interruption.at(*position).map(Err),
+                }
+            }
+            let (changes, written_bytes) = rows.finish();
+            executed.changes.push((key, changes));
+            executed.written_bytes = written_bytes;
+        }
+        Ok(Ok(executed))
+    }
+
+    /// Appends the reply of one step, and returns whether it has one. The request's earlier replies
+    /// have `earlier_bytes`.
+    #[inline]
+    pub(super) fn run_step(
+        self,
+        rows: &mut Rows<'_>,
+        (position, kind, input): (usize, StepKind, &[u8]),
+        earlier_bytes: usize,
+        reply: &mut Vec<u8>,
+    ) -> Result<bool, Interruption> {
+        let (key, start) = (rows.key(), reply.len());
+        rows.run(|rows| {
+            if !self.running.begin_call(position, key, input) {
+                return Err(too_slow(key));
+            }
+            match kind {
+                StepKind::Clear => rows.clear(..),
+                StepKind::Command => self.service.run_command(key, input, rows, reply)?,
+                StepKind::QueryIfExists if rows.scan(..).next().is_none() => return Ok(false),
+                _ => _ = self.service.run_query(key, input, false, rows, reply)?,
+            }
+            if has_lacked_stack() {
+                // This discards the reply. Nobody sees the fault.
+                return Err(Fault::TooLarge(String::new()));
+            }
+            check_reply_size(earlier_bytes + reply.len() - start).map(|()| true)
+        })
+    }
 }
 
 pub(super) fn too_slow(key: &[u8]) -> Fault {
@@ -87,6 +115,7 @@ pub(super) fn too_slow(key: &[u8]) -> Fault {
     ))
 }
 
+#[inline]
 pub(super) fn check_reply_size(bytes: usize) -> Result<(), Fault> {
     check_size("the reply", bytes, OUTPUT_BYTES_MAX).map_err(Fault::TooLarge)
 }

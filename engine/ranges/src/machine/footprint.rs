@@ -6,7 +6,7 @@
 
 use engine::Footprint;
 
-use crate::wire::{self, Class, Entry, Query, Request};
+use crate::wire::{self, Class, Entry, Query, Request, Single};
 
 /// A larger batch is not examined, because decoding copies it on the shard's thread.
 const BATCH_BYTES_MAX: usize = 64 << 10;
@@ -20,6 +20,11 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
         _ => return None,
     }
     while !body.is_empty() {
+        if let Some((single, rest)) = Single::split(body) {
+            single.is_command.then(|| footprint.add_key(single.key));
+            body = rest;
+            continue;
+        }
         match wire::take::<Request>(&mut body)? {
             Request::Run(run) => {
                 let commands = run.steps.iter().filter(|step| step.is_command());
@@ -41,6 +46,11 @@ pub(super) fn add_query(query: &[u8], footprint: &mut Footprint) -> Option<()> {
     let mut body = small_body(query)?;
     let Query::Batch = wire::take::<Query>(&mut body)? else { return None };
     while !body.is_empty() {
+        if let Some((single, rest)) = Single::split(body) {
+            footprint.add_key(single.key);
+            body = rest;
+            continue;
+        }
         let Request::Run(run) = wire::take::<Request>(&mut body)? else { return None };
         run.steps.iter().for_each(|step| footprint.add_key(&step.key));
     }

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::decode_stored;
-use super::sums::{self, Sums};
+use super::sums::{self, Replacement, Sums};
 use crate::bounds::Bounds;
-use crate::keys::{Layout, Space, first_path, parse_path};
+use crate::changes::Changes;
+use crate::keys::{Layout, PREFIX_BYTES, Space, first_path, parse_path};
 use crate::storage::Snapshot;
-use crate::view::{Changes, View};
+use crate::view::View;
 use crate::wire::{self, Holder};
 
 /// The holder of each locked key.
@@ -95,11 +96,18 @@ impl Items {
         &mut self,
         snapshot: &dyn Snapshot,
         space: Space,
-        path: &[u8],
+        path: Vec<u8>,
         value: Option<Vec<u8>>,
     ) -> io::Result<()> {
-        let old = self.view(snapshot).get(space, path)?;
-        self.replace(space, path, old.as_deref(), value)
+        let key = self.layout.to_database_key(space, path);
+        let replacing = |old: Option<&[u8]>| {
+            Replacement::new(space, &key[PREFIX_BYTES..], old, value.as_deref())
+        };
+        let replacement = match self.staged.get(&key) {
+            Some(old) => replacing(old),
+            None => replacing(snapshot.get(&key)?.as_deref()),
+        };
+        self.stage(key, &replacement, value)
     }
 
     /// Like [`Items::set`], for a caller that knows the old value.
@@ -110,18 +118,28 @@ impl Items {
         old: Option<&[u8]>,
         value: Option<Vec<u8>>,
     ) -> io::Result<()> {
-        if space == Space::Locks {
+        let replacement = Replacement::new(space, path, old, value.as_deref());
+        self.stage(self.layout.database_key(space, path), &replacement, value)
+    }
+
+    #[inline]
+    fn stage(
+        &mut self,
+        key: Vec<u8>,
+        replacement: &Replacement,
+        value: Option<Vec<u8>>,
+    ) -> io::Result<()> {
+        let path = &key[PREFIX_BYTES..];
+        if replacement.space() == Space::Locks {
             let (locks, key) = (Arc::make_mut(&mut self.locks), parse_path(path).0);
             match &value {
                 Some(lock) => locks.insert(key, decode_stored(lock)?),
                 None => locks.remove(&key),
             };
         }
-        if old.is_some() || value.is_some() {
-            let [old, new] = [old, value.as_deref()]
-                .map(|value| value.map(|it| Sums::of_item(space, path, it)).unwrap_or_default());
-            self.update(path, &old, &new);
-            self.staged.set(self.layout.database_key(space, path), value);
+        if !replacement.is_empty() {
+            self.update(path, |sums| sums.replace(replacement));
+            self.staged.set(key, value);
         }
         Ok(())
     }
@@ -142,7 +160,7 @@ impl Items {
                 false => sums::measure(self.view(snapshot), &[Space::Rows], start.max(&fence), to)?,
             };
             if deleted != Sums::default() {
-                self.update(&fence, &deleted, &Sums::default());
+                self.update(&fence, |sums| sums.subtract(&deleted));
             }
         }
         if self.total != before {
@@ -219,16 +237,17 @@ impl Items {
         Arc::make_mut(&mut self.layout).append(following, new_namespace);
     }
 
-    fn update(&mut self, path: &[u8], old: &Sums, new: &Sums) {
-        if self.fence_of(path).is_none() {
-            self.buckets.insert(self.layout.start().unwrap_or(path).to_vec(), Sums::default());
-        }
+    /// Changes the sums of a path's bucket, and the total.
+    #[inline]
+    fn update(&mut self, path: &[u8], change: impl Fn(&mut Sums)) {
+        change(&mut self.total);
         let mut buckets = self.buckets.range_mut::<[u8], _>((Unbounded, Included(path)));
-        let Some((fence, sums)) = buckets.next_back() else { unreachable!("it has a bucket") };
-        for sums in [sums, &mut self.total] {
-            sums.add(new);
-            sums.subtract(old);
-        }
+        let Some((fence, sums)) = buckets.next_back() else {
+            let fence = self.layout.start().unwrap_or(path).to_vec();
+            self.changed.insert(fence.clone());
+            return change(self.buckets.entry(fence).or_default());
+        };
+        change(sums);
         if !self.changed.contains(fence) {
             self.changed.insert(fence.clone());
         }

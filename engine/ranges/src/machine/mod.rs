@@ -10,7 +10,9 @@
 mod apply;
 mod execute;
 mod footprint;
+mod immediate;
 mod items;
+pub(crate) mod loaded;
 mod merge;
 mod read;
 mod receipts;
@@ -27,8 +29,8 @@ use std::{fmt, io};
 
 use bytes::Bytes;
 use engine::{
-    ApplyBatch, DiskStateMachine, Footprint, GroupId, Index, MachineResult, ReadView,
-    SnapshotChunks, Splits,
+    ApplyBatch, DiskStateMachine, Footprint, GroupId, ImmediateRead, Index, MachineResult,
+    ReadView, SnapshotChunks, Splits,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -64,6 +66,7 @@ struct Descriptor {
 }
 
 impl Descriptor {
+    #[inline]
     fn owns(&self, key: &[u8]) -> bool {
         self.bounds.as_ref().is_some_and(|bounds| bounds.contains(key))
     }
@@ -179,7 +182,9 @@ impl Machine {
         let has_receipts =
             self.items.total().only(Space::Receipts).bytes() > self.store.bucket_bytes() / 8;
         let sweep_retention_ms = self.progress.expiry.retention_ms().filter(|_| has_receipts);
-        self.gauges.publish(self.info(), Upkeep { changes: self.changes, sweep_retention_ms });
+        if self.gauges.publish(self.info(), Upkeep { changes: self.changes, sweep_retention_ms }) {
+            self.store.registry().note_bounds(self.group, self.descriptor.bounds.as_ref());
+        }
     }
 
     fn marks(&self) -> Marks {
@@ -220,8 +225,11 @@ impl DiskStateMachine for Machine {
     }
 
     fn read_view(&mut self) -> MachineResult<Option<ReadView>> {
-        let reader = Reader::pin(self)?;
-        Ok(Some(Box::new(move |query, reply| Ok(reader.read(query, true, reply)?))))
+        Ok(Some(Reader::pin(self)?.into_view()))
+    }
+
+    fn read_immediately(&mut self, query: &[u8], reply: &mut Vec<u8>) -> ImmediateRead {
+        immediate::read(self, query, reply)
     }
 
     fn expire_read(&mut self, query: &[u8]) -> Option<Vec<u8>> {

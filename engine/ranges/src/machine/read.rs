@@ -5,23 +5,24 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use engine::ReadView;
 
-use super::execute::{begin_call, check_reply_size, execute, too_slow};
+use super::execute::{Executor, too_slow};
 use super::items::{Locks, median};
 use super::sums::Sums;
 use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Store, decode_stored, scrub};
 use crate::bounds::{Bounds, KeyRange, successor};
 use crate::codec::with_enough_stack;
-use crate::keys::{Layout, Space, first_path, parse_path};
+use crate::keys::{Layout, Space, first_path, parse_path, parse_path_into};
 use crate::limits::{DEPTH_MAX, ROW_OVERHEAD_BYTES};
 use crate::plant::Plant;
 use crate::registry::{Damage, Gauges, Kind, RunningGuard};
-use crate::rows::Rows;
+use crate::rows::{Interruption, Rows};
 use crate::storage::Snapshot;
 use crate::view::View;
 use crate::wire::{
-    self, BatchReply, Class, Condition, Digest, Horizons, MergeState, Query, Request, Response,
-    Step, StepError,
+    self, BatchReply, Class, Condition, Digest, Horizons, ItemWriter, MergeState, Query, Request,
+    Response, ServedWriter, Single, Step, StepError, StepKind,
 };
 
 /// A scan returns at most this many keys per request, so that no read runs for long.
@@ -57,11 +58,22 @@ pub(super) fn expire(machine: &Machine, query: &[u8]) -> Option<Vec<u8>> {
     Some(wire::encode(&BatchReply::Served { responses, bounds: None }))
 }
 
+/// The holder of such a lock may have committed, so its key must be read through the log.
+#[inline]
+pub(super) fn is_write_locked(locks: &Locks, key: &[u8]) -> bool {
+    locks.get(key).is_some_and(|holder| holder.writes) && !Plant::ReadIgnoresLocks.is_enabled()
+}
+
 impl Reader {
     pub(super) fn pin(machine: &Machine) -> io::Result<Self> {
+        Ok(Self::new(machine, machine.pin()?))
+    }
+
+    /// `snapshot` must have the current state of `machine`.
+    pub(super) fn new(machine: &Machine, snapshot: Box<dyn Snapshot>) -> Self {
         let ignores_locks = Plant::ReadIgnoresLocks.is_enabled();
-        Ok(Self {
-            snapshot: machine.pin()?,
+        Self {
+            snapshot,
             store: machine.store.clone(),
             descriptor: Arc::clone(&machine.descriptor),
             layout: Arc::clone(machine.items.layout()),
@@ -71,7 +83,11 @@ impl Reader {
             total: *machine.items.total(),
             gauges: Arc::clone(&machine.gauges),
             damage: machine.damage.clone(),
-        })
+        }
+    }
+
+    pub(super) fn into_view(self) -> ReadView {
+        Box::new(move |query, reply| Ok(self.read(query, true, reply)?))
     }
 
     fn view(&self) -> View<'_> {
@@ -95,9 +111,7 @@ impl Reader {
             Some(Query::Batch) => {
                 self.damage.require_none()?;
                 let running = self.gauges.activity().begin(may_expire.then_some(query));
-                let served = self.serve_batch(class, body, &running)?;
-                reply.reserve(wire::encoded_size(&served));
-                wire::append(reply, &served);
+                self.serve_batch(class, body, &running, reply)?;
             }
             Some(Query::Describe) => wire::append(reply, &self.gauges.info()),
             Some(Query::SplitKey { by_load }) => wire::append(reply, &self.split_key(by_load)?),
@@ -173,98 +187,112 @@ impl Reader {
         class: Class,
         mut requests: &[u8],
         running: &RunningGuard<'_>,
-    ) -> io::Result<BatchReply> {
-        let Some(own) = &self.descriptor.bounds else { return Ok(BatchReply::Moved(None)) };
-        if class.version > self.store.service().version() {
-            return Ok(BatchReply::TooNew);
-        }
-        let (mut responses, mut bounds, mut reply_bytes) = (Vec::new(), None, 0);
+        reply: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        let service = self.store.service();
+        let own = match &self.descriptor.bounds {
+            Some(own) if class.version <= service.version() => own,
+            own => {
+                let refusal: BatchReply =
+                    if own.is_some() { BatchReply::TooNew } else { BatchReply::Moved(None) };
+                wire::append(reply, &refusal);
+                return Ok(());
+            }
+        };
         let snapshot = running.watch(&*self.snapshot);
         let view = View::new(&snapshot, &self.layout);
-        while reply_bytes < BATCH_REPLY_BYTES {
-            let Some(request) = wire::take::<Request>(&mut requests) else { break };
-            if !responses.is_empty() && running.is_spent() {
-                break;
-            }
-            running.set_request(responses.len());
-            let key = request.key().filter(|key| own.contains(key));
-            let response = match (key.inspect(|key| self.gauges.count_operation(key)), &request) {
-                (Some(_), Request::Run(run)) => self.run(view, running, own, &run.steps)?,
-                (Some(_), Request::Scan { range, query, limit }) => {
-                    with_enough_stack(|| self.scan(view, running, own, (range, query, *limit)))?
-                }
-                _ => {
-                    bounds = Some(own.clone());
-                    Response::Moved
+        let executor = Executor { service, view, depth_max: DEPTH_MAX, running };
+        let (mut responses, mut tally) = (ServedWriter::new(reply), self.gauges.tally());
+        let mut has_moved = false;
+        while responses.bytes() < BATCH_REPLY_BYTES
+            && (responses.count() == 0 || !running.is_spent())
+        {
+            running.set_request(responses.count());
+            let single = Single::split(requests).filter(|(it, _)| self.can_read(own, it.key));
+            let response = if let Some((single, rest)) = single {
+                requests = rest;
+                tally.count(single.key);
+                let Err(error) = executor.run_single(single, &mut responses)? else { continue };
+                Response::Finished(Err(error))
+            } else {
+                let Some(request) = wire::take::<Request>(&mut requests) else { break };
+                let key = request.key().filter(|key| own.contains(key));
+                match (key.inspect(|key| tally.count(key)), &request) {
+                    (Some(_), Request::Run(run)) => self.run(executor, own, &run.steps)?,
+                    (Some(_), Request::Scan { range, query, limit }) => {
+                        let scan = |items: &mut ItemWriter<'_>| {
+                            self.scan(executor, own, (range, query, *limit), items)
+                        };
+                        let scanned = with_enough_stack(|| Ok(responses.push_scanned(scan)))?;
+                        let Err(interruption) = scanned else { continue };
+                        Response::Finished(Err(interruption.at(0)?))
+                    }
+                    _ => {
+                        has_moved = true;
+                        Response::Moved
+                    }
                 }
             };
-            reply_bytes += wire::encoded_size(&response);
-            responses.push(response);
+            responses.push(&response);
         }
-        Ok(BatchReply::Served { responses, bounds })
+        responses.finish(has_moved.then_some(own));
+        tally.finish();
+        Ok(())
     }
 
-    /// The holder of a lock may have committed, so its key must be read through the log.
-    fn run(
-        &self,
-        view: View<'_>,
-        running: &RunningGuard<'_>,
-        own: &Bounds,
-        steps: &[Step],
-    ) -> io::Result<Response> {
-        let is_locked = |key| self.locks.get::<Bytes>(key).is_some_and(|holder| holder.writes);
-        if steps.iter().any(|step| !own.contains(&step.key) || is_locked(&step.key)) {
+    #[inline]
+    fn can_read(&self, own: &Bounds, key: &[u8]) -> bool {
+        own.contains(key) && !is_write_locked(&self.locks, key)
+    }
+
+    fn run(&self, executor: Executor<'_>, own: &Bounds, steps: &[Step]) -> io::Result<Response> {
+        if !steps.iter().all(|step| self.can_read(own, &step.key)) {
             return Ok(Response::Locked { replies: Vec::new(), conflict: None });
         }
-        let executed = execute(self.store.service(), view, steps, DEPTH_MAX, running)?;
-        Ok(Response::Finished(executed.map(|executed| executed.replies)))
+        Ok(Response::Finished(executor.run_steps(steps)?.map(|executed| executed.replies)))
     }
 
-    /// Runs a query on each key, up to the end of this range or its first locked key.
+    /// Runs a query on each key, up to the end of this range or its first locked key. Returns the
+    /// key at which to continue, and whether that is locked.
     fn scan(
         &self,
-        view: View<'_>,
-        running: &RunningGuard<'_>,
+        executor: Executor<'_>,
         own: &Bounds,
-        (range, query, limit): (&KeyRange, &Bytes, usize),
-    ) -> io::Result<Response> {
+        (range, query, limit): (&KeyRange, &[u8], usize),
+        items: &mut ItemWriter<'_>,
+    ) -> Result<(Option<Bytes>, bool), Interruption> {
         let mut locks = self.locks.range::<Bytes, _>(range.start()..);
         let locked = locks.find(|(_, holder)| holder.writes).map(|(key, _)| key);
         let end = [range.end(), own.end(), locked].into_iter().flatten().min();
-        let end_path = end.map(first_path);
+        let (view, end_path) = (executor.view, end.map(first_path));
         let seek = |key: &Bytes| view.range(Space::Rows, &first_path(key), end_path.as_deref());
         let mut stored = seek(range.start());
-        let (mut items, mut bytes, mut skipped) = (Vec::<(Bytes, Bytes)>::new(), 0, 0);
-        while let Some(row) = stored.next().transpose()? {
-            let (key, _) = parse_path(&row.0);
-            if items.last().is_some_and(|(last, _)| *last == key) {
+        let (mut key, mut last, mut skipped) = (Vec::new(), Vec::new(), 0);
+        while let Some(row) = stored.next().transpose().map_err(Interruption::Storage)? {
+            let name_bytes = parse_path_into(&row.0, &mut key).len();
+            let has_items = items.count() > 0;
+            if has_items && key == last {
                 skipped += 1;
                 if skipped == SKIPPED_ROWS_MAX {
                     stored = seek(&successor(&key));
                 }
                 continue;
             }
-            let is_full = items.len() >= limit.min(SCAN_KEYS_MAX) || bytes >= BATCH_REPLY_BYTES;
-            if is_full || !items.is_empty() && running.is_spent() {
+            let is_full = items.count() >= limit.min(SCAN_KEYS_MAX)
+                || items.bytes() + items.count() * ROW_OVERHEAD_BYTES >= BATCH_REPLY_BYTES;
+            if is_full || has_items && executor.running.is_spent() {
                 // A key that is created below `key` in the meantime must not be skipped.
-                let next = items.last().map_or(key, |(last, _)| successor(last));
-                return Ok(Response::Scanned { items, next: Some(next), is_locked: false });
+                return Ok((Some(if has_items { successor(&last) } else { key.into() }), false));
             }
-            let reply = Rows::new(view, &key, 0, DEPTH_MAX).with_prefetched(row).run(|rows| {
-                begin_call(running, 0, &key, query)?;
-                let reply = self.store.service().run_query(&key, query, rows)?;
-                check_reply_size(reply.len()).map(|()| reply)
-            });
-            let reply = match reply? {
-                Ok(reply) => reply,
-                Err(fault) => return Ok(Response::Finished(Err(StepError { position: 0, fault }))),
-            };
-            bytes += ROW_OVERHEAD_BYTES + key.len() + reply.len();
-            items.push((key, reply));
+            let mut rows = Rows::new(view, &key, 0, DEPTH_MAX);
+            rows.set_prefetched(row, name_bytes);
+            let step = (0, StepKind::Query, query);
+            items.push(&key, |reply| executor.run_step(&mut rows, step, 0, reply).map(drop))?;
+            drop(rows);
+            std::mem::swap(&mut key, &mut last);
             skipped = 0;
         }
-        let is_locked = locked.is_some() && locked == end;
-        Ok(Response::Scanned { items, next: end.cloned(), is_locked })
+        Ok((end.cloned(), locked.is_some() && locked == end))
     }
 
     fn split_key(&self, by_load: bool) -> io::Result<Option<Bytes>> {

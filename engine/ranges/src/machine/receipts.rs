@@ -111,7 +111,7 @@ impl ReceiptName {
 
 impl Applier<'_> {
     pub(super) fn receipt(&self, key: &[u8], name: ReceiptName) -> io::Result<Option<Receipt>> {
-        let Some(stored) = self.view().get(Space::Receipts, &name.path(key))? else {
+        let Some(stored) = self.view().get(Space::Receipts, name.path(key))? else {
             return Ok(None);
         };
         Ok(Some(decode_stored::<(Option<u64>, Receipt)>(&stored)?.1))
@@ -128,11 +128,11 @@ impl Applier<'_> {
             self.machine.progress.expiry.new_receipts += 1;
         }
         let stored = wire::encode(&(issued_ms, receipt));
-        self.set(Space::Receipts, &name.path(key), Some(stored))
+        self.set(Space::Receipts, name.path(key), Some(stored))
     }
 
     pub(super) fn delete_receipt(&mut self, key: &[u8], name: ReceiptName) -> io::Result<()> {
-        self.set(Space::Receipts, &name.path(key), None)
+        self.set(Space::Receipts, name.path(key), None)
     }
 
     /// Deletes some expired receipts, if a sweep is due. Writes pay for it.
@@ -175,6 +175,6 @@ impl Applier<'_> {
             }
         }
         self.machine.progress.expiry = expiry;
-        expired.iter().try_for_each(|path| self.set(Space::Receipts, path, None))
+        expired.into_iter().try_for_each(|path| self.set(Space::Receipts, path, None))
     }
 }

@@ -12,13 +12,13 @@ use engine::{DiskStore, Index, LogId, MachineResult, SnapshotChunks, Term};
 
 use super::sums::Sums;
 use super::{Descriptor, Machine, Marks, Progress};
-use crate::keys::{Layout, Space, parse_path};
+use crate::keys::{Layout, Space, parse_path_into};
 use crate::registry::{Damage, Pin};
 use crate::storage::Snapshot;
 use crate::view::View;
-use crate::wire::{self, FORMAT, Item};
+use crate::wire::{self, FORMAT};
 
-const CHUNK_BYTES: usize = 512 << 10;
+pub(super) const CHUNK_BYTES: usize = 512 << 10;
 const MALFORMED: &str = "the snapshot of a range is malformed or from a newer version";
 
 /// The items that have not been exported yet.
@@ -45,8 +45,7 @@ impl Export {
                     return Ok(Some(chunk));
                 }
                 self.found.add(&Sums::of_item(*space, &path, &value));
-                let item: Item = (*space, path.into(), value.into());
-                wire::append(&mut chunk, &item);
+                wire::append_item(&mut chunk, *space, &path, &value);
             }
             self.spaces = later;
         }
@@ -57,7 +56,7 @@ impl Export {
 
 /// Returns chunks that are equal on all replicas.
 pub(super) fn export(machine: &Machine) -> io::Result<SnapshotChunks> {
-    let header = wire::encode(&(FORMAT, &*machine.descriptor, &machine.progress));
+    let header = encode_header(&machine.descriptor, &machine.progress);
     // A range that was retired as empty may still have receipts.
     let has_keys = machine.descriptor.bounds.is_some();
     let mut export = Export {
@@ -92,6 +91,10 @@ pub(super) fn save_diverged(machine: &Machine, dir: &Path) -> MachineResult {
     Ok(())
 }
 
+pub(super) fn encode_header(descriptor: &Descriptor, progress: &Progress) -> Vec<u8> {
+    wire::encode(&(FORMAT, descriptor, progress))
+}
+
 fn decode_header(chunk: &[u8]) -> MachineResult<(Descriptor, Progress)> {
     Ok(chunk.strip_prefix(&[FORMAT]).and_then(wire::decode).ok_or(MALFORMED)?)
 }
@@ -100,12 +103,14 @@ fn decode_header(chunk: &[u8]) -> MachineResult<(Descriptor, Progress)> {
 pub(super) fn restore(machine: &mut Machine, mut chunk: &[u8]) -> MachineResult {
     let store = machine.store.clone();
     if machine.is_restoring {
+        let mut key = Vec::new();
         while !chunk.is_empty() {
-            let is_own = |(space, path, _): &Item| {
-                Space::REPLICATED.contains(space) && machine.descriptor.owns(&parse_path(path).0)
-            };
-            let (space, path, value) = wire::take(&mut chunk).filter(is_own).ok_or(MALFORMED)?;
-            machine.items.replace(space, &path, None, Some(value.into()))?;
+            let (space, path, value) = wire::take_item(&mut chunk).ok_or(MALFORMED)?;
+            parse_path_into(path, &mut key);
+            if !Space::REPLICATED.contains(&space) || !machine.descriptor.owns(&key) {
+                return Err(MALFORMED.into());
+            }
+            machine.items.replace(space, path, None, Some(value.to_vec()))?;
         }
         let balanced = machine.pin().and_then(|snapshot| machine.items.balance_buckets(&*snapshot));
         machine.damage.check(balanced)?;

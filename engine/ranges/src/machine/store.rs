@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard};
 use std::{fmt, io};
 
 use engine::{DiskStore, GroupId, MachineResult};
@@ -16,7 +16,7 @@ use crate::registry::{Kind, Registry};
 use crate::service::{EncodedService, Service};
 use crate::spans::Span;
 use crate::storage::{Change, Snapshot, Storage};
-use crate::sync::lock;
+use crate::sync::{lock, read_lock, write_lock};
 use crate::wire::{self, FORMAT, NEWEST_ENTRY_FORMAT};
 
 /// A range of the split size has at least this many buckets. A split reads one of them.
@@ -122,7 +122,7 @@ impl Store {
         &self,
         replace: impl FnOnce() -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut generation = self.0.generation.write().unwrap_or_else(PoisonError::into_inner);
+        let mut generation = write_lock(&self.0.generation);
         if self.0.has_failed_sync.load(Relaxed) {
             return Err(io::Error::other("a sync has failed before; restart the node"));
         }
@@ -138,7 +138,7 @@ impl Store {
 
     /// Keeps the database from being replaced.
     fn generation(&self) -> RwLockReadGuard<'_, u64> {
-        self.0.generation.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.0.generation)
     }
 
     /// Pins the database for a replica that was opened in this generation.
@@ -146,6 +146,17 @@ impl Store {
         let current = self.generation();
         require_current(generation, *current)?;
         self.storage().snapshot()
+    }
+
+    /// Like [`Store::snapshot`], but returns `None` instead of waiting or failing. The database is
+    /// not replaced during `read`, so dropping the snapshot there does not close it.
+    pub(super) fn try_with_snapshot<T>(
+        &self,
+        generation: u64,
+        read: impl FnOnce(Box<dyn Snapshot>) -> T,
+    ) -> Option<T> {
+        let _current = self.0.generation.try_read().ok().filter(|it| **it == generation)?;
+        self.storage().try_snapshot().map(read)
     }
 
     /// A downgraded node must not start, or a rolling rollback would go on to stop every replica.
@@ -341,7 +352,10 @@ impl DiskStore for Store {
             let (GroupId(group), marks) = (machine.group, machine.marks());
             let (cleared, values) = machine.items.take_staged().into_parts();
             spans.extend(cleared);
-            changes.extend(values);
+            match changes.is_empty() {
+                true => changes = values,
+                false => changes.extend(values),
+            }
             changes.push(Record::Progress.put(group, &(&machine.progress, marks)));
             if !std::mem::replace(&mut machine.is_descriptor_stored, true) {
                 let record = (&**machine.items.layout(), &*machine.descriptor);

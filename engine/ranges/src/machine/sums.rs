@@ -29,15 +29,62 @@ struct Sum {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sums([Sum; 3]);
 
+/// What the change of one item removes from the sums of its space, and what it adds.
+#[derive(Clone, Copy)]
+pub(super) struct Replacement {
+    space: Space,
+    old: Sum,
+    new: Sum,
+}
+
+impl Sum {
+    fn add(&mut self, other: Self) {
+        self.bytes = self.bytes.saturating_add(other.bytes);
+        self.items = self.items.saturating_add(other.items);
+        self.hash = self.hash.wrapping_add(other.hash);
+    }
+
+    /// A wrong item leaves a wrong hash behind, which the next verification finds.
+    fn subtract(&mut self, other: Self) {
+        self.bytes = self.bytes.saturating_sub(other.bytes);
+        self.items = self.items.saturating_sub(other.items);
+        self.hash = self.hash.wrapping_sub(other.hash);
+    }
+}
+
+impl Replacement {
+    #[inline]
+    pub(super) fn new(space: Space, path: &[u8], old: Option<&[u8]>, new: Option<&[u8]>) -> Self {
+        let seed = xxh3_64_with_seed(path, 0);
+        let sum = |value: &[u8]| Sum {
+            bytes: (ROW_OVERHEAD_BYTES + path.len() + value.len()) as u64,
+            items: 1,
+            hash: xxh3_64_with_seed(value, seed),
+        };
+        Self { space, old: old.map(sum).unwrap_or_default(), new: new.map(sum).unwrap_or_default() }
+    }
+
+    pub(super) fn space(&self) -> Space {
+        self.space
+    }
+
+    /// Returns whether the item exists neither before nor after.
+    pub(super) fn is_empty(&self) -> bool {
+        self.old.items == 0 && self.new.items == 0
+    }
+}
+
 impl Sums {
     pub(super) fn of_item(space: Space, path: &[u8], value: &[u8]) -> Self {
         let mut sums = Self::default();
-        sums.0[index(space)] = Sum {
-            bytes: (ROW_OVERHEAD_BYTES + path.len() + value.len()) as u64,
-            items: 1,
-            hash: xxh3_64_with_seed(value, xxh3_64_with_seed(path, 0)),
-        };
+        sums.replace(&Replacement::new(space, path, None, Some(value)));
         sums
+    }
+
+    #[inline]
+    pub(super) fn replace(&mut self, Replacement { space, old, new }: &Replacement) {
+        self.0[index(*space)].add(*new);
+        self.0[index(*space)].subtract(*old);
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -56,20 +103,11 @@ impl Sums {
     }
 
     pub(super) fn add(&mut self, other: &Self) {
-        for (sum, other) in self.0.iter_mut().zip(other.0) {
-            sum.bytes = sum.bytes.saturating_add(other.bytes);
-            sum.items = sum.items.saturating_add(other.items);
-            sum.hash = sum.hash.wrapping_add(other.hash);
-        }
+        self.0.iter_mut().zip(other.0).for_each(|(sum, other)| sum.add(other));
     }
 
-    /// A wrong item leaves a wrong hash behind, which the next verification finds.
     pub(super) fn subtract(&mut self, other: &Self) {
-        for (sum, other) in self.0.iter_mut().zip(other.0) {
-            sum.bytes = sum.bytes.saturating_sub(other.bytes);
-            sum.items = sum.items.saturating_sub(other.items);
-            sum.hash = sum.hash.wrapping_sub(other.hash);
-        }
+        self.0.iter_mut().zip(other.0).for_each(|(sum, other)| sum.subtract(other));
     }
 
     /// Fails unless the items that were `found` from the path `start` on have these sums.

@@ -12,16 +12,18 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::apply::Applier;
-use super::execute::{Executed, execute};
+use super::execute::{Executed, Executor};
 use super::receipts::{Receipt, ReceiptName};
 use super::take_stored;
 use crate::bounds::KeyRange;
+use crate::changes::Changes;
 use crate::keys::{Space, first_path};
 use crate::plant::Plant;
 use crate::spans::Span;
 use crate::storage::Change;
 use crate::wire::{
-    self, Attempt, CallerId, Conflict, Holder, Request, Response, Run, Step, StepError, Verdict,
+    self, Attempt, CallerId, Conflict, Holder, Request, Response, Run, ServedWriter, Single, Step,
+    StepError, Verdict,
 };
 
 /// A reservation ends if its waiter does not ask again for this long.
@@ -130,7 +132,41 @@ impl Applier<'_> {
         for (start, end) in cleared {
             self.machine.items.clear_rows(self.snapshot, &start, Some(&end))?;
         }
-        changes.into_iter().try_for_each(|(path, value)| self.set(Space::Rows, &path, value))
+        changes.into_iter().try_for_each(|(path, value)| self.set(Space::Rows, path, value))
+    }
+
+    #[inline]
+    fn write_changes(&mut self, changes: Changes) -> io::Result<()> {
+        if let Changes::One((path, value)) = changes {
+            return self.set(Space::Rows, path, value);
+        }
+        let (cleared, rows) = changes.into_parts();
+        self.write_rows(cleared, rows)
+    }
+
+    /// Returns whether a key belongs to this range, and no attempt holds it or waits for it.
+    #[inline]
+    pub(super) fn is_uncontended(&self, key: &[u8]) -> bool {
+        self.machine.descriptor.owns(key)
+            && !self.machine.items.locks().contains_key(key)
+            && !self.machine.progress.reservations.0.contains_key(key)
+    }
+
+    /// Does what [`Applier::serve`] does for a single step on an uncontended key. Adds its reply to
+    /// `responses`, or returns its error.
+    #[inline]
+    pub(super) fn commit_single(
+        &mut self,
+        single: Single<'_>,
+        responses: &mut ServedWriter<'_>,
+    ) -> io::Result<Option<StepError>> {
+        match self.executor().run_single(single, responses)? {
+            Ok((changes, written_bytes)) => {
+                self.written_bytes += written_bytes;
+                self.write_changes(changes).map(|()| None)
+            }
+            Err(error) => Ok(Some(error)),
+        }
     }
 
     fn run(&mut self, run: Run, unix_ms: u64) -> io::Result<Response> {
@@ -189,14 +225,14 @@ impl Applier<'_> {
         )
     }
 
+    #[inline]
+    fn executor(&self) -> Executor<'_> {
+        let (service, view) = (self.machine.store.service(), self.view());
+        Executor { service, view, depth_max: self.depth_max, running: self.running }
+    }
+
     fn execute<'s>(&mut self, steps: &'s [Step]) -> io::Result<Result<Executed<'s>, StepError>> {
-        let executed = execute(
-            self.machine.store.service(),
-            self.view(),
-            steps,
-            self.depth_max,
-            self.running,
-        )?;
+        let executed = self.executor().run_steps(steps)?;
         Ok(executed.inspect(|executed| self.written_bytes += executed.written_bytes))
     }
 
@@ -205,9 +241,7 @@ impl Applier<'_> {
             Ok(executed) => executed,
             Err(error) => return Ok(Err(error)),
         };
-        for (cleared, rows) in changes.into_iter().map(|(_, rows)| rows.into_parts()) {
-            self.write_rows(cleared, rows)?;
-        }
+        changes.into_iter().try_for_each(|(_, rows)| self.write_changes(rows))?;
         if run.holds_locks && run.steps.iter().any(Step::is_command) {
             // It must outlast every lock, so it does not expire.
             let name = ReceiptName::Attempt(run.attempt);
@@ -232,10 +266,12 @@ impl Applier<'_> {
         };
         for (key, rows) in changes {
             let holder = Holder { writes: !rows.is_empty(), ..holder.clone() };
-            let (cleared, rows) = rows.into_parts();
-            let rows = rows.map(|(path, value)| (path.into(), value.map(Bytes::from)));
+            let (cleared, mut rows) = rows.into_parts();
+            // The lock is replicated state, so its bytes must not depend on the release.
+            rows.sort_unstable();
+            let rows = rows.into_iter().map(|(path, value)| (path.into(), value.map(Bytes::from)));
             let mut lock = wire::encode(&Lock { holder, changes: rows.collect() });
-            cleared.for_each(|span| wire::append(&mut lock, &span));
+            cleared.iter().for_each(|span| wire::append(&mut lock, span));
             // The key is free, so it has no lock.
             self.machine.items.replace(Space::Locks, &first_path(key), None, Some(lock))?;
         }
@@ -253,7 +289,7 @@ impl Applier<'_> {
             return Ok(());
         }
         let path = first_path(key);
-        let stored = self.view().get(Space::Locks, &path)?.unwrap_or_default();
+        let stored = self.view().get(Space::Locks, path.clone())?.unwrap_or_default();
         if has_committed {
             self.written_bytes += stored.len();
             let mut rest = &stored[..];

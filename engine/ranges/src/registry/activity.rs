@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::storage::{Pairs, Snapshot};
 use crate::sync::lock;
@@ -35,7 +35,7 @@ pub(crate) struct Pin {
 struct Running {
     /// The address of the query that a read view runs. Other batches cannot expire.
     query_address: Option<usize>,
-    started: Instant,
+    started: CoarseTime,
     call: Mutex<Option<Call>>,
     /// Rises before and after each use of the database, so it is odd during one.
     storage_steps: AtomicU64,
@@ -43,17 +43,37 @@ struct Running {
 }
 
 /// One command or query.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Call {
     /// The index of its request in the batch.
     pub(crate) request: usize,
     /// Its index in the caller's request.
     pub(crate) position: usize,
-    pub(crate) key: Bytes,
-    input: Bytes,
-    pub(crate) started: Instant,
+    pub(crate) key: Vec<u8>,
+    /// Empty for a call that cannot expire.
+    input: Vec<u8>,
+    pub(crate) started: CoarseTime,
     /// The value of `storage_steps` at the last attempt to expire it.
     seen_steps: Option<u64>,
+}
+
+/// A monotonic time in steps of a few milliseconds, which is cheap enough to read for each call.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CoarseTime {
+    nanos: u64,
+}
+
+impl CoarseTime {
+    #[inline]
+    fn now() -> Self {
+        let time = clock_gettime(ClockId::MonotonicCoarse);
+        Self { nanos: time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64 }
+    }
+
+    #[inline]
+    pub(crate) fn elapsed(self) -> Duration {
+        Duration::from_nanos(Self::now().nanos - self.nanos)
+    }
 }
 
 /// Lists a batch until it is dropped.
@@ -75,7 +95,7 @@ impl Activity {
     pub(crate) fn begin(&self, query: Option<&[u8]>) -> RunningGuard<'_> {
         let running = Arc::new(Running {
             query_address: query.map(|query| query.as_ptr().addr()),
-            started: Instant::now(),
+            started: CoarseTime::now(),
             call: Mutex::default(),
             storage_steps: AtomicU64::default(),
             is_expired: AtomicBool::default(),
@@ -112,7 +132,7 @@ impl Activity {
     pub(crate) fn oldest_snapshot(&self) -> Option<Duration> {
         let export = lock(&self.pins).iter().filter_map(|pin| Some(*pin.upgrade()?)).min();
         let batch = lock(&self.running).iter().map(|running| running.started).min();
-        export.into_iter().chain(batch).min().map(|started| started.elapsed())
+        export.map(|started| started.elapsed()).max(batch.map(CoarseTime::elapsed))
     }
 }
 
@@ -129,7 +149,7 @@ impl RunningGuard<'_> {
     /// Records the next call of the service. Returns false for a read that must not run, because
     /// an equal one has expired and still blocks a thread.
     #[must_use]
-    pub(crate) fn begin_call(&self, position: usize, key: &Bytes, input: &Bytes) -> bool {
+    pub(crate) fn begin_call(&self, position: usize, key: &[u8], input: &[u8]) -> bool {
         if self.running.query_address.is_some() && self.activity.has_expired.load(Relaxed) {
             let is_equal = |call: &Call| call.key == key && call.input == input;
             let all = lock(&self.activity.running);
@@ -138,10 +158,14 @@ impl RunningGuard<'_> {
                 return false;
             }
         }
-        let (request, started) = (self.request.load(Relaxed) as usize, Instant::now());
-        let (key, input) = (key.clone(), input.clone());
-        *lock(&self.running.call) =
-            Some(Call { request, position, key, input, started, seen_steps: None });
+        let mut call = lock(&self.running.call);
+        let call = call.get_or_insert_default();
+        (call.request, call.position) = (self.request.load(Relaxed) as usize, position);
+        (call.started, call.seen_steps) = (CoarseTime::now(), None);
+        key.clone_into(&mut call.key);
+        if self.running.query_address.is_some() {
+            input.clone_into(&mut call.input);
+        }
         true
     }
 

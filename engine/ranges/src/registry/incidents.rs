@@ -57,6 +57,11 @@ impl Incidents {
         }
     }
 
+    /// Returns whether any replica is damaged. It takes no lock.
+    pub(crate) fn has_damage(&self) -> bool {
+        self.has_damage.load(Relaxed)
+    }
+
     pub(crate) fn damage_of(&self, group: GroupId) -> Option<Kind> {
         let state = lock(&self.state);
         state.replicas.get(&group).filter(|it| it.repaired_ms.is_none()).map(|it| it.kind)
@@ -210,7 +215,7 @@ impl Damage {
     /// Fails if the replica is known to be damaged.
     pub(crate) fn require_none(&self) -> io::Result<()> {
         let incidents = self.registry.incidents();
-        if !incidents.has_damage.load(Relaxed) {
+        if !incidents.has_damage() {
             return Ok(());
         }
         match lock(&incidents.state).replicas.get(&self.group) {

@@ -11,16 +11,17 @@ use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::GroupId;
+use engine::{GroupId, ReadMostly};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::activity::{Activity, Pin, RunningGuard};
 pub(crate) use self::incidents::{Damage, Incidents, Kind};
 pub(crate) use self::warnings::{ClusterWarnings, local_warnings};
 use crate::agreement::Agreement;
-use crate::bounds::{Bounds, HOME};
+use crate::bounds::{Bounds, HOME, copy};
 use crate::home::Home;
 use crate::load::RecentKeys;
+use crate::range_table::RangeTable;
 use crate::request_id::unix_ms;
 use crate::sync::lock;
 
@@ -28,6 +29,8 @@ use crate::sync::lock;
 const KEY_SAMPLE_INTERVAL: u64 = 13;
 /// A replica keeps its digests of this many comparisons. Successive leaders may each run one.
 const DIGESTS_MAX: usize = 4;
+/// This many threads can look up the owners of keys without sharing a lock.
+const CALLER_LOCKS: usize = 16;
 
 /// The state of one replica of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,8 +73,12 @@ pub(crate) struct Gauges {
 }
 
 impl Gauges {
-    pub(crate) fn publish(&self, info: RangeInfo, upkeep: Upkeep) {
-        *lock(&self.info) = (info, upkeep);
+    /// Returns whether the bounds have changed.
+    pub(crate) fn publish(&self, info: RangeInfo, upkeep: Upkeep) -> bool {
+        let mut published = lock(&self.info);
+        let has_new_bounds = published.0.bounds != info.bounds;
+        *published = (info, upkeep);
+        has_new_bounds
     }
 
     pub(crate) fn add_digest(&self, index: u64, digest: u64) {
@@ -108,10 +115,10 @@ impl Gauges {
         self.operations.load(Relaxed)
     }
 
-    pub(crate) fn count_operation(&self, key: &Bytes) {
-        if self.operations.fetch_add(1, Relaxed).is_multiple_of(KEY_SAMPLE_INTERVAL) {
-            lock(&self.recent_keys).add(key.clone());
-        }
+    pub(crate) fn tally(&self) -> Tally<'_> {
+        let since_sample = self.operations() % KEY_SAMPLE_INTERVAL;
+        let until_sample = (KEY_SAMPLE_INTERVAL - since_sample) % KEY_SAMPLE_INTERVAL;
+        Tally { gauges: self, count: 0, until_sample }
     }
 
     pub(crate) fn split_key_by_load(&self, is_owned: impl Fn(&[u8]) -> bool) -> Option<Bytes> {
@@ -119,10 +126,45 @@ impl Gauges {
     }
 }
 
+/// Counts the operations of one batch.
+pub(crate) struct Tally<'a> {
+    gauges: &'a Gauges,
+    count: u64,
+    /// The operations before the next one that records its key.
+    until_sample: u64,
+}
+
+impl Tally<'_> {
+    #[inline]
+    pub(crate) fn count(&mut self, key: &[u8]) {
+        if self.until_sample == 0 {
+            lock(&self.gauges.recent_keys).add(copy(key));
+            self.until_sample = KEY_SAMPLE_INTERVAL;
+        }
+        (self.count, self.until_sample) = (self.count + 1, self.until_sample - 1);
+    }
+
+    /// Adds the operations to those of the replica.
+    pub(crate) fn finish(self) {
+        self.gauges.operations.fetch_add(self.count, Relaxed);
+    }
+}
+
+/// The owners of keys, as far as the replicas of this node know them.
+#[derive(Debug)]
+struct LocalRanges(ReadMostly<RangeTable>);
+
+impl Default for LocalRanges {
+    fn default() -> Self {
+        Self(ReadMostly::new(RangeTable::default(), CALLER_LOCKS))
+    }
+}
+
 /// The open replicas of a node, and the state that they share with its routers and its agent.
 #[derive(Debug, Default)]
 pub struct Registry {
     replicas: Mutex<BTreeMap<GroupId, Weak<Gauges>>>,
+    local_ranges: LocalRanges,
     home: Home,
     agreement: Agreement,
     incidents: Incidents,
@@ -140,6 +182,15 @@ impl Registry {
             lock(&self.replicas).insert(group, Arc::downgrade(&gauges));
         }
         gauges
+    }
+
+    pub(crate) fn note_bounds(&self, group: GroupId, bounds: Option<&Bounds>) {
+        self.local_ranges.0.update(|table| table.learn(GroupId(group.number()), bounds));
+    }
+
+    /// Returns the owner of a key, if that has a replica on this node. Otherwise, any range.
+    pub(crate) fn likely_owner(&self, key: &[u8]) -> GroupId {
+        self.local_ranges.0.read().owner(key)
     }
 
     /// Returns the ranges as this node has applied them.

@@ -10,11 +10,12 @@ use engine::bare::follower_read;
 use engine::{BusyCause, GroupId, NodeView, Op, Outcome, RequestError};
 
 use super::jobs::Jobs;
-use super::link::{Call, Event, RETRY_MS, Route, Shared, is_outage};
+use super::link::{Call, Event, RETRY_MS, Route, Shared, WaitId, is_outage};
+use crate::bounds::copy;
 use crate::counters::Count;
 use crate::error::Failure;
 use crate::plant::Plant;
-use crate::wire::{self, BatchHeader, BatchReply, Class, Entry, Query, Response};
+use crate::wire::{self, BatchHeader, BatchReply, Class, Entry, Query, Received, Response};
 
 /// The batches in flight for each range and route. Later calls wait, and so form larger batches.
 const IN_FLIGHT_MAX: usize = 4;
@@ -26,15 +27,15 @@ type QueueId = (GroupId, Route);
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// The IDs of the waits.
-    calls: VecDeque<u64>,
+    /// The waits, each with the version of the table that has chosen this queue.
+    calls: VecDeque<(WaitId, u64)>,
     in_flight: usize,
 }
 
 #[derive(Debug)]
 pub(super) struct Batch {
     queue: QueueId,
-    calls: Vec<u64>,
+    calls: Vec<WaitId>,
     op: Op,
     /// The anchor and the slot of a logged batch.
     receipt: Option<(Bytes, u32)>,
@@ -65,10 +66,14 @@ pub(super) struct Batcher {
 }
 
 impl Batcher {
-    pub(super) fn enqueue(&mut self, id: u64, call: &Call, shared: &Shared) {
-        let queue = (shared.table.owner(&call.key), call.route);
-        self.queues.entry(queue).or_default().calls.push_back(id);
-        self.changed.insert(queue);
+    pub(super) fn enqueue(&mut self, id: WaitId, call: &Call, shared: &Shared) {
+        let queue = (shared.table.owner(call.key()), call.route);
+        let calls = &mut self.queues.entry(queue).or_default().calls;
+        // Earlier calls have marked the queue, or wait for a batch to finish.
+        if calls.is_empty() {
+            self.changed.insert(queue);
+        }
+        calls.push_back((id, shared.table.version()));
     }
 
     pub(super) fn next_timer_ms(&self) -> Option<u64> {
@@ -116,17 +121,17 @@ impl Batcher {
         queue: &mut Queue,
         jobs: &'a Jobs<T>,
         shared: &Shared,
-    ) -> Vec<(u64, &'a Call)> {
-        let (mut calls, mut bytes) = (Vec::new(), 0);
-        while let Some(id) = queue.calls.pop_front() {
+    ) -> Vec<(WaitId, &'a Call)> {
+        let (mut calls, mut bytes) = (Vec::with_capacity(queue.calls.len().min(CALLS_MAX)), 0);
+        while let Some((id, version)) = queue.calls.pop_front() {
             let Some(call) = jobs.call(id) else { continue };
-            if shared.table.owner(&call.key) != group {
+            if version != shared.table.version() && shared.table.owner(call.key()) != group {
                 self.enqueue(id, call, shared);
                 continue;
             }
-            bytes += call.request.len();
+            bytes += call.bytes();
             if calls.len() == CALLS_MAX || (bytes > BYTES_MAX && !calls.is_empty()) {
-                queue.calls.push_front(id);
+                queue.calls.push_front((id, version));
                 break;
             }
             calls.push((id, call));
@@ -134,17 +139,20 @@ impl Batcher {
         calls
     }
 
-    fn build(&mut self, queue: QueueId, calls: &[(u64, &Call)], shared: &Shared) -> Option<Batch> {
+    fn build(
+        &mut self,
+        queue: QueueId,
+        calls: &[(WaitId, &Call)],
+        shared: &Shared,
+    ) -> Option<Batch> {
         let (group, Route { class, is_logged }) = queue;
         calls.first()?;
         let header = is_logged.then(|| {
             // At the range's start, a receipt replaces an earlier one. But a merge keeps moving it.
             let redirected = calls.iter().filter(|(_, call)| call.was_redirected);
-            let anchor = redirected.map(|(_, call)| &call.key).max();
-            self.header(
-                anchor.or(shared.table.start_of(group)).cloned().unwrap_or_default(),
-                shared,
-            )
+            let anchor = redirected.map(|(_, call)| call.key()).max().map(copy);
+            let start = || shared.table.start_of(group).cloned();
+            self.header(anchor.or_else(start).unwrap_or_default(), shared)
         });
         let receipt = header.as_ref().map(|header| (header.anchor.clone(), header.slot));
         let mut bytes = match header {
@@ -154,8 +162,8 @@ impl Batcher {
             }
             None => class.frame(&Query::Batch),
         };
-        bytes.reserve_exact(calls.iter().map(|(_, call)| call.request.len()).sum());
-        calls.iter().for_each(|(_, call)| bytes.extend_from_slice(&call.request));
+        bytes.reserve_exact(calls.iter().map(|(_, call)| call.bytes()).sum());
+        calls.iter().for_each(|(_, call)| call.append(&mut bytes));
         let op = if is_logged { Op::Write(bytes.into()) } else { Op::Read(bytes.into()) };
         let calls = calls.iter().map(|(id, _)| *id).collect();
         Some(Batch { queue, calls, op, receipt, is_in_doubt: false })
@@ -189,7 +197,7 @@ impl Batcher {
         outcome: Outcome,
         shared: &mut Shared,
     ) -> bool {
-        let reply = outcome.map(|reply| wire::decode::<BatchReply>(&reply));
+        let reply = outcome.map(|reply| wire::decode_batch_reply(&reply));
         let mut has_moved = false;
         match &reply {
             Ok(Some(
@@ -206,9 +214,8 @@ impl Batcher {
             Err(error) if is_outage(error) => {
                 // They may hold locks, and batches in doubt keep their places for the whole outage.
                 let queued = self.queues.get_mut(&batch.queue).map(|queue| queue.calls.drain(..));
-                shared
-                    .woken
-                    .extend(queued.into_iter().flatten().map(|id| (id, Event::Refused(*error))));
+                let queued = queued.into_iter().flatten();
+                shared.woken.extend(queued.map(|(id, _)| (id, Event::Refused(*error))));
             }
             _ => {}
         }
@@ -231,10 +238,10 @@ impl Batcher {
 }
 
 /// Returns the event for each call of a batch that was not served.
-fn refusal(reply: &Result<Option<BatchReply>, RequestError>, is_in_doubt: bool) -> Event {
+fn refusal(reply: &Result<Option<BatchReply<Received>>, RequestError>, is_in_doubt: bool) -> Event {
     Event::Failed(match reply {
         _ if is_in_doubt => Failure::Uncertain,
-        Ok(Some(BatchReply::Moved(_))) => return Event::Response(Response::Moved),
+        Ok(Some(BatchReply::Moved(_))) => return Event::Response(Response::Moved.into()),
         Ok(Some(BatchReply::Expired(_))) => return Event::Ready,
         Ok(Some(BatchReply::TooNew)) => {
             Failure::TooNew("the range's leader lacks this query; upgrade all nodes".to_owned())

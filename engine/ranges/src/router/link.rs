@@ -13,14 +13,14 @@ use bytes::Bytes;
 use engine::{GroupId, NodeId, Op, Outcome, RequestError};
 use futures_lite::future;
 
-use super::Completion;
 use super::survey::{Answers, Survey};
-use super::table::RangeTable;
+use super::{Completion, OwnedSingle};
 use crate::counters::{Count, Counters};
 use crate::error::Failure;
 use crate::limits::{ENTRY_BYTES_MAX, check_size};
+use crate::range_table::RangeTable;
 use crate::registry::Registry;
-use crate::wire::{self, Attempt, Class, Request, Response};
+use crate::wire::{self, Attempt, Class, Received, Request, Response, SINGLE_OVERHEAD_BYTES};
 
 /// The pause after a range has refused a request.
 pub(super) const RETRY_MS: u64 = 10;
@@ -40,13 +40,56 @@ impl Route {
     pub(super) const INTERNAL: Self = Self { class: Class::INTERNAL, is_logged: true };
 }
 
-/// An encoded request for the owner of `key`.
+/// Names one wait of a job. No two waits of a router have the same serial number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct WaitId {
+    pub(super) serial: u64,
+    /// The place of the job.
+    pub(super) slot: usize,
+}
+
+/// A request for the owner of a key.
 #[derive(Debug)]
 pub(super) struct Call {
-    pub(super) key: Bytes,
     pub(super) route: Route,
-    pub(super) request: Bytes,
+    pub(super) payload: Payload,
     pub(super) was_redirected: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum Payload {
+    Encoded {
+        key: Bytes,
+        request: Bytes,
+    },
+    /// The first call of a lazy job.
+    Single(OwnedSingle, Attempt),
+}
+
+impl Call {
+    #[inline]
+    pub(super) fn key(&self) -> &[u8] {
+        match &self.payload {
+            Payload::Encoded { key, .. } => key,
+            Payload::Single(single, _) => single.borrow().key,
+        }
+    }
+
+    /// Returns at least the size of the encoded request.
+    #[inline]
+    pub(super) fn bytes(&self) -> usize {
+        match &self.payload {
+            Payload::Encoded { request, .. } => request.len(),
+            Payload::Single(single, _) => single.bytes() + SINGLE_OVERHEAD_BYTES,
+        }
+    }
+
+    pub(super) fn append(&self, batch: &mut Vec<u8>) {
+        match &self.payload {
+            Payload::Encoded { request, .. } => batch.extend_from_slice(request),
+            Payload::Single(single, attempt) => single.borrow().append(*attempt, batch),
+        }
+    }
 }
 
 /// The reason that a job is suspended.
@@ -69,9 +112,9 @@ pub(super) enum Wait {
 #[derive(Debug)]
 pub(super) enum Event {
     Ready,
-    Response(Response),
+    Response(Received),
     Outcome(Outcome),
-    Answers(Answers),
+    Answers(Box<Answers>),
     /// The call had no effect, and may succeed after a pause.
     Refused(RequestError),
     Failed(Failure),
@@ -95,17 +138,23 @@ pub(super) struct Shared {
     pub(super) counters: Arc<Counters>,
     pub(super) table: RangeTable,
     /// The ID of the running job's next wait.
-    pub(super) wait_id: u64,
+    pub(super) wait_id: WaitId,
     pub(super) wait: Option<Wait>,
     pub(super) event: Option<Event>,
     pub(super) completion: Option<Completion>,
     /// The waits that have ended.
-    pub(super) woken: Vec<(u64, Event)>,
+    pub(super) woken: Vec<(WaitId, Event)>,
     /// The attempts that want to lock each contended key, and their waits for a turn.
-    lines: BTreeMap<Bytes, BTreeMap<Attempt, Option<u64>>>,
+    lines: BTreeMap<Bytes, BTreeMap<Attempt, Option<WaitId>>>,
 }
 
 impl Shared {
+    /// Returns the first attempt of the running job.
+    pub(super) fn new_attempt(&self) -> Attempt {
+        let serial = self.wait_id.serial;
+        Attempt { started_ms: self.unix_ms, router: self.router, serial, aborts: 0 }
+    }
+
     /// Returns the age, by `unix_ms`, at which receipts and callers' IDs expire.
     pub(super) fn expiry_age_ms(&self) -> u64 {
         if self.is_time_agreed { self.retention_ms } else { u64::MAX }
@@ -172,15 +221,17 @@ impl Link {
             .map_err(Failure::TooLarge)?;
         let (mut redirects, mut cause) = (0, Cow::from("its range did not reply"));
         loop {
-            let (key, request) = (key.clone(), encoded.clone());
-            let call = Call { key, route, request, was_redirected: redirects > 0 };
+            let payload = Payload::Encoded { key: key.clone(), request: encoded.clone() };
+            let call = Call { route, payload, was_redirected: redirects > 0 };
             let pause_ms = match self.suspend(Wait::Call(call)).await {
-                Event::Response(Response::Moved) => {
+                Event::Response(Received::Other(response))
+                    if matches!(*response, Response::Moved) =>
+                {
                     self.shared().counters.add(Count::Redirects);
                     redirects += 1;
                     u64::saturating_sub(redirects, PROMPT_REDIRECTS).min(RETRY_MS)
                 }
-                Event::Response(response) => return Ok(Some(response)),
+                Event::Response(response) => return Ok(Some(response.into())),
                 Event::Refused(error) if gives_up(&error) => return Ok(None),
                 Event::Refused(error) => {
                     cause = error.to_string().into();
@@ -217,7 +268,7 @@ impl Link {
 
     pub(super) async fn ask_voters(&self, survey: Survey) -> Result<Answers, Failure> {
         match self.suspend(Wait::Answers(survey)).await {
-            Event::Answers(answers) => Ok(answers),
+            Event::Answers(answers) => Ok(*answers),
             _ => Err(Failure::Unavailable("the voters of a range did not reply".to_owned())),
         }
     }

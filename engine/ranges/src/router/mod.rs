@@ -10,9 +10,9 @@ mod clear;
 mod jobs;
 mod link;
 mod merge;
+mod operation;
 mod scan;
 mod survey;
-mod table;
 mod transaction;
 mod upkeep;
 
@@ -27,112 +27,21 @@ use engine::{GroupId, NodeId, NodeView, Op, Outcome, RequestError};
 
 use self::batches::{Batch, Batcher};
 use self::jobs::{JobFuture, Jobs};
-use self::link::{Event, Link, Wait};
+use self::link::{Event, Link, Wait, WaitId};
+pub use self::operation::Completion;
+use self::operation::oldest_peer;
+pub(crate) use self::operation::{EncodedPage, Operation, Output, OwnedSingle, Scan};
 use self::survey::Answers;
-use crate::bounds::{HOME, KeyRange};
+use crate::bounds::HOME;
 use crate::counters::{COUNTERS, Counters};
-use crate::error::{Error, Failure};
 use crate::registry::{RangeInfo, Registry};
-use crate::request_id::RequestId;
-use crate::wire::{self, Class, Query, ReleaseCause, Step};
+use crate::wire::{self, Query, ReleaseCause};
 
 /// After a redirect, a router asks the groups that it does not know for their bounds, at most this
 /// often. Following the links alone would take a round trip per range, and need each to be up.
 const DISCOVERY_INTERVAL_MS: u64 = 500;
 const MAINTENANCE_TIMEOUT_MS: u64 = 60_000;
 const MERGE_PAGE_BYTES: usize = 256 << 10;
-
-/// An encoded request of a client.
-#[derive(Debug)]
-pub(crate) enum Operation {
-    /// All steps are commands, or all are queries.
-    Steps {
-        steps: Vec<Step>,
-        id: Option<RequestId>,
-        class: Class,
-    },
-    Scan {
-        range: KeyRange,
-        query: Bytes,
-        limit: usize,
-        class: Class,
-    },
-    Clear(KeyRange),
-}
-
-impl Operation {
-    pub(crate) fn is_write(&self) -> bool {
-        let Self::Steps { steps, .. } = self else { return matches!(self, Self::Clear(_)) };
-        steps.iter().any(Step::is_command)
-    }
-
-    /// Fails if any node is known to lack its version, because keys can move to every node.
-    fn check_version(&self, view: &NodeView) -> Result<(), Failure> {
-        let (Self::Steps { class, .. } | Self::Scan { class, .. }) = self else { return Ok(()) };
-        if class.version <= view.lowest_peer_command_version() {
-            return Ok(());
-        }
-        match oldest_peer(view).filter(|(version, _)| *version < class.version) {
-            Some((_, node)) => Err(Failure::TooNew(RequestError::TooNew { node }.to_string())),
-            None => Ok(()),
-        }
-    }
-
-    fn into_job(self, link: Link, view: &NodeView) -> JobFuture {
-        if let Err(failure) = self.check_version(view) {
-            return Box::pin(async move { link.complete(Completion(Err(failure.into()))) });
-        }
-        match self {
-            Self::Steps { steps, id, class } => Box::pin(transaction::run(link, steps, id, class)),
-            Self::Scan { range, query, limit, class } => Box::pin(async move {
-                link.complete(Completion(scan::run(&link, range, query, limit, class).await));
-            }),
-            Self::Clear(range) => Box::pin(async move {
-                link.complete(Completion(
-                    clear::run(&link, range).await.map(|()| Output::default()),
-                ));
-            }),
-        }
-    }
-}
-
-/// The encoded replies of an operation.
-#[derive(Debug, Default)]
-pub(crate) struct Output {
-    pub(crate) replies: Vec<Bytes>,
-    /// For a scan: the key of each reply, and the keys that it has not reached.
-    pub(crate) keys: Vec<Bytes>,
-    pub(crate) rest: Option<KeyRange>,
-}
-
-impl Output {
-    fn of_replies(replies: Vec<Bytes>) -> Self {
-        Self { replies, ..Self::default() }
-    }
-}
-
-/// The result of an operation or a merge.
-#[derive(Debug)]
-pub struct Completion(Result<Output, Error<Bytes>>);
-
-impl Completion {
-    fn new(result: Result<Output, Error<Bytes>>) -> Self {
-        Self(result)
-    }
-
-    /// Returns the failure, unless the service has replied or rejected the request.
-    #[must_use]
-    pub fn failure(&self) -> Option<&Failure> {
-        match &self.0 {
-            Err(Error::Failed(failure)) => Some(failure),
-            _ => None,
-        }
-    }
-
-    pub(crate) fn into_result(self) -> Result<Output, Error<Bytes>> {
-        self.0
-    }
-}
 
 /// A job of the placement agent, for one range.
 pub(crate) enum Maintenance {
@@ -152,11 +61,11 @@ pub(crate) enum Maintenance {
 enum Purpose {
     Batch(Batch),
     /// It ends the wait with this ID.
-    Job(u64),
+    Job(WaitId),
     /// Likewise, but the request went to one replica, so its outcome says nothing about the group.
-    Replica(u64),
+    Replica(WaitId),
     /// It is this node's answer for the wait with this ID.
-    Answer(u64, NodeId),
+    Answer(WaitId, NodeId),
     Discovery,
 }
 
@@ -171,7 +80,9 @@ pub struct Router<T> {
     maintenance: Vec<(GroupId, Maintenance, T)>,
     in_flight: BTreeMap<u64, (GroupId, Purpose)>,
     /// The answers so far, by the ID of the wait.
-    surveys: BTreeMap<u64, Answers>,
+    surveys: BTreeMap<WaitId, Answers>,
+    /// An empty buffer for the waits that have begun.
+    spare_waits: Vec<WaitId>,
     last_ticket: u64,
     requests: Vec<(u64, GroupId, Op)>,
     /// The groups that are being asked for their bounds.
@@ -195,6 +106,7 @@ impl<T> Router<T> {
             maintenance: Vec::new(),
             in_flight: BTreeMap::new(),
             surveys: BTreeMap::new(),
+            spare_waits: Vec::new(),
             last_ticket: 0,
             requests: Vec::new(),
             discovering: BTreeSet::new(),
@@ -238,7 +150,7 @@ impl<T> Router<T> {
     pub fn poll(&mut self, view: &NodeView, now_ms: u64, unix_ms: u64) -> Vec<(u64, GroupId, Op)> {
         self.set_clocks(now_ms, unix_ms);
         for (operation, timeout, caller) in self.submitted.drain(..) {
-            self.jobs.start(operation.into_job(self.link.clone(), view), millis(timeout), caller);
+            start(&mut self.jobs, &self.link, view, operation, millis(timeout), caller);
         }
         for (group, work, caller) in self.maintenance.drain(..) {
             let (link, page_bytes) = (self.link.clone(), self.merge_page_bytes);
@@ -254,17 +166,20 @@ impl<T> Router<T> {
                     Maintenance::Sweep => upkeep::sweep(&link, group).await,
                     Maintenance::ConfirmStop => upkeep::confirm_stop(&link, group).await,
                 };
-                link.complete(Completion(result.map(|()| Output::default()).map_err(Error::from)));
+                link.complete(Completion::empty(result));
             });
             self.jobs.start(job, MAINTENANCE_TIMEOUT_MS, caller);
         }
+        let mut begun = std::mem::take(&mut self.spare_waits);
         loop {
-            self.jobs.run().into_iter().for_each(|id| self.begin_wait(id, view));
+            self.jobs.run(&mut begun);
+            begun.drain(..).for_each(|id| self.begin_wait(id, view));
             // A survey without connected voters has ended at once.
             if self.link.shared().woken.is_empty() {
                 break;
             }
         }
+        self.spare_waits = begun;
         let batches = self.batcher.flush(&mut self.jobs, &self.link.shared());
         for (group, batch) in batches {
             self.send_addressed(group, batch.request(group, view), Purpose::Batch(batch));
@@ -318,7 +233,11 @@ impl<T> Router<T> {
 
     /// Returns the operations that have ended.
     pub fn take_finished(&mut self) -> Vec<(T, Completion)> {
-        self.jobs.take_finished()
+        self.drain_finished().collect()
+    }
+
+    pub(crate) fn drain_finished(&mut self) -> impl Iterator<Item = (T, Completion)> {
+        self.jobs.drain_finished()
     }
 
     /// Returns the time of the next poll if no input arrives. `None` if there is no work.
@@ -353,7 +272,7 @@ impl<T> Router<T> {
         shared.issued_ms = shared.issued_ms.max(shared.unix_ms);
     }
 
-    fn begin_wait(&mut self, id: u64, view: &NodeView) {
+    fn begin_wait(&mut self, id: WaitId, view: &NodeView) {
         match self.jobs.wait(id) {
             Some(Wait::Call(call)) => self.batcher.enqueue(id, call, &self.link.shared()),
             Some(Wait::Request(group, op)) => self.send(*group, op.clone(), Purpose::Job(id)),
@@ -374,10 +293,10 @@ impl<T> Router<T> {
     }
 
     /// Resumes the job of a survey if that has finished.
-    fn close_ballot(&mut self, id: u64) {
+    fn close_ballot(&mut self, id: WaitId) {
         if self.surveys.get(&id).is_some_and(Answers::is_finished) {
             let answers = self.surveys.remove(&id).unwrap_or_default();
-            self.link.shared().woken.push((id, Event::Answers(answers)));
+            self.link.shared().woken.push((id, Event::Answers(Box::new(answers))));
         }
     }
 
@@ -418,11 +337,40 @@ impl<T> fmt::Debug for Router<T> {
     }
 }
 
-/// Returns the lowest known version of the service on another node, and that node.
-fn oldest_peer(view: &NodeView) -> Option<(u8, NodeId)> {
-    let nodes = view.nodes();
-    let peers = nodes.iter().map(|node| node.id).filter(|id| *id != view.node());
-    peers.filter_map(|id| Some((view.command_version(id)?, id))).min()
+/// Starts the job of an operation.
+#[inline]
+fn start<T>(
+    jobs: &mut Jobs<T>,
+    link: &Link,
+    view: &NodeView,
+    operation: Operation,
+    timeout_ms: u64,
+    caller: T,
+) {
+    let (admitted, own) = (operation.check_version(view).map(|()| operation), || link.clone());
+    let future: JobFuture = match admitted {
+        Ok(Operation::Single(single, class)) => {
+            return jobs.start_single((single, class), timeout_ms, caller);
+        }
+        Ok(Operation::Steps { steps, id, class }) => {
+            Box::pin(transaction::run(own(), steps, id, class, None))
+        }
+        Ok(Operation::Scan(scan)) => {
+            let link = own();
+            Box::pin(async move { link.complete(Completion::new(scan::run(&link, *scan).await)) })
+        }
+        Ok(Operation::Clear(range)) => {
+            let link = own();
+            Box::pin(
+                async move { link.complete(Completion::empty(clear::run(&link, *range).await)) },
+            )
+        }
+        Err(failure) => {
+            let link = own();
+            Box::pin(async move { link.complete(Completion::empty(Err(failure))) })
+        }
+    };
+    jobs.start(future, timeout_ms, caller);
 }
 
 fn millis(duration: Duration) -> u64 {

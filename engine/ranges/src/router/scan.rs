@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::Output;
 use super::link::{Link, Route};
 use super::transaction::Transaction;
-use crate::bounds::{KeyRange, successor};
+use super::{EncodedPage, Output, Scan};
+use crate::bounds::successor;
 use crate::error::{Error, Failure};
 use crate::limits::ROW_OVERHEAD_BYTES;
 use crate::wire::{Class, Request, Response, Step, StepKind};
@@ -15,21 +15,19 @@ const PAGE_BYTES: usize = 4 << 20;
 
 pub(super) async fn run(
     link: &Link,
-    range: KeyRange,
-    query: Bytes,
-    limit: usize,
-    class: Class,
+    Scan { range, query, limit, class }: Scan,
 ) -> Result<Output, Error<Bytes>> {
-    let mut page = Output { rest: range.starting_at(range.start().clone()), ..Output::default() };
+    let mut page =
+        EncodedPage { items: Vec::new(), rest: range.starting_at(range.start().clone()) };
     let (mut bytes, mut is_at_lock) = (0, false);
-    while page.keys.len() < limit && bytes < PAGE_BYTES {
+    while page.items.len() < limit && bytes < PAGE_BYTES {
         let Some(rest) = page.rest.take() else { break };
         let (items, next) = if std::mem::take(&mut is_at_lock) {
             let key = rest.start();
             let reply = Box::pin(read_locked(link, key.clone(), query.clone(), class)).await?;
             (Vec::from_iter(reply.map(|reply| (key.clone(), reply))), Some(successor(key)))
         } else {
-            let limit = limit - page.keys.len();
+            let limit = limit - page.items.len();
             let request = Request::Scan { range: rest, query: query.clone(), limit };
             match link.call(Route { class, is_logged: false }, request).await? {
                 Response::Scanned { items, next, is_locked } => {
@@ -40,14 +38,12 @@ pub(super) async fn run(
                 _ => return Err(Failure::unexpected_reply().into()),
             }
         };
-        for (key, reply) in items {
-            bytes += ROW_OVERHEAD_BYTES + key.len() + reply.len();
-            page.keys.push(key);
-            page.replies.push(reply);
-        }
+        let size = |(key, reply): &(Bytes, Bytes)| ROW_OVERHEAD_BYTES + key.len() + reply.len();
+        bytes += items.iter().map(size).sum::<usize>();
+        page.items.extend(items);
         page.rest = next.and_then(|next| range.starting_at(next));
     }
-    Ok(page)
+    Ok(Output::Page(Box::new(page)))
 }
 
 /// Waits for a key's lock, and runs the query if the key then exists. After a timeout, the

@@ -28,16 +28,23 @@ const PAUSE_MS_MAX: u64 = 16;
 /// Each poll logs the request again, so a large one waits longer.
 const POLL_BYTES_PER_MS: usize = 16 << 10;
 
-/// The job of a request on one or more keys.
-pub(super) async fn run(link: Link, steps: Vec<Step>, id: Option<RequestId>, class: Class) {
+/// The job of a request on one or more keys. A lazy job has already used its `attempt`.
+pub(super) async fn run(
+    link: Link,
+    steps: Vec<Step>,
+    id: Option<RequestId>,
+    class: Class,
+    attempt: Option<Attempt>,
+) {
     if steps.iter().any(Step::is_command)
         && let Err(failure) = link.await_format().await
     {
         return link.complete(Completion::new(Err(failure.into())));
     }
     let mut transaction = Transaction::new(&link, steps, id, class);
+    transaction.attempt = attempt.unwrap_or(transaction.attempt);
     let result = transaction.run().await.map(|replies| transaction.in_callers_order(replies));
-    link.complete(Completion::new(result.map(Output::of_replies)));
+    link.complete(Completion::new(result.map(Output::Replies)));
     transaction.drop_payloads();
     // After a failure, the next waiter for each key releases its lock.
     let _ = transaction.clean_up().await;
@@ -84,13 +91,7 @@ impl<'a> Transaction<'a> {
     ) -> Self {
         let id = id.map(|id| CallerId::new(id, &steps));
         steps.sort_by(|a, b| a.key.cmp(&b.key));
-        let shared = link.shared();
-        let attempt = Attempt {
-            started_ms: shared.unix_ms,
-            router: shared.router,
-            serial: shared.wait_id,
-            aborts: 0,
-        };
+        let attempt = link.shared().new_attempt();
         Self {
             link,
             steps,

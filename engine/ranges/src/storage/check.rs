@@ -126,6 +126,10 @@ fn random_changes(storage: &dyn Storage) -> io::Result<()> {
         }
         rule("reads return the latest writes", compare(&*storage.snapshot()?, &model))?;
 
+        if let Some(snapshot) = storage.try_snapshot() {
+            rule("try_snapshot is a snapshot", compare(&*snapshot, &model))?;
+        }
+
         let (start, end) = random.bounds();
         storage.delete_range(&start, &end)?;
         model.retain(|key, _| *key < start || *key >= end);
@@ -160,11 +164,13 @@ fn compare(snapshot: &dyn Snapshot, model: &Model) -> io::Result<()> {
         compare_range(snapshot, model, &start, &end)?;
     }
     for key in model.keys().cloned().chain((0..50).map(|_| random.key())) {
-        let (found, expected) = (snapshot.get(&key)?, model.get(&key));
-        if found.as_ref() != expected {
-            let found = found.as_ref().map(|value| (&key, value));
-            let call = format!("get({})", show(&key));
-            return Err(mismatch(&call, found, model.get_key_value(&key)));
+        let tried = snapshot.try_get(&key).map(|found| ("try_get", found));
+        for (method, found) in tried.into_iter().chain([("get", snapshot.get(&key)?)]) {
+            if found.as_ref() != model.get(&key) {
+                let found = found.as_ref().map(|value| (&key, value));
+                let call = format!("{method}({})", show(&key));
+                return Err(mismatch(&call, found, model.get_key_value(&key)));
+            }
         }
     }
     require(outer.count() == model.len().saturating_sub(1), "other reads have moved an iterator")

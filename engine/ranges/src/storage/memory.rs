@@ -70,6 +70,10 @@ impl Storage for MemoryStorage {
         Ok(Box::new(lock(&self.0).current.clone()))
     }
 
+    fn try_snapshot(&self) -> Option<Box<dyn Snapshot>> {
+        Some(Box::new(self.0.try_lock().ok()?.current.clone()))
+    }
+
     fn delete_range(&self, start: &[u8], end: &[u8]) -> io::Result<()> {
         let snapshot = self.snapshot()?;
         let deletions = Vec::from_iter(snapshot.range(start, end).flatten().map(|it| (it.0, None)));
@@ -107,6 +111,10 @@ impl Version {
 impl Snapshot for Version {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         Ok(self.pairs.get(key).map(|value| value.to_vec()))
+    }
+
+    fn try_get(&self, key: &[u8]) -> Option<Option<Vec<u8>>> {
+        self.get(key).ok()
     }
 
     fn range(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {

@@ -77,6 +77,15 @@ pub trait Storage: Send + Sync + 'static {
     /// must be quick.
     fn snapshot(&self) -> io::Result<Box<dyn Snapshot>>;
 
+    /// Like [`Storage::snapshot`], but returns `None` instead of waiting or failing. It saves a
+    /// read a change of thread.
+    ///
+    /// **It runs on a shard's thread.** Neither this call nor dropping its snapshot may wait for
+    /// the disk, or for a lock that is held during I/O.
+    fn try_snapshot(&self) -> Option<Box<dyn Snapshot>> {
+        None
+    }
+
     /// Deletes the keys from `start` up to but excluding `end`. This need not be atomic, and no
     /// other call writes those keys meanwhile.
     fn delete_range(&self, start: &[u8], end: &[u8]) -> io::Result<()>;
@@ -110,6 +119,13 @@ pub trait Storage: Send + Sync + 'static {
 pub trait Snapshot: Send + Sync {
     /// Returns the value of a key.
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
+
+    /// Like [`Snapshot::get`], but returns `None` instead of waiting for the disk or failing. It
+    /// lets [quick queries](crate::Service::is_quick) run on a shard's thread.
+    fn try_get(&self, key: &[u8]) -> Option<Option<Vec<u8>>> {
+        let _ = key;
+        None
+    }
 
     /// Returns the pairs from `start` up to but excluding `end`, lazily. `start` is below `end`.
     /// Other calls on this snapshot may occur while the iterator exists.

@@ -1,12 +1,19 @@
 //! Log entries, queries and their replies, in postcard. The order of fields and variants is a part
 //! of the format; see `docs/internals/FORMATS.md`.
 
+mod encoding;
+mod in_place;
 mod replica;
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::encoding::decode;
+pub(crate) use self::encoding::{append, encode, take, try_append};
+pub(crate) use self::in_place::{
+    ItemWriter, Received, SINGLE_OVERHEAD_BYTES, ServedWriter, Single, append_item,
+    decode_batch_reply, take_item,
+};
 pub(crate) use self::replica::{Condition, Digest, MergeState, Scrubbed};
 use crate::bounds::{Bounds, KeyRange};
 use crate::keys::Space;
@@ -186,10 +193,10 @@ pub struct BatchHeader {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum BatchReply {
+pub(crate) enum BatchReply<R = Response> {
     /// The responses to the first requests; the others must be sent again. `bounds` is set if a key
     /// has moved.
-    Served { responses: Vec<Response>, bounds: Option<Bounds> },
+    Served { responses: Vec<R>, bounds: Option<Bounds> },
     /// The range does not own the anchor, or has no keys at all.
     Moved(Option<Bounds>),
     /// The batch is older than this horizon, or than its slot's receipt. It was not applied now.
@@ -458,33 +465,3 @@ pub struct ResetHorizons {
 
 /// The space, path and value of an item.
 pub(crate) type Item = (Space, Bytes, Bytes);
-
-/// Appends one of this crate's own types.
-pub(crate) fn append(out: &mut Vec<u8>, value: &impl Serialize) {
-    let written = postcard::to_io(value, out);
-    assert!(written.is_ok(), "the types of this crate always serialize");
-}
-
-/// Encodes one of this crate's own types.
-pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    let mut out = Vec::with_capacity(encoded_size(value));
-    append(&mut out, value);
-    out
-}
-
-pub(crate) fn encoded_size(value: &impl Serialize) -> usize {
-    postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default()).unwrap_or(0)
-}
-
-/// Decodes a reply, or returns `None` if it is malformed.
-#[must_use]
-pub fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Option<T> {
-    take(&mut bytes).filter(|_| bytes.is_empty())
-}
-
-/// Decodes the value at the start of `bytes`, and advances past it.
-pub(crate) fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
-    let value;
-    (value, *bytes) = postcard::take_from_bytes(bytes).ok()?;
-    Some(value)
-}

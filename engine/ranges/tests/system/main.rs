@@ -16,5 +16,6 @@ mod slow_queries;
 mod space;
 mod storage;
 mod storage_check;
+mod threads;
 #[path = "../fixtures/trees.rs"]
 mod trees;

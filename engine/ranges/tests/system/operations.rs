@@ -1,6 +1,7 @@
 //! Starting, changing and inspecting a cluster.
 
 mod backups;
+mod load;
 mod slow_steps;
 
 use std::path::Path;

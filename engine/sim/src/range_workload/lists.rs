@@ -64,4 +64,8 @@ impl Service for Lists {
     fn read(&self, _: &[u8], (): (), rows: &Rows<'_>) -> Result<List, List> {
         Ok(rows.load(LIST).unwrap_or_default())
     }
+
+    fn is_quick((): &()) -> bool {
+        true
+    }
 }

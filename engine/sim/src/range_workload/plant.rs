@@ -43,6 +43,8 @@ pub enum RangePlant {
     MergeNotConfirmed,
     /// The replicas of a range are never compared.
     NoComparison,
+    /// A read on the shard's thread overtakes the entries that are queued for its range.
+    ImmediateReadOvertakes,
 }
 
 impl RangePlant {
@@ -56,6 +58,11 @@ impl RangePlant {
             self,
             Self::SumsNotVerified | Self::NoScrub | Self::MergeNotConfirmed | Self::NoComparison
         )
+    }
+
+    pub(super) fn in_engine(self) -> Option<engine::plant::Plant> {
+        (self == Self::ImmediateReadOvertakes)
+            .then_some(engine::plant::Plant::ImmediateReadOvertakes)
     }
 
     pub(super) fn in_ranges(self) -> Option<Plant> {
@@ -77,7 +84,7 @@ impl RangePlant {
             Self::NoScrub => Plant::NoScrub,
             Self::MergeNotConfirmed => Plant::MergeNotConfirmed,
             Self::NoComparison => Plant::NoComparison,
-            Self::ServiceKeepsState => return None,
+            Self::ServiceKeepsState | Self::ImmediateReadOvertakes => return None,
         })
     }
 }

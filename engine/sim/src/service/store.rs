@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
 
+use bytes::Bytes;
 use engine::bare::{DiskReport, DiskRunner, DiskTask, ReplicaFiles};
 use engine::{DiskStateMachine, DiskStore, GroupId, Index, MachineResult};
 use ranges::bare::{Bounds, Machine, Store};
@@ -245,6 +246,10 @@ impl SharedRunners for Runners {
             self.shared.ledger.borrow_mut().add(Change::Diverged(group));
         }
         report
+    }
+
+    fn serve_immediately(&mut self, group: GroupId, query: &Bytes) -> Option<Bytes> {
+        self.runners.get_mut(&group)?.serve_immediately(query)
     }
 
     fn digest(&self, group: GroupId) -> Option<u64> {

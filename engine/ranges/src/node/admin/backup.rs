@@ -16,9 +16,9 @@ use super::{Admin, AdminError, Result, unavailable};
 use crate::bounds::HOME;
 
 /// Exists while a backup is written, and keeps other callers out of its directory.
-const LOCK_FILE: &str = "INCOMPLETE";
+pub(super) const LOCK_FILE: &str = "INCOMPLETE";
 
-/// The progress of a backup or restore, reported at its start and after each range.
+/// The progress of a backup, restore or load, reported at its start and after each range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Progress {
@@ -155,7 +155,7 @@ fn merging(group: GroupId) -> AdminError {
     unavailable(format!("range {} is being merged", group.number()))
 }
 
-fn lock_directory(files: &dyn Files, dir: &Path) -> io::Result<()> {
+pub(super) fn lock_directory(files: &dyn Files, dir: &Path) -> io::Result<()> {
     if !files.create_dir(dir)? {
         return Err(io::Error::other("the directory is not empty; name a new one"));
     }

@@ -33,6 +33,13 @@ pub(super) struct SavedRange {
     pub(super) crc32c: u32,
 }
 
+impl SavedRange {
+    pub(super) fn add_chunk(&mut self, chunk: &[u8]) {
+        self.bytes += chunk.len() as u64;
+        self.crc32c = crc32c::crc32c_append(self.crc32c, chunk);
+    }
+}
+
 impl Manifest {
     pub(super) fn new(unix_ms: u64, service_version: u8, last_number: u64) -> Self {
         Self { format: FORMAT, unix_ms, service_version, last_number, ranges: Vec::new() }
@@ -76,6 +83,12 @@ impl Manifest {
         files.sync(dir)?;
         files.sync(&dir.join(".."))
     }
+}
+
+/// Returns whether a backup may have a file of this name.
+pub(super) fn is_backup_file(name: &str) -> bool {
+    [FILE, PARTIAL_FILE].contains(&name)
+        || name.starts_with("range-") && name.ends_with(".snapshot")
 }
 
 pub(super) fn range_path(dir: &Path, group: u64) -> PathBuf {

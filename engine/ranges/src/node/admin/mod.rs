@@ -3,6 +3,7 @@
 mod backup;
 mod blocking;
 mod horizons;
+mod load;
 mod manifest;
 mod procedures;
 mod range_file;

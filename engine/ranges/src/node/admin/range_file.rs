@@ -135,8 +135,7 @@ pub(super) fn inspect(
         if saved.bytes == 0 {
             machine.restore(chunk)?;
         }
-        saved.bytes += chunk.len() as u64;
-        saved.crc32c = crc32c::crc32c_append(saved.crc32c, chunk);
+        saved.add_chunk(chunk);
         Ok(())
     })?;
     let children = machine.splits().into_iter().flat_map(Splits::children).collect();

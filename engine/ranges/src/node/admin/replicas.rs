@@ -46,7 +46,8 @@ impl Admin {
         Ok(())
     }
 
-    /// Gives the voters of each group some time to apply the deletions that any of them has applied.
+    /// Gives the voters of each group some time to apply the deletions that any of them has
+    /// applied.
     fn await_followers(&self, groups: &[GroupSpec]) {
         let voters = groups.iter().flat_map(|it| it.replicas.iter().map(|node| (it.id, *node)));
         let mut applied = self.applied_indexes(voters.filter(|(_, node)| self.is_running(*node)));
@@ -77,7 +78,8 @@ impl Admin {
         let (asked, deadline) =
             (Vec::from_iter(replicas.map(ask)), Instant::now() + self.reply_timeout());
         let indexes = asked.into_iter().filter_map(|(replica, pending)| {
-            let reply = self.await_reply(pending, deadline.saturating_duration_since(Instant::now()));
+            let reply =
+                self.await_reply(pending, deadline.saturating_duration_since(Instant::now()));
             Some((replica, wire::decode(&reply.ok()?)?))
         });
         indexes.collect()

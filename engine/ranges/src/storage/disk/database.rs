@@ -4,7 +4,7 @@
 //! holds whole batches, and memtables are flushed in order, so a crash leaves a prefix of them.
 
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
@@ -20,7 +20,7 @@ use super::table::{Files, TableWriter};
 use super::version::{Clear, Tables, Version, memtable_range};
 use crate::spans::Span;
 use crate::storage::Change;
-use crate::sync::lock;
+use crate::sync::{lock, read_lock, write_lock};
 
 const MEMTABLE_BYTES_MIN: u64 = 256 << 10;
 
@@ -46,10 +46,12 @@ pub(super) struct Database {
     /// Signalled when a flush is due, begins or ends, and when the database stops.
     changed: Condvar,
     /// The newest version, and a copy of `State::next`, so that a snapshot waits for no write.
-    current: Mutex<(Arc<Version>, SeqNo)>,
+    current: RwLock<(Arc<Version>, SeqNo)>,
     /// Locked while the tables change, and before `current`.
     manifest: Mutex<()>,
     skipped: Mutex<Skipped>,
+    /// The versions that the flushing thread drops for a thread that must not block.
+    retired: Mutex<Vec<Version>>,
     /// The reason why reads fail.
     corruption: OnceLock<io::Error>,
     files: Arc<Files>,
@@ -100,9 +102,10 @@ impl Database {
             memtable_bytes_max: (cache_bytes / 8).clamp(MEMTABLE_BYTES_MIN, MEMTABLE_BYTES_MAX),
             state: Mutex::new(State { next, durable: next, ..State::default() }),
             changed: Condvar::new(),
-            current: Mutex::new((Arc::new(Version::new(tables, manifest.clears)), next)),
+            current: RwLock::new((Arc::new(Version::new(tables, manifest.clears)), next)),
             manifest: Mutex::default(),
             skipped: Mutex::default(),
+            retired: Mutex::default(),
             corruption: OnceLock::new(),
             files,
         })
@@ -118,7 +121,19 @@ impl Database {
 
     /// Returns the newest version, and the sequence number below which its batches are complete.
     pub(super) fn current(&self) -> (Arc<Version>, SeqNo) {
-        lock(&self.current).clone()
+        read_lock(&self.current).clone()
+    }
+
+    /// Like [`Database::current`], unless a writer has the lock.
+    pub(super) fn try_current(&self) -> Option<(Arc<Version>, SeqNo)> {
+        Some(self.current.try_read().ok()?.clone())
+    }
+
+    /// Has another thread drop a version, which may free memtables and delete files. If that misses
+    /// the signal, it does so within `FLUSH_INTERVAL`.
+    pub(super) fn retire(&self, version: Version) {
+        lock(&self.retired).push(version);
+        self.changed.notify_all();
     }
 
     pub(super) fn is_writable(&self) -> bool {
@@ -151,7 +166,7 @@ impl Database {
         if changes.is_empty() && spans.is_empty() {
             return Ok(());
         }
-        let (memtable, seqno) = (Arc::clone(&lock(&self.current).0.active), state.next);
+        let (memtable, seqno) = (Arc::clone(&read_lock(&self.current).0.active), state.next);
         let mut bytes = 0;
         let mut insert = |entry: InternalValue| {
             bytes += (ENTRY_BYTES + entry.key.user_key.len() + entry.value.len()) as u64;
@@ -170,7 +185,7 @@ impl Database {
             });
         }
         state.next += 1;
-        let mut current = lock(&self.current);
+        let mut current = write_lock(&self.current);
         current.1 = state.next;
         for (start, end) in spans {
             Arc::make_mut(&mut current.0).clears.push(Clear { start, end, seqno });
@@ -216,7 +231,19 @@ impl Database {
         let is_due = |it: &State| {
             self.is_memtable_full(it) || it.sync_target > it.durable || it.requested_purge.is_some()
         };
-        while let Ok(mut state) = self.wait_until(FLUSH_INTERVAL, is_due) {
+        let has_retired = || !lock(&self.retired).is_empty();
+        let mut due_at = Instant::now() + FLUSH_INTERVAL;
+        loop {
+            let retired = std::mem::take(&mut *lock(&self.retired));
+            drop(retired);
+            let timeout = due_at.saturating_duration_since(Instant::now());
+            let Ok(mut state) = self.wait_until(timeout, |it| is_due(it) || has_retired()) else {
+                return Ok(());
+            };
+            if !is_due(&state) && Instant::now() < due_at {
+                continue;
+            }
+            due_at = Instant::now() + FLUSH_INTERVAL;
             let (end, purge) = (state.next, state.requested_purge.take());
             if end > state.durable {
                 let memtable = self.freeze(end);
@@ -232,11 +259,10 @@ impl Database {
             purge.into_iter().for_each(|purge| purge.merge_into(&mut state.due_purge));
             self.changed.notify_all();
         }
-        Ok(())
     }
 
     fn freeze(&self, end: SeqNo) -> Arc<Memtable> {
-        let mut current = lock(&self.current);
+        let mut current = write_lock(&self.current);
         let version = Arc::make_mut(&mut current.0);
         let frozen = std::mem::replace(&mut version.active, Arc::new(Memtable::new(0)));
         version.frozen = Some((Arc::clone(&frozen), end));
@@ -266,7 +292,7 @@ impl Database {
         change(&mut tables);
         tables.manifest(&old.clears).write(self.files.directory())?;
         let backlog = tables.level_0.saturating_sub(THROTTLE_RUNS) as u64;
-        let mut current = lock(&self.current);
+        let mut current = write_lock(&self.current);
         let version = Arc::make_mut(&mut current.0);
         version.clears.retain(|clear| tables.needs(clear));
         version.frozen.take_if(|(_, end)| *end <= tables.durable);

@@ -27,7 +27,7 @@ mod tests;
 mod version;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, RwLock};
 use std::thread::{self, JoinHandle};
 use std::{fmt, fs, io};
 
@@ -37,7 +37,7 @@ use self::garbage::Purge;
 use self::snapshot::{Pinned, shorten};
 use super::{Change, Snapshot, Storage, validate};
 use crate::spans::Span;
-use crate::sync::{catch_panic, lock};
+use crate::sync::{catch_panic, read_lock, write_lock};
 
 /// The default [`Storage`]: a log-structured merge tree in a directory of its own.
 ///
@@ -49,7 +49,7 @@ pub struct DiskStorage {
     dir: PathBuf,
     cache_bytes: u64,
     /// The error is that of the last attempt to open the database.
-    running: Mutex<io::Result<Running>>,
+    running: RwLock<io::Result<Running>>,
 }
 
 impl DiskStorage {
@@ -74,7 +74,7 @@ impl DiskStorage {
         let dir = std::path::absolute(dir)?;
         match Running::start(&dir, cache_bytes) {
             Err(error) if !is_corruption(&error) => Err(error),
-            running => Ok(Self { dir, cache_bytes, running: Mutex::new(running) }),
+            running => Ok(Self { dir, cache_bytes, running: RwLock::new(running) }),
         }
     }
 
@@ -86,7 +86,7 @@ impl DiskStorage {
     /// Moves the files to `target`, on the same file system, and continues as an empty database.
     /// Older snapshots must already fail. After an error, the call can be repeated.
     pub(crate) fn set_aside(&self, target: &Path) -> io::Result<()> {
-        let mut running = lock(&self.running);
+        let mut running = write_lock(&self.running);
         if let Ok(Running { database, .. }) = &*running {
             database.files().note_moved();
             let closed = || io::Error::other("the database is closed");
@@ -103,7 +103,7 @@ impl DiskStorage {
     }
 
     fn database(&self) -> io::Result<Arc<Database>> {
-        lock(&self.running).as_ref().map(|running| Arc::clone(&running.database)).map_err(copy)
+        read_lock(&self.running).as_ref().map(|running| Arc::clone(&running.database)).map_err(copy)
     }
 }
 
@@ -148,6 +148,11 @@ impl Storage for DiskStorage {
         Ok(Box::new(Pinned::new(self.database()?)?))
     }
 
+    fn try_snapshot(&self) -> Option<Box<dyn Snapshot>> {
+        let database = Arc::clone(&self.running.try_read().ok()?.as_ref().ok()?.database);
+        Some(Box::new(Pinned::without_waiting(database)?))
+    }
+
     fn delete_range(&self, start: &[u8], end: &[u8]) -> io::Result<()> {
         self.clear_and_write(vec![(start.to_vec(), end.to_vec())], Vec::new())
     }
@@ -165,11 +170,11 @@ impl Storage for DiskStorage {
     }
 
     fn needs_reopen(&self) -> bool {
-        !lock(&self.running).as_ref().is_ok_and(|running| running.database.is_writable())
+        !read_lock(&self.running).as_ref().is_ok_and(|running| running.database.is_writable())
     }
 
     fn reopen(&self) -> io::Result<()> {
-        let mut running = lock(&self.running);
+        let mut running = write_lock(&self.running);
         // This unlocks the directory.
         *running = Err(io::Error::other("the database is closed; reopen it"));
         *running = Running::start(&self.dir, self.cache_bytes);

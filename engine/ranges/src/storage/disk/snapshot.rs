@@ -15,16 +15,29 @@ const SKIPPED_MIN: u64 = 64;
 
 /// A snapshot. It keeps up to two memtables in memory, and the tables of its time on disk.
 pub(super) struct Pinned {
-    version: Arc<Version>,
+    /// `None` only while it is dropped.
+    version: Option<Arc<Version>>,
     seqno: SeqNo,
     database: Arc<Database>,
+    /// Its thread may free memtables and delete files.
+    may_block: bool,
 }
 
 impl Pinned {
     pub(super) fn new(database: Arc<Database>) -> io::Result<Self> {
         database.check_readable()?;
         let (version, seqno) = database.current();
-        Ok(Self { version, seqno, database })
+        Ok(Self { version: Some(version), seqno, database, may_block: true })
+    }
+
+    pub(super) fn without_waiting(database: Arc<Database>) -> Option<Self> {
+        database.check_readable().ok()?;
+        let (version, seqno) = database.try_current()?;
+        Some(Self { version: Some(version), seqno, database, may_block: false })
+    }
+
+    fn version(&self) -> &Version {
+        self.version.as_ref().unwrap_or_else(|| unreachable!("it has not been dropped"))
     }
 
     fn read<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
@@ -57,14 +70,29 @@ impl Pinned {
     }
 }
 
+impl Drop for Pinned {
+    fn drop(&mut self) {
+        if let Some(last) =
+            self.version.take().filter(|_| !self.may_block).and_then(Arc::into_inner)
+        {
+            self.database.retire(last);
+        }
+    }
+}
+
 impl Snapshot for Pinned {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.read(|| Ok(self.version.get(shorten(key), self.seqno)?.map(|value| value.to_vec())))
+        self.read(|| Ok(self.version().get(shorten(key), self.seqno)?.map(|value| value.to_vec())))
+    }
+
+    fn try_get(&self, key: &[u8]) -> Option<Option<Vec<u8>>> {
+        self.database.check_readable().ok()?;
+        Some(self.version().get_cached(shorten(key), self.seqno)?.map(|value| value.to_vec()))
     }
 
     fn range(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
         let (start, end) = (shorten(start), shorten(end));
-        let mut entries = (start < end).then(|| self.version.entries(start, end, self.seqno));
+        let mut entries = (start < end).then(|| self.version().entries(start, end, self.seqno));
         let mut previous = Slice::empty();
         Box::new(iter::from_fn(move || {
             let remaining = entries.as_mut()?;

@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use lsm_tree::config::BloomConstructionPolicy;
-use lsm_tree::table::Writer;
+use lsm_tree::table::block::decoder::ParsedItem as _;
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
+use lsm_tree::table::{Block, BlockOffset, DataBlock, IndexBlock, Writer};
 use lsm_tree::{Cache, Checksum, CompressionType, DescriptorTable, InternalValue, SeqNo, Slice};
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +65,8 @@ pub(super) struct TableRecord {
 
 pub(super) struct Table {
     inner: lsm_tree::Table,
+    /// Lists the blocks of the index. The library keeps its own copy private.
+    top_index: IndexBlock,
     record: TableRecord,
     /// Dropped after `inner`, which deletes an obsolete file.
     files: Arc<Files>,
@@ -132,7 +135,12 @@ impl Table {
             true,
         )
         .map_err(|error| of_read(&path, to_io(error)))?;
-        Ok(Arc::new(Self { inner, record, files: Arc::clone(files) }))
+        let (handle, compression) = (inner.regions.tli, inner.metadata.index_block_compression);
+        let top_index = File::open(&path)
+            .and_then(|file| Block::from_file(&file, handle, compression).map_err(to_io))
+            .map(IndexBlock::new)
+            .map_err(|error| of_read(&path, error))?;
+        Ok(Arc::new(Self { inner, top_index, record, files: Arc::clone(files) }))
     }
 
     pub(super) fn record(&self) -> &TableRecord {
@@ -174,7 +182,23 @@ impl Table {
     }
 
     pub(super) fn get(&self, key: &[u8], hash: u64) -> io::Result<Option<InternalValue>> {
-        self.inner.get(key, SeqNo::MAX, hash).map_err(|it| of_read(&self.inner.path, to_io(it)))
+        let read = || self.inner.get(key, SeqNo::MAX, hash).map_err(to_io);
+        self.get_cached(key, hash).map_or_else(read, Ok).map_err(|it| of_read(&self.inner.path, it))
+    }
+
+    /// Like [`Table::get`], but returns `None` if a block is not in the cache.
+    pub(super) fn get_cached(&self, key: &[u8], hash: u64) -> Option<Option<InternalValue>> {
+        let filter = self.inner.pinned_filter_block.as_ref()?;
+        if !filter.maybe_contains_hash(hash).ok()? {
+            return Some(None);
+        }
+        let cached = |offset| self.files.cache.get_block((0, self.id()).into(), offset);
+        let mut offset = block_of(&self.top_index, key);
+        if let Some(partition) = offset.filter(|_| self.inner.regions.index.is_some()) {
+            offset = block_of(&IndexBlock::new(cached(partition)?), key);
+        }
+        let Some(offset) = offset else { return Some(None) };
+        Some(DataBlock::new(cached(offset)?).point_read(key, SeqNo::MAX))
     }
 
     /// Reads entries through the cache.
@@ -199,6 +223,13 @@ impl Table {
     fn name(&self, error: lsm_tree::Error) -> lsm_tree::Error {
         of_read(&self.inner.path, to_io(error)).into()
     }
+}
+
+/// Returns the only block of an index that can have `key`.
+fn block_of(index: &IndexBlock, key: &[u8]) -> Option<BlockOffset> {
+    let mut entries = index.iter();
+    let entry = entries.seek(key, SeqNo::MAX).then(|| entries.next())??;
+    Some(entry.materialize(index.as_slice()).offset())
 }
 
 impl Drop for Table {

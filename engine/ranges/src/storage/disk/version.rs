@@ -129,6 +129,20 @@ impl Version {
 
     /// Returns the value of a key after the batches below `seqno`.
     pub(super) fn get(&self, key: &[u8], seqno: SeqNo) -> io::Result<Option<Slice>> {
+        self.find(key, seqno, |table, hash| table.get(key, hash))
+    }
+
+    /// Like [`Version::get`], but returns `None` if that needs a block that is not in the cache.
+    pub(super) fn get_cached(&self, key: &[u8], seqno: SeqNo) -> Option<Option<Slice>> {
+        self.find(key, seqno, |table, hash| table.get_cached(key, hash).ok_or(())).ok()
+    }
+
+    fn find<E>(
+        &self,
+        key: &[u8],
+        seqno: SeqNo,
+        read: impl Fn(&Table, u64) -> Result<Option<InternalValue>, E>,
+    ) -> Result<Option<Slice>, E> {
         let value = |entry: InternalValue, cleared_below: SeqNo| {
             let deletes = |clear: &Clear| {
                 clear.seqno >= cleared_below && clear.start[..] <= *key && *key < clear.end[..]
@@ -145,7 +159,7 @@ impl Version {
         }
         let hash = hash(key);
         for table in candidates(&self.tables.runs, key) {
-            if let Some(entry) = table.get(key, hash)? {
+            if let Some(entry) = read(table, hash)? {
                 return value(entry, table.cleared_below());
             }
         }

@@ -68,7 +68,7 @@ fn filled(scrub_interval_ms: u64) -> Nodes<KeyValue> {
 
 #[test]
 fn a_merge_keeps_the_rows_that_one_replica_has_lost() {
-    for distance_from_leader in [1, 0] {
+    for distance_from_leader in [0, 1] {
         let cluster = filled(0);
         let (damaged, admin) =
             ((cluster.last_leader() + distance_from_leader) % 3, cluster.nodes[0].admin());
