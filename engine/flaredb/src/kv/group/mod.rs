@@ -12,6 +12,7 @@ mod export;
 mod fragments;
 pub mod handoff;
 pub(super) mod local_reads;
+mod mail;
 pub(crate) mod memory;
 mod publish;
 mod read_only;
@@ -33,8 +34,9 @@ use engine::{
     RestoreError, Staged, Staging, StateMachine, TransactionStats, Transactions,
 };
 
-use self::distributed::{EntryRest, KeysQuery, Transfer, WriteIndex};
+use self::distributed::{KeysQuery, Transfer, WriteIndex};
 use self::handoff::{GroupSnapshot, Handoffs, NodeOwnership, Ownership};
+use self::mail::EntryRest;
 use crate::kv::format::{Answer, Query, Write, answer, codec, entry, hash, query};
 use crate::kv::partition::apply::key_to_prefetch;
 use crate::kv::partition::{Descriptor, Partition, entry_version};
@@ -81,8 +83,9 @@ pub struct Kv {
     proposed_term: engine::Term,
     /// The index of the partition that has a prepared removal for the next entry.
     preparing: Option<usize>,
-    /// Set while an entry is partly applied.
+    /// Set while a transaction has read or stored a part of a value.
     transfer: Option<Box<Transfer>>,
+    /// Set while an entry is partly applied.
     entry_rest: Option<Box<EntryRest>>,
     write_index: Option<Box<WriteIndex>>,
     /// `None` while no client waits for a key of this replica.
@@ -247,7 +250,7 @@ impl StateMachine for Kv {
                 self.record_events(id, classes);
             }
             let reply_start = reply.len();
-            if self.transfer.is_some() {
+            if self.entry_rest.is_some() {
                 self.continue_entry(reply);
             } else {
                 let data = match self.staging.receive(data) {
@@ -258,7 +261,7 @@ impl StateMachine for Kv {
                 self.apply_entry(id, data, reply);
                 self.end_preparation();
             }
-            if self.transfer.is_some() {
+            if self.is_entry_unfinished() {
                 self.keep_reply(&reply[reply_start..]);
                 batch.repeat_entry();
             }

@@ -177,7 +177,7 @@ impl Kv {
 
     fn apply_to_group(&mut self, data: &[u8], reply: &mut Vec<u8>) -> Option<()> {
         if let Some(messages) = self.mailbox.receive(data, reply) {
-            self.receive_mail(messages);
+            self.receive_mail(messages, None);
             return Some(());
         }
         match header(data)? {

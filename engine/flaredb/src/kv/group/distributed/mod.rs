@@ -47,7 +47,7 @@ pub(super) use self::probe::run_by_key;
 pub(crate) use self::read::{Freshness, ReadRound};
 pub(super) use self::read::{KeysQuery, WriteIndex};
 pub(crate) use self::script_locks::{is_suspended, lock_entry, unlock_entry};
-pub(super) use self::transfer::{EntryRest, Transfer};
+pub(super) use self::transfer::Transfer;
 use super::{Kv, announcement};
 use crate::kv::format::answer::{error, status};
 pub(crate) use crate::kv::format::begin_options::{BeginOptions, Delegate};
@@ -301,7 +301,7 @@ impl Kv {
                 let messages = self.mailbox.receive(operands, reply)?;
                 self.advance_clocks(stamp);
                 self.use_transactions();
-                self.receive_mail_in_steps(messages);
+                self.receive_mail(messages, None);
             }
             entry::TIMER => {
                 self.transact_in_steps(|all, data| all.on_timer(data));

@@ -1,14 +1,13 @@
 //! Reads and stores the large values that a transaction copies, in steps.
 //!
 //! A vote or a commit with many fields or pages is a *transfer*. It pauses the transactions and the
-//! rest of the entry's messages, and the entry is repeated until it is done. The resulting state is
-//! the same as without steps, so they need no command version.
+//! rest of the entry's messages, and the entry is [repeated](super::super::mail) until it is done.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::Poll;
 
 use bytes::Bytes;
-use engine::{Messages, Participant};
+use engine::Participant;
 
 use super::limits::Limits;
 use super::participant::{Data, STORE};
@@ -43,13 +42,6 @@ pub(in crate::kv) struct Commit {
     /// The position of the current image's item in the work.
     offset: usize,
     storing: Option<Storing>,
-}
-
-/// The parts of an entry that wait for its transfer.
-#[derive(Debug, Default)]
-pub(in crate::kv) struct EntryRest {
-    messages: Messages,
-    reply: Vec<u8>,
 }
 
 /// Returns the position of the images with which `work` ends, if they may need several steps.
@@ -155,34 +147,14 @@ impl Data<'_> {
 }
 
 impl Kv {
-    /// Handles the messages of an entry. Keeps those after a transfer for [`Kv::continue_entry`].
-    pub(super) fn receive_mail_in_steps(&mut self, mut messages: Messages) {
-        while self.transfer.is_none() {
-            let Some((from, message)) = messages.next() else { return };
-            self.receive_message(from, &message);
-        }
-        self.entry_rest.get_or_insert_default().messages = messages;
-    }
-
-    /// Keeps the reply of an entry with a transfer for [`Kv::continue_entry`].
-    #[cold]
-    pub(in crate::kv) fn keep_reply(&mut self, reply: &[u8]) {
-        self.entry_rest.get_or_insert_default().reply = reply.to_vec();
-    }
-
-    /// Takes the next step of an entry with a transfer.
-    #[cold]
-    pub(in crate::kv) fn continue_entry(&mut self, reply: &mut Vec<u8>) {
-        let rest = *self.entry_rest.take().unwrap_or_default();
-        reply.extend_from_slice(&rest.reply);
+    pub(in crate::kv) fn step_transfer(&mut self) {
         self.transact_in_steps(|all, data| all.step(data));
-        self.receive_mail_in_steps(rest.messages);
     }
 
     /// Takes all remaining steps, for a caller that cannot pause.
-    pub(in crate::kv) fn finish_transfers(&mut self) {
+    pub(super) fn finish_transfers(&mut self) {
         while self.transfer.is_some() {
-            self.transact_in_steps(|all, data| all.step(data));
+            self.step_transfer();
         }
     }
 }

@@ -33,7 +33,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use engine::{GroupId, Messages};
+use engine::GroupId;
 use serde::{Deserialize, Serialize};
 
 pub use control::Control;
@@ -41,6 +41,7 @@ pub(crate) use control::{heartbeat_query, register_entry};
 pub use report::{IncomingInfo, OutgoingInfo, Ownership, PartitionInfo};
 pub(crate) use report::{Inspect, NodeOwnership};
 pub(super) use snapshot::GroupSnapshot;
+pub(super) use source::Widening;
 
 use super::{Kv, announcement};
 use crate::kv::format::codec::{put_value, take_value};
@@ -102,22 +103,16 @@ impl Kv {
         self.handoffs.get_or_insert_default()
     }
 
-    pub(super) fn receive_mail(&mut self, messages: Messages) {
-        // Even a packet without a complete message changes the mailbox.
-        self.use_mail();
-        for (from, bytes) in messages {
-            self.receive_message(from, &bytes);
-            self.finish_transfers();
-        }
-    }
-
-    /// Handles one message, up to the first step of a transaction's transfer.
-    pub(super) fn receive_message(&mut self, from: GroupId, bytes: &[u8]) {
+    /// Handles one message, up to the first step of a transaction's transfer. Returns whether it
+    /// was a batch.
+    pub(super) fn receive_message(&mut self, from: GroupId, bytes: &[u8]) -> bool {
         let is_announcement = announcement::operation_of(bytes).is_some();
         if is_announcement || self.receive_transaction_message(from, bytes) {
-            return;
+            return false;
         }
-        match take_value(bytes) {
+        let message = take_value(bytes);
+        let is_batch = matches!(message, Some((Message::Batch(_), _)));
+        match message {
             Some((Message::Offer(offer), _)) => self.on_offer(from, vec![offer]),
             Some((Message::CombinedOffer(offers), _)) => self.on_offer(from, offers),
             Some((Message::Batch(batch), items)) => self.on_batch(from, &batch, items),
@@ -129,6 +124,7 @@ impl Kv {
             Some((Message::CombinedSweep { records }, _)) => self.on_sweep(records, true),
             None => tracing::error!(group = %self.group, %from, "malformed handoff message"),
         }
+        is_batch
     }
 
     /// Mails a message, followed by the items of a batch. Mail to a destroyed group is dropped.

@@ -21,7 +21,7 @@ const WIDE_WINDOW_BYTES: usize = 24 << 20;
 /// No window widens while the other replicas of its shard have this much mail, so that all of them
 /// together stay near 32 MiB.
 const OTHER_MAIL_BYTES_MAX: usize = 8 << 20;
-/// The batches that one widening adds, during which its shard does nothing else. The window can
+/// The batches that one widening adds, during which its group does nothing else. The window can
 /// still grow, because the largest mail packet holds 74 full ones.
 const WIDENING_BATCHES_MAX: u32 = 90;
 /// Writes are throttled after this many batches in a row have left changes unsent.
@@ -73,6 +73,15 @@ pub(super) struct Outgoing {
     /// The ID of the newest partition that a bounded job takes. Has its own snapshot chunk.
     #[serde(skip)]
     pub(super) bound: Option<u64>,
+}
+
+/// The progress of an entry that widens the window.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::kv) enum Widening {
+    /// This many batches were in flight before the entry.
+    From(u32),
+    /// It sends batches until this many are in flight.
+    To(u32),
 }
 
 impl Outgoing {
@@ -251,12 +260,23 @@ impl Kv {
     ) -> Option<()> {
         let in_flight = self.outgoing().map_or(0, |out| out.unacknowledged);
         let messages = self.mailbox.receive(packet, reply)?;
-        self.receive_mail(messages);
-        if let Some(out) = self.handoffs().outgoing.take_if(|out| out.unacknowledged >= WINDOW) {
-            let window = (2 * in_flight).min(out.unacknowledged + WIDENING_BATCHES_MAX);
-            self.send_batches_up_to(window.min(WIDE_WINDOW), out);
-        }
+        self.receive_mail(messages, Some(Widening::From(in_flight)));
         Some(())
+    }
+
+    /// Adds one batch to the window. Returns `None` once it is wide enough, or cannot grow.
+    pub(in crate::kv) fn widen(&mut self, widening: Widening) -> Option<Widening> {
+        let out = self.handoffs().outgoing.take_if(|out| out.unacknowledged >= WINDOW)?;
+        let window = match widening {
+            Widening::From(before) => {
+                (2 * before).min(out.unacknowledged + WIDENING_BATCHES_MAX).min(WIDE_WINDOW)
+            }
+            Widening::To(window) => window,
+        };
+        let next = window.min(out.unacknowledged + 1);
+        self.send_batches_up_to(next, out);
+        let has_grown = self.outgoing().is_some_and(|out| out.unacknowledged == next);
+        (has_grown && next < window).then_some(Widening::To(window))
     }
 
     /// Whether a handoff of `slot` needs transactions to stay away, in order to reach its release.

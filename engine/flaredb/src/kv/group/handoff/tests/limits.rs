@@ -132,6 +132,41 @@ fn a_widening_adds_at_most_90_batches_up_to_256() {
     }
 }
 
+/// Applies an entry to both replicas, and returns how `measure` has grown in each step of the
+/// first.
+fn steps(
+    cluster: &mut Cluster,
+    group: usize,
+    entry: &Bytes,
+    measure: fn(&Kv) -> usize,
+) -> Vec<usize> {
+    let [kv, other] = &mut cluster.0[group - 1];
+    let mut sizes = vec![measure(kv)];
+    kv.apply_entry(LogId::default(), entry, &mut Vec::new());
+    sizes.push(measure(kv));
+    while kv.is_entry_unfinished() {
+        kv.continue_entry(&mut Vec::new());
+        sizes.push(measure(kv));
+    }
+    apply(other, entry);
+    assert_eq!(kv.digest(), other.digest());
+    Vec::from_iter(sizes.windows(2).map(|pair| pair[1] - pair[0]))
+}
+
+#[test]
+fn a_wide_window_is_sent_and_imported_one_batch_per_step() {
+    let (mut cluster, node) = long_handoff();
+    node.allow_wide_handoffs(Some(1));
+    let entry = widening_entry(&mut cluster).unwrap();
+    (0..3).for_each(|_| drop(cluster.apply(1, &entry)));
+    // Each batch has one key of 512 bytes.
+    let sent = steps(&mut cluster, 1, &entry, |kv| kv.mailbox.pending_bytes());
+    assert!(sent.len() == 48 && sent.iter().all(|bytes| (512..1024).contains(bytes)), "{sent:?}");
+    let [batches, _] = mail::packets(cluster.group(1), 1, 2, usize::MAX).unwrap();
+    let imported = steps(&mut cluster, 2, &batches, |kv| kv.partitions[0].table.len());
+    assert_eq!((imported.iter().sum(), imported.iter().max()), (96, Some(&1)));
+}
+
 #[test]
 fn no_window_widens_beside_8_mib_of_other_mail_on_its_shard() {
     let (mut cluster, node) = long_handoff();
