@@ -125,6 +125,11 @@ pub(crate) fn written_bytes(pid: u32) -> u64 {
     proc_number(&format!("{pid}/io"), "write_bytes")
 }
 
+/// Returns the bytes that a process has read from disk, or 0 if it has exited.
+pub(crate) fn read_bytes(pid: u32) -> u64 {
+    proc_number(&format!("{pid}/io"), "read_bytes")
+}
+
 /// Returns the resident memory of a process in bytes, or 0 if it has exited.
 pub(crate) fn resident_bytes(pid: u32) -> u64 {
     proc_number(&format!("{pid}/status"), "VmRSS") * 1024

@@ -6,6 +6,7 @@
 //! error. See `bench/README.md` for the methods.
 
 mod cli;
+mod control;
 mod cores;
 mod error;
 mod files;

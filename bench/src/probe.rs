@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use crate::control::Control;
 use crate::error::{BenchError, Context};
 use crate::load::{Connection, Reply, histogram, slot};
 use crate::peers::Cluster;
@@ -37,6 +39,7 @@ pub(crate) struct Probe {
     failures: Arc<AtomicU64>,
     samples: Vec<Arc<Mutex<Vec<Sample>>>>,
     writers: Vec<JoinHandle<Result<(), BenchError>>>,
+    control: Control,
 }
 
 /// The write latencies of an interval.
@@ -46,6 +49,8 @@ pub(crate) struct Latency {
     p50_millis: f64,
     pub(crate) p99_millis: f64,
     pub(crate) max_millis: f64,
+    /// The longest write of the [`Control`].
+    pub(crate) control_millis: f64,
 }
 
 impl Latency {
@@ -56,6 +61,7 @@ impl Latency {
             .number("p50 ms", self.p50_millis)
             .number("p99 ms", self.p99_millis)
             .number("max ms", self.max_millis)
+            .number("control ms", self.control_millis)
     }
 }
 
@@ -70,15 +76,18 @@ impl Probe {
                     .to_owned(),
             ));
         }
-        Self::start_on_slots(&cluster.clients(), &others, rate)
+        Self::start_on_slots(&cluster.clients(), &others, rate, cluster.dir())
     }
 
     /// Starts to write `rate` times per second, which must not be 0, to keys in these slot ranges.
+    /// Its control writes in `dir`.
     pub(crate) fn start_on_slots(
         nodes: &[SocketAddr],
         slots: &[(usize, usize)],
         rate: u64,
+        dir: &Path,
     ) -> Result<Self, BenchError> {
+        let control = Control::start(dir, Duration::ZERO)?;
         let stop = Arc::new(AtomicBool::new(false));
         let failures = Arc::new(AtomicU64::new(0));
         let (mut samples, mut writers) = (Vec::new(), Vec::new());
@@ -99,7 +108,7 @@ impl Probe {
             let run = move || writer.run(interval, interval * number as u32 / WRITERS as u32);
             writers.push(thread.spawn(run).context("starting a writer")?);
         }
-        Ok(Self { stop, failures, samples, writers })
+        Ok(Self { stop, failures, samples, writers, control })
     }
 
     /// Returns the highest rate that a probe sustains if each write takes `latency`.
@@ -185,6 +194,7 @@ impl Probe {
             p50_millis: millis(latency.value_at_quantile(0.5)),
             p99_millis: millis(latency.value_at_quantile(0.99)),
             max_millis: millis(latency.max()),
+            control_millis: self.control.longest_between(from, until),
         })
     }
 }
@@ -287,6 +297,7 @@ mod tests {
         let (zero, ms) = (Instant::now(), Duration::from_millis);
         let samples = vec![(zero, ms(50)), (zero + ms(90), ms(20)), (zero + ms(130), ms(70))];
         let probe = Probe {
+            control: Control::start(&std::env::temp_dir(), Duration::ZERO).unwrap(),
             stop: Arc::default(),
             failures: Arc::default(),
             samples: vec![Arc::new(Mutex::new(samples))],

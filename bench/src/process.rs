@@ -67,6 +67,11 @@ impl Server {
         machine::written_bytes(self.child.id())
     }
 
+    /// Returns the bytes that it has read from disk so far.
+    pub(crate) fn read_bytes(&self) -> u64 {
+        machine::read_bytes(self.child.id())
+    }
+
     /// Returns its resident memory, in bytes.
     pub(crate) fn resident_bytes(&self) -> u64 {
         machine::resident_bytes(self.child.id())

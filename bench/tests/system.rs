@@ -12,11 +12,11 @@ fn released_command_lines_parse() {
 #[test]
 fn ycsb_gets_right_replies_to_reads_writes_and_scans() {
     let dir = test_support::temp_dir();
-    let line = "ycsb --system ranges,unreplicated,bare --workload a,e --size cached --mib 5 \
+    let line = "ycsb --system ranges,unreplicated,bare --workload a,e,bulk --size cached --mib 5 \
                 --clients 24 --threads 2 --millis 600 --rounds 1 --quiet 0 --dir";
     let mut bench = Command::new(env!("CARGO_BIN_EXE_bench"));
     let output = test_support::process::run(bench.args(line.split(' ')).arg(dir.path()));
-    assert_eq!(output.matches("≥ 0.5 × bare database").count(), 2, "{output}");
+    assert_eq!(output.matches("≥ 0.6 × bare database").count(), 2, "{output}");
 }
 
 #[cfg(feature = "rocksdb")]

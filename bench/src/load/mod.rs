@@ -44,7 +44,7 @@ pub(crate) use keys::{Keys, key};
 pub(crate) use nats::{STREAMS, request as nats_request};
 pub(crate) use prepared::Prepared;
 pub(crate) use record_wire::decode_request;
-pub(crate) use records::{RECORD_BYTES, Request, requests};
+pub(crate) use records::{RECORD_BYTES, Request, loaded_records, requests};
 pub(crate) use resp::{Connection, Reply, call, command, parse};
 pub(crate) use serial::{SerialClient, run_serial};
 pub(crate) use slots::{SLOTS, slot};
@@ -173,6 +173,8 @@ pub(crate) struct Measured {
     pub(crate) steal: f64,
     /// The operations of the slowest client, divided by the mean of all clients.
     pub(crate) slowest_client: f64,
+    /// The longest write of the [control](crate::control), if there was one.
+    pub(crate) control_millis: Option<f64>,
     /// Failed operations, including those of the warm-up.
     pub(crate) errors: Errors,
 }
@@ -189,6 +191,7 @@ impl Measured {
             other_cpu: 0.0,
             steal: 0.0,
             slowest_client: 1.0,
+            control_millis: None,
             errors: Errors::default(),
         }
     }
@@ -262,6 +265,7 @@ pub(crate) fn run(
         client_cpu,
         other_cpu: (after.busy - before.busy - server_cpu - client_cpu).max(0.0),
         steal: after.steal - before.steal,
+        control_millis: None,
         errors,
     };
     check_client(measured, threads)

@@ -105,6 +105,15 @@ impl Records {
     }
 }
 
+/// Returns the first records in ascending order of key, as a fill writes them.
+pub(crate) fn loaded_records(count: u64) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    let mut records = Records::new(count);
+    (0..count).map(move |number| match records.request(Op::Set, &key(number)) {
+        Request::Put { key, value } => (key, value),
+        _ => unreachable!("a set is a put"),
+    })
+}
+
 /// Returns the requests of a plan, for a system without sockets.
 pub(crate) fn requests(plan: &Plan) -> impl Iterator<Item = Request> + use<> {
     let mut chooser = Chooser::new(plan.shape.workload, plan.access, plan.keys.count(), (0, 1));

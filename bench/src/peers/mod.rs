@@ -12,11 +12,12 @@ mod setup;
 
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use crate::control::Control;
 use crate::error::{BenchError, Context};
 use crate::load::{self, Measured, Plan, Protocol, Target, call};
 use crate::network::{Link, Network};
@@ -192,7 +193,19 @@ impl Cluster {
 
     /// Sends a load to the default target.
     pub(crate) fn run(&self, plan: &Plan) -> Result<Measured, BenchError> {
-        load::run(&self.target, plan, || self.cpu_seconds())
+        self.run_on(&self.target, plan)
+    }
+
+    /// Sends a load to some of its ports, beside a [`Control`].
+    pub(crate) fn run_on(&self, target: &Target, plan: &Plan) -> Result<Measured, BenchError> {
+        let control = Control::start(self.dir(), plan.warmup)?;
+        let measured = load::run(target, plan, || self.cpu_seconds())?;
+        Ok(Measured { control_millis: Some(control.stop()?), ..measured })
+    }
+
+    /// Returns the directory that has those of its nodes.
+    pub(crate) fn dir(&self) -> &Path {
+        self.scratch.path()
     }
 
     /// Writes every key of the plan once.
@@ -246,6 +259,11 @@ impl Cluster {
     /// Returns the bytes that its processes have written to disk so far.
     pub(crate) fn written_bytes(&self) -> u64 {
         self.servers.iter().map(Server::written_bytes).sum()
+    }
+
+    /// Returns the bytes that its processes have read from disk so far.
+    pub(crate) fn read_bytes(&self) -> u64 {
+        self.servers.iter().map(Server::read_bytes).sum()
     }
 
     /// Returns the resident memory of its processes, in bytes.

@@ -32,6 +32,8 @@ pub(crate) type Who<'a> = (Role, &'a str);
 pub(crate) type Unit = (&'static str, Better);
 
 pub(crate) const OURS: Who<'static> = (Role::Ours, "FlareDB");
+/// The [unrelated writer](crate::control) beside a longest latency.
+pub(crate) const CONTROL: Who<'static> = (Role::Limit, "control");
 pub(crate) const MILLIS: Unit = ("ms", Better::Less);
 
 /// One measurement of one system.

@@ -20,8 +20,8 @@ use crate::machine::Machine;
 pub(crate) use charts::{Axis, Chart, Line};
 pub(crate) use compare::{CompareArgs, run as compare};
 pub(crate) use figures::{
-    Better, Figures, MILLIS, OURS, Role, Unit, Who, distinct, format_number, median, median_ratio,
-    range, ratios,
+    Better, CONTROL, Figures, MILLIS, OURS, Role, Unit, Who, distinct, format_number, median,
+    median_ratio, range, ratios,
 };
 pub(crate) use goals::{Bound, Verdict};
 pub(crate) use page::{Page, Part};

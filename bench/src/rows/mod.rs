@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use self::keys::KeySet;
 use crate::error::BenchError;
-use crate::load::{self, Access, LoadArgs, Measured, OnError, Plan, Shape, Target};
+use crate::load::{Access, LoadArgs, Measured, OnError, Plan, Shape, Target};
 use crate::peers::{Cluster, Peer};
 
 pub(crate) use keys::{GROUPS, first_pair};
@@ -140,7 +140,7 @@ impl Runner {
     pub(crate) fn attempt(&self, cluster: &Cluster, row: &Row) -> Result<Measured, BenchError> {
         let keys = row.keys.resolve(self.load.keys, cluster.target())?;
         let plan = Plan { keys, ..self.plan(row.shape) };
-        let measured = load::run(&row.target(cluster), &plan, || cluster.cpu_seconds())?;
+        let measured = cluster.run_on(&row.target(cluster), &plan)?;
         // A standalone port sends no redirect that would reveal a new leader.
         if matches!(row.route, Route::Direct | Route::Forwarded) && measured.errors.count == 0 {
             cluster.check_leaders()?;

@@ -11,6 +11,7 @@ use crate::report::{
 const LEGEND: &str = "\
 Values are medians of the rounds; errors are summed. cpu µs: time of all servers per operation.
 cores, client, lost: cores used by the servers, the load generator, and all other work.
+control ms: the longest write of an unrelated writer on the same disk, beside max ms.
 slowest: operations of the slowest client, divided by the mean.";
 
 /// One round of one row. Cores are averages over the measurement.
@@ -20,6 +21,7 @@ pub(crate) struct Sample {
     p50_millis: f64,
     p99_millis: f64,
     max_millis: f64,
+    control_millis: Option<f64>,
     /// CPU time of all servers per operation, and its inverse. Both are 0 for an external cluster.
     cpu_micros: f64,
     per_cpu_second: f64,
@@ -40,6 +42,7 @@ impl Sample {
             p50_millis: measured.millis(0.5),
             p99_millis: measured.millis(0.99),
             max_millis: measured.millis(1.0),
+            control_millis: measured.control_millis,
             cpu_micros: measured.server_cpu * 1e6 / ops,
             per_cpu_second: if measured.server_cpu > 0.0 { ops / measured.server_cpu } else { 0.0 },
             slowest_client: measured.slowest_client,
@@ -102,12 +105,14 @@ impl Series {
 
     fn cells(&self) -> Cells {
         let of = |value: fn(&Sample) -> f64| median(self.samples.iter().map(value));
+        let control = Vec::from_iter(self.samples.iter().filter_map(|it| it.control_millis));
         Cells::new("load", &self.load)
             .text("system", self.system)
             .rounds("ops/s", &Vec::from_iter(self.samples.iter().map(RATE.value)))
             .number("p50 ms", of(P50.value))
             .number("p99 ms", of(P99.value))
             .number("max ms", of(MAX.value))
+            .number("control ms", (!control.is_empty()).then(|| median(control)))
             .number("cpu µs", of(CPU.value))
             .number("cores", of(|sample| sample.server_cores))
             .number("client", of(|sample| sample.client_cores))

@@ -40,6 +40,15 @@ impl Counts {
 pub(super) struct Profile {
     functions: BTreeMap<String, Counts>,
     events: Option<Events>,
+    path: Option<RequestPath>,
+}
+
+/// What a request of `ranges` causes besides instructions.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct RequestPath {
+    pub(super) allocations: f64,
+    /// The threads of all nodes that a lone request wakes, which are its changes of thread.
+    pub(super) wakeups: f64,
 }
 
 /// Loop iterations, frames and system calls, in this order.
@@ -123,6 +132,14 @@ impl Profile {
 
     pub(super) fn with_events(self, events: Events) -> Self {
         Self { events: Some(events), ..self }
+    }
+
+    pub(super) fn with_path(self, path: RequestPath) -> Self {
+        Self { path: Some(path), ..self }
+    }
+
+    pub(super) fn path(&self) -> Option<RequestPath> {
+        self.path
     }
 
     pub(super) fn events(&self) -> Option<Events> {

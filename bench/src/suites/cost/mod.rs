@@ -1,6 +1,7 @@
 //! `bench cost`: instructions and simulated cache misses per request, counted by cachegrind.
 
 mod cachegrind;
+mod ranges;
 mod report;
 mod runs;
 
@@ -36,6 +37,8 @@ enum System {
     Library,
     /// The same counter behind the on-disk interface, without I/O.
     Disk,
+    /// The crate `ranges` with six ranges, and a hash map in place of its database.
+    Ranges,
     /// FlareDB with pipelines of 16 on the cluster port. The clients' work is not counted.
     Flaredb,
     /// FlareDB with 48 unpipelined clients on the cluster port.
@@ -72,14 +75,22 @@ impl System {
         let default = |cores: &u64| cores * self.nodes() * GROUPS_PER_CORE;
         match self {
             Self::Library | Self::Disk | Self::Flaredb => args.groups.clone(),
-            Self::SingleCluster | Self::SingleStandalone => vec![default(&1)],
+            Self::Ranges | Self::SingleCluster | Self::SingleStandalone => vec![default(&1)],
             _ => args.cores.iter().map(default).collect(),
         }
     }
 
+    fn supports(self, request: Request) -> bool {
+        self == Self::Ranges || matches!(request, Request::Write | Request::Read)
+    }
+
     /// The requests by which a run is longer than its base.
-    fn requests(self) -> u64 {
-        if self.is_unpipelined() { 20_000 } else { 60_000 }
+    fn requests(self, request: Request) -> u64 {
+        match request {
+            Request::Scan | Request::Transfer => 6_000,
+            _ if self.is_unpipelined() => 20_000,
+            _ => 60_000,
+        }
     }
 
     /// The cores per node that go with this many groups.
@@ -93,12 +104,18 @@ impl System {
 
 /// The kind of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, ValueEnum)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 enum Request {
     /// A durable write of 128 bytes; SET in FlareDB.
     Write,
     /// A linearizable read; GET in FlareDB.
     Read,
+    /// The same with read leases; ranges only.
+    LeasedRead,
+    /// A scan of 50 keys; ranges only.
+    Scan,
+    /// An atomic write of two keys in different ranges; ranges only.
+    Transfer,
 }
 
 /// One row of the results.
@@ -112,14 +129,18 @@ struct Point {
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { system, request, groups } = *self;
-        let (kind, command) = match request {
-            Request::Write => ("write", "SET"),
-            Request::Read => ("read", "GET"),
+        let (kind, command, call) = match request {
+            Request::Write => ("write", "SET", "put"),
+            Request::Read => ("read", "GET", "get"),
+            Request::LeasedRead => ("", "", "leased get"),
+            Request::Scan => ("", "", "scan"),
+            Request::Transfer => ("", "", "transfer"),
         };
         let cores = system.cores(groups);
         f.pad(&match system {
             System::Library => format!("library {kind}, {groups} groups"),
             System::Disk => format!("disk {kind}, {groups} groups"),
+            System::Ranges => format!("ranges {call}"),
             System::Flaredb => format!("FlareDB {command}, {groups} groups"),
             System::Cluster => format!("cluster {command}, {cores} cores"),
             System::Standalone => format!("standalone {command}, {cores} cores"),
@@ -136,11 +157,12 @@ impl fmt::Display for Point {
 pub(crate) struct CostArgs {
     /// Systems to measure, comma-separated.
     #[arg(long, value_enum, value_delimiter = ',')]
-    #[arg(default_value = "library,disk,flaredb,cluster,standalone,pipelined,single-cluster,\
-                           single-standalone")]
+    #[arg(default_value = "library,disk,ranges,flaredb,cluster,standalone,pipelined,\
+                           single-cluster,single-standalone")]
     system: Vec<System>,
     /// Requests to measure, comma-separated.
-    #[arg(long, value_enum, value_delimiter = ',', default_value = "write,read")]
+    #[arg(long, value_enum, value_delimiter = ',')]
+    #[arg(default_value = "write,read,leased-read,scan,transfer")]
     request: Vec<Request>,
     /// Group counts for library, disk and flaredb, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "6,300,3000")]
@@ -160,7 +182,7 @@ pub(crate) struct CostArgs {
     /// The median of at least five runs decides.
     #[arg(long, value_name = "FILE")]
     check: Option<PathBuf>,
-    /// Directory of cost-library and cost-flaredb [default: that of this executable].
+    /// Directory of the programs of bench-cost [default: that of this executable].
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
     /// Directory for temporary data, on a disk (not tmpfs).
@@ -175,21 +197,18 @@ pub(crate) fn run(args: &CostArgs) -> Result<Report, BenchError> {
     for run in 1..=args.runs {
         for &system in &args.system {
             for groups in system.groups(args) {
-                let base = runner.run(system, groups, None)?;
-                for &request in &args.request {
-                    let profile = runner.run(system, groups, Some(request))?;
+                let mut base = None;
+                for &request in args.request.iter().filter(|it| system.supports(**it)) {
                     let point = Point { system, request, groups };
                     let functions = if run == 1 { args.functions } else { 0 };
-                    report.add(point, &profile.per_request(&base, system.requests()), functions);
+                    report.add(point, &runner.measure(point, &mut base)?, functions);
                 }
             }
         }
     }
     for point in recorded.as_deref().map(|rows| report.points_above(rows)).unwrap_or_default() {
         for _ in args.runs..CONFIRMING_RUNS {
-            let base = runner.run(point.system, point.groups, None)?;
-            let profile = runner.run(point.system, point.groups, Some(point.request))?;
-            report.add(point, &profile.per_request(&base, point.system.requests()), 0);
+            report.add(point, &runner.measure(point, &mut None)?, 0);
         }
     }
     Ok(report.finish(recorded.as_deref()))

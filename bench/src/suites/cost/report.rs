@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::Point;
-use super::cachegrind::{Counts, Events, Profile};
+use super::cachegrind::{Counts, Events, Profile, RequestPath};
 use crate::error::{BenchError, Context};
 use crate::report::{Cells, Report, print_table};
 
@@ -31,6 +31,9 @@ pub(super) struct Row {
     /// Of the first run of an unpipelined load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     iterations_frames_calls: Option<Events>,
+    /// Of the first run of `ranges`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    path: Option<RequestPath>,
 }
 
 impl Row {
@@ -45,6 +48,9 @@ impl Row {
         let mut cells = Cells::new("per request, all replicas", self.point);
         for (name, count) in QUANTITIES {
             cells = cells.number(name, self.median(count));
+        }
+        if let Some(RequestPath { allocations, wakeups }) = self.path {
+            cells = cells.number("allocations", allocations).number("wake-ups", wakeups);
         }
         let Some([iterations, frames, calls]) = self.iterations_frames_calls else { return cells };
         cells.number("iterations", iterations).number("frames", frames).number("syscalls", calls)
@@ -94,6 +100,7 @@ impl CostReport {
                 point,
                 runs: vec![rounded],
                 iterations_frames_calls: profile.events(),
+                path: profile.path(),
             }),
         }
     }
@@ -128,7 +135,7 @@ mod tests {
     fn row(groups: u64, runs: &[(f64, f64)]) -> Row {
         let runs = runs.iter().map(|&(instructions, misses)| Counts { instructions, misses });
         let point = Point { system: System::Library, request: Request::Write, groups };
-        Row { point, runs: runs.collect(), iterations_frames_calls: None }
+        Row { point, runs: runs.collect(), iterations_frames_calls: None, path: None }
     }
 
     #[test]

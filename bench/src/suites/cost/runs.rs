@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::cachegrind::{self, Profile};
-use super::{Request, System};
+use super::{Point, Request, System, ranges};
 use crate::error::{BenchError, Context};
 use crate::load::{Connection, Reply, Routing, Target, command, key, slot};
 use crate::peers::flaredb;
@@ -25,7 +25,7 @@ const CLIENTS_PER_NODE: usize = 17;
 const UNPIPELINED_CLIENTS_PER_NODE: usize = 16;
 const PIPELINE: usize = 16;
 /// A hundred times the default, which offsets the slowdown of cachegrind.
-const TICK_MS: &str = "1000";
+pub(super) const TICK_MS: &str = "1000";
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) struct Runner {
@@ -41,20 +41,42 @@ impl Runner {
         Ok(Self { programs, dir: dir.to_owned() })
     }
 
-    /// Runs the base writes, then [`System::requests`] requests of the given kind, if any.
-    pub(super) fn run(
+    /// Returns the counts per request. `base` keeps the run without requests, for the other points
+    /// with the same system and groups.
+    pub(super) fn measure(
         &self,
-        system: System,
-        groups: u64,
-        request: Option<Request>,
+        point @ Point { system, request, groups }: Point,
+        base: &mut Option<Profile>,
     ) -> Result<Profile, BenchError> {
-        let name = if system.is_library() { "cost-library" } else { "cost-flaredb" };
+        if system == System::Ranges {
+            return ranges::measure(&self.program("cost-ranges")?, &self.dir, point);
+        }
+        let base = match base {
+            Some(base) => base,
+            None => base.insert(self.run(system, groups, None)?),
+        };
+        Ok(self.run(system, groups, Some(request))?.per_request(base, system.requests(request)))
+    }
+
+    fn program(&self, name: &str) -> Result<PathBuf, BenchError> {
         let program = self.programs.join(name);
         if !program.is_file() {
             let missing = program.display();
             let message = format!("{missing} is missing; run: cargo build --release -p bench-cost");
             return Err(BenchError::Usage(message));
         }
+        Ok(program)
+    }
+
+    /// Runs the base writes, then [`System::requests`] requests of the given kind, if any.
+    fn run(
+        &self,
+        system: System,
+        groups: u64,
+        request: Option<Request>,
+    ) -> Result<Profile, BenchError> {
+        let name = if system.is_library() { "cost-library" } else { "cost-flaredb" };
+        let program = self.program(name)?;
         let scratch = Scratch::new(&self.dir, "cost")?;
         let (counts, log) = (scratch.path().join("counts"), scratch.path().join("log"));
         let nodes = system.nodes() as usize;
@@ -63,7 +85,7 @@ impl Runner {
         let list = |ports: &[u16]| Vec::from_iter(ports.iter().map(u16::to_string)).join(",");
         let mut command = cachegrind::command(&program, &counts, system.is_unpipelined());
         command.arg(groups.to_string()).arg(TICK_MS).arg(scratch.path()).arg(list(peers));
-        let measured = |kind| if request == Some(kind) { system.requests() } else { 0 };
+        let measured = |kind| if request == Some(kind) { system.requests(kind) } else { 0 };
         match system {
             System::Library | System::Disk => command
                 .arg((LIBRARY_BASE + measured(Request::Write)).to_string())
@@ -157,7 +179,7 @@ fn load_flaredb(
     let Some(request) = request else { return Ok(()) };
     let sent = AtomicU64::new(0);
     in_parallel(&mut clients, |client| {
-        while sent.fetch_add(pipeline as u64, Ordering::Relaxed) < system.requests() {
+        while sent.fetch_add(pipeline as u64, Ordering::Relaxed) < system.requests(request) {
             let keys = Vec::from_iter((0..pipeline).map(|_| client.random_key()));
             client.send(request, &keys)?;
         }
@@ -185,7 +207,7 @@ impl Client {
         for key in keys {
             match request {
                 Request::Write => command(&[b"SET", key, &VALUE], &mut pipeline),
-                Request::Read => command(&[b"GET", key], &mut pipeline),
+                _ => command(&[b"GET", key], &mut pipeline),
             }
         }
         let expected: &[u8] = if request == Request::Write { b"OK" } else { &VALUE };

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::inject::{Disk, Firewall};
 use super::{Fault, FaultsArgs};
+use crate::control::Control;
 use crate::error::BenchError;
 use crate::load::{Plan, SerialClient, Target};
 use crate::peers::metrics::total;
@@ -60,10 +61,11 @@ struct Period {
     errors: usize,
     p50_millis: f64,
     max_millis: f64,
+    control_millis: f64,
 }
 
 impl Period {
-    fn of(samples: &[Sample], from: Instant, to: Instant) -> Self {
+    fn of(samples: &[Sample], control: &Control, from: Instant, to: Instant) -> Self {
         let within = || samples.iter().filter(|(_, end, _)| (from..to).contains(end));
         let mut times = Vec::from_iter(within().map(|(start, end, _)| *end - *start));
         times.sort_unstable();
@@ -73,13 +75,15 @@ impl Period {
             errors: within().filter(|(.., is_ok)| !is_ok).count(),
             p50_millis: millis(times.get(times.len() / 2)),
             max_millis: millis(times.last()),
+            control_millis: control.longest_between(from, to),
         }
     }
 }
 
 impl fmt::Display for Period {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:>6.1} {:>6.0} {:>4}", self.p50_millis, self.max_millis, self.errors)
+        let Self { p50_millis, max_millis, control_millis, errors, .. } = self;
+        write!(f, "{p50_millis:>6.1} {max_millis:>6.0} {control_millis:>4.0} {errors:>4}")
     }
 }
 
@@ -96,7 +100,8 @@ pub(super) struct Outcome {
     elections: u64,
 }
 
-pub(super) const LEGEND: &str = "each period: median ms, maximum ms, errors";
+pub(super) const LEGEND: &str =
+    "each period: median ms, maximum ms, the control's maximum ms, errors";
 
 impl Outcome {
     pub(super) fn cells(&self) -> Cells {
@@ -210,6 +215,7 @@ pub(super) fn measure(
     let plan = |name: &&str| serial_plan(name, nodes.len(), system == System::Flaredb);
     let (plans, target) =
         (Vec::from_iter(workloads.iter().filter_map(plan)), &testbed.cluster.standalone_target());
+    let control = &Control::start(testbed.cluster.dir(), Duration::ZERO)?;
     let (started, stop) = (Instant::now(), &AtomicBool::new(false));
     thread::scope(|scope| {
         let clients = Vec::from_iter(plans.iter().map(|plan| {
@@ -228,9 +234,9 @@ pub(super) fn measure(
         let (_firewall, elections) = (injected?, testbed.elections(healthy)? - elections?);
         let outcomes = workloads.iter().zip(clients).map(|(workload, clients)| {
             let samples = Vec::from_iter(clients.into_iter().flat_map(join));
-            let before = Period::of(&samples, started, began);
-            let first_10_seconds = Period::of(&samples, began, began + ADAPTATION);
-            let afterwards = Period::of(&samples, began + ADAPTATION, Instant::now());
+            let before = Period::of(&samples, control, started, began);
+            let first_10_seconds = Period::of(&samples, control, began, began + ADAPTATION);
+            let afterwards = Period::of(&samples, control, began + ADAPTATION, Instant::now());
             Outcome { fault, system, workload, before, first_10_seconds, afterwards, elections }
         });
         Ok(outcomes.collect())

@@ -71,7 +71,7 @@ fn fill(at: SocketAddr, keys: u64, value_bytes: u64) -> Result<Duration, BenchEr
 pub(super) struct RangeLatency {
     pub(super) before: Latency,
     pub(super) during: Latency,
-    after: Latency,
+    pub(super) after: Latency,
     /// The longest write that was in flight while ownership changed.
     pub(super) switch_millis: f64,
     /// The longest write that was in flight at any time from the start of the move.
@@ -103,8 +103,8 @@ pub(super) fn measure(system: &mut impl System, args: &ReshardArgs) -> Result<Sp
     let (nodes, keys) = (system.nodes(), args.bytes.div_ceil(args.value_bytes));
     let load_time = fill(nodes[0], keys, args.value_bytes)?;
     system.prepare()?;
-    let moving = Probe::start_on_slots(&nodes, &[MOVING], args.rate)?;
-    let staying = Probe::start_on_slots(&nodes, &[STAYING], args.rate)?;
+    let moving = Probe::start_on_slots(&nodes, &[MOVING], args.rate, args.nodes.dir())?;
+    let staying = Probe::start_on_slots(&nodes, &[STAYING], args.rate, args.nodes.dir())?;
     let phase = Duration::from_secs(args.seconds);
     thread::sleep(2 * phase);
 

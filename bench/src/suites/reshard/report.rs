@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::measure::{RangeLatency, Split};
-use crate::report::{Axis, Better, Bound, Chart, Line, MILLIS, OURS, Report, Role, Who};
+use crate::report::{Axis, Better, Bound, CONTROL, Chart, Line, MILLIS, OURS, Report, Role, Who};
 
 const VALKEY: Who<'static> = (Role::Peer, "Valkey");
 
@@ -34,6 +34,9 @@ pub(super) fn build(flaredb: &[Split], valkey: &[Split]) -> Report {
     }
     let noise = flaredb.iter().map(|split| split.moving.before.max_millis).collect();
     report.add(LONGEST, (Role::Limit, BEFORE), MILLIS, noise);
+    let control = |it: &RangeLatency| it.during.control_millis.max(it.after.control_millis);
+    let noise = flaredb.iter().map(|split| control(&split.moving)).collect();
+    report.add(LONGEST, CONTROL, MILLIS, noise);
     let noise = flaredb.iter().map(|split| split.staying.switch_millis).collect();
     report.add(SWITCH, (Role::Limit, "FlareDB other range"), MILLIS, noise);
     report.judge(LONGEST, Bound::Value(20.0));

@@ -4,6 +4,7 @@
 //! redirects, and transfers move leaders.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -33,6 +34,7 @@ pub(super) struct Foreground {
     plan: Plan,
     probe_rate: u64,
     baseline: Duration,
+    dir: PathBuf,
 }
 
 impl Foreground {
@@ -65,7 +67,8 @@ impl Foreground {
         plan.shape.rate = Some(capacity / 2.0);
         plan.measured = LOAD_TIME;
         let probe_rate = scenario.probe_rate.min(Probe::rate_max(link.rtt() * PROBE_ROUND_TRIPS));
-        Ok(Self { nodes: cluster.clients(), slots, plan, probe_rate, baseline: scenario.baseline })
+        let (nodes, dir) = (cluster.clients(), cluster.dir().to_owned());
+        Ok(Self { nodes, dir, slots, plan, probe_rate, baseline: scenario.baseline })
     }
 
     /// Runs a baseline and then `transfer` under the load, and adds both latencies to its sample.
@@ -87,7 +90,7 @@ impl Foreground {
         &self,
         transfer: impl FnOnce() -> Result<Sample, BenchError>,
     ) -> Result<Sample, BenchError> {
-        let probe = Probe::start_on_slots(&self.nodes, &self.slots, self.probe_rate)?;
+        let probe = Probe::start_on_slots(&self.nodes, &self.slots, self.probe_rate, &self.dir)?;
         probe.run_for(WARMUP + self.baseline)?;
         let started = Instant::now();
         let sample = transfer()?;

@@ -1,16 +1,16 @@
 //! The longest PING while the core that answers it snapshots, moves and deletes a collection.
 
-use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::TypesArgs;
 use super::fill::{TIMEOUT, TYPES, Type};
+use crate::control::Control;
 use crate::error::BenchError;
 use crate::load::{Connection, Reply, command, key};
-use crate::peers::Peer;
 use crate::peers::flaredb::{ownership, request_snapshot};
-use crate::report::{Bound, MILLIS, OURS, Report};
+use crate::peers::{Cluster, Peer};
+use crate::report::{Bound, CONTROL, MILLIS, OURS, Report};
 use crate::wait::{join, poll};
 
 const PING_INTERVAL: Duration = Duration::from_micros(200);
@@ -26,9 +26,10 @@ pub(super) fn run(args: &TypesArgs, report: &mut Report) -> Result<(), BenchErro
         let rounds = (0..args.rounds).map(|_| measure(args, kind));
         let rounds = rounds.collect::<Result<Vec<_>, _>>()?;
         for (index, phase) in PHASES.into_iter().enumerate() {
-            let millis: Vec<f64> = rounds.iter().map(|round| round[index]).collect();
+            let (millis, control) = rounds.iter().map(|round| round[index]).unzip();
             let what = format!("stall, {}, {phase}", kind.name);
             report.add(&what, OURS, MILLIS, millis);
+            report.add(&what, CONTROL, MILLIS, control);
             if phase != "idle" {
                 report.judge(&what, Bound::Value(5.0));
             }
@@ -37,8 +38,8 @@ pub(super) fn run(args: &TypesArgs, report: &mut Report) -> Result<(), BenchErro
     Ok(())
 }
 
-/// Returns the longest PING of each of [`PHASES`], in milliseconds.
-fn measure(args: &TypesArgs, kind: Type) -> Result<[f64; 4], BenchError> {
+/// Returns the longest PING of each of [`PHASES`] and the control's longest write, in milliseconds.
+fn measure(args: &TypesArgs, kind: Type) -> Result<[(f64, f64); 4], BenchError> {
     let cluster = args.start_single(Peer::Flaredb)?;
     let node = cluster.client(0);
     kind.fill(node, 1, args.elements, args.load.bytes)?;
@@ -47,15 +48,15 @@ fn measure(args: &TypesArgs, kind: Type) -> Result<[f64; 4], BenchError> {
     poll("a leader of group 2", POLL, TIMEOUT, || Ok(ownership(control, 2).is_ok()))?;
     cluster.wait_for_idle_disk();
 
-    let idle = longest_ping(node, || {
+    let idle = longest_ping(&cluster, || {
         thread::sleep(Duration::from_millis(500));
         Ok(())
     })?;
-    let snapshot = longest_ping(node, || snapshot(control))?;
-    let moved = longest_ping(node, || hand_off(control))?;
+    let snapshot = longest_ping(&cluster, || snapshot(control))?;
+    let moved = longest_ping(&cluster, || hand_off(control))?;
     kind.check_len(control, 0, args.elements)?;
     cluster.wait_for_idle_disk();
-    let deleted = longest_ping(node, || {
+    let deleted = longest_ping(&cluster, || {
         control.call(&format!("DEL {}", key(0).escape_ascii()))?;
         write_some(control)
     })?;
@@ -92,11 +93,12 @@ fn write_some(control: &mut Connection) -> Result<(), BenchError> {
 }
 
 fn longest_ping(
-    node: SocketAddr,
+    cluster: &Cluster,
     work: impl FnOnce() -> Result<(), BenchError> + Send,
-) -> Result<f64, BenchError> {
-    let mut connection = Connection::open(node, TIMEOUT)?;
+) -> Result<(f64, f64), BenchError> {
+    let mut connection = Connection::open(cluster.client(0), TIMEOUT)?;
     connection.call("PING")?;
+    let control = Control::start(cluster.dir(), Duration::ZERO)?;
     thread::scope(|scope| {
         let (worker, mut longest) = (scope.spawn(work), Duration::ZERO);
         while !worker.is_finished() {
@@ -106,6 +108,6 @@ fn longest_ping(
             thread::sleep(PING_INTERVAL);
         }
         join(worker)?;
-        Ok(longest.as_secs_f64() * 1e3)
+        Ok((longest.as_secs_f64() * 1e3, control.stop()?))
     })
 }

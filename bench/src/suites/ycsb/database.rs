@@ -102,6 +102,7 @@ impl Database {
             other_cpu: usage.other_cores * usage.seconds,
             steal: usage.stolen_cores * usage.seconds,
             slowest_client: 1.0,
+            control_millis: None,
             errors: Errors::default(),
         })
     }

@@ -1,6 +1,8 @@
 //! `bench ycsb`: the crate `ranges` against etcd, and against its database without replication.
 
+mod bulk;
 mod database;
+mod eviction;
 mod node;
 mod server;
 mod splits;
@@ -30,9 +32,9 @@ pub(crate) use unreplicated::run as unreplicated;
 const EXAMPLES: &str = "Examples:
   bench ycsb --dir /var/lib/flaredb
   bench ycsb --system ranges,etcd --workload a --size 5x --rounds 1 --rtt 2
-  bench ycsb --system ranges,etcd --workload a,b --size cached --mib 20 --clients 1
+  bench ycsb --system ranges,etcd --workload a,b,e --size cached --clients 1,16,256 --rtt 0,10
   bench ycsb --system ranges,rocksdb --workload a,b,e
-  bench ycsb --workload splits";
+  bench ycsb --workload splits,bulk";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Load {
@@ -44,7 +46,12 @@ enum Load {
     E,
     /// A at a fixed rate, with and without splits; ranges only.
     Splits,
+    /// A bulk load of all records, beside one by `put`; ranges only.
+    Bulk,
 }
+
+/// With more clients, requests share log entries and commits.
+const UNBATCHED_CLIENTS_MAX: u16 = 16;
 
 /// E is last, because it adds records.
 const WORKLOADS: [(Load, Workload); 3] =
@@ -57,6 +64,8 @@ enum Size {
     /// The data is five times the cache.
     #[value(name = "5x")]
     FiveTimes,
+    /// The same, and the files are evicted from the page cache; not for etcd and bare.
+    Disk,
 }
 
 /// Arguments of `bench ycsb`.
@@ -67,17 +76,18 @@ pub(crate) struct YcsbArgs {
     #[arg(long, value_delimiter = ',', default_value = "ranges,etcd,unreplicated,bare")]
     system: Vec<System>,
     /// Workloads to run, comma-separated.
-    #[arg(long, value_delimiter = ',', default_value = "a,b,e,splits")]
+    #[arg(long, value_delimiter = ',', default_value = "a,b,e,splits,bulk")]
     workload: Vec<Load>,
     /// Sizes of the data relative to the cache, comma-separated.
-    #[arg(long, value_delimiter = ',', default_value = "cached,5x")]
+    #[arg(long, value_delimiter = ',', default_value = "cached,5x,disk")]
     size: Vec<Size>,
     /// Size of the data, in MiB.
     #[arg(long, default_value_t = 160, value_parser = value_parser!(u32).range(5..))]
     mib: u32,
-    /// Number of clients, each with one request in flight.
-    #[arg(long, default_value_t = 256, value_parser = value_parser!(u16).range(1..))]
-    clients: u16,
+    /// Numbers of clients, comma-separated. Each has one request in flight.
+    #[arg(long, value_delimiter = ',', default_value = "256")]
+    #[arg(value_parser = value_parser!(u16).range(1..))]
+    clients: Vec<u16>,
     /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
@@ -90,9 +100,10 @@ pub(crate) struct YcsbArgs {
     /// Requests per second in the splits workload.
     #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u32).range(1..))]
     split_rate: u32,
-    /// Round-trip time between nodes, in milliseconds; 0 uses no relay.
-    #[arg(long, default_value = "0", value_parser = parse_millis)]
-    rtt: Duration,
+    /// Round-trip times between nodes, in milliseconds, comma-separated; 0 uses no relay. The
+    /// workloads splits and bulk use the first.
+    #[arg(long, value_delimiter = ',', default_value = "0", value_parser = parse_millis)]
+    rtt: Vec<Duration>,
     /// Seconds to wait at most for an idle machine before each measurement.
     #[arg(long, default_value_t = 3)]
     quiet: u64,
@@ -114,12 +125,12 @@ impl YcsbArgs {
         match size {
             // Only a part of the cache holds blocks, and those include overwritten values.
             Size::Cached => self.data_bytes() * 8,
-            Size::FiveTimes => self.data_bytes() / 5,
+            Size::FiveTimes | Size::Disk => self.data_bytes() / 5,
         }
     }
 
-    fn plan(&self, workload: Workload) -> Plan {
-        let shape = Shape::closed_loop(workload, self.clients.into(), 1);
+    fn plan(&self, workload: Workload, clients: u16) -> Plan {
+        let shape = Shape::closed_loop(workload, clients.into(), 1);
         let measured = Duration::from_millis(self.millis.into());
         Plan {
             access: Access::Scrambled,
@@ -131,12 +142,12 @@ impl YcsbArgs {
         }
     }
 
-    fn start(&self, peer: Peer, cache_bytes: u64) -> Result<Cluster, BenchError> {
+    fn start(&self, peer: Peer, size: Size, rtt: Duration) -> Result<Cluster, BenchError> {
         let own = std::env::current_exe().context("finding this executable")?;
         Cluster::start(Setup {
             program: (peer != Peer::Etcd).then_some(own),
-            link: Link::new(self.rtt, None).if_limited(),
-            arguments: vec![format!("--cache-bytes={cache_bytes}")],
+            link: Link::new(rtt, None).if_limited(),
+            arguments: vec![format!("--cache-bytes={}", self.cache_bytes(size))],
             ..Setup::new(peer, &self.dir)
         })
     }
@@ -156,20 +167,27 @@ pub(crate) fn run(args: &YcsbArgs) -> Result<Report, BenchError> {
         return Err(BenchError::Usage(text.to_owned()));
     }
     let (mut results, mut report) = (Results::default(), Report::default());
-    let has_rates = args.workload.iter().any(|load| *load != Load::Splits);
-    let has_splits = args.workload.contains(&Load::Splits) && args.system.contains(&System::Ranges);
-    if !has_rates && !has_splits {
-        return Err(BenchError::Usage("only ranges has splits; add it to --system".to_owned()));
+    let has_rates = WORKLOADS.iter().any(|(load, _)| args.workload.contains(load));
+    let runs_on_ranges =
+        |load| args.workload.contains(&load) && args.system.contains(&System::Ranges);
+    if !has_rates && !args.system.contains(&System::Ranges) {
+        let text = "only ranges has splits and bulk loads; add it to --system";
+        return Err(BenchError::Usage(text.to_owned()));
     }
     let etcd = (has_rates && args.system.contains(&System::Etcd)).then(etcd_version).transpose()?;
     etcd.iter().for_each(|version| println!("{version}"));
     if has_rates {
         for &size in distinct(&args.size) {
-            rates(args, size, &mut results, &mut report);
+            for &rtt in distinct(&args.rtt) {
+                rates(args, (size, rtt), &mut results, &mut report);
+            }
         }
     }
-    if has_splits {
+    if runs_on_ranges(Load::Splits) {
         splits::run(args, &mut report);
+    }
+    if runs_on_ranges(Load::Bulk) {
+        bulk::run(args, &mut report);
     }
     results.finish(&mut report);
     print_figures(report.figures(), "per replica: operations over the mean CPU time of a node");
@@ -183,35 +201,56 @@ fn etcd_version() -> Result<String, BenchError> {
 }
 
 /// Loads each system once, and lets the systems take turns at each workload.
-fn rates(args: &YcsbArgs, size: Size, results: &mut Results, report: &mut Report) {
+fn rates(
+    args: &YcsbArgs,
+    (size, rtt): (Size, Duration),
+    results: &mut Results,
+    report: &mut Report,
+) {
     let mut subjects = Vec::new();
-    for &system in distinct(&args.system) {
+    for &system in distinct(&args.system).into_iter().filter(|it| it.runs_with(size, rtt)) {
         let (name, start) = (system.who().1, Instant::now());
-        let subject = Subject::load(system, args.cache_bytes(size), args);
+        let subject = Subject::load(system, (size, rtt), args);
         if let Some(subject) = report.check(&format!("loading {name}"), subject) {
             println!("{name}: loaded {} records in {:.1?}", args.records(), start.elapsed());
             subjects.push((system, subject));
         }
     }
     for (_, workload) in WORKLOADS.into_iter().filter(|(load, _)| args.workload.contains(load)) {
-        let place = if size == Size::Cached { "in cache" } else { "5 × cache" };
-        let (name, plan) = (format!("{}, {place}", workload.title()), args.plan(workload));
-        for (round, (system, subject)) in schedule(&subjects, args.rounds.into()) {
-            let measure = || {
-                if round == 1 {
-                    subject.print_ranges()?;
-                    if size == Size::Cached {
-                        subject.warm_cache(args.records())?;
+        for (index, &clients) in distinct(&args.clients).into_iter().enumerate() {
+            let (name, plan) =
+                (row_name(workload, size, clients, rtt), args.plan(workload, clients));
+            for (round, (system, subject)) in schedule(&subjects, args.rounds.into()) {
+                let measure = || {
+                    if (index, round) == (0, 1) {
+                        subject.print_ranges()?;
+                        if size == Size::Cached {
+                            subject.warm_cache(args.records())?;
+                        }
                     }
-                }
-                args.settle();
-                subject.measure(&plan, round)
-            };
-            results.record(&name, system.who(), measure());
+                    args.settle();
+                    match size {
+                        Size::Disk => subject.measure_evicted(&plan, round),
+                        Size::Cached | Size::FiveTimes => subject.measure(&plan, round),
+                    }
+                };
+                results.record(&name, system.who(), measure());
+            }
+            publish(&name, results, report);
+            judge(&name, workload, clients, report);
         }
-        publish(&name, results, report);
-        judge(&name, workload, args.clients, report);
     }
+}
+
+fn row_name(workload: Workload, size: Size, clients: u16, rtt: Duration) -> String {
+    let place = match size {
+        Size::Cached => "in cache",
+        Size::FiveTimes => "5 × cache",
+        Size::Disk => "from disk",
+    };
+    let plural = if clients == 1 { "" } else { "s" };
+    let name = format!("{}, {place}, {clients} client{plural}", workload.title());
+    if rtt.is_zero() { name } else { format!("{name}, {} ms", rtt.as_secs_f64() * 1e3) }
 }
 
 /// Adds the figures of one workload at one size.
@@ -227,19 +266,19 @@ fn publish(name: &str, results: &Results, report: &mut Report) {
     }
 }
 
-/// Adds the goals of one workload at one size. Those for throughput assume batches.
+/// Adds the goals of one row. Those beyond being ahead of etcd are for one client, or assume
+/// batches.
 fn judge(name: &str, workload: Workload, clients: u16, report: &mut Report) {
-    let (ranges, etcd) = (Peer::Ranges.name(), Peer::Etcd.name());
-    if clients == 1 {
-        if workload != Workload::YcsbE {
-            report.judge_system(name, ranges, Bound::Ratio(1.0, etcd));
-        }
-        return;
+    let (ranges, has_batches) = (Peer::Ranges.name(), clients > UNBATCHED_CLIENTS_MAX);
+    let ratio = match workload {
+        Workload::YcsbA if clients == 1 => 2.0,
+        Workload::YcsbA if has_batches => 5.0,
+        _ => 1.0,
+    };
+    report.judge_system(name, ranges, Bound::Ratio(ratio, Peer::Etcd.name()));
+    if has_batches {
+        report.judge_system(&per_replica(name), ranges, Bound::Ratio(0.6, System::Bare.who().1));
     }
-    if workload == Workload::YcsbA {
-        report.judge_system(name, ranges, Bound::Ratio(5.0, etcd));
-    }
-    report.judge_system(&per_replica(name), ranges, Bound::Ratio(0.5, System::Bare.who().1));
 }
 
 fn per_replica(name: &str) -> String {

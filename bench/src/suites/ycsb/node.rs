@@ -2,19 +2,32 @@
 
 use std::io::{self, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use engine::{ShardHandle, glommio};
+use engine::ShardHandle;
 use ranges::kv::{Get, KeyValue};
 use ranges::{Admin, Client, Config, Node, Placement, Status};
+use serde::{Deserialize, Serialize};
 
 use super::server::{PendingReply, ServerArgs, encode, serve};
 use crate::error::{BenchError, Context};
-use crate::load::{Request, connect};
+use crate::load::{Request, connect, loaded_records};
 use crate::peers::Cluster;
 
-const CONTROL_TIMEOUT: Duration = Duration::from_secs(60);
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A request of the harness to a node, which replies with the status of the cluster.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) enum Call {
+    Status,
+    SetPlacement(Placement),
+    /// Loads the records in bulk.
+    Load {
+        records: u64,
+    },
+}
 
 /// Arguments of `bench ycsb-node`.
 #[derive(Debug, Args)]
@@ -28,7 +41,7 @@ pub(crate) struct NodeArgs {
     /// Address on which to accept peers.
     #[arg(long)]
     listen_peer: SocketAddr,
-    /// Address on which to report the status and accept placement settings.
+    /// Address on which to accept the calls of the harness.
     #[arg(long)]
     control: SocketAddr,
     /// Keep the rows in RocksDB instead of the default database.
@@ -65,7 +78,9 @@ fn run_node(args: &NodeArgs) -> io::Result<()> {
     for listener in listeners.map_err(io::Error::other)? {
         listener.wait().map_err(io::Error::other)??;
     }
-    control.incoming().try_for_each(|stream| serve_control(stream?, &node.admin()))
+    control
+        .incoming()
+        .try_for_each(|stream| serve_control(stream?, &node.admin(), &args.server.dir))
 }
 
 /// Opens this shard's listener on the port that all shards share.
@@ -74,7 +89,7 @@ async fn listen(
     address: SocketAddr,
     client: Client<KeyValue>,
 ) -> io::Result<()> {
-    let listener = glommio::net::TcpListener::bind(address)?;
+    let mut listener = shard.bind(address)?;
     shard.clone().spawn(async move {
         while let Ok(stream) = listener.accept().await {
             let client = client.clone();
@@ -104,22 +119,25 @@ fn reply<T, E: ToString>(
     Box::pin(async { pending.await.map(encode).map_err(|it| io::Error::other(it.to_string())) })
 }
 
-/// Replies to one call of [`control`].
-fn serve_control(mut stream: TcpStream, admin: &Admin) -> io::Result<()> {
-    if let Some(placement) = serde_json::from_str(&io::read_to_string(&stream)?)? {
-        admin.set_placement(placement).map_err(io::Error::other)?;
-    }
-    stream.write_all(&serde_json::to_vec(&admin.status().map_err(io::Error::other)?)?)
+/// Replies to one [`call`]. `dir` is the node's data directory.
+fn serve_control(mut stream: TcpStream, admin: &Admin, dir: &Path) -> io::Result<()> {
+    let result = match serde_json::from_str(&io::read_to_string(&stream)?)? {
+        Call::Status => Ok(()),
+        Call::SetPlacement(placement) => admin.set_placement(placement),
+        Call::Load { records } => {
+            let keys = loaded_records(records).map(|(key, value)| Ok((key, [("", value)])));
+            admin.load(dir.with_extension("load"), keys, drop).map(drop)
+        }
+    };
+    let status = result.and_then(|()| admin.status()).map_err(io::Error::other)?;
+    stream.write_all(&serde_json::to_vec(&status)?)
 }
 
-/// Applies new placement settings, if any, and returns the status of the cluster.
-pub(super) fn control(
-    cluster: &Cluster,
-    placement: Option<Placement>,
-) -> Result<Status, BenchError> {
+/// Makes a call on the first node, and returns the status of the cluster.
+pub(super) fn call(cluster: &Cluster, call: &Call) -> Result<Status, BenchError> {
     let mut stream = connect(cluster.network().nodes()[0].http, CONTROL_TIMEOUT)?;
     let reply = stream
-        .write_all(&serde_json::to_vec(&placement)?)
+        .write_all(&serde_json::to_vec(call)?)
         .and_then(|()| stream.shutdown(Shutdown::Write))
         .and_then(|()| io::read_to_string(stream));
     Ok(serde_json::from_str(&reply.context("asking a node for its status")?)?)

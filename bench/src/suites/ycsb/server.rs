@@ -5,9 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use engine::glommio::net::TcpStream;
 use futures_lite::future::BoxedLocal;
-use futures_lite::{AsyncReadExt, AsyncWriteExt};
+use futures_lite::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::load::{Request, command, decode_request, parse};
 
@@ -32,10 +31,9 @@ pub(crate) struct ServerArgs {
 
 /// Serves one connection. The requests of a pipeline run concurrently, as gRPC calls do.
 pub(super) async fn serve(
-    mut stream: TcpStream,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
     submit: impl Fn(Request) -> PendingReply,
 ) -> io::Result<()> {
-    stream.set_nodelay(true)?;
     let (mut chunk, mut input, mut replies) = (vec![0; READ_BYTES], Vec::new(), Vec::new());
     while let read @ 1.. = stream.read(&mut chunk).await? {
         input.extend_from_slice(&chunk[..read]);

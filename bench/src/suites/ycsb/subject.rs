@@ -5,9 +5,10 @@ use std::time::Duration;
 use clap::ValueEnum;
 
 use super::database::Database;
-use super::{YcsbArgs, node};
+use super::node::{Call, call};
+use super::{Size, YcsbArgs, eviction};
 use crate::error::{BenchError, Context};
-use crate::load::{self, Connection, Measured, Plan, Request, Target, Workload, key, requests};
+use crate::load::{Connection, Measured, Plan, Request, Target, Workload, key, requests};
 use crate::peers::{Cluster, Peer};
 use crate::process::Scratch;
 use crate::report::{Role, Who};
@@ -18,6 +19,8 @@ const LOAD_BATCH: usize = 256;
 /// The size and the timeout of the scans that warm a cache.
 const WARM_RECORDS: usize = 200;
 const WARM_TIMEOUT: Duration = Duration::from_secs(30);
+/// Where the servers have their databases, within their data directories.
+const DATABASE_DIRS: [&str; 3] = ["database", "rocksdb", "db"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum System {
@@ -48,6 +51,12 @@ impl System {
         self.peer().map_or((Role::Limit, "bare database"), Peer::who)
     }
 
+    /// The pages that etcd has mapped cannot be evicted, and only replicas have a delay.
+    pub(super) fn runs_with(self, size: Size, rtt: Duration) -> bool {
+        (size != Size::Disk || !matches!(self, Self::Etcd | Self::Bare))
+            && (rtt.is_zero() || self.replicas() > 1)
+    }
+
     pub(super) fn replicas(self) -> usize {
         self.peer().map_or(1, Peer::nodes)
     }
@@ -62,17 +71,17 @@ pub(super) enum Subject {
 impl Subject {
     pub(super) fn load(
         system: System,
-        cache_bytes: u64,
+        (size, rtt): (Size, Duration),
         args: &YcsbArgs,
     ) -> Result<Self, BenchError> {
-        let plan = args.plan(Workload::Fill);
+        let plan = args.plan(Workload::Fill, 1);
         if let Some(peer) = system.peer() {
-            let mut cluster = args.start(peer, cache_bytes)?;
+            let mut cluster = args.start(peer, size, rtt)?;
             cluster.fill(&plan)?;
             return Ok(Self::Servers(Box::new(cluster)));
         }
         let dir = Scratch::new(&args.dir, "database")?;
-        let database = Database::create(dir.path(), cache_bytes)?;
+        let database = Database::create(dir.path(), args.cache_bytes(size))?;
         database.run(requests(&plan), LOAD_BATCH, Duration::MAX)?;
         Ok(Self::Bare { database, _dir: dir })
     }
@@ -105,7 +114,7 @@ impl Subject {
             Self::Servers(cluster) => {
                 let endpoints = rotated(&cluster.target().endpoints, round).copied().collect();
                 let target = Target { endpoints, ..cluster.target().clone() };
-                load::run(&target, plan, || cluster.cpu_seconds())
+                cluster.run_on(&target, plan)
             }
             Self::Bare { database, .. } => {
                 let mut requests = requests(plan);
@@ -115,11 +124,26 @@ impl Subject {
         }
     }
 
+    /// Like [`Subject::measure`], while the page cache keeps no file of the databases.
+    pub(super) fn measure_evicted(
+        &self,
+        plan: &Plan,
+        round: usize,
+    ) -> Result<Measured, BenchError> {
+        let Self::Servers(cluster) = self else { unreachable!("only servers run at this size") };
+        let nodes = (0..cluster.peer().nodes()).map(|node| cluster.data_dir(node));
+        let dirs = Vec::from_iter(nodes.flat_map(|node| DATABASE_DIRS.map(|name| node.join(name))));
+        let before = cluster.read_bytes();
+        let measured = eviction::during(&dirs, || self.measure(plan, round))?;
+        println!("  {} MiB were read from the disk", (cluster.read_bytes() - before) >> 20);
+        Ok(measured)
+    }
+
     /// Prints the number of ranges, if the system has any.
     pub(super) fn print_ranges(&self) -> Result<(), BenchError> {
         match self {
             Self::Servers(cluster) if cluster.peer().is_ranges() => {
-                println!("ranges in the cluster: {}", node::control(cluster, None)?.ranges.len());
+                println!("ranges in the cluster: {}", call(cluster, &Call::Status)?.ranges.len());
             }
             _ => {}
         }

@@ -31,7 +31,9 @@ pub(crate) fn run(args: &ServerArgs) -> Result<(), BenchError> {
             loop {
                 let (reader, writes) = (Arc::clone(&reader), writes.clone());
                 let submit = move |request| submit(&reader, &writes, request);
-                glommio::spawn_local(serve(listener.accept().await?, submit)).detach();
+                let stream = listener.accept().await?;
+                stream.set_nodelay(true)?;
+                glommio::spawn_local(serve(stream, submit)).detach();
             }
         })
     });

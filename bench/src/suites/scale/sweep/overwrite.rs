@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::ScaleArgs;
 use super::point::Point;
+use crate::control::Control;
 use crate::error::BenchError;
 use crate::load::{self, Connection, Plan, Shape, Workload};
 use crate::peers::flaredb::request_snapshot;
@@ -30,6 +31,7 @@ pub(super) struct Overwrite {
     pub(super) amplification: f64,
     pub(super) p99_millis: f64,
     pub(super) longest_millis: f64,
+    pub(super) control_millis: f64,
 }
 
 pub(super) fn measure(args: &ScaleArgs, keys: u64) -> Result<Overwrite, BenchError> {
@@ -42,7 +44,8 @@ pub(super) fn measure(args: &ScaleArgs, keys: u64) -> Result<Overwrite, BenchErr
     let (before, disk_before, started) =
         (snapshots(&cluster)?, cluster.written_bytes(), Instant::now());
     let minimum = Duration::from_secs(args.overwrite_seconds);
-    let latency = write_until_snapshot(&cluster, &plan, minimum)?;
+    let (latency, control_millis) =
+        Control::beside(cluster.dir(), || write_until_snapshot(&cluster, &plan, minimum))?;
     let (seconds, disk_bytes) =
         (started.elapsed().as_secs_f64(), cluster.written_bytes() - disk_before);
     let written = latency.len() as f64 * (load::key(0).len() + VALUE_BYTES) as f64;
@@ -54,6 +57,7 @@ pub(super) fn measure(args: &ScaleArgs, keys: u64) -> Result<Overwrite, BenchErr
         amplification: disk_bytes as f64 / written,
         p99_millis: latency.value_at_quantile(0.99) as f64 / 1e6,
         longest_millis: latency.max() as f64 / 1e6,
+        control_millis,
     })
 }
 

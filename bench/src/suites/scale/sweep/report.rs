@@ -224,6 +224,7 @@ impl ScaleReport {
                 .number("disk B/B", row.amplification)
                 .number("p99 ms", row.p99_millis)
                 .number("longest ms", row.longest_millis)
+                .number("control ms", row.control_millis)
         };
         print_table(self.overwrites.iter().map(cells), "");
         for row in &self.overwrites {
