@@ -122,6 +122,18 @@ impl Items {
         self.stage(self.layout.database_key(space, path), &replacement, value)
     }
 
+    /// Stages a row whose path is above those of all items. It starts a bucket once the last one is
+    /// half full, so that none has to be read again to be divided.
+    pub(super) fn append_row(&mut self, path: &[u8], value: Vec<u8>) -> io::Result<()> {
+        let is_full = |(fence, sums): (&Vec<u8>, &Sums)| {
+            sums.bytes() >= self.bucket_bytes / 2 && fence[..] < *path
+        };
+        if self.buckets.last_key_value().is_some_and(is_full) {
+            self.buckets.insert(path.to_vec(), Sums::default());
+        }
+        self.replace(Space::Rows, path, None, Some(value))
+    }
+
     #[inline]
     fn stage(
         &mut self,

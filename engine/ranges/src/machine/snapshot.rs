@@ -110,7 +110,11 @@ pub(super) fn restore(machine: &mut Machine, mut chunk: &[u8]) -> MachineResult 
             if !Space::REPLICATED.contains(&space) || !machine.descriptor.owns(&key) {
                 return Err(MALFORMED.into());
             }
-            machine.items.replace(space, path, None, Some(value.to_vec()))?;
+            match space {
+                // An export has them first, in ascending order.
+                Space::Rows => machine.items.append_row(path, value.to_vec())?,
+                _ => machine.items.replace(space, path, None, Some(value.to_vec()))?,
+            }
         }
         let balanced = machine.pin().and_then(|snapshot| machine.items.balance_buckets(&*snapshot));
         machine.damage.check(balanced)?;

@@ -306,7 +306,9 @@ impl<S: Storage> Shard<S> {
             }
             let bytes = replies.reply(place);
             let reply = equal.unwrap_or_else(|| copy_reply(bytes));
-            if place + 1 < entries.len() && bytes == replies.reply(place + 1) {
+            // Empty slices dangle, and on some CPUs `memcmp` then takes hundreds of cycles.
+            let is_equal = |next: &[u8]| !bytes.is_empty() && bytes == next;
+            if place + 1 < entries.len() && is_equal(replies.reply(place + 1)) {
                 shared = Some(reply.clone());
             }
             self.reply(reply_to, Ok(reply), io);

@@ -19,6 +19,8 @@ use crate::api::state_machine::StateMachine;
 /// A shard keeps this many tasks and batches for reuse, if their buffers are this small.
 const SPARES_MAX: usize = 1024;
 const SPARE_ITEMS_MAX: usize = 8;
+/// The capacity of all spare batches together. Few groups have few batches, but large ones.
+const SPARE_ENTRIES_MAX: usize = SPARES_MAX * SPARE_ITEMS_MAX;
 const SPARE_REPLY_BYTES_MAX: usize = 1024;
 
 /// Entries to apply, and then their replies.
@@ -218,6 +220,8 @@ pub(super) struct Task {
 pub(super) struct Spares {
     tasks: Vec<Box<Task>>,
     batches: Vec<Box<Batch>>,
+    /// The capacity of `batches`.
+    entries: usize,
 }
 
 impl Spares {
@@ -228,7 +232,9 @@ impl Spares {
 
     #[inline]
     pub(super) fn batch(&mut self) -> Box<Batch> {
-        self.batches.pop().unwrap_or_default()
+        let batch = self.batches.pop().unwrap_or_default();
+        self.entries -= batch.entries.capacity();
+        batch
     }
 
     #[inline]
@@ -243,11 +249,12 @@ impl Spares {
 
     #[inline]
     pub(super) fn keep_batch(&mut self, mut batch: Box<Batch>) {
-        let is_small = batch.entries.capacity() <= SPARE_ITEMS_MAX
+        let is_small = self.entries + batch.entries.capacity() <= SPARE_ENTRIES_MAX
             && batch.replies.bytes() <= SPARE_REPLY_BYTES_MAX
             && !batch.replies.has_deferrals();
         if is_small && self.batches.len() < SPARES_MAX {
             batch.entries.clear();
+            self.entries += batch.entries.capacity();
             self.batches.push(batch);
         }
     }

@@ -102,6 +102,15 @@ impl Forwarding {
         self.origin.deferred.len()
     }
 
+    /// Ends the pause of the requests that wait for a leader of `group`.
+    pub(in crate::shard) fn note_new_leader(&mut self, group: GroupId) {
+        for address in [group, GroupId(group.number())] {
+            if self.origin.streams.get_mut(&address).is_some_and(|stream| stream.end_pause()) {
+                self.origin.due.push(address);
+            }
+        }
+    }
+
     /// Follows a redirect, and stays with a busy leader. Otherwise alternates between the leader
     /// hint, which may be stale, and a search. A local voter learns the leader by itself; without
     /// one, the search asks each reachable node in turn.

@@ -95,6 +95,15 @@ impl Stream {
         (self.round, self.error, self.failures, self.resume_at) = (None, None, 0, Tick(0));
     }
 
+    /// Lets the next round start at once. Returns whether requests wait for that.
+    pub(super) fn end_pause(&mut self) -> bool {
+        let is_paused = self.sent.is_empty() && !self.waiting.is_empty();
+        if is_paused {
+            (self.failures, self.resume_at) = (0, Tick(0));
+        }
+        is_paused
+    }
+
     /// Ends the round without waiting for its outcomes.
     pub(super) fn abandon(&mut self, group: GroupId, outcomes: &mut Outcomes) {
         self.round = None;

@@ -142,6 +142,9 @@ impl<S: Storage> Shard<S> {
         }
         if leading || leader.is_some_and(|l| l != self.ctx.node) {
             self.unpark(group, io);
+            if before != leader {
+                self.forwarding.note_new_leader(group);
+            }
         }
         if led && !leading {
             self.finish_transfer(group, None, io);

@@ -20,10 +20,13 @@ use crate::machine::loaded;
 const SPOOL_FILE: &str = "rows.partial";
 /// The size of a range if the cluster splits none by size.
 const RANGE_BYTES_MAX: u64 = 128 << 20;
+/// The size of the first ranges doubles this many times. The very first is restored alone, and a
+/// small load needs several to use several cores.
+const DOUBLINGS: usize = 3;
 
 impl Admin {
     /// Fills a new cluster with keys, each with the names and values of its rows, and returns the
-    /// totals. This is several times faster than commands, and does not call the service.
+    /// totals. This is faster than commands, and does not call the service.
     ///
     /// **The keys must ascend, and so must the names of each key's rows.** They are first written
     /// as a backup to `dir`, a new or empty directory on this machine. An error of `keys` or an
@@ -143,7 +146,8 @@ impl BackupWriter {
         check_size("a key", key.len(), KEY_BYTES_MAX).map_err(refusal)?;
         advance(&mut self.last_key, key, "key").map_err(refusal)?;
         self.last_name = None;
-        if self.spooled.1 + (self.chunk.len() as u64) < self.range_bytes {
+        let range_bytes = self.range_bytes >> DOUBLINGS.saturating_sub(self.manifest.ranges.len());
+        if self.spooled.1 + (self.chunk.len() as u64) < range_bytes.max(1) {
             return Ok(false);
         }
         let next = GroupId(self.manifest.last_number + 1);
