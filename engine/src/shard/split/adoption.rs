@@ -41,8 +41,9 @@ enum Stage {
 #[derive(Debug, Default)]
 struct Child {
     stage: Stage,
-    /// The latest request for a vote. Dropping it could cost an election timeout.
-    vote_request: Option<(NodeId, Message)>,
+    /// The latest message of a candidate or a leader. Dropping it could cost an election timeout,
+    /// or leave the replica without a leader until the next heartbeat.
+    held: Option<(NodeId, Message)>,
 }
 
 /// The children of splits on a shard.
@@ -84,8 +85,9 @@ impl Adoptions {
         let Some(child) = self.waiting.get_mut(&group) else {
             return false;
         };
-        if matches!(message, Message::PreVote(_) | Message::RequestVote(_)) {
-            child.vote_request = Some((from, message.clone()));
+        let asks_for_vote = matches!(message, Message::PreVote(_) | Message::RequestVote(_));
+        if asks_for_vote || matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_)) {
+            child.held = Some((from, message.clone()));
         }
         if matches!(child.stage, Stage::Reserved) {
             child.stage = Stage::Contacted(until);
@@ -277,7 +279,7 @@ impl<S: Storage> Shard<S> {
             return self.ctx.note_fault(group, &error.to_string());
         }
         tracing::info!(%group, last = %meta.last, "replica started from a split");
-        if let Some((from, message)) = child.and_then(|child| child.vote_request) {
+        if let Some((from, message)) = child.and_then(|child| child.held) {
             self.step(group, from, message);
         } else if campaigns {
             let until = self.ctx.after_timeouts(1);

@@ -164,6 +164,18 @@ fn a_leader_that_is_shutting_down_refuses_with_certainty() {
 }
 
 #[test]
+fn a_new_leader_ends_the_pause_between_retries() {
+    let mut cluster = connected();
+    cluster.members[0].shard.ctx.limits.requests_max = 0;
+    forward(&mut cluster, GROUP, 1, write(1));
+    cluster.pass(60);
+    cluster.members[0].shard.ctx.limits.requests_max = 100;
+    cluster.members[0].shard.ctx.raft.transfer_leader(GROUP, NodeId(2)).unwrap();
+    cluster.settle();
+    assert_eq!(cluster.outcome(2, 1), Some(&count(1)));
+}
+
+#[test]
 fn requests_and_retries_are_counted() {
     let mut cluster = connected();
     let counts = |cluster: &Cluster, member: usize| {

@@ -231,6 +231,21 @@ fn a_request_for_a_vote_waits_for_the_part() {
 }
 
 #[test]
+fn a_child_that_starts_after_the_election_knows_its_leader_at_once() {
+    let mut nodes = Nodes::new();
+    nodes.lose_offers_on(&[3]);
+    split_at_c(&mut nodes);
+    nodes.pass(BRIEFLY);
+    assert_eq!(nodes.texts(CHILD), ["cd", "cd", "-"]);
+    nodes.lose_messages_to(&[(3, CHILD)]);
+    nodes.lose_offers_on(&[]);
+    while nodes.texts(CHILD)[2] == "-" {
+        nodes.pass(1);
+    }
+    assert_eq!(nodes.shard(3, CHILD).ctx.raft.status(CHILD).unwrap().soft.leader, Some(NodeId(1)));
+}
+
+#[test]
 fn a_child_that_has_started_from_a_snapshot_ignores_its_part() {
     holds_unless(Plant::LatePartReplacesChild, |nodes| {
         nodes.lose_offers_on(&[3]);
