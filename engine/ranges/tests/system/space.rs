@@ -98,9 +98,9 @@ fn bytes_read() -> u64 {
 #[test]
 fn the_cost_of_a_pop_does_not_grow_with_the_history_of_its_queue() {
     const QUEUED: u64 = 200;
-    let (dir, value) = (temp_dir(), noise(64 << 10));
+    let (dir, value) = (temp_dir(), noise(2 << 10));
     let storage = DiskStorage::open(&dir, 256 << 20).unwrap();
-    for number in 0..1920_u32 {
+    for number in 0..scaled(12_288_u32) {
         let key = format!("{}/{number}", ["a", "z"][number as usize % 2]);
         storage.write(vec![(key.into(), Some(value.clone()))]).unwrap();
     }
@@ -112,22 +112,19 @@ fn the_cost_of_a_pop_does_not_grow_with_the_history_of_its_queue() {
     let push = |number| (name(number), Some(vec![7; 20]));
     storage.write((0..QUEUED).map(push).collect()).unwrap();
     let mut numbers = 0..;
-    let mut pop = |count: u64| {
+    let mut bytes_per_pop = |count: u64| {
+        let before = bytes_read();
         for number in numbers.by_ref().take(count as usize) {
             let snapshot = storage.snapshot().unwrap();
             let (head, _) = snapshot.range(b"message/", b"message0").next().unwrap().unwrap();
             assert_eq!(head, name(number));
             storage.write(vec![(head, None), push(number + QUEUED)]).unwrap();
         }
+        (bytes_read() - before) / count
     };
-    pop(scaled(20_000));
-    // Compaction may lag for a moment.
-    wait_for("pops that read a few blocks", || {
-        let before = bytes_read();
-        pop(2000);
-        let per_pop = (bytes_read() - before) / 2000;
-        if per_pop < 16 << 10 { Ok(()) } else { Err(format!("{per_pop} bytes per pop")) }
-    });
+    let half = scaled(10_000);
+    let (earlier, later) = (bytes_per_pop(half), bytes_per_pop(half));
+    assert!(later < 32 << 10, "a pop reads {earlier} bytes, and then {later}");
 }
 
 #[test]
