@@ -86,7 +86,9 @@ impl Adoptions {
             return false;
         };
         let asks_for_vote = matches!(message, Message::PreVote(_) | Message::RequestVote(_));
-        if asks_for_vote || matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_)) {
+        let is_of_leader = matches!(message, Message::AppendEntries(_) | Message::Heartbeat(_));
+        let is_newest = child.held.as_ref().is_none_or(|(_, held)| held.term() <= message.term());
+        if asks_for_vote || is_of_leader && is_newest {
             child.held = Some((from, message.clone()));
         }
         if matches!(child.stage, Stage::Reserved) {

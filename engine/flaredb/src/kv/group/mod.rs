@@ -291,7 +291,7 @@ impl StateMachine for Kv {
     }
 
     fn read_shared(&mut self, query: &[u8], reply: &mut Vec<u8>) -> Option<Bytes> {
-        // A stale read must not see a part of an entry, so it goes to the leader.
+        // A stale read must not see a part of a value, so it goes to the leader.
         if self.transfer.is_some() && query.get(1) == Some(&query::RECENT) {
             answer::old(reply);
             return None;

@@ -15,6 +15,7 @@ use super::{Admin, AdminError, AdminIo as _, Progress, Result};
 use crate::bounds::{Bounds, FIRST_RANGE, copy};
 use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX, check_size};
 use crate::machine::loaded;
+use crate::registry::RangeInfo;
 
 /// The rows of the current range. Its file starts with its bounds, which are known last.
 const SPOOL_FILE: &str = "rows.partial";
@@ -48,7 +49,12 @@ impl Admin {
         V: AsRef<[u8]>,
     {
         self.check_caller()?;
-        if self.describe_ranges().len() > 1 {
+        // The restore checks this again, but only after the source has been read.
+        let ranges = self.describe_ranges();
+        let is_used = |(group, info): (&GroupId, &Option<RangeInfo>)| {
+            *group != FIRST_RANGE || info.as_ref().is_some_and(|info| info.bytes > 0)
+        };
+        if ranges.iter().any(is_used) {
             return Err(AdminError::NotEmpty);
         }
         let mut writer = BackupWriter::create(self, dir.as_ref())?;
@@ -205,6 +211,9 @@ impl BackupWriter {
     }
 
     fn finish(mut self) -> Result {
+        if self.manifest.ranges.is_empty() && self.spooled.1 == 0 && self.chunk.is_empty() {
+            return Err(refusal("its source has no rows".to_owned()));
+        }
         self.write_range()
             .and_then(|()| Ok(self.manifest.write(&LocalFiles, &self.dir.path)?))
             .map_err(|error| AdminError::backup(&self.dir.path, error))?;

@@ -79,6 +79,10 @@ fn a_bad_source_loads_nothing_and_leaves_no_file() {
         assert!(error.contains(expected), "{error}");
         assert_eq!(fs::read_dir(&files).unwrap().count(), 0);
     }
-    assert_eq!(admin.load(&files, iter::empty::<Item>(), drop).unwrap().ranges, 1);
-    assert_eq!(cluster.client(1).scan(.., Get, 1).wait().unwrap().items, []);
+    let error = admin.load(&files, iter::empty::<Item>(), drop).unwrap_err().to_string();
+    assert!(error.contains("no rows"), "{error}");
+    assert_eq!(admin.load(&files, [item("a", &[""], 1)], drop).unwrap().ranges, 1);
+    let unread = iter::repeat_with(|| -> Item { panic!("the source was read") });
+    let again = admin.load(dir.path().join("again"), unread, drop);
+    assert!(matches!(again, Err(AdminError::NotEmpty)), "{again:?}");
 }
