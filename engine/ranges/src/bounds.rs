@@ -7,6 +7,7 @@ use engine::GroupId;
 use serde::{Deserialize, Serialize};
 
 use crate::plant::Plant;
+use crate::spans::Order;
 
 /// The group that holds the autopilot's record. It has no keys.
 pub const HOME: GroupId = GroupId(1);
@@ -54,6 +55,28 @@ impl KeyRange {
     /// Returns the part from `start` on, unless that is empty.
     pub(crate) fn starting_at(&self, start: Bytes) -> Option<Self> {
         is_before(&start, self.end()).then(|| Self::new(start, self.end.clone()))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        !is_before(&self.start, self.end())
+    }
+
+    /// Returns the part that a scan reaches after `bound`, unless that is empty.
+    pub(crate) fn beyond(&self, bound: Bytes, order: Order) -> Option<Self> {
+        match order {
+            Order::Ascending => self.starting_at(bound),
+            Order::Descending => {
+                (self.start < bound).then(|| Self::new(self.start.clone(), Some(bound)))
+            }
+        }
+    }
+
+    /// Returns the bound between `key` and the keys that a scan reaches after it.
+    pub(crate) fn bound_after(key: &[u8], order: Order) -> Bytes {
+        match order {
+            Order::Ascending => successor(key),
+            Order::Descending => copy(key),
+        }
     }
 }
 
@@ -117,6 +140,12 @@ impl Bounds {
     /// Returns whether the range owns the keys just below `key`.
     pub(crate) fn reaches(&self, key: &[u8]) -> bool {
         self.start[..] < *key && self.end().is_none_or(|end| *key <= end[..])
+    }
+
+    /// Returns whether keys below an optional `end` lie beyond the range.
+    pub(crate) fn ends_before(&self, end: Option<&Bytes>) -> bool {
+        self.end().is_some_and(|own| is_before(own, end))
+            && !Plant::ReverseScanSkipsRanges.is_enabled()
     }
 
     /// Returns whether the range has keys both below `key` and from it on.

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use foldhash::fast::RandomState;
 use indexmap::IndexMap;
 
-use crate::spans::{Span, Spans};
+use crate::spans::{Order, Span, Spans};
 use crate::storage::{Change, Pair};
 
 /// A second change is usually one of many.
@@ -78,9 +78,11 @@ impl Changes {
         }
     }
 
-    /// Returns the pairs of a span as they are after the changes. `read` returns the older ones.
+    /// Returns the pairs of a span as they are after the changes. `read` returns the older ones,
+    /// in the same order.
     pub(crate) fn range<I: Iterator<Item = io::Result<Pair>>, F: FnMut(Span) -> I>(
         &self,
+        order: Order,
         (start, end): Span,
         read: F,
     ) -> impl Iterator<Item = io::Result<Pair>> + use<'_, I, F> {
@@ -94,7 +96,8 @@ impl Changes {
         });
         let changes = one.into_iter().chain(of_many.into_iter().flatten());
         let cleared = many.map_or(&NO_SPANS, |many| &many.cleared);
-        overlay(cleared.gaps((start, end)).flat_map(read), changes)
+        let stored = order.arrange(cleared.gaps((start, end))).flat_map(read);
+        overlay(order, stored, order.arrange(changes))
     }
 
     /// Returns the cleared spans in ascending order, and the other changes in any order.
@@ -140,8 +143,9 @@ impl Many {
     }
 }
 
-/// Returns the `stored` pairs as they are after `changes`. Both are in ascending order.
+/// Returns the `stored` pairs as they are after `changes`. Both are in `order`.
 fn overlay<'a>(
+    order: Order,
     stored: impl Iterator<Item = io::Result<Pair>>,
     changes: impl Iterator<Item = (&'a Vec<u8>, &'a Option<Vec<u8>>)>,
 ) -> impl Iterator<Item = io::Result<Pair>> {
@@ -149,7 +153,8 @@ fn overlay<'a>(
     std::iter::from_fn(move || {
         loop {
             let change = changes.next_if(|(key, _)| match stored.peek() {
-                Some(Ok((next, _))) => *key <= next,
+                Some(Ok((next, _))) if order == Order::Ascending => *key <= next,
+                Some(Ok((next, _))) => *key >= next,
                 Some(Err(_)) => false,
                 None => true,
             });
@@ -184,11 +189,16 @@ mod tests {
                         changes.clear((start, end));
                     }
                     1 => {
-                        let read = |(start, end)| stored.range::<Vec<u8>, _>(start..end);
+                        let order = [Order::Ascending, Order::Descending][rng.below(2) as usize];
+                        let read =
+                            |(start, end)| order.arrange(stored.range::<Vec<u8>, _>(start..end));
                         let read = |span| read(span).map(|(k, v)| Ok((k.clone(), v.clone())));
-                        let found = changes.range((start.clone(), end.clone()), read);
+                        let found = changes.range(order, (start.clone(), end.clone()), read);
                         let expected = model.range(start..end).map(|(k, v)| (k.clone(), v.clone()));
-                        assert!(found.map(Result::unwrap).eq(expected), "seed {seed}");
+                        assert!(
+                            found.map(Result::unwrap).eq(order.arrange(expected)),
+                            "seed {seed}"
+                        );
                     }
                     2 => _ = (model.remove(&start), changes.set(start, None)),
                     _ => {

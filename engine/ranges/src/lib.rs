@@ -67,7 +67,7 @@ mod wire;
 pub use bounds::KeyRange;
 /// The type of the values of [`kv`].
 pub use bytes::Bytes;
-pub use client::{Client, Page, Pending};
+pub use client::{BlockingScan, Client, Page, Pending, Scan, ScanError};
 /// The engine that runs the ranges.
 pub use engine;
 pub use error::{Error, Failure};

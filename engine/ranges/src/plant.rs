@@ -41,6 +41,8 @@ pub enum Plant {
     MergeNotConfirmed,
     /// The replicas of a range are never compared.
     NoComparison,
+    /// A descending scan begins at a range that ends before its last keys.
+    ReverseScanSkipsRanges,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -30,6 +30,12 @@ impl RangeTable {
         self.group_before(self.first_from(key))
     }
 
+    /// Returns the start of the range that has the last keys below an optional `end`.
+    pub(crate) fn last_start_before(&self, end: Option<&Bytes>) -> Bytes {
+        let below = end.map_or(self.by_start.len(), |end| self.first_from(end));
+        self.by_start[..below].last().map(|(start, _)| start.clone()).unwrap_or_default()
+    }
+
     /// Returns the end of the range that has `key`.
     pub(crate) fn end_after(&self, key: &[u8]) -> Option<&Bytes> {
         self.by_start.get(self.first_after(key)).map(|(start, _)| start)

@@ -14,8 +14,8 @@ use crate::limits::{
     FORMAT_1_DEPTH_MAX, KEY_BYTES_MAX, OUTPUT_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX,
     check_size,
 };
-use crate::spans::Span;
-use crate::storage::Pair;
+use crate::spans::{Order, Span};
+use crate::storage::{Pair, Pairs};
 use crate::sync::catch_panic;
 use crate::view::View;
 use crate::wire::{Fault, StepError};
@@ -76,6 +76,16 @@ impl<'a> Rows<'a> {
         }
     }
 
+    /// Returns whether a row exists.
+    pub fn contains(&self, name: impl AsRef<[u8]>) -> bool {
+        self.get(name).is_some()
+    }
+
+    /// Returns whether the key has no row, and so does not exist.
+    pub fn is_empty(&self) -> bool {
+        self.scan(..).next().is_none()
+    }
+
     /// Creates or replaces a row.
     pub fn put(&mut self, name: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) {
         self.change(name.as_ref(), Some(value.into()));
@@ -100,11 +110,7 @@ impl<'a> Rows<'a> {
     /// Returns the value that [`Rows::store`] has written. The request fails with
     /// [`Malformed`](crate::Failure::Malformed) if the row does not decode as `T`.
     pub fn load<T: DeserializeOwned>(&self, name: impl AsRef<[u8]>) -> Option<T> {
-        let decoded = decode("row", &self.get(&name)?, FORMAT_1_DEPTH_MAX).map_err(|error| {
-            let (key, name) = (self.key.escape_ascii(), name.as_ref().escape_ascii());
-            error.at(&format!("key \"{key}\", row \"{name}\""))
-        });
-        Some(self.require(decoded, Fault::from))
+        Some(self.decode(name.as_ref(), &self.get(&name)?))
     }
 
     /// Like [`Rows::put`], for a value that is encoded with postcard. That cannot read serde's
@@ -114,12 +120,24 @@ impl<'a> Rows<'a> {
         self.put(name, self.require(encode("row", value, self.depth_max), Fault::from));
     }
 
-    /// Returns the names and values of the rows in a range of names, lazily and in order.
-    pub fn scan(&self, names: impl Into<KeyRange>) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
-        let read = |(start, end): Span| self.view.range(Space::Rows, &start, Some(&end));
-        let mut pairs = self.changes.range(self.span_of(&names.into()), read);
-        let rows = std::iter::from_fn(move || self.read(|| pairs.next().transpose()));
-        rows.map(|(path, value)| (parse_path(&path).1.to_vec(), value))
+    /// Returns the names and values of the rows in a range of names, lazily and in ascending order.
+    /// Use `rev` or `next_back` to start with the last one.
+    pub fn scan(
+        &self,
+        names: impl Into<KeyRange>,
+    ) -> impl DoubleEndedIterator<Item = (Vec<u8>, Vec<u8>)> {
+        RowScan { rows: self, rest: self.span_of(&names.into()), front: None, back: None }
+    }
+
+    /// Like [`Rows::scan`], but decodes each value as [`Rows::load`] does.
+    pub fn load_each<T: DeserializeOwned>(
+        &self,
+        names: impl Into<KeyRange>,
+    ) -> impl DoubleEndedIterator<Item = (Vec<u8>, T)> {
+        self.scan(names).map(|(name, value)| {
+            let value = self.decode(&name, &value);
+            (name, value)
+        })
     }
 
     #[inline]
@@ -179,6 +197,14 @@ impl<'a> Rows<'a> {
         (self.changes, self.written_bytes)
     }
 
+    fn decode<T: DeserializeOwned>(&self, name: &[u8], value: &[u8]) -> T {
+        let decoded = decode("row", value, FORMAT_1_DEPTH_MAX).map_err(|error| {
+            let (key, name) = (self.key.escape_ascii(), name.escape_ascii());
+            error.at(&format!("key \"{key}\", row \"{name}\""))
+        });
+        self.require(decoded, Fault::from)
+    }
+
     fn change(&mut self, name: &[u8], value: Option<Vec<u8>>) {
         let path = self.path_of(name);
         let value_bytes = value.as_ref().map_or(0, Vec::len);
@@ -215,6 +241,53 @@ impl<'a> Rows<'a> {
         let panicked = |message| Err(io::Error::other(format!("the database panicked: {message}")));
         let result = catch_panic(read).unwrap_or_else(panicked);
         result.unwrap_or_else(|error| abort(&self.storage_error, error))
+    }
+}
+
+/// Reads rows from both ends of a span of paths.
+struct RowScan<'r, 'a> {
+    rows: &'r Rows<'a>,
+    /// The paths that neither end has passed.
+    rest: Span,
+    front: Option<Pairs<'r>>,
+    back: Option<Pairs<'r>>,
+}
+
+impl RowScan<'_, '_> {
+    fn next_in(&mut self, order: Order) -> Option<Pair> {
+        let (rows, rest) = (self.rows, &mut self.rest);
+        let pairs = if order == Order::Ascending { &mut self.front } else { &mut self.back };
+        let pairs = pairs.get_or_insert_with(|| {
+            let read = move |(start, end): Span| {
+                rows.view.range_in(order, Space::Rows, &start, Some(&end))
+            };
+            Box::new(rows.changes.range(order, rest.clone(), read))
+        });
+        let pair = rows.read(|| pairs.next().transpose());
+        let (path, value) = pair.filter(|(path, _)| (&rest.0..&rest.1).contains(&path))?;
+        let name = parse_path(&path).1.to_vec();
+        match order {
+            Order::Ascending => {
+                rest.0 = path;
+                rest.0.push(0);
+            }
+            Order::Descending => rest.1 = path,
+        }
+        Some((name, value))
+    }
+}
+
+impl Iterator for RowScan<'_, '_> {
+    type Item = Pair;
+
+    fn next(&mut self) -> Option<Pair> {
+        self.next_in(Order::Ascending)
+    }
+}
+
+impl DoubleEndedIterator for RowScan<'_, '_> {
+    fn next_back(&mut self) -> Option<Pair> {
+        self.next_in(Order::Descending)
     }
 }
 

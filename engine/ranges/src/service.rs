@@ -4,8 +4,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec::{decode, encode, encode_into};
-use crate::limits::{FORMAT_1_DEPTH_MAX, REQUEST_BYTES_MAX, check_size};
+use crate::limits::{DEPTH_MAX, FORMAT_1_DEPTH_MAX, REQUEST_BYTES_MAX, check_size};
 use crate::rows::Rows;
+use crate::sync::catch_panic;
 use crate::wire::Fault;
 
 /// The logic of a key: commands change its [`Rows`], and queries read them.
@@ -75,6 +76,13 @@ pub trait Service: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether [`Client::scan_all`](crate::Client::scan_all) omits a key whose query
+    /// returns this error, instead of failing. So a query can filter keys where they are stored.
+    fn skips_key(error: &Self::Error) -> bool {
+        let _ = error;
+        false
+    }
+
     /// Returns whether a command only deletes. Such commands go on when the disks are nearly full.
     fn frees_space(command: &Self::Command) -> bool {
         let _ = command;
@@ -86,6 +94,8 @@ pub trait Service: Send + Sync + 'static {
 /// the reply to their last argument, and may leave a part of it there if they fail.
 pub(crate) trait EncodedService: Send + Sync {
     fn version(&self) -> u8;
+
+    fn skips_key(&self, error: &[u8]) -> bool;
 
     fn run_command(
         &self,
@@ -109,6 +119,11 @@ pub(crate) trait EncodedService: Send + Sync {
 impl<S: Service> EncodedService for S {
     fn version(&self) -> u8 {
         S::VERSION
+    }
+
+    fn skips_key(&self, error: &[u8]) -> bool {
+        let skips = || decode("error", error, DEPTH_MAX).is_ok_and(|error| S::skips_key(&error));
+        catch_panic(skips).unwrap_or(false)
     }
 
     fn run_command(

@@ -6,6 +6,33 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 /// The keys from the first up to but excluding the second.
 pub(crate) type Span = (Vec<u8>, Vec<u8>);
 
+/// The direction of a scan.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    Ascending,
+    Descending,
+}
+
+impl Order {
+    pub(crate) fn reversed(self) -> Self {
+        match self {
+            Self::Ascending => Self::Descending,
+            Self::Descending => Self::Ascending,
+        }
+    }
+
+    /// Returns ascending items in this order.
+    pub(crate) fn arrange<I: DoubleEndedIterator>(
+        self,
+        mut items: I,
+    ) -> impl Iterator<Item = I::Item> {
+        std::iter::from_fn(move || match self {
+            Self::Ascending => items.next(),
+            Self::Descending => items.next_back(),
+        })
+    }
+}
+
 /// A union of spans.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spans {
@@ -38,7 +65,10 @@ impl Spans {
     }
 
     /// Returns the parts of a span that lie outside this set, in ascending order.
-    pub(crate) fn gaps(&self, (mut start, end): Span) -> impl Iterator<Item = Span> + use<> {
+    pub(crate) fn gaps(
+        &self,
+        (mut start, end): Span,
+    ) -> impl DoubleEndedIterator<Item = Span> + use<> {
         let mut gaps = Vec::new();
         if let Some((_, last)) = self.last_from(&start).filter(|(_, last)| **last > start) {
             start.clone_from(last);

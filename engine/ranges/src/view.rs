@@ -4,7 +4,7 @@ use std::io;
 
 use crate::changes::Changes;
 use crate::keys::{Layout, PREFIX_BYTES, Space};
-use crate::spans::Span;
+use crate::spans::{Order, Span};
 use crate::storage::{Pair, Snapshot};
 
 static NO_CHANGES: Changes = Changes::None;
@@ -43,9 +43,22 @@ impl<'a> View<'a> {
         start: &[u8],
         end: Option<&[u8]>,
     ) -> impl Iterator<Item = io::Result<Pair>> + use<'a> {
-        let intervals = self.layout.intervals(space, start, end).into_iter();
-        let read = move |(start, end): Span| self.snapshot.range(&start, &end);
-        intervals.flat_map(move |span| self.staged.range(span, read)).map(|pair| {
+        self.range_in(Order::Ascending, space, start, end)
+    }
+
+    pub(crate) fn range_in(
+        self,
+        order: Order,
+        space: Space,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> impl Iterator<Item = io::Result<Pair>> + use<'a> {
+        let intervals = order.arrange(self.layout.intervals(space, start, end).into_iter());
+        let read = move |(start, end): Span| match order {
+            Order::Ascending => self.snapshot.range(&start, &end),
+            Order::Descending => self.snapshot.range_reverse(&start, &end),
+        };
+        intervals.flat_map(move |span| self.staged.range(order, span, read)).map(|pair| {
             let (mut key, value) = pair?;
             key.drain(..PREFIX_BYTES.min(key.len()));
             Ok((key, value))

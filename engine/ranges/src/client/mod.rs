@@ -2,6 +2,7 @@
 
 pub(crate) mod inbox;
 mod pending;
+mod scan;
 mod task;
 
 use std::fmt;
@@ -15,6 +16,7 @@ use serde::Serialize;
 use self::inbox::{Inbox, Queue};
 use self::pending::{Decoder, all_replies, one_reply, page};
 pub use self::pending::{Page, Pending};
+pub use self::scan::{BlockingScan, Scan, ScanError};
 pub(crate) use self::task::is_shard_thread;
 use self::task::{RouterTask, own_shard};
 use crate::bounds::{KeyRange, copy};
@@ -24,8 +26,9 @@ use crate::error::Failure;
 use crate::limits::{DEPTH_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, STEPS_MAX, check_size};
 use crate::registry::Registry;
 use crate::request_id::RequestId;
-use crate::router::{Operation, OwnedSingle, Scan};
+use crate::router::{self, Operation, OwnedSingle};
 use crate::service::Service;
+use crate::spans::Order;
 use crate::wire::{Class, Step, StepKind};
 
 /// An operation and the size of its request.
@@ -129,7 +132,20 @@ impl<S: Service> Client<S> {
         query: S::Query,
         limit: usize,
     ) -> Pending<Page<S::Reply>, S::Error> {
-        self.submit(Self::encode_scan(range.into(), &query, limit), page)
+        let operation = Self::encode_scan(range.into(), &query, limit).map(|scan| {
+            let bytes = scan.query.len();
+            (Operation::Scan(Box::new(scan)), bytes)
+        });
+        self.submit(operation, page)
+    }
+
+    /// Runs a query on each key of `range` that has rows, in ascending order or in
+    /// [reverse](Scan::reverse). It fetches pages as they are needed, each within the timeout.
+    ///
+    /// It has the guarantees of [`Client::scan`], from its first item on. The service can
+    /// [skip keys](Service::skips_key), and an error names its key.
+    pub fn scan_all(&self, range: impl Into<KeyRange>, query: S::Query) -> Scan<S> {
+        Scan::new(self.clone(), range.into(), &query)
     }
 
     /// Deletes all keys of `range` with their rows, without calling the service. Its time depends
@@ -255,16 +271,20 @@ impl<S: Service> Client<S> {
         Ok((Operation::Steps { steps, id, class }, bytes))
     }
 
-    fn encode_scan(range: KeyRange, query: &S::Query, limit: usize) -> Encoded {
+    fn encode_scan(
+        range: KeyRange,
+        query: &S::Query,
+        limit: usize,
+    ) -> Result<router::Scan, Failure> {
         let class = Self::supported(Self::class_of_query(query))?;
         if limit == 0 {
             return Err(Failure::Malformed("the limit of a scan must be at least 1".to_owned()));
         }
         check_bounds(&range)?;
         let query = encode("query", query, DEPTH_MAX)?;
-        let bytes = query.len();
-        check_size("the query", bytes, REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
-        Ok((Operation::Scan(Box::new(Scan { range, query: query.into(), limit, class })), bytes))
+        check_size("the query", query.len(), REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
+        let (query, order) = (query.into(), Order::Ascending);
+        Ok(router::Scan { range, query, limit, class, is_streamed: false, order })
     }
 
     fn supported(class: Class) -> Result<Class, Failure> {

@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,7 @@ use crate::bounds::KeyRange;
 use crate::codec;
 use crate::error::{Error, Failure};
 use crate::limits::DEPTH_MAX;
-use crate::router::Output;
+use crate::router::{EncodedPage, Output};
 
 /// A part of the result of [`Client::scan`](crate::Client::scan).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,19 +68,25 @@ impl<T, E: DeserializeOwned> Future for Pending<T, E> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         Poll::Ready(match ready!(Pin::new(&mut self.receiver).poll(context)) {
             Ok(Ok(output)) => Ok((self.decode)(output).map_err(Failure::MalformedReply)?),
-            Ok(Err(Error::Rejected { position, error })) => {
-                let error = decode_typed("error", &error).map_err(Failure::Malformed)?;
-                Err(Error::Rejected { position, error })
-            }
-            Ok(Err(Error::Failed(failure))) => Err(failure.into()),
+            Ok(Err(error)) => Err(decode_error(error)),
             Err(_) if self.is_write => Err(Failure::Uncertain.into()),
             Err(_) => Err(Failure::Stopped.into()),
         })
     }
 }
 
+pub(super) fn decode_error<E: DeserializeOwned>(error: Error<Bytes>) -> Error<E> {
+    match error {
+        Error::Rejected { position, error } => match decode_typed("error", &error) {
+            Ok(error) => Error::Rejected { position, error },
+            Err(cause) => Failure::Malformed(cause).into(),
+        },
+        Error::Failed(failure) => failure.into(),
+    }
+}
+
 /// The caller's thread decodes, drops and perhaps clones the value, so it must not be deep.
-fn decode_typed<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<T, String> {
+pub(super) fn decode_typed<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Result<T, String> {
     codec::decode(subject, bytes, DEPTH_MAX).map_err(|error| error.to_string())
 }
 
@@ -94,8 +101,13 @@ pub(super) fn all_replies<R: DeserializeOwned>(output: Output) -> Result<Vec<R>,
     output.replies().iter().map(|reply| decode_typed("reply", reply)).collect()
 }
 
-pub(super) fn page<R: DeserializeOwned>(output: Output) -> Result<Page<R>, String> {
+pub(super) fn encoded_page(output: Output) -> Result<EncodedPage, String> {
     let Output::Page(page) = output else { unreachable!("a scan gives a page") };
+    Ok(*page)
+}
+
+pub(super) fn page<R: DeserializeOwned>(output: Output) -> Result<Page<R>, String> {
+    let page = encoded_page(output)?;
     let mut items = Vec::with_capacity(page.items.len());
     for (key, reply) in &page.items {
         items.push((key.to_vec(), decode_typed("reply", reply)?));

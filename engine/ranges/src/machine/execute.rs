@@ -96,7 +96,7 @@ impl Executor<'_> {
             match kind {
                 StepKind::Clear => rows.clear(..),
                 StepKind::Command => self.service.run_command(key, input, rows, reply)?,
-                StepKind::QueryIfExists if rows.scan(..).next().is_none() => return Ok(false),
+                StepKind::QueryIfExists if rows.is_empty() => return Ok(false),
                 _ => _ = self.service.run_query(key, input, false, rows, reply)?,
             }
             if has_lacked_stack() {

@@ -33,7 +33,10 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
             Request::Unlock { keys, .. } => keys.iter().for_each(|key| footprint.add_key(key)),
             // These change only receipts.
             Request::Resolve { .. } | Request::Forget { .. } | Request::Reject { .. } => {}
-            Request::UnlockAll { .. } | Request::Scan { .. } | Request::Clear { .. } => {
+            Request::UnlockAll { .. }
+            | Request::Scan { .. }
+            | Request::Stream { .. }
+            | Request::Clear { .. } => {
                 return None;
             }
         }

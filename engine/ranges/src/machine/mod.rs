@@ -16,6 +16,7 @@ pub(crate) mod loaded;
 mod merge;
 mod read;
 mod receipts;
+mod scan;
 mod scrub;
 mod snapshot;
 mod store;

@@ -9,26 +9,22 @@ use engine::ReadView;
 
 use super::execute::{Executor, too_slow};
 use super::items::{Locks, median};
+use super::scan::Scan;
 use super::sums::Sums;
 use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Store, decode_stored, scrub};
-use crate::bounds::{Bounds, KeyRange, successor};
+use crate::bounds::Bounds;
 use crate::codec::with_enough_stack;
-use crate::keys::{Layout, Space, first_path, parse_path, parse_path_into};
-use crate::limits::{DEPTH_MAX, ROW_OVERHEAD_BYTES};
+use crate::keys::{Layout, Space, parse_path};
+use crate::limits::DEPTH_MAX;
 use crate::plant::Plant;
 use crate::registry::{Damage, Gauges, Kind, RunningGuard};
-use crate::rows::{Interruption, Rows};
 use crate::storage::Snapshot;
 use crate::view::View;
 use crate::wire::{
     self, BatchReply, Class, Condition, Digest, Horizons, ItemWriter, MergeState, Query, Request,
-    Response, ServedWriter, Single, Step, StepError, StepKind,
+    Response, ServedWriter, Single, Step, StepError,
 };
 
-/// A scan returns at most this many keys per request, so that no read runs for long.
-const SCAN_KEYS_MAX: usize = 1024;
-/// After this many further rows of one key, a scan seeks to the next key.
-const SKIPPED_ROWS_MAX: usize = 8;
 const HOLDERS_MAX: usize = 256;
 /// The smaller half of a split gets at least one of this many parts.
 const SPLIT_PARTS: u64 = 8;
@@ -219,13 +215,16 @@ impl Reader {
                 let key = request.key().filter(|key| own.contains(key));
                 match (key.inspect(|key| tally.count(key)), &request) {
                     (Some(_), Request::Run(run)) => self.run(executor, own, &run.steps)?,
-                    (Some(_), Request::Scan { range, query, limit }) => {
-                        let scan = |items: &mut ItemWriter<'_>| {
-                            self.scan(executor, own, (range, query, *limit), items)
-                        };
-                        let scanned = with_enough_stack(|| Ok(responses.push_scanned(scan)))?;
-                        let Err(interruption) = scanned else { continue };
-                        Response::Finished(Err(interruption.at(0)?))
+                    (Some(_), Request::Stream { range, last_range: Some(_), .. })
+                        if own.ends_before(range.end()) =>
+                    {
+                        has_moved = true;
+                        Response::EndsAt(own.end().cloned().unwrap_or_default())
+                    }
+                    (Some(_), Request::Scan { .. } | Request::Stream { .. }) => {
+                        let failed = self.scan(executor, own, &request, &mut responses)?;
+                        let Some(response) = failed else { continue };
+                        response
                     }
                     _ => {
                         has_moved = true;
@@ -252,47 +251,25 @@ impl Reader {
         Ok(Response::Finished(executor.run_steps(steps)?.map(|executed| executed.replies)))
     }
 
-    /// Runs a query on each key, up to the end of this range or its first locked key. Returns the
-    /// key at which to continue, and whether that is locked.
+    /// Adds the response to a scan, or returns it if a query has failed.
     fn scan(
         &self,
         executor: Executor<'_>,
         own: &Bounds,
-        (range, query, limit): (&KeyRange, &[u8], usize),
-        items: &mut ItemWriter<'_>,
-    ) -> Result<(Option<Bytes>, bool), Interruption> {
-        let mut locks = self.locks.range::<Bytes, _>(range.start()..);
-        let locked = locks.find(|(_, holder)| holder.writes).map(|(key, _)| key);
-        let end = [range.end(), own.end(), locked].into_iter().flatten().min();
-        let (view, end_path) = (executor.view, end.map(first_path));
-        let seek = |key: &Bytes| view.range(Space::Rows, &first_path(key), end_path.as_deref());
-        let mut stored = seek(range.start());
-        let (mut key, mut last, mut skipped) = (Vec::new(), Vec::new(), 0);
-        while let Some(row) = stored.next().transpose().map_err(Interruption::Storage)? {
-            let name_bytes = parse_path_into(&row.0, &mut key).len();
-            let has_items = items.count() > 0;
-            if has_items && key == last {
-                skipped += 1;
-                if skipped == SKIPPED_ROWS_MAX {
-                    stored = seek(&successor(&key));
-                }
-                continue;
-            }
-            let is_full = items.count() >= limit.min(SCAN_KEYS_MAX)
-                || items.bytes() + items.count() * ROW_OVERHEAD_BYTES >= BATCH_REPLY_BYTES;
-            if is_full || has_items && executor.running.is_spent() {
-                // A key that is created below `key` in the meantime must not be skipped.
-                return Ok((Some(if has_items { successor(&last) } else { key.into() }), false));
-            }
-            let mut rows = Rows::new(view, &key, 0, DEPTH_MAX);
-            rows.set_prefetched(row, name_bytes);
-            let step = (0, StepKind::Query, query);
-            items.push(&key, |reply| executor.run_step(&mut rows, step, 0, reply).map(drop))?;
-            drop(rows);
-            std::mem::swap(&mut key, &mut last);
-            skipped = 0;
-        }
-        Ok((end.cloned(), locked.is_some() && locked == end))
+        request: &Request,
+        responses: &mut ServedWriter<'_>,
+    ) -> io::Result<Option<Response>> {
+        let Some(scan) = Scan::of(request) else { unreachable!("the request is a scan") };
+        let run = |items: &mut ItemWriter<'_>| scan.run(executor, (own, &self.locks), items);
+        let Err((key, interruption)) = with_enough_stack(|| Ok(responses.push_scanned(run)))?
+        else {
+            return Ok(None);
+        };
+        let error = interruption.at(0)?;
+        Ok(Some(match request {
+            Request::Stream { .. } => Response::KeyFailed(key, error.fault),
+            _ => Response::Finished(Err(error)),
+        }))
     }
 
     fn split_key(&self, by_load: bool) -> io::Result<Option<Bytes>> {

@@ -108,7 +108,7 @@ impl Applier<'_> {
                 Ok(Response::Recorded(Err(error)))
             }
             Request::Clear { range } => self.clear_keys(&range),
-            Request::Scan { .. } => Ok(Response::Moved),
+            Request::Scan { .. } | Request::Stream { .. } => Ok(Response::Moved),
         }
     }
 

@@ -208,7 +208,17 @@ impl Snapshot for Watched<'_> {
     }
 
     fn range(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
-        let mut pairs = match self.running.use_storage(|| Ok(self.snapshot.range(start, end))) {
+        self.watch_pairs(|| self.snapshot.range(start, end))
+    }
+
+    fn range_reverse(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
+        self.watch_pairs(|| self.snapshot.range_reverse(start, end))
+    }
+}
+
+impl Watched<'_> {
+    fn watch_pairs<'a>(&'a self, open: impl FnOnce() -> Pairs<'a>) -> Pairs<'a> {
+        let mut pairs = match self.running.use_storage(|| Ok(open())) {
             Ok(pairs) => pairs,
             Err(error) => return Box::new(std::iter::once(Err(error))),
         };

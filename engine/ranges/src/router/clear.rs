@@ -6,14 +6,10 @@ use super::link::{Link, Route};
 use super::transaction::Transaction;
 use crate::bounds::{KeyRange, successor};
 use crate::error::{Error, Failure};
-use crate::wire::{Class, Request, Response, Step, StepKind, UPKEEP_FORMAT};
+use crate::wire::{Class, Request, Response, Step, StepKind};
 
 pub(super) async fn run(link: &Link, range: KeyRange) -> Result<(), Error<Bytes>> {
-    link.await_format().await?;
-    if link.shared().registry.agreement().entry_format() < UPKEEP_FORMAT {
-        let cause = "deleting a span of keys needs release 0.1.4; upgrade and start all nodes";
-        return Err(Failure::TooNew(cause.to_owned()).into());
-    }
+    link.require_upkeep_format("deleting a span of keys").await?;
     let (mut rest, mut is_at_lock, mut has_begun) =
         (range.starting_at(range.start().clone()), false, false);
     while let Some(keys) = rest {

@@ -200,6 +200,16 @@ impl Link {
         Ok(())
     }
 
+    /// Fails unless all nodes have format 3, which `call` needs.
+    pub(super) async fn require_upkeep_format(&self, call: &str) -> Result<(), Failure> {
+        self.await_format().await?;
+        if self.shared().registry.agreement().entry_format() < wire::UPKEEP_FORMAT {
+            let cause = format!("{call} needs release 0.1.4; upgrade and start all nodes");
+            return Err(Failure::TooNew(cause));
+        }
+        Ok(())
+    }
+
     /// Has the owner of the request's first key serve it once. Only after a failure that
     /// [may have been applied](Failure::may_have_been_applied) is its effect unknown.
     pub(super) async fn call(&self, route: Route, request: Request) -> Result<Response, Failure> {

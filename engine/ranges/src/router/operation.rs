@@ -6,6 +6,7 @@ use engine::{NodeId, NodeView, RequestError};
 use crate::bounds::KeyRange;
 use crate::error::{Error, Failure};
 use crate::request_id::RequestId;
+use crate::spans::Order;
 use crate::wire::{Class, Single, Step};
 
 /// An encoded request of a client.
@@ -31,12 +32,15 @@ pub(crate) struct OwnedSingle {
     is_command: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Scan {
     pub(crate) range: KeyRange,
     pub(crate) query: Bytes,
     pub(crate) limit: usize,
     pub(crate) class: Class,
+    /// It belongs to [`Client::scan_all`](crate::Client::scan_all). Only then may it descend.
+    pub(crate) is_streamed: bool,
+    pub(crate) order: Order,
 }
 
 impl OwnedSingle {
@@ -112,6 +116,8 @@ pub(crate) enum Output {
 pub(crate) struct EncodedPage {
     pub(crate) items: Vec<(Bytes, Bytes)>,
     pub(crate) rest: Option<KeyRange>,
+    /// For a streamed scan: a key between the items and the rest that could not be read.
+    pub(crate) failed: Option<(Bytes, Error<Bytes>)>,
 }
 
 impl Output {

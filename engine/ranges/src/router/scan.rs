@@ -1,59 +1,116 @@
 //! Collects a page of a scan, one range after another.
+//!
+//! A *streamed* scan returns after each range, and so gets a new timeout for each.
 
 use bytes::Bytes;
 
 use super::link::{Link, Route};
 use super::transaction::Transaction;
 use super::{EncodedPage, Output, Scan};
-use crate::bounds::successor;
+use crate::bounds::KeyRange;
 use crate::error::{Error, Failure};
 use crate::limits::ROW_OVERHEAD_BYTES;
-use crate::wire::{Class, Request, Response, Step, StepKind};
+use crate::spans::Order;
+use crate::wire::{Request, Response, Step, StepError, StepKind};
 
 /// A page ends once it has this size.
 const PAGE_BYTES: usize = 4 << 20;
 
-pub(super) async fn run(
-    link: &Link,
-    Scan { range, query, limit, class }: Scan,
-) -> Result<Output, Error<Bytes>> {
-    let mut page =
-        EncodedPage { items: Vec::new(), rest: range.starting_at(range.start().clone()) };
-    let (mut bytes, mut is_at_lock) = (0, false);
-    while page.items.len() < limit && bytes < PAGE_BYTES {
+/// The result for the next keys of a scan.
+enum Part {
+    /// Keys with their replies, and the bound of the keys that remain.
+    Items(Vec<(Bytes, Bytes)>, Option<Bytes>),
+    /// The same, up to this locked key.
+    BeforeLock(Vec<(Bytes, Bytes)>, Bytes),
+    Failed(Bytes, Error<Bytes>),
+}
+
+pub(super) async fn run(link: &Link, scan: Scan) -> Result<Output, Error<Bytes>> {
+    if scan.is_streamed {
+        link.require_upkeep_format("`scan_all`").await?;
+    }
+    let (range, order) = (&scan.range, scan.order);
+    let rest = range.starting_at(range.start().clone());
+    let (mut page, mut bytes, mut locked) =
+        (EncodedPage { rest, ..EncodedPage::default() }, 0, None);
+    while page.items.len() < scan.limit && bytes < PAGE_BYTES {
         let Some(rest) = page.rest.take() else { break };
-        let (items, next) = if std::mem::take(&mut is_at_lock) {
-            let key = rest.start();
-            let reply = Box::pin(read_locked(link, key.clone(), query.clone(), class)).await?;
-            (Vec::from_iter(reply.map(|reply| (key.clone(), reply))), Some(successor(key)))
-        } else {
-            let limit = limit - page.items.len();
-            let request = Request::Scan { range: rest, query: query.clone(), limit };
-            match link.call(Route { class, is_logged: false }, request).await? {
-                Response::Scanned { items, next, is_locked } => {
-                    is_at_lock = is_locked;
-                    (items, next)
-                }
-                Response::Finished(Err(error)) => return Err(error.into()),
-                _ => return Err(Failure::unexpected_reply().into()),
+        let part = match locked.take() {
+            Some(key) => Box::pin(read_locked(link, key, &scan)).await,
+            None => read_range(link, rest, scan.limit - page.items.len(), &scan).await?,
+        };
+        let (items, bound) = match part {
+            Part::Items(items, bound) => (items, bound),
+            Part::BeforeLock(items, key) => {
+                let bound = KeyRange::bound_after(&key, order.reversed());
+                locked = Some(key);
+                (items, Some(bound))
+            }
+            Part::Failed(_, error) if !scan.is_streamed => return Err(error),
+            Part::Failed(key, error) => {
+                let bound = KeyRange::bound_after(&key, order);
+                page.failed = Some((key, error));
+                (Vec::new(), Some(bound))
             }
         };
         let size = |(key, reply): &(Bytes, Bytes)| ROW_OVERHEAD_BYTES + key.len() + reply.len();
         bytes += items.iter().map(size).sum::<usize>();
         page.items.extend(items);
-        page.rest = next.and_then(|next| range.starting_at(next));
+        page.rest = bound.and_then(|bound| range.beyond(bound, order));
+        // Its caller need not wait for a lock to get the keys before it.
+        if scan.is_streamed && (locked.is_none() || !page.items.is_empty()) {
+            break;
+        }
     }
     Ok(Output::Page(Box::new(page)))
 }
 
+/// Asks the range that has the first keys of `range`, in the order of the scan.
+async fn read_range(
+    link: &Link,
+    range: KeyRange,
+    limit: usize,
+    scan: &Scan,
+) -> Result<Part, Error<Bytes>> {
+    let (route, mut lowest) = (Route { class: scan.class, is_logged: false }, Bytes::new());
+    loop {
+        let (range, query) = (range.clone(), scan.query.clone());
+        let request = match scan.order {
+            _ if !scan.is_streamed => Request::Scan { range, query, limit },
+            Order::Ascending => Request::Stream { range, query, limit, last_range: None },
+            Order::Descending => {
+                let known = link.shared().table.last_start_before(range.end());
+                Request::Stream { range, query, limit, last_range: Some(known.max(lowest)) }
+            }
+        };
+        return Ok(match link.call(route, request).await? {
+            Response::Scanned { items, next: Some(key), is_locked: true } => {
+                Part::BeforeLock(items, key)
+            }
+            Response::Scanned { items, next, .. } => Part::Items(items, next),
+            Response::EndsAt(end) => {
+                lowest = end;
+                continue;
+            }
+            Response::KeyFailed(key, fault) => {
+                Part::Failed(key, StepError { position: 0, fault }.into())
+            }
+            Response::Finished(Err(error)) => return Err(error.into()),
+            _ => return Err(Failure::unexpected_reply().into()),
+        });
+    }
+}
+
 /// Waits for a key's lock, and runs the query if the key then exists. After a timeout, the
 /// reservation is left to expire.
-async fn read_locked(
-    link: &Link,
-    key: Bytes,
-    input: Bytes,
-    class: Class,
-) -> Result<Option<Bytes>, Error<Bytes>> {
-    let step = Step { position: 0, key, kind: StepKind::QueryIfExists, input };
-    Ok(Transaction::new(link, vec![step], None, class).run().await?.pop())
+async fn read_locked(link: &Link, key: Bytes, scan: &Scan) -> Part {
+    let (kind, input) = (StepKind::QueryIfExists, scan.query.clone());
+    let step = Step { position: 0, key: key.clone(), kind, input };
+    match Transaction::new(link, vec![step], None, scan.class).run().await {
+        Ok(mut replies) => {
+            let bound = KeyRange::bound_after(&key, scan.order);
+            Part::Items(Vec::from_iter(replies.pop().map(|reply| (key, reply))), Some(bound))
+        }
+        Err(error) => Part::Failed(key, error),
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::{io, panic, thread};
 
 use super::{Change, KEY_BYTES_MAX, Pair, Snapshot, Storage, VALUE_BYTES_MAX};
+use crate::spans::Order;
 
 /// The bounds of all keys of the suite.
 const START: &[u8] = &[0];
@@ -158,10 +159,12 @@ fn compare(snapshot: &dyn Snapshot, model: &Model) -> io::Result<()> {
     // All other reads happen while an iterator exists.
     let mut outer = snapshot.range(START, END);
     outer.next().transpose()?;
-    compare_range(snapshot, model, START, END)?;
-    for _ in 0..4 {
-        let (start, end) = random.bounds();
-        compare_range(snapshot, model, &start, &end)?;
+    for order in [Order::Ascending, Order::Descending] {
+        compare_range(snapshot, model, order, START, END)?;
+        for _ in 0..4 {
+            let (start, end) = random.bounds();
+            compare_range(snapshot, model, order, &start, &end)?;
+        }
     }
     for key in model.keys().cloned().chain((0..50).map(|_| random.key())) {
         let tried = snapshot.try_get(&key).map(|found| ("try_get", found));
@@ -179,15 +182,20 @@ fn compare(snapshot: &dyn Snapshot, model: &Model) -> io::Result<()> {
 fn compare_range(
     snapshot: &dyn Snapshot,
     model: &Model,
+    order: Order,
     start: &[u8],
     end: &[u8],
 ) -> io::Result<()> {
-    let mut pairs = snapshot.range(start, end);
-    for expected in model.range(start.to_vec()..end.to_vec()).map(Some).chain([None]) {
+    let (method, mut pairs) = match order {
+        Order::Ascending => ("range", snapshot.range(start, end)),
+        Order::Descending => ("range_reverse", snapshot.range_reverse(start, end)),
+    };
+    for expected in order.arrange(model.range(start.to_vec()..end.to_vec())).map(Some).chain([None])
+    {
         let found = pairs.next().transpose()?;
         let found = found.as_ref().map(|(key, value)| (key, value));
         if found != expected {
-            let call = format!("range({}, {})", show(start), show(end));
+            let call = format!("{method}({}, {})", show(start), show(end));
             return Err(mismatch(&call, found, expected));
         }
     }
@@ -263,5 +271,5 @@ fn largest_pair(storage: &dyn Storage) -> io::Result<()> {
     let (key, value) = (vec![2; KEY_BYTES_MAX], vec![3; VALUE_BYTES_MAX]);
     storage.write(vec![(key.clone(), Some(value.clone()))])?;
     storage.sync()?;
-    compare_range(&*storage.snapshot()?, &Model::from([(key, value)]), &[2], &[3])
+    compare_range(&*storage.snapshot()?, &Model::from([(key, value)]), Order::Ascending, &[2], &[3])
 }

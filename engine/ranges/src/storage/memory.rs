@@ -121,4 +121,9 @@ impl Snapshot for Version {
         let pairs = self.pairs.range((Included(Shared::from(start)), Excluded(Shared::from(end))));
         Box::new(pairs.map(|(key, value)| Ok((key.to_vec(), value.to_vec()))))
     }
+
+    fn range_reverse(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
+        let pairs = self.pairs.range((Included(Shared::from(start)), Excluded(Shared::from(end))));
+        Box::new(pairs.rev().map(|(key, value)| Ok((key.to_vec(), value.to_vec()))))
+    }
 }

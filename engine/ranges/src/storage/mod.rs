@@ -20,6 +20,7 @@
 mod check;
 mod disk;
 mod memory;
+mod reverse;
 #[cfg(feature = "rocksdb")]
 mod rocks;
 
@@ -41,7 +42,7 @@ pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
 /// A key and its value.
 pub type Pair = (Vec<u8>, Vec<u8>);
 
-/// The pairs of a key range, in ascending order of their keys.
+/// The pairs of a key range, in the order of their keys.
 pub type Pairs<'a> = Box<dyn Iterator<Item = io::Result<Pair>> + 'a>;
 
 /// An ordered key-value database. Many threads call it at once, and it may block.
@@ -130,6 +131,14 @@ pub trait Snapshot: Send + Sync {
     /// Returns the pairs from `start` up to but excluding `end`, lazily. `start` is below `end`.
     /// Other calls on this snapshot may occur while the iterator exists.
     fn range(&self, start: &[u8], end: &[u8]) -> Pairs<'_>;
+
+    /// Like [`Snapshot::range`], in descending order.
+    ///
+    /// The default reads all those pairs before it returns the first. Replace it if the database
+    /// can iterate backwards.
+    fn range_reverse(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
+        reverse::by_chunks(self, start, end)
+    }
 }
 
 fn validate(changes: &[Change]) -> io::Result<()> {

@@ -232,15 +232,17 @@ impl ItemWriter<'_> {
         self.out.len() - self.place.end
     }
 
-    /// Adds a key, with the reply that `write` appends. An error must end the scan.
+    /// Adds a key, with the reply that `write` appends. After an error it adds nothing.
     pub(crate) fn push<E>(
         &mut self,
         key: &[u8],
         write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
+        let start = self.out.len();
         append_bytes(self.out, key);
+        append_with(self.out, write).inspect_err(|_| self.out.truncate(start))?;
         self.count += 1;
-        append_with(self.out, write)
+        Ok(())
     }
 }
 

@@ -248,6 +248,14 @@ pub(crate) enum Request {
     Clear {
         range: KeyRange,
     },
+    /// Like `Scan`, but the service may skip keys, and a failure names its key. Needs format 3.
+    Stream {
+        range: KeyRange,
+        query: Bytes,
+        limit: usize,
+        /// Set for descending order: a key of the range that seems to have the last keys.
+        last_range: Option<Bytes>,
+    },
 }
 
 impl Request {
@@ -255,6 +263,7 @@ impl Request {
         match self {
             Self::Run(run) => run.steps.first().map(|step| &step.key),
             Self::Scan { range, .. } | Self::Clear { range } => Some(range.start()),
+            Self::Stream { range, last_range, .. } => last_range.as_ref().or(Some(range.start())),
             Self::Unlock { keys, .. } => keys.first(),
             Self::Resolve { key, .. }
             | Self::Forget { key, .. }
@@ -375,7 +384,8 @@ pub(crate) enum Response {
     },
     /// This many keys were handled.
     Cleaned(usize),
-    /// Keys with their replies, and the key at which to continue.
+    /// Keys with their replies, and the bound of the remaining keys or the first of those if it is
+    /// locked.
     Scanned {
         items: Vec<(Bytes, Bytes)>,
         next: Option<Bytes>,
@@ -383,6 +393,10 @@ pub(crate) enum Response {
     },
     /// The caller's ID was first used with other keys.
     IdReused,
+    /// The range ends at this key, before the last keys of a descending scan.
+    EndsAt(Bytes),
+    /// The query of a streamed scan has failed for this key, and no earlier key has a reply.
+    KeyFailed(Bytes, Fault),
 }
 
 impl Response {

@@ -12,6 +12,7 @@ mod placement;
 mod processes;
 mod releases;
 mod requests;
+mod scans;
 mod slow_queries;
 mod space;
 mod storage;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_lite::future;
 use linearizability::list_append::{Element, Key};
-use ranges::{Client, Error, Failure, KeyRange, Pending, RequestId};
+use ranges::{Client, Error, Failure, KeyRange, Pending, RequestId, ScanError};
 
 use super::history::{Commands, DELETED, HOT_INTERVAL, History, KEYS, WriteResult, is_cold};
 use super::lists::{Command, LOADED, List, Lists};
@@ -145,7 +145,8 @@ impl Clients {
             0..=3 if has_room => self.write().await,
             4 | 5 if has_room => self.write_with_id().await,
             6 => self.repeat_old_write().await,
-            7 => self.scan().await,
+            7 if self.one_in(2) => self.scan().await,
+            7 => self.scan_all().await,
             _ => self.read((0..=self.world.random(3)).map(|_| self.hot_key()).collect()).await,
         }
     }
@@ -181,6 +182,37 @@ impl Clients {
             self.record_read("a scan", started, vec![(key, list)]);
         }
         assert!(items.is_empty(), "a scan returns keys outside its range: {items:?}");
+    }
+
+    /// Like [`Clients::scan`], in either order. The keys before an error count too.
+    async fn scan_all(&self) {
+        let (started, first) = (self.world.now(), self.world.random(KEYS));
+        let (keys, is_reverse) = (first..KEYS.min(first + 12), self.one_in(2));
+        let scan = self.world.client().scan_all(name(keys.start)..name(keys.end), ());
+        let (mut scan, mut keys) = (scan, Vec::from_iter(keys));
+        match is_reverse {
+            true => scan = scan.reverse(),
+            false => keys.reverse(),
+        }
+        while !keys.is_empty() {
+            let item = match scan.next().await.transpose().map_err(ScanError::into_error) {
+                Ok(item) => item,
+                Err(Error::Failed(Failure::Unavailable(_) | Failure::Stopped)) => return,
+                // A node that has just started may not know the format yet.
+                Err(Error::Failed(Failure::TooNew(_))) => return,
+                Err(error) => panic!("a scan fails: {error}"),
+            };
+            let is_next = |key: &mut Key| item.as_ref().is_some_and(|it| it.0 == name(*key));
+            while let Some(absent) = keys.pop_if(|key| !is_next(key)) {
+                self.record_read("a streamed scan", started, vec![(absent, List::default())]);
+            }
+            if let Some((found, list)) = item {
+                let Some(key) = keys.pop() else { panic!("a scan is out of order at {found:?}") };
+                assert!(!list.is_empty(), "a scan has the missing key {found:?}");
+                self.record_read("a streamed scan", started, vec![(key, list)]);
+            }
+        }
+        self.world.count(if is_reverse { "reverse scans" } else { "streamed scans" });
     }
 
     fn draw_commands(&self) -> Commands {

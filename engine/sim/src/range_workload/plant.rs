@@ -45,6 +45,8 @@ pub enum RangePlant {
     NoComparison,
     /// A read on the shard's thread overtakes the entries that are queued for its range.
     ImmediateReadOvertakes,
+    /// A descending scan begins at a range that ends before its last keys.
+    ReverseScanSkipsRanges,
 }
 
 impl RangePlant {
@@ -84,6 +86,7 @@ impl RangePlant {
             Self::NoScrub => Plant::NoScrub,
             Self::MergeNotConfirmed => Plant::MergeNotConfirmed,
             Self::NoComparison => Plant::NoComparison,
+            Self::ReverseScanSkipsRanges => Plant::ReverseScanSkipsRanges,
             Self::ServiceKeepsState | Self::ImmediateReadOvertakes => return None,
         })
     }

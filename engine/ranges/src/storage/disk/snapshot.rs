@@ -1,12 +1,15 @@
 //! The reads of a pinned version.
 
+use std::iter::Peekable;
 use std::sync::Arc;
 use std::{io, iter};
 
+use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, SeqNo, Slice};
 
 use super::database::Database;
 use super::errors::to_io;
+use super::table::Entries;
 use super::version::Version;
 use crate::storage::{KEY_BYTES_MAX, Pair, Pairs, Snapshot};
 
@@ -68,6 +71,52 @@ impl Pinned {
         }
         Ok(pair)
     }
+
+    /// Like [`Pinned::next_pair`], for entries that descend. The last one of a key is its newest.
+    fn previous_pair(
+        &self,
+        entries: &mut Peekable<impl Iterator<Item = lsm_tree::Result<InternalValue>>>,
+    ) -> io::Result<Option<Pair>> {
+        let (mut skipped, mut skipped_keys, mut pair) = (0, None::<(Slice, Slice)>, None);
+        while let Some(entry) = entries.next() {
+            let entry = entry.map_err(to_io)?;
+            let key = &entry.key.user_key;
+            // Before an error, a newer entry may be missing.
+            let is_newest =
+                entries.peek().is_none_or(|it| it.as_ref().is_ok_and(|it| it.key.user_key != *key));
+            if is_newest && !entry.is_tombstone() {
+                pair = Some((key.to_vec(), entry.value.to_vec()));
+                break;
+            }
+            skipped += 1;
+            skipped_keys.get_or_insert_with(|| (key.clone(), key.clone())).0 = key.clone();
+        }
+        if let Some((first, last)) = skipped_keys.filter(|_| skipped >= SKIPPED_MIN) {
+            self.database.note_skipped(&first, &last, skipped);
+        }
+        Ok(pair)
+    }
+
+    /// Returns the pairs that `next` takes from `entries`, up to the first error.
+    fn pairs<'a, I: 'a>(
+        &'a self,
+        mut entries: Option<I>,
+        mut next: impl FnMut(&mut I) -> io::Result<Option<Pair>> + 'a,
+    ) -> Pairs<'a> {
+        Box::new(iter::from_fn(move || {
+            let remaining = entries.as_mut()?;
+            let pair = self.read(|| next(remaining));
+            if pair.is_err() {
+                entries = None;
+            }
+            pair.transpose()
+        }))
+    }
+
+    fn entries(&self, start: &[u8], end: &[u8]) -> Option<Merger<Entries<'_>>> {
+        let (start, end) = (shorten(start), shorten(end));
+        (start < end).then(|| self.version().entries(start, end, self.seqno))
+    }
 }
 
 impl Drop for Pinned {
@@ -91,17 +140,13 @@ impl Snapshot for Pinned {
     }
 
     fn range(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
-        let (start, end) = (shorten(start), shorten(end));
-        let mut entries = (start < end).then(|| self.version().entries(start, end, self.seqno));
         let mut previous = Slice::empty();
-        Box::new(iter::from_fn(move || {
-            let remaining = entries.as_mut()?;
-            let pair = self.read(|| self.next_pair(remaining, &mut previous));
-            if pair.is_err() {
-                entries = None;
-            }
-            pair.transpose()
-        }))
+        self.pairs(self.entries(start, end), move |entries| self.next_pair(entries, &mut previous))
+    }
+
+    fn range_reverse(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
+        let entries = self.entries(start, end).map(|entries| entries.rev().peekable());
+        self.pairs(entries, |entries| self.previous_pair(entries))
     }
 }
 

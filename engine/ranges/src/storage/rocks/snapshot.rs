@@ -7,6 +7,7 @@ use rocksdb::{ReadOptions, Snapshot as RocksSnapshot};
 use self_cell::self_cell;
 
 use super::database::Database;
+use crate::spans::Order;
 use crate::storage::{Pairs, Snapshot};
 
 self_cell!(
@@ -25,16 +26,29 @@ impl Snapshot for Pinned {
     }
 
     fn range(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
+        self.pairs(Order::Ascending, start, end)
+    }
+
+    fn range_reverse(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
+        self.pairs(Order::Descending, start, end)
+    }
+}
+
+impl Pinned {
+    fn pairs(&self, order: Order, start: &[u8], end: &[u8]) -> Pairs<'_> {
         let mut options = read_options();
+        options.set_iterate_lower_bound(start);
         options.set_iterate_upper_bound(end);
         let mut cursor = Some(self.borrow_dependent().raw_iterator_opt(options));
-        let mut start = Some(start.to_vec());
+        let mut has_begun = false;
         // The cursor moves only when a pair is asked for, because it may pass many tombstones.
         Box::new(iter::from_fn(move || {
             let open = cursor.as_mut()?;
-            match start.take() {
-                Some(start) => open.seek(start),
-                None => open.next(),
+            match (order, std::mem::replace(&mut has_begun, true)) {
+                (Order::Ascending, false) => open.seek_to_first(),
+                (Order::Ascending, true) => open.next(),
+                (Order::Descending, false) => open.seek_to_last(),
+                (Order::Descending, true) => open.prev(),
             }
             if let Some((key, value)) = open.item() {
                 return Some(Ok((key.to_vec(), value.to_vec())));
