@@ -142,10 +142,10 @@ impl Bounds {
         self.start[..] < *key && self.end().is_none_or(|end| *key <= end[..])
     }
 
-    /// Returns whether keys below an optional `end` lie beyond the range.
-    pub(crate) fn ends_before(&self, end: Option<&Bytes>) -> bool {
-        self.end().is_some_and(|own| is_before(own, end))
-            && !Plant::ReverseScanSkipsRanges.is_enabled()
+    /// Like [`Bounds::reaches`], where `None` stands for the end of all keys.
+    pub(crate) fn reaches_end(&self, end: Option<&Bytes>) -> bool {
+        end.map_or(self.end().is_none(), |end| self.reaches(end))
+            || Plant::ReverseScanSkipsRanges.is_enabled() && is_before(&self.start, end)
     }
 
     /// Returns whether the range has keys both below `key` and from it on.

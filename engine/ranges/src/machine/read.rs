@@ -213,18 +213,24 @@ impl Reader {
             } else {
                 let Some(request) = wire::take::<Request>(&mut requests) else { break };
                 let key = request.key().filter(|key| own.contains(key));
-                match (key.inspect(|key| tally.count(key)), &request) {
-                    (Some(_), Request::Run(run)) => self.run(executor, own, &run.steps)?,
-                    (Some(_), Request::Stream { range, last_range: Some(_), .. })
-                        if own.ends_before(range.end()) =>
-                    {
-                        has_moved = true;
-                        Response::EndsAt(own.end().cloned().unwrap_or_default())
+                key.inspect(|key| tally.count(key));
+                let is_served = match &request {
+                    // Its key only finds the range, and may be in transit.
+                    Request::Stream { range, last_range: Some(_), .. } => {
+                        own.reaches_end(range.end())
                     }
-                    (Some(_), Request::Scan { .. } | Request::Stream { .. }) => {
+                    _ => key.is_some(),
+                };
+                match &request {
+                    Request::Run(run) if is_served => self.run(executor, own, &run.steps)?,
+                    Request::Scan { .. } | Request::Stream { .. } if is_served => {
                         let failed = self.scan(executor, own, &request, &mut responses)?;
                         let Some(response) = failed else { continue };
                         response
+                    }
+                    Request::Stream { .. } if key.is_some() => {
+                        has_moved = true;
+                        Response::EndsAt(own.end().cloned().unwrap_or_default())
                     }
                     _ => {
                         has_moved = true;

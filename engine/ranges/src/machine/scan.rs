@@ -6,6 +6,7 @@ use super::BATCH_REPLY_BYTES;
 use super::execute::Executor;
 use super::items::Locks;
 use crate::bounds::{Bounds, KeyRange, copy, successor};
+use crate::codec::has_lacked_stack;
 use crate::keys::{Space, first_path, parse_path_into};
 use crate::limits::{DEPTH_MAX, ROW_OVERHEAD_BYTES};
 use crate::rows::{Interruption, Rows};
@@ -85,6 +86,8 @@ impl<'a> Scan<'a> {
             let step = (0, StepKind::Query, self.query);
             match items.push(&key, |reply| executor.run_step(&mut rows, step, 0, reply).map(drop)) {
                 Ok(()) => {}
+                // The caller repeats the whole request with a larger stack.
+                Err(interruption) if has_lacked_stack() => return Err((copy(&key), interruption)),
                 Err(Interruption::Fault(Fault::Rejected(error)))
                     if self.is_streamed && executor.service.skips_key(&error) => {}
                 Err(Interruption::Fault(_)) if self.is_streamed && items.count() > 0 => {

@@ -7,7 +7,7 @@ use std::path::Path;
 use engine::{DiskStore, LogId, Replies, Term};
 
 use super::*;
-use crate::bounds::copy;
+use crate::bounds::{KeyRange, copy};
 use crate::request_id::RequestId;
 use crate::rows::Rows;
 use crate::service::Service;
@@ -330,4 +330,76 @@ fn only_a_service_with_the_version_of_the_rows_restores_them() {
     };
     assert_eq!(restore(store(Sums::<1>(""))).unwrap(), node.open(LEFT).digest().unwrap());
     assert!(restore(store(Sums::<0>(""))).unwrap_err().to_string().contains("upgrade this node"));
+}
+
+/// Returns the responses to a streamed scan of `range`.
+fn stream(
+    node: &mut History,
+    group: u64,
+    range: KeyRange,
+    last_range: Option<&str>,
+) -> Vec<Response> {
+    let request =
+        Request::Stream { range, query: copy([0]), limit: 9, last_range: last_range.map(copy) };
+    let (query, mut reply) = (Class::INTERNAL.frame(&(Query::Batch, request)), Vec::new());
+    node.open(group).read(&query, &mut reply).unwrap();
+    node.note("query", &query);
+    node.note("reply", &reply);
+    let Some(BatchReply::Served { responses, .. }) = wire::decode(&reply) else {
+        panic!("not served")
+    };
+    responses
+}
+
+#[test]
+fn a_descending_scan_finds_the_last_range_and_needs_no_page_in_transit() {
+    let store = store(Sums::<1>(""));
+    let mut node = History { store, format: 3, index: 0, transcript: String::new() };
+    for key in ["a", "m", "n", "x", "y"] {
+        node.call(LEFT, Request::Run(add(1, key, 1)));
+    }
+    node.split(RIGHT, "m");
+    node.store.adopt_part(GroupId(RIGHT), Path::new("")).unwrap();
+    assert!(node.release(ReleaseCause::Begin(copy("m"))).unwrap().bounds.contains(b"m"));
+    node.transcript.clear();
+    let left = stream(&mut node, LEFT, (..).into(), Some(""));
+    assert!(matches!(&left[..], [Response::EndsAt(end)] if end == "m"), "{left:?}");
+    let right = stream(&mut node, RIGHT, ("x"..).into(), Some("m"));
+    let [Response::Scanned { items, .. }] = &right[..] else { panic!("{right:?}") };
+    assert!(items.iter().map(|(key, _)| key).eq(["y", "x"]));
+    let transcript = node.transcript;
+    assert!(transcript == include_str!("streams.txt"), "the bytes are now:\n{transcript}");
+}
+
+/// A command stores a value with this many hundred levels, as release 0.1.3 could.
+struct Chains;
+
+#[derive(Deserialize)]
+struct Chain(Option<Box<Chain>>);
+
+impl Service for Chains {
+    type Command = u8;
+    type Query = u8;
+    type Reply = bool;
+    type Error = ();
+
+    const VERSION: u8 = 1;
+
+    fn apply(&self, _: &[u8], hundreds: u8, rows: &mut Rows<'_>) -> Result<bool, ()> {
+        rows.put("", [vec![1; 50 * usize::from(hundreds)], vec![0]].concat());
+        Ok(true)
+    }
+
+    fn read(&self, _: &[u8], _: u8, rows: &Rows<'_>) -> Result<bool, ()> {
+        Ok(rows.load::<Chain>("").is_some_and(|chain| chain.0.is_some()))
+    }
+}
+
+#[test]
+fn a_streamed_scan_that_needs_a_larger_stack_has_one_response() {
+    let mut node = History { store: store(Chains), format: 3, index: 0, transcript: String::new() };
+    node.call(LEFT, Request::Run(add(1, "a", 1)));
+    node.call(LEFT, Request::Run(add(2, "b", 6)));
+    let responses = stream(&mut node, LEFT, (..).into(), None);
+    assert!(matches!(&responses[..], [Response::Scanned { items, .. }] if items.len() == 2));
 }
