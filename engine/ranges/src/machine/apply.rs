@@ -18,7 +18,7 @@ use crate::storage::Snapshot;
 use crate::view::View;
 use crate::wire::{
     self, BatchHeader, BatchReply, Class, Entry, Request, Response, SPLIT_PREFIX, ServedWriter,
-    Single,
+    Single, UPKEEP_FORMAT,
 };
 
 /// Enough for the usual reply to a batch of writes.
@@ -82,7 +82,9 @@ impl<'a> Applier<'a> {
         let entry = wire::take(&mut body);
         self.machine.changes += u64::from(!matches!(entry, Some(Entry::Compare)));
         match entry {
-            Some(Entry::Batch(header)) => reply.extend_from_slice(&self.apply_once(&header, body)?),
+            Some(Entry::Batch(header)) => {
+                reply.extend_from_slice(&self.apply_once(class, &header, body)?)
+            }
             Some(Entry::Release(release)) => {
                 self.continue_merge(release, PageEnd::Local)?;
                 wire::append(reply, &self.machine.descriptor.in_transit);
@@ -115,7 +117,12 @@ impl<'a> Applier<'a> {
     }
 
     /// Applies a batch unless it has a receipt, and returns its encoded reply.
-    fn apply_once(&mut self, header: &BatchHeader, requests: &[u8]) -> io::Result<Bytes> {
+    fn apply_once(
+        &mut self,
+        class: Class,
+        header: &BatchHeader,
+        requests: &[u8],
+    ) -> io::Result<Bytes> {
         let encode = |reply: &BatchReply| Bytes::from(wire::encode(reply));
         if !self.machine.descriptor.owns(&header.anchor) {
             return Ok(encode(&BatchReply::Moved(self.machine.descriptor.bounds.clone())));
@@ -134,11 +141,18 @@ impl<'a> Applier<'a> {
             return Ok(encode(&BatchReply::Expired(expiry.horizons().batches_ms)));
         }
         self.machine.progress.reservations.expire(header.unix_ms);
-        self.machine.progress.expiry.set_retention(header.retention_ms);
+        // A router without an agreed time expires nothing. Before format 3, that also stopped the
+        // sweeps of an idle range.
+        let sweeps = header.retention_ms < u64::MAX || class.format < UPKEEP_FORMAT;
+        if sweeps {
+            self.machine.progress.expiry.set_retention(header.retention_ms);
+        }
         let (stored, error_texts) = self.serve_batch(requests, header.unix_ms)?;
         let receipt = Receipt::Batch { sequence: header.sequence, reply: stored.clone() };
         self.store_receipt(&header.anchor, name, Some(header.issued_ms), &receipt)?;
-        self.sweep_receipts(header.unix_ms)?;
+        if sweeps {
+            self.sweep_receipts(header.unix_ms)?;
+        }
         if error_texts.is_empty() {
             return Ok(stored);
         }

@@ -43,7 +43,7 @@ pub(super) enum Receipt {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Expiry {
     horizons: Horizons,
-    /// That of the latest batch.
+    /// That of the latest batch that could expire receipts.
     retention_ms: Option<u64>,
     /// The path at which the next sweep begins.
     cursor: Bytes,

@@ -79,6 +79,10 @@ impl History {
     }
 
     fn call(&mut self, group: u64, request: Request) -> Response {
+        self.call_with_retention(group, request, 50)
+    }
+
+    fn call_with_retention(&mut self, group: u64, request: Request, retention_ms: u64) -> Response {
         let header = BatchHeader {
             anchor: request.key().unwrap().clone(),
             router: 7,
@@ -86,7 +90,7 @@ impl History {
             sequence: self.index,
             issued_ms: 101,
             unix_ms: 100,
-            retention_ms: 50,
+            retention_ms,
         };
         let class = Class { format: self.format, version: 1, may_use_reserve: false };
         only_response(&self.apply(group, &class.frame(&(Entry::Batch(header), request))))
@@ -330,6 +334,18 @@ fn only_a_service_with_the_version_of_the_rows_restores_them() {
     };
     assert_eq!(restore(store(Sums::<1>(""))).unwrap(), node.open(LEFT).digest().unwrap());
     assert!(restore(store(Sums::<0>(""))).unwrap_err().to_string().contains("upgrade this node"));
+}
+
+#[test]
+fn receipts_expire_although_the_last_writer_had_no_agreed_time() {
+    let store = store(Sums::<1>(""));
+    let mut node = History { store, format: 3, index: 0, transcript: String::new() };
+    let receipts = |node: &History| node.open(LEFT).items.total().only(Space::Receipts).items();
+    node.call(LEFT, Request::Run(add(1, "a", 1)));
+    node.call_with_retention(LEFT, Request::Run(add(2, "b", 1)), u64::MAX);
+    assert_eq!(receipts(&node), 2);
+    node.apply(LEFT, &Entry::Sweep { unix_ms: 200 }.encode());
+    assert_eq!(receipts(&node), 0);
 }
 
 /// Returns the responses to a streamed scan of `range`.
