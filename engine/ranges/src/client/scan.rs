@@ -48,7 +48,7 @@ pub struct BlockingScan<S: Service>(Scan<S>);
 /// The error that has ended a [`Scan`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanError<E> {
-    key: Option<Vec<u8>>,
+    key: Option<Bytes>,
     rest: Option<KeyRange>,
     error: Error<E>,
 }
@@ -157,7 +157,7 @@ impl<S: Service> Scan<S> {
     fn fail(&mut self, key: Option<Bytes>, error: Error<S::Error>) -> ScanError<S::Error> {
         (self.request, self.pending, self.failed) = (None, None, None);
         self.items.clear();
-        ScanError { key: key.map(Vec::from), rest: self.rest.take(), error }
+        ScanError { key, rest: self.rest.take(), error }
     }
 }
 
