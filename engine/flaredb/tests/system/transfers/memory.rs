@@ -27,6 +27,8 @@ const SNAPSHOT_KEYS: usize = 32;
 /// A shard has 32 MiB of chunks in flight and 16 MiB of entries waiting for its WAL. As much again
 /// allows for copies, caches and the allocator.
 const GROWTH_MIB_MAX: u64 = 96;
+/// A freeze first syncs the file system. On a busy machine, the transfers can finish meanwhile.
+const TRIES: usize = 4;
 
 /// Unlike [`Cluster::key_of_each_group`], this hashes each candidate only once.
 fn key_of_each_group(cluster: &Cluster) -> Vec<String> {
@@ -78,9 +80,14 @@ fn wait_for_transfers(cluster: &Cluster) {
 
 #[test]
 fn a_thousand_groups_wait_for_a_hanging_disk_in_bounded_memory() {
+    assert!((0..TRIES).any(|_| hang_during_transfers()), "each hang came after the transfers");
+}
+
+/// Returns false if the hang came too late to show anything.
+fn hang_during_transfers() -> bool {
     let mut cluster = Cluster::prepare("transfer-memory").with_groups(GROUPS);
     cluster.layout.snapshot_log_bytes = 64 << 20;
-    let Some(mut disk) = HangingDisk::mount(&cluster.data(RECEIVER)) else { return };
+    let Some(mut disk) = HangingDisk::mount(&cluster.data(RECEIVER)) else { return true };
     (1..=3).for_each(|node| cluster.start_node(node));
     cluster.wait_until_connected();
     // One shard then sends everything.
@@ -113,8 +120,6 @@ fn a_thousand_groups_wait_for_a_hanging_disk_in_bounded_memory() {
         lagging.len(),
         started.elapsed()
     );
-    assert!(sent > 0 && lagging.contains(&GROUP), "no snapshot was in flight");
-    assert!(lagging.len() > GROUPS / 2, "most logs had arrived before the hang");
     assert!(sender_peak - sender_before <= GROWTH_MIB_MAX, "the sender grew too much");
     assert!(receiver_peak - receiver_before <= GROWTH_MIB_MAX, "the receiver grew too much");
 
@@ -122,4 +127,5 @@ fn a_thousand_groups_wait_for_a_hanging_disk_in_bounded_memory() {
     wait_for("the receiver has all keys", || {
         cluster.key_count(RECEIVER) == Some((GROUPS + SNAPSHOT_KEYS) as u64)
     });
+    sent > 0 && lagging.contains(&GROUP) && lagging.len() > GROUPS / 2
 }
