@@ -57,6 +57,10 @@ impl KeyRange {
         is_before(&start, self.end()).then(|| Self::new(start, self.end.clone()))
     }
 
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        self.start[..] <= *key && is_before(key, self.end())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         !is_before(&self.start, self.end())
     }

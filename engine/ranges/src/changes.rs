@@ -14,7 +14,7 @@ use crate::storage::{Change, Pair};
 const FIRST_CAPACITY: usize = 28;
 
 /// The deletion of some spans of keys, followed by changes of single keys.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) enum Changes {
     #[default]
     None,
@@ -23,7 +23,7 @@ pub(crate) enum Changes {
     Many(Box<Many>),
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Many {
     cleared: Spans,
     /// `None` is a deletion. Their order does not depend on the hashes.

@@ -20,6 +20,12 @@ pub enum Error<E> {
 }
 
 impl<E> Error<E> {
+    /// Returns the error with which a closure of [`Client::transact`](crate::Client::transact)
+    /// rejects its own transaction.
+    pub fn rejected(error: E) -> Self {
+        Self::Rejected { position: 0, error }
+    }
+
     /// Returns whether the request may have taken effect, or may still do so. Repeat it then only
     /// under its [`RequestId`](crate::RequestId).
     pub fn may_have_been_applied(&self) -> bool {
@@ -71,6 +77,9 @@ pub enum Failure {
     /// [`Pending::wait`](crate::Pending::wait) was called on a shard. **It may have been applied.**
     #[error("`wait` would block a shard's thread; use `.await`. The request may have been applied")]
     WouldBlock,
+    /// The life of a [`Snapshot`](crate::Snapshot) has ended, or no node has its state any more.
+    #[error("the snapshot has expired: {0}; take a new one")]
+    SnapshotExpired(String),
 }
 
 impl Failure {

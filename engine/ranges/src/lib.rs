@@ -67,7 +67,9 @@ mod wire;
 pub use bounds::KeyRange;
 /// The type of the values of [`kv`].
 pub use bytes::Bytes;
-pub use client::{BlockingScan, Client, Page, Pending, Scan, ScanError};
+pub use client::{
+    BlockingScan, Client, Page, Pending, Scan, ScanError, Snapshot, Transaction, Waitable,
+};
 /// The engine that runs the ranges.
 pub use engine;
 pub use error::{Error, Failure};

@@ -15,6 +15,8 @@ pub const DEPTH_MAX: usize = 256;
 pub(crate) const FORMAT_1_DEPTH_MAX: usize = 1 << 18;
 /// The most commands or queries in one request.
 pub(crate) const STEPS_MAX: usize = 16_384;
+/// The keys that the scans of one transaction may cover. It scans them again through the log.
+pub(crate) const SCANNED_KEYS_MAX: usize = 65_536;
 /// The rows that one request may write in one range. Its replies have the same limit.
 pub(crate) const OUTPUT_BYTES_MAX: usize = 16 << 20;
 /// The payload of a log entry. It leaves room for headers within the engine's 4 MiB.
@@ -28,6 +30,10 @@ pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 #[inline]
 pub(crate) fn check_size(subject: &str, bytes: usize, limit: usize) -> Result<(), String> {
     if bytes > limit { Err(describe_excess(subject, bytes, limit)) } else { Ok(()) }
+}
+
+pub(crate) fn too_many_scanned_keys() -> String {
+    format!("the transaction scans over {SCANNED_KEYS_MAX} keys; use `Client::snapshot`")
 }
 
 #[cold]

@@ -43,6 +43,28 @@ pub enum Plant {
     NoComparison,
     /// A descending scan begins at a range that ends before its last keys.
     ReverseScanSkipsRanges,
+    /// A closure's error is returned although its reads were not validated.
+    ErrorNotValidated,
+    /// A transaction checks its reads, but takes no shared locks.
+    ReadsNotLocked,
+    /// A split or a merge keeps only the lower part of a span lock.
+    SpanLockStaysBehind,
+    /// A request ID has its receipt only under the commit key.
+    ReceiptAtCommitKey,
+    /// A check does not wait for an exclusive lock.
+    CheckOvertakesLock,
+    /// Shared locks ignore the reservation of a writer.
+    ReadersStarveWriter,
+    /// An attempt sends no heartbeats.
+    NoHeartbeats,
+    /// The age of a request keeps the error that the clock had at its start.
+    AgeKeepsClockError,
+    /// An unlogged read of several ranges has no second round.
+    ReadNotRepeated,
+    /// A snapshot lacks the changes in the locks of committed transactions.
+    SnapshotIgnoresLocks,
+    /// A paused range deletes commit records.
+    PauseForgetsCommits,
 }
 
 /// Enables one bug, or none, on the calling thread.

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use engine::GroupId;
 
-use crate::bounds::{Bounds, FIRST_RANGE};
+use crate::bounds::{Bounds, FIRST_RANGE, is_before};
+use crate::wire::Version;
 
 /// Groups are named without their generations.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +18,8 @@ pub(crate) struct RangeTable {
     starts: BTreeMap<GroupId, Bytes>,
     /// The groups that had no leader for their latest request.
     down: BTreeSet<GroupId>,
+    /// The highest index that a read of each group has seen, since its bounds were learned.
+    indexes: BTreeMap<GroupId, u64>,
 }
 
 impl RangeTable {
@@ -39,6 +42,23 @@ impl RangeTable {
     /// Returns the end of the range that has `key`.
     pub(crate) fn end_after(&self, key: &[u8]) -> Option<&Bytes> {
         self.by_start.get(self.first_after(key)).map(|(start, _)| start)
+    }
+
+    /// Returns `start`, and the starts of the later ranges before `end`.
+    pub(crate) fn starts_within(&self, start: &Bytes, end: Option<&Bytes>) -> Vec<Bytes> {
+        let later = self.by_start[self.first_after(start)..].iter().map(|(start, _)| start);
+        [start].into_iter().chain(later.take_while(|it| is_before(it, end))).cloned().collect()
+    }
+
+    /// Returns a state that the owner of `key` has already had.
+    pub(crate) fn version_at(&self, key: &[u8]) -> Option<Version> {
+        let group = self.owner(key);
+        Some(Version { range: group.number(), index: *self.indexes.get(&group)? })
+    }
+
+    pub(crate) fn note_version(&mut self, Version { range, index }: Version) {
+        let known = self.indexes.entry(GroupId(range)).or_default();
+        *known = index.max(*known);
     }
 
     /// While it is unchanged, so are the owners of all keys.
@@ -81,6 +101,7 @@ impl RangeTable {
     }
 
     fn remove(&mut self, group: GroupId) {
+        self.indexes.remove(&group);
         if let Some(start) = self.starts.remove(&group) {
             let from = self.first_from(&start);
             let found = self.by_start[from..].iter().position(|(_, other)| *other == group);

@@ -36,6 +36,10 @@ impl RequestId {
     pub(crate) fn unix_ms(self) -> u64 {
         self.unix_ms
     }
+
+    pub(crate) fn unique_bytes(self) -> [u8; 16] {
+        (u128::from(self.unique[0]) << 64 | u128::from(self.unique[1])).to_be_bytes()
+    }
 }
 
 impl fmt::Display for RequestId {

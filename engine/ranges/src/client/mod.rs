@@ -3,7 +3,9 @@
 pub(crate) mod inbox;
 mod pending;
 mod scan;
+mod snapshot;
 mod task;
+mod transaction;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -15,10 +17,12 @@ use serde::Serialize;
 
 use self::inbox::{Inbox, Queue};
 use self::pending::{Decoder, all_replies, one_reply, page};
-pub use self::pending::{Page, Pending};
+pub use self::pending::{Page, Pending, Waitable};
 pub use self::scan::{BlockingScan, Scan, ScanError};
+pub use self::snapshot::Snapshot;
 pub(crate) use self::task::is_shard_thread;
 use self::task::{RouterTask, own_shard};
+pub use self::transaction::Transaction;
 use crate::bounds::{KeyRange, copy};
 use crate::codec::{encode, encode_into};
 use crate::counters::COUNTERS;
@@ -26,7 +30,7 @@ use crate::error::Failure;
 use crate::limits::{DEPTH_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, STEPS_MAX, check_size};
 use crate::registry::Registry;
 use crate::request_id::RequestId;
-use crate::router::{self, Operation, OwnedSingle};
+use crate::router::{self, Operation, OwnedSingle, Source};
 use crate::service::Service;
 use crate::spans::Order;
 use crate::wire::{Class, Step, StepKind};
@@ -124,8 +128,8 @@ impl<S: Service> Client<S> {
 
     /// Runs a query on the first keys of `range` that have rows: `limit` of them, or about 4 MiB.
     ///
-    /// It sees every write that was acknowledged before the call. It is no snapshot, and may see a
-    /// part of a concurrent [`Client::write_many`].
+    /// It sees every write that was acknowledged before the call, but may see a part of a
+    /// concurrent transaction. [`Client::transact`] and [`Client::snapshot`] scan at one instant.
     pub fn scan(
         &self,
         range: impl Into<KeyRange>,
@@ -145,7 +149,7 @@ impl<S: Service> Client<S> {
     /// It has the guarantees of [`Client::scan`], from its first item on. The service can
     /// [skip keys](Service::skips_key), and an error names its key.
     pub fn scan_all(&self, range: impl Into<KeyRange>, query: S::Query) -> Scan<S> {
-        Scan::new(self.clone(), range.into(), &query)
+        Scan::new(self.clone(), Source::Current, range.into(), &query)
     }
 
     /// Deletes all keys of `range` with their rows, without calling the service. Its time depends
@@ -257,9 +261,7 @@ impl<S: Service> Client<S> {
             if position == STEPS_MAX {
                 return Err(Failure::TooLarge(format!("the request has over {STEPS_MAX} keys")));
             }
-            let Class { version, may_use_reserve, .. } = Self::supported(class_of(&input))?;
-            class.version = class.version.max(version);
-            class.may_use_reserve &= may_use_reserve;
+            class = class.joined(Self::supported(class_of(&input))?);
             let key = key.as_ref();
             check_size("a key", key.len(), KEY_BYTES_MAX).map_err(Failure::TooLarge)?;
             let input = encode("request", &input, DEPTH_MAX)?;
@@ -284,7 +286,15 @@ impl<S: Service> Client<S> {
         let query = encode("query", query, DEPTH_MAX)?;
         check_size("the query", query.len(), REQUEST_BYTES_MAX).map_err(Failure::TooLarge)?;
         let (query, order) = (query.into(), Order::Ascending);
-        Ok(router::Scan { range, query, limit, class, is_streamed: false, order })
+        Ok(router::Scan {
+            range,
+            query,
+            limit,
+            class,
+            is_streamed: false,
+            order,
+            source: Source::Current,
+        })
     }
 
     fn supported(class: Class) -> Result<Class, Failure> {

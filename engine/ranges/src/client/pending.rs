@@ -21,7 +21,7 @@ use crate::router::{EncodedPage, Output};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Page<R> {
-    /// Keys in ascending order, each with the reply to the query.
+    /// Keys in the order of the scan, each with the reply to the query.
     pub items: Vec<(Vec<u8>, R)>,
     /// The range to scan next, which may have no keys. `None` if the scan is complete.
     pub rest: Option<KeyRange>,
@@ -73,6 +73,42 @@ impl<T, E: DeserializeOwned> Future for Pending<T, E> {
             Err(_) => Err(Failure::Stopped.into()),
         })
     }
+}
+
+/// A future that can also block. It does nothing until it is awaited or [waited for](Self::wait).
+#[derive(Debug)]
+#[must_use = "it does nothing until it is awaited"]
+pub struct Waitable<F>(Pin<Box<F>>);
+
+impl<T, E, F: Future<Output = Result<T, Error<E>>>> Waitable<F> {
+    pub(super) fn new(future: F) -> Self {
+        Self(Box::pin(future))
+    }
+
+    /// Runs the future on this thread, and blocks until it ends.
+    ///
+    /// # Errors
+    /// The error of the future. On a shard's thread, [`Failure::WouldBlock`] at once.
+    pub fn wait(self) -> Result<T, Error<E>> {
+        if is_shard_thread() {
+            return Err(Failure::WouldBlock.into());
+        }
+        futures_lite::future::block_on(self)
+    }
+}
+
+impl<F: Future> Future for Waitable<F> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
+        self.0.as_mut().poll(context)
+    }
+}
+
+/// Returns the result of an operation without decoding it.
+pub(super) async fn encoded(receiver: oneshot::Receiver<Reply>, is_write: bool) -> Reply {
+    let stopped = if is_write { Failure::Uncertain } else { Failure::Stopped };
+    receiver.await.unwrap_or(Err(stopped.into()))
 }
 
 pub(super) fn decode_error<E: DeserializeOwned>(error: Error<Bytes>) -> Error<E> {

@@ -13,7 +13,7 @@ use super::pending::{Pending, decode_error, decode_typed, encoded_page};
 use super::{Client, is_shard_thread};
 use crate::bounds::KeyRange;
 use crate::error::{Error, Failure};
-use crate::router::{self, EncodedPage, Operation};
+use crate::router::{self, EncodedPage, Operation, Source};
 use crate::service::Service;
 use crate::spans::Order;
 
@@ -54,6 +54,10 @@ pub struct ScanError<E> {
 }
 
 impl<E> ScanError<E> {
+    pub(super) fn new(key: Option<Bytes>, rest: Option<KeyRange>, error: Error<E>) -> Self {
+        Self { key, rest, error }
+    }
+
     /// Returns the key that could not be read, unless the error concerns no single key.
     pub fn key(&self) -> Option<&[u8]> {
         self.key.as_deref()
@@ -77,10 +81,15 @@ impl<E> ScanError<E> {
 }
 
 impl<S: Service> Scan<S> {
-    pub(super) fn new(client: Client<S>, range: KeyRange, query: &S::Query) -> Self {
+    pub(super) fn new(
+        client: Client<S>,
+        source: Source,
+        range: KeyRange,
+        query: &S::Query,
+    ) -> Self {
         let (request, failed) =
             match Client::<S>::encode_scan(range.clone(), query, FIRST_PAGE_KEYS) {
-                Ok(request) => (Some(router::Scan { is_streamed: true, ..request }), None),
+                Ok(request) => (Some(router::Scan { is_streamed: true, source, ..request }), None),
                 Err(failure) => (None, Some((None, failure.into()))),
             };
         let (order, rest, items) = (Order::Ascending, Some(range), VecDeque::new());
@@ -195,6 +204,12 @@ impl<E: fmt::Debug> fmt::Display for ScanError<E> {
             Some(key) => write!(f, "scan failed at key \"{}\": {}", key.escape_ascii(), self.error),
             None => write!(f, "scan failed: {}", self.error),
         }
+    }
+}
+
+impl<E> From<ScanError<E>> for Error<E> {
+    fn from(error: ScanError<E>) -> Self {
+        error.error
     }
 }
 

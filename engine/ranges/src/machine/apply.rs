@@ -28,6 +28,8 @@ const REPLY_CAPACITY: usize = 256;
 pub(super) struct Applier<'a> {
     pub(super) machine: &'a mut Machine,
     pub(super) snapshot: &'a dyn Snapshot,
+    /// The same snapshot, for a pin that outlasts the call.
+    pub(super) pinned: &'a Arc<dyn Snapshot>,
     pub(super) running: &'a RunningGuard<'a>,
     /// The size of the rows that the current batch has written.
     pub(super) written_bytes: usize,
@@ -38,10 +40,17 @@ pub(super) struct Applier<'a> {
 impl<'a> Applier<'a> {
     pub(super) fn new(
         machine: &'a mut Machine,
-        snapshot: &'a dyn Snapshot,
+        pinned: &'a Arc<dyn Snapshot>,
         running: &'a RunningGuard<'a>,
     ) -> Self {
-        Self { machine, snapshot, running, written_bytes: 0, depth_max: DEPTH_MAX }
+        Self {
+            machine,
+            snapshot: &**pinned,
+            pinned,
+            running,
+            written_bytes: 0,
+            depth_max: DEPTH_MAX,
+        }
     }
 
     pub(super) fn view(&self) -> View<'_> {
@@ -105,6 +114,7 @@ impl<'a> Applier<'a> {
             Some(Entry::RetireIfEmpty) => wire::append(reply, &self.retire_if_empty()),
             Some(Entry::ResetHorizons(reset)) => self.machine.progress.expiry.reset(&reset),
             Some(Entry::Compare) => {
+                self.machine.recent.shrink();
                 self.machine.gauges.add_digest(id.index.0, self.machine.state_digest());
                 wire::append(reply, &id.index.0);
             }
@@ -197,6 +207,9 @@ impl<'a> Applier<'a> {
                     }
                 }
             };
+            if matches!(response, Response::Straddles | Response::EndsAt(_)) {
+                bounds.clone_from(&self.machine.descriptor.bounds);
+            }
             error_texts.extend(response.error_text().map(std::mem::take));
             responses.push(&response);
         }
@@ -222,15 +235,17 @@ impl<'a> Applier<'a> {
 
     /// Sets the keys from `key` on aside for `child`. Returns `false` to refuse the split.
     fn detach(&mut self, child: GroupId, key: &[u8]) -> io::Result<bool> {
-        let machine = &mut *self.machine;
-        let Descriptor { bounds: Some(bounds), in_transit: None, .. } = machine.descriptor_mut()
+        let Descriptor { bounds: Some(bounds), in_transit: None, .. } = &*self.machine.descriptor
         else {
             return Ok(false);
         };
-        if key.len() > KEY_BYTES_MAX || !bounds.can_split_at(key) {
+        if key.len() > KEY_BYTES_MAX || !bounds.can_split_at(key) || self.is_paused() {
             return Ok(false);
         }
-        let bounds = Some(bounds.split_off(copy(key), child));
+        self.cut_spans(&copy(key))?;
+        let machine = &mut *self.machine;
+        let own = machine.descriptor_mut().bounds.as_mut();
+        let bounds = own.map(|own| own.split_off(copy(key), child));
         let part = Metadata {
             layout: machine.items.split_off(self.snapshot, key)?,
             descriptor: Descriptor {

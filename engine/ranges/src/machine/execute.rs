@@ -1,17 +1,22 @@
-//! Runs the steps of a request, without changing the range.
+//! Runs the checks and the steps of a request, without changing the range.
 
 use std::io;
 
 use bytes::Bytes;
 
+use crate::bounds::successor;
 use crate::changes::Changes;
 use crate::codec::{has_lacked_stack, with_enough_stack};
-use crate::limits::{OUTPUT_BYTES_MAX, check_size};
+use crate::keys::{Space, first_path, parse_path};
+use crate::limits::{OUTPUT_BYTES_MAX, SCANNED_KEYS_MAX, check_size, too_many_scanned_keys};
 use crate::registry::RunningGuard;
 use crate::rows::{Interruption, Rows};
 use crate::service::EncodedService;
 use crate::view::View;
-use crate::wire::{Fault, ServedWriter, Single, Step, StepError, StepKind};
+use crate::wire::{
+    Action, Check, Claim, Fault, Response, ServedWriter, Single, StepError, StepKind, item_digest,
+    verdict_digest,
+};
 
 /// What a step needs to run.
 #[derive(Clone, Copy)]
@@ -23,19 +28,36 @@ pub(super) struct Executor<'a> {
     pub(super) running: &'a RunningGuard<'a>,
 }
 
-/// The results of steps that have all succeeded.
+/// The results of claims that have all succeeded.
 #[derive(Default)]
-pub(super) struct Executed<'a> {
+pub(super) struct Executed {
     pub(super) replies: Vec<Bytes>,
-    /// Each key, with its changed rows by path.
-    pub(super) changes: Vec<(&'a Bytes, Changes)>,
+    /// For each claim, its changed rows by path.
+    pub(super) changes: Vec<Changes>,
     pub(super) written_bytes: usize,
+    reply_bytes: usize,
 }
 
 impl Executor<'_> {
-    /// Runs `steps`, which are sorted by key, until one fails.
-    pub(super) fn run_steps(self, steps: &[Step]) -> io::Result<Result<Executed<'_>, StepError>> {
-        with_enough_stack(|| self.run_steps_here(steps))
+    /// Runs the checks and the actions of claims. If one fails, returns the response for that.
+    pub(super) fn run_claims(self, claims: &[Claim]) -> io::Result<Result<Executed, Response>> {
+        with_enough_stack(|| {
+            // A command may fail only because a read is stale, so all checks come first.
+            for claim in claims {
+                for check in &claim.checks {
+                    if let Some(refusal) = self.check(claim, check)? {
+                        return Ok(Err(refusal));
+                    }
+                }
+            }
+            let mut executed = Executed::default();
+            for Claim { key, actions, .. } in claims {
+                if let Some(error) = self.run_actions(key, actions, &mut executed)? {
+                    return Ok(Err(Response::Finished(Err(error))));
+                }
+            }
+            Ok(Ok(executed))
+        })
     }
 
     /// Adds the reply to `responses`, unless the step fails. Returns the changes and their size.
@@ -55,27 +77,81 @@ impl Executor<'_> {
         })
     }
 
-    fn run_steps_here(self, steps: &[Step]) -> io::Result<Result<Executed<'_>, StepError>> {
-        let (mut executed, mut reply_bytes) = (Executed::default(), 0);
-        for steps in steps.chunk_by(|a, b| a.key == b.key) {
-            let key = &steps[0].key;
-            let mut rows = Rows::new(self.view, key, executed.written_bytes, self.depth_max);
-            for Step { position, kind, input, .. } in steps {
-                let mut reply = Vec::new();
-                match self.run_step(&mut rows, (*position, *kind, input), reply_bytes, &mut reply) {
-                    Ok(true) => {
-                        reply_bytes += reply.len();
-                        executed.replies.push(reply.into());
-                    }
-                    Ok(false) => {}
-                    Err(interruption) => return interruption.at(*position).map(Err),
+    /// Adds the results of the actions of one key to `executed`, or returns the first error.
+    fn run_actions(
+        self,
+        key: &[u8],
+        actions: &[Action],
+        executed: &mut Executed,
+    ) -> io::Result<Option<StepError>> {
+        let mut rows = Rows::new(self.view, key, executed.written_bytes, self.depth_max);
+        for Action { position, kind, input } in actions {
+            let (step, mut reply) = ((*position, *kind, &input[..]), Vec::new());
+            match self.run_step(&mut rows, step, executed.reply_bytes, &mut reply) {
+                Ok(true) => {
+                    executed.reply_bytes += reply.len();
+                    executed.replies.push(reply.into());
                 }
+                Ok(false) => {}
+                Err(interruption) => return interruption.at(*position).map(Some),
             }
-            let (changes, written_bytes) = rows.finish();
-            executed.changes.push((key, changes));
-            executed.written_bytes = written_bytes;
         }
-        Ok(Ok(executed))
+        let (changes, written_bytes) = rows.finish();
+        executed.changes.push(changes);
+        executed.written_bytes = written_bytes;
+        Ok(None)
+    }
+
+    /// Returns the response for a check that does not hold.
+    fn check(self, claim: &Claim, check: &Check) -> io::Result<Option<Response>> {
+        let (actions, expected) = match check {
+            Check::Key(actions, expected) => (actions, *expected),
+            Check::Scan(query, expected) => return self.check_scan(claim, query, *expected),
+        };
+        let mut executed = Executed::default();
+        let digest = match self.run_actions(&claim.key, actions, &mut executed)? {
+            Some(error) => verdict_digest(Err(&error.fault)),
+            None => verdict_digest(Ok(&executed.replies)),
+        };
+        Ok((digest != expected).then_some(Response::Stale))
+    }
+
+    fn check_scan(
+        self,
+        claim: &Claim,
+        query: &[u8],
+        expected: u128,
+    ) -> io::Result<Option<Response>> {
+        let end = claim.keys().end().map(first_path);
+        let seek = |key: &[u8]| self.view.range(Space::Rows, &first_path(key), end.as_deref());
+        let (mut stored, mut last, mut reply) = (seek(&claim.key), None, Vec::new());
+        let (mut digest, mut examined) = (0_u128, 0);
+        while let Some(row) = stored.next().transpose()? {
+            let (key, name) = parse_path(&row.0);
+            if last.as_ref() == Some(&key) {
+                stored = seek(&successor(&key));
+                continue;
+            }
+            examined += 1;
+            if examined > SCANNED_KEYS_MAX {
+                let fault = Fault::TooLarge(too_many_scanned_keys());
+                return Ok(Some(Response::Finished(Err(StepError { position: 0, fault }))));
+            }
+            let (mut rows, name_bytes) =
+                (Rows::new(self.view, &key, 0, self.depth_max), name.len());
+            rows.set_prefetched(row, name_bytes);
+            reply.clear();
+            match self.run_step(&mut rows, (0, StepKind::Query, query), 0, &mut reply) {
+                Ok(_) => digest = digest.wrapping_add(item_digest(&key, &reply)),
+                Err(Interruption::Fault(Fault::Rejected(error)))
+                    if self.service.skips_key(&error) => {}
+                Err(Interruption::Fault(_)) => return Ok(Some(Response::Stale)),
+                Err(Interruption::Storage(error)) => return Err(error),
+            }
+            drop(rows);
+            last = Some(key);
+        }
+        Ok((digest != expected).then_some(Response::Stale))
     }
 
     /// Appends the reply of one step, and returns whether it has one. The request's earlier replies

@@ -6,7 +6,7 @@
 
 use engine::Footprint;
 
-use crate::wire::{self, Class, Entry, Query, Request, Single};
+use crate::wire::{self, Claim, Class, Entry, Mode, Query, Request, Single};
 
 /// A larger batch is not examined, because decoding copies it on the shard's thread.
 const BATCH_BYTES_MAX: usize = 64 << 10;
@@ -30,12 +30,27 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
                 let commands = run.steps.iter().filter(|step| step.is_command());
                 commands.for_each(|step| footprint.add_key(&step.key));
             }
+            Request::Part(part) => {
+                let writers = part.claims.iter().filter(|claim| claim.has_commands());
+                writers.for_each(|claim| footprint.add_key(&claim.key));
+            }
             Request::Unlock { keys, .. } => keys.iter().for_each(|key| footprint.add_key(key)),
-            // These change only receipts.
-            Request::Resolve { .. } | Request::Forget { .. } | Request::Reject { .. } => {}
+            // These change only receipts, and locks that hold no changes.
+            Request::Resolve { .. }
+            | Request::Forget { .. }
+            | Request::Reject { .. }
+            | Request::Bind { .. }
+            | Request::Heartbeat { .. }
+            | Request::Challenge { .. }
+            | Request::UnlockSpans { .. }
+            | Request::Pause { .. }
+            | Request::Pin { .. } => {}
             Request::UnlockAll { .. }
             | Request::Scan { .. }
             | Request::Stream { .. }
+            | Request::Read { .. }
+            | Request::Unlocked(_)
+            | Request::IsHeld { .. }
             | Request::Clear { .. } => {
                 return None;
             }
@@ -54,8 +69,15 @@ pub(super) fn add_query(query: &[u8], footprint: &mut Footprint) -> Option<()> {
             body = rest;
             continue;
         }
-        let Request::Run(run) = wire::take::<Request>(&mut body)? else { return None };
-        run.steps.iter().for_each(|step| footprint.add_key(&step.key));
+        let is_span = |claim: &Claim| matches!(claim.mode, Mode::Span(_));
+        match wire::take::<Request>(&mut body)? {
+            Request::Run(run) => run.steps.iter().for_each(|step| footprint.add_key(&step.key)),
+            Request::Read { claims, .. } if !claims.iter().any(is_span) => {
+                claims.iter().for_each(|claim| footprint.add_key(&claim.key));
+            }
+            Request::IsHeld { key, .. } => footprint.add_key(&key),
+            _ => return None,
+        }
     }
     Some(())
 }

@@ -9,7 +9,7 @@ use std::{io, iter};
 use engine::ImmediateRead;
 
 use super::execute::check_reply_size;
-use super::read::{Reader, is_write_locked};
+use super::read::Reader;
 use super::{BATCH_REPLY_BYTES, Machine};
 use crate::codec::on_this_stack;
 use crate::limits::DEPTH_MAX;
@@ -55,7 +55,7 @@ fn serve(
         let (Single { key, is_command: false, input }, rest) = Single::split(requests)? else {
             return None;
         };
-        if !own.contains(key) || is_write_locked(machine.items.locks(), key) {
+        if !own.contains(key) || machine.items.locks().is_write_locked(key) {
             return None;
         }
         let mut rows = Rows::new(view, key, 0, DEPTH_MAX);

@@ -10,16 +10,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::decode_stored;
+use super::locks::Locks;
 use super::sums::{self, Replacement, Sums};
 use crate::bounds::Bounds;
 use crate::changes::Changes;
-use crate::keys::{Layout, PREFIX_BYTES, Space, first_path, parse_path};
+use crate::keys::{Layout, PREFIX_BYTES, Space, first_path};
 use crate::storage::Snapshot;
 use crate::view::View;
-use crate::wire::{self, Holder};
-
-/// The holder of each locked key.
-pub(super) type Locks = BTreeMap<Bytes, Holder>;
+use crate::wire;
 
 pub(super) struct Items {
     /// This and `locks` are shared with read views.
@@ -45,10 +43,10 @@ impl Items {
     ) -> io::Result<Self> {
         let view = View::new(snapshot, &layout);
         let (mut locks, mut buckets, mut changed) =
-            (Locks::new(), BTreeMap::new(), BTreeSet::new());
+            (Locks::default(), BTreeMap::new(), BTreeSet::new());
         for lock in view.range(Space::Locks, &[], None) {
             let (path, lock) = lock?;
-            locks.insert(parse_path(&path).0, decode_stored(&lock)?);
+            locks.update(&path, Some(&lock))?;
         }
         for bucket in view.range(Space::Buckets, &[], None) {
             let (fence, sums) = bucket?;
@@ -83,6 +81,10 @@ impl Items {
 
     pub(super) fn view<'a>(&'a self, snapshot: &'a dyn Snapshot) -> View<'a> {
         View::new(snapshot, &self.layout).with_changes(&self.staged)
+    }
+
+    pub(super) fn staged(&self) -> &Changes {
+        &self.staged
     }
 
     /// Returns the changes for the database.
@@ -143,11 +145,7 @@ impl Items {
     ) -> io::Result<()> {
         let path = &key[PREFIX_BYTES..];
         if replacement.space() == Space::Locks {
-            let (locks, key) = (Arc::make_mut(&mut self.locks), parse_path(path).0);
-            match &value {
-                Some(lock) => locks.insert(key, decode_stored(lock)?),
-                None => locks.remove(&key),
-            };
+            Arc::make_mut(&mut self.locks).update(path, value.as_deref())?;
         }
         if !replacement.is_empty() {
             self.update(path, |sums| sums.replace(replacement));
@@ -240,7 +238,7 @@ impl Items {
         }
         self.stage_buckets();
         self.buckets.split_off(&at).values().for_each(|sums| self.total.subtract(sums));
-        Arc::make_mut(&mut self.locks).retain(|locked, _| locked[..] < *key);
+        Arc::make_mut(&mut self.locks).truncate(key);
         Ok(Arc::make_mut(&mut self.layout).split_off(key))
     }
 

@@ -55,7 +55,7 @@ impl Applier<'_> {
             (ReleaseCause::Absorbed(key), Some(page), _) => key == page.bounds.start(),
             _ => false,
         };
-        if !is_due {
+        if !is_due || self.is_paused() {
             return Ok(());
         }
         self.sweep_receipts(release.unix_ms)?;
@@ -75,6 +75,7 @@ impl Applier<'_> {
     /// Moves the first keys into a page. The merge ends early if that would not fit a log entry.
     fn release_page(&mut self, mut bounds: Bounds, end: Option<Bytes>) -> io::Result<()> {
         let group = self.machine.group;
+        end.iter().try_for_each(|end| self.cut_spans(end))?;
         let rest = end.map(|end| bounds.split_off(end, group));
         let (start, end) = (first_path(bounds.start()), bounds.end().map(first_path));
         let mut page = MergePage {
@@ -120,6 +121,7 @@ impl Applier<'_> {
         machine.items.append(&page.bounds, || machine.store.new_namespace());
         own.append(page.bounds);
         machine.descriptor_mut().bounds = Some(own);
+        machine.recent.add_all_keys(machine.progress.applied);
         machine.progress.expiry.raise_horizons(page.horizons);
         for (space, path, value) in page.items {
             let is_dropped = space == Space::Locks && Plant::MergeDropsLocks.is_enabled()

@@ -13,9 +13,15 @@ mod footprint;
 mod immediate;
 mod items;
 pub(crate) mod loaded;
+mod locking;
+mod locks;
 mod merge;
+mod pauses;
 mod read;
+mod read_batch;
 mod receipts;
+mod recent;
+mod reservations;
 mod scan;
 mod scrub;
 mod snapshot;
@@ -40,13 +46,14 @@ use self::apply::Applier;
 use self::items::Items;
 use self::read::Reader;
 use self::receipts::Expiry;
+use self::recent::RecentWrites;
+use self::reservations::Reservations;
 pub use self::store::Store;
-use self::transactions::Reservations;
 use crate::bounds::Bounds;
 use crate::keys::{Layout, Space};
 use crate::registry::{Damage, Gauges, RangeInfo, Upkeep};
 use crate::storage::Snapshot;
-use crate::wire::{self, Class, MergePage, SPLIT_PREFIX};
+use crate::wire::{self, Claim, Class, MergePage, Mode, SPLIT_PREFIX};
 
 /// A batch ends once its replies have this size. Its other requests are sent again.
 const BATCH_REPLY_BYTES: usize = 1 << 20;
@@ -70,6 +77,14 @@ impl Descriptor {
     #[inline]
     fn owns(&self, key: &[u8]) -> bool {
         self.bounds.as_ref().is_some_and(|bounds| bounds.contains(key))
+    }
+
+    fn owns_all(&self, claims: &[Claim]) -> bool {
+        self.bounds.as_ref().is_some_and(|bounds| are_within(claims, bounds))
+    }
+
+    fn end(&self) -> Option<&Bytes> {
+        self.bounds.as_ref()?.end()
     }
 }
 
@@ -109,6 +124,7 @@ pub struct Machine {
     is_descriptor_stored: bool,
     progress: Progress,
     items: Items,
+    recent: RecentWrites,
     splits: Splits,
     /// The parts that the next commit stores, by child.
     detached: Vec<(GroupId, Metadata)>,
@@ -144,6 +160,7 @@ impl Machine {
             group,
             descriptor: Arc::new(descriptor),
             is_descriptor_stored: false,
+            recent: RecentWrites::new(progress.applied),
             progress,
             items: Items::open(
                 &*store.snapshot(generation)?,
@@ -215,9 +232,10 @@ impl DiskStateMachine for Machine {
     }
 
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
-        let (snapshot, gauges) = (self.pin()?, Arc::clone(&self.gauges));
+        let (snapshot, gauges) = (Arc::from(self.pin()?), Arc::clone(&self.gauges));
         let running = gauges.activity().begin(None);
-        let applied = Applier::new(self, &*snapshot, &running).apply_all(batch);
+        let applied = Applier::new(self, &snapshot, &running).apply_all(batch);
+        self.recent.publish();
         Ok(self.damage.check(applied)?)
     }
 
@@ -291,6 +309,15 @@ impl fmt::Debug for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Machine").field("group", &self.group).finish_non_exhaustive()
     }
+}
+
+/// Returns whether a range has all keys of these sorted claims.
+fn are_within(claims: &[Claim], bounds: &Bounds) -> bool {
+    let is_within = |claim: &Claim| match &claim.mode {
+        Mode::Span(end) => bounds.contains(&claim.key) && bounds.reaches_end(end.as_ref()),
+        Mode::Shared | Mode::Exclusive => bounds.contains(&claim.key),
+    };
+    claims.first().into_iter().chain(claims.last()).all(is_within)
 }
 
 /// Decodes the start of a value from the database.

@@ -5,15 +5,15 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::ReadView;
+use engine::{GroupId, ReadView};
 
 use super::execute::{Executor, too_slow};
-use super::items::{Locks, median};
-use super::scan::Scan;
+use super::items::median;
+use super::locks::Locks;
+use super::read_batch::ReadBatch;
+use super::recent::History;
 use super::sums::Sums;
-use super::{BATCH_REPLY_BYTES, Descriptor, Machine, Store, decode_stored, scrub};
-use crate::bounds::Bounds;
-use crate::codec::with_enough_stack;
+use super::{Descriptor, Machine, Store, decode_stored, pauses, scrub};
 use crate::keys::{Layout, Space, parse_path};
 use crate::limits::DEPTH_MAX;
 use crate::plant::Plant;
@@ -21,8 +21,8 @@ use crate::registry::{Damage, Gauges, Kind, RunningGuard};
 use crate::storage::Snapshot;
 use crate::view::View;
 use crate::wire::{
-    self, BatchReply, Class, Condition, Digest, Horizons, ItemWriter, MergeState, Query, Request,
-    Response, ServedWriter, Single, Step, StepError,
+    self, BatchReply, Class, Condition, Digest, Horizons, MergeState, PinnedBatch, Query, Response,
+    StepError, Version,
 };
 
 const HOLDERS_MAX: usize = 256;
@@ -32,9 +32,11 @@ const SPLIT_PARTS: u64 = 8;
 pub(super) struct Reader {
     snapshot: Box<dyn Snapshot>,
     store: Store,
+    group: GroupId,
     descriptor: Arc<Descriptor>,
     layout: Arc<Layout>,
     locks: Arc<Locks>,
+    history: Arc<History>,
     horizons: Horizons,
     applied: u64,
     total: Sums,
@@ -54,12 +56,6 @@ pub(super) fn expire(machine: &Machine, query: &[u8]) -> Option<Vec<u8>> {
     Some(wire::encode(&BatchReply::Served { responses, bounds: None }))
 }
 
-/// The holder of such a lock may have committed, so its key must be read through the log.
-#[inline]
-pub(super) fn is_write_locked(locks: &Locks, key: &[u8]) -> bool {
-    locks.get(key).is_some_and(|holder| holder.writes) && !Plant::ReadIgnoresLocks.is_enabled()
-}
-
 impl Reader {
     pub(super) fn pin(machine: &Machine) -> io::Result<Self> {
         Ok(Self::new(machine, machine.pin()?))
@@ -71,6 +67,8 @@ impl Reader {
         Self {
             snapshot,
             store: machine.store.clone(),
+            group: machine.group,
+            history: Arc::clone(machine.recent.history()),
             descriptor: Arc::clone(&machine.descriptor),
             layout: Arc::clone(machine.items.layout()),
             locks: if ignores_locks { Arc::default() } else { Arc::clone(machine.items.locks()) },
@@ -109,6 +107,11 @@ impl Reader {
                 let running = self.gauges.activity().begin(may_expire.then_some(query));
                 self.serve_batch(class, body, &running, reply)?;
             }
+            Some(Query::Pinned(batch)) => {
+                let running = self.gauges.activity().begin(may_expire.then_some(query));
+                self.serve_pinned((class, body), batch, &running, reply);
+            }
+            Some(Query::Unpin(snapshot)) => self.store.registry().pins().release(snapshot.0),
             Some(Query::Describe) => wire::append(reply, &self.gauges.info()),
             Some(Query::SplitKey { by_load }) => wire::append(reply, &self.split_key(by_load)?),
             Some(Query::Home(query)) => {
@@ -181,101 +184,53 @@ impl Reader {
     fn serve_batch(
         &self,
         class: Class,
-        mut requests: &[u8],
+        requests: &[u8],
         running: &RunningGuard<'_>,
         reply: &mut Vec<u8>,
     ) -> io::Result<()> {
-        let service = self.store.service();
-        let own = match &self.descriptor.bounds {
-            Some(own) if class.version <= service.version() => own,
-            own => {
-                let refusal: BatchReply =
-                    if own.is_some() { BatchReply::TooNew } else { BatchReply::Moved(None) };
-                wire::append(reply, &refusal);
-                return Ok(());
-            }
+        let Some(own) = &self.descriptor.bounds else {
+            wire::append(reply, &BatchReply::<Response>::Moved(None));
+            return Ok(());
         };
         let snapshot = running.watch(&*self.snapshot);
-        let view = View::new(&snapshot, &self.layout);
-        let executor = Executor { service, view, depth_max: DEPTH_MAX, running };
-        let (mut responses, mut tally) = (ServedWriter::new(reply), self.gauges.tally());
-        let mut has_moved = false;
-        while responses.bytes() < BATCH_REPLY_BYTES
-            && (responses.count() == 0 || !running.is_spent())
-        {
-            running.set_request(responses.count());
-            let single = Single::split(requests).filter(|(it, _)| self.can_read(own, it.key));
-            let response = if let Some((single, rest)) = single {
-                requests = rest;
-                tally.count(single.key);
-                let Err(error) = executor.run_single(single, &mut responses)? else { continue };
-                Response::Finished(Err(error))
-            } else {
-                let Some(request) = wire::take::<Request>(&mut requests) else { break };
-                let key = request.key().filter(|key| own.contains(key));
-                key.inspect(|key| tally.count(key));
-                let is_served = match &request {
-                    // Its key only finds the range, and may be in transit.
-                    Request::Stream { range, last_range: Some(_), .. } => {
-                        own.reaches_end(range.end())
-                    }
-                    _ => key.is_some(),
-                };
-                match &request {
-                    Request::Run(run) if is_served => self.run(executor, own, &run.steps)?,
-                    Request::Scan { .. } | Request::Stream { .. } if is_served => {
-                        let failed = self.scan(executor, own, &request, &mut responses)?;
-                        let Some(response) = failed else { continue };
-                        response
-                    }
-                    Request::Stream { .. } if key.is_some() => {
-                        has_moved = true;
-                        Response::EndsAt(own.end().cloned().unwrap_or_default())
-                    }
-                    _ => {
-                        has_moved = true;
-                        Response::Moved
-                    }
-                }
-            };
-            responses.push(&response);
-        }
-        responses.finish(has_moved.then_some(own));
-        tally.finish();
-        Ok(())
-    }
-
-    #[inline]
-    fn can_read(&self, own: &Bounds, key: &[u8]) -> bool {
-        own.contains(key) && !is_write_locked(&self.locks, key)
-    }
-
-    fn run(&self, executor: Executor<'_>, own: &Bounds, steps: &[Step]) -> io::Result<Response> {
-        if !steps.iter().all(|step| self.can_read(own, &step.key)) {
-            return Ok(Response::Locked { replies: Vec::new(), conflict: None });
-        }
-        Ok(Response::Finished(executor.run_steps(steps)?.map(|executed| executed.replies)))
-    }
-
-    /// Adds the response to a scan, or returns it if a query has failed.
-    fn scan(
-        &self,
-        executor: Executor<'_>,
-        own: &Bounds,
-        request: &Request,
-        responses: &mut ServedWriter<'_>,
-    ) -> io::Result<Option<Response>> {
-        let Some(scan) = Scan::of(request) else { unreachable!("the request is a scan") };
-        let run = |items: &mut ItemWriter<'_>| scan.run(executor, (own, &self.locks), items);
-        let Err((key, interruption)) = with_enough_stack(|| Ok(responses.push_scanned(run)))?
-        else {
-            return Ok(None);
+        let version = Version { range: self.group.number(), index: self.applied };
+        let batch = ReadBatch {
+            executor: self.executor(View::new(&snapshot, &self.layout), running),
+            own,
+            locks: &self.locks,
+            writes: Some((version, &self.history)),
         };
-        let error = interruption.at(0)?;
-        Ok(Some(match request {
-            Request::Stream { .. } => Response::KeyFailed(key, error.fault),
-            _ => Response::Finished(Err(error)),
-        }))
+        batch.serve(class, requests, self.gauges.tally(), reply)
+    }
+
+    /// The pin may be that of another range, so its failure is not that of this replica.
+    fn serve_pinned(
+        &self,
+        (class, requests): (Class, &[u8]),
+        PinnedBatch { snapshot, range, committed }: PinnedBatch,
+        running: &RunningGuard<'_>,
+        reply: &mut Vec<u8>,
+    ) {
+        let (registry, start) = (self.store.registry(), reply.len());
+        let is_damaged = registry.damaged().iter().any(|group| group.number() == range);
+        let Some(pin) = registry.pins().get(snapshot.0, range).filter(|_| !is_damaged) else {
+            return;
+        };
+        let served = pauses::resolved(&pin, &committed).and_then(|changes| {
+            let snapshot = running.watch(&*pin.snapshot);
+            let view = View::new(&snapshot, &pin.layout).with_changes(changes);
+            let (executor, locks) = (self.executor(view, running), &Locks::default());
+            let batch = ReadBatch { executor, own: &pin.bounds, locks, writes: None };
+            batch.serve(class, requests, self.gauges.tally(), reply)
+        });
+        if let Err(error) = served {
+            tracing::warn!(range, %error, "failed to read the state of a snapshot");
+            reply.truncate(start);
+        }
+    }
+
+    fn executor<'a>(&'a self, view: View<'a>, running: &'a RunningGuard<'a>) -> Executor<'a> {
+        Executor { service: self.store.service(), view, depth_max: DEPTH_MAX, running }
     }
 
     fn split_key(&self, by_load: bool) -> io::Result<Option<Bytes>> {

@@ -13,6 +13,7 @@ use super::decode_stored;
 use crate::keys::{Space, parse_path, path};
 use crate::plant::Plant;
 use crate::request_id::RequestId;
+use crate::view::View;
 use crate::wire::{self, Attempt, Horizons, ResetHorizons, Verdict};
 
 /// A range that takes writes sweeps this often, or after [`SWEEP_AFTER_RECEIPTS`] new receipts.
@@ -34,10 +35,23 @@ pub(super) enum ReceiptName {
 /// It is stored after its time, which is `None` if it never expires.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Receipt {
-    Batch { sequence: u64, reply: Bytes },
-    Request { keys: u32, verdict: Verdict },
+    Batch {
+        sequence: u64,
+        reply: Bytes,
+    },
+    Request {
+        keys: u32,
+        verdict: Verdict,
+    },
     Committed,
     Aborted,
+    /// The request has its verdict, if any, under the commit key.
+    Bound {
+        keys: u32,
+        commit_key: Bytes,
+    },
+    /// The attempt is undecided, and has sent a heartbeat at this time.
+    Alive(u64),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -109,12 +123,14 @@ impl ReceiptName {
     }
 }
 
+pub(super) fn read(view: View<'_>, key: &[u8], name: ReceiptName) -> io::Result<Option<Receipt>> {
+    let Some(stored) = view.get(Space::Receipts, name.path(key))? else { return Ok(None) };
+    Ok(Some(decode_stored::<(Option<u64>, Receipt)>(&stored)?.1))
+}
+
 impl Applier<'_> {
     pub(super) fn receipt(&self, key: &[u8], name: ReceiptName) -> io::Result<Option<Receipt>> {
-        let Some(stored) = self.view().get(Space::Receipts, name.path(key))? else {
-            return Ok(None);
-        };
-        Ok(Some(decode_stored::<(Option<u64>, Receipt)>(&stored)?.1))
+        read(self.view(), key, name)
     }
 
     pub(super) fn store_receipt(

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::BATCH_REPLY_BYTES;
 use super::execute::Executor;
-use super::items::Locks;
+use super::locks::Locks;
 use crate::bounds::{Bounds, KeyRange, copy, successor};
 use crate::codec::has_lacked_stack;
 use crate::keys::{Space, first_path, parse_path_into};
@@ -104,7 +104,7 @@ impl<'a> Scan<'a> {
 
     /// Returns the keys up to the bound of the range or its nearest write lock, and that stop.
     fn readable(self, own: &Bounds, locks: &Locks) -> (KeyRange, Stop) {
-        let (start, end) = (self.range.start(), self.range.end());
+        let (start, end, locks) = (self.range.start(), self.range.end(), locks.exclusive());
         match self.order {
             Order::Ascending => {
                 let mut locks = locks.range::<Bytes, _>(start..);

@@ -127,6 +127,7 @@ impl Store {
             return Err(io::Error::other("a sync has failed before; restart the node"));
         }
         *generation += 1;
+        self.registry().pins().discard(|_| true);
         replace()?;
         self.recover()
     }
@@ -379,7 +380,9 @@ impl DiskStore for Store {
     }
 
     fn destroy(&self, id @ GroupId(group): GroupId) -> MachineResult {
-        let has_diverged = self.registry().incidents().damage_of(id) == Some(Kind::Diverged);
+        let damage = self.registry().incidents().damage_of(id);
+        self.registry().pins().discard(|range| damage.is_some() && range == id.number());
+        let has_diverged = damage == Some(Kind::Diverged);
         if let Some(dir) = self.0.quarantine.get().filter(|_| has_diverged)
             && let Err(error) =
                 self.open(id, dir).and_then(|machine| snapshot::save_diverged(&machine, dir))
@@ -426,6 +429,7 @@ impl DiskStore for Store {
     }
 
     fn reopen(&self) -> MachineResult {
+        self.registry().pins().discard(|_| true);
         self.storage().reopen()?;
         self.0.has_failed_sync.store(false, Relaxed);
         Ok(self.recover()?)

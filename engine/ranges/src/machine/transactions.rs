@@ -1,20 +1,18 @@
 //! A range's part in transactions. A request on one key is a transaction that needs no lock.
 //!
 //! # Invariants
-//! - An attempt commits or is aborted in one entry, at the owner of its last key.
+//! - An attempt commits or is aborted in one entry, at the owner of its commit key.
 //! - A lock holds its key's changes, and ends only with that outcome, or by its router's abort.
-//! - An attempt waits for one key, and has locked only lower ones, so there is no deadlock.
+//! - The rows of a key change only while no other attempt has a lock that covers it.
+//! - A caller's ID has its verdict under one key. Its highest key has that, or names the other.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::apply::Applier;
 use super::execute::{Executed, Executor};
 use super::receipts::{Receipt, ReceiptName};
-use super::take_stored;
 use crate::bounds::KeyRange;
 use crate::changes::Changes;
 use crate::keys::{Space, first_path};
@@ -22,67 +20,34 @@ use crate::plant::Plant;
 use crate::spans::Span;
 use crate::storage::Change;
 use crate::wire::{
-    self, Attempt, CallerId, Conflict, Holder, Request, Response, Run, ServedWriter, Single, Step,
-    StepError, Verdict,
+    self, Attempt, CallerId, Claim, Commit, Holder, Mode, Part, Request, Response, Run,
+    ServedWriter, Single, Step, StepError, Verdict,
 };
 
-/// A reservation ends if its waiter does not ask again for this long.
-const RESERVATION_MS: u64 = 1000;
-/// Reservations are written with every commit, so their number is limited.
-const RESERVATIONS_MAX: usize = 256;
-
-/// If its command has cleared rows, the spans of their paths follow it.
-#[derive(Serialize, Deserialize)]
-struct Lock {
-    holder: Holder,
-    /// The rows to write after a commit, by path.
-    changes: Vec<(Bytes, Option<Bytes>)>,
-}
-
-/// The oldest waiter of each contended key, and when it asked last. No younger attempt may lock
-/// that key, so no request starves. Safety does not depend on reservations.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Reservations(BTreeMap<Bytes, (Attempt, u64)>);
-
-impl Reservations {
-    pub(super) fn expire(&mut self, unix_ms: u64) {
-        self.0.retain(|_, (_, asked_ms)| unix_ms.abs_diff(*asked_ms) < RESERVATION_MS);
-    }
-
-    fn has_older(&self, key: &Bytes, attempt: Attempt) -> bool {
-        self.0.get(key).is_some_and(|(waiter, _)| *waiter < attempt)
-    }
-
-    /// Returns whether `attempt` has got the reservation.
-    fn reserve(&mut self, key: &Bytes, attempt: Attempt, unix_ms: u64) -> bool {
-        let has_room = self.0.len() < RESERVATIONS_MAX || self.0.contains_key(key);
-        let is_next = has_room && !self.has_older(key, attempt);
-        if is_next {
-            self.0.insert(key.clone(), (attempt, unix_ms));
-        }
-        is_next
-    }
-
-    fn cancel(&mut self, key: &Bytes, attempt: Attempt) {
-        if self.0.get(key).is_some_and(|(waiter, _)| *waiter == attempt) {
-            self.0.remove(key);
-        }
-    }
-}
+/// An older heartbeat keeps no attempt alive. It lies above the difference of agreeing clocks.
+const HEARTBEAT_AGE_MS_MAX: u64 = 10_000;
 
 impl Applier<'_> {
     /// Applies a request whose first key belongs to this range.
     pub(super) fn serve(&mut self, request: Request, unix_ms: u64) -> io::Result<Response> {
+        if let Some(holder) = self.pause_for(&request) {
+            return Ok(Response::Paused(holder.clone()));
+        }
         match request {
             Request::Run(run) => self.run(run, unix_ms),
-            Request::Resolve { key, attempt } => {
-                let name = ReceiptName::Attempt(attempt);
-                let has_committed = matches!(self.receipt(&key, name)?, Some(Receipt::Committed));
-                if !has_committed {
-                    self.store_receipt(&key, name, Some(attempt.started_ms), &Receipt::Aborted)?;
-                }
-                Ok(Response::Resolved { has_committed })
+            Request::Part(part) if !self.machine.descriptor.owns_all(&part.claims) => {
+                Ok(Response::Straddles)
             }
+            Request::Part(part) => self.serve_part(part, unix_ms),
+            Request::Resolve { key, attempt } => self.resolve(&key, attempt),
+            Request::Challenge { key, attempt, seen_ms } => {
+                let is_new = |ms| ms > seen_ms && ms + HEARTBEAT_AGE_MS_MAX > unix_ms;
+                match self.receipt(&key, ReceiptName::Attempt(attempt))? {
+                    Some(Receipt::Alive(ms)) if is_new(ms) => Ok(Response::Alive(ms)),
+                    _ => self.resolve(&key, attempt),
+                }
+            }
+            Request::Heartbeat { key, attempt } => self.note_heartbeat(&key, attempt, unix_ms),
             Request::Unlock { keys, attempt, has_committed } => {
                 let owned = keys.iter().take_while(|key| self.machine.descriptor.owns(key)).count();
                 keys[..owned]
@@ -90,11 +55,13 @@ impl Applier<'_> {
                     .try_for_each(|key| self.unlock(key, attempt, has_committed))?;
                 Ok(Response::Cleaned(owned))
             }
+            Request::UnlockSpans { range, attempt } => {
+                let count = self.unlock_spans(&range, attempt)?.len();
+                let end = self.machine.descriptor.end().filter(|end| range.contains(end));
+                Ok(end.cloned().map_or(Response::Cleaned(count), Response::EndsAt))
+            }
             Request::UnlockAll { attempt, has_committed, .. } => {
-                let held =
-                    self.machine.items.locks().iter().filter(|(_, it)| it.attempt == attempt);
-                let keys = held.map(|(key, _)| key.clone()).collect();
-                self.serve(Request::Unlock { keys, attempt, has_committed }, unix_ms)
+                self.unlock_all(attempt, has_committed)
             }
             Request::Forget { key, attempt } => {
                 self.delete_receipt(&key, ReceiptName::Attempt(attempt))?;
@@ -107,28 +74,67 @@ impl Applier<'_> {
                 self.record_outcome(&key, id, Err(error.clone()))?;
                 Ok(Response::Recorded(Err(error)))
             }
+            Request::Bind { key, id, commit_key } => {
+                if let Some(response) = self.earlier_outcome(&key, id)? {
+                    return Ok(response);
+                }
+                let receipt = Receipt::Bound { keys: id.keys, commit_key: commit_key.clone() };
+                self.store_for_caller(&key, id, &receipt)?;
+                Ok(Response::CommitsAt(commit_key))
+            }
             Request::Clear { range } => self.clear_keys(&range),
-            Request::Scan { .. } | Request::Stream { .. } => Ok(Response::Moved),
+            Request::Pause { attempt, .. } => self.pause(attempt, unix_ms),
+            Request::Pin { attempt, life_ms, .. } => self.pin(attempt, unix_ms, life_ms),
+            Request::Scan { .. }
+            | Request::Stream { .. }
+            | Request::Read { .. }
+            | Request::IsHeld { .. }
+            | Request::Unlocked(_) => Ok(Response::Moved),
         }
+    }
+
+    /// Aborts an attempt unless it has committed.
+    fn resolve(&mut self, key: &[u8], attempt: Attempt) -> io::Result<Response> {
+        let name = ReceiptName::Attempt(attempt);
+        let has_committed = matches!(self.receipt(key, name)?, Some(Receipt::Committed));
+        if !has_committed {
+            self.store_receipt(key, name, Some(attempt.started_ms), &Receipt::Aborted)?;
+        }
+        Ok(Response::Resolved { has_committed })
+    }
+
+    /// The stored time rises with each heartbeat, also if the clock falls.
+    fn note_heartbeat(&mut self, key: &[u8], attempt: Attempt, ms: u64) -> io::Result<Response> {
+        let name = ReceiptName::Attempt(attempt);
+        let ms = match self.receipt(key, name)? {
+            None => ms.max(1),
+            Some(Receipt::Alive(earlier_ms)) => ms.max(earlier_ms + 1),
+            Some(_) => return Ok(Response::Cleaned(0)),
+        };
+        self.store_receipt(key, name, Some(attempt.started_ms), &Receipt::Alive(ms))?;
+        Ok(Response::Alive(ms))
     }
 
     /// Deletes keys, up to the end of this range or its first locked key.
     fn clear_keys(&mut self, range: &KeyRange) -> io::Result<Response> {
-        let locked = self.machine.items.locks().range::<Bytes, _>(range.start()..).next();
-        let locked = locked.map(|(key, _)| key);
-        let own_end = self.machine.descriptor.bounds.as_ref().and_then(|own| own.end());
-        let next = [range.end(), own_end, locked].into_iter().flatten().min().cloned();
+        let locked = self.machine.items.locks().first_locked(range.start());
+        let ends = [range.end(), self.machine.descriptor.end(), locked];
+        let next = ends.into_iter().flatten().min().cloned();
         let is_locked = locked.is_some() && locked == next.as_ref();
         let (start, end) = (first_path(range.start()), next.as_ref().map(first_path));
+        self.machine.recent.add_all_keys(self.machine.progress.applied);
         self.machine.items.clear_rows(self.snapshot, &start, end.as_deref())?;
         Ok(Response::Scanned { items: Vec::new(), next, is_locked })
     }
 
-    fn write_rows(
+    #[inline]
+    pub(super) fn write_rows(
         &mut self,
+        key: &[u8],
         cleared: impl IntoIterator<Item = Span>,
         changes: impl IntoIterator<Item = Change>,
     ) -> io::Result<()> {
+        self.machine.recent.add(self.machine.progress.applied, key);
         for (start, end) in cleared {
             self.machine.items.clear_rows(self.snapshot, &start, Some(&end))?;
         }
@@ -136,20 +142,24 @@ impl Applier<'_> {
     }
 
     #[inline]
-    fn write_changes(&mut self, changes: Changes) -> io::Result<()> {
-        if let Changes::One((path, value)) = changes {
-            return self.set(Space::Rows, path, value);
+    fn write_changes(&mut self, key: &[u8], changes: Changes) -> io::Result<()> {
+        match changes {
+            Changes::None => Ok(()),
+            Changes::One(change) => self.write_rows(key, [], [change]),
+            Changes::Many(_) => {
+                let (cleared, rows) = changes.into_parts();
+                self.write_rows(key, cleared, rows)
+            }
         }
-        let (cleared, rows) = changes.into_parts();
-        self.write_rows(cleared, rows)
     }
 
     /// Returns whether a key belongs to this range, and no attempt holds it or waits for it.
     #[inline]
     pub(super) fn is_uncontended(&self, key: &[u8]) -> bool {
+        let locks = self.machine.items.locks();
         self.machine.descriptor.owns(key)
-            && !self.machine.items.locks().contains_key(key)
-            && !self.machine.progress.reservations.0.contains_key(key)
+            && (locks.is_empty() || locks.pause().is_none() && locks.holders(key).next().is_none())
+            && !self.machine.progress.reservations.contains(key)
     }
 
     /// Does what [`Applier::serve`] does for a single step on an uncontended key. Adds its reply to
@@ -163,66 +173,91 @@ impl Applier<'_> {
         match self.executor().run_single(single, responses)? {
             Ok((changes, written_bytes)) => {
                 self.written_bytes += written_bytes;
-                self.write_changes(changes).map(|()| None)
+                self.write_changes(single.key, changes).map(|()| None)
             }
             Err(error) => Ok(Some(error)),
         }
     }
 
+    /// Serves the steps that this range owns as a part with exclusive claims.
     fn run(&mut self, run: Run, unix_ms: u64) -> io::Result<Response> {
-        let (Some(first), Some(last)) = (run.steps.first(), run.steps.last()) else {
-            return Ok(Response::Moved);
+        let Run { attempt, mut steps, last_key, holds_locks, receipt } = run;
+        let Some(last) = steps.last() else { return Ok(Response::Moved) };
+        let owned = steps.iter().take_while(|it| self.machine.descriptor.owns(&it.key)).count();
+        let draft = |earlier: Vec<Bytes>| {
+            Ok(earlier.into_iter().map(Some).chain(steps.iter().map(|_| None)).collect())
         };
-        self.machine.progress.reservations.cancel(&first.key, run.attempt);
-        let owned = run.steps.iter().take_while(|it| self.machine.descriptor.owns(&it.key)).count();
-        if run.last_key.is_none() && owned == run.steps.len() {
-            if let Some(response) = self.refusal_to_commit(&run, &last.key)? {
-                return Ok(response);
+        let commit = (last_key.is_none() && owned == steps.len()).then(|| Commit {
+            holds_locks,
+            is_recorded: holds_locks && steps.iter().any(Step::is_command),
+            receipt: receipt.map(|(id, earlier)| (id, Some(draft(earlier)))),
+        });
+        let commit_key = last_key.unwrap_or_else(|| last.key.clone());
+        steps.truncate(owned);
+        let claims = Claim::of_steps(steps, &Mode::Exclusive);
+        Ok(match self.serve_part(Part { attempt, commit_key, claims, commit }, unix_ms)? {
+            Response::Claimed { replies, conflict, .. } => {
+                Response::Locked { replies, conflict: conflict.map(|(_, conflict)| conflict) }
             }
-            if !run.steps.iter().any(|step| self.machine.items.locks().contains_key(&step.key)) {
-                return self.commit(&run, &last.key).map(Response::Finished);
-            }
-        }
-        let last_key = run.last_key.as_ref().unwrap_or(&last.key).clone();
-        let holder = Holder { attempt: run.attempt, last_key, locked_ms: unix_ms, writes: false };
-        self.lock(&run.steps[..owned], &holder)
+            response => response,
+        })
     }
 
-    fn refusal_to_commit(&self, run: &Run, last_key: &[u8]) -> io::Result<Option<Response>> {
-        if run.holds_locks && !Plant::CommitAfterAbort.is_enabled() {
-            let expiry = &self.machine.progress.expiry;
-            let name = ReceiptName::Attempt(run.attempt);
-            if expiry.may_have_expired(name, run.attempt.started_ms)
-                || self.receipt(last_key, name)?.is_some()
+    /// The range must own all claims.
+    fn serve_part(&mut self, part: Part, unix_ms: u64) -> io::Result<Response> {
+        let Part { attempt, commit_key, claims, commit } = part;
+        claims.iter().for_each(|it| self.machine.progress.reservations.cancel(&it.key, attempt));
+        if let Some(commit) = commit {
+            if let Some(response) = self.refusal_to_commit(attempt, &commit_key, &commit)? {
+                return Ok(response);
+            }
+            let locks = self.machine.items.locks();
+            if claims.iter().all(|claim| locks.blocker(claim, attempt).is_none()) {
+                return self.commit(attempt, &commit_key, &claims, commit);
+            }
+        }
+        self.lock(&claims, &Holder { attempt, commit_key, locked_ms: unix_ms, writes: false })
+    }
+
+    fn refusal_to_commit(
+        &self,
+        attempt: Attempt,
+        commit_key: &[u8],
+        commit: &Commit,
+    ) -> io::Result<Option<Response>> {
+        if commit.holds_locks && !Plant::CommitAfterAbort.is_enabled() {
+            let (expiry, name) = (&self.machine.progress.expiry, ReceiptName::Attempt(attempt));
+            if expiry.may_have_expired(name, attempt.started_ms)
+                || !matches!(self.receipt(commit_key, name)?, None | Some(Receipt::Alive(_)))
             {
                 return Ok(Some(Response::Aborted { horizon_ms: expiry.horizons().attempts_ms }));
             }
         }
-        run.receipt.as_ref().map_or(Ok(None), |(id, _)| self.earlier_outcome(last_key, *id))
+        commit.receipt.as_ref().map_or(Ok(None), |(id, _)| self.earlier_outcome(commit_key, *id))
     }
 
-    /// Returns the response for a caller's ID that has an outcome, or may have had one.
+    /// Returns the response for a caller's ID that has a receipt, or may have had one.
     fn earlier_outcome(&self, key: &[u8], id: CallerId) -> io::Result<Option<Response>> {
-        let name = ReceiptName::Request(id.request);
-        if let Some(Receipt::Request { keys, verdict }) = self.receipt(key, name)? {
-            return Ok(Some(if keys == id.keys {
-                Response::Recorded(verdict)
-            } else {
-                Response::IdReused
-            }));
-        }
-        let expiry = &self.machine.progress.expiry;
-        Ok(expiry.may_have_expired(name, id.request.unix_ms()).then_some(Response::Expired))
+        let (name, expiry) = (ReceiptName::Request(id.request), &self.machine.progress.expiry);
+        Ok(match self.receipt(key, name)? {
+            Some(Receipt::Request { keys, .. } | Receipt::Bound { keys, .. })
+                if keys != id.keys =>
+            {
+                Some(Response::IdReused)
+            }
+            Some(Receipt::Request { verdict, .. }) => Some(Response::Recorded(verdict)),
+            Some(Receipt::Bound { commit_key, .. }) => Some(Response::CommitsAt(commit_key)),
+            _ => expiry.may_have_expired(name, id.request.unix_ms()).then_some(Response::Expired),
+        })
     }
 
     fn record_outcome(&mut self, key: &[u8], id: CallerId, verdict: Verdict) -> io::Result<()> {
-        let receipt = Receipt::Request { keys: id.keys, verdict };
-        self.store_receipt(
-            key,
-            ReceiptName::Request(id.request),
-            Some(id.request.unix_ms()),
-            &receipt,
-        )
+        self.store_for_caller(key, id, &Receipt::Request { keys: id.keys, verdict })
+    }
+
+    fn store_for_caller(&mut self, key: &[u8], id: CallerId, receipt: &Receipt) -> io::Result<()> {
+        let CallerId { request, .. } = id;
+        self.store_receipt(key, ReceiptName::Request(request), Some(request.unix_ms()), receipt)
     }
 
     #[inline]
@@ -231,75 +266,35 @@ impl Applier<'_> {
         Executor { service, view, depth_max: self.depth_max, running: self.running }
     }
 
-    fn execute<'s>(&mut self, steps: &'s [Step]) -> io::Result<Result<Executed<'s>, StepError>> {
-        let executed = self.executor().run_steps(steps)?;
+    pub(super) fn execute(&mut self, claims: &[Claim]) -> io::Result<Result<Executed, Response>> {
+        let executed = self.executor().run_claims(claims)?;
         Ok(executed.inspect(|executed| self.written_bytes += executed.written_bytes))
     }
 
-    fn commit(&mut self, run: &Run, last_key: &[u8]) -> io::Result<Verdict> {
-        let Executed { replies, changes, .. } = match self.execute(&run.steps)? {
+    fn commit(
+        &mut self,
+        attempt: Attempt,
+        commit_key: &[u8],
+        claims: &[Claim],
+        commit: Commit,
+    ) -> io::Result<Response> {
+        let Executed { replies, changes, .. } = match self.execute(claims)? {
             Ok(executed) => executed,
-            Err(error) => return Ok(Err(error)),
+            Err(refusal) => return Ok(refusal),
         };
-        changes.into_iter().try_for_each(|(_, rows)| self.write_changes(rows))?;
-        if run.holds_locks && run.steps.iter().any(Step::is_command) {
+        for (claim, changes) in claims.iter().zip(changes) {
+            self.write_changes(&claim.key, changes)?;
+            // A closure may have run under this lock. The next waiter gets it a round earlier.
+            self.unlock(&claim.key, attempt, false)?;
+        }
+        if commit.is_recorded {
             // It must outlast every lock, so it does not expire.
-            let name = ReceiptName::Attempt(run.attempt);
-            self.store_receipt(last_key, name, None, &Receipt::Committed)?;
+            let name = ReceiptName::Attempt(attempt);
+            self.store_receipt(commit_key, name, None, &Receipt::Committed)?;
         }
-        if let Some((id, earlier)) = &run.receipt {
-            self.record_outcome(last_key, *id, Ok([&earlier[..], &replies].concat()))?;
+        if let Some((id, Some(draft))) = commit.receipt {
+            self.record_outcome(commit_key, id, wire::fill(draft, &replies))?;
         }
-        Ok(Ok(replies))
-    }
-
-    /// Runs steps and locks their keys, up to the first key that is taken.
-    fn lock(&mut self, steps: &[Step], holder: &Holder) -> io::Result<Response> {
-        let is_taken = |step: &Step| {
-            self.machine.items.locks().contains_key(&step.key)
-                || self.machine.progress.reservations.has_older(&step.key, holder.attempt)
-        };
-        let (free, rest) = steps.split_at(steps.iter().position(is_taken).unwrap_or(steps.len()));
-        let Executed { replies, changes, .. } = match self.execute(free)? {
-            Ok(executed) => executed,
-            Err(error) => return Ok(Response::Finished(Err(error))),
-        };
-        for (key, rows) in changes {
-            let holder = Holder { writes: !rows.is_empty(), ..holder.clone() };
-            let (cleared, mut rows) = rows.into_parts();
-            // The lock is replicated state, so its bytes must not depend on the release.
-            rows.sort_unstable();
-            let rows = rows.into_iter().map(|(path, value)| (path.into(), value.map(Bytes::from)));
-            let mut lock = wire::encode(&Lock { holder, changes: rows.collect() });
-            cleared.iter().for_each(|span| wire::append(&mut lock, span));
-            // The key is free, so it has no lock.
-            self.machine.items.replace(Space::Locks, &first_path(key), None, Some(lock))?;
-        }
-        let reservations = &mut self.machine.progress.reservations;
-        let conflict = rest.first().map(|Step { key, .. }| Conflict {
-            holder: self.machine.items.locks().get(key).cloned(),
-            is_next: reservations.reserve(key, holder.attempt, holder.locked_ms),
-        });
-        Ok(Response::Locked { replies, conflict })
-    }
-
-    fn unlock(&mut self, key: &Bytes, attempt: Attempt, has_committed: bool) -> io::Result<()> {
-        self.machine.progress.reservations.cancel(key, attempt);
-        if self.machine.items.locks().get(key).is_none_or(|holder| holder.attempt != attempt) {
-            return Ok(());
-        }
-        let path = first_path(key);
-        let stored = self.view().get(Space::Locks, path.clone())?.unwrap_or_default();
-        if has_committed {
-            self.written_bytes += stored.len();
-            let mut rest = &stored[..];
-            let Lock { changes, .. } = take_stored(&mut rest)?;
-            let cleared = std::iter::from_fn(|| wire::take::<Span>(&mut rest));
-            self.write_rows(
-                cleared,
-                changes.into_iter().map(|(path, it)| (path.into(), it.map(Vec::from))),
-            )?;
-        }
-        self.machine.items.replace(Space::Locks, &path, Some(&stored), None)
+        Ok(Response::Finished(Ok(replies)))
     }
 }

@@ -32,6 +32,11 @@ pub(super) fn render<S: Service>(prefix: &str, engine: &Engine, parts: &Parts<S>
             sum(|it| it.bytes),
         ),
         ("range_locks", "Locked keys in the local ranges.", sum(|it| it.locks)),
+        (
+            "pinned_snapshots",
+            "Snapshots of clients for which this node keeps the state of a range.",
+            parts.store.registry().pins().count() as u64,
+        ),
     ] {
         add(name, Kind::Gauge, help, value);
     }

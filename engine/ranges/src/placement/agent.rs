@@ -135,6 +135,7 @@ impl Agent {
         }
         if now_ms >= self.next_check_ms {
             self.next_check_ms = now_ms + CHECK_INTERVAL_MS;
+            self.registry.pins().expire(now_ms, self.registry.agreement().time(now_ms, unix_ms));
             self.check(view);
             self.check_health(view);
         }

@@ -1,8 +1,10 @@
 //! What a node knows about its replicas, for the autopilot, the repair and the metrics: their sizes
-//! and load, their `activity`, their `incidents` of damage, and the resulting `warnings`.
+//! and load, their `activity`, their `incidents` of damage, the resulting `warnings`, and their
+//! `pins` for snapshots.
 
 mod activity;
 mod incidents;
+mod pins;
 mod warnings;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -16,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::activity::{Activity, Pin, RunningGuard};
 pub(crate) use self::incidents::{Damage, Incidents, Kind};
+pub(crate) use self::pins::{PinnedRange, Pins, SNAPSHOTS_MAX};
 pub(crate) use self::warnings::{ClusterWarnings, local_warnings};
 use crate::agreement::Agreement;
 use crate::bounds::{Bounds, HOME, copy};
@@ -168,6 +171,7 @@ pub struct Registry {
     home: Home,
     agreement: Agreement,
     incidents: Incidents,
+    pins: Pins,
     cluster_warnings: ClusterWarnings,
     query_limit: OnceLock<Duration>,
     /// Set by [`TestCluster`](crate::TestCluster).
@@ -221,6 +225,10 @@ impl Registry {
 
     pub(crate) fn incidents(&self) -> &Incidents {
         &self.incidents
+    }
+
+    pub(crate) fn pins(&self) -> &Pins {
+        &self.pins
     }
 
     pub(crate) fn cluster_warnings(&self) -> &ClusterWarnings {

@@ -5,11 +5,11 @@ use bytes::Bytes;
 use engine::{GroupId, Op};
 
 use super::link::{LOCKED, Link};
-use super::transaction::release_overdue;
+use super::waiting::release_unless_alive;
 use crate::error::Failure;
 use crate::wire::{self, Holder, Query};
 
-/// Longer than any waiter would allow a holder.
+/// Longer than any waiter would allow a holder without heartbeats.
 const ABANDONED_MS: u64 = 20_000;
 
 pub(super) async fn release(link: &Link, group: GroupId) -> Result<(), Failure> {
@@ -20,7 +20,7 @@ pub(super) async fn release(link: &Link, group: GroupId) -> Result<(), Failure> 
     }
     for (key, holder) in holders(link, group).await? {
         if earlier.iter().any(|(_, seen)| seen.attempt == holder.attempt) {
-            release_overdue(link, key, holder).await?;
+            release_unless_alive(link, key, &holder, 0).await?;
         }
     }
     Ok(())

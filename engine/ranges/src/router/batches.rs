@@ -40,6 +40,7 @@ pub(super) struct Batch {
     /// The anchor and the slot of a logged batch.
     receipt: Option<(Bytes, u32)>,
     is_in_doubt: bool,
+    sent_ms: u64,
 }
 
 impl Batch {
@@ -166,7 +167,7 @@ impl Batcher {
         calls.iter().for_each(|(_, call)| call.append(&mut bytes));
         let op = if is_logged { Op::Write(bytes.into()) } else { Op::Read(bytes.into()) };
         let calls = calls.iter().map(|(id, _)| *id).collect();
-        Some(Batch { queue, calls, op, receipt, is_in_doubt: false })
+        Some(Batch { queue, calls, op, receipt, is_in_doubt: false, sent_ms: shared.now_ms })
     }
 
     /// Takes the lowest free slot at `anchor`.
@@ -227,6 +228,9 @@ impl Batcher {
         self.finish(&batch);
         let calls = batch.calls.into_iter();
         if let Ok(Some(BatchReply::Served { responses, .. })) = reply {
+            if batch.receipt.is_some() && !batch.is_in_doubt {
+                shared.commit_sent_ms = Some(batch.sent_ms);
+            }
             let unserved = std::iter::repeat_with(|| Event::Ready);
             let events = responses.into_iter().map(Event::Response).chain(unserved);
             shared.woken.extend(calls.zip(events));

@@ -36,6 +36,6 @@ pub(super) async fn run(link: &Link, range: KeyRange) -> Result<(), Error<Bytes>
 async fn clear_locked(link: &Link, key: Bytes) -> Result<Option<Bytes>, Error<Bytes>> {
     let next = successor(&key);
     let step = Step { position: 0, key, kind: StepKind::Clear, input: Bytes::new() };
-    Transaction::new(link, vec![step], None, Class::INTERNAL).run().await?;
+    Transaction::of_steps(link, vec![step], None, Class::INTERNAL).replies().await?;
     Ok(Some(next))
 }

@@ -12,13 +12,11 @@ use std::task::{Context, Poll, Waker};
 
 use slab::Slab;
 
-use super::link::{Call, Event, Link, Payload, Route, Wait, WaitId};
+use super::link::{Call, Event, Link, Payload, Route, Spawned, Wait, WaitId};
 use super::{Completion, Output, OwnedSingle, transaction};
 use crate::error::Failure;
 use crate::wire::{Class, Received};
 
-/// After its reply, a job may take this long to release its locks. Then waiters release them.
-const CLEANUP_MS: u64 = 30_000;
 /// A lazy job gets its future and its timer up to this long before its deadline. So the search for
 /// those jobs is rare.
 const LAZY_MARGIN_MS: u64 = 100;
@@ -39,6 +37,17 @@ struct Job<T> {
     wait: Wait,
     /// Its call is in a logged batch, and so may take effect.
     is_sent: bool,
+    /// The wait of the job that has started it.
+    parent: Option<WaitId>,
+}
+
+impl<T> Job<T> {
+    fn cancel(&mut self, slot: usize, link: &Link) {
+        self.deadline_ms = 0;
+        if !self.is_sent && !matches!(self.wait, Wait::Children(_)) {
+            link.shared().woken.push((WaitId { serial: self.serial, slot }, Event::TimedOut));
+        }
+    }
 }
 
 /// The suspended jobs. An event for a wait that has ended is ignored.
@@ -64,14 +73,20 @@ impl<T> Jobs<T> {
     }
 
     pub(super) fn start(&mut self, future: JobFuture, timeout_ms: u64, caller: T) {
+        let deadline_ms = self.link.now_ms().saturating_add(timeout_ms);
+        self.insert(Spawned { future, deadline_ms, parent: None }, Some(caller));
+    }
+
+    fn insert(&mut self, Spawned { future, deadline_ms, parent }: Spawned, caller: Option<T>) {
         let slot = self.all.insert(Job {
             future: Some(future),
-            caller: Some(caller),
-            deadline_ms: self.link.shared().now_ms.saturating_add(timeout_ms),
+            caller,
+            deadline_ms,
             serial: 0,
             timer_ms: 0,
             wait: Wait::Turn,
             is_sent: false,
+            parent,
         });
         self.advance(slot);
     }
@@ -108,6 +123,7 @@ impl<T> Jobs<T> {
                 was_redirected: false,
             }),
             is_sent: false,
+            parent: None,
         });
         self.lazy_count += 1;
         self.lazy_deadline_ms = self.lazy_deadline_ms.min(deadline_ms);
@@ -133,32 +149,54 @@ impl<T> Jobs<T> {
         self.timers.insert((job.timer_ms, WaitId { serial: job.serial, slot }));
     }
 
-    /// Runs a job up to its next wait.
+    /// Runs a job up to its next wait, and then the jobs that it has started.
     fn advance(&mut self, slot: usize) {
         let job = &mut self.all[slot];
         let id = WaitId { serial: self.link.shared().wait_id.serial + 1, slot };
         self.link.shared().wait_id = id;
+        self.link.shared().deadline_ms = job.deadline_ms;
         let has_ended = job.future.as_mut().is_some_and(|future| poll(future).is_ready());
-        let mut shared = self.link.shared();
-        if let Some(completion) = shared.completion.take() {
+        let (now_ms, completion) = (self.link.now_ms(), self.link.shared().completion.take());
+        if let Some(completion) = completion {
             self.finished.extend(job.caller.take().map(|caller| (caller, completion)));
-            job.deadline_ms = shared.now_ms + CLEANUP_MS;
         }
-        let Some(wait) = shared.wait.take() else {
-            assert!(has_ended && job.caller.is_none(), "a job ends with a reply");
-            return drop(self.all.remove(slot));
-        };
-        job.timer_ms = match wait {
-            Wait::Sleep(ms) => job.deadline_ms.min(shared.now_ms + ms),
-            // Under overload, each waiter would otherwise get its turn just before its deadline.
-            Wait::Turn => job.deadline_ms - job.deadline_ms.saturating_sub(shared.now_ms) / 4,
-            Wait::Call(_) | Wait::Request(..) | Wait::ReadOn(..) | Wait::Answers(_) => {
-                job.deadline_ms
+        job.deadline_ms = self.link.shared().deadline_ms;
+        let wait = self.link.shared().wait.take();
+        if let Some(wait) = wait {
+            job.timer_ms = match wait {
+                Wait::Sleep(ms) => job.deadline_ms.min(now_ms + ms),
+                // Under overload, each waiter would otherwise get its turn just before its deadline.
+                Wait::Turn => job.deadline_ms - job.deadline_ms.saturating_sub(now_ms) / 4,
+                _ => job.deadline_ms,
+            };
+            // The timers of its children end its wait.
+            if !matches!(wait, Wait::Children(_)) {
+                self.timers.insert((job.timer_ms, id));
+                self.begun.push(id);
             }
+            (job.serial, job.wait, job.is_sent) = (id.serial, wait, false);
+        } else {
+            assert!(has_ended && job.caller.is_none(), "a job ends with a reply");
+            self.all.remove(slot).parent.into_iter().for_each(|parent| self.end_child(parent));
+        }
+        self.start_spawned();
+    }
+
+    fn start_spawned(&mut self) {
+        if !self.link.shared().spawned.is_empty() {
+            let spawned = mem::take(&mut self.link.shared().spawned);
+            spawned.into_iter().for_each(|job| self.insert(job, None));
+        }
+    }
+
+    fn end_child(&mut self, parent: WaitId) {
+        let Wait::Children(count) = &mut self.all[parent.slot].wait else {
+            unreachable!("a job outlasts its children");
         };
-        (job.serial, job.wait, job.is_sent) = (id.serial, wait, false);
-        self.timers.insert((job.timer_ms, id));
-        self.begun.push(id);
+        *count -= 1;
+        if *count == 0 {
+            self.link.shared().woken.push((parent, Event::Ready));
+        }
     }
 
     fn resume(&mut self, id: WaitId, event: Event) {
@@ -184,6 +222,7 @@ impl<T> Jobs<T> {
     /// must be empty.
     pub(super) fn run(&mut self, begun: &mut Vec<WaitId>) {
         let now_ms = self.link.shared().now_ms;
+        self.start_spawned();
         loop {
             if !self.link.shared().woken.is_empty() {
                 let spare = mem::take(&mut self.spare_events);
@@ -227,13 +266,16 @@ impl<T> Jobs<T> {
 
     /// Ends the time of some callers. A call that was sent still gets its response.
     pub(super) fn cancel_where(&mut self, mut is_cancelled: impl FnMut(&T) -> bool) {
+        let mut parents = BTreeSet::new();
         for (slot, job) in &mut self.all {
             if job.caller.as_ref().is_some_and(&mut is_cancelled) {
-                job.deadline_ms = 0;
-                if !job.is_sent {
-                    let id = WaitId { serial: job.serial, slot };
-                    self.link.shared().woken.push((id, Event::TimedOut));
-                }
+                parents.extend(matches!(job.wait, Wait::Children(_)).then_some(slot));
+                job.cancel(slot, &self.link);
+            }
+        }
+        for (slot, job) in self.all.iter_mut().take_while(|_| !parents.is_empty()) {
+            if job.parent.is_some_and(|parent| parents.contains(&parent.slot)) {
+                job.cancel(slot, &self.link);
             }
         }
     }

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeMap;
+use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -13,21 +14,36 @@ use bytes::Bytes;
 use engine::{GroupId, NodeId, Op, Outcome, RequestError};
 use futures_lite::future;
 
+use super::contention::Contention;
+use super::heartbeats::Heartbeats;
+use super::jobs::JobFuture;
+use super::snapshot;
 use super::survey::{Answers, Survey};
+use super::waiting::{PAUSE_MS_MAX, timeout_ms};
 use super::{Completion, OwnedSingle};
 use crate::counters::{Count, Counters};
 use crate::error::Failure;
 use crate::limits::{ENTRY_BYTES_MAX, check_size};
 use crate::range_table::RangeTable;
 use crate::registry::Registry;
-use crate::wire::{self, Attempt, Class, Received, Request, Response, SINGLE_OVERHEAD_BYTES};
+use crate::wire::{
+    self, Attempt, Class, Holder, Received, Request, Response, SINGLE_OVERHEAD_BYTES,
+};
 
 /// The pause after a range has refused a request.
 pub(super) const RETRY_MS: u64 = 10;
 /// The cause of a timeout.
 pub(super) const LOCKED: &str = "other requests kept one of its keys locked";
+/// After its reply, a job may take this long to release its locks. Then waiters release them.
+const CLEANUP_MS: u64 = 30_000;
 /// This many redirects are followed without a pause. More mean that the key is in transit.
 const PROMPT_REDIRECTS: u64 = 3;
+/// If the wall clock jumps by more than this, waiting requests correct their age.
+pub(super) const CLOCK_STEP_MS: u64 = 250;
+/// A longer commit counts as this long.
+const COMMIT_MS_MAX: u64 = 1000;
+/// A pause that began this long ago by the wall clock has ended, whatever the clocks' difference.
+const PAUSE_AGE_MS_MAX: u64 = 20_000;
 
 /// Requests share a batch only if they have the same route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +54,7 @@ pub(super) struct Route {
 
 impl Route {
     pub(super) const INTERNAL: Self = Self { class: Class::INTERNAL, is_logged: true };
+    pub(super) const UNLOGGED: Self = Self { class: Class::INTERNAL, is_logged: false };
 }
 
 /// Names one wait of a job. No two waits of a router have the same serial number.
@@ -101,6 +118,10 @@ pub(super) enum Wait {
     Request(GroupId, Op),
     /// For the outcome of a query to one node's replica.
     ReadOn(NodeId, GroupId, Bytes),
+    /// Likewise, to the nth of the nodes that may have a pin of this group.
+    ReadOnAny(GroupId, usize, Bytes),
+    /// For the end of this many jobs that it has started.
+    Children(usize),
     /// For the answers of a group's voters.
     Answers(Survey),
     /// For this many milliseconds.
@@ -144,11 +165,55 @@ pub(super) struct Shared {
     pub(super) completion: Option<Completion>,
     /// The waits that have ended.
     pub(super) woken: Vec<(WaitId, Event)>,
-    /// The attempts that want to lock each contended key, and their waits for a turn.
-    lines: BTreeMap<Bytes, BTreeMap<Attempt, Option<WaitId>>>,
+    /// The deadline of the running job.
+    pub(super) deadline_ms: u64,
+    /// The jobs to start.
+    pub(super) spawned: Vec<Spawned>,
+    /// When the latest logged batch that has been served was sent, until the next poll.
+    pub(super) commit_sent_ms: Option<u64>,
+    /// Four times the usual time of a logged batch.
+    commit_ms_times_4: u64,
+    pub(super) contention: Contention,
+    pub(super) heartbeats: Heartbeats,
+    pub(super) latest_snapshot: snapshot::Latest,
+    /// The attempts that want to lock each contended key, and their waits for a turn. `None` is the
+    /// line for a snapshot.
+    lines: BTreeMap<Option<Bytes>, BTreeMap<Attempt, Option<WaitId>>>,
+}
+
+/// A job that another has started. It has no caller.
+pub(super) struct Spawned {
+    pub(super) future: JobFuture,
+    pub(super) deadline_ms: u64,
+    /// The wait that ends with this job and its siblings.
+    pub(super) parent: Option<WaitId>,
+}
+
+impl fmt::Debug for Spawned {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Spawned").field("parent", &self.parent).finish_non_exhaustive()
+    }
 }
 
 impl Shared {
+    /// `unix_ms` is the node's own wall clock.
+    pub(super) fn set_clocks(&mut self, now_ms: u64, unix_ms: u64) {
+        let agreed_ms = self.registry.agreement().time(now_ms, unix_ms);
+        let expected_ms = self.unix_ms + now_ms.saturating_sub(self.now_ms);
+        (self.now_ms, self.unix_ms) = (now_ms, agreed_ms.unwrap_or(unix_ms));
+        self.is_time_agreed = agreed_ms.is_some();
+        self.issued_ms = self.issued_ms.max(self.unix_ms);
+        if self.unix_ms.abs_diff(expected_ms) > CLOCK_STEP_MS {
+            let waits = self.lines.values_mut().flat_map(BTreeMap::values_mut);
+            self.woken.extend(waits.filter_map(Option::take).map(|id| (id, Event::Ready)));
+        }
+        if let Some(sent_ms) = self.commit_sent_ms.take() {
+            let (sample_ms, old) = ((now_ms - sent_ms).min(COMMIT_MS_MAX), self.commit_ms_times_4);
+            self.commit_ms_times_4 =
+                if old == 0 { 4 * sample_ms } else { old - old / 4 + sample_ms };
+        }
+    }
+
     /// Returns the first attempt of the running job.
     pub(super) fn new_attempt(&self) -> Attempt {
         let serial = self.wait_id.serial;
@@ -173,9 +238,70 @@ impl Link {
         self.0.borrow_mut()
     }
 
+    pub(super) fn now_ms(&self) -> u64 {
+        self.shared().now_ms
+    }
+
+    /// Returns the usual time from sending a logged batch to its reply.
+    pub(super) fn commit_ms(&self) -> u64 {
+        self.shared().commit_ms_times_4 / 4
+    }
+
+    /// Returns whether all nodes are known to serve the requests of format 3.
+    pub(super) fn has_claims(&self) -> bool {
+        self.shared().registry.agreement().entry_format() >= wire::UPKEEP_FORMAT
+    }
+
+    /// Starts a job for which nobody waits.
+    pub(super) fn spawn(&self, timeout_ms: u64, job: impl Future<Output = ()> + 'static) {
+        let deadline_ms = self.now_ms().saturating_add(timeout_ms);
+        self.shared().spawned.push(Spawned { future: Box::pin(job), deadline_ms, parent: None });
+    }
+
+    /// Runs jobs at once, with the deadline of this one. They must not call this function.
+    pub(super) async fn join<T: 'static>(
+        &self,
+        mut jobs: Vec<impl Future<Output = T> + 'static>,
+    ) -> Vec<T> {
+        if jobs.len() <= 1 {
+            let Some(only) = jobs.pop() else { return Vec::new() };
+            return vec![only.await];
+        }
+        let count = jobs.len();
+        let results = Rc::new(RefCell::new(Vec::from_iter((0..count).map(|_| None))));
+        for (index, job) in jobs.into_iter().enumerate() {
+            let (results, shared) = (Rc::clone(&results), &mut *self.shared());
+            let future = Box::pin(async move {
+                let result = job.await;
+                results.borrow_mut()[index] = Some(result);
+            });
+            let (deadline_ms, parent) = (shared.deadline_ms, Some(shared.wait_id));
+            shared.spawned.push(Spawned { future, deadline_ms, parent });
+        }
+        self.suspend(Wait::Children(count)).await;
+        let results = Vec::from_iter(results.take().into_iter().flatten());
+        assert_eq!(results.len(), count, "a job outlasts its children");
+        results
+    }
+
+    /// Makes several [calls](Link::call) at once.
+    pub(super) async fn call_all(
+        &self,
+        route: Route,
+        requests: Vec<Request>,
+    ) -> Vec<Result<Response, Failure>> {
+        let call = |request| {
+            let link = self.clone();
+            async move { link.call(route, request).await }
+        };
+        self.join(requests.into_iter().map(call).collect()).await
+    }
+
     /// Replies to the job's caller. The job then gets a new deadline, to clean up.
     pub(super) fn complete(&self, completion: Completion) {
-        self.shared().completion = Some(completion);
+        let shared = &mut *self.shared();
+        shared.completion = Some(completion);
+        shared.deadline_ms = shared.now_ms + CLEANUP_MS;
     }
 
     async fn suspend(&self, wait: Wait) -> Event {
@@ -203,7 +329,7 @@ impl Link {
     /// Fails unless all nodes have format 3, which `call` needs.
     pub(super) async fn require_upkeep_format(&self, call: &str) -> Result<(), Failure> {
         self.await_format().await?;
-        if self.shared().registry.agreement().entry_format() < wire::UPKEEP_FORMAT {
+        if !self.has_claims() {
             let cause = format!("{call} needs release 0.1.4; upgrade and start all nodes");
             return Err(Failure::TooNew(cause));
         }
@@ -226,10 +352,12 @@ impl Link {
     ) -> Result<Option<Response>, Failure> {
         let key = request.key().cloned().unwrap_or_default();
         let encoded = Bytes::from(wire::encode(&request));
+        let is_snapshot = matches!(request, Request::Pause { .. });
         drop(request);
         check_size("the request with its replies", encoded.len(), ENTRY_BYTES_MAX)
             .map_err(Failure::TooLarge)?;
         let (mut redirects, mut cause) = (0, Cow::from("its range did not reply"));
+        let mut pause = None;
         loop {
             let payload = Payload::Encoded { key: key.clone(), request: encoded.clone() };
             let call = Call { route, payload, was_redirected: redirects > 0 };
@@ -241,7 +369,15 @@ impl Link {
                     redirects += 1;
                     u64::saturating_sub(redirects, PROMPT_REDIRECTS).min(RETRY_MS)
                 }
-                Event::Response(response) => return Ok(Some(response.into())),
+                Event::Response(response) => match response.into() {
+                    Response::Paused(holder) => {
+                        cause = "a snapshot has paused its range".into();
+                        let ms = Box::pin(self.meet_pause(&key, holder, &mut pause)).await?;
+                        // Writers get the range first.
+                        if is_snapshot { ms + 4 * self.commit_ms() + 1 } else { ms }
+                    }
+                    response => return Ok(Some(response)),
+                },
                 Event::Refused(error) if gives_up(&error) => return Ok(None),
                 Event::Refused(error) => {
                     cause = error.to_string().into();
@@ -253,6 +389,29 @@ impl Link {
             };
             self.sleep(pause_ms, &cause).await?;
         }
+    }
+
+    /// Returns how long to wait for a snapshot's pause, and ends one that has timed out. `seen` has
+    /// its holder, and when the call first met it.
+    async fn meet_pause(
+        &self,
+        key: &Bytes,
+        holder: Holder,
+        seen: &mut Option<(Attempt, u64)>,
+    ) -> Result<u64, Failure> {
+        let (attempt, now_ms, unix_ms) = (holder.attempt, self.now_ms(), self.shared().unix_ms);
+        seen.take_if(|(earlier, _)| *earlier != attempt);
+        let waited_ms = now_ms - seen.get_or_insert((attempt, now_ms)).1;
+        if waited_ms > timeout_ms(&holder) || unix_ms > holder.locked_ms + PAUSE_AGE_MS_MAX {
+            let request = Request::UnlockAll { key: key.clone(), attempt, has_committed: false };
+            self.shared().counters.add(Count::ResolvedLocks);
+            return match self.call(Route::INTERNAL, request).await {
+                // The request itself has had no effect.
+                Ok(_) | Err(Failure::Uncertain) => Ok(1),
+                Err(failure) => Err(failure),
+            };
+        }
+        Ok((waited_ms / 4).min(PAUSE_MS_MAX))
     }
 
     /// Sends a request to one group, outside any batch.
@@ -276,6 +435,20 @@ impl Link {
         }
     }
 
+    /// Sends a query to the nth of the nodes that may have a pin of `group`, if there are so many.
+    pub(super) async fn read_on_any(
+        &self,
+        group: GroupId,
+        choice: usize,
+        query: Bytes,
+    ) -> Result<Option<Outcome>, Failure> {
+        match self.suspend(Wait::ReadOnAny(group, choice, query)).await {
+            Event::Outcome(outcome) => Ok(Some(outcome)),
+            Event::Ready => Ok(None),
+            _ => Err(Failure::Unavailable("a node with the snapshot did not reply".to_owned())),
+        }
+    }
+
     pub(super) async fn ask_voters(&self, survey: Survey) -> Result<Answers, Failure> {
         match self.suspend(Wait::Answers(survey)).await {
             Event::Answers(answers) => Ok(*answers),
@@ -285,10 +458,14 @@ impl Link {
 
     /// Joins the line for a key, and waits for this router's older attempts to leave it. So a key
     /// gets one request for its lock at a time from each router. Returns whether it has waited.
-    pub(super) async fn await_turn(&self, key: &Bytes, attempt: Attempt) -> Result<bool, Failure> {
+    pub(super) async fn await_turn(
+        &self,
+        key: Option<&Bytes>,
+        attempt: Attempt,
+    ) -> Result<bool, Failure> {
         let must_wait = {
             let shared = &mut *self.shared();
-            let line = shared.lines.entry(key.clone()).or_default();
+            let line = shared.lines.entry(key.cloned()).or_default();
             let must_wait = line.keys().next().is_some_and(|first| *first < attempt);
             line.insert(attempt, must_wait.then_some(shared.wait_id));
             must_wait
@@ -299,10 +476,12 @@ impl Link {
         Ok(must_wait)
     }
 
-    pub(super) fn leave_line(&self, key: &Bytes, attempt: Attempt) {
-        let shared = &mut *self.shared();
+    pub(super) fn leave_line(&self, key: Option<&Bytes>, attempt: Attempt) {
+        let (shared, key) = (&mut *self.shared(), &key.cloned());
         let Some(line) = shared.lines.get_mut(key) else { return };
-        line.remove(&attempt);
+        if line.remove(&attempt).is_none() {
+            return;
+        }
         match line.values_mut().next() {
             Some(wait) => shared.woken.extend(wait.take().map(|id| (id, Event::Ready))),
             None => _ = shared.lines.remove(key),

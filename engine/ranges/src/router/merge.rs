@@ -28,6 +28,7 @@ pub(super) async fn run(
     page_bytes: usize,
     version_max: u8,
 ) -> Result<(), Failure> {
+    let mut delivered = None;
     loop {
         // The range sweeps by this time, with the retention of its last batch.
         let unix_ms = if link.shared().is_time_agreed { link.shared().unix_ms } else { 0 };
@@ -36,9 +37,15 @@ pub(super) async fn run(
             Ok(reply) => {
                 let page = wire::decode::<Option<MergePage>>(&reply);
                 let Some(page) = page.ok_or_else(Failure::unexpected_reply)? else { return Ok(()) };
+                if delivered.as_ref() == Some(page.bounds.start()) {
+                    link.sleep(RETRY_MS, "a snapshot has paused the range").await?;
+                    cause = ReleaseCause::Absorbed(page.bounds.start().clone());
+                    continue;
+                }
                 cause = ReleaseCause::Resume;
                 if let Some(page) = confirm_page(link, source, page).await? {
                     cause = ReleaseCause::Absorbed(page.bounds.start().clone());
+                    delivered = Some(page.bounds.start().clone());
                     deliver(link, page).await?;
                 }
             }

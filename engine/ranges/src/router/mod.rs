@@ -1,20 +1,30 @@
 //! Turns the operations of clients into requests for ranges. It performs no I/O, so the simulator
 //! runs it too.
 //!
-//! Each operation is a *job*: an async function in `transaction`, `scan`, `clear`, `merge` or
-//! `upkeep`. A job makes one *call* at a time, and the calls for one range share a *batch*.
+//! Each operation is a *job*: an async function in `transaction`, `session`, `read`, `scan`,
+//! `snapshot`, `clear`, `merge` or `upkeep`. A job makes one *call* at a time, or starts a job for
+//! each of several. The calls for one range share a *batch*.
 
 mod abandoned;
 mod batches;
+mod claims;
 mod clear;
+mod contention;
+mod heartbeats;
 mod jobs;
 mod link;
 mod merge;
 mod operation;
+mod read;
+mod receipt;
 mod scan;
+mod session;
+mod snapshot;
 mod survey;
 mod transaction;
+mod unlock;
 mod upkeep;
+mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,11 +36,15 @@ use engine::procedure::Request;
 use engine::{GroupId, NodeId, NodeView, Op, Outcome, RequestError};
 
 use self::batches::{Batch, Batcher};
+pub(crate) use self::claims::{Claims, ScanRead};
 use self::jobs::{JobFuture, Jobs};
 use self::link::{Event, Link, Wait, WaitId};
 pub use self::operation::Completion;
 use self::operation::oldest_peer;
 pub(crate) use self::operation::{EncodedPage, Operation, Output, OwnedSingle, Scan};
+pub(crate) use self::read::Source;
+pub(crate) use self::session::{Goal, Session, Submission};
+pub(crate) use self::snapshot::Cut;
 use self::survey::Answers;
 use crate::bounds::HOME;
 use crate::counters::{COUNTERS, Counters};
@@ -148,7 +162,8 @@ impl<T> Router<T> {
     /// Returns the requests to submit with forwarding, each with a ticket for [`Router::outcome`].
     /// `now_ms` is the monotonic time of the node's agent, and `unix_ms` the node's wall clock.
     pub fn poll(&mut self, view: &NodeView, now_ms: u64, unix_ms: u64) -> Vec<(u64, GroupId, Op)> {
-        self.set_clocks(now_ms, unix_ms);
+        self.link.shared().set_clocks(now_ms, unix_ms);
+        heartbeats::send_due(&self.link);
         for (operation, timeout, caller) in self.submitted.drain(..) {
             start(&mut self.jobs, &self.link, view, operation, millis(timeout), caller);
         }
@@ -243,7 +258,9 @@ impl<T> Router<T> {
     /// Returns the time of the next poll if no input arrives. `None` if there is no work.
     #[must_use]
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.jobs.next_timer_ms().into_iter().chain(self.batcher.next_timer_ms()).min()
+        let heartbeat_ms = self.link.shared().heartbeats.next_timer_ms();
+        let timers = [self.jobs.next_timer_ms(), self.batcher.next_timer_ms(), heartbeat_ms];
+        timers.into_iter().flatten().min()
     }
 
     /// Makes the operations of some callers time out. A commit that was sent still takes effect.
@@ -263,15 +280,6 @@ impl<T> Router<T> {
         self
     }
 
-    fn set_clocks(&self, now_ms: u64, unix_ms: u64) {
-        let mut shared = self.link.shared();
-        let agreed_ms = shared.registry.agreement().time(now_ms, unix_ms);
-        shared.now_ms = now_ms;
-        shared.unix_ms = agreed_ms.unwrap_or(unix_ms);
-        shared.is_time_agreed = agreed_ms.is_some();
-        shared.issued_ms = shared.issued_ms.max(shared.unix_ms);
-    }
-
     fn begin_wait(&mut self, id: WaitId, view: &NodeView) {
         match self.jobs.wait(id) {
             Some(Wait::Call(call)) => self.batcher.enqueue(id, call, &self.link.shared()),
@@ -280,6 +288,13 @@ impl<T> Router<T> {
                 let request = Request::read_on(*node, *group, query.clone()).route(view);
                 self.send_addressed(*group, request, Purpose::Replica(id));
             }
+            Some(Wait::ReadOnAny(group, choice, query)) => match hosts(view, *group).nth(*choice) {
+                Some((node, group)) => {
+                    let request = Request::read_on(node, group, query.clone()).route(view);
+                    self.send_addressed(group, request, Purpose::Replica(id));
+                }
+                None => self.link.shared().woken.push((id, Event::Ready)),
+            },
             Some(Wait::Answers(survey)) => {
                 let (group, (answers, requests)) = (survey.group, survey.open(view));
                 self.surveys.insert(id, answers);
@@ -288,7 +303,7 @@ impl<T> Router<T> {
                 }
                 self.close_ballot(id);
             }
-            Some(Wait::Sleep(_) | Wait::Turn) | None => {}
+            Some(Wait::Sleep(_) | Wait::Turn | Wait::Children(_)) | None => {}
         }
     }
 
@@ -365,12 +380,40 @@ fn start<T>(
                 async move { link.complete(Completion::empty(clear::run(&link, *range).await)) },
             )
         }
+        Ok(Operation::Read(read)) => {
+            let (link, (source, steps, class)) = (own(), *read);
+            Box::pin(async move {
+                let replies = read::run(&link, source, steps, class).await;
+                link.complete(Completion::new(replies.map(Output::Replies)));
+            })
+        }
+        Ok(Operation::Closure(submission)) => Box::pin(session::run(own(), *submission)),
+        Ok(Operation::Snapshot { life_ms }) => {
+            let link = own();
+            Box::pin(async move {
+                let cut = snapshot::take(&link, life_ms).await;
+                link.complete(Completion::new(cut.map(Output::Snapshot).map_err(Into::into)));
+            })
+        }
         Err(failure) => {
             let link = own();
             Box::pin(async move { link.complete(Completion::empty(Err(failure))) })
         }
     };
     jobs.start(future, timeout_ms, caller);
+}
+
+/// Returns the connected nodes, each with a group that it hosts. The voters of `group` come first,
+/// and this node before the others.
+fn hosts(view: &NodeView, group: GroupId) -> impl Iterator<Item = (NodeId, GroupId)> {
+    let voters = view.with_group(group, |spec| spec.replicas.clone()).unwrap_or_default();
+    let mut nodes = Vec::from_iter(view.nodes().iter().map(|node| node.id));
+    nodes.retain(|node| *node == view.node() || view.is_connected(*node));
+    nodes.sort_by_key(|node| (!voters.contains(node), *node != view.node()));
+    nodes.into_iter().filter_map(move |node| {
+        let other = || view.groups().iter().find(|it| it.replicas.contains(&node)).map(|it| it.id);
+        Some((node, if voters.contains(&node) { group } else { GroupId(other()?.number()) }))
+    })
 }
 
 fn millis(duration: Duration) -> u64 {

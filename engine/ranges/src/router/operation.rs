@@ -1,8 +1,11 @@
 //! The encoded requests of clients, and their results.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use engine::{NodeId, NodeView, RequestError};
 
+use super::{Cut, Source, Submission};
 use crate::bounds::KeyRange;
 use crate::error::{Error, Failure};
 use crate::request_id::RequestId;
@@ -21,6 +24,12 @@ pub(crate) enum Operation {
     },
     Scan(Box<Scan>),
     Clear(Box<KeyRange>),
+    /// Steps on a snapshot, or a closure's steps on one key. Their changes are discarded.
+    Read(Box<(Source, Vec<Step>, Class)>),
+    Closure(Box<Submission>),
+    Snapshot {
+        life_ms: u64,
+    },
 }
 
 /// A [`Single`] in one allocation.
@@ -41,6 +50,7 @@ pub(crate) struct Scan {
     /// It belongs to [`Client::scan_all`](crate::Client::scan_all). Only then may it descend.
     pub(crate) is_streamed: bool,
     pub(crate) order: Order,
+    pub(crate) source: Source,
 }
 
 impl OwnedSingle {
@@ -69,7 +79,8 @@ impl Operation {
         match self {
             Self::Single(single, _) => single.is_command,
             Self::Steps { steps, .. } => steps.iter().any(Step::is_command),
-            Self::Scan(_) => false,
+            Self::Closure(submission) => submission.claims.has_commands(),
+            Self::Scan(_) | Self::Read(_) | Self::Snapshot { .. } => false,
             Self::Clear(_) => true,
         }
     }
@@ -81,6 +92,9 @@ impl Operation {
             Self::Steps { steps, .. } => steps.first().map_or(&[], |step| &step.key),
             Self::Scan(scan) => scan.range.start(),
             Self::Clear(range) => range.start(),
+            Self::Read(read) => read.1.first().map_or(&[], |step| &step.key),
+            Self::Closure(submission) => submission.claims.first().map_or(&[], |it| it.key()),
+            Self::Snapshot { .. } => &[],
         }
     }
 
@@ -90,7 +104,9 @@ impl Operation {
         let needed = match self {
             Self::Single(_, class) | Self::Steps { class, .. } => class.version,
             Self::Scan(scan) => scan.class.version,
-            Self::Clear(_) => 0,
+            Self::Read(read) => read.2.version,
+            Self::Closure(submission) => submission.class.version,
+            Self::Clear(_) | Self::Snapshot { .. } => 0,
         };
         if needed <= view.lowest_peer_command_version() {
             return Ok(());
@@ -109,6 +125,11 @@ pub(crate) enum Output {
     Reply(Bytes),
     Replies(Vec<Bytes>),
     Page(Box<EncodedPage>),
+    /// An earlier closure with the same ID had this result.
+    Recorded(Vec<Bytes>),
+    /// A read of a closure no longer holds.
+    Stale,
+    Snapshot(Arc<Cut>),
 }
 
 /// The keys of a scan with their replies, and the keys that it has not reached.
@@ -125,7 +146,7 @@ impl Output {
         match self {
             Self::Reply(reply) => std::slice::from_ref(reply),
             Self::Replies(replies) => replies,
-            Self::Page(_) => &[],
+            Self::Page(_) | Self::Recorded(_) | Self::Stale | Self::Snapshot(_) => &[],
         }
     }
 }

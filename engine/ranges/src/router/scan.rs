@@ -4,7 +4,8 @@
 
 use bytes::Bytes;
 
-use super::link::{Link, Route};
+use super::link::Link;
+use super::read::Source;
 use super::transaction::Transaction;
 use super::{EncodedPage, Output, Scan};
 use crate::bounds::KeyRange;
@@ -26,7 +27,7 @@ enum Part {
 }
 
 pub(super) async fn run(link: &Link, scan: Scan) -> Result<Output, Error<Bytes>> {
-    if scan.is_streamed {
+    if scan.is_streamed && matches!(scan.source, Source::Current) {
         link.require_upkeep_format("`scan_all`").await?;
     }
     let (range, order) = (&scan.range, scan.order);
@@ -72,18 +73,19 @@ async fn read_range(
     limit: usize,
     scan: &Scan,
 ) -> Result<Part, Error<Bytes>> {
-    let (route, mut lowest) = (Route { class: scan.class, is_logged: false }, Bytes::new());
+    let mut lowest = Bytes::new();
     loop {
-        let (range, query) = (range.clone(), scan.query.clone());
-        let request = match scan.order {
-            _ if !scan.is_streamed => Request::Scan { range, query, limit },
-            Order::Ascending => Request::Stream { range, query, limit, last_range: None },
-            Order::Descending => {
-                let known = link.shared().table.last_start_before(range.end());
-                Request::Stream { range, query, limit, last_range: Some(known.max(lowest)) }
+        let last_range = (scan.order == Order::Descending)
+            .then(|| scan.source.last_start_before(link, range.end()).max(lowest));
+        let request = || {
+            let (range, query, last_range) =
+                (range.clone(), scan.query.clone(), last_range.clone());
+            match scan.is_streamed {
+                true => Request::Stream { range, query, limit, last_range },
+                false => Request::Scan { range, query, limit },
             }
         };
-        return Ok(match link.call(route, request).await? {
+        return Ok(match scan.source.call(link, scan.class, request).await? {
             Response::Scanned { items, next: Some(key), is_locked: true } => {
                 Part::BeforeLock(items, key)
             }
@@ -106,7 +108,7 @@ async fn read_range(
 async fn read_locked(link: &Link, key: Bytes, scan: &Scan) -> Part {
     let (kind, input) = (StepKind::QueryIfExists, scan.query.clone());
     let step = Step { position: 0, key: key.clone(), kind, input };
-    match Transaction::new(link, vec![step], None, scan.class).run().await {
+    match Transaction::of_steps(link, vec![step], None, scan.class).replies().await {
         Ok(mut replies) => {
             let bound = KeyRange::bound_after(&key, scan.order);
             Part::Items(Vec::from_iter(replies.pop().map(|reply| (key, reply))), Some(bound))

@@ -1,6 +1,7 @@
 //! Log entries, queries and their replies, in postcard. The order of fields and variants is a part
 //! of the format; see `docs/internals/FORMATS.md`.
 
+mod claims;
 mod encoding;
 mod in_place;
 mod replica;
@@ -8,6 +9,9 @@ mod replica;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::claims::{
+    Action, Check, Claim, Commit, Draft, Mode, Part, Version, fill, item_digest, verdict_digest,
+};
 pub use self::encoding::decode;
 pub(crate) use self::encoding::{append, encode, take, try_append};
 pub(crate) use self::in_place::{
@@ -24,8 +28,8 @@ use crate::request_id::RequestId;
 pub(crate) const FORMAT: u8 = 1;
 /// Entries of this format limit the depth of rows and replies, and may reset horizons.
 pub(crate) const RESET_FORMAT: u8 = 2;
-/// Entries of this format may compare replicas, sweep receipts and delete spans of keys. A node
-/// that applies them also answers the queries of merges and comparisons.
+/// Entries of this format may compare replicas, sweep receipts, delete spans of keys and have
+/// claims. A node that applies them also answers the queries of merges and comparisons.
 pub(crate) const UPKEEP_FORMAT: u8 = 3;
 pub(crate) const NEWEST_ENTRY_FORMAT: u8 = UPKEEP_FORMAT;
 /// The first byte of the entries of [`engine::Splits`].
@@ -44,6 +48,12 @@ pub(crate) struct Class {
 impl Class {
     /// For entries that do not run the service, and that others may be waiting for.
     pub(crate) const INTERNAL: Self = Self { format: FORMAT, version: 0, may_use_reserve: true };
+
+    /// Returns the class of a request that has the steps of both.
+    pub(crate) fn joined(self, other: Self) -> Self {
+        let may_use_reserve = self.may_use_reserve && other.may_use_reserve;
+        Self { version: self.version.max(other.version), may_use_reserve, ..self }
+    }
 
     /// Encodes an entry or a query.
     pub(crate) fn frame(self, body: &impl Serialize) -> Vec<u8> {
@@ -158,6 +168,25 @@ pub enum Query {
     Page,
     /// Replies with the index of the replica's last applied entry.
     Applied,
+    /// Like [`Query::Batch`], on a state that the node has pinned. The reply is empty if it has
+    /// none. It may be sent to any group.
+    Pinned(PinnedBatch),
+    /// Has the node drop its pins for this snapshot. It may be sent to any group.
+    Unpin(SnapshotId),
+}
+
+/// Identifies the snapshot of a client.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct SnapshotId(pub(crate) Attempt);
+
+/// The state on which the requests of a [`Query::Pinned`] run.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PinnedBatch {
+    pub(crate) snapshot: SnapshotId,
+    /// The number of the group that was pinned.
+    pub(crate) range: u64,
+    /// The holders of its locks that had committed.
+    pub(crate) committed: Vec<Attempt>,
 }
 
 impl Query {
@@ -215,7 +244,7 @@ pub(crate) enum Request {
         query: Bytes,
         limit: usize,
     },
-    /// At an attempt's last key: aborts it unless it has committed.
+    /// At an attempt's commit key: aborts it unless it has committed. Unlogged, it only asks.
     Resolve {
         key: Bytes,
         attempt: Attempt,
@@ -226,7 +255,7 @@ pub(crate) enum Request {
         attempt: Attempt,
         has_committed: bool,
     },
-    /// At an attempt's last key: deletes the record of its commit, once it has no locks.
+    /// At an attempt's commit key: deletes the record of its commit, once it has no locks.
     Forget {
         key: Bytes,
         attempt: Attempt,
@@ -256,25 +285,86 @@ pub(crate) enum Request {
         /// Set for descending order: a key of the range that seems to have the last keys.
         last_range: Option<Bytes>,
     },
+    /// This request and all later ones need format 3.
+    Part(Part),
+    /// Never logged. Runs claims without locks, and tells whether their keys were written `since`.
+    Read {
+        claims: Vec<Claim>,
+        since: Option<Version>,
+    },
+    /// Never logged. Serves a `Run` or a `Stream` as if no key were locked.
+    Unlocked(Box<Request>),
+    /// Never logged. Asks whether an attempt has a lock that covers `key`.
+    IsHeld {
+        key: Bytes,
+        attempt: Attempt,
+    },
+    /// Ends an attempt's locks on the spans that overlap `range`, as far as the range owns that.
+    UnlockSpans {
+        range: KeyRange,
+        attempt: Attempt,
+    },
+    /// At an attempt's commit key: records that its router is alive.
+    Heartbeat {
+        key: Bytes,
+        attempt: Attempt,
+    },
+    /// Like `Resolve`, unless the attempt has a recent heartbeat after the one at `seen_ms`.
+    Challenge {
+        key: Bytes,
+        attempt: Attempt,
+        seen_ms: u64,
+    },
+    /// At a request's last key: makes all attempts with this ID commit at one other key.
+    Bind {
+        key: Bytes,
+        id: CallerId,
+        commit_key: Bytes,
+    },
+    /// Keeps the range of `key` from committing, until a `Pin` or an `UnlockAll` of this attempt.
+    Pause {
+        key: Bytes,
+        attempt: Attempt,
+    },
+    /// Ends a pause, and has each replica keep its state for a snapshot.
+    Pin {
+        key: Bytes,
+        attempt: Attempt,
+        life_ms: u64,
+    },
 }
 
 impl Request {
     pub(crate) fn key(&self) -> Option<&Bytes> {
         match self {
             Self::Run(run) => run.steps.first().map(|step| &step.key),
-            Self::Scan { range, .. } | Self::Clear { range } => Some(range.start()),
+            Self::Part(part) if part.commit.is_some() => Some(&part.commit_key),
+            Self::Part(Part { claims, .. }) | Self::Read { claims, .. } => {
+                claims.first().map(|claim| &claim.key)
+            }
+            Self::Unlocked(request) => request.key(),
+            Self::Scan { range, .. } | Self::Clear { range } | Self::UnlockSpans { range, .. } => {
+                Some(range.start())
+            }
             Self::Stream { range, last_range, .. } => last_range.as_ref().or(Some(range.start())),
             Self::Unlock { keys, .. } => keys.first(),
             Self::Resolve { key, .. }
             | Self::Forget { key, .. }
             | Self::Reject { key, .. }
-            | Self::UnlockAll { key, .. } => Some(key),
+            | Self::UnlockAll { key, .. }
+            | Self::IsHeld { key, .. }
+            | Self::Heartbeat { key, .. }
+            | Self::Challenge { key, .. }
+            | Self::Bind { key, .. }
+            | Self::Pause { key, .. }
+            | Self::Pin { key, .. } => Some(key),
         }
     }
 }
 
-/// The next steps of a transaction. The range commits them if they are the last ones, and all their
-/// keys are its own and unlocked. Otherwise it locks as many keys as it can, in order.
+/// The form of a [`Part`] that every release applies. All its claims are exclusive, and the commit
+/// key is the transaction's last. The range commits the steps if they are the last ones and all its
+/// own. Otherwise it locks as many keys as it can.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Run {
     pub(crate) attempt: Attempt,
@@ -286,6 +376,13 @@ pub(crate) struct Run {
     pub(crate) holds_locks: bool,
     /// With the last steps: the caller's ID, and the replies of the earlier steps.
     pub(crate) receipt: Option<(CallerId, Vec<Bytes>)>,
+}
+
+impl Run {
+    /// Returns the request for all steps of a transaction.
+    pub(crate) fn alone(attempt: Attempt, steps: Vec<Step>) -> Self {
+        Self { attempt, steps, last_key: None, holds_locks: false, receipt: None }
+    }
 }
 
 /// A caller's ID, with a checksum of its request's keys. The commands may differ between
@@ -315,7 +412,7 @@ pub(crate) struct Step {
 
 impl Step {
     pub(crate) fn is_command(&self) -> bool {
-        matches!(self.kind, StepKind::Command | StepKind::Clear)
+        self.kind.is_command()
     }
 }
 
@@ -327,6 +424,12 @@ pub(crate) enum StepKind {
     QueryIfExists,
     /// The deletion of a locked key for [`Request::Clear`], as the only step. Needs format 3.
     Clear,
+}
+
+impl StepKind {
+    pub(crate) fn is_command(self) -> bool {
+        matches!(self, Self::Command | Self::Clear)
+    }
 }
 
 /// One attempt at a transaction. A lower one is older, and gets a contended lock first.
@@ -345,7 +448,7 @@ pub(crate) struct Attempt {
 pub(crate) struct Holder {
     pub(crate) attempt: Attempt,
     /// The key at which the attempt commits or is aborted.
-    pub(crate) last_key: Bytes,
+    pub(crate) commit_key: Bytes,
     pub(crate) locked_ms: u64,
     /// It changes the rows of this key. Otherwise a read need not wait.
     pub(crate) writes: bool,
@@ -393,10 +496,36 @@ pub(crate) enum Response {
     },
     /// The caller's ID was first used with other keys.
     IdReused,
-    /// The range ends at this key, before the last keys of a descending scan.
+    /// The range ends at this key, before the last keys of the request.
     EndsAt(Bytes),
     /// The query of a streamed scan has failed for this key, and no earlier key has a reply.
     KeyFailed(Bytes, Fault),
+    /// This many claims are locked, with these replies. The next one has a key that is taken.
+    Claimed {
+        count: usize,
+        replies: Vec<Bytes>,
+        conflict: Option<(Bytes, Conflict)>,
+    },
+    /// The replies of unlogged claims, and the state that they come from.
+    Read {
+        replies: Vec<Bytes>,
+        version: Version,
+        is_unchanged: bool,
+    },
+    /// A check has failed. The request has had no effect.
+    Stale,
+    /// The range owns only some keys of the claims. The request has had no effect.
+    Straddles,
+    /// The caller's ID has its verdict under this key.
+    CommitsAt(Bytes),
+    /// The attempt's latest heartbeat has this time.
+    Alive(u64),
+    IsHeld(bool),
+    /// The request must wait until this holder has ended its pause.
+    Paused(Holder),
+    HasPaused(Version, Bounds),
+    /// The attempts whose locks in the pinned state hold changes, with their commit keys.
+    Pinned(Vec<(Attempt, Bytes)>),
 }
 
 impl Response {

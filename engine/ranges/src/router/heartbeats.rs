@@ -1,0 +1,96 @@
+//! Keeps waiters from aborting the attempts of this router that hold locks for long.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::link::{Link, Route};
+use crate::plant::Plant;
+use crate::wire::{Attempt, Request};
+
+/// Well below the time after which a waiter challenges a holder.
+const INTERVAL_MS: u64 = 300;
+/// An attempt whose call takes longer than this sends none. A range that is down would otherwise
+/// keep the keys of other ranges locked.
+const CALL_MS_MAX: u64 = 3000;
+
+#[derive(Debug)]
+struct Schedule {
+    attempt: Attempt,
+    commit_key: Bytes,
+    due_ms: u64,
+    /// When its current call began.
+    called_ms: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Heartbeats {
+    all: BTreeMap<u64, Schedule>,
+    last_id: u64,
+    /// None is due earlier.
+    due_ms: u64,
+}
+
+impl Heartbeats {
+    pub(super) fn next_timer_ms(&self) -> Option<u64> {
+        (!self.all.is_empty()).then_some(self.due_ms)
+    }
+}
+
+/// Starts a job for each heartbeat that is due.
+pub(super) fn send_due(link: &Link) {
+    let mut requests = Vec::new();
+    {
+        let shared = &mut *link.shared();
+        let (Heartbeats { all, due_ms, .. }, now_ms) = (&mut shared.heartbeats, shared.now_ms);
+        if all.is_empty() || now_ms < *due_ms {
+            return;
+        }
+        for it in all.values_mut().filter(|schedule| schedule.due_ms <= now_ms) {
+            it.due_ms = now_ms + INTERVAL_MS;
+            if it.called_ms.is_none_or(|called_ms| now_ms - called_ms < CALL_MS_MAX) {
+                requests
+                    .push(Request::Heartbeat { key: it.commit_key.clone(), attempt: it.attempt });
+            }
+        }
+        *due_ms = all.values().map(|schedule| schedule.due_ms).min().unwrap_or(now_ms);
+    }
+    for request in requests.into_iter().filter(|_| !Plant::NoHeartbeats.is_enabled()) {
+        let own = link.clone();
+        // The next heartbeat replaces one that fails.
+        link.spawn(CALL_MS_MAX, async move { drop(own.call(Route::INTERNAL, request).await) });
+    }
+}
+
+/// Has an attempt send heartbeats until it is dropped.
+pub(super) struct Heartbeat {
+    link: Link,
+    id: u64,
+}
+
+impl Heartbeat {
+    pub(super) fn start(link: &Link, attempt: Attempt, commit_key: Bytes) -> Self {
+        let shared = &mut *link.shared();
+        let (heartbeats, due_ms) = (&mut shared.heartbeats, shared.now_ms + INTERVAL_MS);
+        if heartbeats.all.is_empty() {
+            heartbeats.due_ms = due_ms;
+        }
+        heartbeats.last_id += 1;
+        let schedule = Schedule { attempt, commit_key, due_ms, called_ms: None };
+        heartbeats.all.insert(heartbeats.last_id, schedule);
+        Self { link: link.clone(), id: heartbeats.last_id }
+    }
+
+    /// Notes whether the attempt is waiting for a range from now on.
+    pub(super) fn set_calling(&self, is_calling: bool) {
+        let shared = &mut *self.link.shared();
+        let called_ms = is_calling.then_some(shared.now_ms);
+        shared.heartbeats.all.entry(self.id).and_modify(|schedule| schedule.called_ms = called_ms);
+    }
+}
+
+impl Drop for Heartbeat {
+    fn drop(&mut self) {
+        self.link.shared().heartbeats.all.remove(&self.id);
+    }
+}
