@@ -139,6 +139,12 @@ struct ScenarioArgs {
     /// With --ranges: give one node's replicas wrong rows, which must be found and spread nowhere.
     #[arg(long, requires = "ranges")]
     damage: bool,
+    /// With --ranges: run transactions that read and scan, and snapshots.
+    #[arg(long, requires = "ranges", conflicts_with = "damage")]
+    closures: bool,
+    /// With --ranges: limit the round trips of requests on healthy nodes, alone and on hot keys.
+    #[arg(long, requires = "ranges", conflicts_with_all = ["damage", "closures"])]
+    round_trips: bool,
 }
 
 impl ScenarioArgs {
@@ -159,6 +165,8 @@ impl ScenarioArgs {
         scenario.splits = self.splits;
         scenario.ranges = self.ranges;
         scenario.damage = self.damage;
+        scenario.closures = self.closures;
+        scenario.round_trips = self.round_trips;
         scenario.follower_reads = self.follower_reads;
         let scenario = scenario
             .with_repair(self.repair)

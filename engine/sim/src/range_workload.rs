@@ -5,23 +5,26 @@
 //! one large element, so that ranges split, and is later deleted, so that they merge.
 
 mod clients;
+mod closures;
 mod damage;
 mod history;
 mod lists;
 mod plant;
+mod round_trips;
 
 use std::time::Duration;
 
 use self::clients::Clients;
 use self::lists::{Command, Lists};
 pub use self::plant::RangePlant;
-use crate::{Options, ScenarioReport, Simulation, World};
+use crate::{Options, Scenario, ScenarioReport, Simulation, World};
 
 /// The assertions of this workload.
 pub(crate) const INVARIANTS: &[&str] =
     &["Workload: The history is strictly serializable, with the restored backup as one read. All \
      calls with one request ID have one result, and scans return each key once and in order. \
-     Ranges split after the load, and merge after the deletion."];
+     Ranges split after the load, and merge after the deletion. With --round-trips, no request \
+     exceeds its number of round trips, and no closure runs a third time."];
 
 /// The number of ranges that the load must lead to.
 const LOADED_RANGES: usize = 3;
@@ -31,17 +34,18 @@ const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 /// so they must expire before ranges can merge.
 const RETENTION: Duration = Duration::from_secs(30);
 
-pub(crate) fn run(
-    seed: u64,
-    options: Options,
-    has_damage: bool,
-    plant: Option<RangePlant>,
-) -> ScenarioReport {
+pub(crate) fn run(seed: u64, scenario: Scenario) -> ScenarioReport {
+    let Scenario { options, range_plant: plant, .. } = scenario;
     ranges::plant::set(plant.and_then(RangePlant::in_ranges));
     engine::plant::set(plant.and_then(RangePlant::in_engine));
-    let report = match has_damage || plant.is_some_and(RangePlant::needs_damage) {
-        true => damage::run(seed, options),
-        false => run_lists(seed, options, plant == Some(RangePlant::ServiceKeepsState)),
+    let report = if scenario.damage || plant.is_some_and(RangePlant::needs_damage) {
+        damage::run(seed, options)
+    } else if scenario.closures || plant.is_some_and(RangePlant::needs_closures) {
+        closures::run(seed, options)
+    } else if scenario.round_trips || plant.is_some_and(RangePlant::needs_round_trips) {
+        round_trips::run(seed, options)
+    } else {
+        run_lists(seed, options, plant == Some(RangePlant::ServiceKeepsState))
     };
     engine::plant_switch::clear();
     report

@@ -89,6 +89,10 @@ pub struct Scenario {
     pub ranges: bool,
     /// With `ranges`: run another workload, in which one node's replicas get wrong rows.
     pub damage: bool,
+    /// With `ranges`: run another workload, of transactions that read and of snapshots.
+    pub closures: bool,
+    /// With `ranges`: run another workload, which limits the round trips of requests.
+    pub round_trips: bool,
     /// The bug to plant in `ranges` or its service, if any. Implies `ranges`.
     #[cfg(feature = "scenarios")]
     pub range_plant: Option<crate::RangePlant>,

@@ -6,6 +6,8 @@
 //! healing, `backup` calls the production backup and restore, and `damage` gives a node wrong rows.
 
 mod backup;
+#[cfg(feature = "scenarios")]
+mod calm;
 mod counts;
 mod damage;
 mod executor;
@@ -122,6 +124,10 @@ pub(crate) struct ServiceHost {
     /// The victim's items at its last damage.
     earlier_items: Vec<ranges::storage::Pair>,
     has_skewed_clocks: bool,
+    /// A node, and the error that the workload has given its clock.
+    clock_ahead_ms: (usize, u64),
+    /// The log entries that the routers of clients have sent.
+    client_entries: u64,
     /// During the faults, the outcome of one write in this many is lost.
     loss_interval: u64,
     /// The faults have ended, and the cluster was found to serve.
@@ -163,6 +169,8 @@ impl Cluster {
             replies: Vec::new(),
             earlier_items: Vec::new(),
             has_skewed_clocks: rng.one_in(2),
+            clock_ahead_ms: (0, 0),
+            client_entries: 0,
             loss_interval: [10, 30, 300][rng.index(3)],
             has_recovered: false,
             counts: ServiceCounts::default(),

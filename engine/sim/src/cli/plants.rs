@@ -56,6 +56,8 @@ pub(super) fn scenario(plant: Bug) -> Scenario {
     baseline.splits = matches!(plant, Bug::Split(_));
     baseline.ranges = matches!(plant, Bug::Range(_));
     baseline.damage = matches!(plant, Bug::Range(it) if it.needs_damage());
+    baseline.closures = matches!(plant, Bug::Range(it) if it.needs_closures());
+    baseline.round_trips = matches!(plant, Bug::Range(it) if it.needs_round_trips());
     baseline.stalls = matches!(plant, Bug::Stall(_));
     baseline.on_disk = matches!(plant, Bug::Disk(_));
     baseline.machine_faults = matches!(plant, Bug::Disk(it) if it.needs_machine_faults());

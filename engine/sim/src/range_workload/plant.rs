@@ -47,6 +47,28 @@ pub enum RangePlant {
     ImmediateReadOvertakes,
     /// A descending scan begins at a range that ends before its last keys.
     ReverseScanSkipsRanges,
+    /// A closure's error is returned although its reads were not validated.
+    ErrorNotValidated,
+    /// A transaction checks its reads, but takes no shared locks.
+    ReadsNotLocked,
+    /// A split or a merge keeps only the lower part of a span lock.
+    SpanLockStaysBehind,
+    /// A request ID has its receipt only under the commit key.
+    ReceiptAtCommitKey,
+    /// A check does not wait for an exclusive lock.
+    CheckOvertakesLock,
+    /// Shared locks ignore the reservation of a writer.
+    ReadersStarveWriter,
+    /// An attempt sends no heartbeats.
+    NoHeartbeats,
+    /// The age of a request keeps the error that the clock had at its start.
+    AgeKeepsClockError,
+    /// An unlogged read of several ranges has no second round.
+    ReadNotRepeated,
+    /// A snapshot lacks the changes in the locks of committed transactions.
+    SnapshotIgnoresLocks,
+    /// A paused range deletes commit records.
+    PauseForgetsCommits,
 }
 
 impl RangePlant {
@@ -60,6 +82,28 @@ impl RangePlant {
             self,
             Self::SumsNotVerified | Self::NoScrub | Self::MergeNotConfirmed | Self::NoComparison
         )
+    }
+
+    /// Returns whether only [`Scenario::closures`](crate::Scenario::closures) reveals the bug.
+    #[must_use]
+    pub fn needs_closures(self) -> bool {
+        matches!(
+            self,
+            Self::ErrorNotValidated
+                | Self::ReadsNotLocked
+                | Self::SpanLockStaysBehind
+                | Self::ReceiptAtCommitKey
+                | Self::CheckOvertakesLock
+                | Self::ReadNotRepeated
+                | Self::SnapshotIgnoresLocks
+                | Self::PauseForgetsCommits
+        )
+    }
+
+    /// Returns whether only [`Scenario::round_trips`](crate::Scenario::round_trips) reveals the bug.
+    #[must_use]
+    pub fn needs_round_trips(self) -> bool {
+        matches!(self, Self::ReadersStarveWriter | Self::NoHeartbeats | Self::AgeKeepsClockError)
     }
 
     pub(super) fn in_engine(self) -> Option<engine::plant::Plant> {
@@ -87,6 +131,17 @@ impl RangePlant {
             Self::MergeNotConfirmed => Plant::MergeNotConfirmed,
             Self::NoComparison => Plant::NoComparison,
             Self::ReverseScanSkipsRanges => Plant::ReverseScanSkipsRanges,
+            Self::ErrorNotValidated => Plant::ErrorNotValidated,
+            Self::ReadsNotLocked => Plant::ReadsNotLocked,
+            Self::SpanLockStaysBehind => Plant::SpanLockStaysBehind,
+            Self::ReceiptAtCommitKey => Plant::ReceiptAtCommitKey,
+            Self::CheckOvertakesLock => Plant::CheckOvertakesLock,
+            Self::ReadersStarveWriter => Plant::ReadersStarveWriter,
+            Self::NoHeartbeats => Plant::NoHeartbeats,
+            Self::AgeKeepsClockError => Plant::AgeKeepsClockError,
+            Self::ReadNotRepeated => Plant::ReadNotRepeated,
+            Self::SnapshotIgnoresLocks => Plant::SnapshotIgnoresLocks,
+            Self::PauseForgetsCommits => Plant::PauseForgetsCommits,
             Self::ServiceKeepsState | Self::ImmediateReadOvertakes => return None,
         })
     }

@@ -75,7 +75,7 @@ impl Scenario {
         self.options.leases |= self.lease_plant.is_some();
         self.transactions |= self.lease_plant == Some(crate::LeasePlant::VoteReleasedEarly);
         if self.ranges || self.range_plant.is_some() {
-            return range_workload::run(seed, self.options, self.damage, self.range_plant);
+            return range_workload::run(seed, self);
         }
         if self.splits || self.split_plant.is_some() {
             self = self.only_splits();

@@ -179,10 +179,11 @@ impl Cluster {
     /// Returns the clock of a node's routers and agent. During the faults, that of the first of
     /// three or more nodes keeps jumping by a day.
     fn service_clock_ms(&self, node: usize) -> u64 {
-        let ServiceHost { has_skewed_clocks, settings, .. } = self.service();
+        let ServiceHost { has_skewed_clocks, settings, clock_ahead_ms, .. } = self.service();
         let can_jump = *has_skewed_clocks && node == 0 && settings.nodes >= 3;
         let is_ahead = can_jump && self.healed.is_none() && self.now / CLOCK_JUMP_INTERVAL % 2 == 1;
-        self.unix_ms(node) + if is_ahead { DAY_MS } else { 0 }
+        let error_ms = if clock_ahead_ms.0 == node { clock_ahead_ms.1 } else { 0 };
+        self.unix_ms(node) + if is_ahead { DAY_MS } else { error_ms }
     }
 
     /// Call it after the workload has run.
@@ -260,6 +261,8 @@ impl Cluster {
             format!("node {} {recipient:?} sends to group {group}: {op:?}", node + 1)
         });
         if let Op::Write(entry) = &op {
+            self.service_mut().client_entries +=
+                u64::from(matches!(recipient, Recipient::Router { .. }));
             let (bytes, limit) = (entry.len(), self.service().settings.entry_bytes);
             if bytes > limit {
                 return self.fail(format!(

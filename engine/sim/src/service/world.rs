@@ -24,9 +24,9 @@ const NODES_MAX: usize = 16;
 /// A seed reproduces a run only if the workload takes its time and its random numbers from here.
 /// It must `.await` its requests: `Pending::wait` would block the simulator's only thread.
 pub struct World<S> {
-    runtime: Rc<Runtime>,
+    pub(super) runtime: Rc<Runtime>,
     /// By node.
-    clients: Rc<RefCell<Vec<Client<S>>>>,
+    pub(super) clients: Rc<RefCell<Vec<Client<S>>>>,
 }
 
 impl<S: Service> World<S> {
