@@ -59,7 +59,7 @@ pub(crate) enum Suite {
     Txn(WithJson<txn::TxnArgs>),
     /// Measure the write rate, memory and stalls of lists, sets and sorted sets, against Redis.
     Types(WithJson<types::TypesArgs>),
-    /// Measure YCSB A, B and E on the crate `ranges`, against etcd and an unreplicated database.
+    /// Measure YCSB and transactions on the crate `ranges`, against etcd and a single database.
     Ycsb(WithJson<ycsb::YcsbArgs>),
     /// Measure single-node throughput through the library API, by shard count.
     Shards(WithJson<shards::ShardsArgs>),

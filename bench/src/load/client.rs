@@ -162,13 +162,16 @@ impl Driver<'_> {
             self.scheduled.push(Reverse((due, client)));
         }
         let mut events: Vec<Event> = Vec::with_capacity(self.clients.len() * self.per_client + 1);
-        let (mut last_event, mut before) = (now, None);
-        while Instant::now() < self.window.until
+        let (mut last_event, mut before, mut after) = (now, None, None);
+        while (Instant::now() < self.window.until || self.must_drain())
             && self.done < clients
             && !stop.load(Ordering::Relaxed)
         {
             if before.is_none() && Instant::now() >= self.window.from {
                 before = Some(meter::thread_seconds());
+            }
+            if after.is_none() && self.is_draining() {
+                after = Some(meter::thread_seconds());
             }
             let timeout = self.send_due_batches()?;
             events.clear();
@@ -188,8 +191,17 @@ impl Driver<'_> {
                 self.serve(event.data.u64() as usize)?;
             }
         }
-        let after = meter::thread_seconds();
+        let after = after.unwrap_or_else(meter::thread_seconds);
         Ok(after - before.unwrap_or(after))
+    }
+
+    /// Returns whether the window has ended, and the clients only wait for their last replies.
+    fn is_draining(&self) -> bool {
+        self.must_drain() && Instant::now() >= self.window.until
+    }
+
+    fn must_drain(&self) -> bool {
+        self.plan.bank.is_some()
     }
 
     /// Handles an epoll event: reads replies and sends pending output.
@@ -266,8 +278,11 @@ impl Driver<'_> {
     }
 
     /// Adds operations until a connection has a full batch, and returns that connection's index.
-    /// Returns `None` once the workload is exhausted.
+    /// Returns `None` once the workload is exhausted, or the load is draining.
     fn choose_batch(&mut self, client_index: usize) -> Option<usize> {
+        if self.is_draining() {
+            return None;
+        }
         let client = &mut self.clients[client_index];
         loop {
             let Some((op, index)) = self.chooser.choose(&mut client.pending_write) else {

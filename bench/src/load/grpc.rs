@@ -3,6 +3,12 @@
 //! Response headers are not decoded. A unary call succeeded if its response has a DATA frame. The
 //! response to a Txn must also report success and two results, and records are checked in full.
 
+mod bank;
+
+use std::sync::Arc;
+
+use self::bank::BankCall;
+use super::bank::BankLoad;
 use super::records::{Records, Request};
 use super::wire::{Decoded, Op, Wire};
 use crate::error::BenchError;
@@ -26,6 +32,7 @@ const SETTING_INITIAL_WINDOW: [u8; 2] = [0, 4];
 const PUT: &str = "/etcdserverpb.KV/Put";
 /// Linearizable unless a request says otherwise.
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const TXN: &str = "/etcdserverpb.KV/Txn";
 
 const FLAG_ACK: u8 = 1;
 const FLAG_END_STREAM: u8 = 1;
@@ -37,6 +44,7 @@ pub(crate) struct Grpc {
     value: Vec<u8>,
     next_stream: u32,
     records: Option<Records>,
+    bank: Option<Arc<BankLoad>>,
     /// The streams whose response is checked, each with its response so far.
     checked: Vec<(u32, Expected, Vec<u8>)>,
     /// Streams that have received data but no trailers.
@@ -54,9 +62,13 @@ impl Wire for Grpc {
     }
 
     fn encode(&mut self, op: Op, keys: &[&[u8]], out: &mut Vec<u8>) {
-        let stream = self.next_stream;
-        self.next_stream += 2;
-        let mut message = Vec::new();
+        let (stream, mut message) = (self.next_stream, Vec::new());
+        if let Some(load) = &self.bank {
+            let call = BankCall::new(load, keys);
+            let method = call.start(&mut message);
+            self.checked.push((stream, Expected::Bank(call), Vec::new()));
+            return self.send(method, &message, out);
+        }
         let method = match (&mut self.records, op) {
             (Some(records), _) => {
                 let request = records.request(op, keys[0]);
@@ -80,15 +92,11 @@ impl Wire for Grpc {
                     bytes_field(2, &request, &mut message);
                 }
                 self.checked.push((stream, Expected::TxnSuccess, Vec::new()));
-                "/etcdserverpb.KV/Txn"
+                TXN
             }
             _ => unreachable!("no suite sends {op:?} to etcd"),
         };
-        frame(HEADERS, FLAG_END_HEADERS, stream, &request_headers(method), out);
-        let mut body = vec![0];
-        body.extend_from_slice(&(message.len() as u32).to_be_bytes());
-        body.extend_from_slice(&message);
-        frame(DATA, FLAG_END_STREAM, stream, &body, out);
+        self.send(method, &message, out);
     }
 
     fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<Decoded, BenchError> {
@@ -109,16 +117,25 @@ impl Wire for Grpc {
 enum Expected {
     TxnSuccess,
     Records(Request),
+    Bank(BankCall),
 }
 
 impl Expected {
-    fn check(&self, response: &[u8]) -> Result<(), String> {
-        let wrong = || format!("wrong reply: {}", response.escape_ascii());
+    /// Checks a response. Returns a `TxnRequest` if the operation continues with one.
+    fn check(&mut self, response: &[u8]) -> Result<Option<Vec<u8>>, String> {
+        let wrong = || wrong_reply(response);
         match self {
-            Self::TxnSuccess => is_txn_success(response).then_some(()).ok_or_else(wrong),
-            Self::Records(request) => request.check(&key_values(response).ok_or_else(wrong)?),
+            Self::TxnSuccess => is_txn_success(response).then_some(None).ok_or_else(wrong),
+            Self::Records(request) => {
+                request.check(&key_values(response).ok_or_else(wrong)?).map(|()| None)
+            }
+            Self::Bank(call) => call.advance(response),
         }
     }
+}
+
+fn wrong_reply(response: &[u8]) -> String {
+    format!("wrong reply: {}", response.escape_ascii())
 }
 
 /// The header of a frame.
@@ -136,6 +153,7 @@ impl Grpc {
             value,
             next_stream: 1,
             records: None,
+            bank: None,
             checked: Vec::new(),
             answered: Vec::new(),
             received: 0,
@@ -146,6 +164,21 @@ impl Grpc {
         Self { records: Some(records), ..Self::new(Vec::new()) }
     }
 
+    pub(super) fn with_bank(load: Arc<BankLoad>) -> Self {
+        Self { bank: Some(load), ..Self::new(Vec::new()) }
+    }
+
+    /// Appends a call on the next stream.
+    fn send(&mut self, method: &str, message: &[u8], out: &mut Vec<u8>) {
+        let stream = self.next_stream;
+        self.next_stream += 2;
+        frame(HEADERS, FLAG_END_HEADERS, stream, &request_headers(method), out);
+        let mut body = vec![0];
+        body.extend_from_slice(&(message.len() as u32).to_be_bytes());
+        body.extend_from_slice(message);
+        frame(DATA, FLAG_END_STREAM, stream, &body, out);
+    }
+
     /// Returns a `PutRequest`.
     fn put(&self, key: &[u8]) -> Vec<u8> {
         let mut message = Vec::with_capacity(key.len() + self.value.len() + 16);
@@ -154,7 +187,7 @@ impl Grpc {
         message
     }
 
-    /// Handles a frame, and returns the outcome of the call that it ends, if any.
+    /// Handles a frame, and returns the outcome of the operation that it ends, if any.
     fn receive(
         &mut self,
         header: Header,
@@ -185,7 +218,15 @@ impl Grpc {
                     return Ok(Some(Err(describe("gRPC call failed"))));
                 };
                 self.answered.swap_remove(place);
-                Ok(Some(call.map_or(Ok(()), |(_, expected, response)| expected.check(&response))))
+                let Some((_, mut expected, response)) = call else { return Ok(Some(Ok(()))) };
+                match expected.check(&response) {
+                    Ok(Some(message)) => {
+                        self.checked.push((self.next_stream, expected, Vec::new()));
+                        self.send(TXN, &message, out);
+                        Ok(None)
+                    }
+                    outcome => Ok(Some(outcome.map(drop))),
+                }
             }
             SETTINGS if flags & FLAG_ACK == 0 => {
                 frame(SETTINGS, FLAG_ACK, 0, &[], out);

@@ -6,6 +6,7 @@
 //! omission.
 
 mod args;
+mod bank;
 mod bulk;
 mod checked;
 mod client;
@@ -38,6 +39,7 @@ use crate::machine;
 use crate::wait::{in_parallel, join};
 
 pub(crate) use args::LoadArgs;
+pub(crate) use bank::{BankLoad, BankOp, BankRequest, OPENING_BALANCE};
 pub(crate) use bulk::{bulk_slot, bulk_write};
 pub(crate) use elements::Elements;
 pub(crate) use keys::{Keys, key};
@@ -122,6 +124,9 @@ pub(crate) struct Plan {
     pub(crate) shape: Shape,
     /// RESP pipelines to send in place of the workload's operations.
     pub(crate) prepared: Option<Arc<Prepared>>,
+    /// An operation on accounts to send in place of the workload's. The load then waits for its
+    /// last replies, so that the balances can be checked.
+    pub(crate) bank: Option<Arc<BankLoad>>,
     /// The key distribution.
     pub(crate) access: Access,
     pub(crate) value_bytes: usize,
@@ -143,6 +148,7 @@ impl Plan {
         Self {
             shape,
             prepared: None,
+            bank: None,
             access: shape.workload.access(),
             value_bytes,
             has_records: false,

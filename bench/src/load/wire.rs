@@ -2,6 +2,7 @@
 
 use crate::error::BenchError;
 
+use super::bank::BankWire;
 use super::checked::Resp;
 use super::grpc::Grpc;
 use super::nats::Publisher;
@@ -115,6 +116,12 @@ pub(crate) trait Wire {
 pub(crate) fn wire(protocol: Protocol, plan: &Plan, client: usize) -> Box<dyn Wire> {
     if let Some(prepared) = &plan.prepared {
         return Box::new(PreparedWire::new(prepared.clone(), client, plan.shape.clients));
+    }
+    if let Some(load) = plan.bank.clone() {
+        return match protocol {
+            Protocol::Etcd => Box::new(Grpc::with_bank(load)),
+            _ => Box::new(BankWire(load)),
+        };
     }
     let value = vec![b'x'; plan.value_bytes];
     // YCSB D may read a key before its insert has been applied.

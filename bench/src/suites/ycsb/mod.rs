@@ -1,5 +1,6 @@
 //! `bench ycsb`: the crate `ranges` against etcd, and against its database without replication.
 
+mod bank;
 mod bulk;
 mod database;
 mod eviction;
@@ -7,6 +8,7 @@ mod node;
 mod server;
 mod splits;
 mod subject;
+mod transactions;
 mod unreplicated;
 
 use std::path::PathBuf;
@@ -34,7 +36,8 @@ const EXAMPLES: &str = "Examples:
   bench ycsb --system ranges,etcd --workload a --size 5x --rounds 1 --rtt 2
   bench ycsb --system ranges,etcd --workload a,b,e --size cached --clients 1,16,256 --rtt 0,10
   bench ycsb --system ranges,rocksdb --workload a,b,e
-  bench ycsb --workload splits,bulk";
+  bench ycsb --workload splits,bulk
+  bench ycsb --workload transfer-uniform,transfer-hot,read-modify-write --clients 64";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Load {
@@ -48,7 +51,18 @@ enum Load {
     Splits,
     /// A bulk load of all records, beside one by `put`; ranges only.
     Bulk,
+    /// Transfers between uniformly chosen accounts; ranges and etcd only, like the following.
+    TransferUniform,
+    /// Transfers between Zipfian accounts.
+    TransferZipfian,
+    /// Transfers from uniformly chosen accounts to one that sorts first, in the middle, or last.
+    TransferHot,
+    /// Transactions that read and increment one Zipfian key.
+    ReadModifyWrite,
 }
+
+const TRANSACTIONS: [Load; 4] =
+    [Load::TransferUniform, Load::TransferZipfian, Load::TransferHot, Load::ReadModifyWrite];
 
 /// With more clients, requests share log entries and commits.
 const UNBATCHED_CLIENTS_MAX: u16 = 16;
@@ -84,6 +98,13 @@ pub(crate) struct YcsbArgs {
     /// Size of the data, in MiB.
     #[arg(long, default_value_t = 160, value_parser = value_parser!(u32).range(5..))]
     mib: u32,
+    /// Number of accounts in the transfer and read-modify-write workloads.
+    #[arg(long, default_value_t = 100_000)]
+    #[arg(value_parser = value_parser!(u64).range(64..=10_000_000))]
+    accounts: u64,
+    /// Number of ranges among which the accounts are divided evenly.
+    #[arg(long, default_value_t = 8, value_parser = value_parser!(u64).range(1..=64))]
+    ranges: u64,
     /// Numbers of clients, comma-separated. Each has one request in flight.
     #[arg(long, value_delimiter = ',', default_value = "256")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
@@ -143,8 +164,12 @@ impl YcsbArgs {
     }
 
     fn start(&self, peer: Peer, size: Size, rtt: Duration) -> Result<Cluster, BenchError> {
+        Cluster::start(self.setup(peer, size, rtt)?)
+    }
+
+    fn setup(&self, peer: Peer, size: Size, rtt: Duration) -> Result<Setup, BenchError> {
         let own = std::env::current_exe().context("finding this executable")?;
-        Cluster::start(Setup {
+        Ok(Setup {
             program: (peer != Peer::Etcd).then_some(own),
             link: Link::new(rtt, None).if_limited(),
             arguments: vec![format!("--cache-bytes={}", self.cache_bytes(size))],
@@ -170,17 +195,28 @@ pub(crate) fn run(args: &YcsbArgs) -> Result<Report, BenchError> {
     let has_rates = WORKLOADS.iter().any(|(load, _)| args.workload.contains(load));
     let runs_on_ranges =
         |load| args.workload.contains(&load) && args.system.contains(&System::Ranges);
-    if !has_rates && !args.system.contains(&System::Ranges) {
+    let has_transactions = TRANSACTIONS.iter().any(|load| args.workload.contains(load));
+    let [has_ranges, has_etcd] = [System::Ranges, System::Etcd].map(|it| args.system.contains(&it));
+    if has_transactions && !has_ranges && !has_etcd {
+        let text = "only ranges and etcd have transactions; add one of them to --system";
+        return Err(BenchError::Usage(text.to_owned()));
+    }
+    if !has_rates && !has_transactions && !has_ranges {
         let text = "only ranges has splits and bulk loads; add it to --system";
         return Err(BenchError::Usage(text.to_owned()));
     }
-    let etcd = (has_rates && args.system.contains(&System::Etcd)).then(etcd_version).transpose()?;
+    let etcd = ((has_rates || has_transactions) && has_etcd).then(etcd_version).transpose()?;
     etcd.iter().for_each(|version| println!("{version}"));
     if has_rates {
         for &size in distinct(&args.size) {
             for &rtt in distinct(&args.rtt) {
                 rates(args, (size, rtt), &mut results, &mut report);
             }
+        }
+    }
+    if has_transactions {
+        for &rtt in distinct(&args.rtt) {
+            transactions::run(args, rtt, &mut results, &mut report);
         }
     }
     if runs_on_ranges(Load::Splits) {
@@ -190,7 +226,8 @@ pub(crate) fn run(args: &YcsbArgs) -> Result<Report, BenchError> {
         bulk::run(args, &mut report);
     }
     results.finish(&mut report);
-    print_figures(report.figures(), "per replica: operations over the mean CPU time of a node");
+    let legend = "per replica: operations over the mean CPU time of a node";
+    print_figures(report.figures(), if has_rates { legend } else { "" });
     Ok(report.with_details(json!({ "etcd": etcd, "results": results })))
 }
 
@@ -248,8 +285,12 @@ fn row_name(workload: Workload, size: Size, clients: u16, rtt: Duration) -> Stri
         Size::FiveTimes => "5 × cache",
         Size::Disk => "from disk",
     };
+    with_clients_and_rtt(&format!("{}, {place}", workload.title()), clients, rtt)
+}
+
+fn with_clients_and_rtt(title: &str, clients: u16, rtt: Duration) -> String {
     let plural = if clients == 1 { "" } else { "s" };
-    let name = format!("{}, {place}, {clients} client{plural}", workload.title());
+    let name = format!("{title}, {clients} client{plural}");
     if rtt.is_zero() { name } else { format!("{name}, {} ms", rtt.as_secs_f64() * 1e3) }
 }
 

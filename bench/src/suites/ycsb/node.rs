@@ -8,21 +8,26 @@ use std::time::Duration;
 use clap::Args;
 use engine::ShardHandle;
 use ranges::kv::{Get, KeyValue};
-use ranges::{Admin, Client, Config, Node, Placement, Status};
+use ranges::{Admin, Client, Config, Node, Placement, Service, Status};
 use serde::{Deserialize, Serialize};
 
-use super::server::{PendingReply, ServerArgs, encode, serve};
+use super::bank::{self, Bank};
+use super::server::{PendingReply, ServerArgs, encode, reply, serve};
 use crate::error::{BenchError, Context};
-use crate::load::{Request, connect, loaded_records};
+use crate::load::{Reply, Request, connect, decode_request, loaded_records};
 use crate::peers::Cluster;
 
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Runs a parsed command on a service, or returns `None` if it is invalid.
+type Submit<S> = fn(&Client<S>, Reply) -> Option<PendingReply>;
 
 /// A request of the harness to a node, which replies with the status of the cluster.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum Call {
     Status,
     SetPlacement(Placement),
+    SplitAt(Vec<u8>),
     /// Loads the records in bulk.
     Load {
         records: u64,
@@ -44,6 +49,9 @@ pub(crate) struct NodeArgs {
     /// Address on which to accept the calls of the harness.
     #[arg(long)]
     control: SocketAddr,
+    /// Host the accounts of the transaction workloads instead of records.
+    #[arg(long)]
+    bank: bool,
     /// Keep the rows in RocksDB instead of the default database.
     #[cfg(feature = "rocksdb")]
     #[arg(long)]
@@ -54,16 +62,20 @@ pub(crate) struct NodeArgs {
 
 /// Runs until the process is killed.
 pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
-    run_node(args).context("running a node")
+    let result = match args.bank {
+        true => run_node(args, Bank, bank::submit),
+        false => run_node(args, KeyValue, submit),
+    };
+    result.context("running a node")
 }
 
-fn run_node(args: &NodeArgs) -> io::Result<()> {
+fn run_node<S: Service>(args: &NodeArgs, service: S, submit: Submit<S>) -> io::Result<()> {
     let control = TcpListener::bind(args.control)?;
     let mut config = Config::new(args.id, &args.server.dir, (1..).zip(args.peers.clone()));
     config.listen = Some(args.listen_peer);
     config.cache_bytes = args.server.cache_bytes;
     config.trim_heap = true;
-    let builder = Node::builder(config, KeyValue);
+    let builder = Node::builder(config, service);
     #[cfg(feature = "rocksdb")]
     let builder = match args.rocksdb {
         true => {
@@ -74,7 +86,8 @@ fn run_node(args: &NodeArgs) -> io::Result<()> {
     };
     let node = builder.start().map_err(io::Error::other)?;
     let (address, client) = (args.server.listen, node.client());
-    let listeners = node.engine().spawn_on_each(move |shard| listen(shard, address, client));
+    let listeners =
+        node.engine().spawn_on_each(move |shard| listen(shard, address, client, submit));
     for listener in listeners.map_err(io::Error::other)? {
         listener.wait().map_err(io::Error::other)??;
     }
@@ -84,23 +97,24 @@ fn run_node(args: &NodeArgs) -> io::Result<()> {
 }
 
 /// Opens this shard's listener on the port that all shards share.
-async fn listen(
+async fn listen<S: Service>(
     shard: ShardHandle,
     address: SocketAddr,
-    client: Client<KeyValue>,
+    client: Client<S>,
+    submit: Submit<S>,
 ) -> io::Result<()> {
     let mut listener = shard.bind(address)?;
     shard.clone().spawn(async move {
         while let Ok(stream) = listener.accept().await {
             let client = client.clone();
-            shard.spawn(serve(stream, move |request| submit(&client, request)));
+            shard.spawn(serve(stream, move |command| submit(&client, command)));
         }
     });
     Ok(())
 }
 
-fn submit(client: &Client<KeyValue>, request: Request) -> PendingReply {
-    match request {
+fn submit(client: &Client<KeyValue>, command: Reply) -> Option<PendingReply> {
+    Some(match decode_request(command)? {
         Request::Put { key, value } => reply(client.put(key, value), |_| encode([])),
         Request::Get { key } => {
             reply(client.get(&key), move |value| encode(value.as_deref().map(|it| [&key[..], it])))
@@ -109,14 +123,7 @@ fn submit(client: &Client<KeyValue>, request: Request) -> PendingReply {
             let records = page.items.iter();
             encode(records.map(|(key, value)| [&key[..], value.as_deref().unwrap_or_default()]))
         }),
-    }
-}
-
-fn reply<T, E: ToString>(
-    pending: impl Future<Output = Result<T, E>> + 'static,
-    encode: impl FnOnce(T) -> Vec<u8> + 'static,
-) -> PendingReply {
-    Box::pin(async { pending.await.map(encode).map_err(|it| io::Error::other(it.to_string())) })
+    })
 }
 
 /// Replies to one [`call`]. `dir` is the node's data directory.
@@ -124,6 +131,7 @@ fn serve_control(mut stream: TcpStream, admin: &Admin, dir: &Path) -> io::Result
     let result = match serde_json::from_str(&io::read_to_string(&stream)?)? {
         Call::Status => Ok(()),
         Call::SetPlacement(placement) => admin.set_placement(placement),
+        Call::SplitAt(key) => admin.split_at(key),
         Call::Load { records } => {
             let keys = loaded_records(records).map(|(key, value)| Ok((key, [("", value)])));
             admin.load(dir.with_extension("load"), keys, drop).map(drop)

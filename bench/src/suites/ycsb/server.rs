@@ -8,7 +8,7 @@ use clap::Args;
 use futures_lite::future::BoxedLocal;
 use futures_lite::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::load::{Request, command, decode_request, parse};
+use crate::load::{Reply, command, parse};
 
 const READ_BYTES: usize = 32 << 10;
 
@@ -30,16 +30,17 @@ pub(crate) struct ServerArgs {
 }
 
 /// Serves one connection. The requests of a pipeline run concurrently, as gRPC calls do.
+/// `submit` returns `None` for an invalid command, which closes the connection.
 pub(super) async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    submit: impl Fn(Request) -> PendingReply,
+    submit: impl Fn(Reply) -> Option<PendingReply>,
 ) -> io::Result<()> {
     let (mut chunk, mut input, mut replies) = (vec![0; READ_BYTES], Vec::new(), Vec::new());
     while let read @ 1.. = stream.read(&mut chunk).await? {
         input.extend_from_slice(&chunk[..read]);
         while let Some((command, length)) = parse(&input, 0).map_err(io::Error::other)? {
             input.drain(..length);
-            replies.push(submit(decode_request(command).ok_or(io::ErrorKind::InvalidData)?));
+            replies.push(submit(command).ok_or(io::ErrorKind::InvalidData)?);
         }
         for reply in replies.drain(..) {
             let reply = reply.await.unwrap_or_else(|error| format!("-{error}\r\n").into());
@@ -47,6 +48,14 @@ pub(super) async fn serve(
         }
     }
     Ok(())
+}
+
+/// Returns the reply to a request, whose result `encode` encodes.
+pub(super) fn reply<T, E: ToString>(
+    pending: impl Future<Output = Result<T, E>> + 'static,
+    encode: impl FnOnce(T) -> Vec<u8> + 'static,
+) -> PendingReply {
+    Box::pin(async { pending.await.map(encode).map_err(|it| io::Error::other(it.to_string())) })
 }
 
 /// Encodes keys and their values as a reply.

@@ -107,15 +107,9 @@ impl Subject {
         }
     }
 
-    /// The first client uses another node in each round, or a single one might always have the
-    /// leader of one system and a follower of the other.
     pub(super) fn measure(&self, plan: &Plan, round: usize) -> Result<Measured, BenchError> {
         match self {
-            Self::Servers(cluster) => {
-                let endpoints = rotated(&cluster.target().endpoints, round).copied().collect();
-                let target = Target { endpoints, ..cluster.target().clone() };
-                cluster.run_on(&target, plan)
-            }
+            Self::Servers(cluster) => measure_servers(cluster, plan, round),
             Self::Bare { database, .. } => {
                 let mut requests = requests(plan);
                 database.run(&mut requests, plan.shape.clients, plan.warmup)?;
@@ -149,4 +143,15 @@ impl Subject {
         }
         Ok(())
     }
+}
+
+/// The first client uses another node in each round, or a single one might always have the
+/// leader of one system and a follower of the other.
+pub(super) fn measure_servers(
+    cluster: &Cluster,
+    plan: &Plan,
+    round: usize,
+) -> Result<Measured, BenchError> {
+    let endpoints = rotated(&cluster.target().endpoints, round).copied().collect();
+    cluster.run_on(&Target { endpoints, ..cluster.target().clone() }, plan)
 }

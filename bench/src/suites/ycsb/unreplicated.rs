@@ -12,7 +12,7 @@ use ranges::storage::Pair;
 use super::database::Database;
 use super::server::{PendingReply, ServerArgs, encode, serve};
 use crate::error::{BenchError, Context};
-use crate::load::Request;
+use crate::load::{Request, decode_request};
 
 /// glommio's minimum. It counts as locked memory, and sockets do not use it.
 const IO_MEMORY_BYTES: usize = 64 << 10;
@@ -30,7 +30,8 @@ pub(crate) fn run(args: &ServerArgs) -> Result<(), BenchError> {
             let listener = TcpListener::bind(address)?;
             loop {
                 let (reader, writes) = (Arc::clone(&reader), writes.clone());
-                let submit = move |request| submit(&reader, &writes, request);
+                let submit =
+                    move |command| Some(submit(&reader, &writes, decode_request(command)?));
                 let stream = listener.accept().await?;
                 stream.set_nodelay(true)?;
                 glommio::spawn_local(serve(stream, submit)).detach();

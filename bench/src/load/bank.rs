@@ -1,0 +1,144 @@
+//! Requests on accounts, for the transaction workloads of `bench ycsb`, and their form in RESP.
+//!
+//! A command is the name of its [`BankOp`], an amount, and the accounts. The reply is an integer.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::resp::{Reply, command, parse};
+use super::wire::{Decoded, Op, Wire};
+use crate::error::BenchError;
+
+/// No run can exhaust this balance, so a transfer that lacks funds counts as an error.
+pub(crate) const OPENING_BALANCE: u64 = 1_000_000_000;
+const AMOUNT_MAX: u64 = 100;
+
+/// An operation on accounts. Its result is the number of attempts, except for `Total`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BankOp {
+    /// Sets the balance of an account to the amount.
+    Open,
+    /// Returns the sum of all balances. No write may be in flight.
+    Total,
+    /// Reads two balances, and writes them with the amount moved from the first to the second.
+    Transfer,
+    /// Moves the amount with a withdrawal and a deposit in one request. RESP only.
+    TransferByCommands,
+    /// Reads a balance, and writes it increased by one.
+    Increment,
+}
+
+impl BankOp {
+    const ALL: [Self; 5] =
+        [Self::Open, Self::Total, Self::Transfer, Self::TransferByCommands, Self::Increment];
+
+    fn name(self) -> &'static [u8] {
+        match self {
+            Self::Open => b"OPEN",
+            Self::Total => b"TOTAL",
+            Self::Transfer => b"TRANSFER",
+            Self::TransferByCommands => b"MOVE",
+            Self::Increment => b"INCR",
+        }
+    }
+}
+
+/// An operation with its arguments.
+#[derive(Debug)]
+pub(crate) struct BankRequest {
+    pub(crate) op: BankOp,
+    pub(crate) amount: u64,
+    pub(crate) accounts: Vec<Vec<u8>>,
+}
+
+impl BankRequest {
+    /// Returns the request in a parsed command, or `None` if it is not one.
+    pub(crate) fn decode(command: &Reply) -> Option<Self> {
+        let Reply::List(words) = command else { return None };
+        let [Reply::Text(name), amount, accounts @ ..] = &words[..] else { return None };
+        let op = BankOp::ALL.into_iter().find(|op| op.name() == name)?;
+        let accounts = accounts.iter().map(|account| account.text().map(String::into_bytes));
+        let accounts: Vec<_> = accounts.collect::<Option<_>>()?;
+        let is_transfer = matches!(op, BankOp::Transfer | BankOp::TransferByCommands);
+        let amount = amount.text()?.parse().ok()?;
+        (accounts.len() == 1 + usize::from(is_transfer)).then_some(Self { op, amount, accounts })
+    }
+
+    /// Returns the balances to write, given those that a transfer or an increment has read.
+    /// Returns `None` if the source lacks funds.
+    pub(crate) fn new_balances(&self, balances: &[u64]) -> Option<Vec<u64>> {
+        match *balances {
+            [from, to] => Some(vec![from.checked_sub(self.amount)?, to + self.amount]),
+            _ => Some(balances.iter().map(|balance| balance + self.amount).collect()),
+        }
+    }
+}
+
+/// One operation that all clients of a load repeat, and its results including the warm-up.
+#[derive(Debug)]
+pub(crate) struct BankLoad {
+    op: BankOp,
+    started: AtomicU64,
+    completed: AtomicU64,
+    result_sum: AtomicU64,
+}
+
+impl BankLoad {
+    pub(crate) fn new(op: BankOp) -> Arc<Self> {
+        let [started, completed, result_sum] = [0; 3].map(AtomicU64::new);
+        Arc::new(Self { op, started, completed, result_sum })
+    }
+
+    /// Returns the number of successful operations.
+    pub(crate) fn completed(&self) -> u64 {
+        self.completed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the sum of their [results](BankOp).
+    pub(crate) fn result_sum(&self) -> u64 {
+        self.result_sum.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn next_request(&self, accounts: &[&[u8]]) -> BankRequest {
+        let amount = match self.op {
+            BankOp::Open => OPENING_BALANCE,
+            BankOp::Total => 0,
+            BankOp::Increment => 1,
+            // With equal amounts, a lost withdrawal and a lost deposit would cancel in the total.
+            BankOp::Transfer | BankOp::TransferByCommands => {
+                1 + self.started.fetch_add(1, Ordering::Relaxed) % AMOUNT_MAX
+            }
+        };
+        let accounts = accounts.iter().map(|account| account.to_vec()).collect();
+        BankRequest { op: self.op, amount, accounts }
+    }
+
+    pub(super) fn record(&self, result: u64) {
+        self.completed.fetch_add(1, Ordering::Relaxed);
+        self.result_sum.fetch_add(result, Ordering::Relaxed);
+    }
+}
+
+/// One RESP connection to a node that has accounts.
+#[derive(Debug)]
+pub(super) struct BankWire(pub(super) Arc<BankLoad>);
+
+impl Wire for BankWire {
+    fn encode(&mut self, _: Op, keys: &[&[u8]], out: &mut Vec<u8>) {
+        let BankRequest { op, amount, .. } = self.0.next_request(keys);
+        command(&[&[op.name(), amount.to_string().as_bytes()], keys].concat(), out);
+    }
+
+    fn decode(&mut self, input: &[u8], _: &mut Vec<u8>) -> Result<Decoded, BenchError> {
+        let mut decoded = Decoded::default();
+        while let Some((reply, length)) = parse(&input[decoded.consumed..], 0)? {
+            decoded.consumed += length;
+            decoded.completed += 1;
+            match reply {
+                Reply::Integer(result @ 0..) => self.0.record(result.unsigned_abs()),
+                other => decoded.errors.push(format!("{other:?}")),
+            }
+        }
+        Ok(decoded)
+    }
+}
