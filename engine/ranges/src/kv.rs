@@ -5,10 +5,12 @@
 //! use ranges::{Client, Error, KeyRange};
 //!
 //! async fn rename(client: &Client<KeyValue>) -> Result<(), Error<Mismatch>> {
-//!     let value = client.get("fruit/old").await?;
-//!     let take = Command::CompareAndSet { expected: value.clone(), new: None };
-//!     let give = Command::CompareAndSet { expected: None, new: value };
-//!     client.write_many([("fruit/old", take), ("fruit/new", give)]).await?;
+//!     client.transact(async |tx| {
+//!         let value = tx.read("fruit/old", Get).await?;
+//!         tx.write("fruit/old", Command::Delete);
+//!         tx.write("fruit/new", Command::CompareAndSet { expected: None, new: value });
+//!         Ok(())
+//!     }).await?;
 //!     println!("{:?}", client.scan(KeyRange::prefix("fruit/"), Get, 100).await?.items);
 //!     Ok(())
 //! }

@@ -65,6 +65,8 @@ pub enum Plant {
     SnapshotIgnoresLocks,
     /// A paused range deletes commit records.
     PauseForgetsCommits,
+    /// A paused range applies the changes in the locks of committed transactions.
+    PauseAppliesLocks,
 }
 
 /// Enables one bug, or none, on the calling thread.

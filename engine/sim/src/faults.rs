@@ -201,6 +201,8 @@ pub(crate) struct Plan {
     /// The current setting of each node. Empty if all follow `leases`.
     pub(crate) lease_settings: Vec<LeaseSetting>,
     pub(crate) write_nanos: Nanos,
+    /// The longest time for a task of a healthy on-disk state machine.
+    pub(crate) task_micros_max: u64,
     /// A disk is replaced.
     pub(crate) new_disk: bool,
     pub(crate) messaging: Option<MessagingPlan>,
@@ -267,6 +269,7 @@ impl Plan {
             snapshot_log_bytes: [300, 3_000, 20_000, 200_000, u64::MAX][rng.index(5)],
             value_bytes_max: [16, 16, 200, 6000][rng.index(4)],
             write_nanos: rng.between(50, 4000) * 1000,
+            task_micros_max: 2000,
             sync: SyncMethod::Dsync,
             new_disk: false,
             messaging: None,

@@ -370,7 +370,8 @@ impl Cluster {
         let Some(runners) = &mut host.runners else { return };
         host.shard.start_disk_tasks(|task| {
             let group = task.group();
-            let mut at = self.now + self.rng.between(10, 2000) * 1000 * node.disk_slowness;
+            let mut at = self.now
+                + self.rng.between(10, self.plan.task_micros_max) * 1000 * node.disk_slowness;
             if let Some(faults) = &self.machine_faults {
                 at = faults.delay(node.node, at, &mut self.rng);
             } else if self.healed.is_none() && self.rng.one_in(100) {

@@ -43,9 +43,10 @@ impl Executor<'_> {
     pub(super) fn run_claims(self, claims: &[Claim]) -> io::Result<Result<Executed, Response>> {
         with_enough_stack(|| {
             // A command may fail only because a read is stale, so all checks come first.
+            let mut scanned = 0;
             for claim in claims {
                 for check in &claim.checks {
-                    if let Some(refusal) = self.check(claim, check)? {
+                    if let Some(refusal) = self.check(claim, check, &mut scanned)? {
                         return Ok(Err(refusal));
                     }
                 }
@@ -102,18 +103,25 @@ impl Executor<'_> {
         Ok(None)
     }
 
-    /// Returns the response for a check that does not hold.
-    fn check(self, claim: &Claim, check: &Check) -> io::Result<Option<Response>> {
+    /// Returns the response for a check that does not hold. `scanned` counts the request's keys.
+    fn check(
+        self,
+        claim: &Claim,
+        check: &Check,
+        scanned: &mut usize,
+    ) -> io::Result<Option<Response>> {
         let (actions, expected) = match check {
             Check::Key(actions, expected) => (actions, *expected),
-            Check::Scan(query, expected) => return self.check_scan(claim, query, *expected),
+            Check::Scan(query, expected) => {
+                return self.check_scan(claim, query, *expected, scanned);
+            }
         };
         let mut executed = Executed::default();
         let digest = match self.run_actions(&claim.key, actions, &mut executed)? {
             Some(error) => verdict_digest(Err(&error.fault)),
             None => verdict_digest(Ok(&executed.replies)),
         };
-        Ok((digest != expected).then_some(Response::Stale))
+        Ok((digest != expected).then(|| Response::Stale(claim.key.clone())))
     }
 
     fn check_scan(
@@ -121,19 +129,20 @@ impl Executor<'_> {
         claim: &Claim,
         query: &[u8],
         expected: u128,
+        scanned: &mut usize,
     ) -> io::Result<Option<Response>> {
         let end = claim.keys().end().map(first_path);
         let seek = |key: &[u8]| self.view.range(Space::Rows, &first_path(key), end.as_deref());
         let (mut stored, mut last, mut reply) = (seek(&claim.key), None, Vec::new());
-        let (mut digest, mut examined) = (0_u128, 0);
+        let mut digest = 0_u128;
         while let Some(row) = stored.next().transpose()? {
             let (key, name) = parse_path(&row.0);
             if last.as_ref() == Some(&key) {
                 stored = seek(&successor(&key));
                 continue;
             }
-            examined += 1;
-            if examined > SCANNED_KEYS_MAX {
+            *scanned += 1;
+            if *scanned > SCANNED_KEYS_MAX {
                 let fault = Fault::TooLarge(too_many_scanned_keys());
                 return Ok(Some(Response::Finished(Err(StepError { position: 0, fault }))));
             }
@@ -145,13 +154,13 @@ impl Executor<'_> {
                 Ok(_) => digest = digest.wrapping_add(item_digest(&key, &reply)),
                 Err(Interruption::Fault(Fault::Rejected(error)))
                     if self.service.skips_key(&error) => {}
-                Err(Interruption::Fault(_)) => return Ok(Some(Response::Stale)),
+                Err(Interruption::Fault(_)) => return Ok(Some(Response::Stale(claim.key.clone()))),
                 Err(Interruption::Storage(error)) => return Err(error),
             }
             drop(rows);
             last = Some(key);
         }
-        Ok((digest != expected).then_some(Response::Stale))
+        Ok((digest != expected).then(|| Response::Stale(claim.key.clone())))
     }
 
     /// Appends the reply of one step, and returns whether it has one. The request's earlier replies

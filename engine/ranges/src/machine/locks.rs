@@ -37,7 +37,8 @@ pub(super) struct Locks {
     exclusive: BTreeMap<Bytes, Holder>,
     shared: BTreeMap<Bytes, BTreeMap<Attempt, Holder>>,
     spans: BTreeMap<Attempt, Spans>,
-    /// The first key of the range, and the snapshot that keeps all its transactions from committing.
+    /// The first key of the range, and the snapshot that keeps all its transactions from
+    /// committing.
     pause: Option<(Bytes, Holder)>,
 }
 

@@ -1,6 +1,6 @@
 //! A range's part in the snapshots of clients: it *pauses*, and then *pins* its state.
 //!
-//! A paused range commits nothing, keeps its commit records, and gives up no key. So if all ranges
+//! A paused range changes no row, keeps its commit records, and gives up no key. So if all ranges
 //! are paused at one instant, their pins have exactly the transactions that had committed by then.
 
 use std::io;
@@ -27,6 +27,9 @@ impl Applier<'_> {
         let must_wait = match request {
             Request::Run(run) => run.last_key.is_none(),
             Request::Part(part) => part.commit.is_some(),
+            Request::Unlock { has_committed, .. } | Request::UnlockAll { has_committed, .. } => {
+                *has_committed && !Plant::PauseAppliesLocks.is_enabled()
+            }
             Request::Forget { .. } => !Plant::PauseForgetsCommits.is_enabled(),
             Request::Clear { .. } => true,
             Request::Pause { attempt, .. } => *attempt != holder.attempt,

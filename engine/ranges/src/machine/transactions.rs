@@ -15,7 +15,7 @@ use super::execute::{Executed, Executor};
 use super::receipts::{Receipt, ReceiptName};
 use crate::bounds::KeyRange;
 use crate::changes::Changes;
-use crate::keys::{Space, first_path};
+use crate::keys::{Space, first_path, parse_path};
 use crate::plant::Plant;
 use crate::spans::Span;
 use crate::storage::Change;
@@ -117,7 +117,8 @@ impl Applier<'_> {
 
     /// Deletes keys, up to the end of this range or its first locked key.
     fn clear_keys(&mut self, range: &KeyRange) -> io::Result<Response> {
-        let locked = self.machine.items.locks().first_locked(range.start());
+        let locked = self.first_key_to_await(range)?;
+        let locked = locked.as_ref();
         let ends = [range.end(), self.machine.descriptor.end(), locked];
         let next = ends.into_iter().flatten().min().cloned();
         let is_locked = locked.is_some() && locked == next.as_ref();
@@ -125,6 +126,23 @@ impl Applier<'_> {
         self.machine.recent.add_all_keys(self.machine.progress.applied);
         self.machine.items.clear_rows(self.snapshot, &start, end.as_deref())?;
         Ok(Response::Scanned { items: Vec::new(), next, is_locked })
+    }
+
+    /// Returns the first key of `range` that cannot be deleted now. A shared lock on a key without
+    /// rows is no obstacle, and a span has endless such keys.
+    fn first_key_to_await(&self, range: &KeyRange) -> io::Result<Option<Bytes>> {
+        let (locks, mut from) = (self.machine.items.locks(), range.start().clone());
+        while let Some(locked) = locks.first_locked(&from).filter(|key| range.contains(key)) {
+            let row =
+                self.view().range(Space::Rows, &first_path(locked), None).next().transpose()?;
+            let exclusive = locks.exclusive().range::<Bytes, _>(locked..).next();
+            let keys = [row.map(|(path, _)| parse_path(&path).0), exclusive.map(|it| it.0.clone())];
+            match keys.into_iter().flatten().min() {
+                Some(next) if next > locked => from = next,
+                next => return Ok(next),
+            }
+        }
+        Ok(None)
     }
 
     #[inline]

@@ -10,8 +10,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::bounds::{KeyRange, is_before, successor};
+use crate::error::Failure;
+use crate::limits::STEPS_MAX;
 use crate::range_table::RangeTable;
 use crate::wire::{self, Check, Claim, Fault, Mode, Step, StepError};
+
+/// Each piece of a span repeats every scan that covers it. A key cuts off up to two pieces.
+const SCAN_CHECKS_MAX: usize = 4 * STEPS_MAX;
 
 /// A page that a closure has scanned.
 #[derive(Debug)]
@@ -104,9 +109,9 @@ impl Claims {
     pub(crate) fn new(
         mut keys: BTreeMap<Bytes, Claim>,
         mut spans: Vec<(KeyRange, Option<Arc<ScanRead>>)>,
-    ) -> Self {
+    ) -> Result<Self, Failure> {
         if spans.is_empty() {
-            return Self(keys.into_values().map(Entry::new).collect());
+            return Ok(Self(keys.into_values().map(Entry::new).collect()));
         }
         let mut bounds =
             BTreeSet::from_iter(keys.keys().flat_map(|it| [it.clone(), successor(it)]));
@@ -116,16 +121,22 @@ impl Claims {
         spans.sort_by(|a, b| b.0.start().cmp(a.0.start()));
         let (mut entries, mut open, mut bounds) =
             (Vec::new(), Vec::new(), bounds.iter().peekable());
+        let mut checks = 0;
         while let Some(start) = bounds.next() {
             open.extend(std::iter::from_fn(|| spans.pop_if(|(span, _)| span.start() == start)));
             open.retain(|(span, _)| is_before(start, span.end()));
             let span = || Claim::new(start.clone(), Mode::Span(bounds.peek().copied().cloned()));
             if let Some(claim) = keys.remove(start).or((!open.is_empty()).then(span)) {
-                let scans = open.iter().filter_map(|(_, scan)| scan.clone()).collect();
+                let scans = Vec::from_iter(open.iter().filter_map(|(_, scan)| scan.clone()));
+                checks += scans.len();
+                if checks > SCAN_CHECKS_MAX {
+                    let cause = "the scans of the transaction overlap too much; scan each key once";
+                    return Err(Failure::TooLarge(cause.to_owned()));
+                }
                 entries.push(Entry { scans, ..Entry::new(claim) });
             }
         }
-        Self(entries)
+        Ok(Self(entries))
     }
 
     pub(crate) fn has_commands(&self) -> bool {

@@ -10,8 +10,8 @@ use crate::wire::{Attempt, Request};
 
 /// Well below the time after which a waiter challenges a holder.
 const INTERVAL_MS: u64 = 300;
-/// An attempt whose call takes longer than this sends none. A range that is down would otherwise
-/// keep the keys of other ranges locked.
+/// An attempt sends none while its call takes longer than this, or while it waits for a holder
+/// whose commit key is down. That outage would otherwise keep the keys of other ranges locked.
 const CALL_MS_MAX: u64 = 3000;
 
 #[derive(Debug)]
@@ -21,6 +21,8 @@ struct Schedule {
     due_ms: u64,
     /// When its current call began.
     called_ms: Option<u64>,
+    /// The commit key of the holder for which it waits.
+    awaited: Option<Bytes>,
 }
 
 #[derive(Debug, Default)]
@@ -48,7 +50,9 @@ pub(super) fn send_due(link: &Link) {
         }
         for it in all.values_mut().filter(|schedule| schedule.due_ms <= now_ms) {
             it.due_ms = now_ms + INTERVAL_MS;
-            if it.called_ms.is_none_or(|called_ms| now_ms - called_ms < CALL_MS_MAX) {
+            let is_stalled = it.called_ms.is_some_and(|at_ms| now_ms - at_ms >= CALL_MS_MAX)
+                || it.awaited.as_ref().is_some_and(|key| shared.table.is_down(key));
+            if !is_stalled {
                 requests
                     .push(Request::Heartbeat { key: it.commit_key.clone(), attempt: it.attempt });
             }
@@ -76,9 +80,14 @@ impl Heartbeat {
             heartbeats.due_ms = due_ms;
         }
         heartbeats.last_id += 1;
-        let schedule = Schedule { attempt, commit_key, due_ms, called_ms: None };
+        let schedule = Schedule { attempt, commit_key, due_ms, called_ms: None, awaited: None };
         heartbeats.all.insert(heartbeats.last_id, schedule);
         Self { link: link.clone(), id: heartbeats.last_id }
+    }
+
+    /// Notes the commit key of the holder for which the attempt waits.
+    pub(super) fn set_awaited(&self, key: Option<Bytes>) {
+        self.link.shared().heartbeats.all.entry(self.id).and_modify(|it| it.awaited = key);
     }
 
     /// Notes whether the attempt is waiting for a range from now on.

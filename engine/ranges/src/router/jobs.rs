@@ -30,6 +30,7 @@ struct Job<T> {
     future: Option<JobFuture>,
     /// `None` once it has a reply.
     caller: Option<T>,
+    began_ms: u64,
     deadline_ms: u64,
     /// The serial number and the end of the current wait.
     serial: u64,
@@ -81,6 +82,7 @@ impl<T> Jobs<T> {
         let slot = self.all.insert(Job {
             future: Some(future),
             caller,
+            began_ms: self.link.now_ms(),
             deadline_ms,
             serial: 0,
             timer_ms: 0,
@@ -114,6 +116,7 @@ impl<T> Jobs<T> {
         let slot = self.all.insert(Job {
             future: None,
             caller: Some(caller),
+            began_ms: shared.now_ms,
             deadline_ms,
             serial,
             timer_ms: deadline_ms,
@@ -139,7 +142,8 @@ impl<T> Jobs<T> {
             unreachable!("a lazy job waits for its first call");
         };
         let (link, steps) = (self.link.clone(), single.into_steps());
-        let future = transaction::run(link, steps, None, route.class, Some(attempt));
+        let future =
+            transaction::run(link, steps, None, route.class, Some((attempt, job.began_ms)));
         let _ = poll(job.future.insert(Box::pin(future)));
         let Some(call @ Wait::Call(_)) = self.link.shared().wait.take() else {
             unreachable!("a request on one key begins with its call");
@@ -165,7 +169,8 @@ impl<T> Jobs<T> {
         if let Some(wait) = wait {
             job.timer_ms = match wait {
                 Wait::Sleep(ms) => job.deadline_ms.min(now_ms + ms),
-                // Under overload, each waiter would otherwise get its turn just before its deadline.
+                // Under overload, each waiter would otherwise get its turn just before its
+                // deadline.
                 Wait::Turn => job.deadline_ms - job.deadline_ms.saturating_sub(now_ms) / 4,
                 _ => job.deadline_ms,
             };

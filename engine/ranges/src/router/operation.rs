@@ -127,8 +127,8 @@ pub(crate) enum Output {
     Page(Box<EncodedPage>),
     /// An earlier closure with the same ID had this result.
     Recorded(Vec<Bytes>),
-    /// A read of a closure no longer holds.
-    Stale,
+    /// A closure's read of this key, or its scan from there, no longer holds.
+    Stale(Bytes),
     Snapshot(Arc<Cut>),
 }
 
@@ -146,7 +146,7 @@ impl Output {
         match self {
             Self::Reply(reply) => std::slice::from_ref(reply),
             Self::Replies(replies) => replies,
-            Self::Page(_) | Self::Recorded(_) | Self::Stale | Self::Snapshot(_) => &[],
+            Self::Page(_) | Self::Recorded(_) | Self::Stale(_) | Self::Snapshot(_) => &[],
         }
     }
 }

@@ -42,7 +42,7 @@ pub(super) async fn at_one_instant(
                 }
                 Response::Locked { .. } => is_locked = true,
                 Response::Straddles => has_moved = true,
-                Response::Stale => return Ok(Some(Ending::Stale)),
+                Response::Stale(key) => return Ok(Some(Ending::Stale(key))),
                 Response::Finished(Err(error)) => return Err(error.into()),
                 _ => return Err(Failure::unexpected_reply().into()),
             }

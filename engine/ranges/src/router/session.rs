@@ -101,7 +101,7 @@ pub(super) async fn run(link: Link, Submission { session, claims, class, goal }:
     link.complete(Completion::new(result.map(|ending| match ending {
         Ending::Committed(_) | Ending::Locked => Output::Replies(Vec::new()),
         Ending::Recorded(replies) => Output::Recorded(replies),
-        Ending::Stale => Output::Stale,
+        Ending::Stale(key) => Output::Stale(key),
     })));
     if attempt.is_some() {
         let is_own = |held: &Held| Some(held.attempt()) == attempt;

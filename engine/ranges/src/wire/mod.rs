@@ -512,8 +512,8 @@ pub(crate) enum Response {
         version: Version,
         is_unchanged: bool,
     },
-    /// A check has failed. The request has had no effect.
-    Stale,
+    /// A check of the claim with this key has failed. The request has had no effect.
+    Stale(Bytes),
     /// The range owns only some keys of the claims. The request has had no effect.
     Straddles,
     /// The caller's ID has its verdict under this key.

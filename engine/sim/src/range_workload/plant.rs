@@ -69,6 +69,8 @@ pub enum RangePlant {
     SnapshotIgnoresLocks,
     /// A paused range deletes commit records.
     PauseForgetsCommits,
+    /// A paused range applies the changes in the locks of committed transactions.
+    PauseAppliesLocks,
 }
 
 impl RangePlant {
@@ -97,10 +99,12 @@ impl RangePlant {
                 | Self::ReadNotRepeated
                 | Self::SnapshotIgnoresLocks
                 | Self::PauseForgetsCommits
+                | Self::PauseAppliesLocks
         )
     }
 
-    /// Returns whether only [`Scenario::round_trips`](crate::Scenario::round_trips) reveals the bug.
+    /// Returns whether only [`Scenario::round_trips`](crate::Scenario::round_trips) reveals the
+    /// bug.
     #[must_use]
     pub fn needs_round_trips(self) -> bool {
         matches!(self, Self::ReadersStarveWriter | Self::NoHeartbeats | Self::AgeKeepsClockError)
@@ -142,6 +146,7 @@ impl RangePlant {
             Self::ReadNotRepeated => Plant::ReadNotRepeated,
             Self::SnapshotIgnoresLocks => Plant::SnapshotIgnoresLocks,
             Self::PauseForgetsCommits => Plant::PauseForgetsCommits,
+            Self::PauseAppliesLocks => Plant::PauseAppliesLocks,
             Self::ServiceKeepsState | Self::ImmediateReadOvertakes => return None,
         })
     }

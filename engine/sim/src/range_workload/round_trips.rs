@@ -23,6 +23,8 @@ const WRITE_MAX: f64 = 4.5;
 const READ_MAX: f64 = 2.5;
 /// A request that waits for no message.
 const LOCAL_MAX: f64 = 0.25;
+/// A call to a range that no longer has its keys.
+const REDIRECT: f64 = 2.0;
 /// What each other client on the same keys may add to a request.
 const TURN_MAX: f64 = 16.0;
 
@@ -308,7 +310,8 @@ impl Test {
         };
         let write = async {
             let write = self.world.client().write_many((0..KEYS).map(|it| (key(it), put(0))));
-            let limit = WRITE_MAX * f64::from(SLOWNESS);
+            // The earlier requests have made ranges split, so the router may be redirected.
+            let limit = (WRITE_MAX + REDIRECT) * f64::from(SLOWNESS);
             self.expect_within("a wide write on slow links", limit, write).await;
         };
         self.beside(1, read, write).await;

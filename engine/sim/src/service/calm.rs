@@ -7,7 +7,8 @@ use ranges::{Client, Service};
 use super::{World, nanos};
 use crate::NANOS_PER_MS;
 
-/// Short enough that a commit is mostly its round trip.
+/// The time for a write to the WAL or the database. Short enough that a commit is mostly its round
+/// trip.
 const WRITE_TIME: Duration = Duration::from_micros(100);
 
 impl<S: Service> World<S> {
@@ -25,6 +26,7 @@ impl<S: Service> World<S> {
             (link.delay, link.jitter) = (nanos(time / 2), NANOS_PER_MS / 50);
         }
         cluster.plan.write_nanos = nanos(WRITE_TIME);
+        cluster.plan.task_micros_max = WRITE_TIME.as_micros() as u64;
         cluster.service_mut().has_skewed_clocks = false;
     }
 

@@ -97,8 +97,8 @@ async fn run<S: Service, T>(
         if let Some(failure) = run.failure.take() {
             result = Ok(Err(failure.into()));
         }
-        footprint.add(&run);
         let (commits, class, bytes) = (matches!(result, Ok(Ok(_))), run.class, run.bytes);
+        footprint.add(&run, !commits);
         let submit = |claims, class, goal| {
             let submission = Submission { session: Arc::clone(&session), claims, class, goal };
             transaction.submit(Operation::Closure(Box::new(submission)), bytes)
@@ -107,19 +107,19 @@ async fn run<S: Service, T>(
             true => {
                 let class = Class { may_use_reserve: class.may_use_reserve || !commits, ..class };
                 let goal = Goal::Commit(identity.as_ref().map(|identity| (identity.id, draft)));
-                submit(run.into_claims(commits), class, goal).await.map_err(decode_error)?
+                submit(run.into_claims(commits)?, class, goal).await.map_err(decode_error)?
             }
             false => Output::Replies(Vec::new()),
         };
         match (output, &identity) {
-            (Output::Stale, _) => {}
+            (Output::Stale(key), _) => footprint.note_stale(key),
             (Output::Recorded(stored), Some(identity)) => {
                 let value = stored.first().map_or(&[][..], |value| value);
                 return Ok((identity.decode)(value).map_err(Failure::MalformedReply)?);
             }
             _ => return result.unwrap_or_else(|panic| resume_unwind(panic)),
         }
-        submit(footprint.claims(), Class::INTERNAL, Goal::Hold).await.map_err(decode_error)?;
+        submit(footprint.claims()?, Class::INTERNAL, Goal::Hold).await.map_err(decode_error)?;
     }
 }
 

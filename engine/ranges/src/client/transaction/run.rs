@@ -88,7 +88,7 @@ impl Run {
     }
 
     /// Unless the run `commits`, the claims only check its reads.
-    pub(super) fn into_claims(mut self, commits: bool) -> Claims {
+    pub(super) fn into_claims(mut self, commits: bool) -> Result<Claims, Failure> {
         if !commits {
             self.keys.retain(|_, claim| {
                 (claim.mode, claim.actions) = (Mode::Shared, Vec::new());
@@ -124,17 +124,22 @@ pub(super) struct Footprint {
 }
 
 impl Footprint {
-    pub(super) fn add(&mut self, run: &Run) {
+    /// A run that has failed may have done so before its commands, because of a stale read.
+    pub(super) fn add(&mut self, run: &Run, has_failed: bool) {
         for (key, claim) in &run.keys {
-            // A run without commands may have ended early because of its stale read.
-            let may_write = claim.mode == Mode::Exclusive || run.commands == 0;
+            let may_write = claim.mode == Mode::Exclusive || has_failed;
             *self.keys.entry(key.clone()).or_default() |= may_write;
         }
         self.spans.extend(run.scans.iter().map(|scan| scan.keys.clone()));
     }
 
+    /// The next run may write a key because of its new value.
+    pub(super) fn note_stale(&mut self, key: Bytes) {
+        self.keys.entry(key).and_modify(|may_write| *may_write = true);
+    }
+
     /// Returns claims that only lock.
-    pub(super) fn claims(&self) -> Claims {
+    pub(super) fn claims(&self) -> Result<Claims, Failure> {
         let claim = |(key, may_write): (&Bytes, &bool)| {
             let mode = if *may_write { Mode::Exclusive } else { Mode::Shared };
             (key.clone(), Claim::new(key.clone(), mode))

@@ -31,13 +31,14 @@ const PARALLEL_ROUNDS_MAX: u8 = 3;
 /// After it has waited out of order this often in vain, it locks the keys of its commit too.
 const DEFERRALS_MAX: u8 = 3;
 
-/// The job of a request on one or more keys. A lazy job has already used its `attempt`.
+/// The job of a request on one or more keys. A lazy job has `begun` its attempt at a monotonic
+/// time.
 pub(super) async fn run(
     link: Link,
     steps: Vec<Step>,
     id: Option<RequestId>,
     class: Class,
-    attempt: Option<Attempt>,
+    begun: Option<(Attempt, u64)>,
 ) {
     if steps.is_empty() {
         return link.complete(Completion::new(Ok(Output::Replies(Vec::new()))));
@@ -48,7 +49,9 @@ pub(super) async fn run(
         return link.complete(Completion::new(Err(failure.into())));
     }
     let mut transaction = Transaction::of_steps(&link, steps, id, class);
-    transaction.attempt = attempt.unwrap_or(transaction.attempt);
+    if let Some(begun) = begun {
+        (transaction.attempt, transaction.began_ms) = begun;
+    }
     let result = transaction.replies().await.map(|replies| transaction.in_callers_order(replies));
     link.complete(Completion::new(result.map(Output::Replies)));
     // After a failure, the next waiter for each key releases its lock.
@@ -61,8 +64,8 @@ pub(super) enum Ending {
     Committed(Vec<Bytes>),
     /// An earlier request with the same ID had these replies.
     Recorded(Vec<Bytes>),
-    /// A check has failed.
-    Stale,
+    /// A check of the claim with this key has failed.
+    Stale(Bytes),
     /// It was only to lock its claims.
     Locked,
 }
@@ -190,7 +193,7 @@ impl<'a> Transaction<'a> {
     pub(super) async fn replies(&mut self) -> Result<Vec<Bytes>, Error<Bytes>> {
         match self.run().await? {
             Ending::Committed(replies) | Ending::Recorded(replies) => Ok(replies),
-            Ending::Stale | Ending::Locked => Err(Failure::unexpected_reply().into()),
+            Ending::Stale(_) | Ending::Locked => Err(Failure::unexpected_reply().into()),
         }
     }
 
@@ -316,6 +319,8 @@ impl<'a> Transaction<'a> {
             // Those locks were taken in another order.
             return self.release(0).await;
         }
+        let awaited = || conflict.holder.as_ref().map(|holder| holder.commit_key.clone());
+        self.heartbeat.iter().for_each(|heartbeat| heartbeat.set_awaited(awaited()));
         let index = self.claims.isolate(&key);
         self.waiter.take_if(|waiter| *waiter.key() != key);
         let mut waiter =
@@ -333,7 +338,8 @@ impl<'a> Transaction<'a> {
             true => index + 1 < self.claims.len(),
             false => !is_commit && self.claims[index].claim.mode == Mode::Exclusive,
         };
-        if !(joins_line && waiter.await_turn().await?) && !has_higher_locks {
+        let has_waited = joins_line && waiter.await_turn().await?;
+        if !has_waited && !has_higher_locks {
             let actions = self.claims[index..].iter().flat_map(|entry| &entry.claim.actions);
             waiter.pause(conflict, actions.map(|action| action.input.len()).sum()).await?;
         }

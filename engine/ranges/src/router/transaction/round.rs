@@ -88,6 +88,7 @@ impl Transaction<'_> {
         }
         if !matches!(event, Event::Conflict { .. }) {
             self.waiter = None;
+            self.heartbeat.iter().for_each(|heartbeat| heartbeat.set_awaited(None));
         }
         match (event, failure) {
             (event @ Event::Recorded(_), _) | (event, None) => Ok(event),
@@ -174,7 +175,7 @@ impl Transaction<'_> {
                 let key = call.claims.get(count).map(|index| self.claims[*index].key().clone());
                 self.record_locks(call, count, replies, key.zip(conflict))
             }
-            Response::Stale => Event::Ended(Ending::Stale),
+            Response::Stale(key) => Event::Ended(Ending::Stale(key)),
             Response::Aborted { horizon_ms } => Event::Aborted { horizon_ms },
             Response::CommitsAt(key) => {
                 self.receipt.iter_mut().for_each(|receipt| receipt.is_bound = true);
