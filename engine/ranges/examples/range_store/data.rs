@@ -2,19 +2,22 @@
 
 use std::io::{self, BufRead};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use engine::{ShardHandle, ShardStream};
 use futures_lite::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, io::BufReader};
-use ranges::{Client, KeyRange};
+use ranges::{Client, Error, KeyRange, Transaction};
 
 use super::Result;
 use super::service::{Command, Get, Store};
 
 const LINE_BYTES_MAX: u64 = 4 << 20;
 const SCAN_KEYS_MAX: usize = 1000;
+const SUM_TIME_MAX: Duration = Duration::from_secs(600);
 const USAGE: &str = "expected `get KEY...`, `put KEY VALUE...`, `append KEY SUFFIX...`, \
-                     `swap KEY OLD NEW...`, `delete KEY...` or `scan START END LIMIT`";
+                     `swap KEY OLD NEW...`, `delete KEY...`, `scan START END LIMIT`, \
+                     `transfer FROM TO AMOUNT` or `sum START END`";
 
 /// Each key of a request, with its reply.
 type Replies = Vec<(Bytes, Option<Bytes>)>;
@@ -63,6 +66,15 @@ async fn execute(client: &Client<Store>, words: &[Bytes]) -> Result<Replies> {
             Ok(limit @ 1..=SCAN_KEYS_MAX) => scan(client, (start..end).into(), limit).await,
             _ => Err(format!("the limit of a scan must be from 1 to {SCAN_KEYS_MAX}").into()),
         },
+        (b"transfer", [from, to, amount]) => {
+            let amount = number(amount).ok_or("the amount must be a whole number from 0 on")?;
+            let transfer = async |tx| {
+                let from = add(&tx, from, -i128::from(amount)).await?;
+                Ok(vec![from, add(&tx, to, amount.into()).await?])
+            };
+            Ok(client.transact(transfer).await?)
+        }
+        (b"sum", [start, end]) => sum(client, (start..end).into()).await,
         _ => Err(USAGE.into()),
     }
 }
@@ -91,6 +103,37 @@ async fn scan(client: &Client<Store>, range: KeyRange, limit: usize) -> Result<R
         rest = page.rest;
     }
     Ok(found)
+}
+
+fn number(value: &[u8]) -> Option<u64> {
+    std::str::from_utf8(value).ok()?.parse().ok()
+}
+
+/// Changes the number under a key, and returns the key with its new value.
+async fn add(
+    tx: &Transaction<Store>,
+    key: &Bytes,
+    change: i128,
+) -> std::result::Result<(Bytes, Option<Bytes>), Error<String>> {
+    let old = tx.read(key, Get).await?.map_or(Some(0), |value| number(&value));
+    let Some(new) = old.and_then(|old| u64::try_from(i128::from(old) + change).ok()) else {
+        return Err(Error::rejected(format!("cannot add {change} to {}", key.escape_ascii())));
+    };
+    let value = Bytes::from(new.to_string());
+    tx.write(key, Command::Put(value.clone()));
+    Ok((key.clone(), Some(value)))
+}
+
+/// Counts the keys of one snapshot, and adds the values that are numbers.
+async fn sum(client: &Client<Store>, range: KeyRange) -> Result<Replies> {
+    let mut scan = client.snapshot(SUM_TIME_MAX).await?.scan_all(range, Get);
+    let (mut keys, mut sum) = (0, 0);
+    while let Some((_, value)) = scan.next().await.transpose()? {
+        keys += 1;
+        sum += value.and_then(|value| number(&value)).map_or(0, u128::from);
+    }
+    let pair = |(name, count): (&'static str, u128)| (name.into(), Some(count.to_string().into()));
+    Ok([("keys", keys), ("sum", sum)].map(pair).into())
 }
 
 fn render(result: Result<Replies>) -> Vec<u8> {

@@ -14,9 +14,11 @@ mod releases;
 mod requests;
 mod scans;
 mod slow_queries;
+mod snapshots;
 mod space;
 mod storage;
 mod storage_check;
 mod threads;
+mod transactions;
 #[path = "../fixtures/trees.rs"]
 mod trees;

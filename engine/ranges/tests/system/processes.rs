@@ -3,6 +3,7 @@
 //! The cluster holds 16 MiB times `TEST_SCALE`, which is five times the cache of a node. Replicas
 //! move at a low priority, so a large run needs a machine with idle CPU time.
 
+mod bank;
 mod bulk;
 mod cluster;
 mod connection;

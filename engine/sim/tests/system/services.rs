@@ -83,6 +83,28 @@ fn each_kind_of_damage_is_repaired() {
 }
 
 #[test]
+fn closures_and_snapshots_are_strictly_serializable() {
+    let mut scenario = scenario();
+    scenario.closures = true;
+    let mut missing = vec!["closures run again", "repeated IDs", "snapshots", "splits", "merges"];
+    for seed in 0..6 {
+        let run = scenario.run(seed);
+        assert_eq!(run.report.failure, None, "see `sim run --ranges --closures --seed {seed}`");
+        missing.retain(|label| run.service.get(label) == 0);
+    }
+    assert!(missing.is_empty(), "no run has {missing:?}");
+}
+
+#[test]
+fn requests_stay_within_their_round_trips() {
+    for leases in [false, true] {
+        let mut scenario = scenario();
+        (scenario.round_trips, scenario.options.leases) = (true, leases);
+        assert_eq!(scenario.run(0).report.failure, None, "with leases: {leases}");
+    }
+}
+
+#[test]
 fn backups_and_restores_are_interrupted_at_their_main_steps() {
     let backup = ["Cut", "Base", "Part", "Pin"].map(|step| ("backup at", step));
     let restore =

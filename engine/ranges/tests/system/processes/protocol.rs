@@ -28,6 +28,13 @@ fn the_example_runs_commands_across_ranges_and_refuses_bad_ones() {
         ("scan z a 2", Ok("")),
         ("delete apple pear fig", Ok("")),
         ("scan a z 10", Ok("plum blue")),
+        ("put ann 5", Ok("")),
+        ("transfer ann zoe 3", Ok("ann 2 zoe 3")),
+        ("transfer zoe zoe 3", Ok("zoe 0 zoe 3")),
+        ("transfer ann zoe 3", Err("cannot add -3 to ann")),
+        ("transfer ann plum 1", Err("cannot add 1 to plum")),
+        ("transfer ann zoe -1", Err("whole number")),
+        ("sum a zz", Ok("keys 3 sum 5")),
     ] {
         let reply = connection.call(request).map(|reply| String::from_utf8(reply).unwrap());
         let is_expected = match (&reply, expected) {

@@ -5,6 +5,7 @@ use std::{env, fs};
 
 use super::bulk::key;
 use super::cluster::{Cluster, serve_if_node};
+use super::connection::Connection;
 use super::workload::{Lists, Workload};
 
 /// The autopilot merges what the test splits.
@@ -33,6 +34,12 @@ impl Run {
         for sample in self.workload.take_samples().iter().filter(|it| it.node != killed) {
             assert!(sample.error.is_none(), "a request has failed: {sample:?}");
         }
+    }
+
+    /// Has node 3 run a closure and take a snapshot, which release 0.1.3 cannot do.
+    fn new_calls(&self) -> [Result<Vec<u8>, String>; 2] {
+        let mut connection = Connection::open(self.cluster.addresses()[2]);
+        ["transfer ~a ~b 0", "sum ~a ~c"].map(|request| connection.call(request))
     }
 
     /// Splits and merges a range, and compares the replicas.
@@ -65,6 +72,9 @@ fn a_cluster_is_upgraded_node_by_node_under_load() {
     run.replace(3, None);
     run.replace(2, None);
     if old.is_some() {
+        for refusal in run.new_calls().map(Result::unwrap_err) {
+            assert!(refusal.starts_with("error") && refusal.contains("upgrade"), "{refusal}");
+        }
         // Until the last node is upgraded, any other can be rolled back.
         run.replace(3, old);
         run.replace(3, None);
@@ -72,6 +82,7 @@ fn a_cluster_is_upgraded_node_by_node_under_load() {
     run.replace(1, None);
     // This needs the newest entry format, which the clients' requests then have too.
     assert_eq!(run.cluster.admin("repair-ids").unwrap(), b"0");
+    assert_eq!(run.new_calls(), [Ok(b"~a 0 ~b 0".into()), Ok(b"keys 2 sum 0".into())]);
     run.exercise();
     run.workload.stop(run.cluster.addresses()[0]);
     assert!(run.workload.take_samples().iter().all(|sample| sample.error.is_none()));
