@@ -28,6 +28,9 @@ const FORMAT_WAIT_MS: u64 = 500;
 const AGE_MS_MAX: u64 = 3000;
 /// Clocks agree if they differ by at most this. It includes the age of their reports.
 const TOLERANCE_MS: u64 = 5000;
+/// A node's clock serves as the log's time while it is this close to that of a majority. The
+/// estimate of that is good to about half as much.
+const LOG_TOLERANCE_MS: u64 = 600;
 /// The time until a node warns that it has no agreed time, and between its warnings.
 const WARNING_DELAY_MS: u64 = 60_000;
 const WARNING_INTERVAL_MS: u64 = 600_000;
@@ -38,6 +41,8 @@ pub(crate) struct Summary {
     /// `None` if no majority agrees.
     unix_ms: Option<u64>,
     entry_format: u8,
+    /// The time that a majority of the clocks has reached. It counts only with `unix_ms`.
+    reached_ms: u64,
 }
 
 /// The reports that a node has received as the leader of the home group.
@@ -58,11 +63,16 @@ impl Reports {
         let majority = self.by_node.len() / 2 + 1;
         let agrees = |clocks: &&[u64]| clocks[majority - 1] - clocks[0] <= TOLERANCE_MS;
         let is_complete = clocks.len() == self.by_node.len();
+        let aged = |(report, at_ms): &(Report, u64)| report.unix_ms + (self.now_ms - at_ms);
+        let mut current =
+            Vec::from_iter(self.by_node.values().flatten().filter(is_recent).map(aged));
+        current.sort_unstable();
         let lowest_format = recent.map(|report| report.entry_format).min();
         Summary {
             // Reports age, so the highest is the best estimate.
             unix_ms: clocks.windows(majority).rfind(agrees).map(|clocks| clocks[majority - 1]),
             entry_format: lowest_format.filter(|_| is_complete).unwrap_or(FORMAT),
+            reached_ms: current.into_iter().nth_back(majority - 1).unwrap_or(0),
         }
     }
 }
@@ -73,6 +83,8 @@ pub(crate) struct Agreement {
     has_time: AtomicBool,
     /// The agreed time minus the monotonic time, wrapping.
     offset_ms: AtomicU64,
+    /// Likewise, for the time that a majority has reached.
+    reached_offset_ms: AtomicU64,
     entry_format: AtomicU8,
     has_waited_for_format: AtomicBool,
     reports: Mutex<Reports>,
@@ -88,6 +100,14 @@ impl Agreement {
         let offset_ms = self.has_time.load(SeqCst).then(|| self.offset_ms.load(SeqCst))?;
         let agreed_ms = now_ms.wrapping_add(offset_ms);
         Some(if agreed_ms.abs_diff(unix_ms) <= TOLERANCE_MS { unix_ms } else { agreed_ms })
+    }
+
+    /// Like [`Agreement::time`], but no single clock moves it by more than a second.
+    pub(crate) fn majority_time(&self, now_ms: u64, unix_ms: u64) -> Option<u64> {
+        let offset_ms = self.has_time.load(SeqCst).then(|| self.reached_offset_ms.load(SeqCst))?;
+        let reached_ms = now_ms.wrapping_add(offset_ms);
+        let is_close = reached_ms.abs_diff(unix_ms) <= LOG_TOLERANCE_MS;
+        Some(if is_close || Plant::OwnClockInLog.is_enabled() { unix_ms } else { reached_ms })
     }
 
     /// Returns the format in which to write entries.
@@ -174,10 +194,11 @@ impl Reporter {
 
     fn learn(&mut self, agreement: &Agreement, summary: Option<Summary>, now_ms: u64) {
         let is_recent = self.sent_ms.take().is_some_and(|at_ms| now_ms <= at_ms + AGE_MS_MAX);
-        if let Some(Summary { unix_ms, entry_format }) = summary {
+        if let Some(Summary { unix_ms, entry_format, reached_ms }) = summary {
             agreement.raise_entry_format(entry_format);
             if let Some(unix_ms) = unix_ms.filter(|_| is_recent) {
                 agreement.offset_ms.store(unix_ms.wrapping_sub(now_ms), SeqCst);
+                agreement.reached_offset_ms.store(reached_ms.wrapping_sub(now_ms), SeqCst);
                 agreement.has_time.store(true, SeqCst);
             }
         }
@@ -246,7 +267,12 @@ mod tests {
             // The last one is no member.
             (2, &[DAY_MS, 7, 7], None, 2),
         ] {
-            assert_eq!(leader(nodes, clocks).1, Summary { unix_ms, entry_format }, "{clocks:?}");
+            let (_, summary) = leader(nodes, clocks);
+            assert_eq!(
+                (summary.unix_ms, summary.entry_format),
+                (unix_ms, entry_format),
+                "{clocks:?}"
+            );
         }
     }
 
@@ -255,7 +281,7 @@ mod tests {
         let (leader, summary) = leader(3, &[7, 7, 7]);
         leader.set_members(&[1, 2, 3], AGE_MS_MAX + 1);
         let later = leader.receive(Report { node: 1, unix_ms: 8, entry_format: 2 });
-        assert_eq!(later, Summary { unix_ms: None, entry_format: 1 });
+        assert_eq!(later, Summary { unix_ms: None, entry_format: 1, reached_ms: 0 });
 
         let mut reporter = Reporter { sent_ms: Some(0), ..Reporter::default() };
         reporter.learn(&leader, Some(summary), AGE_MS_MAX + 1);
@@ -271,9 +297,20 @@ mod tests {
     }
 
     #[test]
+    fn a_clock_that_is_a_few_seconds_wrong_does_not_move_the_time_of_the_log() {
+        for wrong_ms in [DAY_MS - 4000, DAY_MS + 4000] {
+            let (node, summary) = leader(3, &[wrong_ms, DAY_MS, DAY_MS]);
+            Reporter { sent_ms: Some(0), ..Reporter::default() }.learn(&node, Some(summary), 0);
+            let times = [wrong_ms, DAY_MS + 90].map(|unix_ms| node.majority_time(60, unix_ms));
+            assert_eq!(times, [Some(DAY_MS + 60), Some(DAY_MS + 90)]);
+        }
+    }
+
+    #[test]
     fn the_format_is_stable() {
         let query = Query::Report(Report { node: 3, unix_ms: 4, entry_format: 2 }).encode();
         assert_eq!(query[..], [1, 0, 1, 5, 3, 4, 2]);
-        assert_eq!(wire::encode(&Summary { unix_ms: Some(4), entry_format: 2 }), [1, 4, 2]);
+        let summary = Summary { unix_ms: Some(4), entry_format: 2, reached_ms: 3 };
+        assert_eq!(wire::encode(&summary), [1, 4, 2, 3]);
     }
 }

@@ -80,6 +80,9 @@ pub enum Failure {
     /// The life of a [`Snapshot`](crate::Snapshot) has ended, or no node has its state any more.
     #[error("the snapshot has expired: {0}; take a new one")]
     SnapshotExpired(String),
+    /// A command has [sent](crate::Rows::send) a message, but too many earlier ones are waiting.
+    #[error("{0}; their target is down or slow, so retry later")]
+    Backlog(String),
 }
 
 impl Failure {

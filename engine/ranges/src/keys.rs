@@ -1,6 +1,6 @@
 //! The keys of the database. `docs/internals/FORMATS.md` has the format.
 //!
-//! A range stores *items*: rows, locks, receipts and the sums of buckets. An item has a [`Space`]
+//! A range stores *items*: rows, locks, receipts, outboxes and sums of buckets. An item has a [`Space`]
 //! and a *path*, which is its key in a form that keeps the order, and then its name. Paths are
 //! equal on all replicas. In the database, a node puts a *namespace* before each, so that two of
 //! its replicas at different points of their logs can hold the same key.
@@ -27,11 +27,22 @@ pub(crate) enum Space {
     Locks = 2,
     Receipts = 3,
     Buckets = 4,
+    /// This and the later ones hold the [outbox](crate::outbox) of a key.
+    Timers = 5,
+    Channels = 6,
+    Messages = 7,
+    Failures = 8,
 }
 
 impl Space {
-    pub(crate) const REPLICATED: [Self; 3] = [Self::Rows, Self::Locks, Self::Receipts];
-    pub(crate) const ALL: [Self; 4] = [Self::Rows, Self::Locks, Self::Receipts, Self::Buckets];
+    pub(crate) const REPLICATED: [Self; 7] = {
+        use Space::{Channels, Failures, Locks, Messages, Receipts, Rows, Timers};
+        [Rows, Locks, Receipts, Timers, Channels, Messages, Failures]
+    };
+    pub(crate) const ALL: [Self; 8] = {
+        let [rows, locks, receipts, timers, channels, messages, failures] = Self::REPLICATED;
+        [rows, locks, receipts, Self::Buckets, timers, channels, messages, failures]
+    };
 
     fn database_key(self, namespace: u64, path: &[u8]) -> Vec<u8> {
         let mut key = Vec::with_capacity(PREFIX_BYTES + path.len());

@@ -1,4 +1,4 @@
-//! A key-value service with scans and compare-and-set.
+//! A key-value service with scans, compare-and-set, expiry and [watches](Client::watch).
 //!
 //! ```
 //! use ranges::kv::{Command, Get, KeyValue, Mismatch};
@@ -16,6 +16,8 @@
 //! }
 //! ```
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -25,13 +27,15 @@ use crate::service::Service;
 
 /// The name of a key's only row.
 const VALUE: &str = "";
+/// The name of the timer that deletes it.
+const EXPIRY: &str = "";
 
 /// The service. A query replies with the value, and a command with `None`. A key has one row, whose
 /// name is empty.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyValue;
 
-/// A change of one key.
+/// A change of one key. Each one that succeeds ends an earlier expiry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Command {
@@ -45,6 +49,13 @@ pub enum Command {
         expected: Option<Bytes>,
         /// The new value, or `None` to delete the key.
         new: Option<Bytes>,
+    },
+    /// Sets the value, and has a timer delete it. Needs version 1 of the service.
+    PutExpiring {
+        /// The new value.
+        value: Bytes,
+        /// The time until its deletion.
+        ttl: Duration,
     },
 }
 
@@ -66,14 +77,24 @@ impl Service for KeyValue {
     type Reply = Option<Bytes>;
     type Error = Mismatch;
 
+    const VERSION: u8 = 1;
+
     fn apply(
         &self,
         _: &[u8],
         command: Command,
         rows: &mut Rows<'_>,
     ) -> Result<Option<Bytes>, Mismatch> {
+        // An error undoes this too.
+        rows.cancel(EXPIRY);
         let new = match command {
             Command::Put(value) => Some(value),
+            Command::PutExpiring { value, ttl } => {
+                if let Some(at) = rows.now().checked_add(ttl) {
+                    rows.schedule(EXPIRY, at, &Command::Delete);
+                }
+                Some(value)
+            }
             Command::Delete => None,
             Command::CompareAndSet { expected, new } => {
                 let current = rows.get(VALUE).map(Bytes::from);
@@ -92,6 +113,10 @@ impl Service for KeyValue {
 
     fn read(&self, _: &[u8], _: Get, rows: &Rows<'_>) -> Result<Option<Bytes>, Mismatch> {
         Ok(rows.get(VALUE).map(Bytes::from))
+    }
+
+    fn command_version(command: &Command) -> u8 {
+        matches!(command, Command::PutExpiring { .. }).into()
     }
 
     fn is_quick(_: &Get) -> bool {
@@ -116,6 +141,16 @@ impl Client<KeyValue> {
         value: impl Into<Bytes>,
     ) -> Pending<Option<Bytes>, Mismatch> {
         self.write(key, Command::Put(value.into()))
+    }
+
+    /// Sets the value of a key, and has it deleted after `ttl` unless it is written again.
+    pub fn put_expiring(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl Into<Bytes>,
+        ttl: Duration,
+    ) -> Pending<Option<Bytes>, Mismatch> {
+        self.write(key, Command::PutExpiring { value: value.into(), ttl })
     }
 
     /// Deletes a key, if it exists.

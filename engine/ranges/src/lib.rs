@@ -18,12 +18,13 @@
 //! | `placement`, `home` | The autopilot's splits and merges, and its record |
 //! | `load` | The key at which a busy range is split |
 //! | `client` | Typed calls from any thread, and the task that runs a router on each shard |
+//! | `courier` | Fires timers, ships messages and reports changes, without I/O |
 //! | `router` | Batches, redirects, retries, transactions and merges, without I/O |
 //! | `range_table` | A cache of the owners of keys |
 //! | `agreement` | The time and the entry format on which the nodes agree |
 //! | `health` | Finds damaged replicas, and has them rebuilt |
 //! | `machine` | The state machine of a range |
-//! | `rows`, `view`, `changes`, `keys`, `spans` | The place of a key's data in the database |
+//! | `rows`, `outbox`, `view`, `changes`, `keys`, `spans` | The place of a key's data in the database |
 //! | `wire` | Log entries, queries and replies |
 //! | `codec` | The encoding of the service's types, and the limit on their depth |
 //! | [`storage`] | The database |
@@ -37,6 +38,7 @@ mod changes;
 mod client;
 mod codec;
 mod counters;
+mod courier;
 mod error;
 mod health;
 mod home;
@@ -46,6 +48,7 @@ mod limits;
 mod load;
 mod machine;
 mod node;
+mod outbox;
 mod placement;
 #[cfg(feature = "planted-bugs")]
 #[doc(hidden)]
@@ -68,7 +71,8 @@ pub use bounds::KeyRange;
 /// The type of the values of [`kv`].
 pub use bytes::Bytes;
 pub use client::{
-    BlockingScan, Client, Page, Pending, Scan, ScanError, Snapshot, Transaction, Waitable,
+    BlockingScan, Client, FailedCommand, Page, Pending, Scan, ScanError, Snapshot, Transaction,
+    Waitable, Watch,
 };
 /// The engine that runs the ranges.
 pub use engine;

@@ -23,6 +23,8 @@ pub(crate) const OUTPUT_BYTES_MAX: usize = 16 << 20;
 pub(crate) const ENTRY_BYTES_MAX: usize = 7 << 19;
 /// What a row counts in addition to its key, name and value.
 pub(crate) const ROW_OVERHEAD_BYTES: usize = 16;
+/// The messages of one key that may wait for one target.
+pub(crate) const BACKLOG_BYTES_MAX: u64 = 16 << 20;
 /// A caller's clock may differ this much from the nodes'.
 pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 60_000;
 

@@ -67,6 +67,36 @@ pub enum Plant {
     PauseForgetsCommits,
     /// A paused range applies the changes in the locks of committed transactions.
     PauseAppliesLocks,
+    /// A range runs the earliest timer of a key although it is not due.
+    TimerFiresEarly,
+    /// A timer that has fired is sometimes not deleted.
+    TimerKept,
+    /// The leader of a range does not learn of the timers in a merge's page.
+    AbsorbedTimersMissed,
+    /// Timers and messages change the rows of a locked key.
+    OutboxIgnoresLocks,
+    /// A shipment takes messages that are in an earlier one.
+    MarkIgnored,
+    /// A target runs the messages of a shipment in reverse.
+    MessagesReordered,
+    /// The receipt of a shipment expires before its messages are settled.
+    ShipmentReceiptExpires,
+    /// A shipment can still arrive after it was recalled.
+    RecallNotRecorded,
+    /// A shipment that was not delivered counts as delivered.
+    UncertainShipmentSettled,
+    /// A failed command of a timer or a message is not stored.
+    FailureDropped,
+    /// A range that absorbs keys keeps its own, lower time.
+    MergeLosesTime,
+    /// The log's time is that of the sending node's clock.
+    OwnClockInLog,
+    /// A feed goes on although its range's writes or bounds are unknown.
+    FeedOutlastsGap,
+    /// A feed skips the writes of a lost notice.
+    LostNoticeIgnored,
+    /// A waiting command is not repeated once its feed has begun.
+    ChangeBeforeFeedMissed,
 }
 
 /// Enables one bug, or none, on the calling thread.

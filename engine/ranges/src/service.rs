@@ -12,8 +12,8 @@ use crate::wire::Fault;
 /// The logic of a key: commands change its [`Rows`], and queries read them.
 ///
 /// Every replica runs the same calls, so both methods must be **deterministic**: no clock, random
-/// number, I/O, mutable field or order of a `HashMap`. Put such values into the command. The
-/// methods run on a thread pool, and a panic fails only its request.
+/// number, I/O, mutable field or order of a `HashMap`. Use [`Rows::now`], and put other such values
+/// into the command. The methods run on a thread pool, and a panic fails only its request.
 ///
 /// The four types are encoded with postcard, which stores neither names nor types. Add variants at
 /// the end of an enum, and change nothing else. A recursive type may be nested up to
@@ -97,6 +97,8 @@ pub(crate) trait EncodedService: Send + Sync {
 
     fn skips_key(&self, error: &[u8]) -> bool;
 
+    fn frees_space(&self, command: &[u8]) -> bool;
+
     fn run_command(
         &self,
         key: &[u8],
@@ -124,6 +126,11 @@ impl<S: Service> EncodedService for S {
     fn skips_key(&self, error: &[u8]) -> bool {
         let skips = || decode("error", error, DEPTH_MAX).is_ok_and(|error| S::skips_key(&error));
         catch_panic(skips).unwrap_or(false)
+    }
+
+    fn frees_space(&self, command: &[u8]) -> bool {
+        let frees = || decode("command", command, DEPTH_MAX).is_ok_and(|it| S::frees_space(&it));
+        catch_panic(frees).unwrap_or(false)
     }
 
     fn run_command(

@@ -145,6 +145,9 @@ struct ScenarioArgs {
     /// With --ranges: limit the round trips of requests on healthy nodes, alone and on hot keys.
     #[arg(long, requires = "ranges", conflicts_with_all = ["damage", "closures"])]
     round_trips: bool,
+    /// With --ranges: run timers, messages and watchers, and restore them from a backup.
+    #[arg(long, requires = "ranges", conflicts_with_all = ["damage", "closures", "round_trips"])]
+    outboxes: bool,
 }
 
 impl ScenarioArgs {
@@ -166,6 +169,7 @@ impl ScenarioArgs {
         scenario.ranges = self.ranges;
         scenario.damage = self.damage;
         scenario.closures = self.closures;
+        scenario.outboxes = self.outboxes;
         scenario.round_trips = self.round_trips;
         scenario.follower_reads = self.follower_reads;
         let scenario = scenario

@@ -9,7 +9,9 @@ mod closures;
 mod damage;
 mod history;
 mod lists;
+mod outboxes;
 mod plant;
+mod relays;
 mod round_trips;
 
 use std::time::Duration;
@@ -20,11 +22,14 @@ pub use self::plant::RangePlant;
 use crate::{Options, Scenario, ScenarioReport, Simulation, World};
 
 /// The assertions of this workload.
-pub(crate) const INVARIANTS: &[&str] =
-    &["Workload: The history is strictly serializable, with the restored backup as one read. All \
+pub(crate) const INVARIANTS: &[&str] = &[
+    "Workload: The history is strictly serializable, with the restored backup as one read. All \
      calls with one request ID have one result, and scans return each key once and in order. \
      Ranges split after the load, and merge after the deletion. With --round-trips, no request \
-     exceeds its number of round trips, and no closure runs a third time."];
+     exceeds its number of round trips, and no closure runs a third time. With --outboxes, the time \
+     of a key never falls, each timer and message runs once and in order, no timer is early, and \
+     each watcher ends with the current reply.",
+];
 
 /// The number of ranges that the load must lead to.
 const LOADED_RANGES: usize = 3;
@@ -42,6 +47,8 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> ScenarioReport {
         damage::run(seed, options)
     } else if scenario.closures || plant.is_some_and(RangePlant::needs_closures) {
         closures::run(seed, options)
+    } else if scenario.outboxes || plant.is_some_and(RangePlant::needs_outboxes) {
+        outboxes::run(seed, options)
     } else if scenario.round_trips || plant.is_some_and(RangePlant::needs_round_trips) {
         round_trips::run(seed, options)
     } else {

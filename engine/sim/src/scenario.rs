@@ -93,6 +93,8 @@ pub struct Scenario {
     pub closures: bool,
     /// With `ranges`: run another workload, which limits the round trips of requests.
     pub round_trips: bool,
+    /// With `ranges`: run another workload, of timers, messages and watchers.
+    pub outboxes: bool,
     /// The bug to plant in `ranges` or its service, if any. Implies `ranges`.
     #[cfg(feature = "scenarios")]
     pub range_plant: Option<crate::RangePlant>,

@@ -1,11 +1,13 @@
 //! Typed requests from any thread.
 
+mod failures;
 pub(crate) mod inbox;
 mod pending;
 mod scan;
 mod snapshot;
 mod task;
 mod transaction;
+mod watch;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -15,6 +17,7 @@ use std::time::Duration;
 use engine::{Engine, TaskError};
 use serde::Serialize;
 
+pub use self::failures::FailedCommand;
 use self::inbox::{Inbox, Queue};
 use self::pending::{Decoder, all_replies, one_reply, page};
 pub use self::pending::{Page, Pending, Waitable};
@@ -23,6 +26,7 @@ pub use self::snapshot::Snapshot;
 pub(crate) use self::task::is_shard_thread;
 use self::task::{RouterTask, own_shard};
 pub use self::transaction::Transaction;
+pub use self::watch::Watch;
 use crate::bounds::{KeyRange, copy};
 use crate::codec::{encode, encode_into};
 use crate::counters::COUNTERS;
@@ -152,8 +156,9 @@ impl<S: Service> Client<S> {
         Scan::new(self.clone(), Source::Current, range.into(), &query)
     }
 
-    /// Deletes all keys of `range` with their rows, without calling the service. Its time depends
-    /// on the number of ranges, and hardly on their size. It goes on when the disks are full.
+    /// Deletes all keys of `range` with their rows and timers, without calling the service. Its
+    /// time depends on the number of ranges, and hardly on their size. It goes on when the disks
+    /// are full.
     ///
     /// It deletes the keys in ascending order, each of them atomically, but not all at one instant.
     /// After an error that [may have been applied](Failure::may_have_been_applied), repeat it.

@@ -11,7 +11,7 @@ use crate::error::{Error, Failure};
 use crate::router::{Cut, Operation, Output, Source};
 use crate::service::Service;
 
-/// The nodes keep the snapshot of a caller that has died for its whole life.
+/// A snapshot keeps overwritten data on disk.
 const LIFE_MAX: Duration = Duration::from_secs(3600);
 
 /// All keys as they were at one instant, from [`Client::snapshot`]. Cheap to clone.

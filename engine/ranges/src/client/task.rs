@@ -43,6 +43,7 @@ pub(super) struct RouterTask {
     /// The time at which it fires. It may be early, so that most polls leave it alone.
     timer: Option<(u64, Sleep)>,
     next_cancel_ms: u64,
+    has_waker: bool,
 }
 
 impl RouterTask {
@@ -65,6 +66,7 @@ impl RouterTask {
             outcomes: Rc::default(),
             timer: None,
             next_cancel_ms: 0,
+            has_waker: false,
         }
     }
 
@@ -101,6 +103,9 @@ impl Future for RouterTask {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let task = self.get_mut();
         let now_ms = task.shard.view().uptime().as_millis() as u64;
+        if !std::mem::replace(&mut task.has_waker, true) {
+            task.router.set_waker(context.waker().clone());
+        }
         task.inbox.deliver(&mut task.router);
         for (ticket, outcome) in task.outcomes.borrow_mut().drain(..) {
             task.router.outcome(ticket, outcome);

@@ -18,7 +18,7 @@ use crate::storage::Snapshot;
 use crate::view::View;
 use crate::wire::{
     self, BatchHeader, BatchReply, Class, Entry, Request, Response, SPLIT_PREFIX, ServedWriter,
-    Single, UPKEEP_FORMAT,
+    Single, TrailingTime, UPKEEP_FORMAT,
 };
 
 /// Enough for the usual reply to a batch of writes.
@@ -35,6 +35,10 @@ pub(super) struct Applier<'a> {
     pub(super) written_bytes: usize,
     /// The limit for the rows and replies of the current entry.
     pub(super) depth_max: usize,
+    /// The log's time, if the current batch has come with a time.
+    pub(super) time_ms: Option<u64>,
+    /// The commands of timers and messages that have failed in the current batch.
+    pub(super) failures: u64,
 }
 
 impl<'a> Applier<'a> {
@@ -50,6 +54,8 @@ impl<'a> Applier<'a> {
             running,
             written_bytes: 0,
             depth_max: DEPTH_MAX,
+            time_ms: None,
+            failures: 0,
         }
     }
 
@@ -92,18 +98,21 @@ impl<'a> Applier<'a> {
         self.machine.changes += u64::from(!matches!(entry, Some(Entry::Compare)));
         match entry {
             Some(Entry::Batch(header)) => {
-                reply.extend_from_slice(&self.apply_once(class, &header, body)?)
+                reply.extend_from_slice(&self.apply_once(class, &header, None, body)?)
+            }
+            Some(Entry::TimedBatch(header, time_ms)) => {
+                reply.extend_from_slice(&self.apply_once(class, &header, Some(time_ms), body)?)
             }
             Some(Entry::Release(release)) => {
                 self.continue_merge(release, PageEnd::Local)?;
-                wire::append(reply, &self.machine.descriptor.in_transit);
+                self.append_page(reply);
             }
             Some(Entry::ReleaseBefore(release, end)) => {
                 self.continue_merge(release, PageEnd::Logged(end))?;
-                wire::append(reply, &self.machine.descriptor.in_transit);
+                self.append_page(reply);
             }
             Some(Entry::Absorb(page)) => {
-                let is_absorbed = self.absorb(page)?;
+                let is_absorbed = self.absorb(page, TrailingTime::decode(body))?;
                 wire::append(reply, &(is_absorbed, &self.machine.descriptor.bounds));
             }
             Some(Entry::Home(command)) => {
@@ -114,7 +123,7 @@ impl<'a> Applier<'a> {
             Some(Entry::RetireIfEmpty) => wire::append(reply, &self.retire_if_empty()),
             Some(Entry::ResetHorizons(reset)) => self.machine.progress.expiry.reset(&reset),
             Some(Entry::Compare) => {
-                self.machine.recent.shrink();
+                self.machine.gauges.history().shrink(&mut self.machine.recent);
                 self.machine.gauges.add_digest(id.index.0, self.machine.state_digest());
                 wire::append(reply, &id.index.0);
             }
@@ -126,11 +135,17 @@ impl<'a> Applier<'a> {
         Ok(())
     }
 
+    fn append_page(&self, reply: &mut Vec<u8>) {
+        let time = TrailingTime(self.machine.progress.time_ms);
+        wire::append(reply, &(&self.machine.descriptor.in_transit, time));
+    }
+
     /// Applies a batch unless it has a receipt, and returns its encoded reply.
     fn apply_once(
         &mut self,
         class: Class,
         header: &BatchHeader,
+        time_ms: Option<u64>,
         requests: &[u8],
     ) -> io::Result<Bytes> {
         let encode = |reply: &BatchReply| Bytes::from(wire::encode(reply));
@@ -157,6 +172,9 @@ impl<'a> Applier<'a> {
         if sweeps {
             self.machine.progress.expiry.set_retention(header.retention_ms);
         }
+        let progress = &mut self.machine.progress;
+        progress.time_ms = progress.time_ms.max(time_ms.unwrap_or(0));
+        (self.time_ms, self.failures) = (time_ms.and(Some(progress.time_ms)), 0);
         let (stored, error_texts) = self.serve_batch(requests, header.unix_ms)?;
         let receipt = Receipt::Batch { sequence: header.sequence, reply: stored.clone() };
         self.store_receipt(&header.anchor, name, Some(header.issued_ms), &receipt)?;
@@ -244,6 +262,7 @@ impl<'a> Applier<'a> {
         }
         self.cut_spans(&copy(key))?;
         let machine = &mut *self.machine;
+        machine.recent.add_all_keys(machine.progress.applied);
         let own = machine.descriptor_mut().bounds.as_mut();
         let bounds = own.map(|own| own.split_off(copy(key), child));
         let part = Metadata {
@@ -260,10 +279,11 @@ impl<'a> Applier<'a> {
     }
 
     fn retire_if_empty(&mut self) -> bool {
+        let total = self.machine.items.total();
         let is_empty = self.machine.descriptor.bounds == Some(Bounds::default())
-            && self.machine.items.locks().is_empty()
-            && self.machine.items.total().only(Space::Rows).items() == 0;
+            && total.items() == total.items_in(Space::Receipts);
         if is_empty {
+            self.machine.recent.add_all_keys(self.machine.progress.applied);
             let descriptor = self.machine.descriptor_mut();
             descriptor.bounds = None;
             descriptor.is_retired = true;

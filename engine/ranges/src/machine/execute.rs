@@ -5,12 +5,11 @@ use std::io;
 use bytes::Bytes;
 
 use crate::bounds::successor;
-use crate::changes::Changes;
 use crate::codec::{has_lacked_stack, with_enough_stack};
 use crate::keys::{Space, first_path, parse_path};
 use crate::limits::{OUTPUT_BYTES_MAX, SCANNED_KEYS_MAX, check_size, too_many_scanned_keys};
 use crate::registry::RunningGuard;
-use crate::rows::{Interruption, Rows};
+use crate::rows::{Interruption, RangeFacts, Rows, Written};
 use crate::service::EncodedService;
 use crate::view::View;
 use crate::wire::{
@@ -23,6 +22,7 @@ use crate::wire::{
 pub(super) struct Executor<'a> {
     pub(super) service: &'a dyn EncodedService,
     pub(super) view: View<'a>,
+    pub(super) facts: RangeFacts,
     /// The limit for rows and replies.
     pub(super) depth_max: usize,
     pub(super) running: &'a RunningGuard<'a>,
@@ -32,8 +32,8 @@ pub(super) struct Executor<'a> {
 #[derive(Default)]
 pub(super) struct Executed {
     pub(super) replies: Vec<Bytes>,
-    /// For each claim, its changed rows by path.
-    pub(super) changes: Vec<Changes>,
+    /// For each claim.
+    pub(super) changes: Vec<Written>,
     pub(super) written_bytes: usize,
     reply_bytes: usize,
 }
@@ -67,13 +67,28 @@ impl Executor<'_> {
         self,
         single: Single<'_>,
         responses: &mut ServedWriter<'_>,
-    ) -> io::Result<Result<(Changes, usize), StepError>> {
+    ) -> io::Result<Result<(Written, usize), StepError>> {
         with_enough_stack(|| {
-            let mut rows = Rows::new(self.view, single.key, 0, self.depth_max);
+            let mut rows = Rows::new((self.view, self.facts), single.key, 0, self.depth_max);
             let step = (0, single.kind(), single.input);
             match responses.push_reply(|reply| self.run_step(&mut rows, step, 0, reply)) {
                 Ok(_) => Ok(Ok(rows.finish())),
                 Err(interruption) => interruption.at(0).map(Err),
+            }
+        })
+    }
+
+    /// Runs the command of a timer or a message. Returns its changes and their size.
+    pub(super) fn run_without_reply(
+        self,
+        key: &[u8],
+        command: &[u8],
+    ) -> io::Result<Result<(Written, usize), Fault>> {
+        with_enough_stack(|| {
+            let mut rows = Rows::new((self.view, self.facts), key, 0, self.depth_max);
+            match self.run_step(&mut rows, (0, StepKind::Command, command), 0, &mut Vec::new()) {
+                Ok(_) => Ok(Ok(rows.finish())),
+                Err(interruption) => interruption.at(0).map(|error| Err(error.fault)),
             }
         })
     }
@@ -85,7 +100,8 @@ impl Executor<'_> {
         actions: &[Action],
         executed: &mut Executed,
     ) -> io::Result<Option<StepError>> {
-        let mut rows = Rows::new(self.view, key, executed.written_bytes, self.depth_max);
+        let mut rows =
+            Rows::new((self.view, self.facts), key, executed.written_bytes, self.depth_max);
         for Action { position, kind, input } in actions {
             let (step, mut reply) = ((*position, *kind, &input[..]), Vec::new());
             match self.run_step(&mut rows, step, executed.reply_bytes, &mut reply) {
@@ -118,6 +134,9 @@ impl Executor<'_> {
         };
         let mut executed = Executed::default();
         let digest = match self.run_actions(&claim.key, actions, &mut executed)? {
+            Some(StepError { fault: Fault::NoTime, .. }) => {
+                return Ok(Some(Response::needing_time()));
+            }
             Some(error) => verdict_digest(Err(&error.fault)),
             None => verdict_digest(Ok(&executed.replies)),
         };
@@ -147,13 +166,16 @@ impl Executor<'_> {
                 return Ok(Some(Response::Finished(Err(StepError { position: 0, fault }))));
             }
             let (mut rows, name_bytes) =
-                (Rows::new(self.view, &key, 0, self.depth_max), name.len());
+                (Rows::new((self.view, self.facts), &key, 0, self.depth_max), name.len());
             rows.set_prefetched(row, name_bytes);
             reply.clear();
             match self.run_step(&mut rows, (0, StepKind::Query, query), 0, &mut reply) {
                 Ok(_) => digest = digest.wrapping_add(item_digest(&key, &reply)),
                 Err(Interruption::Fault(Fault::Rejected(error)))
                     if self.service.skips_key(&error) => {}
+                Err(Interruption::Fault(Fault::NoTime)) => {
+                    return Ok(Some(Response::needing_time()));
+                }
                 Err(Interruption::Fault(_)) => return Ok(Some(Response::Stale(claim.key.clone()))),
                 Err(Interruption::Storage(error)) => return Err(error),
             }
@@ -179,7 +201,10 @@ impl Executor<'_> {
                 return Err(too_slow(key));
             }
             match kind {
-                StepKind::Clear => rows.clear(..),
+                StepKind::Clear => {
+                    rows.clear(..);
+                    rows.cancel_all();
+                }
                 StepKind::Command => self.service.run_command(key, input, rows, reply)?,
                 StepKind::QueryIfExists if rows.is_empty() => return Ok(false),
                 _ => _ = self.service.run_query(key, input, false, rows, reply)?,

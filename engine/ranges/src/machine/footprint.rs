@@ -16,6 +16,8 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
     let mut body = small_body(entry)?;
     match wire::take::<Entry>(&mut body)? {
         Entry::Batch(_) => {}
+        // A query with a time must wait for it, even if it writes no key.
+        Entry::TimedBatch(header, _) => footprint.add_key(&header.anchor),
         Entry::Compare | Entry::Sweep { .. } => return Some(()),
         _ => return None,
     }
@@ -35,8 +37,14 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
                 writers.for_each(|claim| footprint.add_key(&claim.key));
             }
             Request::Unlock { keys, .. } => keys.iter().for_each(|key| footprint.add_key(key)),
-            // These change only receipts, and locks that hold no changes.
-            Request::Resolve { .. }
+            Request::Fire { key, .. } => footprint.add_key(&key),
+            Request::Deliver { shipment, .. } => footprint.add_key(&shipment.target),
+            // These change neither rows, nor locks that hold changes.
+            Request::Tick { .. }
+            | Request::Take { .. }
+            | Request::Settle { .. }
+            | Request::Discard { .. }
+            | Request::Resolve { .. }
             | Request::Forget { .. }
             | Request::Reject { .. }
             | Request::Bind { .. }
@@ -51,6 +59,8 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
             | Request::Read { .. }
             | Request::Unlocked(_)
             | Request::IsHeld { .. }
+            | Request::Failures { .. }
+            | Request::Watch { .. }
             | Request::Clear { .. } => {
                 return None;
             }
@@ -59,7 +69,7 @@ pub(super) fn add_entry(entry: &[u8], footprint: &mut Footprint) -> Option<()> {
     Some(())
 }
 
-/// Returns `None` if the query may read any key, as a scan does.
+/// Returns `None` if the query may read any key, as a scan does, or the log's time.
 pub(super) fn add_query(query: &[u8], footprint: &mut Footprint) -> Option<()> {
     let mut body = small_body(query)?;
     let Query::Batch = wire::take::<Query>(&mut body)? else { return None };
@@ -75,7 +85,7 @@ pub(super) fn add_query(query: &[u8], footprint: &mut Footprint) -> Option<()> {
             Request::Read { claims, .. } if !claims.iter().any(is_span) => {
                 claims.iter().for_each(|claim| footprint.add_key(&claim.key));
             }
-            Request::IsHeld { key, .. } => footprint.add_key(&key),
+            Request::IsHeld { key, .. } | Request::Watch { key, .. } => footprint.add_key(&key),
             _ => return None,
         }
     }

@@ -46,9 +46,14 @@ fn serve(
 ) -> Option<()> {
     let (service, own) = (machine.store.service(), machine.descriptor.bounds.as_ref()?);
     let (class, mut requests) = Class::of(query).filter(|_| query.len() <= BATCH_BYTES_MAX)?;
-    if class.version > service.version() || !matches!(wire::take(&mut requests)?, Query::Batch) {
+    if class.version > service.version() {
         return None;
     }
+    let facts = match wire::take(&mut requests)? {
+        Query::Batch => machine.facts(None),
+        Query::TimedBatch(oldest_ms) => machine.facts(machine.time_since(oldest_ms)),
+        _ => return None,
+    };
     let view = View::new(snapshot, machine.items.layout());
     let (mut responses, mut tally) = (ServedWriter::new(reply), machine.gauges.tally());
     while !requests.is_empty() && responses.bytes() < BATCH_REPLY_BYTES {
@@ -58,7 +63,7 @@ fn serve(
         if !own.contains(key) || machine.items.locks().is_write_locked(key) {
             return None;
         }
-        let mut rows = Rows::new(view, key, 0, DEPTH_MAX);
+        let mut rows = Rows::new((view, facts), key, 0, DEPTH_MAX);
         let run = |reply: &mut Vec<u8>| {
             let start = reply.len();
             let is_served = rows.run(|rows| {

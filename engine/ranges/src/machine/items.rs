@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::decode_stored;
 use super::locks::Locks;
 use super::sums::{self, Replacement, Sums};
 use crate::bounds::Bounds;
@@ -51,7 +50,7 @@ impl Items {
         for bucket in view.range(Space::Buckets, &[], None) {
             let (fence, sums) = bucket?;
             match has_sums {
-                true => _ = buckets.insert(fence, decode_stored(&sums)?),
+                true => _ = buckets.insert(fence, Sums::decode(&sums)?),
                 // Release 0.1.3 has written this sample, or has left this bucket outdated.
                 false => _ = changed.insert(fence),
             }
@@ -154,27 +153,31 @@ impl Items {
         Ok(())
     }
 
-    /// Stages the deletion of the rows from the path `start` to `end`. Only those in the first and
-    /// the last bucket are read.
-    pub(super) fn clear_rows(
+    /// Stages the deletion of the items from the path `start` to `end`, which must not be locks.
+    /// Only those in the first and the last bucket are read.
+    pub(super) fn clear(
         &mut self,
         snapshot: &dyn Snapshot,
+        space: Space,
         start: &[u8],
         end: Option<&[u8]>,
     ) -> io::Result<()> {
+        if self.total.items_in(space) == 0 {
+            return Ok(());
+        }
         let before = self.total;
         for (fence, next) in self.buckets_within(start, end) {
             let to = [next.as_deref(), end].into_iter().flatten().min();
             let deleted = match *start <= *fence && to == next.as_deref() {
-                true => self.buckets[&fence].only(Space::Rows),
-                false => sums::measure(self.view(snapshot), &[Space::Rows], start.max(&fence), to)?,
+                true => self.buckets[&fence].only(space),
+                false => sums::measure(self.view(snapshot), &[space], start.max(&fence), to)?,
             };
             if deleted != Sums::default() {
                 self.update(&fence, |sums| sums.subtract(&deleted));
             }
         }
         if self.total != before {
-            let spans = self.layout.intervals(Space::Rows, start, end);
+            let spans = self.layout.intervals(space, start, end);
             spans.into_iter().for_each(|span| self.staged.clear(span));
         }
         Ok(())

@@ -8,16 +8,17 @@ use serde::{Deserialize, Serialize};
 use super::apply::Applier;
 use super::execute::Executed;
 use super::locks::LockName;
-use super::take_stored;
 use crate::bounds::KeyRange;
-use crate::changes::Changes;
 use crate::keys::{Space, first_path};
+use crate::outbox::Effects;
 use crate::plant::Plant;
+use crate::rows::Written;
 use crate::spans::Span;
 use crate::storage::Change;
-use crate::wire::{self, Attempt, Claim, Conflict, Holder, Mode, Response};
+use crate::wire::{self, Attempt, Claim, Conflict, Holder, Mode, Response, take_stored};
 
-/// An exclusive lock. If its command has cleared rows, the spans of their paths follow it.
+/// An exclusive lock. If its command has cleared rows, the spans of their paths follow it. If it
+/// has effects on the outbox, an empty span ends that list, and the effects follow.
 #[derive(Serialize, Deserialize)]
 struct Lock {
     holder: Holder,
@@ -25,11 +26,20 @@ struct Lock {
     changes: Vec<(Bytes, Option<Bytes>)>,
 }
 
-/// Returns the spans that a stored exclusive lock clears, and the rows that it then writes.
-pub(super) fn changes_of_lock(mut stored: &[u8]) -> io::Result<(Vec<Span>, Vec<Change>)> {
+/// What an exclusive lock does after a commit, in this order.
+pub(super) struct LockChanges {
+    pub(super) cleared: Vec<Span>,
+    pub(super) rows: Vec<Change>,
+    effects: Option<Effects>,
+}
+
+pub(super) fn changes_of_lock(mut stored: &[u8]) -> io::Result<LockChanges> {
     let Lock { changes, .. } = take_stored(&mut stored)?;
     let rows = changes.into_iter().map(|(path, value)| (path.into(), value.map(Vec::from)));
-    Ok((std::iter::from_fn(|| wire::take::<Span>(&mut stored)).collect(), rows.collect()))
+    let spans = std::iter::from_fn(|| wire::take::<Span>(&mut stored));
+    let cleared = spans.take_while(|span| *span != Span::default()).collect();
+    let effects = (!stored.is_empty()).then(|| take_stored(&mut stored)).transpose()?;
+    Ok(LockChanges { cleared, rows: rows.collect(), effects })
 }
 
 impl Applier<'_> {
@@ -73,14 +83,20 @@ impl Applier<'_> {
         locked.into_iter().chain(reserved).min_by(|a, b| a.0.cmp(&b.0))
     }
 
-    fn lock_exclusively(&mut self, key: &Bytes, holder: &Holder, rows: Changes) -> io::Result<()> {
-        let holder = Holder { writes: !rows.is_empty(), ..holder.clone() };
+    fn lock_exclusively(
+        &mut self,
+        key: &Bytes,
+        holder: &Holder,
+        Written { rows, effects }: Written,
+    ) -> io::Result<()> {
+        let holder = Holder { writes: !rows.is_empty() || effects.is_some(), ..holder.clone() };
         let (cleared, mut rows) = rows.into_parts();
         // The lock is replicated state, so its bytes must not depend on the release.
         rows.sort_unstable();
         let rows = rows.into_iter().map(|(path, value)| (path.into(), value.map(Bytes::from)));
         let mut lock = wire::encode(&Lock { holder, changes: rows.collect() });
         cleared.iter().for_each(|span| wire::append(&mut lock, span));
+        effects.iter().for_each(|effects| wire::append(&mut lock, &(Span::default(), effects)));
         match self.machine.items.locks().exclusive().contains_key(key) {
             true => self.set(Space::Locks, first_path(key), Some(lock)),
             false => self.machine.items.replace(Space::Locks, &first_path(key), None, Some(lock)),
@@ -162,10 +178,11 @@ impl Applier<'_> {
         let stored = self.view().get(Space::Locks, path.clone())?.unwrap_or_default();
         if has_committed {
             self.written_bytes += stored.len();
-            let (cleared, rows) = changes_of_lock(&stored)?;
+            let LockChanges { cleared, rows, effects } = changes_of_lock(&stored)?;
             if writes {
                 self.write_rows(key, cleared, rows)?;
             }
+            effects.into_iter().try_for_each(|effects| self.apply_effects(key, effects))?;
         }
         self.machine.items.replace(Space::Locks, &path, Some(&stored), None)
     }

@@ -7,11 +7,10 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::decode_stored;
 use crate::bounds::{KeyRange, is_before};
 use crate::keys::{parse_path, path};
 use crate::plant::Plant;
-use crate::wire::{self, Attempt, Claim, Holder, Mode};
+use crate::wire::{self, Attempt, Claim, Holder, Mode, decode_stored};
 
 /// The name of a lock under its key. An exclusive lock has an empty name instead.
 #[derive(Clone, Copy, Serialize, Deserialize)]

@@ -101,6 +101,7 @@ impl Applier<'_> {
         }
         // An item that the page lacks or has wrong has left its hash in its bucket.
         self.machine.items.verify(self.snapshot, &start, end.as_deref())?;
+        self.machine.recent.add_all_keys(self.machine.progress.applied);
         let descriptor = self.machine.descriptor_mut();
         descriptor.bounds = rest;
         descriptor.in_transit = Some(page);
@@ -108,8 +109,8 @@ impl Applier<'_> {
     }
 
     /// Returns whether the page has been absorbed, now or earlier. Only the owner of the keys just
-    /// below it can tell.
-    pub(super) fn absorb(&mut self, page: MergePage) -> io::Result<bool> {
+    /// below it can tell. `time_ms` is the log's time at the page's source.
+    pub(super) fn absorb(&mut self, page: MergePage, time_ms: u64) -> io::Result<bool> {
         let (machine, start) = (&mut *self.machine, page.bounds.start());
         let Some(mut own) = machine.descriptor.bounds.clone().filter(|own| own.reaches(start))
         else {
@@ -123,11 +124,15 @@ impl Applier<'_> {
         machine.descriptor_mut().bounds = Some(own);
         machine.recent.add_all_keys(machine.progress.applied);
         machine.progress.expiry.raise_horizons(page.horizons);
+        if !Plant::MergeLosesTime.is_enabled() {
+            machine.progress.time_ms = machine.progress.time_ms.max(time_ms);
+        }
         for (space, path, value) in page.items {
             let is_dropped = space == Space::Locks && Plant::MergeDropsLocks.is_enabled()
                 || space == Space::Receipts && Plant::MergeDropsReceipts.is_enabled();
             if !is_dropped && Space::REPLICATED.contains(&space) {
-                machine.items.replace(space, &path, None, Some(value.into()))?;
+                self.note_absorbed(space, &path, &value)?;
+                self.machine.items.replace(space, &path, None, Some(value.into()))?;
             }
         }
         Ok(true)

@@ -1,7 +1,8 @@
 //! The state machine of a range.
 //!
 //! # Invariants
-//! - Rows, locks and receipts are stored under keys, and go wherever their keys go.
+//! - Rows, locks, receipts and outboxes are stored under keys, and go wherever their keys go.
+//! - The log's time never falls, and also goes with the keys.
 //! - A key belongs to one range, or is in the page that a merging range has released.
 //! - A receipt is deleted only with a rise of the horizon, which also goes with the keys. Only
 //!   an operator lowers a horizon.
@@ -16,11 +17,11 @@ pub(crate) mod loaded;
 mod locking;
 mod locks;
 mod merge;
+mod outbox;
 mod pauses;
 mod read;
 mod read_batch;
 mod receipts;
-mod recent;
 mod reservations;
 mod scan;
 mod scrub;
@@ -39,21 +40,22 @@ use engine::{
     ApplyBatch, DiskStateMachine, Footprint, GroupId, ImmediateRead, Index, MachineResult,
     ReadView, SnapshotChunks, Splits,
 };
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::apply::Applier;
 use self::items::Items;
 use self::read::Reader;
 use self::receipts::Expiry;
-use self::recent::RecentWrites;
 use self::reservations::Reservations;
 pub use self::store::Store;
 use crate::bounds::Bounds;
 use crate::keys::{Layout, Space};
-use crate::registry::{Damage, Gauges, RangeInfo, Upkeep};
+use crate::limits::BACKLOG_BYTES_MAX;
+use crate::outbox::ITEMS_PER_TIMER;
+use crate::registry::{Damage, Gauges, NewWrites, RangeInfo, Upkeep};
+use crate::rows::RangeFacts;
 use crate::storage::Snapshot;
-use crate::wire::{self, Claim, Class, MergePage, Mode, SPLIT_PREFIX};
+use crate::wire::{self, Backlog, Claim, Class, MergePage, Mode, SPLIT_PREFIX, TrailingTime};
 
 /// A batch ends once its replies have this size. Its other requests are sent again.
 const BATCH_REPLY_BYTES: usize = 1 << 20;
@@ -94,6 +96,9 @@ struct Progress {
     applied: u64,
     expiry: Expiry,
     reservations: Reservations,
+    /// The log's time, or zero. It is stored as a [`TrailingTime`].
+    #[serde(skip)]
+    time_ms: u64,
 }
 
 /// All state of a replica except its items. Also the part that a split has detached.
@@ -124,7 +129,9 @@ pub struct Machine {
     is_descriptor_stored: bool,
     progress: Progress,
     items: Items,
-    recent: RecentWrites,
+    recent: NewWrites,
+    /// The courier has work for it once its changes are committed.
+    has_news: bool,
     splits: Splits,
     /// The parts that the next commit stores, by child.
     detached: Vec<(GroupId, Metadata)>,
@@ -156,11 +163,12 @@ impl Machine {
         if let Some(encoded) = &descriptor.splits {
             splits.restore(encoded)?;
         }
-        let machine = Self {
+        let mut machine = Self {
             group,
             descriptor: Arc::new(descriptor),
             is_descriptor_stored: false,
-            recent: RecentWrites::new(progress.applied),
+            recent: NewWrites::default(),
+            has_news: false,
             progress,
             items: Items::open(
                 &*store.snapshot(generation)?,
@@ -178,6 +186,8 @@ impl Machine {
             store,
         };
         machine.gauges.set_copy(marks.is_copy);
+        machine.recent.add_all_keys(machine.progress.applied);
+        machine.gauges.history().publish(&mut machine.recent);
         machine.publish();
         Ok(machine)
     }
@@ -195,14 +205,41 @@ impl Machine {
         }
     }
 
-    fn publish(&self) {
+    fn publish(&mut self) {
         // The few receipts of batches are not worth an entry.
-        let has_receipts =
-            self.items.total().only(Space::Receipts).bytes() > self.store.bucket_bytes() / 8;
+        let total = self.items.total();
+        let has_receipts = total.bytes_in(Space::Receipts) > self.store.bucket_bytes() / 8;
+        let backlog = Backlog {
+            timers: total.items_in(Space::Timers) / ITEMS_PER_TIMER,
+            messages: total.items_in(Space::Messages),
+            failed_commands: total.items_in(Space::Failures),
+            overdue_ms: 0,
+        };
         let sweep_retention_ms = self.progress.expiry.retention_ms().filter(|_| has_receipts);
-        if self.gauges.publish(self.info(), Upkeep { changes: self.changes, sweep_retention_ms }) {
+        if self
+            .gauges
+            .publish(self.info(), Upkeep { changes: self.changes, sweep_retention_ms, backlog })
+        {
             self.store.registry().note_bounds(self.group, self.descriptor.bounds.as_ref());
         }
+        if std::mem::take(&mut self.has_news) {
+            self.store.registry().mail().wake_courier(self.group);
+        }
+    }
+
+    #[inline]
+    fn facts(&self, time_ms: Option<u64>) -> RangeFacts {
+        let total = self.items.total();
+        RangeFacts {
+            time_ms,
+            has_timers: total.items_in(Space::Timers) > 0,
+            has_backlog: total.bytes_in(Space::Messages) >= BACKLOG_BYTES_MAX / 2,
+        }
+    }
+
+    /// Returns the log's time, unless it is older than a reader accepts.
+    fn time_since(&self, oldest_ms: u64) -> Option<u64> {
+        Some(self.progress.time_ms).filter(|time_ms| *time_ms >= oldest_ms)
     }
 
     fn marks(&self) -> Marks {
@@ -216,7 +253,7 @@ impl Machine {
     /// Returns a hash of all replicated state. It reads no item.
     fn state_digest(&self) -> u64 {
         let items = self.descriptor.bounds.as_ref().map(|_| self.items.total());
-        let state = (items, &*self.descriptor, &self.progress);
+        let state = (items, &*self.descriptor, &self.progress, TrailingTime(self.progress.time_ms));
         xxhash_rust::xxh3::xxh3_64(&wire::encode(&state))
     }
 
@@ -235,7 +272,7 @@ impl DiskStateMachine for Machine {
         let (snapshot, gauges) = (Arc::from(self.pin()?), Arc::clone(&self.gauges));
         let running = gauges.activity().begin(None);
         let applied = Applier::new(self, &snapshot, &running).apply_all(batch);
-        self.recent.publish();
+        self.has_news |= self.gauges.history().publish(&mut self.recent);
         Ok(self.damage.check(applied)?)
     }
 
@@ -318,17 +355,4 @@ fn are_within(claims: &[Claim], bounds: &Bounds) -> bool {
         Mode::Shared | Mode::Exclusive => bounds.contains(&claim.key),
     };
     claims.first().into_iter().chain(claims.last()).all(is_within)
-}
-
-/// Decodes the start of a value from the database.
-fn decode_stored<T: DeserializeOwned>(mut bytes: &[u8]) -> io::Result<T> {
-    take_stored(&mut bytes)
-}
-
-/// Like [`decode_stored`], and advances past the value.
-fn take_stored<T: DeserializeOwned>(bytes: &mut &[u8]) -> io::Result<T> {
-    wire::take(bytes).ok_or_else(|| {
-        let message = format!("the database has a corrupt {}", std::any::type_name::<T>());
-        io::Error::new(io::ErrorKind::InvalidData, message)
-    })
 }

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::apply::Applier;
-use super::locking::changes_of_lock;
+use super::locking::{LockChanges, changes_of_lock};
 use super::locks::LockName;
 use crate::changes::Changes;
 use crate::keys::{Space, first_path};
@@ -31,7 +31,8 @@ impl Applier<'_> {
                 *has_committed && !Plant::PauseAppliesLocks.is_enabled()
             }
             Request::Forget { .. } => !Plant::PauseForgetsCommits.is_enabled(),
-            Request::Clear { .. } => true,
+            Request::Clear { .. } | Request::Fire { .. } => true,
+            Request::Deliver { messages, .. } => !messages.is_empty(),
             Request::Pause { attempt, .. } => *attempt != holder.attempt,
             _ => false,
         };
@@ -74,6 +75,7 @@ impl Applier<'_> {
             layout: Arc::clone(items.layout()),
             staged: items.staged().clone(),
             bounds,
+            time_ms: machine.progress.time_ms,
             locked: locks.map(|(key, holder)| (key.clone(), holder.attempt)).collect(),
             resolved: Default::default(),
         };
@@ -98,7 +100,7 @@ pub(super) fn resolved<'a>(pin: &'a PinnedRange, committed: &[Attempt]) -> io::R
     let mut changes = pin.staged.clone();
     for (key, _) in pin.locked.iter().filter(|(_, attempt)| committed.contains(attempt)) {
         let stored = view.get(Space::Locks, first_path(key))?.unwrap_or_default();
-        let (cleared, rows) = changes_of_lock(&stored)?;
+        let LockChanges { cleared, rows, .. } = changes_of_lock(&stored)?;
         for (start, end) in cleared {
             let spans = pin.layout.intervals(Space::Rows, &start, Some(&end));
             spans.into_iter().for_each(|span| changes.clear(span));

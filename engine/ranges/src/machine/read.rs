@@ -11,13 +11,13 @@ use super::execute::{Executor, too_slow};
 use super::items::median;
 use super::locks::Locks;
 use super::read_batch::ReadBatch;
-use super::recent::History;
 use super::sums::Sums;
-use super::{Descriptor, Machine, Store, decode_stored, pauses, scrub};
+use super::{Descriptor, Machine, Store, outbox, pauses, scrub};
 use crate::keys::{Layout, Space, parse_path};
 use crate::limits::DEPTH_MAX;
 use crate::plant::Plant;
 use crate::registry::{Damage, Gauges, Kind, RunningGuard};
+use crate::rows::RangeFacts;
 use crate::storage::Snapshot;
 use crate::view::View;
 use crate::wire::{
@@ -36,7 +36,7 @@ pub(super) struct Reader {
     descriptor: Arc<Descriptor>,
     layout: Arc<Layout>,
     locks: Arc<Locks>,
-    history: Arc<History>,
+    facts: RangeFacts,
     horizons: Horizons,
     applied: u64,
     total: Sums,
@@ -68,7 +68,7 @@ impl Reader {
             snapshot,
             store: machine.store.clone(),
             group: machine.group,
-            history: Arc::clone(machine.recent.history()),
+            facts: machine.facts(Some(machine.progress.time_ms)),
             descriptor: Arc::clone(&machine.descriptor),
             layout: Arc::clone(machine.items.layout()),
             locks: if ignores_locks { Arc::default() } else { Arc::clone(machine.items.locks()) },
@@ -102,16 +102,32 @@ impl Reader {
     fn dispatch(&self, query: &[u8], may_expire: bool, reply: &mut Vec<u8>) -> io::Result<()> {
         let Some((class, mut body)) = Class::of(query) else { return Ok(()) };
         match wire::take(&mut body) {
-            Some(Query::Batch) => {
+            Some(batch @ (Query::Batch | Query::TimedBatch(_))) => {
                 self.damage.require_none()?;
+                let is_recent =
+                    |ms: &u64| matches!(batch, Query::TimedBatch(oldest) if *ms >= oldest);
                 let running = self.gauges.activity().begin(may_expire.then_some(query));
-                self.serve_batch(class, body, &running, reply)?;
+                let time_ms = self.facts.time_ms.filter(is_recent);
+                self.serve_batch((class, body), time_ms, &running, reply)?;
             }
             Some(Query::Pinned(batch)) => {
                 let running = self.gauges.activity().begin(may_expire.then_some(query));
                 self.serve_pinned((class, body), batch, &running, reply);
             }
             Some(Query::Unpin(snapshot)) => self.store.registry().pins().release(snapshot.0),
+            Some(Query::KeepPins(snapshot)) => self.store.registry().pins().renew(snapshot.0),
+            Some(Query::Timers { start, limit, before_ms }) => {
+                let (service, at) = (self.store.service(), (&start[..], limit));
+                wire::append(reply, &outbox::timers(self.view(), service, at, before_ms)?);
+            }
+            Some(Query::Channels { start, limit }) => {
+                wire::append(reply, &outbox::channels(self.view(), (&start, limit))?);
+            }
+            Some(Query::Backlog) => wire::append(reply, &self.gauges.backlog()),
+            Some(Query::Subscribe(subscriber, since)) => {
+                wire::append(reply, &self.gauges.history().subscribe(subscriber, since));
+            }
+            Some(Query::Changed(notice)) => self.store.registry().mail().post(notice),
             Some(Query::Describe) => wire::append(reply, &self.gauges.info()),
             Some(Query::SplitKey { by_load }) => wire::append(reply, &self.split_key(by_load)?),
             Some(Query::Home(query)) => {
@@ -183,8 +199,8 @@ impl Reader {
 
     fn serve_batch(
         &self,
-        class: Class,
-        requests: &[u8],
+        (class, requests): (Class, &[u8]),
+        time_ms: Option<u64>,
         running: &RunningGuard<'_>,
         reply: &mut Vec<u8>,
     ) -> io::Result<()> {
@@ -195,10 +211,10 @@ impl Reader {
         let snapshot = running.watch(&*self.snapshot);
         let version = Version { range: self.group.number(), index: self.applied };
         let batch = ReadBatch {
-            executor: self.executor(View::new(&snapshot, &self.layout), running),
+            executor: self.executor(View::new(&snapshot, &self.layout), time_ms, running),
             own,
             locks: &self.locks,
-            writes: Some((version, &self.history)),
+            writes: Some((version, self.gauges.history())),
         };
         batch.serve(class, requests, self.gauges.tally(), reply)
     }
@@ -207,7 +223,7 @@ impl Reader {
     fn serve_pinned(
         &self,
         (class, requests): (Class, &[u8]),
-        PinnedBatch { snapshot, range, committed }: PinnedBatch,
+        PinnedBatch { snapshot, range, committed, time_ms }: PinnedBatch,
         running: &RunningGuard<'_>,
         reply: &mut Vec<u8>,
     ) {
@@ -219,7 +235,8 @@ impl Reader {
         let served = pauses::resolved(&pin, &committed).and_then(|changes| {
             let snapshot = running.watch(&*pin.snapshot);
             let view = View::new(&snapshot, &pin.layout).with_changes(changes);
-            let (executor, locks) = (self.executor(view, running), &Locks::default());
+            let time_ms = Some(time_ms.max(pin.time_ms));
+            let (executor, locks) = (self.executor(view, time_ms, running), &Locks::default());
             let batch = ReadBatch { executor, own: &pin.bounds, locks, writes: None };
             batch.serve(class, requests, self.gauges.tally(), reply)
         });
@@ -229,8 +246,14 @@ impl Reader {
         }
     }
 
-    fn executor<'a>(&'a self, view: View<'a>, running: &'a RunningGuard<'a>) -> Executor<'a> {
-        Executor { service: self.store.service(), view, depth_max: DEPTH_MAX, running }
+    fn executor<'a>(
+        &'a self,
+        view: View<'a>,
+        time_ms: Option<u64>,
+        running: &'a RunningGuard<'a>,
+    ) -> Executor<'a> {
+        let facts = RangeFacts { time_ms, ..self.facts };
+        Executor { service: self.store.service(), view, facts, depth_max: DEPTH_MAX, running }
     }
 
     fn split_key(&self, by_load: bool) -> io::Result<Option<Bytes>> {
@@ -240,7 +263,7 @@ impl Reader {
         let mut weighted = Vec::new();
         for bucket in self.view().range(Space::Buckets, &[], None) {
             let (fence, sums) = bucket?;
-            weighted.push((parse_path(&fence).0, decode_stored::<Sums>(&sums)?.bytes()));
+            weighted.push((parse_path(&fence).0, Sums::decode(&sums)?.bytes()));
         }
         Ok(median(&weighted, SPLIT_PARTS))
     }

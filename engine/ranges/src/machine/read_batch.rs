@@ -7,15 +7,14 @@ use bytes::Bytes;
 use super::execute::Executor;
 use super::locks::Locks;
 use super::receipts::{self, Receipt, ReceiptName};
-use super::recent::History;
 use super::scan::Scan;
-use super::{BATCH_REPLY_BYTES, are_within};
+use super::{BATCH_REPLY_BYTES, are_within, outbox};
 use crate::bounds::Bounds;
 use crate::codec::with_enough_stack;
-use crate::registry::Tally;
+use crate::registry::{History, Tally};
 use crate::wire::{
-    self, BatchReply, Claim, Class, ItemWriter, Mode, Request, Response, ServedWriter, Single,
-    Version,
+    self, Action, BatchReply, Claim, Class, ItemWriter, Mode, Request, Response, ServedWriter,
+    Single, StepKind, Version,
 };
 
 /// The state on which a batch runs.
@@ -97,6 +96,10 @@ impl ReadBatch<'_> {
                 Err(refusal) => refusal,
             },
             Request::Read { claims, since } => self.read(&claims, since)?,
+            Request::Watch { key, query } => self.watch(key, query)?,
+            Request::Failures { range } => {
+                outbox::failures(self.executor.view, &range, self.own.end())?
+            }
             Request::IsHeld { key, attempt } => {
                 Response::IsHeld(self.locks.is_held_by(&key, attempt))
             }
@@ -127,6 +130,17 @@ impl ReadBatch<'_> {
                     since.is_some_and(|since| history.is_unchanged_since(since.index, claims));
                 Response::Read { replies, version, is_unchanged }
             }
+            Err(refusal) => refusal,
+        })
+    }
+
+    fn watch(self, key: Bytes, query: Option<Bytes>) -> io::Result<Response> {
+        let Some((version, _)) = self.writes else { return Ok(Response::Moved) };
+        let Some(input) = query else { return Ok(Response::Watched(Ok(Bytes::new()), version)) };
+        let actions = vec![Action { position: 0, kind: StepKind::Query, input }];
+        Ok(match self.run(&[Claim { actions, ..Claim::new(key, Mode::Shared) }])? {
+            Ok(mut replies) => Response::Watched(Ok(replies.remove(0)), version),
+            Err(Response::Finished(Err(error))) => Response::Watched(Err(error), version),
             Err(refusal) => refusal,
         })
     }

@@ -9,12 +9,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::apply::Applier;
-use super::decode_stored;
 use crate::keys::{Space, parse_path, path};
 use crate::plant::Plant;
 use crate::request_id::RequestId;
 use crate::view::View;
-use crate::wire::{self, Attempt, Horizons, ResetHorizons, Verdict};
+use crate::wire::{self, Attempt, Horizons, ResetHorizons, Verdict, decode_stored};
 
 /// A range that takes writes sweeps this often, or after [`SWEEP_AFTER_RECEIPTS`] new receipts.
 const SWEEP_INTERVAL_MS: u64 = 10_000;
@@ -52,6 +51,8 @@ pub(super) enum Receipt {
     },
     /// The attempt is undecided, and has sent a heartbeat at this time.
     Alive(u64),
+    /// This many messages of a shipment have arrived, and no others will.
+    Delivered(u64),
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -81,7 +81,7 @@ impl<'a> Scan<'a> {
                 let bound = if examined > 0 { self.bound_after(&last) } else { key.into() };
                 return Ok((Some(bound), false));
             }
-            let mut rows = Rows::new(executor.view, &key, 0, DEPTH_MAX);
+            let mut rows = Rows::new((executor.view, executor.facts), &key, 0, DEPTH_MAX);
             rows.set_prefetched(row, name_bytes);
             let step = (0, StepKind::Query, self.query);
             match items.push(&key, |reply| executor.run_step(&mut rows, step, 0, reply).map(drop)) {

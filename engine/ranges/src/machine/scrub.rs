@@ -2,7 +2,6 @@
 
 use std::io;
 
-use super::decode_stored;
 use super::sums::{Sums, measure};
 use crate::keys::Space;
 use crate::view::View;
@@ -16,7 +15,7 @@ const STEP_BYTES: u64 = 256 << 10;
 pub(super) fn step(view: View<'_>, total: &Sums, start: &[u8]) -> io::Result<Scrubbed> {
     let buckets = || {
         let stored = view.range(Space::Buckets, start, None);
-        stored.map(|it| it.and_then(|(fence, sums)| Ok((fence, decode_stored::<Sums>(&sums)?))))
+        stored.map(|it| it.and_then(|(fence, sums)| Ok((fence, Sums::decode(&sums)?))))
     };
     let mut remaining = buckets();
     let mut current = remaining.next().transpose()?;

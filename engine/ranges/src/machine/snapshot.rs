@@ -16,7 +16,7 @@ use crate::keys::{Layout, Space, parse_path_into};
 use crate::registry::{Damage, Pin};
 use crate::storage::Snapshot;
 use crate::view::View;
-use crate::wire::{self, FORMAT};
+use crate::wire::{self, FORMAT, TrailingTime};
 
 pub(super) const CHUNK_BYTES: usize = 512 << 10;
 const MALFORMED: &str = "the snapshot of a range is malformed or from a newer version";
@@ -92,11 +92,14 @@ pub(super) fn save_diverged(machine: &Machine, dir: &Path) -> MachineResult {
 }
 
 pub(super) fn encode_header(descriptor: &Descriptor, progress: &Progress) -> Vec<u8> {
-    wire::encode(&(FORMAT, descriptor, progress))
+    wire::encode(&(FORMAT, descriptor, progress, TrailingTime(progress.time_ms)))
 }
 
 fn decode_header(chunk: &[u8]) -> MachineResult<(Descriptor, Progress)> {
-    Ok(chunk.strip_prefix(&[FORMAT]).and_then(wire::decode).ok_or(MALFORMED)?)
+    let mut rest = chunk.strip_prefix(&[FORMAT]).ok_or(MALFORMED)?;
+    let (descriptor, progress) = wire::take(&mut rest).ok_or(MALFORMED)?;
+    let time_ms = if rest.is_empty() { 0 } else { wire::decode(rest).ok_or(MALFORMED)? };
+    Ok((descriptor, Progress { time_ms, ..progress }))
 }
 
 /// The layout is stored before any item, so that an interrupted restore can be destroyed.

@@ -9,7 +9,7 @@ use engine::{DiskStore, GroupId, MachineResult};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Descriptor, Machine, Marks, Metadata, Progress, decode_stored, snapshot};
+use super::{Descriptor, Machine, Marks, Metadata, Progress, snapshot};
 use crate::bounds::{Bounds, FIRST_RANGE};
 use crate::keys::{Layout, Space};
 use crate::registry::{Kind, Registry};
@@ -17,7 +17,7 @@ use crate::service::{EncodedService, Service};
 use crate::spans::Span;
 use crate::storage::{Change, Snapshot, Storage};
 use crate::sync::{lock, read_lock, write_lock};
-use crate::wire::{self, FORMAT, NEWEST_ENTRY_FORMAT};
+use crate::wire::{self, FORMAT, NEWEST_ENTRY_FORMAT, TrailingTime, decode_stored, take_stored};
 
 /// A range of the split size has at least this many buckets. A split reads one of them.
 const BUCKETS_PER_RANGE: u64 = 512;
@@ -251,17 +251,16 @@ impl Store {
         self.storage().snapshot()?.get(&kind.key(id))?.map(|it| decode_stored(&it)).transpose()
     }
 
-    /// Like [`Store::get`], for a record that may end with marks.
+    /// Like [`Store::get`], for a record that may end with marks and the log's time.
     fn get_marked<T: DeserializeOwned>(
         &self,
         kind: Record,
         id: u64,
-    ) -> io::Result<Option<(T, Marks)>> {
+    ) -> io::Result<Option<(T, Marks, u64)>> {
         let Some(stored) = self.storage().snapshot()?.get(&kind.key(id))? else { return Ok(None) };
-        match wire::decode(&stored) {
-            Some(marked) => Ok(Some(marked)),
-            None => Ok(Some((decode_stored(&stored)?, Marks::default()))),
-        }
+        let mut rest = &stored[..];
+        let (value, marks) = (take_stored(&mut rest)?, wire::take(&mut rest).unwrap_or_default());
+        Ok(Some((value, marks, TrailingTime::decode(rest))))
     }
 
     /// Returns the keys of all records of a kind, each with the decoded start of its value.
@@ -326,8 +325,8 @@ impl DiskStore for Store {
         let generation = *self.generation();
         let progress = self.get_marked(Record::Progress, group.0)?;
         let (metadata, marks) = match (self.get(Record::Descriptor, group.0)?, progress) {
-            (Some((layout, descriptor)), Some((progress, marks))) => {
-                (Metadata { layout, descriptor, progress }, marks)
+            (Some((layout, descriptor)), Some((progress, marks, time_ms))) => {
+                (Metadata { layout, descriptor, progress: Progress { time_ms, ..progress } }, marks)
             }
             (None, None) => {
                 let bounds = (group == FIRST_RANGE).then(Bounds::default);
@@ -357,14 +356,16 @@ impl DiskStore for Store {
                 true => changes = values,
                 false => changes.extend(values),
             }
-            changes.push(Record::Progress.put(group, &(&machine.progress, marks)));
+            let time = TrailingTime(machine.progress.time_ms);
+            changes.push(Record::Progress.put(group, &(&machine.progress, marks, time)));
             if !std::mem::replace(&mut machine.is_descriptor_stored, true) {
                 let record = (&**machine.items.layout(), &*machine.descriptor);
                 changes.push(Record::Descriptor.put(group, &record));
                 has_layouts = true;
             }
             for (GroupId(child), part) in machine.detached.drain(..) {
-                changes.push(Record::Part.put(child, &(part, marks)));
+                let time = TrailingTime(part.progress.time_ms);
+                changes.push(Record::Part.put(child, &(part, marks, time)));
                 parts.push((Record::Part, child));
             }
         }
@@ -375,7 +376,7 @@ impl DiskStore for Store {
             false => self.write(spans, changes)?,
         }
         self.0.stored_entry_format.fetch_max(entry_format, Relaxed);
-        machines.iter().for_each(|machine| machine.publish());
+        machines.iter_mut().for_each(|machine| machine.publish());
         Ok(())
     }
 
@@ -398,11 +399,11 @@ impl DiskStore for Store {
 
     fn adopt_part(&self, GroupId(child): GroupId, _: &Path) -> MachineResult {
         let (_generation, _guard) = (self.generation(), lock(&self.0.layouts));
-        if let Some((part, marks)) = self.get_marked(Record::Part, child)? {
+        if let Some((part, marks, time_ms)) = self.get_marked(Record::Part, child)? {
             let Metadata { layout, descriptor, progress } = part;
             let mut changes = vec![
                 Record::Descriptor.put(child, &(layout, descriptor)),
-                Record::Progress.put(child, &(progress, marks)),
+                Record::Progress.put(child, &(progress, marks, TrailingTime(time_ms))),
                 Record::Part.delete(child),
             ];
             // An interrupted restore of the child has left items, which the next start deletes.

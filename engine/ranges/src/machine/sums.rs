@@ -7,13 +7,15 @@
 use std::io;
 use std::iter::Peekable;
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeTuple;
+use serde::{Deserialize, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::keys::{Space, parse_path};
 use crate::limits::ROW_OVERHEAD_BYTES;
 use crate::plant::Plant;
 use crate::view::View;
+use crate::wire::take_stored;
 
 /// Describes a set of items of one space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,10 +26,25 @@ struct Sum {
     hash: u64,
 }
 
-/// Describes a set of items: its rows, its locks and its receipts. Release 0.1.3 reads the first
-/// number of a stored bucket, the size of its rows, as the weight of a sample.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Sums([Sum; 3]);
+/// Describes a set of items, by their spaces. Release 0.1.3 reads the first number of a stored
+/// bucket, the size of its rows, as the weight of a sample.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Sums([Sum; Space::REPLICATED.len()]);
+
+/// The sums of this many spaces are always stored, and the later ones up to the last with items.
+const STORED_SPACES_MIN: usize = 3;
+
+impl Serialize for Sums {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let is_used = |sum: &Sum| *sum != Sum::default();
+        let more = self.0[STORED_SPACES_MIN..].iter().rposition(is_used).map_or(0, |last| last + 1);
+        let mut tuple = serializer.serialize_tuple(STORED_SPACES_MIN + more)?;
+        self.0[..STORED_SPACES_MIN + more]
+            .iter()
+            .try_for_each(|sum| tuple.serialize_element(sum))?;
+        tuple.end()
+    }
+}
 
 /// What the change of one item removes from the sums of its space, and what it adds.
 #[derive(Clone, Copy)]
@@ -75,6 +92,26 @@ impl Replacement {
 }
 
 impl Sums {
+    pub(super) fn decode(mut stored: &[u8]) -> io::Result<Self> {
+        let mut sums = Self::default();
+        for (index, sum) in sums.0.iter_mut().enumerate() {
+            if index < STORED_SPACES_MIN || !stored.is_empty() {
+                *sum = take_stored(&mut stored)?;
+            }
+        }
+        Ok(sums)
+    }
+
+    #[inline]
+    pub(super) fn items_in(&self, space: Space) -> u64 {
+        self.0[index(space)].items
+    }
+
+    #[inline]
+    pub(super) fn bytes_in(&self, space: Space) -> u64 {
+        self.0[index(space)].bytes
+    }
+
     pub(super) fn of_item(space: Space, path: &[u8], value: &[u8]) -> Self {
         let mut sums = Self::default();
         sums.replace(&Replacement::new(space, path, None, Some(value)));
@@ -126,8 +163,10 @@ impl Sums {
     }
 }
 
+#[inline]
 fn index(space: Space) -> usize {
-    space as usize - Space::Rows as usize
+    let is_after_buckets = space as usize > Space::Buckets as usize;
+    space as usize - Space::Rows as usize - usize::from(is_after_buckets)
 }
 
 /// Reads the items of some spaces from `start` to `end`, and returns their sums.

@@ -15,8 +15,9 @@ use super::execute::{Executed, Executor};
 use super::receipts::{Receipt, ReceiptName};
 use crate::bounds::KeyRange;
 use crate::changes::Changes;
-use crate::keys::{Space, first_path, parse_path};
+use crate::keys::{Space, first_path, parse_path, path};
 use crate::plant::Plant;
+use crate::rows::Written;
 use crate::spans::Span;
 use crate::storage::Change;
 use crate::wire::{
@@ -85,7 +86,20 @@ impl Applier<'_> {
             Request::Clear { range } => self.clear_keys(&range),
             Request::Pause { attempt, .. } => self.pause(attempt, unix_ms),
             Request::Pin { attempt, life_ms, .. } => self.pin(attempt, unix_ms, life_ms),
+            Request::Tick { .. } if self.time_ms.is_none() => Ok(Response::needing_time()),
+            Request::Tick { .. } => Ok(Response::Cleaned(0)),
+            Request::Fire { key, attempt } => self.fire(&key, attempt, unix_ms),
+            Request::Take { senders, shipment, bytes } => self.take(&senders, &shipment, bytes),
+            Request::Deliver { shipment, messages } => self.deliver(&shipment, messages, unix_ms),
+            Request::Settle { senders, shipment, delivered } => {
+                self.settle(&senders, &shipment, delivered)
+            }
+            Request::Discard { key, name } => {
+                self.set(Space::Failures, path(&key, &name), None).map(|()| Response::Cleaned(1))
+            }
             Request::Scan { .. }
+            | Request::Failures { .. }
+            | Request::Watch { .. }
             | Request::Stream { .. }
             | Request::Read { .. }
             | Request::IsHeld { .. }
@@ -115,7 +129,7 @@ impl Applier<'_> {
         Ok(Response::Alive(ms))
     }
 
-    /// Deletes keys, up to the end of this range or its first locked key.
+    /// Deletes keys with their timers, up to the end of this range or its first locked key.
     fn clear_keys(&mut self, range: &KeyRange) -> io::Result<Response> {
         let locked = self.first_key_to_await(range)?;
         let locked = locked.as_ref();
@@ -124,7 +138,9 @@ impl Applier<'_> {
         let is_locked = locked.is_some() && locked == next.as_ref();
         let (start, end) = (first_path(range.start()), next.as_ref().map(first_path));
         self.machine.recent.add_all_keys(self.machine.progress.applied);
-        self.machine.items.clear_rows(self.snapshot, &start, end.as_deref())?;
+        for space in [Space::Rows, Space::Timers] {
+            self.machine.items.clear(self.snapshot, space, &start, end.as_deref())?;
+        }
         Ok(Response::Scanned { items: Vec::new(), next, is_locked })
     }
 
@@ -154,13 +170,20 @@ impl Applier<'_> {
     ) -> io::Result<()> {
         self.machine.recent.add(self.machine.progress.applied, key);
         for (start, end) in cleared {
-            self.machine.items.clear_rows(self.snapshot, &start, Some(&end))?;
+            self.machine.items.clear(self.snapshot, Space::Rows, &start, Some(&end))?;
         }
         changes.into_iter().try_for_each(|(path, value)| self.set(Space::Rows, path, value))
     }
 
     #[inline]
-    fn write_changes(&mut self, key: &[u8], changes: Changes) -> io::Result<()> {
+    pub(super) fn write(
+        &mut self,
+        key: &[u8],
+        Written { rows: changes, effects }: Written,
+    ) -> io::Result<()> {
+        if let Some(effects) = effects {
+            self.apply_effects(key, *effects)?;
+        }
         match changes {
             Changes::None => Ok(()),
             Changes::One(change) => self.write_rows(key, [], [change]),
@@ -191,7 +214,7 @@ impl Applier<'_> {
         match self.executor().run_single(single, responses)? {
             Ok((changes, written_bytes)) => {
                 self.written_bytes += written_bytes;
-                self.write_changes(single.key, changes).map(|()| None)
+                self.write(single.key, changes).map(|()| None)
             }
             Err(error) => Ok(Some(error)),
         }
@@ -279,9 +302,10 @@ impl Applier<'_> {
     }
 
     #[inline]
-    fn executor(&self) -> Executor<'_> {
+    pub(super) fn executor(&self) -> Executor<'_> {
         let (service, view) = (self.machine.store.service(), self.view());
-        Executor { service, view, depth_max: self.depth_max, running: self.running }
+        let facts = self.machine.facts(self.time_ms);
+        Executor { service, view, facts, depth_max: self.depth_max, running: self.running }
     }
 
     pub(super) fn execute(&mut self, claims: &[Claim]) -> io::Result<Result<Executed, Response>> {
@@ -301,7 +325,7 @@ impl Applier<'_> {
             Err(refusal) => return Ok(refusal),
         };
         for (claim, changes) in claims.iter().zip(changes) {
-            self.write_changes(&claim.key, changes)?;
+            self.write(&claim.key, changes)?;
             // A closure may have run under this lock. The next waiter gets it a round earlier.
             self.unlock(&claim.key, attempt, false)?;
         }

@@ -78,6 +78,7 @@ fn run(
     is_stopped: &AtomicBool,
 ) {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    agent.set_waker(waker.clone());
     let mut in_flight = Vec::new();
     while !is_stopped.load(Ordering::Acquire) {
         let now_ms = client.view().uptime().as_millis() as u64;

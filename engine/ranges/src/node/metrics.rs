@@ -7,6 +7,7 @@ use super::Parts;
 use crate::registry::Kind as Damage;
 use crate::registry::RangeInfo;
 use crate::service::Service;
+use crate::wire::Backlog;
 
 const ENGINE_PREFIX: &str = "flaredb_";
 
@@ -44,6 +45,24 @@ pub(super) fn render<S: Service>(prefix: &str, engine: &Engine, parts: &Parts<S>
         add("database_bytes", Kind::Gauge, "Size of the database's files, in bytes.", bytes);
     }
     let registry = parts.store.registry();
+    let backlogs = Vec::from_iter(registry.gauges().iter().map(|(_, gauges)| gauges.backlog()));
+    let sum = |of: fn(&Backlog) -> u64| backlogs.iter().map(of).sum();
+    for (name, help, value) in [
+        ("range_timers", "Pending timers in the local ranges.", sum(|it| it.timers)),
+        ("range_messages", "Undelivered messages in the local ranges.", sum(|it| it.messages)),
+        (
+            "range_failed_commands",
+            "Failed commands of timers and messages in the local ranges.",
+            sum(|it| it.failed_commands),
+        ),
+        (
+            "oldest_overdue_seconds",
+            "Wait of the oldest due timer or message in the ranges that this node leads.",
+            backlogs.iter().map(|it| it.overdue_ms / 1000).max().unwrap_or(0),
+        ),
+    ] {
+        add(name, Kind::Gauge, help, value);
+    }
     let ages = registry.gauges().into_iter().filter_map(|(_, it)| it.activity().oldest_snapshot());
     let help = "Age of the oldest snapshot that a query, a backup or a move holds, in seconds.";
     add("oldest_snapshot_seconds", Kind::Gauge, help, ages.max().unwrap_or_default().as_secs());

@@ -5,17 +5,24 @@ use std::error::Error;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use engine::{Engine, EngineConfig, NodeId};
 
 use super::builder::{Opened, SEGMENT_BYTES_MIN};
 use super::{Admin, Config, NodeBuilder, Parts, StartError};
 use crate::client::Client;
+use crate::registry::Agenda;
+use crate::request_id::unix_ms;
+use crate::router::millis;
 use crate::service::Service;
 use crate::sync::lock;
 
 type Result<T = (), E = Box<dyn Error + Send + Sync>> = std::result::Result<T, E>;
+
+/// The time that timers and messages may take after [`TestCluster::advance_time`].
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The nodes that the engine's test cluster has begun to start.
 type Starting<S> = Mutex<Vec<(NodeId, Result<Opened<S>, StartError>)>>;
@@ -29,6 +36,7 @@ pub struct TestCluster<S: Service> {
     running: BTreeMap<NodeId, Parts<S>>,
     engines: engine::TestCluster,
     starting: Arc<Starting<S>>,
+    skipped: Mutex<Duration>,
 }
 
 impl<S: Service> TestCluster<S> {
@@ -67,7 +75,8 @@ impl<S: Service> TestCluster<S> {
             builder
         });
         let opened = take_opened(&starting)?;
-        let mut cluster = Self { running: BTreeMap::new(), engines: engines?, starting };
+        let (running, skipped) = Default::default();
+        let mut cluster = Self { running, engines: engines?, starting, skipped };
         cluster.attach(opened)?;
         Ok(cluster)
     }
@@ -85,7 +94,9 @@ impl<S: Service> TestCluster<S> {
 
     fn attach(&mut self, opened: Vec<(NodeId, Opened<S>)>) -> Result {
         for (node, opened) in opened {
-            self.running.insert(node, opened.attach(self.engines.engine(node))?);
+            let parts = opened.attach(self.engines.engine(node))?;
+            parts.store.registry().set_skipped_time(millis(*lock(&self.skipped)));
+            self.running.insert(node, parts);
         }
         Ok(())
     }
@@ -123,6 +134,48 @@ impl<S: Service> TestCluster<S> {
     pub fn set_clock_ahead(&self, node: u64, ahead: Duration) {
         let ms = u64::try_from(ahead.as_millis()).unwrap_or(u64::MAX);
         self.parts(node).store.registry().set_clock_ahead(ms);
+    }
+
+    /// Moves the [log's time](crate::Rows::now) forward, also for nodes that start later. Returns
+    /// once the timers that are then due have fired, and all messages have arrived. Timeouts and
+    /// request IDs keep the real time.
+    ///
+    /// # Errors
+    /// If timers or messages still wait after a minute.
+    pub fn advance_time(&self, duration: Duration) -> Result {
+        let skipped_ms = {
+            let mut skipped = lock(&self.skipped);
+            *skipped = skipped.saturating_add(duration);
+            millis(*skipped)
+        };
+        let registries = || self.running.values().map(|parts| parts.store.registry());
+        registries().for_each(|registry| registry.set_skipped_time(skipped_ms));
+        let (time_ms, started) = (unix_ms().saturating_add(skipped_ms), Instant::now());
+        // A message can move from a range that is yet to be examined to one that has been.
+        while !(self.has_settled(time_ms) && self.has_settled(time_ms)) {
+            if started.elapsed() > SETTLE_TIMEOUT {
+                return Err("timers or messages are still waiting; is a range down?".into());
+            }
+            thread::sleep(Duration::from_millis(2));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the leaders have no message, and have fired the timers up to `time_ms`.
+    fn has_settled(&self, time_ms: u64) -> bool {
+        let replicas = self.running.values().flat_map(|parts| parts.store.registry().gauges());
+        let mut by_range = BTreeMap::<_, (bool, Option<bool>)>::new();
+        for (group, gauges) in replicas {
+            let of_agenda = |it: &mut Agenda| (it.is_firing(), it.has_fired_all(time_ms));
+            let (agenda, backlog) = (gauges.agenda().with(of_agenda), gauges.backlog());
+            let (has_outbox, is_done) = by_range.entry(group).or_default();
+            *has_outbox |= backlog.timers + backlog.messages > 0;
+            if let Some((is_firing, has_fired_all)) = agenda {
+                let has_no_timer = has_fired_all || backlog.timers == 0 && !is_firing;
+                *is_done = Some(*is_done != Some(false) && has_no_timer && backlog.messages == 0);
+            }
+        }
+        by_range.into_values().all(|(has_outbox, is_done)| is_done.unwrap_or(!has_outbox))
     }
 
     /// Makes `key` the first key of a range, through the first running node.

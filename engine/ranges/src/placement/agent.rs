@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use engine::{GroupId, NodeView, Op, Outcome};
@@ -11,6 +12,7 @@ use super::resharder::RangeResharder;
 use super::{Placement, parse_record, read_record, write_record};
 use crate::agreement::Reporter;
 use crate::bounds::HOME;
+use crate::courier::Courier;
 use crate::health::{Check, Checks, Quarantine, Repair, RepairRequest, Scrubber};
 use crate::plant::Plant;
 use crate::registry::{Registry, local_warnings};
@@ -29,6 +31,7 @@ const BUSY_PAUSE_MS: u64 = 10;
 enum Sender {
     Autopilot(u64),
     Router(u64),
+    Courier(u64),
     Reporter,
     Warnings,
     Scrubber,
@@ -54,6 +57,7 @@ enum Duty {
 pub struct Agent {
     autopilot: autopilot::agent::Agent<RangeResharder>,
     router: Router<Duty>,
+    courier: Courier,
     reporter: Reporter,
     checks: Checks,
     scrubber: Scrubber,
@@ -90,6 +94,7 @@ impl Agent {
         Self {
             autopilot: autopilot::agent::Agent::new(process),
             router: router(process, &configured).with_registry(Arc::clone(&registry)),
+            courier: Courier::new(!process, Arc::clone(&registry), configured.split_bytes),
             reporter: Reporter::default(),
             checks: Checks::default(),
             scrubber: Scrubber::new(process),
@@ -116,6 +121,12 @@ impl Agent {
         self
     }
 
+    /// Has `waker` woken when a range has new timers, messages or changes for its subscribers. The
+    /// agent must then be polled.
+    pub fn set_waker(&self, waker: Waker) {
+        self.registry.mail().set_courier_waker(waker);
+    }
+
     /// Has the agent replace the database if that is corrupt.
     pub(crate) fn with_quarantine(mut self, quarantine: Option<Quarantine>) -> Self {
         quarantine.into_iter().for_each(|quarantine| self.repair.set_quarantine(quarantine));
@@ -134,6 +145,7 @@ impl Agent {
             self.request(Sender::Reporter, HOME, op);
         }
         if now_ms >= self.next_check_ms {
+            self.courier.check_now();
             self.next_check_ms = now_ms + CHECK_INTERVAL_MS;
             self.registry.pins().expire(now_ms, self.registry.agreement().time(now_ms, unix_ms));
             self.check(view);
@@ -144,6 +156,9 @@ impl Agent {
         }
         for (ticket, group, op) in self.router.poll(view, now_ms, unix_ms) {
             self.request(Sender::Router(ticket), group, op);
+        }
+        for (ticket, group, op) in self.courier.poll(view, now_ms, unix_ms) {
+            self.request(Sender::Courier(ticket), group, op);
         }
         for (duty, completion) in self.router.take_finished() {
             self.duties.remove(&duty);
@@ -167,6 +182,7 @@ impl Agent {
                 self.autopilot.outcome::<LocalNode<'_>>(ticket, outcome);
             }
             Some(Sender::Router(ticket)) => self.router.outcome(ticket, outcome),
+            Some(Sender::Courier(ticket)) => self.courier.outcome(ticket, outcome),
             Some(Sender::Reporter) => self.reporter.outcome(outcome),
             Some(Sender::Retired(group)) => {
                 // A recorded split may have reserved a child, which needs the parent's verdict.
@@ -188,6 +204,7 @@ impl Agent {
     pub fn pause_ms(&self, now_ms: u64) -> u64 {
         let deadlines = [
             self.router.next_deadline_ms(),
+            self.courier.next_deadline_ms(),
             self.reporter.next_deadline_ms(),
             self.scrubber.next_deadline_ms(),
         ];

@@ -1,9 +1,12 @@
 //! What a node knows about its replicas, for the autopilot, the repair and the metrics: their sizes
-//! and load, their `activity`, their `incidents` of damage, the resulting `warnings`, and their
-//! `pins` for snapshots.
+//! and load, their `activity`, their `incidents` of damage, the resulting `warnings`, their `pins`
+//! for snapshots, their `history` of writes, and the `agenda` of each leader.
 
 mod activity;
+mod agenda;
+mod history;
 mod incidents;
+mod mail;
 mod pins;
 mod warnings;
 
@@ -17,8 +20,11 @@ use engine::{GroupId, ReadMostly};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::activity::{Activity, Pin, RunningGuard};
+pub(crate) use self::agenda::{Agenda, AgendaHandle};
+pub(crate) use self::history::{History, NewWrites, key_hash};
 pub(crate) use self::incidents::{Damage, Incidents, Kind};
-pub(crate) use self::pins::{PinnedRange, Pins, SNAPSHOTS_MAX};
+use self::mail::Mail;
+pub(crate) use self::pins::{PIN_LEASE_MS, PinnedRange, Pins, SNAPSHOTS_MAX};
 pub(crate) use self::warnings::{ClusterWarnings, local_warnings};
 use crate::agreement::Agreement;
 use crate::bounds::{Bounds, HOME, copy};
@@ -27,6 +33,7 @@ use crate::load::RecentKeys;
 use crate::range_table::RangeTable;
 use crate::request_id::unix_ms;
 use crate::sync::lock;
+use crate::wire::Backlog;
 
 /// One operation in this many records its key. A prime, to sample periodic clients fairly.
 const KEY_SAMPLE_INTERVAL: u64 = 13;
@@ -41,7 +48,7 @@ const CALLER_LOCKS: usize = 16;
 pub struct RangeInfo {
     /// Its keys, unless it has none.
     pub bounds: Option<Bounds>,
-    /// The size of its rows, locks and receipts.
+    /// The size of its rows, locks, receipts, timers and messages.
     pub bytes: u64,
     /// The requests that it has served or applied since it was opened.
     pub operations: u64,
@@ -60,6 +67,7 @@ pub(crate) struct Upkeep {
     pub(crate) changes: u64,
     /// The age at which receipts expire, if there are enough for a sweep.
     pub(crate) sweep_retention_ms: Option<u64>,
+    pub(crate) backlog: Backlog,
 }
 
 /// The part of a replica that other threads read. Not replicated.
@@ -73,6 +81,9 @@ pub(crate) struct Gauges {
     activity: Activity,
     operations: AtomicU64,
     recent_keys: Mutex<RecentKeys>,
+    history: History,
+    agenda: Mutex<AgendaHandle>,
+    overdue_ms: AtomicU64,
 }
 
 impl Gauges {
@@ -104,6 +115,26 @@ impl Gauges {
 
     pub(crate) fn activity(&self) -> &Activity {
         &self.activity
+    }
+
+    pub(crate) fn history(&self) -> &History {
+        &self.history
+    }
+
+    pub(crate) fn agenda(&self) -> AgendaHandle {
+        lock(&self.agenda).clone()
+    }
+
+    pub(crate) fn set_agenda(&self, agenda: AgendaHandle) {
+        *lock(&self.agenda) = agenda;
+    }
+
+    pub(crate) fn backlog(&self) -> Backlog {
+        Backlog { overdue_ms: self.overdue_ms.load(Relaxed), ..lock(&self.info).1.backlog }
+    }
+
+    pub(crate) fn set_overdue_ms(&self, ms: u64) {
+        self.overdue_ms.store(ms, Relaxed);
     }
 
     pub(crate) fn info(&self) -> RangeInfo {
@@ -172,10 +203,13 @@ pub struct Registry {
     agreement: Agreement,
     incidents: Incidents,
     pins: Pins,
+    mail: Mail,
     cluster_warnings: ClusterWarnings,
     query_limit: OnceLock<Duration>,
     /// Set by [`TestCluster`](crate::TestCluster).
     clock_ahead_ms: AtomicU64,
+    /// Likewise, but it is added only to the log's time.
+    skipped_ms: AtomicU64,
 }
 
 impl Registry {
@@ -223,6 +257,14 @@ impl Registry {
         replicas.iter().filter_map(|(group, it)| Some((*group, it.upgrade()?))).collect()
     }
 
+    pub(crate) fn gauges_of(&self, group: GroupId) -> Option<Arc<Gauges>> {
+        lock(&self.replicas).get(&group)?.upgrade()
+    }
+
+    pub(crate) fn mail(&self) -> &Mail {
+        &self.mail
+    }
+
     pub(crate) fn incidents(&self) -> &Incidents {
         &self.incidents
     }
@@ -255,6 +297,17 @@ impl Registry {
     /// Returns the node's wall clock, in milliseconds since 1970.
     pub(crate) fn unix_ms(&self) -> u64 {
         unix_ms().saturating_add(self.clock_ahead_ms.load(Relaxed))
+    }
+
+    /// Returns the time that this node gives to log entries, once the nodes have agreed on one.
+    pub(crate) fn log_time(&self, now_ms: u64, unix_ms: u64) -> Option<u64> {
+        let time_ms = self.agreement.majority_time(now_ms, unix_ms)?;
+        Some(time_ms.saturating_add(self.skipped_ms.load(Relaxed)))
+    }
+
+    /// For tests: puts the log's time this far ahead of the clocks.
+    pub fn set_skipped_time(&self, ms: u64) {
+        self.skipped_ms.store(ms, Relaxed);
     }
 
     pub(crate) fn set_clock_ahead(&self, ms: u64) {

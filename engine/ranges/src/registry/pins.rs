@@ -19,6 +19,9 @@ use crate::wire::Attempt;
 pub(crate) const SNAPSHOTS_MAX: usize = 128;
 /// The client counts a snapshot's life from an earlier instant, by a clock that may differ.
 const MARGIN_MS: u64 = 10_000;
+/// The pins of a snapshot go unless its router renews them within this time. That router may have
+/// died, or have released them before this node applied their entries.
+pub(crate) const PIN_LEASE_MS: u64 = 30_000;
 
 /// The state of a range at the instant of a snapshot.
 pub(crate) struct PinnedRange {
@@ -27,6 +30,8 @@ pub(crate) struct PinnedRange {
     /// The changes that `snapshot` lacks.
     pub(crate) staged: Changes,
     pub(crate) bounds: Bounds,
+    /// The log's time.
+    pub(crate) time_ms: u64,
     /// The keys whose locks hold changes.
     pub(crate) locked: Vec<(Bytes, Attempt)>,
     /// `staged` with the changes of the committed locks, once a read has needed them.
@@ -37,7 +42,7 @@ pub(crate) struct PinnedRange {
 struct Entry {
     /// By the number of the group. `None` once the client has released the snapshot.
     ranges: Option<BTreeMap<u64, Arc<PinnedRange>>>,
-    /// Its end by the monotonic clock, and by the agreed time. A restart replays old pins.
+    /// The end of its lease by the monotonic clock, and that of its life by the agreed time.
     expires_ms: u64,
     expires_unix_ms: u64,
 }
@@ -68,7 +73,7 @@ impl Pins {
         let life_ms = life_ms.saturating_add(MARGIN_MS);
         let entry = snapshots.entry(id).or_insert_with(|| Entry {
             ranges: Some(BTreeMap::new()),
-            expires_ms: now_ms.saturating_add(life_ms),
+            expires_ms: *now_ms + PIN_LEASE_MS,
             expires_unix_ms: unix_ms.saturating_add(life_ms),
         });
         if let Some(ranges) = &mut entry.ranges {
@@ -78,6 +83,11 @@ impl Pins {
 
     pub(crate) fn get(&self, id: Attempt, range: u64) -> Option<Arc<PinnedRange>> {
         lock(&self.0).snapshots.get(&id)?.ranges.as_ref()?.get(&range).cloned()
+    }
+
+    pub(crate) fn renew(&self, id: Attempt) {
+        let State { snapshots, now_ms } = &mut *lock(&self.0);
+        snapshots.entry(id).and_modify(|entry| entry.expires_ms = *now_ms + PIN_LEASE_MS);
     }
 
     /// Returns the number of snapshots that have pins.
@@ -118,5 +128,27 @@ fn count_live(snapshots: &BTreeMap<Attempt, Entry>) -> usize {
 impl fmt::Debug for Pins {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Pins").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{MemoryStorage, Storage};
+
+    #[test]
+    fn pins_outlast_their_lease_only_if_they_are_renewed() {
+        let pins = Pins::default();
+        let ids = [1, 2].map(|serial| Attempt { started_ms: 0, router: 0, serial, aborts: 0 });
+        for id in ids {
+            let snapshot = MemoryStorage::default().snapshot().unwrap().into();
+            let (layout, staged, bounds, time_ms, locked, resolved) = Default::default();
+            let pin = PinnedRange { snapshot, layout, staged, bounds, time_ms, locked, resolved };
+            pins.add(id, 2, pin, (0, 3_600_000));
+        }
+        pins.expire(PIN_LEASE_MS - 1, Some(0));
+        pins.renew(ids[0]);
+        pins.expire(PIN_LEASE_MS, Some(0));
+        assert_eq!(ids.map(|id| pins.get(id, 2).is_some()), [true, false]);
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use super::Registry;
+use super::{Gauges, Registry};
 use crate::sync::lock;
 
 /// The leader forgets a node's warnings after this time.
@@ -14,6 +14,8 @@ const AGE_MS_MAX: u64 = 3000;
 const WARNINGS_MAX: usize = 16;
 /// An older snapshot gets a warning. A backup or a move of a large range may take minutes.
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(600);
+/// A timer or a message that has waited longer gets a warning.
+const OVERDUE_MS_MAX: u64 = 10_000;
 /// A key is cut to this many bytes.
 const KEY_BYTES_MAX: usize = 200;
 
@@ -52,6 +54,7 @@ pub(crate) fn local_warnings(registry: &Registry, node: u64) -> Vec<String> {
     for (group, gauges) in registry.gauges() {
         let (range, activity) = (group.number(), gauges.activity());
         oldest = oldest.max(activity.oldest_snapshot().map(|age| (age, range)));
+        warnings.extend(outbox_warnings(range, &gauges).into_iter().flatten());
         let is_slow = |(call, _): &(super::activity::Call, bool)| {
             call.started.elapsed() >= registry.query_limit()
         };
@@ -81,4 +84,24 @@ pub(crate) fn local_warnings(registry: &Registry, node: u64) -> Vec<String> {
             .push(format!("node {node} has {others} more warnings; see its metrics and its log"));
     }
     warnings
+}
+
+/// Only the leader of a range has them.
+fn outbox_warnings(range: u64, gauges: &Gauges) -> [Option<String>; 2] {
+    let backlog = gauges.agenda().with(|_| ()).map(|()| gauges.backlog()).unwrap_or_default();
+    let (seconds, failed) = (backlog.overdue_ms / 1000, backlog.failed_commands);
+    [
+        (backlog.overdue_ms > OVERDUE_MS_MAX).then(|| {
+            format!(
+                "range {range}: a timer or a message is {seconds} s overdue; its key may be down, \
+                 locked or overloaded"
+            )
+        }),
+        (failed > 0).then(|| {
+            format!(
+                "range {range}: {failed} commands of timers or messages have failed; see \
+                 `Client::failed_commands`"
+            )
+        }),
+    ]
 }

@@ -15,7 +15,7 @@ use crate::bounds::copy;
 use crate::counters::Count;
 use crate::error::Failure;
 use crate::plant::Plant;
-use crate::wire::{self, BatchHeader, BatchReply, Class, Entry, Query, Received, Response};
+use crate::wire::{self, BatchHeader, BatchReply, Class, Entry, Received, Response};
 
 /// The batches in flight for each range and route. Later calls wait, and so form larger batches.
 const IN_FLIGHT_MAX: usize = 4;
@@ -159,9 +159,16 @@ impl Batcher {
         let mut bytes = match header {
             Some(header) => {
                 let format = shared.registry.agreement().entry_format();
-                Class { format, ..class }.frame(&Entry::Batch(header))
+                let entry = match shared.time_ms.filter(|_| shared.uses_time) {
+                    Some(time_ms) => Entry::TimedBatch(header, time_ms),
+                    None => Entry::Batch(header),
+                };
+                Class { format, ..class }.frame(&entry)
             }
-            None => class.frame(&Query::Batch),
+            None => {
+                let has_ticked = shared.uses_time && calls.iter().any(|(_, call)| call.has_ticked);
+                class.frame(&shared.read_header(has_ticked))
+            }
         };
         bytes.reserve_exact(calls.iter().map(|(_, call)| call.bytes()).sum());
         calls.iter().for_each(|(_, call)| call.append(&mut bytes));

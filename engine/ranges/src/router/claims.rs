@@ -49,6 +49,9 @@ pub(crate) struct Entry {
     pub(super) claim: Claim,
     /// The scans that cover it. They become checks when it is sent.
     scans: Vec<Arc<ScanRead>>,
+    /// Its reads ran under the attempt's locks, so they need no check. One would also fail for ever
+    /// if a reply depends on the time.
+    is_held: bool,
     pub(super) state: State,
     /// The replies of its actions, once it is locked.
     pub(super) replies: Vec<Bytes>,
@@ -56,7 +59,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     fn new(claim: Claim) -> Self {
-        Self { claim, scans: Vec::new(), state: State::Free, replies: Vec::new() }
+        Self { claim, scans: Vec::new(), is_held: false, state: State::Free, replies: Vec::new() }
     }
 
     pub(crate) fn key(&self) -> &Bytes {
@@ -65,7 +68,10 @@ impl Entry {
 
     pub(super) fn to_claim(&self) -> Claim {
         let mut claim = self.claim.clone();
-        claim.checks.extend(self.scans.iter().map(|scan| scan.check(&self.claim.keys())));
+        match self.is_held {
+            true => claim.checks.clear(),
+            false => claim.checks.extend(self.scans.iter().map(|it| it.check(&self.claim.keys()))),
+        }
         claim
     }
 
@@ -149,6 +155,28 @@ impl Claims {
 
     pub(super) fn has_locks(&self) -> bool {
         self.iter().any(|entry| entry.state != State::Free)
+    }
+
+    /// Returns the keys of all claims, as few spans.
+    pub(super) fn keys(&self) -> Vec<KeyRange> {
+        let mut spans = Vec::<KeyRange>::new();
+        for keys in self.iter().map(|entry| entry.claim.keys()) {
+            let adjacent = spans.pop_if(|last| last.end() == Some(keys.start()));
+            let start = adjacent.as_ref().unwrap_or(&keys).start().clone();
+            spans.push(KeyRange::new(start, keys.end().cloned()));
+        }
+        spans
+    }
+
+    /// Notes which claims lie within these [spans](Claims::keys).
+    pub(super) fn mark_held(&mut self, held: &[KeyRange]) {
+        for entry in &mut self.0 {
+            let (keys, below) =
+                (entry.claim.keys(), held.partition_point(|it| it.start() <= entry.key()));
+            let reaches =
+                |it: &KeyRange| it.end().is_none_or(|end| keys.end().is_some_and(|own| own <= end));
+            entry.is_held = held[..below].last().is_some_and(reaches);
+        }
     }
 
     /// Cuts the spans that are not locked, so that each lies in one range.

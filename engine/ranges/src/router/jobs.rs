@@ -124,6 +124,7 @@ impl<T> Jobs<T> {
                 route: Route { class, is_logged },
                 payload,
                 was_redirected: false,
+                has_ticked: false,
             }),
             is_sent: false,
             parent: None,
@@ -168,7 +169,7 @@ impl<T> Jobs<T> {
         let wait = self.link.shared().wait.take();
         if let Some(wait) = wait {
             job.timer_ms = match wait {
-                Wait::Sleep(ms) => job.deadline_ms.min(now_ms + ms),
+                Wait::Sleep(ms) => job.deadline_ms.min(now_ms.saturating_add(ms)),
                 // Under overload, each waiter would otherwise get its turn just before its
                 // deadline.
                 Wait::Turn => job.deadline_ms - job.deadline_ms.saturating_sub(now_ms) / 4,

@@ -15,6 +15,7 @@ use engine::{GroupId, NodeId, Op, Outcome, RequestError};
 use futures_lite::future;
 
 use super::contention::Contention;
+use super::feeds::Feeds;
 use super::heartbeats::Heartbeats;
 use super::jobs::JobFuture;
 use super::snapshot;
@@ -27,7 +28,7 @@ use crate::limits::{ENTRY_BYTES_MAX, check_size};
 use crate::range_table::RangeTable;
 use crate::registry::Registry;
 use crate::wire::{
-    self, Attempt, Class, Holder, Received, Request, Response, SINGLE_OVERHEAD_BYTES,
+    self, Attempt, Class, Holder, Query, Received, Request, Response, SINGLE_OVERHEAD_BYTES,
 };
 
 /// The pause after a range has refused a request.
@@ -44,6 +45,9 @@ pub(super) const CLOCK_STEP_MS: u64 = 250;
 const COMMIT_MS_MAX: u64 = 1000;
 /// A pause that began this long ago by the wall clock has ended, whatever the clocks' difference.
 const PAUSE_AGE_MS_MAX: u64 = 20_000;
+/// A query gets a time that is at most this old.
+const TIME_AGE_MS_MAX: u64 = 100;
+const NO_TIME: &str = "no majority of the nodes agrees on the time; check NTP";
 
 /// Requests share a batch only if they have the same route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +75,8 @@ pub(super) struct Call {
     pub(super) route: Route,
     pub(super) payload: Payload,
     pub(super) was_redirected: bool,
+    /// It has raised the log's time for its query.
+    pub(super) has_ticked: bool,
 }
 
 #[derive(Debug)]
@@ -148,11 +154,17 @@ pub(super) enum Event {
 pub(super) struct Shared {
     /// Differs between all routers, also those of earlier processes.
     pub(super) router: u64,
+    pub(super) node: u64,
     pub(super) retention_ms: u64,
     pub(super) now_ms: u64,
     /// The agreed time. Until there is one, the node's own clock, by which nothing may expire.
     pub(super) unix_ms: u64,
     pub(super) is_time_agreed: bool,
+    /// A request has needed the log's time, so all later batches carry `time_ms`.
+    pub(super) uses_time: bool,
+    pub(super) time_ms: Option<u64>,
+    /// No shipment may start earlier.
+    pub(super) shipment_horizon_ms: u64,
     /// The highest time or horizon of batches so far. It may stay far ahead of `unix_ms`.
     pub(super) issued_ms: u64,
     pub(super) registry: Arc<Registry>,
@@ -175,6 +187,7 @@ pub(super) struct Shared {
     commit_ms_times_4: u64,
     pub(super) contention: Contention,
     pub(super) heartbeats: Heartbeats,
+    pub(super) feeds: Feeds,
     pub(super) latest_snapshot: snapshot::Latest,
     /// The attempts that want to lock each contended key, and their waits for a turn. `None` is the
     /// line for a snapshot.
@@ -202,6 +215,7 @@ impl Shared {
         let expected_ms = self.unix_ms + now_ms.saturating_sub(self.now_ms);
         (self.now_ms, self.unix_ms) = (now_ms, agreed_ms.unwrap_or(unix_ms));
         self.is_time_agreed = agreed_ms.is_some();
+        self.time_ms = self.registry.log_time(now_ms, unix_ms);
         self.issued_ms = self.issued_ms.max(self.unix_ms);
         if self.unix_ms.abs_diff(expected_ms) > CLOCK_STEP_MS {
             let waits = self.lines.values_mut().flat_map(BTreeMap::values_mut);
@@ -218,6 +232,16 @@ impl Shared {
     pub(super) fn new_attempt(&self) -> Attempt {
         let serial = self.wait_id.serial;
         Attempt { started_ms: self.unix_ms, router: self.router, serial, aborts: 0 }
+    }
+
+    /// Returns the start of a batch of queries. After a tick, any time is recent enough.
+    #[inline]
+    pub(super) fn read_header(&self, has_ticked: bool) -> Query {
+        match self.time_ms.filter(|_| self.uses_time) {
+            None => Query::Batch,
+            Some(_) if has_ticked => Query::TimedBatch(1),
+            Some(time_ms) => Query::TimedBatch(time_ms.saturating_sub(TIME_AGE_MS_MAX).max(1)),
+        }
     }
 
     /// Returns the age, by `unix_ms`, at which receipts and callers' IDs expire.
@@ -240,6 +264,18 @@ impl Link {
 
     pub(super) fn now_ms(&self) -> u64 {
         self.shared().now_ms
+    }
+
+    /// Returns the deadline of the running job, or zero if it was cancelled.
+    pub(super) fn deadline_ms(&self) -> u64 {
+        self.shared().deadline_ms
+    }
+
+    /// Gives the running job a new deadline, unless it was cancelled.
+    pub(super) fn set_timeout(&self, ms: u64) {
+        if self.deadline_ms() > 0 {
+            self.shared().deadline_ms = self.now_ms().saturating_add(ms).max(1);
+        }
     }
 
     /// Returns the usual time from sending a logged batch to its reply.
@@ -336,6 +372,28 @@ impl Link {
         Ok(())
     }
 
+    /// Has all later batches carry a time.
+    pub(super) async fn use_time(&self) -> Result<(), Failure> {
+        self.require_upkeep_format("a service with time, timers or messages").await?;
+        self.shared().uses_time = true;
+        while self.shared().time_ms.is_none() {
+            self.sleep(RETRY_MS, NO_TIME).await?;
+        }
+        Ok(())
+    }
+
+    /// Prepares the repetition of a request that needs the log's time. A query cannot raise it.
+    async fn provide_time(&self, route: Route, key: &Bytes) -> Result<(), Failure> {
+        self.use_time().await?;
+        if route.is_logged {
+            return Ok(());
+        }
+        match self.call(Route::INTERNAL, Request::Tick { key: key.clone() }).await {
+            Err(Failure::Uncertain) => Err(Failure::Unavailable("its range did not reply".into())),
+            result => result.map(drop),
+        }
+    }
+
     /// Has the owner of the request's first key serve it once. Only after a failure that
     /// [may have been applied](Failure::may_have_been_applied) is its effect unknown.
     pub(super) async fn call(&self, route: Route, request: Request) -> Result<Response, Failure> {
@@ -357,10 +415,10 @@ impl Link {
         check_size("the request with its replies", encoded.len(), ENTRY_BYTES_MAX)
             .map_err(Failure::TooLarge)?;
         let (mut redirects, mut cause) = (0, Cow::from("its range did not reply"));
-        let mut pause = None;
+        let (mut pause, mut has_ticked) = (None, false);
         loop {
             let payload = Payload::Encoded { key: key.clone(), request: encoded.clone() };
-            let call = Call { route, payload, was_redirected: redirects > 0 };
+            let call = Call { route, payload, was_redirected: redirects > 0, has_ticked };
             let pause_ms = match self.suspend(Wait::Call(call)).await {
                 Event::Response(Received::Other(response))
                     if matches!(*response, Response::Moved) =>
@@ -375,6 +433,10 @@ impl Link {
                         let ms = Box::pin(self.meet_pause(&key, holder, &mut pause)).await?;
                         // Writers get the range first.
                         if is_snapshot { ms + 4 * self.commit_ms() + 1 } else { ms }
+                    }
+                    response if response.needs_time() => {
+                        Box::pin(self.provide_time(route, &key)).await?;
+                        if std::mem::replace(&mut has_ticked, true) { RETRY_MS } else { 0 }
                     }
                     response => return Ok(Some(response)),
                 },

@@ -13,7 +13,8 @@ use crate::bounds::Bounds;
 use crate::error::Failure;
 use crate::plant::Plant;
 use crate::wire::{
-    self, Class, Entry, MergePage, MergeState, Query, Release, ReleaseCause, UPKEEP_FORMAT,
+    self, Class, Entry, MergePage, MergeState, Query, Release, ReleaseCause, TrailingTime,
+    UPKEEP_FORMAT,
 };
 
 /// The pauses before each attempt to have a page confirmed. Followers apply an entry after their
@@ -35,7 +36,8 @@ pub(super) async fn run(
         let release = Release { cause: cause.clone(), page_bytes, version_max, unix_ms };
         match release_page(link, source, release).await? {
             Ok(reply) => {
-                let page = wire::decode::<Option<MergePage>>(&reply);
+                let mut rest = &reply[..];
+                let page = wire::take::<Option<MergePage>>(&mut rest);
                 let Some(page) = page.ok_or_else(Failure::unexpected_reply)? else { return Ok(()) };
                 if delivered.as_ref() == Some(page.bounds.start()) {
                     link.sleep(RETRY_MS, "a snapshot has paused the range").await?;
@@ -46,7 +48,7 @@ pub(super) async fn run(
                 if let Some(page) = confirm_page(link, source, page).await? {
                     cause = ReleaseCause::Absorbed(page.bounds.start().clone());
                     delivered = Some(page.bounds.start().clone());
-                    deliver(link, page).await?;
+                    deliver(link, page, TrailingTime(TrailingTime::decode(rest))).await?;
                 }
             }
             // It has retired, and was destroyed.
@@ -136,10 +138,10 @@ async fn ask(link: &Link, group: GroupId, expected: &Bytes) -> Result<Answers, F
     link.ask_voters(Survey { group, query, sufficient }).await
 }
 
-async fn deliver(link: &Link, page: MergePage) -> Result<(), Failure> {
+async fn deliver(link: &Link, page: MergePage, time: TrailingTime) -> Result<(), Failure> {
     let start = page.bounds.start().clone();
     let class = Class { version: page.version, ..Class::INTERNAL };
-    let entry = Bytes::from(class.frame(&Entry::Absorb(page)));
+    let entry = Bytes::from(class.frame(&(Entry::Absorb(page), time)));
     loop {
         let target = link.shared().table.owner_before(&start);
         if let Ok(reply) = link.request(target, Op::Write(entry.clone())).await? {

@@ -2,14 +2,17 @@
 //! runs it too.
 //!
 //! Each operation is a *job*: an async function in `transaction`, `session`, `read`, `scan`,
-//! `snapshot`, `clear`, `merge` or `upkeep`. A job makes one *call* at a time, or starts a job for
-//! each of several. The calls for one range share a *batch*.
+//! `snapshot`, `watch`, `clear`, `failures`, `delivery`, `merge` or `upkeep`. A job makes one *call*
+//! at a time, or starts a job for each of several. The calls for one range share a *batch*.
 
 mod abandoned;
 mod batches;
 mod claims;
 mod clear;
 mod contention;
+mod delivery;
+mod failures;
+mod feeds;
 mod heartbeats;
 mod jobs;
 mod link;
@@ -25,10 +28,12 @@ mod transaction;
 mod unlock;
 mod upkeep;
 mod waiting;
+mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +42,8 @@ use engine::{GroupId, NodeId, NodeView, Op, Outcome, RequestError};
 
 use self::batches::{Batch, Batcher};
 pub(crate) use self::claims::{Claims, ScanRead};
+pub(crate) use self::delivery::Errand;
+pub(crate) use self::failures::FailedItem;
 use self::jobs::{JobFuture, Jobs};
 use self::link::{Event, Link, Wait, WaitId};
 pub use self::operation::Completion;
@@ -46,6 +53,7 @@ pub(crate) use self::read::Source;
 pub(crate) use self::session::{Goal, Session, Submission};
 pub(crate) use self::snapshot::Cut;
 use self::survey::Answers;
+pub(crate) use self::watch::{Until, Waiting, digest_of};
 use crate::bounds::HOME;
 use crate::counters::{COUNTERS, Counters};
 use crate::registry::{RangeInfo, Registry};
@@ -57,7 +65,7 @@ const DISCOVERY_INTERVAL_MS: u64 = 500;
 const MAINTENANCE_TIMEOUT_MS: u64 = 60_000;
 const MERGE_PAGE_BYTES: usize = 256 << 10;
 
-/// A job of the placement agent, for one range.
+/// A job of the placement agent or the courier, for one range.
 pub(crate) enum Maintenance {
     Merge(ReleaseCause),
     /// Succeeds if a majority of the range has retired.
@@ -69,6 +77,7 @@ pub(crate) enum Maintenance {
     Sweep,
     /// Succeeds if the range can do without the replicas that are about to be rebuilt.
     ConfirmStop,
+    Errand(Errand),
 }
 
 /// The use of an outcome.
@@ -137,6 +146,18 @@ impl<T> Router<T> {
         self
     }
 
+    /// Has `waker` woken when a watched key may have changed. The router must then be polled.
+    pub fn set_waker(&self, waker: Waker) {
+        let shared = self.link.shared();
+        shared.registry.mail().set_router_waker(shared.router, waker);
+    }
+
+    /// Returns the owner of a key, if that had no leader for its latest request.
+    pub(crate) fn owner_if_down(&self, key: &[u8]) -> Option<GroupId> {
+        let table = &self.link.shared().table;
+        table.is_down(key).then(|| table.owner(key))
+    }
+
     pub(crate) fn submit(&mut self, operation: Operation, timeout: Duration, caller: T) {
         self.needs_discovery |= self.last_ticket == 0;
         self.submitted.push((operation, timeout, caller));
@@ -162,24 +183,31 @@ impl<T> Router<T> {
     /// Returns the requests to submit with forwarding, each with a ticket for [`Router::outcome`].
     /// `now_ms` is the monotonic time of the node's agent, and `unix_ms` the node's wall clock.
     pub fn poll(&mut self, view: &NodeView, now_ms: u64, unix_ms: u64) -> Vec<(u64, GroupId, Op)> {
-        self.link.shared().set_clocks(now_ms, unix_ms);
+        {
+            let shared = &mut *self.link.shared();
+            shared.node = view.node().0;
+            shared.set_clocks(now_ms, unix_ms);
+            feeds::receive(shared);
+        }
         heartbeats::send_due(&self.link);
         for (operation, timeout, caller) in self.submitted.drain(..) {
             start(&mut self.jobs, &self.link, view, operation, millis(timeout), caller);
         }
         for (group, work, caller) in self.maintenance.drain(..) {
             let (link, page_bytes) = (self.link.clone(), self.merge_page_bytes);
-            let version_max = oldest_peer(view).map_or(u8::MAX, |(version, _)| version);
+            let oldest = matches!(work, Maintenance::Merge(_)).then(|| oldest_peer(view)).flatten();
+            let version_max = oldest.map_or(u8::MAX, |(version, _)| version);
             let job = Box::pin(async move {
                 let result = match work {
                     Maintenance::Merge(cause) => {
-                        merge::run(&link, group, cause, page_bytes, version_max).await
+                        Box::pin(merge::run(&link, group, cause, page_bytes, version_max)).await
                     }
                     Maintenance::ConfirmRetirement => merge::confirm_retirement(&link, group).await,
                     Maintenance::Locks => abandoned::release(&link, group).await,
                     Maintenance::Compare => upkeep::compare(&link, group).await,
                     Maintenance::Sweep => upkeep::sweep(&link, group).await,
                     Maintenance::ConfirmStop => upkeep::confirm_stop(&link, group).await,
+                    Maintenance::Errand(errand) => delivery::run(&link, group, errand).await,
                 };
                 link.complete(Completion::empty(result));
             });
@@ -395,6 +423,20 @@ fn start<T>(
                 link.complete(Completion::new(cut.map(Output::Snapshot).map_err(Into::into)));
             })
         }
+        Ok(Operation::Waiting(waiting)) => Box::pin(watch::run(own(), *waiting)),
+        Ok(Operation::Failures(keys)) => {
+            let link = own();
+            Box::pin(async move {
+                let items = failures::list(&link, *keys).await;
+                link.complete(Completion::new(items.map(Output::Failures).map_err(Into::into)));
+            })
+        }
+        Ok(Operation::Discard(failed)) => {
+            let (link, (key, name)) = (own(), *failed);
+            Box::pin(async move {
+                link.complete(Completion::empty(failures::discard(&link, key, name).await))
+            })
+        }
         Err(failure) => {
             let link = own();
             Box::pin(async move { link.complete(Completion::empty(Err(failure))) })
@@ -410,12 +452,17 @@ fn hosts(view: &NodeView, group: GroupId) -> impl Iterator<Item = (NodeId, Group
     let mut nodes = Vec::from_iter(view.nodes().iter().map(|node| node.id));
     nodes.retain(|node| *node == view.node() || view.is_connected(*node));
     nodes.sort_by_key(|node| (!voters.contains(node), *node != view.node()));
-    nodes.into_iter().filter_map(move |node| {
-        let other = || view.groups().iter().find(|it| it.replicas.contains(&node)).map(|it| it.id);
-        Some((node, if voters.contains(&node) { group } else { GroupId(other()?.number()) }))
-    })
+    nodes.into_iter().filter_map(move |node| Some((node, hosted_group(view, node, group)?)))
 }
 
-fn millis(duration: Duration) -> u64 {
+/// Returns `group` if the node is one of its voters, and otherwise any group that the node hosts.
+pub(crate) fn hosted_group(view: &NodeView, node: NodeId, group: GroupId) -> Option<GroupId> {
+    if view.with_group(group, |spec| spec.replicas.contains(&node)) == Some(true) {
+        return Some(group);
+    }
+    view.groups().iter().find(|it| it.replicas.contains(&node)).map(|it| GroupId(it.id.number()))
+}
+
+pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

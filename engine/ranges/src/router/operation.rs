@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine::{NodeId, NodeView, RequestError};
 
-use super::{Cut, Source, Submission};
+use super::{Cut, FailedItem, Source, Submission, Waiting};
 use crate::bounds::KeyRange;
 use crate::error::{Error, Failure};
 use crate::request_id::RequestId;
@@ -30,6 +30,10 @@ pub(crate) enum Operation {
     Snapshot {
         life_ms: u64,
     },
+    Waiting(Box<Waiting>),
+    Failures(Box<KeyRange>),
+    /// The key and the name of a failed command.
+    Discard(Box<(Bytes, Bytes)>),
 }
 
 /// A [`Single`] in one allocation.
@@ -80,8 +84,9 @@ impl Operation {
             Self::Single(single, _) => single.is_command,
             Self::Steps { steps, .. } => steps.iter().any(Step::is_command),
             Self::Closure(submission) => submission.claims.has_commands(),
-            Self::Scan(_) | Self::Read(_) | Self::Snapshot { .. } => false,
-            Self::Clear(_) => true,
+            Self::Scan(_) | Self::Read(_) | Self::Snapshot { .. } | Self::Failures(_) => false,
+            Self::Waiting(waiting) => waiting.step.is_command(),
+            Self::Clear(_) | Self::Discard(_) => true,
         }
     }
 
@@ -91,7 +96,9 @@ impl Operation {
             Self::Single(single, _) => single.borrow().key,
             Self::Steps { steps, .. } => steps.first().map_or(&[], |step| &step.key),
             Self::Scan(scan) => scan.range.start(),
-            Self::Clear(range) => range.start(),
+            Self::Clear(range) | Self::Failures(range) => range.start(),
+            Self::Waiting(waiting) => &waiting.step.key,
+            Self::Discard(failed) => &failed.0,
             Self::Read(read) => read.1.first().map_or(&[], |step| &step.key),
             Self::Closure(submission) => submission.claims.first().map_or(&[], |it| it.key()),
             Self::Snapshot { .. } => &[],
@@ -106,7 +113,8 @@ impl Operation {
             Self::Scan(scan) => scan.class.version,
             Self::Read(read) => read.2.version,
             Self::Closure(submission) => submission.class.version,
-            Self::Clear(_) | Self::Snapshot { .. } => 0,
+            Self::Waiting(waiting) => waiting.class.version,
+            Self::Clear(_) | Self::Snapshot { .. } | Self::Failures(_) | Self::Discard(_) => 0,
         };
         if needed <= view.lowest_peer_command_version() {
             return Ok(());
@@ -130,6 +138,7 @@ pub(crate) enum Output {
     /// A closure's read of this key, or its scan from there, no longer holds.
     Stale(Bytes),
     Snapshot(Arc<Cut>),
+    Failures(Vec<FailedItem>),
 }
 
 /// The keys of a scan with their replies, and the keys that it has not reached.
@@ -146,7 +155,7 @@ impl Output {
         match self {
             Self::Reply(reply) => std::slice::from_ref(reply),
             Self::Replies(replies) => replies,
-            Self::Page(_) | Self::Recorded(_) | Self::Stale(_) | Self::Snapshot(_) => &[],
+            _ => &[],
         }
     }
 }

@@ -17,7 +17,7 @@ use super::link::{Link, RETRY_MS, Route, is_outage};
 use super::waiting::resolution;
 use crate::bounds::{Bounds, HOME, is_before};
 use crate::error::Failure;
-use crate::registry::SNAPSHOTS_MAX;
+use crate::registry::{PIN_LEASE_MS, SNAPSHOTS_MAX};
 use crate::wire::{
     self, Attempt, BatchReply, Claim, Class, Mode, PinnedBatch, Query, Request, Response,
     SnapshotId,
@@ -28,6 +28,7 @@ const GAP_RATIO: u64 = 3;
 const GAP_MS_MIN: u64 = 20;
 /// A router looks this often whether a snapshot was dropped.
 const RELEASE_POLL_MS: u64 = 100;
+const RENEWAL_MS: u64 = PIN_LEASE_MS / 6;
 const RELEASE_TIMEOUT_MS: u64 = 10_000;
 /// A state that no node has for this long is lost. Followers pin after their leader.
 const LOST_MS: u64 = 3000;
@@ -38,6 +39,7 @@ const BUSY: &str = "other snapshots kept the ranges busy";
 pub(crate) struct Cut {
     id: Attempt,
     life_ms: u64,
+    time_ms: u64,
     /// By the node's monotonic clock.
     expires_ms: u64,
     ranges: Vec<CutRange>,
@@ -129,7 +131,9 @@ async fn try_create(
 ) -> Result<Option<Cut>, Failure> {
     let Some((ranges, paused_ms)) = pause_all(link, id, paused).await? else { return Ok(None) };
     let expires_ms = link.now_ms().saturating_add(life_ms);
-    let mut cut = Cut { id, life_ms, expires_ms: u64::MAX, ranges };
+    let time_ms = link.shared().time_ms;
+    let time_ms = time_ms.unwrap_or_else(|| link.shared().unix_ms);
+    let mut cut = Cut { id, life_ms, time_ms, expires_ms: u64::MAX, ranges };
     let pin = |it: &CutRange| Request::Pin { key: it.bounds.start().clone(), attempt: id, life_ms };
     let responses = call_unless_down(link, cut.ranges.iter().map(pin).collect()).await?;
     let now_ms = link.now_ms();
@@ -234,14 +238,23 @@ fn abandon(link: &Link, attempt: Attempt, paused: Vec<Bytes>) {
     link.spawn(RELEASE_TIMEOUT_MS, release_when_unused(link.clone(), attempt, Weak::new()));
 }
 
-/// Has all nodes drop their pins. One that is not reached does so at the end of their life.
+/// Renews the pins while the snapshot is in use, and then has all nodes drop them.
 async fn release_when_unused(link: Link, id: Attempt, cut: Weak<Cut>) {
+    let mut renewal_ms = link.now_ms() + RENEWAL_MS;
     while cut.upgrade().is_some_and(|cut| link.now_ms() < cut.expires_ms) {
+        if link.now_ms() >= renewal_ms {
+            renewal_ms = link.now_ms() + RENEWAL_MS;
+            link.spawn(PIN_LEASE_MS, tell_all_nodes(link.clone(), Query::KeepPins(SnapshotId(id))));
+        }
         if link.sleep(RELEASE_POLL_MS, BUSY).await.is_err() {
             return;
         }
     }
-    let (query, mut choice) = (Query::Unpin(SnapshotId(id)).encode(), 0);
+    tell_all_nodes(link, Query::Unpin(SnapshotId(id))).await;
+}
+
+async fn tell_all_nodes(link: Link, query: Query) {
+    let (query, mut choice) = (query.encode(), 0);
     while let Ok(Some(_)) = link.read_on_any(HOME, choice, query.clone()).await {
         choice += 1;
     }
@@ -278,7 +291,12 @@ impl Cut {
         let key = request.key().cloned().unwrap_or_default();
         let CutRange { group, committed, .. } = &self.ranges[self.index_of(&key)];
         let (snapshot, committed) = (SnapshotId(self.id), committed.clone());
-        let batch = Query::Pinned(PinnedBatch { snapshot, range: *group, committed });
+        let batch = Query::Pinned(PinnedBatch {
+            snapshot,
+            range: *group,
+            committed,
+            time_ms: self.time_ms,
+        });
         (GroupId(*group), class.frame(&(batch, request)).into())
     }
 }

@@ -129,7 +129,7 @@ pub(crate) fn fill(draft: Draft, replies: &[Bytes]) -> Verdict {
 pub(crate) fn verdict_digest(verdict: Result<&[Bytes], &Fault>) -> u128 {
     let error = |fault: &Fault| match fault {
         Fault::Rejected(error) => Some(error.clone()),
-        Fault::Malformed(_) | Fault::Panicked(_) | Fault::TooLarge(_) => None,
+        _ => None,
     };
     xxh3_128(&encode(&verdict.map_err(error)))
 }

@@ -1,8 +1,10 @@
 //! Encodes and decodes values with postcard.
 
+use std::io;
+
 use postcard::ser_flavors::{Flavor, Size};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Serialize, Serializer};
 
 /// Has postcard append to a buffer.
 struct Appender<'a>(&'a mut Vec<u8>);
@@ -61,4 +63,35 @@ pub(crate) fn take<T: DeserializeOwned>(bytes: &mut &[u8]) -> Option<T> {
     let value;
     (value, *bytes) = postcard::take_from_bytes(bytes).ok()?;
     Some(value)
+}
+
+/// Decodes the start of a value from the database.
+pub(crate) fn decode_stored<T: DeserializeOwned>(mut bytes: &[u8]) -> io::Result<T> {
+    take_stored(&mut bytes)
+}
+
+/// Like [`decode_stored`], and advances past the value.
+pub(crate) fn take_stored<T: DeserializeOwned>(bytes: &mut &[u8]) -> io::Result<T> {
+    take(bytes).ok_or_else(|| {
+        let message = format!("the database has a corrupt {}", std::any::type_name::<T>());
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    })
+}
+
+/// The log's time at the end of a record, an entry or a reply. It is omitted while a range has none,
+/// so the bytes are those of earlier formats.
+#[derive(Clone, Copy)]
+pub(crate) struct TrailingTime(pub(crate) u64);
+
+impl TrailingTime {
+    /// Returns the time in the rest of the bytes, or zero.
+    pub(crate) fn decode(rest: &[u8]) -> u64 {
+        decode(rest).unwrap_or(0)
+    }
+}
+
+impl Serialize for TrailingTime {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.0 == 0 { serializer.serialize_unit() } else { serializer.serialize_u64(self.0) }
+    }
 }

@@ -4,6 +4,7 @@
 mod claims;
 mod encoding;
 mod in_place;
+mod outbox;
 mod replica;
 
 use bytes::Bytes;
@@ -13,10 +14,16 @@ pub(crate) use self::claims::{
     Action, Check, Claim, Commit, Draft, Mode, Part, Version, fill, item_digest, verdict_digest,
 };
 pub use self::encoding::decode;
-pub(crate) use self::encoding::{append, encode, take, try_append};
+pub(crate) use self::encoding::{
+    TrailingTime, append, decode_stored, encode, take, take_stored, try_append,
+};
 pub(crate) use self::in_place::{
     ItemWriter, Received, SINGLE_OVERHEAD_BYTES, ServedWriter, Single, append_item,
     decode_batch_reply, take_item,
+};
+pub(crate) use self::outbox::{
+    Backlog, ChangedKeys, ChannelInfo, Failed, Message, Notice, Origin, OutboxPage, Shipment,
+    Subscriber, Taken,
 };
 pub(crate) use self::replica::{Condition, Digest, MergeState, Scrubbed};
 use crate::bounds::{Bounds, KeyRange};
@@ -98,6 +105,8 @@ pub enum Entry {
     /// Like [`Entry::Release`], but the next page ends before this key, or has all keys. Replicas
     /// with different rows thus keep equal bounds. Needs format 3.
     ReleaseBefore(Release, Option<Bytes>),
+    /// Like [`Entry::Batch`], and raises the log's time to this. Needs format 3.
+    TimedBatch(BatchHeader, u64),
 }
 
 impl Entry {
@@ -173,6 +182,32 @@ pub enum Query {
     Pinned(PinnedBatch),
     /// Has the node drop its pins for this snapshot. It may be sent to any group.
     Unpin(SnapshotId),
+    /// Likewise, but has the node keep them for a while longer.
+    KeepPins(SnapshotId),
+    /// Like [`Query::Batch`], but its queries get the log's time if that is not below this one.
+    TimedBatch(u64),
+    /// Replies with a page of the timers that are due before a time.
+    Timers {
+        /// The path of the first item to examine.
+        start: Bytes,
+        /// The number of items to examine.
+        limit: usize,
+        /// The time from which on timers are omitted.
+        before_ms: u64,
+    },
+    /// Replies with a page of the channels.
+    Channels {
+        /// The path of the first one.
+        start: Bytes,
+        /// Their number.
+        limit: usize,
+    },
+    /// Replies with the range's `Backlog`.
+    Backlog,
+    /// Has the replica send notices to a router. Replies with the `ChangedKeys` after this index.
+    Subscribe(Subscriber, u64),
+    /// Passes a notice to a router of the node. It may be sent to any group.
+    Changed(Notice),
 }
 
 /// Identifies the snapshot of a client.
@@ -187,6 +222,8 @@ pub struct PinnedBatch {
     pub(crate) range: u64,
     /// The holders of its locks that had committed.
     pub(crate) committed: Vec<Attempt>,
+    /// The time of the snapshot, for a range whose own is lower.
+    pub(crate) time_ms: u64,
 }
 
 impl Query {
@@ -332,6 +369,47 @@ pub(crate) enum Request {
         attempt: Attempt,
         life_ms: u64,
     },
+    /// Does nothing, so that its batch only raises the log's time.
+    Tick {
+        key: Bytes,
+    },
+    /// Runs the earliest timer of a key, if it is due. The attempt may reserve the key.
+    Fire {
+        key: Bytes,
+        attempt: Attempt,
+    },
+    /// Marks about `bytes` of messages for a shipment, for as many sorted senders as fit.
+    Take {
+        senders: Vec<Bytes>,
+        shipment: Shipment,
+        bytes: u64,
+    },
+    /// At the target: runs the messages of a shipment once. Without any, it ends the shipment.
+    Deliver {
+        shipment: Shipment,
+        messages: Vec<Message>,
+    },
+    /// Deletes the delivered messages of a shipment and unmarks the others, for as many sorted
+    /// senders as the range owns.
+    Settle {
+        senders: Vec<Bytes>,
+        shipment: Shipment,
+        delivered: u64,
+    },
+    /// Never logged. Lists failed commands.
+    Failures {
+        range: KeyRange,
+    },
+    /// Deletes a failed command.
+    Discard {
+        key: Bytes,
+        name: Bytes,
+    },
+    /// Never logged. Replies with the range's version, and with the result of a query if it has one.
+    Watch {
+        key: Bytes,
+        query: Option<Bytes>,
+    },
 }
 
 impl Request {
@@ -343,11 +421,15 @@ impl Request {
                 claims.first().map(|claim| &claim.key)
             }
             Self::Unlocked(request) => request.key(),
-            Self::Scan { range, .. } | Self::Clear { range } | Self::UnlockSpans { range, .. } => {
-                Some(range.start())
-            }
+            Self::Scan { range, .. }
+            | Self::Clear { range }
+            | Self::UnlockSpans { range, .. }
+            | Self::Failures { range } => Some(range.start()),
+            Self::Deliver { shipment, .. } => Some(&shipment.target),
             Self::Stream { range, last_range, .. } => last_range.as_ref().or(Some(range.start())),
-            Self::Unlock { keys, .. } => keys.first(),
+            Self::Unlock { keys, .. }
+            | Self::Take { senders: keys, .. }
+            | Self::Settle { senders: keys, .. } => keys.first(),
             Self::Resolve { key, .. }
             | Self::Forget { key, .. }
             | Self::Reject { key, .. }
@@ -357,6 +439,10 @@ impl Request {
             | Self::Challenge { key, .. }
             | Self::Bind { key, .. }
             | Self::Pause { key, .. }
+            | Self::Tick { key }
+            | Self::Fire { key, .. }
+            | Self::Discard { key, .. }
+            | Self::Watch { key, .. }
             | Self::Pin { key, .. } => Some(key),
         }
     }
@@ -526,16 +612,39 @@ pub(crate) enum Response {
     HasPaused(Version, Bounds),
     /// The attempts whose locks in the pinned state hold changes, with their commit keys.
     Pinned(Vec<(Attempt, Bytes)>),
+    Taken(Taken),
+    /// This many messages of the shipment have arrived. The next must not start before the horizon.
+    Delivered {
+        count: u64,
+        horizon_ms: u64,
+    },
+    /// Keys, names and failed commands, and the start of the next range if this one has no more.
+    Failures {
+        items: Vec<(Bytes, Bytes, Failed)>,
+        next: Option<Bytes>,
+    },
+    Watched(Result<Bytes, StepError>, Version),
 }
 
 impl Response {
     /// Returns the text of a failed step. It may differ between builds of a program.
     pub(crate) fn error_text(&mut self) -> Option<&mut String> {
         let Self::Finished(Err(error)) = self else { return None };
-        match &mut error.fault {
-            Fault::Rejected(_) => None,
-            Fault::Malformed(text) | Fault::Panicked(text) | Fault::TooLarge(text) => Some(text),
-        }
+        error.fault.text()
+    }
+
+    pub(crate) fn needing_time() -> Self {
+        Self::Finished(Err(StepError { position: 0, fault: Fault::NoTime }))
+    }
+
+    /// Returns whether the request must be repeated with a time. It has had no effect.
+    pub(crate) fn needs_time(&self) -> bool {
+        matches!(
+            self,
+            Self::Finished(Err(StepError { fault: Fault::NoTime, .. }))
+                | Self::Watched(Err(StepError { fault: Fault::NoTime, .. }), _)
+                | Self::KeyFailed(_, Fault::NoTime)
+        )
     }
 }
 
@@ -555,6 +664,21 @@ pub(crate) enum Fault {
     Malformed(String),
     Panicked(String),
     TooLarge(String),
+    Backlog(String),
+    /// The step needs the log's time, and its batch has none. No caller gets this.
+    NoTime,
+}
+
+impl Fault {
+    pub(crate) fn text(&mut self) -> Option<&mut String> {
+        match self {
+            Self::Rejected(_) | Self::NoTime => None,
+            Self::Malformed(text)
+            | Self::Panicked(text)
+            | Self::TooLarge(text)
+            | Self::Backlog(text) => Some(text),
+        }
+    }
 }
 
 /// Asks a range for the next page of its merge.

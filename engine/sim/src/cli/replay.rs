@@ -63,6 +63,7 @@ pub(super) fn flags(scenario: Scenario) -> String {
     how += if scenario.ranges { " --ranges" } else { "" };
     how += if scenario.damage { " --damage" } else { "" };
     how += if scenario.closures { " --closures" } else { "" };
+    how += if scenario.outboxes { " --outboxes" } else { "" };
     how += if scenario.round_trips { " --round-trips" } else { "" };
     how += if scenario.cores { " --cores" } else { "" };
     how += if scenario.autopilot { " --autopilot" } else { "" };

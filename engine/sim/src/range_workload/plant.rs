@@ -71,6 +71,36 @@ pub enum RangePlant {
     PauseForgetsCommits,
     /// A paused range applies the changes in the locks of committed transactions.
     PauseAppliesLocks,
+    /// A range runs the earliest timer of a key although it is not due.
+    TimerFiresEarly,
+    /// A timer that has fired is sometimes not deleted.
+    TimerKept,
+    /// The leader of a range does not learn of the timers in a merge's page.
+    AbsorbedTimersMissed,
+    /// Timers and messages change the rows of a locked key.
+    OutboxIgnoresLocks,
+    /// A shipment takes messages that are in an earlier one.
+    MarkIgnored,
+    /// A target runs the messages of a shipment in reverse.
+    MessagesReordered,
+    /// The receipt of a shipment expires before its messages are settled.
+    ShipmentReceiptExpires,
+    /// A shipment can still arrive after it was recalled.
+    RecallNotRecorded,
+    /// A shipment that was not delivered counts as delivered.
+    UncertainShipmentSettled,
+    /// A failed command of a timer or a message is not stored.
+    FailureDropped,
+    /// A range that absorbs keys keeps its own, lower time.
+    MergeLosesTime,
+    /// The log's time is that of the sending node's clock.
+    OwnClockInLog,
+    /// A feed goes on although its range's writes or bounds are unknown.
+    FeedOutlastsGap,
+    /// A feed skips the writes of a lost notice.
+    LostNoticeIgnored,
+    /// A waiting command is not repeated once its feed has begun.
+    ChangeBeforeFeedMissed,
 }
 
 impl RangePlant {
@@ -110,6 +140,29 @@ impl RangePlant {
         matches!(self, Self::ReadersStarveWriter | Self::NoHeartbeats | Self::AgeKeepsClockError)
     }
 
+    /// Returns whether only [`Scenario::outboxes`](crate::Scenario::outboxes) reveals the bug.
+    #[must_use]
+    pub fn needs_outboxes(self) -> bool {
+        matches!(
+            self,
+            Self::TimerFiresEarly
+                | Self::TimerKept
+                | Self::AbsorbedTimersMissed
+                | Self::OutboxIgnoresLocks
+                | Self::MarkIgnored
+                | Self::MessagesReordered
+                | Self::ShipmentReceiptExpires
+                | Self::RecallNotRecorded
+                | Self::UncertainShipmentSettled
+                | Self::FailureDropped
+                | Self::MergeLosesTime
+                | Self::OwnClockInLog
+                | Self::FeedOutlastsGap
+                | Self::LostNoticeIgnored
+                | Self::ChangeBeforeFeedMissed
+        )
+    }
+
     pub(super) fn in_engine(self) -> Option<engine::plant::Plant> {
         (self == Self::ImmediateReadOvertakes)
             .then_some(engine::plant::Plant::ImmediateReadOvertakes)
@@ -147,6 +200,21 @@ impl RangePlant {
             Self::SnapshotIgnoresLocks => Plant::SnapshotIgnoresLocks,
             Self::PauseForgetsCommits => Plant::PauseForgetsCommits,
             Self::PauseAppliesLocks => Plant::PauseAppliesLocks,
+            Self::TimerFiresEarly => Plant::TimerFiresEarly,
+            Self::TimerKept => Plant::TimerKept,
+            Self::AbsorbedTimersMissed => Plant::AbsorbedTimersMissed,
+            Self::OutboxIgnoresLocks => Plant::OutboxIgnoresLocks,
+            Self::MarkIgnored => Plant::MarkIgnored,
+            Self::MessagesReordered => Plant::MessagesReordered,
+            Self::ShipmentReceiptExpires => Plant::ShipmentReceiptExpires,
+            Self::RecallNotRecorded => Plant::RecallNotRecorded,
+            Self::UncertainShipmentSettled => Plant::UncertainShipmentSettled,
+            Self::FailureDropped => Plant::FailureDropped,
+            Self::MergeLosesTime => Plant::MergeLosesTime,
+            Self::OwnClockInLog => Plant::OwnClockInLog,
+            Self::FeedOutlastsGap => Plant::FeedOutlastsGap,
+            Self::LostNoticeIgnored => Plant::LostNoticeIgnored,
+            Self::ChangeBeforeFeedMissed => Plant::ChangeBeforeFeedMissed,
             Self::ServiceKeepsState | Self::ImmediateReadOvertakes => return None,
         })
     }

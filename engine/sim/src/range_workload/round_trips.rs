@@ -25,6 +25,8 @@ const READ_MAX: f64 = 2.5;
 const LOCAL_MAX: f64 = 0.25;
 /// A call to a range that no longer has its keys.
 const REDIRECT: f64 = 2.0;
+/// From the reply to a write until its watcher has the new value.
+const WATCH_MAX: f64 = 1.75;
 /// What each other client on the same keys may add to a request.
 const TURN_MAX: f64 = 16.0;
 
@@ -57,6 +59,7 @@ pub(super) fn run(seed: u64, options: Options) -> ScenarioReport {
         let test = Test { world, has_leases: options.leases };
         test.load().await;
         test.uncontended().await;
+        test.watchers().await;
         test.mix_on_hot_keys().await;
         test.one_hot_key().await;
         test.writer_among_readers().await;
@@ -146,6 +149,19 @@ impl Test {
             let reads = if self.has_leases { 0.0 } else { 1.0 };
             self.expect_within(&label("transact"), WRITE_MAX + reads, transaction).await;
             world.sleep(SETTLE_TIME).await;
+        }
+    }
+
+    async fn watchers(&self) {
+        for (watcher, writer) in (0..NODES).flat_map(|node| (0..NODES).map(move |it| (node, it))) {
+            let key = key(self.world.random(KEYS as u64) as usize);
+            let mut watch = self.world.client_of(watcher).watch(&key, Get);
+            self.expect("the first reply to a watcher", watch.next()).await;
+            let next = self.world.spawn(async move { watch.next().await });
+            self.world.sleep(SETTLE_TIME).await;
+            let value = put(self.world.now().as_micros() as u64);
+            self.expect("a watched write", self.world.client_of(writer).write(&key, value)).await;
+            self.expect_within("the reply to a watcher", WATCH_MAX, next).await;
         }
     }
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::Wake;
 use std::time::Duration;
 
 use engine::{GroupId, LogId, NodeView, Op, Outcome, RequestError};
@@ -47,6 +49,16 @@ struct Request {
     must_succeed: bool,
 }
 
+/// Is set when a state machine wakes the router or the agent of its node.
+#[derive(Default)]
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Relaxed);
+    }
+}
+
 pub(super) struct Process {
     id: u64,
     view: Arc<NodeView>,
@@ -55,6 +67,7 @@ pub(super) struct Process {
     router: Router<Option<Request>>,
     agent: Agent,
     agent_due_ms: u64,
+    woken: Arc<Woken>,
     /// The deadline in milliseconds and the number of each unfinished request.
     deadlines: BTreeSet<(u64, u64)>,
     requests: u64,
@@ -143,7 +156,11 @@ impl Cluster {
             Arc::clone(&registry),
         )
         .with_scrub_interval(SCRUB_INTERVAL_MS);
+        registry.set_skipped_time(settings.skipped_ms);
         let mut router = Router::new(id, settings.retention).with_registry(registry);
+        let woken = Arc::<Woken>::default();
+        router.set_waker(Arc::clone(&woken).into());
+        agent.set_waker(Arc::clone(&woken).into());
         router.limit_merge_pages([500, 4000, 4000][self.rng.index(3)]);
         let process = Process {
             id,
@@ -152,6 +169,7 @@ impl Cluster {
             router,
             agent,
             agent_due_ms: 0,
+            woken,
             deadlines: BTreeSet::new(),
             requests: 0,
         };
@@ -192,6 +210,24 @@ impl Cluster {
             if !self.service().inboxes[node].is_empty() {
                 self.poll_service_soon(node);
             }
+        }
+    }
+
+    /// Call it after each event.
+    pub(super) fn notice_wakes(&mut self) {
+        let is_woken = |(_, it): &(&usize, &mut Process)| it.woken.0.load(Relaxed);
+        while let Some((&node, process)) = self.service_mut().processes.iter_mut().find(is_woken) {
+            process.woken.0.store(false, Relaxed);
+            process.agent_due_ms = 0;
+            self.poll_service_soon(node);
+        }
+    }
+
+    pub(super) fn skip_time(&mut self, ms: u64) {
+        let ServiceHost { settings, processes, .. } = self.service_mut();
+        settings.skipped_ms = settings.skipped_ms.saturating_add(ms);
+        for process in processes.values() {
+            process.store.store().registry().set_skipped_time(settings.skipped_ms);
         }
     }
 

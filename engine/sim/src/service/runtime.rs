@@ -78,6 +78,7 @@ impl Runtime {
             Ok(false) => {}
             Err(panic) => cluster.fail(format!("Workload: {}", describe_panic(&*panic))),
         }
+        cluster.notice_wakes();
         if cluster.now > MINUTES_MAX * 60_000 * NANOS_PER_MS {
             cluster.fail(format!("Workload: it has not ended in {MINUTES_MAX} simulated minutes"));
         }

@@ -31,6 +31,8 @@ pub(super) struct Settings {
     pub(super) entry_bytes: usize,
     pub(super) options: Options,
     pub(super) victim: Option<Victim>,
+    /// The sum of all calls of [`World::advance_time`].
+    pub(super) skipped_ms: u64,
 }
 
 impl Settings {
@@ -77,6 +79,7 @@ impl<S: Service> Simulation<S> {
             entry_bytes: 32 << 10,
             options: Options::default(),
             victim: None,
+            skipped_ms: 0,
         };
         Self { settings, service: PhantomData }
     }

@@ -88,6 +88,12 @@ impl<S: Service> World<S> {
         self.runtime.sleep(nanos(duration).max(1000)).await;
     }
 
+    /// Moves the [log's time](ranges::Rows::now) forward at once, so that distant timers fire.
+    /// [`World::now`], timeouts and request IDs do not change.
+    pub fn advance_time(&self, duration: Duration) {
+        self.runtime.cluster().skip_time(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
+    }
+
     /// Starts a concurrent task. It runs whether or not its result is awaited.
     pub fn spawn<T: 'static>(&self, task: impl Future<Output = T> + 'static) -> Task<T> {
         let (sender, receiver) = oneshot::channel();

@@ -96,6 +96,20 @@ fn closures_and_snapshots_are_strictly_serializable() {
 }
 
 #[test]
+fn timers_and_messages_run_once_and_watchers_catch_up() {
+    let mut scenario = scenario();
+    scenario.outboxes = true;
+    let mut missing =
+        vec!["replies to watchers", "failed commands", "restores", "splits", "merges"];
+    for seed in 0..4 {
+        let run = scenario.run(seed);
+        assert_eq!(run.report.failure, None, "see `sim run --ranges --outboxes --seed {seed}`");
+        missing.retain(|label| run.service.get(label) == 0);
+    }
+    assert!(missing.is_empty(), "no run has {missing:?}");
+}
+
+#[test]
 fn requests_stay_within_their_round_trips() {
     for leases in [false, true] {
         let mut scenario = scenario();

@@ -247,7 +247,7 @@ impl<S: Service> Transaction<S> {
     }
 }
 
-fn only_step(encoded: Encoded) -> Result<(Step, Class), Failure> {
+pub(super) fn only_step(encoded: Encoded) -> Result<(Step, Class), Failure> {
     let (Operation::Steps { mut steps, class, .. }, _) = encoded? else {
         unreachable!("commands and queries are encoded as steps");
     };

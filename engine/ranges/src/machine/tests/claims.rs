@@ -87,9 +87,13 @@ fn claims_and_pauses_are_stable() {
     let spans = Request::UnlockSpans { range: KeyRange::all(), attempt: attempt(2) };
     expect!(node.call(LEFT, spans), Response::Cleaned(1));
     let (snapshot, committed) = (SnapshotId(attempt(4)), vec![attempt(2)]);
-    let pinned =
-        ask(node, Query::Pinned(PinnedBatch { snapshot, range: LEFT, committed }), read_d());
+    let pinned = ask(
+        node,
+        Query::Pinned(PinnedBatch { snapshot, range: LEFT, committed, time_ms: 9 }),
+        read_d(),
+    );
     expect!(pinned, Response::Finished(Ok(replies)) if replies[0] == [1][..]);
+    node.note("query", &Query::KeepPins(snapshot).encode());
     node.note("query", &Query::Unpin(snapshot).encode());
     let transcript = &node.transcript;
     assert!(transcript == include_str!("../claims.txt"), "the bytes are now:\n{transcript}");

@@ -18,6 +18,7 @@ use super::{Admin, AdminError, Config, Result};
 use crate::machine::Store;
 use crate::registry::RangeInfo;
 use crate::storage::{DiskStorage, MemoryStorage};
+use crate::wire::{Backlog, Query};
 
 const SCRATCH_CACHE_BYTES: u64 = 16 << 20;
 
@@ -45,6 +46,10 @@ impl Admin {
 
     pub(super) fn describe_ranges(&self) -> BTreeMap<GroupId, Option<RangeInfo>> {
         block_on(self.procedures().describe_ranges())
+    }
+
+    pub(super) fn backlogs(&self, groups: &[GroupId]) -> BTreeMap<GroupId, Option<Backlog>> {
+        block_on(self.procedures().ask_ranges(groups, &Query::Backlog))
     }
 
     pub(super) fn read_record(&self) -> Result<(u64, Record)> {

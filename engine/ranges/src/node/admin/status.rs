@@ -14,7 +14,7 @@ use crate::bounds::HOME;
 use crate::placement::Placement;
 use crate::registry::RangeInfo;
 use crate::registry::local_warnings;
-use crate::wire::{self, Query};
+use crate::wire::{self, Backlog, Query};
 
 /// A cluster as one node sees it. Its parts are not read at one instant, so during a split or a
 /// merge the ranges may overlap or leave a gap. `Display` prints a line for each node and range.
@@ -72,6 +72,18 @@ pub struct RangeStatus {
     pub leader: Option<u64>,
     /// The nodes of its voters.
     pub voters: Vec<u64>,
+    /// The pending timers of its keys. This and the later fields are zero without a leader.
+    #[serde(default)]
+    pub timers: u64,
+    /// The messages of its keys that have yet to be delivered.
+    #[serde(default)]
+    pub messages: u64,
+    /// The [failed commands](crate::Client::failed_commands) of its keys.
+    #[serde(default)]
+    pub failed_commands: u64,
+    /// How long its oldest due timer or message has waited, in milliseconds.
+    #[serde(default)]
+    pub overdue_ms: u64,
 }
 
 /// The comparison of one range's replicas.
@@ -106,8 +118,13 @@ impl Admin {
     pub fn status(&self) -> Result<Status> {
         self.check_caller()?;
         let record = self.read_record().ok().map(|(_, record)| record);
-        let ranges = self.describe_ranges().into_iter();
-        let mut ranges = Vec::from_iter(ranges.filter_map(|(id, it)| self.range_status(id, it)));
+        let ranges = self.describe_ranges();
+        let led = ranges.iter().filter(|(_, info)| info.is_some()).map(|(group, _)| *group);
+        let mut backlogs = self.backlogs(&Vec::from_iter(led));
+        let describe = |(group, info)| {
+            self.range_status(group, info, backlogs.remove(&group).flatten().unwrap_or_default())
+        };
+        let mut ranges = Vec::from_iter(ranges.into_iter().filter_map(describe));
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
         let view = self.client.view();
         // The nodes of a new cluster do not connect until they have agreed on its UUID.
@@ -162,7 +179,12 @@ impl Admin {
     }
 
     /// Returns `None` for a range that has been merged away.
-    fn range_status(&self, group: GroupId, of_leader: Option<RangeInfo>) -> Option<RangeStatus> {
+    fn range_status(
+        &self,
+        group: GroupId,
+        of_leader: Option<RangeInfo>,
+        Backlog { timers, messages, failed_commands, overdue_ms }: Backlog,
+    ) -> Option<RangeStatus> {
         let view = self.client.view();
         let voters = view.with_group(group, GroupSpec::clone)?.replicas;
         let leader = view.leader(group).filter(|_| of_leader.is_some());
@@ -180,6 +202,10 @@ impl Admin {
             bytes: info.as_ref().map_or(0, |info| info.bytes),
             leader: leader.map(|node| node.0),
             voters: voters.iter().map(|node| node.0).collect(),
+            timers,
+            messages,
+            failed_commands,
+            overdue_ms,
         })
     }
 
@@ -260,13 +286,24 @@ impl fmt::Display for Status {
             write!(f, "node {id} at {address}{zone}: {state}, {ranges} ranges, {size}")?;
             writeln!(f, ", service version {version}{drained}")?;
         }
-        for RangeStatus { group, start, end, bytes, leader, voters } in &self.ranges {
+        for range @ RangeStatus { group, start, end, bytes, leader, voters, .. } in &self.ranges {
             let size = size(*bytes, start.is_some());
             let quote = |key: &Vec<u8>| format!("\"{}\"", key.escape_ascii());
             let start = start.as_ref().map_or("?".to_owned(), quote);
             let end = end.as_ref().map(quote).unwrap_or_default();
             let leader = leader.map_or("no leader".to_owned(), |node| format!("leader {node}"));
-            writeln!(f, "range {group} {start}..{end}: {size}, voters {voters:?}, {leader}")?;
+            write!(f, "range {group} {start}..{end}: {size}, voters {voters:?}, {leader}")?;
+            for (count, unit) in [
+                (range.timers, "timers"),
+                (range.messages, "messages"),
+                (range.failed_commands, "failed commands"),
+                (range.overdue_ms / 1000, "s overdue"),
+            ] {
+                if count > 0 {
+                    write!(f, ", {count} {unit}")?;
+                }
+            }
+            writeln!(f)?;
         }
         self.changes.iter().try_for_each(|change| writeln!(f, "running: {change}"))?;
         self.warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))

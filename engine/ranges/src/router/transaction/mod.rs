@@ -84,6 +84,8 @@ enum Commit {
 pub(super) struct Held {
     attempt: Attempt,
     locks: LockSet,
+    /// The keys of the locks, as disjoint spans in ascending order.
+    keys: Vec<KeyRange>,
 }
 
 impl Held {
@@ -176,7 +178,8 @@ impl<'a> Transaction<'a> {
     pub(super) fn continue_from(&mut self, began_ms: u64, held: Option<Held>) {
         self.began_ms = began_ms;
         self.attempt.started_ms = self.start_by_current_clock();
-        if let Some(Held { attempt, locks }) = held {
+        if let Some(Held { attempt, locks, keys }) = held {
+            self.claims.mark_held(&keys);
             (self.attempt, self.held) = (attempt, locks);
         }
     }
@@ -186,7 +189,7 @@ impl<'a> Transaction<'a> {
     }
 
     pub(super) fn held(&self) -> Held {
-        Held { attempt: self.attempt, locks: self.locks_from(0) }
+        Held { attempt: self.attempt, locks: self.locks_from(0), keys: self.claims.keys() }
     }
 
     /// Like [`Transaction::run`] for steps. Returns their replies in the order of the keys.
@@ -416,6 +419,7 @@ impl<'a> Transaction<'a> {
         }
         if index == 0 {
             self.held = LockSet::default();
+            self.claims.mark_held(&[]);
         }
         Ok(())
     }
@@ -470,6 +474,8 @@ impl From<StepError> for Error<Bytes> {
             Fault::Malformed(text) => Failure::Malformed(or(text, "a value does not fit its type")),
             Fault::Panicked(text) => Failure::Panicked(or(text, "see the nodes' log output")),
             Fault::TooLarge(text) => Failure::TooLarge(or(text, "a row or reply is too large")),
+            Fault::Backlog(text) => Failure::Backlog(or(text, "too many messages are waiting")),
+            Fault::NoTime => Failure::unexpected_reply(),
         })
     }
 }

@@ -1,11 +1,14 @@
 //! The rows of one key, as a service sees them.
 
+mod outbox;
+
 use std::cell::{OnceCell, RefCell};
 use std::{fmt, io};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::outbox::RangeFacts;
 use crate::bounds::{KeyRange, successor};
 use crate::changes::Changes;
 use crate::codec::{decode, encode};
@@ -14,6 +17,7 @@ use crate::limits::{
     FORMAT_1_DEPTH_MAX, KEY_BYTES_MAX, OUTPUT_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX,
     check_size,
 };
+use crate::outbox::Effects;
 use crate::spans::{Order, Span};
 use crate::storage::{Pair, Pairs};
 use crate::sync::catch_panic;
@@ -34,12 +38,21 @@ pub struct Rows<'a> {
     prefetched_name_bytes: usize,
     /// By path.
     changes: Changes,
+    effects: Option<Box<Effects>>,
+    facts: RangeFacts,
     /// Includes the rows of the request's earlier keys.
     written_bytes: usize,
     /// The limit for stored rows and for the reply.
     depth_max: usize,
     fault: OnceCell<Fault>,
     storage_error: OnceCell<io::Error>,
+}
+
+/// What the commands of a request have done to one key.
+pub(crate) struct Written {
+    /// By path.
+    pub(crate) rows: Changes,
+    pub(crate) effects: Option<Box<Effects>>,
 }
 
 /// Why a call of the service has no result.
@@ -142,7 +155,7 @@ impl<'a> Rows<'a> {
 
     #[inline]
     pub(crate) fn new(
-        view: View<'a>,
+        (view, facts): (View<'a>, RangeFacts),
         key: &'a [u8],
         written_bytes: usize,
         depth_max: usize,
@@ -153,6 +166,8 @@ impl<'a> Rows<'a> {
             prefetched: RefCell::new(None),
             prefetched_name_bytes: 0,
             changes: Changes::None,
+            effects: None,
+            facts,
             written_bytes,
             depth_max,
             fault: OnceCell::new(),
@@ -193,8 +208,8 @@ impl<'a> Rows<'a> {
 
     /// Returns the changes, and the bytes that the request has written so far.
     #[inline]
-    pub(crate) fn finish(self) -> (Changes, usize) {
-        (self.changes, self.written_bytes)
+    pub(crate) fn finish(self) -> (Written, usize) {
+        (Written { rows: self.changes, effects: self.effects }, self.written_bytes)
     }
 
     fn decode<T: DeserializeOwned>(&self, name: &[u8], value: &[u8]) -> T {

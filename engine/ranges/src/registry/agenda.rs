@@ -1,0 +1,198 @@
+//! What the leader of a range knows of the timers and messages that come next.
+//!
+//! The stored items are ordered by key, and may be millions. An agenda has a bounded number of
+//! *hints* in memory. A hint may be stale, because the range checks each request.
+//!
+//! # Invariants
+//! - After a load, each timer before `complete_ms` has a hint, or a request for its key
+//!   is in flight.
+//! - A channel without a hint is found by the next search.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, Weak};
+
+use bytes::Bytes;
+
+use crate::outbox::Timer;
+use crate::sync::lock;
+
+/// A load starts this long before the hints run out.
+const LOAD_LEAD_MS: u64 = 5000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Agenda {
+    /// The most hints of each kind.
+    capacity: usize,
+    /// Each with whether its command frees space.
+    timers: BTreeMap<Timer, bool>,
+    complete_ms: u64,
+    /// A load has begun. Until then, only new timers have hints.
+    has_loaded: bool,
+    is_loading: bool,
+    /// The number of requests in flight for each due time.
+    firing: BTreeMap<u64, usize>,
+    /// By target: the senders, each with the size of its messages.
+    channels: BTreeMap<Bytes, BTreeMap<Bytes, u64>>,
+    channel_count: usize,
+    /// The targets of `channels` that have no shipment, in the order of their turns.
+    ready: VecDeque<Bytes>,
+    shipping: BTreeSet<Bytes>,
+    has_dropped_channel: bool,
+    /// When the oldest message that the last search has found was sent.
+    oldest_message_ms: Option<u64>,
+}
+
+/// A reference to an agenda, which ends when its node no longer leads the range.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AgendaHandle(Weak<Mutex<Agenda>>);
+
+impl AgendaHandle {
+    pub(crate) fn new(agenda: &Arc<Mutex<Agenda>>) -> Self {
+        Self(Arc::downgrade(agenda))
+    }
+
+    pub(crate) fn with<T>(&self, access: impl FnOnce(&mut Agenda) -> T) -> Option<T> {
+        self.0.upgrade().map(|agenda| access(&mut lock(&agenda)))
+    }
+}
+
+impl Agenda {
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self { capacity, complete_ms: u64::MAX, ..Self::default() }
+    }
+
+    pub(crate) fn set_capacity(&mut self, capacity: usize) {
+        self.capacity = capacity;
+    }
+
+    /// Returns the number of items that one page of a load or a search may examine.
+    pub(crate) fn page_items(&self) -> usize {
+        self.capacity / 4
+    }
+
+    /// Returns whether a timer needs a hint.
+    pub(crate) fn covers(&self, timer: &Timer) -> bool {
+        timer.due_ms < self.complete_ms
+    }
+
+    pub(crate) fn add_timer(&mut self, timer: Timer, frees_space: bool) {
+        if self.covers(&timer) {
+            self.timers.insert(timer, frees_space);
+        }
+        while self.timers.len() > self.capacity {
+            let dropped = self.timers.pop_last().map(|(timer, _)| timer.due_ms);
+            self.complete_ms = self.complete_ms.min(dropped.unwrap_or(0));
+        }
+    }
+
+    pub(crate) fn remove_timer(&mut self, timer: &Timer) {
+        self.timers.remove(timer);
+    }
+
+    pub(crate) fn next_due_ms(&self) -> Option<u64> {
+        self.timers.keys().next().map(|timer| timer.due_ms)
+    }
+
+    /// Takes a hint that is due. [`Agenda::finish_timer`] must follow.
+    pub(crate) fn take_timer(&mut self, time_ms: u64) -> Option<(Timer, bool)> {
+        let first = self.timers.first_entry().filter(|it| it.key().due_ms <= time_ms)?;
+        *self.firing.entry(first.key().due_ms).or_default() += 1;
+        Some(first.remove_entry())
+    }
+
+    pub(crate) fn finish_timer(&mut self, due_ms: u64, has_succeeded: bool) {
+        self.firing.entry(due_ms).and_modify(|count| *count -= 1);
+        if self.firing.get(&due_ms) == Some(&0) {
+            self.firing.remove(&due_ms);
+        }
+        if !has_succeeded {
+            self.complete_ms = self.complete_ms.min(due_ms);
+        }
+    }
+
+    /// Returns whether the caller must now read all timers, and then call [`Agenda::finish_load`].
+    pub(crate) fn begin_load(&mut self, time_ms: u64) -> bool {
+        let is_exhausted = self.timers.len() < self.capacity / 2
+            || self.next_due_ms().is_some_and(|due_ms| due_ms > self.complete_ms);
+        let is_needed = is_exhausted && self.complete_ms <= time_ms.saturating_add(LOAD_LEAD_MS);
+        let is_due = !self.has_loaded || !self.is_loading && is_needed;
+        if is_due {
+            (self.has_loaded, self.is_loading, self.complete_ms) = (true, true, u64::MAX);
+        }
+        is_due
+    }
+
+    /// Returns the time from which on the load can omit timers, or `None` while it must wait for
+    /// the due ones to fire.
+    pub(crate) fn load_limit_ms(&self, time_ms: u64) -> Option<u64> {
+        let middle = self.timers.keys().nth(self.capacity / 2);
+        middle.is_none_or(|timer| timer.due_ms > time_ms).then_some(self.complete_ms)
+    }
+
+    pub(crate) fn finish_load(&mut self, has_succeeded: bool) {
+        self.is_loading = false;
+        if !has_succeeded {
+            self.complete_ms = 0;
+        }
+    }
+
+    /// One slow target gets only a part of the capacity.
+    pub(crate) fn add_channel(&mut self, sender: Bytes, target: Bytes, bytes: u64) {
+        let queued = self.channels.get(&target).map_or(0, BTreeMap::len);
+        if self.channel_count >= self.capacity || queued >= self.capacity / 2 {
+            self.has_dropped_channel = true;
+            return;
+        }
+        if queued == 0 && !self.shipping.contains(&target) {
+            self.ready.push_back(target.clone());
+        }
+        let senders = self.channels.entry(target).or_default();
+        self.channel_count += usize::from(senders.insert(sender, bytes).is_none());
+    }
+
+    /// Returns whether a page of a search fits.
+    pub(crate) fn has_room_for_channels(&self) -> bool {
+        self.channel_count + self.page_items() <= self.capacity
+    }
+
+    /// Takes the hints of the next target. [`Agenda::finish_target`] must follow.
+    pub(crate) fn take_target(&mut self) -> Option<(Bytes, BTreeMap<Bytes, u64>)> {
+        let target = self.ready.pop_front()?;
+        let senders = self.channels.remove(&target).unwrap_or_default();
+        self.channel_count -= senders.len();
+        self.shipping.insert(target.clone());
+        Some((target, senders))
+    }
+
+    pub(crate) fn finish_target(&mut self, target: Bytes) {
+        self.shipping.remove(&target);
+        if self.channels.contains_key(&target) {
+            self.ready.push_back(target);
+        }
+    }
+
+    /// Returns whether a channel has found no room since the last call.
+    pub(crate) fn take_overflow(&mut self) -> bool {
+        std::mem::take(&mut self.has_dropped_channel)
+    }
+
+    pub(crate) fn set_oldest_message(&mut self, sent_ms: Option<u64>) {
+        self.oldest_message_ms = sent_ms;
+    }
+
+    /// Returns when the oldest known timer or message has become due, or will.
+    pub(crate) fn oldest_ms(&self) -> Option<u64> {
+        let firing = self.firing.keys().next().copied();
+        [self.next_due_ms(), firing, self.oldest_message_ms].into_iter().flatten().min()
+    }
+
+    pub(crate) fn is_firing(&self) -> bool {
+        !self.firing.is_empty()
+    }
+
+    /// Returns whether all timers up to this time are known to have fired.
+    pub(crate) fn has_fired_all(&self, time_ms: u64) -> bool {
+        let is_complete = self.has_loaded && !self.is_loading && self.complete_ms > time_ms;
+        is_complete && !self.is_firing() && self.next_due_ms().is_none_or(|it| it > time_ms)
+    }
+}

@@ -1,0 +1,172 @@
+//! The jobs that wait for a key to change: for a new reply to a query, or until a command succeeds.
+
+use bytes::Bytes;
+use engine::{GroupId, NodeId};
+
+use super::feeds::{Alert, Listener};
+use super::link::{Link, Route};
+use super::transaction::Transaction;
+use super::{Completion, Output};
+use crate::error::{Error, Failure};
+use crate::plant::Plant;
+use crate::wire::{
+    self, BatchReply, Class, Fault, Request, Response, Step, Version, verdict_digest,
+};
+
+/// A query or a command that may wait for its key.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    pub(crate) step: Step,
+    pub(crate) class: Class,
+    /// The time for each read or write.
+    pub(crate) timeout_ms: u64,
+    pub(crate) until: Until,
+}
+
+#[derive(Debug)]
+pub(crate) enum Until {
+    /// The query's result differs from the one with this digest.
+    Differs(Option<u128>),
+    /// The service accepts the command, or this many milliseconds have passed.
+    Accepted(u64),
+}
+
+type Reply = Result<Bytes, Error<Bytes>>;
+
+pub(super) async fn run(link: Link, waiting: Waiting) {
+    match waiting.until {
+        Until::Differs(last) => {
+            let reply = watch(&link, &waiting, last).await;
+            link.complete(Completion::new(reply.map(Output::Reply)));
+        }
+        Until::Accepted(limit_ms) => {
+            if let Err(error) = write_when_ready(&link, &waiting, limit_ms).await {
+                link.complete(Completion::new(Err(error)));
+            }
+        }
+    }
+}
+
+/// Returns the digest of a reply or of the service's error.
+pub(crate) fn digest_of(result: Result<&Bytes, &Error<Bytes>>) -> Option<u128> {
+    match result {
+        Ok(reply) => Some(verdict_digest(Ok(std::slice::from_ref(reply)))),
+        Err(Error::Rejected { error, .. }) => {
+            Some(verdict_digest(Err(&Fault::Rejected(error.clone()))))
+        }
+        Err(Error::Failed(_)) => None,
+    }
+}
+
+async fn watch(link: &Link, waiting: &Waiting, last: Option<u128>) -> Reply {
+    let Waiting { step, class, timeout_ms, .. } = waiting;
+    link.set_timeout(*timeout_ms);
+    link.require_upkeep_format("`watch`").await?;
+    let request = || Request::Watch { key: step.key.clone(), query: Some(step.input.clone()) };
+    let (listener, mut seen) = (Listener::new(link, &step.key), None);
+    loop {
+        link.set_timeout(*timeout_ms);
+        let direct = match (listener.take_alert(), seen) {
+            (Some(Alert { node: Some(node) }), Some(seen)) if listener.is_attached() => {
+                Box::pin(read_directly(link, (node, seen), *class, request())).await?
+            }
+            _ => None,
+        };
+        let response = match direct {
+            Some(response) => response,
+            None => link.call(Route { class: *class, is_logged: false }, request()).await?,
+        };
+        let (reply, version) = match response {
+            Response::Watched(reply, version) => (reply.map_err(Error::from), Some(version)),
+            _ => (Box::pin(read_locked(link, waiting)).await, None),
+        };
+        if digest_of(reply.as_ref()).is_none_or(|digest| Some(digest) != last) {
+            return reply;
+        }
+        seen = version;
+        if version.is_some_and(|version| listener.attach(version)) {
+            link.set_timeout(u64::MAX);
+            listener.wait(u64::MAX).await?;
+        }
+    }
+}
+
+/// Reads from the replica that has reported a change, which needs no confirmation of its leader.
+/// Returns `None` unless that has a reply, from a state that is not older than the one `seen`.
+async fn read_directly(
+    link: &Link,
+    (node, seen): (NodeId, Version),
+    class: Class,
+    request: Request,
+) -> Result<Option<Response>, Failure> {
+    let query = class.frame(&(link.shared().read_header(false), request));
+    let reply = link.read_on(node, GroupId(seen.range), query.into()).await?;
+    let Some(BatchReply::Served { mut responses, .. }) =
+        reply.ok().and_then(|it| wire::decode(&it))
+    else {
+        return Ok(None);
+    };
+    let is_recent =
+        |it: &Response| matches!(it, Response::Watched(_, at) if at.index >= seen.index);
+    Ok(responses.pop().filter(is_recent))
+}
+
+async fn read_locked(link: &Link, Waiting { step, class, .. }: &Waiting) -> Reply {
+    let mut read = Transaction::of_steps(link, vec![step.clone()], None, *class);
+    let replies = read.replies().await;
+    let _ = read.clean_up().await;
+    match replies {
+        Err(Error::Failed(Failure::Uncertain)) => {
+            Err(Failure::Unavailable("its range did not reply".to_owned()).into())
+        }
+        replies => Ok(replies?.pop().unwrap_or_default()),
+    }
+}
+
+/// Replies to the caller, unless it returns an error.
+async fn write_when_ready(
+    link: &Link,
+    waiting: &Waiting,
+    limit_ms: u64,
+) -> Result<(), Error<Bytes>> {
+    let Waiting { step, class, timeout_ms, .. } = waiting;
+    let (until_ms, deadline_ms) = (link.now_ms().saturating_add(limit_ms), link.deadline_ms());
+    let begin_step =
+        || link.set_timeout(deadline_ms.saturating_sub(link.now_ms()).min(*timeout_ms));
+    begin_step();
+    link.require_upkeep_format("`write_when_ready`").await?;
+    let listener = Listener::new(link, &step.key);
+    loop {
+        begin_step();
+        listener.take_alert();
+        let was_attached = listener.is_attached();
+        let mut write = Box::new(Transaction::of_steps(link, vec![step.clone()], None, *class));
+        let rejection = match Box::pin(write.replies()).await {
+            Err(rejection @ Error::Rejected { .. }) => rejection,
+            result => {
+                link.complete(Completion::new(result.map(Output::Replies)));
+                let _ = Box::pin(write.clean_up()).await;
+                return Ok(());
+            }
+        };
+        let _ = Box::pin(write.clean_up()).await;
+        drop(write);
+        if link.now_ms() >= until_ms {
+            return Err(rejection);
+        }
+        if !was_attached {
+            let probe = Request::Watch { key: step.key.clone(), query: None };
+            let Response::Watched(_, version) = link.call(Route::UNLOGGED, probe).await? else {
+                return Err(Failure::unexpected_reply().into());
+            };
+            listener.attach(version);
+        }
+        if was_attached || Plant::ChangeBeforeFeedMissed.is_enabled() {
+            link.set_timeout(deadline_ms.saturating_sub(link.now_ms()));
+            listener.wait(until_ms.saturating_sub(link.now_ms())).await?;
+        }
+        if link.now_ms() >= until_ms || link.deadline_ms() == 0 {
+            return Err(rejection);
+        }
+    }
+}
