@@ -168,6 +168,9 @@ impl Courier {
                 earlier.remove(&group).filter(is_current).unwrap_or_else(|| self.lead(&gauges));
             let (backlog, mut agenda) = (gauges.backlog(), lock(&led.agenda));
             agenda.set_capacity(self.hints.max(backlog.timers / TIMERS_PER_HINT) as usize);
+            if backlog.timers == 0 {
+                agenda.drop_timers();
+            }
             if backlog.messages == 0 {
                 agenda.set_oldest_message(None);
             }

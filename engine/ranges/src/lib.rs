@@ -110,6 +110,10 @@ struct Operations;
 struct Manual;
 
 #[cfg(doctest)]
+#[doc = include_str!("../../docs/ranges/TIMERS.md")]
+struct Timers;
+
+#[cfg(doctest)]
 #[doc = include_str!("../../docs/GUIDE.md")]
 struct Guide;
 

@@ -98,6 +98,8 @@ pub(crate) enum ServiceEvent {
     Outcome(Recipient, Outcome),
     /// A write arrives, possibly after its sender has given up.
     LateWrite(GroupId, Op),
+    /// A request arrives late, and gets its outcome.
+    DelayedCall(Recipient, GroupId, Op),
     /// A random range begins to merge.
     MergeAny,
     Merge(GroupId),
@@ -232,14 +234,14 @@ impl Cluster {
                 let node = self.draw_member();
                 self.call(node, (group, op), Caller::Nobody);
             }
+            ServiceEvent::DelayedCall(recipient, group, op) => {
+                let node = self.draw_member();
+                self.call(node, (group, op), Caller::Service(recipient));
+            }
             _ if self.healed.is_some() => {}
             ServiceEvent::MergeAny => {
                 self.service_within(MERGE_INTERVAL_MS, ServiceEvent::MergeAny);
-                let owners = self.service().ledger.borrow().owners();
-                let choice = 1 + self.rng.index(owners.len().saturating_sub(1));
-                if let Some((group, _)) = owners.get(choice) {
-                    self.merge_range(*group);
-                }
+                self.merge_any_range();
             }
             ServiceEvent::Merge(group) => self.merge_range(group),
             ServiceEvent::Damage(repeats) => {
@@ -250,6 +252,14 @@ impl Cluster {
             }
             ServiceEvent::Fault(fault, node) => self.inject(fault, node),
             ServiceEvent::Heal => self.heal(),
+        }
+    }
+
+    fn merge_any_range(&mut self) {
+        let owners = self.service().ledger.borrow().owners();
+        let choice = 1 + self.rng.index(owners.len().saturating_sub(1));
+        if let Some((group, _)) = owners.get(choice) {
+            self.merge_range(*group);
         }
     }
 

@@ -84,8 +84,9 @@ impl Executor<'_> {
         key: &[u8],
         command: &[u8],
     ) -> io::Result<Result<(Written, usize), Fault>> {
+        let facts = RangeFacts { is_unattended: true, ..self.facts };
         with_enough_stack(|| {
-            let mut rows = Rows::new((self.view, self.facts), key, 0, self.depth_max);
+            let mut rows = Rows::new((self.view, facts), key, 0, self.depth_max);
             match self.run_step(&mut rows, (0, StepKind::Command, command), 0, &mut Vec::new()) {
                 Ok(_) => Ok(Ok(rows.finish())),
                 Err(interruption) => interruption.at(0).map(|error| Err(error.fault)),

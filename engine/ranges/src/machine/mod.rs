@@ -234,6 +234,7 @@ impl Machine {
             time_ms,
             has_timers: total.items_in(Space::Timers) > 0,
             has_backlog: total.bytes_in(Space::Messages) >= BACKLOG_BYTES_MAX / 2,
+            is_unattended: false,
         }
     }
 

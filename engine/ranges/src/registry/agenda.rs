@@ -29,6 +29,8 @@ pub(crate) struct Agenda {
     /// A load has begun. Until then, only new timers have hints.
     has_loaded: bool,
     is_loading: bool,
+    /// The earliest timer that has failed during the load, which must still read the later ones.
+    failed_ms: Option<u64>,
     /// The number of requests in flight for each due time.
     firing: BTreeMap<u64, usize>,
     /// By target: the senders, each with the size of its messages.
@@ -105,8 +107,10 @@ impl Agenda {
         if self.firing.get(&due_ms) == Some(&0) {
             self.firing.remove(&due_ms);
         }
-        if !has_succeeded {
-            self.complete_ms = self.complete_ms.min(due_ms);
+        match (has_succeeded, self.is_loading) {
+            (true, _) => {}
+            (false, true) => self.failed_ms = self.failed_ms.into_iter().chain([due_ms]).min(),
+            (false, false) => self.complete_ms = self.complete_ms.min(due_ms),
         }
     }
 
@@ -131,8 +135,15 @@ impl Agenda {
 
     pub(crate) fn finish_load(&mut self, has_succeeded: bool) {
         self.is_loading = false;
-        if !has_succeeded {
-            self.complete_ms = 0;
+        let failed_ms = self.failed_ms.take().unwrap_or(u64::MAX);
+        self.complete_ms = if has_succeeded { self.complete_ms.min(failed_ms) } else { 0 };
+    }
+
+    /// Drops the hints of a range that seems to have no timer. One that is not committed yet is
+    /// found by a new load.
+    pub(crate) fn drop_timers(&mut self) {
+        if !self.timers.is_empty() && !self.is_loading {
+            (self.timers, self.has_loaded) = Default::default();
         }
     }
 

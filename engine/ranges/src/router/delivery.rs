@@ -94,10 +94,7 @@ async fn ship_all(
     bytes: u64,
 ) -> Result<(), Failure> {
     link.use_time().await?;
-    if link.shared().table.is_down(&target) {
-        let probe = Request::IsHeld { key: target.clone(), attempt: link.shared().new_attempt() };
-        link.call_until(Route::UNLOGGED, probe, is_outage).await?.ok_or_else(range_is_down)?;
-    }
+    probe(link, &target).await?;
     while !rest.is_empty() {
         link.set_timeout(STEP_TIMEOUT_MS);
         let mut attempt = link.shared().new_attempt();
@@ -127,6 +124,20 @@ async fn ship_all(
     Ok(())
 }
 
+/// Fails without a log entry if the target's range is still down or full.
+async fn probe(link: &Link, target: &Bytes) -> Result<(), Failure> {
+    let range = link.shared().table.owner(target);
+    let is_down = link.shared().table.is_down(target);
+    if is_down || link.shared().full_ranges.contains(&range) {
+        let class = Class { may_use_reserve: false, ..Class::INTERNAL };
+        let (route, tick) =
+            (Route { class, is_logged: true }, Request::Tick { key: target.clone() });
+        link.call_until(route, tick, is_outage).await?.ok_or_else(range_is_down)?;
+        link.shared().full_ranges.remove(&range);
+    }
+    Ok(())
+}
+
 fn first_of(senders: &[Bytes]) -> Vec<Bytes> {
     let mut bytes = 0;
     let fits = |sender: &&Bytes| {
@@ -151,7 +162,12 @@ async fn ship(
             link.set_timeout(STEP_TIMEOUT_MS);
             recall(link, &shipment).await?
         }
-        // The marks stay, so the next search finds these messages, and not at once.
+        Err(Failure::DiskFull) => {
+            let shared = &mut *link.shared();
+            shared.full_ranges.insert(shared.table.owner(&shipment.target));
+            return Err(Failure::DiskFull);
+        }
+        // The marks stay, so these messages wait for the next search.
         result => result?,
     };
     settle(link, &shipment, &senders, delivered).await?;

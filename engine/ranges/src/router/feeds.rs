@@ -54,8 +54,8 @@ struct State {
 /// The key of a listener may have changed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Alert {
-    /// A node whose replica has applied the change.
-    pub(super) node: Option<NodeId>,
+    /// A node whose replica has reported the change, and a version that has it.
+    pub(super) source: Option<(NodeId, Version)>,
 }
 
 /// Alerts the listeners of the notices that have arrived.
@@ -77,22 +77,25 @@ fn advance(shared: &mut Shared, range: u64, keys: ChangedKeys, node: Option<Node
     }
     let of_key = |hash| listeners.range((hash, 0)..=(hash, u64::MAX)).map(|(id, _)| *id);
     let alerted = Vec::from_iter(hashes.into_iter().flat_map(of_key));
-    let node = node.filter(|_| alerted.len() <= DIRECT_READS_MAX);
-    alerted.into_iter().for_each(|id| alert(shared, id, Alert { node }));
+    let version = Some(Version { range, index: keys.until });
+    let source = node.filter(|_| alerted.len() <= DIRECT_READS_MAX).zip(version);
+    alerted.into_iter().for_each(|id| alert(shared, id, Alert { source }));
 }
 
 fn end(shared: &mut Shared, range: u64) {
     for id in shared.feeds.by_range.remove(&range).into_iter().flat_map(|feed| feed.listeners) {
         shared.feeds.listeners.entry(id).and_modify(|state| state.range = None);
-        alert(shared, id, Alert { node: None });
+        alert(shared, id, Alert { source: None });
     }
 }
 
 fn alert(shared: &mut Shared, id: ListenerId, new: Alert) {
     let Some(state) = shared.feeds.listeners.get_mut(&id) else { return };
-    // One node need not have applied the changes of two alerts.
-    let is_same = state.alert.is_none_or(|earlier| earlier.node == new.node);
-    state.alert = Some(Alert { node: new.node.filter(|_| is_same) });
+    let has_earlier_change = |(_, new): &(NodeId, Version)| {
+        let is_older = |(_, old): (_, Version)| old.range == new.range && old.index <= new.index;
+        state.alert.is_none_or(|earlier| earlier.source.is_some_and(is_older))
+    };
+    state.alert = Some(Alert { source: new.source.filter(has_earlier_change) });
     shared.woken.extend(state.wait.take().map(|wait| (wait, Event::Ready)));
 }
 

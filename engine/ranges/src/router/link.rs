@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 use std::cell::{RefCell, RefMut};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -165,6 +165,8 @@ pub(super) struct Shared {
     pub(super) time_ms: Option<u64>,
     /// No shipment may start earlier.
     pub(super) shipment_horizon_ms: u64,
+    /// The ranges that have refused their latest shipment, because their disks were full.
+    pub(super) full_ranges: BTreeSet<GroupId>,
     /// The highest time or horizon of batches so far. It may stay far ahead of `unix_ms`.
     pub(super) issued_ms: u64,
     pub(super) registry: Arc<Registry>,

@@ -67,8 +67,11 @@ async fn watch(link: &Link, waiting: &Waiting, last: Option<u128>) -> Reply {
     loop {
         link.set_timeout(*timeout_ms);
         let direct = match (listener.take_alert(), seen) {
-            (Some(Alert { node: Some(node) }), Some(seen)) if listener.is_attached() => {
-                Box::pin(read_directly(link, (node, seen), *class, request())).await?
+            (Some(Alert { source: Some((node, changed)) }), Some(Version { range, index }))
+                if listener.is_attached() && changed.range == range =>
+            {
+                let oldest = Version { range, index: index.max(changed.index) };
+                Box::pin(read_directly(link, (node, oldest), *class, request())).await?
             }
             _ => None,
         };
@@ -92,22 +95,22 @@ async fn watch(link: &Link, waiting: &Waiting, last: Option<u128>) -> Reply {
 }
 
 /// Reads from the replica that has reported a change, which needs no confirmation of its leader.
-/// Returns `None` unless that has a reply, from a state that is not older than the one `seen`.
+/// Returns `None` unless that has a reply, from a state that is not older than `oldest`.
 async fn read_directly(
     link: &Link,
-    (node, seen): (NodeId, Version),
+    (node, oldest): (NodeId, Version),
     class: Class,
     request: Request,
 ) -> Result<Option<Response>, Failure> {
     let query = class.frame(&(link.shared().read_header(false), request));
-    let reply = link.read_on(node, GroupId(seen.range), query.into()).await?;
+    let reply = link.read_on(node, GroupId(oldest.range), query.into()).await?;
     let Some(BatchReply::Served { mut responses, .. }) =
         reply.ok().and_then(|it| wire::decode(&it))
     else {
         return Ok(None);
     };
     let is_recent =
-        |it: &Response| matches!(it, Response::Watched(_, at) if at.index >= seen.index);
+        |it: &Response| matches!(it, Response::Watched(_, at) if at.index >= oldest.index);
     Ok(responses.pop().filter(is_recent))
 }
 
@@ -154,12 +157,14 @@ async fn write_when_ready(
         if link.now_ms() >= until_ms {
             return Err(rejection);
         }
-        if !was_attached {
+        // A feed that has begun after the probe may be that of the key's former range.
+        let mut is_covered = was_attached;
+        while !is_covered {
             let probe = Request::Watch { key: step.key.clone(), query: None };
             let Response::Watched(_, version) = link.call(Route::UNLOGGED, probe).await? else {
                 return Err(Failure::unexpected_reply().into());
             };
-            listener.attach(version);
+            is_covered = listener.attach(version);
         }
         if was_attached || Plant::ChangeBeforeFeedMissed.is_enabled() {
             link.set_timeout(deadline_ms.saturating_sub(link.now_ms()));

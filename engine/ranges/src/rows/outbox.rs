@@ -20,6 +20,8 @@ pub(crate) struct RangeFacts {
     pub(crate) has_timers: bool,
     /// Its messages may be enough to fill a channel.
     pub(crate) has_backlog: bool,
+    /// The command is that of a timer or a message, so nobody would repeat it after a refusal.
+    pub(crate) is_unattended: bool,
 }
 
 impl Rows<'_> {
@@ -66,15 +68,14 @@ impl Rows<'_> {
     /// Has a command applied to any key once, soon after this command has committed. The messages
     /// from one key to another arrive in the order of their sending.
     ///
-    /// `command` is as for [`Rows::schedule`]. The request fails with
+    /// `command` is as for [`Rows::schedule`]. A client's request fails with
     /// [`Backlog`](crate::Failure::Backlog) if 16 MiB of this key's messages wait for that target.
     pub fn send(&mut self, target: impl AsRef<[u8]>, command: &impl Serialize) {
         let target = target.as_ref();
         let command = self.encode_command("a key", target, command);
-        let channel = self
-            .facts
-            .has_backlog
-            .then(|| self.read(|| Channel::find(self.view, self.key, target)));
+        let is_limited =
+            self.facts.has_backlog && (!self.facts.is_unattended || target == self.key);
+        let channel = is_limited.then(|| self.read(|| Channel::find(self.view, self.key, target)));
         if let Some(Channel { first, next, .. }) =
             channel.flatten().filter(|it| it.bytes >= BACKLOG_BYTES_MAX)
         {

@@ -8,6 +8,7 @@ mod descriptors;
 mod heap;
 mod nesting;
 mod operations;
+mod outboxes;
 mod placement;
 mod processes;
 mod releases;
@@ -22,3 +23,4 @@ mod threads;
 mod transactions;
 #[path = "../fixtures/trees.rs"]
 mod trees;
+mod watches;

@@ -23,7 +23,7 @@ const KEYS: Key = SLOTS * KEYS_PER_SLOT;
 /// Half of all requests use this slot, so that routers commit there.
 const HOT_SLOT: Key = 2;
 /// Writes move on to the next key of each slot after this many elements.
-const ELEMENTS_PER_KEY: Element = 25;
+const ELEMENTS_PER_KEY: Element = 35;
 const BURSTS: u64 = 30;
 const BURST_MAX: u64 = 6;
 const PAUSE_MS_MAX: u64 = 600;
@@ -88,6 +88,7 @@ pub(super) fn run(seed: u64, options: Options) -> ScenarioReport {
         .nodes([3, 3, 5][seed as usize % 3])
         .faults_for(Duration::from_secs(6 + seed % 8))
         .options(options)
+        .delaying_requests()
         .placement(|placement| (placement.split_bytes, placement.merge_bytes) = (3500, 500));
     simulation.retention(Duration::from_secs(30)).run(seed, async |world| {
         let (history, last_element) = (RefCell::default(), Cell::new(LOADED));
@@ -105,6 +106,10 @@ pub(super) fn run(seed: u64, options: Options) -> ScenarioReport {
             task.await;
         }
         world.heal().await;
+        // The last read would otherwise see writes that are not in the history yet.
+        while Rc::strong_count(&clients) > 1 {
+            clients.sleep_up_to(PAUSE_MS_MAX).await;
+        }
         clients.check().await;
     })
 }
@@ -202,14 +207,16 @@ impl Clients {
         });
     }
 
-    async fn send_any_request(&self) {
+    async fn send_any_request(self: &Rc<Self>) {
         self.sleep_up_to([1, 30][self.world.random(2) as usize]).await;
-        match self.world.random(12) {
+        match self.world.random(13) {
             0..=4 => self.transact().await,
             5 | 6 => self.transact_with_id().await,
             7..=9 => self.write_many().await,
             10 => self.read_many().await,
-            _ => self.read_snapshot().await,
+            11 => _ = future::zip(self.read_snapshot(), self.write_for_a_while()).await,
+            _ if self.one_in(4) => self.scan_beside_a_merge().await,
+            _ => self.read_many().await,
         }
     }
 
@@ -288,6 +295,39 @@ impl Clients {
         }
     }
 
+    /// A closure holds all keys while a range merges. A write must not get past its scan.
+    async fn scan_beside_a_merge(self: &Rc<Self>) {
+        let scan = Call::Scan { keys: 0..KEYS, limit: 100, is_reverse: false };
+        let (calls, started, runs) = ([scan, self.draw_write()], self.world.now(), Cell::new(0));
+        let Call::Write(own_key, _) = calls[1] else { unreachable!("it is a write") };
+        let transaction = self.world.client().transact(async |tx| {
+            let steps = self.run_calls(&tx, &calls).await?;
+            if runs.replace(runs.get() + 1) == 0 {
+                self.write_many().await;
+                return Ok(steps);
+            }
+            self.world.merge_any_range();
+            for _ in 0..3 {
+                let clients = Rc::clone(self);
+                self.world.spawn(async move {
+                    clients.sleep_up_to(60).await;
+                    clients.send_writes(vec![clients.draw_write()]).await;
+                    clients.read_keys([own_key]).await;
+                });
+            }
+            self.sleep_up_to(300).await;
+            Ok(steps)
+        });
+        self.record(started, &transaction.await, &calls);
+    }
+
+    /// Some of these commit between the pins of a snapshot.
+    async fn write_for_a_while(&self) {
+        for _ in 0..4 {
+            self.write_many().await;
+        }
+    }
+
     async fn transact_with_id(&self) {
         let calls = Vec::from_iter((0..2 + self.world.random(3)).map(|_| self.draw_call()));
         let send = async |id| {
@@ -298,6 +338,10 @@ impl Clients {
 
     async fn write_many(&self) {
         let calls = Vec::from_iter((0..2 + self.world.random(3)).map(|_| self.draw_write()));
+        self.send_writes(calls).await;
+    }
+
+    async fn send_writes(&self, calls: Vec<Call>) {
         let command = |call: &Call| match call {
             Call::Write(key, command) => (name(*key), *command),
             _ => unreachable!("all calls are writes"),
@@ -340,7 +384,11 @@ impl Clients {
     }
 
     async fn read_many(&self) {
-        let (started, keys) = (self.world.now(), [(); 6].map(|()| self.draw_key()));
+        self.read_keys([(); 6].map(|()| self.draw_key())).await;
+    }
+
+    async fn read_keys<const N: usize>(&self, keys: [Key; N]) {
+        let started = self.world.now();
         let lists = self.client().read_many(keys.map(|key| (name(key), ()))).await;
         let read = |(key, list)| Step::Read(key, list);
         self.record(started, &lists.map(|it| keys.into_iter().zip(it).map(read).collect()), &[]);

@@ -28,6 +28,8 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 const REFUSAL_DELAY: Nanos = 50 * NANOS_PER_MS;
 /// The longest time until a write with a lost outcome arrives, and until its sender gives up.
 const LOSS_DELAY_MS: u64 = 1500;
+/// The longest delay of a request that is not lost.
+const DELAY_MS: u64 = 150;
 /// A wrong wall clock changes between right and a day ahead at this interval.
 const CLOCK_JUMP_INTERVAL: Nanos = 3000 * NANOS_PER_MS;
 const SCRUB_INTERVAL_MS: u64 = 10_000;
@@ -309,6 +311,10 @@ impl Cluster {
             if self.healed.is_none() && self.rng.one_in(self.service().loss_interval) {
                 return self.lose_outcome(recipient, group, op);
             }
+        }
+        let may_delay = self.service().settings.delays_requests && self.healed.is_none();
+        if may_delay && matches!(recipient, Recipient::Router { .. }) && self.rng.one_in(8) {
+            return self.service_within(DELAY_MS, ServiceEvent::DelayedCall(recipient, group, op));
         }
         self.call(node, (group, op), Caller::Service(recipient));
     }

@@ -33,6 +33,8 @@ pub(super) struct Settings {
     pub(super) victim: Option<Victim>,
     /// The sum of all calls of [`World::advance_time`].
     pub(super) skipped_ms: u64,
+    /// During the faults, some requests of a round arrive long after the others.
+    pub(super) delays_requests: bool,
 }
 
 impl Settings {
@@ -80,6 +82,7 @@ impl<S: Service> Simulation<S> {
             options: Options::default(),
             victim: None,
             skipped_ms: 0,
+            delays_requests: false,
         };
         Self { settings, service: PhantomData }
     }
@@ -87,6 +90,12 @@ impl<S: Service> Simulation<S> {
     #[cfg(feature = "scenarios")]
     pub(crate) fn with_victim(mut self, victim: Victim) -> Self {
         self.settings.victim = Some(victim);
+        self
+    }
+
+    #[cfg(feature = "scenarios")]
+    pub(crate) fn delaying_requests(mut self) -> Self {
+        self.settings.delays_requests = true;
         self
     }
 

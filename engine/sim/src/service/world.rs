@@ -113,6 +113,14 @@ impl<S: Service> World<S> {
         self.runtime.await_equal_replicas().await;
     }
 
+    /// Has a random range begin to merge, unless the faults have ended.
+    #[cfg(feature = "scenarios")]
+    pub(crate) fn merge_any_range(&self) {
+        if self.has_faults() {
+            self.runtime.cluster().merge_any_range();
+        }
+    }
+
     /// Returns whether faults are still being injected.
     #[must_use]
     pub fn has_faults(&self) -> bool {

@@ -392,7 +392,7 @@ fn range_bugs_are_found() {
             RangePlant::EndIgnored => "Sound Nodes Serve",
             RangePlant::MergeSharesNamespace => "One Owner",
             RangePlant::BackupFileNotSynced => "Backup Is Durable",
-            RangePlant::RestoreNotRecorded => "Recovery",
+            RangePlant::RestoreNotRecorded | RangePlant::ReadersStarveWriter => "Recovery",
             RangePlant::MergeNotConfirmed => "Damage Is Contained",
             RangePlant::NoScrub | RangePlant::NoComparison => "Damage Is Repaired",
             _ => "Workload",

@@ -27,7 +27,7 @@ fn part(serial: u64, claims: Vec<Claim>, commit: Option<Commit>) -> Request {
     Request::Part(Part { attempt: attempt(serial), commit_key: copy("b"), claims, commit })
 }
 
-fn ask(node: &mut History, query: Query, request: Request) -> Response {
+pub(super) fn ask(node: &mut History, query: Query, request: Request) -> Response {
     let (query, mut reply) = (Class::INTERNAL.frame(&(query, request)), Vec::new());
     node.open(LEFT).read(&query, &mut reply).unwrap();
     node.note("query", &query);
@@ -36,12 +36,13 @@ fn ask(node: &mut History, query: Query, request: Request) -> Response {
 }
 
 /// Asserts that a response matches a pattern.
-macro_rules! expect {
+macro_rules! assert_matches {
     ($response:expr, $($pattern:tt)+) => {
         let response = $response;
         assert!(matches!(&response, $($pattern)+), "{response:?}");
     };
 }
+pub(super) use assert_matches;
 
 #[test]
 fn claims_and_pauses_are_stable() {
@@ -50,49 +51,52 @@ fn claims_and_pauses_are_stable() {
     node.call(LEFT, Request::Run(add(1, "p", 4)));
     let scan = Check::Scan(copy([0]), item_digest(b"p", &[4]));
     let span = Claim { checks: vec![scan], ..Claim::new(copy("n"), Mode::Span(Some(copy("q")))) };
-    expect!(node.call(LEFT, part(2, vec![check("p", 3)], None)), Response::Stale(_));
+    assert_matches!(node.call(LEFT, part(2, vec![check("p", 3)], None)), Response::Stale(_));
     let claims = vec![check("c", 0), write("d", 1), span];
-    expect!(node.call(LEFT, part(2, claims, None)), Response::Claimed { count: 3, .. });
+    assert_matches!(node.call(LEFT, part(2, claims, None)), Response::Claimed { count: 3, .. });
     let phantom = vec![check("c", 0), write("o", 1)];
-    expect!(node.call(LEFT, part(3, phantom, None)), Response::Claimed { count: 1, .. });
+    assert_matches!(node.call(LEFT, part(3, phantom, None)), Response::Claimed { count: 1, .. });
     let bind = Request::Bind { key: copy("z"), id, commit_key: b.clone() };
-    expect!(node.call(LEFT, bind), Response::CommitsAt(_));
+    assert_matches!(node.call(LEFT, bind), Response::CommitsAt(_));
     node.call(LEFT, Request::Heartbeat { key: b.clone(), attempt: attempt(3) });
     let challenge = Request::Challenge { key: b.clone(), attempt: attempt(3), seen_ms: 0 };
-    expect!(node.call(LEFT, challenge), Response::Alive(100));
+    assert_matches!(node.call(LEFT, challenge), Response::Alive(100));
     let receipt = Some((id, Some(Ok(vec![None, Some(copy([1]))]))));
     let commit = Commit { holds_locks: true, is_recorded: true, receipt };
-    expect!(node.call(LEFT, part(2, vec![write("b", 2)], Some(commit))), Response::Finished(Ok(_)));
+    assert_matches!(
+        node.call(LEFT, part(2, vec![write("b", 2)], Some(commit))),
+        Response::Finished(Ok(_))
+    );
 
     let is_held = Request::IsHeld { key: copy("o"), attempt: attempt(2) };
-    expect!(ask(node, Query::Batch, is_held), Response::IsHeld(true));
+    assert_matches!(ask(node, Query::Batch, is_held), Response::IsHeld(true));
     let read = Request::Read { claims: vec![check("b", 2)], since: None };
-    expect!(ask(node, Query::Batch, read), Response::Read { .. });
+    assert_matches!(ask(node, Query::Batch, read), Response::Read { .. });
     let read_d = || {
         let claim = Claim { actions: action(StepKind::Query, 0), ..check("d", 0) };
         Request::Run(Run::alone(attempt(5), claim.steps().collect()))
     };
     let unlocked = ask(node, Query::Batch, Request::Unlocked(Box::new(read_d())));
-    expect!(unlocked, Response::Finished(Ok(replies)) if replies[0] == [0][..]);
+    assert_matches!(unlocked, Response::Finished(Ok(replies)) if replies[0] == [0][..]);
 
     let pause = Request::Pause { key: b.clone(), attempt: attempt(4) };
-    expect!(node.call(LEFT, pause), Response::HasPaused(..));
+    assert_matches!(node.call(LEFT, pause), Response::HasPaused(..));
     let keys = || vec![copy("c"), copy("d")];
     let unlock = || Request::Unlock { keys: keys(), attempt: attempt(2), has_committed: true };
-    expect!(node.call(LEFT, unlock()), Response::Paused(_));
+    assert_matches!(node.call(LEFT, unlock()), Response::Paused(_));
     node.open(LEFT).snapshot().unwrap().for_each(|chunk| node.note("chunk", &chunk.unwrap()));
     let pin = Request::Pin { key: b, attempt: attempt(4), life_ms: 500 };
-    expect!(node.call(LEFT, pin), Response::Pinned(holders) if holders.len() == 1);
-    expect!(node.call(LEFT, unlock()), Response::Cleaned(2));
+    assert_matches!(node.call(LEFT, pin), Response::Pinned(holders) if holders.len() == 1);
+    assert_matches!(node.call(LEFT, unlock()), Response::Cleaned(2));
     let spans = Request::UnlockSpans { range: KeyRange::all(), attempt: attempt(2) };
-    expect!(node.call(LEFT, spans), Response::Cleaned(1));
+    assert_matches!(node.call(LEFT, spans), Response::Cleaned(1));
     let (snapshot, committed) = (SnapshotId(attempt(4)), vec![attempt(2)]);
     let pinned = ask(
         node,
         Query::Pinned(PinnedBatch { snapshot, range: LEFT, committed, time_ms: 9 }),
         read_d(),
     );
-    expect!(pinned, Response::Finished(Ok(replies)) if replies[0] == [1][..]);
+    assert_matches!(pinned, Response::Finished(Ok(replies)) if replies[0] == [1][..]);
     node.note("query", &Query::KeepPins(snapshot).encode());
     node.note("query", &Query::Unpin(snapshot).encode());
     let transcript = &node.transcript;
@@ -109,11 +113,11 @@ fn the_locks_and_receipts_of_format_1_keep_their_meaning() {
 
     node.format = 3;
     let bind = Request::Bind { key: z.clone(), id, commit_key: copy("c") };
-    expect!(node.call(LEFT, bind), Response::Recorded(Ok(replies)) if replies.len() == 2);
+    assert_matches!(node.call(LEFT, bind), Response::Recorded(Ok(replies)) if replies.len() == 2);
     let read = || part(2, vec![check("c", 4)], None);
-    expect!(node.call(LEFT, read()), Response::Claimed { count: 0, conflict: Some(_), .. });
+    assert_matches!(node.call(LEFT, read()), Response::Claimed { count: 0, conflict: Some(_), .. });
     let challenge = Request::Challenge { key: z.clone(), attempt: attempt(1), seen_ms: 0 };
-    expect!(node.call(LEFT, challenge), Response::Resolved { has_committed: true });
+    assert_matches!(node.call(LEFT, challenge), Response::Resolved { has_committed: true });
     node.call(LEFT, Request::UnlockAll { key: z, attempt: attempt(1), has_committed: true });
-    expect!(node.call(LEFT, read()), Response::Claimed { count: 1, .. });
+    assert_matches!(node.call(LEFT, read()), Response::Claimed { count: 1, .. });
 }
