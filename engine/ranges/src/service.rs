@@ -141,6 +141,7 @@ impl<S: Service> EncodedService for S {
         reply: &mut Vec<u8>,
     ) -> Result<(), Fault> {
         let command = decode("command", command, FORMAT_1_DEPTH_MAX)?;
+        rows.set_command_type::<S::Command>();
         encode_result(self.apply(key, command, rows), rows.depth_max(), reply)
     }
 

@@ -81,17 +81,17 @@ impl<S: Service> FailedCommand<S> {
         decode_typed("command", &self.failed.command).map_err(Failure::Malformed)
     }
 
-    /// Returns the error that a caller would have got. The text of a panic is in the nodes' logs.
+    /// Returns the error that a caller would have got. Its details are only in the nodes' logs.
     #[must_use]
     pub fn error(&self) -> Error<S::Error> {
         decode_error(StepError { position: 0, fault: self.failed.fault.clone() }.into())
     }
 }
 
-impl<S> fmt::Debug for FailedCommand<S> {
+impl<S: Service<Error: fmt::Debug>> fmt::Debug for FailedCommand<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Failed { origin, fault, .. } = &self.failed;
         let mut fields = f.debug_struct("FailedCommand");
-        fields.field("key", &self.key).field("origin", origin).field("fault", fault).finish()
+        fields.field("key", &self.key).field("origin", &self.failed.origin);
+        fields.field("error", &self.error()).finish_non_exhaustive()
     }
 }

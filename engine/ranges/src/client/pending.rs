@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -38,6 +39,8 @@ pub struct Pending<T, E> {
     receiver: oneshot::Receiver<Reply>,
     decode: Decoder<T>,
     is_write: bool,
+    /// Tells a waiting command at once that its caller has left.
+    presence: Option<Arc<()>>,
     error: PhantomData<fn() -> E>,
 }
 
@@ -47,7 +50,12 @@ impl<T, E: DeserializeOwned> Pending<T, E> {
         decode: Decoder<T>,
         is_write: bool,
     ) -> Self {
-        Self { receiver, decode, is_write, error: PhantomData }
+        Self { receiver, decode, is_write, presence: None, error: PhantomData }
+    }
+
+    pub(super) fn keeping(mut self, presence: Arc<()>) -> Self {
+        self.presence = Some(presence);
+        self
     }
 
     /// Blocks until the request ends, at the latest at the client's timeout.

@@ -1,6 +1,7 @@
 //! Requests that wait for a key to change.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::pending::{Pending, Waitable, decode_error, encoded, one_reply};
@@ -36,8 +37,12 @@ impl<S: Service> Client<S> {
         limit: Duration,
     ) -> Pending<S::Reply, S::Error> {
         let step = only_step(Self::commands(None, [(key, command)]));
-        let operation = self.waiting(step, Until::Accepted(millis(limit)));
-        self.with_timeout(limit.saturating_add(self.timeout)).submit(operation, one_reply)
+        let presence = Arc::new(());
+        let operation =
+            self.waiting(step, Until::Accepted(millis(limit), Arc::downgrade(&presence)));
+        self.with_timeout(limit.saturating_add(self.timeout))
+            .submit(operation, one_reply)
+            .keeping(presence)
     }
 
     fn waiting(&self, step: Result<(Step, Class), Failure>, until: Until) -> Encoded {

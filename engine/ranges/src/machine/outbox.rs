@@ -94,7 +94,7 @@ impl Applier<'_> {
         // The leader may have sent this request for the next timer.
         first.last().into_iter().for_each(|(next, command)| self.note_timer(next, command));
         if let Some((timer, command)) = due {
-            if !Plant::TimerKept.is_enabled() || self.machine.progress.applied % 2 == 0 {
+            if !Plant::TimerKept.is_enabled() || self.machine.progress.applied.is_multiple_of(2) {
                 self.delete_timer(&timer)?;
             }
             self.run_or_record(key, Origin::Timer(timer.name), command.into())?;

@@ -23,6 +23,7 @@ type Result<T = (), E = Box<dyn Error + Send + Sync>> = std::result::Result<T, E
 
 /// The time that timers and messages may take after [`TestCluster::advance_time`].
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+const SKIPPED_MAX: Duration = Duration::from_secs(10_000 * 365 * 86_400);
 
 /// The nodes that the engine's test cluster has begun to start.
 type Starting<S> = Mutex<Vec<(NodeId, Result<Opened<S>, StartError>)>>;
@@ -145,7 +146,8 @@ impl<S: Service> TestCluster<S> {
     pub fn advance_time(&self, duration: Duration) -> Result {
         let skipped_ms = {
             let mut skipped = lock(&self.skipped);
-            *skipped = skipped.saturating_add(duration);
+            let sum = Some(skipped.saturating_add(duration)).filter(|sum| *sum <= SKIPPED_MAX);
+            *skipped = sum.ok_or("cannot advance the time by over 10,000 years")?;
             millis(*skipped)
         };
         let registries = || self.running.values().map(|parts| parts.store.registry());
@@ -154,7 +156,9 @@ impl<S: Service> TestCluster<S> {
         // A message can move from a range that is yet to be examined to one that has been.
         while !(self.has_settled(time_ms) && self.has_settled(time_ms)) {
             if started.elapsed() > SETTLE_TIMEOUT {
-                return Err("timers or messages are still waiting; is a range down?".into());
+                return Err("timers or messages are still waiting after a minute; a range is \
+                            down, or they keep causing each other"
+                    .into());
             }
             thread::sleep(Duration::from_millis(2));
         }

@@ -130,7 +130,12 @@ impl Gauges {
     }
 
     pub(crate) fn backlog(&self) -> Backlog {
-        Backlog { overdue_ms: self.overdue_ms.load(Relaxed), ..lock(&self.info).1.backlog }
+        let backlog = lock(&self.info).1.backlog;
+        let is_waiting = backlog.timers + backlog.messages > 0;
+        Backlog {
+            overdue_ms: if is_waiting { self.overdue_ms.load(Relaxed) } else { 0 },
+            ..backlog
+        }
     }
 
     pub(crate) fn set_overdue_ms(&self, ms: u64) {

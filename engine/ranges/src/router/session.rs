@@ -91,7 +91,7 @@ pub(super) async fn run(link: Link, Submission { session, claims, class, goal }:
     transaction.continue_from(began_ms, held);
     let result = transaction.run().await;
     let until_ms = (link.now_ms() + HOLD_MS_MAX).min(link.shared().deadline_ms);
-    let held = matches!(result, Ok(Ending::Locked)).then(|| transaction.held());
+    let held = matches!(result, Ok(Ending::Locked(_))).then(|| transaction.held());
     let attempt = held.as_ref().map(Held::attempt);
     session.note_time(&link);
     {
@@ -99,7 +99,8 @@ pub(super) async fn run(link: Link, Submission { session, claims, class, goal }:
         (state.commit_key, state.held) = (Some(transaction.commit_key().clone()), held);
     }
     link.complete(Completion::new(result.map(|ending| match ending {
-        Ending::Committed(_) | Ending::Locked => Output::Replies(Vec::new()),
+        Ending::Committed(_) => Output::Replies(Vec::new()),
+        Ending::Locked(replies) => Output::Replies(replies),
         Ending::Recorded(replies) => Output::Recorded(replies),
         Ending::Stale(key) => Output::Stale(key),
     })));

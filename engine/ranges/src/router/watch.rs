@@ -1,5 +1,7 @@
 //! The jobs that wait for a key to change: for a new reply to a query, or until a command succeeds.
 
+use std::sync::Weak;
+
 use bytes::Bytes;
 use engine::{GroupId, NodeId};
 
@@ -27,20 +29,21 @@ pub(crate) struct Waiting {
 pub(crate) enum Until {
     /// The query's result differs from the one with this digest.
     Differs(Option<u128>),
-    /// The service accepts the command, or this many milliseconds have passed.
-    Accepted(u64),
+    /// The service accepts the command, this many milliseconds have passed, or the caller has
+    /// dropped the other reference. The router itself notices that only after some time.
+    Accepted(u64, Weak<()>),
 }
 
 type Reply = Result<Bytes, Error<Bytes>>;
 
 pub(super) async fn run(link: Link, waiting: Waiting) {
-    match waiting.until {
+    match &waiting.until {
         Until::Differs(last) => {
-            let reply = watch(&link, &waiting, last).await;
+            let reply = watch(&link, &waiting, *last).await;
             link.complete(Completion::new(reply.map(Output::Reply)));
         }
-        Until::Accepted(limit_ms) => {
-            if let Err(error) = write_when_ready(&link, &waiting, limit_ms).await {
+        Until::Accepted(limit_ms, caller) => {
+            if let Err(error) = write_when_ready(&link, &waiting, *limit_ms, caller).await {
                 link.complete(Completion::new(Err(error)));
             }
         }
@@ -131,6 +134,7 @@ async fn write_when_ready(
     link: &Link,
     waiting: &Waiting,
     limit_ms: u64,
+    caller: &Weak<()>,
 ) -> Result<(), Error<Bytes>> {
     let Waiting { step, class, timeout_ms, .. } = waiting;
     let (until_ms, deadline_ms) = (link.now_ms().saturating_add(limit_ms), link.deadline_ms());
@@ -170,7 +174,7 @@ async fn write_when_ready(
             link.set_timeout(deadline_ms.saturating_sub(link.now_ms()));
             listener.wait(until_ms.saturating_sub(link.now_ms())).await?;
         }
-        if link.now_ms() >= until_ms || link.deadline_ms() == 0 {
+        if link.now_ms() >= until_ms || caller.strong_count() == 0 {
             return Err(rejection);
         }
     }

@@ -2,6 +2,7 @@
 
 mod outbox;
 
+use std::any::TypeId;
 use std::cell::{OnceCell, RefCell};
 use std::{fmt, io};
 
@@ -40,6 +41,8 @@ pub struct Rows<'a> {
     changes: Changes,
     effects: Option<Box<Effects>>,
     facts: RangeFacts,
+    /// Returns the type of the commands of timers and messages.
+    command_type: fn() -> TypeId,
     /// Includes the rows of the request's earlier keys.
     written_bytes: usize,
     /// The limit for stored rows and for the reply.
@@ -168,6 +171,7 @@ impl<'a> Rows<'a> {
             changes: Changes::None,
             effects: None,
             facts,
+            command_type: TypeId::of::<()>,
             written_bytes,
             depth_max,
             fault: OnceCell::new(),
@@ -181,6 +185,10 @@ impl<'a> Rows<'a> {
 
     pub(crate) fn depth_max(&self) -> usize {
         self.depth_max
+    }
+
+    pub(crate) fn set_command_type<C: 'static>(&mut self) {
+        self.command_type = TypeId::of::<C>;
     }
 
     /// Only for a query, which changes no row. The row's path ends with its name.

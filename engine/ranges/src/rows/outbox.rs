@@ -1,5 +1,6 @@
 //! The time, the timers and the messages of a key, as a service sees them.
 
+use std::any::{TypeId, type_name};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -37,9 +38,14 @@ impl Rows<'_> {
     /// It replaces the timer with the same name. The timers of a key fire in the order of their
     /// times.
     ///
-    /// `command` must be a [`Service::Command`](crate::Service::Command). Its reply is dropped, and
-    /// if it fails, it [is kept](crate::Client::failed_commands).
-    pub fn schedule(&mut self, name: impl AsRef<[u8]>, at: SystemTime, command: &impl Serialize) {
+    /// `command` must be a [`Service::Command`](crate::Service::Command), or the request fails. Its
+    /// reply is dropped, and if it fails, it [is kept](crate::Client::failed_commands).
+    pub fn schedule<C: Serialize + 'static>(
+        &mut self,
+        name: impl AsRef<[u8]>,
+        at: SystemTime,
+        command: &C,
+    ) {
         let (name, nanos) = (name.as_ref(), at.duration_since(UNIX_EPOCH).unwrap_or_default());
         // The highest time stands for the end of all timers.
         let due_ms = nanos.as_nanos().div_ceil(1_000_000).min(u128::from(u64::MAX - 1)) as u64;
@@ -70,7 +76,7 @@ impl Rows<'_> {
     ///
     /// `command` is as for [`Rows::schedule`]. A client's request fails with
     /// [`Backlog`](crate::Failure::Backlog) if 16 MiB of this key's messages wait for that target.
-    pub fn send(&mut self, target: impl AsRef<[u8]>, command: &impl Serialize) {
+    pub fn send<C: Serialize + 'static>(&mut self, target: impl AsRef<[u8]>, command: &C) {
         let target = target.as_ref();
         let command = self.encode_command("a key", target, command);
         let is_limited =
@@ -101,7 +107,18 @@ impl Rows<'_> {
         self.facts.time_ms.unwrap_or_else(|| abort(&self.fault, Fault::NoTime))
     }
 
-    fn encode_command(&mut self, subject: &str, name: &[u8], command: &impl Serialize) -> Bytes {
+    fn encode_command<C: Serialize + 'static>(
+        &mut self,
+        subject: &str,
+        name: &[u8],
+        command: &C,
+    ) -> Bytes {
+        if TypeId::of::<C>() != (self.command_type)() {
+            let found = type_name::<C>();
+            let cause =
+                format!("a timer or a message needs a `Service::Command`, and has a `{found}`");
+            abort(&self.fault, Fault::Malformed(cause));
+        }
         // Only a cluster that can store an outbox gives its requests a time.
         self.require_time();
         self.require(check_size(subject, name.len(), KEY_BYTES_MAX), Fault::TooLarge);

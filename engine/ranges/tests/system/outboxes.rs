@@ -10,7 +10,9 @@ use test_support::settings::scaled;
 use test_support::temp_dir;
 use test_support::wait::wait_for;
 
-use self::Command::{Append, Cancel, Echo, Later, Now, Pad, Panic, Reject, Send, SendGarbage};
+use self::Command::{
+    Append, Cancel, Echo, Later, Now, Pad, Panic, Reject, Send, SendGarbage, SendQuery, Undecodable,
+};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -24,6 +26,8 @@ enum Command {
     Cancel(String),
     Send(String, Box<Command>),
     SendGarbage(String),
+    SendQuery,
+    Undecodable(#[serde(skip_deserializing)] u8, u8),
     /// Counts its runs, and sends itself to its key twice.
     Echo,
     Pad(Bytes),
@@ -45,15 +49,16 @@ impl Service for Lists {
         let (mut list, time) = self.read(key, command == Now, rows)?;
         match command {
             Append(number) => list.push(number),
-            Later(name, delay, command) => rows.schedule(name, rows.now() + delay, &command),
+            Later(name, delay, command) => rows.schedule(name, rows.now() + delay, &*command),
             Cancel(name) => rows.cancel(name),
-            Send(target, command) => rows.send(target, &command),
-            SendGarbage(target) => rows.send(target, &u8::MAX),
+            Send(target, command) => rows.send(target, &*command),
+            SendGarbage(target) => rows.send(target, &Undecodable(1, 2)),
+            SendQuery => rows.send(key, &true),
             Echo => {
                 list = vec![list.first().unwrap_or(&0) + 1];
                 (0..2).for_each(|_| rows.send(key, &Echo));
             }
-            Pad(_) | Now => {}
+            Pad(_) | Now | Undecodable(..) => {}
             Reject => return Err(()),
             Panic => panic!("on purpose"),
         }
@@ -161,6 +166,8 @@ fn the_time_never_falls_and_ignores_one_wrong_clock() {
 fn a_command_that_fails_is_kept_and_blocks_no_other() {
     let (_dir, cluster) = start(1);
     let client = cluster.client(1);
+    let error = client.write("a", SendQuery).wait().unwrap_err();
+    assert!(error.to_string().contains("needs a `Service::Command`, and has a `bool`"), "{error}");
     let sends = [Append(1), Reject, Panic, Append(2)].map(|command| send("z", command));
     let others = [SendGarbage("z".into()), send("z", Append(3)), later("x", 0, Reject)];
     client.write_many(sends.into_iter().chain(others).map(|it| ("a", it))).wait().unwrap();

@@ -173,3 +173,21 @@ fn an_error_follows_the_earlier_keys_and_names_its_key_and_the_rest() {
     let error = on_shard.unwrap().wait().unwrap().unwrap().unwrap_err();
     assert_eq!(error.into_error(), Failure::WouldBlock.into());
 }
+
+#[test]
+fn a_closure_handles_a_query_that_begins_to_fail_between_its_runs() {
+    let dir = temp_dir();
+    let cluster = TestCluster::new(dir.path(), 1, Numbers).unwrap();
+    let (client, is_first) = (cluster.client(1), AtomicBool::new(true));
+    fill(&client, 0..2, |_| 0);
+    cluster.split_at(key(1)).unwrap();
+    let transaction = client.transact(async |tx| {
+        let replies = [tx.read(key(0), ()).await, tx.read(key(1), ()).await];
+        if is_first.swap(false, Relaxed) {
+            client.write(key(1), Command::Fill(1, REJECTED)).await?;
+        }
+        tx.write(key(0), Command::Fill(1, 7));
+        Ok(replies)
+    });
+    assert_eq!(transaction.wait(), Ok([Ok(vec![0]), Err(Error::rejected(REJECTED))]));
+}

@@ -1,5 +1,6 @@
 //! Closures that read keys, scan spans and issue commands.
 
+use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 use std::time::Duration;
@@ -46,13 +47,13 @@ fn contending_closures_each_commit_once_and_run_at_most_twice() {
     let (clients, rounds) = (12, scaled(4));
     let run_client = |client: Client<KeyValue>| {
         let commit = |_| {
-            let mut runs = 0;
+            let runs = Cell::new(0);
             let closure = async |tx| {
-                runs += 1;
+                runs.set(runs.get() + 1);
                 increment_both(tx).await
             };
             let result = client.transact(closure).wait().unwrap();
-            assert!(runs <= 2, "{runs} runs");
+            assert!(runs.get() <= 2, "{runs:?} runs");
             result
         };
         Vec::from_iter((0..rounds).map(commit))
@@ -90,11 +91,11 @@ fn reads_and_scans_see_the_commands_of_their_run() {
 #[test]
 fn a_key_that_appears_in_a_scanned_span_repeats_the_closure() {
     let (_dir, cluster) = start(1);
-    let (client, mut runs) = (cluster.client(1), 0);
+    let (client, runs) = (cluster.client(1), Cell::new(0));
     let transaction = client.transact(async |tx| {
-        runs += 1;
+        runs.set(runs.get() + 1);
         let count = tx.scan("b".."y", Get, 9).await?.items.len();
-        if runs == 1 {
+        if runs.get() == 1 {
             cluster.split_at("p").unwrap();
             client.write("q", put(0)).await?;
         }
@@ -102,7 +103,7 @@ fn a_key_that_appears_in_a_scanned_span_repeats_the_closure() {
         Ok(())
     });
     transaction.wait().unwrap();
-    assert_eq!((runs, numbers(&client)), (2, vec![11, 0]));
+    assert_eq!((runs.get(), numbers(&client)), (2, vec![11, 0]));
 }
 
 #[test]
@@ -117,16 +118,16 @@ fn only_an_error_or_a_panic_of_valid_reads_reaches_the_caller() {
         _ => Ok(tx.write("b", mismatch.clone())),
     };
     for kind in 0..3 {
-        let mut runs = 0;
+        let runs = Cell::new(0);
         let torn = client.transact(async |tx| {
-            runs += 1;
+            runs.set(runs.get() + 1);
             let first = tx.read("a", Get).await?;
-            if runs == 1 {
+            if runs.get() == 1 {
                 client.transact(increment_both).await?;
             }
             if first == tx.read("z", Get).await? { Ok(()) } else { fail(&tx, kind) }
         });
-        assert_eq!((torn.wait(), runs), (Ok(()), 2));
+        assert_eq!((torn.wait(), runs.get()), (Ok(()), 2));
 
         let real = client.transact(async |tx| {
             increment_both(tx.clone()).await?;
@@ -199,32 +200,37 @@ fn a_transaction_past_a_limit_is_refused_and_changes_nothing() {
 #[test]
 fn a_span_can_be_deleted_while_a_closure_holds_a_part_without_keys() {
     let (_dir, cluster) = start(1);
-    let (client, mut runs) = (cluster.client(1), 0);
+    let (client, runs) = (cluster.client(1), Cell::new(0));
     client.write_many(["b", "y"].map(|key| (key, put(1)))).wait().unwrap();
     let transaction = client.transact(async |tx| {
-        runs += 1;
+        runs.set(runs.get() + 1);
         tx.read("z", Get).await?;
         tx.scan(KeyRange::prefix("c/"), Get, 9).await?;
-        match runs {
+        match runs.get() {
             1 => client.write("z", put(1)).await.map(drop),
             _ => client.delete_keys("a".."z").await,
         }
     });
-    assert_eq!((transaction.wait(), runs), (Ok(()), 2));
+    assert_eq!((transaction.wait(), runs.get()), (Ok(()), 2));
     assert_eq!(client.scan(.., Get, 9).wait().unwrap().items, [("z".into(), Some("1".into()))]);
 }
 
 #[test]
 fn a_transaction_can_move_to_another_thread() {
     let (_dir, cluster) = start(1);
-    let (client, key) = (cluster.client(1), String::from("a"));
-    let task = async move {
-        let closure = async move |tx: Transaction<KeyValue>| {
+    async fn borrowing(client: &Client<KeyValue>, key: &str) -> Outcome<u64> {
+        let owned = key.to_owned();
+        let closure = async |tx: Transaction<KeyValue>| {
             tx.scan(.., Get, 1).await?;
-            tx.read(&key, Get).await?;
+            tx.read_many([(key, Get)]).await?;
+            tx.read(owned, Get).await?;
             increment_both(tx).await
         };
+        client.snapshot(Duration::from_secs(60)).await?.read(key, Get).await?;
+        client.watch(key, Get).next().await?;
         client.transact(closure).await
-    };
+    }
+    let client = cluster.client(1);
+    let task = async move { borrowing(&client, "a").await };
     assert_eq!(thread::spawn(|| futures_lite::future::block_on(task)).join().unwrap(), Ok(1));
 }

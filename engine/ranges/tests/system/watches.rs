@@ -83,3 +83,20 @@ fn waiting_commands_each_get_their_turn_or_their_last_rejection() {
     waiters.into_iter().for_each(|waiter| drop(waiter.wait().unwrap()));
     assert_eq!(cluster.client(1).get("z").wait().map(number), Ok(count));
 }
+
+#[test]
+fn a_dropped_command_is_not_repeated() {
+    let (_dir, cluster) = start(1);
+    let client = cluster.client(1);
+    let take = || Command::CompareAndSet { expected: Some("1".into()), new: None };
+    let rejections = || client.write_when_ready("a", take(), Duration::from_millis(20)).wait();
+    for _ in 0..5 {
+        let dropped = client.write_when_ready("a", take(), Duration::MAX);
+        // A router serves its requests in order, so the first one is waiting after these.
+        (0..3).for_each(|_| drop(rejections().unwrap_err()));
+        drop(dropped);
+        client.write("a", put(1)).wait().unwrap();
+        client.write("b", put(1)).wait().unwrap();
+        assert_eq!(client.write("a", take()).wait(), Ok(None));
+    }
+}

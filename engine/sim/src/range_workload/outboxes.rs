@@ -42,7 +42,7 @@ pub(super) fn run(seed: u64, options: Options) -> ScenarioReport {
     simulation.retention(retention).run(seed, async move |world| {
         let clients = Clients::start(&world, Duration::ZERO);
         clients.send_bursts(0..20).await;
-        let backup = if seed % 2 == 0 { Some(world.backup().await) } else { None };
+        let backup = if seed.is_multiple_of(2) { Some(world.backup().await) } else { None };
         clients.send_bursts(20..40).await;
         clients.heal_and_check().await;
         if let Some(backup) = backup {

@@ -196,10 +196,10 @@ impl Test {
 
     /// Increments keys, after scanning the keys before `scan_end`. It runs at most twice.
     async fn increment(client: &Client<KeyValue>, keys: &[String], scan_end: usize) -> Outcome {
-        let mut runs = 0;
+        let runs = Cell::new(0);
         let transaction = client.transact(async |tx| {
-            runs += 1;
-            assert!(runs <= 2, "a closure on {keys:?} runs a third time");
+            runs.set(runs.get() + 1);
+            assert!(runs.get() <= 2, "a closure on {keys:?} runs a third time");
             tx.scan(KeyRange::from(..format!("{scan_end:02}")), Get, 100).await?;
             for key in keys {
                 tx.write(key, put(read_number(&tx, key).await? + 1));
@@ -280,13 +280,13 @@ impl Test {
 
     /// A closure keeps its locks for longer than a waiter allows a silent holder.
     async fn slow_holder(&self) {
-        let (client, mut runs) = (self.world.client(), 0);
+        let (client, runs) = (self.world.client(), Cell::new(0));
         let transaction = client.transact(async |tx| {
-            runs += 1;
-            assert!(runs <= 2, "a slow closure has lost its locks");
+            runs.set(runs.get() + 1);
+            assert!(runs.get() <= 2, "a slow closure has lost its locks");
             tx.write(key(1), put(read_number(&tx, &key(0)).await?));
-            let change = self.world.client().write(key(0), put(100 + runs));
-            match runs {
+            let change = self.world.client().write(key(0), put(100 + runs.get()));
+            match runs.get() {
                 1 => drop(change.await),
                 _ => future::or(async { drop(change.await) }, self.world.sleep(HOT_TIME)).await,
             }

@@ -112,8 +112,8 @@ impl<S: Service> Transaction<S> {
         }
     }
 
-    fn new(client: Client<S>, session: Arc<Session>) -> Self {
-        Self { client, session, run: Arc::default() }
+    fn new(client: Client<S>, session: Arc<Session>, run: Run) -> Self {
+        Self { client, session, run: Arc::new(Mutex::new(run)) }
     }
 
     fn fail(&self, failure: Failure) -> Failure {
@@ -128,7 +128,17 @@ impl<S: Service> Transaction<S> {
     fn submit(&self, operation: Operation, bytes: usize) -> impl Future<Output = Reply> + use<S> {
         let (is_write, operation) = (operation.is_write(), Ok((operation, bytes)));
         let timeout = self.client.timeout.saturating_sub(self.session.elapsed());
-        encoded(self.client.routers.choose(&operation).push(operation, timeout), is_write)
+        let reply =
+            encoded(self.client.routers.choose(&operation).push(operation, timeout), is_write);
+        async {
+            reply.await.map_err(|error| match error {
+                Error::Failed(Failure::Unavailable(cause)) => {
+                    Failure::Unavailable(format!("{cause}, or the closure has taken too long"))
+                        .into()
+                }
+                error => error,
+            })
+        }
     }
 
     /// Runs a query after the commands for its key, and remembers the result. Returns the reply,
@@ -147,11 +157,19 @@ impl<S: Service> Transaction<S> {
         let steps = Vec::from_iter(actions.iter().map(|action| action.on(&key)));
         let bytes = steps.iter().map(|step| step.key.len() + step.input.len()).sum();
         let source = Source::Closure(Arc::clone(&self.session));
-        let reply = self.submit(Operation::Read(Box::new((source, steps, class))), bytes);
+        let prefetched = lock(&self.run).prefetched(&key, &actions);
+        let reply = prefetched
+            .ok_or_else(|| self.submit(Operation::Read(Box::new((source, steps, class))), bytes));
         async move {
-            let result = reply.await;
+            let result = match reply {
+                Ok(prefetched) => Ok(Output::Reply(prefetched)),
+                Err(pending) => pending.await,
+            };
             let digest = match &result {
-                Ok(output) => verdict_digest(Ok(output.replies())),
+                Ok(output) => {
+                    lock(&self.run).note_replies(&key, &actions, output.replies());
+                    verdict_digest(Ok(output.replies()))
+                }
                 Err(Error::Rejected { error, .. }) => {
                     verdict_digest(Err(&Fault::Rejected(error.clone())))
                 }

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Transaction;
-use super::run::Footprint;
+use super::run::{Footprint, Run};
 use crate::client::Client;
 use crate::client::pending::{Waitable, decode_error, decode_typed};
 use crate::codec::encode;
@@ -37,7 +37,8 @@ impl<S: Service> Client<S> {
     /// The commands are applied only if the closure returns `Ok`, and all its reads still hold.
     /// Otherwise it **runs again**, now with its keys locked, so it must have no other effects. A
     /// run that is discarded may see reads that never held together, but its value, error or panic
-    /// never reaches the caller. The client's timeout covers all runs.
+    /// never reaches the caller. The client's timeout covers all runs. Each run calls a clone of
+    /// the closure.
     ///
     /// ```
     /// # use ranges::kv::{Command, Get, KeyValue, Mismatch};
@@ -52,7 +53,7 @@ impl<S: Service> Client<S> {
     ///     }).await
     /// }
     /// ```
-    pub fn transact<T, F: AsyncFnMut(Transaction<S>) -> Outcome<T, S>>(
+    pub fn transact<T, F: AsyncFnOnce(Transaction<S>) -> Outcome<T, S> + Clone>(
         &self,
         closure: F,
     ) -> Waitable<impl Future<Output = Outcome<T, S>> + use<S, T, F>> {
@@ -69,7 +70,7 @@ impl<S: Service> Client<S> {
     ) -> Waitable<impl Future<Output = Outcome<T, S>> + use<S, T, F>>
     where
         T: Serialize + DeserializeOwned,
-        F: AsyncFnMut(Transaction<S>) -> Outcome<T, S>,
+        F: AsyncFnOnce(Transaction<S>) -> Outcome<T, S> + Clone,
     {
         let decode = |bytes: &[u8]| decode_typed("value of the transaction", bytes);
         let identity = Identity { id, encode: encode_result::<T>, decode };
@@ -77,15 +78,18 @@ impl<S: Service> Client<S> {
     }
 }
 
+/// With `AsyncFnMut`, the compiler cannot prove the future `Send` if the closure has a reference.
 async fn run<S: Service, T>(
     client: Client<S>,
     identity: Option<Identity<T>>,
-    mut closure: impl AsyncFnMut(Transaction<S>) -> Outcome<T, S>,
+    closure: impl AsyncFnOnce(Transaction<S>) -> Outcome<T, S> + Clone,
 ) -> Outcome<T, S> {
     let (session, mut footprint) = (Arc::default(), Footprint::default());
+    let mut next_run = Run::default();
     loop {
-        let transaction = Transaction::new(client.clone(), Arc::clone(&session));
-        let call = async { closure(transaction.clone()).await };
+        let transaction = Transaction::new(client.clone(), Arc::clone(&session), next_run);
+        let (closure, own) = (closure.clone(), transaction.clone());
+        let call = async move { closure(own).await };
         let mut result = AssertUnwindSafe(call).catch_unwind().await;
         let mut run = std::mem::take(&mut *lock(&transaction.run));
         let draft = match (&identity, &result) {
@@ -119,7 +123,20 @@ async fn run<S: Service, T>(
             }
             _ => return result.unwrap_or_else(|panic| resume_unwind(panic)),
         }
-        submit(footprint.claims()?, Class::INTERNAL, Goal::Hold).await.map_err(decode_error)?;
+        let class = Class { may_use_reserve: true, ..class };
+        let mut held = submit(footprint.claims()?, class, Goal::Hold).await;
+        // One of the repeated queries may have failed, which is for the closure to handle.
+        let has_failed = matches!(
+            held,
+            Err(Error::Rejected { .. }
+                | Error::Failed(
+                    Failure::Panicked(_) | Failure::Malformed(_) | Failure::TooLarge(_)
+                ))
+        );
+        if has_failed && footprint.drop_reads() {
+            held = submit(footprint.claims()?, class, Goal::Hold).await;
+        }
+        next_run = Run::after_hold(footprint.prefetched(held.map_err(decode_error)?.replies()));
     }
 }
 

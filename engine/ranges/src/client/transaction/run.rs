@@ -1,6 +1,6 @@
 //! The reads and commands of one run of a closure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
@@ -12,12 +12,23 @@ use crate::limits::{
     REQUEST_BYTES_MAX, SCANNED_KEYS_MAX, STEPS_MAX, check_size, too_many_scanned_keys,
 };
 use crate::router::{Claims, ScanRead};
-use crate::wire::{Action, Check, Claim, Class, Mode, Step};
+use crate::wire::{Action, Check, Claim, Class, Mode, Step, StepKind};
 
 /// A check or a command takes at most this much in an entry, beside its keys and inputs.
 const OVERHEAD_BYTES: usize = 24;
+/// A hold repeats up to this many queries, if their replies were at most this large. Those are
+/// stored in the receipt of its batch.
+const PREFETCHES_MAX: usize = 16;
+const PREFETCH_BYTES_MAX: usize = 1 << 10;
+
+/// A key and an encoded query.
+type Read = (Bytes, Bytes);
 
 pub(super) struct Run {
+    /// The replies that the hold before this run has returned.
+    prefetched: BTreeMap<Read, Bytes>,
+    /// The reads that are worth repeating in a hold.
+    small_reads: BTreeSet<Read>,
     /// The checks and commands of each key.
     keys: BTreeMap<Bytes, Claim>,
     scans: Vec<Arc<ScanRead>>,
@@ -33,11 +44,38 @@ pub(super) struct Run {
 impl Default for Run {
     fn default() -> Self {
         let (keys, scans, bytes, steps, commands, scanned_keys, failure) = Default::default();
-        Self { keys, scans, class: Class::INTERNAL, bytes, steps, commands, scanned_keys, failure }
+        let (prefetched, small_reads) = Default::default();
+        Self {
+            prefetched,
+            small_reads,
+            keys,
+            scans,
+            class: Class::INTERNAL,
+            bytes,
+            steps,
+            commands,
+            scanned_keys,
+            failure,
+        }
     }
 }
 
 impl Run {
+    pub(super) fn after_hold(prefetched: BTreeMap<Read, Bytes>) -> Self {
+        Self { prefetched, ..Self::default() }
+    }
+
+    pub(super) fn prefetched(&self, key: &Bytes, actions: &[Action]) -> Option<Bytes> {
+        self.prefetched.get(&plain_read(key, actions)?).cloned()
+    }
+
+    pub(super) fn note_replies(&mut self, key: &Bytes, actions: &[Action], replies: &[Bytes]) {
+        let is_small = matches!(replies, [reply] if reply.len() <= PREFETCH_BYTES_MAX);
+        if is_small && self.small_reads.len() < PREFETCHES_MAX {
+            self.small_reads.extend(plain_read(key, actions));
+        }
+    }
+
     pub(super) fn fail(&mut self, failure: Failure) -> Failure {
         self.failure.get_or_insert_with(|| failure.clone());
         failure
@@ -115,12 +153,19 @@ impl Run {
     }
 }
 
+fn plain_read(key: &Bytes, actions: &[Action]) -> Option<Read> {
+    let [Action { kind: StepKind::Query, input, .. }] = actions else { return None };
+    Some((key.clone(), input.clone()))
+}
+
 /// The keys and spans of a closure's runs so far.
 #[derive(Default)]
 pub(super) struct Footprint {
     /// Whether each key needs an exclusive lock.
     keys: BTreeMap<Bytes, bool>,
     spans: Vec<KeyRange>,
+    /// The next run will probably repeat these reads. The hold saves it their round trip.
+    reads: BTreeSet<Read>,
 }
 
 impl Footprint {
@@ -130,6 +175,7 @@ impl Footprint {
             let may_write = claim.mode == Mode::Exclusive || has_failed;
             *self.keys.entry(key.clone()).or_default() |= may_write;
         }
+        self.reads.clone_from(&run.small_reads);
         self.spans.extend(run.scans.iter().map(|scan| scan.keys.clone()));
     }
 
@@ -138,11 +184,30 @@ impl Footprint {
         self.keys.entry(key).and_modify(|may_write| *may_write = true);
     }
 
-    /// Returns claims that only lock.
+    /// Returns whether there were reads to repeat.
+    pub(super) fn drop_reads(&mut self) -> bool {
+        !std::mem::take(&mut self.reads).is_empty()
+    }
+
+    /// Pairs the reads with the replies to the [claims](Footprint::claims).
+    pub(super) fn prefetched(&self, replies: &[Bytes]) -> BTreeMap<Read, Bytes> {
+        self.reads.iter().cloned().zip(replies.iter().cloned()).collect()
+    }
+
+    /// Returns claims that only lock and read.
     pub(super) fn claims(&self) -> Result<Claims, Failure> {
         let claim = |(key, may_write): (&Bytes, &bool)| {
             let mode = if *may_write { Mode::Exclusive } else { Mode::Shared };
-            (key.clone(), Claim::new(key.clone(), mode))
+            let reads = self.reads.iter().filter(|(read, _)| read == key);
+            let query = |(_, input): &Read| Action {
+                position: 0,
+                kind: StepKind::Query,
+                input: input.clone(),
+            };
+            (
+                key.clone(),
+                Claim { actions: reads.map(query).collect(), ..Claim::new(key.clone(), mode) },
+            )
         };
         let spans = self.spans.iter().map(|span| (span.clone(), None));
         Claims::new(self.keys.iter().map(claim).collect(), spans.collect())

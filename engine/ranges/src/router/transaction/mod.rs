@@ -66,8 +66,8 @@ pub(super) enum Ending {
     Recorded(Vec<Bytes>),
     /// A check of the claim with this key has failed.
     Stale(Bytes),
-    /// It was only to lock its claims.
-    Locked,
+    /// It was only to lock its claims, whose queries have these replies.
+    Locked(Vec<Bytes>),
 }
 
 /// The state of the record that makes an attempt's locks apply their changes.
@@ -196,7 +196,7 @@ impl<'a> Transaction<'a> {
     pub(super) async fn replies(&mut self) -> Result<Vec<Bytes>, Error<Bytes>> {
         match self.run().await? {
             Ending::Committed(replies) | Ending::Recorded(replies) => Ok(replies),
-            Ending::Stale(_) | Ending::Locked => Err(Failure::unexpected_reply().into()),
+            Ending::Stale(_) | Ending::Locked(_) => Err(Failure::unexpected_reply().into()),
         }
     }
 
@@ -473,7 +473,9 @@ impl From<StepError> for Error<Bytes> {
             Fault::Rejected(error) => return Self::Rejected { position, error },
             Fault::Malformed(text) => Failure::Malformed(or(text, "a value does not fit its type")),
             Fault::Panicked(text) => Failure::Panicked(or(text, "see the nodes' log output")),
-            Fault::TooLarge(text) => Failure::TooLarge(or(text, "a row or reply is too large")),
+            Fault::TooLarge(text) => {
+                Failure::TooLarge(or(text, "a key, name, value or reply is too large"))
+            }
             Fault::Backlog(text) => Failure::Backlog(or(text, "too many messages are waiting")),
             Fault::NoTime => Failure::unexpected_reply(),
         })

@@ -58,7 +58,8 @@ impl Transaction<'_> {
     pub(super) async fn run_round(&mut self) -> Result<Event, Failure> {
         let (calls, requests): (Vec<_>, Vec<_>) = self.plan_round().into_iter().unzip();
         if calls.is_empty() {
-            return Ok(Event::Ended(Ending::Locked));
+            let replies = self.claims.replies().into_iter().flatten().collect();
+            return Ok(Event::Ended(Ending::Locked(replies)));
         }
         // If a range is down, an attempt with locks in others releases them and starts again.
         let gives_up = self.holds_locks() || calls.len() > 1;
