@@ -77,6 +77,10 @@ impl Server {
         machine::resident_bytes(self.child.id())
     }
 
+    pub(crate) fn peak_resident_bytes(&self) -> u64 {
+        machine::proc_number(&format!("{}/status", self.child.id()), "VmHWM") * 1024
+    }
+
     /// Sends a signal. Must not be called after [`Server::kill`], which frees the process ID.
     pub(crate) fn signal(&self, signal: i32) -> Result<(), BenchError> {
         // SAFETY: the call touches no memory, and the process is a child that was not waited for.

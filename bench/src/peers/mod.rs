@@ -271,6 +271,11 @@ impl Cluster {
         self.servers.iter().map(Server::resident_bytes).sum()
     }
 
+    /// Returns the highest peak of a server's resident memory.
+    pub(crate) fn peak_resident_bytes(&self) -> u64 {
+        self.servers.iter().map(Server::peak_resident_bytes).max().unwrap_or(0)
+    }
+
     /// Returns the resident memory once FlareDB's WAL has released its cache.
     pub(crate) fn idle_resident_bytes(&self) -> u64 {
         if self.peer().is_flaredb() {

@@ -1,5 +1,7 @@
 //! The service of the transaction workloads, and the requests that a node runs on it.
 
+use std::cell::Cell;
+
 use ranges::{Client, Error, KeyRange, Rows, Service};
 use serde::{Deserialize, Serialize};
 
@@ -70,15 +72,15 @@ pub(super) fn submit(client: &Client<Bank>, command: Reply) -> Option<PendingRep
 
 /// Reads the accounts and writes their new balances. Returns how often the closure has run.
 async fn transact(client: Client<Bank>, request: BankRequest) -> Outcome {
-    let mut runs = 0;
+    let runs = Cell::new(0);
     let transaction = client.transact(async |tx| {
-        runs += 1;
+        runs.set(runs.get() + 1);
         let balances = tx.read_many(request.accounts.iter().map(|key| (key, ()))).await?;
         let balances = request.new_balances(&balances).ok_or(Error::rejected(InsufficientFunds))?;
         for (key, balance) in request.accounts.iter().zip(balances) {
             tx.write(key, Command::Set(balance));
         }
-        Ok(runs)
+        Ok(runs.get())
     });
     transaction.await
 }

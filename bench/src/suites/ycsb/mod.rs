@@ -5,6 +5,8 @@ mod bulk;
 mod database;
 mod eviction;
 mod node;
+mod outboxes;
+mod reminders;
 mod server;
 mod splits;
 mod subject;
@@ -37,6 +39,7 @@ const EXAMPLES: &str = "Examples:
   bench ycsb --system ranges,etcd --workload a,b,e --size cached --clients 1,16,256 --rtt 0,10
   bench ycsb --system ranges,rocksdb --workload a,b,e
   bench ycsb --workload splits,bulk
+  bench ycsb --workload outboxes --rtt 10
   bench ycsb --workload transfer-uniform,transfer-hot,read-modify-write --clients 64";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -51,6 +54,8 @@ enum Load {
     Splits,
     /// A bulk load of all records, beside one by `put`; ranges only.
     Bulk,
+    /// Timers, messages and watchers; ranges only.
+    Outboxes,
     /// Transfers between uniformly chosen accounts; ranges and etcd only, like the following.
     TransferUniform,
     /// Transfers between Zipfian accounts.
@@ -105,6 +110,10 @@ pub(crate) struct YcsbArgs {
     /// Number of ranges among which the accounts are divided evenly.
     #[arg(long, default_value_t = 8, value_parser = value_parser!(u64).range(1..=64))]
     ranges: u64,
+    /// Number of pending timers in the outboxes workload.
+    #[arg(long, default_value_t = 1_000_000)]
+    #[arg(value_parser = value_parser!(u64).range(64..=100_000_000))]
+    timers: u64,
     /// Numbers of clients, comma-separated. Each has one request in flight.
     #[arg(long, value_delimiter = ',', default_value = "256")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
@@ -122,7 +131,7 @@ pub(crate) struct YcsbArgs {
     #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u32).range(1..))]
     split_rate: u32,
     /// Round-trip times between nodes, in milliseconds, comma-separated; 0 uses no relay. The
-    /// workloads splits and bulk use the first.
+    /// workloads splits, bulk and outboxes use the first.
     #[arg(long, value_delimiter = ',', default_value = "0", value_parser = parse_millis)]
     rtt: Vec<Duration>,
     /// Seconds to wait at most for an idle machine before each measurement.
@@ -202,7 +211,7 @@ pub(crate) fn run(args: &YcsbArgs) -> Result<Report, BenchError> {
         return Err(BenchError::Usage(text.to_owned()));
     }
     if !has_rates && !has_transactions && !has_ranges {
-        let text = "only ranges has splits and bulk loads; add it to --system";
+        let text = "only ranges has splits, bulk loads and timers; add it to --system";
         return Err(BenchError::Usage(text.to_owned()));
     }
     let etcd = ((has_rates || has_transactions) && has_etcd).then(etcd_version).transpose()?;
@@ -224,6 +233,9 @@ pub(crate) fn run(args: &YcsbArgs) -> Result<Report, BenchError> {
     }
     if runs_on_ranges(Load::Bulk) {
         bulk::run(args, &mut report);
+    }
+    if runs_on_ranges(Load::Outboxes) {
+        outboxes::run(args, &mut report);
     }
     results.finish(&mut report);
     let legend = "per replica: operations over the mean CPU time of a node";

@@ -8,10 +8,12 @@ use std::time::Duration;
 use clap::Args;
 use engine::ShardHandle;
 use ranges::kv::{Get, KeyValue};
-use ranges::{Admin, Client, Config, Node, Placement, Service, Status};
+use ranges::{Client, Config, Node, Placement, Service, Status};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::bank::{self, Bank};
+use super::reminders::{self, Reminders};
 use super::server::{PendingReply, ServerArgs, encode, reply, serve};
 use crate::error::{BenchError, Context};
 use crate::load::{Reply, Request, connect, decode_request, loaded_records};
@@ -22,6 +24,8 @@ const CONTROL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Runs a parsed command on a service, or returns `None` if it is invalid.
 type Submit<S> = fn(&Client<S>, Reply) -> Option<PendingReply>;
 
+type Probe<S> = fn(&Node<S>, u64, Duration) -> reminders::Result<reminders::Findings>;
+
 /// A request of the harness to a node, which replies with the status of the cluster.
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum Call {
@@ -31,6 +35,11 @@ pub(super) enum Call {
     /// Loads the records in bulk.
     Load {
         records: u64,
+    },
+    /// Measures timers, messages and watchers, and replies with the findings instead.
+    Probe {
+        timers: u64,
+        millis: u32,
     },
 }
 
@@ -52,6 +61,9 @@ pub(crate) struct NodeArgs {
     /// Host the accounts of the transaction workloads instead of records.
     #[arg(long)]
     bank: bool,
+    /// Host the service of the outboxes workload instead of records.
+    #[arg(long, conflicts_with = "bank")]
+    reminders: bool,
     /// Keep the rows in RocksDB instead of the default database.
     #[cfg(feature = "rocksdb")]
     #[arg(long)]
@@ -62,14 +74,20 @@ pub(crate) struct NodeArgs {
 
 /// Runs until the process is killed.
 pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
-    let result = match args.bank {
-        true => run_node(args, Bank, bank::submit),
-        false => run_node(args, KeyValue, submit),
+    let result = match (args.bank, args.reminders) {
+        (true, _) => run_node(args, Bank, bank::submit, None),
+        (_, true) => run_node(args, Reminders, reminders::submit, Some(reminders::probe)),
+        _ => run_node(args, KeyValue, submit, None),
     };
     result.context("running a node")
 }
 
-fn run_node<S: Service>(args: &NodeArgs, service: S, submit: Submit<S>) -> io::Result<()> {
+fn run_node<S: Service>(
+    args: &NodeArgs,
+    service: S,
+    submit: Submit<S>,
+    probe: Option<Probe<S>>,
+) -> io::Result<()> {
     let control = TcpListener::bind(args.control)?;
     let mut config = Config::new(args.id, &args.server.dir, (1..).zip(args.peers.clone()));
     config.listen = Some(args.listen_peer);
@@ -91,9 +109,7 @@ fn run_node<S: Service>(args: &NodeArgs, service: S, submit: Submit<S>) -> io::R
     for listener in listeners.map_err(io::Error::other)? {
         listener.wait().map_err(io::Error::other)??;
     }
-    control
-        .incoming()
-        .try_for_each(|stream| serve_control(stream?, &node.admin(), &args.server.dir))
+    control.incoming().try_for_each(|stream| serve_control(stream?, &node, probe, &args.server.dir))
 }
 
 /// Opens this shard's listener on the port that all shards share.
@@ -127,8 +143,19 @@ fn submit(client: &Client<KeyValue>, command: Reply) -> Option<PendingReply> {
 }
 
 /// Replies to one [`call`]. `dir` is the node's data directory.
-fn serve_control(mut stream: TcpStream, admin: &Admin, dir: &Path) -> io::Result<()> {
+fn serve_control<S: Service>(
+    mut stream: TcpStream,
+    node: &Node<S>,
+    probe: Option<Probe<S>>,
+    dir: &Path,
+) -> io::Result<()> {
+    let admin = node.admin();
     let result = match serde_json::from_str(&io::read_to_string(&stream)?)? {
+        Call::Probe { timers, millis } => {
+            let probe = probe.ok_or(io::ErrorKind::Unsupported)?;
+            let findings = probe(node, timers, Duration::from_millis(millis.into()));
+            return stream.write_all(&serde_json::to_vec(&findings.map_err(|it| it.to_string()))?);
+        }
         Call::Status => Ok(()),
         Call::SetPlacement(placement) => admin.set_placement(placement),
         Call::SplitAt(key) => admin.split_at(key),
@@ -143,10 +170,17 @@ fn serve_control(mut stream: TcpStream, admin: &Admin, dir: &Path) -> io::Result
 
 /// Makes a call on the first node, and returns the status of the cluster.
 pub(super) fn call(cluster: &Cluster, call: &Call) -> Result<Status, BenchError> {
+    exchange(cluster, call)
+}
+
+pub(super) fn exchange<T: DeserializeOwned>(
+    cluster: &Cluster,
+    call: &Call,
+) -> Result<T, BenchError> {
     let mut stream = connect(cluster.network().nodes()[0].http, CONTROL_TIMEOUT)?;
     let reply = stream
         .write_all(&serde_json::to_vec(call)?)
         .and_then(|()| stream.shutdown(Shutdown::Write))
         .and_then(|()| io::read_to_string(stream));
-    Ok(serde_json::from_str(&reply.context("asking a node for its status")?)?)
+    Ok(serde_json::from_str(&reply.context("calling a node")?)?)
 }

@@ -60,7 +60,7 @@ fn rows(load: Load, accounts: u64) -> Vec<Row> {
             let (keys, access) = (Keys::First(accounts), Access::Scrambled);
             vec![Row { title: "read-modify-write", op: BankOp::Increment, keys, access }]
         }
-        Load::A | Load::B | Load::E | Load::Splits | Load::Bulk => Vec::new(),
+        Load::A | Load::B | Load::E | Load::Splits | Load::Bulk | Load::Outboxes => Vec::new(),
     }
 }
 
