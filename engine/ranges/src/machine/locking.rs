@@ -182,7 +182,7 @@ impl Applier<'_> {
             if writes {
                 self.write_rows(key, cleared, rows)?;
             }
-            effects.into_iter().try_for_each(|effects| self.apply_effects(key, effects))?;
+            effects.iter().try_for_each(|effects| self.apply_effects(key, effects))?;
         }
         self.machine.items.replace(Space::Locks, &path, Some(&stored), None)
     }

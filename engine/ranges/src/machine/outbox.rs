@@ -30,19 +30,21 @@ const SHIPMENT_MESSAGES_MAX: usize = 1024;
 const FAILURES_BYTES: usize = 256 << 10;
 
 impl Applier<'_> {
-    pub(super) fn apply_effects(&mut self, key: &[u8], effects: Effects) -> io::Result<()> {
+    #[inline(never)]
+    pub(super) fn apply_effects(&mut self, key: &[u8], effects: &Effects) -> io::Result<()> {
         if effects.cancels_all {
             let (start, end) = (first_path(key), first_path(successor(key)));
             self.machine.items.clear(self.snapshot, Space::Timers, &start, Some(&end))?;
         }
-        for (name, new) in effects.timers {
-            if let Some(old) = Timer::find(self.view(), key, &name)? {
+        for (name, new) in &effects.timers {
+            if let Some(old) = Timer::find(self.view(), key, name)? {
                 self.delete_timer(&old)?;
             }
             if let Some((due_ms, command)) = new {
-                let (timer, items) = (Timer { due_ms, key: copy(key), name }, Space::Timers);
-                self.note_timer(&timer, &command);
-                let (time, command) = (wire::encode(&due_ms), command.into());
+                let (timer, items) =
+                    (Timer { due_ms: *due_ms, key: copy(key), name: name.clone() }, Space::Timers);
+                self.note_timer(&timer, command);
+                let (time, command) = (wire::encode(due_ms), command.to_vec());
                 self.machine.items.replace(items, &timer.time_path(), None, Some(time))?;
                 self.machine.items.replace(items, &timer.command_path(), None, Some(command))?;
             }

@@ -175,14 +175,14 @@ impl Applier<'_> {
         changes.into_iter().try_for_each(|(path, value)| self.set(Space::Rows, path, value))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn write(
         &mut self,
         key: &[u8],
         Written { rows: changes, effects }: Written,
     ) -> io::Result<()> {
         if let Some(effects) = effects {
-            self.apply_effects(key, *effects)?;
+            self.apply_effects(key, &effects)?;
         }
         match changes {
             Changes::None => Ok(()),

@@ -67,10 +67,11 @@ impl Transaction<'_> {
         if self.holds_locks() && requests.iter().filter_map(Request::key).any(is_down) {
             return Ok(Event::Aborted { horizon_ms: 0 });
         }
-        if !self.uses_runs && (gives_up || !calls[0].is_commit) {
-            let start = || Heartbeat::start(self.link, self.attempt, self.commit_key.clone());
-            self.heartbeat.get_or_insert_with(start).set_calling(true);
+        // With one call for its locks and one for its commit, a heartbeat would not arrive earlier.
+        if calls.len() > 1 || self.is_only_locking || self.holds_locks() && !calls[0].is_commit {
+            self.start_heartbeats();
         }
+        self.heartbeat.iter().for_each(|heartbeat| heartbeat.set_calling(true));
         let call = |request| {
             let (link, route) = (self.link.clone(), Route { class: self.class, is_logged: true });
             async move { link.call_until(route, request, |it| gives_up && is_outage(it)).await }
@@ -94,6 +95,13 @@ impl Transaction<'_> {
         match (event, failure) {
             (event @ Event::Recorded(_), _) | (event, None) => Ok(event),
             (_, Some(failure)) => Err(failure),
+        }
+    }
+
+    fn start_heartbeats(&mut self) {
+        if !self.uses_runs {
+            let start = || Heartbeat::start(self.link, self.attempt, self.commit_key.clone());
+            self.heartbeat.get_or_insert_with(start);
         }
     }
 
@@ -202,9 +210,8 @@ impl Transaction<'_> {
         }
         let Some((key, conflict)) = conflict else { return Event::Progress };
         self.reserved.push(key.clone());
-        if count > 0 && !self.uses_runs {
-            let start = || Heartbeat::start(self.link, self.attempt, self.commit_key.clone());
-            self.heartbeat.get_or_insert_with(start);
+        if self.holds_locks() {
+            self.start_heartbeats();
         }
         Event::Conflict { key, conflict, is_commit: call.is_commit }
     }
