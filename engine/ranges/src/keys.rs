@@ -1,9 +1,9 @@
 //! The keys of the database. `docs/internals/FORMATS.md` has the format.
 //!
-//! A range stores *items*: rows, locks, receipts, outboxes and sums of buckets. An item has a [`Space`]
-//! and a *path*, which is its key in a form that keeps the order, and then its name. Paths are
-//! equal on all replicas. In the database, a node puts a *namespace* before each, so that two of
-//! its replicas at different points of their logs can hold the same key.
+//! A range stores *items*: rows, locks, receipts, outboxes and the sums of buckets. An item has a
+//! [`Space`] and a *path*, which is its key in a form that keeps the order, and then its name.
+//! Paths are equal on all replicas. In the database, a node puts a *namespace* before each, so that
+//! two of its replicas at different points of their logs can hold the same key.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

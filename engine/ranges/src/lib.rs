@@ -24,7 +24,8 @@
 //! | `agreement` | The time and the entry format on which the nodes agree |
 //! | `health` | Finds damaged replicas, and has them rebuilt |
 //! | `machine` | The state machine of a range |
-//! | `rows`, `outbox`, `view`, `changes`, `keys`, `spans` | The place of a key's data in the database |
+//! | `outbox` | The stored form of timers and messages |
+//! | `rows`, `view`, `changes`, `keys`, `spans` | The place of a key's data in the database |
 //! | `wire` | Log entries, queries and replies |
 //! | `codec` | The encoding of the service's types, and the limit on their depth |
 //! | [`storage`] | The database |

@@ -22,14 +22,13 @@ pub use self::plant::RangePlant;
 use crate::{Options, Scenario, ScenarioReport, Simulation, World};
 
 /// The assertions of this workload.
-pub(crate) const INVARIANTS: &[&str] = &[
-    "Workload: The history is strictly serializable, with the restored backup as one read. All \
+pub(crate) const INVARIANTS: &[&str] =
+    &["Workload: The history is strictly serializable, with the restored backup as one read. All \
      calls with one request ID have one result, and scans return each key once and in order. \
      Ranges split after the load, and merge after the deletion. With --round-trips, no request \
-     exceeds its number of round trips, and no closure runs a third time. With --outboxes, the time \
-     of a key never falls, each timer and message runs once and in order, no timer is early, and \
-     each watcher ends with the current reply.",
-];
+     exceeds its number of round trips, and no closure runs a third time. With --outboxes, the \
+     time of a key never falls, each timer and message runs once and in order, no timer is early, \
+     and each watcher ends with the current reply."];
 
 /// The number of ranges that the load must lead to.
 const LOADED_RANGES: usize = 3;

@@ -104,7 +104,7 @@ impl Applier<'_> {
         Ok(Response::Cleaned(0))
     }
 
-    /// Marks the first messages of sorted senders for a shipment: `bytes` of them, and at least one.
+    /// Marks the first messages of sorted senders for a shipment: about `bytes`, at least one.
     pub(super) fn take(
         &mut self,
         senders: &[Bytes],

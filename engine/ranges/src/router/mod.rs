@@ -2,8 +2,8 @@
 //! runs it too.
 //!
 //! Each operation is a *job*: an async function in `transaction`, `session`, `read`, `scan`,
-//! `snapshot`, `watch`, `clear`, `failures`, `delivery`, `merge` or `upkeep`. A job makes one *call*
-//! at a time, or starts a job for each of several. The calls for one range share a *batch*.
+//! `snapshot`, `watch`, `clear`, `failures`, `delivery`, `merge` or `upkeep`. A job makes one
+//! *call* at a time, or starts a job for each of several. The calls for one range share a *batch*.
 
 mod abandoned;
 mod batches;

@@ -78,8 +78,8 @@ pub(crate) fn take_stored<T: DeserializeOwned>(bytes: &mut &[u8]) -> io::Result<
     })
 }
 
-/// The log's time at the end of a record, an entry or a reply. It is omitted while a range has none,
-/// so the bytes are those of earlier formats.
+/// The log's time at the end of a record, an entry or a reply. It is omitted while a range has
+/// none, so the bytes are those of earlier formats.
 #[derive(Clone, Copy)]
 pub(crate) struct TrailingTime(pub(crate) u64);
 

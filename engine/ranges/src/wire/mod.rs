@@ -405,7 +405,7 @@ pub(crate) enum Request {
         key: Bytes,
         name: Bytes,
     },
-    /// Never logged. Replies with the range's version, and with the result of a query if it has one.
+    /// Never logged. Replies with the range's version, and the result of the query if any.
     Watch {
         key: Bytes,
         query: Option<Bytes>,

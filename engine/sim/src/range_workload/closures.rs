@@ -306,7 +306,9 @@ impl Clients {
                 self.write_many().await;
                 return Ok(steps);
             }
-            self.world.merge_any_range();
+            if self.world.has_faults() {
+                self.world.merge_any_range();
+            }
             for _ in 0..3 {
                 let clients = Rc::clone(self);
                 self.world.spawn(async move {

@@ -1,5 +1,5 @@
-//! The `--ranges --outboxes` workload: the log's time, timers, messages and watchers, through faults
-//! and a restore. Its service is in `relays`.
+//! The `--ranges --outboxes` workload: the log's time, timers, messages and watchers, through
+//! faults and a restore. Its service is in `relays`.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -148,6 +148,8 @@ impl Clients {
     async fn heal_and_check(&self) {
         self.world.sleep(Duration::from_millis(self.world.random(DELAY_MS_MAX))).await;
         self.world.heal().await;
+        self.drain().await;
+        self.merge_pending_timers().await;
         let states = self.drain().await;
         let commands = Vec::from_iter(states.iter().map(|state| state.commands));
         let deadline = self.world.now() + WATCH_TIME;
@@ -158,6 +160,16 @@ impl Clients {
         for _ in 0..4 {
             self.take_gift().await;
         }
+    }
+
+    /// Without faults, no new leader reads the timers again.
+    async fn merge_pending_timers(&self) {
+        let schedule = |key| ([key], Command::Schedule { name: 0, delay_ms: 1000, target: key });
+        // A request can outlast the short retention of some seeds.
+        let _ = self.world.client().write_many((0..KEYS).map(schedule)).await;
+        self.world.sleep(POLL_INTERVAL).await;
+        self.world.merge_any_range();
+        self.world.sleep(POLL_INTERVAL).await;
     }
 
     /// Waits until all timers have fired and all messages have arrived, and returns the keys.

@@ -237,7 +237,9 @@ impl Test {
         let (written, checked) = (shared.clone(), shared);
         let write = move |test: Self, client: Client<KeyValue>, index| {
             let commands = [(format!("{}/own", key(index)), put(0)), (written.clone(), put(0))];
-            async move { _ = test.expect("a write of the hot key", client.write_many(commands)).await }
+            async move {
+                test.expect("a write of the hot key", client.write_many(commands)).await;
+            }
         };
         let check = move |test: Self, client, index| {
             let key = checked.clone();

@@ -113,12 +113,10 @@ impl<S: Service> World<S> {
         self.runtime.await_equal_replicas().await;
     }
 
-    /// Has a random range begin to merge, unless the faults have ended.
+    /// Has a random range begin to merge.
     #[cfg(feature = "scenarios")]
     pub(crate) fn merge_any_range(&self) {
-        if self.has_faults() {
-            self.runtime.cluster().merge_any_range();
-        }
+        self.runtime.cluster().merge_any_range();
     }
 
     /// Returns whether faults are still being injected.

@@ -43,9 +43,10 @@ impl<S: Service> Client<S> {
     /// ```
     /// # use ranges::kv::{Command, Get, KeyValue, Mismatch};
     /// # use ranges::{Client, Error};
+    /// # type Outcome<T> = Result<T, Error<Mismatch>>;
     /// /// Moves a value to another key, and returns whether there was one.
-    /// async fn rename(client: &Client<KeyValue>, from: &str, to: &str) -> Result<bool, Error<Mismatch>> {
-    ///     client.transact(async |tx| {
+    /// async fn rename(kv: &Client<KeyValue>, from: &str, to: &str) -> Outcome<bool> {
+    ///     kv.transact(async |tx| {
     ///         let Some(value) = tx.read(from, Get).await? else { return Ok(false) };
     ///         tx.write(from, Command::Delete);
     ///         tx.write(to, Command::Put(value));
