@@ -19,6 +19,8 @@ const DELAY_MS_MAX: u64 = 4000;
 const LONG_DELAY: Duration = Duration::from_secs(600);
 /// The nodes' clocks differ by seconds, except for one that jumps by a day.
 const CLOCK_ERROR_MS_MAX: u64 = 120_000;
+/// A node still puts such a clock into the log.
+const TOLERATED_CLOCK_ERROR: Duration = Duration::from_millis(500);
 /// After healing: the time for all timers and messages, and then for the watchers.
 const DRAIN_TIME: Duration = Duration::from_secs(40);
 const WATCH_TIME: Duration = Duration::from_secs(5);
@@ -162,14 +164,19 @@ impl Clients {
         }
     }
 
-    /// Without faults, no new leader reads the timers again.
+    /// Without faults, no new leader reads the timers again. The later ranges get a later time.
     async fn merge_pending_timers(&self) {
         let schedule = |key| ([key], Command::Schedule { name: 0, delay_ms: 1000, target: key });
         // A request can outlast the short retention of some seeds.
         let _ = self.world.client().write_many((0..KEYS).map(schedule)).await;
         self.world.sleep(POLL_INTERVAL).await;
+        let touch = |key| ([key], Command::Cancel { name: u8::MAX });
+        self.world.set_clock_ahead(0, TOLERATED_CLOCK_ERROR);
+        let _ = self.world.client_of(0).write_many((self.draw_key(0)..KEYS).map(touch)).await;
+        self.world.set_clock_ahead(0, Duration::ZERO);
         self.world.merge_any_range();
         self.world.sleep(POLL_INTERVAL).await;
+        let _ = self.world.client().write_many((0..KEYS).map(touch)).await;
     }
 
     /// Waits until all timers have fired and all messages have arrived, and returns the keys.

@@ -101,7 +101,8 @@ fn timers_and_messages_run_once_and_watchers_catch_up() {
     scenario.outboxes = true;
     let mut missing =
         vec!["replies to watchers", "failed commands", "restores", "splits", "merges"];
-    for seed in 0..4 {
+    // In the last one, a snapshot with other voters follows another at the end of a turn.
+    for seed in [0, 1, 2, 27] {
         let run = scenario.run(seed);
         assert_eq!(run.report.failure, None, "see `sim run --ranges --outboxes --seed {seed}`");
         missing.retain(|label| run.service.get(label) == 0);

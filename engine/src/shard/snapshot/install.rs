@@ -168,6 +168,8 @@ impl<S: Storage> Shard<S> {
             }
             staging.complete = true;
             offer_snapshot(&mut self.ctx, &self.membership, &staging.arrived);
+            // The core may have new members now, and this can follow the last poll of a turn.
+            self.membership.publish_group(&self.ctx, &self.repair, group);
             self.snapshots.staging = Some(staging);
         }
     }
