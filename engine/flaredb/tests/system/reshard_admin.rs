@@ -264,6 +264,8 @@ fn a_merge_finishes_without_the_command_and_one_node() {
     wait_for("group 1 is destroyed", || (1..=2).all(|node| replicas(&cluster, node) == 2));
     assert_eq!(owners(&cluster), "0-5461:2 5462-10922:2 10923-16383:3");
 
+    // Node 3 may also have led the other groups.
+    assert_keys(&cluster);
     assert_refused(&cluster, "group split 2 --timeout 100ms", "node 3 is unreachable; start it");
     assert_eq!(admin(&cluster, "group merge 3 2"), "group 3 merged into group 2");
     cluster.start_node(3);

@@ -3,7 +3,6 @@
 //! A job is an async function that the router polls itself, one job at a time. To wait, it leaves a
 //! [`Wait`] in the shared state and suspends. The router leaves an [`Event`] there to resume it.
 
-use std::borrow::Cow;
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,15 +19,13 @@ use super::heartbeats::Heartbeats;
 use super::jobs::JobFuture;
 use super::snapshot;
 use super::survey::{Answers, Survey};
-use super::waiting::{PAUSE_MS_MAX, timeout_ms};
 use super::{Completion, OwnedSingle};
-use crate::counters::{Count, Counters};
+use crate::counters::Counters;
 use crate::error::Failure;
-use crate::limits::{ENTRY_BYTES_MAX, check_size};
 use crate::range_table::RangeTable;
 use crate::registry::Registry;
 use crate::wire::{
-    self, Attempt, Class, Holder, Query, Received, Request, Response, SINGLE_OVERHEAD_BYTES,
+    self, Attempt, Class, Query, Received, Request, Response, SINGLE_OVERHEAD_BYTES,
 };
 
 /// The pause after a range has refused a request.
@@ -37,17 +34,12 @@ pub(super) const RETRY_MS: u64 = 10;
 pub(super) const LOCKED: &str = "other requests kept one of its keys locked";
 /// After its reply, a job may take this long to release its locks. Then waiters release them.
 const CLEANUP_MS: u64 = 30_000;
-/// This many redirects are followed without a pause. More mean that the key is in transit.
-const PROMPT_REDIRECTS: u64 = 3;
 /// If the wall clock jumps by more than this, waiting requests correct their age.
 pub(super) const CLOCK_STEP_MS: u64 = 250;
 /// A longer commit counts as this long.
 const COMMIT_MS_MAX: u64 = 1000;
-/// A pause that began this long ago by the wall clock has ended, whatever the clocks' difference.
-const PAUSE_AGE_MS_MAX: u64 = 20_000;
 /// A query gets a time that is at most this old.
 const TIME_AGE_MS_MAX: u64 = 100;
-const NO_TIME: &str = "no majority of the nodes agrees on the time; check NTP";
 
 /// Requests share a batch only if they have the same route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -342,7 +334,7 @@ impl Link {
         shared.deadline_ms = shared.now_ms + CLEANUP_MS;
     }
 
-    async fn suspend(&self, wait: Wait) -> Event {
+    pub(super) async fn suspend(&self, wait: Wait) -> Event {
         self.shared().wait = Some(wait);
         future::yield_now().await;
         self.shared().event.take().unwrap_or(Event::Ready)
@@ -372,110 +364,6 @@ impl Link {
             return Err(Failure::TooNew(cause));
         }
         Ok(())
-    }
-
-    /// Has all later batches carry a time.
-    pub(super) async fn use_time(&self) -> Result<(), Failure> {
-        self.require_upkeep_format("a service with time, timers or messages").await?;
-        self.shared().uses_time = true;
-        while self.shared().time_ms.is_none() {
-            self.sleep(RETRY_MS, NO_TIME).await?;
-        }
-        Ok(())
-    }
-
-    /// Prepares the repetition of a request that needs the log's time. A query cannot raise it.
-    async fn provide_time(&self, route: Route, key: &Bytes) -> Result<(), Failure> {
-        self.use_time().await?;
-        if route.is_logged {
-            return Ok(());
-        }
-        match self.call(Route::INTERNAL, Request::Tick { key: key.clone() }).await {
-            Err(Failure::Uncertain) => Err(Failure::Unavailable("its range did not reply".into())),
-            result => result.map(drop),
-        }
-    }
-
-    /// Has the owner of the request's first key serve it once. Only after a failure that
-    /// [may have been applied](Failure::may_have_been_applied) is its effect unknown.
-    pub(super) async fn call(&self, route: Route, request: Request) -> Result<Response, Failure> {
-        self.call_until(route, request, |_| false).await?.ok_or_else(Failure::unexpected_reply)
-    }
-
-    /// Like [`Link::call`], but returns `None` after a refusal for which `gives_up` is true. The
-    /// request has then had no effect.
-    pub(super) async fn call_until(
-        &self,
-        route: Route,
-        request: Request,
-        gives_up: impl Fn(&RequestError) -> bool,
-    ) -> Result<Option<Response>, Failure> {
-        let key = request.key().cloned().unwrap_or_default();
-        let encoded = Bytes::from(wire::encode(&request));
-        let is_snapshot = matches!(request, Request::Pause { .. });
-        drop(request);
-        check_size("the request with its replies", encoded.len(), ENTRY_BYTES_MAX)
-            .map_err(Failure::TooLarge)?;
-        let (mut redirects, mut cause) = (0, Cow::from("its range did not reply"));
-        let (mut pause, mut has_ticked) = (None, false);
-        loop {
-            let payload = Payload::Encoded { key: key.clone(), request: encoded.clone() };
-            let call = Call { route, payload, was_redirected: redirects > 0, has_ticked };
-            let pause_ms = match self.suspend(Wait::Call(call)).await {
-                Event::Response(Received::Other(response))
-                    if matches!(*response, Response::Moved) =>
-                {
-                    self.shared().counters.add(Count::Redirects);
-                    redirects += 1;
-                    u64::saturating_sub(redirects, PROMPT_REDIRECTS).min(RETRY_MS)
-                }
-                Event::Response(response) => match response.into() {
-                    Response::Paused(holder) => {
-                        cause = "a snapshot has paused its range".into();
-                        let ms = Box::pin(self.meet_pause(&key, holder, &mut pause)).await?;
-                        // Writers get the range first.
-                        if is_snapshot { ms + 4 * self.commit_ms() + 1 } else { ms }
-                    }
-                    response if response.needs_time() => {
-                        Box::pin(self.provide_time(route, &key)).await?;
-                        if std::mem::replace(&mut has_ticked, true) { RETRY_MS } else { 0 }
-                    }
-                    response => return Ok(Some(response)),
-                },
-                Event::Refused(error) if gives_up(&error) => return Ok(None),
-                Event::Refused(error) => {
-                    cause = error.to_string().into();
-                    RETRY_MS
-                }
-                Event::Failed(failure) => return Err(failure),
-                Event::TimedOut => return Err(Failure::Unavailable(cause.into_owned())),
-                Event::Ready | Event::Outcome(_) | Event::Answers(_) => 0,
-            };
-            self.sleep(pause_ms, &cause).await?;
-        }
-    }
-
-    /// Returns how long to wait for a snapshot's pause, and ends one that has timed out. `seen` has
-    /// its holder, and when the call first met it.
-    async fn meet_pause(
-        &self,
-        key: &Bytes,
-        holder: Holder,
-        seen: &mut Option<(Attempt, u64)>,
-    ) -> Result<u64, Failure> {
-        let (attempt, now_ms, unix_ms) = (holder.attempt, self.now_ms(), self.shared().unix_ms);
-        seen.take_if(|(earlier, _)| *earlier != attempt);
-        let waited_ms = now_ms - seen.get_or_insert((attempt, now_ms)).1;
-        if waited_ms > timeout_ms(&holder) || unix_ms > holder.locked_ms + PAUSE_AGE_MS_MAX {
-            let request = Request::UnlockAll { key: key.clone(), attempt, has_committed: false };
-            self.shared().counters.add(Count::ResolvedLocks);
-            return match self.call(Route::INTERNAL, request).await {
-                // The request itself has had no effect.
-                Ok(_) | Err(Failure::Uncertain) => Ok(1),
-                Err(failure) => Err(failure),
-            };
-        }
-        Ok((waited_ms / 4).min(PAUSE_MS_MAX))
     }
 
     /// Sends a request to one group, outside any batch.

@@ -7,6 +7,7 @@
 
 mod abandoned;
 mod batches;
+mod call;
 mod claims;
 mod clear;
 mod contention;

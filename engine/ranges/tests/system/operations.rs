@@ -149,7 +149,7 @@ fn the_status_of_a_new_cluster_names_the_missing_founder() {
         Node::start(config, KeyValue).unwrap()
     });
     let second = format!("node 2 at {}: up", addresses[1].1);
-    wait_for_status_text(&nodes[0], &["waits for founder 3", &second, "service version 0"]);
+    wait_for_status_text(&nodes[0], &["waits for founder 3", &second, "service version 1"]);
 }
 
 #[test]
@@ -262,7 +262,7 @@ impl Service for Diverging {
     type Query = ();
     type Reply = ();
     type Error = ();
-    const VERSION: u8 = 1;
+    const VERSION: u8 = 2;
 
     fn apply(&self, _: &[u8], (): (), rows: &mut Rows<'_>) -> Result<(), ()> {
         rows.store("calls", &self.0.fetch_add(1, Ordering::Relaxed));

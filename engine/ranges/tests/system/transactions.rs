@@ -115,7 +115,10 @@ fn only_an_error_or_a_panic_of_valid_reads_reaches_the_caller() {
     let fail = |tx: &Transaction<KeyValue>, kind| match kind {
         0 => Err(rejected.clone()),
         1 => panic!("on purpose"),
-        _ => Ok(tx.write("b", mismatch.clone())),
+        _ => {
+            tx.write("b", mismatch.clone());
+            Ok(())
+        }
     };
     for kind in 0..3 {
         let runs = Cell::new(0);

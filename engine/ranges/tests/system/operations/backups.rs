@@ -161,7 +161,7 @@ fn a_refused_restore_changes_nothing() {
 
     let refusal = |dir| admin.restore(dir, |_| {}).unwrap_err().to_string();
     assert!(refusal(dir.path()).contains("finished backup"));
-    assert!(refusal(&newer).contains("version 1"));
+    assert!(refusal(&newer).contains("version 2"));
     let file = backup.join("range-2.snapshot");
     let intact = fs::read(&file).unwrap();
     let foreign = fs::read(newer.join("range-2.snapshot")).unwrap();
