@@ -15,9 +15,11 @@ use super::service::{Command, Get, Store};
 const LINE_BYTES_MAX: u64 = 4 << 20;
 const SCAN_KEYS_MAX: usize = 1000;
 const SUM_TIME_MAX: Duration = Duration::from_secs(600);
+const AWAIT_TIME_MAX: Duration = Duration::from_secs(10);
 const USAGE: &str = "expected `get KEY...`, `put KEY VALUE...`, `append KEY SUFFIX...`, \
                      `swap KEY OLD NEW...`, `delete KEY...`, `scan START END LIMIT`, \
-                     `transfer FROM TO AMOUNT` or `sum START END`";
+                     `transfer FROM TO AMOUNT`, `sum START END`, `expire KEY MILLISECONDS` or \
+                     `await KEY OLD NEW`";
 
 /// Each key of a request, with its reply.
 type Replies = Vec<(Bytes, Option<Bytes>)>;
@@ -73,6 +75,14 @@ async fn execute(client: &Client<Store>, words: &[Bytes]) -> Result<Replies> {
                 Ok(vec![from, add(&tx, to, amount.into()).await?])
             };
             Ok(client.transact(transfer).await?)
+        }
+        (b"expire", [key, ms]) => {
+            let ms = number(ms).and_then(|ms| ms.try_into().ok()).ok_or(USAGE)?;
+            Ok(client.write(key, Command::Expire(ms)).await.map(|_| Vec::new())?)
+        }
+        (b"await", [key, old, new]) => {
+            let swap = Command::Swap { old: old.clone(), new: new.clone() };
+            Ok(client.write_when_ready(key, swap, AWAIT_TIME_MAX).await.map(|_| Vec::new())?)
         }
         (b"sum", [start, end]) => sum(client, (start..end).into()).await,
         _ => Err(USAGE.into()),

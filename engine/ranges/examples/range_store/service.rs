@@ -1,5 +1,7 @@
 //! The logic of one key.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ranges::{Rows, Service};
 use serde::{Deserialize, Serialize};
@@ -19,6 +21,8 @@ pub(crate) enum Command {
         new: Bytes,
     },
     Delete,
+    /// Deletes the key after this many milliseconds. Since version 1.
+    Expire(u32),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -29,6 +33,8 @@ impl Service for Store {
     type Query = Get;
     type Reply = Option<Bytes>;
     type Error = String;
+
+    const VERSION: u8 = 1;
 
     fn apply(
         &self,
@@ -51,13 +57,24 @@ impl Service for Store {
                 }
                 rows.put(VALUE, new);
             }
-            Command::Delete => rows.delete(VALUE),
+            Command::Delete => {
+                rows.delete(VALUE);
+                rows.cancel_all();
+            }
+            Command::Expire(ms) => {
+                let at = rows.now() + Duration::from_millis(ms.into());
+                rows.schedule("expiry", at, &Command::Delete);
+            }
         }
         Ok(None)
     }
 
     fn read(&self, _: &[u8], _: Get, rows: &Rows<'_>) -> Result<Self::Reply, String> {
         Ok(rows.get(VALUE).map(Bytes::from))
+    }
+
+    fn command_version(command: &Command) -> u8 {
+        matches!(command, Command::Expire(_)).into()
     }
 
     fn is_quick(_: &Get) -> bool {

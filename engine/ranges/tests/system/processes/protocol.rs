@@ -35,6 +35,10 @@ fn the_example_runs_commands_across_ranges_and_refuses_bad_ones() {
         ("transfer ann plum 1", Err("cannot add 1 to plum")),
         ("transfer ann zoe -1", Err("whole number")),
         ("sum a zz", Ok("keys 3 sum 5")),
+        ("expire ann 99999999999", Err("expected `get")),
+        ("expire ann 3600000", Ok("")),
+        ("await ann 2 4", Ok("")),
+        ("get ann", Ok("ann 4")),
     ] {
         let reply = connection.call(request).map(|reply| String::from_utf8(reply).unwrap());
         let is_expected = match (&reply, expected) {

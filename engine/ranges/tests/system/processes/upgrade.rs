@@ -36,10 +36,11 @@ impl Run {
         }
     }
 
-    /// Has node 3 run a closure and take a snapshot, which release 0.1.3 cannot do.
-    fn new_calls(&self) -> [Result<Vec<u8>, String>; 2] {
+    /// Has node 3 use a closure, a snapshot, a timer and a waiting command, which 0.1.3 lacks.
+    fn new_calls(&self) -> [Result<Vec<u8>, String>; 4] {
         let mut connection = Connection::open(self.cluster.addresses()[2]);
-        ["transfer ~a ~b 0", "sum ~a ~c"].map(|request| connection.call(request))
+        ["transfer ~a ~b 0", "sum ~a ~c", "expire ~b 1", "await ~a 0 1"]
+            .map(|request| connection.call(request))
     }
 
     /// Splits and merges a range, and compares the replicas.
@@ -82,7 +83,7 @@ fn a_cluster_is_upgraded_node_by_node_under_load() {
     run.replace(1, None);
     // This needs the newest entry format, which the clients' requests then have too.
     assert_eq!(run.cluster.admin("repair-ids").unwrap(), b"0");
-    assert_eq!(run.new_calls(), [Ok(b"~a 0 ~b 0".into()), Ok(b"keys 2 sum 0".into())]);
+    assert_eq!(run.new_calls(), ["~a 0 ~b 0", "keys 2 sum 0", "", ""].map(|it| Ok(it.into())));
     run.exercise();
     run.workload.stop(run.cluster.addresses()[0]);
     assert!(run.workload.take_samples().iter().all(|sample| sample.error.is_none()));
