@@ -26,6 +26,12 @@ impl LockName {
     pub(super) fn path(self, key: &[u8]) -> Vec<u8> {
         path(key, &wire::encode(&self))
     }
+
+    /// Returns whether this is the path of a span lock that starts at `start`.
+    pub(super) fn is_span_from(path: &[u8], start: &[u8]) -> bool {
+        let (key, name) = parse_path(path);
+        key == start && matches!(wire::decode(name), Some(Self::Span(_)))
+    }
 }
 
 /// The disjoint spans of one attempt: the holder and the end of each, by its start.

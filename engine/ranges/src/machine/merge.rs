@@ -10,6 +10,7 @@ use bytes::Bytes;
 use engine::GroupId;
 
 use super::apply::Applier;
+use super::locks::LockName;
 use crate::bounds::{Bounds, copy, successor};
 use crate::keys::{Space, first_path, parse_path};
 use crate::limits::{ENTRY_BYTES_MAX, ROW_OVERHEAD_BYTES};
@@ -18,7 +19,8 @@ use crate::view::View;
 use crate::wire::{MergePage, Release, ReleaseCause};
 
 /// Returns the end of the next page, or `None` if all keys fit. A page has up to `page_bytes`
-/// in each space, or one key.
+/// in each space, or one key. The span locks at its start do not count: they are cut at its end,
+/// so they would fill every following page too, and the merge would never pass a key.
 pub(super) fn page_end(
     view: View<'_>,
     bounds: &Bounds,
@@ -29,6 +31,9 @@ pub(super) fn page_end(
         let mut bytes = 0;
         for item in view.range(space, &start, None) {
             let (path, value) = item?;
+            if space == Space::Locks && LockName::is_span_from(&path, bounds.start()) {
+                continue;
+            }
             bytes += ROW_OVERHEAD_BYTES + path.len() + value.len();
             if bytes > page_bytes {
                 ends.push(parse_path(&path).0.max(successor(bounds.start())));

@@ -121,3 +121,28 @@ fn the_locks_and_receipts_of_format_1_keep_their_meaning() {
     node.call(LEFT, Request::UnlockAll { key: z, attempt: attempt(1), has_committed: true });
     assert_matches!(node.call(LEFT, read()), Response::Claimed { count: 1, .. });
 }
+
+#[test]
+fn a_merge_passes_span_locks_that_exceed_its_pages() {
+    let node = &mut node(3);
+    node.call(LEFT, Request::Run(add(1, "x", 4)));
+    node.split(RIGHT, "m");
+    node.store.adopt_part(GroupId(RIGHT), Path::new("")).unwrap();
+    for serial in 2..5 {
+        let span = vec![Claim::new(copy("m"), Mode::Span(None))];
+        let response = node.call(RIGHT, part(serial, span, None));
+        assert_matches!(response, Response::Claimed { count: 1, .. });
+    }
+    let (mut cause, mut starts) = (ReleaseCause::Begin(copy("m")), Vec::new());
+    while let Some(page) = node.release(cause) {
+        starts.push(page.bounds.start().clone());
+        assert!(starts.len() <= 4, "the merge makes no progress: {starts:?}");
+        cause = ReleaseCause::Absorbed(page.bounds.start().clone());
+        node.apply(LEFT, &Entry::Absorb(page).encode());
+    }
+    assert!(node.open(RIGHT).info().is_retired);
+    assert_matches!(
+        node.call(LEFT, part(5, vec![write("z", 1)], None)),
+        Response::Claimed { count: 0, conflict: Some(_), .. }
+    );
+}
