@@ -6,6 +6,8 @@
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::apply::Applier;
 use super::locking::{LockChanges, changes_of_lock};
 use super::locks::LockName;
@@ -59,13 +61,25 @@ impl Applier<'_> {
     }
 
     /// Ends the attempt's pause, and has this node keep the current state for `life_ms`.
-    pub(super) fn pin(&mut self, id: Attempt, unix_ms: u64, life_ms: u64) -> io::Result<Response> {
+    ///
+    /// The pin leaves out the keys from `end` on. A merge has brought them from a range that had
+    /// already resumed, so they may have later commits.
+    pub(super) fn pin(
+        &mut self,
+        id: Attempt,
+        end: Option<Bytes>,
+        (unix_ms, life_ms): (u64, u64),
+    ) -> io::Result<Response> {
         let was_paused = self.end_pause(id)?;
         let (machine, items) = (&*self.machine, &self.machine.items);
-        let Some(bounds) = machine.descriptor.bounds.clone().filter(|_| was_paused) else {
+        let Some(mut bounds) = machine.descriptor.bounds.clone().filter(|_| was_paused) else {
             return Ok(Response::Aborted { horizon_ms: 0 });
         };
-        let locks = items.locks().exclusive().iter().filter(|(_, holder)| holder.writes);
+        if let Some(end) = end.filter(|end| bounds.can_split_at(end)) {
+            bounds.split_off(end, machine.group);
+        }
+        let locks = items.locks().exclusive().iter();
+        let locks = locks.filter(|(key, holder)| holder.writes && bounds.contains(key));
         let mut holders =
             Vec::from_iter(locks.clone().map(|(_, it)| (it.attempt, it.commit_key.clone())));
         holders.sort_unstable();
@@ -74,9 +88,9 @@ impl Applier<'_> {
             snapshot: Arc::clone(self.pinned),
             layout: Arc::clone(items.layout()),
             staged: items.staged().clone(),
+            locked: locks.map(|(key, holder)| (key.clone(), holder.attempt)).collect(),
             bounds,
             time_ms: machine.progress.time_ms,
-            locked: locks.map(|(key, holder)| (key.clone(), holder.attempt)).collect(),
             resolved: Default::default(),
         };
         let registry = machine.store.registry();

@@ -85,7 +85,9 @@ impl Applier<'_> {
             }
             Request::Clear { range } => self.clear_keys(&range),
             Request::Pause { attempt, .. } => self.pause(attempt, unix_ms),
-            Request::Pin { attempt, life_ms, .. } => self.pin(attempt, unix_ms, life_ms),
+            Request::Pin { end, attempt, life_ms, .. } => {
+                self.pin(attempt, end, (unix_ms, life_ms))
+            }
             Request::Tick { .. } if self.time_ms.is_none() => Ok(Response::needing_time()),
             Request::Tick { .. } => Ok(Response::Cleaned(0)),
             Request::Fire { key, attempt } => self.fire(&key, attempt, unix_ms),

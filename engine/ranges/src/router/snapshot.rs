@@ -134,7 +134,10 @@ async fn try_create(
     let time_ms = link.shared().time_ms;
     let time_ms = time_ms.unwrap_or_else(|| link.shared().unix_ms);
     let mut cut = Cut { id, life_ms, time_ms, expires_ms: u64::MAX, ranges };
-    let pin = |it: &CutRange| Request::Pin { key: it.bounds.start().clone(), attempt: id, life_ms };
+    let pin = |CutRange { bounds, .. }: &CutRange| {
+        let (key, end) = (bounds.start().clone(), bounds.end().cloned());
+        Request::Pin { key, end, attempt: id, life_ms }
+    };
     let responses = call_unless_down(link, cut.ranges.iter().map(pin).collect()).await?;
     let now_ms = link.now_ms();
     link.shared().latest_snapshot.next_pause_ms =

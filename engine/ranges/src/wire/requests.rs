@@ -99,9 +99,10 @@ pub(crate) enum Request {
         key: Bytes,
         attempt: Attempt,
     },
-    /// Ends a pause, and has each replica keep its state for a snapshot.
+    /// Ends a pause, and has each replica keep its state below `end` for a snapshot.
     Pin {
         key: Bytes,
+        end: Option<Bytes>,
         attempt: Attempt,
         life_ms: u64,
     },

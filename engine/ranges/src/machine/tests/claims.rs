@@ -85,7 +85,7 @@ fn claims_and_pauses_are_stable() {
     let unlock = || Request::Unlock { keys: keys(), attempt: attempt(2), has_committed: true };
     assert_matches!(node.call(LEFT, unlock()), Response::Paused(_));
     node.open(LEFT).snapshot().unwrap().for_each(|chunk| node.note("chunk", &chunk.unwrap()));
-    let pin = Request::Pin { key: b, attempt: attempt(4), life_ms: 500 };
+    let pin = Request::Pin { key: b, end: None, attempt: attempt(4), life_ms: 500 };
     assert_matches!(node.call(LEFT, pin), Response::Pinned(holders) if holders.len() == 1);
     assert_matches!(node.call(LEFT, unlock()), Response::Cleaned(2));
     let spans = Request::UnlockSpans { range: KeyRange::all(), attempt: attempt(2) };
@@ -144,5 +144,28 @@ fn a_merge_passes_span_locks_that_exceed_its_pages() {
     assert_matches!(
         node.call(LEFT, part(5, vec![write("z", 1)], None)),
         Response::Claimed { count: 0, conflict: Some(_), .. }
+    );
+}
+
+#[test]
+fn a_pin_leaves_out_the_keys_that_were_absorbed_during_its_pause() {
+    let (node, id) = (&mut node(3), attempt(9));
+    node.call(LEFT, Request::Run(add(1, "c", 4)));
+    node.split(RIGHT, "m");
+    node.store.adopt_part(GroupId(RIGHT), Path::new("")).unwrap();
+    let pause = Request::Pause { key: Bytes::new(), attempt: id };
+    assert_matches!(node.call(LEFT, pause), Response::HasPaused(..));
+    node.call(RIGHT, Request::Run(add(2, "x", 5)));
+    let page = node.release(ReleaseCause::Begin(copy("m"))).unwrap();
+    node.apply(LEFT, &Entry::Absorb(page).encode());
+    let pin = Request::Pin { key: Bytes::new(), end: Some(copy("m")), attempt: id, life_ms: 500 };
+    assert_matches!(node.call(LEFT, pin), Response::Pinned(_));
+
+    let batch =
+        PinnedBatch { snapshot: SnapshotId(id), range: LEFT, committed: vec![], time_ms: 9 };
+    let scan = Request::Scan { range: KeyRange::all(), query: copy([0]), limit: 10 };
+    assert_matches!(
+        ask(node, Query::Pinned(batch), scan),
+        Response::Scanned { items, next, .. } if items.len() == 1 && *next == Some(copy("m"))
     );
 }
