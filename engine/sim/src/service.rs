@@ -235,7 +235,8 @@ impl Cluster {
                 self.call(node, (group, op), Caller::Nobody);
             }
             ServiceEvent::DelayedCall(recipient, group, op) => {
-                let node = self.draw_member();
+                // Another node could die with the request, and its sender would wait for ever.
+                let node = self.node_of(recipient).unwrap_or_else(|| self.draw_member());
                 self.call(node, (group, op), Caller::Service(recipient));
             }
             _ if self.healed.is_some() => {}

@@ -332,6 +332,12 @@ impl Cluster {
         }
     }
 
+    /// Returns the node of a router, unless its process has ended.
+    pub(super) fn node_of(&self, recipient: Recipient) -> Option<usize> {
+        let Recipient::Router { process, .. } = recipient else { return None };
+        self.service().processes.iter().find(|(_, it)| it.id == process).map(|(node, _)| *node)
+    }
+
     pub(crate) fn service_outcome(&mut self, recipient: Recipient, outcome: Outcome) {
         let service = self.service_mut();
         let (id, ticket) = match recipient {
