@@ -103,6 +103,7 @@ pub use api::view::{GROUP_NUMBER_MAX, GroupSpec, NodeSpec, NodeView, shard_of};
 pub use api::waker::ConnectionWaker;
 /// The type of commands, queries and replies.
 pub use bytes::Bytes;
+pub use flaredb_settings::address::Address;
 /// The version of glommio that runs on the shards. Tasks use its timers, sockets and files.
 pub use glommio;
 pub use host::handle::{LocalPending, ShardHandle};
@@ -122,6 +123,7 @@ pub use net::{
     bind_listener,
 };
 pub use net::{Impairment, NodeCondition};
+pub use node::addresses::{Addresses, NodeHosts};
 pub use node::admin::PendingAdmin;
 pub use node::builder::EngineBuilder;
 pub use node::client::{Client, Pending};

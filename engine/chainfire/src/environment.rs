@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Command, Subcommand};
 use clap_complete::Shell;
-use server_common::kubernetes::{ManifestOptions, SECCOMP_PROFILE, Workload};
+use server_common::kubernetes::{ManifestOptions, SECCOMP_PROFILE, Schema, Workload};
 use server_common::log::LogFilter;
 use tracing_subscriber::EnvFilter;
 
@@ -63,6 +63,7 @@ fn manifests(options: &ManifestOptions) -> io::Result<String> {
     let quota = options.memory_mib() / 4;
     Ok(options.render(&Workload {
         program: "chainfire",
+        schema: Schema::NodeList,
         founders: options.nodes(),
         peer_port: 2380,
         client_port: 2379,

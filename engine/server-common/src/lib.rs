@@ -1,29 +1,34 @@
-//! Code that the FlareDB and ChainFire servers share, so that they treat their settings and their
-//! host alike. It is internal to them, and its API may change in any release.
+//! Code that FlareDB, ChainFire and `ranges-server` share, so that they treat their settings and
+//! their host alike. It is internal to them, and its API may change in any release.
 //!
 //! ```
-//! use server_common::values::parse_size;
-//!
-//! assert_eq!(parse_size::<u64>("64MB"), Ok(64 << 20));
+//! assert_eq!(server_common::log::LogFilter::parse("Warning").directives(), "warn");
 //! ```
 
 #![deny(unsafe_code)]
 
-pub mod address;
+pub use flaredb_settings::{address, ordinal, text, values};
+
 pub mod atomic_file;
+pub mod backup_names;
+#[cfg(feature = "engine")]
+pub mod certs;
 pub mod cgroup;
 pub mod cluster_name;
 pub mod config_file;
 pub mod connections;
 pub mod data_dir;
 pub mod files;
+#[cfg(feature = "engine")]
+pub mod http;
 pub mod kubernetes;
 pub mod log;
 pub mod memory;
-pub mod ordinal;
 mod output;
 pub mod password;
 pub mod ports;
+#[cfg(feature = "mimalloc")]
 pub mod reclaim;
+#[cfg(feature = "engine")]
+pub mod signals;
 pub mod systemd;
-pub mod values;

@@ -3,6 +3,9 @@
 //! `tracing` reads an unknown word as a module name and disables all other messages, so a
 //! misspelled level would hide every warning.
 
+use std::io::IsTerminal;
+
+use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::Directive;
 
 /// A log filter that `EnvFilter` accepts, and what was wrong with its source.
@@ -56,6 +59,20 @@ impl LogFilter {
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
+}
+
+/// Installs the logger.
+pub fn log_to_stderr(filter: &str, json: bool) {
+    let (colours, filter) = (std::io::stderr().is_terminal(), LogFilter::parse(filter));
+    // Glommio warns about locked memory that it does not need. The user's filter takes precedence.
+    let directives = EnvFilter::new(format!("glommio=error,{}", filter.directives()));
+    let log = tracing_subscriber::fmt().with_env_filter(directives).with_writer(std::io::stderr);
+    // Installing a second subscriber fails, and the first one stays active.
+    let _ = match json {
+        true => log.json().flatten_event(true).try_init(),
+        false => log.with_ansi(colours).try_init(),
+    };
+    filter.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
 }
 
 const EXPECTED: &str = "expected error, warn, info, debug, trace, off or MODULE=LEVEL";

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use raft_core::{GroupId, NodeId};
 
+use super::addresses::Addresses;
 use super::auto_join::{AutoJoin, Locator};
 use super::cluster_identity::{self, OwnAddrs};
 use super::engine::Engine;
@@ -41,6 +42,7 @@ pub struct EngineBuilder {
     listen: Option<(SocketAddr, SocketAddr)>,
     peer_listener: Option<TcpListener>,
     own_addrs: Option<OwnAddrs>,
+    addresses: Option<Addresses>,
     subscribers: Vec<Subscriber>,
     placed_by_shards: bool,
     auto_repair: bool,
@@ -147,6 +149,14 @@ impl EngineBuilder {
         F: Fn() -> Vec<SocketAddr> + Send + Sync + 'static,
     {
         Self { own_addrs: Some(Box::new(resolve)), ..self }
+    }
+
+    /// Has the node keep its [`Addresses`] current. This includes [`Self::listen_on`] and
+    /// [`Self::own_peer_addrs`].
+    #[must_use]
+    pub fn addresses(self, addresses: Addresses) -> Self {
+        let builder = addresses.configure(self);
+        Self { addresses: Some(addresses), ..builder }
     }
 
     /// Accepts peers on `socket` instead of binding the peer address.
@@ -278,6 +288,7 @@ impl EngineBuilder {
             listen,
             peer_listener,
             own_addrs,
+            addresses,
             subscribers,
             placed_by_shards,
             auto_repair,
@@ -371,6 +382,9 @@ impl EngineBuilder {
         if let Some(auto_join) = auto_join {
             auto_join.start(own, engine.client())?;
         }
+        if let Some(addresses) = addresses {
+            engine.keep_current(addresses)?;
+        }
         address.update();
         Ok(engine)
     }
@@ -388,6 +402,7 @@ impl Engine {
             listen: None,
             peer_listener: None,
             own_addrs: None,
+            addresses: None,
             subscribers: Vec::new(),
             placed_by_shards: false,
             auto_repair: false,

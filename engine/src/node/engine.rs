@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use net::identity::{Agent, ClusterIdentity};
 use net::{ClientTlsFiles, Tls};
 
+use super::addresses::{AddressThread, Addresses};
 use super::client::Client;
 use super::listeners::Listeners;
 use super::prometheus::Metrics;
@@ -35,6 +36,7 @@ pub struct Engine {
     cpus: Vec<ShardCpu>,
     _watchdog: Option<net::Watchdog>,
     identity_agent: Option<Agent>,
+    addresses: Option<AddressThread>,
     /// The time at which all shards had opened their data.
     opened_at: Instant,
 }
@@ -49,6 +51,7 @@ impl Engine {
             cpus,
             _watchdog: None,
             identity_agent: None,
+            addresses: None,
             opened_at: Instant::now(),
         }
     }
@@ -189,8 +192,9 @@ impl Engine {
     fn end(&mut self, message: fn() -> ShardMessage) {
         let (mesh, threads) = (self.mesh.clone(), std::mem::take(&mut self.threads));
         let (view, may_block) = (self.view(), threads.is_empty() || !blocking::is_forbidden());
-        let identity_agent = self.identity_agent.take();
+        let (identity_agent, addresses) = (self.identity_agent.take(), self.addresses.take());
         let stop = move || {
+            addresses.into_iter().for_each(AddressThread::stop);
             // It writes to the data directory, which only the shards keep locked.
             drop(identity_agent);
             stop_shards(&mesh, threads, message);
@@ -201,6 +205,12 @@ impl Engine {
         } else if let Err(error) = std::thread::Builder::new().spawn(stop) {
             tracing::error!(%error, "failed to start the shutdown thread; the node keeps running");
         }
+    }
+
+    pub(super) fn keep_current(&mut self, addresses: Addresses) -> Result<(), StartError> {
+        let thread = addresses.start(self.client());
+        self.addresses = Some(thread.map_err(|error| StartError::Thread(error.to_string()))?);
+        Ok(())
     }
 
     pub(super) fn spawn(

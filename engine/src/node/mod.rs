@@ -1,5 +1,6 @@
 //! A whole node as embedders see it: startup, clients, metrics and offline access. The top layer.
 
+pub(crate) mod addresses;
 pub(crate) mod admin;
 mod auto_join;
 pub(crate) mod builder;

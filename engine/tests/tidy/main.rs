@@ -23,7 +23,8 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("flaredb-checksum", &[]),
     ("wal", &["raft-core", "flaredb-checksum"]),
     ("net", &["raft-core", "flaredb-checksum"]),
-    ("engine", &["raft-core", "multi-raft", "wal", "net", "linearizability"]),
+    ("flaredb-settings", &[]),
+    ("engine", &["raft-core", "multi-raft", "wal", "net", "flaredb-settings", "linearizability"]),
     ("autopilot", &["engine"]),
     // Its doctests include the guide to the lower crates.
     (
@@ -33,7 +34,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("engine-demo", &["engine"]),
     // For process tests and the simulator.
     ("linearizability", &[]),
-    ("server-common", &[]),
+    ("server-common", &["flaredb-settings", "engine"]),
     // Any crate's tests may import it.
     ("test-support", &[]),
     ("flaredb-lua", &[]),

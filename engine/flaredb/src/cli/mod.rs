@@ -22,8 +22,10 @@ use std::time::{Duration, Instant};
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use server_common::address::wait_for_names;
+use server_common::log::log_to_stderr;
+use server_common::signals::stop_flag;
 use server_common::{data_dir, print_line, systemd};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGPIPE, SIGTERM};
+use signal_hook::consts::SIGPIPE;
 
 use self::admin::AdminOptions;
 use self::backup::{BackupOptions, RestoreOptions, SalvageOptions};
@@ -34,7 +36,6 @@ use self::import::ImportOptions;
 use self::inspect::InspectOptions;
 use self::selftest::SelftestOptions;
 use self::start::StartOptions;
-use self::startup::log_to_stderr;
 use crate::config::{Config, Sources};
 use crate::server::node::Node;
 
@@ -222,7 +223,7 @@ pub fn run() -> ExitCode {
     match command {
         Command::Dev(options) => {
             log_to_stderr(&options.log, false);
-            match dev::run(&options, &stop_flag()) {
+            match dev::run(&options, &stop_flag("flaredb")) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => fail(1, &error),
             }
@@ -324,7 +325,7 @@ fn start(mut config: Config) -> ExitCode {
             return fail(1, &error);
         }
     }
-    let stop = stop_flag();
+    let stop = stop_flag("flaredb");
     let node = match Node::start_with(&config, |server| backup::schedule::load(&config, server)) {
         Ok(node) => node,
         Err(error) => return fail(startup::exit_code(&error), &error),
@@ -365,15 +366,4 @@ fn start(mut config: Config) -> ExitCode {
 fn fail(code: u8, error: &dyn std::error::Error) -> ExitCode {
     eprintln!("flaredb: {error}");
     ExitCode::from(code)
-}
-
-/// A flag that SIGINT, SIGTERM and SIGHUP set.
-fn stop_flag() -> Arc<AtomicBool> {
-    let stop = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM, SIGHUP] {
-        if let Err(error) = signal_hook::flag::register(signal, Arc::clone(&stop)) {
-            eprintln!("flaredb: cannot handle signal {signal}: {error}");
-        }
-    }
-    stop
 }

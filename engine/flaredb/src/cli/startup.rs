@@ -1,36 +1,19 @@
-//! Prepares the process for a node: logging, warnings about settings, and files and memory.
-
-use std::io::IsTerminal;
+//! Prepares the process for a node: warnings about settings, and files and memory.
 
 use engine::{StartError, TlsError};
 use server_common::address::{Address, is_unresolved};
+use server_common::http::listener::connections_max;
 use server_common::log::LogFilter;
 use server_common::reclaim::Reclaimer;
 use server_common::{cluster_name, data_dir, files, password, systemd};
-use tracing_subscriber::EnvFilter;
 
 use crate::config::{Config, ConfigError};
-use crate::server::http_listener::connections_max;
 use crate::server::node::Node;
 
 /// Open files of a node beside those of its cores: standard streams, listeners, TLS files.
 const NODE_FILES: usize = 32;
 /// Open files of a core beside its peer connections: rings, eventfds, WAL segments, snapshots.
 const CORE_FILES: usize = 48;
-
-/// Installs the logger.
-pub(super) fn log_to_stderr(filter: &str, json: bool) {
-    let (colours, filter) = (std::io::stderr().is_terminal(), LogFilter::parse(filter));
-    // Glommio warns about locked memory that it does not need. The user's filter takes precedence.
-    let directives = EnvFilter::new(format!("glommio=error,{}", filter.directives()));
-    let log = tracing_subscriber::fmt().with_env_filter(directives).with_writer(std::io::stderr);
-    // Installing a second subscriber fails, and the first one stays active.
-    let _ = match json {
-        true => log.json().flatten_event(true).try_init(),
-        false => log.with_ansi(colours).try_init(),
-    };
-    filter.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
-}
 
 /// Prints the warnings about `config` that a start would log, and those about placeholders.
 pub(super) fn print_warnings(config: &Config) {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use engine::EngineConfig;
+use engine::{EngineConfig, NodeHosts};
 
 use super::{Config, Origin};
 
@@ -45,7 +45,7 @@ impl Config {
         let addresses = self.node_addresses();
         let others = addresses.iter().filter(|node| node.id != self.node);
         EngineConfig {
-            nodes: others.flat_map(super::addresses::peer_specs).collect(),
+            nodes: others.flat_map(|node| NodeHosts::from(node.clone()).resolve()).collect(),
             ..self.engine()
         }
     }

@@ -36,7 +36,6 @@ pub use self::error::ConfigError;
 pub use self::limits::LimitsEntry;
 pub use self::partial::Partial;
 use self::settings::Settings;
-pub(crate) use self::shared_file::JoinPattern;
 pub(crate) use self::sources::Sources;
 use self::table::{SETTINGS, Values};
 pub use self::tls::{ClientTlsEntry, TlsEntry};

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use server_common::address::NodeAddresses;
-use server_common::ordinal;
+use server_common::ordinal::{self, JoinPattern};
 
 use super::table::Values;
 use super::values::invalid;
@@ -37,7 +36,7 @@ pub(super) fn complete(
     // The caller reports a missing setting.
     let (Some(node), Some(nodes)) = (values.node, &mut values.nodes) else { return Ok(()) };
     if nodes.iter().all(|listed| listed.id != node) {
-        let own = addresses_of(node, nodes, pattern);
+        let own = JoinPattern::new(pattern.clone(), nodes.clone()).addresses(node);
         nodes.extend(own);
         values.join = true;
         origins.insert("join", origins["auto_join"]);
@@ -45,35 +44,10 @@ pub(super) fn complete(
     Ok(())
 }
 
-/// Returns a node's entry in `listed`, or else one with the ports of the lowest listed ID.
-fn addresses_of(id: u64, listed: &[NodeAddresses], pattern: &str) -> Option<NodeAddresses> {
-    listed.iter().find(|node| node.id == id).cloned().or_else(|| {
-        let first = listed.iter().min_by_key(|node| node.id)?;
-        let peer = ordinal::address_of(pattern, id, first.peer.port())?;
-        let client = ordinal::address_of(pattern, id, first.client.port())?;
-        Some(NodeAddresses { id, peer, client })
-    })
-}
-
-/// The addresses of all nodes that may join by themselves.
-pub(crate) struct JoinPattern {
-    pattern: String,
-    listed: Vec<NodeAddresses>,
-}
-
-impl JoinPattern {
-    /// Takes the settings `auto_join` and `nodes`.
-    pub(crate) fn new(pattern: String, listed: Vec<NodeAddresses>) -> Self {
-        Self { pattern, listed }
-    }
-
+impl Config {
     /// Returns `None` unless `auto_join` is set.
-    pub(crate) fn of(config: &Config) -> Option<Self> {
-        Some(Self::new(config.values.auto_join.clone()?, config.node_addresses()))
-    }
-
-    pub(crate) fn addresses(&self, id: u64) -> Option<NodeAddresses> {
-        addresses_of(id, &self.listed, &self.pattern)
+    pub(crate) fn join_pattern(&self) -> Option<JoinPattern> {
+        Some(JoinPattern::new(self.values.auto_join.clone()?, self.node_addresses()))
     }
 }
 
@@ -101,7 +75,7 @@ mod tests {
         assert!(joiner.join && !founder.join);
         let own = joiner.node_addresses().pop().unwrap();
         assert_eq!(format!("{} {}", own.peer, own.client), "db-3.test:7100 db-3.test:7000");
-        assert_eq!(JoinPattern::of(&founder).unwrap().addresses(4), Some(own));
+        assert_eq!(founder.join_pattern().unwrap().addresses(4), Some(own));
     }
 
     #[test]

@@ -2,13 +2,11 @@
 //!
 //! [`Server`] is the state that all connections of a node share, created from [`Settings`].
 
-mod addresses;
 mod autopilot;
 pub(crate) mod connection;
 pub(crate) mod health;
 mod home;
 pub(crate) mod http;
-pub(crate) mod http_listener;
 mod idle;
 mod job;
 mod listings;

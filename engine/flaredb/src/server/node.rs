@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use engine::{Client, Engine, Metrics, NodeView, StartError};
 
-use crate::config::addresses::peer_specs;
-use crate::config::{Config, JoinPattern};
-use crate::server::addresses::Addresses;
+use crate::config::Config;
 use crate::server::connection::Connection;
 use crate::server::health::warnings;
 use crate::server::http::operations::DiskGauge;
@@ -69,14 +67,13 @@ impl Node {
         let cluster_id = config.cluster_id();
         let (machines, connections) = (Arc::clone(&server), Arc::clone(&server));
         let (receiver, sequencers) = (Arc::clone(&server), Arc::clone(&server));
-        let addresses = Addresses::resolve(config, &mut engine_config.nodes)?;
-        let (listen_peer, listen_client) = addresses.listen();
+        let addresses = config.resolve_addresses(&mut engine_config)?;
+        let (listen_peer, _) = addresses.listen();
         let peer_port_warning = config.peer_port_warning(listen_peer);
         peer_port_warning.iter().for_each(|warning| tracing::warn!("{warning}"));
         let mut builder = Engine::builder(engine_config)
             .optional_tls(values.tls_optional)
-            .listen_on(listen_peer, listen_client)
-            .own_peer_addrs(addresses.own_resolver())
+            .addresses(addresses)
             .groups_placed_by_shard_count()
             .auto_repair(config.auto_repair)
             .node_messages(server.messenger().clone(), move |from, message| {
@@ -85,10 +82,6 @@ impl Node {
             .state_machine(move |id| Box::new(machines.state_machine_with_scripts(id, cluster_id)))
             .worker(move |shard| Box::new(Sequencer::new(shard, Arc::clone(&sequencers))))
             .protocol(move |info| Box::new(Connection::new(info, Arc::clone(&connections))));
-        if let Some(hosts) = JoinPattern::of(config) {
-            builder =
-                builder.auto_join(move |id| peer_specs(&hosts.addresses(id.0)?).into_iter().next());
-        }
         if let Some(cpus) = values.cpus {
             builder = builder.cpus(cpus);
         }
@@ -116,7 +109,6 @@ impl Node {
         let users = users.start(&server, &engine.client()).map_err(no_thread)?;
         let responder = cluster::start_responder(source.clone()).map_err(no_thread)?;
         let threads = [
-            addresses.start(engine.client()),
             idle::start(Arc::clone(&server)),
             maintain(Arc::clone(&server), &engine.client()),
             autopilot::start(&server, &engine.client()),

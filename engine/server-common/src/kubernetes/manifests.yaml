@@ -11,14 +11,10 @@ data:
     cluster = "@NAME@.@NAMESPACE@"
     node_from_hostname = true
     data = "/var/lib/@PROGRAM@/data"
-    listen_peer = "0.0.0.0:@PEER_PORT@"
-    listen_client = "0.0.0.0:@CLIENT_PORT@"
-    on_wal_corruption = "repair"
+    @LISTEN@
     @SETTINGS@
     # The founders. Keep this list after the first start.
-    nodes = [
-      @FOUNDERS@
-    ]
+    @NODES@
 
     [tls]
     cert = "/etc/@PROGRAM@/tls/tls.crt"
@@ -111,7 +107,7 @@ spec:
           labelSelector:
             matchLabels: { app.kubernetes.io/name: @PROGRAM@, app.kubernetes.io/instance: "@NAME@" }
       containers:
-        - name: @PROGRAM@
+        - name: @CONTAINER@
           image: "@IMAGE@"
           command: [@PROGRAM@, start, --config, /etc/@PROGRAM@/config/node.toml]
           @ENVIRONMENT@

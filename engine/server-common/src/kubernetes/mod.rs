@@ -1,4 +1,4 @@
-//! The Kubernetes manifests and the seccomp profile of both servers.
+//! The Kubernetes manifests and the seccomp profile of the servers.
 
 use clap::{Args, value_parser};
 
@@ -42,12 +42,23 @@ pub struct ManifestOptions {
     cluster_domain: String,
 }
 
+/// The keys in which a configuration file has its addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Schema {
+    /// That of FlareDB and ChainFire: `nodes` is a list with peer and client addresses.
+    NodeList,
+    /// That of `ranges`: `nodes` is a table of peer addresses by ID.
+    NodeTable,
+}
+
 /// The parts of the manifests that differ between the servers. Texts may use the placeholders of
 /// `manifests.yaml`, such as `@DOMAIN@`.
 #[derive(Debug)]
 pub struct Workload<'a> {
     /// The name of the binary.
     pub program: &'a str,
+    /// The form of the configuration file.
+    pub schema: Schema,
     /// The number of entries in the `nodes` setting.
     pub founders: u16,
     /// The port for other nodes.
@@ -82,9 +93,12 @@ impl ManifestOptions {
     /// Returns the manifests, as a stream of YAML documents.
     #[must_use]
     pub fn render(&self, workload: &Workload<'_>) -> String {
-        let name = self.name.as_deref().unwrap_or(workload.program);
+        // Unlike a program, an object has neither underscores nor capitals in its name.
+        let label = workload.program.to_ascii_lowercase().replace(['_', '.'], "-");
+        let name = self.name.as_deref().unwrap_or(&label);
         let values = [
             ("@PROGRAM@", workload.program.to_owned()),
+            ("@CONTAINER@", label.clone()),
             ("@NAME@", name.to_owned()),
             ("@NAMESPACE@", self.namespace.clone()),
             ("@DOMAIN@", format!("{name}.{}.svc.{}", self.namespace, self.cluster_domain)),
@@ -109,6 +123,21 @@ impl ManifestOptions {
     }
 }
 
+impl Schema {
+    fn listen_settings(self) -> &'static str {
+        match self {
+            Self::NodeList => {
+                "listen_peer = \"0.0.0.0:@PEER_PORT@\"\n\
+                 listen_client = \"0.0.0.0:@CLIENT_PORT@\"\n\
+                 on_wal_corruption = \"repair\""
+            }
+            Self::NodeTable => {
+                "listen = \"0.0.0.0:@PEER_PORT@\"\nlisten_client = \"0.0.0.0:@CLIENT_PORT@\""
+            }
+        }
+    }
+}
+
 impl Workload<'_> {
     /// Returns the lines that a line of the template stands for.
     fn expand(&self, line: &str) -> Vec<String> {
@@ -119,9 +148,13 @@ impl Workload<'_> {
         };
         let founder = |ordinal: u16| {
             let (id, host) = (ordinal + 1, format!("@NAME@-{ordinal}.@DOMAIN@"));
-            format!(
-                r#"{{ id = {id}, peer = "{host}:@PEER_PORT@", client = "{host}:@CLIENT_PORT@" }},"#
-            )
+            let [peer, client] = ["PEER", "CLIENT"].map(|port| format!("{host}:@{port}_PORT@"));
+            match self.schema {
+                Schema::NodeList => {
+                    format!(r#"  {{ id = {id}, peer = "{peer}", client = "{client}" }},"#)
+                }
+                Schema::NodeTable => format!(r#"nodes.{id} = "{peer}""#),
+            }
         };
         let mount = |name: &&str| {
             format!("- {{ name: {name}, mountPath: /etc/@PROGRAM@/{name}, readOnly: true }}")
@@ -131,7 +164,12 @@ impl Workload<'_> {
         match line {
             "@SETTINGS@" => self.settings.lines().map(str::to_owned).collect(),
             "@ENVIRONMENT@" => self.environment.lines().map(str::to_owned).collect(),
-            "@FOUNDERS@" => (0..self.founders).map(founder).collect(),
+            "@LISTEN@" => self.schema.listen_settings().lines().map(str::to_owned).collect(),
+            "@NODES@" if self.schema == Schema::NodeList => {
+                let founders = (0..self.founders).map(founder);
+                ["nodes = [".to_owned()].into_iter().chain(founders).chain(["]".into()]).collect()
+            }
+            "@NODES@" => (0..self.founders).map(founder).collect(),
             "@SERVICE_PORTS@" => ports("port"),
             "@CONTAINER_PORTS@" => ports("containerPort"),
             "@SECRET_MOUNTS@" => self.secrets.iter().map(mount).collect(),

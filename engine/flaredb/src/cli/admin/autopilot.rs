@@ -361,6 +361,7 @@ fn print_status(cluster: &mut Cluster, record: &Record, facts: &host::Cluster) {
         let groups = || observation.groups.iter().filter(|group| group.voters.contains(&node.id));
         let (zone, bytes) = (node.zone.as_deref(), groups().map(|group| group.bytes).sum::<u64>());
         let (id, zone, voters) = (node.id, zone.unwrap_or("-"), groups().count());
+        let zone = server_common::text::printable(zone);
         println!("{id:<6} {zone:<16} {state:<9} {voters:>8} {bytes:>14}");
     }
     println!("\nrunning: {}", record.running());

@@ -1,10 +1,10 @@
 //! The files of one node's scheduled backups, named `CLUSTER-nodeID-TIME.rdb`.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
-use std::time::{Duration, UNIX_EPOCH};
+
+use server_common::backup_names::BackupNames;
 
 use crate::rdb::Reader;
 
@@ -18,38 +18,27 @@ pub(super) struct Lacks {
 }
 
 /// A directory that other nodes, other clusters and other files may share.
-pub(super) struct Directory {
-    path: PathBuf,
-    prefix: String,
-}
+pub(super) struct Directory(BackupNames);
 
 impl Directory {
     pub(super) fn new(path: PathBuf, cluster: &str, node: u64) -> Self {
-        let cluster = cluster.replace(|c: char| c == '/' || c.is_control(), "_");
-        Self { path, prefix: format!("{cluster}-node{node}-") }
+        Self(BackupNames::new(path, cluster, node))
     }
 
     /// Returns the path of a backup taken at `time`, in Unix seconds.
     pub(super) fn file(&self, time: u64) -> PathBuf {
-        let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time));
-        // Some tools and file systems reject colons.
-        self.path.join(format!("{}{}.rdb", self.prefix, time.to_string().replace(':', "-")))
+        self.0.path(time, ".rdb")
     }
 
     /// Creates the directory if necessary, and deletes the files of interrupted backups.
     pub(super) fn prepare(&self) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o750).create(&self.path)?;
-        let mut partial = self.times(".rdb.partial")?.into_iter();
-        partial.try_for_each(|time| fs::remove_file(self.file(time).with_extension("rdb.partial")))
+        self.0.create_directory()?;
+        let mut partial = self.0.times(u64::MAX, ".rdb.partial")?.into_iter();
+        partial.try_for_each(|time| fs::remove_file(self.0.path(time, ".rdb.partial")))
     }
 
-    /// Returns the times of the backups up to `now`, oldest first. Later ones were taken while the
-    /// clock was ahead, and must neither delay nor displace new ones.
     fn backups(&self, now: u64) -> io::Result<Vec<u64>> {
-        let mut times = self.times(".rdb")?;
-        times.retain(|time| *time <= now);
-        times.sort_unstable();
-        Ok(times)
+        self.0.times(now, ".rdb")
     }
 
     /// Returns the time of the newest backup up to `now`, or `None` if the directory is unreadable.
@@ -79,20 +68,6 @@ impl Directory {
     fn has_users(&self, time: u64) -> bool {
         let reader = File::open(self.file(time)).ok().and_then(|file| Reader::new(file).ok());
         reader.is_none_or(|mut reader| reader.any(|key| key.is_err()) || !reader.users().is_empty())
-    }
-
-    fn times(&self, suffix: &str) -> io::Result<Vec<u64>> {
-        let parse = |name: &str| {
-            let text = name.strip_prefix(&self.prefix)?.strip_suffix(suffix)?;
-            let (day, time) = text.split_once('T')?;
-            let time = humantime::parse_rfc3339(&format!("{day}T{}", time.replace('-', ":")));
-            Some(time.ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs())
-        };
-        let mut times = Vec::new();
-        for entry in fs::read_dir(&self.path)? {
-            times.extend(entry?.file_name().to_str().and_then(parse));
-        }
-        Ok(times)
     }
 }
 

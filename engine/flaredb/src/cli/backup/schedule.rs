@@ -7,10 +7,11 @@ use std::error::Error;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, TryRecvError};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use engine::{Client, Cut, CutError, CutTransport, GroupId, Outcome, RequestError};
+use server_common::backup_names::unix_seconds;
 
 use super::cut::{ATTEMPTS_FOR, CutWriter};
 use super::directory::{Directory, Lacks};
@@ -55,10 +56,6 @@ pub(crate) fn start(config: &Config, node: &Node) -> io::Result<Option<Periodic>
         server,
     };
     Thread::spawn("backup", stop, move || schedule.run()).map(Some)
-}
-
-fn unix_seconds() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
 /// The node's client, which fails once the thread is told to stop.

@@ -196,7 +196,7 @@ fn node(before: &NodeState, now: &NodeState, seconds: f64) -> NodeStats {
     let disk_micros = own.map(|own| own.condition.disk_micros).filter(|micros| *micros > 0);
     NodeStats {
         node: now.node,
-        zone: now.zone.clone(),
+        zone: now.zone.as_deref().map(server_common::text::printable),
         disk_micros: disk_micros.or(now.fsync_micros).unwrap_or(0),
         peer_micros: round_trips.get(round_trips.len().saturating_sub(1) / 2).map_or(0, |it| *it),
         version: now.version.clone(),

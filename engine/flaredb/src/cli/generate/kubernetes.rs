@@ -1,6 +1,6 @@
 //! `flaredb generate kubernetes`.
 
-use server_common::kubernetes::{ManifestOptions, Workload};
+use server_common::kubernetes::{ManifestOptions, Schema, Workload};
 
 /// Further pods join, so the configuration does not depend on their number.
 const FOUNDERS: u16 = 3;
@@ -28,6 +28,7 @@ pub(super) fn manifests(options: &ManifestOptions) -> String {
     let data_mib = options.memory_mib() * 2 / 5;
     options.render(&Workload {
         program: "flaredb",
+        schema: Schema::NodeList,
         founders: FOUNDERS,
         peer_port: 7100,
         client_port: 7000,

@@ -1,7 +1,6 @@
 //! `flaredb generate`: prints a systemd unit, Kubernetes manifests, a seccomp profile, a Grafana
 //! dashboard, alert rules or shell completions, or writes certificates.
 
-mod certs;
 mod grafana;
 mod kubernetes;
 
@@ -10,7 +9,10 @@ use std::path::PathBuf;
 
 use clap::{Args, Command, Subcommand};
 use clap_complete::Shell;
+use server_common::certs::{self, ClusterNames};
 use server_common::kubernetes::{ManifestOptions, SECCOMP_PROFILE};
+
+use crate::config::Sources;
 
 /// Arguments of `flaredb generate`.
 #[derive(Clone, Debug, Args)]
@@ -33,7 +35,11 @@ impl Generate {
     pub(super) fn run(self, program: &mut Command) -> Result<String, Box<dyn Error>> {
         match self {
             Self::Text(artifact) => Ok(text(&GenerateOptions { artifact }, program)),
-            Self::Certs(options) => certs::write(&options),
+            Self::Certs(options) => certs::write(&options, "[client_tls] and [http_tls]", |file| {
+                let values = Sources::from_file(file)?.into_values();
+                let domain = values.tls.and_then(|tls| tls.domain).or(values.cluster);
+                Ok(ClusterNames { nodes: values.nodes, auto_join: values.auto_join, domain })
+            }),
         }
     }
 }

@@ -4,8 +4,8 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use engine::ClientTls;
+use server_common::http::access::presented_password;
 
 use crate::acl::{DEFAULT, PasswordHash, Users};
 use crate::command;
@@ -59,18 +59,6 @@ fn lists_keys_without_login(users: &Users) -> bool {
                 && selector.allows_command(keys.name, b"*", keys.categories(None))
         })
     })
-}
-
-/// Returns a bearer token, or the password of basic authentication with any user name.
-fn presented_password(headers: &HeaderMap) -> Option<Vec<u8>> {
-    let value = std::str::from_utf8(headers.get(header::AUTHORIZATION)?.as_bytes()).ok()?;
-    let (scheme, credentials) = value.split_once(' ')?;
-    if scheme.eq_ignore_ascii_case("bearer") {
-        return Some(credentials.into());
-    }
-    let pair = BASE64_STANDARD.decode(credentials.trim()).ok()?;
-    let colon = pair.iter().position(|byte| *byte == b':')?;
-    scheme.eq_ignore_ascii_case("basic").then(|| pair[colon + 1..].to_vec())
 }
 
 /// Refuses a request that lacks the password.

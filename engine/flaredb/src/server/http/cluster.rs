@@ -112,7 +112,8 @@ fn quorums_in_one_zone(states: &[&NodeState]) -> Vec<String> {
         };
         of_voters().find(is_needed).inspect(|zone| at_risk.entry(zone).or_default().push(group.id));
     }
-    let line = |(zone, groups)| {
+    let line = |(zone, groups): (&String, Vec<u64>)| {
+        let zone = server_common::text::printable(zone);
         format!("the loss of zone {zone} would leave {} without a quorum", named("group", groups))
     };
     at_risk.into_iter().map(line).collect()

@@ -12,25 +12,25 @@ mod ready;
 pub(crate) mod state;
 pub(crate) mod transfers;
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use axum::extract::State;
-use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
 use engine::{Client, ClusterHealth, GroupId, Metrics, NodeView};
+use server_common::http::access::is_trusted_host;
+use server_common::http::listener::{Routes, connections_max, serve};
+use server_common::http::readiness::Probes;
 use tokio::sync::oneshot;
 
 pub(crate) use self::access::Access;
 use self::cluster::{ClusterState, Summary};
-use self::ready::Probes;
 use self::state::NodeState;
-use crate::server::http_listener::Routes;
+use crate::server::health;
 use crate::server::periodic::Thread;
-use crate::server::{health, http_listener};
 use crate::state::Server;
 
 const PAGE: &str = include_str!("page.html");
@@ -76,17 +76,17 @@ impl Http {
             .enable_all()
             .build()?;
         let (stop, stopped) = oneshot::channel::<()>();
-        let serve = async move {
+        let serving = async move {
             let listener = tokio::net::TcpListener::from_std(listener)?;
             // The node stops the server by dropping the sender.
             tokio::select! {
-                () = http_listener::serve(listener, routes(source, &access)) => {}
+                () = serve(listener, routes(source, &access), connections_max()) => {}
                 _ = stopped => {}
             }
             std::io::Result::Ok(())
         };
         let run = move || {
-            if let Err(error) = runtime.block_on(serve) {
+            if let Err(error) = runtime.block_on(serving) {
                 tracing::error!(%error, "HTTP server failed; the node continues without it");
             }
         };
@@ -117,10 +117,12 @@ fn routes(source: Source, access: &Access) -> Routes {
         .route_layer(middleware::from_fn_with_state(access.clone(), access::guard))
         .merge(probes.clone())
         .with_state(source.clone());
-    let Some(tls) = access.tls() else { return Routes { plaintext: all, secure: None } };
+    let Some(tls) = access.tls() else {
+        return Routes { plaintext: all, secure: None, head_timeout: None };
+    };
     let refuse = async || (StatusCode::FORBIDDEN, "only the health checks work without TLS\n");
     let plaintext = probes.fallback(refuse).with_state(source);
-    Routes { plaintext, secure: Some((tls.clone(), all)) }
+    Routes { plaintext, secure: Some((tls.clone(), all)), head_timeout: None }
 }
 
 /// The page loads nothing from elsewhere, and a browser need not trust that.
@@ -131,7 +133,10 @@ async fn page() -> impl IntoResponse {
 }
 
 async fn readiness(source: Source, probes: Arc<Probes>) -> (StatusCode, String) {
-    let response = tokio::task::spawn_blocking(move || probes.respond(&source)).await;
+    let response = tokio::task::spawn_blocking(move || {
+        probes.respond(|readiness| ready::observe(readiness, &source))
+    })
+    .await;
     response.unwrap_or_else(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
 }
 
@@ -201,38 +206,5 @@ async fn state(source: Source, headers: HeaderMap, access: Access, scope: Scope)
     match json {
         Ok(json) => ([(header::CONTENT_TYPE, "application/json")], json).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
-    }
-}
-
-/// Whether the Host header rules out DNS rebinding.
-///
-/// The owner of a public domain can point it at this node. A browser would then treat the node as
-/// the same origin and let that site's pages read its responses.
-fn is_trusted_host(headers: &HeaderMap) -> bool {
-    // Browsers always send a Host header.
-    let Some(host) = headers.get(header::HOST) else { return true };
-    let authority = Authority::try_from(host.as_bytes());
-    // A host without a dot is an IPv6 address, localhost or a name on the local network.
-    let is_ours = |host: &str| !host.contains('.') || host.parse::<Ipv4Addr>().is_ok();
-    authority.is_ok_and(|authority| is_ours(authority.host()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_that_strangers_can_own_are_told_apart() {
-        let asks = |host: &str| {
-            let headers = [(header::HOST, host.parse().unwrap())].into_iter().collect();
-            is_trusted_host(&headers)
-        };
-        for host in ["10.0.0.1:9700", "10.0.0.1", "[::1]:9700", "localhost:9700", "node-1"] {
-            assert!(asks(host), "{host}");
-        }
-        for host in ["example.org:9700", "localhost.example.org", "10.0.0.1.example.org", ""] {
-            assert!(!asks(host), "{host}");
-        }
-        assert!(is_trusted_host(&HeaderMap::new()));
     }
 }

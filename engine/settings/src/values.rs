@@ -1,4 +1,4 @@
-//! Parses sizes, numbers and booleans in the same way for files, variables and flags.
+//! Parses sizes, durations, numbers and booleans in the same way for files, variables and flags.
 //!
 //! The `parse_` functions take text. The others are for serde's `deserialize_with`, and accept a
 //! value with or without quotes, as configuration templates produce both.
@@ -34,6 +34,20 @@ pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, &'static str> {
     };
     let bytes = number.checked_mul(factor).and_then(|bytes| T::try_from(bytes).ok());
     bytes.ok_or("the size is too large")
+}
+
+/// Parses a time with a unit, such as `5s` or `1h 30m`, or else a number of milliseconds.
+///
+/// # Errors
+/// The expected format.
+pub fn parse_millis(text: &str) -> Result<u64, &'static str> {
+    let text = text.trim();
+    let with_unit = || {
+        let time = humantime::parse_duration(text).ok()?;
+        (time.subsec_nanos() % 1_000_000 == 0).then(|| time.as_millis().try_into().ok())?
+    };
+    let expected = "expected whole milliseconds, or a time with a unit such as 500ms, 5s or 6h";
+    text.parse().ok().or_else(with_unit).ok_or(expected)
 }
 
 /// Parses an integer.
@@ -121,6 +135,20 @@ macro_rules! deserializers {
             Option::<Scalar>::deserialize(from)?.map(|scalar| scalar.parse($parse)).transpose()
         }
     };
+}
+
+/// Deserializes a value with `parse`, unless the format is a binary one, which has no text.
+///
+/// # Errors
+/// The value and the expected format.
+pub fn text_or_binary<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+    parse: fn(&str) -> Result<T, &'static str>,
+) -> Result<T, D::Error> {
+    match from.is_human_readable() {
+        true => Scalar::deserialize(from)?.parse(parse),
+        false => T::deserialize(from),
+    }
 }
 
 deserializers!(size, optional_size, TryFrom<u64>, parse_size);

@@ -4,11 +4,13 @@
 //! problems that elections and bursts of writes cause, unless one of them lasts.
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use axum::http::StatusCode;
 use engine::{ClusterHealth, NodeId, ReplicaFault};
 
-use super::named;
+use crate::text::named;
 
 /// How long a ready node tolerates a problem that may pass by itself.
 const GRACE: Duration = Duration::from_secs(5);
@@ -19,33 +21,39 @@ enum Problem {
     NoQuorum,
     NoLeader,
     Replica(ReplicaFault),
-    /// Clients cannot be redirected for some slots. The caller describes this problem.
-    Slots,
+    /// The caller describes this problem.
+    NotServing,
 }
 
 /// What a node knows at one time.
 #[derive(Debug)]
-pub(crate) struct Observation<'a> {
-    pub(crate) node: NodeId,
-    pub(crate) health: &'a ClusterHealth,
-    /// The numbers of the groups that own slots, in ascending order.
-    pub(crate) owners: &'a [u64],
-    pub(crate) has_all_slots: bool,
-    pub(crate) is_replaying: bool,
+pub struct Observation<'a> {
+    /// The node that observes.
+    pub node: NodeId,
+    /// The faults of all groups.
+    pub health: &'a ClusterHealth,
+    /// The numbers of the groups that have keys, in ascending order.
+    pub owners: &'a [u64],
+    /// It knows where to send every request.
+    pub is_serving: bool,
+    /// It is replaying its WAL.
+    pub is_replaying: bool,
 }
 
 /// The result of an observation.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Verdict {
-    pub(crate) is_ready: bool,
+pub struct Verdict {
+    /// The node should get requests.
+    pub is_ready: bool,
     /// The node was ready until this observation, and its problems may be only a moment old.
-    pub(crate) is_doubtful: bool,
+    pub is_doubtful: bool,
     /// One line per kind of problem.
-    pub(crate) reasons: String,
+    pub reasons: String,
 }
 
+/// What earlier observations have found.
 #[derive(Debug, Default)]
-pub(crate) struct Readiness {
+pub struct Readiness {
     /// The time of the last observation, if the node was ready then.
     ready_at: Option<Instant>,
     has_been_ready: bool,
@@ -54,7 +62,8 @@ pub(crate) struct Readiness {
 }
 
 impl Readiness {
-    pub(crate) fn observe(&mut self, seen: &Observation<'_>, now: Instant) -> Verdict {
+    /// Judges an observation.
+    pub fn observe(&mut self, seen: &Observation<'_>, now: Instant) -> Verdict {
         let (problems, ready_at) = (self.problems(seen), self.ready_at);
         let earlier = std::mem::take(&mut self.healthy_at);
         let mut is_certain = seen.is_replaying;
@@ -98,10 +107,44 @@ impl Readiness {
                 problems.entry(Problem::Replica(*fault)).or_default().push(number);
             }
         }
-        if !seen.has_all_slots {
-            problems.insert(Problem::Slots, vec![0]);
+        if !seen.is_serving {
+            problems.insert(Problem::NotServing, vec![0]);
         }
         problems
+    }
+}
+
+/// How long a probe waits for a problem of unknown age to pass, such as a leadership transfer.
+const CONFIRM_FOR: Duration = Duration::from_millis(500);
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(100);
+
+type Response = (StatusCode, String);
+
+/// The readiness of a node, and the last response with the time at which its probe began.
+#[derive(Debug, Default)]
+pub struct Probes(Mutex<(Readiness, Option<(Instant, Response)>)>);
+
+impl Probes {
+    /// Blocks. Probes that wait for each other share one response. `observe` also returns its body.
+    pub fn respond(
+        &self,
+        mut observe: impl FnMut(&mut Readiness) -> (Verdict, String),
+    ) -> Response {
+        let arrived = Instant::now();
+        let (readiness, last) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, response)) = last.as_ref().filter(|(began, _)| *began > arrived) {
+            return response.clone();
+        }
+        let began = Instant::now();
+        let (mut verdict, mut text) = observe(readiness);
+        let is_doubtful = verdict.is_doubtful;
+        while is_doubtful && !verdict.is_ready && began.elapsed() < CONFIRM_FOR {
+            std::thread::sleep(CONFIRM_INTERVAL);
+            (verdict, text) = observe(readiness);
+        }
+        let status =
+            if verdict.is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        last.insert((began, (status, text))).1.clone()
     }
 }
 
@@ -112,7 +155,7 @@ fn describe(problems: &BTreeMap<Problem, Vec<u64>>) -> String {
             Problem::NoQuorum => format!("no quorum: {groups}\n"),
             Problem::NoLeader => format!("no leader: {groups}\n"),
             Problem::Replica(fault) => format!("the replica on this node is {fault}: {groups}\n"),
-            Problem::Slots => return None,
+            Problem::NotServing => return None,
         })
     };
     problems.iter().filter_map(line).collect()
@@ -122,14 +165,14 @@ fn describe(problems: &BTreeMap<Problem, Vec<u64>>) -> String {
 mod tests {
     use super::*;
 
-    /// Observes at each of these seconds whether all slots are served. Returns `R` for ready, `?`
+    /// Observes at each of these seconds whether the node is serving. Returns `R` for ready, `?`
     /// for doubtful and `-` for not ready.
     fn verdicts(observations: &[(u64, bool)]) -> String {
         let (mut readiness, start) = (Readiness::default(), Instant::now());
         let health = &ClusterHealth::default();
-        let observe = |&(second, has_all_slots): &(u64, bool)| {
+        let observe = |&(second, is_serving): &(u64, bool)| {
             let (node, owners) = (NodeId(1), &[][..]);
-            let seen = Observation { node, health, owners, has_all_slots, is_replaying: false };
+            let seen = Observation { node, health, owners, is_serving, is_replaying: false };
             match readiness.observe(&seen, start + Duration::from_secs(second)) {
                 Verdict { is_ready: true, .. } => 'R',
                 Verdict { is_doubtful: true, .. } => '?',

@@ -1,7 +1,7 @@
 //! Converts between node IDs and numbered host names, such as those of a StatefulSet. Ordinals
 //! start at 0 and IDs at 1, so `db-0` is node 1.
 
-use crate::address::Address;
+use crate::address::{Address, NodeAddresses};
 
 /// Stands for the ordinal in a pattern of host names.
 const PLACEHOLDER: &str = "{ordinal}";
@@ -33,6 +33,32 @@ fn node_of(host: &str) -> Option<u64> {
 pub fn address_of(pattern: &str, node: u64, port: u16) -> Option<Address> {
     let host = pattern.replace(PLACEHOLDER, &node.checked_sub(1)?.to_string());
     format!("{host}:{port}").parse().ok().filter(|_| pattern.contains(PLACEHOLDER))
+}
+
+/// The addresses of all nodes that may join by themselves.
+#[derive(Clone, Debug)]
+pub struct JoinPattern {
+    pattern: String,
+    listed: Vec<NodeAddresses>,
+}
+
+impl JoinPattern {
+    /// Takes the settings `auto_join` and `nodes`.
+    #[must_use]
+    pub fn new(pattern: String, listed: Vec<NodeAddresses>) -> Self {
+        Self { pattern, listed }
+    }
+
+    /// Returns a node's entry in the list, or else one with the ports of the lowest listed ID.
+    #[must_use]
+    pub fn addresses(&self, id: u64) -> Option<NodeAddresses> {
+        self.listed.iter().find(|node| node.id == id).cloned().or_else(|| {
+            let first = self.listed.iter().min_by_key(|node| node.id)?;
+            let peer = address_of(&self.pattern, id, first.peer.port())?;
+            let client = address_of(&self.pattern, id, first.client.port())?;
+            Some(NodeAddresses { id, peer, client })
+        })
+    }
 }
 
 #[cfg(test)]

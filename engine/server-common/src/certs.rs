@@ -1,4 +1,4 @@
-//! `flaredb generate certs`: a CA for the cluster, and a certificate for each node.
+//! `generate certs`: a CA for the cluster, and a certificate for each node.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -12,14 +12,14 @@ use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
-use server_common::address::{Address, NodeAddresses};
-use server_common::atomic_file;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, DnsName, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, crypto};
 
-use crate::config::{JoinPattern, Sources};
+use crate::address::{Address, NodeAddresses};
+use crate::atomic_file;
+use crate::ordinal::JoinPattern;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The CA outlives several generations of node certificates.
@@ -27,8 +27,20 @@ const CA_DAYS: u32 = 20 * 365;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
+/// The settings of a configuration file that concern certificates.
+#[derive(Debug)]
+pub struct ClusterNames {
+    /// The setting `nodes`.
+    pub nodes: Option<Vec<NodeAddresses>>,
+    /// The setting `auto_join`.
+    pub auto_join: Option<String>,
+    /// The setting `tls.domain`, or else the name of the cluster.
+    pub domain: Option<String>,
+}
+
+/// The arguments of `generate certs`.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct CertsOptions {
+pub struct CertsOptions {
     /// Configuration file with the cluster name and the nodes
     #[arg(long, default_value = "node.toml", value_name = "FILE")]
     config: PathBuf,
@@ -54,9 +66,17 @@ pub(crate) struct CertsOptions {
     renew: bool,
 }
 
-/// Writes the files, and returns what to do with them.
-pub(super) fn write(options: &CertsOptions) -> Result<String> {
-    let values = Sources::from_file(&options.config)?.into_values();
+/// Writes the files, and returns what to do with them. `read` gets the path of the configuration
+/// file. `client_tables` names the other settings that the certificates suit.
+///
+/// # Errors
+/// The cause and the remedy.
+pub fn write(
+    options: &CertsOptions,
+    client_tables: &str,
+    read: impl FnOnce(&Path) -> Result<ClusterNames>,
+) -> Result<String> {
+    let values = read(&options.config)?;
     let missing = |key| format!("{} does not set `{key}`", options.config.display());
     let nodes = values.nodes.ok_or_else(|| missing("nodes"))?;
     let nodes = match values.auto_join {
@@ -64,8 +84,7 @@ pub(super) fn write(options: &CertsOptions) -> Result<String> {
         None if options.joining.is_empty() => nodes,
         None => return Err(format!("{}, which --joining needs", missing("auto_join")).into()),
     };
-    let domain = options.domain.clone().or(values.tls.and_then(|tls| tls.domain));
-    let domain = domain.or(values.cluster).ok_or_else(|| missing("cluster"))?;
+    let domain = options.domain.clone().or(values.domain).ok_or_else(|| missing("cluster"))?;
     DnsName::try_from(format!("node-1.{domain}")).map_err(|_| {
         format!("`node-1.{domain}` is not a valid certificate name; choose another with --domain")
     })?;
@@ -91,8 +110,8 @@ pub(super) fn write(options: &CertsOptions) -> Result<String> {
     }
     Ok(format!(
         "{report}\nKeep ca.key secret and off the nodes. Copy ca.pem, node-N.pem and node-N.key to \
-         node N, and add\nthis to its configuration. The same certificate suits [client_tls] and \
-         [http_tls].\n\n[tls]\ncert = \"node-N.pem\"\nkey = \"node-N.key\"\nca = \"ca.pem\"\n\
+         node N, and add\nthis to its configuration. The same certificate suits {client_tables}.\
+         \n\n[tls]\ncert = \"node-N.pem\"\nkey = \"node-N.key\"\nca = \"ca.pem\"\n\
          domain = \"{domain}\"\n"
     ))
 }
@@ -208,17 +227,23 @@ mod tests {
     #[test]
     fn a_joining_node_gets_a_certificate_and_is_renewed_with_the_others() {
         let dir = tempfile::tempdir().unwrap();
-        let run = |setting: &str, joining: &[u64]| {
+        let run = |auto_join: Option<&str>, joining: &[u64]| {
             let (config, out) = (dir.path().join("node.toml"), dir.path().join("certs"));
-            let nodes = "nodes = [{ id = 1, peer = '127.0.0.1:7100', client = '127.0.0.1:7000' }]";
-            fs::write(&config, format!("cluster = 'shop'\n{nodes}\n{setting}")).unwrap();
+            let [peer, client] = ["127.0.0.1:7100", "127.0.0.1:7000"].map(|it| it.parse().unwrap());
+            let names = ClusterNames {
+                nodes: Some(vec![NodeAddresses { id: 1, peer, client }]),
+                auto_join: auto_join.map(str::to_owned),
+                domain: Some("shop".to_owned()),
+            };
             let (hosts, joining) = (Vec::new(), joining.to_vec());
-            write(&CertsOptions { config, out, domain: None, hosts, joining, days: 1, renew: true })
+            let options =
+                CertsOptions { config, out, domain: None, hosts, joining, days: 1, renew: true };
+            write(&options, "", |_| Ok(names))
         };
-        assert!(run("", &[4]).unwrap_err().to_string().contains("does not set `auto_join`"));
-        assert!(run("auto_join = 'db'", &[4]).unwrap_err().to_string().contains("must be a host"));
+        assert!(run(None, &[4]).unwrap_err().to_string().contains("does not set `auto_join`"));
+        assert!(run(Some("db"), &[4]).unwrap_err().to_string().contains("must be a host"));
         // This pattern needs no DNS.
-        let setting = "auto_join = '127.0.0.{ordinal}'";
+        let setting = Some("127.0.0.{ordinal}");
         for report in [run(setting, &[4]).unwrap(), run(setting, &[]).unwrap()] {
             assert!(report.contains("node-4.pem for node-4.shop, 127.0.0.3\n"), "{report}");
         }
