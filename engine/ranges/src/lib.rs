@@ -8,13 +8,15 @@
 #![doc = include_str!("../examples/accounts.rs")]
 //! ```
 //!
-//! The manual is `docs/ranges/SERVICES.md`.
+//! The manual is `docs/ranges/SERVICES.md`. The crate `ranges-server` makes a program of a service.
+//! One that only has a [`remote`] client can turn off the default feature `database`.
 //!
 //! # Source layout
 //!
 //! | Module | Responsibility |
 //! |---|---|
 //! | `node` | Configuration, startup, administration and backups |
+//! | [`remote`] | Clients in other processes, and their connections |
 //! | `placement`, `home` | The autopilot's splits and merges, and its record |
 //! | `load` | The key at which a busy range is split |
 //! | `client` | Typed calls from any thread, and the task that runs a router on each shard |
@@ -30,7 +32,10 @@
 //! | `codec` | The encoding of the service's types, and the limit on their depth |
 //! | [`storage`] | The database |
 
-#[cfg(panic = "abort")]
+// The rest of a node is compiled, and the linker drops it.
+#![cfg_attr(not(feature = "database"), allow(dead_code, unused_imports, unreachable_pub))]
+
+#[cfg(all(panic = "abort", feature = "database"))]
 compile_error!("`ranges` needs `panic = \"unwind\"`, or one bad command would stop every replica");
 
 mod agreement;
@@ -41,6 +46,7 @@ mod codec;
 mod counters;
 mod courier;
 mod error;
+#[cfg(feature = "database")]
 mod health;
 mod home;
 mod keys;
@@ -48,8 +54,10 @@ pub mod kv;
 mod limits;
 mod load;
 mod machine;
+#[cfg(feature = "database")]
 mod node;
 mod outbox;
+#[cfg(feature = "database")]
 mod placement;
 #[cfg(feature = "planted-bugs")]
 #[doc(hidden)]
@@ -58,6 +66,7 @@ pub mod plant;
 mod plant;
 mod range_table;
 mod registry;
+pub mod remote;
 mod request_id;
 mod router;
 mod rows;
@@ -79,16 +88,19 @@ pub use client::{
 pub use engine;
 pub use error::{Error, Failure};
 pub use limits::{DEPTH_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
+#[cfg(feature = "database")]
 pub use node::{
     Admin, AdminError, Config, Node, NodeBuilder, NodeStatus, Progress, RangeCheck, RangeStatus,
     StartError, Status, TestCluster, Tls,
 };
+#[cfg(feature = "database")]
 pub use placement::Placement;
 pub use request_id::RequestId;
 pub use rows::Rows;
 pub use service::Service;
 
 /// The parts of a node without I/O, for the simulator. Not part of the API.
+#[cfg(feature = "database")]
 #[doc(hidden)]
 pub mod bare {
     pub use crate::bounds::{Bounds, FIRST_RANGE, HOME};

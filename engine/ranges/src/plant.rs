@@ -97,6 +97,12 @@ pub enum Plant {
     LostNoticeIgnored,
     /// A waiting command is not repeated once its feed has begun.
     ChangeBeforeFeedMissed,
+    /// A remote client repeats a write under a new ID.
+    RepeatHasNewId,
+    /// A remote client runs a closure again although its earlier commit may have been applied.
+    StaleEndsDoubt,
+    /// A remote client reports the failure of a repetition, although the first attempt is in doubt.
+    FailureEndsDoubt,
 }
 
 /// Enables one bug, or none, on the calling thread.

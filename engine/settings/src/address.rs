@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use serde::de::Error;
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Stands for a host name in a field of type `SocketAddr`. It is in the discard prefix of RFC 6666,
 /// and is never dialed.
@@ -168,6 +168,12 @@ impl fmt::Display for Address {
             Self::Ip(addr) => addr.fmt(f),
             Self::Name(name, port) => write!(f, "{name}:{port}"),
         }
+    }
+}
+
+impl Serialize for Address {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(self)
     }
 }
 

@@ -137,17 +137,54 @@ macro_rules! deserializers {
     };
 }
 
-/// Deserializes a value with `parse`, unless the format is a binary one, which has no text.
-///
-/// # Errors
-/// The value and the expected format.
-pub fn text_or_binary<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    from: D,
-    parse: fn(&str) -> Result<T, &'static str>,
-) -> Result<T, D::Error> {
-    match from.is_human_readable() {
-        true => Scalar::deserialize(from)?.parse(parse),
-        false => T::deserialize(from),
+/// Like the other deserializers, for the types of libraries. Those may be stored in a binary format
+/// too, which has no text.
+pub mod any_format {
+    use super::{Deserialize, Deserializer, FromStr, Scalar};
+
+    /// Deserializes a size.
+    ///
+    /// # Errors
+    /// The value and the expected format.
+    pub fn size<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+        text_or_binary(from, super::parse_size)
+    }
+
+    /// Deserializes a time to milliseconds.
+    ///
+    /// # Errors
+    /// The value and the expected format.
+    pub fn millis<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
+        text_or_binary(from, super::parse_millis)
+    }
+
+    /// Deserializes an integer.
+    ///
+    /// # Errors
+    /// The value and the expected format.
+    pub fn number<'de, D: Deserializer<'de>, T>(from: D) -> Result<T, D::Error>
+    where
+        T: FromStr + Deserialize<'de>,
+    {
+        text_or_binary(from, super::parse_number)
+    }
+
+    /// Deserializes a boolean.
+    ///
+    /// # Errors
+    /// The value and the expected format.
+    pub fn boolean<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
+        text_or_binary(from, super::parse_bool)
+    }
+
+    fn text_or_binary<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+        from: D,
+        parse: fn(&str) -> Result<T, &'static str>,
+    ) -> Result<T, D::Error> {
+        match from.is_human_readable() {
+            true => Scalar::deserialize(from)?.parse(parse),
+            false => T::deserialize(from),
+        }
     }
 }
 

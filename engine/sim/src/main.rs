@@ -140,14 +140,18 @@ struct ScenarioArgs {
     #[arg(long, requires = "ranges")]
     damage: bool,
     /// With --ranges: run transactions that read and scan, and snapshots.
-    #[arg(long, requires = "ranges", conflicts_with = "damage")]
+    #[arg(long, requires = "ranges", conflicts_with = "damage", group = "has_remote_form")]
     closures: bool,
     /// With --ranges: limit the round trips of requests on healthy nodes, alone and on hot keys.
     #[arg(long, requires = "ranges", conflicts_with_all = ["damage", "closures"])]
     round_trips: bool,
     /// With --ranges: run timers, messages and watchers, and restore them from a backup.
     #[arg(long, requires = "ranges", conflicts_with_all = ["damage", "closures", "round_trips"])]
+    #[arg(group = "has_remote_form")]
     outboxes: bool,
+    /// With --closures or --outboxes: use remote clients, whose connections fail.
+    #[arg(long, requires = "has_remote_form")]
+    remote: bool,
 }
 
 impl ScenarioArgs {
@@ -170,6 +174,7 @@ impl ScenarioArgs {
         scenario.damage = self.damage;
         scenario.closures = self.closures;
         scenario.outboxes = self.outboxes;
+        scenario.remote = self.remote;
         scenario.round_trips = self.round_trips;
         scenario.follower_reads = self.follower_reads;
         let scenario = scenario

@@ -42,12 +42,13 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> ScenarioReport {
     let Scenario { options, range_plant: plant, .. } = scenario;
     ranges::plant::set(plant.and_then(RangePlant::in_ranges));
     engine::plant::set(plant.and_then(RangePlant::in_engine));
+    let is_remote = scenario.remote || plant.is_some_and(RangePlant::needs_remote);
     let report = if scenario.damage || plant.is_some_and(RangePlant::needs_damage) {
         damage::run(seed, options)
     } else if scenario.closures || plant.is_some_and(RangePlant::needs_closures) {
-        closures::run(seed, options)
+        closures::run(seed, options, is_remote)
     } else if scenario.outboxes || plant.is_some_and(RangePlant::needs_outboxes) {
-        outboxes::run(seed, options)
+        outboxes::run(seed, options, is_remote)
     } else if scenario.round_trips || plant.is_some_and(RangePlant::needs_round_trips) {
         round_trips::run(seed, options)
     } else {

@@ -3,7 +3,8 @@
 //! `simulation` and `world` are the public API. The `runtime` alternates between the events of the
 //! cluster and the tasks of the workload. Each node runs a `process` with the production router and
 //! agent, and a `store` whose states the `ledger` compares. `recovery` has the checks after
-//! healing, `backup` calls the production backup and restore, and `damage` gives a node wrong rows.
+//! healing, `backup` calls the production backup and restore, `damage` gives a node wrong rows, and
+//! `remote` has clients that reach the nodes through connections.
 
 mod backup;
 #[cfg(feature = "scenarios")]
@@ -14,6 +15,8 @@ mod executor;
 mod ledger;
 mod process;
 mod recovery;
+#[cfg(feature = "scenarios")]
+mod remote;
 mod runtime;
 mod simulation;
 mod store;

@@ -29,6 +29,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "engine/ranges/src/",
         &[
             "node",
+            "remote",
             "placement",
             "kv",
             "client",

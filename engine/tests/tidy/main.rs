@@ -29,7 +29,16 @@ const IMPORTS: &[(&str, &[&str])] = &[
     // Its doctests include the guide to the lower crates.
     (
         "ranges",
-        &["raft-core", "multi-raft", "wal", "net", "engine", "autopilot", "linearizability"],
+        &[
+            "raft-core",
+            "multi-raft",
+            "wal",
+            "net",
+            "flaredb-settings",
+            "engine",
+            "autopilot",
+            "linearizability",
+        ],
     ),
     ("engine-demo", &["engine"]),
     // For process tests and the simulator.

@@ -20,7 +20,12 @@ const OVERHEAD_BYTES: u64 = 2 << 10;
 /// A router takes this many operations at a time, because it shares its thread with Raft.
 const DELIVERED_MAX: usize = 512;
 
-pub(super) type Reply = Result<Output, Error<Bytes>>;
+pub(crate) type Reply = Result<Output, Error<Bytes>>;
+
+/// Returns the failure of an operation whose router has stopped without a reply.
+pub(crate) fn stopped(is_write: bool) -> Failure {
+    if is_write { Failure::Uncertain } else { Failure::Stopped }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
@@ -89,7 +94,7 @@ impl Caller {
         self.reply.is_closed()
     }
 
-    fn reply(self, reply: Reply) {
+    pub(crate) fn reply(self, reply: Reply) {
         let count = match &reply {
             Ok(_) => Count::Succeeded,
             Err(Error::Rejected { .. }) => Count::Rejected,
@@ -139,8 +144,14 @@ impl Inbox {
         }
     }
 
+    /// Returns up to 512 new operations, each with its timeout.
+    pub(crate) fn take(&self) -> Vec<(Operation, Duration, Caller)> {
+        let operations = &mut lock(&self.0.state).operations;
+        operations.drain(..operations.len().min(DELIVERED_MAX)).collect()
+    }
+
     /// Wakes `waker` once there is an operation.
-    pub(super) fn notify(&self, waker: &Waker) {
+    pub fn notify(&self, waker: &Waker) {
         let mut state = lock(&self.0.state);
         if state.operations.is_empty() {
             state.waker.get_or_insert_with(|| waker.clone());

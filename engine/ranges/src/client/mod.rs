@@ -11,24 +11,25 @@ mod watch;
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use engine::{Engine, TaskError};
 use serde::Serialize;
 
 pub use self::failures::FailedCommand;
-use self::inbox::{Inbox, Queue};
+use self::inbox::{Inbox, Queue, Reply};
 use self::pending::{Decoder, all_replies, one_reply, page};
 pub use self::pending::{Page, Pending, Waitable};
 pub use self::scan::{BlockingScan, Scan, ScanError};
 pub use self::snapshot::Snapshot;
+pub(crate) use self::snapshot::check_life;
 pub(crate) use self::task::is_shard_thread;
 use self::task::{RouterTask, own_shard};
 pub use self::transaction::Transaction;
 pub use self::watch::Watch;
 use crate::bounds::{KeyRange, copy};
-use crate::codec::{encode, encode_into};
+use crate::codec::{decode, encode, encode_into};
 use crate::counters::COUNTERS;
 use crate::error::Failure;
 use crate::limits::{DEPTH_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, STEPS_MAX, check_size};
@@ -37,10 +38,13 @@ use crate::request_id::RequestId;
 use crate::router::{self, Operation, OwnedSingle, Source};
 use crate::service::Service;
 use crate::spans::Order;
+use crate::sync::catch_panic;
 use crate::wire::{Class, Step, StepKind};
 
 /// An operation and the size of its request.
-type Encoded = Result<(Operation, usize), Failure>;
+pub(crate) type Encoded = Result<(Operation, usize), Failure>;
+/// It has no strong reference once all clones of a client are dropped.
+pub(crate) type Presence = Weak<dyn Send + Sync>;
 
 /// The encoded input of most requests fits into this.
 const INPUT_CAPACITY: usize = 160;
@@ -193,7 +197,7 @@ impl<S: Service> Client<S> {
         Ok(Self { routers, timeout, service: PhantomData })
     }
 
-    /// For the simulator: returns a client whose operations wait in the inbox.
+    /// Returns a client whose operations wait in the inbox.
     #[doc(hidden)]
     #[must_use]
     pub fn detached(timeout: Duration) -> (Self, Inbox) {
@@ -211,8 +215,27 @@ impl<S: Service> Client<S> {
 
     fn submit<T>(&self, operation: Encoded, decode: Decoder<T>) -> Pending<T, S::Error> {
         let is_write = operation.as_ref().is_ok_and(|(operation, _)| operation.is_write());
-        let queue = self.routers.choose(&operation);
-        Pending::new(queue.push(operation, self.timeout), decode, is_write)
+        Pending::new(self.push(operation, self.timeout), decode, is_write)
+    }
+
+    /// Passes an operation to one of the routers.
+    #[inline]
+    pub(crate) fn push(&self, operation: Encoded, timeout: Duration) -> oneshot::Receiver<Reply> {
+        self.routers.choose(&operation).push(operation, timeout)
+    }
+
+    pub(crate) fn presence(&self) -> Presence {
+        Arc::downgrade(&self.routers) as Weak<Routers>
+    }
+
+    /// Returns the class of a command or a query that another process has encoded.
+    pub(crate) fn classify(kind: StepKind, input: &[u8]) -> Result<Class, Failure> {
+        let classify = || match kind.is_command() {
+            true => decode("command", input, DEPTH_MAX).map(|it| Self::class_of_command(&it)),
+            false => decode("query", input, DEPTH_MAX).map(|it| Self::class_of_query(&it)),
+        };
+        let class = catch_panic(classify).map_err(Failure::Panicked)?;
+        Self::supported(class.map_err(|error| error.at("is the client newer than the node?"))?)
     }
 
     fn commands<K: AsRef<[u8]>>(
@@ -313,7 +336,7 @@ impl<S: Service> Client<S> {
     }
 }
 
-fn check_bounds(range: &KeyRange) -> Result<(), Failure> {
+pub(crate) fn check_bounds(range: &KeyRange) -> Result<(), Failure> {
     // A page can end just above the longest key.
     let longest = range.start().len().max(range.end().map_or(0, |end| end.len()));
     check_size("a bound of the keys", longest, KEY_BYTES_MAX + 1).map_err(Failure::TooLarge)

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::inbox::Reply;
+use super::inbox::{Reply, stopped};
 use super::task::is_shard_thread;
 use crate::bounds::KeyRange;
 use crate::codec;
@@ -77,8 +77,7 @@ impl<T, E: DeserializeOwned> Future for Pending<T, E> {
         Poll::Ready(match ready!(Pin::new(&mut self.receiver).poll(context)) {
             Ok(Ok(output)) => Ok((self.decode)(output).map_err(Failure::MalformedReply)?),
             Ok(Err(error)) => Err(decode_error(error)),
-            Err(_) if self.is_write => Err(Failure::Uncertain.into()),
-            Err(_) => Err(Failure::Stopped.into()),
+            Err(_) => Err(stopped(self.is_write).into()),
         })
     }
 }
@@ -115,8 +114,7 @@ impl<F: Future> Future for Waitable<F> {
 
 /// Returns the result of an operation without decoding it.
 pub(super) async fn encoded(receiver: oneshot::Receiver<Reply>, is_write: bool) -> Reply {
-    let stopped = if is_write { Failure::Uncertain } else { Failure::Stopped };
-    receiver.await.unwrap_or(Err(stopped.into()))
+    receiver.await.unwrap_or_else(|_| Err(stopped(is_write).into()))
 }
 
 pub(super) fn decode_error<E: DeserializeOwned>(error: Error<Bytes>) -> Error<E> {

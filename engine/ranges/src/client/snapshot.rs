@@ -8,7 +8,7 @@ use super::pending::{Pending, Waitable, all_replies, one_reply};
 use super::{Client, Encoded, Scan};
 use crate::bounds::KeyRange;
 use crate::error::{Error, Failure};
-use crate::router::{Cut, Operation, Output, Source};
+use crate::router::{Cut, Operation, Output, Source, millis};
 use crate::service::Service;
 
 /// A snapshot keeps overwritten data on disk.
@@ -33,12 +33,8 @@ impl<S: Service> Client<S> {
         &self,
         life: Duration,
     ) -> Waitable<impl Future<Output = Result<Snapshot<S>, Error<S::Error>>> + use<S>> {
-        let operation = match life <= LIFE_MAX {
-            true => Ok((Operation::Snapshot { life_ms: life.as_millis() as u64 }, 0)),
-            false => Err(Failure::TooLarge(format!(
-                "the life of the snapshot is {life:?}, and the limit is {LIFE_MAX:?}; use a backup"
-            ))),
-        };
+        let operation =
+            check_life(life).map(|()| (Operation::Snapshot { life_ms: millis(life) }, 0));
         let client = self.clone();
         Waitable::new(async move {
             let Output::Snapshot(cut) = client.submit(operation, Ok).await? else {
@@ -78,6 +74,15 @@ impl<S: Service> Snapshot<S> {
         };
         Ok((Operation::Read(Box::new((self.source(), steps, class))), bytes))
     }
+}
+
+pub(crate) fn check_life(life: Duration) -> Result<(), Failure> {
+    if life > LIFE_MAX {
+        return Err(Failure::TooLarge(format!(
+            "the life of the snapshot is {life:?}, and the limit is {LIFE_MAX:?}; use a backup"
+        )));
+    }
+    Ok(())
 }
 
 impl<S> Clone for Snapshot<S> {

@@ -48,7 +48,10 @@ impl<S: Service> Client<S> {
     fn waiting(&self, step: Result<(Step, Class), Failure>, until: Until) -> Encoded {
         let ((step, class), timeout_ms) = (step?, millis(self.timeout));
         let bytes = step.key.len() + step.input.len();
-        Ok((Operation::Waiting(Box::new(Waiting { step, class, timeout_ms, until })), bytes))
+        Ok((
+            Operation::Waiting(Box::new(Waiting { step, class, timeout_ms, until, id: None })),
+            bytes,
+        ))
     }
 }
 
@@ -64,7 +67,7 @@ impl<S: Service> Watch<S> {
     pub fn next(&mut self) -> Waitable<impl Future<Output = Result<S::Reply, Error<S::Error>>>> {
         Waitable::new(async move {
             let operation = self.client.waiting(self.query.clone(), Until::Differs(self.last));
-            let receiver = self.client.routers.choose(&operation).push(operation, Duration::MAX);
+            let receiver = self.client.push(operation, Duration::MAX);
             let result = encoded(receiver, false).await;
             let reply = result.as_ref().map(|output| &output.replies()[0]);
             self.last = digest_of(reply).or(self.last);

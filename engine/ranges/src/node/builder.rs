@@ -4,13 +4,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::{Engine, EngineBuilder, EngineConfig};
+use engine::{
+    Address, Addresses, Engine, EngineBuilder, EngineConfig, NodeHosts, NodeId, NodeSpec,
+};
 
 use super::agent::AgentThread;
 use super::{Admin, Config, Node, Parts, StartError};
 use crate::client::Client;
 use crate::health::Quarantine;
 use crate::machine::Store;
+use crate::remote::bare::{Gateway, Member};
+use crate::remote::{ServeOptions, Server};
 use crate::service::Service;
 use crate::storage::{DiskStorage, Storage};
 
@@ -33,6 +37,7 @@ pub struct NodeBuilder<S> {
     service: Arc<S>,
     storage: Option<Arc<dyn Storage>>,
     engine_config: EngineConfig,
+    serve: Option<ServeOptions>,
     hooks: Vec<Box<dyn FnOnce(EngineBuilder) -> EngineBuilder + Send>>,
 }
 
@@ -43,18 +48,24 @@ pub(super) struct Opened<S> {
     store: Store,
     /// `None` with another database than the default.
     quarantine: Option<Quarantine>,
+    serve: Option<ServeOptions>,
 }
 
 impl<S: Service> NodeBuilder<S> {
     pub(super) fn new(config: Config, service: Arc<S>) -> Self {
         let engine_config = config.engine_config(S::VERSION);
-        Self { config, service, storage: None, engine_config, hooks: Vec::new() }
+        Self { config, service, storage: None, engine_config, serve: None, hooks: Vec::new() }
     }
 
     /// Keeps the rows in `storage` instead of the default database. It belongs to the data
     /// directory: keep, copy and delete them together.
     pub fn storage(self, storage: impl Storage) -> Self {
         Self { storage: Some(Arc::new(storage)), ..self }
+    }
+
+    /// Accepts [remote clients](crate::remote) on a port of their own.
+    pub fn serve(self, options: ServeOptions) -> Self {
+        Self { serve: Some(options), ..self }
     }
 
     /// Changes the engine's settings, such as its limits. Leave the nodes, the groups, the data
@@ -77,15 +88,37 @@ impl<S: Service> NodeBuilder<S> {
     ///
     /// # Errors
     /// A [`StartError`] with the cause. Nothing is left running.
-    pub fn start(self) -> Result<Node<S>, StartError> {
+    pub fn start(mut self) -> Result<Node<S>, StartError> {
+        self.validate()?;
+        // The shards share their port, so they would not notice another process on it.
+        if let Some(ServeOptions { address, .. }) = &mut self.serve {
+            let listener = engine::bind_listener(*address).map_err(io::Error::other);
+            *address = listener.and_then(|it| it.local_addr()).map_err(StartError::Serve)?;
+        }
+        let addresses = self.resolve_addresses()?;
+        self.hooks.insert(0, Box::new(|builder| builder.addresses(addresses)));
         let (builder, opened) = self.open()?;
         let engine = builder.start().map_err(|error| name_settings(&opened.config, error))?;
         Ok(Node { parts: opened.attach(&engine)?, engine })
     }
 
+    fn resolve_addresses(&mut self) -> Result<Addresses, StartError> {
+        let (config, own_client) = (self.config.clone(), self.serve.as_ref().map(|it| it.address));
+        let hosts = |(id, peer)| {
+            let client = own_client.filter(|_| id == config.node).map(Address::Ip);
+            NodeHosts::new(NodeId(id), peer, client)
+        };
+        let nodes = config.addresses().into_iter().map(hosts);
+        let addresses = Addresses::resolve(&mut self.engine_config, nodes, [config.listen, None])?;
+        if config.auto_join.is_none() {
+            return Ok(addresses);
+        }
+        Ok(addresses.auto_join(move |id| Some(NodeHosts::new(id, config.address_of(id.0)?, None))))
+    }
+
     pub(super) fn open(self) -> Result<(EngineBuilder, Opened<S>), StartError> {
         self.validate()?;
-        let Self { config, service, storage, engine_config, hooks } = self;
+        let Self { config, service, storage, engine_config, serve, hooks } = self;
         let failed = |error| StartError::Storage(config.data.clone(), error);
         let (store, quarantine) = match storage {
             Some(storage) => {
@@ -98,15 +131,11 @@ impl<S: Service> NodeBuilder<S> {
         let timeout =
             engine_config.tick.saturating_mul(engine_config.election_timeout_ticks as u32);
         store.registry().set_query_limit(timeout.saturating_mul(QUERY_TIMEOUTS));
-        let mut builder = Engine::builder(engine_config).auto_repair(config.auto_repair);
-        if let Some(address) = config.listen {
-            // Without a protocol, the engine binds no client address.
-            builder = builder.listen_on(address, address);
-        }
+        let builder = Engine::builder(engine_config).auto_repair(config.auto_repair);
         let builder = hooks.into_iter().fold(builder, |builder, adjust| adjust(builder));
         Ok((
             builder.disk_state_machine(store.clone()),
-            Opened { config, service, store, quarantine },
+            Opened { config, service, store, quarantine, serve },
         ))
     }
 
@@ -151,7 +180,7 @@ fn open_default_store<S: Service>(
 }
 
 fn can_repair(config: &Config) -> bool {
-    config.auto_repair && config.nodes.len() > 1 && config.replicas > 1
+    config.auto_repair && config.addresses().len() > 1 && config.replicas > 1
 }
 
 /// Opens the default database. Replaces a lost one only if other nodes can fill it again.
@@ -196,15 +225,26 @@ fn name_settings(config: &Config, error: engine::StartError) -> StartError {
 impl<S: Service> Opened<S> {
     /// Starts the routers and the autopilot.
     pub(super) fn attach(self, engine: &Engine) -> Result<Parts<S>, StartError> {
-        let Self { config, service, store, quarantine } = self;
+        let Self { config, service, store, quarantine, serve } = self;
         let [timeout, retention] =
             [config.request_timeout_ms, config.retention_ms].map(Duration::from_millis);
         let client = Client::start(engine, store.registry(), timeout, retention)?;
         let agent = AgentThread::start(engine, &config, Arc::clone(store.registry()), quarantine)
             .map_err(StartError::Thread)?;
+        let start_server = |options: ServeOptions| {
+            let (registry, config) = (store.registry(), config.clone());
+            let locate = move |node: &NodeSpec| {
+                let host = config.address_of(node.id.0).and_then(|it| Some(it.name()?.to_owned()));
+                Some(Member::new(node.id.0, node.client_addr?, host))
+            };
+            let tokens = options.tokens.clone();
+            let gateway = Gateway::new(client.clone(), registry.clone(), retention, tokens, locate);
+            Server::start(engine, options, gateway, Arc::clone(registry))
+        };
+        let server = serve.map(start_server).transpose().map_err(StartError::Serve)?;
         let admin =
             Admin::new(engine, config, service, Arc::clone(store.registry()), agent.stop_flag());
-        Ok(Parts { _agent: agent, client, admin, store })
+        Ok(Parts { _agent: agent, client, admin, store, server })
     }
 }
 

@@ -25,6 +25,9 @@ pub enum StartError {
     /// The system has refused a thread.
     #[error("failed to start the autopilot's thread: {0}; check the limit on threads")]
     Thread(io::Error),
+    /// The port for remote clients is unavailable.
+    #[error("failed to listen for clients: {0}")]
+    Serve(io::Error),
 }
 
 /// The reason that a call of [`Admin`](crate::Admin) did not complete. Any call may be repeated.

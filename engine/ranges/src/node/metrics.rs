@@ -22,6 +22,11 @@ pub(super) fn render<S: Service>(prefix: &str, engine: &Engine, parts: &Parts<S>
     for (name, help, value) in parts.client.counters() {
         add(&format!("router_{name}_total"), Kind::Counter, help, value);
     }
+    if let Some((connections, refusals)) = parts.server.as_ref().map(|server| server.counts()) {
+        add("remote_connections", Kind::Gauge, "Open connections of remote clients.", connections);
+        let help = "Connections of remote clients that were refused, or closed after a timeout.";
+        add("remote_refusals_total", Kind::Counter, help, refusals);
+    }
     let ranges = parts.store.registry().ranges();
     let sum = |of: fn(&RangeInfo) -> u64| ranges.iter().map(|(_, info)| of(info)).sum();
     for (name, help, value) in [

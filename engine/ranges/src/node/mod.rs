@@ -9,6 +9,9 @@ mod memory;
 mod metrics;
 mod test_cluster;
 
+use std::net::SocketAddr;
+use std::sync::Arc;
+
 use engine::Engine;
 
 pub use self::admin::{
@@ -22,6 +25,7 @@ pub use self::error::{AdminError, StartError};
 pub use self::test_cluster::TestCluster;
 use crate::client::Client;
 use crate::machine::Store;
+use crate::remote::Server;
 use crate::service::Service;
 
 /// A running node of a service. Dropping it shuts it down.
@@ -37,6 +41,7 @@ struct Parts<S: Service> {
     client: Client<S>,
     admin: Admin,
     store: Store,
+    server: Option<Arc<Server>>,
 }
 
 impl<S: Service> Node<S> {
@@ -63,6 +68,12 @@ impl<S: Service> Node<S> {
     #[must_use]
     pub fn admin(&self) -> Admin {
         self.parts.admin.clone()
+    }
+
+    /// Returns the address on which it accepts remote clients, after [`NodeBuilder::serve`].
+    #[must_use]
+    pub fn client_address(&self) -> Option<SocketAddr> {
+        self.parts.server.as_ref().map(|server| server.address())
     }
 
     /// Returns the engine, for its events and for tasks on its shards.

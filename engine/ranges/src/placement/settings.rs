@@ -1,6 +1,7 @@
 //! The settings of automatic placement.
 
 use autopilot::Record;
+use flaredb_settings::values::any_format::{boolean, millis, number, size};
 use serde::{Deserialize, Serialize};
 
 /// When ranges are split, merged and moved.
@@ -12,25 +13,33 @@ use serde::{Deserialize, Serialize};
 #[non_exhaustive]
 pub struct Placement {
     /// Whether new changes start. Running ones always finish. Default: `true`.
+    #[serde(deserialize_with = "boolean")]
     pub enabled: bool,
     /// A larger range is split. Zero for no limit. Default: 256 MiB.
+    #[serde(deserialize_with = "size")]
     pub split_bytes: u64,
     /// A range with more operations per second is split. Zero for no limit. Default: 20,000.
+    #[serde(deserialize_with = "number")]
     pub split_ops: u64,
     /// A smaller range is merged into its left neighbour. At most a quarter of `split_bytes`; zero
     /// disables merges. Default: 16 MiB.
+    #[serde(deserialize_with = "size")]
     pub merge_bytes: u64,
     /// Merges leave at least this many ranges. While there are fewer, ranges split at four times
     /// `merge_bytes`. Default: zero, which stands for two per core of the cluster.
+    #[serde(deserialize_with = "number")]
     pub min_ranges: u64,
     /// How long a node may be absent before its replicas are replaced, in milliseconds. Less than
     /// 3 seconds counts as that. Default: 5 minutes.
+    #[serde(deserialize_with = "millis")]
     pub grace_ms: u64,
     /// How long a range must be unchanged before it is split or merged, in milliseconds. A range
     /// above `split_bytes` does not wait. Default: 10 seconds.
+    #[serde(deserialize_with = "millis")]
     pub cooldown_ms: u64,
     /// Balancing starts when a node holds this much more than another, and stops at half of it.
     /// From 2 to 1000. Default: 20.
+    #[serde(deserialize_with = "number")]
     pub tolerance_percent: u64,
 }
 

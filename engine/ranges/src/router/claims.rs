@@ -3,11 +3,12 @@
 //! Claims are disjoint. A span is cut around each key and at the bounds of other spans, and later
 //! at the bounds of ranges and around a locked key.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::bounds::{KeyRange, is_before, successor};
 use crate::error::Failure;
@@ -19,13 +20,16 @@ use crate::wire::{self, Check, Claim, Fault, Mode, Step, StepError};
 const SCAN_CHECKS_MAX: usize = 4 * STEPS_MAX;
 
 /// A page that a closure has scanned.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ScanRead {
     pub(crate) keys: KeyRange,
     pub(crate) query: Bytes,
     /// The key and the digest of each item, in ascending order.
     pub(crate) items: Vec<(Bytes, u128)>,
 }
+
+/// Keys that a closure locks, and its scan of them if there is one.
+pub(crate) type Span = (KeyRange, Option<Arc<ScanRead>>);
 
 impl ScanRead {
     fn check(&self, keys: &KeyRange) -> Check {
@@ -114,7 +118,7 @@ impl Claims {
     /// Combines the claims on single keys with spans. A span without a scan is only locked.
     pub(crate) fn new(
         mut keys: BTreeMap<Bytes, Claim>,
-        mut spans: Vec<(KeyRange, Option<Arc<ScanRead>>)>,
+        mut spans: Vec<Span>,
     ) -> Result<Self, Failure> {
         if spans.is_empty() {
             return Ok(Self(keys.into_values().map(Entry::new).collect()));
@@ -143,6 +147,21 @@ impl Claims {
             }
         }
         Ok(Self(entries))
+    }
+
+    /// Returns arguments for which [`Claims::new`] gives the same claims.
+    pub(crate) fn into_parts(self) -> (Vec<Claim>, Vec<Span>) {
+        let (mut keys, mut spans, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
+        for Entry { claim, scans, .. } in self.0 {
+            match claim.mode {
+                Mode::Span(_) if scans.is_empty() => spans.push((claim.keys(), None)),
+                Mode::Span(_) => {}
+                Mode::Shared | Mode::Exclusive => keys.push(claim),
+            }
+            let new = scans.into_iter().filter(|scan| seen.insert(Arc::as_ptr(scan)));
+            spans.extend(new.map(|scan| (scan.keys.clone(), Some(scan))));
+        }
+        (keys, spans)
     }
 
     pub(crate) fn has_commands(&self) -> bool {

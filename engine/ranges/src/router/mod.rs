@@ -42,7 +42,7 @@ use engine::procedure::Request;
 use engine::{GroupId, NodeId, NodeView, Op, Outcome, RequestError};
 
 use self::batches::{Batch, Batcher};
-pub(crate) use self::claims::{Claims, ScanRead};
+pub(crate) use self::claims::{Claims, ScanRead, Span};
 pub(crate) use self::delivery::Errand;
 pub(crate) use self::failures::FailedItem;
 use self::jobs::{JobFuture, Jobs};

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engine::{NodeId, NodeView, RequestError};
+use serde::{Deserialize, Serialize};
 
 use super::{Cut, FailedItem, Source, Submission, Waiting};
 use crate::bounds::KeyRange;
@@ -72,7 +73,7 @@ impl OwnedSingle {
         self.bytes.len()
     }
 
-    pub(super) fn into_steps(self) -> Vec<Step> {
+    pub(crate) fn into_steps(self) -> Vec<Step> {
         let (kind, mut input) = (self.borrow().kind(), Bytes::from(self.bytes));
         vec![Step { position: 0, key: input.split_to(self.key_bytes as usize), kind, input }]
     }
@@ -142,7 +143,7 @@ pub(crate) enum Output {
 }
 
 /// The keys of a scan with their replies, and the keys that it has not reached.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct EncodedPage {
     pub(crate) items: Vec<(Bytes, Bytes)>,
     pub(crate) rest: Option<KeyRange>,

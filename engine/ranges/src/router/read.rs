@@ -89,9 +89,9 @@ impl Source {
         match self {
             Self::Current => link.call(route, request()).await,
             Self::Closure(session) => {
-                session.note_time(link);
+                session.note_time(link.now_ms());
                 let response = Box::pin(call_for_closure(link, session, route, request)).await;
-                session.note_time(link);
+                session.note_time(link.now_ms());
                 response
             }
             Self::Snapshot(cut) => Box::pin(cut.call(link, class, request())).await,

@@ -41,8 +41,8 @@ impl Session {
     }
 
     /// Returns when the call began.
-    pub(super) fn note_time(&self, link: &Link) -> u64 {
-        let (now_ms, state) = (link.now_ms(), &mut *lock(&self.0));
+    pub(crate) fn note_time(&self, now_ms: u64) -> u64 {
+        let state = &mut *lock(&self.0);
         let (first_ms, last_ms) = state.times_ms.get_or_insert((now_ms, now_ms));
         *last_ms = now_ms.max(*last_ms);
         // Its operations may run on several shards.
@@ -71,7 +71,7 @@ pub(crate) enum Goal {
 }
 
 pub(super) async fn run(link: Link, Submission { session, claims, class, goal }: Submission) {
-    let began_ms = session.note_time(&link);
+    let began_ms = session.note_time(link.now_ms());
     if let Err(failure) = link.require_upkeep_format("`transact`").await {
         return link.complete(Completion::empty(Err(failure)));
     }
@@ -93,7 +93,7 @@ pub(super) async fn run(link: Link, Submission { session, claims, class, goal }:
     let until_ms = (link.now_ms() + HOLD_MS_MAX).min(link.shared().deadline_ms);
     let held = matches!(result, Ok(Ending::Locked(_))).then(|| transaction.held());
     let attempt = held.as_ref().map(Held::attempt);
-    session.note_time(&link);
+    session.note_time(link.now_ms());
     {
         let state = &mut *lock(&session.0);
         (state.commit_key, state.held) = (Some(transaction.commit_key().clone()), held);

@@ -34,8 +34,9 @@ const RELEASE_TIMEOUT_MS: u64 = 10_000;
 const LOST_MS: u64 = 3000;
 const BUSY: &str = "other snapshots kept the ranges busy";
 
-/// The ranges of a snapshot, in the order of their keys.
-#[derive(Debug)]
+/// The ranges of a snapshot, in the order of their keys. That of a remote client has none, and
+/// only identifies the snapshot to its dispatcher.
+#[derive(Debug, Default)]
 pub(crate) struct Cut {
     id: Attempt,
     life_ms: u64,

@@ -7,12 +7,14 @@ use engine::{GroupId, NodeId};
 
 use super::feeds::{Alert, Listener};
 use super::link::{Link, Route};
+use super::receipt::Receipt;
 use super::transaction::Transaction;
 use super::{Completion, Output};
 use crate::error::{Error, Failure};
 use crate::plant::Plant;
+use crate::request_id::RequestId;
 use crate::wire::{
-    self, BatchReply, Class, Fault, Request, Response, Step, Version, verdict_digest,
+    self, BatchReply, Class, Fault, Request, Response, Step, StepError, Version, verdict_digest,
 };
 
 /// A query or a command that may wait for its key.
@@ -23,6 +25,8 @@ pub(crate) struct Waiting {
     /// The time for each read or write.
     pub(crate) timeout_ms: u64,
     pub(crate) until: Until,
+    /// For a command of a remote client. Only a success or the last rejection becomes its verdict.
+    pub(crate) id: Option<RequestId>,
 }
 
 #[derive(Debug)]
@@ -43,11 +47,27 @@ pub(super) async fn run(link: Link, waiting: Waiting) {
             link.complete(Completion::new(reply.map(Output::Reply)));
         }
         Until::Accepted(limit_ms, caller) => {
+            let deadline_ms = link.deadline_ms();
             if let Err(error) = write_when_ready(&link, &waiting, *limit_ms, caller).await {
-                link.complete(Completion::new(Err(error)));
+                link.set_timeout(deadline_ms.saturating_sub(link.now_ms()).min(waiting.timeout_ms));
+                let verdict = Box::pin(record(&link, &waiting, error)).await;
+                link.complete(Completion::new(verdict.map(Output::Replies)));
             }
         }
     }
+}
+
+/// Makes a rejection the verdict of the command's ID, so that no other attempt can succeed later.
+async fn record(
+    link: &Link,
+    Waiting { step, id, .. }: &Waiting,
+    error: Error<Bytes>,
+) -> Result<Vec<Bytes>, Error<Bytes>> {
+    let (Some(id), Error::Rejected { error: rejection, .. }) = (id, &error) else {
+        return Err(error);
+    };
+    let rejection = StepError { position: 0, fault: Fault::Rejected(rejection.clone()) };
+    Ok(Receipt::of_steps(*id, std::slice::from_ref(step)).reject(link, rejection).await??)
 }
 
 /// Returns the digest of a reply or of the service's error.
@@ -136,7 +156,7 @@ async fn write_when_ready(
     limit_ms: u64,
     caller: &Weak<()>,
 ) -> Result<(), Error<Bytes>> {
-    let Waiting { step, class, timeout_ms, .. } = waiting;
+    let Waiting { step, class, timeout_ms, id, .. } = waiting;
     let (until_ms, deadline_ms) = (link.now_ms().saturating_add(limit_ms), link.deadline_ms());
     let begin_step =
         || link.set_timeout(deadline_ms.saturating_sub(link.now_ms()).min(*timeout_ms));
@@ -147,7 +167,8 @@ async fn write_when_ready(
         begin_step();
         listener.take_alert();
         let was_attached = listener.is_attached();
-        let mut write = Box::new(Transaction::of_steps(link, vec![step.clone()], None, *class));
+        let write = Transaction::of_steps(link, vec![step.clone()], *id, *class);
+        let mut write = Box::new(write.without_recording_rejection());
         let rejection = match Box::pin(write.replies()).await {
             Err(rejection @ Error::Rejected { .. }) => rejection,
             result => {

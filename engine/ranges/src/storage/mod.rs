@@ -18,6 +18,7 @@
 //! ```
 
 mod check;
+#[cfg(feature = "database")]
 mod disk;
 mod memory;
 mod reverse;
@@ -28,6 +29,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 pub use check::check;
+#[cfg(feature = "database")]
 pub use disk::DiskStorage;
 pub use memory::MemoryStorage;
 #[cfg(feature = "rocksdb")]

@@ -256,7 +256,7 @@ impl StepKind {
 }
 
 /// One attempt at a transaction. A lower one is older, and gets a contended lock first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Attempt {
     /// The time of the first attempt.
     pub(crate) started_ms: u64,

@@ -83,14 +83,17 @@ fn appends(calls: &[Call]) -> Vec<Step> {
     calls.iter().filter_map(append).collect()
 }
 
-pub(super) fn run(seed: u64, options: Options) -> ScenarioReport {
+pub(super) fn run(seed: u64, options: Options, is_remote: bool) -> ScenarioReport {
     let simulation = Simulation::new(|| Lists::new(false))
         .nodes([3, 3, 5][seed as usize % 3])
         .faults_for(Duration::from_secs(6 + seed % 8))
         .options(options)
         .delaying_requests()
         .placement(|placement| (placement.split_bytes, placement.merge_bytes) = (3500, 500));
-    simulation.retention(Duration::from_secs(30)).run(seed, async |world| {
+    simulation.retention(Duration::from_secs(30)).run(seed, async move |world| {
+        if is_remote {
+            world.start_remote_clients();
+        }
         let (history, last_element) = (RefCell::default(), Cell::new(LOADED));
         let clients = Rc::new(Clients { world: world.clone(), history, last_element });
         clients.load().await;
@@ -216,6 +219,7 @@ impl Clients {
             10 => self.read_many().await,
             11 => _ = future::zip(self.read_snapshot(), self.write_for_a_while()).await,
             _ if self.one_in(4) => self.scan_beside_a_merge().await,
+            _ if self.one_in(2) => self.write_when_ready().await,
             _ => self.read_many().await,
         }
     }
@@ -383,6 +387,20 @@ impl Clients {
             assert_eq!(*other, results[0], "request {id} with {calls:?} has two results");
         }
         self.record(started, &results[0], calls);
+    }
+
+    /// It waits until another write has made the length of its list even.
+    async fn write_when_ready(&self) {
+        let Call::Write(key, Command::Append(element) | Command::AppendIfEven(element)) =
+            self.draw_write()
+        else {
+            unreachable!("it is an append");
+        };
+        let (command, started) = (Command::AppendIfEven(element), self.world.now());
+        let limit = Duration::from_millis(self.world.random(1000));
+        let list = self.client().write_when_ready(name(key), command, limit).await;
+        let steps = list.map(|list| vec![Step::Append(key, element), Step::Read(key, list)]);
+        self.record(started, &steps, &[Call::Write(key, command)]);
     }
 
     async fn read_many(&self) {

@@ -34,7 +34,7 @@ struct Clients {
     watched: RefCell<[u64; KEYS as usize]>,
 }
 
-pub(super) fn run(seed: u64, options: Options) -> ScenarioReport {
+pub(super) fn run(seed: u64, options: Options, is_remote: bool) -> ScenarioReport {
     let retention = Duration::from_secs([1, 1, 20][seed as usize % 3]);
     let simulation = Simulation::new(|| Relays)
         .nodes([3, 3, 3, 5][seed as usize % 4])
@@ -42,14 +42,14 @@ pub(super) fn run(seed: u64, options: Options) -> ScenarioReport {
         .entry_bytes(64 << 10)
         .placement(|placement| (placement.split_bytes, placement.merge_bytes) = (6000, 500));
     simulation.retention(retention).run(seed, async move |world| {
-        let clients = Clients::start(&world, Duration::ZERO);
+        let clients = Clients::start(&world, Duration::ZERO, is_remote);
         clients.send_bursts(0..20).await;
         let backup = if seed.is_multiple_of(2) { Some(world.backup().await) } else { None };
         clients.send_bursts(20..40).await;
         clients.heal_and_check().await;
         if let Some(backup) = backup {
             world.restore(&backup, [1, 3][world.random(2) as usize]).await;
-            let clients = Clients::start(&world, clients.skipped.get());
+            let clients = Clients::start(&world, clients.skipped.get(), is_remote);
             clients.send_bursts(0..5).await;
             clients.heal_and_check().await;
         }
@@ -57,7 +57,10 @@ pub(super) fn run(seed: u64, options: Options) -> ScenarioReport {
 }
 
 impl Clients {
-    fn start(world: &World<Relays>, skipped: Duration) -> Rc<Self> {
+    fn start(world: &World<Relays>, skipped: Duration, is_remote: bool) -> Rc<Self> {
+        if is_remote {
+            world.start_remote_clients();
+        }
         let (times_ms, watched) = Default::default();
         let clients =
             Rc::new(Self { world: world.clone(), skipped: skipped.into(), times_ms, watched });

@@ -101,6 +101,12 @@ pub enum RangePlant {
     LostNoticeIgnored,
     /// A waiting command is not repeated once its feed has begun.
     ChangeBeforeFeedMissed,
+    /// A remote client repeats a write under a new ID.
+    RepeatHasNewId,
+    /// A remote client runs a closure again although its earlier commit may have been applied.
+    StaleEndsDoubt,
+    /// A remote client reports the failure of a repetition, although the first attempt is in doubt.
+    FailureEndsDoubt,
 }
 
 impl RangePlant {
@@ -130,7 +136,13 @@ impl RangePlant {
                 | Self::SnapshotIgnoresLocks
                 | Self::PauseForgetsCommits
                 | Self::PauseAppliesLocks
-        )
+        ) || self.needs_remote()
+    }
+
+    /// Returns whether only [`Scenario::remote`](crate::Scenario::remote) reveals the bug.
+    #[must_use]
+    pub fn needs_remote(self) -> bool {
+        matches!(self, Self::RepeatHasNewId | Self::StaleEndsDoubt | Self::FailureEndsDoubt)
     }
 
     /// Returns whether only [`Scenario::round_trips`](crate::Scenario::round_trips) reveals the
@@ -215,6 +227,9 @@ impl RangePlant {
             Self::FeedOutlastsGap => Plant::FeedOutlastsGap,
             Self::LostNoticeIgnored => Plant::LostNoticeIgnored,
             Self::ChangeBeforeFeedMissed => Plant::ChangeBeforeFeedMissed,
+            Self::RepeatHasNewId => Plant::RepeatHasNewId,
+            Self::StaleEndsDoubt => Plant::StaleEndsDoubt,
+            Self::FailureEndsDoubt => Plant::FailureEndsDoubt,
             Self::ServiceKeepsState | Self::ImmediateReadOvertakes => return None,
         })
     }

@@ -94,6 +94,11 @@ impl Process {
         &self.store
     }
 
+    #[cfg(feature = "scenarios")]
+    pub(super) fn id(&self) -> u64 {
+        self.id
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.router.next_deadline_ms().is_none()
     }
@@ -198,7 +203,7 @@ impl Cluster {
 
     /// Returns the clock of a node's routers and agent. During the faults, that of the first of
     /// three or more nodes keeps jumping by a day.
-    fn service_clock_ms(&self, node: usize) -> u64 {
+    pub(super) fn service_clock_ms(&self, node: usize) -> u64 {
         let ServiceHost { has_skewed_clocks, settings, clock_ahead_ms, .. } = self.service();
         let can_jump = *has_skewed_clocks && node == 0 && settings.nodes >= 3;
         let is_ahead = can_jump && self.healed.is_none() && self.now / CLOCK_JUMP_INTERVAL % 2 == 1;

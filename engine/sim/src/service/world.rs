@@ -27,6 +27,8 @@ pub struct World<S> {
     pub(super) runtime: Rc<Runtime>,
     /// By node.
     pub(super) clients: Rc<RefCell<Vec<Client<S>>>>,
+    /// If there are any, the workload gets only these.
+    pub(super) remote_clients: Rc<RefCell<Vec<Client<S>>>>,
 }
 
 impl<S: Service> World<S> {
@@ -38,7 +40,8 @@ impl<S: Service> World<S> {
         let (mut cluster, clients) = Self::new_cluster(seed, settings, 0);
         cluster.begin_faults();
         let runtime = Rc::new(Runtime::new(cluster));
-        let world = Self { runtime: Rc::clone(&runtime), clients: Rc::new(RefCell::new(clients)) };
+        let (clients, remote_clients) = (Rc::new(RefCell::new(clients)), Rc::default());
+        let world = Self { runtime: Rc::clone(&runtime), clients, remote_clients };
         let workload = workload(world.clone());
         runtime.executor().spawn_main(async move {
             workload.await;
@@ -59,7 +62,10 @@ impl<S: Service> World<S> {
     /// when that node crashes, and until it has restarted.
     #[must_use]
     pub fn client(&self) -> Client<S> {
-        self.clients.borrow()[self.runtime.cluster().draw_member()].clone()
+        match &self.remote_clients.borrow()[..] {
+            [] => self.clients.borrow()[self.runtime.cluster().draw_member()].clone(),
+            remote => remote[self.random(remote.len() as u64) as usize].clone(),
+        }
     }
 
     /// Returns a random number below `limit`, or zero if that is zero.
@@ -194,7 +200,8 @@ impl<S: Service> World<S> {
 
 impl<S> Clone for World<S> {
     fn clone(&self) -> Self {
-        Self { runtime: Rc::clone(&self.runtime), clients: Rc::clone(&self.clients) }
+        let (clients, remote_clients) = (Rc::clone(&self.clients), Rc::clone(&self.remote_clients));
+        Self { runtime: Rc::clone(&self.runtime), clients, remote_clients }
     }
 }
 

@@ -111,6 +111,23 @@ fn timers_and_messages_run_once_and_watchers_catch_up() {
 }
 
 #[test]
+fn remote_clients_apply_each_write_once_through_lost_connections() {
+    let mut missing = vec!["reset connections", "silent connections", "replies to watchers"];
+    for (seed, flag) in [(0, "closures"), (1, "closures"), (2, "closures"), (0, "outboxes")] {
+        let mut scenario = scenario();
+        (scenario.closures, scenario.outboxes) = (flag == "closures", flag == "outboxes");
+        scenario.remote = true;
+        let run = scenario.run(seed);
+        assert_eq!(
+            run.report.failure, None,
+            "see `sim run --ranges --{flag} --remote --seed {seed}`"
+        );
+        missing.retain(|label| run.service.get(label) == 0);
+    }
+    assert!(missing.is_empty(), "no run has {missing:?}");
+}
+
+#[test]
 fn requests_stay_within_their_round_trips() {
     for leases in [false, true] {
         let mut scenario = scenario();

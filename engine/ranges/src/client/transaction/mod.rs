@@ -128,8 +128,7 @@ impl<S: Service> Transaction<S> {
     fn submit(&self, operation: Operation, bytes: usize) -> impl Future<Output = Reply> + use<S> {
         let (is_write, operation) = (operation.is_write(), Ok((operation, bytes)));
         let timeout = self.client.timeout.saturating_sub(self.session.elapsed());
-        let reply =
-            encoded(self.client.routers.choose(&operation).push(operation, timeout), is_write);
+        let reply = encoded(self.client.push(operation, timeout), is_write);
         async {
             reply.await.map_err(|error| match error {
                 Error::Failed(Failure::Unavailable(cause)) => {

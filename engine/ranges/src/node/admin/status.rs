@@ -6,6 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use autopilot::Record;
 use engine::{AdminStep, GroupId, GroupSpec, NodeId, Op, ReplicaFault};
+use flaredb_settings::text::printable;
 use serde::{Deserialize, Serialize};
 
 use super::record::Await;
@@ -213,7 +214,7 @@ impl Admin {
     fn forming_warning(&self, down: &[u64]) -> String {
         let check = "check that `cluster`, `nodes` and `tls` agree with the other nodes";
         match down {
-            _ if self.config.join => {
+            _ if self.config.joins() => {
                 format!("this node has not joined; call `add_node`, and {check}")
             }
             [] => format!("the cluster has not formed; {check}"),
@@ -277,7 +278,8 @@ impl fmt::Display for Status {
             false => "unknown size".to_owned(),
         };
         for node @ NodeStatus { id, address, zone, ranges, .. } in &self.nodes {
-            let zone = zone.as_ref().map(|zone| format!(" in {zone}")).unwrap_or_default();
+            let zone =
+                zone.as_ref().map(|zone| format!(" in {}", printable(zone))).unwrap_or_default();
             let state = if node.is_up { "up" } else { "down" };
             let version = node.service_version.map_or("unknown".to_owned(), |it| it.to_string());
             let mut held = self.ranges.iter().filter(|range| range.voters.contains(id));
@@ -305,7 +307,7 @@ impl fmt::Display for Status {
             }
             writeln!(f)?;
         }
-        self.changes.iter().try_for_each(|change| writeln!(f, "running: {change}"))?;
-        self.warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))
+        self.changes.iter().try_for_each(|it| writeln!(f, "running: {}", printable(it)))?;
+        self.warnings.iter().try_for_each(|it| writeln!(f, "warning: {}", printable(it)))
     }
 }

@@ -102,6 +102,8 @@ pub(super) struct Transaction<'a> {
     /// Its requests have the form that every release applies, so its commit key is its last.
     uses_runs: bool,
     is_only_locking: bool,
+    /// An error of the service becomes the verdict of the caller's ID.
+    records_rejection: bool,
     /// The error of a command, which is returned once the checks have held.
     rejection: Option<StepError>,
     /// The monotonic time from which its age counts, and the lowest start of an attempt.
@@ -154,6 +156,7 @@ impl<'a> Transaction<'a> {
             receipt,
             uses_runs: false,
             is_only_locking: false,
+            records_rejection: true,
             rejection: None,
             began_ms: shared.now_ms,
             horizon_ms: 0,
@@ -172,6 +175,11 @@ impl<'a> Transaction<'a> {
     /// Makes it lock all its claims, and end with [`Ending::Locked`].
     pub(super) fn only_locking(self) -> Self {
         Self { is_only_locking: true, ..self }
+    }
+
+    /// Leaves its caller's ID without a verdict if the service rejects it.
+    pub(super) fn without_recording_rejection(self) -> Self {
+        Self { records_rejection: false, ..self }
     }
 
     /// Gives it the age of an earlier run of its closure, and the locks that were taken for it.
@@ -236,7 +244,10 @@ impl<'a> Transaction<'a> {
                     self.check_rejection(error);
                 }
                 Event::Rejected(error) => {
-                    let Some(receipt) = &self.receipt else { return Err(error.into()) };
+                    let is_final =
+                        self.records_rejection || !matches!(error.fault, Fault::Rejected(_));
+                    let receipt = self.receipt.as_ref().filter(|_| is_final);
+                    let Some(receipt) = receipt else { return Err(error.into()) };
                     let verdict = Box::pin(receipt.reject(self.link, error)).await?;
                     return Ok(Ending::Recorded(verdict?));
                 }

@@ -1,12 +1,15 @@
 //! The settings of a node.
 
+mod fields;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use engine::{EngineConfig, GroupSpec, NodeId, NodeSpec, TlsFiles};
-use serde::{Deserialize, Deserializer, Serialize, de};
+use engine::{Address, EngineConfig, GroupSpec, NodeId, NodeSpec, TlsFiles};
+use flaredb_settings::ordinal::address_of;
+use serde::{Deserialize, Serialize};
 
 use super::error::StartError;
 use crate::bounds::{FIRST_RANGE, HOME};
@@ -15,9 +18,9 @@ use crate::placement::Placement;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The settings of a [`Node`](crate::Node). Start from [`Config::new`], or deserialize it: `node`,
-/// `data` and `nodes` are required, and unknown keys are refused.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default = "Config::incomplete", deny_unknown_fields)]
+/// `data` and `nodes` are required, and unknown keys are refused. A size or a time may have a unit,
+/// as in `"256MiB"` and `"5s"`.
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Config {
     /// The ID of this node, from 1.
@@ -25,10 +28,16 @@ pub struct Config {
     /// The data directory, which is created if it is missing.
     pub data: PathBuf,
     /// The peer address of each node, including this one. It must be equal on all nodes that found
-    /// a cluster. Nodes that are added later need not be listed on the others. Host names are not
-    /// supported.
-    #[serde(deserialize_with = "deserialize_nodes")]
+    /// a cluster. Nodes that are added later need not be listed on the others. A node may
+    /// return at another address, also all at once.
     pub nodes: BTreeMap<u64, SocketAddr>,
+    /// Like `nodes`, for those that are known by host names. A name is looked up again while its
+    /// node is disconnected. In serialized settings, both are in the table `nodes`.
+    pub hosts: BTreeMap<u64, Address>,
+    /// The host names of further nodes, with `{ordinal}` for the ID minus one, as in
+    /// `db-{ordinal}.example`. Such a node is not listed, has the peer port of the lowest listed
+    /// ID, and joins by itself. It needs `tls`, because its certificate admits it.
+    pub auto_join: Option<String>,
     /// The name of the cluster, which can never change. Default: `ranges`.
     pub cluster: String,
     /// Starts without replicas, for [`Admin::add_node`](crate::Admin::add_node). Default: `false`.
@@ -104,6 +113,8 @@ impl Config {
             node,
             data: data.into(),
             nodes: nodes.into_iter().collect(),
+            hosts: BTreeMap::new(),
+            auto_join: None,
             cluster: "ranges".to_owned(),
             join: false,
             listen: None,
@@ -125,9 +136,28 @@ impl Config {
         }
     }
 
-    /// Returns the defaults, with invalid values for the required settings.
-    fn incomplete() -> Self {
-        Self::new(0, "", [])
+    /// Returns the peer address of a node that is listed, or that can join by `auto_join`.
+    #[must_use]
+    pub fn address_of(&self, node: u64) -> Option<Address> {
+        let mut listed = self.listed();
+        let port = listed.values().next()?.port();
+        listed.remove(&node).or_else(|| address_of(self.auto_join.as_ref()?, node, port))
+    }
+
+    fn listed(&self) -> BTreeMap<u64, Address> {
+        let by_ip = self.nodes.iter().map(|(id, address)| (*id, Address::Ip(*address)));
+        by_ip.chain(self.hosts.clone()).collect()
+    }
+
+    /// Returns the listed nodes and this one.
+    pub(super) fn addresses(&self) -> BTreeMap<u64, Address> {
+        let mut all = self.listed();
+        all.extend(self.address_of(self.node).map(|own| (self.node, own)));
+        all
+    }
+
+    pub(super) fn joins(&self) -> bool {
+        self.join || !self.listed().contains_key(&self.node)
     }
 
     /// Checks the settings, as every start does.
@@ -142,25 +172,37 @@ impl Config {
         if self.node == 0 {
             return Err("`node` is missing or 0; set it to this node's ID, from 1".into());
         }
-        if !self.nodes.contains_key(&self.node) {
+        if let Some(pattern) = &self.auto_join {
+            if address_of(pattern, 1, 1).is_none() {
+                return Err("`auto_join` must be a host name with {ordinal}, and no port".into());
+            }
+            if self.tls.is_none() {
+                return Err("`auto_join` admits nodes by their certificates; set `tls`".into());
+            }
+        }
+        if let Some(id) = self.hosts.keys().find(|id| self.nodes.contains_key(id)) {
+            return Err(format!("`nodes` and `hosts` both have node {id}; remove one"));
+        }
+        let nodes = self.addresses();
+        if !nodes.contains_key(&self.node) {
             return Err(format!("`nodes` lacks this node; add the address of node {}", self.node));
         }
-        let has_peers = self.nodes.len() > 1;
+        let has_peers = nodes.len() > 1;
         if self.join && !has_peers {
             return Err("`join` is set, but `nodes` has no other node; list the cluster's".into());
         }
         let mut owners = BTreeMap::new();
-        for (&id, address) in &self.nodes {
+        for (&id, address) in &nodes {
             if id == 0 {
                 return Err("`nodes` has the ID 0; number the nodes from 1".into());
             }
-            if let Some(other) = owners.insert(address, id) {
+            if let Some(other) = owners.insert(address.to_string(), id) {
                 return Err(format!("`nodes` {other} and {id} share {address}; change one"));
             }
-            if has_peers && (address.ip().is_unspecified() || address.port() == 0) {
+            if has_peers && (address.is_wildcard() || address.port() == 0) {
                 return Err(format!(
-                    "`nodes` has {address} for node {id}, which its peers cannot dial; give an \
-                     IP address and a port, and put a wildcard into `listen`"
+                    "`nodes` has {address} for node {id}, which its peers cannot dial; give a \
+                     host and a port, and put a wildcard into `listen`"
                 ));
             }
         }
@@ -195,16 +237,16 @@ impl Config {
     }
 
     pub(super) fn engine_config(&self, command_version: u8) -> EngineConfig {
-        let nodes = self.nodes.iter().map(|(id, address)| node_spec(*id, *address)).collect();
+        let nodes = self.addresses().iter().map(|(id, it)| node_spec(*id, it.literal())).collect();
         let defaults = EngineConfig::new(NodeId(self.node), nodes, &self.data);
-        let voters = Vec::from_iter(self.nodes.keys().copied().map(NodeId).take(self.replicas));
+        let voters = Vec::from_iter(self.listed().into_keys().map(NodeId).take(self.replicas));
         let election_timeout_ticks = self.election_timeout_ms / defaults.tick.as_millis() as u64;
         let files = |Tls { cert, key, ca, domain }| TlsFiles { cert, key, ca, domain };
         EngineConfig {
             cluster_id: crc32c::crc32c(self.cluster.as_bytes()).into(),
             read_leases: self.read_leases,
             groups: [HOME, FIRST_RANGE].map(|id| GroupSpec { id, replicas: voters.clone() }).into(),
-            join: self.join,
+            join: self.joins(),
             shards: self.cores,
             pin: self.pin,
             election_timeout_ticks,
@@ -219,13 +261,6 @@ impl Config {
             ..defaults
         }
     }
-}
-
-fn deserialize_nodes<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<BTreeMap<u64, SocketAddr>, D::Error> {
-    let rule = "`nodes` takes an IP address and a port for each ID, and no host names";
-    BTreeMap::deserialize(deserializer).map_err(|it| de::Error::custom(format!("{rule}: {it}")))
 }
 
 pub(super) fn node_spec(id: u64, peer_addr: SocketAddr) -> NodeSpec {
@@ -252,8 +287,10 @@ mod tests {
             ("nodes", json!({"2": "127.0.0.1:1"})),
             ("nodes", json!({"1": "127.0.0.1:1", "2": "127.0.0.1:1"})),
             ("nodes", json!({"1": "0.0.0.0:1", "2": "127.0.0.1:2"})),
-            ("nodes", json!({"1": "localhost:1"})),
+            ("nodes", json!({"1": "localhost"})),
+            ("nodes", json!({"one": "localhost:1"})),
             ("join", json!(true)),
+            ("auto_join", json!("db-{ordinal}")),
             ("data", json!("")),
             ("replicas", json!(0)),
             ("retention_ms", json!(5)),
@@ -264,6 +301,48 @@ mod tests {
             assert!(error.contains(&format!("`{key}`")), "{key}: {error}");
         }
         assert!(parse("placement", json!({"split": 1})).unwrap_err().contains("`split`"));
+    }
+
+    #[test]
+    fn settings_take_units_and_names_however_they_are_deserialized() {
+        #[derive(Deserialize)]
+        struct Program {
+            #[serde(flatten)]
+            config: Config,
+            port: u16,
+        }
+        let text = "node = '2'\ndata = 'd'\ncache_bytes = '64MiB'\nrequest_timeout_ms = '5s'\n\
+                    nodes = { 1 = '10.0.0.1:7', 2 = 'DB-1.example:7' }\n\
+                    placement = { split_bytes = '1GB', grace_ms = '2m' }";
+        let flattened: Program = toml::from_str(&format!("{text}\nport = 9")).unwrap();
+        let direct: Config = toml::from_str(text).unwrap();
+        assert_eq!(flattened.port, 9);
+        for config in [
+            flattened.config,
+            toml::from_str::<toml::Value>(text).unwrap().try_into().unwrap(),
+            toml::from_str(&toml::to_string(&direct).unwrap()).unwrap(),
+            postcard::from_bytes(&postcard::to_stdvec(&direct).unwrap()).unwrap(),
+            direct,
+        ] {
+            config.validate().unwrap();
+            let Config { node, cache_bytes, request_timeout_ms, placement, .. } = &config;
+            assert_eq!((*node, *cache_bytes, *request_timeout_ms), (2, 64 << 20, 5000));
+            assert_eq!((placement.split_bytes, placement.grace_ms), (1 << 30, 120_000));
+            assert_eq!(config.nodes, [(1, "10.0.0.1:7".parse().unwrap())].into());
+            assert_eq!(config.hosts, [(2, "db-1.example:7".parse().unwrap())].into());
+        }
+    }
+
+    #[test]
+    fn an_unlisted_node_joins_at_the_address_of_the_pattern() {
+        let mut config = parse("nodes", json!({"1": "db-0:7", "2": "db-1:8"})).unwrap();
+        (config.node, config.tls) = (5, Some(Tls::default()));
+        assert!(config.validate().is_err());
+        config.auto_join = Some("db-{ordinal}".to_owned());
+        config.validate().unwrap();
+        assert_eq!(config.address_of(5), "db-4:7".parse().ok());
+        let engine = config.engine_config(0);
+        assert!(engine.join && engine.groups[0].replicas == [NodeId(1), NodeId(2)]);
     }
 
     #[test]

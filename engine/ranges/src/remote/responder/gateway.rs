@@ -1,0 +1,114 @@
+//! The state that the connections of one node share.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use engine::{NodeSpec, NodeView};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Clocks;
+use super::admission::Classify;
+use crate::bounds::KeyRange;
+use crate::client::inbox::Reply;
+use crate::client::{Client, Encoded};
+use crate::registry::Registry;
+use crate::remote::messages::{Cluster, Member, Routes, Status, VERSION};
+use crate::router::millis;
+use crate::service::Service;
+use crate::sync::lock;
+
+/// Collecting the routes visits every range, so all connections share the result for this long.
+const ROUTES_AGE_MS_MAX: u64 = 250;
+
+type Submit = dyn Fn(Encoded, Duration) -> oneshot::Receiver<Reply> + Send + Sync;
+type Locate = dyn Fn(&NodeSpec) -> Option<Member> + Send + Sync;
+
+/// A node's routers, tokens and routes, for its remote clients.
+pub struct Gateway {
+    submit: Box<Submit>,
+    classify: Classify,
+    registry: Arc<Registry>,
+    retention_ms: u64,
+    tokens: Vec<String>,
+    locate: Box<Locate>,
+    /// With the time at which they were collected. Equal routes keep their allocation.
+    routes: Mutex<Option<(u64, Arc<Routes>)>>,
+}
+
+impl Gateway {
+    /// Without `tokens`, it admits every client. `locate` tells where a node accepts clients.
+    pub fn new<S: Service>(
+        client: Client<S>,
+        registry: Arc<Registry>,
+        retention: Duration,
+        tokens: Vec<String>,
+        locate: impl Fn(&NodeSpec) -> Option<Member> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            submit: Box::new(move |operation, timeout| client.push(operation, timeout)),
+            classify: Client::<S>::classify,
+            registry,
+            retention_ms: millis(retention),
+            tokens,
+            locate: Box::new(locate),
+            routes: Mutex::default(),
+        }
+    }
+
+    pub(super) fn submit(&self, operation: Encoded, timeout: Duration) -> oneshot::Receiver<Reply> {
+        (self.submit)(operation, timeout)
+    }
+
+    pub(super) fn classify(&self) -> Classify {
+        self.classify
+    }
+
+    /// Compares the hashes first, so that its time does not tell how much of a token was right.
+    pub(super) fn admits(&self, token: &str) -> bool {
+        let hash = xxh3_64(token.as_bytes());
+        let matches = |own: &String| xxh3_64(own.as_bytes()) == hash && own == token;
+        self.tokens.is_empty() || self.tokens.iter().any(matches)
+    }
+
+    pub(super) fn status(&self, view: &NodeView, Clocks { now_ms, unix_ms }: Clocks) -> Status {
+        Status {
+            version: VERSION,
+            node: view.node().0,
+            cluster: Cluster { id: view.cluster_id(), uuid: view.cluster_uuid() },
+            unix_ms: self.registry.agreement().time(now_ms, unix_ms).unwrap_or(unix_ms),
+            retention_ms: self.retention_ms,
+            is_isolated: 2 * view.disconnected_count() >= view.node_count(),
+            routes: Some(self.routes(view, now_ms)),
+        }
+    }
+
+    fn routes(&self, view: &NodeView, now_ms: u64) -> Arc<Routes> {
+        let cached = &mut *lock(&self.routes);
+        match cached {
+            Some((at_ms, routes)) if now_ms < *at_ms + ROUTES_AGE_MS_MAX => Arc::clone(routes),
+            _ => {
+                let current = self.collect_routes(view);
+                let unchanged = cached.take().map(|it| it.1).filter(|old| **old == current);
+                let routes = unchanged.unwrap_or_else(|| Arc::new(current));
+                Arc::clone(&cached.insert((now_ms, routes)).1)
+            }
+        }
+    }
+
+    fn collect_routes(&self, view: &NodeView) -> Routes {
+        let mut ranges = self.registry.ranges();
+        ranges.retain(|(group, _)| view.leader(*group) == Some(view.node()));
+        let bounds = ranges.into_iter().filter_map(|(_, info)| info.bounds);
+        Routes {
+            members: view.nodes().iter().filter_map(&self.locate).collect(),
+            led: bounds.map(|it| KeyRange::new(it.start().clone(), it.end().cloned())).collect(),
+        }
+    }
+}
+
+impl fmt::Debug for Gateway {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Gateway").finish_non_exhaustive()
+    }
+}

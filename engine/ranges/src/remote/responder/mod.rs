@@ -1,0 +1,277 @@
+//! The node's end of a connection. It passes calls to the node's routers, and keeps the closures
+//! and snapshots of its client. Dropping it cancels them all.
+
+mod admission;
+mod gateway;
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{self, Poll, Wake, Waker};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use engine::NodeView;
+
+use self::admission::{Admission, Circumstances};
+pub use self::gateway::Gateway;
+use super::messages::{
+    self, Body, CALL_BYTES_MAX, Context, HELLO_BYTES_MAX, Header, Hello, PREFACE, REPLY_BYTES_MAX,
+    Refusal, Reply, Routes, ToClient, ToNode,
+};
+use crate::client::inbox;
+use crate::error::{Error, Failure};
+use crate::router::{Cut, Output, Session, Source};
+use crate::sync::lock;
+
+/// Any bytes from the client get a status after this long. So it also hears of the node while its
+/// ping waits behind a large call.
+const STATUS_INTERVAL_MS: u64 = 500;
+/// The closures and snapshots of one connection. The routers limit its calls.
+const CONTEXTS_MAX: usize = 65_536;
+/// Above this much unsent output, no more calls are read.
+const OUTPUT_BYTES_PAUSE: usize = 4 << 20;
+/// Above this much, only small replies are added.
+const OUTPUT_BYTES_MAX: usize = 64 << 20;
+const SMALL_REPLY_BYTES: usize = 1 << 10;
+
+/// A node's clocks, in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Clocks {
+    /// The monotonic time of its routers.
+    pub now_ms: u64,
+    /// Its wall clock.
+    pub unix_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Preface,
+    Hello,
+    Open,
+    /// The connection is to be closed once the output is sent.
+    Refused,
+}
+
+#[derive(Debug)]
+struct Call {
+    receiver: oneshot::Receiver<inbox::Reply>,
+    is_write: bool,
+    waker: Arc<CallWaker>,
+    /// A waiting command ends with it.
+    _presence: Option<Arc<()>>,
+}
+
+/// The tickets of the calls that have been woken, and the waker of the connection.
+type Ready = Mutex<(Vec<u64>, Option<Waker>)>;
+
+#[derive(Debug)]
+struct CallWaker {
+    ticket: u64,
+    ready: Arc<Ready>,
+}
+
+impl Wake for CallWaker {
+    fn wake(self: Arc<Self>) {
+        let mut ready = lock(&self.ready);
+        ready.0.push(self.ticket);
+        let connection = ready.1.take();
+        drop(ready);
+        connection.into_iter().for_each(Waker::wake);
+    }
+}
+
+/// Serves one connection. Call [`Responder::poll`] after [`Responder::receive`], and when woken.
+#[derive(Debug)]
+pub struct Responder {
+    gateway: Arc<Gateway>,
+    stage: Stage,
+    /// All three are by ticket.
+    calls: BTreeMap<u64, Call>,
+    sessions: BTreeMap<u64, Arc<Session>>,
+    snapshots: BTreeMap<u64, Arc<Cut>>,
+    ready: Arc<Ready>,
+    output: Vec<u8>,
+    /// When the latest status was sent, and the routes that the client has.
+    status_ms: u64,
+    routes: Option<Arc<Routes>>,
+}
+
+impl Responder {
+    /// Creates the state of a new connection.
+    #[must_use]
+    pub fn new(gateway: Arc<Gateway>) -> Self {
+        let (calls, sessions, snapshots, ready, output, status_ms, routes) = Default::default();
+        let stage = Stage::Preface;
+        Self { gateway, stage, calls, sessions, snapshots, ready, output, status_ms, routes }
+    }
+
+    /// Consumes the complete messages of `input`. Returns whether there was one.
+    pub fn receive(&mut self, input: &mut BytesMut, view: &NodeView, clocks: Clocks) -> bool {
+        let (bytes, mut needs_status) = (input.len(), false);
+        loop {
+            match self.receive_message(input) {
+                Ok(Some(asks_for_status)) => needs_status |= asks_for_status,
+                Ok(None) => break,
+                Err(cause) => self.refuse(cause, true),
+            }
+        }
+        needs_status |= clocks.now_ms >= self.status_ms + STATUS_INTERVAL_MS;
+        if needs_status && self.stage == Stage::Open {
+            let mut status = self.gateway.status(view, clocks);
+            let known = std::mem::replace(&mut self.routes, status.routes.clone());
+            status.routes.take_if(|routes| known.is_some_and(|known| Arc::ptr_eq(&known, routes)));
+            messages::append(&mut self.output, &ToClient::Status(status));
+            self.status_ms = clocks.now_ms;
+        }
+        input.len() < bytes
+    }
+
+    /// Adds the replies of the calls that have ended to the output. `waker` is woken for the next.
+    pub fn poll(&mut self, waker: &Waker) {
+        let tickets = {
+            let (tickets, connection) = &mut *lock(&self.ready);
+            connection.get_or_insert_with(|| waker.clone());
+            std::mem::take(tickets)
+        };
+        tickets.into_iter().for_each(|ticket| self.poll_call(ticket));
+    }
+
+    /// Returns the bytes for the client. Remove those that are sent.
+    pub fn output(&mut self) -> &mut Vec<u8> {
+        &mut self.output
+    }
+
+    /// Returns whether the connection is to be closed once the output is sent.
+    #[must_use]
+    pub fn has_refused(&self) -> bool {
+        self.stage == Stage::Refused
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.stage == Stage::Open
+    }
+
+    pub(super) fn wants_input(&self) -> bool {
+        !self.has_refused() && self.output.len() <= OUTPUT_BYTES_PAUSE
+    }
+
+    pub(super) fn refuse(&mut self, cause: String, is_permanent: bool) {
+        tracing::debug!(cause, "refused a remote client");
+        messages::append(&mut self.output, &ToClient::Refused(Refusal { cause, is_permanent }));
+        self.stage = Stage::Refused;
+        (self.calls, self.sessions, self.snapshots) = Default::default();
+    }
+
+    /// Returns whether the message asks for a status, or `None` if there is none.
+    fn receive_message(&mut self, input: &mut BytesMut) -> Result<Option<bool>, String> {
+        match self.stage {
+            Stage::Preface if input.starts_with(PREFACE) => {
+                input.advance(PREFACE.len());
+                self.stage = Stage::Hello;
+                Ok(Some(false))
+            }
+            Stage::Preface if PREFACE.starts_with(input) => Ok(None),
+            Stage::Preface => Err("this port is for `ranges::remote::connect`".to_owned()),
+            Stage::Hello => {
+                let hello = messages::take(input, HELLO_BYTES_MAX)?;
+                let Some(Hello { token, .. }) = hello else { return Ok(None) };
+                if !self.gateway.admits(&token) {
+                    let fault = if token.is_empty() { "missing" } else { "wrong" };
+                    return Err(format!("the token is {fault}; give one of the node's tokens"));
+                }
+                self.stage = Stage::Open;
+                Ok(Some(true))
+            }
+            Stage::Open => Ok(messages::take(input, CALL_BYTES_MAX)?.map(|it| self.serve(it))),
+            Stage::Refused => Ok(None),
+        }
+    }
+
+    fn serve(&mut self, message: ToNode) -> bool {
+        match message {
+            ToNode::Call(header, body) => self.start(header, body),
+            ToNode::Release(tickets) => tickets.iter().for_each(|ticket| {
+                self.calls.remove(ticket);
+                self.sessions.remove(ticket);
+                self.snapshots.remove(ticket);
+            }),
+            ToNode::Ping => return true,
+        }
+        false
+    }
+
+    fn start(&mut self, Header { ticket, timeout_ms, id, context }: Header, body: Body) {
+        let presence = matches!(body, Body::WriteWhenReady { .. }).then(|| Arc::new(()));
+        let creates_context = matches!(body, Body::Snapshot { .. });
+        let operation = self.source(context, creates_context).and_then(|source| {
+            let presence = presence.as_ref().map(Arc::downgrade).unwrap_or_default();
+            let circumstances = Circumstances { id, source, presence };
+            Admission::new(self.gateway.classify()).admit(body, circumstances)
+        });
+        let is_write = operation.as_ref().is_ok_and(|(operation, _)| operation.is_write());
+        let receiver = self.gateway.submit(operation, Duration::from_millis(timeout_ms));
+        let waker = Arc::new(CallWaker { ticket, ready: Arc::clone(&self.ready) });
+        self.calls.insert(ticket, Call { receiver, is_write, waker, _presence: presence });
+        self.poll_call(ticket);
+    }
+
+    fn source(&mut self, context: Context, creates_context: bool) -> Result<Source, Failure> {
+        let is_new = matches!(context, Context::Closure(it) if !self.sessions.contains_key(&it));
+        let is_full = self.sessions.len() + self.snapshots.len() >= CONTEXTS_MAX;
+        match context {
+            _ if is_full && (is_new || creates_context) => Err(Failure::Overloaded),
+            Context::None => Ok(Source::Current),
+            Context::Closure(ticket) => {
+                Ok(Source::Closure(Arc::clone(self.sessions.entry(ticket).or_default())))
+            }
+            Context::Snapshot(ticket) => match self.snapshots.get(&ticket) {
+                Some(cut) => Ok(Source::Snapshot(Arc::clone(cut))),
+                None => Err(Failure::SnapshotExpired("the node does not know it".to_owned())),
+            },
+        }
+    }
+
+    fn poll_call(&mut self, ticket: u64) {
+        let Some(call) = self.calls.get_mut(&ticket) else { return };
+        let (waker, is_write) = (Waker::from(Arc::clone(&call.waker)), call.is_write);
+        let polled = Pin::new(&mut call.receiver).poll(&mut task::Context::from_waker(&waker));
+        let Poll::Ready(result) = polled else { return };
+        self.calls.remove(&ticket);
+        let result = result.unwrap_or_else(|_| Err(inbox::stopped(is_write).into()));
+        let reply = ToClient::Reply(ticket, result.map(|output| self.reply(ticket, output)));
+        let is_full = self.output.len() > OUTPUT_BYTES_MAX;
+        let bytes_max = if is_full { SMALL_REPLY_BYTES } else { REPLY_BYTES_MAX };
+        if let Err(bytes) = messages::try_append(&mut self.output, &reply, bytes_max) {
+            let error: Error<Bytes> = failure_of_dropped_reply(bytes, is_write).into();
+            messages::append(&mut self.output, &ToClient::Reply(ticket, Err(error)));
+        }
+    }
+
+    fn reply(&mut self, ticket: u64, output: Output) -> Reply {
+        match output {
+            Output::Reply(reply) => Reply::Replies(vec![reply]),
+            Output::Replies(replies) => Reply::Replies(replies),
+            Output::Page(page) => Reply::Page(page),
+            Output::Recorded(replies) => Reply::Recorded(replies),
+            Output::Stale(key) => Reply::Stale(key),
+            Output::Snapshot(cut) => {
+                self.snapshots.insert(ticket, cut);
+                Reply::Snapshot
+            }
+            Output::Failures(items) => Reply::Failures(items),
+        }
+    }
+}
+
+/// A client repeats an uncertain write, and then gets its stored reply.
+fn failure_of_dropped_reply(bytes: usize, is_write: bool) -> Failure {
+    let cause = format!("the replies have {bytes} bytes, and the limit is {REPLY_BYTES_MAX}");
+    match (bytes > REPLY_BYTES_MAX, is_write) {
+        (true, true) => Failure::MalformedReply(cause),
+        (true, false) => Failure::TooLarge(cause),
+        (false, true) => Failure::Uncertain,
+        (false, false) => Failure::Overloaded,
+    }
+}
