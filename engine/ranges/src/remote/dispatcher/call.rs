@@ -123,6 +123,9 @@ impl Call {
             Id::Own(id) if self.is_in_doubt && !Plant::RepeatHasNewId.is_enabled() => *id,
             Id::Own(id) => Some(*id.insert(new_id())),
         };
+        if self.deadline_ms == u64::MAX {
+            return (u64::MAX, id);
+        }
         let left_ms = self.deadline_ms.saturating_sub(now_ms);
         (left_ms - MARGIN_MS_MAX.min(left_ms / 8), id)
     }
