@@ -99,14 +99,14 @@ pub use request_id::RequestId;
 pub use rows::Rows;
 pub use service::Service;
 
-/// The parts of a node without I/O, for the simulator. Not part of the API.
+/// The parts of a node without I/O, for the simulator and the server. Not part of the API.
 #[cfg(feature = "database")]
 #[doc(hidden)]
 pub mod bare {
     pub use crate::bounds::{Bounds, FIRST_RANGE, HOME};
     pub use crate::client::inbox::{Caller, Inbox};
     pub use crate::machine::{Machine, Store};
-    pub use crate::node::{AdminIo, AdminProcedures, Manifest};
+    pub use crate::node::{AdminIo, AdminProcedures, Manifest, metric_prefix};
     pub use crate::placement::{Agent, is_stored, parse_record, read_record, write_record};
     pub use crate::registry::{RangeInfo, Registry};
     pub use crate::router::{Completion, Router};

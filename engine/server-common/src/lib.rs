@@ -11,6 +11,7 @@ pub use flaredb_settings::{address, ordinal, text, values};
 
 pub mod atomic_file;
 pub mod backup_names;
+pub mod backup_pace;
 #[cfg(feature = "engine")]
 pub mod certs;
 pub mod cgroup;
@@ -32,3 +33,4 @@ pub mod reclaim;
 #[cfg(feature = "engine")]
 pub mod signals;
 pub mod systemd;
+pub mod threads;

@@ -44,6 +44,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     // For process tests and the simulator.
     ("linearizability", &[]),
     ("server-common", &["flaredb-settings", "engine"]),
+    ("ranges-server", &["engine", "ranges", "server-common", "linearizability"]),
     // Any crate's tests may import it.
     ("test-support", &[]),
     ("flaredb-lua", &[]),
@@ -87,7 +88,7 @@ const PURE: &[(&str, &[&str])] = &[("raft-core", &["bytes"]), ("multi-raft", &["
 const RESTRICTED: &[(&str, &[&str])] = &[
     ("glommio", &["engine"]),
     ("io-uring", &["engine", "wal", "net"]),
-    ("tokio", &["chainfire", "flaredb", "server-common", "test-support"]),
+    ("tokio", &["chainfire", "flaredb", "ranges-server", "server-common", "test-support"]),
     ("lsm-tree", &["ranges"]),
     ("rocksdb", &["ranges"]),
     ("memmap2", &["wal"]),

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::{Client, Engine, Metrics, NodeView, StartError};
+use server_common::http::listener::HttpPort;
 
 use crate::config::Config;
 use crate::server::connection::Connection;
 use crate::server::health::warnings;
 use crate::server::http::operations::DiskGauge;
-use crate::server::http::{Access, Http, Source, cluster};
+use crate::server::http::{self, Access, Source, cluster};
 use crate::server::maintenance::Maintenance;
 use crate::server::periodic::{InFlight, Periodic, Thread};
 use crate::server::sentinel_events::SentinelEvents;
@@ -22,7 +23,7 @@ use crate::state::Server;
 #[derive(Debug)]
 pub struct Node {
     // These threads are dropped before the engine, which they use.
-    http: Option<Http>,
+    http: Option<HttpPort>,
     threads: Vec<Periodic>,
     responder: Thread<cluster::Stop>,
     engine: Engine,
@@ -116,14 +117,14 @@ impl Node {
             watch_memory(Arc::clone(&server)),
         ];
         let threads = threads.into_iter().collect::<Result<_, _>>().map_err(no_thread)?;
-        let http = listener.map(|listener| Http::start(listener, source, access)).transpose();
+        let http = listener.map(|listener| http::start(listener, source, &access)).transpose();
         Ok(Self { http: http.map_err(no_thread)?, threads, responder, engine, users, server })
     }
 
     /// Returns the address of the HTTP listener, if one is configured.
     #[must_use]
     pub fn http_addr(&self) -> Option<SocketAddr> {
-        self.http.as_ref().map(Http::addr)
+        self.http.as_ref().map(HttpPort::address)
     }
 
     /// Returns the address of the standalone port, if one is configured.

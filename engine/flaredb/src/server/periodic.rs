@@ -1,65 +1,9 @@
-//! Background threads: their handles, periodic tasks, and the requests that those send.
+//! Background threads, and the requests that periodic tasks send.
 
-use std::sync::mpsc::{self, RecvTimeoutError, Sender};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use engine::{Client, GroupId, Op, Outcome, Pending};
-
-/// A thread that ends when its channel `S` is closed. Dropping the handle stops it.
-#[derive(Debug)]
-pub(crate) struct Thread<S>(Option<(S, JoinHandle<()>)>);
-
-impl<S> Thread<S> {
-    pub(crate) fn spawn(
-        name: &str,
-        stop: S,
-        run: impl FnOnce() + Send + 'static,
-    ) -> std::io::Result<Self> {
-        Ok(Self(Some((stop, std::thread::Builder::new().name(name.into()).spawn(run)?))))
-    }
-}
-
-/// A thread that runs a task at an interval.
-pub(crate) type Periodic = Thread<Sender<()>>;
-
-impl Periodic {
-    pub(crate) fn start(
-        name: &str,
-        interval: Duration,
-        mut task: impl FnMut() + Send + 'static,
-    ) -> std::io::Result<Self> {
-        Self::start_paced(name, interval, move || {
-            task();
-            interval
-        })
-    }
-
-    /// Like [`Periodic::start`], for a task that returns the time until its next run.
-    pub(crate) fn start_paced(
-        name: &str,
-        mut interval: Duration,
-        mut task: impl FnMut() -> Duration + Send + 'static,
-    ) -> std::io::Result<Self> {
-        let (stop, stopped) = mpsc::channel();
-        let run = move || {
-            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-                interval = task();
-            }
-        };
-        Self::spawn(name, stop, run)
-    }
-}
-
-impl<S> Drop for Thread<S> {
-    fn drop(&mut self) {
-        if let Some((stop, thread)) = self.0.take() {
-            drop(stop);
-            // A panic has already been reported on standard error.
-            let _ = thread.join();
-        }
-    }
-}
+pub(crate) use server_common::threads::{Periodic, Thread};
 
 /// The requests in flight of a periodic task, each with its ticket.
 #[derive(Default)]

@@ -52,7 +52,8 @@ pub(super) struct Opened<S> {
 }
 
 impl<S: Service> NodeBuilder<S> {
-    pub(super) fn new(config: Config, service: Arc<S>) -> Self {
+    /// Like [`Node::builder`], for a service that other nodes of this process use too.
+    pub fn shared(config: Config, service: Arc<S>) -> Self {
         let engine_config = config.engine_config(S::VERSION);
         Self { config, service, storage: None, engine_config, serve: None, hooks: Vec::new() }
     }

@@ -12,7 +12,7 @@ use crate::wire::Backlog;
 const ENGINE_PREFIX: &str = "flaredb_";
 
 pub(super) fn render<S: Service>(prefix: &str, engine: &Engine, parts: &Parts<S>) -> String {
-    let prefix = valid_prefix(prefix);
+    let prefix = metric_prefix(prefix);
     let mut page = engine.metrics().render().replace(ENGINE_PREFIX, &prefix);
     let mut add = |name: &str, kind, help: &str, value: u64| {
         let name = format!("{prefix}{name}");
@@ -95,7 +95,8 @@ pub(super) fn render<S: Service>(prefix: &str, engine: &Engine, parts: &Parts<S>
 }
 
 /// Returns a valid start of a metric name that ends with an underscore.
-fn valid_prefix(prefix: &str) -> String {
+#[must_use]
+pub fn metric_prefix(prefix: &str) -> String {
     let prefix = prefix.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
     let lead = if prefix.starts_with(|c: char| c.is_ascii_digit()) { "_" } else { "" };
     format!("{lead}{}_", prefix.trim_end_matches('_'))
@@ -105,7 +106,7 @@ fn valid_prefix(prefix: &str) -> String {
 mod tests {
     #[test]
     fn any_prefix_gives_valid_names() {
-        let prefixes = ["bank", "bank_", "my-bank", "9p"].map(super::valid_prefix);
+        let prefixes = ["bank", "bank_", "my-bank", "9p"].map(super::metric_prefix);
         assert_eq!(prefixes, ["bank_", "bank_", "my_bank_", "_9p_"]);
     }
 }

@@ -22,6 +22,7 @@ use self::agent::AgentThread;
 pub use self::builder::NodeBuilder;
 pub use self::config::{Config, Tls};
 pub use self::error::{AdminError, StartError};
+pub use self::metrics::metric_prefix;
 pub use self::test_cluster::TestCluster;
 use crate::client::Client;
 use crate::machine::Store;
@@ -55,7 +56,7 @@ impl<S: Service> Node<S> {
 
     /// Returns a builder, for another database or for settings of the engine.
     pub fn builder(config: Config, service: S) -> NodeBuilder<S> {
-        NodeBuilder::new(config, service.into())
+        NodeBuilder::shared(config, service.into())
     }
 
     /// Returns a client for all keys of the cluster. It works until this node stops.

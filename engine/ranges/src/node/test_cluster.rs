@@ -65,7 +65,7 @@ impl<S: Service> TestCluster<S> {
         let engines = engine::TestCluster::new(dir, nodes, 0, move |given| {
             let (node, mut config) = (given.node, test_config(&given));
             adjust(&mut config);
-            let builder = NodeBuilder::new(config, Arc::clone(&service))
+            let builder = NodeBuilder::shared(config, Arc::clone(&service))
                 .engine_config(|engine| engine.segment_bytes = SEGMENT_BYTES_MIN);
             let (builder, opened) = match builder.open() {
                 Ok((builder, opened)) => (builder, Ok(opened)),

@@ -1,6 +1,8 @@
 //! Accepts the connections of the HTTP port. Idle ones can neither take the WAL's descriptors nor
 //! lock out probes.
 
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,15 +15,20 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::connections::{Activity, ConnectionLimit};
+use crate::threads::Thread;
 
 /// How long an idle connection is safe from eviction. A probe may wait this long for admission.
 const IDLE_GRACE: Duration = Duration::from_millis(100);
 /// Delay before a connection is tried again while all others have a request in flight.
 const ADMIT_BACKOFF: Duration = Duration::from_millis(10);
+
+/// Maximum concurrent requests that block, for example on health reports. Others queue.
+const BLOCKING_THREADS_MAX: usize = 8;
 
 /// What a port serves.
 #[derive(Clone, Debug)]
@@ -46,8 +53,55 @@ pub fn connections_max() -> usize {
     (crate::files::limit() / 16).clamp(4, 4096)
 }
 
-/// Serves `routes` until the future is dropped.
-pub async fn serve(mut listener: TcpListener, routes: Routes, connections_max: usize) {
+/// A port with its own thread. Dropping it closes the port.
+#[derive(Debug)]
+pub struct HttpPort {
+    address: SocketAddr,
+    _thread: Thread<oneshot::Sender<()>>,
+}
+
+impl HttpPort {
+    /// Serves on a socket that listens already.
+    ///
+    /// # Errors
+    /// The system refuses a thread or what an event loop needs. Nothing is served.
+    pub fn start(
+        listener: std::net::TcpListener,
+        routes: Routes,
+        connections_max: usize,
+    ) -> io::Result<Self> {
+        let address = listener.local_addr()?;
+        listener.set_nonblocking(true)?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .max_blocking_threads(BLOCKING_THREADS_MAX)
+            .enable_all()
+            .build()?;
+        let (stop, stopped) = oneshot::channel::<()>();
+        let serving = async move {
+            let listener = TcpListener::from_std(listener)?;
+            // The owner stops the server by dropping the sender.
+            tokio::select! {
+                () = serve(listener, routes, connections_max) => {}
+                _ = stopped => {}
+            }
+            io::Result::Ok(())
+        };
+        let run = move || {
+            if let Err(error) = runtime.block_on(serving) {
+                tracing::error!(%error, "HTTP server failed; the node continues without it");
+            }
+        };
+        Ok(Self { address, _thread: Thread::spawn("http", stop, run)? })
+    }
+
+    /// Returns the address that it is bound to.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+}
+
+async fn serve(mut listener: TcpListener, routes: Routes, connections_max: usize) {
     let limit = ConnectionLimit::new(connections_max, IDLE_GRACE);
     loop {
         let (stream, _) = Listener::accept(&mut listener).await;

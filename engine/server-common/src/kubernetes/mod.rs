@@ -84,6 +84,12 @@ impl ManifestOptions {
         self.nodes
     }
 
+    /// Returns the CPUs of a pod.
+    #[must_use]
+    pub fn cpus(&self) -> u8 {
+        self.cpus
+    }
+
     /// Returns the memory limit of a pod, in MiB.
     #[must_use]
     pub fn memory_mib(&self) -> u64 {

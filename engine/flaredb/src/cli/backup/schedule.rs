@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::{Client, Cut, CutError, CutTransport, GroupId, Outcome, RequestError};
 use server_common::backup_names::unix_seconds;
+use server_common::backup_pace::{BackupPace, START_DELAY};
 
 use super::cut::{ATTEMPTS_FOR, CutWriter};
 use super::directory::{Directory, Lacks};
@@ -24,12 +25,6 @@ use crate::server::periodic::{Periodic, Thread};
 use crate::slots::SlotMap;
 use crate::state::Server;
 
-/// The longest wait before the clock and the directory are read again.
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// The pause after a failure doubles within this range, since each attempt may pause writes.
-const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(600));
-/// The pause before the first attempt, in which the groups elect leaders.
-const START_DELAY: Duration = Duration::from_secs(2);
 /// The shards get nine tenths of a CPU that they share with a backup.
 const NICENESS: i32 = 10;
 
@@ -98,35 +93,25 @@ impl Schedule {
         if let Err(error) = rustix::process::nice(NICENESS) {
             tracing::warn!(%error, "failed to lower the priority of the backup thread");
         }
-        let (mut pause, mut retry_delay) = (START_DELAY, RETRY_DELAYS.0);
+        let (mut pause, mut pace) = (START_DELAY, BackupPace::new(self.interval));
         while self.link.stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-            pause = self.until_due().min(CHECK_INTERVAL);
+            let now = unix_seconds();
+            // The attempt that follows reports an unreadable directory.
+            let newest = self.directory.newest(now);
+            self.server.backups().note_schedule(self.interval, newest);
+            pause = pace.until_due(newest, now);
             if !pause.is_zero() {
                 continue;
             }
             self.server.backups().note_start();
             let result = self.save();
             self.server.backups().note_end(result.is_err());
-            match result {
-                Ok(()) => retry_delay = RETRY_DELAYS.0,
+            pause = match result {
+                Ok(()) => pace.after_success(),
                 Err(_) if self.link.is_stopped() => return,
-                Err(error) => {
-                    pause = retry_delay.min(self.interval);
-                    retry_delay = (2 * retry_delay).min(RETRY_DELAYS.1);
-                    tracing::warn!("scheduled backup failed: {error}; retrying in {pause:?}");
-                }
-            }
+                Err(error) => pace.after_failure(&error),
+            };
         }
-    }
-
-    /// Publishes the time of the newest backup, and returns the time until the next.
-    fn until_due(&self) -> Duration {
-        let now = unix_seconds();
-        // The attempt that follows reports an unreadable directory.
-        let newest = self.directory.newest(now);
-        self.server.backups().note_schedule(self.interval, newest);
-        let remaining = |time| self.interval.saturating_sub(Duration::from_secs(now - time));
-        newest.map_or(Duration::ZERO, remaining)
     }
 
     fn save(&mut self) -> Result<(), Box<dyn Error>> {

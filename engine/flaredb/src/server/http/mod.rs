@@ -12,7 +12,8 @@ mod ready;
 pub(crate) mod state;
 pub(crate) mod transfers;
 
-use std::net::{SocketAddr, TcpListener};
+use std::io;
+use std::net::TcpListener;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -22,20 +23,16 @@ use axum::routing::get;
 use axum::{Router, middleware};
 use engine::{Client, ClusterHealth, GroupId, Metrics, NodeView};
 use server_common::http::access::is_trusted_host;
-use server_common::http::listener::{Routes, connections_max, serve};
+use server_common::http::listener::{HttpPort, Routes, connections_max};
 use server_common::http::readiness::Probes;
-use tokio::sync::oneshot;
 
 pub(crate) use self::access::Access;
 use self::cluster::{ClusterState, Summary};
 use self::state::NodeState;
 use crate::server::health;
-use crate::server::periodic::Thread;
 use crate::state::Server;
 
 const PAGE: &str = include_str!("page.html");
-/// Maximum concurrent requests that wait for health reports. Others queue.
-const BLOCKING_THREADS_MAX: usize = 8;
 
 type Failure = (StatusCode, String);
 
@@ -52,51 +49,13 @@ pub(crate) struct Source {
     pub(crate) disk: operations::DiskGauge,
 }
 
-/// The http port of a running node. Dropping it closes the port.
-#[derive(Debug)]
-pub(crate) struct Http {
-    addr: SocketAddr,
-    _thread: Thread<oneshot::Sender<()>>,
-}
-
-impl Http {
-    /// Serves on a socket that listens already.
-    ///
-    /// # Errors
-    /// The system refuses a thread or what an event loop needs. Nothing is served.
-    pub(crate) fn start(
-        listener: TcpListener,
-        source: Source,
-        access: Access,
-    ) -> std::io::Result<Self> {
-        let addr = listener.local_addr()?;
-        listener.set_nonblocking(true)?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .max_blocking_threads(BLOCKING_THREADS_MAX)
-            .enable_all()
-            .build()?;
-        let (stop, stopped) = oneshot::channel::<()>();
-        let serving = async move {
-            let listener = tokio::net::TcpListener::from_std(listener)?;
-            // The node stops the server by dropping the sender.
-            tokio::select! {
-                () = serve(listener, routes(source, &access), connections_max()) => {}
-                _ = stopped => {}
-            }
-            std::io::Result::Ok(())
-        };
-        let run = move || {
-            if let Err(error) = runtime.block_on(serving) {
-                tracing::error!(%error, "HTTP server failed; the node continues without it");
-            }
-        };
-        Ok(Self { addr, _thread: Thread::spawn("http", stop, run)? })
-    }
-
-    /// Where it listens.
-    pub(crate) fn addr(&self) -> SocketAddr {
-        self.addr
-    }
+/// Serves on a socket that listens already.
+pub(crate) fn start(
+    listener: TcpListener,
+    source: Source,
+    access: &Access,
+) -> io::Result<HttpPort> {
+    HttpPort::start(listener, routes(source, access), connections_max())
 }
 
 fn routes(source: Source, access: &Access) -> Routes {

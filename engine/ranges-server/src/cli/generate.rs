@@ -1,0 +1,111 @@
+//! `generate`: prints the files of a deployment, or writes certificates.
+
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use ranges::bare::metric_prefix;
+use server_common::address::NodeAddresses;
+use server_common::certs::{self, CertsOptions, ClusterNames};
+use server_common::kubernetes::{ManifestOptions, SECCOMP_PROFILE, Schema, Workload};
+use server_common::systemd;
+
+use crate::Result;
+use crate::settings::{Choice, Settings};
+
+/// Further pods join, so the configuration does not depend on their number.
+const FOUNDERS: u16 = 3;
+
+const POD_SETTINGS: &str = r#"auto_join = "@NAME@-{ordinal}.@DOMAIN@"
+listen_http = "0.0.0.0:7900"
+client_token_file = "/etc/@PROGRAM@/tokens/client"
+operator_token_file = "/etc/@PROGRAM@/tokens/operator"
+trim_heap = true"#;
+
+/// With the first variable, the commands for operators need no flags in a pod.
+const POD_ENVIRONMENT: &str = r#"env:
+  - { name: RANGES_CONFIG, value: /etc/@PROGRAM@/config/node.toml }
+  - name: RANGES_ZONE
+    valueFrom:
+      fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }"#;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Artifact {
+    /// Print an example of the configuration file
+    Config,
+    /// Write a CA and a TLS certificate for each node
+    Certs(CertsOptions),
+    /// Print a systemd service unit that runs this binary
+    Systemd {
+        /// Configuration file [default: /etc/PROGRAM/node.toml]
+        #[arg(long, value_name = "FILE")]
+        config: Option<PathBuf>,
+        /// ID of the unit's node [default: the setting `node`]
+        #[arg(long, value_name = "ID")]
+        node: Option<u64>,
+        /// User to run the service as [default: the program's name]
+        #[arg(long)]
+        user: Option<String>,
+        /// Path of the installed program [default: this binary]
+        #[arg(long, value_name = "FILE")]
+        binary: Option<PathBuf>,
+    },
+    /// Print Kubernetes manifests: a StatefulSet, its services and a disruption budget
+    Kubernetes(ManifestOptions),
+    /// Print a seccomp profile for containers that allows io_uring
+    Seccomp,
+    /// Print Prometheus alert rules
+    Alerts,
+}
+
+impl Artifact {
+    pub(super) fn text(self, program: &str) -> Result<String> {
+        Ok(match self {
+            Self::Config => {
+                let text = include_str!("../../example.toml").replace("PROGRAM", program);
+                text.replace("/shop/", &format!("/{program}/"))
+            }
+            Self::Certs(options) => certs::write(&options, "[client_tls]", names)?,
+            Self::Systemd { config, node, user, binary } => {
+                let config = config.unwrap_or_else(|| format!("/etc/{program}/node.toml").into());
+                let description = format!("{program}, a sharded, replicated service");
+                let user = user.as_deref().unwrap_or(program);
+                let unit = systemd::unit(program, &description, binary.as_deref(), &config, user);
+                let node = node.map(|node| format!("\nEnvironment=RANGES_NODE={node}"));
+                unit.replacen("\nUser=", &format!("{}\nUser=", node.unwrap_or_default()), 1)
+            }
+            Self::Kubernetes(options) => manifests(program, &options),
+            Self::Seccomp => SECCOMP_PROFILE.to_owned(),
+            Self::Alerts => include_str!("alerts.yml")
+                .replace("PREFIX_", &metric_prefix(program))
+                .replace("PROGRAM", program),
+        })
+    }
+}
+
+fn names(file: &Path) -> Result<ClusterNames> {
+    let config = Settings::read(file, Choice::Any(None))?.config;
+    let entry = |id: &u64| {
+        let peer = config.address_of(*id)?;
+        Some(NodeAddresses { id: *id, client: peer.clone(), peer })
+    };
+    let nodes = config.nodes.keys().chain(config.hosts.keys()).map(entry).collect();
+    let domain = Some(config.tls.map_or(config.cluster, |tls| tls.domain));
+    Ok(ClusterNames { nodes, auto_join: config.auto_join, domain })
+}
+
+/// The service and the database run beside the shards, and the kernel caches the database's files.
+fn manifests(program: &str, options: &ManifestOptions) -> String {
+    let (cores, cache_mib) = (options.cpus().div_ceil(2), options.memory_mib() / 4);
+    options.render(&Workload {
+        program,
+        schema: Schema::NodeTable,
+        founders: FOUNDERS,
+        peer_port: 7800,
+        client_port: 7700,
+        other_ports: &[("http", 7900)],
+        probes: (7900, "HTTP"),
+        settings: &format!("{POD_SETTINGS}\ncores = {cores}\ncache_bytes = \"{cache_mib}MiB\""),
+        environment: POD_ENVIRONMENT,
+        secrets: &["tls", "tokens"],
+    })
+}

@@ -1,0 +1,222 @@
+//! The routes for clients, with the service's types as JSON.
+//!
+//! Those types need not be `Send`, so no handler keeps one while it waits.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{FromRequest, Request, State};
+use axum::http::{Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Extension, Router};
+use bytes::Bytes;
+use futures_lite::{StreamExt as _, stream};
+use ranges::{Client, Error, Failure, KeyRange, RequestId, Service, Watch};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use server_common::http::listener::KeepOpen;
+use server_common::values::parse_number;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::Shared;
+use super::error::{HttpError, json_response, to_json};
+use super::input::{Key, Parameters, key_of, parse_json};
+
+const REQUEST_ID: &str = "request-id";
+const SCAN_LIMIT: usize = 1000;
+/// A watch sends a comment after this long, for proxies and to notice a client that has gone.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
+type Handled = Result<Response, HttpError>;
+
+pub(super) fn routes<S: Service>() -> Router<Arc<Shared<S>>> {
+    let mut routes = Router::new()
+        .route("/v1/write", post(write_many))
+        .route("/v1/read", post(read_many))
+        .route("/v1/scan", get(scan).post(scan));
+    // A wildcard does not match the empty key.
+    for key in ["", "{*key}"] {
+        routes = routes
+            .route(&format!("/v1/write/{key}"), post(write))
+            .route(&format!("/v1/read/{key}"), get(read).post(read))
+            .route(&format!("/v1/watch/{key}"), get(watch).post(watch));
+    }
+    routes
+}
+
+/// A request that has been admitted, with its whole body.
+struct Call {
+    uri: Uri,
+    id: Option<RequestId>,
+    body: Vec<u8>,
+    permit: OwnedSemaphorePermit,
+}
+
+impl<S: Service> FromRequest<Arc<Shared<S>>> for Call {
+    type Rejection = HttpError;
+
+    async fn from_request(request: Request, shared: &Arc<Shared<S>>) -> Result<Self, HttpError> {
+        let (permit, (head, body)) = (shared.admission.admit()?, request.into_parts());
+        let id = head.headers.get(REQUEST_ID).map(|id| id.to_str().unwrap_or_default().parse());
+        let id = id.transpose().map_err(|failure: Failure| failure)?;
+        Ok(Self { uri: head.uri, id, body: shared.admission.read_body(body).await?, permit })
+    }
+}
+
+impl Call {
+    /// Returns the `known` parameters, and a client with the request's `timeout`.
+    fn open<S: Service>(
+        &self,
+        shared: &Shared<S>,
+        known: &[&'static str],
+    ) -> Result<(Parameters, Client<S>), HttpError> {
+        let parameters = Parameters::parse(&self.uri, &[known, &["timeout"]].concat())?;
+        let client = match parameters.duration("timeout")? {
+            Some(timeout) => shared.client.with_timeout(timeout),
+            None => shared.client.clone(),
+        };
+        Ok((parameters, client))
+    }
+
+    /// Frees the body, because the request may wait for long.
+    fn parse_body<T: DeserializeOwned>(&mut self, subject: &str) -> Result<T, HttpError> {
+        parse_json(subject, &std::mem::take(&mut self.body))
+    }
+
+    fn parse_query<T: DeserializeOwned>(
+        &mut self,
+        parameters: &Parameters,
+    ) -> Result<T, HttpError> {
+        match parameters.bytes("query") {
+            Some(_) if !self.body.is_empty() => {
+                Err(HttpError::malformed("the query is both a parameter and the body; send one"))
+            }
+            Some(query) => parse_json("query", query),
+            None => self.parse_body("query"),
+        }
+    }
+}
+
+async fn write<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) -> Handled {
+    let ((parameters, client), key) = (call.open(&shared, &["wait"])?, key_of(&call.uri));
+    let pending = match (call.id, parameters.duration("wait")?) {
+        (None, None) => client.write(key, call.parse_body("command")?),
+        (Some(id), None) => client.write_with_id(id, key, call.parse_body("command")?),
+        (None, Some(limit)) => client.write_when_ready(key, call.parse_body("command")?, limit),
+        (Some(_), Some(_)) => return Err(HttpError::malformed("`wait` takes no Request-Id")),
+    };
+    json_response(&pending.await?)
+}
+
+async fn read<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) -> Handled {
+    let (parameters, client) = call.open(&shared, &["query"])?;
+    let pending = client.read(key_of(&call.uri), call.parse_query(&parameters)?);
+    json_response(&pending.await?)
+}
+
+async fn write_many<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) -> Handled {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Step<C> {
+        key: Key,
+        command: C,
+    }
+    let (_, client) = call.open(&shared, &[])?;
+    let pending = {
+        let steps: Vec<Step<S::Command>> = call.parse_body("list of keys and commands")?;
+        let commands = steps.into_iter().map(|step| (step.key, step.command));
+        match call.id {
+            Some(id) => client.write_many_with_id(id, commands),
+            None => client.write_many(commands),
+        }
+    };
+    json_response(&pending.await?)
+}
+
+async fn read_many<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) -> Handled {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Step<Q> {
+        key: Key,
+        query: Option<Q>,
+    }
+    let (_, client) = call.open(&shared, &[])?;
+    let pending = {
+        let steps: Vec<Step<S::Query>> = call.parse_body("list of keys and queries")?;
+        let with_query = |Step { key, query }| match query {
+            Some(query) => Ok((key, query)),
+            None => parse_json("query", b"").map(|query| (key, query)),
+        };
+        client.read_many(steps.into_iter().map(with_query).collect::<Result<Vec<_>, _>>()?)
+    };
+    json_response(&pending.await?)
+}
+
+async fn scan<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) -> Handled {
+    #[derive(Serialize)]
+    struct Item<R> {
+        key: Key,
+        reply: R,
+    }
+    #[derive(Serialize)]
+    struct Page<R> {
+        items: Vec<Item<R>>,
+        /// The `start` of the next page, unless this is the last.
+        next: Option<Key>,
+    }
+    let (parameters, client) = call.open(&shared, &["query", "prefix", "start", "end", "limit"])?;
+    let limit = parameters.value("limit", parse_number)?.unwrap_or(SCAN_LIMIT);
+    let pending = client.scan(keys_of(&parameters), call.parse_query(&parameters)?, limit);
+    let page = pending.await?;
+    let items = page.items.into_iter().map(|(key, reply)| Item { key: key.into(), reply });
+    let next = page.rest.map(|rest| rest.start().to_vec().into());
+    json_response(&Page { items: items.collect(), next })
+}
+
+/// Returns the keys that have the `prefix`, from `start` and below `end`.
+fn keys_of(parameters: &Parameters) -> KeyRange {
+    let bound = |name| parameters.bytes(name).map(Bytes::copy_from_slice);
+    let prefixed = KeyRange::prefix(bound("prefix").unwrap_or_default());
+    let start = bound("start").unwrap_or_default().max(prefixed.start().clone());
+    match bound("end").into_iter().chain(prefixed.end().cloned()).min() {
+        Some(end) => (start..end).into(),
+        None => (start..).into(),
+    }
+}
+
+/// Sends the current reply and each later one as server-sent events.
+async fn watch<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) -> Handled {
+    let (parameters, client) = call.open(&shared, &["query"])?;
+    let mut watch = client.watch(key_of(&call.uri), call.parse_query(&parameters)?);
+    let first = next_event(&mut watch).await?;
+    let later = stream::unfold(Some((watch, call.permit)), |state| async {
+        let (mut watch, permit) = state?;
+        Some(match tokio::time::timeout(KEEPALIVE_INTERVAL, next_event(&mut watch)).await {
+            Ok(Ok(event)) => (event, Some((watch, permit))),
+            Err(_) => (":\n\n".to_owned(), Some((watch, permit))),
+            // The client connects again, perhaps to another node.
+            Ok(Err(error)) => (format!("event: failed\ndata: {}\n\n", error.body()), None),
+        })
+    });
+    let events = stream::once(first).chain(later);
+    let body = Body::from_stream(events.map(Ok::<_, Infallible>));
+    let headers = [
+        (header::CONTENT_TYPE, "text/event-stream"),
+        (header::CACHE_CONTROL, "no-cache"),
+        (header::CONNECTION, "close"),
+    ];
+    Ok((headers, Extension(KeepOpen), body).into_response())
+}
+
+async fn next_event<S: Service>(watch: &mut Watch<S>) -> Result<String, HttpError> {
+    match watch.next().await {
+        Ok(reply) => Ok(format!("data: {}\n\n", to_json(&reply)?)),
+        Err(Error::Rejected { error, .. }) => {
+            Ok(format!("event: rejected\ndata: {}\n\n", to_json(&error)?))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
