@@ -17,6 +17,8 @@ use crate::settings::BackupSettings;
 
 /// The suffix of a directory that is being written or deleted.
 const PARTIAL: &str = ".partial";
+/// Data that has shrunk by this factor may have been lost.
+const SHRINK_FACTOR: u64 = 4;
 
 /// The state of the schedule, for the metrics and the status page.
 #[derive(Debug)]
@@ -87,7 +89,7 @@ impl Schedule {
         let saved = admin.backup(&partial, drop)?;
         fs::rename(partial, &path).and_then(|()| atomic_file::sync(directory)).map_err(failed)?;
         tracing::info!(bytes = saved.bytes, path = %path.display(), "scheduled backup finished");
-        if let Err(error) = self.prune(time, saved.bytes == 0) {
+        if let Err(error) = self.prune(time) {
             tracing::warn!(%error, "failed to delete an old backup");
         }
         Ok(())
@@ -98,19 +100,47 @@ impl Schedule {
         times.try_for_each(|time| fs::remove_dir_all(self.names.path(time, PARTIAL)))
     }
 
-    /// An empty cluster may be waiting for a restore, so its backups displace none.
-    fn prune(&self, now: u64, is_empty: bool) -> io::Result<()> {
+    /// A cluster that has lost its data must not delete the backup that it needs. So the last one
+    /// that is much larger than the newest stays too.
+    fn prune(&self, now: u64) -> io::Result<()> {
         let mut times = self.names.times(now, "")?;
-        if is_empty && times.len() > 1 {
-            times.pop();
-            let earlier = self.names.path(times[times.len() - 1], "");
-            tracing::warn!(?earlier, "the cluster is empty, so no older backup is deleted");
-            return Ok(());
-        }
-        for time in times.into_iter().rev().skip(self.settings.keep) {
-            // An interrupted deletion must not look like a backup.
-            fs::rename(self.names.path(time, ""), self.names.path(time, PARTIAL))?;
+        times.reverse();
+        let sizes = times.iter().map(|time| self.size(*time)).collect::<io::Result<Vec<_>>>()?;
+        let spared = sizes.iter().position(|size| *size / SHRINK_FACTOR > sizes[0]);
+        for (index, time) in times.into_iter().enumerate().skip(self.settings.keep) {
+            if Some(index) != spared {
+                // An interrupted deletion must not look like a backup.
+                fs::rename(self.names.path(time, ""), self.names.path(time, PARTIAL))?;
+            }
         }
         self.delete_partial()
+    }
+
+    fn size(&self, time: u64) -> io::Result<u64> {
+        fs::read_dir(self.names.path(time, ""))?.map(|file| Ok(file?.metadata()?.len())).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_large_backup_outlasts_those_of_an_emptied_cluster() {
+        let dir = test_support::temp_dir();
+        let (directory, interval) = (dir.path().to_owned(), Duration::from_secs(1));
+        let names = BackupNames::new(directory.clone(), "shop", 1);
+        let (settings, (since, failures)) =
+            (BackupSettings { directory, interval, keep: 2 }, Default::default());
+        let schedule = Schedule { names, settings, since, failures };
+        let save = |time, bytes| {
+            fs::create_dir(schedule.names.path(time, "")).unwrap();
+            fs::write(schedule.names.path(time, "").join("range"), vec![0; bytes]).unwrap();
+            schedule.prune(time).unwrap();
+            schedule.names.times(time, "").unwrap()
+        };
+        assert_eq!([save(1, 900), save(2, 1000), save(3, 800)][2], [2, 3]);
+        assert_eq!([save(4, 50), save(5, 50), save(6, 70)][2], [3, 5, 6]);
+        assert_eq!(save(7, 800), [6, 7]);
     }
 }

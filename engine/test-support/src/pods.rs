@@ -66,7 +66,8 @@ impl Shell {
         command.args(["--mount", "--uts", "sh", "-c"]).arg(script);
         command.arg(self.dir.join("hosts")).env_remove(INSIDE).env("NO_PROXY", "*");
         for line in self.manifests.lines() {
-            if let Some(name) = field(line, "name").filter(|name| name.starts_with("FLAREDB_")) {
+            let is_variable = |name: &&str| name.starts_with(char::is_uppercase);
+            if let Some(name) = field(line, "name").filter(is_variable) {
                 // The pods have no labels, so a variable that refers to one is empty.
                 command.env(name, self.relocate(pod, field(line, "value").unwrap_or_default()));
             }
@@ -77,13 +78,14 @@ impl Shell {
     }
 }
 
-/// The pods of one StatefulSet, by ordinal. They are killed on drop. All passwords are `secret`.
+/// The pods of one StatefulSet, by ordinal. They are killed on drop. All passwords are `secret`,
+/// and the tokens are `of-client` and `of-operator`.
 pub struct Pods {
     /// Each process with its IP address. Dropped before the directory.
     running: BTreeMap<usize, (Process, String)>,
     shell: Shell,
     dir: tempfile::TempDir,
-    program: &'static str,
+    program: PathBuf,
     authority: Authority,
     starts: usize,
 }
@@ -91,7 +93,7 @@ pub struct Pods {
 impl Pods {
     /// Reruns the calling test inside new namespaces, where this call returns the pods. The test
     /// is [skipped](crate::skip) without the program `client`.
-    pub fn enter(program: &'static str, client: &str) -> Option<Self> {
+    pub fn enter(program: &str, client: &str) -> Option<Self> {
         for tool in [client, "curl", "hostname", "mount"] {
             crate::find(tool)?;
         }
@@ -105,12 +107,17 @@ impl Pods {
         assert_eq!(field(&manifests, "publishNotReadyAddresses"), Some("true"));
         let shell = Shell { hosts, dir: dir.path().to_owned(), manifests };
         let (running, authority) = (BTreeMap::new(), Authority::new());
-        Some(Self { running, shell, dir, program, authority, starts: 0 })
+        Some(Self { running, shell, dir, program: program.into(), authority, starts: 0 })
     }
 
     /// Returns a handle that runs clients, from any thread.
     pub fn shell(&self) -> Shell {
         self.shell.clone()
+    }
+
+    /// Replaces the program of the pods that start from now on.
+    pub fn set_program(&mut self, program: &Path) {
+        self.program = program.to_owned();
     }
 
     /// Starts a pod at a new IP address, and waits for its startup probe.
@@ -184,6 +191,8 @@ impl Pods {
             ("tls", "ca.crt", [issuer.pem(), self.authority.pem()].concat()),
             ("passwords", "client", "secret\n".to_owned()),
             ("passwords", "http", "secret\n".to_owned()),
+            ("tokens", "client", "of-client\n".to_owned()),
+            ("tokens", "operator", "of-operator\n".to_owned()),
         ];
         for (volume, name, text) in files {
             if let Some(dir) = self.shell.volume(pod, volume) {
@@ -200,9 +209,9 @@ impl Pods {
         self.publish_names(Some((pod, ip.as_str())));
         let (_, rest) = self.shell.manifests.split_once("command: [").unwrap();
         let mut words = rest.split_once(']').unwrap().0.split(", ");
-        assert!(Path::new(self.program).ends_with(words.next().unwrap()));
+        assert!(self.program.ends_with(words.next().unwrap()));
         let mut command = self.shell.command(pod + 1, pod);
-        command.arg(self.program).args(words.map(|word| self.shell.relocate(pod, word)));
+        command.arg(&self.program).args(words.map(|word| self.shell.relocate(pod, word)));
         let process = Process::spawn(command, &self.dir.path().join(format!("{pod}.log")));
         self.running.insert(pod, (process, ip));
         self.wait_probe(pod, "startup");

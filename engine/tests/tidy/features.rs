@@ -37,3 +37,13 @@ fn no_default_build_needs_rocksdb_or_libclang() {
         assert!(!built.contains(name), "put {name} behind a feature that is off by default");
     }
 }
+
+#[test]
+fn ranges_builds_no_server_and_a_remote_client_no_database() {
+    let node = crates_built(&["--package", "ranges"]);
+    for name in ["axum", "hyper", "tokio", "clap"] {
+        assert!(!node.contains(name), "{name} belongs in `ranges-server`");
+    }
+    let client = crates_built(&["--package", "ranges", "--no-default-features"]);
+    assert!(node.contains("lsm-tree") && !client.contains("lsm-tree"));
+}

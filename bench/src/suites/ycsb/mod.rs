@@ -7,6 +7,7 @@ mod eviction;
 mod node;
 mod outboxes;
 mod reminders;
+mod remote;
 mod server;
 mod splits;
 mod subject;
@@ -38,6 +39,7 @@ const EXAMPLES: &str = "Examples:
   bench ycsb --system ranges,etcd --workload a --size 5x --rounds 1 --rtt 2
   bench ycsb --system ranges,etcd --workload a,b,e --size cached --clients 1,16,256 --rtt 0,10
   bench ycsb --system ranges,rocksdb --workload a,b,e
+  bench ycsb --system ranges,remote --workload a,b,e --size cached --clients 1,16,256
   bench ycsb --workload splits,bulk
   bench ycsb --workload outboxes --rtt 10
   bench ycsb --workload transfer-uniform,transfer-hot,read-modify-write --clients 64";
@@ -329,6 +331,7 @@ fn judge(name: &str, workload: Workload, clients: u16, report: &mut Report) {
         _ => 1.0,
     };
     report.judge_system(name, ranges, Bound::Ratio(ratio, Peer::Etcd.name()));
+    report.judge_system(name, System::Remote.who().1, Bound::Ratio(0.8, ranges));
     if has_batches {
         report.judge_system(&per_replica(name), ranges, Bound::Ratio(0.6, System::Bare.who().1));
     }

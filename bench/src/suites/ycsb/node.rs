@@ -8,7 +8,8 @@ use std::time::Duration;
 use clap::Args;
 use engine::ShardHandle;
 use ranges::kv::{Get, KeyValue};
-use ranges::{Client, Config, Node, Placement, Service, Status};
+use ranges::remote::ServeOptions;
+use ranges::{Client, Config, Node, NodeBuilder, Placement, Service, Status};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +31,8 @@ type Probe<S> = fn(&Node<S>, u64, Duration) -> reminders::Result<reminders::Find
 #[derive(Debug, Deserialize, Serialize)]
 pub(super) enum Call {
     Status,
+    /// Replies with the node's address for remote clients instead.
+    RemoteAddress,
     SetPlacement(Placement),
     SplitAt(Vec<u8>),
     /// Loads the records in bulk.
@@ -64,6 +67,9 @@ pub(crate) struct NodeArgs {
     /// Host the service of the outboxes workload instead of records.
     #[arg(long, conflicts_with = "bank")]
     reminders: bool,
+    /// Accept remote clients too, on a free port.
+    #[arg(long)]
+    remote: bool,
     /// Keep the rows in RocksDB instead of the default database.
     #[cfg(feature = "rocksdb")]
     #[arg(long)]
@@ -93,7 +99,8 @@ fn run_node<S: Service>(
     config.listen = Some(args.listen_peer);
     config.cache_bytes = args.server.cache_bytes;
     config.trim_heap = true;
-    let builder = Node::builder(config, service);
+    let remote = args.remote.then(|| ServeOptions::new((args.server.listen.ip(), 0).into()));
+    let builder = remote.into_iter().fold(Node::builder(config, service), NodeBuilder::serve);
     #[cfg(feature = "rocksdb")]
     let builder = match args.rocksdb {
         true => {
@@ -155,6 +162,9 @@ fn serve_control<S: Service>(
             let probe = probe.ok_or(io::ErrorKind::Unsupported)?;
             let findings = probe(node, timers, Duration::from_millis(millis.into()));
             return stream.write_all(&serde_json::to_vec(&findings.map_err(|it| it.to_string()))?);
+        }
+        Call::RemoteAddress => {
+            return stream.write_all(&serde_json::to_vec(&node.client_address())?);
         }
         Call::Status => Ok(()),
         Call::SetPlacement(placement) => admin.set_placement(placement),

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
+use ranges::Client;
+use ranges::kv::KeyValue;
 
 use super::database::Database;
 use super::node::{Call, call};
-use super::{Size, YcsbArgs, eviction};
+use super::{Size, YcsbArgs, eviction, remote};
 use crate::error::{BenchError, Context};
 use crate::load::{Connection, Measured, Plan, Request, Target, Workload, key, requests};
 use crate::peers::{Cluster, Peer};
@@ -26,7 +28,9 @@ const DATABASE_DIRS: [&str; 3] = ["database", "rocksdb", "db"];
 pub(super) enum System {
     /// Three nodes of the crate `ranges`.
     Ranges,
-    /// The same on RocksDB; needs a build with the feature `rocksdb`.
+    /// The same through `ranges::remote::connect`, instead of the harness's front end.
+    Remote,
+    /// The first on RocksDB; needs a build with the feature `rocksdb`.
     Rocksdb,
     /// Three etcd members.
     Etcd,
@@ -39,7 +43,7 @@ pub(super) enum System {
 impl System {
     fn peer(self) -> Option<Peer> {
         match self {
-            Self::Ranges => Some(Peer::Ranges),
+            Self::Ranges | Self::Remote => Some(Peer::Ranges),
             Self::Rocksdb => Some(Peer::RangesRocksdb),
             Self::Etcd => Some(Peer::Etcd),
             Self::Unreplicated => Some(Peer::Unreplicated),
@@ -48,7 +52,10 @@ impl System {
     }
 
     pub(super) fn who(self) -> Who<'static> {
-        self.peer().map_or((Role::Limit, "bare database"), Peer::who)
+        match self {
+            Self::Remote => (Peer::Ranges.who().0, "ranges, remote client"),
+            _ => self.peer().map_or((Role::Limit, "bare database"), Peer::who),
+        }
     }
 
     /// The pages that etcd has mapped cannot be evicted, and only replicas have a delay.
@@ -65,6 +72,7 @@ impl System {
 /// A running system that holds all records.
 pub(super) enum Subject {
     Servers(Box<Cluster>),
+    Remote(Box<Cluster>, Client<KeyValue>),
     Bare { database: Database, _dir: Scratch },
 }
 
@@ -76,8 +84,14 @@ impl Subject {
     ) -> Result<Self, BenchError> {
         let plan = args.plan(Workload::Fill, 1);
         if let Some(peer) = system.peer() {
-            let mut cluster = args.start(peer, size, rtt)?;
+            let (mut setup, is_remote) = (args.setup(peer, size, rtt)?, system == System::Remote);
+            setup.arguments.extend(is_remote.then(|| "--remote".to_owned()));
+            let mut cluster = Cluster::start(setup)?;
             cluster.fill(&plan)?;
+            if is_remote {
+                let client = remote::client_of(&cluster)?;
+                return Ok(Self::Remote(Box::new(cluster), client));
+            }
             return Ok(Self::Servers(Box::new(cluster)));
         }
         let dir = Scratch::new(&args.dir, "database")?;
@@ -92,13 +106,15 @@ impl Subject {
         let mut spans = starts.map(|first| [first, first + WARM_RECORDS as u64].map(key));
         match self {
             Self::Servers(cluster) if cluster.peer() == Peer::Etcd => Ok(()),
-            Self::Servers(cluster) => cluster.clients().into_iter().try_for_each(|address| {
-                let mut connection = Connection::open(address, WARM_TIMEOUT)?;
-                spans.clone().try_for_each(|[start, end]| {
-                    let (start, end) = (start.escape_ascii(), end.escape_ascii());
-                    connection.call(&format!("SCAN {start} {end} {WARM_RECORDS}")).map(drop)
+            Self::Servers(cluster) | Self::Remote(cluster, _) => {
+                cluster.clients().into_iter().try_for_each(|address| {
+                    let mut connection = Connection::open(address, WARM_TIMEOUT)?;
+                    spans.clone().try_for_each(|[start, end]| {
+                        let (start, end) = (start.escape_ascii(), end.escape_ascii());
+                        connection.call(&format!("SCAN {start} {end} {WARM_RECORDS}")).map(drop)
+                    })
                 })
-            }),
+            }
             Self::Bare { database, .. } => spans.try_for_each(|[start, end]| {
                 let scan =
                     Request::Scan { start: start.into(), end: end.into(), limit: WARM_RECORDS };
@@ -110,6 +126,7 @@ impl Subject {
     pub(super) fn measure(&self, plan: &Plan, round: usize) -> Result<Measured, BenchError> {
         match self {
             Self::Servers(cluster) => measure_servers(cluster, plan, round),
+            Self::Remote(cluster, client) => remote::measure(cluster, client, plan),
             Self::Bare { database, .. } => {
                 let mut requests = requests(plan);
                 database.run(&mut requests, plan.shape.clients, plan.warmup)?;
@@ -124,7 +141,9 @@ impl Subject {
         plan: &Plan,
         round: usize,
     ) -> Result<Measured, BenchError> {
-        let Self::Servers(cluster) = self else { unreachable!("only servers run at this size") };
+        let (Self::Servers(cluster) | Self::Remote(cluster, _)) = self else {
+            unreachable!("only servers run at this size")
+        };
         let nodes = (0..cluster.peer().nodes()).map(|node| cluster.data_dir(node));
         let dirs = Vec::from_iter(nodes.flat_map(|node| DATABASE_DIRS.map(|name| node.join(name))));
         let before = cluster.read_bytes();

@@ -58,7 +58,7 @@ groups:
       - alert: ClientsRefused
         expr: >-
           rate(PREFIX_http_refusals_total[5m]) + rate(PREFIX_remote_refusals_total[5m])
-          + rate(PREFIX_router_overloaded_total[5m]) > 1
+          + rate(PREFIX_router_requests_overloaded_total[5m]) > 1
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -192,13 +192,15 @@ async fn watch<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call)
     let (parameters, client) = call.open(&shared, &["query"])?;
     let mut watch = client.watch(key_of(&call.uri), call.parse_query(&parameters)?);
     let first = next_event(&mut watch).await?;
-    let later = stream::unfold(Some((watch, call.permit)), |state| async {
-        let (mut watch, permit) = state?;
-        Some(match tokio::time::timeout(KEEPALIVE_INTERVAL, next_event(&mut watch)).await {
-            Ok(Ok(event)) => (event, Some((watch, permit))),
-            Err(_) => (":\n\n".to_owned(), Some((watch, permit))),
+    // An event's future outlasts the keepalives, so that it reaches its timeout in an outage.
+    let start = |mut watch| Box::pin(async move { (next_event(&mut watch).await, watch) });
+    let later = stream::unfold(Some((start(watch), call.permit)), move |state| async move {
+        let (mut next, permit) = state?;
+        Some(match tokio::time::timeout(KEEPALIVE_INTERVAL, &mut next).await {
+            Ok((Ok(event), watch)) => (event, Some((start(watch), permit))),
+            Err(_) => (":\n\n".to_owned(), Some((next, permit))),
             // The client connects again, perhaps to another node.
-            Ok(Err(error)) => (format!("event: failed\ndata: {}\n\n", error.body()), None),
+            Ok((Err(error), _)) => (format!("event: failed\ndata: {}\n\n", error.body()), None),
         })
     });
     let events = stream::once(first).chain(later);

@@ -1,1 +1,12 @@
-//! Tests.
+//! Tests of the program `range-store`, with real processes and clients.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
+
+mod dev;
+mod history;
+mod limits;
+mod node;
+mod pods;
+mod secured;
+#[path = "../../src/bin/range-store/service.rs"]
+mod service;

@@ -33,6 +33,8 @@ struct State {
     /// The commit key of its latest attempt, to which its request ID may be bound.
     commit_key: Option<Bytes>,
     held: Option<Held>,
+    /// A remote client has lost the outcome of a commit under the caller's ID.
+    is_in_doubt: bool,
 }
 
 impl Session {
@@ -47,6 +49,14 @@ impl Session {
         *last_ms = now_ms.max(*last_ms);
         // Its operations may run on several shards.
         now_ms.min(*first_ms)
+    }
+
+    pub(crate) fn note_doubt(&self) {
+        lock(&self.0).is_in_doubt = true;
+    }
+
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        lock(&self.0).is_in_doubt
     }
 
     pub(super) fn holds_locks(&self) -> bool {

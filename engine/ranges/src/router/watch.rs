@@ -170,7 +170,7 @@ async fn write_when_ready(
         let write = Transaction::of_steps(link, vec![step.clone()], *id, *class);
         let mut write = Box::new(write.without_recording_rejection());
         let rejection = match Box::pin(write.replies()).await {
-            Err(rejection @ Error::Rejected { .. }) => rejection,
+            Err(rejection @ Error::Rejected { .. }) if !write.was_decided() => rejection,
             result => {
                 link.complete(Completion::new(result.map(Output::Replies)));
                 let _ = Box::pin(write.clean_up()).await;

@@ -37,7 +37,8 @@ pub struct Routes {
     pub plaintext: Router,
     /// The routes with TLS.
     pub secure: Option<(ClientTls, Router)>,
-    /// The time for a TLS handshake, and for the head of each request. `None` for no limit.
+    /// The time for a TLS handshake, for the head of each request, and for which a client may take
+    /// no output. `None` for no limit.
     pub head_timeout: Option<Duration>,
 }
 
@@ -120,6 +121,7 @@ async fn serve_client(stream: TcpStream, routes: Routes, activity: Arc<Activity>
     let Routes { plaintext, secure, head_timeout } = routes;
     // Without it, the later parts of a streamed response wait for an acknowledgement.
     let _ = stream.set_nodelay(true);
+    let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(head_timeout);
     let Some((tls, all)) = secure else {
         return serve_requests(stream, plaintext, head_timeout, activity).await;
     };

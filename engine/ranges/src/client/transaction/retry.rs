@@ -16,7 +16,7 @@ use crate::error::{Error, Failure};
 use crate::limits::{DEPTH_MAX, REQUEST_BYTES_MAX, check_size};
 use crate::plant::Plant;
 use crate::request_id::RequestId;
-use crate::router::{Goal, Operation, Output, Submission};
+use crate::router::{Goal, Operation, Output, Session, Submission};
 use crate::service::Service;
 use crate::sync::lock;
 use crate::wire::{Class, Draft, Fault, StepError};
@@ -85,8 +85,24 @@ async fn run<S: Service, T>(
     identity: Option<Identity<T>>,
     closure: impl AsyncFnOnce(Transaction<S>) -> Outcome<T, S> + Clone,
 ) -> Outcome<T, S> {
-    let (session, mut footprint) = (Arc::default(), Footprint::default());
-    let mut next_run = Run::default();
+    let session = Arc::<Session>::default();
+    match repeat(client, identity, closure, Arc::clone(&session)).await {
+        Err(Error::Failed(failure))
+            if session.is_in_doubt() && !failure.may_have_been_applied() =>
+        {
+            Err(Failure::Uncertain.into())
+        }
+        outcome => outcome,
+    }
+}
+
+async fn repeat<S: Service, T>(
+    client: Client<S>,
+    identity: Option<Identity<T>>,
+    closure: impl AsyncFnOnce(Transaction<S>) -> Outcome<T, S> + Clone,
+    session: Arc<Session>,
+) -> Outcome<T, S> {
+    let (mut footprint, mut next_run) = (Footprint::default(), Run::default());
     loop {
         let transaction = Transaction::new(client.clone(), Arc::clone(&session), next_run);
         let (closure, own) = (closure.clone(), transaction.clone());

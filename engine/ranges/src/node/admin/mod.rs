@@ -123,7 +123,11 @@ impl Admin {
 
     /// Removes a node that has no replicas from the cluster.
     pub fn remove_node(&self, node: u64) -> Result {
-        self.changing(|| Ok(self.cluster().remove_node(NodeId(node))?))
+        self.changing(|| {
+            self.cluster().remove_node(NodeId(node))?;
+            // A node that joins by itself under this ID must get replicas.
+            self.change_record(|record| _ = record.drained.remove(&node))
+        })
     }
 
     /// Keeps the engine from choosing a drained node as the target of another drain.

@@ -130,11 +130,6 @@ impl Call {
         (left_ms - MARGIN_MS_MAX.min(left_ms / 8), id)
     }
 
-    /// Returns whether later failures of its closure must count as `Uncertain`.
-    pub(super) fn leaves_closure_in_doubt(&self) -> bool {
-        self.is_in_doubt && matches!(self.id, Id::OfCaller(_))
-    }
-
     pub(super) fn is_in_doubt(&self) -> bool {
         self.is_in_doubt
     }
@@ -215,9 +210,15 @@ impl Call {
         }
     }
 
-    pub(super) fn end(self, result: Result<Output, Error<Bytes>>, is_closure_in_doubt: bool) {
-        let is_in_doubt =
-            (self.is_in_doubt || is_closure_in_doubt) && !Plant::FailureEndsDoubt.is_enabled();
+    pub(super) fn end(self, result: Result<Output, Error<Bytes>>, now_ms: u64) {
+        let is_in_doubt = self.is_in_doubt && !Plant::FailureEndsDoubt.is_enabled();
+        if let Source::Closure(session) = &self.source {
+            session.note_time(now_ms);
+            // The closure may run again, and fail later.
+            if is_in_doubt && matches!(self.id, Id::OfCaller(_)) {
+                session.note_doubt();
+            }
+        }
         self.caller.reply(match result {
             Err(Error::Failed(failure)) if is_in_doubt && !failure.may_have_been_applied() => {
                 Err(Failure::Uncertain.into())

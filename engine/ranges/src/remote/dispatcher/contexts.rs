@@ -14,8 +14,6 @@ pub(super) type Place = (u64, u64);
 struct Entry {
     owner: Owner,
     place: Option<Place>,
-    /// A commit under the caller's own ID may have been applied.
-    is_in_doubt: bool,
 }
 
 #[derive(Debug)]
@@ -76,14 +74,6 @@ impl Contexts {
         earlier.into_iter().for_each(|place| self.release(place));
     }
 
-    pub(super) fn note_doubt(&mut self, session: &Arc<Session>) {
-        self.closure(session).is_in_doubt = true;
-    }
-
-    pub(super) fn is_in_doubt(&mut self, session: &Arc<Session>) -> bool {
-        self.closure(session).is_in_doubt
-    }
-
     /// Also takes the place of a call.
     pub(super) fn release(&mut self, (connection, ticket): Place) {
         self.released.entry(connection).or_default().push(ticket);
@@ -105,6 +95,6 @@ impl Contexts {
 
     fn entry(&mut self, owner: Owner) -> &mut Entry {
         let address = owner.address();
-        self.entries.entry(address).or_insert(Entry { owner, place: None, is_in_doubt: false })
+        self.entries.entry(address).or_insert(Entry { owner, place: None })
     }
 }

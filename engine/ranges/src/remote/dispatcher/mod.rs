@@ -8,7 +8,7 @@ mod contexts;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 
 use self::call::{Call, Next};
 use self::connections::Connections;
@@ -18,7 +18,7 @@ use super::messages::{
     ToNode,
 };
 use crate::client::inbox::Inbox;
-use crate::error::{Error, Failure};
+use crate::error::Failure;
 use crate::request_id::RequestId;
 use crate::router::{Output, Session, Source, millis};
 
@@ -29,6 +29,8 @@ const IDLE_UPKEEP_INTERVAL_MS: u64 = 1000;
 const ACTIVE_MS: u64 = 5000;
 /// The pause before a node that has failed a call gets it again.
 const RETRY_MS: u64 = 20;
+/// Further calls for a connection wait, so that a slow link does not carry those that have ended.
+const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
 /// The other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -198,7 +200,7 @@ impl Dispatcher {
     /// The new cluster does not have the verdicts of their IDs.
     fn fail_calls_in_doubt(&mut self, now_ms: u64) {
         let in_doubt = Vec::from_iter(self.unsent.extract_if(.., |it| it.call.is_in_doubt()));
-        in_doubt.into_iter().for_each(|it| self.fail(it.call, Failure::Uncertain, now_ms));
+        in_doubt.into_iter().for_each(|it| it.call.end(Err(Failure::Uncertain.into()), now_ms));
     }
 
     fn close(&mut self, connection: u64, refusal: Refusal, now_ms: u64) {
@@ -231,15 +233,10 @@ impl Dispatcher {
 
     /// Ends or repeats a call after its attempt at `place`.
     fn follow(&mut self, call: Call, next: Next, place: Place, now_ms: u64) {
-        if let Source::Closure(session) = call.source()
-            && call.leaves_closure_in_doubt()
-        {
-            self.contexts.note_doubt(session);
-        }
         match next {
             Next::End(result) => {
                 let result = result.map(|reply| self.output_of(reply, place));
-                self.end(call, result, now_ms);
+                call.end(result, now_ms);
             }
             Next::Repeat(failure) => {
                 let pause_ms = if self.connections.is_usable(place.0) { RETRY_MS } else { 0 };
@@ -260,36 +257,29 @@ impl Dispatcher {
         }
     }
 
-    fn fail(&mut self, call: Call, failure: Failure, now_ms: u64) {
-        self.end(call, Err(failure.into()), now_ms);
-    }
-
-    fn end(&mut self, call: Call, result: Result<Output, Error<Bytes>>, now_ms: u64) {
-        let mut is_closure_in_doubt = false;
-        if let Source::Closure(session) = call.source() {
-            session.note_time(now_ms);
-            is_closure_in_doubt = self.contexts.is_in_doubt(session);
-        }
-        call.end(result, is_closure_in_doubt);
-    }
-
     /// Sends a call, ends it, or keeps it for the next upkeep.
     fn try_send(&mut self, unsent: Unsent, now_ms: u64) {
         let (from_ms, deadline_ms) = unsent.times_ms;
         if now_ms >= deadline_ms || unsent.call.has_left() {
             let failure = unsent.last.map_or_else(|| self.timeout(), |(_, failure)| failure);
-            return self.fail(unsent.call, failure, now_ms);
+            return unsent.call.end(Err(failure.into()), now_ms);
         }
         let failed = unsent.last.as_ref().map(|(connection, _)| *connection);
         match (now_ms >= from_ms).then(|| self.choose(&unsent.call, failed)) {
-            Some(Ok(Some(route))) => self.send(unsent.call, route, now_ms),
-            Some(Err(failure)) => self.fail(unsent.call, failure, now_ms),
-            Some(Ok(None)) | None => {
+            Some(Ok(Some(route))) if self.has_room(route.0) => {
+                self.send(unsent.call, route, now_ms)
+            }
+            Some(Err(failure)) => unsent.call.end(Err(failure.into()), now_ms),
+            Some(Ok(_)) | None => {
                 let due_ms = if now_ms < from_ms { from_ms.min(deadline_ms) } else { deadline_ms };
                 self.upkeep_ms = self.upkeep_ms.min(due_ms);
                 self.unsent.push(unsent);
             }
         }
+    }
+
+    fn has_room(&mut self, connection: u64) -> bool {
+        self.connections.output(connection).is_some_and(|output| output.len() < BACKLOG_BYTES_MAX)
     }
 
     /// Returns the failure of a call that was never sent.
@@ -356,7 +346,7 @@ impl Dispatcher {
                 "the request has {bytes} bytes with its scanned keys, and the limit of a remote \
                  client is {CALL_BYTES_MAX}"
             );
-            return self.fail(call, Failure::TooLarge(cause), now_ms);
+            return call.end(Err(Failure::TooLarge(cause).into()), now_ms);
         }
         self.upkeep_ms = self.upkeep_ms.min(call.deadline_ms());
         self.sent.insert(ticket, (connection, call));

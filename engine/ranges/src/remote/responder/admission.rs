@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::client::{Encoded, check_bounds, check_life};
+use crate::client::{check_bounds, check_life};
 use crate::error::Failure;
 use crate::limits::{
     KEY_BYTES_MAX, REQUEST_BYTES_MAX, SCANNED_KEYS_MAX, STEPS_MAX, check_size,
@@ -49,12 +49,7 @@ impl Admission {
         Self { classify, class: Class::INTERNAL, bytes: 0 }
     }
 
-    pub(super) fn admit(mut self, body: Body, circumstances: Circumstances) -> Encoded {
-        let operation = self.operation(body, circumstances)?;
-        Ok((operation, self.bytes))
-    }
-
-    fn operation(&mut self, body: Body, around: Circumstances) -> Result<Operation, Failure> {
+    pub(super) fn admit(mut self, body: Body, around: Circumstances) -> Result<Operation, Failure> {
         let Circumstances { id, source, presence } = around;
         Ok(match (body, source) {
             (Body::Write(inputs), Source::Current) => {
@@ -80,7 +75,8 @@ impl Admission {
                 Operation::Read(Box::new((source, steps, self.class)))
             }
             (Body::ReadAfter(key, actions), source @ Source::Closure(_)) => {
-                self.add_key(&key)?;
+                // Each step has a copy of the key.
+                actions.iter().try_for_each(|_| self.add_key(&key))?;
                 self.add_read(&actions)?;
                 let steps = actions.iter().map(|action| action.on(&key)).collect();
                 Operation::Read(Box::new((source, steps, self.class)))
@@ -159,6 +155,7 @@ impl Admission {
         let is_hold = matches!(goal, Goal::Hold);
         let kind = if is_hold { StepKind::Query } else { StepKind::Command };
         check_count((keys.len() + spans.len()).div_ceil(HELD_RUNS_MAX))?;
+        check_count(keys.iter().map(|claim| claim.actions.len()).sum())?;
         let mut by_key = BTreeMap::new();
         for claim in keys {
             let is_locked = claim.mode == Mode::Exclusive
@@ -194,6 +191,7 @@ impl Admission {
     /// Adds commands whose changes are discarded, and the query that follows them.
     fn add_read(&mut self, actions: &[Action]) -> Result<(), Failure> {
         let (query, commands) = actions.split_last().ok_or_else(|| invalid("read"))?;
+        check_count(commands.len())?;
         let is_query = matches!(query.kind, StepKind::Query | StepKind::QueryIfExists);
         require(is_query && commands.iter().all(|it| it.kind == StepKind::Command), "read")?;
         let may_use_reserve = self.class.may_use_reserve;

@@ -184,14 +184,18 @@ impl Responder {
                 self.stage = Stage::Open;
                 Ok(Some(true))
             }
-            Stage::Open => Ok(messages::take(input, CALL_BYTES_MAX)?.map(|it| self.serve(it))),
+            Stage::Open => {
+                let (bytes, message) = (input.len(), messages::take(input, CALL_BYTES_MAX)?);
+                Ok(message.map(|message| self.serve(message, bytes - input.len())))
+            }
             Stage::Refused => Ok(None),
         }
     }
 
-    fn serve(&mut self, message: ToNode) -> bool {
+    /// The `bytes` of a call count towards the limit of its router.
+    fn serve(&mut self, message: ToNode, bytes: usize) -> bool {
         match message {
-            ToNode::Call(header, body) => self.start(header, body),
+            ToNode::Call(header, body) => self.start(header, body, bytes),
             ToNode::Release(tickets) => tickets.iter().for_each(|ticket| {
                 self.calls.remove(ticket);
                 self.sessions.remove(ticket);
@@ -202,13 +206,14 @@ impl Responder {
         false
     }
 
-    fn start(&mut self, Header { ticket, timeout_ms, id, context }: Header, body: Body) {
+    fn start(&mut self, header: Header, body: Body, bytes: usize) {
+        let Header { ticket, timeout_ms, id, context } = header;
         let presence = matches!(body, Body::WriteWhenReady { .. }).then(|| Arc::new(()));
         let creates_context = matches!(body, Body::Snapshot { .. });
         let operation = self.source(context, creates_context).and_then(|source| {
             let presence = presence.as_ref().map(Arc::downgrade).unwrap_or_default();
             let circumstances = Circumstances { id, source, presence };
-            Admission::new(self.gateway.classify()).admit(body, circumstances)
+            Ok((Admission::new(self.gateway.classify()).admit(body, circumstances)?, bytes))
         });
         let is_write = operation.as_ref().is_ok_and(|(operation, _)| operation.is_write());
         let receiver = self.gateway.submit(operation, Duration::from_millis(timeout_ms));

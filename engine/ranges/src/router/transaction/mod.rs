@@ -104,6 +104,8 @@ pub(super) struct Transaction<'a> {
     is_only_locking: bool,
     /// An error of the service becomes the verdict of the caller's ID.
     records_rejection: bool,
+    /// An earlier request has given that ID its verdict.
+    was_decided: bool,
     /// The error of a command, which is returned once the checks have held.
     rejection: Option<StepError>,
     /// The monotonic time from which its age counts, and the lowest start of an attempt.
@@ -157,6 +159,7 @@ impl<'a> Transaction<'a> {
             uses_runs: false,
             is_only_locking: false,
             records_rejection: true,
+            was_decided: false,
             rejection: None,
             began_ms: shared.now_ms,
             horizon_ms: 0,
@@ -190,6 +193,10 @@ impl<'a> Transaction<'a> {
             self.claims.mark_held(&keys);
             (self.attempt, self.held) = (attempt, locks);
         }
+    }
+
+    pub(super) fn was_decided(&self) -> bool {
+        self.was_decided
     }
 
     pub(super) fn commit_key(&self) -> &Bytes {
@@ -239,7 +246,10 @@ impl<'a> Transaction<'a> {
                     return rejection.map_or(Ok(Ending::Committed(replies)), |it| Err(it.into()));
                 }
                 Event::Ended(ending) => return Ok(ending),
-                Event::Recorded(verdict) => return Ok(Ending::Recorded(verdict?)),
+                Event::Recorded(verdict) => {
+                    self.was_decided = true;
+                    return Ok(Ending::Recorded(verdict?));
+                }
                 Event::Rejected(error) if self.rejection.is_none() && self.claims.has_checks() => {
                     self.check_rejection(error);
                 }
