@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::mpsc::{self, Sender};
 use std::task::{Context as TaskContext, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::Sender;
 use ranges::Client;
 use ranges::kv::{Get, KeyValue};
 use ranges::remote::{ConnectOptions, connect};
@@ -71,7 +71,7 @@ fn run(
     duration: Duration,
     mut record: impl FnMut(Duration),
 ) -> Result<(), BenchError> {
-    let (start, (sender, woken)) = (Instant::now(), crossbeam_channel::unbounded());
+    let (start, (sender, woken)) = (Instant::now(), mpsc::channel());
     let mut next = || -> Option<(Checked<'_>, Instant)> {
         let now = Some(Instant::now()).filter(|now| *now - start < duration)?;
         Some((Box::pin(send(client, requests.next()?)), now))
@@ -106,5 +106,6 @@ async fn send(client: &Client<KeyValue>, request: Request) -> Result<(), String>
             page.map(|page| page.items.into_iter().map(record).collect())
         }
     };
-    request.check(&records.map_err(|error| error.to_string())?)
+    let records = records.map_err(|error| error.to_string())?;
+    request.check(&Vec::from_iter(records.iter().map(|(key, value)| (&key[..], &value[..]))))
 }
