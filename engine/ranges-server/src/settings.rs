@@ -201,6 +201,10 @@ impl Settings {
         if server.backup_dir.as_ref().is_some_and(|dir| dir.as_os_str().is_empty()) {
             return Err("`backup_dir` is empty; set it to a directory, or remove it".into());
         }
+        let mut backup_nodes = server.backup_nodes.iter().flatten();
+        if let Some(node) = backup_nodes.find(|node| self.config.address_of(**node).is_none()) {
+            return Err(format!("`backup_nodes` has node {node}, which `nodes` lacks"));
+        }
         let peer = self.peer_address().port();
         let has_room = peer > PORT_OFFSET && peer <= u16::MAX - PORT_OFFSET;
         if !has_room && (server.listen_client.is_none() || server.listen_http.is_none()) {
@@ -239,7 +243,7 @@ impl Settings {
         own.unwrap_or_else(|| unreachable!("a valid `Config` has its own address"))
     }
 
-    /// Returns the addresses to bind for peers, for remote clients and for HTTP. May resolve a name.
+    /// Returns the addresses to bind for peers, remote clients and HTTP. May resolve a name.
     pub(crate) fn listen(&self) -> [SocketAddr; 3] {
         let own = self.peer_address();
         let peer = self.config.listen.unwrap_or_else(|| own.listen_addr());
@@ -352,7 +356,8 @@ fn convert<T: DeserializeOwned>(text: &str, table: Table) -> Result<T, String> {
 
 fn explain(text: &str, message: &str) -> String {
     let Some(rest) = message.strip_prefix("unknown field ") else { return message.to_owned() };
-    config_file::explain(text, 0, message, find).unwrap_or_else(|| {
+    let misplaced = config_file::explain(text, 0, message, find);
+    misplaced.map(|cause| cause.replace("[[nodes]]", "[nodes]")).unwrap_or_else(|| {
         let key = rest.split(", expected").next().unwrap_or(rest);
         format!("unknown setting {key}; the manual's SERVER.md and OPERATIONS.md list them")
     })

@@ -378,7 +378,11 @@ fn the_quick_tier_skips_nothing() {
     // `skip`, and the helpers that call it.
     let skipping = "test_support::skip test_support::find HangingDisk Disks:: Hosts:: Site:: \
                     restrictions:: tools::";
-    let can_skip = |text: &str| skipping.split(' ').any(|it| text.contains(it));
+    let can_skip = |text: &str| {
+        // That type of the engine is none of the helpers.
+        let text = text.replace("NodeHosts::", "");
+        skipping.split(' ').any(|it| text.contains(it))
+    };
     let is_exempt = |path: &str| {
         ["/tests/system/", "/tests/support/", "/tidy/", "/test-support/"]
             .iter()

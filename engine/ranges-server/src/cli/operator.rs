@@ -29,18 +29,25 @@ pub(super) fn status(target: &Target, as_json: bool) -> Result {
 }
 
 pub(super) fn call(target: &Target, mut call: AdminCall) -> Result {
-    let mut has_totals = false;
+    let (endpoint, mut has_totals) = (target.endpoint()?, false);
+    if let AdminCall::AddNode { node, address }
+    | AdminCall::ReplaceNode { new: node, address, .. } = &mut call
+    {
+        // The node has read its file before the new one was listed.
+        *address = address.take().or_else(|| target.peer_address(*node));
+    }
     if let AdminCall::Backup { directory }
     | AdminCall::Restore { directory }
     | AdminCall::VerifyBackup { directory } = &mut call
     {
         // The node has another working directory.
         *directory = std::path::absolute(&directory)?;
+        eprintln!("using {} on the machine of {}", directory.display(), endpoint.http);
     }
     let Value::Object(tagged) = serde_json::to_value(&call)? else { unreachable!("it has fields") };
     let Some((name, fields)) = tagged.iter().next() else { unreachable!("it has a name") };
     let request = format!("POST /v1/admin/{name}");
-    let mut response = Response::of(&target.endpoint()?, &request, &fields.to_string())?;
+    let mut response = Response::of(&endpoint, &request, &fields.to_string())?;
     loop {
         let line =
             response.next_line().map_err(|it| format!("{it}; the call may still be running"))?;
@@ -80,7 +87,9 @@ impl Response {
         let address = parse_server(&http.to_string()).map_err(|cause| failed(&cause))?;
         let secure = endpoint.load_tls()?.map(|tls| tls.dial(address.ip())).transpose()?;
         let socket = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).map_err(|error| {
-            failed(&format!("{error}; start the node, or pass --config or --http"))
+            failed(&format!(
+                "{error}; start the node, or choose another with --config, --node or --http"
+            ))
         })?;
         let mut stream = BlockingStream::new(socket, secure, SILENCE_MAX)?;
         let token = token.as_ref().map(|token| format!("Authorization: Bearer {token}\r\n"));

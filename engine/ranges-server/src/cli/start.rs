@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use clap::{Args, value_parser};
+use engine::{NodeId, TlsFiles};
 use ranges::{Config, Service};
 use server_common::log::log_to_stderr;
 use server_common::signals::stop_flag;
@@ -90,10 +92,24 @@ pub(super) fn start<S: Service>(parts: &Parts<S>, options: StartOptions) -> Resu
 fn check_files(settings: &Settings) -> Result<(), String> {
     settings.read_tokens()?;
     if let Some(ranges::Tls { cert, key, ca, domain, .. }) = settings.config.tls.clone() {
-        engine::TlsFiles { cert, key, ca, domain }.load().map_err(|it| format!("[tls]: {it}"))?;
+        let (files, node) = (TlsFiles { cert, key, ca, domain }, NodeId(settings.config.node));
+        shake_hands(&files, node).map_err(|error| format!("[tls]: {error}"))?;
     }
     let client_tls = settings.client_tls().map(|files| files.load()).transpose();
     client_tls.map(drop).map_err(|error| format!("[client_tls]: {error}"))
+}
+
+/// Connects to the node in memory, as a peer with the same CA would.
+fn shake_hands(files: &TlsFiles, node: NodeId) -> Result {
+    let tls = files.load()?;
+    let (mut sender, mut receiver) = (tls.dial(node)?, tls.accept()?);
+    while sender.wants_seal() {
+        let mut records = Vec::new();
+        sender.seal(&[], &mut records)?;
+        receiver.open(&records, &mut BytesMut::new())?;
+        (sender, receiver) = (receiver, sender);
+    }
+    Ok(())
 }
 
 pub(super) fn dev<S: Service>(parts: &Parts<S>, options: &DevOptions) -> Result {

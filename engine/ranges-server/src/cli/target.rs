@@ -79,6 +79,11 @@ impl Target {
         })
     }
 
+    /// Returns the peer address that the configuration file has for a node.
+    pub(super) fn peer_address(&self, node: u64) -> Option<Address> {
+        Settings::read(self.config.as_ref()?, Choice::Any(self.node)).ok()?.config.address_of(node)
+    }
+
     pub(crate) fn client<S: Service>(&self) -> Result<Client<S>> {
         if self.http.is_some() && self.address_for_clients.is_none() {
             return Err("this command does not use HTTP; pass --address-for-clients".into());

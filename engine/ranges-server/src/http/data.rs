@@ -164,27 +164,31 @@ async fn scan<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) 
     #[derive(Serialize)]
     struct Page<R> {
         items: Vec<Item<R>>,
-        /// The `start` of the next page, unless this is the last.
-        next: Option<Key>,
+        /// The start of the next page, unless this is the last. It is in hexadecimal, because it
+        /// often ends with a zero byte, which a shell would drop.
+        cursor: Option<String>,
     }
-    let (parameters, client) = call.open(&shared, &["query", "prefix", "start", "end", "limit"])?;
+    let (parameters, client) =
+        call.open(&shared, &["query", "prefix", "start", "end", "limit", "cursor"])?;
     let limit = parameters.value("limit", parse_number)?.unwrap_or(SCAN_LIMIT);
-    let pending = client.scan(keys_of(&parameters), call.parse_query(&parameters)?, limit);
+    let pending = client.scan(keys_of(&parameters)?, call.parse_query(&parameters)?, limit);
     let page = pending.await?;
     let items = page.items.into_iter().map(|(key, reply)| Item { key: key.into(), reply });
-    let next = page.rest.map(|rest| rest.start().to_vec().into());
-    json_response(&Page { items: items.collect(), next })
+    let cursor = page.rest.map(|rest| hex::encode(rest.start()));
+    json_response(&Page { items: items.collect(), cursor })
 }
 
-/// Returns the keys that have the `prefix`, from `start` and below `end`.
-fn keys_of(parameters: &Parameters) -> KeyRange {
+/// Returns the keys that have the `prefix`, from `start` and `cursor` on, and below `end`.
+fn keys_of(parameters: &Parameters) -> Result<KeyRange, HttpError> {
+    let decode = |text: &str| hex::decode(text).map_err(|_| "expected the `cursor` of a page");
+    let cursor = Bytes::from(parameters.value("cursor", decode)?.unwrap_or_default());
     let bound = |name| parameters.bytes(name).map(Bytes::copy_from_slice);
     let prefixed = KeyRange::prefix(bound("prefix").unwrap_or_default());
-    let start = bound("start").unwrap_or_default().max(prefixed.start().clone());
-    match bound("end").into_iter().chain(prefixed.end().cloned()).min() {
+    let start = bound("start").unwrap_or_default().max(prefixed.start().clone()).max(cursor);
+    Ok(match bound("end").into_iter().chain(prefixed.end().cloned()).min() {
         Some(end) => (start..end).into(),
         None => (start..).into(),
-    }
+    })
 }
 
 /// Sends the current reply and each later one as server-sent events.

@@ -198,7 +198,9 @@ mod tests {
         }
 
         #[test]
-        fn any_parameters_are_parsed_or_refused_as_malformed(query in "(wait|[=&%+]|[0-9a-fhms]){0,24}") {
+        fn any_parameters_are_parsed_or_refused_as_malformed(
+            query in "(wait|[=&%+]|[0-9a-fhms]){0,24}",
+        ) {
             let uri: Uri = format!("/v1/write/a?{query}").parse().unwrap();
             match Parameters::parse(&uri, &["wait"]).and_then(|it| it.duration("wait")) {
                 Ok(wait) => prop_assert!(wait <= Some(WAIT_MAX)),

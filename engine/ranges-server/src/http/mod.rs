@@ -104,13 +104,20 @@ pub(crate) fn routes<S: Service>(
         all.route_layer(middleware::from_fn_with_state((access.clone(), role), access::guard))
     };
     let unknown = async || HttpError::new(StatusCode::NOT_FOUND, "not_found", "unknown route");
+    let wrong_method = async || {
+        let message = "this route takes another method; send a write with POST";
+        HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "wrong_method", message)
+    };
     let all = guarded(data::routes(), own_for_clients, Role::Client)
         .merge(guarded(for_operators, own_for_operators, Role::Operator))
         .merge(probes.clone())
+        .method_not_allowed_fallback(wrong_method)
         .fallback(unknown);
     let head_timeout = Some(HEAD_TIMEOUT);
     let Some(tls) = tls else { return Routes { plaintext: all, secure: None, head_timeout } };
-    let refuse = async || HttpError::forbidden("only the probes work without TLS; use https");
+    let refuse = async || {
+        HttpError::forbidden("only the probes work without TLS; use https, or give a command --ca")
+    };
     Routes { plaintext: probes.fallback(refuse), secure: Some((tls, all)), head_timeout }
 }
 

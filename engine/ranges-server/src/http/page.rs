@@ -18,6 +18,10 @@ const REFRESH_SECONDS: u32 = 5;
 /// The ranges without a leader are shown in addition.
 const RANGES_MAX: usize = 500;
 const KEY_CHARACTERS_MAX: usize = 80;
+const NODE_COLUMNS: &[&str] =
+    &["Node", "State", "Address", "Zone", "Ranges", "Size", "Service version"];
+const RANGE_COLUMNS: &[&str] =
+    &["Range", "From", "Below", "Size", "Leader", "Voters", "Timers", "Messages", "Failed"];
 
 pub(super) async fn render<S: Service>(
     State(shared): State<Arc<Shared<S>>>,
@@ -51,7 +55,8 @@ fn page<S: Service>(shared: &Shared<S>, status: &Status) -> Markup {
             body {
                 h1 { (title) }
                 p {
-                    "Seen from node " (shared.config.node) ". Automatic placement is " (placement) "."
+                    "Seen from node " (shared.config.node) "."
+                    " Automatic placement is " (placement) "."
                     @if let Some(backups) = &shared.backups {
                         " Time since a scheduled backup: " (backups.age().as_secs() / 60) " min."
                     }
@@ -63,14 +68,14 @@ fn page<S: Service>(shared: &Shared<S>, status: &Status) -> Markup {
                 }
                 @for change in &status.changes { p { "Running: " (printable(change)) } }
                 h2 { "Nodes" }
-                (table(&["Node", "State", "Address", "Zone", "Ranges", "Size", "Service version"], html! {
+                (table(NODE_COLUMNS, html! {
                     @for node in &status.nodes { (node_row(shared, node)) }
                 }))
                 h2 { "Ranges" }
                 @if shown.len() < status.ranges.len() {
-                    p { (shown.len()) " of " (status.ranges.len()) " are shown; `status` lists all." }
+                    p { (shown.len()) " of " (status.ranges.len()) " are shown." }
                 }
-                (table(&["Range", "From", "Below", "Size", "Leader", "Voters", "Timers", "Messages", "Failed"], html! {
+                (table(RANGE_COLUMNS, html! {
                     @for (_, range) in shown { (range_row(range)) }
                 }))
             }

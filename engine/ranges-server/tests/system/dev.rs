@@ -41,7 +41,7 @@ fn dev_serves_curl_remote_clients_and_operators() {
     wait_for("a node can stop", || operate("admin safe-to-stop 1"));
     assert!(operate("backup saved").unwrap().starts_with("done: 2 of 2 ranges"));
     assert_eq!(operate("admin verify-backup saved"), Ok("ok\n".to_owned()));
-    assert!(operate("restore saved").unwrap_err().starts_with("1: range-store: cannot restore"));
+    assert!(operate("restore saved").unwrap_err().contains("range-store: cannot restore"));
 
     dev.terminate();
     assert!(dev.output().contains("stopped"), "{}", dev.output());
@@ -66,12 +66,15 @@ fn use_curl(base: &str) {
     assert!(status == 409 && body.contains(r#""position":1"#) && body.contains("another value"));
     assert_eq!(send("read", &["-d", r#"[{"key": "b"}, {"key": [122]}]"#]), ok(r#"[null,"x"]"#));
     assert_eq!(send("read/", &[]), ok("null"));
-    let first = r#"{"items":[{"key":[97,47,98,32,255],"reply":"1"}],"next":null}"#;
+    let first = r#"{"items":[{"key":[97,47,98,32,255],"reply":"1"}],"cursor":null}"#;
     assert_eq!(send("scan?prefix=a/", &[]), ok(first));
     assert_eq!(
         send("scan?start=b&limit=5", &[]),
-        ok(r#"{"items":[{"key":"z","reply":"x"}],"next":null}"#)
+        ok(r#"{"items":[{"key":"z","reply":"x"}],"cursor":null}"#)
     );
+    let cursor = "612f6220ff00";
+    assert!(send("scan?limit=1", &[]).1.ends_with(&format!(r#""cursor":"{cursor}"}}"#)));
+    assert_eq!(send(&format!("scan?cursor={cursor}"), &[]), send("scan?start=b", &[]));
     for (path, options, expected) in [
         (
             "write/a?wait=50ms",
@@ -82,6 +85,7 @@ fn use_curl(base: &str) {
         ("write/a", &["-H", "Request-Id: 7", "-d", r#""delete""#], (400, "invalid_id")),
         ("write/a", &["-H", "Request-Id: 7-7", "-d", r#""delete""#], (410, "expired")),
         ("read/a?limit=1", &[], (400, "malformed")),
+        ("write/a", &[], (405, "wrong_method")),
         ("reed/a", &[], (404, "not_found")),
         (
             "write/a",

@@ -33,6 +33,10 @@ fn configure(dir: &Path) -> u16 {
     assert!(check().unwrap_err().starts_with("2: "));
     run(dir, "generate certs --out .").unwrap();
     assert!(check().unwrap().contains("is valid"));
+    let text = fs::read_to_string(dir.join("node.toml")).unwrap();
+    fs::write(dir.join("mixed.toml"), text.replace("node-{node}", "node-1")).unwrap();
+    let error = run(dir, "start --config mixed.toml --node 2 --check").unwrap_err();
+    assert!(error.contains("node-2.shop"), "{error}");
     port
 }
 

@@ -18,6 +18,8 @@ use crate::error::{Error, Failure};
 use crate::kv::{Command, Get, KeyValue};
 use crate::request_id::RequestId;
 use crate::router::{EncodedPage, Operation, Output, Router};
+use crate::rows::Rows;
+use crate::service::Service;
 
 const TIMEOUT: Duration = Duration::from_secs(8);
 const CLOCKS: Clocks = Clocks { now_ms: 0, unix_ms: 1_700_000_000_000 };
@@ -133,15 +135,15 @@ fn the_protocol_is_stable() {
 #[test]
 fn a_node_takes_the_version_of_a_command_from_its_own_service() {
     struct Stub;
-    impl crate::Service for Stub {
+    impl Service for Stub {
         type Command = Command;
         type Query = u8;
         type Reply = ();
         type Error = ();
-        fn apply(&self, _: &[u8], _: Command, _: &mut crate::Rows<'_>) -> Result<(), ()> {
+        fn apply(&self, _: &[u8], _: Command, _: &mut Rows<'_>) -> Result<(), ()> {
             Err(())
         }
-        fn read(&self, _: &[u8], _: u8, _: &crate::Rows<'_>) -> Result<(), ()> {
+        fn read(&self, _: &[u8], _: u8, _: &Rows<'_>) -> Result<(), ()> {
             Err(())
         }
     }
