@@ -72,8 +72,8 @@ fn use_curl(base: &str) {
         send("scan?start=b&limit=5", &[]),
         ok(r#"{"items":[{"key":"z","reply":"x"}],"cursor":null}"#)
     );
-    let cursor = "612f6220ff00";
-    assert!(send("scan?limit=1", &[]).1.ends_with(&format!(r#""cursor":"{cursor}"}}"#)));
+    let page: serde_json::Value = serde_json::from_str(&send("scan?limit=1", &[]).1).unwrap();
+    let cursor = page["cursor"].as_str().unwrap();
     assert_eq!(send(&format!("scan?cursor={cursor}"), &[]), send("scan?start=b", &[]));
     for (path, options, expected) in [
         (

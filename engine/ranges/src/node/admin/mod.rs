@@ -124,9 +124,15 @@ impl Admin {
     /// Removes a node that has no replicas from the cluster.
     pub fn remove_node(&self, node: u64) -> Result {
         self.changing(|| {
-            self.cluster().remove_node(NodeId(node))?;
-            // A node that joins by itself under this ID must get replicas.
-            self.change_record(|record| _ = record.drained.remove(&node))
+            // A node that joins by itself under this ID must get replicas. The record changes
+            // first, because a node that has removed itself cannot reach it.
+            let was_drained = self.retry(|| self.read_record())?.1.drained.contains(&node);
+            self.change_record(|record| _ = record.drained.remove(&node))?;
+            let removed = self.cluster().remove_node(NodeId(node));
+            if removed.is_err() && was_drained {
+                self.change_record(|record| _ = record.drained.insert(node))?;
+            }
+            Ok(removed?)
         })
     }
 
