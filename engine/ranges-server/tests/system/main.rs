@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
 mod dev;
+mod extensions;
 mod history;
 mod limits;
 mod node;
