@@ -47,6 +47,9 @@ pub fn explain(
         return Some(format!("line {number}: {}", misplaced(key, find)?));
     }
     let (number, line) = lines.next()?;
+    if line.trim_start().starts_with("```") {
+        return Some(format!("line {number}: this is a code fence of Markdown; delete the line"));
+    }
     Some(format!("line {number}: {}", lookalike(line, message)?))
 }
 

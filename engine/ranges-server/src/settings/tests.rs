@@ -65,6 +65,7 @@ fn a_mistake_gets_its_cause() {
         (replace("[nodes]\n", "[nodes]\ncores = 2\n"), "`cores` is misplaced"),
         (format!("{EXAMPLE}cores = 2"), "`cores` is misplaced"),
         (replace("example:7800", "example"), "host:port"),
+        (format!("```toml\n{EXAMPLE}```"), "line 1: this is a code fence"),
         (replace("2 = ", "1 = "), "duplicate key"),
         (replace("operator_token_file", "#"), "or neither"),
     ] {
