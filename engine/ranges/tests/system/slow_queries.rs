@@ -75,6 +75,11 @@ fn assert_too_slow<T: std::fmt::Debug>(result: Result<T, Error<()>>) {
 
 #[test]
 fn a_query_that_never_ends_fails_once_and_is_named() {
+    assert!((0..3).any(|_| run_endless_queries()), "the leader has changed in each attempt");
+}
+
+/// Returns false if the range has changed its leader, which rightly begins the next query.
+fn run_endless_queries() -> bool {
     let (dir, calls) = (temp_dir(), Arc::<Calls>::default());
     let service = Endless(Arc::clone(&calls));
     let cluster =
@@ -82,6 +87,9 @@ fn a_query_that_never_ends_fails_once_and_is_named() {
             .unwrap();
     let client = cluster.client(1);
     client.write("report", ()).wait().unwrap();
+
+    let leader = || cluster.engine(1).view().leader(ranges::bare::FIRST_RANGE);
+    let first_leader = leader();
 
     // One that uses its rows is stopped.
     assert_too_slow(client.scan(.., Query::Poll, 9).wait());
@@ -92,6 +100,10 @@ fn a_query_that_never_ends_fails_once_and_is_named() {
     assert_too_slow(slow.wait());
     before.into_iter().chain(after).for_each(|read| read.wait().unwrap());
     assert_too_slow(cluster.client(2).read("report", Query::Sleep).wait());
+    if leader() != first_leader {
+        calls.may_end.store(true, SeqCst);
+        return false;
+    }
     assert_eq!(calls.begun.load(SeqCst), 2);
 
     let warnings = || cluster.admin(3).status().unwrap().warnings;
@@ -103,4 +115,5 @@ fn a_query_that_never_ends_fails_once_and_is_named() {
     });
     calls.may_end.store(true, SeqCst);
     wait_for("the end of the warnings", || warnings().is_empty());
+    true
 }
