@@ -100,10 +100,12 @@ fn a_log_in_use_is_only_looked_at_live() {
     let mut follow = Command::new(PROGRAM);
     follow.args(["inspect", "wal", "tail"]).arg(&dir).args(["--live", "-n", "1", "--follow"]);
     let mut follow = follow.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let lines = BufReader::new(follow.stdout.take().unwrap()).lines().skip(1).take(20);
+    let lines = BufReader::new(follow.stdout.take().unwrap()).lines().skip(1).map(Result::unwrap);
+    // A write that is in progress during the first read is reported as a possible torn tail.
+    let lines = lines.filter(|line| !line.contains("torn tail or corruption")).take(20);
     let batch = |line: String| line.split_whitespace().nth(2).unwrap().parse::<u64>().unwrap();
-    let batches: Vec<u64> = lines.map(|line| batch(line.unwrap())).collect();
-    assert!(batches.windows(2).all(|pair| pair[0] < pair[1]), "{batches:?}");
+    let batches: Vec<u64> = lines.map(batch).collect();
+    assert!(batches.len() == 20 && batches.is_sorted_by(|a, b| a < b), "{batches:?}");
     follow.kill().unwrap();
     follow.wait().unwrap();
     node.kill().unwrap();

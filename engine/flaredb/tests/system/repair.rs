@@ -295,24 +295,34 @@ fn put_back(cluster: &Cluster, node: usize) {
     fs::rename(cluster.data(node).with_extension("old"), cluster.data(node)).unwrap();
 }
 
+fn accept_rollback(cluster: &mut Cluster, node: usize) {
+    cluster.process(node).terminate();
+    fs::write(cluster.data(node).join("ACCEPT_ROLLBACK"), "").unwrap();
+    start(cluster, node, "fail");
+    assert!(!cluster.data(node).join("ACCEPT_ROLLBACK").exists());
+}
+
 #[test]
 fn an_operator_can_accept_the_rollback_of_a_whole_cluster() {
     let mut cluster = prepare("accepted");
     start_all(&mut cluster, "fail");
     write_keys(&cluster, "key", 30, 40);
-    (1..=3).for_each(|node| back_up(&mut cluster, node, "fail"));
+    for node in 1..=3 {
+        back_up(&mut cluster, node, "fail");
+        write_keys(&cluster, &format!("after-{node}"), 30, 40);
+        wait_until_redundant(&cluster);
+    }
     cluster.kill_all();
     (1..=3).for_each(|node| put_back(&cluster, node));
     (1..=3).for_each(|node| start(&mut cluster, node, "fail"));
-    for node in [1, 2] {
-        wait_until_stopped(&cluster, node);
-        cluster.process(node).terminate();
-        fs::write(cluster.data(node).join("ACCEPT_ROLLBACK"), "").unwrap();
-        start(&mut cluster, node, "fail");
-        assert!(!cluster.data(node).join("ACCEPT_ROLLBACK").exists());
-    }
+    [1, 2].into_iter().for_each(|node| wait_until_stopped(&cluster, node));
+    // As in the manual: nodes 1 and 2 together could elect a leader that lacks the newest copy.
+    accept_rollback(&mut cluster, 1);
+    assert_keys(&cluster, "after-2", 30, 40);
+    accept_rollback(&mut cluster, 2);
     wait_until_redundant(&cluster);
     assert_keys(&cluster, "key", 30, 40);
+    assert_keys(&cluster, "after-2", 30, 40);
 }
 
 /// Node 2 misses 300 writes, and node 3 gets a directory from before them. Returns with nodes 2 and
