@@ -170,6 +170,19 @@ pub(crate) enum UserPlant {
     BlockedCoreIgnored,
 }
 
+/// A deliberate bug that the simulation of the Sentinels' election, a unit test, must detect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SentinelPlant {
+    /// A node keeps its own choice if a peer has made another in the same epoch.
+    TieNotBroken,
+    /// A peer that connects gets no report until the next change.
+    ReportNotRepeated,
+    /// One node that misses the master replaces it.
+    OneVoteSuffices,
+    /// A node that is cut off elects itself before it notices that.
+    MinorityDoesNotWait,
+}
+
 macro_rules! impl_is_enabled {
     ($($name:ty),*) => {$(
         impl $name {
@@ -180,7 +193,7 @@ macro_rules! impl_is_enabled {
     )*};
 }
 
-impl_is_enabled!(Plant, CollectionPlant, ScriptPlant, PubSubPlant, UserPlant);
+impl_is_enabled!(Plant, CollectionPlant, ScriptPlant, PubSubPlant, UserPlant, SentinelPlant);
 
 /// Enables one bug, or none, on the calling thread.
 #[cfg(feature = "planted-bugs")]

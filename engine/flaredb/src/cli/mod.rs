@@ -38,6 +38,7 @@ use self::selftest::SelftestOptions;
 use self::start::StartOptions;
 use crate::config::{Config, Sources};
 use crate::server::node::Node;
+use crate::state::Port;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -342,6 +343,11 @@ fn start(mut config: Config) -> ExitCode {
     print_line!("node {} of cluster {} is up; fsync latency: {fsync}", config.node, config.cluster);
     if let Some(addr) = node.standalone_addr() {
         print_line!("standalone port: {addr}");
+    }
+    for (name, port) in [("Sentinel", Port::Sentinel), ("replica", Port::Replica)] {
+        if let Some(addr) = node.server().listen_addr(&node.view(), port) {
+            print_line!("{name} port: {addr}");
+        }
     }
     if let Some(addr) = node.http_addr() {
         let scheme = if config.values().http_tls.is_some() { "https" } else { "http" };

@@ -5,7 +5,7 @@ use super::session::{Replies, Session};
 use super::{Action, Call, CommandError, CommandResult, SPECS, Spec};
 use crate::resp::number::parse_i64;
 use crate::spec::{ADMIN, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE, tip};
-use crate::state::{ClientActivity, ClientEntry, Server};
+use crate::state::{ClientActivity, ClientEntry, Port, Server};
 
 pub(super) const COMMANDS: &[Spec] =
     &[Meta::new("client", -2, Keys::None, NO_SCRIPT | LOADING | STALE)
@@ -97,7 +97,8 @@ fn client_setinfo(call: &mut Call<'_>) -> CommandResult {
     let value = checked_name(call.args.at(3)).map_err(|_| CommandError::bad_client_info(option))?;
     let text = String::from_utf8_lossy(value).into_owned();
     if call.is(2, "lib-name") {
-        call.session.awaits_ready_check = call.session.standalone && text.starts_with("ioredis");
+        call.session.awaits_ready_check =
+            call.session.port == Port::Standalone && text.starts_with("ioredis");
         call.session.note(|entry| entry.lib_name = text);
     } else if call.is(2, "lib-ver") {
         call.session.note(|entry| entry.lib_ver = text);
@@ -272,8 +273,7 @@ fn client_kill(call: &mut Call<'_>) -> CommandResult {
     let KillFilter { id, addr, local_addr, user, age, client_type, skip_me } = kill_filter(call)?;
     let me = call.session.id;
     let has_local_addr = |entry: &ClientEntry, wanted: &str| {
-        let known =
-            [entry.stats.local_addr, call.server().listen_addr(call.view, entry.standalone)];
+        let known = [entry.stats.local_addr, call.server().listen_addr(call.view, entry.port)];
         known.into_iter().flatten().any(|addr| addr.to_string() == wanted)
     };
     let found: Vec<u64> = {

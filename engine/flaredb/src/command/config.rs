@@ -7,6 +7,7 @@ use crate::kv::events::Classes;
 use crate::kv::glob::{Pattern, STEPS_MAX};
 use crate::resp::Args;
 use crate::spec::{ADMIN, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
+use crate::state::Port;
 
 pub(super) const COMMANDS: &[Spec] =
     &[Meta::new("config", -2, Keys::None, NO_SCRIPT | LOADING | STALE | ADMIN)
@@ -45,6 +46,9 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("protected-mode", protected.into()),
         ("save", String::new()),
     ];
+    if call.session.port == Port::Replica {
+        all.extend(["replica-read-only", "slave-read-only"].map(|name| (name, "yes".into())));
+    }
     all.extend(call.server().tuning().each().map(|(name, value)| match name {
         "databases" if !call.session.standalone => (name, "1".into()),
         _ => (name, value),

@@ -8,6 +8,7 @@ use crate::resp::number::parse_i64;
 use crate::spec::{
     BUSY, FAST, Flags, ImportRule, Keys, LOADING, Meta, NO_AUTH, NO_QUEUE, NO_SCRIPT, STALE, tip,
 };
+use crate::state::Port;
 
 const SESSION: Flags = NO_SCRIPT | LOADING | STALE | FAST | NO_AUTH | BUSY;
 
@@ -164,9 +165,14 @@ fn hello(call: &mut Call<'_>) -> CommandResult {
 
 fn greet(call: &mut Call<'_>) {
     let id = call.session.id as i64;
-    let (version, mode) = (call.session.version, call.session.mode());
+    let (version, mode) = (call.session.version, call.session.port.mode());
+    let role = match call.session.port {
+        Port::Cluster | Port::Standalone => Some(("role", "master")),
+        Port::Replica => Some(("role", "replica")),
+        Port::Sentinel => None,
+    };
     let mut writer = call.writer();
-    writer.map(7);
+    writer.map(6 + usize::from(role.is_some()));
     for (key, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
         writer.bulk(key.as_bytes());
         writer.bulk(value.as_bytes());
@@ -175,7 +181,7 @@ fn greet(call: &mut Call<'_>) {
     writer.integer(version.number());
     writer.bulk(b"id");
     writer.integer(id);
-    for (key, value) in [("mode", mode), ("role", "master")] {
+    for (key, value) in [("mode", mode)].into_iter().chain(role) {
         writer.bulk(key.as_bytes());
         writer.bulk(value.as_bytes());
     }

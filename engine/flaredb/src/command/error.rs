@@ -104,6 +104,8 @@ impl CommandError {
         BAD_FREQUENCY = "ERR Invalid FREQ value, must be >= 0 and <= 255";
         LONG_VALUE = LONG_STRING;
         LONG_MESSAGE = "ERR the channel and the message exceed 15 MiB";
+        READ_ONLY_REPLICA = "READONLY You can't write against a read only replica.";
+        SENTINEL_PUBLISH = "ERR the Sentinel port accepts no messages";
         SENTINEL_CHANNEL = "ERR cannot publish on a channel of Sentinel, whose clients would take \
             the message for a failover event; use another channel";
         BAD_PAYLOAD = "ERR DUMP payload version or checksum are wrong";

@@ -13,7 +13,6 @@ use crate::command::session::Session;
 use crate::database::Database;
 use crate::rdb::REDIS_VERSION;
 use crate::slots::{SlotRange, SlotSet};
-use crate::state::Server;
 use crate::state::error_stats;
 use crate::state::loading::Loading;
 use crate::state::local_reads::LocalReads;
@@ -21,6 +20,9 @@ use crate::state::process::{
     cgroup_bytes, cpu_seconds, machine_bytes, resident_bytes, resident_peak_bytes, used_bytes,
 };
 use crate::state::topology::{Endpoint, Health};
+use crate::state::{Port, Server};
+
+mod roles;
 
 /// Sections that are shown only if they are asked for, or all.
 const DETAILS: [&str; 2] = ["commandstats", "latencystats"];
@@ -46,6 +48,8 @@ const SECTIONS: [&str; 18] = [
     "latencystats",
 ];
 
+const SENTINEL_SECTIONS: [&str; 5] = ["server", "clients", "stats", "cpu", "sentinel"];
+
 /// The sections asked for, or all: each a heading and lines of `field:value`.
 pub(crate) fn text(
     session: &Session,
@@ -57,7 +61,8 @@ pub(crate) fn text(
     let everything = asked("all") || asked("everything");
     let usual = everything || sections.is_empty() || asked("default");
     let mut page = Page { text: String::new(), server: session.server(), session, view, unix_ms };
-    for name in SECTIONS {
+    let known = if session.port == Port::Sentinel { &SENTINEL_SECTIONS[..] } else { &SECTIONS };
+    for &name in known {
         if asked(name) || if DETAILS.contains(&name) { everything } else { usual } {
             page.section(name);
         }
@@ -88,6 +93,7 @@ impl Page<'_> {
             "memory" => self.memory(),
             "persistence" => self.persistence(),
             "replication" => self.replication(),
+            "sentinel" => self.sentinel(),
             "stats" => self.stats(),
             "cpu" => self.cpu(),
             "modules" => {}
@@ -154,7 +160,7 @@ impl Page<'_> {
         let port = self.session.listen_addr(self.view).map_or(0, |addr| addr.port());
         self.line("redis_version", REDIS_VERSION);
         self.line("flaredb_version", env!("CARGO_PKG_VERSION"));
-        self.line("redis_mode", self.session.mode());
+        self.line("redis_mode", self.session.port.mode());
         self.line("os", std::env::consts::OS);
         self.line("arch_bits", usize::BITS);
         self.line("process_id", std::process::id());
@@ -221,15 +227,6 @@ impl Page<'_> {
         let stuck = self.sum(|m| &m.disk_full) + self.sum(|m| &m.failed) > 0;
         self.line("aof_last_write_status", if stuck { "err" } else { "ok" });
         self.line("wal_sync", self.view.log_sync().name());
-    }
-
-    /// No node is reported as a replica: every node leads some groups and follows in others.
-    fn replication(&mut self) {
-        self.line("role", "master");
-        self.line("connected_slaves", 0);
-        let name = self.name();
-        self.line("master_replid", name);
-        self.line("master_repl_offset", 0);
     }
 
     fn stats(&mut self) {

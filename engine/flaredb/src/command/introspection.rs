@@ -40,8 +40,13 @@ const COMMAND: &[Spec] = &[
         .run(getkeysandflags),
 ];
 
+/// Returns the commands of the client's port.
+fn known(call: &Call<'_>) -> Vec<&'static Spec> {
+    SPECS.iter().filter(|spec| call.session.port.has_command(spec)).collect()
+}
+
 fn count(call: &mut Call<'_>) -> CommandResult {
-    call.reply_integer(SPECS.len() as i64)
+    call.reply_integer(known(call).len() as i64)
 }
 
 fn list(call: &mut Call<'_>) -> CommandResult {
@@ -49,7 +54,7 @@ fn list(call: &mut Call<'_>) -> CommandResult {
         let subs = [None].into_iter().chain(spec.subs.iter().map(Some));
         subs.map(move |sub| (spec.categories(sub), spec.full_name(sub)))
     };
-    let mut found = Vec::from_iter(SPECS.iter().flat_map(names));
+    let mut found = Vec::from_iter(known(call).into_iter().flat_map(names));
     if call.args.len() == 5 && call.is(2, "filterby") {
         let word = call.args.at(4).to_ascii_lowercase();
         let (mut pattern, mut steps, mut is_too_hard) = (Pattern::new(&word), STEPS_MAX, false);
@@ -80,11 +85,11 @@ fn list(call: &mut Call<'_>) -> CommandResult {
 }
 
 fn info(call: &mut Call<'_>) -> CommandResult {
-    let args = call.args;
+    let (args, known) = (call.args, known(call));
     let mut writer = call.writer();
     if args.len() <= 2 {
-        writer.array(SPECS.len());
-        SPECS.iter().for_each(|spec| describe(spec, None, &mut writer));
+        writer.array(known.len());
+        known.iter().for_each(|spec| describe(spec, None, &mut writer));
         return Ok(Action::Replied);
     }
     writer.array(args.len() - 2);

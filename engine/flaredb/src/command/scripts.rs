@@ -9,7 +9,7 @@ use crate::resp::{Args, Version};
 use crate::spec::{
     COLLECTIONS, Flags, ImportRule, Keys, Meta, NO_SCRIPT, READ, RETURNS, STALE, tip,
 };
-use crate::state::Server;
+use crate::state::{Port, Server};
 
 const NO_SUCH_SCRIPT: CommandError =
     CommandError::of("NOSCRIPT No matching script. Please use EVAL.");
@@ -111,6 +111,7 @@ fn submit(call: &Call<'_>, script: &Script, count: usize) -> CommandResult {
         source: script.source(),
         keys: call.args.from(3).take(count).collect(),
         args: call.args.from(3 + count).collect(),
+        is_read_only: call.spec.has(READ) || call.session.port == Port::Replica,
         ..on_behalf_of(call)
     };
     call.write_encoded(script_call.encode())

@@ -3,8 +3,9 @@
 use engine::GroupId;
 
 use super::{Action, Call, CommandError, CommandResult, Spec};
-use crate::spec::{Keys, LOADING, Meta, NO_SCRIPT, STALE};
-use crate::state::sentinel::{Instance, Sentinel};
+use crate::spec::{Keys, LOADING, Meta, NO_SCRIPT, STALE, WRITE};
+use crate::state::Port;
+use crate::state::sentinel::{DOWN_AFTER_MS, Instance, Sentinel};
 use crate::state::topology::Endpoint;
 
 pub(super) const COMMANDS: &[Spec] =
@@ -22,18 +23,55 @@ const SENTINEL: &[Spec] = &[
     Meta::sub("replicas", 3).docs("name", "Describes the other nodes as replicas.").run(replicas),
     Meta::sub("slaves", 3).docs("name", "Does the same as SENTINEL REPLICAS.").run(replicas),
     Meta::sub("myid", 2).summary("Returns the ID of this node.").run(myid),
+    Meta::sub("ckquorum", 3)
+        .docs("name", "Checks that enough nodes are connected to elect a master.")
+        .run(ckquorum),
 ];
 
-fn sentinel<'a>(call: &'a Call<'_>) -> Sentinel<'a> {
-    let server = call.server();
-    let reached = server.clients().get(&call.session.id).and_then(|it| it.reached_standalone_ip());
-    Sentinel::new(server, call.view, reached)
+/// The commands of the Sentinel port, which are those of Redis Sentinel.
+const SENTINEL_PORT_COMMANDS: &[&str] = &[
+    "acl",
+    "auth",
+    "client",
+    "command",
+    "hello",
+    "info",
+    "ping",
+    "psubscribe",
+    "publish",
+    "punsubscribe",
+    "role",
+    "sentinel",
+    "subscribe",
+    "unsubscribe",
+];
+
+const NO_STANDALONE_PORT: CommandError =
+    CommandError::of("ERR SENTINEL needs the standalone port; set `standalone` on this node");
+
+/// A field of an instance's description.
+type Field = (&'static str, String);
+
+impl Port {
+    /// Returns whether the port knows a command.
+    #[inline]
+    pub(crate) fn has_command(self, spec: &Spec) -> bool {
+        self != Self::Sentinel || SENTINEL_PORT_COMMANDS.contains(&spec.name)
+    }
+
+    /// Refuses a known command that the port's role forbids.
+    #[inline]
+    pub(crate) fn check_role(self, spec: &Spec) -> Result<(), CommandError> {
+        match self {
+            Self::Replica if spec.has(WRITE) => Err(CommandError::READ_ONLY_REPLICA),
+            Self::Sentinel if spec.publishes() => Err(CommandError::SENTINEL_PUBLISH),
+            _ => Ok(()),
+        }
+    }
 }
 
-fn own_instance(call: &Call<'_>) -> Result<Instance, CommandError> {
-    sentinel(call).instance(call.view.node()).ok_or(CommandError::of(
-        "ERR SENTINEL needs the standalone port; set `standalone` on this node",
-    ))
+fn sentinel<'a>(call: &'a Call<'_>) -> Sentinel<'a> {
+    call.session.sentinel(call.view)
 }
 
 fn check_name(call: &Call<'_>) -> Result<(), CommandError> {
@@ -41,38 +79,110 @@ fn check_name(call: &Call<'_>) -> Result<(), CommandError> {
     is_known.then_some(()).ok_or(CommandError::of("ERR No such master with that name"))
 }
 
-fn describe(call: &mut Call<'_>, instance: &Instance, more: &[(&str, &str)]) {
-    let (ip, port) = (instance.address.host(), instance.address.port().to_string());
-    let run_id = instance.run_id(call.view);
-    let (mut writer, fields) = (call.writer(), [("ip", &*ip), ("port", &port), ("runid", &run_id)]);
-    writer.map(more.len() + fields.len());
-    for (name, value) in more.iter().chain(&fields) {
+/// Returns the fields that every instance has, in Redis's order, on which some clients rely. A node
+/// sends no pings, so their times are zero.
+fn common_fields(
+    call: &Call<'_>,
+    instance: &Instance,
+    (name, role): (String, &str),
+    is_up: bool,
+) -> Vec<Field> {
+    let flags = if is_up { role.to_owned() } else { format!("s_down,{role},disconnected") };
+    let mut fields = vec![
+        ("name", name),
+        ("ip", instance.address.host()),
+        ("port", instance.address.port().to_string()),
+        ("runid", instance.run_id(call.view)),
+        ("flags", flags),
+        ("link-pending-commands", "0".into()),
+        ("link-refcount", "1".into()),
+        ("last-ping-sent", "0".into()),
+        ("last-ok-ping-reply", "0".into()),
+        ("last-ping-reply", "0".into()),
+    ];
+    if !is_up {
+        fields.push(("s-down-time", "0".into()));
+    }
+    fields.push(("down-after-milliseconds", DOWN_AFTER_MS.to_string()));
+    fields
+}
+
+/// Returns the fields that a master and a replica have in common.
+fn role_fields(role: &str) -> [Field; 3] {
+    [
+        ("info-refresh", "0".into()),
+        ("role-reported", role.into()),
+        ("role-reported-time", "0".into()),
+    ]
+}
+
+fn master_fields(call: &Call<'_>) -> Result<Vec<Field>, CommandError> {
+    let sentinel = sentinel(call);
+    let (master, is_up) = sentinel.described_master().ok_or(NO_STANDALONE_PORT)?;
+    let name = call.server().sentinel_name().to_owned();
+    let mut fields = common_fields(call, &master, (name, "master"), is_up);
+    fields.extend(role_fields("master"));
+    fields.extend([
+        ("config-epoch", sentinel.epoch().to_string()),
+        ("num-slaves", sentinel.replicas(master.node).len().to_string()),
+        ("num-other-sentinels", other_sentinel_count(call).to_string()),
+        ("quorum", sentinel.quorum().to_string()),
+        // A failover is one message, so these have only Redis's defaults.
+        ("failover-timeout", "180000".into()),
+        ("parallel-syncs", "1".into()),
+    ]);
+    Ok(fields)
+}
+
+/// Counts the nodes that take part in an election, even those whose ports are not known yet.
+fn other_sentinel_count(call: &Call<'_>) -> usize {
+    call.view.node_count().saturating_sub(1)
+}
+
+fn replica_fields(call: &Call<'_>, replica: &Instance, master: &Instance) -> Vec<Field> {
+    let is_up = sentinel(call).is_up(replica.node);
+    let mut fields = common_fields(call, replica, (replica.address.to_string(), "slave"), is_up);
+    fields.extend(role_fields("slave"));
+    fields.extend([
+        ("master-link-down-time", "0".into()),
+        ("master-link-status", if is_up { "ok" } else { "err" }.into()),
+        ("master-host", master.address.host()),
+        ("master-port", master.address.port().to_string()),
+        ("slave-priority", "100".into()),
+        ("slave-repl-offset", "0".into()),
+        ("replica-announced", "1".into()),
+    ]);
+    fields
+}
+
+fn sentinel_fields(call: &Call<'_>, other: &Instance) -> Vec<Field> {
+    let (name, is_up) = (other.run_id(call.view), call.view.is_connected(other.node));
+    let mut fields = common_fields(call, other, (name, "sentinel"), is_up);
+    fields.extend([
+        ("last-hello-message", "0".into()),
+        ("voted-leader", "?".into()),
+        ("voted-leader-epoch", "0".into()),
+    ]);
+    fields
+}
+
+fn describe(call: &mut Call<'_>, fields: &[Field]) {
+    let mut writer = call.writer();
+    writer.map(fields.len());
+    for (name, value) in fields {
         writer.bulk(name.as_bytes());
         writer.bulk(value.as_bytes());
     }
 }
 
-fn describe_master(call: &mut Call<'_>, is_listed: bool) -> CommandResult {
-    let (serving, own) = (sentinel(call).master(), own_instance(call)?);
-    let replicas = sentinel(call).instances_except(own.node).len();
-    let (name, nodes) = (call.server().sentinel_name().to_owned(), call.view.nodes().len());
-    let fields = [
-        ("name", &*name),
-        ("flags", if serving.is_some() { "master" } else { "s_down,master" }),
-        ("role-reported", "master"),
-        ("num-slaves", &replicas.to_string()),
-        ("num-other-sentinels", &nodes.saturating_sub(1).to_string()),
-        ("quorum", &(nodes / 2 + 1).to_string()),
-    ];
-    if is_listed {
-        call.writer().array(1);
-    }
-    describe(call, &serving.unwrap_or(own), &fields);
+fn list(call: &mut Call<'_>, instances: &[Vec<Field>]) -> CommandResult {
+    call.writer().array(instances.len());
+    instances.iter().for_each(|fields| describe(call, fields));
     Ok(Action::Replied)
 }
 
 fn master_addr(call: &mut Call<'_>) -> CommandResult {
-    own_instance(call)?;
+    sentinel(call).described_master().ok_or(NO_STANDALONE_PORT)?;
     let node = sentinel(call).master().filter(|_| check_name(call).is_ok());
     let mut writer = call.writer();
     match node {
@@ -88,52 +198,40 @@ fn master_addr(call: &mut Call<'_>) -> CommandResult {
 
 fn master(call: &mut Call<'_>) -> CommandResult {
     check_name(call)?;
-    describe_master(call, false)
+    describe(call, &master_fields(call)?);
+    Ok(Action::Replied)
 }
 
 fn masters(call: &mut Call<'_>) -> CommandResult {
-    describe_master(call, true)
+    list(call, &[master_fields(call)?])
 }
 
 fn sentinels(call: &mut Call<'_>) -> CommandResult {
     check_name(call)?;
-    let others = sentinel(call).instances_except(call.view.node());
-    call.writer().array(others.len());
-    for other in others {
-        let is_up = call.view.is_connected(other.node);
-        let flags = if is_up { "sentinel" } else { "s_down,sentinel,disconnected" };
-        let name = other.run_id(call.view);
-        describe(call, &other, &[("name", &*name), ("flags", flags)]);
-    }
-    Ok(Action::Replied)
+    let others = sentinel(call).other_sentinels();
+    list(call, &Vec::from_iter(others.iter().map(|other| sentinel_fields(call, other))))
 }
 
 fn replicas(call: &mut Call<'_>) -> CommandResult {
     check_name(call)?;
     // A node that names no master has no replicas to recommend either.
-    let Some(master) = sentinel(call).master() else {
-        call.writer().array(0);
-        return Ok(Action::Replied);
-    };
-    let replicas = sentinel(call).instances_except(master.node);
-    let (master_host, master_port) = (master.address.host(), master.address.port().to_string());
-    call.writer().array(replicas.len());
-    for replica in replicas {
-        let (name, is_up) = (replica.address.to_string(), sentinel(call).is_up(replica.node));
-        let fields = [
-            ("name", &*name),
-            ("flags", if is_up { "slave" } else { "s_down,slave,disconnected" }),
-            ("role-reported", "slave"),
-            ("master-link-status", if is_up { "ok" } else { "err" }),
-            ("master-link-down-time", "0"),
-            ("master-host", &*master_host),
-            ("master-port", &*master_port),
-            ("slave-priority", "100"),
-            ("slave-repl-offset", "0"),
-        ];
-        describe(call, &replica, &fields);
+    let Some(master) = sentinel(call).master() else { return list(call, &[]) };
+    let replicas = sentinel(call).replicas(master.node);
+    list(call, &Vec::from_iter(replicas.iter().map(|it| replica_fields(call, it, &master))))
+}
+
+fn ckquorum(call: &mut Call<'_>) -> CommandResult {
+    check_name(call)?;
+    let usable = call.view.node_count() - call.view.disconnected_count();
+    if usable < sentinel(call).quorum() {
+        return Err(CommandError::formatted(format!(
+            "NOQUORUM {usable} usable Sentinels. A majority of the nodes must be connected"
+        )));
     }
-    Ok(Action::Replied)
+    // Monitoring compares this text.
+    call.status(&format!(
+        "OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
+    ))
 }
 
 fn myid(call: &mut Call<'_>) -> CommandResult {

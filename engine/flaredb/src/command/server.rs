@@ -3,6 +3,8 @@
 use super::{Action, Call, CommandError, CommandResult, Spec};
 use crate::command::info;
 use crate::spec::{ADMIN, DANGEROUS, FAST, Keys, LOADING, Meta, NO_SCRIPT, STALE, tip};
+use crate::state::Port;
+use crate::state::sentinel::Instance;
 
 pub(super) const COMMANDS: &[Spec] = &[
     // The connection runs it.
@@ -24,7 +26,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         .tips(&[tip::VARIES])
         .run(time),
     Meta::new("role", 1, Keys::None, NO_SCRIPT | LOADING | STALE | FAST | ADMIN)
-        .summary("Returns the replication role, which is master on every node.")
+        .summary("Returns the role of this port: master, replica or Sentinel.")
         .run(role),
     Meta::new("module", -2, Keys::None, NO_SCRIPT | ADMIN)
         .summary("Lists modules (always empty).")
@@ -60,30 +62,69 @@ fn modules(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Replied)
 }
 
-/// No node is reported as a replica, as in INFO: every node leads some groups and follows in
-/// others.
+/// The role is that of the port. All offsets are zero, because a replica port is never behind.
 fn role(call: &mut Call<'_>) -> CommandResult {
+    let sentinel = call.session.sentinel(call.view);
+    match call.session.port {
+        Port::Cluster | Port::Standalone => write_master_role(&sentinel.own_replicas(), call),
+        Port::Replica => write_replica_role(sentinel.master(), call),
+        Port::Sentinel => {
+            let name = call.server().sentinel_name().to_owned();
+            let mut writer = call.writer();
+            writer.array(2);
+            writer.bulk(b"sentinel");
+            writer.array(1);
+            writer.bulk(name.as_bytes());
+        }
+    }
+    Ok(Action::Replied)
+}
+
+fn write_master_role(replicas: &[Instance], call: &mut Call<'_>) {
     let mut writer = call.writer();
     writer.array(3);
     writer.bulk(b"master");
     writer.integer(0);
-    writer.array(0);
-    Ok(Action::Replied)
+    writer.array(replicas.len());
+    for Instance { address, .. } in replicas {
+        writer.array(3);
+        writer.bulk(address.host().as_bytes());
+        writer.bulk(address.port().to_string().as_bytes());
+        writer.bulk(b"0");
+    }
+}
+
+fn write_replica_role(master: Option<Instance>, call: &mut Call<'_>) {
+    let (host, port, state, offset) = match master {
+        Some(Instance { address, .. }) => (address.host(), address.port(), "connected", 0),
+        None => ("?".to_owned(), 0, "connect", -1),
+    };
+    let mut writer = call.writer();
+    writer.array(5);
+    writer.bulk(b"slave");
+    writer.bulk(host.as_bytes());
+    writer.integer(port.into());
+    writer.bulk(state.as_bytes());
+    writer.integer(offset);
 }
 
 fn info(call: &mut Call<'_>) -> CommandResult {
     let sections: Vec<Vec<u8>> = call.args.from(1).map(<[u8]>::to_ascii_lowercase).collect();
     // Monitoring depends on the other sections, so they are served in any state.
-    if sections == [b"keyspace"] {
+    if sections == [b"keyspace"] && call.session.port != Port::Sentinel {
         super::keys::check_slots_known(call)?;
     }
     let mut text = info::text(call.session, call.view, call.now, &sections);
-    // ioredis drops a node that reports another role than it has asked Sentinel for. A node has
-    // both roles, and cannot tell which one is expected.
+    // ioredis drops a node that reports another role than it has asked Sentinel for. Without a
+    // replica port, the standalone port has both roles, and cannot tell which one is expected.
     if std::mem::take(&mut call.session.awaits_ready_check) && sections.is_empty() {
         text = text.replacen("\r\nrole:master", "", 1);
     }
-    call.reply_verbatim(&text)
+    match call.session.port {
+        // Redis Sentinel does so in RESP3 too.
+        Port::Sentinel => call.reply_bulk(text.as_bytes()),
+        _ => call.reply_verbatim(&text),
+    }
 }
 
 fn time(call: &mut Call<'_>) -> CommandResult {

@@ -15,7 +15,8 @@ use crate::config::tuning::Tunable;
 use crate::database::Database;
 use crate::resp::{Args, KeptArgs, Version};
 use crate::slots::slot_of;
-use crate::state::{ClientActivity, ClientEntry, Server};
+use crate::state::sentinel::{Audience, Sentinel};
+use crate::state::{ClientActivity, ClientEntry, Port, Server};
 
 /// The ID of the sessions of scripts, which are not in the list of clients.
 const SCRIPT_ID: u64 = u64::MAX;
@@ -35,7 +36,8 @@ pub(crate) struct Session {
     pub(crate) read_only: bool,
     /// The choice of FLARE.ORDER, if the client has sent it.
     pub(super) order_per_key: Option<bool>,
-    /// Whether the client connected to the standalone port, where the cluster is one server.
+    pub(crate) port: Port,
+    /// Whether the client sees the cluster as one server, as on all ports but the cluster port.
     pub(crate) standalone: bool,
     /// Whether the next INFO is the ready check of ioredis on the standalone port.
     pub(super) awaits_ready_check: bool,
@@ -219,7 +221,7 @@ impl Session {
             activity: Arc::clone(&self.activity),
             stats: Arc::default(),
             inbox: Default::default(),
-            standalone: false,
+            port: self.port,
             database: self.database,
             known: false,
             user: user.to_vec(),
@@ -246,6 +248,7 @@ impl Session {
             name: Vec::new(),
             read_only: false,
             order_per_key: None,
+            port: Port::Cluster,
             standalone: false,
             awaits_ready_check: false,
             has_databases: false,
@@ -302,14 +305,19 @@ impl Session {
         &self.server
     }
 
-    /// The server mode that HELLO and INFO report.
-    pub(crate) fn mode(&self) -> &'static str {
-        if self.standalone { "standalone" } else { "cluster" }
+    /// Returns the roles of the nodes, with the addresses at which this client reaches them.
+    pub(crate) fn sentinel<'a>(&'a self, view: &'a NodeView) -> Sentinel<'a> {
+        let audience = self.server.clients().get(&self.id).map(ClientEntry::audience);
+        Sentinel::new(
+            &self.server,
+            view,
+            audience.unwrap_or(Audience { port: self.port, ip: None }),
+        )
     }
 
     /// The listen address of the port that the client connected to.
     pub(crate) fn listen_addr(&self, view: &NodeView) -> Option<SocketAddr> {
-        self.server.listen_addr(view, self.standalone)
+        self.server.listen_addr(view, self.port)
     }
 
     /// Changes the client's line in the list of clients.

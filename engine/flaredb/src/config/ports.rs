@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use server_common::address::duplicate_name;
+use server_common::address::{Address, duplicate_name};
 use server_common::ports::conflict;
 
 use super::values::invalid;
@@ -18,10 +18,7 @@ impl Config {
                 .filter(move |_| first.port() != 0)
                 .map(move |port| SocketAddr::new(first.ip(), port))
         };
-        if let (Some(address), None) = (&self.values.advertise_standalone, self.standalone) {
-            let why = "this node has no standalone port; set `standalone` too";
-            return Err(invalid("advertise_standalone", address, why));
-        }
+        self.check_needed_ports()?;
         if let Some(name) = duplicate_name(&self.node_addresses()) {
             return Err(invalid("nodes", name, "this address is listed twice; use another port"));
         }
@@ -44,18 +41,44 @@ impl Config {
             let key = if self.listen_peer.is_some() { "listen_peer" } else { "listen_client" };
             return Err(invalid(key, peer, "the peer port is also a client port; choose another"));
         }
-        for (key, addr) in [("http", self.http), ("standalone", self.standalone)] {
+        let replica = self.values.sentinel_replica;
+        let mut taken = vec![(peer, "this is the peer port of the node; choose another port")];
+        for (key, addr, why_taken) in [
+            ("http", self.http, "this is the HTTP port of the node; choose another port"),
+            ("standalone", self.standalone, "this is the standalone port; choose another port"),
+            ("sentinel", self.values.sentinel, "this is the Sentinel port; choose another port"),
+            ("sentinel_replica", replica, "this is the replica port; choose another port"),
+        ] {
             let Some(addr) = addr else { continue };
-            let why = if clients(client).any(|client| conflict(client, addr)) {
-                "this is a client port of the node; choose another port"
-            } else if conflict(peer, addr) {
-                "this is the peer port of the node; choose another port"
-            } else if key != "http" && self.http.is_some_and(|http| conflict(http, addr)) {
-                "this is the HTTP port of the node; choose another port"
-            } else {
-                continue;
-            };
-            return Err(invalid(key, addr, why));
+            if clients(client).any(|client| conflict(client, addr)) {
+                let why = "this is a client port of the node; choose another port";
+                return Err(invalid(key, addr, why));
+            } else if let Some((_, why)) = taken.iter().find(|(other, _)| conflict(*other, addr)) {
+                return Err(invalid(key, addr, why));
+            }
+            taken.push((addr, why_taken));
+        }
+        Ok(())
+    }
+
+    /// Rejects a setting that concerns a port which the node lacks.
+    fn check_needed_ports(&self) -> Result<(), ConfigError> {
+        let values = &self.values;
+        let standalone =
+            (self.standalone, "this node has no standalone port; set `standalone` too");
+        let sentinel = (values.sentinel, "this node has no Sentinel port; set `sentinel` too");
+        let replica =
+            (values.sentinel_replica, "this node has no replica port; set `sentinel_replica` too");
+        for (key, address, (needed_port, why)) in [
+            ("advertise_standalone", values.advertise_standalone.clone(), standalone),
+            ("sentinel", values.sentinel.map(Address::Ip), standalone),
+            ("sentinel_replica", values.sentinel_replica.map(Address::Ip), standalone),
+            ("advertise_sentinel", values.advertise_sentinel.clone(), sentinel),
+            ("advertise_sentinel_replica", values.advertise_sentinel_replica.clone(), replica),
+        ] {
+            if let (Some(address), None) = (address, needed_port) {
+                return Err(invalid(key, address, why));
+            }
         }
         Ok(())
     }

@@ -18,6 +18,13 @@ use super::syntax::{
 };
 use super::{ClientTlsEntry, LimitsEntry, NumberOrWord, TlsEntry, VALUE_BYTES_MAX};
 
+const NOT_DIALABLE: &str =
+    "expected an address that clients can dial, without a wildcard or port 0";
+
+fn is_dialable(address: &Address) -> bool {
+    !address.is_wildcard() && address.port() != 0
+}
+
 settings! {
     /// ID of this node, one of those in `nodes`
     node: u64, number("ID").unset(REQUIRED);
@@ -87,11 +94,16 @@ settings! {
     /// server
     standalone: SocketAddr, address();
     /// HOST:PORT at which Sentinel clients reach the standalone port, if not the one that is bound
-    advertise_standalone: Address, advertised_address().require(
-        |address| !address.is_wildcard() && address.port() != 0,
-        "expected an address that clients can dial, without a wildcard or port 0",
-    );
-    /// Master name under which the standalone port answers Sentinel clients
+    advertise_standalone: Address, advertised_address().require(is_dialable, NOT_DIALABLE);
+    /// HOST:PORT at which this node acts as a Redis Sentinel; needs `standalone`
+    sentinel: SocketAddr, address();
+    /// HOST:PORT at which clients reach the Sentinel port, if not the one that is bound
+    advertise_sentinel: Address, advertised_address().require(is_dialable, NOT_DIALABLE);
+    /// HOST:PORT of the read-only replica that Sentinel clients are told of; needs `standalone`
+    sentinel_replica: SocketAddr, address();
+    /// HOST:PORT at which clients reach the replica port, if not the one that is bound
+    advertise_sentinel_replica: Address, advertised_address().require(is_dialable, NOT_DIALABLE);
+    /// Master name for Sentinel clients
     sentinel_name: String = "mymaster".into(), text("NAME")
         .require(|name| !name.is_empty(), "must not be empty");
     /// Failure domain of this node, such as a rack; the autopilot spreads voters over zones

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::{Client, Engine, Metrics, NodeView, StartError};
+use engine::{Client, Engine, Metrics, NodeId, NodeView, StartError};
 use server_common::http::listener::HttpPort;
 
 use crate::config::Config;
@@ -17,7 +17,7 @@ use crate::server::periodic::{InFlight, Periodic, Thread};
 use crate::server::sentinel_events::SentinelEvents;
 use crate::server::sequencer::Sequencer;
 use crate::server::{autopilot, idle, users};
-use crate::state::Server;
+use crate::state::{Port, Server};
 
 /// A running node. Dropping it shuts it down.
 #[derive(Debug)]
@@ -49,8 +49,17 @@ impl Node {
     ) -> Result<Self, StartError> {
         // First: a port that is taken is known before anything runs.
         let listener = config.http.map(engine::bind_listener).transpose()?;
-        let standalone = config.standalone.map(engine::bind_listener).transpose()?;
         let values = config.values();
+        let mut ports = Vec::new();
+        for (port, addr) in [
+            (Port::Standalone, config.standalone),
+            (Port::Replica, values.sentinel_replica),
+            (Port::Sentinel, values.sentinel),
+        ] {
+            if let Some(addr) = addr {
+                ports.push((port, addr, engine::bind_listener(addr)?));
+            }
+        }
         let http_tls = values.http_tls.map(|tls| tls.files().load()).transpose()?;
         let is_loopback = config.http.is_some_and(|addr| addr.ip().is_loopback());
         let needs_certificate = config.client_tls.as_ref().is_some_and(|tls| tls.ca.is_some());
@@ -86,13 +95,11 @@ impl Node {
         if let Some(cpus) = values.cpus {
             builder = builder.cpus(cpus);
         }
-        if let Some(socket) = standalone {
-            if let Some(addr) = socket.local_addr().ok().or(config.standalone) {
-                server.set_standalone_addr(addr);
-            }
+        for (port, addr, socket) in ports {
+            server.set_listen_addr(NodeId(config.node), port, socket.local_addr().unwrap_or(addr));
             let server = Arc::clone(&server);
             builder = builder.listener(socket, move |info| {
-                Box::new(Connection::standalone(info, Arc::clone(&server)))
+                Box::new(Connection::on_port(port, info, Arc::clone(&server)))
             });
         }
         server.expect_peers();
@@ -197,6 +204,7 @@ fn maintain(server: Arc<Server>, client: &Client) -> std::io::Result<Periodic> {
         if std::mem::replace(&mut generation, server.messenger().generation()) != generation {
             server.announce_addresses(client.view().node());
         }
+        server.poll_election(client.view(), Maintenance::INTERVAL_MS);
         sentinel_events.poll(&server, client.view());
         let (view, now_ms) = (client.view(), client.view().uptime().as_millis() as u64);
         in_flight.send(&client, maintenance.poll(&server, view, now_ms));

@@ -1,25 +1,23 @@
-//! Publishes Sentinel's events when a node goes down or returns. Any node may be some client's
-//! master, so each loss is a `+switch-master`. See decision 0175.
+//! Publishes Sentinel's events when the master changes, and when a node goes down or returns. See
+//! decision 0182.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use engine::{NodeId, NodeView};
 
 use crate::server::maintenance::Maintenance;
-use crate::state::Server;
-use crate::state::sentinel::{Instance, Sentinel};
+use crate::state::sentinel::{Audience, DOWN_AFTER_MS, Instance, MINORITY_DOWN_AFTER_MS, Sentinel};
+use crate::state::{Port, Server};
 
-/// How long a node must be down before clients are told. A redial then moves no client.
-const DOWN_AFTER_MS: u64 = 1000;
-/// The same while this node reaches no majority. If it is the one that is cut off, it must notice
-/// that before it calls clients to itself.
-const MINORITY_DOWN_AFTER_MS: u64 = 5000;
-
+/// Each instance is a node's standalone port.
 #[derive(Debug, PartialEq, Eq)]
 enum Change {
+    /// A node, or a new address of one, has become known.
+    Found(Instance),
     Down(Instance),
     Up(Instance),
+    /// An election has replaced this master.
+    Replaced(Instance),
 }
 
 /// An instance that clients may know. After a node has moved, its old address is down.
@@ -33,6 +31,7 @@ struct Watched {
 #[derive(Default)]
 pub(super) struct SentinelEvents {
     watched: Vec<Watched>,
+    elected: Option<Instance>,
 }
 
 impl SentinelEvents {
@@ -41,29 +40,39 @@ impl SentinelEvents {
         if server.standalone_addr().is_none() {
             return;
         }
-        let sentinel = Sentinel::new(server, view, None);
-        let (master, known) = (sentinel.master(), sentinel.instances());
+        let sentinel = Sentinel::new(server, view, Audience { port: Port::Standalone, ip: None });
+        let instance = |node| sentinel.instance(node, Port::Standalone);
+        let known = Vec::from_iter(view.nodes().iter().filter_map(|node| instance(node.id)));
         let up = Vec::from_iter(known.iter().filter(|it| sentinel.is_up(it.node)).cloned());
-        self.watch(&known);
-        let Some(master) = master else {
+        let mut changes = self.watch(&known);
+        if sentinel.master().is_some() {
+            let has_majority = 2 * view.disconnected_count() < view.node_count();
+            let down_after_ms = if has_majority { DOWN_AFTER_MS } else { MINORITY_DOWN_AFTER_MS };
+            changes.extend(self.advance(&up, down_after_ms));
+            changes.extend(sentinel.elected().and_then(|elected| self.follow(elected)));
+        } else {
             // There is no node to send clients to. Losses are reported once there is one.
-            return self.watched.iter_mut().for_each(|it| it.down_ms = 0);
-        };
-        let has_majority = 2 * view.disconnected_count() < view.node_count();
-        let down_after_ms = if has_majority { DOWN_AFTER_MS } else { MINORITY_DOWN_AFTER_MS };
-        for change in self.advance(&up, down_after_ms) {
-            publish(server, view, &change, master.node);
+            self.watched.iter_mut().for_each(|it| it.down_ms = 0);
         }
+        changes.iter().for_each(|change| publish(server, view, change));
         self.watched.retain(|it| !it.is_reported_down || known.contains(&it.instance));
     }
 
-    fn watch(&mut self, known: &[Instance]) {
+    fn watch(&mut self, known: &[Instance]) -> Vec<Change> {
+        let mut changes = Vec::new();
         for instance in known {
             if self.watched.iter().all(|it| it.instance != *instance) {
+                changes.push(Change::Found(instance.clone()));
                 let instance = instance.clone();
                 self.watched.push(Watched { instance, down_ms: 0, is_reported_down: false });
             }
         }
+        changes
+    }
+
+    fn follow(&mut self, elected: Instance) -> Option<Change> {
+        let previous = self.elected.replace(elected.clone());
+        previous.filter(|previous| *previous != elected).map(Change::Replaced)
     }
 
     /// Counts one interval, and returns the changes to report.
@@ -84,43 +93,94 @@ impl SentinelEvents {
     }
 }
 
-/// Tells the clients of this node's standalone port. The master's address depends on the address at
-/// which a client has reached that port.
-fn publish(server: &Server, view: &NodeView, change: &Change, master: NodeId) {
-    let mut audiences = BTreeMap::<IpAddr, BTreeSet<u64>>::new();
+/// Tells the clients of this node's Sentinel port and standalone port.
+fn publish(server: &Server, view: &NodeView, change: &Change) {
+    let mut audiences = BTreeMap::<Audience, BTreeSet<u64>>::new();
     for (id, client) in server.clients().iter() {
-        if let Some(ip) = client.reached_standalone_ip() {
-            audiences.entry(ip).or_default().insert(*id);
+        if matches!(client.port, Port::Sentinel | Port::Standalone) {
+            audiences.entry(client.audience()).or_default().insert(*id);
         }
     }
-    for (ip, clients) in audiences {
-        let Some(master) = Sentinel::new(server, view, Some(ip)).instance(master) else { continue };
-        for (channel, text) in events(view, server.sentinel_name(), change, &master) {
+    for (audience, clients) in audiences {
+        let sentinel = Sentinel::new(server, view, audience);
+        let Some(master) = sentinel.master() else { continue };
+        let name = server.sentinel_name();
+        for (channel, text) in (Events { sentinel, view, name, master }).of(change, audience.port) {
             server.pubsub().publish_sentinel_event(channel, &text, &clients);
         }
     }
 }
 
-/// Returns the channel and text of each event, in Sentinel's formats.
-fn events(
-    view: &NodeView,
-    name: &str,
-    change: &Change,
-    master: &Instance,
-) -> Vec<(&'static str, String)> {
-    let words = |it: &Instance| format!("{} {}", it.address.host(), it.address.port());
-    let (Change::Down(instance) | Change::Up(instance)) = change;
-    let (at, master) = (words(instance), words(master));
-    let replica = format!("slave {} {at} @ {name} {master}", instance.address);
-    let sentinel = format!("sentinel {} {at} @ {name} {master}", instance.run_id(view));
-    match change {
-        Change::Down(_) => vec![
-            ("+switch-master", format!("{name} {at} {master}")),
-            ("+sdown", replica),
-            ("+sdown", sentinel),
-        ],
-        Change::Up(_) => vec![("-sdown", replica), ("-sdown", sentinel)],
+/// The channel and the text of an event.
+type Event = (&'static str, String);
+
+/// Writes events in Sentinel's formats, with the addresses that one audience knows.
+struct Events<'a> {
+    sentinel: Sentinel<'a>,
+    view: &'a NodeView,
+    name: &'a str,
+    master: Instance,
+}
+
+impl Events<'_> {
+    fn of(&self, change: &Change, port: Port) -> Vec<Event> {
+        match change {
+            // The standalone port also has the subscribers of applications, so it says less.
+            Change::Found(found) if port == Port::Sentinel => {
+                let replica = self.replica(found.node).map(|text| ("+slave", text));
+                let sentinel = self.sentinel(found.node).map(|text| ("+sentinel", text));
+                replica.into_iter().chain(sentinel).collect()
+            }
+            Change::Found(_) => Vec::new(),
+            Change::Down(lost) => {
+                // A client of the standalone port may use any node, as those of earlier releases
+                // name themselves.
+                let switch = (port == Port::Standalone).then(|| self.switch(lost));
+                switch.into_iter().chain(self.about("+sdown", lost.node)).collect()
+            }
+            Change::Up(returned) => self.about("-sdown", returned.node),
+            Change::Replaced(old) => {
+                let mut events = vec![self.switch(old)];
+                if port == Port::Sentinel {
+                    events.insert(0, ("+new-epoch", self.sentinel.epoch().to_string()));
+                    let replicas = self.sentinel.replicas(self.master.node).into_iter();
+                    let texts = replicas.filter_map(|replica| self.replica(replica.node));
+                    events.extend(texts.map(|text| ("+slave", text)));
+                }
+                events
+            }
+        }
     }
+
+    fn switch(&self, old: &Instance) -> Event {
+        ("+switch-master", format!("{} {} {}", self.name, words(old), words(&self.master)))
+    }
+
+    /// Returns an event for each role of a node.
+    fn about(&self, channel: &'static str, node: NodeId) -> Vec<Event> {
+        let master = (node == self.master.node)
+            .then(|| format!("master {} {}", self.name, words(&self.master)));
+        let texts = [master, self.replica(node), self.sentinel(node)];
+        texts.into_iter().flatten().map(|text| (channel, text)).collect()
+    }
+
+    fn replica(&self, node: NodeId) -> Option<String> {
+        let replica = self.sentinel.replica(node).filter(|_| node != self.master.node)?;
+        Some(self.details(&format!("slave {}", replica.address), &replica))
+    }
+
+    fn sentinel(&self, node: NodeId) -> Option<String> {
+        let other = self.sentinel.sentinel(node).filter(|_| node != self.view.node())?;
+        Some(self.details(&format!("sentinel {}", other.run_id(self.view)), &other))
+    }
+
+    fn details(&self, title: &str, instance: &Instance) -> String {
+        format!("{title} {} @ {} {}", words(instance), self.name, words(&self.master))
+    }
+}
+
+fn words(instance: &Instance) -> String {
+    format!("{} {}", instance.address.host(), instance.address.port())
 }
 
 #[cfg(test)]

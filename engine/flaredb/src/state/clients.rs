@@ -37,8 +37,7 @@ pub(crate) struct ClientEntry {
     pub(crate) activity: Arc<ClientActivity>,
     pub(crate) stats: Arc<ConnectionStats>,
     pub(crate) inbox: super::pubsub::InboxGauge,
-    /// Whether it connected to the standalone port.
-    pub(crate) standalone: bool,
+    pub(crate) port: super::Port,
     pub(crate) database: crate::database::Database,
     /// Whether it has logged in, or need not.
     pub(crate) known: bool,

@@ -16,6 +16,7 @@ mod notifications;
 pub(crate) mod peers;
 mod per_core;
 pub(crate) mod permits;
+mod port;
 pub(crate) mod process;
 pub(crate) mod pubsub;
 pub(crate) mod scans;
@@ -30,12 +31,12 @@ pub(crate) mod users;
 mod versions;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Instant;
 
 pub(crate) use self::clients::{ClientActivity, ClientEntry};
+pub(crate) use self::port::Port;
 use engine::{Client, Counter, Durations, GroupId, NodeId, NodeView, TransactionStats};
 
 use self::command_stats::CommandTimes;
@@ -113,7 +114,6 @@ pub struct Server {
     client: OnceLock<Client>,
     messenger: engine::Messenger,
     pubsub: pubsub::PubSub,
-    standalone_addr: OnceLock<SocketAddr>,
     peers: peers::Peers,
     hot_keys: hot_keys::HotKeys,
     /// When totals were noted last, in milliseconds since 1970.
@@ -171,7 +171,6 @@ impl Server {
             client: OnceLock::new(),
             pubsub: pubsub::PubSub::new(messenger.clone()),
             messenger,
-            standalone_addr: OnceLock::new(),
             peers: Default::default(),
             hot_keys: Default::default(),
             sampled: AtomicU64::new(0),
@@ -385,23 +384,9 @@ impl Server {
         self.restart_scrub();
     }
 
-    /// Stores the address of the standalone port once it is bound.
-    pub(crate) fn set_standalone_addr(&self, addr: SocketAddr) {
-        let _ = self.standalone_addr.set(addr);
-    }
-
     /// `None` unless the server runs on an engine.
     pub(crate) fn client(&self) -> Option<&Client> {
         self.client.get()
-    }
-
-    pub(crate) fn standalone_addr(&self) -> Option<SocketAddr> {
-        self.standalone_addr.get().copied()
-    }
-
-    /// The address of the standalone port or of the cluster port.
-    pub(crate) fn listen_addr(&self, view: &NodeView, standalone: bool) -> Option<SocketAddr> {
-        if standalone { self.standalone_addr() } else { view.node_spec(view.node())?.client_addr }
     }
 
     /// Ends the connection of a client.

@@ -2,20 +2,27 @@
 //! node tells its peers its own names. Until it has, a peer uses those in its configuration.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Mutex, OnceLock};
 
 use engine::NodeId;
 use server_common::address::Address;
 
+use super::Port;
 use crate::config::Config;
 use crate::sync::lock;
+
+/// The ports that releases before 0.1.4 lack. The standalone address has a message of its own.
+const LATER_PORTS: [Port; 2] = [Port::Replica, Port::Sentinel];
 
 #[derive(Debug, Default)]
 struct NodeNames {
     /// The host name of the cluster port.
     hostname: Option<String>,
-    /// The setting `advertise_standalone`.
-    standalone: Option<Address>,
+    /// The settings such as `advertise_standalone`.
+    advertised: BTreeMap<Port, Address>,
+    /// The listen addresses of those [`LATER_PORTS`] that the node has.
+    bound: BTreeMap<Port, SocketAddr>,
 }
 
 /// The names of all nodes, including this one.
@@ -39,8 +46,16 @@ impl Names {
                      name, so its IP address is advertised"
                 );
             }
-            let standalone = values.advertise_standalone.clone().filter(|_| is_own);
-            lock(&self.nodes).insert(NodeId(node.id), NodeNames { hostname, standalone });
+            let advertised = [
+                (Port::Standalone, &values.advertise_standalone),
+                (Port::Replica, &values.advertise_sentinel_replica),
+                (Port::Sentinel, &values.advertise_sentinel),
+            ];
+            let advertised = advertised.into_iter().filter(|_| is_own);
+            let advertised =
+                advertised.filter_map(|(port, it)| Some((port, it.clone()?))).collect();
+            let names = NodeNames { hostname, advertised, bound: BTreeMap::new() };
+            lock(&self.nodes).insert(NodeId(node.id), names);
         }
     }
 
@@ -54,15 +69,30 @@ impl Names {
         if *self.advertises_hostnames.get()? { self.hostname(node) } else { None }
     }
 
-    pub(super) fn advertised_standalone(&self, node: NodeId) -> Option<Address> {
-        lock(&self.nodes).get(&node)?.standalone.clone()
+    pub(super) fn advertised(&self, node: NodeId, port: Port) -> Option<Address> {
+        lock(&self.nodes).get(&node)?.advertised.get(&port).cloned()
     }
 
-    /// Returns a node's host name, a space and its advertised standalone address. Either may be
-    /// empty.
+    pub(super) fn set_bound(&self, own: NodeId, port: Port, addr: SocketAddr) {
+        lock(&self.nodes).entry(own).or_default().bound.insert(port, addr);
+    }
+
+    pub(super) fn bound(&self, node: NodeId, port: Port) -> Option<SocketAddr> {
+        lock(&self.nodes).get(&node)?.bound.get(&port).copied()
+    }
+
+    /// Returns words that are separated by spaces: a node's host name, its advertised standalone
+    /// address, and `SETTING=BOUND/ADVERTISED` for each further port. Absent values are empty.
     pub(super) fn encode(&self, node: NodeId) -> String {
-        let standalone = self.advertised_standalone(node).map(|address| address.to_string());
-        format!("{} {}", self.hostname(node).unwrap_or_default(), standalone.unwrap_or_default())
+        let advertised =
+            |port| self.advertised(node, port).map(|it| it.to_string()).unwrap_or_default();
+        let mut words = vec![self.hostname(node).unwrap_or_default(), advertised(Port::Standalone)];
+        for port in LATER_PORTS {
+            if let Some(bound) = self.bound(node, port) {
+                words.push(format!("{}={bound}/{}", port.setting(), advertised(port)));
+            }
+        }
+        words.join(" ")
     }
 
     /// Stores a peer's result of [`Names::encode`]. A later version may append words.
@@ -71,8 +101,20 @@ impl Names {
         // Parsing keeps separators and line breaks out of replies.
         let host = format!("{}:0", words.next()?).parse::<Address>().ok();
         let hostname = host.as_ref().and_then(Address::name).map(str::to_owned);
-        let standalone = words.next()?.parse().ok();
-        lock(&self.nodes).insert(from, NodeNames { hostname, standalone });
+        let mut names = NodeNames { hostname, ..NodeNames::default() };
+        names.advertised.extend(words.next()?.parse().ok().map(|it| (Port::Standalone, it)));
+        for (port, bound, advertised) in words.filter_map(parse_port) {
+            names.bound.insert(port, bound);
+            names.advertised.extend(advertised.map(|it| (port, it)));
+        }
+        lock(&self.nodes).insert(from, names);
         Some(())
     }
+}
+
+fn parse_port(word: &str) -> Option<(Port, SocketAddr, Option<Address>)> {
+    let (setting, addresses) = word.split_once('=')?;
+    let (bound, advertised) = addresses.split_once('/')?;
+    let port = LATER_PORTS.into_iter().find(|port| port.setting() == setting)?;
+    Some((port, bound.parse().ok()?, advertised.parse().ok()))
 }

@@ -1,19 +1,20 @@
 //! What a node learns from the others for operators and Sentinel clients: their names and
-//! standalone addresses, and on request their `/v1/state` documents.
+//! addresses, their choice of a master, and on request their `/v1/state` documents.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::mpsc::{self, Sender, SyncSender};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use engine::{Impairment, NodeId, NodeView};
 use server_common::address::Address;
 
-use super::Server;
 use super::loading::Loading;
 use super::names::Names;
+use super::sentinel::{Election, Report};
 use super::topology::Health;
+use super::{Port, Server};
 use crate::slots::SLOTS;
 use crate::sync::lock;
 
@@ -27,6 +28,8 @@ const STATE_REQUEST: u8 = 1;
 const STATE: u8 = 2;
 /// Continues with the sender's names; see [`Names::encode`].
 const NAMES: u8 = 3;
+/// Continues with the sender's [`Report`].
+const ELECTION: u8 = 4;
 
 /// The node that asks for this node's state, and the ID of its request.
 pub(crate) type StateRequest = (NodeId, [u8; 8]);
@@ -36,6 +39,8 @@ type StateReply = (NodeId, Vec<u8>);
 pub(super) struct Peers {
     sentinel_name: OnceLock<String>,
     names: Names,
+    own_standalone: OnceLock<SocketAddr>,
+    election: Mutex<Election>,
     /// Has each node that understands these messages.
     standalone: Mutex<BTreeMap<NodeId, Option<SocketAddr>>>,
     responder: Mutex<Option<SyncSender<StateRequest>>>,
@@ -61,19 +66,43 @@ impl Server {
         &self.peers.names
     }
 
-    /// Returns the standalone address of a node, for a client that has reached this node's
-    /// standalone port at `reached`. A wildcard stands for the host that cluster clients get.
-    pub(super) fn standalone_addr_of(
+    /// Stores the address of one of this node's ports once it is bound.
+    pub(crate) fn set_listen_addr(&self, own: NodeId, port: Port, addr: SocketAddr) {
+        match port {
+            Port::Standalone => _ = self.peers.own_standalone.set(addr),
+            _ => self.names().set_bound(own, port, addr),
+        }
+    }
+
+    pub(crate) fn standalone_addr(&self) -> Option<SocketAddr> {
+        self.peers.own_standalone.get().copied()
+    }
+
+    /// Returns the address of one of this node's ports.
+    pub(crate) fn listen_addr(&self, view: &NodeView, port: Port) -> Option<SocketAddr> {
+        self.bound_addr(view, view.node(), port)
+    }
+
+    fn bound_addr(&self, view: &NodeView, node: NodeId, port: Port) -> Option<SocketAddr> {
+        match port {
+            Port::Cluster => view.node_spec(node)?.client_addr,
+            Port::Standalone if node == view.node() => self.standalone_addr(),
+            Port::Standalone => *lock(&self.peers.standalone).get(&node)?,
+            Port::Replica | Port::Sentinel => self.names().bound(node, port),
+        }
+    }
+
+    /// Returns the address of a node's port, for a client that has reached this node at `reached`.
+    /// A wildcard stands for the host that cluster clients get.
+    pub(super) fn advertised_addr(
         &self,
         view: &NodeView,
         node: NodeId,
+        port: Port,
         reached: Option<IpAddr>,
     ) -> Option<Address> {
-        let mut addr = match node == view.node() {
-            true => self.standalone_addr()?,
-            false => (*lock(&self.peers.standalone).get(&node)?)?,
-        };
-        if let Some(advertised) = self.names().advertised_standalone(node) {
+        let mut addr = self.bound_addr(view, node, port)?;
+        if let Some(advertised) = self.names().advertised(node, port) {
             return Some(advertised);
         }
         let client_ip = view.node_spec(node).and_then(|spec| Some(spec.client_addr?.ip()));
@@ -96,6 +125,15 @@ impl Server {
         self.messenger().broadcast(&[&[TAG, NAMES], names.as_bytes()].concat().into());
         let addr = self.standalone_addr().map(|addr| addr.to_string()).unwrap_or_default();
         self.messenger().broadcast(&[&[TAG, ADDRESS], addr.as_bytes()].concat().into());
+        self.election().repeat_report();
+    }
+
+    pub(super) fn election(&self) -> MutexGuard<'_, Election> {
+        lock(&self.peers.election)
+    }
+
+    pub(super) fn announce_report(&self, report: Report) {
+        self.messenger().broadcast(&[&[TAG, ELECTION][..], &report.encode()].concat().into());
     }
 
     /// Returns why new clients should go to another node. A group without a quorum is no reason,
@@ -152,6 +190,7 @@ impl Server {
                 Some(())
             }
             (&NAMES, text) => self.names().receive(from, std::str::from_utf8(text).ok()?),
+            (&ELECTION, bytes) => Report::decode(bytes).map(|it| self.election().receive(from, it)),
             (&STATE_REQUEST, id) => {
                 lock(&self.peers.responder).as_ref()?.try_send((from, *id.first_chunk()?)).ok()
             }
@@ -184,6 +223,7 @@ mod tests {
         for (message, hostname) in [
             (&b"\x09\x03db-2.test public.test:16379"[..], Some("db-2.test")),
             (&b"\x09\x03 [::1]:6379"[..], None),
+            (&b"\x09\x03  sentinel_replica=[::1]:1/ sentinel=0.0.0.0:2/public.test:3"[..], None),
             (&b"\x09\x03 "[..], None),
         ] {
             server.messenger().connect(peer);

@@ -35,16 +35,19 @@ const CHANGED_SINCE_SECOND: &[&str] = &[
     "COMMAND DOCS flushdb",
     "COMMAND DOCS move",
     "COMMAND DOCS select",
+    // The role depends on the port.
+    "COMMAND DOCS role",
 ];
 
 /// The same since the third release.
-const CHANGED_SINCE_THIRD: &[&str] = &[];
+const CHANGED_SINCE_THIRD: &[&str] = &["COMMAND DOCS role"];
 
-/// The same since the fourth release.
-const CHANGED_SINCE_FOURTH: &[&str] = &["COMMAND DOCS sentinel"];
+/// The same since the fourth release. SENTINEL has the subcommand CKQUORUM.
+const CHANGED_SINCE_FOURTH: &[&str] =
+    &["COMMAND DOCS role", "COMMAND DOCS sentinel", "COMMAND INFO sentinel"];
 
 /// The same since the fifth release.
-const CHANGED_SINCE_FIFTH: &[&str] = &[];
+const CHANGED_SINCE_FIFTH: &[&str] = CHANGED_SINCE_FOURTH;
 
 /// The second release had no users, so its ACL categories are not binding.
 fn remove_categories(info: &mut Value) {

@@ -2,16 +2,18 @@
 # Runs client, cache, session, lock, rate limiter and job queue libraries, unchanged, against three
 # FlareDB nodes and against Redis as the control: `run.sh [SCENARIO...]`, by default all but
 # `bullmq-soak` and the `*-backlog` ones. Prints a line per scenario and server: `ok` or `FAILED`.
-# The `*-cluster` scenarios use the cluster ports and a Redis Cluster; all others use the standalone
-# ports and one Redis.
+# The `*-cluster` scenarios use the cluster ports and a Redis Cluster, and `*-sentinel-port` the
+# Sentinel ports. All others use the standalone ports and one Redis. Those with Sentinel kill a node,
+# and have no control.
 #
 # Needs python3, Node.js 20, redis-server 7 and redis-cli. go-redis also needs Go 1.25, the Java
-# libraries need JDK 17 and Maven, and Sidekiq needs `sidekiq` (Debian's ruby-sidekiq 6.4.1). The
-# other libraries are installed under WORK.
+# libraries need JDK 17 and Maven, and Sidekiq needs `sidekiq` (Debian's ruby-sidekiq 6.4.1).
+# rueidis needs Go, redis-rs needs cargo, and redis-rb and Predis need Debian's ruby-redis, php-cli
+# and php-predis. The other libraries are installed under WORK.
 #   FLAREDB       the binary [default: target/release/flaredb]
 #   REDIS_SERVER  the control [default: redis-server]
 #   SERVERS       the servers to test [default: "redis flaredb"]
-#   PORT          the first of 16 loopback ports [default: 26400]
+#   PORT          the first of 22 loopback ports [default: 26400]
 #   WORK          the directory for libraries, data and logs [default: target/libraries]
 #   JOBS, KILLS   the size of `bullmq-soak` [default: 10000 jobs, 20 leader kills]
 # `backlog` stands for all `*-backlog` scenarios; backlog.py lists their settings.
@@ -28,7 +30,8 @@ python_packages=(redis==7.4.1 redlock-py==1.0.8 limits==5.8.0 rq==3.1.0 celery==
     django==5.2.20 django-redis==7.0.0)
 node_packages=(ioredis@6.2.0 redis@6.4.0 redlock@4.2.0 rate-limiter-flexible@11.7.1 bullmq@6.9.0
     socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0)
-go_package=github.com/redis/go-redis/v9@v9.24.1
+go_packages=(github.com/redis/go-redis/v9@v9.24.1 github.com/redis/rueidis@v1.0.80)
+rust_package=redis@1
 java_packages=(redis.clients:jedis:8.0.2 io.lettuce:lettuce-core:7.9.0.RELEASE
     org.redisson:redisson:4.8.0 org.slf4j:slf4j-simple:1.7.36
     org.springframework.session:spring-session-data-redis:4.2.0 org.springframework:spring-web:7.1.0
@@ -36,13 +39,15 @@ java_packages=(redis.clients:jedis:8.0.2 io.lettuce:lettuce-core:7.9.0.RELEASE
 python_scenarios=(redis-py-lock redlock-py limits limits-reset rq celery django-redis)
 node_scenarios=(redlock rate-limiter-flexible bullmq socket.io socket.io-sharded)
 uses_streams='taskiq|faststream'
-uses_go='(^| )go-redis'
+uses_go='(^| )go-redis|rueidis'
 uses_java='jedis|lettuce|redisson|spring-session'
 scenarios=("$@")
 if [ $# -eq 0 ]; then
     scenarios=("${python_scenarios[@]}" taskiq faststream "${node_scenarios[@]}")
     scenarios+=({go-redis,jedis,lettuce,redisson}{,-cluster})
-    scenarios+=({go-redis,jedis{,-pool},lettuce{,-replica},ioredis-replica}-sentinel)
+    scenarios+=({go-redis,jedis{,-pool},lettuce{,-replica},ioredis-replica,redisson}-sentinel)
+    scenarios+=({jedis{,-pool},lettuce-replica,redisson}-sentinel-port)
+    scenarios+=({redis-rs,predis,redis-rb,rueidis}-sentinel-port)
     # Runs last because it leaves keyspace notifications enabled.
     scenarios+=(spring-session)
 elif [ "$*" = backlog ]; then
@@ -64,9 +69,19 @@ build_go() (
     cd "$work/go"
     cp "$here/go_redis.go" .
     if [ ! -e go.mod ]; then go mod init scenario; fi
-    go get "$go_package"
+    go get "${go_packages[@]}"
     go build -o go_redis .
     go build -o sentinel "$here/sentinel/client.go"
+    go build -o rueidis "$here/sentinel/rueidis.go"
+)
+
+build_rust() (
+    mkdir -p "$work/rust/src"
+    cd "$work/rust"
+    printf '[package]\nname = "client"\nedition = "2024"\n[workspace]\n' > Cargo.toml
+    cp "$here/sentinel/client.rs" src/main.rs
+    cargo add --quiet "$rust_package" --features sentinel
+    cargo build --quiet --target-dir target
 )
 
 build_java() (
@@ -124,8 +139,8 @@ start_redis_cluster() {
     done
 }
 
-# Node N has the standalone port PORT+N, the cluster port PORT+3+N and the peer port PORT+6+N.
-# Starts those that do not run.
+# Node N has the standalone port PORT+N, the cluster port PORT+3+N, the peer port PORT+6+N, the
+# Sentinel port PORT+15+N and the replica port PORT+18+N. Starts those that do not run.
 start_flaredb() {
     local node peer
     for node in 1 2 3; do
@@ -135,6 +150,10 @@ start_flaredb() {
             printf 'data = "%s"\n' "$work/run/node-$node"
             printf 'cores = 1\npin = false\ngroups = 6\nreplicas = 3\n'
             printf 'standalone = "127.0.0.1:%d"\n' $((port + node))
+            printf 'sentinel = "127.0.0.1:%d"\n' $((port + 15 + node))
+            if [ -n "${has_replica_ports:-}" ]; then
+                printf 'sentinel_replica = "127.0.0.1:%d"\n' $((port + 18 + node))
+            fi
             for peer in 1 2 3; do
                 printf '\n[[nodes]]\nid = %d\n' "$peer"
                 printf 'client = "127.0.0.1:%d"\n' $((port + 3 + peer))
@@ -147,7 +166,23 @@ start_flaredb() {
     done
     for node in 1 2 3; do
         wait_for cluster_state:ok redis-cli -p $((port + 3 + node)) cluster info
+        wait_for 'config-epoch?[1-9]' redis-cli -p $((port + 15 + node)) sentinel masters
     done
+}
+
+# Restarts the nodes if they need replica ports and have none, or the other way round. Without them,
+# the standalone ports are listed as replicas.
+configure_replica_ports() {
+    local wanted="" node pid
+    if [[ $1 == *-sentinel-port ]]; then wanted=yes; fi
+    if [ "$wanted" = "${has_replica_ports:-}" ]; then return; fi
+    has_replica_ports=$wanted
+    for node in 1 2 3; do
+        pid=$(cat "$work/run/node-$node.pid")
+        kill -9 "$pid"
+        while kill -0 "$pid" 2> /dev/null; do sleep 0.1; done
+    done
+    start_flaredb
 }
 
 stop_servers() {
@@ -171,8 +206,16 @@ run_scenario() {
         timeout 300 java -cp "$work/java:$work/java/jars/*" Client "${@:2}"
     elif [ "$scenario" = ioredis-replica-sentinel ]; then
         ROLE=slave timeout 300 node "$here/sentinel/client.js" "${@:2}"
-    elif [[ $scenario == *-sentinel ]]; then
-        timeout 300 java -cp "$work/java:$work/java/jars/*" EventClient "$@"
+    elif [ "$scenario" = redis-rs-sentinel-port ]; then
+        timeout 300 "$work/rust/target/debug/client" "${@:2}"
+    elif [ "$scenario" = predis-sentinel-port ]; then
+        timeout 300 php "$here/sentinel/client.php" "${@:2}"
+    elif [ "$scenario" = redis-rb-sentinel-port ]; then
+        timeout 300 ruby "$here/sentinel/client.rb" "${@:2}"
+    elif [ "$scenario" = rueidis-sentinel-port ]; then
+        timeout 300 "$work/go/rueidis" "${@:2}"
+    elif [[ $scenario == *-sentinel* ]]; then
+        timeout 300 java -cp "$work/java:$work/java/jars/*" EventClient "${1%-port}" "${@:2}"
     elif [[ $scenario =~ $uses_go ]]; then
         timeout 300 "$work/go/go_redis" "$@"
     elif [[ $scenario =~ $uses_java ]]; then
@@ -189,6 +232,7 @@ mkdir -p "$work/run"
 install_libraries
 if [[ ${scenarios[*]} =~ $uses_go ]]; then build_go; fi
 if [[ ${scenarios[*]} =~ $uses_java ]]; then build_java; fi
+if [[ ${scenarios[*]} == *redis-rs* ]]; then build_rust; fi
 export NODE_PATH=$work/node_modules PYTHONDONTWRITEBYTECODE=1
 trap 'stop_servers 2> /dev/null' EXIT
 for server in $servers; do "start_$server"; done
@@ -198,12 +242,14 @@ status=0
 for scenario in "${scenarios[@]}"; do
     for server in $servers; do
         case $server:$scenario in
-            redis:bullmq-soak | redis:*-sentinel) continue ;;
+            redis:bullmq-soak | redis:*-sentinel*) continue ;;
             redis:*-cluster) ports=($((port + 10)) $((port + 11)) $((port + 12))) ;;
             redis:*) ports=("$port" "$port" "$port") ;;
             *-cluster) ports=($((port + 4)) $((port + 5)) $((port + 6))) ;;
+            *-sentinel-port) ports=($((port + 16)) $((port + 17)) $((port + 18))) ;;
             *) ports=($((port + 1)) $((port + 2)) $((port + 3))) ;;
         esac
+        if [ "$server" = flaredb ]; then configure_replica_ports "$scenario"; fi
         # The scenarios for both ports of FlareDB use the same keys.
         if [ "$server" = flaredb ]; then wait_for OK redis-cli -p $((port + 1)) flushall; fi
         log=$work/run/$scenario-$server.log
@@ -213,8 +259,8 @@ for scenario in "${scenarios[@]}"; do
             0) result=ok ;;
             *) result=FAILED summary="${summary:+$summary; }see $log" status=1 ;;
         esac
-        printf '%-24s %-8s %-8s %s\n' "$scenario" "$server" "$result" "$summary"
-        if [[ $scenario == *-sentinel ]]; then start_flaredb; fi
+        printf '%-30s %-8s %-8s %s\n' "$scenario" "$server" "$result" "$summary"
+        if [[ $scenario == *-sentinel* ]]; then start_flaredb; fi
     done
 done
 exit $status

@@ -14,6 +14,7 @@ mod operations;
 mod readiness;
 mod replay;
 mod sentinel;
+mod sentinel_port;
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -83,7 +83,8 @@ impl Connection {
         // Clients often repeat a command.
         let (name, last) = (args.at(0), command::SPECS.get(usize::from(self.trace.command)));
         let last = last.filter(|last| name.eq_ignore_ascii_case(last.name.as_bytes()));
-        let Some(spec) = last.or_else(|| command::find(name)) else {
+        let (spec, port) = (last.or_else(|| command::find(name)), self.session.port);
+        let Some(spec) = spec.filter(|spec| port.has_command(spec)) else {
             // An HTTP request, which a web page may have made a browser send.
             self.closing |=
                 [&b"post"[..], b"host:"].iter().any(|word| args.at(0).eq_ignore_ascii_case(word));
@@ -94,6 +95,8 @@ impl Connection {
             self.reject_arity(spec, context);
         } else if !self.session.is_unrestricted() && !self.authorize(spec, args, context) {
             return None;
+        } else if let Err(error) = port.check_role(spec) {
+            self.reject(&error, context);
         } else if !self.pubsub.concerns(spec)
             || !self.execute_pubsub(spec, args, once.is_some(), context)
         {

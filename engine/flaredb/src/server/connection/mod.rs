@@ -16,7 +16,7 @@ use crate::resp::{Limits, Parser, ProtocolError, Version, Writer};
 use crate::server::job::{FanOut, Jobs};
 use crate::server::render;
 use crate::slots::Route;
-use crate::state::{ClientCounters, Server};
+use crate::state::{ClientCounters, Port, Server};
 use access::Access;
 use batches::Membership;
 use blocking::Blocking;
@@ -205,9 +205,16 @@ impl Connection {
     /// like one Redis server.
     #[must_use]
     pub fn standalone(info: ConnectionInfo, server: Arc<Server>) -> Self {
+        Self::on_port(Port::Standalone, info, server)
+    }
+
+    /// Creates the state of a new connection to any port.
+    pub(crate) fn on_port(port: Port, info: ConnectionInfo, server: Arc<Server>) -> Self {
         let mut connection = Self::new(info, server);
-        (connection.session.standalone, connection.session.has_databases) = (true, true);
-        connection.session.note(|entry| entry.standalone = true);
+        let (session, is_one_server) = (&mut connection.session, port != Port::Cluster);
+        (session.port, session.standalone) = (port, is_one_server);
+        session.has_databases = is_one_server;
+        session.note(|entry| entry.port = port);
         connection
     }
 

@@ -18,8 +18,8 @@ use crate::kv::{Kv, hash};
 use crate::plant::PubSubPlant as Plant;
 use crate::resp::reply::Reply;
 use crate::resp::{Version, Writer};
-use crate::state::Server;
 use crate::state::pubsub::{Kind, Subscriber};
+use crate::state::{Port, Server};
 
 /// Steps with faults, and then as many without.
 const STEPS: u64 = 400;
@@ -34,7 +34,7 @@ struct Node {
 impl Node {
     fn start() -> Self {
         let server = Server::new(Settings::for_tests());
-        let mut subscriber = Subscriber::new(1, ConnectionWaker::default());
+        let mut subscriber = Subscriber::new(1, Port::Cluster, ConnectionWaker::default());
         let (mut out, channel) = (Vec::new(), [&b"__keyevent@0__:rpush"[..]]);
         let writer = &mut Writer::new(&mut out, Version::Two);
         subscriber.subscribe(server.pubsub(), Kind::Channel, &channel, writer).unwrap();

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex};
 
 use engine::ConnectionWaker;
 
+use super::reserved::is_sentinel_channel;
 use crate::resp::{Version, Writer};
+use crate::state::Port;
 use crate::sync::lock;
 
 /// A subscriber is disconnected when more than this many bytes wait for it.
@@ -85,6 +87,8 @@ pub(super) fn mark_as_push(writer: &mut Writer<'_>, start: usize) {
 pub(super) struct Inbox {
     waker: ConnectionWaker,
     queue: Mutex<Queue>,
+    /// Set on the Sentinel port, which carries no messages of applications.
+    takes_only_events: bool,
 }
 
 #[derive(Debug, Default)]
@@ -109,8 +113,12 @@ impl InboxGauge {
 }
 
 impl Inbox {
-    pub(super) fn new(waker: ConnectionWaker) -> Self {
-        Self { waker, queue: Mutex::default() }
+    pub(super) fn new(waker: ConnectionWaker, port: Port) -> Self {
+        Self { waker, queue: Mutex::default(), takes_only_events: port == Port::Sentinel }
+    }
+
+    pub(super) fn takes(&self, channel: &[u8]) -> bool {
+        !self.takes_only_events || is_sentinel_channel(channel)
     }
 
     /// Queues a message, or evicts the subscriber if too many wait. Returns whether it was queued.
@@ -174,7 +182,8 @@ mod tests {
             ((256 << 20) + 1, 256 << 10, true),
             ((256 << 20) + 1, (256 << 10) + 1, false),
         ] {
-            let (inbox, node_bytes) = (Inbox::new(ConnectionWaker::default()), Arc::default());
+            let (inbox, node_bytes) =
+                (Inbox::new(ConnectionWaker::default(), Port::Cluster), Arc::default());
             assert!(inbox.push(&Frame::rendered(vec![0; unread - OVERHEAD_BYTES], &node_bytes)));
             let next = Frame::rendered(Vec::new(), &node_bytes);
             node_bytes.store(on_node, Ordering::Relaxed);

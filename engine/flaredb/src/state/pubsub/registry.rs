@@ -170,7 +170,8 @@ impl Registry {
             // An evicted subscriber may have many more matching patterns.
             if inboxes.values().any(|inbox| inbox.eviction().is_none()) {
                 let frame = Frame::new(words, &self.waiting_bytes);
-                let addressed = inboxes.iter().filter(|(id, _)| is_addressed(**id));
+                let addressed =
+                    inboxes.iter().filter(|(id, inbox)| is_addressed(**id) && inbox.takes(channel));
                 receivers += addressed.filter(|(_, inbox)| inbox.push(&frame)).count() as u64;
             }
         };

@@ -8,6 +8,7 @@ use engine::ConnectionWaker;
 use super::inbox::{Inbox, mark_as_push};
 use super::{Kind, PATTERN_BYTES_MAX, PubSub};
 use crate::resp::Writer;
+use crate::state::Port;
 use crate::sync::lock;
 
 /// The maximum memory of one connection's subscriptions.
@@ -30,10 +31,10 @@ pub(crate) struct Subscriber {
 }
 
 impl Subscriber {
-    pub(crate) fn new(client: u64, waker: ConnectionWaker) -> Self {
+    pub(crate) fn new(client: u64, port: Port, waker: ConnectionWaker) -> Self {
         Self {
             client,
-            inbox: Arc::new(Inbox::new(waker)),
+            inbox: Arc::new(Inbox::new(waker, port)),
             names: Default::default(),
             bytes: 0,
             is_monitor: false,

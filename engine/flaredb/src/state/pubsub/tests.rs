@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use super::inbox::{INBOX_BYTES_MAX, NODE_BYTES_MAX};
 use super::*;
 use crate::resp::{Version, Writer};
+use crate::state::Port;
 
 const PEER: NodeId = NodeId(2);
 
@@ -16,7 +17,8 @@ fn node() -> PubSub {
 }
 
 fn try_subscribe(node: &PubSub, client: u64, kind: Kind, name: &[u8]) -> Option<Subscriber> {
-    let (mut subscriber, mut out) = (Subscriber::new(client, ConnectionWaker::default()), vec![]);
+    let (mut subscriber, mut out) =
+        (Subscriber::new(client, Port::Cluster, ConnectionWaker::default()), vec![]);
     subscriber.subscribe(node, kind, &[name], &mut Writer::new(&mut out, Version::Two)).ok()?;
     Some(subscriber)
 }

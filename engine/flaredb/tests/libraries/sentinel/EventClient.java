@@ -9,7 +9,16 @@ import java.util.Arrays;
 import java.util.LinkedHashSet;
 import java.util.Set;
 import java.util.concurrent.CancellationException;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Supplier;
+import org.redisson.Redisson;
+import org.redisson.api.RBlockingQueue;
+import org.redisson.api.RTopic;
+import org.redisson.api.RedissonClient;
+import org.redisson.api.redisnode.RedisNode;
+import org.redisson.api.redisnode.RedisNodes;
+import org.redisson.config.Config;
 import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
 import redis.clients.jedis.Jedis;
@@ -19,11 +28,12 @@ import redis.clients.jedis.RedisSentinelClient;
 import redis.clients.jedis.exceptions.JedisException;
 
 /**
- * The clients that leave a node only after an event from Sentinel. Each kills its node, and must
- * write again within 10 s. Takes the scenario and the standalone ports.
+ * The clients that leave a node only when Sentinel names another. Each kills its node, and must
+ * write again within 10 s. Takes the scenario and the ports of the Sentinels.
  */
 final class EventClient {
     private static final String MASTER = "mymaster";
+    private static final int ITEMS = 300;
     private static final String USER = "watcher";
     private static final String PASSWORD = "secret";
     /** The rules that CLIENTS.md gives for connections to Sentinels. */
@@ -46,7 +56,8 @@ final class EventClient {
                     System.out.println("moved after " + millis + " ms");
                     return;
                 }
-            } catch (JedisException | RedisException | CancellationException error) {
+            } catch (JedisException | RedisException | org.redisson.client.RedisException
+                    | CancellationException error) {
                 System.err.println(error);
             }
             Thread.sleep(100);
@@ -93,6 +104,48 @@ final class EventClient {
         }
     }
 
+    /** Redisson asks another Sentinel every second, and drops its connections if they disagree. */
+    private static void redisson(Set<HostAndPort> sentinels) throws InterruptedException {
+        Config config = new Config();
+        var servers = config.useSentinelServers().setMasterName(MASTER);
+        sentinels.forEach(at -> servers.addSentinelAddress("redis://" + at));
+        RedissonClient client = Redisson.create(config);
+        try {
+            var nodes = client.getRedisNodes(RedisNodes.SENTINEL_MASTER_SLAVE);
+            var master = nodes.getMaster().getAddr();
+            AtomicInteger taken = new AtomicInteger();
+            AtomicInteger heard = new AtomicInteger();
+            RBlockingQueue<Integer> queue = client.getBlockingQueue("jobs");
+            queue.subscribeOnElements(item -> {
+                taken.incrementAndGet();
+                return CompletableFuture.completedFuture(null);
+            });
+            RTopic topic = client.getTopic("news");
+            topic.addListener(Integer.class, (channel, item) -> heard.incrementAndGet());
+            for (int item = 0; item < ITEMS; item++) {
+                queue.add(item);
+                topic.publish(item);
+                client.getLock("lock").lock();
+                client.getLock("lock").unlock();
+                if (!nodes.getMaster().getAddr().equals(master)) {
+                    throw new AssertionError("failover on a healthy cluster");
+                }
+                Thread.sleep(50);
+            }
+            Thread.sleep(1000);
+            if (taken.get() != ITEMS || heard.get() != ITEMS) {
+                throw new AssertionError(taken + " items and " + heard + " messages of " + ITEMS);
+            }
+            failOver(() -> {
+                client.getBucket("a").set("1");
+                var info = nodes.getMaster().info(RedisNode.InfoSection.SERVER);
+                return "process_id:" + info.get("process_id") + "\r";
+            });
+        } finally {
+            client.shutdown();
+        }
+    }
+
     public static void main(String[] arguments) throws InterruptedException {
         Set<HostAndPort> sentinels = new LinkedHashSet<>();
         for (String port : Arrays.copyOfRange(arguments, 1, arguments.length)) {
@@ -106,6 +159,7 @@ final class EventClient {
             case "jedis-pool-sentinel" -> jedisPool(sentinels);
             case "jedis-sentinel" -> jedis(sentinels);
             case "lettuce-replica-sentinel" -> lettuce(sentinels);
+            case "redisson-sentinel" -> redisson(sentinels);
             default -> throw new IllegalArgumentException("unknown scenario " + arguments[0]);
         }
     }

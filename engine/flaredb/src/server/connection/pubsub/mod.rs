@@ -112,7 +112,7 @@ impl Connection {
         context: &mut ProtocolContext<'_>,
     ) -> bool {
         let mut active = self.pubsub.active.take().unwrap_or_else(|| {
-            let subscriber = Subscriber::new(self.session.id, context.waker());
+            let subscriber = Subscriber::new(self.session.id, self.session.port, context.waker());
             self.session.note(|entry| entry.inbox = subscriber.gauge());
             Box::new(Active {
                 server: Arc::clone(&self.server),
