@@ -24,13 +24,25 @@ pub(crate) enum BankOp {
     Transfer,
     /// Moves the amount with a withdrawal and a deposit in one request. RESP only.
     TransferByCommands,
+    /// Reads the first balance, writes it less the amount, and deposits that amount. RESP only.
+    TransferWithDeposit,
     /// Reads a balance, and writes it increased by one.
     Increment,
 }
 
 impl BankOp {
-    const ALL: [Self; 5] =
-        [Self::Open, Self::Total, Self::Transfer, Self::TransferByCommands, Self::Increment];
+    const ALL: [Self; 6] = [
+        Self::Open,
+        Self::Total,
+        Self::Transfer,
+        Self::TransferByCommands,
+        Self::TransferWithDeposit,
+        Self::Increment,
+    ];
+
+    fn is_transfer(self) -> bool {
+        matches!(self, Self::Transfer | Self::TransferByCommands | Self::TransferWithDeposit)
+    }
 
     fn name(self) -> &'static [u8] {
         match self {
@@ -38,6 +50,7 @@ impl BankOp {
             Self::Total => b"TOTAL",
             Self::Transfer => b"TRANSFER",
             Self::TransferByCommands => b"MOVE",
+            Self::TransferWithDeposit => b"PAY",
             Self::Increment => b"INCR",
         }
     }
@@ -59,9 +72,9 @@ impl BankRequest {
         let op = BankOp::ALL.into_iter().find(|op| op.name() == name)?;
         let accounts = accounts.iter().map(|account| account.text().map(String::into_bytes));
         let accounts: Vec<_> = accounts.collect::<Option<_>>()?;
-        let is_transfer = matches!(op, BankOp::Transfer | BankOp::TransferByCommands);
         let amount = amount.text()?.parse().ok()?;
-        (accounts.len() == 1 + usize::from(is_transfer)).then_some(Self { op, amount, accounts })
+        let is_complete = accounts.len() == 1 + usize::from(op.is_transfer());
+        is_complete.then_some(Self { op, amount, accounts })
     }
 
     /// Returns the balances to write, given those that a transfer or an increment has read.
@@ -105,7 +118,7 @@ impl BankLoad {
             BankOp::Total => 0,
             BankOp::Increment => 1,
             // With equal amounts, a lost withdrawal and a lost deposit would cancel in the total.
-            BankOp::Transfer | BankOp::TransferByCommands => {
+            BankOp::Transfer | BankOp::TransferByCommands | BankOp::TransferWithDeposit => {
                 1 + self.started.fetch_add(1, Ordering::Relaxed) % AMOUNT_MAX
             }
         };

@@ -55,7 +55,9 @@ impl BankCall {
                 self.append_reads(SUCCESS, message);
                 TXN
             }
-            BankOp::TransferByCommands => unreachable!("etcd has no commands"),
+            BankOp::TransferByCommands | BankOp::TransferWithDeposit => {
+                unreachable!("etcd has no commands")
+            }
         }
     }
 

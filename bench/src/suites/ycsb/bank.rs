@@ -66,6 +66,7 @@ pub(super) fn submit(client: &Client<Bank>, command: Reply) -> Option<PendingRep
             let commands = [Command::Withdraw(amount), Command::Deposit(amount)];
             reply(client.write_many(accounts.iter().zip(commands)), |_| integer(1))
         }
+        BankOp::TransferWithDeposit => reply(pay(client.clone(), request), integer),
         BankOp::Transfer | BankOp::Increment => reply(transact(client.clone(), request), integer),
     })
 }
@@ -80,6 +81,20 @@ async fn transact(client: Client<Bank>, request: BankRequest) -> Outcome {
         for (key, balance) in request.accounts.iter().zip(balances) {
             tx.write(key, Command::Set(balance));
         }
+        Ok(runs.get())
+    });
+    transaction.await
+}
+
+/// Reads only the source, and credits the target with a command. Returns how often the closure has
+/// run.
+async fn pay(client: Client<Bank>, request: BankRequest) -> Outcome {
+    let (source, target, runs) = (&request.accounts[0], &request.accounts[1], Cell::new(0));
+    let transaction = client.transact(async |tx| {
+        runs.set(runs.get() + 1);
+        let rest = tx.read(source, ()).await?.checked_sub(request.amount);
+        tx.write(source, Command::Set(rest.ok_or(Error::rejected(InsufficientFunds))?));
+        tx.write(target, Command::Deposit(request.amount));
         Ok(runs.get())
     });
     transaction.await

@@ -24,6 +24,7 @@ const PAIRS: usize = 1 << 20;
 const ATTEMPTS: Unit = ("attempts", Better::Less);
 const WRITE_MANY: Who<'static> = (Role::Ours, "ranges, write_many");
 const TRANSACT: Who<'static> = (Role::Ours, "ranges, transact");
+const DEPOSIT: Who<'static> = (Role::Ours, "ranges, transact with a deposit");
 const LEADERS_POLL: Duration = Duration::from_millis(100);
 const LEADERS_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -90,7 +91,11 @@ impl Ledger {
     fn forms(&self, op: BankOp) -> Vec<(Who<'static>, BankOp)> {
         match (self.cluster.peer(), op) {
             (Peer::Etcd, _) => vec![(Peer::Etcd.who(), op)],
-            (_, BankOp::Transfer) => vec![(WRITE_MANY, BankOp::TransferByCommands), (TRANSACT, op)],
+            (_, BankOp::Transfer) => vec![
+                (WRITE_MANY, BankOp::TransferByCommands),
+                (DEPOSIT, BankOp::TransferWithDeposit),
+                (TRANSACT, op),
+            ],
             _ => vec![(TRANSACT, op)],
         }
     }
