@@ -181,6 +181,8 @@ pub(crate) enum SentinelPlant {
     OneVoteSuffices,
     /// A node that is cut off elects itself before it notices that.
     MinorityDoesNotWait,
+    /// The last report of a peer still counts after its downgrade.
+    StaleReportKept,
 }
 
 macro_rules! impl_is_enabled {

@@ -74,7 +74,7 @@ impl Config {
             ("sentinel", values.sentinel.map(Address::Ip), standalone),
             ("sentinel_replica", values.sentinel_replica.map(Address::Ip), standalone),
             ("advertise_sentinel", values.advertise_sentinel.clone(), sentinel),
-            ("advertise_sentinel_replica", values.advertise_sentinel_replica.clone(), replica),
+            ("advertise_replica", values.advertise_replica.clone(), replica),
         ] {
             if let (Some(address), None) = (address, needed_port) {
                 return Err(invalid(key, address, why));

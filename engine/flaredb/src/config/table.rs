@@ -102,7 +102,7 @@ settings! {
     /// HOST:PORT of the read-only replica that Sentinel clients are told of; needs `standalone`
     sentinel_replica: SocketAddr, address();
     /// HOST:PORT at which clients reach the replica port, if not the one that is bound
-    advertise_sentinel_replica: Address, advertised_address().require(is_dialable, NOT_DIALABLE);
+    advertise_replica: Address, advertised_address().require(is_dialable, NOT_DIALABLE);
     /// Master name for Sentinel clients
     sentinel_name: String = "mymaster".into(), text("NAME")
         .require(|name| !name.is_empty(), "must not be empty");

@@ -18,6 +18,9 @@ enum Change {
     Up(Instance),
     /// An election has replaced this master.
     Replaced(Instance),
+    /// The clients of the standalone port must leave this instance. They may use any node, because
+    /// those of earlier releases name themselves.
+    Left(Instance),
 }
 
 /// An instance that clients may know. After a node has moved, its old address is down.
@@ -26,12 +29,16 @@ struct Watched {
     /// Counted in polls, so that a pause of this process does not count.
     down_ms: u64,
     is_reported_down: bool,
+    /// The clients of the standalone port have been told to leave it since it was last up.
+    is_left: bool,
 }
 
 #[derive(Default)]
 pub(super) struct SentinelEvents {
     watched: Vec<Watched>,
     elected: Option<Instance>,
+    /// The master to which the clients of the standalone port were last sent.
+    announced: Option<Instance>,
 }
 
 impl SentinelEvents {
@@ -45,11 +52,14 @@ impl SentinelEvents {
         let known = Vec::from_iter(view.nodes().iter().filter_map(|node| instance(node.id)));
         let up = Vec::from_iter(known.iter().filter(|it| sentinel.is_up(it.node)).cloned());
         let mut changes = self.watch(&known);
-        if sentinel.master().is_some() {
+        if let Some(master) = sentinel.master() {
             let has_majority = 2 * view.disconnected_count() < view.node_count();
             let down_after_ms = if has_majority { DOWN_AFTER_MS } else { MINORITY_DOWN_AFTER_MS };
             changes.extend(self.advance(&up, down_after_ms));
             changes.extend(sentinel.elected().and_then(|elected| self.follow(elected)));
+            changes.extend(self.redirect(&master));
+            // Other events would name the current addresses of a node that has moved.
+            changes.retain(|change| !matches!(change, Change::Down(it) if !known.contains(it)));
         } else {
             // There is no node to send clients to. Losses are reported once there is one.
             self.watched.iter_mut().for_each(|it| it.down_ms = 0);
@@ -64,7 +74,12 @@ impl SentinelEvents {
             if self.watched.iter().all(|it| it.instance != *instance) {
                 changes.push(Change::Found(instance.clone()));
                 let instance = instance.clone();
-                self.watched.push(Watched { instance, down_ms: 0, is_reported_down: false });
+                self.watched.push(Watched {
+                    instance,
+                    down_ms: 0,
+                    is_reported_down: false,
+                    is_left: false,
+                });
             }
         }
         changes
@@ -73,6 +88,27 @@ impl SentinelEvents {
     fn follow(&mut self, elected: Instance) -> Option<Change> {
         let previous = self.elected.replace(elected.clone());
         previous.filter(|previous| *previous != elected).map(Change::Replaced)
+    }
+
+    /// Returns the moves to `master` for the standalone port: from each lost node, and from an
+    /// announced master that has not become or stayed the elected one.
+    fn redirect(&mut self, master: &Instance) -> Vec<Change> {
+        let is_elected = self.elected.as_ref() == Some(master);
+        let mut changes = Vec::new();
+        for watched in &mut self.watched {
+            let is_announced = self.announced.as_ref() == Some(&watched.instance);
+            let is_replaced = is_announced && is_elected && watched.instance != *master;
+            // One event serves for a loss and for the election that it causes.
+            watched.is_left &= watched.down_ms > 0;
+            if (watched.is_reported_down || is_replaced) && !watched.is_left {
+                watched.is_left = true;
+                changes.push(Change::Left(watched.instance.clone()));
+            }
+        }
+        if is_elected || !changes.is_empty() {
+            self.announced = Some(master.clone());
+        }
+        changes
     }
 
     /// Counts one interval, and returns the changes to report.
@@ -125,30 +161,22 @@ struct Events<'a> {
 impl Events<'_> {
     fn of(&self, change: &Change, port: Port) -> Vec<Event> {
         match change {
-            // The standalone port also has the subscribers of applications, so it says less.
+            Change::Down(lost) => self.about("+sdown", lost.node),
+            Change::Up(returned) => self.about("-sdown", returned.node),
+            Change::Left(old) if port == Port::Standalone => vec![self.switch(old)],
             Change::Found(found) if port == Port::Sentinel => {
                 let replica = self.replica(found.node).map(|text| ("+slave", text));
                 let sentinel = self.sentinel(found.node).map(|text| ("+sentinel", text));
                 replica.into_iter().chain(sentinel).collect()
             }
-            Change::Found(_) => Vec::new(),
-            Change::Down(lost) => {
-                // A client of the standalone port may use any node, as those of earlier releases
-                // name themselves.
-                let switch = (port == Port::Standalone).then(|| self.switch(lost));
-                switch.into_iter().chain(self.about("+sdown", lost.node)).collect()
+            Change::Replaced(old) if port == Port::Sentinel => {
+                let epoch = ("+new-epoch", self.sentinel.epoch().to_string());
+                let replicas = self.sentinel.replicas(self.master.node).into_iter();
+                let texts = replicas.filter_map(|replica| self.replica(replica.node));
+                let found = texts.map(|text| ("+slave", text));
+                [epoch, self.switch(old)].into_iter().chain(found).collect()
             }
-            Change::Up(returned) => self.about("-sdown", returned.node),
-            Change::Replaced(old) => {
-                let mut events = vec![self.switch(old)];
-                if port == Port::Sentinel {
-                    events.insert(0, ("+new-epoch", self.sentinel.epoch().to_string()));
-                    let replicas = self.sentinel.replicas(self.master.node).into_iter();
-                    let texts = replicas.filter_map(|replica| self.replica(replica.node));
-                    events.extend(texts.map(|text| ("+slave", text)));
-                }
-                events
-            }
+            Change::Left(_) | Change::Found(_) | Change::Replaced(_) => Vec::new(),
         }
     }
 
@@ -189,6 +217,33 @@ mod tests {
 
     fn at(address: &str) -> Instance {
         Instance { node: NodeId(2), address: address.parse().unwrap() }
+    }
+
+    #[test]
+    fn the_standalone_port_announces_each_move_once_and_takes_back_a_premature_one() {
+        let [first, second] = ["first:1", "second:1"].map(at);
+        let both = [first.clone(), second.clone()];
+        let mut events = SentinelEvents::default();
+        events.watch(&both);
+        let mut poll = |times: usize, up: &[Instance], elected: &Instance| {
+            let master = if up.contains(elected) { elected } else { &up[0] };
+            events.follow(elected.clone());
+            Vec::from_iter((0..times).flat_map(|_| {
+                events.advance(up, DOWN_AFTER_MS);
+                events.redirect(master)
+            }))
+        };
+        assert_eq!(poll(2, &both, &first), []);
+        // The master returns before an election.
+        assert_eq!(poll(9, &both[1..], &first), [Change::Left(first.clone())]);
+        assert_eq!(poll(9, &both, &first), [Change::Left(second.clone())]);
+        // The election follows the loss.
+        assert_eq!(poll(9, &both[1..], &first), [Change::Left(first.clone())]);
+        assert_eq!(poll(9, &both[1..], &second), []);
+        assert_eq!(poll(9, &both, &second), []);
+        // The election precedes this node's report of the loss.
+        assert_eq!(poll(1, &both[..1], &first), [Change::Left(second.clone())]);
+        assert_eq!(poll(9, &both[..1], &first), []);
     }
 
     #[test]

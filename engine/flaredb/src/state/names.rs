@@ -48,7 +48,7 @@ impl Names {
             }
             let advertised = [
                 (Port::Standalone, &values.advertise_standalone),
-                (Port::Replica, &values.advertise_sentinel_replica),
+                (Port::Replica, &values.advertise_replica),
                 (Port::Sentinel, &values.advertise_sentinel),
             ];
             let advertised = advertised.into_iter().filter(|_| is_own);

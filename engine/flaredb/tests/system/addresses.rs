@@ -2,6 +2,7 @@
 
 use test_support::certs::Authority;
 use test_support::moving_hosts::Site;
+use test_support::wait::wait_for;
 
 use crate::support::node::PROGRAM;
 
@@ -145,12 +146,20 @@ fn clients_and_tools_get_the_host_names_that_certificates_have() {
         expect(7000, "CLUSTER NODES", &format!(" {ip}:7000@17000,{name} master "));
         expect(7000, "CLUSTER SHARDS", &format!("ip {ip} endpoint {name} hostname {name} "));
         expect(6379, "SENTINEL SENTINELS mymaster", &format!("ip {name} port 6379"));
-        expect(6379, "SENTINEL REPLICAS mymaster", &format!("ip {name} port 6379"));
+    }
+    // Any node may be the master, and the others are then its replicas.
+    for node in 1..=3 {
+        let part = format!("ip node-{node}.test port 6379");
+        wait_for("the node is listed by its name", || {
+            let lists = ["MASTERS", "REPLICAS mymaster"];
+            let lists = lists.map(|list| expect(6379, &format!("SENTINEL {list}"), ""));
+            lists.concat().replace('\n', " ").contains(&part)
+        });
     }
     // It lists only the leaders of the two groups.
     expect(7000, "CLUSTER SLOTS", "8191 node-");
     expect(7000, "CLUSTER SLOTS", "16383 node-");
-    expect(6379, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "node-1.test 6379");
+    expect(6379, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", ".test 6379");
     // One key in each group.
     expect(6379, "MSET a 1 b 2 c 3 d 4", "OK");
     let replies = ["a", "b", "c", "d"].map(|key| expect(7000, &format!("GET {key}"), "")).concat();

@@ -177,16 +177,14 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
             "cores" | "groups" => "1",
             "cpus" => "0",
             "auto_join" => "db-{ordinal}.test",
-            "advertise_standalone" | "advertise_sentinel" | "advertise_sentinel_replica" => {
-                "db-1.test:4"
-            }
+            "advertise_standalone" | "advertise_sentinel" | "advertise_replica" => "db-1.test:4",
             "password_file" | "http_password_file" => "secret",
             _ => default.filter(|default| !["none", "no limit"].contains(default)).unwrap_or("1"),
         };
         let required = match key.as_str() {
             "auto_join" => &tls,
             "advertise_standalone" | "sentinel" | "sentinel_replica" => "standalone = '[::1]:4'",
-            "advertise_sentinel" | "advertise_sentinel_replica" => {
+            "advertise_sentinel" | "advertise_replica" => {
                 "standalone = '[::1]:4'\nsentinel = '[::1]:5'\nsentinel_replica = '[::1]:6'"
             }
             _ => "",

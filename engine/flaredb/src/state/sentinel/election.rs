@@ -19,6 +19,9 @@ pub(crate) const DOWN_AFTER_MS: u64 = 1000;
 /// itself.
 pub(crate) const MINORITY_DOWN_AFTER_MS: u64 = 5000;
 
+/// How long after its start a node waits for the reports of its peers.
+const FIRST_REPORTS_MS: u64 = 500;
+
 /// The result of an election. The default, with epoch 0, names no master.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Choice {
@@ -81,6 +84,10 @@ pub(crate) struct Election {
     /// How long the master has been down. Counted in polls, so that a pause of this process does
     /// not count.
     down_ms: u64,
+    /// The last part of that time in which this node was serving, and no peer reported otherwise.
+    unopposed_ms: u64,
+    /// How long this node has been serving since its start.
+    served_ms: u64,
     /// The latest report of each peer. Releases before 0.1.4 send none.
     reports: BTreeMap<NodeId, Report>,
     sent: Option<Report>,
@@ -111,10 +118,25 @@ impl Election {
         candidates.min_by_key(|node| (Some(*node) != self.master(), *node))
     }
 
+    /// Returns whether this node has only just started, so that [`Election::best`] may still differ
+    /// from the master of its peers.
+    pub(crate) fn awaits_reports(&self, seen: &Observation) -> bool {
+        let has_master = self.master().is_some() && self.best(seen) == self.master();
+        !has_master && self.served_ms < FIRST_REPORTS_MS && self.reports.len() + 1 < seen.node_count
+    }
+
+    /// Drops the reports of all other peers. One that returns repeats its report, unless it has
+    /// been downgraded.
+    pub(crate) fn keep_reports_of(&mut self, connected: &[NodeId]) {
+        if !Plant::StaleReportKept.is_enabled() {
+            self.reports.retain(|peer, _| connected.contains(peer));
+        }
+    }
+
     pub(crate) fn receive(&mut self, from: NodeId, report: Report) {
         self.reports.insert(from, report);
         if report.choice.supersedes(self.choice) {
-            (self.choice, self.down_ms) = (report.choice, 0);
+            self.adopt(report.choice);
         }
     }
 
@@ -127,12 +149,16 @@ impl Election {
 
     /// Counts an interval. Returns a report to send to all peers.
     pub(crate) fn poll(&mut self, seen: &Observation, interval_ms: u64) -> Option<Report> {
+        self.served_ms += if seen.is_serving { interval_ms } else { 0 };
         let best = self.best(seen);
         let is_up = best.is_some() && best == self.master();
         self.down_ms = if is_up { 0 } else { self.down_ms.saturating_add(interval_ms) };
-        if let Some(next) = best.filter(|_| seen.is_serving && self.is_failover_due(seen)) {
-            self.choice = Choice { epoch: self.choice.epoch.saturating_add(1), master: next.0 };
-            self.down_ms = 0;
+        let (agreeing, opposing) = self.count_votes(seen);
+        let is_unopposed = !is_up && seen.is_serving && opposing == 0;
+        self.unopposed_ms = if is_unopposed { self.unopposed_ms + interval_ms } else { 0 };
+        if let Some(next) = best.filter(|_| seen.is_serving && self.is_failover_due(agreeing, seen))
+        {
+            self.adopt(Choice { epoch: self.choice.epoch.saturating_add(1), master: next.0 });
         }
         let (choice, is_master_down) = (self.choice, self.is_master_down());
         let report = Report { choice, is_master_down, is_serving: seen.is_serving };
@@ -143,16 +169,25 @@ impl Election {
         self.master().is_none() || self.down_ms >= DOWN_AFTER_MS
     }
 
-    fn is_failover_due(&self, seen: &Observation) -> bool {
+    fn adopt(&mut self, choice: Choice) {
+        (self.choice, self.down_ms, self.unopposed_ms) = (choice, 0, 0);
+    }
+
+    /// Counts the peers that report the master as down, and those that report anything else.
+    fn count_votes(&self, seen: &Observation) -> (usize, usize) {
         let reports = seen.connected.iter().filter_map(|peer| self.reports.get(peer));
         let agrees = |report: &&Report| report.choice == self.choice && report.is_master_down;
         let agreeing = reports.clone().filter(agrees).count();
+        (agreeing, reports.count() - agreeing)
+    }
+
+    fn is_failover_due(&self, agreeing: usize, seen: &Observation) -> bool {
         let has_majority =
             2 * (agreeing + 1) > seen.node_count || Plant::OneVoteSuffices.is_enabled();
         // A majority may be down, or too old to vote, while this node can still serve.
-        let has_waited =
-            self.down_ms >= MINORITY_DOWN_AFTER_MS || Plant::MinorityDoesNotWait.is_enabled();
-        self.is_master_down() && (has_majority || has_waited && agreeing == reports.count())
+        let wait_ms =
+            if Plant::MinorityDoesNotWait.is_enabled() { 1 } else { MINORITY_DOWN_AFTER_MS };
+        self.is_master_down() && (has_majority || self.unopposed_ms >= wait_ms)
     }
 }
 
@@ -168,6 +203,24 @@ mod tests {
         assert_eq!((Report::decode(bytes), report.encode()), (Some(report), bytes.to_vec()));
         assert_eq!(Report::decode(&[&bytes[..], b"later"].concat()), Some(report));
         assert_eq!(Report::decode(&bytes[1..]), None);
+    }
+
+    #[test]
+    fn a_restarted_node_names_no_master_before_that_of_its_peers() {
+        let (own, connected) = (NodeId(3), vec![NodeId(1), NodeId(2)]);
+        let eligible = [&connected[..], &[own]].concat();
+        let seen = Observation { own, is_serving: true, node_count: 3, connected, eligible };
+        let choice = Choice { epoch: 7, master: 2 };
+        let mut election = Election::default();
+        for peer in [1, 2] {
+            assert!(election.awaits_reports(&seen));
+            let report = Report { choice, is_master_down: false, is_serving: true };
+            election.receive(NodeId(peer), report);
+        }
+        assert_eq!(
+            (election.awaits_reports(&seen), election.best(&seen)),
+            (false, Some(NodeId(2)))
+        );
     }
 
     #[test]

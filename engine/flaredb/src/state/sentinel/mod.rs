@@ -50,7 +50,11 @@ impl Server {
     pub(crate) fn poll_election(&self, view: &NodeView, interval_ms: u64) {
         let audience = Audience { port: Port::Standalone, ip: None };
         let seen = Sentinel::new(self, view, audience).observe();
-        let report = self.election().poll(&seen, interval_ms);
+        let mut election = self.election();
+        // Under the lock, so that the first report on a new connection is not dropped.
+        election.keep_reports_of(&self.messenger().peers());
+        let report = election.poll(&seen, interval_ms);
+        drop(election);
         report.into_iter().for_each(|report| self.announce_report(report));
     }
 }
@@ -150,11 +154,14 @@ impl<'a> Sentinel<'a> {
     /// does. The other ports name its likely successor at once, so their clients need no retry.
     pub(crate) fn master(&self) -> Option<Instance> {
         let seen = self.observe();
-        let awaits_election = self.audience.port == Port::Sentinel && seen.is_serving;
-        self.elected().filter(|_| awaits_election).or_else(|| {
-            let best = self.server.election().best(&seen)?;
-            self.instance(best, Port::Standalone)
-        })
+        let election = self.server.election();
+        let node = match election.master() {
+            Some(elected) if self.audience.port == Port::Sentinel && seen.is_serving => elected,
+            _ if election.awaits_reports(&seen) => return None,
+            _ => election.best(&seen)?,
+        };
+        drop(election);
+        self.instance(node, Port::Standalone)
     }
 
     /// Returns the master for a reply that must have one, and whether it is up. Returns `None` only

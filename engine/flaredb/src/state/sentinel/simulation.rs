@@ -18,6 +18,8 @@ const ROUNDS: u64 = 40;
 struct Node {
     election: Election,
     polls_without_majority: u64,
+    /// It runs a release that sends no reports.
+    is_downgraded: bool,
 }
 
 struct World {
@@ -76,9 +78,11 @@ impl World {
         node.polls_without_majority =
             if has_majority { 0 } else { node.polls_without_majority + 1 };
         let is_serving = node.polls_without_majority < NOTICE_POLLS;
+        node.election.keep_reports_of(&connected);
         let eligible = [&connected[..], &[own]].concat();
         let seen = Observation { own, is_serving, node_count, connected, eligible };
-        if let Some(report) = node.election.poll(&seen, INTERVAL_MS) {
+        if let Some(report) = node.election.poll(&seen, INTERVAL_MS).filter(|_| !node.is_downgraded)
+        {
             let links = self.links.iter_mut().filter(|((from, _), _)| *from == own);
             links.for_each(|(_, reports)| reports.push_back(report));
         }
@@ -129,6 +133,23 @@ impl World {
         }
     }
 
+    /// Downgrades all nodes but the master and one other, which must then replace the master.
+    fn lose_master_after_downgrade(&mut self) -> Result<(), &'static str> {
+        let (master, _) = self.settle()?;
+        let mut others = self.ids().into_iter().filter(|node| *node != master);
+        let survivor = others.next().unwrap();
+        for node in others {
+            self.restart(node);
+            self.nodes.get_mut(&node).unwrap().is_downgraded = true;
+            self.run(1);
+            self.heal();
+        }
+        self.isolate(master);
+        self.run(ROUNDS);
+        let is_replaced = self.nodes[&survivor].election.master() == Some(survivor);
+        is_replaced.then_some(()).ok_or("a lost master was kept")
+    }
+
     /// A fault after which a majority still reaches the master.
     fn disturb_minority(&mut self, master: NodeId) {
         let other = NodeId(1 + master.0 % self.nodes.len() as u64);
@@ -161,7 +182,7 @@ fn run(seed: u64) -> Result<(), &'static str> {
             return Err("a healthy master was replaced");
         }
     }
-    Ok(())
+    world.lose_master_after_downgrade()
 }
 
 #[test]
@@ -177,6 +198,7 @@ fn every_planted_bug_is_found() {
         (Plant::TieNotBroken, "no agreement"),
         (Plant::ReportNotRepeated, "no agreement"),
         (Plant::OneVoteSuffices, "a healthy master was replaced"),
+        (Plant::StaleReportKept, "a lost master was kept"),
         (Plant::MinorityDoesNotWait, "a healthy master was replaced"),
     ] {
         engine::plant_switch::set(Some(plant));

@@ -37,7 +37,7 @@ final class EventClient {
     private static final String USER = "watcher";
     private static final String PASSWORD = "secret";
     /** The rules that CLIENTS.md gives for connections to Sentinels. */
-    private static final String RULES = "+sentinel +subscribe +ping +client|setinfo "
+    private static final String RULES = "+sentinel +role +subscribe +ping +client|setinfo "
             + "+client|setname &+* &-* &failover-end* &fix-slave-config";
     private static final JedisClientConfig WATCHER =
             DefaultJedisClientConfig.builder().user(USER).password(PASSWORD).build();

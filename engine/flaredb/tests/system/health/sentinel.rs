@@ -8,7 +8,7 @@ use test_support::wait::wait_for;
 use crate::support::cluster::Cluster;
 
 /// The rules that CLIENTS.md gives for connections to Sentinels.
-const RULES: &str = "+sentinel +subscribe +ping +client|setinfo +client|setname \
+const RULES: &str = "+sentinel +role +subscribe +ping +client|setinfo +client|setname \
                      &+* &-* &failover-end* &fix-slave-config";
 
 fn log_in(addr: SocketAddr) -> Connection {
@@ -18,7 +18,7 @@ fn log_in(addr: SocketAddr) -> Connection {
 }
 
 /// Waits until the replicas have these hosts, ports and flags.
-fn wait_for_replicas(sentinel: &mut Connection, expected: [&str; 2]) {
+fn wait_for_replicas(sentinel: &mut Connection, expected: &[String; 2]) {
     wait_for("the replicas are listed", || {
         let reply = sentinel.run_ok("SENTINEL REPLICAS mymaster");
         let listed = Vec::from_iter(reply.list().iter().map(|replica| {
@@ -35,34 +35,47 @@ fn a_survivor_announces_the_loss_and_the_return_of_a_node_at_its_advertised_addr
     let setting = |node| format!("advertise_standalone = 'db-{node}.test:16379'\n");
     cluster.layout.settings = (1..=3).map(setting).collect();
     cluster.start_all();
-    let addr = cluster.standalone_addr(1);
+    let master = wait_for("a master is elected", || {
+        let master =
+            connect(cluster.standalone_addr(1)).run("SENTINEL MASTER mymaster").flattened();
+        let is_named = |node: &usize| master.contains(&format!("db-{node}.test"));
+        (1..=3).find(is_named).filter(|_| !master.contains("config-epoch 0"))
+    });
+    let [kept, lost] = Vec::from_iter((1..=3).filter(|node| *node != master))[..] else { panic!() };
+    let addr = cluster.standalone_addr(master);
     connect(addr).run_ok(&format!("ACL SETUSER watcher on >secret {RULES}"));
     let mut sentinel = log_in(addr);
-    let healthy = ["db-2.test 16379 slave", "db-3.test 16379 slave"];
-    wait_for_replicas(&mut sentinel, healthy);
-    let id = connect(cluster.standalone_addr(3)).run("SENTINEL MYID");
+    sentinel.run_ok("ROLE");
+    let [at_master, at_kept, at_lost] =
+        [master, kept, lost].map(|it| format!("db-{it}.test 16379"));
+    let healthy = [format!("{at_kept} slave"), format!("{at_lost} slave")];
+    wait_for_replicas(&mut sentinel, &healthy);
+    let id = connect(cluster.standalone_addr(lost)).run("SENTINEL MYID");
     let (mut by_name, mut by_pattern) = (log_in(addr), connect(addr));
-    let mut cluster_client = connect(cluster.client(1));
+    let mut cluster_client = connect(cluster.client(master));
     by_name.run_ok("SUBSCRIBE +switch-master");
     by_pattern.run_ok("PSUBSCRIBE ?sdown");
     cluster_client.run_ok("PSUBSCRIBE *");
     let mut expect_events = |channel: &str| {
-        for instance in ["slave db-3.test:16379".to_owned(), format!("sentinel {id}")] {
-            let text = format!("{instance} db-3.test 16379 @ mymaster db-1.test 16379");
-            let event = by_pattern.receive().unwrap().flattened();
-            assert_eq!(event, format!("pmessage ?sdown {channel} {text}"));
+        for instance in [format!("slave db-{lost}.test:16379"), format!("sentinel {id}")] {
+            let text = format!("{instance} {at_lost} @ mymaster {at_master}");
+            // The end of a node's slow start may still be reported before its loss.
+            let mut events = std::iter::repeat_with(|| by_pattern.receive().unwrap().flattened());
+            let event = events.find(|it| channel == "-sdown" || !it.contains("-sdown"));
+            assert_eq!(event, Some(format!("pmessage ?sdown {channel} {text}")));
         }
     };
 
-    cluster.kill(3);
-    let switch = "message +switch-master mymaster db-3.test 16379 db-1.test 16379";
+    cluster.kill(lost);
+    let switch = format!("message +switch-master mymaster {at_lost} {at_master}");
     assert_eq!(by_name.receive().unwrap().flattened(), switch);
     expect_events("+sdown");
-    wait_for_replicas(&mut sentinel, [healthy[0], "db-3.test 16379 s_down,slave,disconnected"]);
+    let down = format!("{at_lost} s_down,slave,disconnected");
+    wait_for_replicas(&mut sentinel, &[healthy[0].clone(), down]);
 
-    cluster.start_node(3);
+    cluster.start_node(lost);
     expect_events("-sdown");
-    wait_for_replicas(&mut sentinel, healthy);
+    wait_for_replicas(&mut sentinel, &healthy);
     connect(addr).run_ok("PUBLISH news first");
     assert_eq!(cluster_client.receive().unwrap().flattened(), "pmessage * news first");
 }
