@@ -1,7 +1,7 @@
 //! The probes and the metrics.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use axum::extract::State;
 use axum::http::{StatusCode, header};
@@ -10,14 +10,12 @@ use engine::prometheus::{Kind, describe, sample};
 use engine::{ClusterHealth, GroupSpec, NodeId, NodeView, ReplicaFault};
 use ranges::Service;
 use ranges::bare::{HOME, metric_prefix};
-use server_common::http::readiness::{Observation, Readiness, Verdict};
+use server_common::http::readiness::{Observation, REPLY_TIMEOUT, Readiness, Verdict};
 use server_common::text::named;
 
 use super::error::HttpError;
 use super::{Shared, blocking};
 
-/// How long to wait for the other nodes' reports. Probes commonly time out after a second.
-const REPLY_TIMEOUT: Duration = Duration::from_millis(800);
 const STOPPING: &str = "the node is stopping";
 
 type Probed = Result<(StatusCode, String), HttpError>;

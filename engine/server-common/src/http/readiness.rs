@@ -12,6 +12,8 @@ use engine::{ClusterHealth, NodeId, ReplicaFault};
 
 use crate::text::named;
 
+/// How long to wait for the other nodes' reports. Probes commonly time out after a second.
+pub const REPLY_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long a ready node tolerates a problem that may pass by itself.
 const GRACE: Duration = Duration::from_secs(5);
 

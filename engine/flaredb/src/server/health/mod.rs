@@ -3,13 +3,9 @@
 pub(crate) mod causes;
 pub(crate) mod warnings;
 
-use std::time::Duration;
-
 use engine::{Client, ClusterHealth};
+use server_common::http::readiness::REPLY_TIMEOUT;
 pub(crate) use server_common::text::{NAMED_MAX, named};
-
-/// How long to wait for the other nodes' reports. Probes commonly time out after a second.
-const REPLY_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Asks all nodes about their replicas. Blocks.
 pub(crate) fn collect(client: &Client) -> ClusterHealth {

@@ -137,6 +137,11 @@ impl Call {
     /// The node may still run the attempt, but its outcome will not arrive.
     pub(super) fn after_loss(&mut self, cause: String) -> Next {
         self.is_in_doubt |= self.is_write;
+        self.after_interruption(cause)
+    }
+
+    /// Decides whether another node may take the call over.
+    fn after_interruption(&self, cause: String) -> Next {
         match (&self.body, &self.source) {
             // A repetition could delete the keys that were written after the first attempt.
             (Body::Clear(_), _) => Next::End(Err(Failure::Uncertain.into())),
@@ -177,13 +182,8 @@ impl Call {
 
     fn after_failure(&mut self, failure: Failure) -> Next {
         match failure {
-            Failure::Uncertain | Failure::Stopped => {
-                let (was_in_doubt, cause) = (self.is_in_doubt, "the node has stopped".to_owned());
-                let next = self.after_loss(cause);
-                self.is_in_doubt =
-                    was_in_doubt || self.is_in_doubt && failure == Failure::Uncertain;
-                next
-            }
+            Failure::Uncertain => self.after_loss("the node has stopped".to_owned()),
+            Failure::Stopped => self.after_interruption("the node has stopped".to_owned()),
             Failure::Unavailable(_) | Failure::Overloaded if self.is_in_doubt => {
                 Next::Repeat(failure)
             }
