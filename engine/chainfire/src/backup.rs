@@ -90,9 +90,9 @@ pub(crate) fn stream(
     part(bytes, 0).then_some(()).ok_or_else(|| io::Error::other(NOT_READ))
 }
 
-/// Opens a backup or a bare snapshot file. Returns the snapshot and, for a backup, its cluster ID.
-/// Corruption is detected later, by the snapshot's own checksums.
-pub(crate) fn open(path: &Path) -> io::Result<(Take<File>, Option<u64>)> {
+/// Opens a backup or a bare snapshot file. Returns the snapshot, whose own checksums detect
+/// corruption later.
+pub(crate) fn open(path: &Path) -> io::Result<Take<File>> {
     let mut file = File::open(path)?;
     let bytes = file.metadata()?.len();
     let tail = bytes.checked_sub(DIGEST_BYTES + TAIL_BYTES);
@@ -102,13 +102,12 @@ pub(crate) fn open(path: &Path) -> io::Result<(Take<File>, Option<u64>)> {
         file.seek(SeekFrom::Start(tail))?;
         file.read_exact(&mut words)?;
         file.rewind()?;
-        let both = u128::from_le_bytes(words);
-        let (cluster, length) = (both as u64, (both >> 64) as u64);
+        let length = (u128::from_le_bytes(words) >> 64) as u64;
         if length <= tail && tail - length < BLOCK_BYTES {
-            return Ok((file.take(length), Some(cluster)));
+            return Ok(file.take(length));
         }
     }
-    Ok((file.take(bytes), None))
+    Ok(file.take(bytes))
 }
 
 #[cfg(test)]
@@ -133,11 +132,12 @@ mod tests {
             std::fs::write(&saved, &content).unwrap();
             seal(&mut File::options().read(true).write(true).open(&saved).unwrap(), 7).unwrap();
             assert!(std::fs::read(&saved).unwrap() == all, "{length} bytes");
-            for (path, cluster) in [(&plain, None), (&saved, Some(7))] {
-                let (mut snapshot, of) = open(path).unwrap();
+            let cluster_at = all.len() - (DIGEST_BYTES + TAIL_BYTES) as usize;
+            assert!(all[cluster_at..].starts_with(&7_u64.to_le_bytes()));
+            for path in [&plain, &saved] {
                 let mut found = Vec::new();
-                snapshot.read_to_end(&mut found).unwrap();
-                assert!(found == content && of == cluster, "{length} bytes");
+                open(path).unwrap().read_to_end(&mut found).unwrap();
+                assert!(found == content, "{length} bytes");
             }
         }
     }

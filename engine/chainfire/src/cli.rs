@@ -60,7 +60,7 @@ enum Command {
     /// Initialize a new node's data directory from a backup
     #[command(after_help = "\
 Restore the same file on every node of the new cluster before its first start. The data directory
-must be unused, and the cluster name must differ from that of the backup.
+must be unused. The cluster may keep its name; members with data from before cannot join it.
 
 If clients such as Kubernetes cache keys and watch them, keep the revision from falling by passing
 --bump-revision 1000000000 --mark-compacted, with the same number on every node.")]

@@ -46,13 +46,7 @@ pub(crate) fn restore(config: &Config, options: &RestoreOptions) -> Result<(), F
             print_line!("{users}");
         }
     } else {
-        let (mut snapshot, origin) = backup::open(path).map_err(|it| unreadable(it.into()))?;
-        if origin == Some(config.cluster_id() as u64) {
-            let text = "cannot restore a backup of a cluster of this name: nodes of the old \
-                        cluster would be accepted as peers; set a new `cluster` name in the \
-                        configuration";
-            return Err(text.into());
-        }
+        let mut snapshot = backup::open(path).map_err(|it| unreadable(it.into()))?;
         let length = snapshot.limit();
         let revision = check(&mut snapshot, config, options)?;
         snapshot.get_mut().rewind().map_err(|it| unreadable(it.into()))?;

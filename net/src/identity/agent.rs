@@ -193,9 +193,9 @@ impl Worker {
             tracing::warn!(
                 nodes = ?restored,
                 "cannot share a cluster with these nodes: they and this one were not restored from \
-                 the same backup. If they are a running cluster, move this node's data directory \
-                 aside and restart it with `join`. Otherwise restore the same file with the same \
-                 flags on each member"
+                 the same backup, or they have run since an earlier restore. To join their \
+                 cluster, move this node's data directory aside and restart it with `join`. \
+                 Otherwise restore the same file with the same flags on each member"
             );
         }
         if verifier.abstains() && !self.is_copy {

@@ -62,7 +62,7 @@ pub(super) struct Credentials {
     pub(super) key_groups: u32,
     /// The digest of the configuration from which the sender has created its groups.
     pub(super) groups: Option<u64>,
-    /// The last log index of the backup that the sender's directory was restored from.
+    /// The last log index of the backup that the sender, or its cluster, was restored from.
     pub(super) restored_at: Option<u64>,
     pub(super) vote: Vote,
     /// The runs of earlier releases that the sender has accepted as peers.

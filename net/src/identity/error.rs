@@ -45,6 +45,13 @@ pub enum HandshakeError {
          is an old copy, move it aside and keep it until the node has been rebuilt"
     )]
     Unverified,
+    /// One node belongs to a restored cluster, and the other has data and no UUID.
+    #[error(
+        "one of the two nodes belongs to a cluster that was restored from a backup, and the other \
+         may have data from before the restore. Stop that one, move its data directory aside, and \
+         start it with the release that the restored cluster runs"
+    )]
+    BeforeRestore,
     /// Another run of the peer's node has answered at its address.
     #[error(
         "the peer is a copy: another process of its node answers at that node's address. Stop the \

@@ -7,6 +7,7 @@ use std::path::Path;
 use raft_core::{GroupId, NodeId};
 
 use super::agreement::{Ballot, Founding, Vote};
+use super::credentials::Credentials;
 
 /// The name of the file that stores an [`IdentityState`].
 pub const IDENTITY_FILE: &str = "CLUSTER";
@@ -40,7 +41,7 @@ pub struct IdentityState {
     /// The node may have voted on a disk that is lost, so it counts only if all members vote.
     pub(super) may_have_voted: bool,
     pub(super) groups: Option<u64>,
-    /// The last log index of the backup that the directory was restored from.
+    /// The last log index of the backup that the directory, or its cluster, was restored from.
     pub(super) restored_at: Option<u64>,
     pub(super) vote: Vote,
 }
@@ -143,6 +144,11 @@ impl IdentityState {
         let is_founder = self.groups.is_some() && self.groups == founding.groups && !is_remembered;
         let joins = self.joins || self.is_new && !is_founder;
         Self { is_new: false, joins, may_have_voted: false, vote: Vote::decided(founding), ..self }
+    }
+
+    /// Returns the state of a node that has joined `member`, whose cluster may be a restored one.
+    pub(super) fn with_origin_of(self, member: &Credentials) -> Self {
+        Self { restored_at: self.restored_at.or(member.restored_at), ..self }
     }
 
     /// Returns the stored form: one fact per line, then a checksum.

@@ -119,8 +119,9 @@ impl Survey {
         let is_remembered = !self.unlisted.is_empty()
             || credentials().any(|theirs| theirs.seen > 0)
             || members.iter().any(|reply| reply.versions.incarnation(self.node) > 0);
-        match credentials().find_map(|theirs| theirs.vote.decision()).filter(|_| is_certain) {
-            Some(founding) => state.adopt(founding, is_remembered),
+        let decided = credentials().find_map(|theirs| Some((theirs, theirs.vote.decision()?)));
+        match decided.filter(|_| is_certain) {
+            Some((member, founding)) => state.adopt(founding, is_remembered).with_origin_of(member),
             None => IdentityState { joins: true, groups: None, ..state },
         }
     }

@@ -1,6 +1,7 @@
 //! Tests of whole exchanges between nodes in memory.
 
 mod addresses;
+mod restores;
 
 use std::collections::BTreeMap;
 

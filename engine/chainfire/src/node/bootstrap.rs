@@ -44,8 +44,8 @@ impl From<io::Error> for BootstrapError {
 /// to the old group such as member addresses. The node forms a group only with members that have
 /// the same snapshot, or that are empty and join later.
 ///
-/// Use a new [`NodeConfig::cluster_id`]. Until the new group has its UUID, that is all that keeps
-/// out nodes of the old group that have the same addresses.
+/// The group may keep its [`NodeConfig::cluster_id`] and its addresses. It gets a new UUID, and
+/// refuses the nodes that still have the data of the old group.
 ///
 /// # Errors
 /// [`BootstrapError`] if the directory is in use or the snapshot cannot be copied. Do not start the

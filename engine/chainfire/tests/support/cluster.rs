@@ -94,10 +94,10 @@ impl Cluster {
         cluster
     }
 
-    /// Like [`Self::start`], for a ChainFire cluster that begins with a backup.
+    /// Like [`Self::start`], for a ChainFire cluster that begins with a backup. It has the name of
+    /// every other cluster.
     pub(crate) fn restored(backup: &Path, size: usize, settings: &str) -> Self {
         let mut cluster = Self::prepare(Kind::ChainFire, size, settings);
-        cluster.name = "restored";
         for member in 0..size {
             let output = cluster.restore(member, backup);
             assert!(output.status.success(), "{output:?}");

@@ -148,8 +148,6 @@ fn watches_members_and_maintenance() {
 
     let file = nodes.dir.path().join("backup");
     Ctl::of(endpoint).ok(&format!("snapshot save {}", file.display()));
-    let same_name = nodes.restore(0, &file);
-    assert!(String::from_utf8_lossy(&same_name.stderr).contains("of a cluster of this name"));
     let restored = Cluster::restored(&file, 3, FREQUENT_SNAPSHOTS);
     let found = Ctl::of(restored.clients[1].to_string()).ok("get --rev 3 w");
     assert_eq!(found, "w\n2\n", "the backup includes the history");

@@ -47,8 +47,6 @@ async fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
     run(&mut salvage(&file, &[dirs, incomplete].concat()));
     assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
 
-    let same_name = lost.restore(0, &file);
-    assert!(String::from_utf8_lossy(&same_name.stderr).contains("of a cluster of this name"));
     let found = Cluster::restored(&file, 3, FREQUENT_SNAPSHOTS);
     let client = found.client(found.roles()[0]).await;
     for n in 0..100 {

@@ -74,14 +74,15 @@ impl Verifier {
         }
         // A cluster does not dial a node that it has not added yet, so that cannot verify it.
         let found = find_cluster(&Vec::from_iter(self.answers()), self.members.len());
-        let found = found.filter(|_| self.state.is_new && !self.state.is_restored());
-        let verified = self.verified().find(|it| it.uuid().is_some() && !self.has_other_backup(it));
+        let is_empty = self.state.is_new && !self.state.is_restored();
+        let found = found.filter(|_| is_empty);
+        let verified = self.verified().find(|it| it.uuid().is_some());
         let member = verified.or(found.filter(|found| found.is_certain).map(|found| found.member));
         let next = if let Some(member) = member {
             self.join(member)
         } else if !self.state.joins && (found.is_some() || self.finds_other_key_groups()) {
             self.without_founding()
-        } else if self.state.is_new && self.finds_cluster_without_uuid(now) {
+        } else if is_empty && self.finds_cluster_without_uuid(now) {
             IdentityState { may_have_voted: true, ..self.state.with_data() }
         } else if self.is_rolled_back && !self.state.may_have_voted {
             IdentityState { may_have_voted: true, ..self.state }
@@ -117,20 +118,30 @@ impl Verifier {
 
     /// Whether a restore keeps this new node and a peer apart. Raft takes equal log positions for
     /// equal states, so founders must have the same backup at the same position. A running cluster
-    /// may have it at a later position, because its leader then sends a snapshot.
-    fn has_other_backup(&self, theirs: &Credentials) -> bool {
+    /// may have it at a later position, because its leader then sends a snapshot. One that has met
+    /// this node stems from an earlier restore of that backup.
+    pub(super) fn has_other_backup(&self, theirs: &Credentials) -> bool {
         let (own_groups, own_position) = (self.state.groups, self.state.restored_at);
         match theirs.vote.decision() {
             Some(founding) => {
                 let is_same = founding.groups == own_groups && theirs.restored_at >= own_position;
-                self.state.is_restored() && !is_same
+                self.state.is_restored() && (!is_same || theirs.remembers())
             }
             None if self.state.is_new && theirs.is_new && own_groups.is_some() => {
                 own_position != theirs.restored_at && theirs.groups.is_some()
                     || own_position.is_some() && self.has_other_groups(theirs)
             }
-            None => false,
+            None => self.state.is_restored() && !theirs.is_new,
         }
+    }
+
+    /// Whether one of the two nodes stems from a restore, and the other has data and no UUID. They
+    /// may find each other at their addresses, because a restored cluster takes those over.
+    pub(super) fn is_across_restore(&self, theirs: &Credentials) -> bool {
+        let has_unknown_data = |is_new: bool, uuid: Option<u128>| !is_new && uuid.is_none();
+        self.state.restored_at.is_some() && has_unknown_data(theirs.is_new, theirs.uuid())
+            || theirs.restored_at.is_some()
+                && has_unknown_data(self.state.is_new, self.state.uuid())
     }
 
     /// Returns the peers that this new node cannot share a cluster with, because of a restore.
@@ -188,7 +199,7 @@ impl Verifier {
             // The handshake reports the mismatch, and a restart can still correct the count.
             self.state
         } else {
-            self.state.adopt(founding, is_remembered)
+            self.state.adopt(founding, is_remembered).with_origin_of(member)
         }
     }
 

@@ -359,16 +359,20 @@ impl Verifier {
                 Err(HandshakeError::Contradiction)
             }
             Some(_) => Ok(()),
+            // Its record of this node would count as a rollback, and keep this node from voting.
+            None if theirs.uuid().is_some() && self.has_other_backup(theirs) => {
+                Err(HandshakeError::Pending)
+            }
             None if is_unrelated && !self.settings.accepts_rollback => {
                 Err(HandshakeError::Diverged)
             }
             None if status == RunStatus::Listed
-                || self.is_known(theirs.node, theirs.incarnation)
-                || peer.is_mutual(theirs.incarnation)
-                || is_invited =>
+                || self.is_known(theirs.node, theirs.incarnation) =>
             {
                 Ok(())
             }
+            None if self.is_across_restore(theirs) => Err(HandshakeError::BeforeRestore),
+            None if peer.is_mutual(theirs.incarnation) || is_invited => Ok(()),
             None if self.state.is_new || status == RunStatus::Unrecorded => {
                 Err(HandshakeError::Pending)
             }
@@ -424,6 +428,9 @@ impl Verifier {
     ) -> Result<(), HandshakeError> {
         let (status, is_known) =
             (self.status_of(seen), self.is_known(hello.node, hello.incarnation));
+        if self.state.restored_at.is_some() && !is_known && status != RunStatus::Listed {
+            return Err(HandshakeError::BeforeRestore);
+        }
         let is_recorded = self.history.seen(hello.node) > 0;
         let peer = self.peer(hello.node);
         let answers_inquiries = hello.features & FEATURE_VERSIONS != 0;

@@ -1,0 +1,58 @@
+//! A restored cluster takes over the name and the addresses of the old one, but not its members.
+
+use super::*;
+
+fn restored(node: u64, incarnation: u64) -> Node {
+    Node::start(node, 3, incarnation, IdentityState::restored(8, 77), Runs::default())
+}
+
+/// Asserts that nodes 1 and 2, restored while `old` runs as node 3, form a cluster without it.
+fn assert_stays_out(old: &Node) -> [Node; 2] {
+    let ([one, two], uuid) = ([1, 2].map(|node| restored(node, 50 + node)), old.uuid());
+    run(&[(&[&one, &two, old], &[&one, &two, old])], 20..30);
+    assert_eq!(one.dial(&two), [Ok(()); 2]);
+    assert!(one.uuid().is_some() && one.uuid() != uuid && old.uuid() == uuid);
+    assert!([one.dial(old), old.dial(&two)].concat().iter().all(Result::is_err));
+    [one, two]
+}
+
+#[test]
+fn a_member_with_the_old_uuid_stays_out() {
+    assert_stays_out(&cluster(10)[2]);
+}
+
+#[test]
+fn a_member_of_an_earlier_restore_of_the_same_backup_stays_out() {
+    let old = [1, 2, 3].map(|node| restored(node, 10 + node));
+    run_together(&[&old[0], &old[1]]);
+    // A restored node that starts late does join.
+    run(&[(&old.each_ref(), &old.each_ref())], 10..20);
+    assert_eq!([old[0].dial(&old[2]), old[1].dial(&old[2])], [[Ok(()); 2]; 2]);
+    assert_stays_out(&old[2]);
+}
+
+#[test]
+fn a_member_without_a_uuid_stays_out_also_of_nodes_that_joined_later() {
+    let old = upgraded(3, 3);
+    let [one, _] = assert_stays_out(&old);
+    assert_eq!(one.dial(&old), [Err(HandshakeError::BeforeRestore); 2]);
+
+    let emptied = Node::start(2, 3, 60, IdentityState::empty(None), Runs::default());
+    run(&[(&[&one, &emptied, &old], &[&one, &emptied])], 30..35);
+    run(&[(&[&one, &emptied, &old], &[&one, &emptied, &old])], 35..40);
+    assert_eq!((emptied.uuid(), old.uuid()), (one.uuid(), None));
+    assert_eq!(emptied.dial(&old), [Err(HandshakeError::BeforeRestore); 2]);
+}
+
+#[test]
+fn members_of_an_earlier_release_stay_out() {
+    let alone = restored(1, 50);
+    for now in [0, 10] {
+        let dialed = [2, 3].map(|node| alone.dial_earlier(node, node, 0));
+        assert_eq!(dialed, [Err(HandshakeError::Pending); 2]);
+        assert_eq!(alone.identity.advance(Duration::from_secs(now)), None);
+    }
+    let [one, _] = assert_stays_out(&cluster(10)[2]);
+    assert_eq!(one.dial_earlier(3, 3, 0), Err(HandshakeError::BeforeRestore));
+    assert_eq!(one.dial_earlier(2, 70, 51), Ok(()), "a member may be rolled back to that release");
+}
