@@ -54,8 +54,9 @@ impl<S: Service> Server<S> {
         let mut options = ServeOptions::new(client_address).connections_max(remote_max);
         options = tokens.clients.iter().chain(&tokens.operators).fold(options, ServeOptions::token);
         options = tls.clone().into_iter().fold(options, ServeOptions::tls);
-        let builder =
-            NodeBuilder::shared(config.clone(), Arc::clone(&parts.service)).serve(options);
+        let builder = NodeBuilder::shared(config.clone(), Arc::clone(&parts.service))
+            .serve(options)
+            .engine_builder(|engine| engine.optional_glommio(true));
         let node = (parts.adjust)(builder, config)?.start().map_err(classify)?;
 
         let (client, admin, client_address) = (node.client(), node.admin(), node.client_address());

@@ -103,7 +103,8 @@ pub enum StartError {
     /// `RLIMIT_MEMLOCK` is too low for the io_uring instances.
     #[error(
         "the locked memory limit is {have_kib} KiB, but {shards} shards need {need_kib} KiB; \
-         raise it with `ulimit -l {need_kib}` or LimitMEMLOCK= in the systemd unit"
+         raise it with `ulimit -l {need_kib}` or LimitMEMLOCK= in the systemd unit, which \
+         for a pod is that of containerd or CRI-O; Docker has `--ulimit memlock`"
     )]
     Memlock {
         /// The current limit, in KiB.

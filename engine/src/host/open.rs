@@ -63,6 +63,8 @@ pub(crate) struct Application {
     pub(crate) leaders: LeaderPolicy,
     /// Set if this node adds the nodes that ask for it.
     pub(crate) join_requests: Option<SyncSender<Hello>>,
+    /// The embedder's code does not call glommio.
+    pub(crate) is_glommio_optional: bool,
 }
 
 /// The inputs of a shard's thread.

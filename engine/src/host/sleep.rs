@@ -13,7 +13,7 @@ use super::Host;
 use super::mesh::Sleep;
 use super::shutdown::Shutdown;
 use super::tasks::Scheduler;
-use crate::io::runtime::Pause;
+use crate::io::runtime::{Pause, has_executor};
 use crate::shard::earliest;
 
 /// How often a busy shard polls glommio's reactor, if that is in use.
@@ -93,6 +93,10 @@ impl Host {
         }
         let (now, tasks) = (Instant::now(), self.handle.tasks());
         let sleeps = wait != Some(Duration::ZERO) && !self.has_task_work();
+        if !has_executor() {
+            let wait = if sleeps { wait } else { Some(Duration::ZERO) };
+            return self.sleep_past_sends(wait, None).map(|()| None);
+        }
         let left = self.pacing.time_to_pause(tasks, sleeps, now);
         if !left.is_zero() {
             let wait = if sleeps { wait.unwrap_or(left).min(left) } else { Duration::ZERO };

@@ -48,6 +48,7 @@ pub struct EngineBuilder {
     auto_repair: bool,
     auto_join: Option<Locator>,
     is_tls_optional: bool,
+    is_glommio_optional: bool,
     leaders: LeaderPolicy,
     node_messages: Option<(Messenger, Arc<MessageHandler>)>,
     worker: Option<Arc<WorkerFactory>>,
@@ -273,6 +274,16 @@ impl EngineBuilder {
         Self { cpus: Some(cpus.into_iter().collect()), ..self }
     }
 
+    /// Sets whether shards may run without glommio, which needs 512 KiB of locked memory each.
+    /// Default: `false`, with which a lower limit fails the start.
+    ///
+    /// Set it if your code never calls [`glommio`](crate::glommio), because such a call then
+    /// panics. The tasks, timers and sockets of [`ShardHandle`](crate::ShardHandle) still work.
+    #[must_use]
+    pub fn optional_glommio(self, is_optional: bool) -> Self {
+        Self { is_glommio_optional: is_optional, ..self }
+    }
+
     /// Starts the node. Returns once every shard has recovered its WAL; elections and log replay
     /// continue in the background. If the data directory has another shard count, its WALs are
     /// rewritten first.
@@ -294,6 +305,7 @@ impl EngineBuilder {
             auto_repair,
             auto_join,
             is_tls_optional,
+            is_glommio_optional,
             leaders,
             node_messages,
             worker,
@@ -303,7 +315,9 @@ impl EngineBuilder {
         let (machines, store) =
             machines.ok_or(StartError::Config("a state machine is required"))?;
         let cpus = runtime::NodeCpus::enter(&config, cpus)?;
-        check_memlock(config.shards)?;
+        if !is_glommio_optional {
+            check_memlock(config.shards)?;
+        }
         ring::probe().map_err(StartError::Uring)?;
         let tls = config.tls.as_ref().map(|files| files.load_as(config.node)).transpose()?;
         let tls = tls.map(|tls| tls.optional(is_tls_optional));
@@ -376,8 +390,15 @@ impl EngineBuilder {
             Mesh::new(config.shards, &config.limits).map_err(StartError::Uring)?;
         let mut engine = Engine::new(view, mesh, shard_cpus);
         let stored = (identity, (cluster_identity, own_addrs), repair, versions);
-        let application =
-            Application { machines, store, node_messages, worker, leaders, join_requests };
+        let application = Application {
+            machines,
+            store,
+            node_messages,
+            worker,
+            leaders,
+            join_requests,
+            is_glommio_optional,
+        };
         engine.spawn(config, stored, receivers, &application, listeners, tls)?;
         if let Some(auto_join) = auto_join {
             auto_join.start(own, engine.client())?;
@@ -408,6 +429,7 @@ impl Engine {
             auto_repair: false,
             auto_join: None,
             is_tls_optional: false,
+            is_glommio_optional: false,
             leaders: LeaderPolicy::default(),
             node_messages: None,
             worker: None,

@@ -252,7 +252,8 @@ impl Engine {
             let name = format!("n{}-shard-{index}", config.node);
             let processor = self.cpus.get(index).map(ShardCpu::number);
             let open = move || start_shard(seed, &report);
-            let thread = runtime::spawn(name, processor, doorbell, open)?;
+            let thread =
+                runtime::spawn(name, processor, application.is_glommio_optional, doorbell, open)?;
             self.threads.push(thread);
         }
         drop(started);

@@ -1,11 +1,15 @@
-//! The CPUs and file descriptors that an engine takes.
+//! The CPUs, locked memory and file descriptors that an engine takes.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::process::Command;
+use std::time::Duration;
 use std::{fs, thread};
 
-use engine::{Engine, EngineBuilder, EngineConfig};
+use engine::{Engine, EngineBuilder, EngineConfig, ShardHandle, StartError};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tempfile::TempDir;
+use test_support::process::run;
 use test_support::wait::wait_for;
 use test_support::{ran_in_own_process, temp_dir};
 
@@ -52,6 +56,32 @@ fn shards_do_not_crowd_onto_the_cpu_of_a_pinned_caller() {
         }
     });
     caller.join().unwrap();
+}
+
+#[test]
+fn shards_and_their_tasks_run_without_the_locked_memory_for_glommio() {
+    if ran_in_own_process() {
+        return;
+    }
+    // glommio refuses any limit below 512 KiB. This one still fits the ring of a shard.
+    let flags = [format!("--pid={}", std::process::id()), format!("--memlock={}", 511 << 10)];
+    run(Command::new("prlimit").args(flags));
+    let dir = temp_dir();
+    let error = builder(&dir, 2, true).start().unwrap_err().to_string();
+    assert!(error.contains("ulimit -l 1024") && error.contains("containerd"), "{error}");
+
+    let engine = match builder(&dir, 1, true).optional_glommio(true).start() {
+        // Some kernels charge all rings of the user to the limit.
+        Err(StartError::Uring(error)) if error.kind() == ErrorKind::OutOfMemory => return,
+        started => started.unwrap(),
+    };
+    assert_eq!(shard_cpus(&engine).concat().len(), 1);
+    let task = |shard: ShardHandle| async move {
+        futures_lite::future::yield_now().await;
+        shard.sleep(Duration::from_millis(1)).await;
+    };
+    engine.spawn_on_each(task).unwrap().into_iter().for_each(|task| task.wait().unwrap());
+    engine.shutdown();
 }
 
 #[test]

@@ -6,9 +6,10 @@ use io_uring::{IoUring, Probe};
 
 /// The system requirements of io_uring, for error messages.
 pub const REQUIREMENTS: &str = "it requires Linux 6.1 or later, kernel.io_uring_disabled = 0, free \
-    locked memory (all processes of a user share `ulimit -l`), and a seccomp profile that allows \
-    io_uring_setup, io_uring_enter and io_uring_register (the default profiles of container \
-    runtimes do not)";
+    locked memory (all processes of a user share `ulimit -l`; raise it for a pod with \
+    LimitMEMLOCK= in the systemd unit of containerd or CRI-O, and for Docker with `--ulimit \
+    memlock`), and a seccomp profile that allows io_uring_setup, io_uring_enter and \
+    io_uring_register (the default profiles of container runtimes do not)";
 
 /// Tries each of the three io_uring system calls, since a seccomp filter may deny any of them.
 ///

@@ -83,6 +83,7 @@ impl Node {
         peer_port_warning.iter().for_each(|warning| tracing::warn!("{warning}"));
         let mut builder = Engine::builder(engine_config)
             .optional_tls(values.tls_optional)
+            .optional_glommio(true)
             .addresses(addresses)
             .groups_placed_by_shard_count()
             .auto_repair(config.auto_repair)

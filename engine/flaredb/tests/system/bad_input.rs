@@ -212,17 +212,12 @@ fn a_folder_that_cannot_be_written_is_named() {
 
 #[test]
 fn too_little_lockable_memory_is_named() {
-    let mut cluster = Cluster::prepare("memlock");
-    cluster.layout.cores = 2;
-    let dir = temp_dir();
+    let (cluster, dir) = (Cluster::prepare("memlock"), temp_dir());
     let mut command = cluster.command(1);
-    let limit = libc::rlimit { rlim_cur: 16 << 10, rlim_max: 16 << 10 };
-    // SAFETY: between fork and exec only this one system call is made, on a value that outlives it.
-    unsafe {
-        command.pre_exec(move || match libc::setrlimit(libc::RLIMIT_MEMLOCK, &limit) {
-            0 => Ok(()),
-            _ => Err(std::io::Error::last_os_error()),
-        });
-    }
-    assert_does_not_start(command, dir.path(), &["memory", "ulimit -l 1024"]);
+    // The reply of a kernel that charges rings to the limit, once that is used up.
+    let refuse =
+        || test_support::seccomp::deny_on_this_thread(libc::SYS_io_uring_setup, libc::ENOMEM);
+    // SAFETY: the closure only makes two system calls, which is safe between fork and exec.
+    unsafe { command.pre_exec(refuse) };
+    assert_does_not_start(command, dir.path(), &["locked memory", "LimitMEMLOCK=", "containerd"]);
 }

@@ -33,6 +33,11 @@ pub(crate) fn resume_loop() {
     with_alarm(Alarm::ring);
 }
 
+/// Returns whether this thread's event loop runs inside a glommio executor.
+pub(crate) fn has_executor() -> bool {
+    ALARM.with_borrow(|alarm| alarm.strong_count() > 0)
+}
+
 fn with_alarm(act: fn(&Alarm)) {
     if let Ok(Some(alarm)) = ALARM.try_with(|alarm| alarm.borrow().upgrade()) {
         act(&alarm);

@@ -2,6 +2,7 @@
 //!
 //! An [`EventLoop`] runs inside one glommio task, and normally sleeps in its own ring. It returns a
 //! [`Pause`] only when glommio may have work for an embedder's tasks. See decision 0096.
+//! Without the locked memory for an executor, a loop whose embedder needs none runs by itself.
 
 mod alarm;
 mod allocator;
@@ -18,10 +19,10 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, SendTimeoutError};
-use glommio::{GlommioError, Latency, LocalExecutorBuilder, Placement, PoolPlacement, Shares};
+use glommio::{Latency, LocalExecutorBuilder, Placement, PoolPlacement, Shares};
 
 use self::alarm::Alarm;
-pub(crate) use self::alarm::resume_loop;
+pub(crate) use self::alarm::{has_executor, resume_loop};
 pub use self::allocator::SmallIoPages;
 use self::doorbell::Doorbell;
 use self::notifier::LeakedReferences;
@@ -29,6 +30,7 @@ pub(crate) use self::processors::{NodeCpus, ShardCpu};
 use crate::api::error::StartError;
 use crate::api::panics::panic_message;
 use crate::io::disk::pool::{STACK_BYTES_MIN, stack_bytes_at_least};
+use crate::io::log::memlock_kib;
 
 /// The locked memory that glommio needs to start an executor, in KiB.
 pub(crate) const MEMLOCK_KIB: u64 = 512;
@@ -76,17 +78,17 @@ impl ShardThread {
 /// Runs an event loop on a thread of its own, pinned to a processor if one is given.
 ///
 /// `open` creates the loop on that thread. A signal on the eventfd `doorbell` ends a
-/// [`Pause::Park`].
+/// [`Pause::Park`]. If glommio `is_optional`, the thread also runs without an executor.
 pub(crate) fn spawn(
     name: String,
     processor: Option<usize>,
+    is_optional: bool,
     doorbell: OwnedFd,
     open: impl FnOnce() -> Option<Box<dyn EventLoop>> + Send + 'static,
 ) -> Result<ShardThread, StartError> {
-    let open: Open = Box::new(move || Some((open()?, Doorbell::new(doorbell))));
+    let open: Open = Box::new(move || Some((open()?, doorbell)));
     let start = |work: Receiver<Open>| {
-        let placement = processor.map_or(Placement::Unbound, Placement::Fixed);
-        let run = move || run_thread(placement, Box::new(move || work.recv().ok()?()));
+        let run = move || run_thread(processor, is_optional, Box::new(move || work.recv().ok()?()));
         // An on-disk state machine may read here too.
         let stack_bytes = stack_bytes_at_least(STACK_BYTES_MIN);
         thread::Builder::new().name(name.clone()).stack_size(stack_bytes).spawn(run)
@@ -119,7 +121,8 @@ fn thread_error(error: impl ToString) -> StartError {
 }
 
 type Paused = (Box<dyn EventLoop>, Doorbell);
-type Open = Box<dyn FnOnce() -> Option<Paused> + Send>;
+/// Returns the loop and the eventfd of its doorbell.
+type Open = Box<dyn FnOnce() -> Option<(Box<dyn EventLoop>, OwnedFd)> + Send>;
 
 /// The state of a thread. It is kept outside the executor, which a panicking task unwinds.
 #[derive(Default)]
@@ -139,16 +142,32 @@ struct Driver {
 /// Unwinds the executor when the loop has ended but [`Driver::start`] cannot return.
 struct Stopped;
 
-fn run_thread(placement: Placement, open: Open) -> Result<(), StartError> {
+/// Returns whether an executor was refused by the kernel, or by glommio's own check of the limit,
+/// whose error has no kind.
+fn lacks_locked_memory(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::OutOfMemory || memlock_kib().is_some_and(|kib| kib < MEMLOCK_KIB)
+}
+
+/// Runs the loop directly on this thread. It then always sleeps in its own ring.
+fn run_without_executor(processor: Option<usize>, open: Open) -> Result<(), StartError> {
+    processor.map(processors::pin_thread).transpose().map_err(thread_error)?;
+    if let Some((mut event_loop, _doorbell)) = open() {
+        while event_loop.run(false) != Pause::Stop {}
+    }
+    Ok(())
+}
+
+fn run_thread(processor: Option<usize>, is_optional: bool, open: Open) -> Result<(), StartError> {
+    let placement = processor.map_or(Placement::Unbound, Placement::Fixed);
     let builder = LocalExecutorBuilder::new(placement).io_memory(IO_MEMORY_BYTES).ring_depth(64);
     // By default, blocking work would run on the shard's own CPU.
     let builder = builder.blocking_thread_pool_placement(PoolPlacement::Unbound(1));
-    let executor = builder.make().map_err(|error| match error {
-        GlommioError::IoError(error) if error.kind() == ErrorKind::OutOfMemory => {
-            StartError::Uring(error)
-        }
-        error => thread_error(error),
-    })?;
+    let executor = match builder.make().map_err(io::Error::from) {
+        Ok(executor) => executor,
+        Err(error) if !lacks_locked_memory(&error) => return Err(thread_error(error)),
+        Err(_) if is_optional => return run_without_executor(processor, open),
+        Err(error) => return Err(StartError::Uring(error)),
+    };
     let driver = Rc::new(Driver { open: Cell::new(Some(open)), ..Driver::default() });
     loop {
         let panic = match catch_unwind(AssertUnwindSafe(|| executor.run(driver.start()))) {
@@ -222,7 +241,7 @@ impl Driver {
 
     async fn drive(&self, alarm: &Alarm, generation: u64) {
         if let Some(open) = self.open.take() {
-            self.paused.set(open());
+            self.paused.set(open().map(|(event_loop, fd)| (event_loop, Doorbell::new(fd))));
         }
         glommio::executor().executor_stats();
         let mut tasks_ran = false;

@@ -147,6 +147,13 @@ fn allowed_processors() -> io::Result<Vec<usize>> {
     Ok(first)
 }
 
+/// Binds the calling thread to one CPU.
+pub(super) fn pin_thread(cpu: usize) -> io::Result<()> {
+    let mut mask = CpuSet::new();
+    mask.set(cpu);
+    Ok(sched_setaffinity(None, &mask)?)
+}
+
 /// Returns this thread's affinity mask, which reflects `taskset` and cpusets. Fails unless a mask
 /// may also be set, which is tried on a thread of its own.
 fn affinity() -> io::Result<CpuSet> {

@@ -62,19 +62,39 @@ fn a_node_that_may_not_pin_runs_unpinned() {
     shows(&site.start(command, "pin = true").output(), "cannot pin threads");
 }
 
-#[test]
-fn a_node_leaves_the_usual_locked_memory_limit_to_others() {
+/// Returns a command that runs the server with this limit on locked memory.
+fn with_memlock_limit(bytes: u64) -> Command {
+    let mut command = Command::new("prlimit");
+    command.arg(format!("--memlock={bytes}"));
     // The limit does not apply with CAP_IPC_LOCK, and newer kernels then leave `VmPin` at 0.
     // Only root has the capability, and only root can drop it.
-    let unprivileged = ["setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock"];
+    if test_support::is_root() {
+        command.args(["setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock"]);
+    }
+    command.arg(PROGRAM);
+    command
+}
+
+#[test]
+fn a_node_tries_to_run_with_64_kib_of_locked_memory() {
+    let site = Site::new();
+    let command = site.command(with_memlock_limit(64 << 10), "cores = 2\ngroups = 2");
+    let mut node = Process::spawn(command, &site.path("log"));
+    let is_written = || ask(site.client, &["SET", "key", "value"]).is_ok_and(|it| it == text("OK"));
+    wait_for("the node serves or exits", || is_written() || !node.is_running());
+    if node.is_running() {
+        return node.terminate();
+    }
+    // Some kernels charge the rings themselves to the limit.
+    shows(&node.output(), &std::io::Error::from_raw_os_error(libc::ENOMEM).to_string());
+    shows(&node.output(), "containerd");
+}
+
+#[test]
+fn a_node_leaves_the_usual_locked_memory_limit_to_others() {
     for cores in [1, 2] {
-        let (site, mut command) = (Site::new(), Command::new("prlimit"));
-        command.arg(format!("--memlock={}", 8 << 20));
-        if test_support::is_root() {
-            command.args(unprivileged);
-        }
-        command.arg(PROGRAM);
-        let node = site.start(command, &format!("cores = {cores}"));
+        let site = Site::new();
+        let node = site.start(with_memlock_limit(8 << 20), &format!("cores = {cores}"));
         let pinned = memory_bytes(node.pid(), "VmPin:");
         assert!((1..=cores * (256 << 10)).contains(&pinned), "{cores} cores pin {pinned} bytes");
     }
