@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Command, Subcommand};
 use clap_complete::Shell;
-use server_common::kubernetes::{ManifestOptions, SECCOMP_PROFILE, Schema, Workload};
+use server_common::kubernetes::{ManifestOptions, SECCOMP_PROFILE, Schema, SizingRules, Workload};
 use server_common::log::LogFilter;
 use tracing_subscriber::EnvFilter;
 
@@ -24,7 +24,7 @@ pub(crate) enum Artifact {
         #[arg(long, value_name = "FILE")]
         binary: Option<PathBuf>,
     },
-    /// Print Kubernetes manifests: a StatefulSet, its services and a disruption budget
+    /// Print Kubernetes manifests: a StatefulSet with its services and policies
     Kubernetes(ManifestOptions),
     /// Print a seccomp profile for containers that allows io_uring
     Seccomp,
@@ -60,8 +60,10 @@ fn manifests(options: &ManifestOptions) -> io::Result<String> {
     if options.nodes() > 9 {
         return Err(io::Error::other("--nodes must be at most 9, because every node votes"));
     }
-    let quota = options.memory_mib() / 4;
-    Ok(options.render(&Workload {
+    let sizing = options.size(SizingRules::ChainFire);
+    sizing.warnings().iter().for_each(|warning| eprintln!("chainfire: warning: {warning}"));
+    let quota = sizing.budget_mib();
+    Ok(sizing.render(&Workload {
         program: "chainfire",
         schema: Schema::NodeList,
         founders: options.nodes(),

@@ -1,7 +1,8 @@
 //! Runs the pods of `generate kubernetes` in network namespaces, in place of a kubelet.
 //!
 //! The command, variables, configuration file and probes come from the manifests. Their mount paths
-//! are moved below a directory per pod. The security context and resource limits are not applied.
+//! are moved below a directory per pod. The security context, the resource limits and the network
+//! policy are not applied, except that [`Pods::exec`] has no writable temporary directory.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,6 +23,19 @@ const PODS_MAX: usize = 5;
 /// Returns the value that follows the first `key: ` in YAML's flow style.
 fn field<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     text.split_once(&format!("{key}: "))?.1.split([',', ' ', '\n']).next()
+}
+
+fn assert_only_peers_reach_the_peer_port(manifests: &str) {
+    let object = |kind: &str| manifests.split("---\n").find(|it| it.contains(kind)).unwrap();
+    let ports = |text: &str, key| {
+        Vec::from_iter(text.lines().filter_map(|line| field(line, key)).map(str::to_owned))
+    };
+    let served = ports(object("kind: StatefulSet"), "containerPort");
+    let rules = Vec::from_iter(object("kind: NetworkPolicy").split("- ports:"));
+    let [_, peers, clients] = rules[..] else { panic!("{rules:?}") };
+    assert_eq!([ports(peers, "port"), ports(clients, "port")], [&served[..1], &served[1..]]);
+    assert_eq!(field(peers, "app.kubernetes.io/instance"), Some("\"db\""));
+    assert!(!clients.contains("from:"), "{clients}");
 }
 
 /// Runs programs with the files, variables and DNS of a pod.
@@ -64,7 +78,8 @@ impl Shell {
         let mut command = self.hosts.at(host, Path::new("unshare"));
         let script = format!(r#"mount --bind "$0" /etc/hosts && hostname db-{pod} && exec "$@""#);
         command.args(["--mount", "--uts", "sh", "-c"]).arg(script);
-        command.arg(self.dir.join("hosts")).env_remove(INSIDE).env("NO_PROXY", "*");
+        command.arg(self.dir.join("hosts")).env_remove(INSIDE).env_remove("TMPDIR");
+        command.env("NO_PROXY", "*");
         for line in self.manifests.lines() {
             let is_variable = |name: &&str| name.starts_with(char::is_uppercase);
             if let Some(name) = field(line, "name").filter(is_variable) {
@@ -105,6 +120,9 @@ impl Pods {
         // `start` neither waits for other pods to be ready, nor for this one before it has a name.
         assert_eq!(field(&manifests, "podManagementPolicy"), Some("Parallel"));
         assert_eq!(field(&manifests, "publishNotReadyAddresses"), Some("true"));
+        // A rolling update of parallel pods would stop one while another is down.
+        assert_eq!(field(&manifests, "updateStrategy: { type"), Some("OnDelete"));
+        assert_only_peers_reach_the_peer_port(&manifests);
         let shell = Shell { hosts, dir: dir.path().to_owned(), manifests };
         let (running, authority) = (BTreeMap::new(), Authority::new());
         Some(Self { running, shell, dir, program: program.into(), authority, starts: 0 })
@@ -142,6 +160,19 @@ impl Pods {
     pub fn lose_disk(&mut self, pod: usize) {
         self.running.remove(&pod);
         fs::remove_dir_all(self.shell.volume(pod, "data").unwrap()).unwrap();
+    }
+
+    /// Runs a shell script in a pod, whether or not its server runs. Like the rest of a container's
+    /// root, `/tmp` and `/var/tmp` are read-only.
+    pub fn exec(&self, pod: usize, script: &str) -> Result<String, String> {
+        // The build directory, which has the files of the tests, may be in one of them.
+        let protect = r#"mount --bind "$0" "$0" && for dir in /tmp /var/tmp; do
+            mount --rbind $dir $dir && mount -o remount,bind,ro $dir || exit; done"#;
+        let script =
+            format!("{protect} && PATH=\"$1:$PATH\" && {}", self.shell.relocate(pod, script));
+        let mut command = self.shell.command(pod + 1, pod);
+        command.args(["sh", "-c", &script]).arg(self.dir.path().parent().unwrap());
+        try_run(command.arg(self.program.parent().unwrap()))
     }
 
     /// Runs the `startup`, `liveness` or `readiness` probe. A kubelet verifies no certificate.

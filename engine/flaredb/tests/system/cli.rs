@@ -62,6 +62,22 @@ fn shipped_files_leave_read_leases_off() {
 }
 
 #[test]
+fn manifests_follow_the_sizing_rules() {
+    for (flags, lines, warning) in [
+        ("", ["cores = 2", "\"1638MiB\"", "storage: 32768Mi"], None),
+        ("--memory 64GiB", ["cores = 2", "\"26214MiB\"", "storage: 138240Mi"], None),
+        ("--memory 1GiB --cpus 8", ["cores = 3", "\"146MiB\"", "cpu: 8"], Some("raise --memory")),
+        ("--storage 4GiB", ["cores = 2", "\"1638MiB\"", "storage: 4096Mi"], Some("needs 11GiB")),
+    ] {
+        let line = format!("generate kubernetes --image flaredb {flags}");
+        let Output { stdout, stderr, .. } = flaredb(&Vec::from_iter(line.split_whitespace()));
+        let [manifests, printed] = [stdout, stderr].map(|it| String::from_utf8(it).unwrap());
+        assert!(lines.iter().all(|line| manifests.contains(line)), "{flags}: {manifests}");
+        assert!(warning.map_or(printed.is_empty(), |it| printed.contains(it)), "{printed}");
+    }
+}
+
+#[test]
 fn check_warns_about_placeholders_and_a_final_newline() {
     let (example, data) = (concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml"), temp_dir());
     let warnings = |name: &str, password: &str| {

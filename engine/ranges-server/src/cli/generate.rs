@@ -6,7 +6,7 @@ use clap::Subcommand;
 use ranges::bare::metric_prefix;
 use server_common::address::NodeAddresses;
 use server_common::certs::{self, CertsOptions, ClusterNames};
-use server_common::kubernetes::{ManifestOptions, SECCOMP_PROFILE, Schema, Workload};
+use server_common::kubernetes::{ManifestOptions, SECCOMP_PROFILE, Schema, SizingRules, Workload};
 use server_common::systemd;
 
 use crate::Result;
@@ -49,7 +49,7 @@ pub(crate) enum Artifact {
         #[arg(long, value_name = "FILE")]
         binary: Option<PathBuf>,
     },
-    /// Print Kubernetes manifests: a StatefulSet, its services and a disruption budget
+    /// Print Kubernetes manifests: a StatefulSet with its services and policies
     Kubernetes(ManifestOptions),
     /// Print a seccomp profile for containers that allows io_uring
     Seccomp,
@@ -93,10 +93,11 @@ fn names(file: &Path) -> Result<ClusterNames> {
     Ok(ClusterNames { nodes, auto_join: config.auto_join, domain })
 }
 
-/// The service and the database run beside the shards, and the kernel caches the database's files.
 fn manifests(program: &str, options: &ManifestOptions) -> String {
-    let (cores, cache_mib) = (options.cpus().div_ceil(2), options.memory_mib() / 4);
-    options.render(&Workload {
+    let sizing = options.size(SizingRules::Ranges);
+    sizing.warnings().iter().for_each(|warning| eprintln!("{program}: warning: {warning}"));
+    let (cores, cache_mib) = (sizing.cores(), sizing.budget_mib());
+    sizing.render(&Workload {
         program,
         schema: Schema::NodeTable,
         founders: FOUNDERS,

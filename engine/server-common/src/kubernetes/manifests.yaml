@@ -54,6 +54,27 @@ spec:
   ports:
     @SERVICE_PORTS@
 ---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: "@NAME@"
+  namespace: "@NAMESPACE@"
+  labels: { app.kubernetes.io/name: @PROGRAM@, app.kubernetes.io/instance: "@NAME@" }
+spec:
+  podSelector:
+    matchLabels: { app.kubernetes.io/name: @PROGRAM@, app.kubernetes.io/instance: "@NAME@" }
+  policyTypes: [Ingress]
+  ingress:
+    # Only the cluster's own pods reach the peer port.
+    - ports:
+        - { port: @PEER_PORT@, protocol: TCP }
+      from:
+        - podSelector:
+            matchLabels: { app.kubernetes.io/name: @PROGRAM@, app.kubernetes.io/instance: "@NAME@" }
+    # Everyone reaches the other ports. Add `from` to admit only your clients.
+    - ports:
+        @POLICY_PORTS@
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -76,7 +97,9 @@ spec:
   replicas: @REPLICAS@
   # A pod without a quorum is not ready, so the second must not wait for the first.
   podManagementPolicy: Parallel
-  minReadySeconds: 10
+  # A rolling update of parallel pods stops one even while another is down. Evict the pods instead,
+  # which respects the disruption budget. The null removes the settings of an earlier strategy.
+  updateStrategy: { type: OnDelete, rollingUpdate: null }
   selector:
     matchLabels: { app.kubernetes.io/name: @PROGRAM@, app.kubernetes.io/instance: "@NAME@" }
   template:
@@ -110,6 +133,9 @@ spec:
         - name: @CONTAINER@
           image: "@IMAGE@"
           command: [@PROGRAM@, start, --config, /etc/@PROGRAM@/config/node.toml]
+          env:
+            # Only the volume is writable.
+            - { name: TMPDIR, value: /var/lib/@PROGRAM@ }
           @ENVIRONMENT@
           ports:
             - { name: peer, containerPort: @PEER_PORT@ }

@@ -1,7 +1,10 @@
 //! The Kubernetes manifests and the seccomp profile of the servers.
 
+mod sizing;
+
 use clap::{Args, value_parser};
 
+pub use self::sizing::{Sizing, SizingRules};
 use crate::values::parse_size;
 
 /// The seccomp profile that the manifests name. Unlike the runtimes' defaults, it allows io_uring.
@@ -33,9 +36,9 @@ pub struct ManifestOptions {
     /// Memory per pod
     #[arg(long, default_value = "4GiB", value_name = "BYTES", value_parser = parse_capacity)]
     memory: u64,
-    /// Size of each pod's volume
-    #[arg(long, default_value = "32GiB", value_name = "BYTES", value_parser = parse_capacity)]
-    storage: u64,
+    /// Size of each pod's volume [default: enough for --memory and --cpus, and at least 32GiB]
+    #[arg(long, value_name = "BYTES", value_parser = parse_capacity)]
+    storage: Option<u64>,
     /// DNS domain of the Kubernetes cluster
     #[arg(long, default_value = "cluster.local", value_name = "DOMAIN")]
     #[arg(value_parser = parse_domain)]
@@ -71,7 +74,7 @@ pub struct Workload<'a> {
     pub probes: (u16, &'a str),
     /// Further top-level lines of the configuration file.
     pub settings: &'a str,
-    /// The container's variables, as a YAML key with its list, or nothing.
+    /// The container's further variables, as the YAML key `env` with its list, or nothing.
     pub environment: &'a str,
     /// The Secrets to mount. `tls` stands for the Secret `NAME-tls` at `/etc/PROGRAM/tls`.
     pub secrets: &'a [&'a str],
@@ -96,12 +99,14 @@ impl ManifestOptions {
         self.memory / MIB
     }
 
-    /// Returns the manifests, as a stream of YAML documents.
+    /// Returns the manifests, as a stream of YAML documents. To fit the settings and the volume to
+    /// the pods, call [`Self::size`] instead.
     #[must_use]
     pub fn render(&self, workload: &Workload<'_>) -> String {
         // Unlike a program, an object has neither underscores nor capitals in its name.
         let label = workload.program.to_ascii_lowercase().replace(['_', '.'], "-");
         let name = self.name.as_deref().unwrap_or(&label);
+        let storage_mib = self.storage.map_or(sizing::STORAGE_MIB, |bytes| bytes / MIB);
         let values = [
             ("@PROGRAM@", workload.program.to_owned()),
             ("@CONTAINER@", label.clone()),
@@ -115,7 +120,7 @@ impl ManifestOptions {
             ("@REPLICAS@", self.nodes.to_string()),
             ("@CPUS@", self.cpus.to_string()),
             ("@MEMORY@", format!("{}Mi", self.memory_mib())),
-            ("@STORAGE@", format!("{}Mi", self.storage / MIB)),
+            ("@STORAGE@", format!("{storage_mib}Mi")),
             ("@IMAGE@", self.image.clone()),
         ];
         let mut text = String::new();
@@ -147,10 +152,10 @@ impl Schema {
 impl Workload<'_> {
     /// Returns the lines that a line of the template stands for.
     fn expand(&self, line: &str) -> Vec<String> {
+        let all_ports = [&[("client", self.client_port)], self.other_ports].concat();
         let ports = |key: &str| -> Vec<String> {
-            let all = [("client", self.client_port)].into_iter();
-            let all = all.chain(self.other_ports.iter().copied());
-            all.map(|(name, port)| format!("- {{ name: {name}, {key}: {port} }}")).collect()
+            let entry = |(name, port): &(&str, u16)| format!("- {{ name: {name}, {key}: {port} }}");
+            all_ports.iter().map(entry).collect()
         };
         let founder = |ordinal: u16| {
             let (id, host) = (ordinal + 1, format!("@NAME@-{ordinal}.@DOMAIN@"));
@@ -169,7 +174,10 @@ impl Workload<'_> {
             |name: &&str| format!("- {{ name: {name}, secret: {{ secretName: @NAME@-{name} }} }}");
         match line {
             "@SETTINGS@" => self.settings.lines().map(str::to_owned).collect(),
-            "@ENVIRONMENT@" => self.environment.lines().map(str::to_owned).collect(),
+            // The template has begun the list.
+            "@ENVIRONMENT@" => {
+                self.environment.lines().filter(|it| *it != "env:").map(str::to_owned).collect()
+            }
             "@LISTEN@" => self.schema.listen_settings().lines().map(str::to_owned).collect(),
             "@NODES@" if self.schema == Schema::NodeList => {
                 let founders = (0..self.founders).map(founder);
@@ -178,6 +186,10 @@ impl Workload<'_> {
             "@NODES@" => (0..self.founders).map(founder).collect(),
             "@SERVICE_PORTS@" => ports("port"),
             "@CONTAINER_PORTS@" => ports("containerPort"),
+            "@POLICY_PORTS@" => all_ports
+                .iter()
+                .map(|(_, port)| format!("- {{ port: {port}, protocol: TCP }}"))
+                .collect(),
             "@SECRET_MOUNTS@" => self.secrets.iter().map(mount).collect(),
             "@SECRET_VOLUMES@" => self.secrets.iter().map(volume).collect(),
             _ => vec![line.to_owned()],

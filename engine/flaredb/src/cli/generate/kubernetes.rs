@@ -1,9 +1,11 @@
 //! `flaredb generate kubernetes`.
 
-use server_common::kubernetes::{ManifestOptions, Schema, Workload};
+use server_common::kubernetes::{ManifestOptions, Schema, SizingRules, Workload};
 
 /// Further pods join, so the configuration does not depend on their number.
 const FOUNDERS: u16 = 3;
+/// A node that has data does not start with another number, so this depends on no flag.
+const GROUPS: u64 = 12;
 
 const SETTINGS: &str = r#"auto_join = "@NAME@-{ordinal}.@DOMAIN@"
 advertise_hostnames = true
@@ -11,10 +13,8 @@ advertise_hostnames = true
 read_leases = false
 standalone = "0.0.0.0:6379"
 http = "0.0.0.0:9700"
-# Fixed at the first start. The autopilot and `flaredb admin group resize` add groups.
-groups = 12
-cores = @CPUS@
-pin = false"#;
+pin = false
+# Fixed at the first start. The autopilot and `flaredb admin group resize` add groups."#;
 
 /// The password files are variables, so that the tools find them too.
 const ENVIRONMENT: &str = r#"env:
@@ -25,8 +25,10 @@ const ENVIRONMENT: &str = r#"env:
       fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }"#;
 
 pub(super) fn manifests(options: &ManifestOptions) -> String {
-    let data_mib = options.memory_mib() * 2 / 5;
-    options.render(&Workload {
+    let sizing = options.size(SizingRules::FlareDb { groups: GROUPS });
+    sizing.warnings().iter().for_each(|warning| eprintln!("flaredb: warning: {warning}"));
+    let (cores, data_mib) = (sizing.cores(), sizing.budget_mib());
+    sizing.render(&Workload {
         program: "flaredb",
         schema: Schema::NodeList,
         founders: FOUNDERS,
@@ -34,7 +36,9 @@ pub(super) fn manifests(options: &ManifestOptions) -> String {
         client_port: 7000,
         other_ports: &[("standalone", 6379), ("http", 9700)],
         probes: (9700, "HTTP"),
-        settings: &format!("{SETTINGS}\nmemory_bytes_max = \"{data_mib}MiB\""),
+        settings: &format!(
+            "{SETTINGS}\ngroups = {GROUPS}\ncores = {cores}\nmemory_bytes_max = \"{data_mib}MiB\""
+        ),
         environment: ENVIRONMENT,
         secrets: &["tls", "passwords"],
     })

@@ -58,7 +58,7 @@ pub(super) enum Artifact {
         #[arg(long, value_name = "FILE")]
         binary: Option<PathBuf>,
     },
-    /// Print Kubernetes manifests: a StatefulSet, its services and a disruption budget
+    /// Print Kubernetes manifests: a StatefulSet with its services and policies
     Kubernetes(ManifestOptions),
     /// Print a seccomp profile for containers that allows io_uring
     Seccomp,

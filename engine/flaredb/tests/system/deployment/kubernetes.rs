@@ -70,6 +70,16 @@ impl Writer {
     }
 }
 
+/// Passes a backup through the standard streams of a pod, as `kubectl exec -i` does.
+fn back_up_and_restore(pods: &Pods, lost_key: &str) {
+    let dir = test_support::temp_dir();
+    let (file, target) = (dir.path().join("backup.rdb"), format!("{CA} --at db-0.{DOMAIN}:7000"));
+    pods.exec(0, &format!("flaredb backup - {target} > {}", file.display())).unwrap();
+    wait_for("the key is deleted", || redis(&pods.shell(), &format!("-e -p 6379 DEL {lost_key}")));
+    pods.exec(0, &format!("cat {} | flaredb restore --replace - {target}", file.display()))
+        .unwrap();
+}
+
 #[test]
 fn pods_start_grow_lose_a_disk_shrink_and_grow_again() {
     let Some(mut pods) = Pods::enter(PROGRAM, "redis-cli") else { return };
@@ -87,6 +97,8 @@ fn pods_start_grow_lose_a_disk_shrink_and_grow_again() {
     wait_for("pod 3 is refused", || pods.log(0).lines().any(is_refusal));
     assert_eq!(listed(&pods, 4), None);
     pods.probe(3, "readiness").unwrap_err();
+    back_up_and_restore(&pods, &writer.acknowledged[0]);
+    writer.check();
 
     pods.lose_disk(3);
     pods.start(3);
