@@ -17,7 +17,7 @@ use crate::config::{Recovered, WalConfig};
 use crate::disk::Access;
 use crate::error::{OpenError, WalError};
 use crate::op::Mark;
-use crate::uring::{Queue, Wal, Write};
+use crate::uring::{Queue, Wal, Write, is_full};
 
 #[cfg(test)]
 mod tests;
@@ -61,17 +61,17 @@ impl Driver {
     /// after appending and when [`Wal::next_deadline`] has passed.
     ///
     /// # Errors
-    /// [`WalError`] if the WAL has stopped. A failed write or flush stops it permanently, and
-    /// nothing from that turn is acknowledged or retried.
+    /// [`WalError`] if the WAL has stopped. A write that lacks space is repeated later. Any other
+    /// failed write or flush stops the WAL permanently, and nothing from that turn is acknowledged.
     pub fn turn(&mut self) -> Result<usize, WalError> {
         let (files, failed) = (Vec::new(), None);
         let (device, written) = (&mut *self.device, &mut self.written);
-        let mut round = Round { device, written, files, failed };
+        let mut round = Round { device, written, files, failed, lacks_space: false };
         let taken = self.wal.start(Instant::now(), &mut round);
         round.flush();
         // Report the failure first, so that no other write of this turn is acknowledged.
         if let Some((user_data, result)) = round.failed {
-            self.wal.complete(user_data, result);
+            self.wal.complete_without_retry(user_data, result);
         }
         for (user_data, result) in self.written.drain(..) {
             self.wal.complete(user_data, result);
@@ -153,6 +153,8 @@ struct Round<'a> {
     files: Vec<(RawFd, File)>,
     /// The first failure; nothing is written after it.
     failed: Option<(u64, i32)>,
+    /// A write has found no space. It ends the turn, but the earlier ones are flushed.
+    lacks_space: bool,
 }
 
 impl Round<'_> {
@@ -192,16 +194,19 @@ impl Round<'_> {
 
 impl Queue for Round<'_> {
     fn has_room(&mut self) -> bool {
-        self.failed.is_none()
+        self.failed.is_none() && !self.lacks_space
     }
 
     fn push(&mut self, write: &Write<'_>) -> bool {
         // A batch is never larger than a segment.
         let result = match self.write(write) {
             Ok(written) => written as i32,
-            Err(error) => negative(&error),
+            Err(error) => {
+                self.lacks_space = is_full(&error);
+                negative(&error)
+            }
         };
-        if result != write.bytes.len() as i32 {
+        if result != write.bytes.len() as i32 && !self.lacks_space {
             self.failed = Some((write.user_data, result));
         }
         self.written.push((write.user_data, result));

@@ -6,13 +6,16 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use rustix::fs::{
-    Advice, AtFlags, IFlags, StatxFlags, fadvise, fstatfs, ioctl_getflags, ioctl_setflags, statx,
+    Advice, AtFlags, FallocateFlags, IFlags, StatxFlags, fadvise, fallocate, fstatfs,
+    ioctl_getflags, ioctl_setflags, statx,
 };
 
 use crate::record::BLOCK_BYTES;
 
 /// The type of btrfs in `statfs(2)`.
 pub(crate) const BTRFS_MAGIC: u32 = 0x9123_683e;
+/// The type of XFS, on which a reflink copy shares the written blocks of a file.
+pub(crate) const XFS_MAGIC: u32 = 0x5846_5342;
 /// `STATX_DIO_READ_ALIGN`, which Linux has had since 6.14.
 const DIO_READ_ALIGN: StatxFlags = StatxFlags::from_bits_retain(0x2_0000);
 
@@ -84,4 +87,14 @@ pub(crate) fn disable_copy_on_write(file: &File) -> io::Result<()> {
         let _ = ioctl_setflags(file, flags);
     }
     Ok(())
+}
+
+/// Gives a file on XFS its own copy of the blocks that it shares, so that they stay writable on a
+/// full disk. Without space for that, the file stays as it is.
+pub(crate) fn unshare(file: &File, bytes: u64) {
+    if magic(file) == Some(XFS_MAGIC) {
+        let _ = fallocate(file, FallocateFlags::UNSHARE_RANGE, 0, bytes);
+        // The copy went through the page cache, which would slow down direct writes.
+        let _ = fadvise(file, 0, None, Advice::DontNeed);
+    }
 }

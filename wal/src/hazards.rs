@@ -59,14 +59,14 @@ impl fmt::Display for Hazard {
             ),
             Self::CopyOnWrite(name) => write!(
                 f,
-                "{name} cannot reserve space for the WAL, so a full disk stops the node until \
-                 space is freed; put the data directory on ext4 or XFS, or keep other files from \
-                 filling its disk"
+                "{name} cannot reserve space for the WAL, so a node may not restart on a full \
+                 disk; put the data directory on ext4 or XFS, or keep other files from filling its \
+                 disk"
             ),
             Self::SharedSubvolume => f.write_str(
-                "after a btrfs snapshot of the data directory, a full disk stops the node until \
-                 space is freed; create the directory with `btrfs subvolume create`, and take no \
-                 snapshots of it",
+                "after a btrfs snapshot of the data directory, a node may not restart on a full \
+                 disk; create the directory with `btrfs subvolume create`, and take no snapshots \
+                 of it",
             ),
         }
     }

@@ -65,10 +65,11 @@
 //!   previous one ends. A file is recycled only after nothing durable refers to it and its header
 //!   is erased.
 //! - **A failed write is fatal.** The device's state is unknown, so nothing more is acknowledged.
+//!   Only a write that the file system refuses for lack of space is repeated.
 //! - **Corruption is never mistaken for a torn tail** once a later write shows that the data was
 //!   durable.
 //! - **A missing segment is detected.** No batch is acknowledged before its segment is recorded in
-//!   the file `NEWEST`.
+//!   the file `NEWEST`, unless the disk has no space for that.
 
 #[doc(hidden)]
 pub mod alias;

@@ -119,7 +119,8 @@ impl Log {
             bytes += record_bytes(entry.data.len());
         }
         let fits = bytes <= self.writer.setup().batch_room() - BATCH_HEADER_BYTES;
-        if !fits || self.writer.is_full_disk() || !self.index.extend(group, first, next) {
+        let lacks_space = self.writer.is_full_disk() || self.writer.stall().is_some();
+        if !fits || lacks_space || !self.index.extend(group, first, next) {
             return None;
         }
         Some(self.writer.append(
@@ -243,11 +244,9 @@ impl Log {
             self.writer.ready_bytes() > 2 * self.room_to_free() + waiting
         };
         let is_essential = || group == NOTES || entries.iter().all(|it| it.kind == EntryKind::NoOp);
-        if takes_space
-            && self.writer.is_full_disk()
-            && !self.writer.has_room(bytes)
-            && !(is_essential() && leaves_enough())
-        {
+        let needs_reserve = || self.writer.is_full_disk() && !self.writer.has_room(bytes);
+        let may_use_reserve = || is_essential() && leaves_enough();
+        if takes_space && (self.writer.stall().is_some() || needs_reserve() && !may_use_reserve()) {
             self.stats.refused += 1;
             return Err(AppendError::StorageFull { pending: self.writer.pending_bytes() });
         }

@@ -2,14 +2,19 @@
 //! disk. Shared by the hosts in this workspace; not a part of the stable API.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::fs::{CWD, FallocateFlags, RenameFlags, fallocate, renameat_with};
 
 use crate::disk::sync_dir;
-use crate::file_system::{BTRFS_MAGIC, disable_copy_on_write, is_copy_on_write, magic};
+use crate::file_system::{BTRFS_MAGIC, XFS_MAGIC, disable_copy_on_write, is_copy_on_write, magic};
 use crate::record::BLOCK_BYTES;
+use crate::uring::is_full;
+
+/// The space that a file holds beyond its end on XFS. A write needs some for metadata too.
+const RESERVE_BYTES: u64 = 256 << 10;
 
 /// Replaces the file `name` in `dir` so that a crash leaves either the old or the new contents.
 ///
@@ -33,6 +38,17 @@ pub fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
         // The replacement has succeeded. The next one retries this, and reports an error.
         let _ = write_spare(&spare, bytes).and_then(|()| sync_dir(dir));
     }
+    [path, spare].iter().for_each(|path| drop(reserve(path)));
+    Ok(())
+}
+
+/// Allocates space beyond the end of a file on XFS. A reflink copy shares only written blocks, so
+/// truncating the file always frees that space.
+fn reserve(path: &Path) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(path)?;
+    if magic(&file) == Some(XFS_MAGIC) {
+        fallocate(&file, FallocateFlags::KEEP_SIZE, 0, RESERVE_BYTES)?;
+    }
     Ok(())
 }
 
@@ -48,7 +64,13 @@ pub fn overwrite(path: &Path, bytes: &[u8]) -> io::Result<()> {
 fn write_spare(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let file = open(path)?;
     if magic(&file) != Some(BTRFS_MAGIC) {
-        return write_all(&file, bytes);
+        return match write_all(&file, bytes) {
+            // Its block is shared, so it needs the space that `reserve` has allocated.
+            Err(error) if is_full(&error) && magic(&file) == Some(XFS_MAGIC) => {
+                file.set_len(0).and_then(|()| write_all(&file, bytes))
+            }
+            written => written,
+        };
     }
     // btrfs may store less than a block in its metadata, even in a preallocated file, and never
     // overwrites that in place. A whole block stays allocated after the truncation.
@@ -59,8 +81,8 @@ fn write_spare(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-fn write_all(mut file: &File, bytes: &[u8]) -> io::Result<()> {
-    file.write_all(bytes)?;
+fn write_all(file: &File, bytes: &[u8]) -> io::Result<()> {
+    file.write_all_at(bytes, 0)?;
     file.set_len(bytes.len() as u64)?;
     file.sync_all()
 }

@@ -22,7 +22,7 @@ use self::freed::Freed;
 pub(crate) use self::signals::Signals;
 use crate::arena::Blocks;
 use crate::disk::{Access, path_of, sync_dir};
-use crate::file_system::{disable_copy_on_write, is_copy_on_write, lacks_descriptors};
+use crate::file_system::{disable_copy_on_write, is_copy_on_write, lacks_descriptors, unshare};
 use crate::op::SegmentId;
 use crate::record::BLOCK_BYTES;
 
@@ -351,6 +351,7 @@ impl SegmentFactory {
         let path = path_of(&self.dir, segment);
         let file = OpenOptions::new().write(true).custom_flags(self.access.flag()).open(path)?;
         let (bytes, block) = (file.metadata()?.len(), BLOCK_BYTES as u64);
+        unshare(&file, bytes);
         // Skip the erased header, which a compressing file system stores as a hole.
         let from = seek(&file, SeekFrom::Hole(block)).map_or(bytes, |at| at / block * block);
         if from == bytes {

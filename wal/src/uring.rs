@@ -30,6 +30,7 @@ mod newest;
 mod open;
 mod queue;
 mod resize;
+mod retry;
 mod support;
 #[cfg(test)]
 mod tests;
@@ -76,7 +77,9 @@ pub struct Wal {
     slab_allocator: grow::SlabAllocator,
     /// The errno of the last failed attempt to create a segment, until one succeeds.
     no_spare: Option<i32>,
-    /// The number of reported failures to create a segment.
+    /// When to repeat the writes that have failed for lack of space.
+    retry_at: Option<Instant>,
+    /// The number of reported failures to create a segment, or to find space for a write.
     full: u64,
     /// The submission time of each batch that is not durable yet. `durable` holds the latencies.
     submitted: VecDeque<(Mark, Instant)>,
@@ -133,7 +136,7 @@ impl Wal {
 
     #[cold]
     fn handle_refusal(&mut self, error: AppendError) -> Result<Mark, AppendError> {
-        let os_error = self.no_spare.unwrap_or(libc::EAGAIN);
+        let os_error = self.segment_error().unwrap_or(libc::EAGAIN);
         match error {
             AppendError::StorageFull { pending }
                 if !is_full(&io::Error::from_raw_os_error(os_error)) =>
@@ -186,18 +189,21 @@ impl Wal {
         self.shared.log.borrow().writer().durable()
     }
 
-    /// Returns the errno of the last attempt to create a segment, if that failed.
+    /// Returns the errno of the last attempt to create a segment, if that failed, or of a write
+    /// that waits for space.
     #[must_use]
     pub fn segment_error(&self) -> Option<i32> {
-        self.no_spare
+        self.shared.log.borrow().writer().stall().or(self.no_spare)
     }
 
     /// Returns whether the disk is full and the reserved segment is in use, as after a restart on a
     /// full disk. The WAL then still accepts hard states, purges and no-ops, but no commands.
+    /// Also true while a write waits for space, during which no entry is accepted.
     #[must_use]
     #[inline]
     pub fn is_on_reserve(&self) -> bool {
-        self.no_spare.is_some() && self.shared.log.borrow().writer().spares() == 0
+        self.awaits_space()
+            || self.no_spare.is_some() && self.shared.log.borrow().writer().spares() == 0
     }
 
     /// Pushes ready operations onto `sq` and returns their number. If the queue is full, the next
@@ -223,9 +229,9 @@ impl Wal {
         if self.access == Access::Buffered {
             self.read_now();
         }
-        let mut pushed = 0;
         let shared = Rc::clone(&self.shared);
         let mut log = shared.log.borrow_mut();
+        let mut pushed = self.retry(now, &mut log, queue);
         self.note_durable(log.writer().durable(), now);
         if !log.writer().wants_beacon() {
             self.beacon_at = None;
@@ -248,10 +254,7 @@ impl Wal {
                 self.files_changed();
                 self.share_with_scrubber(&log, tail);
             }
-            let taken = self.write(&log, &op).is_some_and(|write| queue.push(&write));
-            if !taken {
-                log.writer_mut().poison(WalError::Ring);
-                log.complete(Completion { id: op.id, result: -libc::ENOBUFS });
+            if !self.push(&mut log, &op, queue) {
                 break;
             }
             pushed += 1;
@@ -259,6 +262,17 @@ impl Wal {
         pushed += usize::from(self.flush(&mut log, queue));
         self.poisoned = log.writer().poisoned().copied();
         pushed
+    }
+
+    /// Pushes a write to a queue that has room. If that fails, stops the WAL and returns false.
+    #[inline]
+    fn push(&self, log: &mut Log, op: &WriteOp, queue: &mut dyn Queue) -> bool {
+        let taken = self.write(log, op).is_some_and(|write| queue.push(&write));
+        if !taken {
+            log.writer_mut().poison(WalError::Ring);
+            log.complete(Completion { id: op.id, result: -libc::ENOBUFS });
+        }
+        taken
     }
 
     /// Lets a scrubber read up to `tail` if that is durable. This takes a lock, so it is called
@@ -344,7 +358,7 @@ impl Wal {
                 self.spares.remove(freed.segment);
             }
         }
-        self.spares.trim(self.no_spare.is_some(), now);
+        self.spares.trim(self.no_spare.or(log.writer().stall()).is_some(), now);
         let durable = log.writer().durable();
         self.slab_allocator.turn(log.writer_mut().arena_mut(), durable, now);
         let writer = log.writer();
@@ -391,6 +405,14 @@ impl Wal {
 
     /// Processes one completion. Ignores completions without this WAL's tag.
     pub fn complete(&mut self, user_data: u64, result: i32) {
+        if result >= 0 || !self.defer(user_data, -result) {
+            self.complete_without_retry(user_data, result);
+        }
+    }
+
+    /// Like [`Wal::complete`], but any failed write stops the WAL.
+    #[inline]
+    pub(crate) fn complete_without_retry(&mut self, user_data: u64, result: i32) {
         let ours = (user_data >> 56) as u8 == self.tag;
         if !ours || self.complete_read(user_data, result) || self.complete_update(user_data, result)
         {
@@ -427,6 +449,6 @@ impl Drop for Wal {
     }
 }
 
-fn is_full(error: &io::Error) -> bool {
+pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
 }

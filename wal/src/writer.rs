@@ -163,6 +163,8 @@ pub struct Writer {
     starved: bool,
     /// Segments cannot be created at the moment.
     full_disk: bool,
+    /// The errno with which a write was deferred. No new write starts until it has succeeded.
+    stall: Option<i32>,
     closing: Closing,
     poisoned: Option<WalError>,
 }
@@ -199,6 +201,7 @@ impl Writer {
             written: false,
             starved: false,
             full_disk: false,
+            stall: None,
             closing: Closing::No,
             poisoned: None,
         }
@@ -256,7 +259,7 @@ impl Writer {
 
     /// Returns the next write, if group commit and segment switching allow one now.
     pub fn next_op(&mut self) -> Option<WriteOp> {
-        if self.poisoned.is_some() {
+        if self.poisoned.is_some() || self.stall.is_some() {
             return None;
         }
         if self.closing == Closing::Wanted && self.is_idle() {

@@ -27,7 +27,7 @@ impl Host {
 
     #[cold]
     fn check_health(&mut self, uptime: Duration) {
-        if self.wal.in_flight() == 0 {
+        if self.wal.in_flight() == 0 || self.wal.awaits_space() {
             self.shard.monitor_mut().disk().cancel();
         }
         let segments = |id| self.peers.segments(id, &self.sockets);

@@ -45,6 +45,8 @@ pub enum Format {
     Ext4,
     /// btrfs. Use 1 GiB: a much smaller one runs out of space for metadata when it is filled.
     Btrfs,
+    /// XFS with reflinks. Needs 300 MiB.
+    Xfs,
     /// XFS on a device with sectors of 16 KiB. Needs 300 MiB and Linux 6.15.
     LargeSectors,
 }
@@ -84,6 +86,7 @@ impl Disk {
         let (mkfs, options, sector_bytes) = match format {
             Format::Ext4 => ("/sbin/mkfs.ext4", "-q -F -m 0", "512"),
             Format::Btrfs => ("/sbin/mkfs.btrfs", "-q", "512"),
+            Format::Xfs => ("/sbin/mkfs.xfs", "-q -m reflink=1", "512"),
             Format::LargeSectors => ("/sbin/mkfs.xfs", "-q -b size=16k -s size=16k", "16384"),
         };
         try_run(Command::new(mkfs).args(options.split(' ')).arg(&image))?;
@@ -99,6 +102,15 @@ impl Disk {
     /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.point
+    }
+
+    /// Makes a reflink copy of a directory on this disk, with which its files share their blocks.
+    pub fn share(&self, directory: &str) {
+        let arguments = ["-r", "--reflink=always", directory, "copy"];
+        // A running node may rename a file meanwhile.
+        crate::wait::wait_for("a reflink copy is made", || {
+            try_run(Command::new("cp").args(arguments).current_dir(&self.point)).is_ok()
+        });
     }
 
     /// Allocates all free space.

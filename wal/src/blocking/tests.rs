@@ -95,7 +95,7 @@ fn assert_stopped(mut log: Driver, script: &Rc<RefCell<Script>>, durable: Mark) 
 
 #[test]
 fn a_failed_write_is_final() {
-    for error in [libc::EIO, libc::ENOSPC, libc::EDQUOT] {
+    for error in [libc::EIO, libc::EROFS] {
         for failing in [3, 4] {
             let dir = temp_dir();
             let (mut log, script, first) = scripted(&dir);
@@ -114,15 +114,36 @@ fn a_failed_write_is_final() {
 }
 
 #[test]
+fn a_write_without_space_is_repeated() {
+    for (failing, error) in [(3, libc::ENOSPC), (4, libc::EDQUOT)] {
+        let dir = temp_dir();
+        let (mut log, script, first) = scripted(&dir);
+        script.borrow_mut().write_errors.insert(failing, error);
+        let last = (2..5).map(|index| append(&mut log, index, 3000)).last().unwrap();
+        log.turn().unwrap();
+        // A successful write of the same turn is flushed before it is acknowledged.
+        let earlier = failing - 3;
+        assert_eq!(log.wal().durable(), Mark(first.0 + earlier));
+        assert_eq!((script.borrow().syncs, log.wal().segment_error()), (1 + earlier, Some(error)));
+        log.run_until(last).unwrap();
+        drop(log);
+        let (log, _) = Driver::open(config(&dir)).unwrap();
+        assert_eq!(log.wal().reader().last_index(GroupId(1)), Index(4));
+    }
+}
+
+#[test]
 fn a_failed_flush_is_final() {
-    let dir = temp_dir();
-    let (mut log, script, first) = scripted(&dir);
-    script.borrow_mut().sync_errors.insert(2, libc::EIO);
-    (2..5).for_each(|index| assert!(append(&mut log, index, 3000) > first));
-    assert!(log.turn().is_err());
-    assert_eq!((script.borrow().writes, script.borrow().syncs), (4, 2));
-    let found = assert_stopped(log, &script, first);
-    assert!(matches!(found, WalError::Write { os_error: libc::EIO, .. }), "{found}");
+    for error in [libc::EIO, libc::ENOSPC] {
+        let dir = temp_dir();
+        let (mut log, script, first) = scripted(&dir);
+        script.borrow_mut().sync_errors.insert(2, error);
+        (2..5).for_each(|index| assert!(append(&mut log, index, 3000) > first));
+        assert!(log.turn().is_err());
+        assert_eq!((script.borrow().writes, script.borrow().syncs), (4, 2));
+        let found = assert_stopped(log, &script, first);
+        assert!(matches!(found, WalError::Write { os_error, .. } if os_error == error), "{found}");
+    }
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Updates the file `NEWEST` after each segment switch.
 
+use std::io;
 use std::path::Path;
 
 use super::{Queue, Wal, Write, is_full};
@@ -90,7 +91,8 @@ impl Wal {
 
     fn end_newest(&self, segment: SegmentId, os_error: Option<i32>) {
         let mut log = self.shared.log.borrow_mut();
-        match os_error {
+        // As in `Newest::open`, a full disk must not stop the WAL. The next segment tries again.
+        match os_error.filter(|number| !is_full(&io::Error::from_raw_os_error(*number))) {
             None => log.newest_recorded(segment),
             Some(os_error) => log.writer_mut().poison(WalError::Newest { segment, os_error }),
         }

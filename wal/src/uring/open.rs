@@ -92,6 +92,7 @@ impl Wal {
             spares,
             slab_allocator: grow::SlabAllocator::default(),
             no_spare: None,
+            retry_at: None,
             full: 0,
             submitted: VecDeque::new(),
             durable: Durations::default(),

@@ -122,7 +122,7 @@ fn an_idle_wal_releases_its_cache() {
 
 #[test]
 fn a_failed_write_is_final() {
-    for result in [-libc::EIO, -libc::ECANCELED, -libc::ENOSPC, 512, 0] {
+    for result in [-libc::EIO, -libc::ECANCELED, 512, 0] {
         let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
         let (mut wal, first) = two_in_flight(&dir, &mut ring);
         reap(&mut wal, &mut ring, |_| result);

@@ -21,9 +21,9 @@ impl Wal {
         logs.for_each(|log| log.prefetch_appended(cache));
     }
 
-    /// Returns when to call [`Wal::submit`] again if nothing else happens: to write a BEACON, check
-    /// for a spare segment or a free descriptor, remove unused spare files or release the cache.
-    /// `None` if nothing is scheduled.
+    /// Returns when to call [`Wal::submit`] again if nothing else happens: to write a BEACON,
+    /// repeat a write, check for a spare segment or a free descriptor, remove unused spare files or
+    /// release the cache. `None` if nothing is scheduled.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         self.work_deadline().or_else(|| {
@@ -49,6 +49,9 @@ impl Wal {
         }
         if self.fetching.wants_turn() || self.is_newest_due() {
             return self.now;
+        }
+        if self.retry_at.is_some() {
+            return self.retry_at;
         }
         if log.is_relocating() && writer.is_idle() && !self.fetching.is_fetching_places() {
             // The next compaction step may write nothing, and then no completion would trigger

@@ -26,6 +26,10 @@ impl InFlightWrite {
     fn is_submitted(&self) -> bool {
         self.state == State::Submitted
     }
+
+    fn has_succeeded(&self) -> bool {
+        !matches!(self.state, State::Submitted | State::Deferred)
+    }
 }
 
 /// The progress of a write.
@@ -33,6 +37,8 @@ impl InFlightWrite {
 pub(super) enum State {
     /// Submitted and not completed.
     Submitted,
+    /// Refused for lack of space, and waiting to be submitted again.
+    Deferred,
     /// Completed but not flushed, so a power failure can still lose it.
     Written,
     /// Covered by the flush in flight.
@@ -106,7 +112,30 @@ impl Writer {
                 SyncMethod::Dsync => State::Durable,
                 SyncMethod::Flush => State::Written,
             };
+            self.stall.take_if(|_| self.unacked.iter().all(InFlightWrite::has_succeeded));
         }
+    }
+
+    /// Stalls the writer, because the file system has refused the write `id` for lack of space.
+    /// Returns false if that is no submitted write, or the writer has stopped.
+    pub(crate) fn defer(&mut self, id: OpId, os_error: i32) -> bool {
+        let flight = self.unacked.iter_mut().find(|it| it.op.id == id && it.is_submitted());
+        let Some(flight) = flight.filter(|_| self.poisoned.is_none()) else { return false };
+        flight.state = State::Deferred;
+        self.stall = Some(os_error);
+        true
+    }
+
+    /// Returns the oldest deferred write, which the caller must submit again.
+    pub(crate) fn next_retry(&mut self) -> Option<WriteOp> {
+        let flight = self.unacked.iter_mut().find(|it| it.state == State::Deferred)?;
+        flight.state = State::Submitted;
+        Some(flight.op)
+    }
+
+    /// Returns the errno of the last deferred write, until all writes have succeeded.
+    pub(crate) const fn stall(&self) -> Option<i32> {
+        self.stall
     }
 
     fn synced(&mut self, sync: SyncOp, result: i32) {

@@ -76,16 +76,29 @@ fn copy_on_write_files_of_an_earlier_release_are_not_written_again() {
     }
 }
 
-#[test]
-fn a_small_file_is_replaced_on_a_full_btrfs_disk() {
+/// `prepare` runs just before the disk is filled.
+fn replace_on_a_full_disk(format: Format, prepare: fn(&Disk)) {
     let dir = temp_dir();
-    let Some(disk) = Disk::formatted(Format::Btrfs, dir.path(), 1 << 30) else { return };
+    let Some(disk) = Disk::formatted(format, dir.path(), 1 << 30) else { return };
+    let data = disk.path().join("data");
+    std::fs::create_dir(&data).unwrap();
     let replace = |length| {
         let bytes = vec![length as u8; length];
-        wal::small_file::replace(disk.path(), "STATE", &bytes).unwrap();
-        assert_eq!(std::fs::read(disk.path().join("STATE")).unwrap(), bytes);
+        wal::small_file::replace(&data, "STATE", &bytes).unwrap();
+        assert_eq!(std::fs::read(data.join("STATE")).unwrap(), bytes);
     };
     [120, 100, 140].into_iter().for_each(replace);
+    prepare(&disk);
     disk.fill();
     [110, 150, 90, 90, 90].into_iter().for_each(replace);
+}
+
+#[test]
+fn a_small_file_is_replaced_on_a_full_btrfs_disk() {
+    replace_on_a_full_disk(Format::Btrfs, |_| ());
+}
+
+#[test]
+fn a_small_file_with_a_reflink_copy_is_replaced_on_a_full_xfs_disk() {
+    replace_on_a_full_disk(Format::Xfs, |disk| disk.share("data"));
 }

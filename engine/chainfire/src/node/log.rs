@@ -48,6 +48,8 @@ pub(crate) struct Log {
     retry_at: Option<Instant>,
     /// The last append was rejected for lack of disk space.
     is_full: bool,
+    /// Whether a write that the WAL has accepted waits for space.
+    awaits_space: bool,
     /// Receipts of accepted batches, with the WAL position at which each is durable.
     in_flight: VecDeque<(Mark, Receipt)>,
     /// The WAL position after the last accepted append.
@@ -95,6 +97,7 @@ impl Log {
             waiting,
             retry_at: None,
             is_full: false,
+            awaits_space: false,
             in_flight,
             appended: Mark(0),
         };
@@ -142,6 +145,11 @@ impl Log {
         match &mut self.disk {
             Disk::Ring { driver, .. } => driver.turn(Duration::ZERO)?,
             Disk::Files(driver) => drop(driver.turn()?),
+        }
+        let was_full = self.is_full();
+        self.awaits_space = self.wal().awaits_space();
+        if self.is_full() && !was_full {
+            tracing::warn!("WAL has no space; writes wait until it does");
         }
         let (durable, mut newest) = (self.wal().durable(), None);
         while self.in_flight.front().is_some_and(|(mark, _)| *mark <= durable) {
@@ -206,7 +214,7 @@ impl Log {
 
     /// Returns whether writes are waiting for disk space.
     pub(crate) const fn is_full(&self) -> bool {
-        self.is_full
+        self.is_full || self.awaits_space
     }
 
     /// Starts loading entries into memory.

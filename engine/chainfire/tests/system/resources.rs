@@ -110,6 +110,21 @@ fn a_member_restarts_on_a_full_btrfs_disk() {
 }
 
 #[test]
+fn a_member_outlasts_a_full_xfs_disk_with_a_reflink_copy_of_its_data() {
+    let Some((disk, mut cluster)) = on_disk(Format::Xfs) else { return };
+    disk.share("data");
+    disk.fill();
+    wait_for("a write finds no space", || {
+        let _ = cluster.try_put(0, "more", &"v".repeat(500_000));
+        cluster.log(0).contains("WAL has no space")
+    });
+    cluster.assert_value(0, "kept", "value");
+    disk.empty();
+    cluster.put(0, "after", "space");
+    assert!(cluster.process(0).is_running());
+}
+
+#[test]
 fn the_limit_of_the_cgroup_is_logged() {
     // In a mount namespace, files stand in for those of both cgroup versions.
     let script = "mount -t tmpfs tmpfs /sys/fs/cgroup && cd /sys/fs/cgroup && mkdir memory && \

@@ -205,3 +205,39 @@ fn entries_fetched_for_compaction_are_evicted() {
     let held = wal.shared.fetched.borrow().bytes();
     assert!(held <= 1 << 20, "{held} bytes are held");
 }
+
+#[test]
+fn writes_without_space_are_repeated_until_they_succeed() {
+    let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
+    let (mut wal, first) = two_in_flight(&dir, &mut ring);
+    reap(&mut wal, &mut ring, |_| -libc::ENOSPC);
+    reap(&mut wal, &mut ring, |_| -libc::EDQUOT);
+    for (writes, failures) in [(2, 2), (2, 1), (1, 0)] {
+        assert_eq!((wal.poisoned(), wal.in_flight(), wal.stats().full), (None, 0, 1));
+        assert!(wal.is_on_reserve() && wal.durable() < Mark(first.0 + 2));
+        let refused = wal.append(GroupId(1), None, &[entry(5, 1)]);
+        assert!(matches!(refused, Err(AppendError::StorageFull { .. })), "{refused:?}");
+        let due = wal.next_deadline().unwrap();
+        assert_eq!(wal.submit(due - Duration::from_millis(1), &mut ring.submission()), 0);
+        assert_eq!(wal.submit(due, &mut ring.submission()), writes, "and no new one");
+        for write in 0..writes {
+            reap(&mut wal, &mut ring, |it| if write < failures { -libc::ENOSPC } else { it });
+        }
+    }
+    assert_eq!((wal.durable(), wal.segment_error()), (Mark(first.0 + 2), None));
+    let last = append(&mut wal, 5, 1);
+    while wal.durable() < last {
+        turn(&mut wal, &mut ring);
+    }
+}
+
+#[test]
+fn no_space_for_the_file_newest_does_not_stop_the_wal() {
+    let (dir, mut ring) = (temp_dir(), IoUring::new(8).unwrap());
+    let (mut wal, _) = Wal::open(config(&dir)).unwrap();
+    let mark = append(&mut wal, 1, 100);
+    (0..submit(&mut wal, &mut ring)).for_each(|_| reap(&mut wal, &mut ring, |result| result));
+    assert_eq!(wal.start_newest(&mut ring.submission()), 1);
+    reap(&mut wal, &mut ring, |_| -libc::ENOSPC);
+    assert_eq!((wal.poisoned(), wal.durable()), (None, mark));
+}

@@ -40,7 +40,7 @@ impl<M: StateMachine> Host<M> {
         if !transport.monitor().is_due(now) {
             return;
         }
-        if self.io.log.wal().in_flight() == 0 {
+        if self.io.log.wal().in_flight() == 0 || self.io.log.wal().awaits_space() {
             transport.monitor().disk().cancel();
         }
         transport.check_health(now, self.is_lagging());

@@ -30,12 +30,14 @@ fn a_node_restarts_on_a_disk_with_large_sectors() {
 }
 
 /// Fills the disk of a running node, and restarts it. Returns its log, unless the test is skipped.
-fn fill_and_restart(format: Format) -> Option<String> {
+/// `prepare` runs just before the disk is filled.
+fn fill_and_restart(format: Format, prepare: fn(&Disk)) -> Option<String> {
     let site = Site::new();
     let disk = Disk::formatted(format, site.dir.path(), 1 << 30)?;
     let settings = format!("data = {:?}\nsegment_bytes = 1048576", disk.path().join("data"));
     let mut node = site.start(flaredb(), &settings);
     assert_eq!(site.call("SET kept value"), text("OK"));
+    prepare(&disk);
     disk.fill();
     let (value, mut connection, mut written) = ("v".repeat(100_000), site.connect(), 0);
     wait_for("a write is refused", || {
@@ -47,7 +49,8 @@ fn fill_and_restart(format: Format) -> Option<String> {
 
     node.kill();
     let node = site.start(flaredb(), &settings);
-    assert_eq!(site.call(&format!("GET key{}", written - 1)).text(), value);
+    assert_eq!(site.call("GET kept").text(), "value");
+    (0..written).for_each(|n| assert_eq!(site.call(&format!("GET key{n}")).text(), value));
     disk.empty();
     wait_for("writes resume", || site.call("SET after 1") == text("OK"));
     Some(node.output())
@@ -55,10 +58,15 @@ fn fill_and_restart(format: Format) -> Option<String> {
 
 #[test]
 fn a_full_btrfs_disk_refuses_writes_and_serves_reads() {
-    fill_and_restart(Format::Btrfs).inspect(|log| shows(log, "btrfs subvolume create"));
+    fill_and_restart(Format::Btrfs, |_| ()).inspect(|log| shows(log, "btrfs subvolume create"));
 }
 
 #[test]
 fn a_node_that_restarts_on_a_full_ext4_disk_serves_reads() {
-    fill_and_restart(Format::Ext4);
+    fill_and_restart(Format::Ext4, |_| ());
+}
+
+#[test]
+fn a_full_xfs_disk_with_a_reflink_copy_of_the_data_refuses_writes_and_serves_reads() {
+    fill_and_restart(Format::Xfs, |disk| disk.share("data"));
 }
