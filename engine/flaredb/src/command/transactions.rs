@@ -90,9 +90,10 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
     let watched = watched.versions.iter().flat_map(|(key, version)| [&key[..], &version[..]]);
     let mut entry = transaction(call.now, watched, steps.iter().map(Vec::as_slice));
     let server = call.server();
-    let limit = WorkLimit::new(TRANSACTION_WORK_MAX, server.command_version(call.view));
+    let version = server.command_version(call.view);
+    let limit = WorkLimit::new(TRANSACTION_WORK_MAX, version);
     if let Some(limit) = limit.filter(|_| may_work_long(&entry)) {
-        entry = metered(&entry, limit);
+        entry = metered(&entry, limit.for_entry(&entry, version));
     } else if may_reply_long(Step::Write(&entry)) && server.supports_0_1_1(call.view) {
         entry = checked(entry);
     }

@@ -2,11 +2,11 @@
 //! apply.
 //!
 //! The meaning of an entry never changes. New behaviour needs a new operation code at the end of
-//! its list. A release adds one version, so new entries have the unreleased version 15 and extend
+//! its list. A release adds one version, so new entries have the unreleased version 16 and extend
 //! the last row of `LAST` in `partition/entry_version.rs`.
 
 /// The highest command version that this build can apply.
-pub const COMMAND_VERSION: u8 = 15;
+pub const COMMAND_VERSION: u8 = 16;
 
 /// The command version of release 0.1.1. Senders test for it before they use anything of versions
 /// 6 to 13. The constants for 6 to 12 classify entries, and guard state that they may have created.
@@ -70,3 +70,6 @@ pub(crate) const SCRIPT_LOCKS_VERSION: u8 = 15;
 
 /// The command version that introduced the summed fingerprints of long strings.
 pub(in crate::kv) const SUMMED_FINGERPRINT_VERSION: u8 = 15;
+
+/// The command version that introduced the third form of metered transactions.
+pub(in crate::kv) const METERED_V3_VERSION: u8 = 16;

@@ -8,11 +8,11 @@ use super::Kv;
 use crate::kv::format::entry;
 use crate::kv::format::versions::{
     BULK_VERSION, CHECKED_VERSION, COMBINED_VERSION, DATABASES_VERSION, EXCERPT_VERSION,
-    GROUPS_VERSION, SCRIPT_LOCKS_VERSION, WATCH_VERSION, WORK_VERSION,
+    GROUPS_VERSION, METERED_V3_VERSION, SCRIPT_LOCKS_VERSION, WATCH_VERSION, WORK_VERSION,
 };
 
 /// The command version, the message, and the operation code of the entry with its packet.
-const ANNOUNCEMENTS: [(u8, u8, u8); 9] = [
+const ANNOUNCEMENTS: [(u8, u8, u8); 10] = [
     (CHECKED_VERSION, 126, entry::CHECKED_MAIL),
     (EXCERPT_VERSION, 125, entry::SCRIPT_MAIL),
     (WORK_VERSION, 124, entry::WORK_MAIL),
@@ -22,6 +22,7 @@ const ANNOUNCEMENTS: [(u8, u8, u8); 9] = [
     (DATABASES_VERSION, 120, entry::DATABASES_MAIL),
     (WATCH_VERSION, 119, entry::WATCH_MAIL),
     (SCRIPT_LOCKS_VERSION, 118, entry::RELOCK_MAIL),
+    (METERED_V3_VERSION, 117, entry::METERED_V3_MAIL),
 ];
 
 /// Returns the operation code that `message` asks for, if it is an announcement.

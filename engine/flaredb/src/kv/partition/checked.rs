@@ -17,8 +17,8 @@ use super::transaction::{TOO_LARGE, growth_max, is_write};
 use super::work::{WorkLimit, WorkMeter, work_limit};
 use crate::kv::format::answer::{ArrayWriter, changed, error, is_error};
 use crate::kv::format::entry::{
-    CHECKED_ONCE, CHECKED_TRANSACTION, FieldAnswer, METERED_TRANSACTION, METERED_V2, ONCE,
-    SetAnswer, Step, TRANSACTION,
+    CHECKED_ONCE, CHECKED_TRANSACTION, FieldAnswer, METERED_TRANSACTION, METERED_V2, METERED_V3,
+    ONCE, SetAnswer, Step, TRANSACTION,
 };
 use crate::kv::format::{List, Query, Write};
 use crate::spec::{FAST, RETURNS};
@@ -51,7 +51,7 @@ impl ReplyLimit {
     /// The limit of a checked entry.
     pub(in crate::kv) fn of(entry: &[u8]) -> Option<Self> {
         match entry.get(1) {
-            Some(&(CHECKED_TRANSACTION | METERED_TRANSACTION | METERED_V2)) => {
+            Some(&(CHECKED_TRANSACTION | METERED_TRANSACTION | METERED_V2 | METERED_V3)) => {
                 Some(Self::TRANSACTION)
             }
             Some(&CHECKED_ONCE) => Some(Self::SESSION),

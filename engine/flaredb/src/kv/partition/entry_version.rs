@@ -34,6 +34,7 @@ const LAST: [(u8, u8); COMMAND_VERSION as usize + 1] = [
     (entry::DATABASES_MAIL, query::IN_DATABASE),
     (entry::LARGE_COPY, query::WATCH),
     (entry::SUM_FINGERPRINTS, query::WATCH),
+    (entry::METERED_V3_MAIL, query::WATCH),
 ];
 
 fn since(layout: u8, operation: u8, last: impl Fn(&(u8, u8)) -> u8) -> u8 {
@@ -64,7 +65,7 @@ fn of_any_entry(bytes: &[u8]) -> u8 {
     let own = since(*version, *operation, |last| last.0);
     let inner = match *operation {
         entry::TRANSACTION | entry::CHECKED_TRANSACTION => of_steps(rest, false),
-        entry::METERED_TRANSACTION | entry::METERED_V2 => of_steps(rest, true),
+        entry::METERED_TRANSACTION | entry::METERED_V2 | entry::METERED_V3 => of_steps(rest, true),
         entry::ONCE | entry::CHECKED_ONCE => {
             header(bytes).map(|_| of_entry(Write::peek_inner(bytes)))
         }

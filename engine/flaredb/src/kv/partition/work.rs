@@ -7,10 +7,15 @@
 //! The second form, of command version 14, counts more commands. It also refuses a step whose
 //! [`estimate`] would exceed the limit.
 //!
+//! The third form, of command version 16, counts the size of a long string only for its first
+//! *edit*: a change of some bytes or of the expiry. Only that one may have to copy the string.
+//!
 //! Work is counted from replicated sizes, and never from time. The counts decide the outcome
 //! of log entries, so changing one needs a new command version. A unit takes 10 to 40 ns.
 
 mod estimate;
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
@@ -20,8 +25,10 @@ use super::request::{Decoded, Envelope};
 use super::transaction::GROWTH_MAX;
 use super::types::Family;
 use crate::kv::format::codec::{Operand, Reader, encode, header};
-use crate::kv::format::entry::{METERED_TRANSACTION, METERED_V2, Step};
-use crate::kv::format::versions::{METERED_V2_VERSION, RELEASE_0_1_1, WORK_VERSION};
+use crate::kv::format::entry::{METERED_TRANSACTION, METERED_V2, METERED_V3, Step};
+use crate::kv::format::versions::{
+    METERED_V2_VERSION, METERED_V3_VERSION, RELEASE_0_1_1, WORK_VERSION,
+};
 use crate::kv::format::{Query, Write};
 use crate::spec::{ALL_GROUPS, FAST, RETURNS};
 
@@ -76,8 +83,8 @@ fn is_slow(command: Decoded<'_>) -> bool {
     }
 }
 
-/// Whether a command may copy or compare a stored value that it does not return.
-fn copies_value(command: Decoded<'_>) -> bool {
+/// Whether a command changes some bytes of a string, or the expiry of a key.
+fn is_edit(command: Decoded<'_>) -> bool {
     matches!(
         command,
         Decoded::Write(
@@ -85,11 +92,17 @@ fn copies_value(command: Decoded<'_>) -> bool {
                 | Write::SetRange { .. }
                 | Write::Expire { .. }
                 | Write::Persist(_)
-                | Write::Rename { .. }
-                | Write::Copy { .. }
-                | Write::HashExpire { .. }
         )
     )
+}
+
+/// Whether a command may copy or compare a stored value that it does not return.
+fn copies_value(command: Decoded<'_>) -> bool {
+    is_edit(command)
+        || matches!(
+            command,
+            Decoded::Write(Write::Rename { .. } | Write::Copy { .. } | Write::HashExpire { .. })
+        )
 }
 
 /// How much a command that is not slow counts towards [`UNMETERED_STEPS`].
@@ -135,21 +148,47 @@ pub(in crate::kv) fn has_many_expiries(steps: &[Vec<u8>]) -> bool {
     steps.len() > UNMETERED_STEPS && expiries.nth(UNMETERED_STEPS).is_some()
 }
 
+/// Whether a transaction has enough edits to exceed a limit, and edits some key again.
+fn repeats_edits(entry: &[u8]) -> bool {
+    let edits =
+        || Envelope::of_entry(entry).steps().filter_map(Decoded::of).filter(|it| is_edit(*it));
+    let mut keys = BTreeSet::new();
+    edits().nth(UNMETERED_STEPS).is_some() && !edits().all(|it| keys.insert(it.keys().first()))
+}
+
+/// The counts to which a limit applies. The numbers are those of [`WorkLimit::to_word`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    V1 = 0,
+    V2 = 1,
+    V3 = 2,
+}
+
 /// The limit of a metered transaction, and the counts to which it applies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WorkLimit {
     units: u32,
-    is_v2: bool,
+    form: Form,
 }
 
 impl WorkLimit {
-    /// Returns the latest form for a cluster at this command version, if it has one.
+    /// Returns the usual form for a cluster at this command version, if it has one.
     pub(crate) fn new(units: u32, version: u8) -> Option<Self> {
-        (version >= RELEASE_0_1_1).then_some(Self { units, is_v2: version >= METERED_V2_VERSION })
+        let form = if version >= METERED_V2_VERSION { Form::V2 } else { Form::V1 };
+        (version >= RELEASE_0_1_1).then_some(Self { units, form })
     }
 
     pub(crate) fn v1(units: u32) -> Self {
-        Self { units, is_v2: false }
+        Self { units, form: Form::V1 }
+    }
+
+    /// Switches to the third form if `entry` profits from it, and the cluster has its version.
+    /// Other entries keep their form, with which they can take their locks early.
+    pub(crate) fn for_entry(self, entry: &[u8], version: u8) -> Self {
+        match version >= METERED_V3_VERSION && repeats_edits(entry) {
+            true => Self { form: Form::V3, ..self },
+            false => self,
+        }
     }
 
     pub(in crate::kv) fn units(self) -> u32 {
@@ -157,34 +196,47 @@ impl WorkLimit {
     }
 
     pub(in crate::kv) fn version(self) -> u8 {
-        if self.is_v2 { METERED_V2_VERSION } else { WORK_VERSION }
+        match self.form {
+            Form::V1 => WORK_VERSION,
+            Form::V2 => METERED_V2_VERSION,
+            Form::V3 => METERED_V3_VERSION,
+        }
     }
 
-    /// Returns the units, with bit 32 set for the second form.
+    /// Returns the units, with the number of the form from bit 32 on.
     pub(in crate::kv) fn to_word(self) -> u64 {
-        u64::from(self.is_v2) << 32 | u64::from(self.units)
+        (self.form as u64) << 32 | u64::from(self.units)
     }
 
     pub(in crate::kv) fn from_word(word: u64) -> Option<Self> {
-        (word >> 33 == 0).then_some(Self { units: word as u32, is_v2: word >> 32 == 1 })
+        let form =
+            [Form::V1, Form::V2, Form::V3].into_iter().find(|it| *it as u64 == word >> 32)?;
+        Some(Self { units: word as u32, form })
     }
 }
 
 /// Returns the metered form of a plain transaction. Every node must support it.
 pub(crate) fn metered(entry: &[u8], limit: WorkLimit) -> Bytes {
     let (_, stamp, operands) = header(entry).unwrap_or_default();
-    let operation = if limit.is_v2 { METERED_V2 } else { METERED_TRANSACTION };
+    let operation = match limit.form {
+        Form::V1 => METERED_TRANSACTION,
+        Form::V2 => METERED_V2,
+        Form::V3 => METERED_V3,
+    };
     encode(operation, stamp, &[Operand::Varint(limit.units.into()), Operand::Raw(operands)])
 }
 
 /// Returns the limit of a metered transaction.
 #[inline]
 pub(in crate::kv) fn work_limit(entry: &[u8]) -> Option<WorkLimit> {
-    let (operation @ (METERED_TRANSACTION | METERED_V2), _, operands) = header(entry)? else {
-        return None;
+    let (operation, _, operands) = header(entry)?;
+    let form = match operation {
+        METERED_TRANSACTION => Form::V1,
+        METERED_V2 => Form::V2,
+        METERED_V3 => Form::V3,
+        _ => return None,
     };
-    let units = Reader(operands).varint()?.try_into().ok()?;
-    Some(WorkLimit { units, is_v2: operation == METERED_V2 })
+    Some(WorkLimit { units: Reader(operands).varint()?.try_into().ok()?, form })
 }
 
 /// Adds up the work of the steps of one transaction. Without a limit it does nothing.
@@ -210,7 +262,7 @@ impl WorkMeter {
 
     /// For reads and evaluations, whose counts are not replicated.
     pub(in crate::kv) fn unlogged(units: u32) -> Self {
-        Self::new(Some(WorkLimit { units, is_v2: true }))
+        Self::new(Some(WorkLimit { units, form: Form::V3 }))
     }
 
     /// Starts a step.
@@ -222,13 +274,14 @@ impl WorkMeter {
         of: &Partition,
         step: Step<'_>,
     ) -> Result<(), &'static str> {
-        let Some(WorkLimit { units, is_v2 }) = self.work_max else { return Ok(()) };
+        let Some(WorkLimit { units, form }) = self.work_max else { return Ok(()) };
         let has_grown = self.grown_bytes > self.growth_max && matches!(step, Step::Write(_));
-        let estimate = Decoded::of(step).map_or(0, |command| match is_v2 {
-            true => self.estimator.work(of, command),
-            false => of.work_on_stored(command),
+        let estimate = Decoded::of(step).map_or(0, |command| match form {
+            Form::V1 => of.work_on_stored(command),
+            Form::V3 if is_edit(command) => self.estimator.work_of_edit(of, command),
+            Form::V2 | Form::V3 => self.estimator.work(of, command),
         });
-        let due = if is_v2 { self.work + estimate } else { self.work };
+        let due = if form == Form::V1 { self.work } else { self.work + estimate };
         if due > units.into() || has_grown {
             return Err(TOO_MUCH_WORK);
         }
@@ -239,10 +292,12 @@ impl WorkMeter {
 
     /// Ends the step. Each byte of a slow command's answer is one unit.
     pub(in crate::kv) fn end(&mut self, of: &Partition, step: Step<'_>, answer_bytes: usize) {
-        if let Some(WorkLimit { is_v2, .. }) = self.work_max {
+        if let Some(WorkLimit { form, .. }) = self.work_max {
             self.work += match Decoded::of(step) {
                 Some(command) if is_slow(command) => answer_bytes as u64,
-                Some(command) if is_v2 => estimate::of_answer(command, answer_bytes as u64),
+                Some(command) if form != Form::V1 => {
+                    estimate::of_answer(command, answer_bytes as u64)
+                }
                 _ => 0,
             };
             self.work += of.work.read() - self.before.0;

@@ -1,10 +1,11 @@
 //! The work limit of transactions, transactions that are not logged, and reads in steps.
 
 use engine::{Op, StateMachine};
+use flaredb::Settings;
 
 use super::two_groups;
 use crate::common::commands::{exec, fill};
-use crate::common::{Host, OTHER};
+use crate::common::{Host, OTHER, settings};
 
 fn key_counts(host: &Host) -> Vec<u64> {
     host.groups.iter().map(|kv| kv.contents().count() as u64).collect()
@@ -19,6 +20,8 @@ fn a_transaction_over_the_work_limit_has_no_effect() {
     }
     client.raw(&mut host, &[b"SET", b"{foo}text", &[b'x'; 1 << 20]]);
     let before = key_counts(&host);
+    // From version 16 on, only the first `SETRANGE` counts as a copy.
+    host.view.note_command_version(OTHER, 15);
     for (slow, count) in [("LREM {foo}list 0 y", 310), ("SETRANGE {foo}text 0 y", 6200)] {
         // In one slot, in one group and across groups.
         for first in ["SET {foo}new 1", "SET a 1", "SET bar 1"] {
@@ -257,8 +260,12 @@ fn the_expiry_changes_of_a_script_on_copies_have_the_work_limit() {
     client.text(&mut host, "SETRANGE foo 1000000 x");
     let script =
         b"redis.call('set', KEYS[1], 1) for i = 1, 7000 do redis.call('persist', KEYS[2]) end";
-    let reply = client.raw(&mut host, &[b"EVAL", script, b"2", b"bar", b"foo"]);
-    assert!(reply.starts_with(b"-ERR the transaction exceeds the limit on work"));
+    for version in [15, 16] {
+        host.view.note_command_version(OTHER, version);
+        let reply = client.raw(&mut host, &[b"EVAL", script, b"2", b"bar", b"foo"]);
+        let is_refused = reply.starts_with(b"-ERR the transaction exceeds the limit on work");
+        assert_eq!((is_refused, reply == b"$-1\r\n"), (version == 15, version == 16));
+    }
 }
 
 /// Like the test of version 8, with a limit of 10,000, in one slot and across groups.
@@ -303,4 +310,51 @@ fn the_formats_and_work_counts_of_version_14_do_not_change() {
     let limit = [0x87, 0x10, 0x27, 0, 0, 1, 0, 0, 0];
     let mut mail = host.logs[1].iter().filter(|(_, entry)| entry.windows(9).any(|it| it == limit));
     assert_eq!(mail.next().map(|(_, entry)| entry[1]), Some(52), "mail of version 14");
+}
+
+#[test]
+fn many_edits_of_a_long_string_are_applied_once_every_node_has_version_16() {
+    let mut host = Host::with(Settings { value_bytes_max: 16 << 20, ..settings(2) });
+    let mut client = host.connect();
+    client.text(&mut host, "SETRANGE foo 14999999 x");
+    for version in [15, 16] {
+        host.view.note_command_version(OTHER, version);
+        for edit in ["APPEND foo y", "SETRANGE foo 7 y", "PEXPIRE foo 100000", "PERSIST foo"] {
+            // In one slot, in one group and across groups.
+            for first in ["SET {foo}new 1", "SET a 1", "SET bar 1"] {
+                let reply = exec(&mut host, &mut client, &[vec![first], vec![edit; 500]].concat());
+                let expected = if version == 15 { "limit on work" } else { "[OK :" };
+                assert!(reply.contains(expected), "{version}, {first}, {edit}: {reply}");
+            }
+        }
+        for (kv, log) in host.groups.iter().zip(&host.logs) {
+            let needed = log.iter().map(|(_, entry)| kv.command_version(entry)).max();
+            assert_eq!(needed == Some(16), version == 16);
+        }
+    }
+    assert_eq!(client.text(&mut host, "STRLEN foo"), ":15001500");
+}
+
+/// Like the test of version 14. The first edit is 1,000 units, and each later one 256.
+#[test]
+fn the_formats_and_work_counts_of_version_16_do_not_change() {
+    let (mut host, mut client) = two_groups();
+    client.text(&mut host, "SETRANGE foo 63999 x");
+    let mut is_served = |first: &str, count: usize| {
+        let commands = [vec![first], vec!["SETRANGE foo 0 x"; count]].concat();
+        client.send(&mut host, format!("MULTI\r\n{}\r\n", commands.join("\r\n")).as_bytes());
+        client.feed(&host, b"EXEC\r\n");
+        let Some((_, Op::Write(entry), _)) = client.requests.front_mut() else { panic!() };
+        let at = entry.windows(4).position(|it| it == [0x80, 0xc2, 0xd7, 0x2f]).unwrap();
+        assert_eq!((entry[at - 9], host.groups[0].command_version(entry)), (62, 16));
+        // The limit becomes 20,000.
+        *entry = [&entry[..at], &[0xa0, 0x9c, 0x81, 0], &entry[at + 4..]].concat().into();
+        client.send(&mut host, b"").starts_with(b"*")
+    };
+    for first in ["SET {foo}a 1", "SET bar 1"] {
+        assert_eq!([75, 76].map(|count| is_served(first, count)), [true, false], "{first}");
+    }
+    let limit = [0x87, 0x20, 0x4e, 0, 0, 2, 0, 0, 0];
+    let mut mail = host.logs[1].iter().filter(|(_, entry)| entry.windows(9).any(|it| it == limit));
+    assert_eq!(mail.next().map(|(_, entry)| entry[1]), Some(63), "mail of version 16");
 }

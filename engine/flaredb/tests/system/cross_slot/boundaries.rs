@@ -186,7 +186,8 @@ fn watched_keys() {
 #[test]
 fn the_work_of_a_transaction() {
     let Session(mut host, mut client) = Session::new();
-    // Each PERSIST counts as a copy of the value, which is 10,000 units.
+    // Before version 16, each PERSIST counts as a copy of the value, which is 10,000 units.
+    host.view.note_command_version(crate::common::OTHER, 15);
     client.text(&mut host, "SETRANGE k 639999 x");
     assert!(exec(&mut host, &mut client, &["PERSIST k"; 10_000]).starts_with("[:0"));
     assert!(exec(&mut host, &mut client, &["PERSIST k"; 10_001]).contains("limit on work"));

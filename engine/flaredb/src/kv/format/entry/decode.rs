@@ -4,8 +4,8 @@ use super::{
     ADD, ADD_FLOAT, ADVANCE, APPEND, CHECKED_ONCE, CHECKED_TRANSACTION, CLEAR, COPY, DELETE,
     DELETE_IF, EXPIRE, ExpireIf, FORGET, FieldAnswer, GET_EXPIRE, HASH_ADD, HASH_ADD_FLOAT,
     HASH_EXPIRE, HASH_REMOVE, HASH_SET, HASH_SET_FOR, HashSet, LARGE_COPY, Life,
-    METERED_TRANSACTION, METERED_V2, ONCE, PERSIST, Presence, RENAME, SET, SET_MANY, SET_RANGE,
-    SetAnswer, Step, TAKE, TRANSACTION, Write, is_metered,
+    METERED_TRANSACTION, METERED_V2, METERED_V3, ONCE, PERSIST, Presence, RENAME, SET, SET_MANY,
+    SET_RANGE, SetAnswer, Step, TAKE, TRANSACTION, Write, is_metered,
 };
 use crate::kv::format::codec::{Reader, header};
 use crate::kv::format::ordered::plain_operation;
@@ -174,7 +174,7 @@ impl<'a> Write<'a> {
                 Self::Once { session, write, first: reader.varint()?, entry: reader.rest() }
             }
             FORGET => Self::Forget(reader.varint()?),
-            TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION | METERED_V2 => {
+            TRANSACTION | CHECKED_TRANSACTION | METERED_TRANSACTION | METERED_V2 | METERED_V3 => {
                 if is_metered(operation) {
                     u32::try_from(reader.varint()?).ok()?;
                 }

@@ -97,6 +97,10 @@ pub(in crate::kv) const UNLOCK: u8 = 59;
 pub(in crate::kv) const RELOCK_MAIL: u8 = 60;
 /// Gives the long strings of the group's serving partitions summed fingerprints.
 pub(in crate::kv) const SUM_FINGERPRINTS: u8 = 61;
+/// `METERED_TRANSACTION` with the work counts of command version 16.
+pub(in crate::kv) const METERED_V3: u8 = 62;
+/// `STAMPED_MAIL` that announces messages of command version 16.
+pub(in crate::kv) const METERED_V3_MAIL: u8 = 63;
 
 /// The first bytes of every [`PART`].
 pub(in crate::kv) const PART_PREFIX: &[u8] = &[super::codec::VERSION, PART];
@@ -110,7 +114,7 @@ pub(in crate::kv) fn is_transaction(operation: u8) -> bool {
 /// Whether an operation is a transaction whose first operand is a work limit.
 #[inline(always)]
 pub(in crate::kv) fn is_metered(operation: u8) -> bool {
-    matches!(operation, METERED_TRANSACTION | METERED_V2)
+    matches!(operation, METERED_TRANSACTION | METERED_V2 | METERED_V3)
 }
 
 /// The highest valid `value_bytes_max`.

@@ -20,7 +20,7 @@ use super::plan::{KeyStep, Plan, is_over_limit};
 use super::probe::Probed;
 use crate::kv::format::codec::{Reader, put_bytes, put_varint};
 use crate::kv::format::entry::{Life, Step};
-use crate::kv::format::versions::{GROUPS_VERSION, WORK_VERSION};
+use crate::kv::format::versions::{EXTENDED_BEGIN_VERSION, GROUPS_VERSION, WORK_VERSION};
 use crate::kv::format::{Query, Write};
 use crate::kv::group::Kv;
 use crate::kv::partition::checked::is_too_long;
@@ -119,6 +119,12 @@ impl<'a> Plan<'a> {
     pub(super) fn work_version(&self) -> Option<u8> {
         let versions = self.steps.iter().map(|step| entry_version::of_step(&step.encoded));
         versions.chain(self.work_max.map(WorkLimit::version)).max().filter(|it| *it >= WORK_VERSION)
+    }
+
+    /// Whether it may ask for its locks early. Such messages have no announcement, so they must not
+    /// need a later command version than early locks do.
+    pub(crate) fn can_lock_early(&self) -> bool {
+        self.work_max.is_none_or(|limit| limit.version() <= EXTENDED_BEGIN_VERSION)
     }
 
     /// Whether answers in the votes would let the coordinator reply sooner.

@@ -235,7 +235,8 @@ impl Scratch {
         }
         first_key.into_iter().for_each(|key| store.locate_at(key));
         let (verdict, once) = (store.evaluate(request, runner, view), request.envelope().once());
-        let (now, effects) = (store.unix_ms(), store.into_effects());
+        let (now, mut effects) = (store.unix_ms(), store.into_effects());
+        effects.command_version = view.lowest_peer_command_version();
         // A session may have the reply to an earlier attempt, which took another path.
         let commits = match verdict {
             Verdict::Done { .. } => {

@@ -470,6 +470,6 @@ impl<'a> Store<'a> {
         let is_copy = matches!(self.scope, Scope::Copies(_));
         let room = self.entry_bytes_max.saturating_sub(self.entry_bytes);
         let Self { first_key, used, writes, checks, answer_bytes, .. } = self;
-        Effects { first_key, used, writes, checks, is_copy, room, answer_bytes }
+        Effects { first_key, used, writes, checks, is_copy, room, answer_bytes, command_version: 0 }
     }
 }

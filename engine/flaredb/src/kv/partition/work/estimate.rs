@@ -1,4 +1,4 @@
-//! The work that follows from a command's arguments and stored values, in command version 14.
+//! The work that follows from a command's arguments and stored values, from command version 14 on.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +13,26 @@ use crate::kv::partition::read::{FIELDS_AT_ONCE, SCAN_COUNT_MAX};
 use crate::kv::partition::request::Decoded;
 use crate::kv::partition::types::{Db, Family, hyperloglog};
 
+/// The most work of editing a string again. A string of up to 16 KiB may be copied each time.
+const REPEATED_EDIT: u64 = 256;
+
 /// Estimates the steps of one transaction.
 #[derive(Debug, Default)]
 pub(super) struct Estimator {
-    /// The strings that bit commands have written. Only the first write copies one.
-    bitmaps: BTreeSet<Vec<u8>>,
+    /// The strings that bit commands have written, or that were edited. Only the first write copies
+    /// one.
+    written: BTreeSet<Vec<u8>>,
 }
 
 impl Estimator {
+    /// The work of an edit in command version 16.
+    pub(super) fn work_of_edit(&mut self, of: &Partition, edit: Decoded<'_>) -> u64 {
+        let copy = of.work_on_stored(edit);
+        let long = edit.keys().first().filter(|_| copy > REPEATED_EDIT);
+        let is_repeated = long.is_some_and(|key| !self.written.insert(key.to_vec()));
+        if is_repeated { REPEATED_EDIT } else { copy }
+    }
+
     pub(super) fn work(&mut self, of: &Partition, command: Decoded<'_>) -> u64 {
         let Decoded::Collection(operation) = command else {
             return of.work_on_stored(command) + of.further_work(command).unwrap_or(0);
@@ -30,7 +42,7 @@ impl Estimator {
             // They report the bytes that they read or add.
             Family::Bitmap => {
                 let key = command.keys().first().filter(|_| operation.command().writes());
-                let is_first = key.is_some_and(|key| self.bitmaps.insert(key.to_vec()));
+                let is_first = key.is_some_and(|key| self.written.insert(key.to_vec()));
                 if is_first { of.work_on_stored(command) } else { 0 }
             }
             _ => of.work_on_stored(command),

@@ -88,7 +88,10 @@ impl Attempt {
         let is_large = self.op.bytes() > UNSTAGED_BYTES_MAX
             || plan.may_be_large(&self.op) && server.supports_large_values(view);
         let options = (is_extended || is_large).then(|| BeginOptions {
-            locks_early: is_fast && joins_queues && self.may_lock_early(coordinator, cluster),
+            locks_early: is_fast
+                && joins_queues
+                && plan.can_lock_early()
+                && self.may_lock_early(coordinator, cluster),
             replies_early: is_fast,
             yields: yields && is_extended,
             locator,
