@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// The version of Redis that scripts see.
-pub const REDIS_VERSION: &str = "7.0.15";
+/// The version of Redis that scripts and clients see. Clients choose their commands by it. From 8
+/// on, they would also expect search, JSON and the other former modules.
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// Executes the commands of a script.
 pub trait Host {

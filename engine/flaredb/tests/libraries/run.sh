@@ -27,7 +27,7 @@ servers=${SERVERS:-redis flaredb}
 
 python_packages=(redis==7.4.1 redlock-py==1.0.8 limits==5.8.0 rq==3.1.0 celery==5.7.0 kombu==5.7.0
     dramatiq==2.2.1 taskiq==0.12.1 taskiq-redis==1.2.2 faststream==0.7.8
-    django==5.2.20 django-redis==7.0.0)
+    django==5.2.20 django-redis==7.0.0 redis-om==1.2.0)
 node_packages=(ioredis@6.2.0 redis@6.4.0 redlock@4.2.0 rate-limiter-flexible@11.7.1 bullmq@6.9.0
     socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0)
 go_packages=(github.com/redis/go-redis/v9@v9.24.1 github.com/redis/rueidis@v1.0.80)
@@ -36,7 +36,7 @@ java_packages=(redis.clients:jedis:8.0.2 io.lettuce:lettuce-core:7.9.0.RELEASE
     org.redisson:redisson:4.8.0 org.slf4j:slf4j-simple:1.7.36
     org.springframework.session:spring-session-data-redis:4.2.0 org.springframework:spring-web:7.1.0
     jakarta.servlet:jakarta.servlet-api:6.1.0)
-python_scenarios=(redis-py-lock redlock-py limits limits-reset rq celery django-redis)
+python_scenarios=(redis-py-lock redlock-py limits limits-reset rq celery django-redis redis-om)
 node_scenarios=(redlock rate-limiter-flexible bullmq socket.io socket.io-sharded)
 uses_streams='taskiq|faststream'
 uses_go='(^| )go-redis|rueidis'
@@ -242,7 +242,8 @@ status=0
 for scenario in "${scenarios[@]}"; do
     for server in $servers; do
         case $server:$scenario in
-            redis:bullmq-soak | redis:*-sentinel*) continue ;;
+            # Redis 7.0, the usual control, has no TTLs for fields.
+            redis:bullmq-soak | redis:*-sentinel* | redis:redis-om) continue ;;
             redis:*-cluster) ports=($((port + 10)) $((port + 11)) $((port + 12))) ;;
             redis:*) ports=("$port" "$port" "$port") ;;
             *-cluster) ports=($((port + 4)) $((port + 5)) $((port + 6))) ;;

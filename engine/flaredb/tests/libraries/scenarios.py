@@ -288,5 +288,21 @@ def django_redis() -> str:
     return "cache API, lock, sessions and clear in database 1; database 0 is separate"
 
 
-SCENARIOS = [redis_py_lock, redlock_py, limits, limits_reset, rq, celery, django_redis]
+def redis_om() -> str:
+    """redis-om sets the TTL of a field only if the server reports Redis 7.4 or later."""
+    os.environ["REDIS_OM_URL"] = URLS[0]
+    from redis_om import Field, HashModel
+
+    class Login(HashModel, index=True):
+        user: str
+        code: str | None = Field(default=None, expire=2)
+
+    login = Login(user="alice", code="1234").save()
+    assert connect(1).httl(login.key(), "code")[0] != -1, "the field has no TTL"
+    wait_for("the field has expired", lambda: Login.get(login.pk).code is None)
+    equal(connect(2).hget(login.key(), "user"), b"alice")
+    return "a field with `expire` expires, and the others stay"
+
+
+SCENARIOS = [redis_py_lock, redlock_py, limits, limits_reset, rq, celery, django_redis, redis_om]
 print({each.__name__.replace("_", "-"): each for each in SCENARIOS}[NAME]())

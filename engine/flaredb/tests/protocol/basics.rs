@@ -294,7 +294,7 @@ fn a_password_is_asked_for() {
     assert_eq!(client.text(&mut host, "RESET"), "RESET");
     assert_eq!(client.text(&mut host, "PING"), "-NOAUTH Authentication required.");
     let hello = client.text(&mut host, "HELLO 3 AUTH default secret SETNAME me");
-    assert!(hello.starts_with("{'server'='redis' 'version'='7.0.15' 'proto'=:3"), "{hello}");
+    assert!(hello.starts_with("{'server'='redis' 'version'='7.4.0' 'proto'=:3"), "{hello}");
     assert_eq!(client.text(&mut host, "CLIENT GETNAME"), "'me'");
     assert_eq!(client.raw(&mut host, &[b"GET", b"k"]), b"_\r\n");
 }
@@ -393,7 +393,7 @@ fn info_shows_group_commit_and_the_command_table_is_complete() {
     host.view.shards()[0].wal_entries.add(9);
     let info = client.text(&mut host, "INFO");
     for expected in [
-        "redis_version:7.0.15",
+        "redis_version:7.4.0",
         "total_commands_processed:1",
         "wal_writes:2",
         "wal_entries_per_write:4.50",
