@@ -44,6 +44,8 @@ pub mod health;
 #[doc(hidden)]
 pub mod identity;
 #[doc(hidden)]
+pub mod log_limiter;
+#[doc(hidden)]
 pub mod prometheus;
 #[doc(hidden)]
 pub mod relay;

@@ -4,28 +4,30 @@
 //! alternative name: `node-3.example` is node 3 in the domain `example`. The dialer requires the
 //! name of the node it dials, and the acceptor that of the node in the hello.
 
+mod client;
+mod explain;
 mod files;
 mod renewal;
 
+pub use client::NodeTls;
 pub use files::{ClientTlsFiles, TlsFiles};
 
 use std::fmt;
 use std::io::{self, BufRead, Write};
-use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use explain::explain;
 use files::Current;
 use raft_core::NodeId;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
-    ClientConfig, ClientConnection, Connection, DigitallySignedStruct, RootCertStore, ServerConfig,
-    ServerConnection, SignatureScheme, SupportedProtocolVersion,
+    ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection,
+    SupportedProtocolVersion,
 };
 
 /// A TLS configuration or connection error.
@@ -52,7 +54,7 @@ pub enum TlsError {
     #[error("`{0}` is not a valid TLS server name; use a DNS name or an IP address")]
     Name(String),
     /// The remote side violated the TLS protocol or presented no trusted certificate.
-    #[error("TLS connection failed: {0}")]
+    #[error("TLS connection failed: {}", explain(.0))]
     Refused(rustls::Error),
 }
 
@@ -140,19 +142,18 @@ fn configs(
     authorities: &[u8],
     domain: &str,
 ) -> Result<PeerConfigs, TlsError> {
-    let unusable = |error: &dyn fmt::Display| TlsError::Unusable(error.to_string());
     name_of(NodeId(u64::MAX), domain).ok_or_else(|| TlsError::Domain(domain.to_owned()))?;
     let mut server = server_config(certs, key, Some(authorities), &TLS13_ONLY)?;
     // Peer connections are long-lived, so sessions are never resumed.
     server.send_tls13_tickets = 0;
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::Missing("key"))?;
+    let key = private_key(key)?;
     let provider = provider();
     let mut client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&TLS13_ONLY)
-        .map_err(|error| unusable(&error))?
+        .map_err(unusable)?
         .with_root_certificates(Arc::new(roots(authorities)?))
         .with_client_auth_cert(certificates(certs)?, key)
-        .map_err(|error| unusable(&error))?;
+        .map_err(unusable)?;
     client.resumption = rustls::client::Resumption::disabled();
     Ok((Arc::new(client), Arc::new(server)))
 }
@@ -187,151 +188,27 @@ fn server_config(
     authorities: Option<&[u8]>,
     versions: &[&'static SupportedProtocolVersion],
 ) -> Result<ServerConfig, TlsError> {
-    let unusable = |error: &dyn fmt::Display| TlsError::Unusable(error.to_string());
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::Missing("key"))?;
+    let key = private_key(key)?;
     let provider = provider();
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(versions)
-        .map_err(|error| unusable(&error))?;
+        .map_err(unusable)?;
     let builder = match authorities {
         None => builder.with_no_client_auth(),
         Some(authorities) => {
             let roots = Arc::new(roots(authorities)?);
             let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
-            builder.with_client_cert_verifier(verifier.build().map_err(|e| unusable(&e))?)
+            let verifier = verifier.build().map_err(|error| TlsError::Unusable(error.to_string()));
+            builder.with_client_cert_verifier(verifier?)
         }
     };
     let server = builder.with_single_cert(certificates(certs)?, key);
-    server.map_err(|error| unusable(&error))
+    server.map_err(unusable)
 }
 
 impl fmt::Debug for ClientTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClientTls").finish_non_exhaustive()
-    }
-}
-
-/// A client's TLS configuration for connecting to nodes. Cheap to clone.
-#[derive(Clone)]
-pub struct NodeTls {
-    client: Arc<ClientConfig>,
-    name: Option<ServerName<'static>>,
-    verifier: Arc<WebPkiServerVerifier>,
-}
-
-impl NodeTls {
-    /// Creates a configuration from PEM data: the trusted CAs and, in `own`, an optional client
-    /// certificate chain (leaf first) and key. A node's certificate must match one of `names`, or
-    /// the dialed address if `names` is empty.
-    ///
-    /// # Errors
-    /// [`TlsError`] if the PEM data or a name is invalid.
-    pub fn new(
-        authorities: &[u8],
-        own: Option<(&[u8], &[u8])>,
-        names: &[String],
-    ) -> Result<Self, TlsError> {
-        let unusable = |error: &dyn fmt::Display| TlsError::Unusable(error.to_string());
-        let name = |name: &String| {
-            ServerName::try_from(name.clone()).map_err(|_| TlsError::Name(name.clone()))
-        };
-        let names = names.iter().map(name).collect::<Result<Vec<_>, _>>()?;
-        let name = names.first().cloned();
-        let provider = provider();
-        let roots = Arc::new(roots(authorities)?);
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone())
-            .build()
-            .map_err(|error| unusable(&error))?;
-        let any_name = AnyName { names, verifier: Arc::clone(&verifier) };
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&TLS13_ONLY)
-            .map_err(|error| unusable(&error))?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(any_name));
-        let client = match own {
-            None => builder.with_no_client_auth(),
-            Some((certs, key)) => {
-                let key =
-                    PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsError::Missing("key"))?;
-                let client = builder.with_client_auth_cert(certificates(certs)?, key);
-                client.map_err(|error| unusable(&error))?
-            }
-        };
-        Ok(Self { client: Arc::new(client), name, verifier })
-    }
-
-    /// Accepts certificates for these host names besides the dialed address, in place of those of
-    /// an earlier call. Skips invalid names. Does nothing if [`NodeTls::new`] was given names.
-    #[must_use]
-    pub fn with_default_names(mut self, names: &[String]) -> Self {
-        if self.name.is_none() {
-            let names = names.iter().filter_map(|name| ServerName::try_from(name.clone()).ok());
-            let any_name = AnyName { names: names.collect(), verifier: Arc::clone(&self.verifier) };
-            let client = Arc::make_mut(&mut self.client);
-            client.dangerous().set_certificate_verifier(Arc::new(any_name));
-        }
-        self
-    }
-
-    /// Returns the TLS state for an outgoing connection to `addr`.
-    ///
-    /// # Errors
-    /// [`TlsError::Refused`] if the system random source fails.
-    pub fn dial(&self, addr: IpAddr) -> Result<Secure, TlsError> {
-        let name = self.name.clone().unwrap_or_else(|| addr.into());
-        let connection = ClientConnection::new(self.client.clone(), name);
-        Ok(Secure::new(connection.map_err(TlsError::Refused)?.into(), Arc::from("")))
-    }
-}
-
-impl fmt::Debug for NodeTls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeTls").field("name", &self.name).finish_non_exhaustive()
-    }
-}
-
-/// Accepts a CA-signed certificate for the dialed name or any of `names`. Each node may have its
-/// own name, while the client knows only its address.
-#[derive(Debug)]
-struct AnyName {
-    names: Vec<ServerName<'static>>,
-    verifier: Arc<WebPkiServerVerifier>,
-}
-
-impl ServerCertVerifier for AnyName {
-    fn verify_server_cert(
-        &self,
-        cert: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        dialed: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let check = |name: &_| self.verifier.verify_server_cert(cert, chain, name, ocsp, now);
-        let other = || self.names.iter().find_map(|name| check(name).ok());
-        check(dialed).or_else(|refusal| other().ok_or(refusal))
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls12_signature(message, cert, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.verifier.verify_tls13_signature(message, cert, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
     }
 }
 
@@ -457,17 +334,30 @@ fn name_of(node: NodeId, domain: &str) -> Option<ServerName<'static>> {
 fn roots(authorities: &[u8]) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for authority in certificates(authorities)? {
-        roots.add(authority).map_err(|error| TlsError::Unusable(error.to_string()))?;
+        roots.add(authority).map_err(unusable)?;
     }
     Ok(roots)
 }
 
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let missing = TlsError::Missing("certificate");
-    match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
+    match CertificateDer::pem_slice_iter(without_mark(pem)).collect::<Result<Vec<_>, _>>() {
         Ok(found) if !found.is_empty() => Ok(found),
         _ => Err(missing),
     }
+}
+
+fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
+    PrivateKeyDer::from_pem_slice(without_mark(pem)).map_err(|_| TlsError::Missing("key"))
+}
+
+/// Drops the byte order mark that some editors write.
+fn without_mark(pem: &[u8]) -> &[u8] {
+    pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem)
+}
+
+fn unusable(error: rustls::Error) -> TlsError {
+    TlsError::Unusable(explain(&error))
 }
 
 #[cfg(test)]

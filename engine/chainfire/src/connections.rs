@@ -10,7 +10,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use hyper_util::service::TowerToHyperService;
-use net::ClientTls;
+use net::{ClientTls, TlsError};
 use server_common::connections::{Activity, ConnectionLimit};
 use server_common::files;
 use socket2::{SockRef, TcpKeepalive};
@@ -93,7 +93,10 @@ pub(crate) async fn serve(
                     let name = chain.and_then(|chain| common_name(chain.first()?));
                     serve_client(&builder, stream, router.for_user(name), activity, watcher).await;
                 }
-                Ok(Err(error)) => tracing::debug!(%error, "client TLS handshake failed"),
+                Ok(Err(error)) => {
+                    tracing::debug!(%error, "client TLS handshake failed");
+                    TlsError::log_refusal("client", client.ip(), &error);
+                }
                 Err(_) => tracing::debug!("client TLS handshake timed out"),
             }
         }));

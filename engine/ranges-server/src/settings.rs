@@ -310,7 +310,7 @@ pub(crate) fn read_token(path: &Path) -> Result<String, String> {
     let failed =
         |cause: &str| format!("{}: {}", path.display(), cause.replace("password", "token"));
     let text = password::read(path).map_err(|cause| failed(&cause))?;
-    let token = text.trim_start_matches('\u{feff}').trim();
+    let token = text.trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(failed(
             "a token has only ASCII letters, digits and punctuation, and no spaces",

@@ -310,7 +310,7 @@ impl Host {
         let refused = error.filter(|e| e.get_ref().is_some_and(|e| e.is::<net::TlsError>()));
         self.metrics.peers_refused.add(u64::from(refused.is_some()));
         if let Some(key) = self.connections.key_of(id) {
-            return self.connections.remove(key);
+            return self.connections.remove(key, error);
         } else if self.is_task_socket(id) {
             return self.with_endpoints(|all, _| all.closed(id, error));
         } else if self.relays.closed(id, &mut self.sockets) {

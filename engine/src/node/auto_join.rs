@@ -5,6 +5,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
 use net::identity::Survey;
+use net::log_limiter::LogLimiter;
 use net::{Hello, Tls};
 use raft_core::NodeId;
 
@@ -13,7 +14,6 @@ use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::view::{NodeSpec, NodeView};
 use crate::shard::joining;
-use crate::telemetry::log_limiter::LogLimiter;
 
 /// The pause between this node's requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::Instant;
 
-use super::log_limiter::LogLimiter;
+use net::log_limiter::LogLimiter;
 
 thread_local! {
     static IS_SHARD: Cell<bool> = const { Cell::new(false) };

@@ -4,7 +4,6 @@ pub(crate) mod blocking;
 pub(crate) mod counter;
 pub(crate) mod events;
 pub(crate) mod histogram;
-pub(crate) mod log_limiter;
 pub(crate) mod metrics;
 pub(crate) mod timings;
 pub(crate) mod transfers;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
 use std::time::Instant;
 
-use super::log_limiter::LogLimiter;
+use net::log_limiter::LogLimiter;
 
 #[inline]
 fn contain(use_waker: impl FnOnce()) {

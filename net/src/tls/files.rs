@@ -117,12 +117,13 @@ impl ClientTlsFiles {
     }
 
     fn read(&self) -> Result<Pem, TlsError> {
-        let read = |path: &Path| {
-            fs::read(path).map_err(|error| TlsError::File { path: path.to_owned(), error })
-        };
         let (cert, key) = (read(&self.cert)?, read(&self.key)?);
         Ok(Pem { cert, key, ca: self.ca.as_deref().map(read).transpose()? })
     }
+}
+
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
+    fs::read(path).map_err(|error| TlsError::File { path: path.to_owned(), error })
 }
 
 impl ClientTls {

@@ -12,6 +12,7 @@ use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectAltName};
 use x509_cert::time::Time;
 
+use super::explain::explain;
 use super::{certificates, provider, roots};
 
 /// Why connections would fail with a certificate.
@@ -51,6 +52,10 @@ fn untrusted(error: impl ToString) -> CertificateError {
     CertificateError::Untrusted(error.to_string())
 }
 
+fn refused(error: rustls::Error) -> CertificateError {
+    untrusted(explain(&error))
+}
+
 /// A certificate chain, leaf first. It is never empty.
 pub(super) struct Chain(Vec<CertificateDer<'static>>);
 
@@ -74,7 +79,7 @@ impl Chain {
         let (roots, provider) = (roots(ca).map_err(untrusted)?, provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = verifier.build().map_err(untrusted)?;
-        verifier.verify_client_cert(&self.0[0], &self.0[1..], now).map(drop).map_err(untrusted)
+        verifier.verify_client_cert(&self.0[0], &self.0[1..], now).map(drop).map_err(refused)
     }
 
     /// Checks that clients that accept `in_use` also accept this chain. The node does not know
@@ -122,11 +127,11 @@ impl Chain {
     }
 
     fn verify_as_server(&self, ca: &[u8], now: UnixTime) -> Result<()> {
-        let leaf = ParsedCertificate::try_from(&self.0[0]).map_err(malformed)?;
+        let leaf = ParsedCertificate::try_from(&self.0[0]).map_err(refused)?;
         let roots = roots(ca).map_err(untrusted)?;
         let algorithms = provider().signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&leaf, &roots, &self.0[1..], now, algorithms)
-            .map_err(untrusted)
+            .map_err(refused)
     }
 
     fn leaf(&self) -> Result<Certificate> {

@@ -1,5 +1,6 @@
 //! TLS between two in-memory endpoints: authentication, data integrity and certificate checks.
 
+use rustls::pki_types::UnixTime;
 use test_support::certs::Authority;
 
 use super::renewal::{CertificateError, Chain};
@@ -195,4 +196,20 @@ fn a_certificate_for_clients_keeps_the_names_and_issuer_of_the_one_in_use() {
     let expired = chain(ca.sign_for_years(&names, 2000..2001));
     let new = chain(other.sign(&["elsewhere"]));
     assert_eq!(new.check_for_clients(Some(&expired), None, UnixTime::now()), Ok(()));
+}
+
+#[test]
+fn a_self_signed_certificate_is_its_own_ca_until_it_expires() {
+    let accepts = |years| {
+        let [cert, key] = Authority::self_signed(&["10.0.0.2"], years);
+        let marked = |pem: &str| format!("\u{feff}{pem}").into_bytes();
+        let config = server_config(&marked(&cert), &marked(&key), None, &TLS13_ONLY).unwrap();
+        let mut acceptor = ClientTls(Current::new(config)).accept().unwrap();
+        let client = NodeTls::new(&marked(&cert), None, &[]).unwrap();
+        let mut dialer = client.dial([10, 0, 0, 2].into()).unwrap();
+        exchange((&mut dialer, b"x"), (&mut acceptor, b"y")).map_err(|error| error.to_string())
+    };
+    accepts(2000..4000).unwrap();
+    assert!(accepts(2000..2001).unwrap_err().contains("has expired"));
+    assert!(accepts(3000..3001).unwrap_err().contains("is not valid yet"));
 }

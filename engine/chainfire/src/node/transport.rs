@@ -21,7 +21,7 @@ use net::identity::{ClusterIdentity, FEATURE_IDENTITY, HandshakeError};
 use net::relay::PathFinder;
 use net::{
     Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, FEATURE_VERSIONS, HANDSHAKE_TIMEOUT, Hello,
-    Inbox, NodeVersions, OutboxLimits, PROTOCOL_VERSION, Peers, REVERSE_DIAL_WAIT, Tls,
+    Inbox, NodeVersions, OutboxLimits, PROTOCOL_VERSION, Peers, REVERSE_DIAL_WAIT, Tls, TlsError,
 };
 use raft_core::{Entry, GroupId, Message, NodeId};
 use tokio::net::TcpListener;
@@ -303,6 +303,7 @@ async fn dial(shared: Rc<Shared>, conn: Rc<PeerConnection>) {
                     run_connection(&shared, &conn, stream, rest).await;
                 }
                 Err(error) => {
+                    TlsError::log_refusal("peer", address.ip(), &error);
                     let cause = error.get_ref().and_then(|it| it.downcast_ref::<HandshakeError>());
                     if cause.is_some_and(HandshakeError::is_pending) {
                         backoff.shorten();
@@ -319,8 +320,8 @@ async fn dial(shared: Rc<Shared>, conn: Rc<PeerConnection>) {
 async fn accept(shared: Rc<Shared>, listener: TcpListener) {
     let mut handshakes: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, from) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "failed to accept peer connection");
                 sleep(HANDSHAKE_TIMEOUT / 50).await;
@@ -345,7 +346,10 @@ async fn accept(shared: Rc<Shared>, listener: TcpListener) {
                         run_connection(&shared, &conn, stream, rest).await;
                     });
                 }
-                Ok(Err(error)) => tracing::debug!(%error, "inbound peer handshake failed"),
+                Ok(Err(error)) => {
+                    tracing::debug!(%error, "inbound peer handshake failed");
+                    TlsError::log_refusal("peer", from.ip(), &error);
+                }
                 Err(_) => tracing::debug!("inbound peer handshake timed out"),
             }
         });

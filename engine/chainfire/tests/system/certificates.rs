@@ -1,10 +1,10 @@
-//! Certificate rotation on running nodes.
+//! Certificate rotation on running nodes, and the log of refused certificates.
 
 use std::fs;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use test_support::certs::Authority;
+use test_support::certs::{Authority, present_with_openssl, write_with_openssl};
 use test_support::wait::wait_for_async;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -68,4 +68,21 @@ async fn clients_and_nodes_go_by_the_files_that_are_there_now() {
     wait_for_async("the leader is lost", async || servers[0].status().leader.is_none()).await;
     servers.push(cluster.serve(1).await);
     wait_for_async("a leader is elected", async || servers[0].status().leader.is_some()).await;
+}
+
+#[test]
+fn a_refused_certificate_is_logged_with_its_cause() {
+    let mut cluster = Cluster::prepare(Kind::ChainFire, 1, "");
+    let dir = cluster.dir.path().to_owned();
+    let Some(()) = write_with_openssl(&dir) else { return };
+    let files = ["self.pem", "self.key", "self.pem"].map(|name| dir.join(name));
+    cluster.settings = tls_setting("tls", &files) + &tls_setting("client_tls", &files);
+    cluster.name = "test";
+    cluster.boot(0);
+    for (port, address) in [("client", cluster.clients[0]), ("peer", cluster.peers[0])] {
+        test_support::wait::wait_for("the refusal is logged", || {
+            present_with_openssl(&dir, "old", address);
+            cluster.log(0).contains(&format!("{port} port: the certificate is of X.509 version 1"))
+        });
+    }
 }

@@ -2,13 +2,14 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use clap::Args;
 use engine::{BlockingStream, NodeTls, TlsError};
 use server_common::address::{Address, parse_server};
+use server_common::password;
 
 use crate::resp::reply::{Reply, put_command};
 
@@ -101,14 +102,20 @@ pub struct Dialer {
 /// Returns the password in an environment variable, or else in the file that `<variable>_FILE`
 /// names. The variable wins, so that one command in a node's environment can use another user.
 pub(super) fn password_from(variable: &str) -> Result<Option<String>, DialError> {
-    if let Ok(password) = std::env::var(variable) {
-        return Ok(Some(password));
-    }
-    let read = |path: PathBuf| {
-        server_common::password::read(&path)
-            .map_err(|why| DialError::File { path, error: io::Error::other(why) })
+    let file_variable = format!("{variable}_FILE");
+    let (source, text) = match (std::env::var(variable), std::env::var_os(&file_variable)) {
+        (Ok(text), _) => (variable, text),
+        (_, Some(path)) => {
+            let read = password::read(path.as_ref());
+            let failed = |why| DialError::File { path: path.into(), error: io::Error::other(why) };
+            (file_variable.as_str(), read.map_err(failed)?)
+        }
+        (_, None) => return Ok(None),
     };
-    std::env::var_os(format!("{variable}_FILE")).map(PathBuf::from).map(read).transpose()
+    if let Some(warning) = password::invisible_warning(source, &text) {
+        eprintln!("flaredb: warning: {warning}");
+    }
+    Ok(Some(text))
 }
 
 impl DialOptions {
@@ -131,16 +138,17 @@ impl DialOptions {
         user: Option<String>,
         password: Option<String>,
     ) -> Result<Dialer, DialError> {
-        let read = |path: &Path| {
-            let failed = |error| DialError::File { path: path.to_owned(), error };
-            std::fs::read(path).map_err(failed)
+        let load = |ca, own| {
+            NodeTls::load(ca, own, &self.sni).map_err(|error| match error {
+                TlsError::File { path, error } => DialError::File { path, error },
+                other => other.into(),
+            })
         };
+        let own = self.cert.clone().zip(self.key.clone());
         let tls = match (&self.cacert, &self.cert, &self.key) {
             (None, None, None) if self.sni.is_empty() => None,
-            (Some(ca), None, None) => Some(NodeTls::new(&read(ca)?, None, &self.sni)?),
-            (Some(ca), Some(cert), Some(key)) => {
-                let (cert, key) = (read(cert)?, read(key)?);
-                Some(NodeTls::new(&read(ca)?, Some((&cert, &key)), &self.sni)?)
+            (Some(ca), cert, key) if cert.is_some() == key.is_some() => {
+                Some(load(ca, own.as_ref())?)
             }
             _ => return Err(DialError::Options),
         };

@@ -25,13 +25,9 @@ pub(super) fn print_warnings(config: &Config) {
     };
     let peer = config.listen_peer.or_else(|| bound(own?.peer));
     let peer = peer.and_then(|addr| config.peer_port_warning(addr));
-    let placeholders = [
-        cluster_name::warning(&config.cluster, &config.data),
-        config.password.as_ref().and_then(|text| password::warning("password", text)),
-        config.values().http_password.and_then(|text| password::warning("http_password", &text)),
-    ];
-    let placeholders = placeholders.iter().flatten();
-    for warning in filter.warnings().iter().chain(&data).chain(&peer).chain(placeholders) {
+    let mut placeholders = Vec::from_iter(cluster_name::warning(&config.cluster, &config.data));
+    placeholders.extend(config.password_warnings(password::warning));
+    for warning in filter.warnings().iter().chain(&data).chain(&peer).chain(&placeholders) {
         eprintln!("flaredb: warning: {warning}");
     }
 }

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use super::table::Values;
 use super::values::invalid;
-use super::{ConfigError, Origin, Sources};
+use super::{Config, ConfigError, Origin, Sources};
 
 impl Sources {
     /// Sets each password from its file. The two are one setting, so the later source wins.
@@ -35,6 +35,22 @@ impl Sources {
     }
 }
 
+impl Config {
+    /// Returns what `check` finds in each password, given the key that has set it.
+    pub(crate) fn password_warnings(&self, check: fn(&str, &str) -> Option<String>) -> Vec<String> {
+        let Values { password_file, http_password, http_password_file, .. } = self.values();
+        let all = [
+            ("password", &self.password, password_file),
+            ("http_password", &http_password, http_password_file),
+        ];
+        let warnings = all.into_iter().filter_map(|(key, password, file)| {
+            let suffix = if file.is_some() { "_file" } else { "" };
+            check(&format!("{key}{suffix}"), password.as_ref()?)
+        });
+        warnings.collect()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -54,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_password_file_has_one_line_and_the_later_source_wins() {
-        for text in [" a b ", " a b \n", " a b \r\n", " a b \n\n"] {
+        for text in [" a b ", " a b \n", " a b \r\n", " a b \n\n", "\u{feff} a b \r\n"] {
             assert_eq!(read(text, Origin::File).unwrap(), " a b ");
         }
         let large = "hidden".repeat(3000);

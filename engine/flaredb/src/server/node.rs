@@ -80,7 +80,8 @@ impl Node {
         let addresses = config.resolve_addresses(&mut engine_config)?;
         let (listen_peer, _) = addresses.listen();
         let peer_port_warning = config.peer_port_warning(listen_peer);
-        peer_port_warning.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let passwords = config.password_warnings(server_common::password::invisible_warning);
+        peer_port_warning.iter().chain(&passwords).for_each(|warning| tracing::warn!("{warning}"));
         let mut builder = Engine::builder(engine_config)
             .optional_tls(values.tls_optional)
             .optional_glommio(true)
@@ -107,6 +108,7 @@ impl Node {
         let engine = builder.start()?;
         server.set_client(engine.client());
         let source = Source {
+            cluster: config.cluster.as_str().into(),
             view: engine.view(),
             server: Arc::clone(&server),
             metrics: engine.metrics(),

@@ -143,7 +143,7 @@ fn an_operators_programs_speak_tls_as_well() {
     let (closed, addr) = start(dir.path(), Some(dir.path().join("ca.pem")));
     let status = ["admin", "--at", &addr.to_string(), "status"];
     let printed = run(&status, ca).unwrap_err();
-    assert!(printed.contains("CertificateRequired"), "{printed}");
+    assert!(printed.contains("requires a client certificate"), "{printed}");
     run(&status, "--cacert ca.pem --cert own.pem --key own.key").unwrap();
     closed.shutdown();
 

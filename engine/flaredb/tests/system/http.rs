@@ -35,7 +35,7 @@ fn get_as(host: &str, addr: SocketAddr, path: &str) -> (u16, String) {
 }
 
 /// Returns the page's DOM after five seconds of virtual time, or `None` without Chromium.
-fn rendered(addr: SocketAddr) -> Option<String> {
+pub(crate) fn rendered(addr: SocketAddr) -> Option<String> {
     let profile = tempfile::tempdir().unwrap();
     if Command::new("chromium").arg("--version").output().is_err() {
         return None;

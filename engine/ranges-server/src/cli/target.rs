@@ -98,16 +98,8 @@ impl Target {
 
 impl Endpoint {
     pub(super) fn load_tls(&self) -> Result<Option<NodeTls>> {
-        let read = |path: &PathBuf| {
-            std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
-        };
-        let Some(ca) = &self.ca else { return Ok(None) };
-        let identity = match &self.identity {
-            Some((cert, key)) => Some((read(cert)?, read(key)?)),
-            None => None,
-        };
-        let own = identity.as_ref().map(|(cert, key)| (&cert[..], &key[..]));
         let names = Vec::from_iter(self.http.name().map(str::to_owned));
-        Ok(Some(NodeTls::new(&read(ca)?, own, &names)?))
+        let load = |ca| NodeTls::load(ca, self.identity.as_ref(), &names);
+        Ok(self.ca.as_deref().map(load).transpose()?)
     }
 }

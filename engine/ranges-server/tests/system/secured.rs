@@ -86,6 +86,12 @@ fn tokens_and_tls_guard_a_cluster_that_backs_itself_up() {
         let error = connect::<Store>(&address, options).wait().unwrap_err();
         assert!(matches!(&error, ConnectError::Refused(text) if text.contains(cause)), "{error}");
     }
+    let foreign = dir.path().join("foreign.pem");
+    fs::write(&foreign, test_support::certs::Authority::new().pem()).unwrap();
+    let error = connect::<Store>(&address, options.clone().tls_ca(foreign)).wait().unwrap_err();
+    assert!(error.to_string().contains("is not signed by a trusted CA"), "{error}");
+    curl(&format!("https://{address}"), &[]);
+    nodes[2].wait_for_output("TLS failed on the client port: the other side does not trust");
     let client = connect::<Store>(&address, options.tls_ca(&ca).token("of-client")).wait().unwrap();
     operate(&format!("admin split {MARKUP}")).unwrap();
     check_backups(&dir.path().join("1/backups"), operate);

@@ -53,17 +53,11 @@ impl ConnectOptions {
     }
 
     fn load_tls(&self) -> Result<Option<NodeTls>, String> {
-        let read = |path: &PathBuf| {
-            std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
-        };
-        let identity = match (&self.identity, &self.ca) {
-            (Some((cert, key)), Some(_)) => Some((read(cert)?, read(key)?)),
-            (Some(_), None) => return Err("`tls_identity` needs `tls_ca`".to_owned()),
-            (None, _) => None,
-        };
-        let own = identity.as_ref().map(|(cert, key)| (&cert[..], &key[..]));
-        let load = |ca| NodeTls::new(&read(ca)?, own, &[]).map_err(|error| error.to_string());
-        self.ca.as_ref().map(load).transpose()
+        if self.identity.is_some() && self.ca.is_none() {
+            return Err("`tls_identity` needs `tls_ca`".to_owned());
+        }
+        let load = |ca| NodeTls::load(ca, self.identity.as_ref(), &[]);
+        self.ca.as_deref().map(load).transpose().map_err(|error| error.to_string())
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use engine::{ClientTls, Engine, Secure, ShardHandle, ShardListener, ShardStream, Sleep};
+use engine::{ClientTls, Engine, Secure, ShardHandle, ShardListener, ShardStream, Sleep, TlsError};
 use futures_lite::{AsyncRead, AsyncWrite};
 
 use super::channel::Channel;
@@ -219,6 +219,8 @@ impl Connection {
             Err(error) => {
                 // This sends the alert.
                 self.responder.refuse(error.to_string(), true);
+                let remote = self.stream.peer_addr().ip();
+                TlsError::log_refusal("client", remote, &io::Error::other(error));
                 return Ok(false);
             }
         };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::serve::Listener;
-use engine::{ClientTls, Secure};
+use engine::{ClientTls, Secure, TlsError};
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -105,19 +105,24 @@ impl HttpPort {
 async fn serve(mut listener: TcpListener, routes: Routes, connections_max: usize) {
     let limit = ConnectionLimit::new(connections_max, IDLE_GRACE);
     loop {
-        let (stream, _) = Listener::accept(&mut listener).await;
+        let (stream, from) = Listener::accept(&mut listener).await;
         let connection = loop {
             match limit.admit().await {
                 Some(connection) => break connection,
                 None => tokio::time::sleep(ADMIT_BACKOFF).await,
             }
         };
-        let served = serve_client(stream, routes.clone(), connection.activity());
+        let served = serve_client(stream, from, routes.clone(), connection.activity());
         tokio::spawn(connection.run(served));
     }
 }
 
-async fn serve_client(stream: TcpStream, routes: Routes, activity: Arc<Activity>) {
+async fn serve_client(
+    stream: TcpStream,
+    from: SocketAddr,
+    routes: Routes,
+    activity: Arc<Activity>,
+) {
     let Routes { plaintext, secure, head_timeout } = routes;
     // Without it, the later parts of a streamed response wait for an acknowledgement.
     let _ = stream.set_nodelay(true);
@@ -135,7 +140,10 @@ async fn serve_client(stream: TcpStream, routes: Routes, activity: Arc<Activity>
     let handshake = timeout(limit, TlsAcceptor::from(tls.config()).accept(stream)).await;
     match handshake.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(stream) => serve_requests(stream, all, head_timeout, activity).await,
-        Err(error) => tracing::debug!(%error, "TLS handshake on the HTTP port failed"),
+        Err(error) => {
+            tracing::debug!(%error, "TLS handshake on the HTTP port failed");
+            TlsError::log_refusal("HTTP", from.ip(), &error);
+        }
     }
 }
 

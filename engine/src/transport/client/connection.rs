@@ -28,7 +28,7 @@ const LINGER: Duration = Duration::from_millis(100);
 pub(super) struct Connection {
     key: u64,
     pub(super) socket: SocketId,
-    peer: Box<SocketAddr>,
+    pub(super) peer: Box<SocketAddr>,
     stats: Arc<ConnectionStats>,
     protocol: Box<dyn Protocol>,
     outstanding: usize,

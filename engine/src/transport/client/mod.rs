@@ -161,9 +161,12 @@ impl Connections {
         self.keys.insert(socket, key);
     }
 
-    /// Removes a closed connection. Its later outcomes are dropped.
-    pub(crate) fn remove(&mut self, key: u64) {
+    /// Removes a connection that has closed with this `error`. Its later outcomes are dropped.
+    pub(crate) fn remove(&mut self, key: u64, error: Option<&std::io::Error>) {
         if let Some(connection) = self.by_key.remove(&key) {
+            if let Some(error) = error {
+                TlsError::log_refusal("client", connection.peer.ip(), error);
+            }
             self.keys.remove(&connection.socket);
             connection.release(&mut self.shared);
         }

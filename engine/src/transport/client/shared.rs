@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
+use net::log_limiter::LogLimiter;
 use raft_core::GroupId;
 
 use super::activity::Activity;
@@ -14,7 +15,6 @@ use crate::api::limits::{Limits, soft_output_limit};
 use crate::api::protocol::Ticket;
 use crate::api::request::Op;
 use crate::api::waker::WakeQueue;
-use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::metrics::ShardMetrics;
 
 /// A connection with at most this much input can always have one request in flight.

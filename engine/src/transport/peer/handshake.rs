@@ -12,10 +12,9 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use net::identity::{Acceptor, ClusterIdentity, HandshakeError};
+use net::log_limiter::LogLimiter;
 use net::{HANDSHAKE_TIMEOUT, Hello, NodeVersions, Peers, Refusal, SocketId, Sockets, Tls};
 use raft_core::NodeId;
-
-use crate::telemetry::log_limiter::LogLimiter;
 
 /// Maximum pending handshakes. Above it, the oldest are closed.
 const PENDING_MAX: usize = 256;

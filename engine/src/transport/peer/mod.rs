@@ -19,6 +19,7 @@ use bytes::Bytes;
 use multi_raft::PeerShard;
 use net::flow::{Class, FEATURE_FLOW_CONTROL};
 use net::identity::ClusterIdentity;
+use net::log_limiter::LogLimiter;
 use net::{
     Bulk, FEATURE_BEATS, FEATURE_UNEQUAL_SHARDS, Hello, OutboxLimits, Peers, SocketId, Sockets, Tls,
 };
@@ -27,7 +28,6 @@ use raft_core::{GroupId, Message, NodeId, NodeMessage};
 use self::connection::{PeerConnection, QUEUE_BYTES_MAX, State};
 use crate::api::limits::Limits;
 use crate::api::view::NodeSpec;
-use crate::telemetry::log_limiter::LogLimiter;
 use crate::telemetry::metrics::ShardMetrics;
 
 /// Among more connections, a node is found by binary search.

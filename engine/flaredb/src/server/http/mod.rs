@@ -39,6 +39,8 @@ type Failure = (StatusCode, String);
 /// The data sources of the HTTP handlers.
 #[derive(Clone, Debug)]
 pub(crate) struct Source {
+    /// The name of the cluster.
+    pub(crate) cluster: Arc<str>,
     pub(crate) view: Arc<NodeView>,
     pub(crate) server: Arc<Server>,
     pub(crate) metrics: Metrics,

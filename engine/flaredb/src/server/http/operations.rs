@@ -4,10 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine::ClusterHealth;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, oneshot};
 
+use super::Source;
 use crate::autopilot::Record;
+use crate::register::home;
 use crate::state::Server;
 
 /// A disk that takes longer to report its size is left out of the state.
@@ -51,6 +54,9 @@ pub(crate) struct AutopilotState {
     enabled: bool,
     /// Whether an admin command or another operation keeps new changes from starting.
     paused: bool,
+    /// The group of the record, if this node sees no quorum in it. The autopilot then changes
+    /// nothing, and the other fields may be outdated. Older nodes omit this.
+    group_without_quorum: Option<u64>,
     /// The nodes that have been absent for the grace period.
     dead: Vec<u64>,
     /// The running moves, splits and merges.
@@ -58,9 +64,14 @@ pub(crate) struct AutopilotState {
 }
 
 impl AutopilotState {
-    pub(super) fn of(server: &Server) -> Option<Self> {
-        let record = Record::parse(&server.exchange().agent.latest_value()).ok()?;
+    pub(super) fn of(source: &Source, health: &ClusterHealth) -> Option<Self> {
+        let record = Record::parse(&source.server.exchange().agent.latest_value()).ok()?;
+        let without_quorum = health.groups.iter().filter(|group| !group.has_quorum);
+        let home = home(&source.view).map(|group| group.number());
         Some(Self {
+            group_without_quorum: without_quorum
+                .map(|it| it.group.number())
+                .find(|number| Some(*number) == home),
             enabled: record.enabled,
             paused: record.holds > 0 || record.paused_by.is_some(),
             dead: record.dead.iter().copied().collect(),

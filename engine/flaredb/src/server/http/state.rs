@@ -29,6 +29,8 @@ pub(super) const HOT_KEYS_MAX: usize = 10;
 pub(crate) struct NodeState {
     pub(crate) version: String,
     pub(crate) node: u64,
+    /// The setting `cluster`. Older nodes omit this.
+    cluster_name: Option<String>,
     /// In hexadecimal; `None` until a new or upgraded cluster has one.
     pub(crate) cluster_uuid: Option<String>,
     pub(crate) zone: Option<String>,
@@ -89,6 +91,8 @@ pub(crate) struct PeerState {
     pub(crate) id: u64,
     pub(crate) peer_addr: String,
     pub(crate) client_addr: Option<String>,
+    /// The host name of its cluster port, if it has one. Older nodes omit this.
+    pub(crate) hostname: Option<String>,
     pub(crate) connected: bool,
     #[serde(flatten)]
     pub(crate) condition: ConditionState,
@@ -220,6 +224,7 @@ impl NodeState {
             id: spec.id.0,
             peer_addr: spec.peer_addr.to_string(),
             client_addr: spec.client_addr.map(|addr| addr.to_string()),
+            hostname: server.names().hostname(spec.id),
             connected: view.is_connected(spec.id),
             condition: conditions
                 .iter()
@@ -236,6 +241,7 @@ impl NodeState {
         Self {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: view.node().0,
+            cluster_name: Some(source.cluster.to_string()),
             cluster_uuid: view.cluster_uuid().map(|uuid| format!("{uuid:032x}")),
             zone: server.exchange().zone.get().cloned(),
             replicas: Some(server.wanted_voters()),
@@ -261,7 +267,7 @@ impl NodeState {
             cores: view.shards().iter().enumerate().map(core).collect(),
             stages: stages(source),
             disk,
-            autopilot: AutopilotState::of(server),
+            autopilot: AutopilotState::of(source, health),
             backup: BackupState::of(server),
         }
     }

@@ -1,6 +1,6 @@
-//! Certificate files that change under a running node.
+//! Certificate files that change under a running node, and those that plain `openssl` makes.
 
-use test_support::certs::Authority;
+use test_support::certs::{Authority, present_with_openssl, write_with_openssl};
 
 use super::*;
 
@@ -57,4 +57,41 @@ fn an_expired_misnamed_or_foreign_certificate_does_not_replace_the_one_in_use() 
     site.install("peers", ca.sign(&PEER_NAMES));
     wait_for("both are reloaded", || count("certificates reloaded") == 2);
     assert!(site.serves_tls("renewed"));
+}
+
+#[test]
+fn certificates_of_plain_openssl_commands_work_or_are_refused_in_words() {
+    let (site, http) = (Site::new(), ports::address());
+    let dir = site.dir.path();
+    let Some(()) = write_with_openssl(dir) else { return };
+    let start = |name: &str, more: &str| {
+        let files = format!("{{ cert = '{name}.pem', key = '{name}.key'{more} }}");
+        let settings = format!("http = '{http}'\nclient_tls = {files}\nhttp_tls = {files}");
+        site.command(flaredb_in(dir), &settings)
+    };
+    let admin = |flags: &str| {
+        let at = format!("admin --at {} {flags} node list", site.client);
+        run(flaredb_in(dir).args(at.split(' ')))
+    };
+    shows(&run(&mut start("p521", "")).1, "such as P-521; use ECDSA with P-256");
+    shows(&run(&mut start("old", "")).1, "X.509 version 1, which is not supported; issue it");
+
+    let mut node = Process::spawn(start("self", ""), &site.path("log"));
+    wait_for("a self-signed certificate is its own CA", || admin("--cacert self.pem").0 == 0);
+    shows(&admin("--cacert self.pem --sni other").1, "valid for 127.0.0.1, not for other");
+    shows(&admin("--cacert p521.pem").1, "the certificate is that of a CA");
+    shows(&admin("--cacert self.pem --cert p521.pem --key p521.key").1, "such as P-521");
+    node.kill();
+
+    let mut node = Process::spawn(start("self", ", ca = 'self.pem'"), &site.path("log"));
+    wait_for("the node asks for a certificate", || {
+        admin("--cacert self.pem").1.contains("requires a client certificate")
+    });
+    for (port, address) in [("client", site.client), ("HTTP", http)] {
+        wait_for("the port is open", || TcpStream::connect(address).is_ok());
+        ["old", "old", "p521"].iter().for_each(|name| present_with_openssl(dir, name, address));
+        node.wait_for_output(&format!("{port} port: the certificate is of X.509 version 1"));
+        node.wait_for_output(&format!("{port} port: the client sent no certificate"));
+    }
+    assert_eq!(node.output().matches("version 1, which").count(), 2, "once for each port");
 }

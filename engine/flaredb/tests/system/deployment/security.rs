@@ -153,3 +153,22 @@ fn the_http_port_needs_its_password_and_tls_except_for_probes() {
     shows(&status("wrong", &["--cacert", "certs/ca.pem"]), "FLAREDB_HTTP_PASSWORD");
     shows(&status("pass:word", &["--cacert", "certs/ca.pem"]), "1 of 1 nodes reachable");
 }
+
+#[test]
+fn a_password_file_loses_its_byte_order_mark_and_a_final_space_gets_a_warning() {
+    let site = Site::new();
+    fs::write(site.path("secret"), "\u{feff}b71f09c2 \r\n").unwrap();
+    let start = || site.command(flaredb_in(site.dir.path()), "password_file = 'secret'");
+    let warning = "the password in `password_file` ends with a space";
+    shows(&run(start().arg("--check")).1, warning);
+    let mut node = Process::spawn(start(), &site.path("log"));
+    node.wait_for_output(warning);
+    wait_for("the password is accepted", || {
+        ask(site.client, &["AUTH", "b71f09c2 "]).is_ok_and(|reply| reply.to_string() == "OK")
+    });
+    let mut admin = flaredb();
+    admin.args(["admin", "--at", &site.client.to_string(), "node", "list"]);
+    let (code, output) = run(admin.env("FLAREDB_PASSWORD_FILE", site.path("secret")));
+    assert_eq!(code, 0, "{output}");
+    shows(&output, "the password in `FLAREDB_PASSWORD_FILE` ends with a space");
+}

@@ -1,4 +1,5 @@
 //! Suppresses repeated log messages, so that a misbehaving peer or client cannot fill the log.
+//! Shared by the hosts in this workspace; not a part of the stable API.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,18 +11,19 @@ const MESSAGES_MAX: usize = 256;
 
 /// Recently logged messages, by source.
 #[derive(Debug)]
-pub(crate) struct LogLimiter<K> {
+pub struct LogLimiter<K> {
     logged: BTreeMap<(K, String), Instant>,
 }
 
 impl<K: Ord> LogLimiter<K> {
     /// Creates an empty limiter.
-    pub(crate) const fn new() -> Self {
+    #[expect(clippy::new_without_default, reason = "no caller needs it")]
+    pub const fn new() -> Self {
         Self { logged: BTreeMap::new() }
     }
 
     /// Returns whether to log this message now, and records it if so.
-    pub(crate) fn allow(&mut self, source: K, message: &str, now: Instant) -> bool {
+    pub fn allow(&mut self, source: K, message: &str, now: Instant) -> bool {
         let key = (source, message.to_owned());
         if self.logged.get(&key).is_some_and(|logged| now < *logged + REPEAT_AFTER) {
             return false;
