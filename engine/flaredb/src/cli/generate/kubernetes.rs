@@ -16,10 +16,13 @@ http = "0.0.0.0:9700"
 pin = false
 # Fixed at the first start. The autopilot and `flaredb admin group resize` add groups."#;
 
-/// The password files are variables, so that the tools find them too.
+/// The password files are variables, so that the tools find them too. So are the Sentinel ports,
+/// because a pod that still runs 0.1.3 would refuse them in the shared file.
 const ENVIRONMENT: &str = r#"env:
   - { name: FLAREDB_PASSWORD_FILE, value: /etc/flaredb/passwords/client }
   - { name: FLAREDB_HTTP_PASSWORD_FILE, value: /etc/flaredb/passwords/http }
+  - { name: FLAREDB_SENTINEL, value: "0.0.0.0:26379" }
+  - { name: FLAREDB_SENTINEL_REPLICA, value: "0.0.0.0:6380" }
   - name: FLAREDB_ZONE
     valueFrom:
       fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }"#;
@@ -34,7 +37,12 @@ pub(super) fn manifests(options: &ManifestOptions) -> String {
         founders: FOUNDERS,
         peer_port: 7100,
         client_port: 7000,
-        other_ports: &[("standalone", 6379), ("http", 9700)],
+        other_ports: &[
+            ("standalone", 6379),
+            ("sentinel", 26379),
+            ("replica", 6380),
+            ("http", 9700),
+        ],
         probes: (9700, "HTTP"),
         settings: &format!(
             "{SETTINGS}\ngroups = {GROUPS}\ncores = {cores}\nmemory_bytes_max = \"{data_mib}MiB\""

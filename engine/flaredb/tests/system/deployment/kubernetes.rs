@@ -97,6 +97,10 @@ fn pods_start_grow_lose_a_disk_shrink_and_grow_again() {
     wait_for("pod 3 is refused", || pods.log(0).lines().any(is_refusal));
     assert_eq!(listed(&pods, 4), None);
     pods.probe(3, "readiness").unwrap_err();
+    wait_for("the Sentinel port lists replicas by their names", || {
+        let replicas = redis(&pods.shell(), "-p 26379 SENTINEL REPLICAS mymaster");
+        replicas.is_ok_and(|text| text.contains(&format!(".{DOMAIN}:6380\n")))
+    });
     back_up_and_restore(&pods, &writer.acknowledged[0]);
     writer.check();
 
