@@ -178,6 +178,17 @@ fn run(dir: &Path, sync: SyncMethod) -> Result<SyncSpeed, DriverError> {
     Ok(SyncSpeed { lone, per_second })
 }
 
+/// Fails if a write finds no space, which the WAL would repeat for ever.
+fn wait_until_durable(log: &mut Driver, mark: Mark) -> Result<(), DriverError> {
+    while log.wal().durable() < mark {
+        if let Some(os_error) = log.wal().segment_error().filter(|_| log.wal().awaits_space()) {
+            return Err(io::Error::from_raw_os_error(os_error).into());
+        }
+        log.turn(SLICE)?;
+    }
+    Ok(())
+}
+
 /// A generator of small consecutive entries.
 struct Load {
     next: u64,
@@ -200,7 +211,7 @@ impl Load {
         {
             let begun = Instant::now();
             let mark = self.append(log)?;
-            log.run_until(mark)?;
+            wait_until_durable(log, mark)?;
             times.push(begun.elapsed());
         }
         times.sort_unstable();
@@ -222,7 +233,7 @@ impl Load {
                 waiting.pop_front();
             }
         }
-        log.run_until(waiting.pop_back().unwrap_or_default())?;
+        wait_until_durable(log, waiting.pop_back().unwrap_or_default())?;
         Ok(((self.next - first) as f64 / started.elapsed().as_secs_f64()) as u64)
     }
 }

@@ -185,7 +185,8 @@ impl Worker {
                 nodes = ?unlisted,
                 "not founding a cluster: the data directory is new, but these nodes of a running \
                  cluster remember this one. To join them, add them to the configured nodes, set \
-                 `join` and restart. To found a new cluster, stop them and restart this node"
+                 `join` and restart. To found a new cluster or run a restored one, stop them and \
+                 restart this node"
             );
         }
         let restored = numbers(verifier.restored_otherwise());

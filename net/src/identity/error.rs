@@ -14,8 +14,9 @@ pub enum HandshakeError {
     #[error(
         "cluster UUID mismatch: the peer belongs to another cluster of the same name, with UUID \
          {theirs:032x}, and this node to {ours:032x}; check the peer addresses and the data \
-         directories. If the nodes do belong together, as can happen after a downgrade, stop the \
-         one whose UUID differs from that of most nodes, and rename its file {IDENTITY_FILE}"
+         directories. If the nodes do belong together, as can happen after a downgrade but never \
+         after a restore, stop the one whose UUID differs from that of most nodes, and rename its \
+         file {IDENTITY_FILE}"
     )]
     OtherCluster {
         /// The peer's value.

@@ -85,7 +85,8 @@ pub(super) fn survey(
         if await_member((config.cluster_id, config.node), listen, config.tls.as_ref()).is_some() {
             return Err(StartError::Config(
                 "the data directory is new, but a running cluster remembers this member; list \
-                 that cluster's members and set `join`, or stop them to bootstrap a new cluster",
+                 that cluster's members and set `join`, or stop them to start a new or restored \
+                 cluster",
             ));
         }
         state = state.with_data();

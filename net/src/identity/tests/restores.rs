@@ -56,3 +56,25 @@ fn members_of_an_earlier_release_stay_out() {
     assert_eq!(one.dial_earlier(3, 3, 0), Err(HandshakeError::BeforeRestore));
     assert_eq!(one.dial_earlier(2, 70, 51), Ok(()), "a member may be rolled back to that release");
 }
+
+#[test]
+fn a_refused_member_without_a_uuid_does_not_learn_the_new_one() {
+    let old = upgraded(3, 3);
+    let [one, _] = assert_stays_out(&old);
+    let inbound = crate::identity::verifier::Direction::Inbound;
+    let request = old.identity.lock().credentials(NodeId(1), None, inbound);
+    let reply = one.identity.lock().credentials(NodeId(3), Some(&request), inbound);
+    assert_eq!(reply.uuid(), None);
+}
+
+#[test]
+fn a_second_restore_takes_no_uuid_of_the_first_from_a_node_that_has_never_met_it() {
+    let first = [1, 2, 3].map(|node| restored(node, 10 + node));
+    run_together(&[&first[0], &first[1]]);
+    assert_eq!(first[0].dial(&first[1]), [Ok(()); 2]);
+    run(&[(&[&first[0], &first[2]], &[&first[0], &first[2]])], 10..20);
+    assert_eq!(first[2].uuid(), first[0].uuid());
+    let nodes = [&first[0], &restored(2, 52), &first[2]];
+    run(&[(&nodes, &nodes)], 20..30);
+    assert_eq!(nodes[1].uuid(), None);
+}

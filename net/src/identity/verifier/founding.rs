@@ -125,7 +125,9 @@ impl Verifier {
         match theirs.vote.decision() {
             Some(founding) => {
                 let is_same = founding.groups == own_groups && theirs.restored_at >= own_position;
-                self.state.is_restored() && (!is_same || theirs.remembers())
+                let mut members = self.answers().filter(|it| it.uuid() == theirs.uuid());
+                let has_met = theirs.remembers() || members.any(Credentials::remembers);
+                self.state.is_restored() && (!is_same || has_met)
             }
             None if self.state.is_new && theirs.is_new && own_groups.is_some() => {
                 own_position != theirs.restored_at && theirs.groups.is_some()

@@ -13,6 +13,7 @@ use raft_core::NodeId;
 use self::addresses::{Callers, OwnAddress};
 use self::founding::Timers;
 pub(super) use self::founding::{UNLISTED_WAIT, find_cluster};
+use super::agreement::Vote;
 use super::credentials::{Credentials, VOUCHED_MAX, Verdict};
 use super::error::HandshakeError;
 use super::state::IdentityState;
@@ -219,6 +220,9 @@ impl Verifier {
         direction: Direction,
     ) -> Credentials {
         let accepted = self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.accepted?)));
+        // Release 0.1.3 would take the UUID of a restored cluster despite the refusal.
+        let hides_vote = self.state.restored_at.is_some()
+            && theirs.is_some_and(|it| self.is_across_restore(it) && self.verify(it).is_err());
         Credentials {
             node: self.settings.own.node,
             incarnation: self.settings.own.incarnation,
@@ -239,7 +243,7 @@ impl Verifier {
             members: self.electors().len() as u64,
             key_groups: self.settings.own.key_groups,
             groups: self.state.groups,
-            vote: self.state.vote,
+            vote: if hides_vote { Vote::default() } else { self.state.vote },
             vouched: accepted.take(VOUCHED_MAX).collect(),
         }
     }
