@@ -27,7 +27,7 @@ fn ycsb_transactions_keep_the_total_of_the_balances() {
                 --ranges 2 --clients 8 --millis 400 --rounds 1 --quiet 0 --dir";
     let mut bench = Command::new(env!("CARGO_BIN_EXE_bench"));
     let output = test_support::process::run(bench.args(line.split(' ')).arg(dir.path()));
-    assert_eq!(output.matches("attempts per commit").count(), 3, "{output}");
+    assert_eq!(output.matches("attempts per commit").count(), 4, "{output}");
 }
 
 #[cfg(feature = "rocksdb")]

@@ -84,7 +84,8 @@ impl Shell {
             let is_variable = |name: &&str| name.starts_with(char::is_uppercase);
             if let Some(name) = field(line, "name").filter(is_variable) {
                 // The pods have no labels, so a variable that refers to one is empty.
-                command.env(name, self.relocate(pod, field(line, "value").unwrap_or_default()));
+                let value = field(line, "value").unwrap_or_default().trim_matches('"');
+                command.env(name, self.relocate(pod, value));
             }
         }
         // These only shorten the start.

@@ -2,7 +2,7 @@
 
 use engine::GroupId;
 
-use super::{Action, Call, CommandError, CommandResult, Spec};
+use super::{Action, Call, CommandError, CommandResult, Role, Spec};
 use crate::spec::{Keys, LOADING, Meta, NO_SCRIPT, STALE, WRITE};
 use crate::state::Port;
 use crate::state::sentinel::{DOWN_AFTER_MS, Instance, Sentinel};
@@ -11,7 +11,8 @@ use crate::state::topology::Endpoint;
 pub(super) const COMMANDS: &[Spec] =
     &[Meta::new("sentinel", -2, Keys::None, NO_SCRIPT | LOADING | STALE)
         .summary("Tells Sentinel clients which standalone port to use.")
-        .with_subcommands(SENTINEL)];
+        .with_subcommands(SENTINEL)
+        .role(Role::Sentinel)];
 
 const SENTINEL: &[Spec] = &[
     Meta::sub("get-master-addr-by-name", 3)

@@ -80,6 +80,8 @@ pub(crate) enum Role {
     Ping,
     Reset,
     Quit,
+    /// SENTINEL, which may wait for the master.
+    Sentinel,
 }
 
 /// A command or subcommand.

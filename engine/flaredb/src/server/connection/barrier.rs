@@ -1,5 +1,5 @@
 //! Holds back a command until the peers have processed its messages about the script cache, or
-//! about keyspace notifications.
+//! about keyspace notifications. Also holds back SENTINEL until the master has shown that it runs.
 //!
 //! The command stays in the input meanwhile, so the connection's commands keep their order.
 
@@ -14,8 +14,11 @@ use crate::command::scripts::{digest_of, notify_peers};
 use crate::command::session::Queued;
 use crate::command::{Call, Category, Role, Spec};
 use crate::resp::Args;
-use crate::state::Server;
 use crate::state::pubsub::{SURVEY_POLL_INTERVAL, SURVEY_TIMEOUT_MS};
+use crate::state::{Port, Server};
+
+/// How long SENTINEL waits for a master that neither replies nor disconnects.
+const PROBE_TIMEOUT_MS: u64 = 250;
 
 /// The wait of a command. Dropping it cancels the survey.
 #[derive(Debug)]
@@ -51,8 +54,34 @@ impl Connection {
         args: &Args<'_>,
         context: &mut ProtocolContext<'_>,
     ) -> bool {
-        (spec.category == Category::Scripting || matches!(spec.role, Role::Exec | Role::Config))
-            && self.poll_barrier(spec, args, context)
+        match spec.role {
+            Role::Exec | Role::Config => self.poll_barrier(spec, args, context),
+            Role::Sentinel => self.probe_master(context),
+            _ => spec.category == Category::Scripting && self.poll_barrier(spec, args, context),
+        }
+    }
+
+    /// Returns whether SENTINEL must wait. A client may notice the master's crash before this node
+    /// does, and those of the standalone port expect a running node at their first attempt.
+    #[cold]
+    fn probe_master(&mut self, context: &mut ProtocolContext<'_>) -> bool {
+        let (now_ms, view, server) = (context.unix_ms(), context.view(), &self.server);
+        if self.barrier.is_none() && self.session.port == Port::Standalone {
+            let master = self.session.sentinel(view).master().map(|master| master.node);
+            self.barrier = master.filter(|node| *node != view.node()).map(|node| {
+                let survey = Some(server.pubsub().probe(node, context.waker()));
+                let (server, records) = (Arc::clone(server), Vec::new());
+                Box::new(Barrier { server, survey, started_ms: now_ms, records })
+            });
+        }
+        self.barrier.take_if(|barrier| {
+            now_ms.abs_diff(barrier.started_ms) >= PROBE_TIMEOUT_MS
+                || barrier.survey.is_some_and(|id| server.pubsub().poll_survey(id, false).is_some())
+        });
+        if self.barrier.is_some() {
+            context.wake_after(SURVEY_POLL_INTERVAL);
+        }
+        self.barrier.is_some()
     }
 
     #[inline(never)]

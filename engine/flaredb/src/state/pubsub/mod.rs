@@ -128,6 +128,17 @@ impl PubSub {
         self.survey(Message::new(Operation::Count, Kind::Channel, []), waker)
     }
 
+    /// Like [`PubSub::barrier`], for one peer.
+    pub(crate) fn probe(&self, node: NodeId, waker: ConnectionWaker) -> u64 {
+        let mut surveys = lock(&self.surveys);
+        let survey = surveys.open(&self.messenger, Tally::default(), waker);
+        surveys.narrow(survey, node);
+        drop(surveys);
+        let request = Message { survey, ..Message::new(Operation::Count, Kind::Channel, []) };
+        self.messenger.send(node, request.encode().into());
+        survey
+    }
+
     /// Returns the result of a survey if it is complete, or `is_overdue`. That closes it.
     pub(crate) fn poll_survey(&self, id: u64, is_overdue: bool) -> Option<Tally> {
         let peers = self.messenger.peers();

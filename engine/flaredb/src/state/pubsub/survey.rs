@@ -73,6 +73,13 @@ impl Surveys {
         self.last_id
     }
 
+    /// Makes an open survey wait for no other peer than `node`.
+    pub(super) fn narrow(&mut self, id: u64, node: NodeId) {
+        if let Some(survey) = self.open.get_mut(&id) {
+            survey.awaited.retain(|peer| *peer == node);
+        }
+    }
+
     pub(super) fn receive(&mut self, from: NodeId, reply: &Message<'_>) {
         self.silent.remove(&from);
         let Some(survey) = self.open.get_mut(&reply.survey) else { return };

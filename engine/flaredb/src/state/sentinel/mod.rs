@@ -176,8 +176,12 @@ impl<'a> Sentinel<'a> {
     fn observe(&self) -> Observation {
         let (own, nodes) = (self.view.node(), self.nodes());
         let is_peer = |node: &NodeId| *node != own && self.view.is_connected(*node);
+        // A probe ends as soon as the stream of node messages does.
+        let reachable = [&self.server.messenger().peers()[..], &[own]].concat();
         let is_eligible = |node: &NodeId| {
-            self.is_healthy(*node) && self.instance(*node, Port::Standalone).is_some()
+            reachable.contains(node)
+                && self.is_healthy(*node)
+                && self.instance(*node, Port::Standalone).is_some()
         };
         Observation {
             own,

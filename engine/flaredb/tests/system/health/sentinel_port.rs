@@ -160,7 +160,8 @@ fn every_reply_and_event_has_the_shape_of_redis_sentinels() {
         let path = dir.path().join(format!("{}.conf", addr.port()));
         let config = format!(
             "bind 127.0.0.1\nport {}\nsentinel monitor mymaster {} 2\n\
-             sentinel down-after-milliseconds mymaster 3000\nsentinel failover-timeout mymaster 3000\n",
+             sentinel down-after-milliseconds mymaster 3000\n\
+             sentinel failover-timeout mymaster 3000\n",
             addr.port(),
             words(master.address())
         );
