@@ -28,6 +28,8 @@ struct Watched {
     instance: Instance,
     /// Counted in polls, so that a pause of this process does not count.
     down_ms: u64,
+    /// It has been connected since it was found, but never up. That is not reported as down.
+    is_starting: bool,
     is_reported_down: bool,
     /// The clients of the standalone port have been told to leave it since it was last up.
     is_left: bool,
@@ -37,7 +39,7 @@ struct Watched {
 pub(super) struct SentinelEvents {
     watched: Vec<Watched>,
     elected: Option<Instance>,
-    /// The master to which the clients of the standalone port were last sent.
+    /// The successor to which the clients of the standalone port were sent before an election.
     announced: Option<Instance>,
 }
 
@@ -52,6 +54,9 @@ impl SentinelEvents {
         let known = Vec::from_iter(view.nodes().iter().filter_map(|node| instance(node.id)));
         let up = Vec::from_iter(known.iter().filter(|it| sentinel.is_up(it.node)).cloned());
         let mut changes = self.watch(&known);
+        for watched in &mut self.watched {
+            watched.is_starting &= view.is_connected(watched.instance.node);
+        }
         if let Some(master) = sentinel.master() {
             let has_majority = 2 * view.disconnected_count() < view.node_count();
             let down_after_ms = if has_majority { DOWN_AFTER_MS } else { MINORITY_DOWN_AFTER_MS };
@@ -65,7 +70,8 @@ impl SentinelEvents {
             self.watched.iter_mut().for_each(|it| it.down_ms = 0);
         }
         changes.iter().for_each(|change| publish(server, view, change));
-        self.watched.retain(|it| !it.is_reported_down || known.contains(&it.instance));
+        self.watched
+            .retain(|it| !it.is_starting && !it.is_reported_down || known.contains(&it.instance));
     }
 
     fn watch(&mut self, known: &[Instance]) -> Vec<Change> {
@@ -77,6 +83,7 @@ impl SentinelEvents {
                 self.watched.push(Watched {
                     instance,
                     down_ms: 0,
+                    is_starting: true,
                     is_reported_down: false,
                     is_left: false,
                 });
@@ -91,7 +98,7 @@ impl SentinelEvents {
     }
 
     /// Returns the moves to `master` for the standalone port: from each lost node, and from an
-    /// announced master that has not become or stayed the elected one.
+    /// announced successor that has not been elected.
     fn redirect(&mut self, master: &Instance) -> Vec<Change> {
         let is_elected = self.elected.as_ref() == Some(master);
         let mut changes = Vec::new();
@@ -105,7 +112,9 @@ impl SentinelEvents {
                 changes.push(Change::Left(watched.instance.clone()));
             }
         }
-        if is_elected || !changes.is_empty() {
+        if is_elected {
+            self.announced = None;
+        } else if !changes.is_empty() {
             self.announced = Some(master.clone());
         }
         changes
@@ -116,7 +125,10 @@ impl SentinelEvents {
         let mut changes = Vec::new();
         for watched in &mut self.watched {
             let is_up = up.contains(&watched.instance);
-            watched.down_ms = if is_up { 0 } else { watched.down_ms + Maintenance::INTERVAL_MS };
+            watched.is_starting &= !is_up;
+            let is_missed = !is_up && !watched.is_starting;
+            watched.down_ms =
+                if is_missed { watched.down_ms + Maintenance::INTERVAL_MS } else { 0 };
             if is_up && watched.is_reported_down {
                 watched.is_reported_down = false;
                 changes.push(Change::Up(watched.instance.clone()));
@@ -242,8 +254,7 @@ mod tests {
         assert_eq!(poll(9, &both[1..], &second), []);
         assert_eq!(poll(9, &both, &second), []);
         // The election precedes this node's report of the loss.
-        assert_eq!(poll(1, &both[..1], &first), [Change::Left(second.clone())]);
-        assert_eq!(poll(9, &both[..1], &first), []);
+        assert_eq!(poll(9, &both[..1], &first), [Change::Left(second.clone())]);
     }
 
     #[test]

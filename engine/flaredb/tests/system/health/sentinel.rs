@@ -35,11 +35,13 @@ fn a_survivor_announces_the_loss_and_the_return_of_a_node_at_its_advertised_addr
     let setting = |node| format!("advertise_standalone = 'db-{node}.test:16379'\n");
     cluster.layout.settings = (1..=3).map(setting).collect();
     cluster.start_all();
-    let master = wait_for("a master is elected", || {
-        let master =
-            connect(cluster.standalone_addr(1)).run("SENTINEL MASTER mymaster").flattened();
-        let is_named = |node: &usize| master.contains(&format!("db-{node}.test"));
-        (1..=3).find(is_named).filter(|_| !master.contains("config-epoch 0"))
+    let master = wait_for("all nodes name an elected master", || {
+        let ask = |node| connect(cluster.standalone_addr(node)).run("SENTINEL MASTER mymaster");
+        let replies = [1, 2, 3].map(|node| ask(node).flattened());
+        let names = |reply: &String, node: usize| {
+            reply.contains(&format!("db-{node}.test")) && !reply.contains("config-epoch 0")
+        };
+        (1..=3).find(|node| replies.iter().all(|reply| names(reply, *node)))
     });
     let [kept, lost] = Vec::from_iter((1..=3).filter(|node| *node != master))[..] else { panic!() };
     let addr = cluster.standalone_addr(master);
@@ -59,10 +61,8 @@ fn a_survivor_announces_the_loss_and_the_return_of_a_node_at_its_advertised_addr
     let mut expect_events = |channel: &str| {
         for instance in [format!("slave db-{lost}.test:16379"), format!("sentinel {id}")] {
             let text = format!("{instance} {at_lost} @ mymaster {at_master}");
-            // The end of a node's slow start may still be reported before its loss.
-            let mut events = std::iter::repeat_with(|| by_pattern.receive().unwrap().flattened());
-            let event = events.find(|it| channel == "-sdown" || !it.contains("-sdown"));
-            assert_eq!(event, Some(format!("pmessage ?sdown {channel} {text}")));
+            let event = by_pattern.receive().unwrap().flattened();
+            assert_eq!(event, format!("pmessage ?sdown {channel} {text}"));
         }
     };
 

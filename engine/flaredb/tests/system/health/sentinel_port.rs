@@ -6,7 +6,7 @@ use std::process::Command;
 
 use test_support::ports::addresses;
 use test_support::process::Process;
-use test_support::resp::{Connection, Redis, Value, connect};
+use test_support::resp::{Connection, Redis, Value, ask, connect};
 use test_support::temp_dir;
 use test_support::wait::wait_for;
 
@@ -98,7 +98,10 @@ fn all_nodes_name_one_master_and_replace_it_only_when_it_is_lost() {
     let new = nodes.wait_for_master(&others);
     let [from, to] = [old, new].map(|node| words(nodes.cluster.standalone_addr(node)));
     for subscriber in &mut subscribers {
-        assert_eq!(next_event(subscriber, "+switch-master"), format!("mymaster {from} {to}"));
+        // The end of a tie in the first election may still be announced.
+        let mut switches = std::iter::repeat_with(|| next_event(subscriber, "+switch-master"));
+        let switch = switches.find(|text| !text.ends_with(&from));
+        assert_eq!(switch, Some(format!("mymaster {from} {to}")));
     }
     let other = others.iter().find(|node| **node != new).unwrap();
     let role = |addr| connect(addr).run("ROLE").flattened();
@@ -107,6 +110,7 @@ fn all_nodes_name_one_master_and_replace_it_only_when_it_is_lost() {
     assert_eq!(role(nodes.cluster.standalone_addr(new)), format!("master 0 {replica_words} 0"));
 
     nodes.cluster.start_node(old);
+    wait_for("the node listens", || ask(nodes.sentinels[old - 1], &["PING"]).is_ok());
     assert_eq!(nodes.wait_for_master(&[1, 2, 3]), new);
 }
 
