@@ -16,7 +16,7 @@ use super::{Descriptor, Machine, Store, outbox, pauses, scrub};
 use crate::keys::{Layout, Space, parse_path};
 use crate::limits::DEPTH_MAX;
 use crate::plant::Plant;
-use crate::registry::{Damage, Gauges, Kind, RunningGuard};
+use crate::registry::{Call, Damage, Gauges, Kind, RunningGuard};
 use crate::rows::RangeFacts;
 use crate::storage::Snapshot;
 use crate::view::View;
@@ -44,16 +44,37 @@ pub(super) struct Reader {
     damage: Damage,
 }
 
-/// Returns the reply for a batch whose current query has taken too long. The other requests are
-/// sent again.
+/// Returns the reply for a batch whose current query has taken too long.
 pub(super) fn expire(machine: &Machine, query: &[u8]) -> Option<Vec<u8>> {
     let call = machine.gauges.activity().expire(query, machine.store.registry().query_limit())?;
     let (range, key) = (machine.group.number(), call.key.escape_ascii());
     tracing::warn!(range, %key, "a query has taken too long, and has failed");
+    Some(expired_reply(&call))
+}
+
+/// Fails the request of `call`. The other requests of its batch are sent again.
+fn expired_reply(call: &Call) -> Vec<u8> {
     let error = StepError { position: call.position, fault: too_slow(&call.key) };
     let earlier = std::iter::repeat_with(|| Response::Moved).take(call.request);
     let responses = earlier.chain([Response::Finished(Err(error))]).collect();
-    Some(wire::encode(&BatchReply::Served { responses, bounds: None }))
+    wire::encode(&BatchReply::Served { responses, bounds: None })
+}
+
+/// Serves a batch, whose use of the database fails once it has expired. It then gives the same reply
+/// as [`expire`], because either may reach the shard first, and a failed read would be repeated.
+#[inline]
+fn serve_until_expiry(
+    running: &RunningGuard<'_>,
+    reply: &mut Vec<u8>,
+    serve: impl FnOnce(&mut Vec<u8>) -> io::Result<()>,
+) -> io::Result<()> {
+    let start = reply.len();
+    serve(reply).or_else(|error| {
+        let call = running.expired_call().ok_or(error)?;
+        reply.truncate(start);
+        reply.extend(expired_reply(&call));
+        Ok(())
+    })
 }
 
 impl Reader {
@@ -216,7 +237,8 @@ impl Reader {
             locks: &self.locks,
             writes: Some((version, self.gauges.history())),
         };
-        batch.serve(class, requests, self.gauges.tally(), reply)
+        let tally = self.gauges.tally();
+        serve_until_expiry(running, reply, |reply| batch.serve(class, requests, tally, reply))
     }
 
     /// The pin may be that of another range, so its failure is not that of this replica.
@@ -238,7 +260,8 @@ impl Reader {
             let time_ms = Some(time_ms.max(pin.time_ms));
             let (executor, locks) = (self.executor(view, time_ms, running), &Locks::default());
             let batch = ReadBatch { executor, own: &pin.bounds, locks, writes: None };
-            batch.serve(class, requests, self.gauges.tally(), reply)
+            let tally = self.gauges.tally();
+            serve_until_expiry(running, reply, |reply| batch.serve(class, requests, tally, reply))
         });
         if let Err(error) = served {
             tracing::warn!(range, %error, "failed to read the state of a snapshot");

@@ -1,6 +1,7 @@
 //! One history with every kind of entry, whose bytes are the fixture of range format 1.
 
 mod claims;
+mod expiry;
 mod outboxes;
 
 use std::collections::BTreeMap;

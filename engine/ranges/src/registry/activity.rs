@@ -169,6 +169,12 @@ impl RunningGuard<'_> {
         true
     }
 
+    /// Returns the current call if the batch has expired.
+    #[cold]
+    pub(crate) fn expired_call(&self) -> Option<Call> {
+        lock(&self.running.call).clone().filter(|_| self.running.is_expired.load(Relaxed))
+    }
+
     /// Returns `snapshot` in a form that fails once the batch has expired.
     pub(crate) fn watch<'a>(&'a self, snapshot: &'a dyn Snapshot) -> impl Snapshot + 'a {
         Watched { snapshot, running: &self.running }

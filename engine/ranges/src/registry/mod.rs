@@ -19,7 +19,7 @@ use bytes::Bytes;
 use engine::{GroupId, ReadMostly};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::activity::{Activity, Pin, RunningGuard};
+pub(crate) use self::activity::{Activity, Call, Pin, RunningGuard};
 pub(crate) use self::agenda::{Agenda, AgendaHandle};
 pub(crate) use self::history::{History, NewWrites, key_hash};
 pub(crate) use self::incidents::{Damage, Incidents, Kind};

@@ -55,9 +55,8 @@ pub(crate) fn local_warnings(registry: &Registry, node: u64) -> Vec<String> {
         let (range, activity) = (group.number(), gauges.activity());
         oldest = oldest.max(activity.oldest_snapshot().map(|age| (age, range)));
         warnings.extend(outbox_warnings(range, &gauges).into_iter().flatten());
-        let is_slow = |(call, _): &(super::activity::Call, bool)| {
-            call.started.elapsed() >= registry.query_limit()
-        };
+        let is_slow =
+            |(call, _): &(super::Call, bool)| call.started.elapsed() >= registry.query_limit();
         if let Some((call, is_read)) = activity.longest_call().filter(is_slow) {
             let kind = if is_read { "query" } else { "logged command or query" };
             let key = call.key[..call.key.len().min(KEY_BYTES_MAX)].escape_ascii();
