@@ -140,8 +140,12 @@ fn other_sentinel_count(call: &Call<'_>) -> usize {
     call.view.node_count().saturating_sub(1)
 }
 
-fn replica_fields(call: &Call<'_>, replica: &Instance, master: &Instance) -> Vec<Field> {
-    let is_up = sentinel(call).is_up(replica.node);
+fn replica_fields(
+    call: &Call<'_>,
+    replica: &Instance,
+    master: &Instance,
+    is_up: bool,
+) -> Vec<Field> {
     let mut fields = common_fields(call, replica, (replica.address.to_string(), "slave"), is_up);
     fields.extend(role_fields("slave"));
     fields.extend([
@@ -183,8 +187,12 @@ fn list(call: &mut Call<'_>, instances: &[Vec<Field>]) -> CommandResult {
 }
 
 fn master_addr(call: &mut Call<'_>) -> CommandResult {
-    sentinel(call).described_master().ok_or(NO_STANDALONE_PORT)?;
-    let node = sentinel(call).master().filter(|_| check_name(call).is_ok());
+    let sentinel = sentinel(call);
+    let master = sentinel.master();
+    if master.is_none() && sentinel.last_master().is_none() {
+        return Err(NO_STANDALONE_PORT);
+    }
+    let node = master.filter(|_| check_name(call).is_ok());
     let mut writer = call.writer();
     match node {
         Some(Instance { address, .. }) => {
@@ -216,9 +224,12 @@ fn sentinels(call: &mut Call<'_>) -> CommandResult {
 fn replicas(call: &mut Call<'_>) -> CommandResult {
     check_name(call)?;
     // A node that names no master has no replicas to recommend either.
-    let Some(master) = sentinel(call).master() else { return list(call, &[]) };
-    let replicas = sentinel(call).replicas(master.node);
-    list(call, &Vec::from_iter(replicas.iter().map(|it| replica_fields(call, it, &master))))
+    let sentinel = sentinel(call);
+    let Some(master) = sentinel.master() else { return list(call, &[]) };
+    let fields =
+        |replica: &Instance| replica_fields(call, replica, &master, sentinel.is_up(replica.node));
+    let replicas = Vec::from_iter(sentinel.replicas(master.node).iter().map(fields));
+    list(call, &replicas)
 }
 
 fn ckquorum(call: &mut Call<'_>) -> CommandResult {

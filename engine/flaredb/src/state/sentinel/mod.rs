@@ -87,8 +87,8 @@ impl<'a> Sentinel<'a> {
         others.filter_map(|node| self.replica(node)).collect()
     }
 
-    /// Returns the replica port of a node. Only the clients of the Sentinel port are spared the
-    /// standalone port in its place, which reports the role of a master.
+    /// Returns the replica port of a node. If it has none, its standalone port is listed instead,
+    /// except on the Sentinel port: its clients check `ROLE`, and that port reports a master.
     pub(crate) fn replica(&self, node: NodeId) -> Option<Instance> {
         let substitute = || match self.audience.port {
             Port::Sentinel => None,
@@ -169,8 +169,12 @@ impl<'a> Sentinel<'a> {
     pub(crate) fn described_master(&self) -> Option<(Instance, bool)> {
         let named = self.master();
         let is_up = named.as_ref().is_some_and(|master| self.is_up(master.node));
-        let own = || self.instance(self.view.node(), Port::Standalone);
-        Some((named.or_else(|| self.elected()).or_else(own)?, is_up))
+        Some((named.or_else(|| self.last_master())?, is_up))
+    }
+
+    /// Returns the result of the last election, or this node before the first one.
+    pub(crate) fn last_master(&self) -> Option<Instance> {
+        self.elected().or_else(|| self.instance(self.view.node(), Port::Standalone))
     }
 
     fn observe(&self) -> Observation {
