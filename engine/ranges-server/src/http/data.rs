@@ -22,11 +22,13 @@ use server_common::values::parse_number;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Shared;
-use super::error::{HttpError, json_response, to_json};
+use super::error::{HttpError, json_response, respond_with_json, to_json};
 use super::input::{Key, Parameters, key_of, parse_json};
 
 const REQUEST_ID: &str = "request-id";
 const SCAN_LIMIT: usize = 1000;
+/// A page of a scan ends with the item that reaches this size.
+const SCAN_PAGE_BYTES: usize = 4 << 20;
 /// A watch sends a comment after this long, for proxies and to notice a client that has gone.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -155,27 +157,35 @@ async fn read_many<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: C
     json_response(&pending.await?)
 }
 
+/// Returns a page with `items`, and the `cursor` of the next page unless this is the last. The cursor
+/// is in hexadecimal, because it ends with a zero byte, which a shell would drop.
 async fn scan<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) -> Handled {
     #[derive(Serialize)]
     struct Item<R> {
         key: Key,
         reply: R,
     }
-    #[derive(Serialize)]
-    struct Page<R> {
-        items: Vec<Item<R>>,
-        /// The start of the next page, unless this is the last. It is in hexadecimal, because it
-        /// often ends with a zero byte, which a shell would drop.
-        cursor: Option<String>,
-    }
     let (parameters, client) =
         call.open(&shared, &["query", "prefix", "start", "end", "limit", "cursor"])?;
     let limit = parameters.value("limit", parse_number)?.unwrap_or(SCAN_LIMIT);
-    let pending = client.scan(keys_of(&parameters)?, call.parse_query(&parameters)?, limit);
-    let page = pending.await?;
-    let items = page.items.into_iter().map(|(key, reply)| Item { key: key.into(), reply });
-    let cursor = page.rest.map(|rest| hex::encode(rest.start()));
-    json_response(&Page { items: items.collect(), cursor })
+    if limit == 0 {
+        return Err(HttpError::malformed("the limit of a scan must be at least 1"));
+    }
+    let mut scan = client.scan_all(keys_of(&parameters)?, call.parse_query(&parameters)?);
+    let (mut items, mut bytes, mut cursor) = (Vec::new(), 0, None);
+    while let Some(item) = scan.next().await {
+        let (key, reply) = item?;
+        let successor = [&key[..], &[0]].concat();
+        let item = to_json(&Item { key: key.into(), reply })?;
+        bytes += item.len();
+        items.push(item);
+        if items.len() == limit || bytes >= SCAN_PAGE_BYTES {
+            cursor = Some(hex::encode(successor));
+            break;
+        }
+    }
+    let (items, cursor) = (items.join(","), to_json(&cursor)?);
+    Ok(respond_with_json(format!(r#"{{"items":[{items}],"cursor":{cursor}}}"#)))
 }
 
 /// Returns the keys that have the `prefix`, from `start` and `cursor` on, and below `end`.

@@ -4,9 +4,11 @@ use std::fmt::Display;
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use ranges::{Error, Failure};
+use ranges::{Error, Failure, ScanError};
 use serde::Serialize;
 use serde_json::{Value, json};
+
+use super::input::Key;
 
 #[derive(Debug)]
 pub(super) struct HttpError {
@@ -80,6 +82,15 @@ impl<E: Serialize> From<Error<E>> for HttpError {
     }
 }
 
+impl<E: Serialize> From<ScanError<E>> for HttpError {
+    fn from(error: ScanError<E>) -> Self {
+        let key = error.key().map(|key| json!(Key::from(key.to_vec())));
+        let mut failure = Self::from(error.into_error());
+        key.into_iter().for_each(|key| failure.body["key"] = key);
+        failure
+    }
+}
+
 impl IntoResponse for HttpError {
     fn into_response(self) -> Response {
         (self.status, JSON, format!("{}\n", self.body)).into_response()
@@ -95,5 +106,9 @@ pub(super) fn to_json(value: &impl Serialize) -> Result<String, HttpError> {
 }
 
 pub(super) fn json_response(value: &impl Serialize) -> Result<Response, HttpError> {
-    Ok((JSON, to_json(value)? + "\n").into_response())
+    to_json(value).map(respond_with_json)
+}
+
+pub(super) fn respond_with_json(json: String) -> Response {
+    (JSON, json + "\n").into_response()
 }

@@ -8,6 +8,7 @@ mod history;
 mod limits;
 mod node;
 mod pods;
+mod scans;
 mod secured;
 #[path = "../../src/bin/range-store/service.rs"]
 mod service;
