@@ -18,7 +18,7 @@
 //! # Async tasks
 //!
 //! [`Engine::spawn_on`] and [`Engine::spawn_on_each`] run futures on the shards. A task awaits
-//! requests without leaving its core, and uses the timers, sockets and files of [`glommio`]. See
+//! requests without leaving its core, and has timers and sockets in its [`ShardHandle`]. See
 //! `examples/sharded_service.rs` for a listener per core on three nodes, and
 //! `docs/engine/TASKS.md`.
 //!
@@ -104,7 +104,7 @@ pub use api::waker::ConnectionWaker;
 /// The type of commands, queries and replies.
 pub use bytes::Bytes;
 pub use flaredb_settings::address::Address;
-/// The version of glommio that runs on the shards. Tasks use its timers, sockets and files.
+/// The version of glommio that runs on the shards. Tasks can use it, e.g. for files.
 pub use glommio;
 pub use host::handle::{LocalPending, ShardHandle};
 pub use host::tasks::{ShardListener, ShardStream, Sleep, TaskError, TaskHandle};

@@ -17,7 +17,7 @@ const COPY_ON_WRITE: [(u32, &str); 3] =
 /// The inode number of the root of every btrfs subvolume.
 const SUBVOLUME_INODE: u64 = 256;
 
-/// A reason why synced writes may be lost, or why a full disk may stop the WAL. Its text includes
+/// A reason why synced writes may be lost, or why a full disk may block the WAL. Its text includes
 /// the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -228,7 +228,7 @@ metrics! {
         client_bytes_in: Counter,
         /// Bytes sent to clients.
         client_bytes_out: Counter,
-        /// 1 if the shard has stopped after a WAL failure, an io_uring failure or a panic.
+        /// 1 if the shard has stopped: after an I/O failure or a panic, or to join its cluster.
         failed: Gauge,
     } and {
         /// Request latency by stage.

@@ -25,7 +25,8 @@ pub struct Snapshot<S> {
 
 impl<S: Service> Client<S> {
     /// Takes a snapshot of all keys, which can be read for `life`: at most an hour. It has every
-    /// write that was acknowledged before the call, and all or nothing of each transaction.
+    /// write that was acknowledged before the call, and all or nothing of each transaction. It
+    /// starts only when it is awaited.
     ///
     /// It logs two entries in every range, and their writes wait for about two commits. So use it
     /// for large scans, and [`Client::read_many`] or [`Client::transact`] for a few keys.

@@ -120,7 +120,7 @@ impl Repair {
                 nodes = ?awaited.iter().map(|node| node.0).collect::<Vec<_>>(),
                 "waiting for these nodes to start: the data directory is new, and only they can \
                  confirm that it does not replace a lost one. If it does, set `join`. To create a \
-                 cluster without them, start once without automatic self (in FlareDB, \
+                 cluster without them, start once without automatic repair (in FlareDB, \
                  on_wal_corruption = \"fail\")"
             );
         }
