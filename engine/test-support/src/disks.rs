@@ -40,7 +40,8 @@ impl Disks {
 
 /// The file system of a [`Disk`].
 #[derive(Clone, Copy, Debug)]
-pub enum Format {
+#[non_exhaustive]
+pub enum FileSystem {
     /// ext4 without reserved blocks.
     Ext4,
     /// btrfs. Use 1 GiB: a much smaller one runs out of space for metadata when it is filled.
@@ -48,6 +49,17 @@ pub enum Format {
     /// XFS with reflinks. Needs 300 MiB.
     Xfs,
     /// XFS on a device with sectors of 16 KiB. Needs 300 MiB and Linux 6.15.
+    LargeSectors,
+}
+
+/// The released subset of [`FileSystem`].
+#[derive(Clone, Copy, Debug)]
+pub enum Format {
+    /// [`FileSystem::Ext4`].
+    Ext4,
+    /// [`FileSystem::Btrfs`].
+    Btrfs,
+    /// [`FileSystem::LargeSectors`].
     LargeSectors,
 }
 
@@ -61,11 +73,21 @@ pub struct Disk {
 impl Disk {
     /// Creates and mounts an ext4 disk. Fails without root.
     pub fn mount(directory: &Path, name: &str, bytes: u64) -> Result<Self, String> {
-        Self::mount_as(Format::Ext4, directory, name, bytes)
+        Self::mount_as(FileSystem::Ext4, directory, name, bytes)
     }
 
-    /// Creates and mounts a disk of this format, or [skips](crate::skip).
+    /// Calls [`Disk::create`] with the file system of a [`Format`].
     pub fn formatted(format: Format, directory: &Path, bytes: u64) -> Option<Self> {
+        let file_system = match format {
+            Format::Ext4 => FileSystem::Ext4,
+            Format::Btrfs => FileSystem::Btrfs,
+            Format::LargeSectors => FileSystem::LargeSectors,
+        };
+        Self::create(file_system, directory, bytes)
+    }
+
+    /// Creates and mounts a disk with this file system, or [skips](crate::skip).
+    pub fn create(format: FileSystem, directory: &Path, bytes: u64) -> Option<Self> {
         let skip = |error| crate::skip(format!("cannot mount a disk ({format:?}): {error}"));
         Self::mount_as(format, directory, "disk", bytes).map_err(skip).ok()
     }
@@ -79,15 +101,20 @@ impl Disk {
         Some(Self { point: point.to_owned(), bytes: 0 })
     }
 
-    fn mount_as(format: Format, directory: &Path, name: &str, bytes: u64) -> Result<Self, String> {
+    fn mount_as(
+        format: FileSystem,
+        directory: &Path,
+        name: &str,
+        bytes: u64,
+    ) -> Result<Self, String> {
         let (image, point) = (directory.join(format!("{name}.image")), directory.join(name));
         File::create(&image).unwrap().set_len(bytes).unwrap();
         fs::create_dir(&point).unwrap();
         let (mkfs, options, sector_bytes) = match format {
-            Format::Ext4 => ("/sbin/mkfs.ext4", "-q -F -m 0", "512"),
-            Format::Btrfs => ("/sbin/mkfs.btrfs", "-q", "512"),
-            Format::Xfs => ("/sbin/mkfs.xfs", "-q -m reflink=1", "512"),
-            Format::LargeSectors => ("/sbin/mkfs.xfs", "-q -b size=16k -s size=16k", "16384"),
+            FileSystem::Ext4 => ("/sbin/mkfs.ext4", "-q -F -m 0", "512"),
+            FileSystem::Btrfs => ("/sbin/mkfs.btrfs", "-q", "512"),
+            FileSystem::Xfs => ("/sbin/mkfs.xfs", "-q -m reflink=1", "512"),
+            FileSystem::LargeSectors => ("/sbin/mkfs.xfs", "-q -b size=16k -s size=16k", "16384"),
         };
         try_run(Command::new(mkfs).args(options.split(' ')).arg(&image))?;
         let attach = ["--find", "--show", "--sector-size", sector_bytes];

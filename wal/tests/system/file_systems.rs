@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_core::{GroupId, Index};
 use tempfile::TempDir;
-use test_support::disks::{Disk, Format};
+use test_support::disks::{Disk, FileSystem};
 use wal::{OpenError, blocking};
 
 use crate::common::{config, fill, open, open_error, scrub, segments, temp_dir, write_and_read};
@@ -33,7 +33,7 @@ fn a_file_system_without_direct_io_will_do() {
 #[test]
 fn a_wal_on_large_sectors_is_recovered_and_scrubbed() {
     let dir = temp_dir();
-    let Some(disk) = Disk::formatted(Format::LargeSectors, dir.path(), 320 << 20) else { return };
+    let Some(disk) = Disk::create(FileSystem::LargeSectors, dir.path(), 320 << 20) else { return };
     let wal_dir = disk.path().join("wal");
     write_and_read(&wal_dir);
     let refused = wal::Wal::open(config(&wal_dir)).err().unwrap();
@@ -47,7 +47,7 @@ fn a_wal_on_large_sectors_is_recovered_and_scrubbed() {
 #[test]
 fn copy_on_write_files_of_an_earlier_release_are_not_written_again() {
     let dir = temp_dir();
-    let Some(disk) = Disk::formatted(Format::Btrfs, dir.path(), 1 << 30) else { return };
+    let Some(disk) = Disk::create(FileSystem::Btrfs, dir.path(), 1 << 30) else { return };
     let (original, wal_dir) = (dir.path().join("wal"), disk.path().join("wal"));
     let (mut log, _) = open(&original);
     fill(&mut log, 1, 1, 1..11, 60_000);
@@ -77,9 +77,9 @@ fn copy_on_write_files_of_an_earlier_release_are_not_written_again() {
 }
 
 /// `prepare` runs just before the disk is filled.
-fn replace_on_a_full_disk(format: Format, prepare: fn(&Disk)) {
+fn replace_on_a_full_disk(format: FileSystem, prepare: fn(&Disk)) {
     let dir = temp_dir();
-    let Some(disk) = Disk::formatted(format, dir.path(), 1 << 30) else { return };
+    let Some(disk) = Disk::create(format, dir.path(), 1 << 30) else { return };
     let data = disk.path().join("data");
     std::fs::create_dir(&data).unwrap();
     let replace = |length| {
@@ -95,10 +95,10 @@ fn replace_on_a_full_disk(format: Format, prepare: fn(&Disk)) {
 
 #[test]
 fn a_small_file_is_replaced_on_a_full_btrfs_disk() {
-    replace_on_a_full_disk(Format::Btrfs, |_| ());
+    replace_on_a_full_disk(FileSystem::Btrfs, |_| ());
 }
 
 #[test]
 fn a_small_file_with_a_reflink_copy_is_replaced_on_a_full_xfs_disk() {
-    replace_on_a_full_disk(Format::Xfs, |disk| disk.share("data"));
+    replace_on_a_full_disk(FileSystem::Xfs, |disk| disk.share("data"));
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use serde_json::json;
-use test_support::disks::{Disk, Format};
+use test_support::disks::{Disk, FileSystem};
 use test_support::process::memory_bytes;
 use test_support::wait::wait_for;
 
@@ -67,9 +67,9 @@ fn with_a_full_disk_the_put_in_flight_fails_and_a_backup_works() {
 }
 
 /// Starts one member on a new disk, and puts a key.
-fn on_disk(format: Format) -> Option<(Disk, Cluster)> {
+fn on_disk(format: FileSystem) -> Option<(Disk, Cluster)> {
     let mut cluster = Cluster::prepare(ChainFire, 1, "");
-    let disk = Disk::formatted(format, cluster.dir.path(), 1 << 30)?;
+    let disk = Disk::create(format, cluster.dir.path(), 1 << 30)?;
     fs::create_dir(disk.path().join("data")).unwrap();
     std::os::unix::fs::symlink(disk.path().join("data"), cluster.data(0)).unwrap();
     cluster.boot_all();
@@ -79,14 +79,14 @@ fn on_disk(format: Format) -> Option<(Disk, Cluster)> {
 
 #[test]
 fn a_member_restarts_on_a_disk_with_large_sectors() {
-    let Some((_disk, mut cluster)) = on_disk(Format::LargeSectors) else { return };
+    let Some((_disk, mut cluster)) = on_disk(FileSystem::LargeSectors) else { return };
     cluster.kill(0);
     cluster.boot(0);
     cluster.wait_log(0, "sectors of 16384 bytes");
     cluster.assert_value(0, "kept", "value");
 }
 
-fn restart_on_a_full_disk(format: Format) {
+fn restart_on_a_full_disk(format: FileSystem) {
     let Some((disk, mut cluster)) = on_disk(format) else { return };
     wait_for("a spare segment exists", || {
         let files = fs::read_dir(cluster.data(0).join("wal")).unwrap().flatten();
@@ -101,17 +101,17 @@ fn restart_on_a_full_disk(format: Format) {
 
 #[test]
 fn a_member_restarts_on_a_full_ext4_disk() {
-    restart_on_a_full_disk(Format::Ext4);
+    restart_on_a_full_disk(FileSystem::Ext4);
 }
 
 #[test]
 fn a_member_restarts_on_a_full_btrfs_disk() {
-    restart_on_a_full_disk(Format::Btrfs);
+    restart_on_a_full_disk(FileSystem::Btrfs);
 }
 
 #[test]
 fn a_member_outlasts_a_full_xfs_disk_with_a_reflink_copy_of_its_data() {
-    let Some((disk, mut cluster)) = on_disk(Format::Xfs) else { return };
+    let Some((disk, mut cluster)) = on_disk(FileSystem::Xfs) else { return };
     disk.share("data");
     disk.fill();
     wait_for("a write finds no space", || {

@@ -1,6 +1,6 @@
 //! Disks with large sectors, and restarts on full disks.
 
-use test_support::disks::{Disk, Format};
+use test_support::disks::{Disk, FileSystem};
 use test_support::resp::text;
 
 use super::*;
@@ -8,7 +8,7 @@ use super::*;
 #[test]
 fn a_node_restarts_on_a_disk_with_large_sectors() {
     let site = Site::new();
-    let Some(disk) = Disk::formatted(Format::LargeSectors, site.dir.path(), 320 << 20) else {
+    let Some(disk) = Disk::create(FileSystem::LargeSectors, site.dir.path(), 320 << 20) else {
         return;
     };
     let data = disk.path().join("data");
@@ -31,9 +31,9 @@ fn a_node_restarts_on_a_disk_with_large_sectors() {
 
 /// Fills the disk of a running node, and restarts it. Returns its log, unless the test is skipped.
 /// `prepare` runs just before the disk is filled.
-fn fill_and_restart(format: Format, prepare: fn(&Disk)) -> Option<String> {
+fn fill_and_restart(format: FileSystem, prepare: fn(&Disk)) -> Option<String> {
     let site = Site::new();
-    let disk = Disk::formatted(format, site.dir.path(), 1 << 30)?;
+    let disk = Disk::create(format, site.dir.path(), 1 << 30)?;
     let settings = format!("data = {:?}\nsegment_bytes = 1048576", disk.path().join("data"));
     let mut node = site.start(flaredb(), &settings);
     assert_eq!(site.call("SET kept value"), text("OK"));
@@ -58,15 +58,15 @@ fn fill_and_restart(format: Format, prepare: fn(&Disk)) -> Option<String> {
 
 #[test]
 fn a_full_btrfs_disk_refuses_writes_and_serves_reads() {
-    fill_and_restart(Format::Btrfs, |_| ()).inspect(|log| shows(log, "btrfs subvolume create"));
+    fill_and_restart(FileSystem::Btrfs, |_| ()).inspect(|log| shows(log, "btrfs subvolume create"));
 }
 
 #[test]
 fn a_node_that_restarts_on_a_full_ext4_disk_serves_reads() {
-    fill_and_restart(Format::Ext4, |_| ());
+    fill_and_restart(FileSystem::Ext4, |_| ());
 }
 
 #[test]
 fn a_full_xfs_disk_with_a_reflink_copy_of_the_data_refuses_writes_and_serves_reads() {
-    fill_and_restart(Format::Xfs, |disk| disk.share("data"));
+    fill_and_restart(FileSystem::Xfs, |disk| disk.share("data"));
 }
