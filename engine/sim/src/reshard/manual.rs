@@ -44,6 +44,7 @@ impl ManualCluster {
             (100_000, 1 << 30, 1 << 20);
         plan.faults.clear();
         let reshard = plan.reshard.as_mut().unwrap();
+        reshard.has_clock_leap = false;
         (reshard.hop, reshard.requests_max, reshard.entry_bytes) = (50_000, 1024, 128 << 10);
         let node = |place| Node::new(place % nodes, place / nodes, &mut Rng::new(1));
         cluster.nodes = (0..nodes * Self::CORES).map(node).collect();
