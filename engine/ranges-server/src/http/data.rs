@@ -157,8 +157,8 @@ async fn read_many<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: C
     json_response(&pending.await?)
 }
 
-/// Returns a page with `items`, and the `cursor` of the next page unless this is the last. The cursor
-/// is in hexadecimal, because it ends with a zero byte, which a shell would drop.
+/// Returns a page with `items`, and the `cursor` of the next page unless this is the last. The
+/// cursor is in hexadecimal, because it ends with a zero byte, which a shell would drop.
 async fn scan<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) -> Handled {
     #[derive(Serialize)]
     struct Item<R> {

@@ -14,8 +14,8 @@ use crate::node::curl;
 /// Set in the copy of the test.
 const IS_SERVER: &str = "IS_SERVER";
 
-/// A key has a length, and replies with a string that long. It is skipped if that is 0, and fails if
-/// it is negative.
+/// A key has a length, and replies with a string that long. It is skipped if that is 0, and fails
+/// if it is negative.
 struct Lengths;
 
 impl Service for Lengths {

@@ -75,8 +75,8 @@ impl Routers {
 /// Sends requests to any key of the cluster, from any thread or shard. Cheap to clone.
 ///
 /// A request is linearizable, and is applied at most once. The client repeats it through failovers,
-/// splits and merges until its timeout. One that returns a [`Pending`] starts with the call, and the
-/// others with their first poll. Requests that are in flight together take effect in any order.
+/// splits and merges until its timeout. One that returns a [`Pending`] starts with the call, and
+/// the others with their first poll. Requests that are in flight together take effect in any order.
 pub struct Client<S> {
     routers: Arc<Routers>,
     timeout: Duration,

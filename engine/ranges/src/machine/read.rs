@@ -60,8 +60,9 @@ fn expired_reply(call: &Call) -> Vec<u8> {
     wire::encode(&BatchReply::Served { responses, bounds: None })
 }
 
-/// Serves a batch, whose use of the database fails once it has expired. It then gives the same reply
-/// as [`expire`], because either may reach the shard first, and a failed read would be repeated.
+/// Serves a batch, whose use of the database fails once it has expired. It then gives the same
+/// reply as [`expire`], because either may reach the shard first, and a failed read would be
+/// repeated.
 #[inline]
 fn serve_until_expiry(
     running: &RunningGuard<'_>,
