@@ -93,6 +93,7 @@ impl BeatConfig {
 
 /// Prepares a member of a heartbeat set for an input: updates a follower's last leader contact, or
 /// unquiesces a leader.
+#[inline(always)]
 pub(crate) fn prepare_input<S: Storage>(
     coalescer: Option<&Coalescer>,
     core: &mut RaftCore<S>,
@@ -106,12 +107,21 @@ pub(crate) fn prepare_input<S: Storage>(
         SetRole::Follower { peer, .. } => {
             core.handle_heard(coalescer.peers[peer as usize].following.heard())
         }
-        SetRole::Leader { .. } if core.sleeps() => {
-            core.handle_time(now);
-            core.wake(nudge, |node| coalescer.seen(slot, node));
-        }
+        SetRole::Leader { .. } if core.sleeps() => unquiesce(coalescer, core, slot, now, nudge),
         SetRole::Leader { .. } => {}
     }
+}
+
+#[inline(never)]
+fn unquiesce<S: Storage>(
+    coalescer: &Coalescer,
+    core: &mut RaftCore<S>,
+    slot: u32,
+    now: Tick,
+    nudge: bool,
+) {
+    core.handle_time(now);
+    core.wake(nudge, |node| coalescer.seen(slot, node));
 }
 
 impl<S: Storage> MultiRaft<S> {

@@ -174,7 +174,7 @@ impl DiskMachines {
             return Some(BusyCause::DiskFull);
         }
         let Op::Write(command) = op else {
-            return self.is_busy(ctx, group).then_some(BusyCause::Requests);
+            return self.has_too_many_reads(ctx, group).then_some(BusyCause::Requests);
         };
         if self.is_group_full(ctx, leadership, monitor, group) && self.needs_space(ctx, group, op) {
             return Some(BusyCause::DiskFull);
@@ -196,13 +196,17 @@ impl DiskMachines {
         self.uncounted_bytes = 0;
     }
 
-    /// Whether a group must refuse reads. Those on views have a share of their own, so that they
-    /// keep no write out.
+    /// Whether a group must refuse reads.
     #[inline(never)]
     pub(in crate::shard) fn is_busy(&self, ctx: &Context<impl Storage>, group: GroupId) -> bool {
+        self.outages.contains(group) || self.has_too_many_reads(ctx, group)
+    }
+
+    /// Reads on views have a share of their own, so that they keep no write out.
+    #[inline(always)]
+    fn has_too_many_reads(&self, ctx: &Context<impl Storage>, group: GroupId) -> bool {
         let disk = self.replicas.get(&group);
         disk.is_some_and(|it| it.callers.view_reads() > ctx.limits.requests_max / REQUEST_SHARES)
-            || self.outages.contains(group)
             || self.is_queue_busy(ctx, group, disk)
     }
 

@@ -47,6 +47,8 @@ pub(in crate::shard) struct Stalls {
     /// The groups that a search has found with requests and uncommitted entries, and the time from
     /// which they are stalled if their position is still the same.
     uncommitted: BTreeMap<GroupId, (CommitPosition, Tick)>,
+    /// The earliest of those times. It spares writes a lookup while every group commits.
+    earliest_stall: Tick,
     /// When the search continues, and at which place of the replicas.
     next_search: (Tick, usize),
 }
@@ -145,6 +147,14 @@ impl Stalls {
         ctx: &Context<impl Storage>,
         group: GroupId,
     ) -> Option<BusyCause> {
+        if ctx.now < self.earliest_stall || self.uncommitted.is_empty() {
+            return None;
+        }
+        self.stall_cause(ctx, group)
+    }
+
+    #[cold]
+    fn stall_cause(&self, ctx: &Context<impl Storage>, group: GroupId) -> Option<BusyCause> {
         let &(position @ (_, commit), from) = self.uncommitted.get(&group)?;
         if ctx.now < from || commit_position(ctx, group) != Some(position) {
             return None;
@@ -210,6 +220,8 @@ impl<S: Storage> Shard<S> {
         for &(group, position) in &busy {
             found.entry(group).or_insert((position, self.ctx.after_timeouts(COMMIT_TIMEOUTS)));
         }
+        self.stalls.earliest_stall =
+            found.values().map(|(_, from)| *from).min().unwrap_or_default();
         self.stalls.uncommitted = found;
         self.stalls.next_search = match end < self.ctx.replicas.places() {
             true => (Tick(self.ctx.now.0 + 1), end),
