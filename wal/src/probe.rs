@@ -13,7 +13,7 @@ use raft_core::{Entry, EntryKind, GroupId, Index, LogId, Term};
 use crate::arena::Blocks;
 use crate::config::WalConfig;
 use crate::disk::{Access, sync_dir};
-use crate::error::{OpenError, ProbeError};
+use crate::error::{AppendError, OpenError, ProbeError, WalError};
 use crate::op::{Mark, SyncMethod};
 use crate::record::BLOCK_BYTES;
 use crate::spare::{Job, SEGMENT_MODE, Signals, worker};
@@ -147,6 +147,9 @@ fn speed(dir: &Path, sync: SyncMethod) -> Result<SyncSpeed, ProbeError> {
         DriverError::Open(OpenError::Io { source, .. }) | DriverError::Ring(source) => {
             failed(source)
         }
+        DriverError::Wal(WalError::Write { os_error, .. } | WalError::Flush { os_error, .. }) => {
+            failed(io::Error::from_raw_os_error(os_error))
+        }
         other => failed(io::Error::other(other)),
     })?;
     removed.map_err(failed)?;
@@ -199,8 +202,13 @@ impl Load {
         let id = LogId::new(Term(1), Index(self.next));
         let entry = Entry { id, kind: EntryKind::Normal, data: vec![0x5A; PAYLOAD].into() };
         self.next += 1;
-        let refused = |error| DriverError::Ring(io::Error::other(error));
-        log.wal_mut().append(GroupId(1), None, &[entry]).map_err(refused)
+        // The errno tells the caller whether the disk is full.
+        let refused = |error| match error {
+            AppendError::StorageFull { .. } => io::Error::from_raw_os_error(libc::ENOSPC),
+            AppendError::NoSegment { os_error, .. } => io::Error::from_raw_os_error(os_error),
+            other => io::Error::other(other),
+        };
+        Ok(log.wal_mut().append(GroupId(1), None, &[entry]).map_err(refused)?)
     }
 
     /// Returns the median latency of a single writer.

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, Index};
 use test_support::disks::{Disk, Format};
-use wal::{AppendError, Mark, Recovered, SyncMethod, WalConfig, blocking};
+use wal::{AppendError, Mark, ProbeError, Recovered, SyncMethod, WalConfig, blocking};
 
 use crate::common::{Driver, check, config, entry, temp_dir};
 
@@ -77,4 +77,24 @@ fn a_full_disk_refuses_and_resumes_with_blocking_io() {
         let (log, found) = blocking::Driver::open(config).unwrap();
         (Driver::Blocking(log), found)
     });
+}
+
+#[test]
+fn the_sync_probe_reports_a_full_disk_and_leaves_no_files() {
+    let dir = temp_dir();
+    let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 64 << 20) else { return };
+    let (room, probed) = (disk.path().join("room"), disk.path().join("probed"));
+    std::fs::create_dir(&probed).unwrap();
+    // The space runs out at the probe's directory, at its small files, and within its segment.
+    for free_kib in [0, 4, 8, 16, 64, 1024, 3072] {
+        std::fs::write(&room, vec![1; free_kib << 10]).unwrap();
+        std::fs::File::open(&room).unwrap().sync_all().unwrap();
+        disk.fill();
+        std::fs::remove_file(&room).unwrap();
+        let error = wal::choose_sync(&probed).unwrap_err();
+        assert!(matches!(error, ProbeError::Full { .. }), "with {free_kib} KiB free: {error}");
+        assert_eq!(std::fs::read_dir(&probed).unwrap().count(), 0, "with {free_kib} KiB free");
+        disk.empty();
+    }
+    assert!(wal::choose_sync(&probed).unwrap().measured.is_some());
 }
