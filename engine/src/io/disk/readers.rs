@@ -17,6 +17,11 @@ use crate::shard::disk::{THREADS_MAX, catch_failure};
 
 /// The threads that one group may use, and block.
 const TURNS_MAX: usize = THREADS_MAX / 4;
+/// The largest buffer with which a read starts.
+const RESERVED_BYTES_MAX: usize = 64 << 10;
+/// A buffer is shrunk if it is over this many times as large as its reply. Callers may keep a
+/// reply for long, and limits count only its length.
+const OVERSIZE_MAX: usize = 4;
 
 pub(super) type ReaderPool = Pool<Arc<ReadQueue>>;
 /// The group and the serial number of a read, and its reply or the cause of its failure.
@@ -45,6 +50,9 @@ struct State {
     running: Vec<(u64, Bytes)>,
     turns: usize,
     is_awaited: bool,
+    /// The length of the latest reply. The next buffer starts that large, because growing it step
+    /// by step would copy the reply.
+    reply_bytes: usize,
 }
 
 impl ReadQueue {
@@ -89,14 +97,16 @@ impl ReadQueue {
             return false;
         };
         state.running.push((serial, query.clone()));
+        let expected_bytes = state.reply_bytes;
         drop(state);
 
-        let mut reply = Vec::new();
-        let result = catch_failure(|| view(&query, &mut reply)).map(|()| Bytes::from(reply));
+        let result = read(&view, &query, expected_bytes).map(Bytes::from);
+        let reply_bytes = result.as_ref().map_or(0, Bytes::len);
         finished.add(|all| all.push((self.group, serial, result)));
         release(view);
 
         let mut state = lock(&self.state);
+        state.reply_bytes = reply_bytes;
         state.running.retain(|(running, _)| *running != serial);
         if std::mem::take(&mut state.is_awaited) {
             self.has_progress.notify_one();
@@ -105,10 +115,36 @@ impl ReadQueue {
     }
 }
 
+/// Returns the reply of `view`, or the cause of its failure.
+fn read(view: &ReadView, query: &[u8], expected_bytes: usize) -> Result<Vec<u8>, String> {
+    let mut reply = Vec::with_capacity(expected_bytes.min(RESERVED_BYTES_MAX).next_power_of_two());
+    catch_failure(|| view(query, &mut reply))?;
+    if reply.capacity() / OVERSIZE_MAX > reply.len() {
+        reply.shrink_to_fit();
+    }
+    Ok(reply)
+}
+
 /// Drops a view, and ignores a panic in its destructor.
 fn release(view: Arc<ReadView>) {
     let _ = catch_failure(|| {
         drop(view);
         Ok(())
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_reply_does_not_keep_the_buffer_for_a_long_one() {
+        let view: ReadView = Box::new(|query, reply| {
+            assert_eq!((reply.len(), reply.capacity()), (0, RESERVED_BYTES_MAX));
+            reply.extend_from_slice(query);
+            Ok(())
+        });
+        let reply = read(&view, b"short", usize::MAX).unwrap();
+        assert_eq!((&reply[..], reply.capacity()), (&b"short"[..], 5));
+    }
 }
