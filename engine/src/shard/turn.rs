@@ -178,6 +178,7 @@ impl<S: Storage> Shard<S> {
     pub(crate) fn shrink_to_fit(&mut self) {
         self.ready = None;
         self.leases.shrink_to_fit();
+        self.forwarding.shrink_to_fit();
     }
 
     /// Whether the latest slice is spent, so that the host should send the output now.

@@ -13,7 +13,7 @@ mod wire;
 
 use std::mem::discriminant;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
@@ -22,9 +22,7 @@ use self::origin::{ATTEMPT_TIMEOUTS, Origin};
 use self::relay::Relays;
 pub(super) use self::relay::Requester;
 pub use self::wire::ForwardingError;
-use self::wire::{
-    Body, CHUNK_BYTES, OLD_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX, RESERVED_BYTES_MIN, Record,
-};
+use self::wire::{Body, CHUNK_BYTES, OLD_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX, Record};
 use super::reads::leases::LeaseMessage;
 use super::replicas::replica::Replica;
 use super::requests::BUSY_RETRY;
@@ -43,6 +41,8 @@ const SMALL_REPLY_BYTES: usize = 1 << 10;
 /// congested link that has sent nothing since. Dropping single replies instead would let the origin
 /// repeat a read after a later write of the same caller.
 const UNREAD_BYTES_MAX: usize = 2 * CONGESTED_BYTES;
+/// The largest empty output buffer that a link of a busy shard keeps.
+const KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// The forwarding streams of one peer connection. Neither loses or reorders bytes.
 #[derive(Debug)]
@@ -73,6 +73,18 @@ impl Link {
 
     fn is_congested(&self) -> bool {
         self.output.len() > CONGESTED_BYTES
+    }
+
+    /// Removes the start of `output`. An empty buffer is kept for reuse, unless it is large.
+    fn remove_sent(&mut self, bytes: usize) {
+        if bytes < self.output.len() {
+            return self.output.advance(bytes);
+        }
+        self.output.clear();
+        // Unlike `capacity`, this also counts the memory of the bytes that were removed earlier.
+        if self.output.try_reclaim(KEPT_BYTES_MAX + 1) {
+            self.output = BytesMut::new();
+        }
     }
 }
 
@@ -163,14 +175,17 @@ impl Forwarding {
             let Some(link) = link.as_mut().filter(|it| !it.output.is_empty()) else { continue };
             let chunks = link.output.chunks(CHUNK_BYTES).take_while(|chunk| send(*node, chunk));
             let sent = chunks.map(<[u8]>::len).sum();
-            if sent == link.output.len() && link.output.capacity() == RESERVED_BYTES_MIN {
-                link.output.clear();
-            } else {
-                consume(&mut link.output, sent);
-            }
+            link.remove_sent(sent);
             if sent >= CHUNK_BYTES {
                 (link.unread_bytes, link.backlog_until) = (0, backlog_until);
             }
+        }
+    }
+
+    /// Frees the output buffers that are empty.
+    pub(super) fn shrink_to_fit(&mut self) {
+        for link in self.links.iter_mut().flat_map(|(_, link)| link) {
+            consume(&mut link.output, 0);
         }
     }
 
@@ -213,6 +228,12 @@ impl Forwarding {
         let link = self.link(node.into()).unwrap();
         link.output = BytesMut::zeroed(CONGESTED_BYTES + 1);
         link.unread_bytes = UNREAD_BYTES_MAX - room;
+    }
+
+    /// The capacity of the output buffer of the link to `node`.
+    #[cfg(test)]
+    pub(super) fn output_capacity(&mut self, node: NodeId) -> usize {
+        self.link(node.into()).unwrap().output.capacity()
     }
 
     /// Whether the connection that carried a request still exists.

@@ -67,8 +67,8 @@ pub(super) enum Body {
     Lease(LeaseMessage),
 }
 
-/// The size of a new output buffer. An idle link keeps no larger one.
-pub(super) const RESERVED_BYTES_MIN: usize = 1024;
+/// The size of a new output buffer.
+const RESERVED_BYTES_MIN: usize = 1024;
 /// The largest part of the stream that is handed to a peer connection at once.
 pub(super) const CHUNK_BYTES: usize = 128 << 10;
 

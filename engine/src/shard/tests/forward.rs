@@ -336,6 +336,26 @@ fn a_receiver_that_regains_leadership_gets_no_more_time() {
 }
 
 #[test]
+fn a_link_keeps_only_a_small_buffer_and_only_until_the_shard_is_idle() {
+    let mut cluster = connected();
+    forward(&mut cluster, GROUP, 1, Op::Write(vec![1; 10_000].into()));
+    let Member { shard, world, .. } = &mut cluster.members[2];
+    shard.turn(world);
+    shard.flush_forwarding(|_, _| true);
+    assert!(shard.forwarding.output_capacity(NodeId(1)) > 10_000);
+    shard.shrink_to_fit();
+    assert_eq!(shard.forwarding.output_capacity(NodeId(1)), 0);
+
+    // After the full chunks, one byte of a large buffer remains.
+    shard.forwarding.fill_output(NodeId(1), 0);
+    shard.flush_forwarding(|_, bytes| bytes.len() > 1);
+    shard.shrink_to_fit();
+    assert_eq!(shard.forwarding.output_capacity(NodeId(1)), 1);
+    shard.flush_forwarding(|_, _| true);
+    assert_eq!(shard.forwarding.output_capacity(NodeId(1)), 0);
+}
+
+#[test]
 fn a_congested_link_refuses_a_write_before_it_is_proposed() {
     let mut cluster = connected();
     forward(&mut cluster, GROUP, 1, write(1));
