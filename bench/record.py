@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the commands of results.toml, and rewrites RESULTS.md and the README's figures.
 
-Needs Python 3.11, a checkout without changes, and the peers on PATH (see README.md).
+Needs Python 3.14, a checkout without changes, and the peers on PATH (see README.md).
 """
 
 import argparse

@@ -1,6 +1,6 @@
 module flaredb/bench/dragonboat
 
-go 1.22
+go 1.27.0
 
 require github.com/lni/dragonboat/v3 v3.3.8
 

@@ -7,7 +7,7 @@ BIN_DIR contains flaredb, chainfire, bench, sim and range_store_fixture built fr
 is an example of `engine`; up to 56e57234 it is called range_store, and must be renamed.
 
 Output goes to tests/compat/COMMIT/ in each of the five crates. The config.toml files there are
-inputs: this script checks that they set every key of the release. Needs Python 3.11, GNU tar,
+inputs: this script checks that they set every key of the release. Needs Python 3.14, GNU tar,
 fallocate and faketime.
 """
 

@@ -102,6 +102,7 @@ const TOP: &[&str] = &[
     ".ci",
     ".clippy.toml",
     ".gitignore",
+    ".python-version",
     ".rustfmt.toml",
     "Cargo.lock",
     "Cargo.toml",

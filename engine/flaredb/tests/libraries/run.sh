@@ -6,8 +6,8 @@
 # Sentinel ports. All others use the standalone ports and one Redis. Those with Sentinel kill a node,
 # and have no control.
 #
-# Needs python3, Node.js 20, redis-server 7 and redis-cli. go-redis also needs Go 1.25, the Java
-# libraries need JDK 17 and Maven, and Sidekiq needs `sidekiq` (Debian's ruby-sidekiq 6.4.1).
+# Needs Python 3.14, Node.js 26, redis-server 7 and redis-cli. go-redis also needs Go 1.27, the Java
+# libraries need JDK 25 and Maven 3.10, and Sidekiq needs `sidekiq` (Debian's ruby-sidekiq 6.4.1).
 # rueidis needs Go, redis-rs needs cargo, and redis-rb and Predis need Debian's ruby-redis, php-cli
 # and php-predis. The other libraries are installed under WORK.
 #   FLAREDB       the binary [default: target/release/flaredb]
@@ -25,16 +25,17 @@ work=${WORK:-$top/target/libraries}
 port=${PORT:-26400}
 servers=${SERVERS:-redis flaredb}
 
-python_packages=(redis==7.4.1 redlock-py==1.0.8 limits==5.8.0 rq==3.1.0 celery==5.7.0 kombu==5.7.0
-    dramatiq==2.2.1 taskiq==0.12.1 taskiq-redis==1.2.2 faststream==0.7.8
-    django==5.2.20 django-redis==7.0.0 redis-om==1.2.0)
-node_packages=(ioredis@6.2.0 redis@6.4.0 redlock@4.2.0 rate-limiter-flexible@11.7.1 bullmq@6.9.0
+# A dependency of redis-om has no release for Python 3.15, so .python-version selects 3.14.
+python_packages=(redis==8.2.1 redlock-py==1.0.8 limits==5.8.0 rq==3.1.0 celery==5.7.0 kombu==5.7.0
+    dramatiq==2.2.1 taskiq==0.13.0 taskiq-redis==1.2.4 faststream==0.7.9
+    django==6.1.4 django-redis==7.0.0 redis-om==1.2.0)
+node_packages=(ioredis@6.2.0 redis@6.4.0 redlock@4.2.0 rate-limiter-flexible@11.10.0 bullmq@6.9.14
     socket.io@4.8.4 socket.io-client@4.8.4 @socket.io/redis-adapter@8.3.0)
 go_packages=(github.com/redis/go-redis/v9@v9.24.1 github.com/redis/rueidis@v1.0.80)
 rust_package=redis@1
 java_packages=(redis.clients:jedis:8.0.2 io.lettuce:lettuce-core:7.9.0.RELEASE
-    org.redisson:redisson:4.8.0 org.slf4j:slf4j-simple:1.7.36
-    org.springframework.session:spring-session-data-redis:4.2.0 org.springframework:spring-web:7.1.0
+    org.redisson:redisson:4.9.0 org.slf4j:slf4j-simple:2.0.20
+    org.springframework.session:spring-session-data-redis:4.2.0 org.springframework:spring-web:7.1.1
     jakarta.servlet:jakarta.servlet-api:6.1.0)
 python_scenarios=(redis-py-lock redlock-py limits limits-reset rq celery django-redis redis-om)
 node_scenarios=(redlock rate-limiter-flexible bullmq socket.io socket.io-sharded)
@@ -57,7 +58,7 @@ fi
 install_libraries() {
     local wanted="${python_packages[*]} ${node_packages[*]}"
     if [ "$(cat "$work/installed" 2> /dev/null)" = "$wanted" ]; then return; fi
-    python3 -m venv "$work/venv"
+    python3 -m venv --clear "$work/venv"
     "$work/venv/bin/pip" install --quiet --disable-pip-version-check "${python_packages[@]}"
     npm install --prefix "$work" --silent --no-save --no-package-lock --no-audit --no-fund \
         --ignore-scripts "${node_packages[@]}"

@@ -18,11 +18,11 @@ const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests");
 
 /// The pinned versions of the Python libraries.
 pub(crate) const REDIS_PY: &str = "redis==8.2.1";
-pub(crate) const DJANGO: &str = "django==5.2.20";
+pub(crate) const DJANGO: &str = "django==6.1.4";
 /// The pinned versions of the Node.js libraries.
 const IOREDIS: &str = "ioredis@6.2.0";
 pub(crate) const NODE_REDIS: &str = "redis@6.4.0";
-pub(crate) const KEYV: [&str; 2] = ["keyv@5.6.0", "@keyv/redis@5.1.6"];
+pub(crate) const KEYV: [&str; 2] = ["keyv@6.3.0", "@keyv/redis@6.3.0"];
 
 /// Runs a command with this input until it exits. Panics after the timeout.
 pub(crate) fn run(command: &mut Command, input: &str, timeout: Duration) -> Output {
