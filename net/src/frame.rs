@@ -18,7 +18,7 @@ pub const FRAME_HEADER_BYTES: usize = 24;
 pub const FRAME_BYTES_MAX: usize = 8 << 20;
 
 const _: () = assert!(size_of::<RawHeader>() == FRAME_HEADER_BYTES);
-const _: () = assert!(FRAME_HEADER_BYTES % 8 == 0);
+const _: () = assert!(FRAME_HEADER_BYTES.is_multiple_of(8));
 const _: () = assert!(FRAME_BYTES_MAX <= u32::MAX as usize);
 
 /// The type of a frame's body.

@@ -84,7 +84,7 @@ impl PathFinder {
         }
         self.checks += 1;
         match path {
-            _ if self.checks % STEP_CHECKS != 0 => None,
+            _ if !self.checks.is_multiple_of(STEP_CHECKS) => None,
             Path::Direct => None,
             Path::Down => Some(Step::Relay { attempt: self.checks / STEP_CHECKS - 1 }),
             Path::Relayed => {

@@ -76,7 +76,7 @@ impl WalConfig {
     }
 
     pub(crate) fn check(&self) -> Result<(), OpenError> {
-        let whole = self.segment_bytes % BLOCK_BYTES as u64 == 0;
+        let whole = self.segment_bytes.is_multiple_of(BLOCK_BYTES as u64);
         if !whole || !(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&self.segment_bytes) {
             let what = "segment_bytes must be a multiple of 4096 from 64 KiB to 128 MiB";
             return Err(OpenError::Config(what));

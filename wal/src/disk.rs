@@ -256,10 +256,10 @@ impl SegmentDir {
         while self.ahead.as_ref().is_some_and(ReadAhead::wants_more) {
             let Some((segment, bytes)) = self.queued.pop_front() else { return };
             let Ok(file) = self.file(segment) else { return self.queued.clear() };
-            if let Some(ahead) = &mut self.ahead {
-                if ahead.expect(segment, file, bytes).is_err() {
-                    self.ahead = None;
-                }
+            if let Some(ahead) = &mut self.ahead
+                && ahead.expect(segment, file, bytes).is_err()
+            {
+                self.ahead = None;
             }
         }
     }

@@ -41,7 +41,10 @@ pub struct Place(u64);
 
 impl Place {
     pub(crate) fn new(slot: u16, offset: u64, data_len: u32) -> Self {
-        debug_assert!(offset % 8 == 0 && offset / 8 < 1 << 24, "a segment has at most 128 MiB");
+        debug_assert!(
+            offset.is_multiple_of(8) && offset / 8 < 1 << 24,
+            "a segment has at most 128 MiB"
+        );
         Self(u64::from(slot) << 48 | (offset / 8) << 24 | u64::from(data_len.min(LEN_UNKNOWN)))
     }
 

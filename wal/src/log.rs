@@ -98,10 +98,10 @@ impl Log {
         entries: &[Entry],
     ) -> Result<Mark, AppendError> {
         self.check_open()?;
-        if hard_state.is_none() {
-            if let Some(mark) = self.append_next(group, entries) {
-                return Ok(mark);
-            }
+        if hard_state.is_none()
+            && let Some(mark) = self.append_next(group, entries)
+        {
+            return Ok(mark);
         }
         self.append_any(group, hard_state, entries)
     }

@@ -251,10 +251,10 @@ impl LogReader {
         place: Place,
     ) -> Result<Option<Entry>, StorageError> {
         let segment = log.segment(place.slot()).ok_or(StorageError::Corrupt)?;
-        if let Some(bytes) = log.writer().arena().cached(segment, place.offset()) {
-            if let Some(entry) = parse(bytes, place, group, id) {
-                return Ok(Some(entry));
-            }
+        if let Some(bytes) = log.writer().arena().cached(segment, place.offset())
+            && let Some(entry) = parse(bytes, place, group, id)
+        {
+            return Ok(Some(entry));
         }
         let fetched = self.shared.fetched.borrow();
         Ok(fetched.find(segment, place).flatten().and_then(|bytes| parse(bytes, place, group, id)))

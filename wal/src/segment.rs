@@ -146,7 +146,7 @@ impl SegmentHeader {
             && header.block_bytes as usize == BLOCK_BYTES
             && header.prev_segment_id < header.segment_id
             && (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&header.segment_bytes)
-            && header.segment_bytes % BLOCK_BYTES as u64 == 0
+            && header.segment_bytes.is_multiple_of(BLOCK_BYTES as u64)
             && header.major == FORMAT_MAJOR
             && (1..NUMBER_END).contains(&header.base_seq)
             && header.epoch < NUMBER_END

@@ -359,10 +359,10 @@ impl SegmentFactory {
         }
         // In a copied directory, unwritten blocks have become holes. On a full disk this may fail
         // even if there are none.
-        if let Err(error) = preallocate(&file, bytes) {
-            if file.metadata()?.blocks() * 512 < bytes {
-                return Err(error);
-            }
+        if let Err(error) = preallocate(&file, bytes)
+            && file.metadata()?.blocks() * 512 < bytes
+        {
+            return Err(error);
         }
         // The file is usable without more zeros, and on a full disk it is the reserve.
         let filled = fill(&file, from..bytes, self.required, self.access, signals);

@@ -156,7 +156,6 @@ struct Misconfigured(Failure);
 /// Runs the command given by the process arguments. Returns exit code 0 on success and 1 on
 /// failure, or 78 for a configuration error under systemd; a usage error exits the process with
 /// code 2.
-#[must_use]
 pub fn run() -> ExitCode {
     let cli = Cli::parse();
     files::raise_limit();

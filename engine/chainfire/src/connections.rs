@@ -108,9 +108,9 @@ pub(crate) async fn serve(
 /// Returns the common name of a certificate that the handshake has verified.
 fn common_name(certificate: &[u8]) -> Option<String> {
     const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
-    let subject = Certificate::from_der(certificate).ok()?.tbs_certificate.subject;
-    let mut attributes = subject.0.iter().flat_map(|part| part.0.iter());
-    let name = attributes.rfind(|attribute| attribute.oid == COMMON_NAME)?;
+    let certificate = Certificate::from_der(certificate).ok()?;
+    let attributes = certificate.tbs_certificate().subject().iter();
+    let name = attributes.filter(|attribute| attribute.oid == COMMON_NAME).last()?;
     String::from_utf8(name.value.value().to_vec()).ok().filter(|name| !name.is_empty())
 }
 

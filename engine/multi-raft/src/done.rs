@@ -34,12 +34,11 @@ impl<S: Storage> MultiRaft<S> {
     #[inline(always)]
     fn slot_persisted(&mut self, slot: u32, seq: PersistSeq) {
         if let Slot { group, core: Some(core), stopped: false, .. } = &mut self.slots[slot as usize]
+            && let Some((leader, ack)) = core.acknowledge_persisted(seq)
         {
-            if let Some((leader, ack)) = core.acknowledge_persisted(seq) {
-                self.touched += 1;
-                self.outbox.batch_of(leader).push((*group, ack));
-                return self.list_if_ready(slot);
-            }
+            self.touched += 1;
+            self.outbox.batch_of(leader).push((*group, ack));
+            return self.list_if_ready(slot);
         }
         self.touch_slot(slot, |core| core.handle_persisted_through(seq));
     }

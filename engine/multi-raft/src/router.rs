@@ -152,7 +152,7 @@ mod tests {
                 assert_eq!(router.remove(group(n)), None);
             }
             for n in 0..500 {
-                let kept = n as usize % step != 0;
+                let kept = !(n as usize).is_multiple_of(step);
                 assert_eq!(router.slot(group(n)), kept.then_some(n), "{n} of {step}");
             }
             assert_eq!(router.len(), 500 - 500_usize.div_ceil(step));

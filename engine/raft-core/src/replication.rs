@@ -91,11 +91,9 @@ impl<S: Storage> RaftCore<S> {
     fn send_append(&mut self, position: usize, with_entries: bool) -> bool {
         let next = self.lead.progress[position].next;
         let prev = next.prev();
-        if with_entries {
-            if let Some((prev, entries)) = self.reusable_entries(prev) {
-                self.queue_append(position, prev, entries);
-                return true;
-            }
+        if with_entries && let Some((prev, entries)) = self.reusable_entries(prev) {
+            self.queue_append(position, prev, entries);
+            return true;
         }
         // The previous entry was compacted, so the follower's log cannot be checked against it.
         let Some(prev_term) = self.log.term_at(prev) else {

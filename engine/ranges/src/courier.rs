@@ -89,7 +89,7 @@ pub(crate) struct Courier {
 
 impl Courier {
     pub(crate) fn new(nonce: u64, registry: Arc<Registry>, split_bytes: u64) -> Self {
-        let hints = Some(split_bytes / BYTES_PER_HINT).filter(|_| split_bytes > 0);
+        let hints = (split_bytes > 0).then_some(split_bytes / BYTES_PER_HINT);
         Self {
             // It leaves the expiry of receipts to the routers of clients.
             router: Router::new(nonce, Duration::MAX).with_registry(Arc::clone(&registry)),

@@ -184,6 +184,7 @@ impl Authority {
         let signed = params.signed_by(key, &self.issuer)?;
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.clone())?;
+        #[allow(deprecated, reason = "rustls deprecates ring for its key exchange, unused here")]
         let provider = Arc::new(crypto::ring::default_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build()?;

@@ -96,7 +96,7 @@ impl Cluster {
                 let Some(host) = &place.host else { continue };
                 let conf = host.shard.raft().replica(*group).map(RaftCore::conf);
                 let wanted = ConfState::of_voters(goal.with.iter().copied());
-                let expected = Some(&wanted).filter(|_| goal.with.contains(&place.id()));
+                let expected = goal.with.contains(&place.id()).then_some(&wanted);
                 if conf != expected {
                     violations.push(format!(
                         "Members As Wanted: group {group} should be on {:?}, but node {} has \

@@ -227,7 +227,7 @@ impl Addresses {
             }
         }
         // A failed lookup must not replace the address with a guess.
-        if round % OWN_LOOKUP_ROUNDS == 0 && !self.keeps_stored && self.own.resolves() {
+        if round.is_multiple_of(OWN_LOOKUP_ROUNDS) && !self.keeps_stored && self.own.resolves() {
             self.advertised = self.own.advertised(self.listen, &self.peers);
         }
     }

@@ -1,9 +1,10 @@
 //! Requests from any thread.
 
+use std::cell::RefCell;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -41,7 +42,7 @@ pub struct Client {
 /// cancel the request.
 #[derive(Debug)]
 #[must_use = "the outcome says whether the request had an effect"]
-pub struct Pending(oneshot::Receiver<Outcome>);
+pub struct Pending(RefCell<oneshot::AsyncReceiver<Outcome>>);
 
 impl Pending {
     /// Blocks until the request completes.
@@ -61,33 +62,48 @@ impl Pending {
 
     /// Like [`Pending::wait`], but returns `None` after `timeout`. The request then stays in flight
     /// and may still be applied. A zero timeout never blocks, so it also works on a shard's thread.
-    ///
-    /// # Panics
-    /// If this value has been polled as a future and has no outcome yet.
     #[must_use]
     pub fn wait_timeout(&self, timeout: Duration) -> Option<Outcome> {
         if !timeout.is_zero() && self.must_not_wait("Pending::wait_timeout") {
             return Some(Err(RequestError::LOST));
         }
-        match self.0.recv_timeout(timeout) {
-            Ok(outcome) => Some(outcome),
-            Err(oneshot::RecvTimeoutError::Timeout) => None,
-            Err(oneshot::RecvTimeoutError::Disconnected) => Some(Err(RequestError::LOST)),
+        if timeout.is_zero() && !self.has_ended() {
+            return None;
+        }
+        // The receiver wakes its waker only when the request ends, so the timeout never restarts.
+        let (parker, unparker) = parking::pair();
+        let waker = Waker::from(unparker);
+        loop {
+            if let Poll::Ready(outcome) = self.poll_with(&waker) {
+                return Some(outcome);
+            }
+            if !parker.park_timeout(timeout) {
+                return None;
+            }
         }
     }
 
+    fn has_ended(&self) -> bool {
+        let receiver = self.0.borrow();
+        receiver.has_message() || receiver.is_closed()
+    }
+
+    fn poll_with(&self, waker: &Waker) -> Poll<Outcome> {
+        Pin::new(&mut *self.0.borrow_mut())
+            .poll(&mut Context::from_waker(waker))
+            .map(|received| received.unwrap_or(Err(RequestError::LOST)))
+    }
+
     fn must_not_wait(&self, call: &str) -> bool {
-        !self.0.has_message() && blocking::refuse(call)
+        !self.0.borrow().has_message() && blocking::refuse(call)
     }
 }
 
 impl Future for Pending {
     type Output = Outcome;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
-        Pin::new(&mut self.0)
-            .poll(context)
-            .map(|received| received.unwrap_or(Err(RequestError::LOST)))
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
+        self.poll_with(context.waker())
     }
 }
 
@@ -192,7 +208,7 @@ impl Client {
     }
 
     pub(super) fn submit(&self, group: GroupId, op: Op) -> Pending {
-        let (sender, receiver) = oneshot::channel();
+        let (sender, receiver) = oneshot::async_channel();
         let reply = ClientReply::new(sender, &op, &self.writes);
         let request =
             Request { group, op, reply_to: ReplyTo::Client(reply), forward: self.forward };
@@ -204,12 +220,12 @@ impl Client {
             }
             Err(SendError::Ended(message)) => Some((message, RequestError::Stopped)),
         };
-        if let Some((ShardMessage::Request(request, _), error)) = refused {
-            if let ReplyTo::Client(reply) = request.reply_to {
-                reply.send(Err(error));
-            }
+        if let Some((ShardMessage::Request(request, _), error)) = refused
+            && let ReplyTo::Client(reply) = request.reply_to
+        {
+            reply.send(Err(error));
         }
-        Pending(receiver)
+        Pending(RefCell::new(receiver))
     }
 }
 
@@ -253,5 +269,42 @@ impl Io for Client {
 impl std::fmt::Debug for Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Client").field("node", &self.view.node()).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHORT: Duration = Duration::from_millis(1);
+
+    fn pending() -> (oneshot::Sender<Outcome>, Pending) {
+        let (sender, receiver) = oneshot::async_channel();
+        (sender, Pending(RefCell::new(receiver)))
+    }
+
+    #[test]
+    fn a_request_that_was_polled_or_timed_out_can_be_waited_for_again() {
+        let (sender, mut pending) = pending();
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(Pin::new(&mut pending).poll(&mut context).is_pending());
+        assert_eq!(pending.wait_timeout(Duration::ZERO), None);
+        assert_eq!(pending.wait_timeout(SHORT), None);
+
+        let reply = Bytes::from_static(b"reply");
+        std::thread::scope(|scope| {
+            scope.spawn(|| sender.send(Ok(reply.clone())).unwrap());
+            assert_eq!(pending.wait_timeout(Duration::MAX), Some(Ok(reply.clone())));
+        });
+    }
+
+    #[test]
+    fn a_request_whose_node_stopped_ends_with_any_timeout() {
+        for timeout in [Duration::ZERO, Duration::MAX] {
+            let (sender, pending) = pending();
+            assert_eq!(pending.wait_timeout(SHORT), None);
+            drop(sender);
+            assert_eq!(pending.wait_timeout(timeout), Some(Err(RequestError::LOST)));
+        }
     }
 }

@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn a_dropped_sender_disconnects_although_the_waker_panics() {
-        let (sender, receiver) = oneshot::channel::<()>();
+        let (sender, receiver) = oneshot::async_channel::<()>();
         let mut receiver = pin!(receiver);
         let waker = Waker::from(Arc::new(Panics));
         let context = &mut Context::from_waker(&waker);

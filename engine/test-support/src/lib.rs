@@ -73,8 +73,8 @@ pub fn is_root() -> bool {
 /// Creates a temporary directory on the disk that holds the build, since `/tmp` may be in memory.
 #[must_use]
 pub fn temp_dir() -> TempDir {
-    // A test binary is `<target>/<profile>/deps/<name>`.
-    let parent = env::current_exe().unwrap().ancestors().nth(3).unwrap().join("tmp");
+    // A test binary is `<target>/<profile>/build/<package>/<hash>/out/<name>`.
+    let parent = env::current_exe().unwrap().ancestors().nth(6).unwrap().join("tmp");
     fs::create_dir_all(&parent).unwrap();
     TempDir::new_in(parent).unwrap()
 }

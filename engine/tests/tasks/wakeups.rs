@@ -92,7 +92,7 @@ impl Sources {
             assert_eq!(byte, [round]);
             for _ in 0..3 {
                 assert_eq!(count(wakeups.of(SHARD, shard.read_async(GROUPS[other], "")).await), 0);
-                let (sender, fired) = oneshot::channel();
+                let (sender, fired) = oneshot::async_channel();
                 self.thread.send(sender).unwrap();
                 wakeups.of(THREAD, fired).await.unwrap();
             }

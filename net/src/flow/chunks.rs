@@ -80,7 +80,8 @@ impl ChunkWindow {
     /// Takes the offset in a reply. Returns whether it is progress.
     pub fn acknowledge(&mut self, stored: u64, now: Duration) -> bool {
         let has_advanced = stored > self.stored;
-        let ends_chunk = stored <= self.next && (self.next - stored) % self.chunk_bytes == 0;
+        let ends_chunk =
+            stored <= self.next && (self.next - stored).is_multiple_of(self.chunk_bytes);
         if has_advanced && ends_chunk {
             self.window.acknowledge(self.window.sent() - (self.next - stored), now);
             self.stored = stored;

@@ -186,7 +186,7 @@ impl Monitor {
         self.decide(now);
         self.own.load = load;
         let lacked_space = std::mem::replace(&mut self.own.lacks_space, self.lacks_space);
-        let is_due = self.checks % IDLE_CHECKS == 0
+        let is_due = self.checks.is_multiple_of(IDLE_CHECKS)
             || self.own.disk_age == 0
             || lacked_space != self.lacks_space
             || before != (self.own.impairment, self.own.penalty)

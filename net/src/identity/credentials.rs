@@ -160,12 +160,11 @@ impl Credentials {
             _ => Verdict::Refused,
         };
         let (members, key_groups) = (word()?, u32::try_from(word()?).ok()?);
-        let groups = Some(word()?).filter(|_| is_set(HAS_GROUPS));
+        let groups = is_set(HAS_GROUPS).then_some(word()?);
         let promised = Ballot { round: word()?, proposer: NodeId(word()?) };
         let ballot = Ballot { round: word()?, proposer: NodeId(word()?) };
         let uuid = u128::from(word()?) | u128::from(word()?) << 64;
-        let founding =
-            Founding { uuid, groups: Some(word()?).filter(|_| is_set(HAS_ACCEPTED_GROUPS)) };
+        let founding = Founding { uuid, groups: is_set(HAS_ACCEPTED_GROUPS).then_some(word()?) };
         let accepted = is_set(HAS_ACCEPTED).then_some((ballot, founding));
         let vote = Vote { promised, accepted, is_decided: is_set(DECIDED) && accepted.is_some() };
         let vouched = (0..word()?).map(|_| Some((NodeId(word()?), word()?)));

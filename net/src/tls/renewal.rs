@@ -115,7 +115,7 @@ impl Chain {
 
     /// Checks the leaf only: a client may have another path than the chain's to its CA.
     fn check_dates(&self, now: UnixTime) -> Result<()> {
-        let validity = self.leaf()?.tbs_certificate.validity;
+        let validity = *self.leaf()?.tbs_certificate().validity();
         let seconds = |time: Time| time.to_unix_duration().as_secs();
         if now.as_secs() < seconds(validity.not_before) {
             return Err(CertificateError::NotYetValid(validity.not_before.to_string()));
@@ -143,12 +143,15 @@ impl Chain {
     }
 
     fn has_intermediate(&self) -> bool {
-        self.parsed().skip(1).any(|it| it.tbs_certificate.issuer != it.tbs_certificate.subject)
+        self.parsed()
+            .skip(1)
+            .any(|it| it.tbs_certificate().issuer() != it.tbs_certificate().subject())
     }
 
     /// The DNS names, wildcards and IP addresses of the leaf.
     fn names(&self) -> impl Iterator<Item = String> + use<> {
-        let extension = self.leaf().ok().and_then(|leaf| leaf.tbs_certificate.get().ok()?);
+        let extension =
+            self.leaf().ok().and_then(|leaf| leaf.tbs_certificate().get_extension().ok()?);
         let names = extension.into_iter().flat_map(|(_, SubjectAltName(names))| names);
         names.filter_map(|name| match name {
             GeneralName::DnsName(name) => Some(name.to_string()),
@@ -176,8 +179,13 @@ impl Chain {
 /// Compares the issuers' names, and their key IDs if both certificates have one.
 fn has_same_issuer(a: &Certificate, b: &Certificate) -> bool {
     let key_id = |certificate: &Certificate| {
-        certificate.tbs_certificate.get::<AuthorityKeyIdentifier>().ok()??.1.key_identifier
+        certificate
+            .tbs_certificate()
+            .get_extension::<AuthorityKeyIdentifier>()
+            .ok()??
+            .1
+            .key_identifier
     };
-    a.tbs_certificate.issuer == b.tbs_certificate.issuer
+    a.tbs_certificate().issuer() == b.tbs_certificate().issuer()
         && key_id(a).zip(key_id(b)).is_none_or(|(a, b)| a == b)
 }

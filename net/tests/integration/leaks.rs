@@ -81,10 +81,10 @@ fn act(world: &mut World, driver: &mut Driver, rng: &mut Rng, addrs: [SocketAddr
         }
         8 => driver.sockets.pause(id, rng.one_in(2)),
         9 => {
-            if let Some(Some(there)) = world.open.insert(id, None) {
-                if rng.one_in(2) {
-                    socket2::SockRef::from(&there).set_linger(Some(Duration::ZERO)).unwrap();
-                }
+            if let Some(Some(there)) = world.open.insert(id, None)
+                && rng.one_in(2)
+            {
+                socket2::SockRef::from(&there).set_linger(Some(Duration::ZERO)).unwrap();
             }
         }
         _ => {

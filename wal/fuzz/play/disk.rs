@@ -32,7 +32,7 @@ impl Medium for Disk {
     }
 
     fn read(&mut self, id: SegmentId, offset: u64, out: &mut [u8]) -> Result<(), OpenError> {
-        let whole = offset % BLOCK as u64 == 0 && out.len() % BLOCK == 0;
+        let whole = offset.is_multiple_of(BLOCK as u64) && out.len().is_multiple_of(BLOCK);
         assert!(whole, "Direct Reads: whole blocks at whole blocks");
         let inside = self.files[&id].get(offset as usize..offset as usize + out.len());
         out.copy_from_slice(inside.expect("Reads Inside: no read goes beyond a file"));

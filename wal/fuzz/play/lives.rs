@@ -86,7 +86,7 @@ impl World {
         let (first, next) = self.log.index().appended(group);
         let shape = reader.byte();
         // A quarter of the appends overwrite a suffix. A new log may start at any index.
-        let back = if shape % 4 == 0 { u64::from(shape / 16) } else { 0 };
+        let back = if shape.is_multiple_of(4) { u64::from(shape / 16) } else { 0 };
         let empty = first == next && shape % 4 == 1;
         let start = if empty { 1 + u64::from(shape) } else { next.0.saturating_sub(back).max(1) };
         self.term += u64::from(back > 0);
@@ -103,7 +103,7 @@ impl World {
             .collect();
         let hard = HardState { term: Term(self.term), vote: Some(NodeId(1)), commit: Index(0) };
         // An append that does not fit is rejected and changes nothing.
-        let _ = self.log.append(group, (shape % 2 == 0).then_some(hard), &entries);
+        let _ = self.log.append(group, shape.is_multiple_of(2).then_some(hard), &entries);
     }
 
     /// Purges a group's log, deletes the group, or restarts it after a snapshot.

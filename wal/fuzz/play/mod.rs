@@ -23,7 +23,7 @@ pub(crate) fn run(bytes: &[u8]) -> Tally {
     let mut tally = Tally::default();
     let mut reader = Reader::new(bytes);
     let first = reader.byte();
-    let mut disk = if first % 8 == 0 {
+    let mut disk = if first.is_multiple_of(8) {
         raw(&mut reader)
     } else {
         let mut disk = lives::written(&mut reader, &mut tally);

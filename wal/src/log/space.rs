@@ -25,10 +25,12 @@ impl Log {
     /// Frees the next spare for recycling if `wanted` says so. Keeps the reserve, a spare for the
     /// next switch, and the spares that compaction counts on.
     pub(crate) fn recycle_next_spare_if(&mut self, wanted: impl FnOnce(SegmentId) -> bool) {
-        if self.writer.spares() > 2 && self.sweep.is_none() && !self.writer.is_full_disk() {
-            if let Some(spare) = self.writer.take_spare_if(wanted) {
-                self.freed.extend(self.table.free(spare.slot));
-            }
+        if self.writer.spares() > 2
+            && self.sweep.is_none()
+            && !self.writer.is_full_disk()
+            && let Some(spare) = self.writer.take_spare_if(wanted)
+        {
+            self.freed.extend(self.table.free(spare.slot));
         }
     }
 

@@ -238,7 +238,7 @@ impl<'a> Scan<'a> {
             return Ok(Leftover { segment, bytes, clean: false });
         }
         let whole = bytes.min(crate::segment::SEGMENT_BYTES_MAX);
-        let clean = whole % BLOCK_BYTES as u64 == 0;
+        let clean = whole.is_multiple_of(BLOCK_BYTES as u64);
         let whole = whole / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
         self.load(segment, whole, true);
         // Segments are written from the start, so a used one has data there.

@@ -20,7 +20,7 @@ fn large(dir: &Path) -> WalConfig {
 fn entry_at(index: u64) -> Entry {
     let len = match index {
         40 => 6_000_000,
-        _ if index % 7 == 0 => 900_000 - index as usize * 13,
+        _ if index.is_multiple_of(7) => 900_000 - index as usize * 13,
         _ => 4_000 * (index as usize % 11) + 17,
     };
     let mut entry = entry(1, 1, index, 64);

@@ -28,7 +28,7 @@ fn churn(log: &mut Driver, n: u64) {
     for next in last + 1 - n..=last {
         log.wal_mut().append(GroupId(HOT), None, &[entry(HOT, 1, next, 4000)]).unwrap();
         let mark = log.wal_mut().purge(GroupId(HOT), Index(next.saturating_sub(10))).unwrap();
-        if (last - next) % 5 == 0 {
+        if (last - next).is_multiple_of(5) {
             log.run_until(mark).unwrap();
         }
     }

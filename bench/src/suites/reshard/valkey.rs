@@ -117,7 +117,9 @@ impl System for Valkey {
 fn job_field(jobs: &Reply, name: &str) -> Option<String> {
     let Reply::List(jobs) = jobs else { return None };
     let Reply::List(fields) = jobs.first()? else { return None };
-    fields.chunks_exact(2).find(|pair| pair[0].text().as_deref() == Some(name))?[1].text()
+    let [_, value] =
+        fields.as_chunks().0.iter().find(|[key, _]| key.text().as_deref() == Some(name))?;
+    value.text()
 }
 
 #[cfg(test)]

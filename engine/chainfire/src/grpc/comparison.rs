@@ -107,7 +107,7 @@ impl Comparison {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::RngCore;
+    use proptest::prelude::Rng;
     use proptest::test_runner::{RngAlgorithm, TestRng};
 
     use super::*;

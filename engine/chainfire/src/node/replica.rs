@@ -147,10 +147,10 @@ impl<S: Storage, M: StateMachine> Replica<S, M> {
         if let Some(check) = self.quorum_check.as_mut().filter(|_| message.is_reply()) {
             check.record_reply(from, self.core.now());
         }
-        if let Message::TimeoutNow(request) = message {
-            if self.handover.is_replaying(self.applied.index) {
-                return self.core.decline_transfer(from, request);
-            }
+        if let Message::TimeoutNow(request) = message
+            && self.handover.is_replaying(self.applied.index)
+        {
+            return self.core.decline_transfer(from, request);
         }
         if let Err(error) = self.core.handle_message(from, message) {
             tracing::debug!(peer = %from, %error, "Raft message rejected");

@@ -330,12 +330,12 @@ async fn accept(shared: Rc<Shared>, listener: TcpListener) {
         };
         // Real peers complete the handshake promptly, so evict the oldest pending one.
         handshakes.retain(|handshake| !handshake.is_finished());
-        if handshakes.len() >= HANDSHAKES_MAX {
-            if let Some(oldest) = handshakes.pop_front() {
-                oldest.abort();
-                // Wait until its file descriptor is closed.
-                let _ = oldest.await;
-            }
+        if handshakes.len() >= HANDSHAKES_MAX
+            && let Some(oldest) = handshakes.pop_front()
+        {
+            oldest.abort();
+            // Wait until its file descriptor is closed.
+            let _ = oldest.await;
         }
         let shared = Rc::clone(&shared);
         let handshake = spawn_local(async move {

@@ -21,11 +21,11 @@ use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, salvage};
 use crate::support::post;
 
 fn assert_content(release: Release, nodes: &Cluster) {
-    for member in 0..nodes.clients.len() {
+    for (member, &client) in nodes.clients.iter().enumerate() {
         for line in release.lines("content.jsonl") {
             let (path, request, expected): (String, Value, Value) =
                 serde_json::from_str(&line).unwrap();
-            let (_, reply) = post(nodes.clients[member], &path, &request.to_string());
+            let (_, reply) = post(client, &path, &request.to_string());
             let reply: Value = serde_json::from_str(&reply).unwrap();
             for (field, value) in expected.as_object().unwrap() {
                 assert_eq!(&reply[field], value, "node {}: {path} {request}: {reply}", member + 1);

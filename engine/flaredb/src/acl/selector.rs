@@ -121,7 +121,7 @@ impl Selector {
                 if flags.is_empty() || flags.iter().any(|flag| !b"rw".contains(flag)) {
                     return Err(SYNTAX);
                 }
-                let [reads, writes] = [b'r', b'w'].map(|flag| flags.contains(&flag));
+                let [reads, writes] = b"rw".map(|flag| flags.contains(&flag));
                 self.add_keys(&rule[flags.len() + 2..], KeyAccess { reads, writes })?;
             }
             [b'&', ..] if self.allows_all_channels() => return Err(AFTER_ALL_CHANNELS),

@@ -222,10 +222,10 @@ impl Dialer {
                 return Err(other_cluster(theirs, ours));
             }
         }
-        if self.databases.is_some() {
-            if let Reply::Error(text) = dialed.ask(&[STORED_KEYS])? {
-                return Err(refused(&text));
-            }
+        if self.databases.is_some()
+            && let Reply::Error(text) = dialed.ask(&[STORED_KEYS])?
+        {
+            return Err(refused(&text));
         }
         Ok(dialed)
     }

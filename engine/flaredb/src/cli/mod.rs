@@ -211,7 +211,6 @@ Examples:
 
 /// Runs the `flaredb` command line. Returns exit code 0 on success, 1 on failure, and 2 on a usage
 /// or configuration error or a failed `inspect`.
-#[must_use]
 pub fn run() -> ExitCode {
     let matches = Cli::command().get_matches();
     let command = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
@@ -321,10 +320,10 @@ fn start(mut config: Config) -> ExitCode {
         // The start reports an unreadable file with the right exit code.
         tracing::debug!(%error, "failed to look for a running cluster");
     }
-    if config.lacks_groups() {
-        if let Err(error) = learn_groups(&mut config) {
-            return fail(1, &error);
-        }
+    if config.lacks_groups()
+        && let Err(error) = learn_groups(&mut config)
+    {
+        return fail(1, &error);
     }
     let stop = stop_flag("flaredb");
     let node = match Node::start_with(&config, |server| backup::schedule::load(&config, server)) {

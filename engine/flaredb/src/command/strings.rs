@@ -267,7 +267,7 @@ fn decrby(call: &mut Call<'_>) -> CommandResult {
 }
 
 fn set_pairs(call: &mut Call<'_>, only_if_none: bool) -> CommandResult {
-    if call.args.len() % 2 == 0 {
+    if call.args.len().is_multiple_of(2) {
         return Err(CommandError::arity(call.spec.name));
     }
     call.write_encoded(set_many(call.now, call.args.from(1), only_if_none))

@@ -15,7 +15,7 @@ pub use table::{Assignment, SlotTable};
 pub const SLOTS: u16 = 16_384;
 
 /// The slots of a request, which usually has one.
-pub(crate) type SlotList = SmallVec<[u16; 8]>;
+pub(crate) type SlotList = SmallVec<u16, 8>;
 
 /// A range of slots, both ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

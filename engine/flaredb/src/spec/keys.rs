@@ -110,7 +110,7 @@ impl Keys {
             Self::Streams { has_group } => {
                 let last = stream_options(has_group, len, word).pop();
                 let first = last.filter(|at| word(*at).eq_ignore_ascii_case(b"streams"))? + 1;
-                ((len - first) % 2 == 0).then(|| first..first + (len - first) / 2)
+                (len - first).is_multiple_of(2).then(|| first..first + (len - first) / 2)
             }
         }
     }
@@ -121,7 +121,7 @@ pub(crate) fn stream_options<'a>(
     has_group: bool,
     len: usize,
     word: &dyn Fn(usize) -> &'a [u8],
-) -> SmallVec<[usize; 8]> {
+) -> SmallVec<usize, 8> {
     let (mut all, mut at) = (SmallVec::new(), 1);
     while at < len {
         all.push(at);

@@ -149,7 +149,7 @@ impl Server {
         let core = &self.core(shard).key_samples[purpose as usize];
         let ratio = self.hot_keys.ratio[purpose as usize].load(Relaxed).max(1);
         core.commands.add(1);
-        if core.commands.read() % ratio != 0 {
+        if !core.commands.read().is_multiple_of(ratio) {
             return;
         }
         let (keys, usage) = describe();

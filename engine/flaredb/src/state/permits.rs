@@ -150,7 +150,7 @@ pub(crate) struct Permit {
     /// Assigned when it joins its first queue.
     id: u64,
     /// They are acquired in ascending order, which rules out deadlock.
-    resources: SmallVec<[Resource; SLOTS_MAX]>,
+    resources: SmallVec<Resource, SLOTS_MAX>,
     /// It is in the queues of this many, and has all of these but perhaps the last.
     joined: usize,
     since_ms: u64,
@@ -161,7 +161,7 @@ pub(crate) struct Permit {
 impl Permit {
     fn new(
         queues: &SharedQueues,
-        mut resources: SmallVec<[Resource; SLOTS_MAX]>,
+        mut resources: SmallVec<Resource, SLOTS_MAX>,
         waker: ConnectionWaker,
         since_ms: u64,
     ) -> Self {

@@ -245,10 +245,10 @@ impl Leading {
         self.acked_seq = reply.seq;
         self.heard = Some(now);
         while self.sent.front().is_some_and(|(seq, _)| *seq <= reply.seq) {
-            if let Some((seq, at)) = self.sent.pop_front() {
-                if seq == reply.seq {
-                    self.asked = at;
-                }
+            if let Some((seq, at)) = self.sent.pop_front()
+                && seq == reply.seq
+            {
+                self.asked = at;
             }
         }
         if reply.version == self.agreed && reply.left.is_empty() {

@@ -365,9 +365,9 @@ fn elections_are_staggered() {
     };
     let mut most = 0;
     for _ in 0..20 * TIMEOUT {
-        for n in 0..3 {
-            run.nodes[n].multi.tick();
-            let electing = |g: &GroupId| run.nodes[n].multi.replica(*g).unwrap().is_electing();
+        for node in &mut run.nodes[..3] {
+            node.multi.tick();
+            let electing = |g: &GroupId| node.multi.replica(*g).unwrap().is_electing();
             most = most.max((1..=GROUPS).map(GroupId).filter(electing).count());
         }
         run.run_until_idle(None);

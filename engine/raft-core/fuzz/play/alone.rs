@@ -107,7 +107,7 @@ impl<'a> Alone<'a> {
 
     fn input(&mut self) {
         let input = self.bytes.below(40);
-        if self.core.is_stopped() && input % 2 == 0 {
+        if self.core.is_stopped() && input.is_multiple_of(2) {
             return self.crash();
         }
         match input {

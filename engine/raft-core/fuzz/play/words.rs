@@ -139,7 +139,7 @@ impl Reader<'_> {
         let list = |mask| nodes(mask).map(|n| NodeId(n + 1)).collect::<Vec<_>>();
         let kind = self.byte();
         let (voters, others) = (self.byte(), self.byte());
-        let outgoing = if kind % 3 == 0 { self.byte() } else { 0 };
+        let outgoing = if kind.is_multiple_of(3) { self.byte() } else { 0 };
         let valid = kind < 240;
         let taken = if valid { voters | outgoing } else { 0 };
         let next = if valid { others & outgoing & !voters } else { others >> 3 };
@@ -148,7 +148,7 @@ impl Reader<'_> {
             voters_outgoing: list(outgoing),
             learners: list(others & !taken),
             learners_next: list(next),
-            auto_leave: kind % 2 == 0 && (outgoing & 31 != 0 || !valid),
+            auto_leave: kind.is_multiple_of(2) && (outgoing & 31 != 0 || !valid),
         }
     }
 

@@ -158,11 +158,11 @@ impl Tail {
         if Shared::strong_count(&chunk) > 1 || self.open.is_some() {
             return;
         }
-        if let Some(inner) = Shared::get_mut(&mut chunk) {
-            if inner.entries.capacity() <= SPARE_ENTRIES_MAX {
-                inner.clear();
-                self.open = Some(chunk);
-            }
+        if let Some(inner) = Shared::get_mut(&mut chunk)
+            && inner.entries.capacity() <= SPARE_ENTRIES_MAX
+        {
+            inner.clear();
+            self.open = Some(chunk);
         }
     }
 

@@ -206,7 +206,7 @@ impl Cluster {
     pub(super) fn input(&mut self, n: usize, act: impl FnOnce(&mut RaftCore<Disk>)) {
         let now = self.common_clock;
         // In a third of the seeds, the hosts are crowded for most of the time.
-        let is_crowded = self.nodes[n].config.seed % 3 == 0 && self.inputs % 400 < 300;
+        let is_crowded = self.nodes[n].config.seed.is_multiple_of(3) && self.inputs % 400 < 300;
         if let Some(core) = &mut self.nodes[n].core {
             // With leases, the host updates the clock before any other input.
             now.into_iter().for_each(|now| core.handle_time(Tick(now)));

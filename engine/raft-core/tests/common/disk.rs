@@ -187,7 +187,7 @@ impl Storage for Disk {
             return Err(error);
         }
         let every = self.pending_every.get();
-        if every > 0 && self.reads.get() % every == 0 {
+        if every > 0 && self.reads.get().is_multiple_of(every) {
             return Err(StorageError::Pending);
         }
         let image = self.image.borrow();

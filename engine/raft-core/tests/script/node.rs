@@ -45,10 +45,10 @@ impl Node {
         for _ in 0..kept.min(self.writes.len()) {
             self.sync()?;
         }
-        if let Some((_, write)) = self.writes.front().filter(|_| torn) {
-            if let Some(snapshot) = write.snapshot.clone() {
-                self.disk.0.borrow_mut().machine = snapshot;
-            }
+        if let Some((_, write)) = self.writes.front().filter(|_| torn)
+            && let Some(snapshot) = write.snapshot.clone()
+        {
+            self.disk.0.borrow_mut().machine = snapshot;
         }
         self.writes.clear();
         self.to_apply.clear();

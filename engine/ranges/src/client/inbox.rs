@@ -47,10 +47,10 @@ impl Queue {
         self: &Arc<Self>,
         operation: Result<(Operation, usize), Failure>,
         timeout: Duration,
-    ) -> oneshot::Receiver<Reply> {
+    ) -> oneshot::AsyncReceiver<Reply> {
         let bytes = OVERHEAD_BYTES + operation.as_ref().map_or(0, |(_, bytes)| 2 * *bytes as u64);
         let is_full = self.in_flight_bytes.fetch_add(bytes, Relaxed) > IN_FLIGHT_BYTES_MAX;
-        let (reply, receiver) = oneshot::channel();
+        let (reply, receiver) = oneshot::async_channel();
         let caller = Caller { reply, queue: Arc::clone(self), bytes };
         let mut state = lock(&self.state);
         let failure = match operation {

@@ -220,7 +220,11 @@ impl<S: Service> Client<S> {
 
     /// Passes an operation to one of the routers.
     #[inline]
-    pub(crate) fn push(&self, operation: Encoded, timeout: Duration) -> oneshot::Receiver<Reply> {
+    pub(crate) fn push(
+        &self,
+        operation: Encoded,
+        timeout: Duration,
+    ) -> oneshot::AsyncReceiver<Reply> {
         self.routers.choose(&operation).push(operation, timeout)
     }
 

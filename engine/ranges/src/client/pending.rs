@@ -36,7 +36,7 @@ pub(super) type Decoder<T> = fn(Output) -> Result<T, String>;
 #[derive(Debug)]
 #[must_use = "dropping it cancels the request"]
 pub struct Pending<T, E> {
-    receiver: oneshot::Receiver<Reply>,
+    receiver: oneshot::AsyncReceiver<Reply>,
     decode: Decoder<T>,
     is_write: bool,
     /// Tells a waiting command at once that its caller has left.
@@ -46,7 +46,7 @@ pub struct Pending<T, E> {
 
 impl<T, E: DeserializeOwned> Pending<T, E> {
     pub(super) fn new(
-        receiver: oneshot::Receiver<Reply>,
+        receiver: oneshot::AsyncReceiver<Reply>,
         decode: Decoder<T>,
         is_write: bool,
     ) -> Self {
@@ -113,7 +113,7 @@ impl<F: Future> Future for Waitable<F> {
 }
 
 /// Returns the result of an operation without decoding it.
-pub(super) async fn encoded(receiver: oneshot::Receiver<Reply>, is_write: bool) -> Reply {
+pub(super) async fn encoded(receiver: oneshot::AsyncReceiver<Reply>, is_write: bool) -> Reply {
     receiver.await.unwrap_or_else(|_| Err(stopped(is_write).into()))
 }
 

@@ -49,13 +49,14 @@ pub struct BlockingScan<S: Service>(Scan<S>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanError<E> {
     key: Option<Bytes>,
-    rest: Option<KeyRange>,
+    /// Boxed to keep the results of scans small.
+    rest: Option<Box<KeyRange>>,
     error: Error<E>,
 }
 
 impl<E> ScanError<E> {
     pub(super) fn new(key: Option<Bytes>, rest: Option<KeyRange>, error: Error<E>) -> Self {
-        Self { key, rest, error }
+        Self { key, rest: rest.map(Box::new), error }
     }
 
     /// Returns the key that could not be read, unless the error concerns no single key.
@@ -66,7 +67,7 @@ impl<E> ScanError<E> {
     /// Returns the keys that the scan has not reached, without the [failed one](Self::key). Scan
     /// them to continue.
     pub fn rest(&self) -> Option<&KeyRange> {
-        self.rest.as_ref()
+        self.rest.as_deref()
     }
 
     /// Returns the cause.
@@ -166,7 +167,7 @@ impl<S: Service> Scan<S> {
     fn fail(&mut self, key: Option<Bytes>, error: Error<S::Error>) -> ScanError<S::Error> {
         (self.request, self.pending, self.failed) = (None, None, None);
         self.items.clear();
-        ScanError { key, rest: self.rest.take(), error }
+        ScanError::new(key, self.rest.take(), error)
     }
 }
 

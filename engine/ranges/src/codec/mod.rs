@@ -122,7 +122,8 @@ pub(crate) fn decode<T: DeserializeOwned>(
 #[inline]
 pub(crate) fn on_this_stack<T>(run: impl FnOnce() -> T) -> Option<T> {
     LACKS_STACK.set(false);
-    Some(run()).filter(|_| !LACKS_STACK.get())
+    let result = run();
+    (!LACKS_STACK.get()).then_some(result)
 }
 
 /// Calls `run` until none of its values has lacked stack. A call that has must fail without

@@ -96,7 +96,7 @@ pub enum ConnectError {
 /// client then finds all nodes and reconnects by itself, on a thread that ends with its last clone.
 pub fn connect<S: Service>(addresses: &str, options: ConnectOptions) -> Connecting<S> {
     let (client, inbox) = Client::detached(options.timeout);
-    let (sender, receiver) = oneshot::channel();
+    let (sender, receiver) = oneshot::async_channel();
     let start = || {
         let parse = |text: &str| text.parse().map_err(|cause| format!("address {text:?}: {cause}"));
         let seeds: Vec<Address> = addresses.split(',').map(parse).collect::<Result<_, _>>()?;
@@ -115,7 +115,7 @@ pub fn connect<S: Service>(addresses: &str, options: ConnectOptions) -> Connecti
 #[must_use = "dropping it closes the connections"]
 pub struct Connecting<S> {
     client: Client<S>,
-    receiver: oneshot::Receiver<Result<(), ConnectError>>,
+    receiver: oneshot::AsyncReceiver<Result<(), ConnectError>>,
     refusal: Option<ConnectError>,
 }
 

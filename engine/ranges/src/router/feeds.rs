@@ -104,7 +104,7 @@ async fn renew(link: Link, range: u64, number: u64) {
     let position = || {
         let shared = link.shared();
         let feed = shared.feeds.by_range.get(&range).filter(|feed| feed.number == number)?;
-        Some(Some(feed.position).filter(|_| !feed.listeners.is_empty()))
+        Some((!feed.listeners.is_empty()).then_some(feed.position))
     };
     while let Some(Some(since)) = position() {
         let Shared { node, router, .. } = *link.shared();
@@ -181,7 +181,7 @@ impl Listener {
         if !is_alerted() {
             {
                 let shared = &mut *self.link.shared();
-                let wait = Some(shared.wait_id).filter(|_| ms > 0);
+                let wait = (ms > 0).then_some(shared.wait_id);
                 shared.feeds.listeners.entry(self.id).and_modify(|state| state.wait = wait);
             }
             self.link.sleep(ms, "the key has not changed").await?;

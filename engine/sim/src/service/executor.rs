@@ -72,8 +72,8 @@ impl Executor {
         has_polled
     }
 
-    pub(super) fn timer(&self, at: Nanos) -> oneshot::Receiver<()> {
-        let (sender, receiver) = oneshot::channel();
+    pub(super) fn timer(&self, at: Nanos) -> oneshot::AsyncReceiver<()> {
+        let (sender, receiver) = oneshot::async_channel();
         self.timers.borrow_mut().insert((at, self.next_id()), sender);
         receiver
     }

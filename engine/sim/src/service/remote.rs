@@ -67,7 +67,7 @@ struct RemoteClient<S> {
     first_seed: usize,
     /// During the faults, one write to a socket in this many breaks its connection.
     fault_interval: u64,
-    timer: Option<(Nanos, oneshot::Receiver<()>)>,
+    timer: Option<(Nanos, oneshot::AsyncReceiver<()>)>,
 }
 
 impl<S: Service> World<S> {

@@ -47,7 +47,7 @@ impl Runtime {
 
     /// Submits a request of the operator on a node.
     pub(super) async fn call(&self, node: usize, request: (GroupId, Op)) -> Outcome {
-        let (sender, receiver) = oneshot::channel();
+        let (sender, receiver) = oneshot::async_channel();
         let recipient = Recipient::Operator(self.cluster().service().replies.len());
         self.cluster().service_mut().replies.push(Some(sender));
         self.cluster().call(node, request, Caller::Service(recipient));

@@ -102,7 +102,7 @@ impl<S: Service> World<S> {
 
     /// Starts a concurrent task. It runs whether or not its result is awaited.
     pub fn spawn<T: 'static>(&self, task: impl Future<Output = T> + 'static) -> Task<T> {
-        let (sender, receiver) = oneshot::channel();
+        let (sender, receiver) = oneshot::async_channel();
         self.runtime.executor().spawn(async move { drop(sender.send(task.await)) });
         Task(receiver)
     }
@@ -213,7 +213,7 @@ impl<S> fmt::Debug for World<S> {
 
 /// The result of [`World::spawn`]. Awaiting it panics if the task was cancelled.
 #[derive(Debug)]
-pub struct Task<T>(oneshot::Receiver<T>);
+pub struct Task<T>(oneshot::AsyncReceiver<T>);
 
 impl<T> Future for Task<T> {
     type Output = T;

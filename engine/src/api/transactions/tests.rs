@@ -304,7 +304,7 @@ fn nothing_waits_for_a_destroyed_group() {
     all.forget(state, GroupId(1));
     assert!(all.is_idle());
     groups.begin(0, b'd', &[0, 1], "later");
-    let replies = [b'a', b'b', b'd'].map(|name| groups.reply(0, name));
+    let replies = b"abd".map(|name| groups.reply(0, name));
     assert_eq!(replies, [Some(Some(&b"a?"[..])), Some(None), Some(None)]);
 }
 
@@ -334,7 +334,7 @@ fn only_the_callers_in_a_moving_queue_are_renewed() {
         entries.sort();
         entries
     };
-    assert_eq!(renewed(), [b'a', b'b', b'c'].map(entry));
+    assert_eq!(renewed(), b"abc".map(entry));
     // Group 1 does not reply. The first transaction is blocked, and the queue behind it stands.
     assert_eq!(renewed(), [entry(b'b')]);
 }

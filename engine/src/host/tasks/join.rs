@@ -36,7 +36,7 @@ pub enum TaskError {
 pub struct TaskHandle<T> {
     output: oneshot::Receiver<T>,
     /// Fires once the task's future has been dropped.
-    ended: oneshot::Receiver<Result<(), TaskError>>,
+    ended: oneshot::AsyncReceiver<Result<(), TaskError>>,
     signal: Arc<Signal>,
 }
 
@@ -49,7 +49,8 @@ pub(super) struct Control {
 impl<T> TaskHandle<T> {
     /// Creates the handle of a task on `shard`, with the sender of the task's output.
     pub(super) fn new(shard: &Arc<mesh::Waker>) -> (Self, oneshot::Sender<T>, Control) {
-        let ((send_output, output), (send_ended, ended)) = (oneshot::channel(), oneshot::channel());
+        let (send_output, output) = oneshot::channel();
+        let (send_ended, ended) = oneshot::async_channel();
         let signal = Signal::new(Arc::clone(shard));
         let control =
             Control { ended: GuardedSender::new(send_ended), signal: Arc::clone(&signal) };
@@ -66,7 +67,6 @@ impl<T> TaskHandle<T> {
         if !has_ended && blocking::refuse("TaskHandle::wait") {
             return Err(TaskError::WouldBlock);
         }
-        // The receiver's own blocking call panics if the handle has been polled before.
         futures_lite::future::block_on(self)
     }
 

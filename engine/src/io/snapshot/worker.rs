@@ -233,14 +233,14 @@ impl Files {
                 Vec::new()
             }
             SnapshotJob::Piece(data) => {
-                if let Some(creating) = &mut self.creating {
-                    if let Err(error) = creating.piece(&data) {
-                        warn(creating.group, &error);
-                        creating.writer = None;
-                        // Free the space now: chunks may keep arriving for a long time.
-                        let index = creating.meta.last.index;
-                        self.dir.discard(creating.group, index, Unfinished::Creating);
-                    }
+                if let Some(creating) = &mut self.creating
+                    && let Err(error) = creating.piece(&data)
+                {
+                    warn(creating.group, &error);
+                    creating.writer = None;
+                    // Free the space now: chunks may keep arriving for a long time.
+                    let index = creating.meta.last.index;
+                    self.dir.discard(creating.group, index, Unfinished::Creating);
                 }
                 vec![SnapshotEvent::Wrote]
             }

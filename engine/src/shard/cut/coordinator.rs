@@ -180,10 +180,10 @@ impl<S: Storage> Shard<S> {
             coordinator.running.take_if(|a| a.awaited.is_empty() || a.deadline <= now)
         {
             self.end_cut_round(attempt, io);
-        } else if coordinator.running.is_none() {
-            if let Some((options, caller)) = coordinator.queue.pop_front() {
-                self.begin_cut(options, caller, io);
-            }
+        } else if coordinator.running.is_none()
+            && let Some((options, caller)) = coordinator.queue.pop_front()
+        {
+            self.begin_cut(options, caller, io);
         }
     }
 

@@ -56,10 +56,10 @@ impl DiskRecovery {
         newest_file: impl FnOnce() -> Option<SnapshotMeta>,
     ) -> Result<Option<SnapshotMeta>, String> {
         self.check_log_end(log.last_index())?;
-        if self.snapshot.last.index.next() < log.first_index() {
-            if let Some(file) = newest_file() {
-                (self.snapshot, self.must_restore) = (file, true);
-            }
+        if self.snapshot.last.index.next() < log.first_index()
+            && let Some(file) = newest_file()
+        {
+            (self.snapshot, self.must_restore) = (file, true);
         }
         Ok(Some(self.snapshot.clone()).filter(|meta| meta.last.index > Index(0)))
     }

@@ -125,7 +125,7 @@ impl Forwarding {
         let hint = match stream.error {
             Some(RequestError::NotLeader { leader }) => Some(leader),
             Some(RequestError::Busy { .. } | RequestError::Replaying) => Some(stream.receiver),
-            _ => stream.leader.filter(|_| stream.failures % 2 == 0),
+            _ => stream.leader.filter(|_| stream.failures.is_multiple_of(2)),
         };
         if let Some(hinted) = nodes.clone().find(|node| Some(*node) == hint) {
             return hinted;

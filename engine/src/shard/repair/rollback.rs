@@ -139,10 +139,10 @@ impl Repair {
 
     /// Reports that the marks of [`Shard::stop_rolled_back`] are durable.
     pub(in crate::shard) fn rollback_recorded(&self, ctx: &Context<impl Storage>) {
-        if let Some(incarnations) = self.incarnations.as_ref() {
-            if !ctx.failed {
-                incarnations.shard_stopped();
-            }
+        if let Some(incarnations) = self.incarnations.as_ref()
+            && !ctx.failed
+        {
+            incarnations.shard_stopped();
         }
     }
 }

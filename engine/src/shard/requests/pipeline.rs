@@ -107,10 +107,10 @@ impl Pipelines {
         to: &ReplyTo,
     ) -> Option<RequestError> {
         let pipeline = to.pipeline()?;
-        if self.has_fences() {
-            if let Some(error) = self.fence(group, to) {
-                return Some(error);
-            }
+        if self.has_fences()
+            && let Some(error) = self.fence(group, to)
+        {
+            return Some(error);
         }
         // A parked request can outlive its peer connection, and with it its fence.
         if matches!(to, ReplyTo::Forwarded(from) if !forwarding.is_origin_connected(from)) {

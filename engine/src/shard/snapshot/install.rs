@@ -34,7 +34,7 @@ pub(super) struct Staging {
 impl Staging {
     /// Returns the snapshot while its restore is incomplete.
     pub(super) fn unfinished(&self) -> Option<(&Arrived, Source)> {
-        Some((&self.arrived, self.source)).filter(|_| !self.complete)
+        (!self.complete).then_some((&self.arrived, self.source))
     }
 
     /// Whether a chunk of this snapshot is expected. Events of an aborted restore may arrive late.

@@ -274,7 +274,7 @@ impl StateMachine for Repeating {
         while let Some((.., reply)) = batch.next_entry() {
             self.steps += 1;
             reply.push(self.steps);
-            if self.steps % 3 > 0 {
+            if !self.steps.is_multiple_of(3) {
                 batch.repeat_entry();
             }
         }

@@ -27,12 +27,11 @@ impl<S: Storage> Shard<S> {
         {
             return self.reject(group, to, error, io);
         }
-        if self.ctx.is_on_disk {
-            if let Some(cause) =
+        if self.ctx.is_on_disk
+            && let Some(cause) =
                 self.disk.refusal(&self.ctx, &self.leadership, &self.monitor, group, &op)
-            {
-                return self.refuse(group, to, cause.retry_after(), io);
-            }
+        {
+            return self.refuse(group, to, cause.retry_after(), io);
         }
         let unix_ms = self.ctx.unix_ms;
         let Some(replica) = self.ctx.replicas.get(group) else { return };

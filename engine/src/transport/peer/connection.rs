@@ -243,7 +243,7 @@ impl PeerConnection {
     pub(super) fn dial_is_pending(&mut self) {
         self.backoff.shorten();
         self.pending_dials += 1;
-        self.repeats_dial = self.pending_dials % PENDING_DIALS_MAX != 0;
+        self.repeats_dial = !self.pending_dials.is_multiple_of(PENDING_DIALS_MAX);
     }
 
     pub(super) fn down(&mut self, own: NodeId, now: Instant) {

@@ -60,7 +60,7 @@ fn check_bootstrap(theirs: &Hello, own: &Hello) -> Result<(), HelloError> {
 pub(super) fn plan_dial(tls: Option<&Tls>, failed_dials: usize) -> (usize, Option<&Tls>) {
     match tls {
         Some(tls) if tls.is_optional() => {
-            (failed_dials / 2, (failed_dials % 2 == 0).then_some(tls))
+            (failed_dials / 2, failed_dials.is_multiple_of(2).then_some(tls))
         }
         _ => (failed_dials, tls),
     }

@@ -276,7 +276,7 @@ impl Verifier {
         peer.remembers |= theirs.remembers();
         if direction == Direction::Outbound {
             peer.answer = Some(theirs.clone());
-            peer.key_groups = Some(theirs.key_groups).filter(|_| !theirs.is_new);
+            peer.key_groups = (!theirs.is_new).then_some(theirs.key_groups);
             self.observe_address(run, Some(theirs));
         }
         let is_located = self.locate(run, theirs.may_have_moved).is_ok();

@@ -229,7 +229,7 @@ impl Lua {
         self.charge(0);
         let result = {
             // SAFETY: nothing in this block changes the stack or raises a Lua error.
-            let args: SmallVec<[&[u8]; 16]> =
+            let args: SmallVec<&[u8], 16> =
                 (1..=self.top()).map(|index| unsafe { self.pinned_bytes(index) }).collect();
             // SAFETY: `State::enter` borrows the host for the whole run.
             ask(unsafe { host.as_mut() }, &args)

@@ -281,7 +281,7 @@ fn run(seed: u64) -> Result<usize, &'static str> {
         }
     }
     (0..600).try_for_each(|_| world.step(false))?;
-    if seed % 4 == 0 {
+    if seed.is_multiple_of(4) {
         world.change_while_blocked()?;
         (0..600).try_for_each(|_| world.step(false))?;
     }

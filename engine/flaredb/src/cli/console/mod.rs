@@ -123,7 +123,7 @@ pub fn top(options: &TopOptions) -> Result<ExitCode, ConsoleError> {
     let overview = Overview::between(&before, &nodes.sample());
     print_stdout(&match options.nodes.json {
         true => serde_json::to_string_pretty(&overview)? + "\n",
-        false => top::text(&overview, COLUMNS)?,
+        false => top::text(&overview, COLUMNS),
     });
     Ok(exit_code(&overview))
 }

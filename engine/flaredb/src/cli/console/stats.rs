@@ -422,7 +422,7 @@ mod tests {
             "group 8 on node 2: new\n",
             "group 1 on node 2: creating\n",
         ];
-        let (status, top) = (status::text(&overview), top::text(&overview, COLUMNS).unwrap());
+        let (status, top) = (status::text(&overview), top::text(&overview, COLUMNS));
         assert!(status.contains(&lines.join("  ")), "{status}");
         assert!(top.contains(&lines.join("snapshot ")), "{top}");
         assert!(overview.is_healthy());
@@ -433,7 +433,7 @@ mod tests {
         let mut state = old_state(1);
         state["transfers"] = Value::Array((1..=12).map(sending).collect());
         let overview = overview(&[&state]);
-        let (status, top) = (status::text(&overview), top::text(&overview, COLUMNS).unwrap());
+        let (status, top) = (status::text(&overview), top::text(&overview, COLUMNS));
         for (text, shown) in [(status, 10), (top, 6)] {
             assert_eq!(text.matches("sending").count(), shown, "{text}");
             assert!(text.contains(&format!("transfers not shown: {}\n", 12 - shown)), "{text}");

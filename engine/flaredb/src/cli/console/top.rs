@@ -73,19 +73,19 @@ fn wait_for_quit(timeout: Duration) -> std::io::Result<bool> {
 }
 
 /// Renders the overview as text that is `columns` wide, for use without a terminal.
-pub(super) fn text(overview: &Overview, columns: u16) -> Result<String, std::io::Error> {
+pub(super) fn text(overview: &Overview, columns: u16) -> String {
     let cores = overview.cores().count();
     let notices = notices(overview);
     let lines = 8 + notices.len() + overview.nodes_expected() + cores + overview.groups.len();
     let height = u16::try_from(lines).unwrap_or(u16::MAX).min(u16::MAX / columns);
-    let mut terminal = Terminal::new(TestBackend::new(columns, height))?;
-    let drawn = terminal.draw(|frame| screen(frame, overview, notices, &VecDeque::new()))?;
+    let Ok(mut terminal) = Terminal::new(TestBackend::new(columns, height));
+    let Ok(drawn) = terminal.draw(|frame| screen(frame, overview, notices, &VecDeque::new()));
     let cells = drawn.buffer.content().chunks(usize::from(columns));
     let line = |cells: &[ratatui::buffer::Cell]| {
         let line: String = cells.iter().map(ratatui::buffer::Cell::symbol).collect();
         line.trim_end().to_owned() + "\n"
     };
-    Ok(cells.map(line).collect())
+    cells.map(line).collect()
 }
 
 fn screen(
@@ -347,17 +347,17 @@ mod tests {
 
     #[test]
     fn a_narrow_terminal_shows_less_but_nothing_in_part() {
-        let wide = text(&overview(), 200).unwrap();
+        let wide = text(&overview(), 200);
         let words: Vec<&str> =
             wide.lines().flat_map(|line| line.split("  ")).map(str::trim).collect();
         for columns in [20, 40, 60, 80, 100] {
-            let text = text(&overview(), columns).unwrap();
+            let text = text(&overview(), columns);
             for word in text.lines().skip(1).flat_map(|line| line.split("  ")).map(str::trim) {
                 assert!(words.contains(&word), "{word} at {columns} columns:\n{text}");
             }
         }
         assert!(!overview().is_healthy());
-        let usual = text(&overview(), 80).unwrap();
+        let usual = text(&overview(), 80);
         for word in ["1 of 2 nodes", "10.20.30.41:7000", "131.1 ms", "10.20.30.42:7000   missing"] {
             assert!(usual.contains(word), "{word}:\n{usual}");
         }

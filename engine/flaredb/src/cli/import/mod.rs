@@ -213,7 +213,7 @@ fn applier(
     let filter = Filter::without_expiry(database, destination.value_bytes_max()?);
     let filter = filter.with_databases(destination.dialer().databases());
     let applier = Applier::new(committer, filter, options.skip_unsupported);
-    Ok(applier.with_memory_check(Some(destination).filter(|_| !options.skip_memory_check)))
+    Ok(applier.with_memory_check((!options.skip_memory_check).then_some(destination)))
 }
 
 /// Marks the target's keys for deletion, once they are saved and their replacement is spooled.

@@ -351,7 +351,10 @@ fn cuts_over(seed: u64, bug: Option<Bug>) -> bool {
     let mut world = World { seed, bug, ..World::default() };
     for key in 0..32 {
         world.write(&format!("rpush {key} 0"));
-        world.write(&format!("pexpireat {key} {}", if seed % 2 == 0 { 3 + key } else { 999 }));
+        world.write(&format!(
+            "pexpireat {key} {}",
+            if seed.is_multiple_of(2) { 3 + key } else { 999 }
+        ));
     }
     let dir = tempfile::tempdir().unwrap();
     let mut spool = Spool::open(dir.path().into()).unwrap();
@@ -375,7 +378,7 @@ fn cuts_over(seed: u64, bug: Option<Bug>) -> bool {
         world.borrow_mut().has_faults = has_faults;
         let result = postponed.restore_after(now() + 4, times, applier.committer());
         world.borrow_mut().has_faults = false;
-        if result.is_err() || seed % 8 == 0 {
+        if result.is_err() || seed.is_multiple_of(8) {
             applier = start(world).unwrap();
             if !has(Bug::RestorationNotUndone) {
                 assert!(!undo(backup(), now, applier.committer()).unwrap());

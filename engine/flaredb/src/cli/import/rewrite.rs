@@ -158,8 +158,10 @@ impl<'a> Rewriter<'a> {
                 let (pairs, options) = rest.split_at(count.min(rest.len()));
                 let options = self.options(options, 0)?;
                 pairs
-                    .chunks_exact(2)
-                    .try_for_each(|pair| emit(&[b"set", pair[0], pair[1]], &options))
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .try_for_each(|[key, value]| emit(&[b"set", key, value], &options))
             }
             (ImportRule::Expire(unit), [key, time, ..]) => {
                 emit(&[b"pexpireat", key, &self.deadline(unit.as_bytes(), time)?], &[])

@@ -147,11 +147,11 @@ impl Store for Target {
         let retry = |(Failure::Transient(why) | Failure::Refused(why))| Failure::Transient(why);
         let reply = self.exchange(&mut node, &commands).map_err(retry)?.pop();
         self.connection = Some((node, false));
-        if let Some(Reply::Array(page)) = reply {
-            if let [Reply::Bulk(cursor), Reply::Array(keys)] = &page[..] {
-                let keys = keys.iter().filter_map(Reply::as_bytes).map(<[u8]>::to_vec);
-                return Ok((cursor.clone(), keys.collect()));
-            }
+        if let Some(Reply::Array(page)) = reply
+            && let [Reply::Bulk(cursor), Reply::Array(keys)] = &page[..]
+        {
+            let keys = keys.iter().filter_map(Reply::as_bytes).map(<[u8]>::to_vec);
+            return Ok((cursor.clone(), keys.collect()));
         }
         Err(Failure::Refused("malformed reply to SCAN".into()))
     }

@@ -28,11 +28,10 @@ pub(crate) fn hash(seed: u64, bytes: &[u8]) -> u64 {
     #[cfg(test)]
     HASHED_BYTES.set(HASHED_BYTES.get() + bytes.len());
     let mut state = mix(seed ^ K0, (bytes.len() as u64) ^ K1);
-    let mut words = bytes.chunks_exact(8);
-    for word in &mut words {
+    let (words, rest) = bytes.as_chunks::<8>();
+    for word in words {
         state = mix(state ^ word_of(word), K2);
     }
-    let rest = words.remainder();
     if !rest.is_empty() {
         state = mix(state ^ word_of(rest), K1);
     }

@@ -87,9 +87,7 @@ impl Head {
     }
 
     fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let mut words = bytes
-            .chunks_exact(8)
-            .filter_map(|word| Some(u64::from_le_bytes(word.try_into().ok()?)));
+        let mut words = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes);
         let (hash, fields, version) = (words.next()?, words.next()?, words.next()?);
         let has_ttl = fields & Self::HAS_TTL != 0;
         Some(Self { hash, fields: fields & !Self::HAS_TTL, version, has_ttl })

@@ -66,7 +66,7 @@ impl<'a> ScriptCall<'a> {
             | flag(is_selected, IS_SELECTED)
             | flag(self.is_sort, SORT)
             | flag(self.is_command, COMMAND);
-        let mut head = SmallVec::<[_; 4]>::from_iter([Byte(flags)]);
+        let mut head = SmallVec::<_, 4>::from_iter([Byte(flags)]);
         head.extend(is_selected.then(|| Varint(self.database.number())));
         head.extend(self.caller.map(|_| Varint(RESTRICTED)));
         head.push(Varint(self.keys.len() as u64));

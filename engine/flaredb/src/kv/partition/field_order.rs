@@ -63,7 +63,7 @@ impl Partition {
         let head = record.head()?;
         let fields = head.fields as usize;
         let old = order_of(record).or((fields == added.len()).then_some(&[]))?;
-        let mut order = SmallVec::<[u8; 256]>::new();
+        let mut order = SmallVec::<u8, 256>::new();
         if fields <= FIELDS_MAX {
             let is_pruned = old.len() / 4 > 2 * fields;
             let names = self.fields.of(head.hash).take_while(|_| is_pruned).map(field);
@@ -87,14 +87,14 @@ impl Partition {
         &self,
         record: &Record,
     ) -> Option<impl Iterator<Item = &Record> + use<'_>> {
-        let mut ranks = SmallVec::<[_; 32]>::from_iter(fingerprints(order_of(record)?).zip(0u32..));
+        let mut ranks = SmallVec::<_, 32>::from_iter(fingerprints(order_of(record)?).zip(0u32..));
         ranks.sort_unstable();
         let rank = |record: &Record| {
             let wanted = fingerprint(field(record));
             ranks.binary_search_by_key(&wanted, |(it, _)| *it).map_or(u32::MAX, |at| ranks[at].1)
         };
         let fields = self.fields.of(record.head()?.hash).map(|record| (rank(record), record));
-        let mut fields = SmallVec::<[_; 32]>::from_iter(fields);
+        let mut fields = SmallVec::<_, 32>::from_iter(fields);
         fields.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| field(a.1).cmp(field(b.1))));
         Some(fields.into_iter().map(|(_, record)| record))
     }
@@ -109,5 +109,5 @@ impl Partition {
 }
 
 fn fingerprints(order: &[u8]) -> impl Iterator<Item = Fingerprint> {
-    order.chunks_exact(4).filter_map(|bytes| bytes.try_into().ok())
+    order.as_chunks().0.iter().copied()
 }

@@ -5,7 +5,6 @@
 //! allocate, and the caller decides the reply to malformed bytes.
 
 use engine::Op;
-use smallvec::smallvec;
 
 use super::checked::is_checked;
 use super::excerpt::ExcerptQuery;
@@ -256,10 +255,10 @@ impl<'a> Envelope<'a> {
 
     /// Returns the number of [keys](Envelope::keys), and their distinct slots in ascending order.
     pub(crate) fn slots(&self) -> (usize, SlotList) {
-        if self.transaction.is_none() {
-            if let Keys::One(key) = Keys::of(self.inner) {
-                return (1, smallvec![slot_of(key)]);
-            }
+        if self.transaction.is_none()
+            && let Keys::One(key) = Keys::of(self.inner)
+        {
+            return (1, [slot_of(key)].into());
         }
         let mut slots: SlotList = self.map_keys(true, slot_of);
         let count = slots.len();

@@ -183,7 +183,7 @@ impl Partition {
                 {
                     return Err(RestoreError("slot range does not match this group"));
                 }
-                self.fields.resume(rest.chunks_exact(8).map(|mut number| number.get_u64_le()));
+                self.fields.resume(rest.as_chunks().0.iter().copied().map(u64::from_le_bytes));
                 self.restoring = RestoreState::Records { sum: 0 };
             }
             (TIMES, RestoreState::Records { sum }) if rest.len() == 16 => {

@@ -91,7 +91,7 @@ impl Tracker {
         Self {
             slots,
             next_key: Some(0),
-            next_session: Some(0).filter(|_| !Plant::SessionsDropped.is_enabled()),
+            next_session: (!Plant::SessionsDropped.is_enabled()).then_some(0),
             hashes: BTreeMap::new(),
             renamed: BTreeSet::new(),
             marks: BTreeSet::new(),

@@ -57,9 +57,9 @@ pub(in crate::kv) struct FieldsPosition {
     ttl_index: TtlPosition,
 }
 
-fn name(hash: u64, field: &[u8]) -> SmallVec<[u8; 64]> {
-    let mut name = SmallVec::<[u8; 64]>::from_slice(&hash.to_le_bytes());
-    name.extend_from_slice(field);
+fn name(hash: u64, field: &[u8]) -> SmallVec<u8, 64> {
+    let mut name = SmallVec::<u8, 64>::from(&hash.to_le_bytes());
+    name.extend_from_slice_copy(field);
     name
 }
 
@@ -137,7 +137,7 @@ impl Fields {
     /// Loads the slots of the first [`LOOK_AHEAD`] of these fields into the CPU cache.
     pub(in crate::kv) fn prefetch<'a>(&self, hash: u64, fields: impl Iterator<Item = &'a [u8]>) {
         let places = fields.take(LOOK_AHEAD).map(|field| self.table.place(&name(hash, field)));
-        self.table.fetch(&SmallVec::<[u64; LOOK_AHEAD]>::from_iter(places));
+        self.table.fetch(&SmallVec::<u64, LOOK_AHEAD>::from_iter(places));
     }
 
     /// Loads the records that [`Fields::page`] will visit into the CPU cache.

@@ -34,7 +34,7 @@ pub(in crate::kv) struct Session {
 struct CachedReply {
     /// `None` if the write has not recorded it.
     slot: Option<u16>,
-    answer: SmallVec<[u8; 16]>,
+    answer: SmallVec<u8, 16>,
 }
 
 /// Cached replies by write. Most sessions have one at a time, which needs no tree.
@@ -124,7 +124,7 @@ impl Session {
 
     pub(in crate::kv) fn keep(&mut self, write: u64, slot: Option<u16>, answer: &[u8]) {
         self.note_slot(slot);
-        self.insert(write, CachedReply { slot, answer: SmallVec::from_slice(answer) });
+        self.insert(write, CachedReply { slot, answer: SmallVec::from(answer) });
     }
 
     fn insert(&mut self, write: u64, cached: CachedReply) {
@@ -210,7 +210,7 @@ impl Session {
                 (slot, reader.0) = take_value(reader.0)?;
             }
             let answer = reader.bytes().filter(|_| session.answers.get(write).is_none())?;
-            session.insert(write, CachedReply { slot, answer: SmallVec::from_slice(answer) });
+            session.insert(write, CachedReply { slot, answer: SmallVec::from(answer) });
         }
         Some((number, session))
     }

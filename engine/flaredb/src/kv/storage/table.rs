@@ -320,10 +320,10 @@ impl Table {
         if let Some(cursor) = &mut self.cursor {
             cursor.before_change(&mut self.segments[segment], slot);
         }
-        if let Some(journal) = &mut self.journal {
-            if let Some(record) = self.segments[segment].record(slot) {
-                journal.save(record.key(), Some(record));
-            }
+        if let Some(journal) = &mut self.journal
+            && let Some(record) = self.segments[segment].record(slot)
+        {
+            journal.save(record.key(), Some(record));
         }
     }
 

@@ -113,10 +113,10 @@ impl Protocol for Connection {
             self.settle_probe(ticket, &outcome, context);
         } else if is_job(ticket) {
             self.settle_job(ticket, outcome, context);
-        } else if let Some(outcome) = self.settle_clock(ticket, outcome, context) {
-            if let Some(outcome) = self.settle_moved(ticket, outcome) {
-                self.complete(ticket, outcome, context);
-            }
+        } else if let Some(outcome) = self.settle_clock(ticket, outcome, context)
+            && let Some(outcome) = self.settle_moved(ticket, outcome)
+        {
+            self.complete(ticket, outcome, context);
         }
         self.advance(context);
         if self.queue.is_empty() {

@@ -234,12 +234,11 @@ impl Connection {
         match executed {
             Ok(Action::Keyed(op) | Action::Transform(op, _)) => {
                 let values = spec.values(args.len());
-                if let (true, Op::Read(query), None) = (direct, &op, self.trace.transform) {
-                    if !self.submits_script(spec)
-                        && self.answer_now(query, span, values, context, reader)
-                    {
-                        return;
-                    }
+                if let (true, Op::Read(query), None) = (direct, &op, self.trace.transform)
+                    && !self.submits_script(spec)
+                    && self.answer_now(query, span, values, context, reader)
+                {
+                    return;
                 }
                 return self.submit_keyed(op, values, path, context);
             }

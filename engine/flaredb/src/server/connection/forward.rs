@@ -112,10 +112,10 @@ impl Connection {
             return self.abandon_watching();
         }
         let is_unshaped = !self.forwarded.is_busy() && keys == 1 && !request.has_script();
-        if std::mem::replace(&mut self.forwarded.has_unshaped, is_unshaped) {
-            if let Some(first) = self.forwarded.waiting.front_mut() {
-                first.shape = Shape::of(&first.op, 1);
-            }
+        if std::mem::replace(&mut self.forwarded.has_unshaped, is_unshaped)
+            && let Some(first) = self.forwarded.waiting.front_mut()
+        {
+            first.shape = Shape::of(&first.op, 1);
         }
         let mut shape = if is_unshaped { None } else { Shape::of(&op, keys) };
         if shape.is_none() && slots.len() > 1 && self.batches_moves(context.view()) {

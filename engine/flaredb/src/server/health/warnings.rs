@@ -25,7 +25,7 @@ const SHARDS_PER_CHECK: usize = 128;
 
 /// `checks` have passed since the last new sign. The first ones suffice to log a warning.
 fn is_collection_due(checks: usize, shards: usize) -> bool {
-    checks < 5 || checks % shards.div_ceil(SHARDS_PER_CHECK).clamp(1, 15) == 0
+    checks < 5 || checks.is_multiple_of(shards.div_ceil(SHARDS_PER_CHECK).clamp(1, 15))
 }
 
 /// Starts the thread.

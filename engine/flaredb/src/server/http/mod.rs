@@ -132,7 +132,7 @@ enum Scope {
 
 /// Returns this node's state, and then those of its peers.
 async fn states(source: &Source, scope: Scope) -> Result<Vec<NodeState>, Failure> {
-    let server = Some(Arc::clone(&source.server)).filter(|_| scope == Scope::Cluster);
+    let server = (scope == Scope::Cluster).then_some(Arc::clone(&source.server));
     let collect = || server.map(|server| server.collect_states(cluster::REPLY_TIMEOUT));
     let (peers, health) = (tokio::task::spawn_blocking(collect), cluster_health(source).await?);
     let mut states = vec![NodeState::of(source, &health).await];

@@ -145,7 +145,7 @@ impl BlockingJob {
         let has_ended = self.unblock.is_some() || is_late && self.was_empty;
         match self.phase {
             Phase::Attempt { paused_until_ms: Some(at), .. } if is_due(at) => {
-                self.resume(Outcomes::from_buf([Ok(Bytes::new())]), cluster)
+                self.resume(Outcomes::from([Ok(Bytes::new())]), cluster)
             }
             Phase::Attempt { .. } => Next::Wait,
             _ if has_ended && !self.command.has_session() => Next::Finish(Ok(self.empty_reply())),

@@ -1,7 +1,6 @@
 //! Learns the outcome of a write after it was lost, by a [fence](crate::kv::resend).
 
 use engine::{Op, RequestError};
-use smallvec::smallvec;
 
 use super::attempt::Attempt;
 use super::{Cluster, Next, Outcomes, WAIT_MS_MAX};
@@ -26,7 +25,7 @@ impl FenceJob {
 
     pub(super) fn start(&mut self, cluster: Cluster<'_>) -> Next {
         let (slot, entry) = self.lease.fence(cluster.unix_ms);
-        let attempt = Attempt::new(Op::Write(entry), smallvec![slot], true, cluster.unix_ms);
+        let attempt = Attempt::new(Op::Write(entry), [slot].into(), true, cluster.unix_ms);
         cluster.server.counters(cluster.shard).write_fences.add(1);
         let next = self.attempt.insert(attempt).start(cluster);
         self.follow(next, cluster)

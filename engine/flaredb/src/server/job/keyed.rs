@@ -62,10 +62,10 @@ impl KeyedJob {
     }
 
     pub(super) fn with_options(mut self, options: CommitOptions) -> Self {
-        if let Some(slot) = options.locator.as_deref().map(slot_of) {
-            if let Err(place) = self.slots.binary_search(&slot) {
-                self.slots.insert(place, slot);
-            }
+        if let Some(slot) = options.locator.as_deref().map(slot_of)
+            && let Err(place) = self.slots.binary_search(&slot)
+        {
+            self.slots.insert(place, slot);
         }
         Self { options, ..self }
     }

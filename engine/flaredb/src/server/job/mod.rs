@@ -48,9 +48,9 @@ pub(super) const LOST: RequestError = RequestError::Uncertain { id: LogId::new(T
 pub(super) type Delegates = Vec<Delegate<bytes::Bytes>>;
 
 /// The requests of a round.
-type Requests = SmallVec<[(GroupId, Op); 1]>;
+type Requests = SmallVec<(GroupId, Op), 1>;
 /// The outcomes of a round, in the order of its requests. Most rounds have one.
-type Outcomes = SmallVec<[Outcome; 1]>;
+type Outcomes = SmallVec<Outcome, 1>;
 
 /// How long a command waits for the new owner of its slot. Covers the election of a leader.
 pub(super) const WAIT_MS_MAX: u64 = 5000;
@@ -259,7 +259,7 @@ impl Round {
     fn add(&mut self, index: usize, outcome: Outcome) -> Option<Outcomes> {
         if self.outcomes.is_empty() {
             assert!(std::mem::take(&mut self.awaited) == 1, "a request has one outcome");
-            return Some(SmallVec::from_buf([outcome]));
+            return Some(SmallVec::from([outcome]));
         }
         let earlier = self.outcomes[index].replace(outcome);
         assert!(earlier.is_none(), "a request has one outcome");

@@ -206,11 +206,11 @@ impl Sequencer {
         mut outcome: Option<Outcome>,
         scripts: ScriptUsage,
     ) {
-        if let Some(Ok(reply)) = &mut outcome {
-            if let Some(Verdict::Done { answer, messages, .. }) = Verdict::of_reply(reply) {
-                publish_messages(&self.server, messages);
-                *reply = answer.into();
-            }
+        if let Some(Ok(reply)) = &mut outcome
+            && let Some(Verdict::Done { answer, messages, .. }) = Verdict::of_reply(reply)
+        {
+            publish_messages(&self.server, messages);
+            *reply = answer.into();
         }
         if let Some(waiter) = waiter.upgrade() {
             waiter.settle(Settled { outcome, scripts });

@@ -75,10 +75,10 @@ impl Sequencer {
         if let Some((anchor, replica_sets)) = self.follow_hints(queue, &run, context) {
             server.counters(self.shard).contended_commands.add(run.shape.requests() as u64);
             let leader = view.leader(server.slot_table().group_of(anchor.slot()));
-            if let Some(node) = leader.filter(|node| *node != view.node()) {
-                if self.delegate(node, anchor, replica_sets, &run, &waiter, context) {
-                    return;
-                }
+            if let Some(node) = leader.filter(|node| *node != view.node())
+                && self.delegate(node, anchor, replica_sets, &run, &waiter, context)
+            {
+                return;
             }
             if self.server.has_sequencer(anchor.core()) {
                 let input = Input::Run(QueueId::Contended(anchor, replica_sets), run, waiter);

@@ -140,7 +140,7 @@ fn run_sequential(client: usize, shared: &Shared) -> Log {
         // Sometimes picks any node, which may wrongly believe that it leads.
         let node = if rng.below(24) == 0 { any } else { cluster.leader(&key).unwrap_or(any) };
         // Short timeouts let some clients move on while a node is paused.
-        let timeout = if client % 2 == 0 { 250 } else { *rng.pick(&[500, 1000, 5000]) };
+        let timeout = if client.is_multiple_of(2) { 250 } else { *rng.pick(&[500, 1000, 5000]) };
         let timeout = Duration::from_millis(timeout);
         let words = action.words(&key);
         let started = shared.now();
@@ -251,7 +251,7 @@ impl Load {
             let shared = Arc::clone(&shared);
             let run: fn(usize, &Shared) -> Log = if client >= writers {
                 run_reader
-            } else if client % PIPELINING_EVERY == 0 {
+            } else if client.is_multiple_of(PIPELINING_EVERY) {
                 run_pipelined
             } else {
                 run_sequential

@@ -21,7 +21,7 @@ use crate::sync::lock;
 /// Collecting the routes visits every range, so all connections share the result for this long.
 const ROUTES_AGE_MS_MAX: u64 = 250;
 
-type Submit = dyn Fn(Encoded, Duration) -> oneshot::Receiver<Reply> + Send + Sync;
+type Submit = dyn Fn(Encoded, Duration) -> oneshot::AsyncReceiver<Reply> + Send + Sync;
 type Locate = dyn Fn(&NodeSpec) -> Option<Member> + Send + Sync;
 
 /// A node's routers, tokens and routes, for its remote clients.
@@ -56,7 +56,11 @@ impl Gateway {
         }
     }
 
-    pub(super) fn submit(&self, operation: Encoded, timeout: Duration) -> oneshot::Receiver<Reply> {
+    pub(super) fn submit(
+        &self,
+        operation: Encoded,
+        timeout: Duration,
+    ) -> oneshot::AsyncReceiver<Reply> {
         (self.submit)(operation, timeout)
     }
 

@@ -56,7 +56,7 @@ enum Stage {
 
 #[derive(Debug)]
 struct Call {
-    receiver: oneshot::Receiver<inbox::Reply>,
+    receiver: oneshot::AsyncReceiver<inbox::Reply>,
     is_write: bool,
     waker: Arc<CallWaker>,
     /// A waiting command ends with it.

@@ -123,7 +123,8 @@ impl Cluster {
         object.requests += 1;
         let adds = fed.is_some() || !blocks && rng.one_in(if object.has_backlog { 2 } else { 3 });
         let verb = if adds {
-            let key = Some(fed.map_or(rng.index(2), |(_, key)| key)).filter(|_| !rng.one_in(3));
+            let key = fed.map_or(rng.index(2), |(_, key)| key);
+            let key = (!rng.one_in(3)).then_some(key);
             object.addition(key, &mut self.reshard.last_id, rng)
         } else {
             object.consumption(rng)

@@ -141,10 +141,10 @@ impl Kv {
 
     /// Notes a key that a distributed transaction may have written.
     pub(super) fn note_unlocked(&mut self, key: &[u8]) {
-        if let Some(waiters) = &mut self.waiters {
-            if !CollectionPlant::CommitWakesNobody.is_enabled() {
-                waiters.note_write(Keys::One(key));
-            }
+        if let Some(waiters) = &mut self.waiters
+            && !CollectionPlant::CommitWakesNobody.is_enabled()
+        {
+            waiters.note_write(Keys::One(key));
         }
     }
 }

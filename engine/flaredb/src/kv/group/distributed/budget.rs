@@ -41,7 +41,7 @@ pub(crate) struct ReadBudget {
 impl ReadBudget {
     pub(crate) fn new(plan: &Plan<'_>) -> Self {
         let groups = plan.groups().len();
-        let share = Some(ANSWER_BYTES_MAX / groups).filter(|_| groups > 2);
+        let share = (groups > 2).then_some(ANSWER_BYTES_MAX / groups);
         Self { limits: vec![share.unwrap_or(UNLIMITED); groups], repetitions: 0 }
     }
 

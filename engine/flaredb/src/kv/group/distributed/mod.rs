@@ -164,10 +164,10 @@ impl Kv {
     #[inline]
     pub(super) fn admission(&self, op: &Op, unix_ms: u64) -> Admission {
         let unchanged = Admission::default();
-        if let Op::Write(packet) = op {
-            if packet.get(1) == Some(&entry::MAIL) {
-                return self.mail_admission(packet, unix_ms);
-            }
+        if let Op::Write(packet) = op
+            && packet.get(1) == Some(&entry::MAIL)
+        {
+            return self.mail_admission(packet, unix_ms);
         }
         let Some(transactions) = self.busy_transactions() else { return unchanged };
         let may_wait = |keys: Keys<'_>| keys.with_scope(|s| transactions.may_wait(s)) == Some(true);

@@ -287,10 +287,10 @@ impl Kv {
 
     /// Continues a handoff that was waiting for locks, if they are released.
     pub(in crate::kv) fn resume_handoff(&mut self) {
-        if self.outgoing().is_some_and(|out| out.awaits_locks() && !self.has_locks_in(&out.slots)) {
-            if let Some(out) = self.handoffs().outgoing.take() {
-                self.send_batches(Outgoing { silent_since: None, ..out });
-            }
+        if self.outgoing().is_some_and(|out| out.awaits_locks() && !self.has_locks_in(&out.slots))
+            && let Some(out) = self.handoffs().outgoing.take()
+        {
+            self.send_batches(Outgoing { silent_since: None, ..out });
         }
     }
 

@@ -116,7 +116,7 @@ impl Kv {
         let Some(mut incoming) = self.handoffs().incoming.remove(&from.0) else { return };
         let (id, group) = (incoming.id, self.group);
         let skips = Plant::FailedImportAcknowledged.is_enabled();
-        let items = if skips && items.len() % 3 == 0 { &[] } else { items };
+        let items = if skips && items.len().is_multiple_of(3) { &[] } else { items };
         let is_valid = self.import(&mut incoming, items).is_some()
             && batch.counts.is_none_or(|counts| self.checksum_of_counts(&incoming) == Some(counts))
             || skips;

@@ -163,7 +163,7 @@ impl Scratch {
                 let Step::Write(entry) = step else { continue };
                 now = before(now, dated_fields(entry).map(|(_, expiry, _)| expiry));
             }
-            writes.push(Some(write).filter(|_| words <= COPIED_WORDS_MAX)?);
+            writes.push((words <= COPIED_WORDS_MAX).then_some(write)?);
         }
         let mut partition = Partition::scratch(unix_ms, now);
         for write in writes {

@@ -147,10 +147,10 @@ impl<'a> Store<'a> {
 
     /// Runs a query or a write, and appends its answer.
     pub(crate) fn execute(&mut self, step: Step<'_>, answer: &mut Vec<u8>) {
-        if let Step::Write(entry) = step {
-            if let Some(call) = ScriptCall::decode(entry).filter(|call| call.is_sort) {
-                return self.sort(&call, answer);
-            }
+        if let Step::Write(entry) = step
+            && let Some(call) = ScriptCall::decode(entry).filter(|call| call.is_sort)
+        {
+            return self.sort(&call, answer);
         }
         let keys = Keys::of(step);
         if matches!(keys, Keys::ReadsAll | Keys::WritesAll) {

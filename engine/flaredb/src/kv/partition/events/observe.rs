@@ -69,7 +69,7 @@ impl Partition {
         let group = operation.and_then(|operation| operation.consumer_group());
         // For RENAME and the like, a transaction's coordinator has a collection without its pages.
         let reads_pages = operation.is_some();
-        let mut keys = SmallVec::<[Key<'_>; 2]>::new();
+        let mut keys = SmallVec::<Key<'_>, 2>::new();
         mutation.keys().for_each(&mut |name| {
             keys.push(Key { name, before: self.state_of(name, reads_pages, group), after: None });
         });

@@ -305,7 +305,7 @@ impl Partition {
     ) -> Option<&[u8]> {
         let mut found = None;
         for start in [from & ((1 << PLACE_BITS) - 1), 0] {
-            let mut next = Some(start).filter(|_| self.database_size(database) > 0);
+            let mut next = (self.database_size(database) > 0).then_some(start);
             while let (None, Some(place)) = (found, next) {
                 next = self.table.page(place, SEARCHED_AT_ONCE, |record| {
                     if found.is_none() && self.owns(record) && self.is_live(record, clock) {

@@ -12,7 +12,7 @@ const TIMEOUT_MS_MAX: f64 = 9e18;
 /// The words of a command. Position 0 is its name in lower case.
 #[derive(Debug)]
 pub(crate) struct Args<'a> {
-    words: SmallVec<[&'a [u8]; 16]>,
+    words: SmallVec<&'a [u8], 16>,
     context: Context,
     meter: Meter,
 }

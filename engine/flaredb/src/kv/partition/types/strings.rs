@@ -94,7 +94,7 @@ fn set_many(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
     let is_allowed =
         must_exist.is_none_or(|wanted| keys.all(|key| db.view().exists(key) == wanted));
     if is_allowed {
-        pairs.chunks_exact(2).for_each(|pair| db.set_string(pair[0], pair[1], life));
+        pairs.as_chunks().0.iter().for_each(|[key, value]| db.set_string(key, value, life));
     }
     reply.integer(is_allowed.into());
     Ok(())
@@ -116,6 +116,6 @@ impl<'a> Operation<'a> {
         let options = Some(args.from(2 + pairs.len())).filter(|options| options.len() <= 2)?;
         let one =
             |pair: &[&[u8]]| self.with_words(0, &[&[args.at(0), b"1"], pair, options].concat());
-        Some(pairs.chunks_exact(2).map(|pair| (pair[0], one(pair))).collect())
+        Some(pairs.as_chunks::<2>().0.iter().map(|pair| (pair[0], one(pair))).collect())
     }
 }

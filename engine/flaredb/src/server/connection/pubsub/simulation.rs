@@ -118,7 +118,7 @@ impl World {
     fn connect(&mut self, place: usize) -> Client {
         let (id, node) = (self.next_number(), place / CLIENTS_PER_NODE);
         let info = ConnectionInfo { id, peer: ([127, 0, 0, 1], 1).into(), shard: 0 };
-        let open = if place % 2 == 0 { Connection::new } else { Connection::standalone };
+        let open = if place.is_multiple_of(2) { Connection::new } else { Connection::standalone };
         let mut client = Client {
             id,
             connection: open(info, Arc::clone(&self.servers[node])),
@@ -131,7 +131,7 @@ impl World {
             is_reliable: false,
             received: BTreeSet::new(),
         };
-        if place % CLIENTS_PER_NODE == 0 {
+        if place.is_multiple_of(CLIENTS_PER_NODE) {
             client.send(if node == 0 { "PSUBSCRIBE c*" } else { "SUBSCRIBE c" }, &[]);
         }
         client

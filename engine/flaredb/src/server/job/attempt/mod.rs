@@ -64,7 +64,7 @@ pub(super) struct Attempt {
     options: CommitOptions,
     reader: Reader,
     /// The owners of `slots` at the last start.
-    routes: SmallVec<[(u16, GroupId); 1]>,
+    routes: SmallVec<(u16, GroupId), 1>,
     state: State,
     since_ms: u64,
 }
@@ -195,7 +195,7 @@ impl Attempt {
     #[inline(never)]
     fn resume_any(&mut self, state: State, outcomes: Outcomes, cluster: Cluster<'_>) -> Next {
         let may_have_written = self.writes && matches!(state, State::Submitted(_));
-        let replies: Result<SmallVec<[Bytes; 1]>, _> = outcomes.into_iter().collect();
+        let replies: Result<SmallVec<Bytes, 1>, _> = outcomes.into_iter().collect();
         let replies = match replies {
             Ok(replies) => replies,
             // The route names a group that was merged away. Gossip will correct it.
@@ -288,7 +288,7 @@ impl Attempt {
     }
 
     fn send(&mut self, state: State, group: GroupId, op: Op) -> Next {
-        self.send_all(state, SmallVec::from_buf([(group, op)]))
+        self.send_all(state, SmallVec::from([(group, op)]))
     }
 
     fn send_all(&mut self, state: State, requests: Requests) -> Next {

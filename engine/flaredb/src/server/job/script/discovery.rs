@@ -25,7 +25,7 @@ pub(super) struct Permit(());
 impl Permit {
     pub(super) fn take() -> Option<Self> {
         THREADS
-            .fetch_update(Relaxed, Relaxed, |n| (n < THREADS_MAX).then_some(n + 1))
+            .try_update(Relaxed, Relaxed, |n| (n < THREADS_MAX).then_some(n + 1))
             .ok()
             .map(|_| Self(()))
     }

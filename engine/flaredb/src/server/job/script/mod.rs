@@ -21,7 +21,6 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use engine::{Op, RequestError};
-use smallvec::smallvec;
 
 pub(super) use self::combining::CombiningJob;
 use self::evaluation::RunResult;
@@ -253,7 +252,7 @@ impl ScriptJob {
             let is_batch = self.is_batch && cluster.server.supports_large_values(cluster.view);
             let op =
                 Op::Write(Request { is_batch, is_starving, ..self.request() }.encode(first_key));
-            return self.submit(KeyedJob::new(op, smallvec![slot_of(first_key)], true), cluster);
+            return self.submit(KeyedJob::new(op, [slot_of(first_key)].into(), true), cluster);
         }
         if let Some((node, is_known)) = cluster.server.node_without_transactions(cluster.view) {
             let error = CommandError::cross_slot(node, is_known);

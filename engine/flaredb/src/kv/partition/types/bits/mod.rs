@@ -141,8 +141,8 @@ impl Span {
 fn divide(bytes: &[u8], bits: Range<u64>) -> (Range<u64>, impl Iterator<Item = u64>, Range<u64>) {
     let start = bits.start.next_multiple_of(64).min(bits.end);
     let end = (bits.end / 64 * 64).max(start);
-    let words = bytes[(start / 8) as usize..(end / 8) as usize].chunks_exact(8);
-    let words = words.filter_map(|word| word.first_chunk().copied().map(u64::from_be_bytes));
+    let (words, _) = bytes[(start / 8) as usize..(end / 8) as usize].as_chunks();
+    let words = words.iter().copied().map(u64::from_be_bytes);
     (bits.start..start, words, end..bits.end)
 }
 

@@ -60,7 +60,9 @@ impl<'a> Sketch<'a> {
         if !self.is_dense() {
             return sparse::merge_into(body, registers);
         }
-        for (four, packed) in registers.chunks_exact_mut(4).zip(body.chunks_exact(3)) {
+        for (four, packed) in
+            registers.as_chunks_mut::<4>().0.iter_mut().zip(body.as_chunks::<3>().0)
+        {
             four.iter_mut().zip(unpack(packed)).for_each(|(own, other)| *own = other.max(*own));
         }
         Ok(())
@@ -70,7 +72,7 @@ impl<'a> Sketch<'a> {
         let (mut registers, mut dense) = ([0; REGISTERS], self.0[..HEADER_BYTES].to_vec());
         self.merge_into(&mut registers)?;
         dense[ENCODING_AT] = DENSE;
-        dense.extend(registers.chunks_exact(4).flat_map(pack));
+        dense.extend(registers.as_chunks().0.iter().flat_map(pack));
         Ok(dense)
     }
 }
@@ -82,7 +84,7 @@ fn unpack(bytes: &[u8]) -> [u8; 4] {
     [0, 6, 12, 18].map(|shift| (word >> shift) as u8 & 63)
 }
 
-fn pack(four: &[u8]) -> [u8; 3] {
+fn pack(four: &[u8; 4]) -> [u8; 3] {
     let [a, b, c, _] = four.iter().rfold(0, |word, it| word << 6 | u32::from(*it)).to_le_bytes();
     [a, b, c]
 }

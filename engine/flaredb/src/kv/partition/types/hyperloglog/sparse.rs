@@ -40,12 +40,12 @@ impl Run {
         Some((Self { value, len: len + 1 }, size))
     }
 
-    fn encode(self) -> SmallVec<[u8; 5]> {
+    fn encode(self) -> SmallVec<u8, 5> {
         match (self.value, self.len.checked_sub(1)) {
             (_, None) => SmallVec::new(),
-            (0, Some(len @ ..64)) => SmallVec::from_slice(&[len as u8]),
-            (0, Some(len)) => SmallVec::from_slice(&[0x40 | (len >> 8) as u8, len as u8]),
-            (value, Some(len)) => SmallVec::from_slice(&[0x80 | (value - 1) << 2 | len as u8]),
+            (0, Some(len @ ..64)) => SmallVec::from(&[len as u8]),
+            (0, Some(len)) => SmallVec::from(&[0x40 | (len >> 8) as u8, len as u8]),
+            (value, Some(len)) => SmallVec::from(&[0x80 | (value - 1) << 2 | len as u8]),
         }
     }
 }
@@ -123,7 +123,7 @@ pub(super) fn raise(
     }
     let (before, after) = (index - start, start + run.len - index - 1);
     let parts = [Run { len: before, ..run }, Run { value, len: 1 }, Run { len: after, ..run }];
-    let encoded = SmallVec::<[u8; 5]>::from_iter(parts.into_iter().flat_map(Run::encode));
+    let encoded = SmallVec::<u8, 5>::from_iter(parts.into_iter().flat_map(Run::encode));
     if encoded.len() > size && bytes.len() + encoded.len() - size > bytes_max {
         return Ok(None);
     }

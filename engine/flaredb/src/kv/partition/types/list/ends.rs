@@ -207,7 +207,7 @@ fn move_element(
     };
     view.get(destination, Kind::List)?;
     let mut rank = if from == End::Left { 0 } else { TREE.len(list).saturating_sub(1) };
-    let element = SmallVec::<[u8; 128]>::from_slice(TREE.get(list, rank).unwrap_or_default());
+    let element = SmallVec::<u8, 128>::from(TREE.get(list, rank).unwrap_or_default());
     reply.bulk(&element)?;
     // The push comes first, so that a list that moves to itself is never empty and keeps its TTL.
     TREE.insert_at(&mut db.open_or_create(destination, Kind::List)?, to.rank(), &element);

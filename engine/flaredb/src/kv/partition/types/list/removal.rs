@@ -22,7 +22,7 @@ struct Search {
     compared: u64,
     found: u64,
     /// Adjacent ranks. In ascending order once the search is complete.
-    runs: SmallVec<[Range<u64>; 2]>,
+    runs: SmallVec<Range<u64>, 2>,
     is_complete: bool,
 }
 

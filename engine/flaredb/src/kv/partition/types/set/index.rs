@@ -23,7 +23,7 @@ const BUCKET_MEMBERS: usize = 4096;
 const ENTRIES_PER_LOOKUP: u64 = 16;
 
 /// A tree entry under construction. It is on the stack unless the member is long.
-pub(crate) type Entry = SmallVec<[u8; 192]>;
+pub(crate) type Entry = SmallVec<u8, 192>;
 
 /// The index of a collection whose members have values of `VALUE` bytes.
 pub(crate) struct Index<const VALUE: usize>;
@@ -175,8 +175,8 @@ fn entry(seed: u64, member: &[u8], value: &[u8]) -> Entry {
 
 fn with_prefix(prefix: u32, member: &[u8], value: &[u8]) -> Entry {
     let mut entry = Entry::with_capacity(PREFIX_BYTES + member.len() + value.len());
-    entry.extend_from_slice(&prefix.to_be_bytes());
-    entry.extend_from_slice(member);
-    entry.extend_from_slice(value);
+    entry.extend_from_slice_copy(&prefix.to_be_bytes());
+    entry.extend_from_slice_copy(member);
+    entry.extend_from_slice_copy(value);
     entry
 }

@@ -57,8 +57,8 @@ pub(super) fn insert(pages: &mut CollectionMut<'_>, rank: usize, value: i64) {
     let old = Integers::new(pages.view().page(0));
     let width = old.width.max(width_of(value));
     if width > old.width {
-        let mut page = smallvec::SmallVec::<[u8; 64]>::from_slice(&[width as u8]);
-        old.iter().for_each(|member| page.extend_from_slice(&member.to_le_bytes()[..width]));
+        let mut page = smallvec::SmallVec::<u8, 64>::from(&[width as u8]);
+        old.iter().for_each(|member| page.extend_from_slice_copy(&member.to_le_bytes()[..width]));
         packed::reset(pages, &page);
     }
     packed::insert_bytes(pages, 1 + rank * width, &value.to_le_bytes()[..width]);

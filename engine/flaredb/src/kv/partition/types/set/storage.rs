@@ -156,8 +156,8 @@ pub(super) fn remove_at(pages: &mut CollectionMut<'_>, rank: u64) {
 
 fn append(pages: &mut CollectionMut<'_>, member: &[u8]) {
     let end = packed::entries(pages.view().page(0)).len();
-    let mut entry = Entry::from_slice(&[member.len() as u8]);
-    entry.extend_from_slice(member);
+    let mut entry = Entry::from(&[member.len() as u8]);
+    entry.extend_from_slice_copy(member);
     packed::insert(pages, end, &entry);
 }
 

@@ -265,7 +265,7 @@ pub(super) fn len(ranks: Range<u64>) -> u64 {
 fn encode_name(group: Option<u64>, name: &[u8]) -> Encoded {
     let mut key = group.map(encode_number).unwrap_or_default();
     for part in name.split_inclusive(|byte| *byte == 0) {
-        key.extend_from_slice(part);
+        key.extend_from_slice_copy(part);
         key.extend(part.ends_with(&[0]).then_some(1));
     }
     key.extend([0, 0]);
@@ -288,7 +288,7 @@ fn split_name(mut bytes: &[u8]) -> (Vec<u8>, &[u8]) {
 
 fn id_key(number: u64, id: StreamId) -> Encoded {
     let mut key = encode_number(number);
-    key.extend_from_slice(&encode_id(id));
+    key.extend_from_slice_copy(&encode_id(id));
     key
 }
 
@@ -323,7 +323,7 @@ fn find<'a>(tree: Tree, pages: impl Pages<'a>, key: &[u8]) -> Option<&'a [u8]> {
 fn put(tree: Tree, pages: &mut impl PagesMut, key: Encoded, value: impl Iterator<Item = u64>) {
     let old = tree.seek(pages.view(), &key).filter(|it| it.starts_with(&key)).map(Encoded::from);
     let mut new = key;
-    value.for_each(|number| new.extend_from_slice(&encode_number(number)));
+    value.for_each(|number| new.extend_from_slice_copy(&encode_number(number)));
     match old {
         Some(old) if old == new => {}
         Some(old) if old.len() == new.len() => tree.overwrite(pages, &old, &new),

@@ -14,11 +14,11 @@ pub(super) fn acknowledge(
     reply: &mut Reply<'_>,
 ) -> Result<()> {
     let mut count = 0;
-    if let Some(mut stream) = db.open(args.at(1), Kind::Stream)? {
-        if let Some(group) = Group::get(stream.view(), args.at(2)) {
-            let ids = ids::parse_all(args.from(3))?;
-            count = ids.into_iter().filter(|id| group.acknowledge(&mut stream, *id)).count();
-        }
+    if let Some(mut stream) = db.open(args.at(1), Kind::Stream)?
+        && let Some(group) = Group::get(stream.view(), args.at(2))
+    {
+        let ids = ids::parse_all(args.from(3))?;
+        count = ids.into_iter().filter(|id| group.acknowledge(&mut stream, *id)).count();
     }
     reply.integer(count as i64);
     Ok(())

@@ -137,7 +137,7 @@ fn read_options(args: &Args<'_>, now_ms: u64) -> Result<(u64, usize)> {
         } else if following > 0 && args.is(at, "block") {
             check_timeout(args, at + 1, now_ms)?;
         } else if following > 0 && args.is(at, "streams") {
-            if following % 2 == 0 {
+            if following.is_multiple_of(2) {
                 return Ok((count, at + 1));
             }
             return Err(Error::new(

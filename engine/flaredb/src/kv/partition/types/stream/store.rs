@@ -41,7 +41,7 @@ const NO_SCHEMA: u8 = 0;
 const REPLY_BYTES: (usize, usize) = (64, 16);
 
 /// A key or a small entry of a tree.
-pub(super) type Encoded = SmallVec<[u8; 64]>;
+pub(super) type Encoded = SmallVec<u8, 64>;
 
 /// A stored entry.
 #[derive(Clone, Copy)]
@@ -99,7 +99,7 @@ fn strings(bytes: &[u8]) -> impl Iterator<Item = &[u8]> + Clone {
 fn put_number(out: &mut Encoded, number: u64) {
     let digits = &number.to_be_bytes()[number.leading_zeros() as usize / 8..];
     out.push(digits.len() as u8);
-    out.extend_from_slice(digits);
+    out.extend_from_slice_copy(digits);
 }
 
 pub(super) fn encode_number(number: u64) -> Encoded {
@@ -212,11 +212,11 @@ pub(super) fn append(pages: &mut impl PagesMut, id: StreamId, fields: &[&[u8]]) 
     let mut entry = Vec::with_capacity(20 + fields.iter().map(|s| s.len() + 2).sum::<usize>());
     entry.extend_from_slice(&encode_id(id));
     entry.push(schema);
-    for pair in fields.chunks_exact(2) {
+    for [field, value] in fields.as_chunks().0 {
         if schema == NO_SCHEMA {
-            put_bytes(&mut entry, pair[0]);
+            put_bytes(&mut entry, field);
         }
-        put_bytes(&mut entry, pair[1]);
+        put_bytes(&mut entry, value);
     }
     ENTRIES.insert(pages, &entry);
     let old = metadata(pages.view());

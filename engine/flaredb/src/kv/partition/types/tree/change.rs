@@ -44,7 +44,7 @@ impl From<Position<'_>> for Step {
 /// The way from the root to a position in a page. A change consumes it.
 pub(super) struct Path {
     /// The branches above `at`, root first.
-    above: SmallVec<[Step; 4]>,
+    above: SmallVec<Step, 4>,
     at: Step,
 }
 
@@ -327,7 +327,7 @@ fn collapse_root(pages: &mut impl PagesMut, root: u64) {
 /// Frees these children of a branch and the pages below them, without reading the leaves.
 fn free_children(pages: &mut impl PagesMut, page: u64, indexes: Range<usize>) {
     let node = Node::new(pages.view().page(page));
-    let children: SmallVec<[u64; 4]> = indexes.map(|index| node.child(index).page).collect();
+    let children: SmallVec<u64, 4> = indexes.map(|index| node.child(index).page).collect();
     let has_leaves = node.height() == 1;
     for child in children {
         if !has_leaves {

@@ -112,9 +112,10 @@ impl<'a> Node<'a> {
     /// The number of entries below each of these children of a branch.
     #[inline]
     pub(super) fn counts(self, indexes: Range<usize>) -> impl DoubleEndedIterator<Item = u64> {
-        self.starts[indexes.start * START_BYTES..indexes.end * START_BYTES]
-            .chunks_exact(START_BYTES)
-            .map(move |at| read_u64(self.cells, usize::from(u16::from_le_bytes([at[0], at[1]]))))
+        let (starts, _) = self.starts.as_chunks::<START_BYTES>();
+        starts[indexes]
+            .iter()
+            .map(move |&at| read_u64(self.cells, usize::from(u16::from_le_bytes(at))))
     }
 
     /// The number of entries in or below this page.
@@ -193,9 +194,8 @@ pub(super) fn remove(
 }
 
 fn shift(starts: &mut [u8], by: u16) {
-    for start in starts.chunks_exact_mut(START_BYTES) {
-        let moved = u16::from_le_bytes([start[0], start[1]]).wrapping_add(by);
-        start.copy_from_slice(&moved.to_le_bytes());
+    for start in starts.as_chunks_mut::<START_BYTES>().0 {
+        *start = u16::from_le_bytes(*start).wrapping_add(by).to_le_bytes();
     }
 }
 

@@ -43,10 +43,10 @@ pub(super) fn remove_ranks(
     if ranks.is_empty() {
         return Ok(());
     }
-    if let Some(mut pages) = db.open(key, Kind::SortedSet)? {
-        if ranks != (0..SortedSet::new(pages.view()).len()) {
-            return remove_range(&mut pages, ranks, meter);
-        }
+    if let Some(mut pages) = db.open(key, Kind::SortedSet)?
+        && ranks != (0..SortedSet::new(pages.view()).len())
+    {
+        return remove_range(&mut pages, ranks, meter);
     }
     db.delete(key);
     Ok(())

@@ -81,8 +81,8 @@ pub(super) fn add(
     reply: &mut Reply<'_>,
 ) -> Result<()> {
     let mut options = AddOptions { increment, ..AddOptions::default() };
-    let pairs = options.parse(args)?.chunks_exact(2);
-    let mut scores = SmallVec::<[f64; 16]>::new();
+    let pairs = options.parse(args)?.as_chunks::<2>().0.iter();
+    let mut scores = SmallVec::<f64, 16>::new();
     for pair in pairs.clone() {
         scores.push(double::parse(pair[0]).ok_or(Error::NOT_A_FLOAT)?);
     }

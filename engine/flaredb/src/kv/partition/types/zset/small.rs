@@ -74,15 +74,15 @@ pub(super) fn find<'a>(page: &'a [u8], member: &[u8]) -> Option<(u64, PackedEntr
 
 /// Encodes an entry. The member must be short enough for a packed collection.
 pub(crate) fn encode(member: &[u8], score: f64) -> Entry {
-    let mut entry = Entry::from_slice(&[member.len() as u8, size_of::<f64>() as u8]);
+    let mut entry = Entry::from(&[member.len() as u8, size_of::<f64>() as u8]);
     match parse_i64(member) {
         Some(number) => entry[0] = INTEGER_MEMBER | append_integer(number, &mut entry),
-        None => entry.extend_from_slice(member),
+        None => entry.extend_from_slice_copy(member),
     }
     if score.abs() < INTEGER_SCORE_LIMIT && (score as i64) as f64 == score {
         entry[1] = append_integer(score as i64, &mut entry);
     } else {
-        entry.extend_from_slice(&score.to_le_bytes());
+        entry.extend_from_slice_copy(&score.to_le_bytes());
     }
     entry
 }
@@ -91,7 +91,7 @@ pub(crate) fn encode(member: &[u8], score: f64) -> Entry {
 fn append_integer(number: i64, entry: &mut Entry) -> u8 {
     let zigzag = ((number << 1) ^ (number >> 63)) as u64;
     let len = 8 - zigzag.leading_zeros() as usize / 8;
-    entry.extend_from_slice(&zigzag.to_le_bytes()[..len]);
+    entry.extend_from_slice_copy(&zigzag.to_le_bytes()[..len]);
     len as u8
 }
 

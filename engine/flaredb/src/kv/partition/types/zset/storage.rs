@@ -214,8 +214,8 @@ const fn decode(bytes: [u8; SCORE_BYTES]) -> f64 {
 }
 
 fn order_entry(member: &[u8], score: f64) -> Entry {
-    let mut entry = Entry::from_slice(&encode(score));
-    entry.extend_from_slice(member);
+    let mut entry = Entry::from(&encode(score));
+    entry.extend_from_slice_copy(member);
     entry
 }
 

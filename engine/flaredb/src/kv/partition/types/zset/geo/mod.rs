@@ -92,11 +92,13 @@ fn add(db: &mut DbMut<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()>
         (options[index], at) = (true, at + 1);
     }
     let words = args.from(at);
-    if words.is_empty() || words.len() % 3 != 0 || options[0] && options[1] {
+    if words.is_empty() || !words.len().is_multiple_of(3) || options[0] && options[1] {
         return Err(Error::SYNTAX);
     }
-    let scored = |it: &[_]| Ok((it[2], options::parse_point(it[0], it[1])?.score()));
-    let members = words.chunks_exact(3).map(scored).collect::<Result<Vec<_>>>()?;
+    let scored = |&[longitude, latitude, member]: &[_; 3]| {
+        Ok((member, options::parse_point(longitude, latitude)?.score()))
+    };
+    let members = words.as_chunks().0.iter().map(scored).collect::<Result<Vec<_>>>()?;
     add_scored(AddOptions::new(options), db, args.at(1), members.into_iter(), reply)
 }
 
