@@ -120,7 +120,8 @@ impl<S: Storage> Shard<S> {
                     let first = reads.drain(..end).collect();
                     rest = Some(std::mem::replace(&mut reads, first));
                 }
-                if let (None, _) = kind {
+                let (peer, may_be_stale) = kind;
+                if peer.is_none() && (has_lease || !may_be_stale) {
                     self.ctx.count_own_reads(
                         reads.len(),
                         awaits_round && !self.ctx.peers_seen.is_empty(),

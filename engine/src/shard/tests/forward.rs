@@ -449,6 +449,9 @@ fn a_read_that_may_be_stale_confirms_no_other_read() {
     }
     cluster.settle();
     assert_eq!([1, 2, 3, 4].map(|it| cluster.outcome(0, it).is_some()), [true, false, true, false]);
+    // Only the other two are linearizable.
+    let metrics = cluster.members[0].shard.ctx.metrics.leases();
+    assert_eq!(metrics.local_reads.read() + metrics.remote_reads.read(), 2);
 }
 
 #[test]
