@@ -19,6 +19,7 @@ fn can_connect(authority: &Authority, server: SocketAddr) -> bool {
     let [cert, key] = authority.sign(&["client"]).map(String::into_bytes);
     let cert = CertificateDer::from_pem_slice(&cert).unwrap();
     let key = PrivateKeyDer::from_pem_slice(&key).unwrap();
+    #[allow(deprecated, reason = "its replacement needs the ring provider, deprecated as well")]
     let config = ClientConfig::builder().with_root_certificates(roots);
     let config = Arc::new(config.with_client_auth_cert(vec![cert], key).unwrap());
     let mut tls = ClientConnection::new(config, server.ip().into()).unwrap();

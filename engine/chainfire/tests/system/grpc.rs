@@ -262,6 +262,7 @@ async fn probes_speak_tls_without_http_2() {
     let (_server, client) = (cluster.serve(0).await, cluster.clients[0]);
     let mut roots = RootCertStore::empty();
     roots.add(own.cert.der().clone()).unwrap();
+    #[allow(deprecated, reason = "its replacement needs the ring provider, deprecated as well")]
     let mut tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let tls = ClientConnection::new(tls.into(), client.ip().into()).unwrap();

@@ -31,6 +31,8 @@ def send(path: str, steps: list[dict[str, object]]) -> list[str | None]:
             connection.request("POST", f"{path}?timeout=2s", json.dumps(steps), headers)
             response = connection.getresponse()
             body = json.load(response)
+        except ssl.SSLCertVerificationError:
+            raise
         except (OSError, http.client.HTTPException):
             time.sleep(0.05)
             continue

@@ -45,7 +45,7 @@ async function checkKeyv() {
   assert.deepEqual(await cache.hasMany([keys[0], 'missing']), [true, false]);
   const values = (await collect(cache.iterator())).map(([, value]) => value);
   assert.deepEqual(values.sort(), [...keys].sort());
-  assert.equal(await cache.deleteMany(keys.slice(0, 10)), true);
+  assert.deepEqual(await cache.deleteMany(keys.slice(0, 10)), Array(10).fill(true));
   assert.deepEqual([await cache.has(keys[9]), await cache.get(keys[10])], [false, keys[10]]);
   await cache.clear();
   assert.deepEqual(await cache.getMany(keys), keys.map(() => undefined));
