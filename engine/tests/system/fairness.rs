@@ -123,12 +123,12 @@ fn a_hot_group_does_not_hold_up_another() {
         let before = hot_bytes.get();
         shard.turn(&mut io);
         peak = peak.max(hot_bytes.get() - before);
-        if let Some((cold_ticket, since)) = in_flight {
-            if let Some(outcome) = io.outcomes.remove(&cold_ticket) {
-                assert!(outcome.is_ok(), "{outcome:?}");
-                wait_max = wait_max.max(turns - since);
-                in_flight = None;
-            }
+        if let Some((cold_ticket, since)) = in_flight
+            && let Some(outcome) = io.outcomes.remove(&cold_ticket)
+        {
+            assert!(outcome.is_ok(), "{outcome:?}");
+            wait_max = wait_max.max(turns - since);
+            in_flight = None;
         }
         io.outcomes.clear();
     }

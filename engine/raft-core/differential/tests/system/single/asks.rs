@@ -240,10 +240,10 @@ impl Peers {
     fn elect(&mut self, random: &mut Random, view: &View) -> u64 {
         let free = view.term > 0 && !self.led.contains(&view.term);
         if free && (view.leader.is_some() || random.percent(70)) {
-            if random.percent(8) {
-                if let Some((term, _)) = self.leaders.range(..view.term).next_back() {
-                    return *term;
-                }
+            if random.percent(8)
+                && let Some((term, _)) = self.leaders.range(..view.term).next_back()
+            {
+                return *term;
             }
             self.make_leader(random, view, view.term);
             return view.term;

@@ -59,7 +59,7 @@ pub(super) fn draw(random: &mut Random) -> (Setup, Start) {
     let commit = Index(random.within(base.index.0, last));
     let term = Term(term + random.pick(&[0, 0, 1, 1, 2]));
     let vote = NodeId(random.within(1, 5));
-    let vote = Some(vote).filter(|_| term > Term(0) && random.percent(50));
+    let vote = (term > Term(0) && random.percent(50)).then_some(vote);
     let hard = HardState { term, vote, commit };
     (setup, Start { hard, base, entries, conf: conf(random) })
 }
