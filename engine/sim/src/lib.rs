@@ -38,7 +38,8 @@
 #![allow(clippy::needless_doctest_main, reason = "the system tier runs the example as a function")]
 #![cfg_attr(
     not(feature = "scenarios"),
-    allow(dead_code, unreachable_pub, reason = "only a `Scenario` uses all parts of the cluster")
+    allow(dead_code, unreachable_pub, reason = "only a `Scenario` uses all parts of the cluster"),
+    allow(unreachable_code, reason = "the events of the disabled workloads have no values")
 )]
 
 mod bandwidth;
