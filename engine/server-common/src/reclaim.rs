@@ -3,7 +3,8 @@
 //! The *excess* is the memory that the process uses beyond its data. It has two avoidable causes.
 //! mimalloc releases free pages only while threads keep allocating, so this thread *purges* them.
 //! And deletions leave pages nearly empty but not free, so it has the server *defragment* its data.
-//! While the excess is small, or neither step helps, the cost is one read of `/proc` per second.
+//! While the excess is small, the cost is one read of `/proc` per second. If neither step helps,
+//! they are retried at doubling intervals.
 
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
@@ -17,6 +18,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const NOTABLE_BYTES: u64 = 32 << 20;
 /// A pass is followed by a pause this many times as long, which bounds its share of the CPU.
 const PAUSE_FACTOR: u32 = 4;
+/// A useless pass is first retried this many checks after a deletion. Must be a power of two.
+const FIRST_RETRY_CHECKS: u64 = 16;
 
 /// The memory of the process and the size of its data, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,14 +37,31 @@ impl Usage {
 /// Decides when the excess is worth reclaiming.
 #[derive(Debug, Default)]
 struct Policy {
-    /// The excess that a pass could not remove, such as buffers, or the least one since.
+    /// The excess that the last pass could not remove, such as buffers. It falls when they may have
+    /// been released.
     unavoidable: u64,
+    /// The largest size of the data since the last pass.
+    data_peak: u64,
+    /// The checks since the last pass that followed a deletion.
+    checks: u64,
 }
 
 impl Policy {
+    /// Counts a check, and allows another pass at doubling intervals. A snapshot can keep deleted
+    /// values allocated during a pass, and their later release leaves the usage unchanged.
+    const fn note_check(&mut self) {
+        self.checks += 1;
+        if self.checks >= FIRST_RETRY_CHECKS && self.checks.is_power_of_two() {
+            self.unavoidable = 0;
+        }
+    }
+
     /// A pass can leave the allocator's pages a third empty, so less than that is not attempted.
     fn is_due(&mut self, usage: Usage) -> bool {
-        self.unavoidable = self.unavoidable.min(usage.excess());
+        self.data_peak = self.data_peak.max(usage.data);
+        // The holes of a deletion can take the place of released buffers, at the same excess.
+        let deleted = self.data_peak - usage.data;
+        self.unavoidable = self.unavoidable.min(usage.excess().saturating_sub(deleted));
         usage.excess() > NOTABLE_BYTES + (usage.data / 2).max(self.unavoidable / 4 * 5)
     }
 
@@ -51,6 +71,10 @@ impl Policy {
         let is_close = |a: u64, b: u64| a.abs_diff(b) <= (a / 8).max(NOTABLE_BYTES / 8);
         let is_final = is_close(before.process, after.process) && is_close(before.data, after.data);
         self.unavoidable = if is_final { after.excess() } else { 0 };
+        if self.data_peak > after.data && !is_close(self.data_peak, after.data) {
+            self.checks = 0;
+        }
+        self.data_peak = after.data;
     }
 }
 
@@ -111,6 +135,7 @@ impl Reclaimer {
             let mut pause = CHECK_INTERVAL;
             while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 pause = CHECK_INTERVAL;
+                policy.note_check();
                 let found = usage();
                 if !policy.is_due(found) {
                     huge_pages.note_settled(found);
@@ -159,9 +184,36 @@ mod tests {
     }
 
     #[test]
+    fn holes_that_take_the_place_of_released_buffers_get_a_pass() {
+        let mut policy = Policy::default();
+        policy.note_pass(mib(184, 72), mib(184, 72));
+        assert!(!policy.is_due(mib(235, 112)));
+        assert!(policy.is_due(mib(115, 11)));
+        policy.note_pass(mib(115, 11), mib(115, 11));
+        assert!(!policy.is_due(mib(115, 11)));
+    }
+
+    #[test]
+    fn a_useless_pass_is_retried_at_doubling_intervals_after_each_deletion() {
+        let mut policy = Policy::default();
+        let cases = [(mib(400, 200), [1, 16, 32, 64, 128]), (mib(400, 100), [1, 17, 33, 65, 129])];
+        for (usage, expected) in cases {
+            let has_pass = |_: &u32| {
+                policy.note_check();
+                let is_due = policy.is_due(usage);
+                if is_due {
+                    policy.note_pass(usage, usage);
+                }
+                is_due
+            };
+            assert_eq!(Vec::from_iter((1..200).filter(has_pass)), expected);
+        }
+    }
+
+    #[test]
     fn a_pass_is_repeated_if_it_helped_or_deletions_overtook_it() {
         for after in [mib(500, 200), mib(900, 50)] {
-            let mut policy = Policy { unavoidable: 500 << 20 };
+            let mut policy = Policy { unavoidable: 500 << 20, ..Policy::default() };
             policy.note_pass(mib(900, 200), after);
             assert!(policy.is_due(after));
         }
