@@ -105,6 +105,17 @@ impl HugePages {
     }
 }
 
+/// Lets mimalloc purge its smallest pages, unless its environment sets another size. By default it
+/// purges only whole huge pages, and even after a pass nearly each of those has a live value.
+#[allow(unsafe_code, reason = "mimalloc has no safe binding for it")]
+fn allow_small_purges() {
+    use libmimalloc_sys::{mi_option_arena_purge_min_size, mi_option_set_default};
+
+    const SMALLEST_PAGE_KIB: std::ffi::c_long = 64;
+    // SAFETY: the option exists, and mimalloc stores and loads its value atomically.
+    unsafe { mi_option_set_default(mi_option_arena_purge_min_size, SMALLEST_PAGE_KIB) }
+}
+
 /// Returns mimalloc's free pages to the system. It blocks no other thread's allocations.
 #[allow(unsafe_code, reason = "mimalloc has no safe binding for it")]
 fn purge() {
@@ -128,6 +139,7 @@ impl Reclaimer {
         data_bytes: impl Fn() -> u64 + Send + 'static,
         defragment: impl Fn() + Send + 'static,
     ) -> Option<Self> {
+        allow_small_purges();
         let (stop, stopped) = mpsc::channel();
         let run = move || {
             let usage = || Usage { process: used_bytes(), data: data_bytes() };

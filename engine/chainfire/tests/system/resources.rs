@@ -161,7 +161,7 @@ fn the_memory_of_scattered_deletions_returns_to_the_system() {
     cluster.call(0, "kv/compaction", &compaction).unwrap();
     let kept = (KEYS / 10 * value.len()) as u64;
     wait_for("the memory is returned", || match used() {
-        now if now < empty + 2 * kept + (48 << 20) => Ok(()),
+        now if now < empty + 2 * kept + (24 << 20) => Ok(()),
         now => Err(format!("{} MiB for {} MiB of data", now >> 20, kept >> 20)),
     });
     cluster.assert_value(0, "0.500", &value);
