@@ -18,7 +18,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const NOTABLE_BYTES: u64 = 32 << 20;
 /// A pass is followed by a pause this many times as long, which bounds its share of the CPU.
 const PAUSE_FACTOR: u32 = 4;
-/// A useless pass is first retried this many checks after a deletion. Must be a power of two.
+/// A useless pass is first retried after this many checks. Must be a power of two.
 const FIRST_RETRY_CHECKS: u64 = 16;
 
 /// The memory of the process and the size of its data, in bytes.
@@ -42,7 +42,7 @@ struct Policy {
     unavoidable: u64,
     /// The largest size of the data since the last pass.
     data_peak: u64,
-    /// The checks since the last pass that followed a deletion.
+    /// The checks since the last pass that was not a retry.
     checks: u64,
 }
 
@@ -51,9 +51,13 @@ impl Policy {
     /// values allocated during a pass, and their later release leaves the usage unchanged.
     const fn note_check(&mut self) {
         self.checks += 1;
-        if self.checks >= FIRST_RETRY_CHECKS && self.checks.is_power_of_two() {
+        if self.is_retry() {
             self.unavoidable = 0;
         }
+    }
+
+    const fn is_retry(&self) -> bool {
+        self.checks >= FIRST_RETRY_CHECKS && self.checks.is_power_of_two()
     }
 
     /// A pass can leave the allocator's pages a third empty, so less than that is not attempted.
@@ -71,7 +75,7 @@ impl Policy {
         let is_close = |a: u64, b: u64| a.abs_diff(b) <= (a / 8).max(NOTABLE_BYTES / 8);
         let is_final = is_close(before.process, after.process) && is_close(before.data, after.data);
         self.unavoidable = if is_final { after.excess() } else { 0 };
-        if self.data_peak > after.data && !is_close(self.data_peak, after.data) {
+        if !self.is_retry() {
             self.checks = 0;
         }
         self.data_peak = after.data;
@@ -206,10 +210,10 @@ mod tests {
     }
 
     #[test]
-    fn a_useless_pass_is_retried_at_doubling_intervals_after_each_deletion() {
+    fn a_useless_pass_is_retried_at_doubling_intervals() {
         let mut policy = Policy::default();
-        let cases = [(mib(400, 200), [1, 16, 32, 64, 128]), (mib(400, 100), [1, 17, 33, 65, 129])];
-        for (usage, expected) in cases {
+        // The intervals start again after a deletion, and after a growth of the process.
+        for usage in [mib(400, 200), mib(400, 100), mib(600, 100)] {
             let has_pass = |_: &u32| {
                 policy.note_check();
                 let is_due = policy.is_due(usage);
@@ -218,7 +222,7 @@ mod tests {
                 }
                 is_due
             };
-            assert_eq!(Vec::from_iter((1..200).filter(has_pass)), expected);
+            assert_eq!(Vec::from_iter((1..200).filter(has_pass)), [1, 17, 33, 65, 129]);
         }
     }
 
