@@ -188,6 +188,33 @@ mod tests {
     }
 
     #[test]
+    #[allow(unsafe_code, reason = "mimalloc is not the global allocator of these tests")]
+    fn a_purge_returns_free_pages_between_live_ones() {
+        use libmimalloc_sys::{mi_free, mi_malloc};
+
+        const VALUE_BYTES: usize = 4000;
+        let _reclaimer = Reclaimer::start(|| u64::MAX / 2, || ()).unwrap();
+        let allocate = |_| {
+            // SAFETY: the function has no preconditions.
+            let value = unsafe { mi_malloc(VALUE_BYTES) };
+            assert!(!value.is_null());
+            // SAFETY: the new block has this many bytes.
+            unsafe { value.cast::<u8>().write_bytes(1, VALUE_BYTES) };
+            value
+        };
+        let values = Vec::from_iter((0..50_000).map(allocate));
+        let full = used_bytes();
+        // Two values remain in each huge page.
+        for &value in values.chunks(250).flat_map(|values| &values[1..]) {
+            // SAFETY: the block is from `mi_malloc`, and is freed once.
+            unsafe { mi_free(value) };
+        }
+        purge();
+        let used = used_bytes();
+        assert!(used + (100 << 20) < full, "{used} of {full} bytes are still resident");
+    }
+
+    #[test]
     fn a_useless_pass_is_not_repeated_until_the_excess_grows() {
         let mut policy = Policy::default();
         assert!(!policy.is_due(mib(30, 0)) && !policy.is_due(mib(1400, 1000)));
