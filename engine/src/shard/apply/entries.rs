@@ -9,6 +9,7 @@ use crate::api::reply::{ReplyTo, copy_reply};
 use crate::api::slice::Slice;
 use crate::shard::replicas::prefetch::APPLY_BATCH;
 use crate::shard::replication::persist::{part_weight, weight};
+use crate::shard::writes::outcomes::change_outcome;
 use crate::shard::{Context, Effects, Shard};
 use crate::telemetry::events::NodeEvent;
 
@@ -121,7 +122,7 @@ impl<S: Storage> Shard<S> {
                 EntryKind::ConfChange => {
                     self.membership.announce_leader(&self.ctx, group, None);
                     if let Some(to) = self.claim(group, id, io) {
-                        self.reply(to, Ok(Bytes::from(id.index.to_string())), io);
+                        self.reply(to, change_outcome(id), io);
                     }
                 }
             }

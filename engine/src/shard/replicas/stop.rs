@@ -56,7 +56,8 @@ impl<S: Storage> Shard<S> {
         let _ = self.ctx.raft.stop(group);
     }
 
-    /// Stops one replica. Proposed writes fail with `Uncertain`, other requests with `Stopped`.
+    /// Stops one replica. Proposed writes are [abandoned](Self::abandon_write), and other requests
+    /// fail with `Stopped`.
     pub(in crate::shard) fn stop_replica(&mut self, group: GroupId, io: &mut impl Effects) {
         self.staged.cancel(&mut self.ctx, &mut self.parking, group);
         let Some(replica) = self.ctx.replicas.get_mut(group) else {
@@ -80,8 +81,7 @@ impl<S: Storage> Shard<S> {
         let writes =
             self.ctx.replicas.get_mut(group).map(|replica| std::mem::take(&mut replica.writes));
         for write in writes.unwrap_or_default() {
-            let id = write.id;
-            self.fail_write(group, write, RequestError::Uncertain { id }, io);
+            self.abandon_write(group, write, io);
         }
         self.drop_backlog(group, io);
         self.fail_deferred(group, io);

@@ -216,10 +216,21 @@ impl<S: Storage> Shard<S> {
         error: RequestError,
         io: &mut impl Effects,
     ) {
-        for read in self.pipelines.take_held(group, write.id) {
+        self.fail_held_reads(group, write.id, error, io);
+        self.reject(group, write.reply_to, error, io);
+    }
+
+    /// Fails the reads that were held for the write `id`.
+    pub(in crate::shard) fn fail_held_reads(
+        &mut self,
+        group: GroupId,
+        id: LogId,
+        error: RequestError,
+        io: &mut impl Effects,
+    ) {
+        for read in self.pipelines.take_held(group, id) {
             self.reject(group, read.reply_to, error, io);
         }
-        self.reject(group, write.reply_to, error, io);
     }
 }
 

@@ -90,6 +90,8 @@ pub(super) struct World {
     /// The logs of the groups that do not use `log`.
     pub(super) logs: BTreeMap<GroupId, MemLog>,
     pub(super) mark: u64,
+    /// While set, the disk syncs nothing after this mark.
+    pub(super) stalled_at: Option<u64>,
     pub(super) log_fails: bool,
     pub(super) log_is_full: bool,
     /// A full log still accepts catalogue records, deletions, hard states and no-ops.
@@ -338,7 +340,7 @@ impl Cluster {
         let mut quiet = true;
         for place in 0..self.members.len() {
             let Member { shard, world, .. } = &mut self.members[place];
-            shard.durable(world.mark);
+            shard.durable(world.stalled_at.unwrap_or(world.mark));
             if shard.has_backlog() {
                 shard.run_backlog(world);
             }
@@ -349,7 +351,8 @@ impl Cluster {
                 true
             });
             quiet &= forwarded.is_empty();
-            let settled = shard.ctx.failed || shard.persistence.is_idle();
+            let is_stalled = shard.ctx.failed || world.stalled_at.is_some();
+            let settled = is_stalled || shard.persistence.is_idle();
             quiet &= !more && world.sent.is_empty() && settled;
             for (to, group, message) in std::mem::take(&mut world.sent) {
                 let there = to.0 as usize - 1;

@@ -229,6 +229,43 @@ fn who_removed_itself_in_vain_is_still_a_member() {
     assert!(shard.ctx.replicas.get(GROUP).is_none());
 }
 
+/// Returns a cluster whose leader has proposed a write and then its own removal, and has synced
+/// neither.
+fn removing_a_stalled_leader(disconnect: Option<usize>) -> Cluster {
+    let mut cluster = Cluster::led();
+    cluster.disconnect = disconnect;
+    cluster.members[0].world.stalled_at = Some(cluster.members[0].world.mark);
+    cluster.write(0, 1);
+    cluster.settle();
+    admin(&mut cluster, 0, 2, remove(1));
+    cluster
+}
+
+#[test]
+fn a_leader_with_a_stalled_disk_reports_its_committed_removal() {
+    for is_destroyed in [true, false] {
+        let mut cluster = removing_a_stalled_leader(None);
+        if is_destroyed {
+            spread_notes(&mut cluster);
+        } else {
+            cluster.pass(300);
+        }
+        assert_eq!(cluster.members[0].shard.ctx.replicas.get(GROUP).is_none(), is_destroyed);
+        let epoch = cluster.members[1].shard.ctx.raft.replica(GROUP).unwrap().conf_index();
+        assert_eq!(said(&cluster, 0, 2), epoch.to_string());
+        // Only the state machine knows the reply to a command.
+        assert!(matches!(cluster.outcome(0, 1), Some(Err(RequestError::Uncertain { .. }))));
+    }
+}
+
+#[test]
+fn an_uncommitted_removal_stays_uncertain() {
+    let mut cluster = removing_a_stalled_leader(Some(2));
+    let Member { shard, world, .. } = &mut cluster.members[0];
+    shard.end(world);
+    assert!(matches!(cluster.outcome(0, 2), Some(Err(RequestError::Uncertain { .. }))));
+}
+
 fn destroy(cluster: &mut Cluster, place: usize) {
     admin(cluster, place, 90, AdminOp::Drop { epoch: Index(0), gone: true });
     assert_eq!(said(cluster, place, 90), "ok");

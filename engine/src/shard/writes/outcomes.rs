@@ -2,21 +2,23 @@
 //!
 //! A proposed write has a definite outcome once its entry is applied, or **another entry is
 //! committed at its index**. Local truncation proves nothing: another replica may still hold the
-//! entry and be elected. A write whose outcome is not known in time fails with `Uncertain`.
+//! entry and be elected. A write whose outcome is not known in time fails with `Uncertain`. For a
+//! membership change, it is enough to know that the entry is committed.
 
 use std::collections::VecDeque;
 
-use raft_core::{GroupId, Index, LogId, Storage, Term, Tick};
+use bytes::Bytes;
+use raft_core::{GroupId, Index, LogId, RaftCore, Storage, Term, Tick};
 
 use crate::api::reply::ReplyTo;
-use crate::api::request::RequestError;
+use crate::api::request::{Outcome, RequestError};
 use crate::shard::replicas::replica::{Replica, WaitingWrite};
 use crate::shard::{Context, Effects, Part, Shard};
 
 /// The deadlines of the writes that were pending when their replica lost its leadership.
 ///
-/// At each deadline, in time order, a group's pending writes up to a term become `Uncertain`, if
-/// its replica has applied nothing after that index.
+/// At each deadline, in time order, a group's pending writes up to a term are abandoned, if its
+/// replica has applied nothing after that index.
 #[derive(Debug, Default)]
 pub(in crate::shard) struct OutcomeDeadlines(VecDeque<(Tick, GroupId, Term, Index)>);
 
@@ -98,7 +100,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Fails the pending writes whose outcome was not learned in time.
+    /// Abandons the pending writes whose outcome was not learned in time.
     #[inline]
     pub(in crate::shard) fn expire_writes(&mut self, io: &mut impl Effects) {
         while let Some((group, term)) = self.outcome_deadlines.take_expired(&self.ctx) {
@@ -106,7 +108,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Fails the pending writes of terms up to `term` with `Uncertain`.
+    /// [Abandons](Self::abandon_write) the pending writes of terms up to `term`.
     pub(in crate::shard) fn give_up(&mut self, group: GroupId, term: Term, io: &mut impl Effects) {
         let Some(replica) = self.ctx.replicas.get_mut(group) else { return };
         let writes = std::mem::take(&mut replica.writes);
@@ -114,12 +116,11 @@ impl<S: Storage> Shard<S> {
             writes.into_iter().partition(|w| w.id.term <= term);
         replica.writes = kept.into();
         for write in given_up {
-            let id = write.id;
-            self.fail_write(group, write, RequestError::Uncertain { id }, io);
+            self.abandon_write(group, write, io);
         }
     }
 
-    /// Fails a write whose outcome can no longer be determined.
+    /// Abandons the write `id`, if it is pending.
     pub(in crate::shard) fn reply_uncertain(
         &mut self,
         group: GroupId,
@@ -129,9 +130,39 @@ impl<S: Storage> Shard<S> {
         let Some(replica) = self.ctx.replicas.get_mut(group) else { return };
         let place = replica.writes.iter().position(|w| w.id == id);
         if let Some(write) = place.and_then(|place| replica.writes.remove(place)) {
-            self.fail_write(group, write, RequestError::Uncertain { id }, io);
+            self.abandon_write(group, write, io);
         }
     }
+
+    /// Ends a write without waiting for this replica to apply it. Its outcome is `Uncertain`,
+    /// unless it is a committed membership change, whose reply is only its index. The other voters
+    /// can commit the removal of a leader, and destroy its replica, before its own disk has synced.
+    #[cold]
+    pub(in crate::shard) fn abandon_write(
+        &mut self,
+        group: GroupId,
+        write: WaitingWrite,
+        io: &mut impl Effects,
+    ) {
+        let (id, error) = (write.id, RequestError::Uncertain { id: write.id });
+        if self.ctx.raft.replica(group).is_some_and(|core| is_committed_change(core, id)) {
+            self.fail_held_reads(group, id, error, io);
+            self.reply(write.reply_to, change_outcome(id), io);
+        } else {
+            self.fail_write(group, write, error, io);
+        }
+    }
+}
+
+/// Returns the outcome of the committed membership change `id`.
+pub(in crate::shard) fn change_outcome(id: LogId) -> Outcome {
+    Ok(Bytes::from(id.index.to_string()))
+}
+
+fn is_committed_change(core: &RaftCore<impl Storage>, id: LogId) -> bool {
+    let is_committed = id.index <= core.commit() && core.term_at(id.index) == Some(id.term);
+    let confs = core.conf_at(id.index.prev()).zip(core.conf_at(id.index));
+    is_committed && confs.is_some_and(|(before, after)| before != after)
 }
 
 impl<S: Storage> Context<S> {

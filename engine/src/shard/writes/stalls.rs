@@ -235,7 +235,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// Fails the writes in the log with `Uncertain`, and refuses the reads that wait for them.
+    /// Abandons the writes in the log, and refuses the reads that wait for them.
     fn fail_stalled(&mut self, group: GroupId, cause: BusyCause, io: &mut impl Effects) {
         // A read that a logged write follows must not be retried, so it fails with that write.
         self.pipelines.hold_pending_reads(&mut self.ctx, group);
