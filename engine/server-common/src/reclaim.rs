@@ -193,6 +193,7 @@ mod tests {
         use libmimalloc_sys::{mi_free, mi_malloc};
 
         const VALUE_BYTES: usize = 4000;
+        // The start sets mimalloc's options. With this much data, the reclaimer never runs a pass.
         let _reclaimer = Reclaimer::start(|| u64::MAX / 2, || ()).unwrap();
         let allocate = |_| {
             // SAFETY: the function has no preconditions.
