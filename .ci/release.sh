@@ -3,7 +3,7 @@
 
 # The released commits, oldest first. Set RELEASES to check only some of them.
 # shellcheck disable=SC2034
-read -ra releases <<< "${RELEASES:-3f9d942 d040c65 d43f2b59 56e57234 1c62af84}"
+read -ra releases <<< "${RELEASES:-3f9d942 d040c65 d43f2b59 56e57234 1c62af84 8ba380b0}"
 
 # Usage: extract_release COMMIT
 # Sets release_dir, and extracts the source from git history into $release_dir/source, once.
