@@ -119,8 +119,8 @@ pub use net::shard_counts_fit;
 #[doc(hidden)]
 pub use net::transfers::RateMeter;
 pub use net::{
-    BindError, BlockingStream, ClientTls, ClientTlsFiles, NodeTls, Secure, TlsError, TlsFiles,
-    bind_listener,
+    BindError, BlockingStream, ClientTls, ClientTlsFiles, ClusterSecret, NodeTls, OpenPeerPort,
+    SecretError, Secure, TlsError, TlsFiles, bind_listener, expiry_warning,
 };
 pub use net::{Impairment, NodeCondition};
 pub use node::addresses::{Addresses, NodeHosts};

@@ -62,6 +62,7 @@ mod inbox;
 mod inquiry;
 mod outbox;
 mod pairing;
+mod security;
 mod tcp_info;
 mod tls;
 mod uring;
@@ -86,12 +87,15 @@ pub use outbox::{Outbox, OutboxLimits};
 pub use pairing::{
     FEATURE_UNEQUAL_SHARDS, PEER_CONNECTIONS_MAX, connection_count, shard_counts_fit,
 };
+pub use security::{OpenPeerPort, PortSecurity, expiry_warning};
 pub use session::{
     FEATURE_REVERSE_DIAL, HANDSHAKE_TIMEOUT, HELLO_BYTES, Hello, PROTOCOL_VERSION, Peers,
     REVERSE_DIAL_WAIT, Session, SessionEvent, encode_hello, in_time, read_hello, validate,
 };
 pub use tcp_info::is_closed_by_peer;
-pub use tls::{ClientTls, ClientTlsFiles, NodeTls, Secure, Tls, TlsError, TlsFiles};
+pub use tls::{
+    ClientTls, ClientTlsFiles, ClusterSecret, NodeTls, SecretError, Secure, Tls, TlsError, TlsFiles,
+};
 #[doc(inline)]
 pub use transfers::{SnapshotTransfer, TransferPhase};
 pub use uring::{

@@ -2,6 +2,7 @@
 //! them, and its API may change in any release.
 
 use std::fmt::{Display, Write as _};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The type of a metric.
 #[derive(Clone, Copy, Debug)]
@@ -32,4 +33,13 @@ pub fn sample(page: &mut String, name: &str, labels: &[(&str, &dyn Display)], va
         let _ = write!(page, "{}{label}=\"{text}\"", if index == 0 { '{' } else { ',' });
     }
     let _ = writeln!(page, "{} {value}", if labels.is_empty() { "" } else { "}" });
+}
+
+/// Appends the gauge for the time at which a node's first certificate expires.
+pub fn certificate_expiry(page: &mut String, prefix: &str, at: Option<SystemTime>) {
+    let name = format!("{prefix}_certificate_expiry_timestamp_seconds");
+    let help = "Unix time at which the node's first TLS certificate expires; 0 if it has none.";
+    describe(page, &name, Kind::Gauge, help);
+    let since_epoch = at.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    sample(page, &name, &[], since_epoch.unwrap_or_default().as_secs());
 }

@@ -2,23 +2,27 @@
 //!
 //! Peers use mutual TLS 1.3 with the cluster's CA. A certificate identifies a node by a subject
 //! alternative name: `node-3.example` is node 3 in the domain `example`. The dialer requires the
-//! name of the node it dials, and the acceptor that of the node in the hello.
+//! name of the node it dials, and the acceptor that of the node in the hello. A [`ClusterSecret`] stands
+//! for such certificates.
 
 mod client;
 mod explain;
 mod files;
 mod renewal;
+mod secret;
 
 pub use client::NodeTls;
 pub use files::{ClientTlsFiles, TlsFiles};
+pub use secret::{ClusterSecret, SecretError};
 
 use std::fmt;
 use std::io::{self, BufRead, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::BytesMut;
-use explain::explain;
+use explain::{explain, is_untrusted};
 use files::Current;
 use raft_core::NodeId;
 use rustls::client::verify_server_name;
@@ -29,6 +33,7 @@ use rustls::{
     ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection,
     SupportedProtocolVersion,
 };
+use secret::SECRET_DOMAIN;
 
 /// A TLS configuration or connection error.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +61,23 @@ pub enum TlsError {
     /// The remote side violated the TLS protocol or presented no trusted certificate.
     #[error("TLS connection failed: {}", explain(.0))]
     Refused(rustls::Error),
+    /// The file of the cluster secret is invalid.
+    #[error("invalid cluster secret in {path}: {error}")]
+    Secret {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        error: SecretError,
+    },
+    /// The peer has none of this node's cluster secrets.
+    #[error(
+        "the two nodes share no cluster secret; if the other one is a member, copy this node's \
+         secret to it and restart it"
+    )]
+    SecretMismatch,
+    /// Both certificates and a cluster secret are configured for peers.
+    #[error("both `tls` and a cluster secret are set; each protects the peer port, so remove one")]
+    SecretWithCertificates,
 }
 
 /// The TLS versions for peers, and by default for clients.
@@ -70,6 +92,7 @@ pub struct Tls {
     configs: Current<PeerConfigs>,
     domain: Arc<str>,
     is_optional: bool,
+    is_insecure: bool,
 }
 
 impl Tls {
@@ -84,8 +107,45 @@ impl Tls {
         authorities: &[u8],
         domain: &str,
     ) -> Result<Self, TlsError> {
-        let configs = Current::new(configs(certs, key, authorities, domain)?);
-        Ok(Self { configs, domain: domain.into(), is_optional: false })
+        let expires_at = renewal::expiry(certs, Some(authorities));
+        let configs = Current::new(configs(certs, key, authorities, domain)?, expires_at);
+        Ok(Self::with_configs(configs, domain))
+    }
+
+    fn with_configs(configs: Current<PeerConfigs>, domain: &str) -> Self {
+        Self { configs, domain: domain.into(), is_optional: false, is_insecure: false }
+    }
+
+    /// Returns the configuration with which `node` meets its peers: that of its `certificates`, or
+    /// one that is derived from its `secret`. With `is_insecure`, it also connects in plaintext, to
+    /// anyone.
+    ///
+    /// # Errors
+    /// [`TlsError::SecretWithCertificates`] if both are given.
+    pub fn for_peers(
+        node: NodeId,
+        certificates: Option<Self>,
+        secret: Option<&ClusterSecret>,
+        is_insecure: bool,
+    ) -> Result<Option<Self>, TlsError> {
+        let tls = match (certificates, secret) {
+            (Some(_), Some(_)) => return Err(TlsError::SecretWithCertificates),
+            (None, Some(secret)) => Some(secret.tls(node)?),
+            (certificates, None) => certificates,
+        };
+        Ok(tls.map(|tls| Self { is_insecure, is_optional: tls.is_optional || is_insecure, ..tls }))
+    }
+
+    /// Returns whether anyone may connect in plaintext.
+    #[must_use]
+    pub fn is_insecure(&self) -> bool {
+        self.is_insecure
+    }
+
+    /// Returns when the certificate in use or its CA expires, or `None` with a cluster secret.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<SystemTime> {
+        self.configs.expires_at().filter(|_| &*self.domain != SECRET_DOMAIN)
     }
 
     /// Sets whether plaintext peers are accepted too, so that a running cluster can turn TLS on or
@@ -171,6 +231,12 @@ impl fmt::Debug for Tls {
 pub struct ClientTls(Current<ServerConfig>);
 
 impl ClientTls {
+    /// Returns when the certificate in use expires, or its CA if `ca` has that.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<SystemTime> {
+        self.0.expires_at()
+    }
+
     /// Returns the TLS state for an incoming client connection.
     ///
     /// # Errors
@@ -242,15 +308,20 @@ impl Secure {
     /// Decrypts received `bytes` and appends any available plaintext to `plain`.
     ///
     /// # Errors
-    /// [`TlsError::Refused`]. Send the alert that [`Self::seal`] produces, then close the
-    /// connection.
+    /// [`TlsError::Refused`] or [`TlsError::SecretMismatch`]. Send the alert that [`Self::seal`]
+    /// produces, then close the connection.
     pub fn open(&mut self, mut bytes: &[u8], plain: &mut BytesMut) -> Result<(), TlsError> {
         while !bytes.is_empty() {
             let taken = self.connection.read_tls(&mut bytes).map_err(|error| {
                 // A buffer or message size limit was exceeded. The remaining input is lost.
                 TlsError::Refused(rustls::Error::General(error.to_string()))
             })?;
-            let state = self.connection.process_new_packets().map_err(TlsError::Refused)?;
+            let state = self.connection.process_new_packets().map_err(|error| {
+                match &*self.domain == SECRET_DOMAIN && is_untrusted(&error) {
+                    true => TlsError::SecretMismatch,
+                    false => TlsError::Refused(error),
+                }
+            })?;
             self.peer_closed |= state.peer_has_closed();
             let mut reader = self.connection.reader();
             while let Ok(chunk) = reader.fill_buf() {

@@ -101,7 +101,7 @@ mod watches;
 pub use adapter::{EngineAdapter, EngineMachine};
 #[cfg(feature = "server")]
 pub use config::{ClientTlsEntry, Config, ConfigError, NodeEntry, TlsEntry};
-pub use net::{Tls, TlsError};
+pub use net::{ClusterSecret, OpenPeerPort, SecretError, Tls, TlsError};
 pub use node::{
     BootstrapError, ChangeError, ChangeRefusal, Condition, NodeConfig, NodeHealth, NodeOptions,
     NodeStatus, OnWalCorruption, RaftNode, ReadError, RestoreError, SalvageError, Salvaged,

@@ -30,6 +30,7 @@ pub mod password;
 pub mod ports;
 #[cfg(feature = "mimalloc")]
 pub mod reclaim;
+pub mod secret;
 #[cfg(feature = "engine")]
 pub mod signals;
 pub mod systemd;

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use net::{ClientTlsFiles, TlsFiles};
+use net::{ClientTlsFiles, ClusterSecret, Tls, TlsError, TlsFiles};
 use raft_core::{GroupId, NodeId};
 use wal::OnCorruption;
 
@@ -86,9 +86,16 @@ pub struct EngineConfig {
     pub command_version: u8,
     /// Limits on connections, requests and buffers.
     pub limits: Limits,
-    /// TLS files for peer connections. Enable TLS on all nodes or on none, or
-    /// [node by node](crate::EngineBuilder::optional_tls). Default: plaintext.
+    /// Authenticates the nodes to each other, and encrypts their connections. A peer port beyond
+    /// loopback needs this or `tls`. A cluster in plaintext gets it by one rolling restart.
+    /// Default: none.
+    pub cluster_secret: Option<ClusterSecret>,
+    /// TLS files for peer connections, in place of `cluster_secret`. Enable TLS on all nodes, or
+    /// [node by node](crate::EngineBuilder::optional_tls). Default: none.
     pub tls: Option<TlsFiles>,
+    /// Lets anyone who reaches the peer port connect in plaintext, and so read and change all data,
+    /// also if `cluster_secret` or `tls` is set. Default: `false`.
+    pub insecure_peers: bool,
     /// Gives each shard its own client port: shard `i` listens on the node's client port plus `i`.
     /// Must be equal on all nodes. Default: `false`.
     pub client_port_per_shard: bool,
@@ -113,6 +120,13 @@ impl EngineConfig {
         /// The reply sent to a plaintext client that is refused because of [`Limits::connections`],
         /// encoded in the client protocol. Default: empty.
         client_farewell as max_clients_reply, with_max_clients_reply: &'static [u8];
+    }
+
+    /// Loads the configuration of peer connections. `is_optional` applies to `tls`.
+    pub(crate) fn peer_tls(&self, is_optional: bool) -> Result<Option<Tls>, TlsError> {
+        let certificates = self.tls.as_ref().map(|files| files.load_as(self.node)).transpose()?;
+        let certificates = certificates.map(|tls| tls.optional(is_optional));
+        Tls::for_peers(self.node, certificates, self.cluster_secret.as_ref(), self.insecure_peers)
     }
 
     /// Returns how long a lease promise lasts, or zero without leases.
@@ -161,7 +175,9 @@ impl EngineConfig {
             entry_bytes_max: 4 << 20,
             command_version: 0,
             limits: Limits::default(),
+            cluster_secret: None,
             tls: None,
+            insecure_peers: false,
             client_port_per_shard: false,
             client_tls: None,
             client_farewell: b"",

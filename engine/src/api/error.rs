@@ -97,6 +97,9 @@ pub enum StartError {
     /// A listening socket could not be bound.
     #[error(transparent)]
     Bind(#[from] net::BindError),
+    /// The peer port is beyond loopback, and has neither a cluster secret nor TLS.
+    #[error(transparent)]
+    OpenPeerPort(#[from] net::OpenPeerPort),
     /// The TLS files are unreadable or invalid.
     #[error("invalid TLS configuration: {0}")]
     Tls(#[from] net::TlsError),

@@ -5,6 +5,7 @@
 //! wrong reply.
 
 pub(crate) mod leases;
+mod security;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,7 +13,7 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
-use net::NodeCondition;
+use net::{NodeCondition, PortSecurity};
 use raft_core::{GroupId, NodeId};
 
 use super::log_sync::LogSync;
@@ -97,6 +98,7 @@ pub struct NodeView {
     transfers: TransferTable,
     detached_parts: DetachedParts,
     leases: leases::LeaseStatus,
+    security: RwLock<PortSecurity>,
 }
 
 impl NodeView {
@@ -136,6 +138,7 @@ impl NodeView {
             transfers: TransferTable::default(),
             detached_parts: DetachedParts::default(),
             leases: leases::LeaseStatus::default(),
+            security: RwLock::default(),
         }
     }
 

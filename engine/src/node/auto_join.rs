@@ -41,8 +41,9 @@ impl AutoJoin {
         locate: Locator,
         tls: Option<&Tls>,
     ) -> Result<(Self, SyncSender<Hello>), StartError> {
-        let tls = tls.filter(|tls| !tls.is_optional()).cloned().ok_or(StartError::Config(
-            "auto_join admits nodes by their certificates; set `tls`, and do not make it optional",
+        let tls = tls.filter(|tls| !tls.is_insecure()).cloned().ok_or(StartError::Config(
+            "auto_join must authenticate the nodes that it admits; set a cluster secret or `tls`, \
+             without `insecure_peers`",
         ))?;
         let (sender, requests) = mpsc::sync_channel(QUEUED_REQUESTS_MAX);
         Ok((Self { locate, tls, requests, log_limiter: LogLimiter::new() }, sender))

@@ -196,12 +196,13 @@ impl EngineBuilder {
     }
 
     /// Lets nodes join without a call of [`add_node`](crate::ClusterAdmin::add_node). Set it on all
-    /// nodes. The start fails without [`EngineConfig::tls`], or if TLS is optional.
+    /// nodes. The start fails without [`EngineConfig::cluster_secret`] or [`EngineConfig::tls`], and
+    /// with [`EngineConfig::insecure_peers`].
     ///
     /// From its start until it has connected, a node asks the nodes that it knows to add it. A
-    /// member does so if the node has a certificate for its ID, and `locate` returns its addresses.
-    /// So a removed node is added again when it restarts, unless `locate` returns `None` for it.
-    /// `locate` runs on a thread of its own, and may block.
+    /// member does so if the node has the secret or a certificate for its ID, and `locate` returns
+    /// its addresses. So a removed node is added again when it restarts, unless `locate` returns
+    /// `None` for it. `locate` runs on a thread of its own, and may block.
     ///
     /// Start a new node with [`EngineConfig::join`]. Joining gives it no replicas. Before a node
     /// founds a cluster, it locates the first unlisted IDs, and joins those nodes if they know it.
@@ -319,8 +320,7 @@ impl EngineBuilder {
             check_memlock(config.shards)?;
         }
         ring::probe().map_err(StartError::Uring)?;
-        let tls = config.tls.as_ref().map(|files| files.load_as(config.node)).transpose()?;
-        let tls = tls.map(|tls| tls.optional(is_tls_optional));
+        let tls = config.peer_tls(is_tls_optional)?;
         let auto_join = auto_join.map(|locate| AutoJoin::new(locate, tls.as_ref()));
         let (auto_join, join_requests) = auto_join.transpose()?.unzip();
         let address = cluster::check_address(&config, tls.as_ref())?;

@@ -34,7 +34,7 @@ pub(super) fn open(
         .has_initial_replicas(has_replicas)
         .checks_addresses(true)
         .has_peer_port(cluster::own_addr(config).port() != 0)
-        .is_listening(listeners.has_peer_port());
+        .is_listening(listeners.peer_addr().is_some());
     Ok(ClusterIdentity::new(settings, state, repair.history()))
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use net::identity::{Agent, ClusterIdentity};
-use net::{ClientTlsFiles, Tls};
+use net::{ClientTlsFiles, PortSecurity, Tls};
 
 use super::addresses::{AddressThread, Addresses};
 use super::client::Client;
@@ -198,6 +198,8 @@ impl Engine {
             // It writes to the data directory, which only the shards keep locked.
             drop(identity_agent);
             stop_shards(&mesh, threads, message);
+            // This ends the threads that watch the certificates.
+            view.set_security(PortSecurity::default());
             view.events().close();
         };
         if may_block {
@@ -228,6 +230,11 @@ impl Engine {
         tls: Option<Tls>,
     ) -> Result<(), StartError> {
         let client_tls = config.client_tls.as_ref().map(ClientTlsFiles::load).transpose()?;
+        self.view.set_security(PortSecurity {
+            peer_addr: listeners.peer_addr(),
+            peer_tls: tls.clone(),
+            client_tls: client_tls.clone(),
+        });
         let config = Arc::new(config);
         let mut versions = Some(versions);
         let (started, reports) = mpsc::channel();

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use net::{Hello, Tls, TlsFiles};
+use net::{Hello, Tls};
 
 use crate::api::config::EngineConfig;
 use crate::io::cluster;
@@ -52,7 +52,7 @@ pub fn find_cluster(config: &EngineConfig) -> io::Result<ClusterDiscovery> {
 /// of a cluster yet count only if no other answers. Blocks for up to a few seconds per node.
 ///
 /// Call it before starting a node that joins with an empty data directory. It uses the peer ports,
-/// with [`EngineConfig::tls`] if that is set.
+/// with [`EngineConfig::cluster_secret`] or [`EngineConfig::tls`] if one is set.
 ///
 /// # Errors
 /// Fails if the TLS files are unusable or no node answers. The message gives each node's cause.
@@ -79,5 +79,5 @@ pub fn ask_key_groups(config: &EngineConfig) -> io::Result<u32> {
 }
 
 fn load_tls(config: &EngineConfig) -> io::Result<Option<Tls>> {
-    config.tls.as_ref().map(TlsFiles::load).transpose().map_err(io::Error::other)
+    config.peer_tls(false).map_err(io::Error::other)
 }

@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
+use net::OpenPeerPort;
+
 use crate::api::config::EngineConfig;
 use crate::api::error::StartError;
 use crate::api::protocol::ProtocolFactory;
@@ -45,6 +47,8 @@ impl Listeners {
         }
         let alone = config.nodes.len() == 1 && clients.is_empty() && extra.is_empty();
         if peers.is_none() && !(alone && peer_addr.port() == 0) {
+            let is_protected = config.cluster_secret.is_some() || config.tls.is_some();
+            OpenPeerPort::check(peer_addr, is_protected || config.insecure_peers)?;
             match net::bind_listener(peer_addr) {
                 Ok(listener) => peers = Some(listener),
                 Err(error) if alone => tracing::warn!(
@@ -58,8 +62,9 @@ impl Listeners {
         Ok(Self { peers, clients, extra })
     }
 
-    pub(super) fn has_peer_port(&self) -> bool {
-        self.peers.is_some()
+    /// Returns the address to which the peer port is bound, if there is one.
+    pub(super) fn peer_addr(&self) -> Option<SocketAddr> {
+        self.peers.as_ref()?.local_addr().ok()
     }
 
     /// Takes the peer and client listeners of the next shard.

@@ -77,6 +77,7 @@ impl Metrics {
         // Every group creates snapshots, and would get series of its own.
         listed.retain(|transfer| transfer.phase != TransferPhase::Creating);
         net::transfers::render_gauges(&mut page, "flaredb", &listed);
+        net::prometheus::certificate_expiry(&mut page, "flaredb", self.view.certificate_expiry());
         page
     }
 }
@@ -192,8 +193,9 @@ mod tests {
             if let Some(rest) = line.strip_prefix("# TYPE ") {
                 assert!(names.insert(rest.split(' ').next().unwrap()), "{line}");
             } else if !line.starts_with("# HELP ") {
-                let (name, rest) = line.split_once('{').unwrap();
-                let (labels, value) = rest.split_once("} ").unwrap();
+                let (series, value) = line.split_once(' ').unwrap();
+                let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
+                assert!(labels.ends_with('}'), "{line}");
                 assert!(name.starts_with("flaredb_") && !labels.contains("group"), "{line}");
                 assert!(value.parse::<f64>().is_ok(), "{line}");
             }

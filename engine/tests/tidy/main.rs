@@ -43,7 +43,7 @@ const IMPORTS: &[(&str, &[&str])] = &[
     ("engine-demo", &["engine"]),
     // For process tests and the simulator.
     ("linearizability", &[]),
-    ("server-common", &["flaredb-settings", "engine"]),
+    ("server-common", &["net", "flaredb-settings", "engine"]),
     ("ranges-server", &["engine", "ranges", "server-common", "linearizability"]),
     // Any crate's tests may import it.
     ("test-support", &[]),

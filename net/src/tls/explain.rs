@@ -24,11 +24,12 @@ impl TlsError {
     #[doc(hidden)]
     pub fn log_refusal(port: &'static str, remote: IpAddr, error: &io::Error) {
         let Some(inner) = error.get_ref() else { return };
-        let error = match inner.downcast_ref() {
-            Some(Self::Refused(error)) => Some(error),
-            _ => inner.downcast_ref(),
+        let cause = match inner.downcast_ref() {
+            Some(Self::Refused(error)) => Some(explain(error)),
+            Some(mismatch @ Self::SecretMismatch) => Some(mismatch.to_string()),
+            _ => inner.downcast_ref().map(explain),
         };
-        let Some(cause) = error.map(explain) else { return };
+        let Some(cause) = cause else { return };
         let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.allow(port, &cause, Instant::now()) {
             drop(logged);
@@ -78,6 +79,17 @@ pub(super) fn explain(error: &Error) -> String {
         }
         other => other.to_string(),
     }
+}
+
+/// Returns whether either side has found that no trusted CA has signed the other's certificate.
+pub(super) fn is_untrusted(error: &Error) -> bool {
+    use AlertDescription::{DecryptError, UnknownCA};
+    use CertificateError::{BadSignature, UnknownIssuer};
+    matches!(
+        error,
+        Error::InvalidCertificate(UnknownIssuer | BadSignature)
+            | Error::AlertReceived(UnknownCA | DecryptError)
+    )
 }
 
 /// Returns whether a certificate was refused only because it is that of a CA.

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use std::{fs, thread};
 
 use raft_core::NodeId;
@@ -49,6 +49,12 @@ struct Pem {
     ca: Option<Vec<u8>>,
 }
 
+impl Pem {
+    fn expiry(&self) -> Option<SystemTime> {
+        renewal::expiry(&self.cert, self.ca.as_deref())
+    }
+}
+
 impl TlsFiles {
     /// Loads the files and starts a thread that checks them every second. New connections use the
     /// reloaded files. If they are invalid, or the certificate is expired or not signed by `ca`,
@@ -78,7 +84,7 @@ impl TlsFiles {
             Chain::from_pem(&pem.cert)?.check_for_peers(ca, name.as_ref(), now)
         };
         let configs = Current::of_files(ClientTlsFiles { cert, key, ca: Some(ca) }, build, check)?;
-        Ok(Tls { configs, domain: self.domain.as_str().into(), is_optional: false })
+        Ok(Tls::with_configs(configs, &self.domain))
     }
 }
 
@@ -137,9 +143,14 @@ impl ClientTls {
 
 /// The configuration for new connections, shared by all clones.
 pub(super) struct Current<T> {
-    config: Arc<RwLock<Arc<T>>>,
+    config: Arc<RwLock<InUse<T>>>,
     /// Dropping the last clone stops the thread that watches the files.
     stop: Option<Sender<()>>,
+}
+
+struct InUse<T> {
+    config: Arc<T>,
+    expires_at: Option<SystemTime>,
 }
 
 impl<T> Clone for Current<T> {
@@ -149,12 +160,17 @@ impl<T> Clone for Current<T> {
 }
 
 impl<T> Current<T> {
-    pub(super) fn new(only: T) -> Self {
-        Self { config: Arc::new(RwLock::new(Arc::new(only))), stop: None }
+    pub(super) fn new(only: T, expires_at: Option<SystemTime>) -> Self {
+        let in_use = InUse { config: Arc::new(only), expires_at };
+        Self { config: Arc::new(RwLock::new(in_use)), stop: None }
     }
 
     pub(super) fn get(&self) -> Arc<T> {
-        self.config.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.config.read().unwrap_or_else(PoisonError::into_inner).config.clone()
+    }
+
+    pub(super) fn expires_at(&self) -> Option<SystemTime> {
+        self.config.read().unwrap_or_else(PoisonError::into_inner).expires_at
     }
 }
 
@@ -167,7 +183,7 @@ impl<T: Send + Sync + 'static> Current<T> {
         check: impl Fn(&Pem, Option<&Pem>, UnixTime) -> renewal::Result<()> + Send + 'static,
     ) -> Result<Self, TlsError> {
         let mut in_use = files.read()?;
-        let current = Self::new(build(&in_use)?);
+        let current = Self::new(build(&in_use)?, in_use.expiry());
         let file = files.cert.display().to_string();
         if let Err(error) = check(&in_use, None, UnixTime::now()) {
             tracing::warn!(%error, file, "TLS connections may fail with this certificate");
@@ -180,7 +196,8 @@ impl<T: Send + Sync + 'static> Current<T> {
             }
             let config = build(&found)?;
             check(&found, Some(&in_use), UnixTime::now())?;
-            *shared.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(config);
+            *shared.write().unwrap_or_else(PoisonError::into_inner) =
+                InUse { config: Arc::new(config), expires_at: found.expiry() };
             in_use = found;
             Ok(true)
         };

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -54,6 +55,20 @@ fn untrusted(error: impl ToString) -> CertificateError {
 
 fn refused(error: rustls::Error) -> CertificateError {
     untrusted(explain(&error))
+}
+
+/// Returns when the first certificate of a chain expires, or its CA if `ca` has that. Both are PEM.
+pub(super) fn expiry(chain: &[u8], ca: Option<&[u8]>) -> Option<SystemTime> {
+    let ends_at = |it: &Certificate| it.tbs_certificate().validity().not_after.to_unix_duration();
+    let chain = Vec::from_iter(Chain::from_pem(chain).ok()?.parsed());
+    let issuer = chain.last()?.tbs_certificate().issuer();
+    // During its renewal, a CA is listed twice.
+    let authority = ca.and_then(|ca| {
+        let listed = Chain::from_pem(ca).ok()?;
+        let issuers = listed.parsed().filter(|it| it.tbs_certificate().subject() == issuer);
+        issuers.map(|it| ends_at(&it)).max()
+    });
+    Some(UNIX_EPOCH + chain.iter().map(ends_at).chain(authority).min()?)
 }
 
 /// A certificate chain, leaf first. It is never empty.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use net::Tls;
+use net::{ClusterSecret, OpenPeerPort, Tls};
 use raft_core::{Config, GroupId, NodeId};
 
 use super::error::StartError;
@@ -30,8 +30,16 @@ pub struct NodeConfig {
     pub join: bool,
     /// Data directory for the WAL, snapshots and node identity. Created if missing.
     pub data: PathBuf,
-    /// Mutual TLS between peers. Enable it on all members or on none. Default: off.
+    /// Authenticates the members to each other, and encrypts their connections. A peer port beyond
+    /// loopback needs this or `tls`. A group in plaintext gets it by one rolling restart. Default:
+    /// none.
+    pub cluster_secret: Option<ClusterSecret>,
+    /// Mutual TLS between peers, in place of `cluster_secret`. Enable it on all members or on none.
+    /// Default: none.
     pub tls: Option<Tls>,
+    /// Lets anyone who reaches the peer port connect in plaintext, and so read and change all data,
+    /// also if `cluster_secret` or `tls` is set. Default: `false`.
+    pub insecure_peers: bool,
     /// Duration of a Raft tick; at least 1 ms. Default: 10 ms.
     pub tick: Duration,
     /// Minimum election timeout, in ticks. Each timeout is drawn from `n..2n`. Default: 100.
@@ -66,7 +74,9 @@ impl NodeConfig {
             members,
             join: false,
             data: data.into(),
+            cluster_secret: None,
             tls: None,
+            insecure_peers: false,
             tick: Duration::from_millis(10),
             election_timeout_ticks: 100,
             heartbeat_interval_ticks: 10,
@@ -81,6 +91,15 @@ impl NodeConfig {
     pub(crate) fn address(&self) -> Result<SocketAddr, StartError> {
         let unknown = StartError::Config("`members` must include this node's ID");
         self.members.get(&self.node).copied().ok_or(unknown)
+    }
+
+    /// Returns the configuration of the connections to peers, which are accepted at `listen`.
+    pub(crate) fn peer_tls(&self, listen: SocketAddr) -> Result<Option<Tls>, StartError> {
+        let (certificates, secret) = (self.tls.clone(), self.cluster_secret.as_ref());
+        let tls = Tls::for_peers(self.node, certificates, secret, self.insecure_peers);
+        let tls = tls.map_err(StartError::Tls)?;
+        OpenPeerPort::check(listen, tls.is_some() || self.insecure_peers)?;
+        Ok(tls)
     }
 
     pub(crate) fn request_ticks(&self) -> u64 {

@@ -126,8 +126,11 @@ pub enum StartError {
     /// The configuration is invalid.
     #[error("invalid configuration: {0}")]
     Config(&'static str),
-    /// The peer TLS files could not be loaded.
-    #[error("cannot load the peer TLS files: {0}")]
+    /// The peer port is beyond loopback, and has neither a cluster secret nor TLS.
+    #[error(transparent)]
+    OpenPeerPort(#[from] net::OpenPeerPort),
+    /// The peer TLS files or the cluster secret could not be loaded.
+    #[error("cannot set up peer TLS: {0}")]
     Tls(TlsError),
     /// The client TLS files could not be loaded.
     #[error("cannot load the client TLS files: {0}")]

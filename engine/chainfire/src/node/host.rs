@@ -160,7 +160,7 @@ pub(crate) type Factory<M> = Arc<dyn Fn() -> M + Send + Sync>;
 impl<M: StateMachine> Host<M> {
     /// Binds the peer port and recovers from disk. Blocks; call it in the node's own runtime.
     pub(crate) async fn open(
-        config: NodeConfig,
+        mut config: NodeConfig,
         options: NodeOptions,
         make: Factory<M>,
         answer: AnswerFn<M>,
@@ -168,6 +168,7 @@ impl<M: StateMachine> Host<M> {
     ) -> Result<(Self, watch::Receiver<NodeStatus>, watch::Receiver<NodeHealth>), StartError> {
         // Validate before writing: the first start binds the directory to this node permanently.
         let (address, _) = (options.listen.unwrap_or(config.address()?), config.core()?);
+        config.tls = config.peer_tls(address)?;
         let previous = identity::read(&config.data).ok().flatten().map(|found| found.incarnation);
         let failed = |error| StartError::Folder { path: config.data.clone(), error };
         let address_file = AddressFile::read(&config.data, config.address()?);

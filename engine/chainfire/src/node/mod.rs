@@ -76,6 +76,7 @@ pub struct RaftNode<M: StateMachine> {
     status: watch::Receiver<NodeStatus>,
     health: watch::Receiver<NodeHealth>,
     cluster: net::identity::ClusterIdentity,
+    security: net::PortSecurity,
     transfers: net::transfers::TransferTable,
     /// Closes once the node's thread has released its resources.
     exited: watch::Receiver<()>,
@@ -88,6 +89,7 @@ impl<M: StateMachine> Clone for RaftNode<M> {
             status: self.status.clone(),
             health: self.health.clone(),
             cluster: self.cluster.clone(),
+            security: self.security.clone(),
             transfers: self.transfers.clone(),
             exited: self.exited.clone(),
         }
@@ -138,6 +140,7 @@ impl<M: StateMachine> RaftNode<M> {
         let (reply_tx, started) = oneshot::channel();
         let (alive, exited) = watch::channel(());
         let name = format!("chainfire-{}", config.node);
+        let peer_addr = options.listen.or_else(|| config.address().ok());
         let run = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = match runtime {
@@ -147,7 +150,8 @@ impl<M: StateMachine> RaftNode<M> {
             LocalSet::new().block_on(&runtime, async move {
                 match Host::open(config, options, Arc::new(make), answer, taken).await {
                     Ok((host, status, health)) => {
-                        let shared = (host.cluster_identity(), host.snapshot_transfers());
+                        let shared =
+                            (host.cluster_identity(), host.peer_tls(), host.snapshot_transfers());
                         // If the caller is gone, so are all handles, and `run` returns at once.
                         let _ = reply_tx.send(Ok((status, health, shared)));
                         host.run().await;
@@ -161,8 +165,10 @@ impl<M: StateMachine> RaftNode<M> {
         };
         thread::Builder::new().name(name).spawn(run).map_err(StartError::Thread)?;
         let gone = || StartError::Thread(std::io::Error::other("it exited during startup"));
-        let (status, health, (cluster, transfers)) = started.await.map_err(|_| gone())??;
-        Ok(Self { requests, status, health, cluster, transfers, exited })
+        let (status, health, (cluster, peer_tls, transfers)) =
+            started.await.map_err(|_| gone())??;
+        let security = net::PortSecurity { peer_addr, peer_tls, client_tls: None };
+        Ok(Self { requests, status, health, cluster, security, transfers, exited })
     }
 
     /// Returns the random UUID that tells this group from others with the same cluster ID. It is
@@ -171,6 +177,19 @@ impl<M: StateMachine> RaftNode<M> {
     #[must_use]
     pub fn cluster_uuid(&self) -> Option<u128> {
         self.cluster.state().uuid()
+    }
+
+    /// Returns a sentence for each weakness of the peer port, with its remedy: members that it
+    /// admits in plaintext, and a certificate that expires within 14 days.
+    #[must_use]
+    pub fn security_warnings(&self) -> Vec<String> {
+        self.security.warnings()
+    }
+
+    /// Returns when the certificate of [`NodeConfig::tls`] expires, or its CA.
+    #[must_use]
+    pub fn certificate_expiry(&self) -> Option<std::time::SystemTime> {
+        self.security.certificate_expiry()
     }
 
     /// Returns the progress of the snapshots that this node is sending, receiving or restoring.

@@ -49,4 +49,8 @@ impl<M: StateMachine> Host<M> {
     pub(crate) fn cluster_identity(&self) -> ClusterIdentity {
         self.cluster.identity().clone()
     }
+
+    pub(crate) fn peer_tls(&self) -> Option<net::Tls> {
+        self.config.tls.clone()
+    }
 }
