@@ -25,7 +25,7 @@ fn field<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     text.split_once(&format!("{key}: "))?.1.split([',', ' ', '\n']).next()
 }
 
-fn assert_only_peers_reach_the_peer_port(manifests: &str) {
+fn assert_policy_admits_only_peers_and_the_namespace(manifests: &str) {
     let object = |kind: &str| manifests.split("---\n").find(|it| it.contains(kind)).unwrap();
     let ports = |text: &str, key| {
         Vec::from_iter(text.lines().filter_map(|line| field(line, key)).map(str::to_owned))
@@ -35,7 +35,8 @@ fn assert_only_peers_reach_the_peer_port(manifests: &str) {
     let [_, peers, clients] = rules[..] else { panic!("{rules:?}") };
     assert_eq!([ports(peers, "port"), ports(clients, "port")], [&served[..1], &served[1..]]);
     assert_eq!(field(peers, "app.kubernetes.io/instance"), Some("\"db\""));
-    assert!(!clients.contains("from:"), "{clients}");
+    // Without a `namespaceSelector`, this stands for all pods of the policy's namespace.
+    assert!(clients.ends_with("from:\n        - podSelector: {}\n"), "{clients}");
 }
 
 /// Runs programs with the files, variables and DNS of a pod.
@@ -123,7 +124,7 @@ impl Pods {
         assert_eq!(field(&manifests, "publishNotReadyAddresses"), Some("true"));
         // A rolling update of parallel pods would stop one while another is down.
         assert_eq!(field(&manifests, "updateStrategy: { type"), Some("OnDelete"));
-        assert_only_peers_reach_the_peer_port(&manifests);
+        assert_policy_admits_only_peers_and_the_namespace(&manifests);
         let shell = Shell { hosts, dir: dir.path().to_owned(), manifests };
         let (running, authority) = (BTreeMap::new(), Authority::new());
         Some(Self { running, shell, dir, program: program.into(), authority, starts: 0 })

@@ -56,6 +56,9 @@ pub fn check_unit(program: &str, dir: &Path) {
     let (binary, unit) = (dir.join("my 100% bin/server"), dir.join("server.service"));
     fs::create_dir(binary.parent().unwrap()).unwrap();
     fs::hard_link(program, &binary).unwrap();
+    fs::create_dir(dir.join("a b")).unwrap();
+    let settings = "data = '/mnt/5% \"full\"/data'\nbackup_dir = '/mnt/backups'";
+    fs::write(dir.join("a b/node.toml"), settings).unwrap();
     let mut generate = Command::new(&binary);
     generate.args(["generate", "systemd", "--config", "a b/node.toml"]).current_dir(dir);
     let text = String::from_utf8(generate.output().unwrap().stdout).unwrap();
@@ -65,6 +68,8 @@ pub fn check_unit(program: &str, dir: &Path) {
     assert!(text.lines().any(|line| line == start), "{text}");
     assert!(!text.contains("ProtectHome") && !text.contains("ProtectSystem=strict"), "{text}");
     assert!(text.contains("\nStartLimitIntervalSec=0\n"), "{text}");
+    let mounts = r#"RequiresMountsFor="/mnt/5%% \"full\"/data" /mnt/backups /var/lib/"#;
+    assert!(text.lines().any(|line| line.starts_with(mounts)), "{text}");
     fs::write(&unit, &text).unwrap();
     match Command::new("systemd-analyze").arg("verify").arg(&unit).output() {
         Ok(output) => {

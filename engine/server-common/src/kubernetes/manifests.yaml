@@ -71,9 +71,11 @@ spec:
       from:
         - podSelector:
             matchLabels: { app.kubernetes.io/name: @PROGRAM@, app.kubernetes.io/instance: "@NAME@" }
-    # Everyone reaches the other ports. Add `from` to admit only your clients.
+    # The pods of this namespace reach the other ports. Add an entry to `from` for other clients.
     - ports:
         @POLICY_PORTS@
+      from:
+        - podSelector: {}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
