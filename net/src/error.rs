@@ -158,8 +158,7 @@ pub enum Refusal {
         /// The node ID in the peer's hello.
         node: NodeId,
     },
-    /// The peer runs a different number of shards, and one side does not support that or the
-    /// nodes would need too many connections.
+    /// The peer runs a different number of shards, and the nodes would need too many connections.
     #[error(
         "shard count mismatch: the peer runs {theirs} shards, this node {ours}; {}",
         crate::pairing::describe_mismatch(*theirs, *ours)

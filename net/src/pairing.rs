@@ -27,7 +27,7 @@ pub const fn connection_count(shards: u32, peer_shards: u32) -> u64 {
     }
 }
 
-/// Returns whether nodes with these counts can connect, if both set [`FEATURE_UNEQUAL_SHARDS`].
+/// Returns whether nodes with these counts can connect.
 #[must_use]
 pub const fn shard_counts_fit(shards: u32, peer_shards: u32) -> bool {
     let connections = connection_count(shards, peer_shards);
@@ -37,10 +37,8 @@ pub const fn shard_counts_fit(shards: u32, peer_shards: u32) -> bool {
 /// Explains why a node with `ours` shards rejects a peer with `theirs`, and what to do.
 pub(crate) fn describe_mismatch(theirs: u32, ours: u32) -> String {
     let connections = connection_count(theirs, ours);
-    if connections <= PEER_CONNECTIONS_MAX {
-        return "one of them runs a version that needs equal counts; upgrade it, or use the same \
-                count on both"
-            .to_owned();
+    if connections == 0 {
+        return "a node needs at least one".to_owned();
     }
     let (larger, smaller) = (theirs.max(ours), theirs.min(ours));
     let fitting = (1..=larger.min(PEER_CONNECTIONS_MAX as u32)).rev();
@@ -112,18 +110,11 @@ mod tests {
     }
 
     #[test]
-    fn other_counts_need_the_feature_and_few_enough_connections() {
+    fn other_counts_need_few_enough_connections() {
         let peers = Peers::new([NodeId(1)]);
         let check = |theirs, shards| validate(&theirs, &hello(2, 0, shards), &peers);
         assert_eq!(check(hello(1, 5, 2), 3), Ok(()));
         assert_eq!(check(hello(1, 6, 2), 3), Err(Refusal::Shard { theirs: 6, shards: 2 }));
-        let released = Hello { features: 0, ..hello(1, 1, 2) };
-        assert_eq!(check(released, 2), Ok(()));
-        let error = check(released, 3).unwrap_err().to_string();
-        assert!(
-            error.contains("runs 2 shards, this node 3") && error.contains("upgrade"),
-            "{error}"
-        );
         let error = check(hello(1, 0, 63), 64).unwrap_err().to_string();
         assert!(
             error.contains("4032 connections") && error.contains("63 instead of 64"),

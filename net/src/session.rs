@@ -16,7 +16,7 @@ use bytes::{Buf, BytesMut};
 use raft_core::NodeId;
 
 use crate::error::Refusal;
-use crate::pairing::{FEATURE_UNEQUAL_SHARDS, connection_count, shard_counts_fit};
+use crate::pairing::{connection_count, shard_counts_fit};
 
 /// The peer protocol version of this release.
 pub const PROTOCOL_VERSION: u32 = 2;
@@ -53,8 +53,8 @@ pub struct Hello {
     pub shard: u32,
     /// How many shards the node runs.
     pub shards: u32,
-    /// Feature bits such as [`FEATURE_NOTES`](crate::FEATURE_NOTES). A feature is used if both
-    /// sides set it, and unknown bits are ignored. Only the low 24 bits are sent.
+    /// Feature bits such as [`FEATURE_NOTES`](crate::FEATURE_NOTES). Unknown bits are ignored.
+    /// Only the low 24 bits are sent.
     pub features: u32,
     /// The highest command version that the sender's state machines support. Sent in the top byte
     /// of the features word; zero from nodes without command versioning.
@@ -222,8 +222,7 @@ fn check_compatible(theirs: &Hello, own: &Hello) -> Result<(), Refusal> {
     if has_key_groups(theirs) && has_key_groups(own) && theirs.key_groups != own.key_groups {
         return Err(Refusal::KeyGroups { theirs: theirs.key_groups, ours: own.key_groups });
     }
-    let both_adapt = theirs.features & own.features & FEATURE_UNEQUAL_SHARDS != 0;
-    if theirs.shards != own.shards && !(both_adapt && shard_counts_fit(own.shards, theirs.shards)) {
+    if theirs.shards != own.shards && !shard_counts_fit(own.shards, theirs.shards) {
         return Err(Refusal::ShardCount { theirs: theirs.shards, ours: own.shards });
     }
     if u64::from(theirs.shard) >= connection_count(own.shards, theirs.shards) {

@@ -244,7 +244,6 @@ impl Node {
     }
 
     fn hello(&self, plan: &Plan) -> Hello {
-        let forwarding = if plan.has_streams() { net::FEATURE_FORWARDING } else { 0 };
         Hello {
             protocol_version: PROTOCOL_VERSION,
             cluster_id: CLUSTER,
@@ -252,7 +251,7 @@ impl Node {
             incarnation: self.incarnation,
             shard: self.shard as u32,
             shards: plan.shards as u32,
-            features: net::FEATURE_SNAPSHOTS | net::FEATURE_BEATS | net::FEATURE_NOTES | forwarding,
+            features: net::identity::ENGINE_FEATURES,
             command_version: 0,
             key_groups: 0,
         }

@@ -277,12 +277,10 @@ impl Cluster {
         if let Some(host) = &mut node.host {
             host.links.never_redials = plant == Some(Plant::NeverRedial) && healed;
             if self.bandwidth.as_ref().is_some_and(Bandwidth::has_flow_control) {
-                host.links.offer_flow_control();
+                host.links.enable_flow_control();
                 host.worker.acknowledge_chunks();
             }
-            if self.cores.is_some() {
-                host.links.allow_unequal_shards(keeps_counts);
-            }
+            host.links.keeps_counts = keeps_counts;
         }
         self.require(checked);
         self.enable_repair(place);

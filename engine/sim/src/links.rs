@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use multi_raft::PeerShard;
-use net::flow::{FEATURE_FLOW_CONTROL, Scheduler};
+use net::flow::Scheduler;
 use net::identity::ClusterIdentity;
 use net::{Backoff, Bulk, HANDSHAKE_TIMEOUT, Hello, Inbox, OutboxLimits, Peers, Session};
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
@@ -79,12 +79,14 @@ pub(crate) struct PeerLinks {
     links: Vec<PeerLink>,
     identity: Option<ClusterIdentity>,
     inbound: Vec<Inbound>,
+    /// Only the bandwidth scenario has flow control.
+    has_flow_control: bool,
     /// The established connections that a peer's new shard count has replaced.
     replaced: Vec<PeerShard>,
     /// The nodes whose hello has arrived.
     met: Vec<NodeId>,
     /// For a planted bug: only the first hello of a node sets its shard count.
-    keeps_counts: bool,
+    pub(crate) keeps_counts: bool,
     /// For a planted bug: a closed connection is never dialed again.
     pub(crate) never_redials: bool,
 }
@@ -159,16 +161,12 @@ impl PeerLinks {
             links: others.map(first).collect(),
             identity: None,
             inbound: Vec::new(),
+            has_flow_control: false,
             replaced: Vec::new(),
             met: Vec::new(),
             keeps_counts: false,
             never_redials: false,
         }
-    }
-
-    pub(crate) fn allow_unequal_shards(&mut self, keeps_counts: bool) {
-        self.own.features |= net::FEATURE_UNEQUAL_SHARDS;
-        self.keeps_counts = keeps_counts;
     }
 
     /// Whether all connections to a node are established.
@@ -225,7 +223,7 @@ impl PeerLinks {
             }
         }
         let link = self.links.iter_mut().find(|link| link.peer == peer)?;
-        link.up(conn, side, own.features & hello.features & FEATURE_FLOW_CONTROL != 0, now);
+        link.up(conn, side, self.has_flow_control, now);
         Some(link)
     }
 

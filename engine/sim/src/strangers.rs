@@ -1,6 +1,6 @@
 //! The stranger scenario: a node of another cluster with the same cluster ID takes over the address
-//! of a node that is down. That happens at any time, also before the first start and during a
-//! rolling upgrade from a release without cluster UUIDs.
+//! of a node that is down. That happens at any time, also before the first start. Half of the
+//! clusters begin on a release without cluster UUIDs, and are later stopped and upgraded as a whole.
 //!
 //! Copies of the cluster's own nodes also come at any time, and so do emptied founders.
 //!
@@ -44,8 +44,6 @@ const TICK_MS: u64 = 20;
 pub enum StrangerPlant {
     /// Peers connect without an exchange of credentials.
     CredentialsNotChecked,
-    /// A peer of an earlier release is accepted before its report has arrived.
-    ReportNotAwaited,
     /// The cluster UUID is kept only in memory.
     UuidNotStored,
     /// A new run of a peer is accepted without a poll of its address.
@@ -69,7 +67,7 @@ pub struct StrangerCounts {
     pub arrived: u64,
     /// Those that came before the cluster's first start.
     pub at_first_start: u64,
-    /// Those that came while some nodes ran the earlier release.
+    /// Those that came before an upgraded cluster had a UUID on all nodes.
     pub during_upgrade: u64,
     /// Connections between a stranger and a node of the cluster.
     pub connections: u64,
@@ -88,10 +86,8 @@ pub(crate) enum StrangerEvent {
     Leave,
     StartCopies,
     StopCopies,
-    /// A node restarts with the current release.
-    Upgrade {
-        node: usize,
-    },
+    /// All nodes stop, and restart with the current release.
+    Upgrade,
 }
 
 /// The state of the stranger scenario.
@@ -99,6 +95,8 @@ pub(crate) struct Strangers {
     plant: Option<StrangerPlant>,
     /// The cluster was founded by the earlier release.
     began_earlier: bool,
+    /// It runs the current release.
+    is_upgraded: bool,
     rng: Rng,
     members: Vec<Member>,
     stranger: Option<Stranger>,
@@ -119,8 +117,9 @@ impl Strangers {
             Self {
                 plant: scenario.stranger_plant,
                 began_earlier: !is_upgraded,
+                is_upgraded,
                 rng: Rng::new(rng.next()),
-                members: (0..plan.nodes).map(|_| Member::new(is_upgraded)).collect(),
+                members: (0..plan.nodes).map(|_| Member::default()).collect(),
                 stranger: None,
                 copies: Vec::new(),
                 emptied: None,
@@ -130,22 +129,16 @@ impl Strangers {
             }
         })
     }
-
-    fn is_upgrading(&self) -> bool {
-        self.members.iter().any(|member| !member.is_upgraded())
-    }
 }
 
 impl Cluster {
     /// Call it before the nodes start.
     pub(crate) fn start_strangers(&mut self) {
         let Some(strangers) = &mut self.strangers else { return };
-        let (is_upgrading, rng) = (strangers.is_upgrading(), &mut strangers.rng);
+        let rng = &mut strangers.rng;
         let mut events = vec![(0, StrangerEvent::Tick)];
         events.push((rng.between(0, 2000), StrangerEvent::StartCopies));
-        for node in (0..self.plan.nodes).filter(|_| is_upgrading) {
-            events.push((rng.between(500, 20_000), StrangerEvent::Upgrade { node }));
-        }
+        events.push((rng.between(500, 12_000), StrangerEvent::Upgrade));
         match rng.one_in(2) {
             true => self.stranger_event(StrangerEvent::Arrive),
             false => events.push((rng.between(0, 3000), StrangerEvent::Arrive)),
@@ -186,7 +179,7 @@ impl Cluster {
                 let pause = self.rng.between(100, 4000);
                 self.stranger_after(pause, StrangerEvent::Arrive);
             }
-            StrangerEvent::Upgrade { node } => self.upgrade(node),
+            StrangerEvent::Upgrade => self.upgrade(),
         }
     }
 
@@ -200,9 +193,9 @@ impl Cluster {
         // An empty node cannot tell its cluster from one that had the same addresses.
         let may_share_addresses = !self.repair.loses_disks() && self.is_witnessed();
         let Some(strangers) = &mut self.strangers else { return };
-        let is_upgrading = strangers.is_upgrading();
+        let lacks_uuid = strangers.members.iter().any(|member| member.uuid().is_none());
         // Two nodes of the earlier release know each other only by the cluster ID.
-        let kinds = if is_upgrading { &Kind::ALL[1..] } else { &Kind::ALL[..] };
+        let kinds = if strangers.is_upgraded { &Kind::ALL[..] } else { &Kind::ALL[1..] };
         let kind = kinds[strangers.rng.index(kinds.len())];
         let shares_addresses =
             may_share_addresses && kind != Kind::Founding && strangers.rng.one_in(2);
@@ -212,7 +205,7 @@ impl Cluster {
             Some(Stranger::new(node, settings, &self.plan, self.now, &mut strangers.rng));
         strangers.counts.arrived += 1;
         strangers.counts.at_first_start += u64::from(self.now == 0);
-        strangers.counts.during_upgrade += u64::from(is_upgrading);
+        strangers.counts.during_upgrade += u64::from(strangers.began_earlier && lacks_uuid);
         let stay = strangers.rng.between(100, 7000);
         self.trace.note(self.now, &[70, node as u64, kind as u64], || {
             format!("FAULT a stranger takes the address of node {}: {settings:?}", node + 1)
@@ -242,13 +235,13 @@ impl Cluster {
     pub(crate) fn heal_strangers(&mut self) {
         self.dismiss_stranger();
         self.restore_founders();
-        (0..self.plan.nodes).for_each(|node| self.upgrade(node));
+        self.upgrade();
     }
 
     /// Checks a connection that `node` has just established.
     pub(crate) fn check_connection(&mut self, node: usize, conn: u64) {
         let Some(strangers) = &self.strangers else { return };
-        if strangers.foreign_conns.contains(&conn) && strangers.members[node].is_upgraded() {
+        if strangers.foreign_conns.contains(&conn) && strangers.is_upgraded {
             self.fail(format!("Strangers Are Refused: node {} connected to a stranger", node + 1));
         }
     }

@@ -84,6 +84,9 @@ pub struct EngineConfig {
     /// The highest command version that this program's state machines support; see
     /// [`StateMachine::command_version`](crate::StateMachine::command_version). Default: 0.
     pub command_version: u8,
+    /// The command version that FlareDB had in release 0.1.4. A peer with a lower one is refused.
+    #[doc(hidden)]
+    pub oldest_command_version: u8,
     /// Limits on connections, requests and buffers.
     pub limits: Limits,
     /// Authenticates the nodes to each other, and encrypts their connections. A peer port beyond
@@ -174,6 +177,7 @@ impl EngineConfig {
             leaderless_wait: Duration::from_millis(700),
             entry_bytes_max: 4 << 20,
             command_version: 0,
+            oldest_command_version: 0,
             limits: Limits::default(),
             cluster_secret: None,
             tls: None,

@@ -219,10 +219,7 @@ impl Host {
 
     fn adopt_peer(&mut self, socket: SocketId, hello: &Hello, rest: &BytesMut) {
         match self.peers.accept(hello, rest, socket, self.work.now, &mut self.sockets) {
-            Ok(peer) => {
-                self.peer_connected(peer);
-                self.step_messages(socket, peer);
-            }
+            Ok(peer) => self.peer_connected(peer),
             Err(refusal) => {
                 self.peers.log_refusal(hello.node, &refusal, self.work.now);
                 self.metrics.peers_refused.add(1);

@@ -341,17 +341,7 @@ pub(crate) fn own_hello(index: usize, config: &EngineConfig, identity: Identity)
         incarnation: identity.incarnation,
         shard: u32::try_from(index).unwrap_or(u32::MAX),
         shards: u32::try_from(config.shards).unwrap_or(u32::MAX),
-        features: net::FEATURE_SNAPSHOTS
-            | net::FEATURE_BEATS
-            | net::FEATURE_NOTES
-            | net::FEATURE_FORWARDING
-            | net::FEATURE_READ_TERMS
-            | net::FEATURE_READ_LEASES
-            | net::FEATURE_REPAIR
-            | net::FEATURE_VERSIONS
-            | net::flow::FEATURE_FLOW_CONTROL
-            | net::health::FEATURE_HEALTH
-            | net::identity::FEATURE_IDENTITY,
+        features: net::identity::ENGINE_FEATURES,
         command_version: config.command_version,
         key_groups: config.key_groups,
     }

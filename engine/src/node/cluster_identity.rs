@@ -29,6 +29,7 @@ pub(super) fn open(
         .map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
     let has_replicas = config.groups.iter().any(|group| group.replicas.contains(&config.node));
     let settings = Settings::new(own, proposal, cluster::founders(config))
+        .oldest_command_version(config.oldest_command_version)
         .needs_all_founders(repair.is_automatic())
         .accepts_rollback(repair.accepts_rollback())
         .has_initial_replicas(has_replicas)

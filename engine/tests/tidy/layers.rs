@@ -119,7 +119,6 @@ const IMPURE: &[&str] = &[
 /// Plain data and pure code under those prefixes.
 const PLAIN_DATA: &[&str] = &[
     "net::BUSY_GRACE_TIMEOUTS",
-    "net::FEATURE_REPAIR",
     "net::Hello",
     "net::Impairment",
     "net::Piece",

@@ -76,7 +76,7 @@ impl AddressFile {
             converse((node, addr), tls.as_ref(), begin, Inquiry::read)
         };
         let reply = ask_all([(node, addr)], ask, |_| true).pop();
-        let is_original = reply.and_then(|reply| reply.credentials).is_some_and(|theirs| {
+        let is_original = reply.map(|reply| reply.credentials).is_some_and(|theirs| {
             theirs.status == RunStatus::Listed || uuid.is_some() && theirs.uuid() == uuid
         });
         if is_original { Err(io::Error::other(OriginalIsRunning { node, addr })) } else { Ok(()) }

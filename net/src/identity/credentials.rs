@@ -14,8 +14,6 @@ const BODY_BYTES_MAX: usize = 1 << 17;
 /// The body is padded to exceed a jumbo frame. A path that drops full packets, as with a wrong MTU,
 /// then fails the handshake and counts as cut.
 const PADDED_BYTES: usize = 9216;
-/// Maximum runs that a node vouches for. They fit into [`BODY_BYTES_MAX`].
-pub(super) const VOUCHED_MAX: usize = 4096;
 
 const NEW: u64 = 1;
 const HAS_GROUPS: u64 = 1 << 1;
@@ -65,8 +63,6 @@ pub(super) struct Credentials {
     /// The last log index of the backup that the sender, or its cluster, was restored from.
     pub(super) restored_at: Option<u64>,
     pub(super) vote: Vote,
-    /// The runs of earlier releases that the sender has accepted as peers.
-    pub(super) vouched: Vec<(NodeId, u64)>,
 }
 
 impl Credentials {
@@ -107,11 +103,8 @@ impl Credentials {
         ];
         let mut body = Vec::new();
         words.as_flattened().iter().for_each(|word| body.put_u64_le(*word));
-        body.put_u64_le(self.vouched.len() as u64);
-        for (node, incarnation) in &self.vouched {
-            body.put_u64_le(node.0);
-            body.put_u64_le(*incarnation);
-        }
+        // The length of a retired list; see `decode`.
+        body.put_u64_le(0);
         self.restored_at.into_iter().for_each(|index| body.put_u64_le(index));
         body.resize(body.len().max(body_bytes_min), 0);
         out.put_slice(&MAGIC);
@@ -167,13 +160,15 @@ impl Credentials {
         let founding = Founding { uuid, groups: is_set(HAS_ACCEPTED_GROUPS).then_some(word()?) };
         let accepted = is_set(HAS_ACCEPTED).then_some((ballot, founding));
         let vote = Vote { promised, accepted, is_decided: is_set(DECIDED) && accepted.is_some() };
-        let vouched = (0..word()?).map(|_| Some((NodeId(word()?), word()?)));
-        let (vouched, is_new) = (vouched.collect::<Option<_>>()?, is_set(NEW));
+        // Release 0.1.4 lists its peers that have no credentials here, with two words for each.
+        for _ in 0..word()? {
+            word().and(word())?;
+        }
         let restored_at = if is_set(RESTORED) { Some(word()?) } else { None };
         Some(Self {
             node,
             incarnation,
-            is_new,
+            is_new: is_set(NEW),
             may_have_voted: is_set(MAY_HAVE_VOTED),
             may_have_moved: !is_set(HAS_NOT_MOVED),
             lacks_peer_port: is_set(LACKS_PEER_PORT),
@@ -185,7 +180,6 @@ impl Credentials {
             groups,
             restored_at,
             vote,
-            vouched,
         })
     }
 }
@@ -214,12 +208,11 @@ mod tests {
             groups: Some(9),
             restored_at: None,
             vote: Vote { promised, accepted, is_decided: false },
-            vouched: vec![(NodeId(2), 30)],
         };
         let mut bytes = Vec::new();
         credentials.encode_padded(0, &mut bytes);
-        let words = [1, 10, 47, 20, 3, 1, 3, 6, 9, 5, 2, 4, 3, 8, 7, 9, 1, 2, 30];
-        assert_eq!(&bytes[..12], b"FLRCREDS\x98\0\0\0");
+        let words = [1, 10, 47, 20, 3, 1, 3, 6, 9, 5, 2, 4, 3, 8, 7, 9, 0];
+        assert_eq!(&bytes[..12], b"FLRCREDS\x88\0\0\0");
         assert_eq!(&bytes[16..], words.map(u64::to_le_bytes).as_flattened());
         let take = |bytes: &[u8]| Credentials::take(&mut bytes.into());
         assert_eq!(take(&bytes), Ok(Some(credentials.clone())));
@@ -232,8 +225,11 @@ mod tests {
         };
         bytes.clear();
         credentials.encode_padded(0, &mut bytes);
-        let words = [1, 10, 495, 20, 3, 4, 3, 6, 9, 5, 2, 4, 3, 8, 7, 9, 1, 2, 30, 77];
+        let words = [1, 10, 495, 20, 3, 4, 3, 6, 9, 5, 2, 4, 3, 8, 7, 9, 0, 77];
         assert_eq!(&bytes[16..], words.map(u64::to_le_bytes).as_flattened());
+        let with_list = [&words[..16], &[1, 2, 30, 77]].concat();
+        let body = Vec::from_iter(with_list.into_iter().flat_map(u64::to_le_bytes));
+        assert_eq!(Credentials::decode(&body).as_ref(), Some(&credentials));
         assert_eq!(take(&bytes), Ok(Some(credentials)));
         for bit in 0..8 * bytes.len() {
             let mut corrupt = bytes.clone();

@@ -10,6 +10,18 @@ pub enum HandshakeError {
     /// The hello is invalid.
     #[error(transparent)]
     Refused(#[from] Refusal),
+    /// The peer's hello is that of a release before 0.1.4.
+    #[error(
+        "the peer runs a release before 0.1.4, which this one cannot connect to (command version \
+         {command_version}, missing feature bits {missing:#x}). Stop the whole cluster and start \
+         all nodes with this release, or upgrade node by node to 0.1.4 first"
+    )]
+    OldRelease {
+        /// The feature bits that the peer lacks.
+        missing: u32,
+        /// The peer's command version.
+        command_version: u8,
+    },
     /// The nodes have different cluster UUIDs.
     #[error(
         "cluster UUID mismatch: the peer belongs to another cluster of the same name, with UUID \
@@ -42,8 +54,8 @@ pub enum HandshakeError {
     #[error(
         "the peer may belong to another cluster of the same name: it has met a run of this node \
          that the data directory does not list, and one of the two has no cluster UUID yet. Check \
-         the peer addresses. If they are right, upgrade the peer. If this node's data directory \
-         is an old copy, move it aside and keep it until the node has been rebuilt"
+         that each can dial the other's peer address. If this node's data directory is an old \
+         copy, move it aside and keep it until the node has been rebuilt"
     )]
     Unverified,
     /// One node belongs to a restored cluster, and the other has data and no UUID.

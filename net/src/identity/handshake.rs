@@ -6,27 +6,23 @@
 //!    again, with its verdict, and closes the connection. In an inquiry it always sends them,
 //!    before the reply.
 //!
-//! A peer of an earlier release has no credentials. Its frames are searched for its report of this
-//! node's incarnation, and are not processed before that report has been checked.
+//! Each side checks the [floor](super::floor) when it has the other's hello.
 
 use std::io;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use raft_core::NodeId;
 
 use super::credentials::{Credentials, Verdict};
 use super::error::HandshakeError;
 use super::verifier::Direction;
 use super::{ClusterIdentity, FEATURE_IDENTITY};
-use crate::bulk::Bulk;
 use crate::error::Refusal;
-use crate::inbox::Inbox;
 use crate::inquiry::read_reply;
 use crate::session::{Hello, Session, SessionEvent, encode_hello};
 use crate::versions::{FEATURE_VERSIONS, NodeVersions};
 
-/// Maximum bytes that a peer of an earlier release may send before its report.
-const UNVERIFIED_BYTES_MAX: usize = 64 << 20;
+const NO_CREDENTIALS: &str = "it has no credentials, so it runs a release before 0.1.3";
 
 impl ClusterIdentity {
     /// Takes the last credentials of an exchange, and returns the verdict of both sides.
@@ -53,58 +49,6 @@ impl ClusterIdentity {
     }
 }
 
-/// The check of a peer that runs an earlier release.
-#[derive(Debug)]
-struct ReportCheck {
-    hello: Hello,
-    /// Decodes a copy of the input, of which it has been fed `scanned` bytes.
-    inbox: Inbox,
-    scanned: usize,
-    messages: Vec<Bytes>,
-}
-
-impl ReportCheck {
-    fn begin(
-        identity: &ClusterIdentity,
-        hello: Hello,
-        direction: Direction,
-    ) -> Result<Box<Self>, HandshakeError> {
-        identity.update(|verifier| verifier.observe_earlier(&hello, direction))?;
-        Ok(Box::new(Self { hello, inbox: Inbox::new(), scanned: 0, messages: Vec::new() }))
-    }
-
-    /// Returns whether the peer is accepted. `input` is everything after its hello.
-    fn is_done(
-        &mut self,
-        identity: &ClusterIdentity,
-        input: &[u8],
-    ) -> Result<bool, HandshakeError> {
-        let history = identity.lock().history().clone();
-        let seen = match history.sends_report(&self.hello) {
-            true => history.find_report(self.scan(input)?),
-            false => Some(0),
-        };
-        let Some(seen) = seen else { return Ok(false) };
-        identity.update(|verifier| verifier.conclude_earlier(&self.hello, seen))?;
-        Ok(true)
-    }
-
-    /// Returns all control messages in `input`.
-    fn scan(&mut self, input: &[u8]) -> Result<&[Bytes], Refusal> {
-        if input.len() > UNVERIFIED_BYTES_MAX {
-            return Err(Refusal::NotOurs);
-        }
-        self.inbox.feed(&input[std::mem::replace(&mut self.scanned, input.len())..]);
-        self.inbox.decode(usize::MAX, |_, _| {}).map_err(|_| Refusal::NotOurs)?;
-        while let Some(bulk) = self.inbox.take_bulk() {
-            if let Bulk::Note(message) = bulk {
-                self.messages.push(message);
-            }
-        }
-        Ok(&self.messages)
-    }
-}
-
 /// The dialing side of the handshake of a peer connection.
 #[derive(Debug)]
 pub struct Dialer {
@@ -112,7 +56,6 @@ pub struct Dialer {
     session: Session,
     peer: NodeId,
     theirs: Option<Box<Credentials>>,
-    report: Option<Box<ReportCheck>>,
 }
 
 impl Dialer {
@@ -126,11 +69,11 @@ impl Dialer {
     ) -> Self {
         // Cannot fail without input: the session only writes its hello.
         let _ = session.on_bytes(&mut BytesMut::new(), out);
-        Self { identity, session, peer, theirs: None, report: None }
+        Self { identity, session, peer, theirs: None }
     }
 
     /// Consumes handshake bytes from `input`, and appends bytes to send to `out`. Returns the
-    /// peer's hello once the connection is established. Frames stay in `input`, also before that.
+    /// peer's hello once the connection is established. Frames stay in `input`.
     ///
     /// # Errors
     /// Any [`HandshakeError`]; close the connection.
@@ -139,9 +82,6 @@ impl Dialer {
         input: &mut BytesMut,
         out: &mut Vec<u8>,
     ) -> Result<Option<Hello>, HandshakeError> {
-        if let Some(report) = &mut self.report {
-            return Ok(report.is_done(&self.identity, input)?.then_some(report.hello));
-        }
         while Credentials::may_start(input) {
             let Some(theirs) = take_from(self.peer, input)? else { return Ok(None) };
             if self.theirs.is_some() {
@@ -154,18 +94,11 @@ impl Dialer {
         let SessionEvent::Established(hello) = self.session.on_bytes(input, out)? else {
             return Ok(None);
         };
-        match self.theirs.take() {
-            Some(theirs) if theirs.incarnation == hello.incarnation => {
-                let theirs = Credentials { verdict: Verdict::Accepted, ..*theirs };
-                self.identity.conclude(&theirs, Direction::Outbound)?;
-                Ok(Some(hello))
-            }
-            None if hello.features & FEATURE_IDENTITY == 0 => {
-                self.report = Some(ReportCheck::begin(&self.identity, hello, Direction::Outbound)?);
-                self.on_bytes(input, out)
-            }
-            _ => Err(Refusal::NotOurs.into()),
-        }
+        self.identity.lock().check_floor(&hello)?;
+        let theirs = self.theirs.take().filter(|theirs| theirs.incarnation == hello.incarnation);
+        let theirs = Credentials { verdict: Verdict::Accepted, ..*theirs.ok_or(Refusal::NotOurs)? };
+        self.identity.conclude(&theirs, Direction::Outbound)?;
+        Ok(Some(hello))
     }
 }
 
@@ -186,14 +119,13 @@ pub struct Acceptor {
     identity: ClusterIdentity,
     hello: Hello,
     has_begun: bool,
-    report: Option<Box<ReportCheck>>,
 }
 
 impl Acceptor {
     /// Creates the exchange that follows the dialer's `hello`.
     #[must_use]
     pub fn new(identity: ClusterIdentity, hello: Hello) -> Self {
-        Self { identity, hello, has_begun: false, report: None }
+        Self { identity, hello, has_begun: false }
     }
 
     /// Returns the dialer's hello.
@@ -203,28 +135,23 @@ impl Acceptor {
     }
 
     /// Consumes handshake bytes from `input`, and appends bytes to send to `out`. Call it at once,
-    /// and then whenever data arrives. Returns true if the dialer is accepted; reply then, unless
-    /// [`ClusterIdentity::replies_early`]. In that case, frames stay in `input`.
+    /// and then whenever data arrives. Returns true if the dialer is accepted; reply then.
     ///
     /// # Errors
     /// Any [`HandshakeError`]; send `out` and close the connection.
     pub fn on_bytes(
         &mut self,
-        own: &Hello,
         input: &mut BytesMut,
         out: &mut Vec<u8>,
     ) -> Result<bool, HandshakeError> {
         let (identity, hello) = (&self.identity, self.hello);
         let (is_first_call, is_inquiry) = (!self.has_begun, hello.shards == 0);
         self.has_begun = true;
-        if hello.features & FEATURE_IDENTITY == 0 {
-            if is_first_call && !is_inquiry {
-                self.report = Some(ReportCheck::begin(identity, hello, Direction::Inbound)?);
-                if identity.replies_early(&hello) {
-                    encode_hello(&own.answer_to(&hello), out);
-                }
-            }
-            return self.report.as_mut().map_or(Ok(true), |check| check.is_done(identity, input));
+        if !is_inquiry {
+            identity.lock().check_floor(&hello)?;
+        } else if hello.features & FEATURE_IDENTITY == 0 {
+            // Busy notices, join requests and relay requests have no credentials.
+            return Ok(true);
         }
         if is_first_call {
             identity.lock().credentials(hello.node, None, Direction::Inbound).encode(out);
@@ -248,8 +175,7 @@ impl Acceptor {
 pub(super) struct Reply {
     pub(super) hello: Hello,
     pub(super) versions: NodeVersions,
-    /// `None` from an earlier release.
-    pub(super) credentials: Option<Credentials>,
+    pub(super) credentials: Credentials,
 }
 
 /// An inquiry in which two nodes exchange their credentials, whether or not they may connect.
@@ -296,7 +222,7 @@ impl Inquiry {
     /// is complete.
     ///
     /// # Errors
-    /// Fails if the reply is malformed or from another node.
+    /// Fails if the reply is malformed, from another node or without credentials.
     pub fn on_bytes(&mut self, input: &mut BytesMut, out: &mut Vec<u8>) -> io::Result<bool> {
         Ok(self.read(input, out)?.is_some())
     }
@@ -325,10 +251,7 @@ impl Inquiry {
         let Some((hello, versions)) = read_reply(&self.hello, self.peer, input)? else {
             return Ok(None);
         };
-        if let (Some(identity), None) = (&self.identity, &self.theirs) {
-            let _ =
-                identity.update(|verifier| verifier.observe_earlier(&hello, Direction::Outbound));
-        }
-        Ok(Some(Reply { hello, versions, credentials: self.theirs.take() }))
+        let credentials = self.theirs.take().ok_or_else(|| io::Error::other(NO_CREDENTIALS))?;
+        Ok(Some(Reply { hello, versions, credentials }))
     }
 }

@@ -8,6 +8,7 @@
 //! - `agreement`: single-decree Paxos, which chooses the UUID.
 //! - `state` and `credentials`: the stored and the transmitted form.
 //! - `verifier`: decides which peers belong to the cluster, and what to store next.
+//! - `floor`: the oldest release that a peer may run.
 //! - `handshake`: the exchange of credentials, on connections and in inquiries.
 //! - `address`, `survey` and `unlisted`: the I/O before the start.
 //! - `agent`: the I/O after it. The other modules are pure.
@@ -20,6 +21,7 @@ mod agent;
 mod agreement;
 mod credentials;
 mod error;
+mod floor;
 mod handshake;
 mod state;
 mod survey;
@@ -29,19 +31,18 @@ mod verifier;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use raft_core::NodeId;
 
 pub use self::address::{AddressFile, OriginalIsRunning};
 pub use self::agent::Agent;
 pub use self::error::HandshakeError;
+pub use self::floor::{BASE_FEATURES, ENGINE_FEATURES};
 pub use self::handshake::{Acceptor, Dialer, Inquiry};
 pub use self::state::{IDENTITY_FILE, IdentityState, groups_digest};
 pub use self::survey::Survey;
 pub use self::unlisted::await_member;
 pub use self::verifier::Settings;
 use self::verifier::Verifier;
-use crate::session::Hello;
 
 /// The feature bit for exchanging credentials, on connections and in inquiries.
 pub const FEATURE_IDENTITY: u32 = 1 << 7;
@@ -75,13 +76,6 @@ pub trait History: Send + Sync {
 
     /// Looks up a nonzero incarnation that a peer has recorded for this node.
     fn status(&self, incarnation: u64) -> RunStatus;
-
-    /// Returns whether a peer of an earlier release reports its record of this node, unasked, on
-    /// every new connection.
-    fn sends_report(&self, hello: &Hello) -> bool;
-
-    /// Finds that record in the control messages that the peer has sent so far.
-    fn find_report(&self, messages: &[Bytes]) -> Option<u64>;
 }
 
 /// The identity of a running node's cluster. All of its threads share one.
@@ -153,13 +147,6 @@ impl ClusterIdentity {
     /// Reports the end of a poll, and whether the node has replied.
     pub fn poll_ended(&self, node: NodeId, has_replied: bool) {
         self.update(|verifier| verifier.poll_ended(node, has_replied));
-    }
-
-    /// Returns whether [`Acceptor`] replies to this hello itself, because the dialer runs an
-    /// earlier release and sends its report only after the reply.
-    #[must_use]
-    pub fn replies_early(&self, hello: &Hello) -> bool {
-        hello.features & FEATURE_IDENTITY == 0 && self.lock().history().sends_report(hello)
     }
 }
 

@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 
 use raft_core::NodeId;
 
-use super::credentials::Credentials;
 use super::handshake::{Inquiry, Reply};
 use super::state::IdentityState;
 use super::verifier::find_cluster;
@@ -25,11 +24,11 @@ pub struct Survey {
 
 impl Reply {
     fn uuid(&self) -> Option<u128> {
-        self.credentials.as_ref()?.uuid()
+        self.credentials.uuid()
     }
 
     fn is_new(&self) -> bool {
-        self.credentials.as_ref().is_some_and(|theirs| theirs.is_new)
+        self.credentials.is_new
     }
 }
 
@@ -62,7 +61,7 @@ impl Survey {
     /// to a running cluster and remember this node. If the listed nodes show no cluster, a new node
     /// joins theirs.
     pub fn add_unlisted(&mut self, other: Self) -> Vec<NodeId> {
-        let remembers = |it: &Reply| it.credentials.as_ref().is_some_and(Credentials::remembers);
+        let remembers = |it: &Reply| it.credentials.remembers();
         self.unlisted = other.replies.into_iter().filter(remembers).collect();
         self.unlisted.iter().map(|reply| reply.hello.node).collect()
     }
@@ -74,7 +73,7 @@ impl Survey {
 
     /// Returns the replies of the members of a running cluster, if there is one.
     fn running_cluster(&self) -> Vec<&Reply> {
-        let answers = Vec::from_iter(self.replies.iter().filter_map(|it| it.credentials.as_ref()));
+        let answers = Vec::from_iter(self.replies.iter().map(|it| &it.credentials));
         let uuid = find_cluster(&answers, self.listed).and_then(|found| found.member.uuid());
         let members = self.replies.iter().filter(|it| it.uuid() == uuid && !it.is_new());
         let members = Vec::from_iter(members);
@@ -112,7 +111,7 @@ impl Survey {
         if !state.is_new() || state.is_restored() || members.len() + self.unlisted.len() == 0 {
             return state;
         }
-        let credentials = || members.iter().filter_map(|reply| reply.credentials.as_ref());
+        let credentials = || members.iter().map(|reply| &reply.credentials);
         let has_same_count = key_groups == 0 || self.key_groups().is_none_or(|it| it == key_groups);
         let is_certain = has_same_count && 2 * members.len() > self.listed;
         // The members may have lost their own records, but have learned of this node from others.

@@ -1,6 +1,7 @@
 //! Tests of whole exchanges between nodes in memory.
 
 mod addresses;
+mod floor;
 mod restores;
 
 use std::collections::BTreeMap;
@@ -10,9 +11,7 @@ use raft_core::NodeId;
 
 use super::handshake::Reply;
 use super::*;
-use crate::{
-    Bulk, FEATURE_REPAIR, FEATURE_VERSIONS, NodeVersions, Session, encode_hello, read_hello,
-};
+use crate::{Hello, NodeVersions, Session, encode_hello, read_hello};
 
 const GROUPS: Option<u64> = Some(6);
 
@@ -34,14 +33,6 @@ impl History for Mutex<Runs> {
             false => RunStatus::Missing,
         }
     }
-
-    fn sends_report(&self, hello: &Hello) -> bool {
-        hello.features & FEATURE_REPAIR != 0
-    }
-
-    fn find_report(&self, messages: &[Bytes]) -> Option<u64> {
-        messages.iter().find_map(|message| Some(u64::from_le_bytes(message[..].try_into().ok()?)))
-    }
 }
 
 struct Node {
@@ -50,8 +41,8 @@ struct Node {
     identity: ClusterIdentity,
 }
 
-fn hello(node: u64, incarnation: u64, features: u32) -> Hello {
-    Hello { incarnation, shards: 1, features, ..Hello::inquiry(7, NodeId(node)) }
+fn hello(node: u64, incarnation: u64) -> Hello {
+    Hello { incarnation, shards: 1, features: ENGINE_FEATURES, ..Hello::inquiry(7, NodeId(node)) }
 }
 
 impl Node {
@@ -67,8 +58,7 @@ impl Node {
         checks_addresses: bool,
     ) -> Self {
         runs.own.push(incarnation);
-        let (hello, runs) =
-            (hello(node, incarnation, FEATURE_IDENTITY), Arc::new(Mutex::new(runs)));
+        let (hello, runs) = (hello(node, incarnation), Arc::new(Mutex::new(runs)));
         let members = Vec::from_iter((1..=members).map(NodeId));
         let settings = Settings::new(hello, incarnation.into(), members.clone());
         let settings = settings.has_initial_replicas(true).checks_addresses(checks_addresses);
@@ -97,7 +87,7 @@ impl Node {
             (Acceptor::new(self.identity.clone(), hello), BytesMut::new());
         loop {
             let mut reply = Vec::new();
-            if acceptor.on_bytes(&self.hello, &mut request[..].into(), &mut reply).unwrap() {
+            if acceptor.on_bytes(&mut request[..].into(), &mut reply).unwrap() {
                 reply
                     .extend(self.hello.reply_to_inquiry(&hello, &NodeVersions::default()).unwrap());
             }
@@ -115,10 +105,10 @@ impl Node {
         let mut dialer = Dialer::new(self.identity.clone(), session, peer, &mut request);
         let hello = read_hello(&mut std::mem::take(&mut request)[..].into()).unwrap().unwrap();
         let mut acceptor = Acceptor::new(other.identity.clone(), hello);
-        assert_eq!(acceptor.on_bytes(&other.hello, &mut BytesMut::new(), &mut reply), Ok(false));
+        assert_eq!(acceptor.on_bytes(&mut BytesMut::new(), &mut reply), Ok(false));
         let first = std::mem::take(&mut reply);
         assert_eq!(dialer.on_bytes(&mut first[..].into(), &mut request), Ok(None));
-        let accepted = acceptor.on_bytes(&other.hello, &mut request[..].into(), &mut reply);
+        let accepted = acceptor.on_bytes(&mut request[..].into(), &mut reply);
         if accepted == Ok(true) {
             encode_hello(&other.hello, &mut reply);
             self.runs.lock().unwrap().seen.insert(peer.0, other.hello.incarnation);
@@ -126,25 +116,6 @@ impl Node {
         }
         let dialed = dialer.on_bytes(&mut reply[..].into(), &mut request);
         [dialed.map(|hello| assert!(hello.is_some())), accepted.map(|is_done| assert!(is_done))]
-    }
-
-    /// Dials a node of an earlier release, which reports `seen`.
-    fn dial_earlier(&self, node: u64, incarnation: u64, seen: u64) -> Result<(), HandshakeError> {
-        let (session, mut out) = (Session::dial(self.hello, NodeId(node)), Vec::new());
-        let mut dialer = Dialer::new(self.identity.clone(), session, NodeId(node), &mut out);
-        let (mut reply, mut frames) = (Vec::new(), Vec::new());
-        encode_hello(&hello(node, incarnation, FEATURE_REPAIR | FEATURE_VERSIONS), &mut reply);
-        let mut input = BytesMut::from(&reply[..]);
-        for message in [&b"other"[..], &seen.to_le_bytes()] {
-            assert_eq!(dialer.on_bytes(&mut input, &mut out)?, None);
-            let mut frame = Vec::new();
-            Bulk::Note(Bytes::copy_from_slice(message)).seal_into(&mut frame);
-            input.extend_from_slice(&frame);
-            frames.append(&mut frame);
-        }
-        assert!(dialer.on_bytes(&mut input, &mut out)?.is_some());
-        assert_eq!(input, frames, "the frames stay for the host");
-        Ok(())
     }
 }
 
@@ -284,27 +255,6 @@ fn a_copy_of_the_cluster_is_refused_but_an_old_copy_of_a_node_learns_of_its_roll
     assert_eq!(restarted[0].dial(&copy[2]), [Err(HandshakeError::Diverged); 2]);
     let rolled_back = original[2].copy(40);
     assert_eq!(restarted[0].dial(&rolled_back), [Ok(()); 2]);
-}
-
-#[test]
-fn an_earlier_release_is_accepted_if_it_knows_this_node_or_is_known() {
-    let [one, two] = [1, 2].map(|node| upgraded(node, 3));
-    assert_eq!(one.dial_earlier(3, 50, 99), Err(HandshakeError::Unverified));
-    assert_eq!(one.dial_earlier(3, 3, 99), Ok(()), "it has not restarted since it was recorded");
-    assert_eq!(two.dial_earlier(3, 60, 2), Ok(()));
-    assert_eq!(one.dial_earlier(3, 60, 99), Err(HandshakeError::Unverified));
-    run_together(&[&one, &two]);
-    assert_eq!(one.dial_earlier(3, 60, 99), Ok(()), "node 2 vouches for it");
-}
-
-#[test]
-fn only_an_emptied_node_believes_most_peers_of_an_earlier_release() {
-    let reports = |node: &Node| [2, 3].map(|peer| node.dial_earlier(peer, 50 + peer, 99));
-    let emptied = Node::start(1, 3, 10, IdentityState::default(), Runs::default());
-    assert_eq!(emptied.dial_earlier(3, 70, 98), Err(HandshakeError::Unverified), "a stranger");
-    assert_eq!(reports(&emptied), [Err(HandshakeError::Unverified), Ok(())]);
-    assert_eq!(reports(&upgraded(1, 3)), [Err(HandshakeError::Unverified); 2]);
-    assert_eq!(reports(&cluster(10)[0]), [Err(HandshakeError::Unverified); 2]);
 }
 
 #[test]

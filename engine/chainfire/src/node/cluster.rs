@@ -6,8 +6,6 @@ use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::{Bytes, BytesMut};
-use net::Hello;
 use net::identity::{
     Agent, ClusterIdentity, History, IDENTITY_FILE, IdentityState, RunStatus, Settings, Survey,
     await_member, groups_digest,
@@ -18,7 +16,6 @@ use super::config::NodeConfig;
 use super::error::StartError;
 use super::identity::{self, Identity};
 use super::incarnations::Incarnations;
-use super::rpc::{GREETING_VERSION, Rpc};
 use super::transport::own_hello;
 
 const REMEDY: &str = "A majority of them is enough. To join a running cluster, set `join`";
@@ -45,18 +42,6 @@ impl History for Shared {
 
     fn status(&self, incarnation: u64) -> RunStatus {
         lock(&self.incarnations).status(incarnation)
-    }
-
-    fn sends_report(&self, hello: &Hello) -> bool {
-        hello.command_version >= GREETING_VERSION
-    }
-
-    fn find_report(&self, messages: &[Bytes]) -> Option<u64> {
-        let mut stream = BytesMut::from(&messages.concat()[..]);
-        std::iter::from_fn(|| Rpc::decode(&mut stream).ok()?).find_map(|rpc| match rpc {
-            Rpc::Greeting { seen } => Some(seen),
-            _ => None,
-        })
     }
 }
 

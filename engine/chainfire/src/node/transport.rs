@@ -17,11 +17,11 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use net::flow::{Class, FEATURE_FLOW_CONTROL, Scheduler};
 use net::health::{FEATURE_HEALTH, Monitor, Segments};
-use net::identity::{ClusterIdentity, FEATURE_IDENTITY, HandshakeError};
+use net::identity::{BASE_FEATURES, ClusterIdentity, HandshakeError};
 use net::relay::PathFinder;
 use net::{
-    Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, FEATURE_VERSIONS, HANDSHAKE_TIMEOUT, Hello,
-    Inbox, NodeVersions, OutboxLimits, PROTOCOL_VERSION, Peers, REVERSE_DIAL_WAIT, Tls, TlsError,
+    Backoff, Bulk, HANDSHAKE_TIMEOUT, Hello, Inbox, NodeVersions, OutboxLimits, PROTOCOL_VERSION,
+    Peers, REVERSE_DIAL_WAIT, Tls, TlsError,
 };
 use raft_core::{Entry, GroupId, Message, NodeId};
 use tokio::net::TcpListener;
@@ -109,12 +109,7 @@ pub(crate) fn own_hello(identity: &Identity) -> Hello {
         incarnation: identity.incarnation,
         shard: 0,
         shards: 1,
-        features: FEATURE_SNAPSHOTS
-            | FEATURE_NOTES
-            | FEATURE_VERSIONS
-            | FEATURE_HEALTH
-            | FEATURE_IDENTITY
-            | FEATURE_FLOW_CONTROL,
+        features: BASE_FEATURES,
         command_version: VERSION,
         key_groups: 0,
     }
@@ -341,9 +336,9 @@ async fn accept(shared: Rc<Shared>, listener: TcpListener) {
         let handshake = spawn_local(async move {
             match timeout(HANDSHAKE_TIMEOUT, accept_handshake(&shared, stream)).await {
                 Ok(Ok(None)) => {}
-                Ok(Ok(Some((conn, stream, rest)))) => {
+                Ok(Ok(Some((conn, stream)))) => {
                     spawn_local(async move {
-                        run_connection(&shared, &conn, stream, rest).await;
+                        run_connection(&shared, &conn, stream, BytesMut::new()).await;
                     });
                 }
                 Ok(Err(error)) => {

@@ -19,6 +19,9 @@ use crate::server::sequencer::Sequencer;
 use crate::server::{autopilot, idle, users};
 use crate::state::{Port, Server};
 
+/// The command version of release 0.1.4, the oldest that a peer may run.
+const OLDEST_PEER_VERSION: u8 = 16;
+
 /// A running node. Dropping it shuts it down.
 #[derive(Debug)]
 pub struct Node {
@@ -71,6 +74,7 @@ impl Node {
         server.set_sentinel_name(values.sentinel_name);
         server.names().configure(config);
         let mut engine_config = config.engine();
+        engine_config.oldest_command_version = OLDEST_PEER_VERSION;
         server.set_entry_bytes_max(engine_config.effective_entry_bytes_max());
         prepare(&server);
         let users = users::Replication::load(&server, config);

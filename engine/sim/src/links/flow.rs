@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use multi_raft::PeerShard;
-use net::flow::{ChunkWindow, Class, FEATURE_FLOW_CONTROL};
+use net::flow::{ChunkWindow, Class};
 use net::{Answer, Bulk};
 use raft_core::{GroupId, LogId, NodeId, Term};
 
@@ -48,8 +48,8 @@ impl PeerLink {
 
 impl PeerLinks {
     /// Call it before the first handshake.
-    pub(crate) fn offer_flow_control(&mut self) {
-        self.own.features |= FEATURE_FLOW_CONTROL;
+    pub(crate) fn enable_flow_control(&mut self) {
+        self.has_flow_control = true;
     }
 
     pub(crate) fn has_flow_control(&self, peer: PeerShard) -> bool {

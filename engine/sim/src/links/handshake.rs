@@ -63,7 +63,7 @@ impl PeerLinks {
     /// credentials.
     pub(crate) fn identify(&mut self, hello: &Hello, identity: Option<ClusterIdentity>) {
         (self.own.incarnation, self.identity) = (hello.incarnation, identity);
-        self.own.features |= hello.features;
+        self.own.features = hello.features;
     }
 
     /// Returns the open connections.
@@ -93,7 +93,7 @@ impl PeerLinks {
                 acceptor.insert(Acceptor::new(identity.clone(), hello))
             }
         };
-        Ok(acceptor.on_bytes(&self.own, input, out)?.then(|| acceptor.hello()))
+        Ok(acceptor.on_bytes(input, out)?.then(|| acceptor.hello()))
     }
 
     /// Processes the bytes of an inbound handshake. Returns the peer once it is established.
@@ -111,20 +111,16 @@ impl PeerLinks {
             wire.send(conn, 1, &out);
         }
         let hello = checked.transpose()?.ok();
-        let rest = self.inbound.remove(place).input;
+        self.inbound.remove(place);
         // The network chose this shard when the peer dialed, possibly before a change of the count.
         let Some(hello) = hello.filter(|hello| hello.shard % own.shards == own.shard) else {
             wire.close(conn, 1);
             return None;
         };
-        let has_replied = self.identity.as_ref().is_some_and(|it| it.replies_early(&hello));
         let link = self.establish(&hello, (conn, 1), now, wire)?;
-        link.inbox.feed(&rest);
-        if !has_replied {
-            let mut answer = Vec::new();
-            net::encode_hello(&own.answer_to(&hello), &mut answer);
-            wire.send(conn, 1, &answer);
-        }
+        let mut answer = Vec::new();
+        net::encode_hello(&own.answer_to(&hello), &mut answer);
+        wire.send(conn, 1, &answer);
         Some(link.peer)
     }
 }

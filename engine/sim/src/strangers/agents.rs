@@ -1,14 +1,10 @@
 //! The host's part in the cluster identity: the `CLUSTER` file, and the agent with its polls.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
-use net::identity::{
-    Acceptor, ClusterIdentity, Dialer, FEATURE_IDENTITY, History, IdentityState, Inquiry,
-    RunStatus, Settings,
-};
+use bytes::BytesMut;
+use net::identity::{Acceptor, ClusterIdentity, Dialer, IdentityState, Inquiry, Settings};
 use net::{Hello, NodeVersions, Session};
 use raft_core::NodeId;
 
@@ -18,8 +14,9 @@ use crate::cluster::Cluster;
 
 /// The digest of the initial groups, which are the same in every cluster here.
 pub(super) const GROUPS: Option<u64> = Some(1);
-/// The features of the earlier release that matter here.
-pub(super) const EARLIER_FEATURES: u32 = net::FEATURE_REPAIR | net::FEATURE_VERSIONS;
+/// The feature bits of a release without cluster UUIDs.
+pub(super) const EARLIER_FEATURES: u32 =
+    net::identity::ENGINE_FEATURES & !net::identity::FEATURE_IDENTITY;
 /// The UUIDs that strangers propose have this bit.
 pub(super) const FOREIGN_UUID: u128 = 1 << 127;
 
@@ -43,13 +40,11 @@ impl Process {
         let mut inquiry = Inquiry::new(asker.clone(), self.hello.node, &mut request);
         let hello = net::read_hello(&mut BytesMut::from(&request[..])).ok()??;
         let mut input = BytesMut::new();
-        if let Some(identity) = &self.identity {
-            let mut acceptor = Acceptor::new(identity.clone(), hello);
-            request.clear();
-            while !acceptor.on_bytes(&self.hello, &mut request[..].into(), &mut reply).ok()? {
-                input.extend_from_slice(&std::mem::take(&mut reply));
-                inquiry.on_bytes(&mut input, &mut request).ok()?;
-            }
+        let mut acceptor = Acceptor::new(self.identity.clone()?, hello);
+        request.clear();
+        while !acceptor.on_bytes(&mut request[..].into(), &mut reply).ok()? {
+            input.extend_from_slice(&std::mem::take(&mut reply));
+            inquiry.on_bytes(&mut input, &mut request).ok()?;
         }
         reply.append(&mut self.hello.reply_to_inquiry(&hello, &NodeVersions::default())?);
         input.extend_from_slice(&reply);
@@ -68,7 +63,7 @@ impl Process {
         let mut request = Vec::new();
         loop {
             let (mut input, mut reply) = (BytesMut::from(&request[..]), Vec::new());
-            let step = acceptor.on_bytes(&self.hello, &mut input, &mut reply);
+            let step = acceptor.on_bytes(&mut input, &mut reply);
             request.clear();
             let is_refused = dialer.on_bytes(&mut reply[..].into(), &mut request).is_err();
             if step != Ok(false) || is_refused {
@@ -79,8 +74,8 @@ impl Process {
 }
 
 /// A node of the simulated cluster.
+#[derive(Default)]
 pub(super) struct Member {
-    is_upgraded: bool,
     /// Its latest run.
     process: Option<Process>,
     /// The peers that were connected at the last step of its agent.
@@ -88,10 +83,6 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn new(is_upgraded: bool) -> Self {
-        Self { is_upgraded, process: None, connected: BTreeSet::new() }
-    }
-
     pub(super) fn process(&self) -> Option<&Process> {
         self.process.as_ref()
     }
@@ -100,43 +91,17 @@ impl Member {
         self.connected.contains(&peer)
     }
 
-    pub(super) fn is_upgraded(&self) -> bool {
-        self.is_upgraded
-    }
-
     pub(super) fn uuid(&self) -> Option<u128> {
         self.process.as_ref()?.identity.as_ref()?.state().uuid()
     }
 }
 
-/// A planted bug: a history whose host expects no reports.
-struct WithoutReports(Arc<dyn History>);
-
-impl History for WithoutReports {
-    fn seen(&self, peer: NodeId) -> u64 {
-        self.0.seen(peer)
-    }
-
-    fn status(&self, incarnation: u64) -> RunStatus {
-        self.0.status(incarnation)
-    }
-
-    fn sends_report(&self, _: &Hello) -> bool {
-        false
-    }
-
-    fn find_report(&self, messages: &[Bytes]) -> Option<u64> {
-        self.0.find_report(messages)
-    }
-}
-
 impl Cluster {
-    pub(super) fn upgrade(&mut self, node: usize) {
+    pub(super) fn upgrade(&mut self) {
         let Some(strangers) = &mut self.strangers else { return };
-        if !std::mem::replace(&mut strangers.members[node].is_upgraded, true) {
-            self.trace
-                .note(self.now, &[72, node as u64], || format!("node {} is upgraded", node + 1));
-            self.kill(node, false);
+        if !std::mem::replace(&mut strangers.is_upgraded, true) {
+            self.trace.note(self.now, &[72], || "all nodes stop for an upgrade".to_owned());
+            (0..self.plan.nodes).for_each(|node| self.kill(node, false));
         }
     }
 
@@ -148,25 +113,20 @@ impl Cluster {
         let member = &mut strangers.members[shard.node];
         if shard.shard == 0 {
             let own = host.links.own();
-            let feature = if member.is_upgraded { FEATURE_IDENTITY } else { 0 };
-            let features = own.features | EARLIER_FEATURES | feature;
+            let features = if strangers.is_upgraded { own.features } else { EARLIER_FEATURES };
             let hello = Hello { incarnation: run.incarnation, features, ..own };
-            let identity = member.is_upgraded.then(|| {
+            let identity = strangers.is_upgraded.then(|| {
                 let stored = run.cluster_file.as_ref().map(String::as_bytes);
                 let absent =
                     if run.is_first { IdentityState::empty(GROUPS) } else { <_>::default() };
                 let state = stored.and_then(IdentityState::decode).unwrap_or(absent);
                 *run.cluster_file = Some(state.encode());
-                let history = match strangers.plant {
-                    Some(StrangerPlant::ReportNotAwaited) => Arc::new(WithoutReports(run.history)),
-                    _ => run.history,
-                };
                 let settings = Settings::new(hello, strangers.rng.next().into(), nodes.clone())
                     .needs_all_founders(run.is_automatic)
                     .checks_addresses(strangers.plant != Some(StrangerPlant::AddressNotChecked))
                     // An upgraded cluster makes a founder restart and join unless it has met it.
                     .has_initial_replicas(!strangers.began_earlier);
-                let identity = ClusterIdentity::new(settings, state, history);
+                let identity = ClusterIdentity::new(settings, state, run.history);
                 identity.set_members(nodes);
                 identity
             });

@@ -2,7 +2,7 @@
 //! them, but their configuration names the originals. They run the real handshake and agent.
 
 use net::Hello;
-use net::identity::{ClusterIdentity, FEATURE_IDENTITY, IdentityState, Settings};
+use net::identity::{ClusterIdentity, ENGINE_FEATURES, IdentityState, Settings};
 use raft_core::NodeId;
 
 use super::StrangerPlant;
@@ -34,9 +34,8 @@ impl Cluster {
             if !is_whole && strangers.rng.one_in(2) {
                 continue;
             }
-            let (incarnation, features) = (self.now + 3, original.hello.features);
-            let hello =
-                Hello { incarnation, features: features | FEATURE_IDENTITY, ..original.hello };
+            let incarnation = self.now + 3;
+            let hello = Hello { incarnation, features: ENGINE_FEATURES, ..original.hello };
             let (state, history) = if is_empty {
                 let history = foreign_history(incarnation, &[], self.now, &mut strangers.rng);
                 (IdentityState::empty(GROUPS), history)

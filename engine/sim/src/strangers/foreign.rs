@@ -1,13 +1,11 @@
-//! A node of another cluster. It runs the real handshake and agent, and has no replicas: once it is
-//! connected, it only reports the incarnation that it has recorded, as every node does first.
+//! A node of another cluster. It runs the real handshake and agent, and has no replicas.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use engine::bare::{IncarnationHistory, Incarnations, REPAIR_TAG};
-use net::identity::{ClusterIdentity, FEATURE_IDENTITY, History, IdentityState, Settings};
-use net::{Bulk, Hello};
+use engine::bare::{IncarnationHistory, Incarnations};
+use net::Hello;
+use net::identity::{ClusterIdentity, ENGINE_FEATURES, History, IdentityState, Settings};
 use raft_core::NodeId;
 
 use super::agents::{EARLIER_FEATURES, FOREIGN_UUID, GROUPS, Process};
@@ -20,13 +18,10 @@ use crate::network::Side;
 use crate::node::Input;
 use crate::rng::Rng;
 
-/// The kind of the repair message that reports the receiver's recorded incarnation.
-const SEEN: u8 = 1;
-
 /// The state of the stranger's own cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// It runs a release without cluster UUIDs.
+    /// It runs a release without cluster UUIDs, which is below the floor of the handshake.
     Earlier,
     /// It is being upgraded, and has no UUID yet.
     Upgrading,
@@ -43,7 +38,6 @@ impl Kind {
 pub(super) struct Stranger {
     node: usize,
     process: Process,
-    history: Arc<dyn History>,
     /// Its cluster had the addresses of this one, so it also dials them.
     shares_addresses: bool,
     /// By shard.
@@ -83,11 +77,10 @@ impl Stranger {
     ) -> Self {
         let (own, incarnation) = (NodeId(node as u64 + 1), now + 2);
         let nodes = Vec::from_iter((1..=plan.nodes as u64).map(NodeId));
-        let feature = if kind == Kind::Earlier { 0 } else { FEATURE_IDENTITY };
         let hello = Hello {
             incarnation,
             shards: plan.shards_of(node) as u32,
-            features: net::FEATURE_NOTES | net::FEATURE_UNEQUAL_SHARDS | EARLIER_FEATURES | feature,
+            features: if kind == Kind::Earlier { EARLIER_FEATURES } else { ENGINE_FEATURES },
             ..Hello::inquiry(CLUSTER, own)
         };
         let met = if kind == Kind::Founding { &[] } else { &nodes[..] };
@@ -109,7 +102,7 @@ impl Stranger {
         });
         let links = links.collect();
         let process = Process { hello, identity, started: now };
-        Self { node, process, history, shares_addresses, links }
+        Self { node, process, shares_addresses, links }
     }
 
     pub(super) fn node(&self) -> usize {
@@ -178,10 +171,6 @@ impl Cluster {
         };
         strangers.counts.connections += u64::from(strangers.foreign_conns.insert(conn));
         let Some((peer, true)) = established else { return };
-        let seen = stranger.history.seen(peer.node()).to_le_bytes();
-        let report = Bytes::from([&[REPAIR_TAG, SEEN][..], &seen].concat());
-        links.push_bulk(|other| other == peer, &Bulk::Note(report));
-        links.flush(self.now, wire);
         if stranger.process.identity.is_some() {
             self.fail(format!(
                 "Strangers Are Refused: a stranger connected to node {}",

@@ -305,7 +305,6 @@ fn a_rebuilt_replica_that_the_view_lacks_is_found() {
 fn bugs_in_the_cluster_identity_are_found() {
     for (plant, invariant) in [
         (StrangerPlant::CredentialsNotChecked, "Strangers Are Refused"),
-        (StrangerPlant::ReportNotAwaited, "Strangers Are Refused"),
         (StrangerPlant::UuidNotStored, "One UUID"),
         (StrangerPlant::AddressNotChecked, "Copies Are Refused"),
         (StrangerPlant::OwnAddressNotChecked, "Copies Are Refused"),

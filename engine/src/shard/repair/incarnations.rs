@@ -4,13 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
-use net::Hello;
 use net::identity::RunStatus;
 use raft_core::NodeId;
 
 use super::history::IncarnationHistory;
-use super::wire::{NodeNote, RepairMessage};
 use crate::api::view::NodeSpec;
 use crate::plant::Plant;
 
@@ -190,17 +187,6 @@ impl net::identity::History for Incarnations {
             (false, true) => RunStatus::Unlisted,
             (false, false) => RunStatus::Missing,
         }
-    }
-
-    fn sends_report(&self, hello: &Hello) -> bool {
-        hello.features & net::FEATURE_REPAIR != 0
-    }
-
-    fn find_report(&self, messages: &[Bytes]) -> Option<u64> {
-        messages.iter().find_map(|message| match RepairMessage::decode(message)? {
-            RepairMessage::Node(NodeNote::Seen(incarnation)) => Some(incarnation),
-            _ => None,
-        })
     }
 }
 

@@ -162,8 +162,7 @@ impl PeerConnections {
     }
 
     /// Accepts an inbound peer whose credentials have been checked, and replies to its hello.
-    /// Replaces any older connection to that peer. Then take the messages in `rest` with
-    /// [`PeerConnections::take_messages`].
+    /// Replaces any older connection to that peer. `rest` is the input after its credentials.
     pub(crate) fn accept(
         &mut self,
         hello: &Hello,
@@ -172,8 +171,7 @@ impl PeerConnections {
         now: Instant,
         sockets: &mut Sockets,
     ) -> Result<PeerShard, HelloError> {
-        let has_replied = self.cluster.replies_early(hello);
-        if !rest.is_empty() && !has_replied {
+        if !rest.is_empty() {
             // Sending data before the hello is acknowledged violates the protocol.
             return Err(Refusal::NotOurs.into());
         }
@@ -184,14 +182,12 @@ impl PeerConnections {
             return Err(HelloError::AlreadyConnected);
         }
         // Reply even if the next check fails, so that both nodes log the cause.
-        if let Some(output) = sockets.output(socket).filter(|_| !has_replied) {
+        if let Some(output) = sockets.output(socket) {
             net::encode_hello(&self.own.answer_to(hello), output);
         }
         check_bootstrap(hello, &self.own)?;
         let place = self.establish(hello, socket, now, sockets);
-        let connection = &mut self.connections[place.ok_or(Refusal::UnknownNode { node })?];
-        connection.inbox.feed(rest);
-        Ok(connection.peer)
+        Ok(self.connections[place.ok_or(Refusal::UnknownNode { node })?].peer)
     }
 
     /// Processes received bytes. Then take the messages with [`PeerConnections::take_messages`].

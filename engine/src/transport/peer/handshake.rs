@@ -85,7 +85,7 @@ impl PendingHandshake {
                 self.acceptor.insert(Acceptor::new(cluster.clone(), hello))
             }
         };
-        Ok(acceptor.on_bytes(own, input, out)?.then(|| acceptor.hello()))
+        Ok(acceptor.on_bytes(input, out)?.then(|| acceptor.hello()))
     }
 }
 

@@ -20,9 +20,7 @@ use multi_raft::PeerShard;
 use net::flow::{Class, FEATURE_FLOW_CONTROL};
 use net::identity::ClusterIdentity;
 use net::log_limiter::LogLimiter;
-use net::{
-    Bulk, FEATURE_BEATS, FEATURE_UNEQUAL_SHARDS, Hello, OutboxLimits, Peers, SocketId, Sockets, Tls,
-};
+use net::{Bulk, FEATURE_BEATS, Hello, OutboxLimits, Peers, SocketId, Sockets, Tls};
 use raft_core::{GroupId, Message, NodeId, NodeMessage};
 
 use self::connection::{PeerConnection, QUEUE_BYTES_MAX, State};
@@ -75,7 +73,6 @@ impl PeerConnections {
         metrics: &ShardMetrics,
         now: Instant,
     ) -> Self {
-        let own = Hello { features: own.features | FEATURE_UNEQUAL_SHARDS, ..own };
         let outbox =
             OutboxLimits { bytes_max: limits.peer_bytes, reserve_bytes: limits.peer_reserve_bytes };
         let others = nodes.iter().filter(|n| n.id != own.node);

@@ -81,7 +81,6 @@ fn a_copy_that_finds_its_original_refuses_peers_that_do_not_check() {
     assert_eq!(copy.dial(&two), PENDING);
     run(&[(&[&copy], &[&one, &two])], 0..1);
     assert_eq!(copy.dial(&two), [HandshakeError::Copy, HandshakeError::RefusedByPeer].map(Err));
-    assert_eq!(copy.dial_earlier(3, 12, 10), Err(HandshakeError::Copy));
 }
 
 #[test]

@@ -45,19 +45,6 @@ fn a_member_without_a_uuid_stays_out_also_of_nodes_that_joined_later() {
 }
 
 #[test]
-fn members_of_an_earlier_release_stay_out() {
-    let alone = restored(1, 50);
-    for now in [0, 10] {
-        let dialed = [2, 3].map(|node| alone.dial_earlier(node, node, 0));
-        assert_eq!(dialed, [Err(HandshakeError::Pending); 2]);
-        assert_eq!(alone.identity.advance(Duration::from_secs(now)), None);
-    }
-    let [one, _] = assert_stays_out(&cluster(10)[2]);
-    assert_eq!(one.dial_earlier(3, 3, 0), Err(HandshakeError::BeforeRestore));
-    assert_eq!(one.dial_earlier(2, 70, 51), Ok(()), "a member may be rolled back to that release");
-}
-
-#[test]
 fn a_refused_member_without_a_uuid_does_not_learn_the_new_one() {
     let old = upgraded(3, 3);
     let [one, _] = assert_stays_out(&old);

@@ -156,19 +156,12 @@ impl Verifier {
         }
     }
 
-    /// Records the run that has answered at the address of a peer. `theirs` is `None` if it has an
-    /// earlier release.
-    pub(super) fn observe_address(
-        &mut self,
-        (node, incarnation): (NodeId, u64),
-        theirs: Option<&Credentials>,
-    ) {
-        let is_member = match self.state.uuid().zip(theirs.and_then(Credentials::uuid)) {
+    /// Records the run that has answered at the address of a peer.
+    pub(super) fn observe_address(&mut self, theirs: &Credentials) {
+        let Credentials { node, incarnation, seen, .. } = *theirs;
+        let is_member = match self.state.uuid().zip(theirs.uuid()) {
             Some((ours, theirs)) => ours == theirs,
-            None => {
-                let status = self.status_of(theirs.map_or(0, |theirs| theirs.seen));
-                status == RunStatus::Listed || self.is_known(node, incarnation)
-            }
+            None => self.status_of(seen) == RunStatus::Listed || self.is_known(node, incarnation),
         };
         self.peer(node).callers.answered(incarnation, is_member);
     }
@@ -199,7 +192,7 @@ impl Verifier {
         }
     }
 
-    /// Checks this node's own address. A peer of an earlier release would accept a copy.
+    /// Checks this node's own address. A peer of release 0.1.3 would accept a copy.
     pub(super) fn locate_self(&self, direction: Direction) -> Result<(), HandshakeError> {
         let is_unchecked = self.checks_own_address() && self.own_address.is_unchecked();
         if self.is_copy() {

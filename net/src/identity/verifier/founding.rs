@@ -26,8 +26,6 @@ pub(super) struct Timers {
     stored_at: Duration,
     /// When a peer with a UUID, which is not verified, first answered.
     unverified_at: Option<Duration>,
-    /// When a peer of an earlier release was first found.
-    earlier_release_at: Option<Duration>,
 }
 
 /// A running cluster that a new node has found at its configured addresses.
@@ -50,10 +48,6 @@ pub(in crate::identity) fn find_cluster<'a>(
     let majorities = running.filter(|it| 2 * count(it.uuid()) > it.members.min(listed as u64));
     let member = majorities.max_by_key(|answer| count(answer.uuid()))?;
     Some(Found { member, is_certain: 2 * count(member.uuid()) > listed as u64 })
-}
-
-fn quorum(electors: usize, needs_all: bool) -> usize {
-    if needs_all { electors } else { electors / 2 + 1 }
 }
 
 impl Verifier {
@@ -82,7 +76,7 @@ impl Verifier {
             self.join(member)
         } else if !self.state.joins && (found.is_some() || self.finds_other_key_groups()) {
             self.without_founding()
-        } else if is_empty && self.finds_cluster_without_uuid(now) {
+        } else if is_empty && self.finds_cluster_without_uuid() {
             IdentityState { may_have_voted: true, ..self.state.with_data() }
         } else if self.is_rolled_back && !self.state.may_have_voted {
             IdentityState { may_have_voted: true, ..self.state }
@@ -96,7 +90,7 @@ impl Verifier {
 
     pub(in crate::identity) fn stored(&mut self, state: IdentityState, now: Duration) {
         (self.state, self.timers.stored_at) = (state, now);
-        self.poll_upgraded_members();
+        self.poll_members();
         self.update_lost_members();
     }
 
@@ -205,22 +199,9 @@ impl Verifier {
         }
     }
 
-    /// Whether a new node must connect without a UUID, because its cluster is being upgraded.
-    fn finds_cluster_without_uuid(&mut self, now: Duration) -> bool {
-        let is_earlier = |node: &&NodeId| {
-            let peer = self.peers.get(node).filter(|peer| peer.is_earlier_release);
-            peer.is_some_and(|peer| self.has_key_groups(peer.key_groups.unwrap_or(0)))
-        };
-        let (electors, earlier) =
-            (self.electors().len(), self.electors().iter().filter(is_earlier).count());
-        if earlier > 0 {
-            let since = *self.timers.earlier_release_at.get_or_insert(now);
-            let lacks_quorum =
-                electors - earlier < quorum(electors, self.settings.needs_all_founders);
-            if lacks_quorum || now >= since + VERIFICATION_WAIT {
-                return true;
-            }
-        }
+    /// Whether a new node must connect without a UUID, because its cluster has data from a release
+    /// without UUIDs.
+    fn finds_cluster_without_uuid(&self) -> bool {
         let mut upgrading = self.verified().filter(|it| !it.is_new && it.uuid().is_none());
         upgrading.any(|theirs| self.has_key_groups(theirs.key_groups))
     }
@@ -259,7 +240,8 @@ impl Verifier {
         // This node may not have heard of all members yet.
         let sizes =
             voters.iter().map(|theirs| usize::try_from(theirs.members).unwrap_or(usize::MAX));
-        let quorum = quorum(sizes.fold(electors.len(), usize::max), needs_all);
+        let size = sizes.fold(electors.len(), usize::max);
+        let quorum = if needs_all { size } else { size / 2 + 1 };
         let votes = Vec::from_iter(voters.iter().map(|theirs| theirs.vote));
         let highest = votes.iter().map(|vote| vote.promised).fold(state.vote.promised, Ballot::max);
         let rank = voters.iter().filter(|theirs| theirs.node < own).count() as u64;

@@ -14,12 +14,11 @@ use self::addresses::{Callers, OwnAddress};
 use self::founding::Timers;
 pub(super) use self::founding::{UNLISTED_WAIT, find_cluster};
 use super::agreement::Vote;
-use super::credentials::{Credentials, VOUCHED_MAX, Verdict};
+use super::credentials::{Credentials, Verdict};
 use super::error::HandshakeError;
 use super::state::IdentityState;
-use super::{History, RunStatus};
+use super::{History, RunStatus, floor};
 use crate::session::Hello;
-use crate::versions::FEATURE_VERSIONS;
 
 /// Above this many peers, those that are no members are forgotten.
 const PEERS_MAX: usize = 4096;
@@ -28,6 +27,7 @@ const PEERS_MAX: usize = 4096;
 #[derive(Clone, Debug)]
 pub struct Settings {
     own: Hello,
+    oldest_command_version: u8,
     proposal: u128,
     founders: Vec<NodeId>,
     needs_all_founders: bool,
@@ -45,6 +45,7 @@ impl Settings {
     pub fn new(own: Hello, proposal: u128, founders: Vec<NodeId>) -> Self {
         Self {
             own,
+            oldest_command_version: 0,
             proposal,
             founders,
             needs_all_founders: false,
@@ -54,6 +55,13 @@ impl Settings {
             has_peer_port: true,
             is_listening: true,
         }
+    }
+
+    /// Sets the command version that the host had in release 0.1.4. A peer with a lower one is
+    /// refused.
+    #[must_use]
+    pub fn oldest_command_version(self, oldest_command_version: u8) -> Self {
+        Self { oldest_command_version, ..self }
     }
 
     /// Sets whether a new cluster needs all of its founders, instead of a majority.
@@ -117,12 +125,6 @@ struct Peer {
     verified: Option<Credentials>,
     /// The number of key groups of the run that has last answered, unless it is new.
     key_groups: Option<u32>,
-    /// The latest run has an earlier release.
-    is_earlier_release: bool,
-    /// The run of an earlier release that this node has accepted.
-    accepted: Option<u64>,
-    /// The run of an earlier release that a verified peer has accepted.
-    vouched: Option<u64>,
     /// The node has connected since this one started, and has not reported a rollback.
     has_confirmed: bool,
     /// The run that the node has reported last, if the data directory cannot confirm it.
@@ -191,8 +193,9 @@ impl Verifier {
         self.state
     }
 
-    pub(super) fn history(&self) -> &Arc<dyn History> {
-        &self.history
+    /// Refuses the hello of a peer connection if it is that of a release before 0.1.4.
+    pub(super) fn check_floor(&self, theirs: &Hello) -> Result<(), HandshakeError> {
+        floor::check(theirs, &self.settings.own, self.settings.oldest_command_version)
     }
 
     pub(super) fn set_members(&mut self, members: Vec<NodeId>) {
@@ -219,7 +222,6 @@ impl Verifier {
         theirs: Option<&Credentials>,
         direction: Direction,
     ) -> Credentials {
-        let accepted = self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.accepted?)));
         // Release 0.1.3 would take the UUID of a restored cluster despite the refusal.
         let hides_vote = self.state.restored_at.is_some()
             && theirs.is_some_and(|it| self.is_across_restore(it) && self.verify(it).is_err());
@@ -244,18 +246,7 @@ impl Verifier {
             key_groups: self.settings.own.key_groups,
             groups: self.state.groups,
             vote: if hides_vote { Vote::default() } else { self.state.vote },
-            vouched: accepted.take(VOUCHED_MAX).collect(),
         }
-    }
-
-    /// Records that a run has dialed this node, or has answered at the address of its node ID.
-    fn observe_run(&mut self, node: NodeId, incarnation: u64, direction: Direction) -> &mut Peer {
-        let peer = self.peer(node);
-        match direction {
-            Direction::Outbound => (peer.answered, peer.answer) = (incarnation, None),
-            Direction::Inbound => peer.callers.add(incarnation),
-        }
-        peer
     }
 
     /// Records the first credentials of an exchange, which may not have a `status` yet.
@@ -271,13 +262,15 @@ impl Verifier {
         }
         let run = (theirs.node, theirs.incarnation);
         let (own_uuid, status) = (self.state.uuid(), self.status_of(theirs.seen));
-        let peer = self.observe_run(theirs.node, theirs.incarnation, direction);
-        peer.is_earlier_release = false;
+        let peer = self.peer(theirs.node);
         peer.remembers |= theirs.remembers();
-        if direction == Direction::Outbound {
-            peer.answer = Some(theirs.clone());
-            peer.key_groups = (!theirs.is_new).then_some(theirs.key_groups);
-            self.observe_address(run, Some(theirs));
+        match direction {
+            Direction::Inbound => peer.callers.add(theirs.incarnation),
+            Direction::Outbound => {
+                (peer.answered, peer.answer) = (theirs.incarnation, Some(theirs.clone()));
+                peer.key_groups = (!theirs.is_new).then_some(theirs.key_groups);
+                self.observe_address(theirs);
+            }
         }
         let is_located = self.locate(run, theirs.may_have_moved).is_ok();
         let peer = self.peer(theirs.node);
@@ -303,13 +296,10 @@ impl Verifier {
             self.observe_verdict(theirs.verdict);
         }
         self.verify(theirs)?;
-        for (node, incarnation) in &theirs.vouched {
-            self.peer(*node).vouched = Some(*incarnation);
-        }
         let confirms = self.status_of(theirs.seen) != RunStatus::Missing;
         self.is_rolled_back |= !confirms;
         let peer = self.peer(theirs.node);
-        (peer.verified, peer.accepted) = (Some(theirs.clone()), None);
+        peer.verified = Some(theirs.clone());
         if !peer.is_connected {
             peer.admitted = theirs.incarnation;
         }
@@ -384,78 +374,13 @@ impl Verifier {
         }
     }
 
-    /// Whether this node or a verified peer has accepted this very run before.
+    /// Whether this node has accepted this very run before.
     fn is_known(&self, node: NodeId, incarnation: u64) -> bool {
-        let is_accepted = |peer: &Peer| [peer.accepted, peer.vouched].contains(&Some(incarnation));
         incarnation > 0 && self.history.seen(node) == incarnation
-            || self.peers.get(&node).is_some_and(is_accepted)
     }
 
     /// Returns the number of peers that report this run, which the data directory cannot confirm.
     fn witnesses(&self, incarnation: u64) -> usize {
         self.peers.values().filter(|peer| peer.disputed == Some(incarnation)).count()
-    }
-
-    /// Records a hello without [`FEATURE_IDENTITY`](super::FEATURE_IDENTITY). Fails if this node
-    /// may not connect to any peer yet.
-    pub(super) fn observe_earlier(
-        &mut self,
-        hello: &Hello,
-        direction: Direction,
-    ) -> Result<(), HandshakeError> {
-        if hello.node == self.settings.own.node {
-            self.observe_own_address(hello.incarnation, None);
-            return Err(HandshakeError::Copy);
-        }
-        let run = (hello.node, hello.incarnation);
-        let peer = self.observe_run(hello.node, hello.incarnation, direction);
-        peer.is_earlier_release = true;
-        if direction == Direction::Outbound {
-            peer.key_groups = Some(hello.key_groups);
-            self.observe_address(run, None);
-        }
-        // The first release answers no inquiries, so it cannot be looked up.
-        if hello.features & FEATURE_VERSIONS != 0 {
-            self.look_again(run, true);
-            self.locate(run, true)?;
-        }
-        self.locate_self(direction)?;
-        if self.state.is_new { Err(HandshakeError::Pending) } else { Ok(()) }
-    }
-
-    /// Checks that a run of an earlier release belongs to this cluster. `seen` is its record of
-    /// this node, or zero.
-    pub(super) fn conclude_earlier(
-        &mut self,
-        hello: &Hello,
-        seen: u64,
-    ) -> Result<(), HandshakeError> {
-        let (status, is_known) =
-            (self.status_of(seen), self.is_known(hello.node, hello.incarnation));
-        if self.state.restored_at.is_some() && !is_known && status != RunStatus::Listed {
-            return Err(HandshakeError::BeforeRestore);
-        }
-        let is_recorded = self.history.seen(hello.node) > 0;
-        let peer = self.peer(hello.node);
-        let answers_inquiries = hello.features & FEATURE_VERSIONS != 0;
-        let is_at_address = !answers_inquiries || peer.answered == hello.incarnation;
-        if !is_known && status != RunStatus::Listed && !is_at_address {
-            peer.wants_poll = true;
-            if status == RunStatus::Unrecorded || !is_recorded {
-                return Err(HandshakeError::Pending);
-            }
-        }
-        // Where no peer can vouch, a lost disk shows in that most peers remember the same lost run.
-        peer.disputed = (status.is_unconfirmed() && !is_recorded).then_some(seen);
-        let witnesses = self.witnesses(seen);
-        let is_majority = witnesses >= 2 && 2 * witnesses >= self.members.len();
-        let is_corroborated = !is_recorded && is_majority && self.state.uuid().is_none();
-        if !is_known && status.is_unconfirmed() && !is_corroborated {
-            self.poll_upgraded_members();
-            return Err(HandshakeError::Unverified);
-        }
-        self.is_rolled_back |= status == RunStatus::Missing;
-        self.peer(hello.node).accepted = Some(hello.incarnation);
-        Ok(())
     }
 }

@@ -31,11 +31,9 @@ impl Verifier {
         self.members.iter().copied().filter(|node| *node != self.settings.own.node).collect()
     }
 
-    /// Asks for a poll of each member, except those known to run an earlier release.
-    pub(super) fn poll_upgraded_members(&mut self) {
+    pub(super) fn poll_members(&mut self) {
         for node in self.other_members() {
-            let peer = self.peer(node);
-            peer.wants_poll |= !peer.is_earlier_release;
+            self.peer(node).wants_poll = true;
         }
     }
 
@@ -67,9 +65,7 @@ impl Verifier {
             }
             for node in self.other_members() {
                 let peer = self.peer(node);
-                // A peer polls this node as soon as it is upgraded.
-                let is_skipped = peer.is_earlier_release && peer.has_been_polled;
-                peer.wants_poll |= !is_skipped && !peer.is_polling && is_due(peer, interval);
+                peer.wants_poll |= !peer.is_polling && is_due(peer, interval);
             }
         }
         let mut due = Vec::new();
@@ -121,9 +117,7 @@ impl Verifier {
                 true => self.state.groups.is_some() && peer.is_none_or(|it| it.verified.is_none()),
                 false => {
                     let is_met = |peer: &Peer| peer.answer.is_some() || !peer.callers.is_empty();
-                    peer.is_some_and(|peer| {
-                        is_met(peer) && !peer.is_earlier_release && !peer.has_confirmed
-                    })
+                    peer.is_some_and(|peer| is_met(peer) && !peer.has_confirmed)
                 }
             }
         };

@@ -89,25 +89,25 @@ pub(super) async fn handshake(
     }
 }
 
-/// Checks the credentials of the dialer of `theirs`. Returns the input that follows them.
-async fn verify(shared: &Shared, theirs: Hello, stream: &mut PeerStream) -> io::Result<BytesMut> {
+/// Checks the credentials of the dialer of `theirs`.
+async fn verify(shared: &Shared, theirs: Hello, stream: &mut PeerStream) -> io::Result<()> {
     let mut acceptor = Acceptor::new(shared.cluster.clone(), theirs);
     let (mut input, mut output) = (BytesMut::new(), Vec::new());
     loop {
-        let step = acceptor.on_bytes(&shared.own, &mut input, &mut output);
+        let step = acceptor.on_bytes(&mut input, &mut output);
         stream.write_all(&mut output).await?;
         if step.map_err(|error| shared.refuse(theirs.node, error))? {
-            return Ok(input);
+            return Ok(());
         }
         stream.read_more(&mut input).await?;
     }
 }
 
-/// Returns the stream with the input that followed the handshake, or `None` for a relay request.
+/// Returns the peer with its stream, or `None` for a relay request.
 pub(super) async fn accept_handshake(
     shared: &Shared,
     stream: TcpStream,
-) -> io::Result<Option<(Rc<PeerConnection>, PeerStream, BytesMut)>> {
+) -> io::Result<Option<(Rc<PeerConnection>, PeerStream)>> {
     let secure = shared.tls.as_ref().map(Tls::accept).transpose().map_err(tls_error)?;
     let mut stream = PeerStream::new(stream, secure)?;
     let theirs = stream.read_hello().await?;
@@ -123,7 +123,7 @@ pub(super) async fn accept_handshake(
         let valid = validate(&theirs, &shared.own, &shared.peers.borrow());
         valid.map_err(|refusal| shared.refuse(node, refusal.into()))?;
     }
-    let rest = verify(shared, theirs, &mut stream).await?;
+    verify(shared, theirs, &mut stream).await?;
     shared.end_inquiry(&theirs, &mut stream).await?;
     // Another connection may have reached a later incarnation meanwhile.
     validate(&theirs, &shared.own, &shared.peers.borrow()).map_err(handshake_error)?;
@@ -135,10 +135,8 @@ pub(super) async fn accept_handshake(
         return Err(handshake_error(Refusal::Direction { node }));
     }
     shared.observe(&conn, &theirs, theirs.features & FEATURE_RELAYED != 0);
-    if !shared.cluster.replies_early(&theirs) {
-        let mut output = Vec::new();
-        encode_hello(&shared.own.answer_to(&theirs), &mut output);
-        stream.write(&mut output)?;
-    }
-    Ok(Some((conn, stream, rest)))
+    let mut output = Vec::new();
+    encode_hello(&shared.own.answer_to(&theirs), &mut output);
+    stream.write(&mut output)?;
+    Ok(Some((conn, stream)))
 }

@@ -23,7 +23,7 @@ async fn connect_to_manual_peer() -> (Transport, mpsc::Receiver<Inbound>, PeerSt
     one.set_peer_address(NodeId(2), address);
     other.set_peer_address(NodeId(1), address);
     let (stream, _) = listener.accept().await.unwrap();
-    let (_, mut peer, _) = accept_handshake(&other.0, stream).await.unwrap().unwrap();
+    let (_, mut peer) = accept_handshake(&other.0, stream).await.unwrap().unwrap();
     peer.try_flush().unwrap();
     assert!(matches!(inbound.recv().await, Some(Inbound::Reset(NodeId(2)))));
     (one, inbound, peer, (other, other_inbound, listener))
