@@ -19,7 +19,7 @@ use crate::blocking::BlockingStream;
 use crate::session::{
     HANDSHAKE_TIMEOUT, HELLO_BYTES, Hello, PROTOCOL_VERSION, encode_hello, in_time, read_hello,
 };
-use crate::tls::Tls;
+use crate::tls::{Channel, Tls};
 use crate::versions::{FEATURE_VERSIONS, NodeVersions};
 
 /// The feature bit that makes an inquiry a busy notice.
@@ -61,7 +61,7 @@ impl Hello {
     }
 
     /// Returns the join request of the process that sends this hello.
-    const fn join_request(&self) -> Self {
+    pub(crate) const fn join_request(&self) -> Self {
         Self {
             features: JOIN,
             command_version: self.command_version,
@@ -163,7 +163,7 @@ pub fn inquire(
     addr: SocketAddr,
     tls: Option<&Tls>,
 ) -> io::Result<(Hello, NodeVersions)> {
-    let begin = |out: &mut Vec<u8>| encode_hello(inquiry, out);
+    let begin = |_, out: &mut Vec<u8>| encode_hello(inquiry, out);
     converse((peer, addr), tls, begin, |(), input, _| read_reply(inquiry, peer, input))
 }
 
@@ -172,7 +172,7 @@ pub fn inquire(
 pub(crate) fn converse<S, T>(
     (peer, addr): (NodeId, SocketAddr),
     tls: Option<&Tls>,
-    begin: impl Fn(&mut Vec<u8>) -> S,
+    begin: impl Fn(Channel, &mut Vec<u8>) -> S,
     read: impl Fn(&mut S, &mut BytesMut, &mut Vec<u8>) -> io::Result<Option<T>>,
 ) -> io::Result<T> {
     let exchange = |socket: TcpStream, tls: Option<&Tls>| {
@@ -180,7 +180,7 @@ pub(crate) fn converse<S, T>(
         socket.set_nodelay(true)?;
         let mut stream = BlockingStream::new(socket, secure, HANDSHAKE_TIMEOUT)?;
         let (started, mut output, mut input) = (Instant::now(), Vec::new(), BytesMut::new());
-        let mut state = begin(&mut output);
+        let mut state = begin(Channel::of(tls), &mut output);
         loop {
             stream.send(&std::mem::take(&mut output))?;
             receive(&mut stream, &mut input)?;
@@ -193,11 +193,14 @@ pub(crate) fn converse<S, T>(
             }
         }
     };
-    let connect = || TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT);
-    match exchange(connect()?, tls) {
-        Err(_) if tls.is_some_and(Tls::is_optional) => exchange(connect()?, None),
-        result => result,
+    let mut result = Err(rejected());
+    for tls in Tls::ways_to_dial(tls, peer) {
+        result = exchange(TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT)?, tls);
+        if result.is_ok() {
+            break;
+        }
     }
+    result
 }
 
 pub(crate) fn receive(stream: &mut BlockingStream, input: &mut BytesMut) -> io::Result<()> {
@@ -236,7 +239,7 @@ pub(crate) fn read_reply(
 
 fn rejected() -> io::Error {
     io::Error::other(
-        "it closed the connection (its cluster or TLS settings differ, or its version is older)",
+        "it closed the connection (its cluster, secret or TLS settings differ, or its version is older)",
     )
 }
 

@@ -93,6 +93,8 @@ pub use session::{
     REVERSE_DIAL_WAIT, Session, SessionEvent, encode_hello, in_time, read_hello, validate,
 };
 pub use tcp_info::is_closed_by_peer;
+#[doc(hidden)]
+pub use tls::{Channel, PlaintextPolicy};
 pub use tls::{
     ClientTls, ClientTlsFiles, ClusterSecret, NodeTls, SecretError, Secure, Tls, TlsError, TlsFiles,
 };

@@ -105,6 +105,14 @@ impl PortSecurity {
     }
 
     fn plaintext_warning(&self) -> Option<String> {
+        let members = self.peer_tls.as_ref().map(Tls::plaintext_members).unwrap_or_default();
+        if !members.is_empty() {
+            let members = Vec::from_iter(members.iter().map(ToString::to_string)).join(", ");
+            return Some(format!(
+                "nodes that have not been seen with the cluster secret or TLS are still admitted \
+                 in plaintext: {members}; restart each with it, or remove it"
+            ));
+        }
         let addr = self.peer_addr.filter(|addr| !is_loopback(*addr))?;
         self.peer_tls.as_ref().is_none_or(Tls::is_insecure).then(|| {
             format!(

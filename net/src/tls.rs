@@ -8,11 +8,13 @@
 mod client;
 mod explain;
 mod files;
+mod plaintext;
 mod renewal;
 mod secret;
 
 pub use client::NodeTls;
 pub use files::{ClientTlsFiles, TlsFiles};
+pub use plaintext::{Channel, PlaintextPolicy};
 pub use secret::{ClusterSecret, SecretError};
 
 use std::fmt;
@@ -34,6 +36,8 @@ use rustls::{
     SupportedProtocolVersion,
 };
 use secret::SECRET_DOMAIN;
+
+use crate::identity::ClusterIdentity;
 
 /// A TLS configuration or connection error.
 #[derive(Debug, thiserror::Error)]
@@ -91,8 +95,9 @@ type PeerConfigs = (Arc<ClientConfig>, Arc<ServerConfig>);
 pub struct Tls {
     configs: Current<PeerConfigs>,
     domain: Arc<str>,
-    is_optional: bool,
-    is_insecure: bool,
+    policy: PlaintextPolicy,
+    /// Set if it decides which peers are admitted in plaintext.
+    identity: Option<ClusterIdentity>,
 }
 
 impl Tls {
@@ -113,7 +118,7 @@ impl Tls {
     }
 
     fn with_configs(configs: Current<PeerConfigs>, domain: &str) -> Self {
-        Self { configs, domain: domain.into(), is_optional: false, is_insecure: false }
+        Self { configs, domain: domain.into(), policy: PlaintextPolicy::Never, identity: None }
     }
 
     /// Returns the configuration with which `node` meets its peers: that of its `certificates`, or
@@ -130,38 +135,17 @@ impl Tls {
     ) -> Result<Option<Self>, TlsError> {
         let tls = match (certificates, secret) {
             (Some(_), Some(_)) => return Err(TlsError::SecretWithCertificates),
-            (None, Some(secret)) => Some(secret.tls(node)?),
+            (None, Some(secret)) => Some(secret.tls(node)?.optional(true)),
             (certificates, None) => certificates,
         };
-        Ok(tls.map(|tls| Self { is_insecure, is_optional: tls.is_optional || is_insecure, ..tls }))
-    }
-
-    /// Returns whether anyone may connect in plaintext.
-    #[must_use]
-    pub fn is_insecure(&self) -> bool {
-        self.is_insecure
+        let open = |tls| Self { policy: PlaintextPolicy::Anyone, ..tls };
+        Ok(if is_insecure { tls.map(open) } else { tls })
     }
 
     /// Returns when the certificate in use or its CA expires, or `None` with a cluster secret.
     #[must_use]
     pub fn expires_at(&self) -> Option<SystemTime> {
         self.configs.expires_at().filter(|_| &*self.domain != SECRET_DOMAIN)
-    }
-
-    /// Sets whether plaintext peers are accepted too, so that a running cluster can turn TLS on or
-    /// off node by node. **Optional TLS authenticates nobody.**
-    ///
-    /// It affects the connections that [`Sockets`](crate::Sockets) accepts and
-    /// [`inquire`](crate::inquire). Other dialers fall back to plaintext themselves.
-    #[must_use]
-    pub fn optional(self, is_optional: bool) -> Self {
-        Self { is_optional, ..self }
-    }
-
-    /// Returns whether plaintext peers are accepted too.
-    #[must_use]
-    pub fn is_optional(&self) -> bool {
-        self.is_optional
     }
 
     /// Returns the TLS state for an outgoing connection to `node`.
@@ -183,7 +167,7 @@ impl Tls {
     pub fn accept(&self) -> Result<Secure, TlsError> {
         let connection = ServerConnection::new(self.configs.get().1.clone());
         let secure = self.secure(connection.map_err(TlsError::Refused)?.into());
-        Ok(Secure { may_be_plaintext: self.is_optional, ..secure })
+        Ok(Secure { may_be_plaintext: self.may_accept_plaintext(), ..secure })
     }
 
     fn secure(&self, connection: Connection) -> Secure {
@@ -285,7 +269,7 @@ pub struct Secure {
     /// Whether `close_notify` was received, and whether it was queued for sending.
     peer_closed: bool,
     finished: bool,
-    /// Whether TLS is optional and nothing was received yet.
+    /// Whether the peer may be admitted in plaintext, and nothing was received yet.
     may_be_plaintext: bool,
 }
 
@@ -300,7 +284,7 @@ impl Secure {
     }
 
     /// Returns whether the connection goes on without TLS. Only its first `bytes` decide that.
-    pub(crate) fn falls_back_on(&mut self, bytes: &[u8]) -> bool {
+    pub fn falls_back_on(&mut self, bytes: &[u8]) -> bool {
         let Some(first) = bytes.first() else { return false };
         std::mem::take(&mut self.may_be_plaintext) && *first != Self::FIRST_BYTE
     }

@@ -226,11 +226,11 @@ impl EngineBuilder {
         Self { auto_join: Some(Arc::new(locate)), ..self }
     }
 
-    /// Sets whether a node with [`EngineConfig::tls`] also connects to peers without TLS. Default:
-    /// `false`.
+    /// Sets whether a node with [`EngineConfig::tls`] also connects to the members that it has met
+    /// in plaintext, each until it has seen it with TLS. Default: `false`.
     ///
-    /// To turn TLS on in a running cluster, restart each node with TLS and this option, and then
-    /// each without this option. **Until then, peers are not authenticated.**
+    /// To turn TLS on in a running cluster, restart each node with TLS and this option. A node with
+    /// [`EngineConfig::cluster_secret`] always behaves this way.
     #[must_use]
     pub fn optional_tls(self, is_tls_optional: bool) -> Self {
         Self { is_tls_optional, ..self }
@@ -382,7 +382,9 @@ impl EngineBuilder {
         subscribers.into_iter().for_each(|subscriber| view.events().attach(subscriber));
         let own = own_hello(0, &config, identity);
         let own_addrs = own_addrs.unwrap_or_else(|| Box::new(move || vec![own_addr]));
-        let cluster_identity = cluster_identity::open(&config, own, state, &repair, &listeners)?;
+        let cluster_identity =
+            cluster_identity::open(&config, own, state, &repair, &listeners, tls.as_ref())?;
+        let tls = tls.map(|tls| tls.with_identity(cluster_identity.clone()));
         cluster_identity::publish(&state, &view);
         let reported = survey.versions(&state, previous);
         let versions = KnownVersions::open(&config.data, &own, previous, &reported, &view);

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use net::identity::{Agent, ClusterIdentity, IdentityState, Settings};
+use net::identity::{AUTHENTICATED_FILE, Agent, ClusterIdentity, IdentityState, Record, Settings};
 use net::{Hello, Tls};
 
 use super::listeners::Listeners;
@@ -24,9 +24,10 @@ pub(super) fn open(
     state: IdentityState,
     repair: &NodeRepair,
     listeners: &Listeners,
+    tls: Option<&Tls>,
 ) -> Result<ClusterIdentity, StartError> {
-    let proposal = identity::random_id()
-        .map_err(|error| StartError::Folder { path: config.data.clone(), error })?;
+    let failed = |error| StartError::Folder { path: config.data.clone(), error };
+    let proposal = identity::random_id().map_err(failed)?;
     let has_replicas = config.groups.iter().any(|group| group.replicas.contains(&config.node));
     let settings = Settings::new(own, proposal, cluster::founders(config))
         .oldest_command_version(config.oldest_command_version)
@@ -36,6 +37,7 @@ pub(super) fn open(
         .checks_addresses(true)
         .has_peer_port(cluster::own_addr(config).port() != 0)
         .is_listening(listeners.peer_addr().is_some());
+    let settings = settings.with_tls(tls, &config.data).map_err(failed)?;
     Ok(ClusterIdentity::new(settings, state, repair.history()))
 }
 
@@ -59,7 +61,17 @@ pub(super) fn start_agent(
     };
     // The thread must not keep the configuration, which lists every group.
     let (data, key_groups) = (config.data.clone(), config.key_groups);
-    let store = move |state: &IdentityState| {
+    let store = move |record: Record<'_>| {
+        let state = match record {
+            Record::State(state) => state,
+            Record::Peers(peers) => {
+                return wal::small_file::replace(
+                    &data,
+                    AUTHENTICATED_FILE,
+                    peers.encode().as_bytes(),
+                );
+            }
+        };
         if !state.is_new() {
             identity::keep_key_groups(&data, key_groups, true).map_err(io::Error::other)?;
         }

@@ -48,7 +48,7 @@ impl Hosts {
     }
 
     /// Like [`Self::rerun`], with `count` hosts for nodes. Only the first three can be cut off.
-    pub(crate) fn rerun_on(count: usize) -> Option<ExitStatus> {
+    pub fn rerun_on(count: usize) -> Option<ExitStatus> {
         if Self::of_this_process().is_some() {
             return None;
         }

@@ -16,6 +16,7 @@ mod messaging;
 mod offline_node;
 mod snapshots;
 mod stalls;
+mod strangers;
 #[path = "../support/mod.rs"]
 mod support;
 mod telemetry;

@@ -70,7 +70,7 @@ impl AddressFile {
         };
         let (uuid, tls) = (IdentityState::load(&self.data, previous)?.uuid(), tls.cloned());
         let ask = move |node, addr| {
-            let begin = |out: &mut Vec<u8>| {
+            let begin = |_, out: &mut Vec<u8>| {
                 Inquiry::before_start(cluster_id, node, node, out).about_run(previous)
             };
             converse((node, addr), tls.as_ref(), begin, Inquiry::read)

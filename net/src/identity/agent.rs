@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use raft_core::NodeId;
 
 use super::ClusterIdentity;
+use super::authenticated::{AUTHENTICATED_FILE, AuthenticatedPeers};
 use super::error::HandshakeError;
 use super::handshake::Inquiry;
 use super::state::{IDENTITY_FILE, IdentityState};
@@ -24,7 +25,16 @@ const WARNING_DELAYS: (Duration, Duration) = (Duration::from_secs(4), Duration::
 const STORE_RETRY: Duration = Duration::from_secs(5);
 
 type Addresses = dyn Fn(NodeId) -> Vec<SocketAddr> + Send + Sync;
-type Store = dyn FnMut(&IdentityState) -> io::Result<()> + Send;
+type Store = dyn FnMut(Record<'_>) -> io::Result<()> + Send;
+
+/// The contents of a file that the [`Agent`] keeps current.
+#[derive(Clone, Copy, Debug)]
+pub enum Record<'a> {
+    /// Those of [`IDENTITY_FILE`].
+    State(&'a IdentityState),
+    /// Those of [`AUTHENTICATED_FILE`].
+    Peers(&'a AuthenticatedPeers),
+}
 
 /// The running thread. Dropping this stops it.
 #[derive(Debug)]
@@ -48,7 +58,7 @@ struct Worker {
 
 impl Agent {
     /// Starts driving `identity`, whose members must be set. `addresses` returns where to find a
-    /// peer or this node, and `store` makes a state durable; both may block. `remedy` ends the
+    /// peer or this node, and `store` makes a record durable; both may block. `remedy` ends the
     /// warning of a founder that waits for the others.
     ///
     /// # Errors
@@ -57,7 +67,7 @@ impl Agent {
         identity: ClusterIdentity,
         tls: Option<Tls>,
         addresses: impl Fn(NodeId) -> Vec<SocketAddr> + Send + Sync + 'static,
-        store: impl FnMut(&IdentityState) -> io::Result<()> + Send + 'static,
+        store: impl FnMut(Record<'_>) -> io::Result<()> + Send + 'static,
         remedy: &'static str,
     ) -> io::Result<Self> {
         let worker = Worker {
@@ -113,8 +123,11 @@ impl Worker {
             }
             let now = started.elapsed();
             let next = verifier.advance(now).filter(|_| now >= self.store_at);
+            let unstored = verifier.unstored_peers();
+            let retry = unstored.as_ref().map(|_| STORE_RETRY);
+            let peers = unstored.filter(|_| now >= self.store_at);
             let polls = if next.is_none() { verifier.take_polls(now) } else { Vec::new() };
-            if next.is_none() && polls.is_empty() {
+            if next.is_none() && peers.is_none() && polls.is_empty() {
                 let was_copy = std::mem::replace(&mut self.is_copy, verifier.is_copy());
                 if self.is_copy && !was_copy {
                     tracing::error!("refusing all peers: {}", HandshakeError::Copy);
@@ -123,7 +136,7 @@ impl Worker {
                     self.warn(&verifier, now);
                 }
                 // The lock is held since the work was checked, so no wake-up is lost.
-                let wait = verifier.next_wait().unwrap_or(Duration::MAX);
+                let wait = verifier.next_wait().or(retry).unwrap_or(Duration::MAX);
                 let woken = identity.0.changed.wait_timeout(verifier, wait);
                 drop(woken.unwrap_or_else(PoisonError::into_inner));
                 continue;
@@ -131,11 +144,12 @@ impl Worker {
             drop(verifier);
             next.into_iter().for_each(|state| self.store(state, started));
             polls.into_iter().for_each(|peer| self.poll(peer));
+            peers.into_iter().for_each(|peers| self.store_peers(peers, started));
         }
     }
 
     fn store(&mut self, state: IdentityState, started: Instant) {
-        if let Err(error) = (self.store)(&state) {
+        if let Err(error) = (self.store)(Record::State(&state)) {
             tracing::warn!(%error, "failed to write {IDENTITY_FILE}; the node has no cluster UUID");
             self.store_at = started.elapsed() + STORE_RETRY;
             return;
@@ -146,13 +160,23 @@ impl Worker {
         }
     }
 
+    fn store_peers(&mut self, peers: AuthenticatedPeers, started: Instant) {
+        let result = (self.store)(Record::Peers(&peers));
+        if let Err(error) = &result {
+            tracing::warn!(%error, "failed to write {AUTHENTICATED_FILE}; retrying");
+            self.store_at = started.elapsed() + STORE_RETRY;
+        }
+        self.identity.peers_stored(result.is_ok().then_some(peers));
+    }
+
     /// Polls `peer` on a thread of its own, so that a slow peer delays no other.
     fn poll(&self, peer: NodeId) {
         let (identity, tls) = (self.identity.clone(), self.tls.clone());
         let addresses = Arc::clone(&self.addresses);
         let poll = move || {
             let ask = |addr| {
-                let begin = |out: &mut Vec<u8>| Inquiry::new(identity.clone(), peer, out);
+                let begin =
+                    |channel, out: &mut Vec<u8>| Inquiry::new(identity.clone(), peer, channel, out);
                 let asked = converse((peer, addr), tls.as_ref(), begin, Inquiry::read);
                 asked
                     .inspect_err(|error| tracing::debug!(%peer, %addr, %error, "poll failed"))

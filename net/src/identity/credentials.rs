@@ -6,6 +6,7 @@ use raft_core::NodeId;
 use super::RunStatus;
 use super::agreement::{Ballot, Founding, Vote};
 use crate::error::Refusal;
+use crate::tls::Channel;
 
 const MAGIC: [u8; 8] = *b"FLRCREDS";
 /// The magic number, the length of the body and its checksum.
@@ -25,6 +26,7 @@ const MAY_HAVE_VOTED: u64 = 1 << 5;
 const HAS_NOT_MOVED: u64 = 1 << 6;
 const LACKS_PEER_PORT: u64 = 1 << 7;
 const RESTORED: u64 = 1 << 8;
+const AUTHENTICATES: u64 = 1 << 9;
 
 /// The sender's answer to the receiver's credentials.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,6 +52,10 @@ pub(super) struct Credentials {
     /// The sender has found itself at its configured address, and knows of no other run.
     pub(super) may_have_moved: bool,
     pub(super) lacks_peer_port: bool,
+    /// The sender has a cluster secret or a certificate.
+    pub(super) authenticates: bool,
+    /// How the record has arrived. The receiver sets this; it is not sent.
+    pub(super) channel: Channel,
     /// The receiver's latest incarnation that the sender has recorded; zero if none.
     pub(super) seen: u64,
     /// What the sender makes of the receiver's `seen`.
@@ -94,6 +100,7 @@ impl Credentials {
             | flag(self.may_have_voted, MAY_HAVE_VOTED)
             | flag(!self.may_have_moved, HAS_NOT_MOVED)
             | flag(self.lacks_peer_port, LACKS_PEER_PORT)
+            | flag(self.authenticates, AUTHENTICATES)
             | flag(self.restored_at.is_some(), RESTORED);
         let words = [
             [self.node.0, self.incarnation, flags, self.seen],
@@ -172,6 +179,8 @@ impl Credentials {
             may_have_voted: is_set(MAY_HAVE_VOTED),
             may_have_moved: !is_set(HAS_NOT_MOVED),
             lacks_peer_port: is_set(LACKS_PEER_PORT),
+            authenticates: is_set(AUTHENTICATES),
+            channel: Channel::Plaintext,
             seen,
             status,
             verdict,
@@ -200,6 +209,8 @@ mod tests {
             may_have_voted: true,
             may_have_moved: true,
             lacks_peer_port: false,
+            authenticates: false,
+            channel: Channel::Plaintext,
             seen: 20,
             status: RunStatus::Missing,
             verdict: Verdict::Accepted,
@@ -219,13 +230,14 @@ mod tests {
         let credentials = Credentials {
             may_have_moved: false,
             lacks_peer_port: true,
+            authenticates: true,
             verdict: Verdict::NotAtAddress,
             restored_at: Some(77),
             ..credentials
         };
         bytes.clear();
         credentials.encode_padded(0, &mut bytes);
-        let words = [1, 10, 495, 20, 3, 4, 3, 6, 9, 5, 2, 4, 3, 8, 7, 9, 0, 77];
+        let words = [1, 10, 1007, 20, 3, 4, 3, 6, 9, 5, 2, 4, 3, 8, 7, 9, 0, 77];
         assert_eq!(&bytes[16..], words.map(u64::to_le_bytes).as_flattened());
         let with_list = [&words[..16], &[1, 2, 30, 77]].concat();
         let body = Vec::from_iter(with_list.into_iter().flat_map(u64::to_le_bytes));

@@ -91,6 +91,20 @@ pub enum HandshakeError {
          restart it"
     )]
     NotAtAddress,
+    /// The peer uses plaintext, and is not a member that still may.
+    #[error(
+        "the peer has connected without the cluster secret or TLS. If it is a member, restart it \
+         with this node's secret or with its certificate. To take a member back to plaintext, \
+         first set `insecure_peers` on the others"
+    )]
+    Unauthenticated,
+    /// The peer uses plaintext, and has not shown that it is the member that still may.
+    #[error(
+        "the peer has connected without the cluster secret or TLS, and it does not remember this \
+         node or does not answer at its known address. If it is a member, restart it with this \
+         node's secret or with its certificate"
+    )]
+    UnprovenPlaintext,
     /// The peer has refused this node.
     #[error("the peer doubts that this node belongs to its cluster; its log has the cause")]
     RefusedByPeer,

@@ -20,6 +20,7 @@ use super::{ClusterIdentity, FEATURE_IDENTITY};
 use crate::error::Refusal;
 use crate::inquiry::read_reply;
 use crate::session::{Hello, Session, SessionEvent, encode_hello};
+use crate::tls::Channel;
 use crate::versions::{FEATURE_VERSIONS, NodeVersions};
 
 const NO_CREDENTIALS: &str = "it has no credentials, so it runs a release before 0.1.3";
@@ -55,6 +56,7 @@ pub struct Dialer {
     identity: ClusterIdentity,
     session: Session,
     peer: NodeId,
+    channel: Channel,
     theirs: Option<Box<Credentials>>,
 }
 
@@ -65,11 +67,12 @@ impl Dialer {
         identity: ClusterIdentity,
         mut session: Session,
         peer: NodeId,
+        channel: Channel,
         out: &mut Vec<u8>,
     ) -> Self {
         // Cannot fail without input: the session only writes its hello.
         let _ = session.on_bytes(&mut BytesMut::new(), out);
-        Self { identity, session, peer, theirs: None }
+        Self { identity, session, peer, channel, theirs: None }
     }
 
     /// Consumes handshake bytes from `input`, and appends bytes to send to `out`. Returns the
@@ -83,7 +86,7 @@ impl Dialer {
         out: &mut Vec<u8>,
     ) -> Result<Option<Hello>, HandshakeError> {
         while Credentials::may_start(input) {
-            let Some(theirs) = take_from(self.peer, input)? else { return Ok(None) };
+            let Some(theirs) = take_from(self.peer, self.channel, input)? else { return Ok(None) };
             if self.theirs.is_some() {
                 self.identity.conclude(&theirs, Direction::Outbound)?;
                 return Err(HandshakeError::Pending);
@@ -103,12 +106,16 @@ impl Dialer {
 }
 
 /// Consumes credentials, which must be those of `node`.
-fn take_from(node: NodeId, input: &mut BytesMut) -> Result<Option<Credentials>, Refusal> {
+fn take_from(
+    node: NodeId,
+    channel: Channel,
+    input: &mut BytesMut,
+) -> Result<Option<Credentials>, Refusal> {
     match Credentials::take(input)? {
         Some(theirs) if theirs.node != node => {
             Err(Refusal::WrongNode { expected: node, theirs: theirs.node })
         }
-        taken => Ok(taken),
+        taken => Ok(taken.map(|theirs| Credentials { channel, ..theirs })),
     }
 }
 
@@ -118,14 +125,23 @@ fn take_from(node: NodeId, input: &mut BytesMut) -> Result<Option<Credentials>, 
 pub struct Acceptor {
     identity: ClusterIdentity,
     hello: Hello,
+    channel: Channel,
     has_begun: bool,
 }
 
 impl Acceptor {
-    /// Creates the exchange that follows the dialer's `hello`.
-    #[must_use]
-    pub fn new(identity: ClusterIdentity, hello: Hello) -> Self {
-        Self { identity, hello, has_begun: false }
+    /// Creates the exchange that follows the dialer's `hello`. Call it for every kind of hello,
+    /// before anything is sent.
+    ///
+    /// # Errors
+    /// [`HandshakeError::Unauthenticated`]; close the connection.
+    pub fn new(
+        identity: ClusterIdentity,
+        hello: Hello,
+        channel: Channel,
+    ) -> Result<Self, HandshakeError> {
+        identity.lock().check_caller(&hello, channel)?;
+        Ok(Self { identity, hello, channel, has_begun: false })
     }
 
     /// Returns the dialer's hello.
@@ -156,7 +172,7 @@ impl Acceptor {
         if is_first_call {
             identity.lock().credentials(hello.node, None, Direction::Inbound).encode(out);
         }
-        let Some(theirs) = take_from(hello.node, input)? else { return Ok(false) };
+        let Some(theirs) = take_from(hello.node, self.channel, input)? else { return Ok(false) };
         if theirs.incarnation != hello.incarnation || !input.is_empty() {
             return Err(Refusal::NotOurs.into());
         }
@@ -185,6 +201,7 @@ pub struct Inquiry {
     identity: Option<ClusterIdentity>,
     hello: Hello,
     peer: NodeId,
+    channel: Channel,
     /// The run that the peer is asked to look up, if `identity` is `None`; zero if none.
     run: u64,
     theirs: Option<Credentials>,
@@ -192,12 +209,17 @@ pub struct Inquiry {
 
 impl Inquiry {
     /// Starts a poll of `peer`, and appends the hello to `out`.
-    pub fn new(identity: ClusterIdentity, peer: NodeId, out: &mut Vec<u8>) -> Self {
+    pub fn new(
+        identity: ClusterIdentity,
+        peer: NodeId,
+        channel: Channel,
+        out: &mut Vec<u8>,
+    ) -> Self {
         let own = identity.lock().own();
         let inquiry = Hello::inquiry(own.cluster_id, own.node);
         let hello = Hello { incarnation: own.incarnation, features: FEATURE_IDENTITY, ..inquiry };
         encode_hello(&hello, out);
-        Self { identity: Some(identity), hello, peer, run: 0, theirs: None }
+        Self { identity: Some(identity), hello, peer, channel, run: 0, theirs: None }
     }
 
     /// Starts the inquiry of a node that is about to start, which also asks for the versions.
@@ -210,7 +232,8 @@ impl Inquiry {
         let features = FEATURE_IDENTITY | FEATURE_VERSIONS;
         let hello = Hello { features, ..Hello::inquiry(cluster_id, node) };
         encode_hello(&hello, out);
-        Self { identity: None, hello, peer, run: 0, theirs: None }
+        // Without an identity, nothing looks at the channel.
+        Self { identity: None, hello, peer, channel: Channel::Plaintext, run: 0, theirs: None }
     }
 
     /// Also asks whether `run` ran on the peer's data directory.
@@ -233,7 +256,9 @@ impl Inquiry {
         out: &mut Vec<u8>,
     ) -> io::Result<Option<Reply>> {
         while Credentials::may_start(input) {
-            let Some(theirs) = take_from(self.peer, input).map_err(io::Error::other)? else {
+            let Some(theirs) =
+                take_from(self.peer, self.channel, input).map_err(io::Error::other)?
+            else {
                 return Ok(None);
             };
             match (&self.identity, &self.theirs) {

@@ -7,6 +7,7 @@
 //!
 //! - `agreement`: single-decree Paxos, which chooses the UUID.
 //! - `state` and `credentials`: the stored and the transmitted form.
+//! - `authenticated`: the stored record of the peers that must use TLS.
 //! - `verifier`: decides which peers belong to the cluster, and what to store next.
 //! - `floor`: the oldest release that a peer may run.
 //! - `handshake`: the exchange of credentials, on connections and in inquiries.
@@ -19,6 +20,7 @@
 mod address;
 mod agent;
 mod agreement;
+mod authenticated;
 mod credentials;
 mod error;
 mod floor;
@@ -34,7 +36,8 @@ use std::time::Duration;
 use raft_core::NodeId;
 
 pub use self::address::{AddressFile, OriginalIsRunning};
-pub use self::agent::Agent;
+pub use self::agent::{Agent, Record};
+pub use self::authenticated::{AUTHENTICATED_FILE, AuthenticatedPeers};
 pub use self::error::HandshakeError;
 pub use self::floor::{BASE_FEATURES, ENGINE_FEATURES};
 pub use self::handshake::{Acceptor, Dialer, Inquiry};
@@ -80,8 +83,8 @@ pub trait History: Send + Sync {
 
 /// The identity of a running node's cluster. All of its threads share one.
 ///
-/// An [`Agent`] drives it. A host without threads calls [`Self::advance`], [`Self::stored`] and
-/// [`Self::take_polls`] itself.
+/// An [`Agent`] drives it. A host without threads calls [`Self::advance`],
+/// [`Self::unstored_peers`] and [`Self::take_polls`] itself.
 #[derive(Clone)]
 pub struct ClusterIdentity(Arc<Shared>);
 
@@ -136,6 +139,30 @@ impl ClusterIdentity {
     /// Reports that the result of [`Self::advance`] is durable, so that peers may learn of it.
     pub fn stored(&self, state: IdentityState, now: Duration) {
         self.lock().stored(state, now);
+    }
+
+    /// Returns the record of authenticated peers, if it is not durable. Store it, and then call
+    /// [`Self::peers_stored`].
+    #[must_use]
+    pub fn unstored_peers(&self) -> Option<AuthenticatedPeers> {
+        self.lock().unstored_peers()
+    }
+
+    /// Reports the result of [`Self::unstored_peers`] as durable, or with `None` a failed attempt.
+    pub fn peers_stored(&self, stored: Option<AuthenticatedPeers>) {
+        self.lock().peers_stored(stored);
+    }
+
+    /// Returns whether `node` may try to connect in plaintext.
+    #[must_use]
+    pub fn admits_plaintext(&self, node: NodeId) -> bool {
+        self.lock().admits_plaintext(node)
+    }
+
+    /// Returns the other members for which [`Self::admits_plaintext`] holds.
+    #[must_use]
+    pub fn plaintext_members(&self) -> Vec<NodeId> {
+        self.lock().plaintext_members()
     }
 
     /// Returns the nodes to send an [`Inquiry`] to. Call [`Self::poll_ended`] for each.

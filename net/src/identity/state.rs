@@ -176,19 +176,15 @@ impl IdentityState {
                 false => writeln!(text, "accepted {round} {proposer} {uuid:032x} {groups}"),
             };
         }
-        format!("{text}crc32c {:08x}\n", flaredb_checksum::crc32c(text.as_bytes()))
+        with_checksum(&text)
     }
 
     /// Decodes the output of [`Self::encode`]. Returns `None` if it is corrupt. Skips the kinds of
     /// lines that later versions add.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (text, checksum) = std::str::from_utf8(bytes).ok()?.rsplit_once("crc32c ")?;
-        if checksum != format!("{:08x}\n", flaredb_checksum::crc32c(text.as_bytes())) {
-            return None;
-        }
         let mut state = Self::default();
-        for line in text.lines() {
+        for line in verified_text(bytes)?.lines() {
             match line.split(' ').collect::<Vec<_>>()[..] {
                 ["incarnation", value] => state.incarnation = value.parse().ok()?,
                 ["new", value] => state.is_new = value.parse().ok()?,
@@ -207,6 +203,17 @@ impl IdentityState {
         }
         Some(state)
     }
+}
+
+/// Appends a line with the checksum of `text`.
+pub(super) fn with_checksum(text: &str) -> String {
+    format!("{text}crc32c {:08x}\n", flaredb_checksum::crc32c(text.as_bytes()))
+}
+
+/// Returns the text in the output of [`with_checksum`], or `None` if that is corrupt.
+pub(super) fn verified_text(bytes: &[u8]) -> Option<&str> {
+    let (text, _) = std::str::from_utf8(bytes).ok()?.rsplit_once("crc32c ")?;
+    (with_checksum(text).as_bytes() == bytes).then_some(text)
 }
 
 fn parse_ballot(round: &str, proposer: &str) -> Option<Ballot> {

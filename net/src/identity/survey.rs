@@ -48,7 +48,7 @@ impl Survey {
         let listed = 1 + std::collections::BTreeSet::from_iter(peers.iter().map(|it| it.0)).len();
         let tls = tls.cloned();
         let ask = move |peer, addr| {
-            let begin = |out: &mut Vec<u8>| Inquiry::before_start(cluster_id, node, peer, out);
+            let begin = |_, out: &mut Vec<u8>| Inquiry::before_start(cluster_id, node, peer, out);
             converse((peer, addr), tls.as_ref(), begin, Inquiry::read)
         };
         let mut replies = ask_all(peers, ask, |reply: &Reply| !is_new || reply.uuid().is_none());

@@ -2,8 +2,10 @@
 
 mod addresses;
 mod floor;
+mod plaintext;
 mod restores;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
@@ -11,7 +13,7 @@ use raft_core::NodeId;
 
 use super::handshake::Reply;
 use super::*;
-use crate::{Hello, NodeVersions, Session, encode_hello, read_hello};
+use crate::{Channel, Hello, NodeVersions, PlaintextPolicy, Session, encode_hello, read_hello};
 
 const GROUPS: Option<u64> = Some(6);
 
@@ -39,6 +41,9 @@ struct Node {
     hello: Hello,
     runs: Arc<Mutex<Runs>>,
     identity: ClusterIdentity,
+    has_secret: bool,
+    /// The contents of the file.
+    authenticated: RefCell<AuthenticatedPeers>,
 }
 
 fn hello(node: u64, incarnation: u64) -> Hello {
@@ -52,19 +57,32 @@ impl Node {
     }
 
     fn start_with(
+        run: (u64, u64, u64),
+        state: IdentityState,
+        runs: Runs,
+        checks_addresses: bool,
+    ) -> Self {
+        Self::start_as(run, state, runs, |settings| settings.checks_addresses(checks_addresses))
+    }
+
+    fn start_as(
         (node, members, incarnation): (u64, u64, u64),
         state: IdentityState,
         mut runs: Runs,
-        checks_addresses: bool,
+        configure: impl FnOnce(Settings) -> Settings,
     ) -> Self {
         runs.own.push(incarnation);
         let (hello, runs) = (hello(node, incarnation), Arc::new(Mutex::new(runs)));
         let members = Vec::from_iter((1..=members).map(NodeId));
         let settings = Settings::new(hello, incarnation.into(), members.clone());
-        let settings = settings.has_initial_replicas(true).checks_addresses(checks_addresses);
+        let settings = configure(settings.has_initial_replicas(true));
         let identity = ClusterIdentity::new(settings, state, runs.clone());
         identity.set_members(members);
-        Self { hello, runs, identity }
+        Self { hello, runs, identity, has_secret: false, authenticated: RefCell::default() }
+    }
+
+    fn channel_to(&self, other: &Self) -> Channel {
+        Channel::of((self.has_secret && other.has_secret).then_some(&()))
     }
 
     fn founder(node: u64, members: u64, incarnation: u64) -> Self {
@@ -81,10 +99,19 @@ impl Node {
         self.identity.state().uuid()
     }
 
-    fn answer(&self, mut inquiry: Inquiry, mut request: Vec<u8>) -> Reply {
+    fn answer(&self, inquiry: Inquiry, request: Vec<u8>) -> Reply {
+        self.answer_over(inquiry, request, Channel::Plaintext).unwrap()
+    }
+
+    fn answer_over(
+        &self,
+        mut inquiry: Inquiry,
+        mut request: Vec<u8>,
+        channel: Channel,
+    ) -> Option<Reply> {
         let hello = read_hello(&mut std::mem::take(&mut request)[..].into()).unwrap().unwrap();
         let (mut acceptor, mut input) =
-            (Acceptor::new(self.identity.clone(), hello), BytesMut::new());
+            (Acceptor::new(self.identity.clone(), hello, channel).ok()?, BytesMut::new());
         loop {
             let mut reply = Vec::new();
             if acceptor.on_bytes(&mut request[..].into(), &mut reply).unwrap() {
@@ -93,18 +120,22 @@ impl Node {
             }
             input.extend_from_slice(&reply);
             if let Some(reply) = inquiry.read(&mut input, &mut request).unwrap() {
-                return reply;
+                return Some(reply);
             }
         }
     }
 
     /// Dials `other`, and returns the result of each side. Both record an accepted peer.
     fn dial(&self, other: &Self) -> [Result<(), HandshakeError>; 2] {
+        self.dial_over(other, self.channel_to(other))
+    }
+
+    fn dial_over(&self, other: &Self, channel: Channel) -> [Result<(), HandshakeError>; 2] {
         let (mut request, mut reply, peer) = (Vec::new(), Vec::new(), other.hello.node);
         let session = Session::dial(self.hello, peer);
-        let mut dialer = Dialer::new(self.identity.clone(), session, peer, &mut request);
+        let mut dialer = Dialer::new(self.identity.clone(), session, peer, channel, &mut request);
         let hello = read_hello(&mut std::mem::take(&mut request)[..].into()).unwrap().unwrap();
-        let mut acceptor = Acceptor::new(other.identity.clone(), hello);
+        let mut acceptor = Acceptor::new(other.identity.clone(), hello, channel).unwrap();
         assert_eq!(acceptor.on_bytes(&mut BytesMut::new(), &mut reply), Ok(false));
         let first = std::mem::take(&mut reply);
         assert_eq!(dialer.on_bytes(&mut first[..].into(), &mut request), Ok(None));
@@ -130,12 +161,18 @@ fn run(lists: &[(&[&Node], &[&Node])], seconds: std::ops::Range<u64>) {
                 .advance(now)
                 .into_iter()
                 .for_each(|state| node.identity.stored(state, now));
+            if let Some(peers) = node.identity.unstored_peers() {
+                node.authenticated.replace(peers.clone());
+                node.identity.peers_stored(Some(peers));
+            }
             for peer in node.identity.take_polls(now) {
                 let found = list.iter().find(|other| other.hello.node == peer);
-                let mut request = Vec::new();
-                let inquiry = Inquiry::new(node.identity.clone(), peer, &mut request);
-                node.identity
-                    .poll_ended(peer, found.map(|it| it.answer(inquiry, request)).is_some());
+                let reply = found.and_then(|other| {
+                    let (channel, mut request) = (node.channel_to(other), Vec::new());
+                    let inquiry = Inquiry::new(node.identity.clone(), peer, channel, &mut request);
+                    other.answer_over(inquiry, request, channel)
+                });
+                node.identity.poll_ended(peer, reply.is_some());
             }
         }
     }

@@ -29,7 +29,7 @@ use pool::Pool;
 use raft_core::NodeId;
 use socket::{CloseState, Role, Socket};
 
-use crate::tls::Secure;
+use crate::tls::{Channel, Secure};
 
 pub use listener::bind_listener;
 pub use open::OpenSocket;
@@ -267,6 +267,12 @@ impl Sockets {
     pub fn speaks_for(&self, id: SocketId, node: NodeId) -> bool {
         let secure = self.get(id).map(|socket| socket.secure.as_ref());
         secure.is_some_and(|secure| secure.is_none_or(|secure| secure.speaks_for(node)))
+    }
+
+    /// Returns whether a connection has TLS.
+    #[must_use]
+    pub fn channel(&self, id: SocketId) -> Channel {
+        Channel::of(self.get(id).and_then(|socket| socket.secure.as_ref()))
     }
 
     /// Returns the descriptor of a socket, to read its options and addresses.

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use net::identity::{
-    Agent, ClusterIdentity, History, IDENTITY_FILE, IdentityState, RunStatus, Settings, Survey,
-    await_member, groups_digest,
+    AUTHENTICATED_FILE, Agent, ClusterIdentity, History, IDENTITY_FILE, IdentityState, Record,
+    RunStatus, Settings, Survey, await_member, groups_digest,
 };
 use raft_core::NodeId;
 
@@ -107,6 +107,7 @@ impl Cluster {
         let settings = Settings::new(own_hello(identity), identity::random()?, founders);
         let has_peer_port = config.address().is_ok_and(|address| address.port() != 0);
         let settings = settings.checks_addresses(true).has_peer_port(has_peer_port || has_name);
+        let settings = settings.with_tls(config.tls.as_ref(), &config.data)?;
         let identity = ClusterIdentity::new(settings, state, shared.clone());
         Ok(Self { identity, shared, voters: Vec::new(), _agent: None })
     }
@@ -131,7 +132,12 @@ impl Cluster {
             let reachable = resolved.filter(|addr| !(is_own_name && addr.ip() == DEBIAN_HOST_IP));
             Vec::from_iter(std::collections::BTreeSet::from_iter(reachable))
         };
-        let store = move |state: &IdentityState| store(&data, state);
+        let store = move |record: Record<'_>| match record {
+            Record::State(state) => store(&data, state),
+            Record::Peers(peers) => {
+                wal::small_file::replace(&data, AUTHENTICATED_FILE, peers.encode().as_bytes())
+            }
+        };
         let agent =
             Agent::start(self.identity.clone(), config.tls.clone(), addresses, store, REMEDY);
         self._agent = Some(agent?);

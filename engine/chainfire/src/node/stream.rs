@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use net::health::Segments;
-use net::{Hello, Refusal, Secure, TlsError};
+use net::{Channel, Hello, Refusal, Secure, Tls, TlsError};
+use raft_core::NodeId;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
@@ -39,8 +40,17 @@ impl PeerStream {
         Ok(Self { stream, secure, raw: BytesMut::new(), output: Vec::new(), sent: 0 })
     }
 
+    /// Starts a dialed connection to `peer`, in plaintext if `tls` is `None`.
+    pub(crate) fn dialed(socket: TcpStream, peer: NodeId, tls: Option<&Tls>) -> io::Result<Self> {
+        Self::new(socket, tls.map(|tls| tls.dial(peer)).transpose().map_err(tls_error)?)
+    }
+
     pub(crate) const fn secure(&self) -> Option<&Secure> {
         self.secure.as_ref()
+    }
+
+    pub(crate) fn channel(&self) -> Channel {
+        Channel::of(self.secure())
     }
 
     /// Ends the TLS session without notice. No byte may be in flight.
@@ -100,8 +110,7 @@ impl PeerStream {
 
     /// Appends received plaintext to `plain`. Returns `false` if the socket had no data.
     pub(crate) fn try_read(&mut self, plain: &mut BytesMut) -> io::Result<bool> {
-        let secure = self.secure.as_mut();
-        let buffer = if secure.is_some() { &mut self.raw } else { &mut *plain };
+        let buffer = if self.secure.is_some() { &mut self.raw } else { &mut *plain };
         buffer.reserve(READ_BYTES);
         match self.stream.try_read_buf(buffer) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -109,7 +118,10 @@ impl PeerStream {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
             Err(error) => return Err(error),
         }
-        if let Some(secure) = secure {
+        if self.secure.take_if(|secure| secure.falls_back_on(&self.raw)).is_some() {
+            plain.unsplit(std::mem::take(&mut self.raw));
+        }
+        if let Some(secure) = &mut self.secure {
             let opened = secure.open(&self.raw, plain);
             self.raw.clear();
             if secure.wants_seal() {

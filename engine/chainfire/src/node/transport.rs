@@ -29,7 +29,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
-use self::handshake::{RefusalLog, accept_handshake, connect};
+use self::handshake::{RefusalLog, accept_handshake, cause_of, connect};
 use super::identity::Identity;
 use super::peer_addresses::PeerAddresses;
 use super::rpc::{Rpc, VERSION};
@@ -299,8 +299,7 @@ async fn dial(shared: Rc<Shared>, conn: Rc<PeerConnection>) {
                 }
                 Err(error) => {
                     TlsError::log_refusal("peer", address.ip(), &error);
-                    let cause = error.get_ref().and_then(|it| it.downcast_ref::<HandshakeError>());
-                    if cause.is_some_and(HandshakeError::is_pending) {
+                    if cause_of(&error).is_some_and(HandshakeError::is_pending) {
                         backoff.shorten();
                     }
                     tracing::debug!(peer = %conn.peer, %address, %error, "failed to dial peer");

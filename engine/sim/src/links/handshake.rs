@@ -25,7 +25,13 @@ impl Outbound {
         out: &mut Vec<u8>,
     ) -> Self {
         if let Some(identity) = identity {
-            return Self::WithCredentials(Dialer::new(identity.clone(), session, peer, out));
+            return Self::WithCredentials(Dialer::new(
+                identity.clone(),
+                session,
+                peer,
+                net::Channel::Plaintext,
+                out,
+            ));
         }
         // Cannot fail without input: the session only writes its hello.
         let _ = session.on_bytes(&mut BytesMut::new(), out);
@@ -90,7 +96,7 @@ impl PeerLinks {
                 let Some(hello) = net::read_hello(input)? else { return Ok(None) };
                 net::validate(&hello, &self.own, &self.peers)?;
                 let Some(identity) = &self.identity else { return Ok(Some(hello)) };
-                acceptor.insert(Acceptor::new(identity.clone(), hello))
+                acceptor.insert(Acceptor::new(identity.clone(), hello, net::Channel::Plaintext)?)
             }
         };
         Ok(acceptor.on_bytes(input, out)?.then(|| acceptor.hello()))

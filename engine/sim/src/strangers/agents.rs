@@ -37,10 +37,12 @@ impl Process {
     /// Runs a poll of this process by `asker`, with the real bytes but without delay.
     pub(super) fn answer_poll(&self, asker: &ClusterIdentity) -> Option<()> {
         let (mut request, mut reply) = (Vec::new(), Vec::new());
-        let mut inquiry = Inquiry::new(asker.clone(), self.hello.node, &mut request);
+        let mut inquiry =
+            Inquiry::new(asker.clone(), self.hello.node, net::Channel::Plaintext, &mut request);
         let hello = net::read_hello(&mut BytesMut::from(&request[..])).ok()??;
         let mut input = BytesMut::new();
-        let mut acceptor = Acceptor::new(self.identity.clone()?, hello);
+        let mut acceptor =
+            Acceptor::new(self.identity.clone()?, hello, net::Channel::Plaintext).ok()?;
         request.clear();
         while !acceptor.on_bytes(&mut request[..].into(), &mut reply).ok()? {
             input.extend_from_slice(&std::mem::take(&mut reply));
@@ -58,8 +60,11 @@ impl Process {
             return false;
         };
         let session = Session::dial(dialer.hello, self.hello.node);
-        let mut acceptor = Acceptor::new(own, dialer.hello);
-        let mut dialer = Dialer::new(theirs, session, self.hello.node, &mut Vec::new());
+        let Ok(mut acceptor) = Acceptor::new(own, dialer.hello, net::Channel::Plaintext) else {
+            return false;
+        };
+        let mut dialer =
+            Dialer::new(theirs, session, self.hello.node, net::Channel::Plaintext, &mut Vec::new());
         let mut request = Vec::new();
         loop {
             let (mut input, mut reply) = (BytesMut::from(&request[..]), Vec::new());

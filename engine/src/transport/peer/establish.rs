@@ -8,7 +8,8 @@ use multi_raft::PeerShard;
 use net::identity::{Dialer, HandshakeError};
 use net::relay::FEATURE_RELAYED;
 use net::{
-    FEATURE_REVERSE_DIAL, HANDSHAKE_TIMEOUT, Hello, Refusal, Session, SocketId, Sockets, Tls,
+    Channel, FEATURE_REVERSE_DIAL, HANDSHAKE_TIMEOUT, Hello, Refusal, Session, SocketId, Sockets,
+    Tls,
 };
 use raft_core::NodeId;
 
@@ -55,15 +56,15 @@ fn check_bootstrap(theirs: &Hello, own: &Hello) -> Result<(), HelloError> {
     if agree { Ok(()) } else { Err(HelloError::Bootstrap { theirs, ours }) }
 }
 
-/// Returns the number that selects the address of the next dial, and its TLS. If TLS is optional,
-/// each address is tried with and then without it.
-pub(super) fn plan_dial(tls: Option<&Tls>, failed_dials: usize) -> (usize, Option<&Tls>) {
-    match tls {
-        Some(tls) if tls.is_optional() => {
-            (failed_dials / 2, failed_dials.is_multiple_of(2).then_some(tls))
-        }
-        _ => (failed_dials, tls),
-    }
+/// Returns the number that selects the address of the next dial of `node`, and its TLS. If the node
+/// is admitted in plaintext, each address is tried with and then without it.
+pub(super) fn plan_dial(
+    tls: Option<&Tls>,
+    node: NodeId,
+    failed_dials: usize,
+) -> (usize, Option<&Tls>) {
+    let ways = Tls::ways_to_dial(tls, node);
+    (failed_dials / ways.len(), ways[failed_dials % ways.len()])
 }
 
 impl PeerConnections {
@@ -88,7 +89,11 @@ impl PeerConnections {
                         connection.down(self.own.node, now);
                         continue;
                     }
-                    let (attempt, _) = plan_dial(self.tls.as_ref(), connection.failed_dials);
+                    let (attempt, _) = plan_dial(
+                        self.tls.as_ref(),
+                        connection.peer.node(),
+                        connection.failed_dials,
+                    );
                     let socket = sockets.connect(addrs[attempt % addrs.len()]);
                     connection.state = State::Dialing { socket, until: now + DIAL_WAIT };
                 }
@@ -137,7 +142,7 @@ impl PeerConnections {
             return;
         };
         let peer = connection.peer.node();
-        let (_, tls) = plan_dial(self.tls.as_ref(), connection.failed_dials);
+        let (_, tls) = plan_dial(self.tls.as_ref(), peer, connection.failed_dials);
         match tls.map(|tls| tls.dial(peer)).transpose() {
             Ok(secure) => {
                 if let Some(secure) = secure {
@@ -156,7 +161,8 @@ impl PeerConnections {
         let hello = Hello { shard: connection.number, features, ..self.own };
         let session = Session::dial(hello, peer).not_before(known);
         let Some(output) = sockets.output(id) else { return };
-        let dialer = Box::new(Dialer::new(self.cluster.clone(), session, peer, output));
+        let dialer =
+            Box::new(Dialer::new(self.cluster.clone(), session, peer, Channel::of(tls), output));
         connection.state =
             State::Handshaking { socket: id, dialer, until: now + HANDSHAKE_TIMEOUT };
     }

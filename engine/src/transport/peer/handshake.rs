@@ -14,7 +14,6 @@ use bytes::BytesMut;
 use net::identity::{Acceptor, ClusterIdentity, HandshakeError};
 use net::log_limiter::LogLimiter;
 use net::{HANDSHAKE_TIMEOUT, Hello, NodeVersions, Peers, Refusal, SocketId, Sockets, Tls};
-use raft_core::NodeId;
 
 /// Maximum pending handshakes. Above it, the oldest are closed.
 const PENDING_MAX: usize = 256;
@@ -70,7 +69,7 @@ impl PendingHandshake {
     fn advance(
         &mut self,
         (own, peers, cluster): (&Hello, &Peers, &ClusterIdentity),
-        speaks_for: impl Fn(NodeId) -> bool,
+        (id, sockets): (SocketId, &Sockets),
         input: &mut BytesMut,
         out: &mut Vec<u8>,
     ) -> Result<Option<Hello>, HandshakeError> {
@@ -78,11 +77,12 @@ impl PendingHandshake {
             Some(acceptor) => acceptor,
             None => {
                 let Some(hello) = net::read_hello(input)? else { return Ok(None) };
-                if !speaks_for(hello.node) {
+                if !sockets.speaks_for(id, hello.node) {
                     return Err(Refusal::Certificate { node: hello.node }.into());
                 }
+                let acceptor = Acceptor::new(cluster.clone(), hello, sockets.channel(id))?;
                 validate(&hello, own, peers, out)?;
-                self.acceptor.insert(Acceptor::new(cluster.clone(), hello))
+                self.acceptor.insert(acceptor)
             }
         };
         Ok(acceptor.on_bytes(input, out)?.then(|| acceptor.hello()))
@@ -157,8 +157,7 @@ impl Handshakes {
             return HandshakeEvent::None;
         };
         let (local, mut out) = ((own, peers, &self.cluster), Vec::new());
-        let result =
-            pending.advance(local, |node| sockets.speaks_for(id, node), &mut input, &mut out);
+        let result = pending.advance(local, (id, sockets), &mut input, &mut out);
         sockets.input(id).into_iter().for_each(|place| std::mem::swap(place, &mut input));
         sockets.output(id).into_iter().for_each(|output| output.extend_from_slice(&out));
         let hello = match result {

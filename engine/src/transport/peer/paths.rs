@@ -7,7 +7,7 @@ use multi_raft::PeerShard;
 use net::flow::Class;
 use net::health::{LinkId, Monitor, Segments};
 use net::relay::{Path, Step};
-use net::{Bulk, Hello, SocketId, Sockets};
+use net::{Bulk, Channel, Hello, SocketId, Sockets, Tls};
 use raft_core::NodeId;
 
 use super::PeerConnections;
@@ -91,13 +91,14 @@ impl PeerConnections {
         sockets: &mut Sockets,
     ) -> Option<Inquiry> {
         let addrs = view.addrs_of(node, self.of_node(node).next()?.addr);
-        let (attempt, tls) = plan_dial(self.tls.as_ref(), dial);
+        let (attempt, tls) = plan_dial(self.tls.as_ref(), node, dial);
         let secure = tls.map(|tls| tls.dial(node)).transpose().ok()?;
         let socket = sockets.connect(addrs[attempt.checked_rem(addrs.len())?]);
         secure.into_iter().for_each(|secure| sockets.secure(socket, Box::new(secure)));
         let output = sockets.output(socket)?;
         request.iter().for_each(|request| net::encode_hello(request, output));
-        let probe = || Box::new(net::identity::Inquiry::new(self.cluster.clone(), node, output));
+        let (cluster, channel) = (self.cluster.clone(), Channel::of(tls));
+        let probe = || Box::new(net::identity::Inquiry::new(cluster, node, channel, output));
         Some(Inquiry { socket, node, dial, probe: request.is_none().then(probe) })
     }
 
@@ -129,9 +130,9 @@ impl PeerConnections {
         }
         sockets.close(id, false);
         if inquiry.node == peer && connection.is_relayed && connection.finder.probe_succeeded() {
-            // Dial that address, and try TLS first even if it is optional.
-            let is_optional = self.tls.as_ref().is_some_and(net::Tls::is_optional);
-            connection.failed_dials = inquiry.dial & !usize::from(is_optional);
+            // Dial that address, and try TLS first.
+            let ways = Tls::ways_to_dial(self.tls.as_ref(), peer).len();
+            connection.failed_dials = inquiry.dial - inquiry.dial % ways;
             connection.socket().into_iter().for_each(|relayed| sockets.close(relayed, false));
         }
         true

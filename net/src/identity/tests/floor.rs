@@ -10,7 +10,13 @@ fn current(node: &Node) -> Node {
     let hello = Hello { command_version: 16, ..node.hello };
     let settings = Settings::new(hello, 1, Vec::new()).oldest_command_version(16);
     let identity = ClusterIdentity::new(settings, node.identity.state(), node.runs.clone());
-    Node { hello, runs: node.runs.clone(), identity }
+    Node {
+        hello,
+        runs: node.runs.clone(),
+        identity,
+        has_secret: false,
+        authenticated: <_>::default(),
+    }
 }
 
 fn assert_names_the_remedy(error: HandshakeError) {
@@ -29,7 +35,8 @@ fn an_acceptor_refuses_each_earlier_release_before_it_sends_anything() {
     let node = current(&cluster(10)[1]);
     for (features, command_version) in EARLIER {
         let theirs = Hello { features, command_version, ..hello(1, 10) };
-        let (mut acceptor, mut out) = (Acceptor::new(node.identity.clone(), theirs), Vec::new());
+        let (mut acceptor, mut out) =
+            (Acceptor::new(node.identity.clone(), theirs, Channel::Plaintext).unwrap(), Vec::new());
         assert_names_the_remedy(acceptor.on_bytes(&mut BytesMut::new(), &mut out).unwrap_err());
         assert_eq!(out, []);
     }
@@ -40,7 +47,13 @@ fn a_dialer_refuses_each_release_without_credentials() {
     let node = current(&cluster(10)[0]);
     for (features, command_version) in &EARLIER[..4] {
         let (session, mut reply) = (Session::dial(node.hello, NodeId(2)), Vec::new());
-        let mut dialer = Dialer::new(node.identity.clone(), session, NodeId(2), &mut Vec::new());
+        let mut dialer = Dialer::new(
+            node.identity.clone(),
+            session,
+            NodeId(2),
+            Channel::Plaintext,
+            &mut Vec::new(),
+        );
         let (features, command_version) = (*features, *command_version);
         encode_hello(&Hello { features, command_version, ..hello(2, 11) }, &mut reply);
         let dialed = dialer.on_bytes(&mut reply[..].into(), &mut Vec::new());

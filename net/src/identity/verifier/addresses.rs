@@ -47,6 +47,11 @@ impl Callers {
         self.lookup(incarnation).is_some()
     }
 
+    /// Whether a poll has looked for this caller, and has not found it.
+    pub(super) fn is_elsewhere(&self, incarnation: u64) -> bool {
+        matches!(self.lookup(incarnation), Some(Lookup::Vacant | Lookup::Occupied))
+    }
+
     fn lookup(&self, incarnation: u64) -> Option<Lookup> {
         self.0.iter().find(|(caller, _)| *caller == incarnation).map(|(_, lookup)| *lookup)
     }

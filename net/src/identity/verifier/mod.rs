@@ -2,6 +2,7 @@
 
 mod addresses;
 mod founding;
+mod plaintext;
 mod polls;
 
 use std::collections::BTreeMap;
@@ -13,12 +14,15 @@ use raft_core::NodeId;
 use self::addresses::{Callers, OwnAddress};
 use self::founding::Timers;
 pub(super) use self::founding::{UNLISTED_WAIT, find_cluster};
+use self::plaintext::Authentication;
 use super::agreement::Vote;
+use super::authenticated::AuthenticatedPeers;
 use super::credentials::{Credentials, Verdict};
 use super::error::HandshakeError;
 use super::state::IdentityState;
 use super::{History, RunStatus, floor};
 use crate::session::Hello;
+use crate::tls::{Channel, PlaintextPolicy};
 
 /// Above this many peers, those that are no members are forgotten.
 const PEERS_MAX: usize = 4096;
@@ -36,6 +40,7 @@ pub struct Settings {
     checks_addresses: bool,
     has_peer_port: bool,
     is_listening: bool,
+    authentication: Option<Authentication>,
 }
 
 impl Settings {
@@ -54,6 +59,7 @@ impl Settings {
             checks_addresses: false,
             has_peer_port: true,
             is_listening: true,
+            authentication: None,
         }
     }
 
@@ -95,6 +101,13 @@ impl Settings {
     #[must_use]
     pub fn has_peer_port(self, has_peer_port: bool) -> Self {
         Self { has_peer_port, ..self }
+    }
+
+    /// Declares that the node has a cluster secret or a certificate. `stored` is its durable record
+    /// of peers; keep it current with [`unstored_peers`](super::ClusterIdentity::unstored_peers).
+    #[must_use]
+    pub fn authenticates(self, policy: PlaintextPolicy, stored: AuthenticatedPeers) -> Self {
+        Self { authentication: Some(Authentication::new(policy, stored)), ..self }
     }
 
     /// Sets whether the node has bound that address. Default: `true`.
@@ -164,6 +177,8 @@ pub(super) struct Verifier {
     /// The entry of this node only schedules the polls of its own address.
     peers: BTreeMap<NodeId, Peer>,
     own_address: OwnAddress,
+    /// `None` if the node has neither a cluster secret nor a certificate.
+    authentication: Option<Authentication>,
     timers: Timers,
 }
 
@@ -171,6 +186,7 @@ impl Verifier {
     pub(super) fn new(settings: Settings, state: IdentityState, history: Arc<dyn History>) -> Self {
         let mut verifier = Self {
             state: state.in_run(settings.own.incarnation),
+            authentication: settings.authentication.clone(),
             settings,
             history,
             is_rolled_back: false,
@@ -232,6 +248,8 @@ impl Verifier {
             may_have_voted: self.state.may_have_voted || self.is_rolled_back,
             may_have_moved: self.may_have_moved(),
             lacks_peer_port: !(self.settings.has_peer_port && self.settings.is_listening),
+            authenticates: self.authentication.is_some(),
+            channel: Channel::Plaintext,
             restored_at: self.state.restored_at,
             seen: self.history.seen(node),
             status: self.status_of(theirs.map_or(0, |theirs| theirs.seen)),
@@ -252,6 +270,10 @@ impl Verifier {
     /// Records the first credentials of an exchange, which may not have a `status` yet.
     pub(super) fn observe(&mut self, theirs: &Credentials, direction: Direction) {
         if theirs.incarnation == 0 {
+            return;
+        }
+        self.look_for_plaintext(theirs, direction);
+        if self.check_channel(theirs).is_err() {
             return;
         }
         if theirs.node == self.settings.own.node {
@@ -292,10 +314,12 @@ impl Verifier {
         theirs: &Credentials,
         direction: Direction,
     ) -> Result<(), HandshakeError> {
+        self.check_channel(theirs)?;
         if self.state.uuid() == theirs.uuid() && theirs.node != self.settings.own.node {
             self.observe_verdict(theirs.verdict);
         }
         self.verify(theirs)?;
+        self.note_channel(theirs);
         let confirms = self.status_of(theirs.seen) != RunStatus::Missing;
         self.is_rolled_back |= !confirms;
         let peer = self.peer(theirs.node);
@@ -312,8 +336,10 @@ impl Verifier {
     }
 
     fn admit(&self, theirs: &Credentials, direction: Direction) -> Result<(), HandshakeError> {
+        self.check_channel(theirs)?;
         self.verify(theirs)?;
         self.locate_self(direction)?;
+        self.admit_channel(theirs)?;
         if self.state.is_new || theirs.is_new { Err(HandshakeError::Pending) } else { Ok(()) }
     }
 

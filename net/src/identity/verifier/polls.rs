@@ -38,7 +38,10 @@ impl Verifier {
     }
 
     pub(in crate::identity) fn set_connected(&mut self, node: NodeId, is_connected: bool) {
-        self.peer(node).is_connected = is_connected;
+        let was_connected = std::mem::replace(&mut self.peer(node).is_connected, is_connected);
+        if was_connected && !is_connected {
+            self.forget_plaintext_address(node);
+        }
         self.update_lost_members();
     }
 

@@ -47,10 +47,9 @@ impl Shared {
         io::Error::new(io::ErrorKind::ConnectionRefused, error)
     }
 
-    /// Starts TLS to `peer` on a dialed socket, if it is configured.
-    pub(super) fn secure_dial(&self, socket: TcpStream, peer: NodeId) -> io::Result<PeerStream> {
-        let secure = self.tls.as_ref().map(|tls| tls.dial(peer)).transpose().map_err(tls_error)?;
-        PeerStream::new(socket, secure)
+    /// Returns the ways to dial `peer`: with TLS, or with `None` in plaintext.
+    pub(super) fn ways_to_dial(&self, peer: NodeId) -> Vec<Option<&Tls>> {
+        Tls::ways_to_dial(self.tls.as_ref(), peer)
     }
 }
 
@@ -59,25 +58,38 @@ pub(super) async fn connect(
     conn: &PeerConnection,
     address: SocketAddr,
 ) -> io::Result<(PeerStream, BytesMut)> {
-    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
-    handshake(shared, conn, stream, false).await
+    let mut result = Err(io::ErrorKind::NotConnected.into());
+    for tls in shared.ways_to_dial(conn.peer) {
+        let socket = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
+        result = handshake(shared, conn, PeerStream::dialed(socket, conn.peer, tls)?, false).await;
+        // A peer that has taken part in the handshake needs no other way.
+        if result.as_ref().map_or_else(|error| cause_of(error).is_some(), |_| true) {
+            break;
+        }
+    }
+    result
+}
+
+/// Returns why the handshake has failed, unless the connection has.
+pub(super) fn cause_of(error: &io::Error) -> Option<&HandshakeError> {
+    error.get_ref()?.downcast_ref()
 }
 
 /// Returns the stream, and the input that followed the peer's hello.
 pub(super) async fn handshake(
     shared: &Shared,
     conn: &PeerConnection,
-    socket: TcpStream,
+    mut stream: PeerStream,
     is_relayed: bool,
 ) -> io::Result<(PeerStream, BytesMut)> {
-    let mut stream = shared.secure_dial(socket, conn.peer)?;
     let relayed = if is_relayed { FEATURE_RELAYED } else { 0 };
     let known = shared.peers.borrow().incarnation(conn.peer).unwrap_or(0);
     let reverse = if conn.peer < shared.own.node { FEATURE_REVERSE_DIAL } else { 0 };
     let own = Hello { features: shared.own.features | reverse | relayed, ..shared.own };
     let session = Session::dial(own, conn.peer).not_before(known);
     let (mut input, mut output) = (BytesMut::new(), Vec::new());
-    let mut dialer = Dialer::new(shared.cluster.clone(), session, conn.peer, &mut output);
+    let mut dialer =
+        Dialer::new(shared.cluster.clone(), session, conn.peer, stream.channel(), &mut output);
     loop {
         stream.write(&mut output)?;
         stream.read_more(&mut input).await?;
@@ -89,14 +101,17 @@ pub(super) async fn handshake(
     }
 }
 
-/// Checks the credentials of the dialer of `theirs`.
-async fn verify(shared: &Shared, theirs: Hello, stream: &mut PeerStream) -> io::Result<()> {
-    let mut acceptor = Acceptor::new(shared.cluster.clone(), theirs);
+/// Checks the credentials of the dialer.
+async fn verify(
+    shared: &Shared,
+    mut acceptor: Acceptor,
+    stream: &mut PeerStream,
+) -> io::Result<()> {
     let (mut input, mut output) = (BytesMut::new(), Vec::new());
     loop {
         let step = acceptor.on_bytes(&mut input, &mut output);
         stream.write_all(&mut output).await?;
-        if step.map_err(|error| shared.refuse(theirs.node, error))? {
+        if step.map_err(|error| shared.refuse(acceptor.hello().node, error))? {
             return Ok(());
         }
         stream.read_more(&mut input).await?;
@@ -116,6 +131,8 @@ pub(super) async fn accept_handshake(
         let what = format!("peer certificate is not valid for node {node}");
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, what));
     }
+    let acceptor = Acceptor::new(shared.cluster.clone(), theirs, stream.channel());
+    let acceptor = acceptor.map_err(|error| shared.refuse(node, error))?;
     if let Some(target) = theirs.relay_target() {
         return relay::serve(shared, &theirs, target, stream).await.map(|()| None);
     }
@@ -123,7 +140,7 @@ pub(super) async fn accept_handshake(
         let valid = validate(&theirs, &shared.own, &shared.peers.borrow());
         valid.map_err(|refusal| shared.refuse(node, refusal.into()))?;
     }
-    verify(shared, theirs, &mut stream).await?;
+    verify(shared, acceptor, &mut stream).await?;
     shared.end_inquiry(&theirs, &mut stream).await?;
     // Another connection may have reached a later incarnation meanwhile.
     validate(&theirs, &shared.own, &shared.peers.borrow()).map_err(handshake_error)?;

@@ -77,14 +77,17 @@ async fn open_other_path(
     };
     let asked = inquire(shared, &relay, request).await;
     let (socket, _) = asked.filter(|_| !conn.up.get() || conn.is_relayed.get())?;
-    handshake(shared, conn, socket, true).await.ok()
+    let ways = shared.ways_to_dial(conn.peer);
+    let stream = PeerStream::dialed(socket, conn.peer, ways[attempt % ways.len()]).ok()?;
+    handshake(shared, conn, stream, true).await.ok()
 }
 
 /// Exchanges credentials, whose size shows that the path carries full packets.
 async fn probe(shared: &Shared, conn: &PeerConnection) -> Option<(TcpStream, SocketAddr)> {
     let exchange = async |stream: &mut PeerStream| {
         let (mut input, mut output) = (BytesMut::new(), Vec::new());
-        let mut inquiry = Inquiry::new(shared.cluster.clone(), conn.peer, &mut output);
+        let mut inquiry =
+            Inquiry::new(shared.cluster.clone(), conn.peer, stream.channel(), &mut output);
         while !inquiry.on_bytes(&mut input, &mut output)? {
             stream.write(&mut output)?;
             stream.read_more(&mut input).await?;
@@ -101,13 +104,16 @@ async fn inquire(
     exchange: impl AsyncFn(&mut PeerStream) -> io::Result<bool>,
 ) -> Option<(TcpStream, SocketAddr)> {
     for address in conn.addresses.resolve().await {
-        let exchange = async {
-            let mut stream = shared.secure_dial(TcpStream::connect(address).await?, conn.peer)?;
-            io::Result::Ok(exchange(&mut stream).await?.then_some(stream))
-        };
-        if let Ok(Ok(Some(stream))) = timeout(INQUIRY_TIMEOUT, exchange).await {
-            conn.addresses.prefer(address);
-            return Some((stream.into_socket(), address));
+        for tls in shared.ways_to_dial(conn.peer) {
+            let exchange = async {
+                let mut stream =
+                    PeerStream::dialed(TcpStream::connect(address).await?, conn.peer, tls)?;
+                io::Result::Ok(exchange(&mut stream).await?.then_some(stream))
+            };
+            if let Ok(Ok(Some(stream))) = timeout(INQUIRY_TIMEOUT, exchange).await {
+                conn.addresses.prefer(address);
+                return Some((stream.into_socket(), address));
+            }
         }
     }
     None
