@@ -9,7 +9,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use engine::{
-    ApplyBatch, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec, NodeView, StateMachine,
+    ApplyBatch, ClusterSecret, Engine, EngineConfig, GroupId, GroupSpec, NodeId, NodeSpec,
+    NodeView, StateMachine,
 };
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,8 @@ const WATCH_MAX: Duration = Duration::from_secs(60);
 const RESIZE_WRITES: usize = 4;
 const WRITE_RETRY: Duration = Duration::from_millis(50);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The nodes listen on loopback, so this protects nothing.
+const SECRET: &str = "the-cluster-secret-of-the-benchmark";
 
 /// Arguments of `bench node`.
 #[derive(Debug, Args)]
@@ -52,6 +55,9 @@ pub(crate) struct NodeArgs {
     /// Run on-disk state machines that only generate snapshots, and repair lost replicas.
     #[arg(long, conflicts_with_all = ["store", "on_disk"])]
     synthetic: bool,
+    /// Authenticate and encrypt the peer connections with a cluster secret.
+    #[arg(long)]
+    secret: bool,
     /// Address on which to accept peers [default: its entry in --ports].
     #[arg(long)]
     listen: Option<SocketAddr>,
@@ -95,7 +101,9 @@ pub(crate) fn run(args: &NodeArgs) -> Result<(), BenchError> {
     let refused = |error| BenchError::Usage(format!("failed to start the node: {error}"));
     let began = Instant::now();
     let store = args.store;
-    let mut builder = Engine::builder(config(args));
+    let secret = args.secret.then(|| ClusterSecret::new(SECRET)).transpose();
+    let secret = secret.map_err(|error| BenchError::Usage(format!("invalid secret: {error}")))?;
+    let mut builder = Engine::builder(config(args, secret));
     if let Some(peer) = args.listen {
         // Without a protocol, the engine does not bind the client address.
         builder = builder.listen_on(peer, local(0));
@@ -150,7 +158,7 @@ fn reply(out: &mut impl Write, what: &impl Serialize) -> Result<(), BenchError> 
     writeln!(out, "{line}").and_then(|()| out.flush()).context("writing a reply")
 }
 
-fn config(args: &NodeArgs) -> EngineConfig {
+fn config(args: &NodeArgs, cluster_secret: Option<ClusterSecret>) -> EngineConfig {
     let ids: Vec<NodeId> = (1..=args.ports.len() as u64).map(NodeId).collect();
     let spec = |(id, port): (&NodeId, &u16)| NodeSpec {
         id: *id,
@@ -166,6 +174,7 @@ fn config(args: &NodeArgs) -> EngineConfig {
     let mut config = EngineConfig {
         groups: (1..=args.groups).map(group).collect(),
         pin: false,
+        cluster_secret,
         ..EngineConfig::new(NodeId(args.id), nodes, &args.dir)
     };
     if args.synthetic {

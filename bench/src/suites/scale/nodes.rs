@@ -54,10 +54,8 @@ impl Node {
 pub(super) enum Program {
     /// The engine, with state machines that keep nothing.
     Empty,
-    /// The engine, with state machines that store what is written.
-    Store,
-    /// The engine, with on-disk state machines.
-    FileStore,
+    /// The engine, with state machines that store what is written, in memory or on disk.
+    Store { on_disk: bool, has_secret: bool },
     /// The engine, with on-disk state machines that cost nothing, behind a relay with this link.
     Synthetic(Link),
     /// The program in `bench/dragonboat`, with this many workers and this heartbeat interval.
@@ -75,8 +73,11 @@ impl Program {
         }
         let own = std::env::current_exe().context("locating the bench executable")?;
         let mut command = Command::new(own);
-        command.arg("node").args(matches!(self, Self::Store).then_some("--store"));
-        command.args(matches!(self, Self::FileStore).then_some("--on-disk"));
+        command.arg("node");
+        if let Self::Store { on_disk, has_secret } = self {
+            command.arg(if *on_disk { "--on-disk" } else { "--store" });
+            command.args(has_secret.then_some("--secret"));
+        }
         Ok(command)
     }
 }

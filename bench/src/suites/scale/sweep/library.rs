@@ -26,7 +26,7 @@ pub(super) fn measure(
 ) -> Result<Vec<Run>, BenchError> {
     let scratch = Scratch::new(args.server.dir(), "scale")?;
     let mut nodes = Nodes::launch(scratch.path(), points[0].groups, program(args, system)?)?;
-    if system == System::Library {
+    if system != System::Dragonboat {
         nodes.wait_for_quiescence()?;
         await_balance(|| {
             Ok(nodes.stats()?.chunks(1).map(|node| sum(node, "groups_led")).collect())
@@ -41,7 +41,7 @@ pub(super) fn measure(
 
 fn program(args: &ScaleArgs, system: System) -> Result<Program, BenchError> {
     if system != System::Dragonboat {
-        return Ok(if args.on_disk { Program::FileStore } else { Program::Store });
+        return Ok(Program::Store { on_disk: args.on_disk, has_secret: system == System::Secret });
     }
     let path = on_path("dragonboat-node").ok_or(BenchError::Missing {
         program: "dragonboat-node",

@@ -178,7 +178,9 @@ pub(crate) fn run(args: &ScaleArgs) -> Result<Report, BenchError> {
             for &system in &args.system {
                 let runs = match system {
                     System::Server => server::measure(args, points),
-                    System::Library | System::Dragonboat => library::measure(args, system, points),
+                    System::Library | System::Secret | System::Dragonboat => {
+                        library::measure(args, system, points)
+                    }
                 };
                 report.add_runs(&format!("round {round}  {system}, {}", points[0]), round, runs);
             }

@@ -18,7 +18,9 @@ pub(super) enum System {
     Server,
     /// Three processes that embed the engine and write through its API.
     Library,
-    /// The same with dragonboat, from `dragonboat-node` on PATH.
+    /// The library with a cluster secret, which encrypts the peer connections.
+    Secret,
+    /// The library's load on dragonboat, from `dragonboat-node` on PATH.
     Dragonboat,
 }
 
@@ -26,7 +28,7 @@ impl System {
     /// Returns its role and name in figures.
     pub(super) fn who(self) -> (Role, &'static str) {
         match self {
-            Self::Server | Self::Library => (Role::Ours, "FlareDB"),
+            Self::Server | Self::Library | Self::Secret => (Role::Ours, "FlareDB"),
             Self::Dragonboat => (Role::Peer, "dragonboat"),
         }
     }
@@ -37,6 +39,7 @@ impl fmt::Display for System {
         f.pad(match self {
             Self::Server => "server",
             Self::Library => "library",
+            Self::Secret => "secret",
             Self::Dragonboat => "dragonboat",
         })
     }
