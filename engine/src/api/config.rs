@@ -37,6 +37,10 @@ pub struct EngineConfig {
     /// [finds](crate::find_cluster) a running cluster, unless it is a founder that starts late.
     /// Default: `false`.
     pub join: bool,
+    /// Lets a majority of the initial voters found a new cluster. By default they wait for all,
+    /// because they may have replaced lost disks while the node with the data is down. With
+    /// [`auto_repair`](crate::EngineBuilder::auto_repair), they always wait. Default: `false`.
+    pub bootstrap_with_majority: bool,
     /// The data directory, which holds all persistent state of the node.
     pub data: PathBuf,
     /// The number of shards, one thread each, from 1 to 1024. Nodes may differ; see
@@ -161,6 +165,7 @@ impl EngineConfig {
             groups: Vec::new(),
             key_groups: 0,
             join: false,
+            bootstrap_with_majority: false,
             data: data.into(),
             shards: 1,
             pin: true,

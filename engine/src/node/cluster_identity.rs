@@ -31,7 +31,7 @@ pub(super) fn open(
     let has_replicas = config.groups.iter().any(|group| group.replicas.contains(&config.node));
     let settings = Settings::new(own, proposal, cluster::founders(config))
         .oldest_command_version(config.oldest_command_version)
-        .needs_all_founders(repair.is_automatic())
+        .needs_all_founders(repair.is_automatic() || !config.bootstrap_with_majority)
         .accepts_rollback(repair.accepts_rollback())
         .has_initial_replicas(has_replicas)
         .checks_addresses(true)
@@ -84,6 +84,10 @@ pub(super) fn start_agent(
             "Only they can confirm that the directory does not replace a lost one. If it does, \
              set `join`. To create a cluster without them, start once without automatic repair \
              (in FlareDB, on_wal_corruption = \"fail\")"
+        }
+        false if !config.bootstrap_with_majority => {
+            "Only they can confirm that the directory does not replace a lost one. If it does, \
+             set `join`. To create a cluster without them, set `bootstrap_with_majority`"
         }
         false => "A majority of them is enough. To join a running cluster, set `join`",
     };

@@ -19,9 +19,16 @@ pub(crate) fn nodes(count: usize) -> Vec<NodeSpec> {
     (1..).zip(addresses(count)).map(spec).collect()
 }
 
-/// Makes a node cheap to start: it does not calibrate its disk, pin a CPU or fill large segments.
+/// Makes a node cheap to start: it does not calibrate its disk, pin a CPU or fill large segments,
+/// and a majority founds its cluster.
 pub(crate) fn small(config: EngineConfig) -> EngineConfig {
-    EngineConfig { log_sync: LogSync::Dsync, pin: false, segment_bytes: 1 << 20, ..config }
+    EngineConfig {
+        bootstrap_with_majority: true,
+        log_sync: LogSync::Dsync,
+        pin: false,
+        segment_bytes: 1 << 20,
+        ..config
+    }
 }
 
 /// Returns a [small] [`EngineConfig::new`].

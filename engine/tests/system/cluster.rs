@@ -12,7 +12,7 @@ use test_support::temp_dir;
 use test_support::wait::{TIMEOUT, wait_for};
 
 pub(crate) use self::harness::{Topology, start_counting};
-use crate::support::{member, nodes, single};
+use crate::support::{ask, member, nodes, single};
 
 const GROUPS: u64 = 6;
 
@@ -137,4 +137,31 @@ fn what_keeps_a_node_from_starting_is_said_in_one_sentence() {
     let error = start(single(dir.path().join("b"), 1));
     assert!(error.contains("WAL of shard 0"), "{error}");
     running.shutdown();
+}
+
+#[test]
+fn two_emptied_nodes_found_no_cluster_while_the_third_is_down() {
+    let cluster = Topology::new(3, 1);
+    let start = |node| {
+        let config = cluster.config(node);
+        let default = EngineConfig::new(config.node, Vec::new(), "").bootstrap_with_majority;
+        start_counting(EngineConfig { bootstrap_with_majority: default, ..config }).unwrap()
+    };
+    let engines = [1, 2, 3].map(start);
+    ask(&engines.each_ref().map(Engine::client), |client| client.write(GroupId(1), "old").wait());
+    let uuid = wait_for("node 3 knows its cluster", || engines[2].view().cluster_uuid());
+    drop(engines);
+    let emptied = [1, 2].map(|node| {
+        std::fs::remove_dir_all(cluster.data(node)).unwrap();
+        start(node)
+    });
+    // Each of these waits for a leader, for longer than founding a cluster takes.
+    for engine in &emptied {
+        engine.client().forwarding().read(GroupId(1), "").wait().unwrap_err();
+    }
+    assert!(emptied.iter().all(|engine| engine.view().cluster_uuid().is_none()));
+    let _third = start(3);
+    for engine in &emptied {
+        assert_eq!(wait_for("the old UUID", || engine.view().cluster_uuid()), uuid);
+    }
 }

@@ -267,6 +267,8 @@ impl Config {
         config.groups = placement(&ids, self.cores, self.groups, self.replicas);
         config.key_groups = self.groups as u32;
         config.join = self.join;
+        // `on_wal_corruption` decides it.
+        config.bootstrap_with_majority = true;
         config.client_port_per_shard = self.port_per_core;
         config.shards = self.cores;
         config.pin = self.pin;

@@ -258,6 +258,8 @@ impl Config {
                 .max(defaults.leaderless_wait),
             command_version,
             tls: self.tls.clone().map(files),
+            // `auto_repair` decides it.
+            bootstrap_with_majority: true,
             ..defaults
         }
     }
