@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 
 use raft_core::NodeId;
 use server_common::address::{Address, NodeAddresses, UNRESOLVED, duplicate_name};
-use server_common::ports::open_peer_port_warning;
 
 use crate::config::{Config, NodeEntry};
 use crate::node::StartError;
@@ -26,7 +25,7 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    /// Resolves this node's own names. Blocks.
+    /// Resolves this node's own names, and refuses a peer port without protection. Blocks.
     pub(crate) fn resolve(config: &Config, options: &ServerOptions) -> Result<Self, StartError> {
         let named =
             |n: &NodeEntry| NodeAddresses::with_names(n.id, n.peer, n.client, &options.nodes);
@@ -42,13 +41,13 @@ impl Addresses {
         let given = [options.listen_peer, options.listen_client];
         let listen_peer = given[0].unwrap_or_else(|| own.peer.listen_addr());
         let listen_client = given[1].unwrap_or_else(|| own.client.listen_addr());
+        config.check_peer_port(listen_peer)?;
         let listen = (listen_peer, listen_client);
         // Only a wildcard needs the route to a peer, and so the lookups.
         let routed = others.iter().filter(|_| own.peer.is_wildcard());
         let peers: Vec<_> = routed.flat_map(|node| node.peer.resolve()).collect();
         let (peer, client) = own.advertised(listen, &peers);
-        let open_port = open_peer_port_warning(listen_peer).filter(|_| config.tls.is_none());
-        for warning in own.warnings(given, listen, (peer, client)).into_iter().chain(open_port) {
+        for warning in own.warnings(given, listen, (peer, client)) {
             tracing::warn!("{warning}");
         }
         own.peer = own.peer.or_host_of(&Address::Ip(peer));

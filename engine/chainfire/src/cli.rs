@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::UNIX_EPOCH;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use net::TlsError;
+use net::{PortSecurity, TlsError};
 use raft_core::GroupId;
 use server_common::address::{is_unresolved, wait_for_names};
 use server_common::{atomic_file, data_dir, files, print_line, systemd};
@@ -23,6 +23,7 @@ use crate::machine::Machine;
 use crate::node::{Salvaged, StartError, check_data_directory};
 use crate::options::ServerOptions;
 use crate::restore::{RestoreOptions, restore};
+use crate::security::ClientPort;
 use crate::server::Server;
 
 const EXAMPLES: &str = "\
@@ -50,11 +51,14 @@ enum Command {
     Start {
         #[command(flatten)]
         node: NodeOptions,
-        /// Validate the settings, the TLS files and the data directory, and exit
+        /// Validate the settings, the secrets, the TLS files and the data directory, and exit
         #[arg(long)]
         check: bool,
+        /// Form a new cluster although a minority of [[nodes]] is absent; only for the first start
+        #[arg(long)]
+        bootstrap_with_majority: bool,
     },
-    /// Generate a systemd unit, Kubernetes manifests or shell completions
+    /// Generate a secret, a systemd unit, Kubernetes manifests, alert rules or shell completions
     #[command(subcommand)]
     Generate(Artifact),
     /// Initialize a new node's data directory from a backup
@@ -163,10 +167,11 @@ pub fn run() -> ExitCode {
     let ended = runtime.map_err(Failure::from).and_then(|runtime| match cli.command {
         Command::Generate(artifact) => Ok(artifact.print(Cli::command())?),
         Command::Dev(options) => runtime.block_on(dev(&options)),
-        Command::Start { node, check: true } => check(node),
-        Command::Start { node, check: false } => runtime.block_on(async {
+        Command::Start { node, check: true, .. } => check(node),
+        Command::Start { node, check: false, bootstrap_with_majority } => runtime.block_on(async {
             let options = wait_for_names("chainfire", || ServerOptions::read(&node.config))
                 .map_err(|e| Misconfigured(e.into()))?;
+            let options = ServerOptions { bootstrap_with_majority, ..options };
             start(&node.read().map_err(Misconfigured)?, &options).await
         }),
         Command::Restore { node, options } => restore(&node.read()?, &options),
@@ -183,14 +188,14 @@ pub fn run() -> ExitCode {
 
 /// Returns whether a restart cannot help. A host name or a file may appear later in a boot.
 fn is_misconfigured(error: &Failure) -> bool {
-    use StartError::{ClientTls, Config, Foreign, Tls};
+    use StartError::{ClientTls, Config, Foreign, OpenPeerPort, Tls};
     if let Some(Misconfigured(cause)) = error.downcast_ref() {
         let is_unreadable = matches!(cause.downcast_ref(), Some(ConfigError::Read { .. }));
         return !is_unreadable && !is_unresolved(cause);
     }
     match error.downcast_ref() {
         Some(Tls(cause) | ClientTls(cause)) => !matches!(cause, TlsError::File { .. }),
-        other => matches!(other, Some(Config(_) | Foreign { .. })),
+        other => matches!(other, Some(Config(_) | Foreign { .. } | OpenPeerPort(_))),
     }
 }
 
@@ -207,13 +212,22 @@ async fn start(config: &Config, options: &ServerOptions) -> Result<(), Failure> 
 fn check(node: NodeOptions) -> Result<(), Failure> {
     let options = ServerOptions::read(&node.config).map_err(|e| Misconfigured(e.into()))?;
     let config = node.read().map_err(Misconfigured)?;
-    // Shows the warnings about addresses and peer TLS that a start would log.
+    // Shows the warnings about addresses and ports that a start would log.
     log_to_stderr("warn");
     server_common::cluster_name::warning(&config.cluster, &config.data)
         .inspect(|text| tracing::warn!("{text}"));
     let addresses = Addresses::resolve(&config, &options)?;
-    config.client_tls()?;
-    crate::node::check_start(&config.node()?)?;
+    let listen = addresses.listen_client;
+    let client_port = ClientPort::new(&config, &options, listen, config.client_tls()?);
+    options.root_password()?;
+    let node = config.node()?;
+    crate::node::check_start(&node)?;
+    let (peer_addr, peer_tls) =
+        (Some(addresses.listen_peer), node.peer_tls(addresses.listen_peer)?);
+    let peer_port = PortSecurity { peer_addr, peer_tls, client_tls: None };
+    for warning in peer_port.warnings().into_iter().chain(client_port.warnings()) {
+        tracing::warn!("{warning}");
+    }
     print_line!("the configuration of node {} of cluster {} is valid", config.node, config.cluster);
     print_line!("clients: {}, peers: {}", addresses.listen_client, addresses.listen_peer);
     print_line!("data: {}", config.data.display());

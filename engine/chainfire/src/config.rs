@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use net::{ClientTls, ClientTlsFiles, Tls, TlsFiles};
+use net::{ClientTls, ClientTlsFiles, ClusterSecret, Tls, TlsFiles};
 use raft_core::NodeId;
 use serde::Deserialize;
 use server_common::values::{boolean, number, size};
@@ -99,7 +99,14 @@ pub struct Config {
     /// Log level or `tracing` filter, used by `chainfire start`. Default: `info`.
     #[serde(default = "log")]
     pub log: String,
-    /// Mutual TLS between peers. Enable it on all nodes or on none. Default: off.
+    /// The file with the secret by which the nodes authenticate each other and encrypt their
+    /// connections. A peer port beyond loopback needs this or `tls`. Default: none.
+    pub cluster_secret_file: Option<PathBuf>,
+    /// Lets anyone who reaches the peer port read and change all data. Default: `false`.
+    #[serde(default, deserialize_with = "boolean")]
+    pub insecure_peers: bool,
+    /// Mutual TLS between peers, in place of the secret. Enable it on all nodes or on none.
+    /// Default: off.
     pub tls: Option<TlsEntry>,
     /// TLS on the client port. Default: off.
     pub client_tls: Option<ClientTlsEntry>,
@@ -148,6 +155,8 @@ impl Config {
             quota_bytes: quota_bytes(),
             snapshot_log_bytes: snapshot_log_bytes(),
             log: log(),
+            cluster_secret_file: None,
+            insecure_peers: false,
             tls: None,
             client_tls: None,
         }
@@ -186,12 +195,22 @@ impl Config {
         self.cluster.bytes().fold(BASIS, add)
     }
 
-    /// Builds the Raft node's configuration, loading the peer TLS files.
+    /// Checks that the peer port may be bound to `listen`.
+    pub(crate) fn check_peer_port(&self, listen: SocketAddr) -> Result<(), StartError> {
+        let is_allowed =
+            self.cluster_secret_file.is_some() || self.tls.is_some() || self.insecure_peers;
+        Ok(server_common::secret::check_peer_port("chainfire", listen, is_allowed)?)
+    }
+
+    /// Builds the Raft node's configuration, loading the cluster secret or the peer TLS files.
     pub(crate) fn node(&self) -> Result<NodeConfig, StartError> {
         let members = self.nodes.iter().map(|node| (NodeId(node.id), node.peer)).collect();
+        let secret = self.cluster_secret_file.as_ref().map(ClusterSecret::from_file);
         Ok(NodeConfig {
             cluster_id: self.cluster_id(),
             join: self.join,
+            cluster_secret: secret.transpose().map_err(StartError::Tls)?,
+            insecure_peers: self.insecure_peers,
             tls: self
                 .tls
                 .as_ref()
@@ -210,7 +229,8 @@ mod tests {
     #[test]
     fn the_example_is_a_configuration_with_the_usual_values() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("node.example.toml");
-        let read = Config::read(&path).unwrap();
+        let mut read = Config::read(&path).unwrap();
+        assert!(read.cluster_secret_file.take().is_some());
         let usual = Config::new(read.node, &read.cluster, &read.data, read.nodes.clone());
         assert_eq!(format!("{read:?}"), format!("{usual:?}"));
         assert_eq!(read.nodes.len(), 3);

@@ -23,7 +23,7 @@ use x509_cert::der::Decode;
 use x509_cert::der::oid::ObjectIdentifier;
 
 use crate::authority::AuthorityRewriter;
-use crate::grpc::Router;
+use crate::grpc::{Origin, Router};
 
 /// Time allowed for a client's TLS handshake.
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,7 +72,10 @@ pub(crate) async fn serve(
             accepted = listener.accept() => accepted,
             () = &mut stop => break,
         };
-        let Ok((stream, client)) = accepted else {
+        let accepted = accepted.and_then(|(stream, client)| {
+            Ok((Origin { client, server: stream.local_addr()? }, stream))
+        });
+        let Ok((origin, stream)) = accepted else {
             sleep(ACCEPT_BACKOFF).await;
             continue;
         };
@@ -82,7 +85,7 @@ pub(crate) async fn serve(
         let tls = tls.as_ref().map(ClientTls::config);
         let watcher = served.watcher();
         let (builder, router, activity) =
-            (builder.clone(), router.for_client(client), connection.activity());
+            (builder.clone(), router.for_client(origin), connection.activity());
         tokio::spawn(connection.run(async move {
             let Some(tls) = tls else {
                 return serve_client(&builder, stream, router, activity, watcher).await;
@@ -95,7 +98,7 @@ pub(crate) async fn serve(
                 }
                 Ok(Err(error)) => {
                     tracing::debug!(%error, "client TLS handshake failed");
-                    TlsError::log_refusal("client", client.ip(), &error);
+                    TlsError::log_refusal("client", origin.client.ip(), &error);
                 }
                 Err(_) => tracing::debug!("client TLS handshake timed out"),
             }

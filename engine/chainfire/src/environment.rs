@@ -9,9 +9,17 @@ use server_common::kubernetes::{ManifestOptions, SECCOMP_PROFILE, Schema, Sizing
 use server_common::log::LogFilter;
 use tracing_subscriber::EnvFilter;
 
-/// The files that `chainfire generate` prints.
+const POD_SETTINGS: &str = r#"auto_compaction_seconds = 3600
+root_password_file = "/etc/@PROGRAM@/passwords/root""#;
+
+/// The files that `chainfire generate` prints or writes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Artifact {
+    /// Write a random cluster secret or password to a new file, which only its owner can read
+    Secret {
+        /// File to create
+        file: PathBuf,
+    },
     /// Print a systemd service unit that runs this binary
     Systemd {
         /// Configuration file of the node
@@ -28,6 +36,8 @@ pub(crate) enum Artifact {
     Kubernetes(ManifestOptions),
     /// Print a seccomp profile for containers that allows io_uring
     Seccomp,
+    /// Print Prometheus alert rules
+    Alerts,
     /// Print a shell completion script
     Completions {
         /// Shell to generate completions for
@@ -40,6 +50,11 @@ impl Artifact {
     pub(crate) fn print(&self, mut program: Command) -> io::Result<()> {
         let mut text = Vec::new();
         match self {
+            Self::Secret { file } => {
+                server_common::secret::create(file)?;
+                writeln!(text, "wrote {}", file.display())?;
+            }
+            Self::Alerts => text = include_str!("alerts.yml").into(),
             Self::Systemd { config, user, binary } => {
                 let (description, binary) =
                     ("ChainFire, an etcd-compatible metadata store", binary.as_deref());
@@ -71,9 +86,9 @@ fn manifests(options: &ManifestOptions) -> io::Result<String> {
         client_port: 2379,
         other_ports: &[],
         probes: (2379, "HTTPS"),
-        settings: &format!("quota_bytes = \"{quota}MiB\"\nauto_compaction_seconds = 3600"),
+        settings: &format!("quota_bytes = \"{quota}MiB\"\n{POD_SETTINGS}"),
         environment: "",
-        secrets: &["tls"],
+        secrets: &["tls", "passwords"],
     }))
 }
 

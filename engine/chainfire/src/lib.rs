@@ -89,6 +89,10 @@ mod quota;
 #[cfg(feature = "server")]
 mod restore;
 #[cfg(feature = "server")]
+mod root_user;
+#[cfg(feature = "server")]
+mod security;
+#[cfg(feature = "server")]
 mod server;
 #[cfg(feature = "server")]
 pub mod store;

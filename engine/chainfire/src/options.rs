@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::{NonZeroU32, NonZeroU64};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::Deserialize;
@@ -16,10 +16,10 @@ use toml::de::{DeTable, Deserializer, Error};
 use wal::scrub::ScrubConfig;
 
 use crate::config::{Config, ConfigError};
-use crate::node::{NodeOptions, OnWalCorruption};
+use crate::node::{NodeOptions, OnWalCorruption, StartError};
 
 /// The keys of [`Config`].
-const CONFIG_KEYS: [&str; 10] = [
+const CONFIG_KEYS: [&str; 12] = [
     "node",
     "cluster",
     "data",
@@ -28,11 +28,13 @@ const CONFIG_KEYS: [&str; 10] = [
     "quota_bytes",
     "snapshot_log_bytes",
     "log",
+    "cluster_secret_file",
+    "insecure_peers",
     "tls",
     "client_tls",
 ];
 /// The keys of [`ServerOptions`].
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 13] = [
     "node_from_hostname",
     "listen_peer",
     "listen_client",
@@ -44,6 +46,8 @@ const KEYS: [&str; 11] = [
     "scrub_interval_seconds",
     "auth_token_seconds",
     "watch_progress_seconds",
+    "root_password_file",
+    "insecure_clients",
 ];
 
 /// Optional settings for [`Server::start_with`](crate::Server::start_with).
@@ -75,6 +79,17 @@ pub struct ServerOptions {
     /// minutes.
     #[serde(deserialize_with = "optional_number")]
     pub watch_progress_seconds: Option<NonZeroU32>,
+    /// A file with one line. If authentication is disabled when the server starts, it creates the
+    /// user `root` with this password, and enables authentication. Default: none.
+    pub root_password_file: Option<PathBuf>,
+    /// Serves clients on other machines also without authentication or a client CA, so that anyone
+    /// who reaches the port can read and change all data. Default: `false`.
+    #[serde(deserialize_with = "boolean")]
+    pub insecure_clients: bool,
+    /// See [`NodeOptions::bootstrap_with_majority`]. It is no key of the file, where it would stay
+    /// after the first start. Default: `false`.
+    #[serde(skip)]
+    pub bootstrap_with_majority: bool,
     /// The address to bind for peers instead of this node's `peer`, which is then only advertised.
     #[serde(deserialize_with = "optional_listen")]
     pub listen_peer: Option<SocketAddr>,
@@ -102,6 +117,10 @@ impl ServerOptions {
         read_file(path, |text| toml::from_str(text))
     }
 
+    pub(crate) fn root_password(&self) -> Result<Option<String>, StartError> {
+        self.root_password_file.as_deref().map(crate::root_user::read_password).transpose()
+    }
+
     pub(crate) fn token_ttl(&self) -> Duration {
         Duration::from_secs(self.auth_token_seconds.map_or(300, NonZeroU32::get).into())
     }
@@ -116,7 +135,8 @@ impl ServerOptions {
             self.scrub_interval_seconds.map(|seconds| Duration::from_secs(seconds.get()));
         let rate = self.scrub_bytes_per_second.unwrap_or(default.bytes_per_second);
         let scrub = ScrubConfig::new(rate, interval.unwrap_or(default.interval));
-        NodeOptions { on_log_damage: self.on_log_damage, scrub, ..NodeOptions::default() }
+        let Self { on_log_damage, bootstrap_with_majority, .. } = *self;
+        NodeOptions { on_log_damage, scrub, bootstrap_with_majority, ..NodeOptions::default() }
     }
 }
 

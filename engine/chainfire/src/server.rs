@@ -18,9 +18,10 @@ use crate::grpc::{Authenticator, Availability, Router, Shared};
 use crate::machine::Machine;
 use crate::node::{NodeOptions, NodeStatus, RaftNode, StartError, listen};
 use crate::options::ServerOptions;
+use crate::security::ClientPort;
 use crate::store::Command;
 use crate::store::command::What;
-use crate::{compactor, connections, peer_queries, quota};
+use crate::{compactor, connections, peer_queries, quota, root_user};
 
 /// Interval between lease expiry checks and sweeps of compacted history.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,7 +42,7 @@ pub struct Server {
     availability: watch::Sender<Availability>,
     stop: oneshot::Sender<()>,
     listener_task: JoinHandle<()>,
-    tasks: [JoinHandle<()>; 7],
+    tasks: Vec<JoinHandle<()>>,
 }
 
 impl Server {
@@ -64,6 +65,9 @@ impl Server {
         let resolved = spawn_blocking(move || Addresses::resolve(&settings.0, &settings.1)).await;
         let addresses = resolved.map_err(|error| StartError::Thread(error.into()))??;
         let (client, tls) = (addresses.client, config.client_tls()?);
+        let root_password = options.root_password()?;
+        let is_enabling_auth = Arc::new(AtomicBool::new(root_password.is_some()));
+        let client_port = ClientPort::new(config, options, addresses.listen_client, tls.clone());
         // Bind first, to detect a port conflict before anything starts.
         let listener = listen(addresses.listen_client).await?;
         let bytes = Arc::new(AtomicUsize::new(0));
@@ -97,8 +101,11 @@ impl Server {
             diverged: Arc::clone(&diverged),
             peers: addresses.peer_urls().collect(),
             authenticator: Authenticator::new(auth_enabled, options.token_ttl()),
+            client_port,
+            is_enabling_auth: Arc::clone(&is_enabling_auth),
             progress_interval: options.progress_interval(),
         };
+        shared.security_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
         let (stop, stopped) = oneshot::channel();
         let (router, stopped) = (Router::new(shared), async move { drop(stopped.await) });
         let scheme = if tls.is_some() { "https" } else { "http" };
@@ -111,7 +118,7 @@ impl Server {
             is_learner: false,
         };
         let maintenance = run_maintenance(node.clone(), availability.clone(), leader_changes);
-        let tasks = [
+        let mut tasks = vec![
             tokio::spawn(register_member(node.clone(), me)),
             tokio::spawn(maintenance),
             tokio::spawn(quota::warn(Arc::clone(&bytes), config.quota_bytes)),
@@ -120,6 +127,9 @@ impl Server {
             tokio::spawn(peer_queries::sync_lease_timers(node.clone())),
             tokio::spawn(peer_queries::compare_hashes(node.clone(), diverged)),
         ];
+        tasks.extend(root_password.map(|password| {
+            tokio::spawn(root_user::enable_auth(node.clone(), password, is_enabling_auth))
+        }));
         Ok(Self { node, client, bytes, availability, stop, listener_task, tasks })
     }
 

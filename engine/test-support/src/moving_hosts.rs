@@ -42,6 +42,11 @@ impl Site {
         if ip.contains(':') { format!("[{ip}]") } else { ip.clone() }
     }
 
+    /// Returns the directory of the servers' files.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
     /// Gives a host the IPv4 address of this round.
     pub fn renumber(&mut self, host: usize, round: usize) {
         self.ips[host - 1] = format!("198.18.0.{round}{host}");

@@ -16,6 +16,8 @@ use crate::wait::wait_for;
 
 /// The pod with ordinal 0 is `db-0` in this domain.
 pub const DOMAIN: &str = "db.shop.svc.cluster.test";
+/// The password of ChainFire's user `root`.
+pub const ROOT_PASSWORD: &str = "the-password-of-root";
 const GENERATE: &str = "generate kubernetes --image db --name db --namespace shop --cpus 1 \
                         --cluster-domain cluster.test";
 const PODS_MAX: usize = 5;
@@ -95,8 +97,8 @@ impl Shell {
     }
 }
 
-/// The pods of one StatefulSet, by ordinal. They are killed on drop. All passwords are `secret`,
-/// and the tokens are `of-client` and `of-operator`.
+/// The pods of one StatefulSet, by ordinal. They are killed on drop. FlareDB's passwords are `secret`,
+/// and the tokens are in the files of the Secret.
 pub struct Pods {
     /// Each process with its IP address. Dropped before the directory.
     running: BTreeMap<usize, (Process, String)>,
@@ -224,8 +226,9 @@ impl Pods {
             ("tls", "ca.crt", [issuer.pem(), self.authority.pem()].concat()),
             ("passwords", "client", "secret\n".to_owned()),
             ("passwords", "http", "secret\n".to_owned()),
-            ("tokens", "client", "of-client\n".to_owned()),
-            ("tokens", "operator", "of-operator\n".to_owned()),
+            ("passwords", "root", format!("{ROOT_PASSWORD}\n")),
+            ("tokens", "client", "the-token-of-a-client\n".to_owned()),
+            ("tokens", "operator", "the-token-of-an-operator\n".to_owned()),
         ];
         for (volume, name, text) in files {
             if let Some(dir) = self.shell.volume(pod, volume) {

@@ -136,7 +136,7 @@ pub fn run(command: &mut Command) -> String {
 }
 
 /// Like [`run`], but returns the command, its status and its output as an error.
-pub(crate) fn try_run(command: &mut Command) -> Result<String, String> {
+pub fn try_run(command: &mut Command) -> Result<String, String> {
     let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if !output.status.success() {

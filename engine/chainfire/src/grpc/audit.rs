@@ -10,6 +10,8 @@ use crate::store::auth::{AuthChange, Caller};
 
 /// The rest of a longer description is left out.
 const COMMAND_CHARS_MAX: usize = 1024;
+/// A deletion of this many keys is logged whatever its range, as for `del --prefix /`.
+const BULK_KEYS_MIN: i64 = 100;
 
 /// The log line of a request. It is written on drop, because a cancelled request may take effect.
 pub(super) struct Record {
@@ -33,7 +35,7 @@ impl Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let user = if let Caller::User(identity) = &self.caller { &identity.name[..] } else { "" };
+        let user = self.caller.identity().map_or("", |identity| &identity.name);
         let (command, outcome) = (&self.command, &self.outcome);
         let client = self.client.map(tracing::field::display);
         tracing::warn!(command, user, client, outcome, "destructive command");
@@ -46,7 +48,16 @@ pub(super) fn delete(request: &DeleteRangeRequest) -> Option<String> {
         .then(|| format!("DeleteRange from {}", request.key.escape_ascii()))
 }
 
-/// Describes the first such deletion in any branch.
+/// Logs a deletion with an upper bound if it has removed many keys.
+pub(super) fn bulk_delete(context: &Context, request: &DeleteRangeRequest, deleted: i64) {
+    if deleted >= BULK_KEYS_MIN && delete(request).is_none() {
+        let (from, to) = (request.key.escape_ascii(), request.range_end.escape_ascii());
+        let command = format!("DeleteRange of {deleted} keys from {from} to {to}");
+        Record::new(context, &command).finish(&Ok(()));
+    }
+}
+
+/// Describes the first deletion without an upper bound in any branch.
 pub(super) fn txn(request: &TxnRequest) -> Option<String> {
     request.success.iter().chain(&request.failure).find_map(|op| match op.request.as_ref()? {
         Request::DeleteRange(inner) => delete(inner).map(|text| format!("Txn with {text}")),

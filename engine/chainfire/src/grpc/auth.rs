@@ -1,7 +1,5 @@
 //! The `Auth` service.
 
-use std::time::Duration;
-
 use base64::prelude::{BASE64_STANDARD, Engine};
 use prost::Message;
 use tonic::Code;
@@ -12,14 +10,10 @@ use super::context::Context;
 use super::status::GrpcError;
 use crate::api::{AuthRequest, AuthResponse, ResponseHeader};
 use crate::machine::Machine;
-use crate::store::AUTH_VERSION;
 use crate::store::auth::{
     Auth, AuthChange, AuthError, Caller, Permission, Rights, RolePermission, UserOptions,
     UserPassword, UserRole,
 };
-
-/// How long the first user or role waits for the members' versions to become known.
-const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Done = Result<AuthResponse, GrpcError>;
 
@@ -182,26 +176,9 @@ pub(super) async fn role(context: Context, role: NameRequest) -> Result<RoleResp
     found.await.map(|(header, permissions)| RoleResponse { header, permissions })
 }
 
-/// Replicates a change. Only the first user or role starts the use of the new entry format.
+/// Replicates a change.
 async fn change(context: &Context, change: AuthChange) -> Done {
-    let state = context.read_as_caller(false, |rights, store| {
-        rights.root().map(|()| (store.revision(), store.auth().is_empty()))
-    });
-    let (revision, is_empty) = state.await?;
-    if is_empty {
-        let mut trial = Auth::default();
-        trial.apply(0, &Caller::Anonymous, change.clone())?;
-        if trial.is_empty() {
-            return Ok(AuthResponse { header: context.header_at(revision) });
-        }
-        let mut status = context.status.clone();
-        let upgraded = status.wait_for(|status| status.command_version >= AUTH_VERSION);
-        if !tokio::time::timeout(VERSION_TIMEOUT, upgraded).await.is_ok_and(|found| found.is_ok()) {
-            let text = "etcdserver: not capable: a member runs a version without authentication, \
-                        or has never started; upgrade, start or remove it";
-            return Err(GrpcError::new(Code::FailedPrecondition, text));
-        }
-    }
+    context.require_root(false).await?;
     let may_revoke = match change {
         AuthChange::Enable(is_enabled) => is_enabled,
         AuthChange::AddUser(_) | AuthChange::AddRole(_) | AuthChange::GrantRole(_) => false,

@@ -23,9 +23,9 @@ use crate::peer_queries::{AuthVersion, leader_auth_enabled, missing_auth_index};
 use crate::store::auth::{Caller, Identity, Login};
 
 /// etcd's default, which takes about 60 ms of a core.
-const BCRYPT_COST: u32 = 10;
+pub(crate) const BCRYPT_COST: u32 = 10;
 /// bcrypt ignores the rest of a longer password.
-const PASSWORD_BYTES_MAX: usize = 72;
+pub(crate) const PASSWORD_BYTES_MAX: usize = 72;
 /// How long after its start a member that knows no leader expects to find one.
 const STARTUP: Duration = Duration::from_secs(3);
 /// How long a request waits for this member to apply a change of the users.

@@ -18,7 +18,24 @@ use crate::store::{Command, Rejection, Reply, Store};
 /// The metadata keys that may hold a token.
 pub(super) const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 
-/// Who may make a call while authentication is enabled.
+/// The two ends of a client's connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Origin {
+    pub(crate) client: SocketAddr,
+    pub(crate) server: SocketAddr,
+}
+
+impl Origin {
+    /// Returns whether the client is on this machine. One that connects to an address of its own
+    /// machine gets that address too.
+    fn is_local(self) -> bool {
+        let client = self.client.ip().to_canonical();
+        client.is_loopback() || client == self.server.ip().to_canonical()
+    }
+}
+
+/// Who may make a call while authentication is enabled. While it is disabled, a local client may
+/// make all, and a [remote](Caller::Remote) one only the public ones.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Access {
     /// Everyone. A token is ignored.
@@ -64,7 +81,7 @@ impl Context {
     pub(super) async fn identify(
         shared: Arc<Shared>,
         mut caller: Caller,
-        client: Option<SocketAddr>,
+        origin: Option<Origin>,
         headers: &HeaderMap,
         access: Access,
     ) -> Result<Self, GrpcError> {
@@ -76,16 +93,29 @@ impl Context {
         if let Some(digest) = &token {
             caller = shared.token_owner(digest).await?;
         }
-        Ok(Self { shared, caller, client, token })
+        if !shared.client_port.admits_remote_clients() && !origin.is_some_and(Origin::is_local) {
+            caller = Caller::Remote(Arc::new(caller));
+        }
+        Ok(Self { shared, caller, client: origin.map(|origin| origin.client), token })
     }
 
     pub(super) async fn check(&self, access: Access) -> Result<(), GrpcError> {
+        if self.is_shut_out() && !matches!(access, Access::Public) {
+            // A member that has just started may not know yet that authentication is enabled.
+            self.confirm_auth_state().await?;
+            self.read_as_caller(true, |_, _| Ok(())).await?;
+        }
         match access {
             Access::Public | Access::PerRequest => Ok(()),
             Access::User => self.read_as_caller(true, |_, _| Ok(())).await,
             Access::Root => self.require_root(true).await,
             Access::RootWithQuorum => self.require_root(false).await,
         }
+    }
+
+    /// Returns whether the caller is remote, and authentication seems to be disabled.
+    fn is_shut_out(&self) -> bool {
+        self.caller.is_remote() && !self.authenticator.is_enabled()
     }
 
     pub(super) const fn caller(&self) -> &Caller {
@@ -131,16 +161,16 @@ impl Context {
     /// Proposes a command, which the store checks against the caller's rights when it applies it.
     pub(super) async fn write(&self, what: What) -> Result<Reply, GrpcError> {
         let command = Command { what: Some(what) };
-        let (is_enabled, is_user) =
-            (self.authenticator.is_enabled(), matches!(self.caller, Caller::User(_)));
-        if is_enabled && !is_user {
+        let is_enabled = self.authenticator.is_enabled();
+        let is_user = self.caller.identity().is_some();
+        if !is_user && (is_enabled || self.caller.is_remote()) || self.is_shut_out() {
             // Keep unauthenticated requests out of the log.
             self.read_as_caller(false, |_, _| Ok(())).await?;
         }
         if !is_enabled || !is_user {
             // Every version reads a bare command. It is rejected if authentication is enabled.
             match (self.propose(command.encode_to_vec()).await?, &self.caller) {
-                (Err(Rejection::Auth(_)), Caller::User(_)) => {}
+                (Err(Rejection::Auth(_)), _) if is_user => {}
                 (Err(Rejection::Auth(_)), Caller::InvalidToken) => {
                     return Err(AuthError::InvalidToken.into());
                 }

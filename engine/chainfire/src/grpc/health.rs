@@ -1,6 +1,7 @@
 //! Probes: `/livez`, `/readyz`, `/health`, `/version` and the gRPC health service.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::json;
@@ -79,7 +80,9 @@ impl Check {
             Self::LinearizableRead if !shared.has_leader() => Some("no leader"),
             Self::LinearizableRead => {
                 let read = timeout(READ_TIMEOUT, shared.node.read(|_| ())).await;
-                (read != Ok(Ok(()))).then_some("the read timed out")
+                let is_enabling_auth = shared.is_enabling_auth.load(Ordering::Relaxed);
+                let waiting = is_enabling_auth.then_some("authentication is not enabled yet");
+                (read != Ok(Ok(()))).then_some("the read timed out").or(waiting)
             }
             Self::NonLearner => {
                 let status = shared.status.borrow();

@@ -7,7 +7,7 @@ use tonic::Code;
 
 use super::context::Context;
 use super::status::GrpcError;
-use super::{Shared, unexpected};
+use super::{Shared, audit, unexpected};
 use crate::api::request_op::Request;
 use crate::api::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -99,9 +99,10 @@ pub(super) async fn delete(
     context: Context,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, GrpcError> {
-    let Reply::Delete(done) = context.write(What::Delete(request)).await? else {
+    let Reply::Delete(done) = context.write(What::Delete(request.clone())).await? else {
         return Err(unexpected());
     };
+    audit::bulk_delete(&context, &request, done.deleted);
     Ok(DeleteRangeResponse { header: context.header(done.header), ..done })
 }
 

@@ -86,7 +86,7 @@ pub(super) async fn status(shared: Arc<Shared>, _: StatusRequest) -> Result<Full
         raft_index: status.commit.0,
         raft_term: status.term.0,
         raft_applied_index: status.applied.0,
-        errors: errors.collect(),
+        errors: errors.chain(shared.security_warnings()).collect(),
         db_size_in_use: db_size,
         is_learner: status.members.learners.contains(&status.node),
         storage_version: CLUSTER_VERSION.to_owned(),
@@ -172,7 +172,7 @@ pub(super) async fn move_leader(
 
 /// Checks the caller before a chunk of a snapshot. The peers were last asked at `compared`.
 async fn check_root(context: &Context, compared: &mut Instant) -> Result<(), GrpcError> {
-    if !context.authenticator.is_enabled() {
+    if !context.authenticator.is_enabled() && !context.caller().is_remote() {
         return Ok(());
     } else if compared.elapsed() >= COMPARISON_INTERVAL {
         context.confirm_users().await?;

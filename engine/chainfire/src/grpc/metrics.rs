@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use net::prometheus::{Kind, describe, sample};
+use net::prometheus::{Kind, certificate_expiry, describe, sample};
 use rustix::process::{Resource, getrlimit};
 
 use super::Shared;
@@ -108,6 +108,8 @@ pub(super) fn render(shared: &Shared) -> String {
         describe(&mut text, name, kind, help);
         sample(&mut text, name, &[], value);
     }
+    let expiries = [shared.node.certificate_expiry(), shared.client_port.certificate_expiry()];
+    certificate_expiry(&mut text, "chainfire", expiries.into_iter().flatten().min());
     net::transfers::render_gauges(&mut text, "chainfire", &shared.node.transfers());
     text
 }

@@ -22,7 +22,7 @@ mod watch;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use prost::Message;
@@ -30,9 +30,11 @@ use prost::Message;
 use crate::api::ResponseHeader;
 use crate::machine::Machine;
 use crate::node::{Condition, NodeHealth, NodeStatus, RaftNode};
+use crate::security::ClientPort;
 use crate::store::command::What;
 use crate::store::{Command, Rejection, Reply};
-pub(crate) use authenticator::Authenticator;
+pub(crate) use authenticator::{Authenticator, BCRYPT_COST, PASSWORD_BYTES_MAX};
+pub(crate) use context::Origin;
 pub(crate) use router::Router;
 use status::GrpcError;
 
@@ -74,11 +76,19 @@ pub(crate) struct Shared {
     /// The peer URLs in the configuration file, by member ID.
     pub(crate) peers: BTreeMap<u64, String>,
     pub(crate) authenticator: Authenticator,
+    pub(crate) client_port: ClientPort,
+    /// This member has yet to find authentication enabled, as `root_password_file` demands.
+    pub(crate) is_enabling_auth: Arc<AtomicBool>,
     /// Interval between progress notifications, for watches that request them.
     pub(crate) progress_interval: Duration,
 }
 
 impl Shared {
+    /// Returns a sentence for each weakness of the peer port and of the client port.
+    pub(crate) fn security_warnings(&self) -> Vec<String> {
+        self.node.security_warnings().into_iter().chain(self.client_port.warnings()).collect()
+    }
+
     /// Completes a response header, keeping the revision that the store set.
     fn header(&self, header: Option<ResponseHeader>) -> Option<ResponseHeader> {
         let revision = header.map_or(0, |header| header.revision);

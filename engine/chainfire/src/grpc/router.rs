@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::future::{Future, Ready, ready};
 use std::marker::PhantomData;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{self, Poll};
 
@@ -19,7 +18,7 @@ use tonic_prost::ProstCodec;
 
 use super::audit::{self, Record};
 use super::context::Access::{PerRequest, Public, Root, RootWithQuorum, User};
-use super::context::{Access, Context};
+use super::context::{Access, Context, Origin};
 use super::status::{GrpcError, too_large};
 use super::{REQUEST_BYTES_MAX, REQUIRE_LEADER, Shared};
 use super::{auth, cluster, concurrency, health, json, kv, lease, maintenance, watch};
@@ -35,7 +34,7 @@ pub(crate) struct Router {
     /// The caller of requests without a token.
     caller: Caller,
     /// `None` in the listener's router, which serves no request.
-    client: Option<SocketAddr>,
+    origin: Option<Origin>,
 }
 
 /// Adapts a handler function to a bidirectional streaming call.
@@ -96,8 +95,8 @@ struct Call(Router, http::Request<Body>);
 
 impl Call {
     async fn identify(self, access: Access) -> Result<(Context, http::Request<Body>), Status> {
-        let (Router { shared, caller, client }, (head, body)) = (self.0, self.1.into_parts());
-        let context = Context::identify(shared, caller, client, &head.headers, access).await?;
+        let (Router { shared, caller, origin }, (head, body)) = (self.0, self.1.into_parts());
+        let context = Context::identify(shared, caller, origin, &head.headers, access).await?;
         Ok((context, http::Request::from_parts(head, body)))
     }
 
@@ -169,12 +168,12 @@ impl Call {
 
 impl Router {
     pub(crate) fn new(shared: Shared) -> Self {
-        Self { shared: Arc::new(shared), caller: Caller::Anonymous, client: None }
+        Self { shared: Arc::new(shared), caller: Caller::Anonymous, origin: None }
     }
 
-    /// Returns the router for a connection from this address.
-    pub(crate) fn for_client(&self, client: SocketAddr) -> Self {
-        Self { client: Some(client), ..self.clone() }
+    /// Returns the router for a connection.
+    pub(crate) fn for_client(&self, origin: Origin) -> Self {
+        Self { origin: Some(origin), ..self.clone() }
     }
 
     /// Returns the router for a connection whose client certificate has this common name.

@@ -58,7 +58,7 @@ impl From<AuthError> for GrpcError {
     fn from(error: AuthError) -> Self {
         let code = match error {
             AuthError::InvalidToken => Code::Unauthenticated,
-            AuthError::Denied => Code::PermissionDenied,
+            AuthError::Denied | AuthError::LocalOnly => Code::PermissionDenied,
             AuthError::NoPassword => Code::Unknown,
             AuthError::Failed
             | AuthError::UserEmpty

@@ -16,9 +16,14 @@ use super::config::NodeConfig;
 use super::error::StartError;
 use super::identity::{self, Identity};
 use super::incarnations::Incarnations;
+use super::options::NodeOptions;
 use super::transport::own_hello;
 
-const REMEDY: &str = "A majority of them is enough. To join a running cluster, set `join`";
+const REMEDY_FOR_ALL: &str = "Only they can confirm that the directory does not replace a lost \
+    one. If it does, set `join`. To create a cluster without them, start each of the others once \
+    with --bootstrap-with-majority (in a program, `NodeOptions::bootstrap_with_majority`)";
+const REMEDY_FOR_MAJORITY: &str =
+    "A majority of them is enough. To join a running cluster, set `join`";
 /// Debian gives a machine's own name this address, at which a copy on a namesake finds itself.
 /// `server-common` has the same rule, but `NodeOptions::host_names` also works without that crate.
 const DEBIAN_HOST_IP: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
@@ -87,18 +92,21 @@ pub(super) struct Cluster {
     identity: ClusterIdentity,
     shared: Arc<Shared>,
     voters: Vec<NodeId>,
+    needs_all_founders: bool,
     _agent: Option<Agent>,
 }
 
 impl Cluster {
-    /// Stores `state` if it has changed or is new. `has_name` says whether this member has a host
-    /// name. Call [`Self::set_incarnations`] next.
+    /// Stores `state` if it has changed or is new. Call [`Self::set_incarnations`] next.
     pub(super) fn open(
         config: &NodeConfig,
         identity: &Identity,
         state: IdentityState,
-        has_name: bool,
+        options: &NodeOptions,
     ) -> io::Result<Self> {
+        let has_name = options.host_names.contains_key(&config.node);
+        // A restore is the operator's decision to start anew, and allows an empty minority.
+        let needs_all_founders = !options.bootstrap_with_majority && !state.is_restored();
         if state.is_new() || IdentityState::load(&config.data, 0)? != state {
             store(&config.data, &state.in_run(identity.incarnation))?;
         }
@@ -106,10 +114,13 @@ impl Cluster {
         let founders = config.members.keys().copied().collect();
         let settings = Settings::new(own_hello(identity), identity::random()?, founders);
         let has_peer_port = config.address().is_ok_and(|address| address.port() != 0);
-        let settings = settings.checks_addresses(true).has_peer_port(has_peer_port || has_name);
+        let settings = settings
+            .needs_all_founders(needs_all_founders)
+            .checks_addresses(true)
+            .has_peer_port(has_peer_port || has_name);
         let settings = settings.with_tls(config.tls.as_ref(), &config.data)?;
         let identity = ClusterIdentity::new(settings, state, shared.clone());
-        Ok(Self { identity, shared, voters: Vec::new(), _agent: None })
+        Ok(Self { identity, shared, voters: Vec::new(), needs_all_founders, _agent: None })
     }
 
     /// Starts the thread that finds the UUID and polls addresses. `name` is this member's host
@@ -138,8 +149,9 @@ impl Cluster {
                 wal::small_file::replace(&data, AUTHENTICATED_FILE, peers.encode().as_bytes())
             }
         };
+        let remedy = if self.needs_all_founders { REMEDY_FOR_ALL } else { REMEDY_FOR_MAJORITY };
         let agent =
-            Agent::start(self.identity.clone(), config.tls.clone(), addresses, store, REMEDY);
+            Agent::start(self.identity.clone(), config.tls.clone(), addresses, store, remedy);
         self._agent = Some(agent?);
         Ok(())
     }

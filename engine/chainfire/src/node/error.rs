@@ -132,6 +132,14 @@ pub enum StartError {
     /// The peer TLS files or the cluster secret could not be loaded.
     #[error("cannot set up peer TLS: {0}")]
     Tls(TlsError),
+    /// The server's `root_password_file` is unreadable, or its password is too short or too long.
+    #[error("cannot use root_password_file {path}: {cause}")]
+    RootPassword {
+        /// The file.
+        path: PathBuf,
+        /// The fault and its remedy.
+        cause: String,
+    },
     /// The client TLS files could not be loaded.
     #[error("cannot load the client TLS files: {0}")]
     ClientTls(TlsError),

@@ -182,7 +182,7 @@ impl<M: StateMachine> Host<M> {
         let latest = survey.latest_incarnation().max(incarnations.latest());
         let mut identity = identity::open(&config.data, config.cluster_id, config.node, latest)?;
         let name = options.host_names.get(&config.node).cloned();
-        let cluster = Cluster::open(&config, &identity, state, name.is_some()).map_err(failed)?;
+        let cluster = Cluster::open(&config, &identity, state, &options).map_err(failed)?;
         config.tls = config.tls.take().map(|tls| tls.with_identity(cluster.identity().clone()));
         let reported = survey.versions(&state, previous);
         let versions = versions::resume(&config.data, &identity, previous, &reported);

@@ -26,6 +26,10 @@ pub struct NodeOptions {
     /// The pace of the background check of the WAL and snapshots, which replaces corrupt files
     /// from the state in memory. Default: 8 MiB/s, every six hours.
     pub scrub: ScrubConfig,
+    /// Lets a majority of the members form a new group. By default, empty members wait for all
+    /// others, because an absent one may have the data of a group whose other disks were lost. Set
+    /// it on each of them, only for their first start. Default: `false`.
+    pub bootstrap_with_majority: bool,
     /// The address to bind for peers. Default: this node's in
     /// [`NodeConfig::members`](crate::NodeConfig::members).
     pub listen: Option<std::net::SocketAddr>,

@@ -10,9 +10,6 @@ use super::auth::{AuthChange, AuthError, Caller, Identity};
 use super::command::What;
 use super::{Command, Reply, Store, StoreError};
 
-/// The command version that introduced [`CallerRequest`].
-pub(crate) const AUTH_VERSION: u8 = 3;
-
 /// A superset of [`Command`]. Earlier versions find no operation in a request, and stop.
 #[derive(Clone, PartialEq, Message)]
 struct Entry {
@@ -54,10 +51,7 @@ impl Caller {
     }
 
     fn entry(&self, command: Option<Command>, change: Option<AuthChange>) -> Vec<u8> {
-        let identity = match self {
-            Self::User(identity) => Some(Identity::clone(identity)),
-            Self::Anonymous | Self::InvalidToken => None,
-        };
+        let identity = self.identity().cloned();
         let request = Some(CallerRequest { identity, command, change });
         Entry { what: None, request }.encode_to_vec()
     }

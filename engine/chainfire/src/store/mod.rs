@@ -23,7 +23,7 @@ use prost::Message;
 use raft_core::Index;
 
 use auth::Auth;
-pub(crate) use entry::{AUTH_VERSION, Rejection};
+pub(crate) use entry::Rejection;
 pub use error::StoreError;
 use keys::Keys;
 pub(crate) use keys::is_within;

@@ -6,8 +6,8 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use chainfire::{
-    Bytes, ChangeError, ChangeRefusal, Condition, LogId, NodeConfig, NodeId, RaftNode, ReadError,
-    StartError, StateMachine, Tls, TransferError, WriteError,
+    Bytes, ChangeError, ChangeRefusal, Condition, LogId, NodeConfig, NodeId, NodeOptions, RaftNode,
+    ReadError, StartError, StateMachine, Tls, TransferError, WriteError,
 };
 use test_support::certs::Authority;
 use test_support::temp_dir;
@@ -298,7 +298,10 @@ async fn members_with_certificates_speak_with_each_other_alone() {
     let mut nodes = Vec::new();
     for id in 1..=2 {
         let tls = tls(&format!("node-{id}.test"));
-        nodes.push(start(NodeConfig { tls, ..config(id, &members, dir.path()) }).await);
+        let config = NodeConfig { tls, ..config(id, &members, dir.path()) };
+        let mut options = NodeOptions::default();
+        options.bootstrap_with_majority = true;
+        nodes.push(RaftNode::start_with(config, options, List::default).await.unwrap());
     }
     // Long enough for several TLS records.
     let long = vec![b'x'; 100_000];

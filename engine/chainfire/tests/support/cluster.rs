@@ -44,6 +44,17 @@ pub(crate) fn tls_setting(name: &str, [cert, key, ca]: &[PathBuf; 3]) -> String 
     format!("{name} = {{ cert = {cert:?}, key = {key:?}, ca = {ca:?} }}\n")
 }
 
+/// Writes a cluster secret with a line for each name, and returns the configuration line for it.
+pub(crate) fn secret_setting(dir: &Path, names: &[&str]) -> String {
+    let file = dir.join(format!("secret-{}", names.join("-")));
+    let lines = names.iter().map(|name| format!("{name}-0123456789abcdef0123456789abcdef\n"));
+    // A member that is starting may be reading the file.
+    if !file.exists() {
+        fs::write(&file, String::from_iter(lines)).unwrap();
+    }
+    format!("cluster_secret_file = {file:?}\n")
+}
+
 /// Returns an `etcdctl` command. `arguments` is split at whitespace.
 pub(crate) fn etcdctl(endpoints: impl ToString, arguments: &str) -> Command {
     let mut command = Command::new("etcdctl");
@@ -194,6 +205,22 @@ impl Cluster {
     /// Like [`Self::boot`], with a command that ends in a `chainfire` binary.
     pub(crate) fn boot_with(&mut self, member: usize, mut command: Command) {
         self.configure(command.arg("start"), member);
+        self.spawn(member, command);
+    }
+
+    /// Runs `start --check` for a member. Returns its warnings, or its refusal as the error.
+    pub(crate) fn check(&self, member: usize) -> Result<String, String> {
+        let mut command = Command::new(PROGRAM);
+        self.configure(command.args(["start", "--check"]), member);
+        let output = command.output().unwrap();
+        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        if output.status.success() { Ok(text) } else { Err(text) }
+    }
+
+    /// Starts a member that forms a new cluster without waiting for all others.
+    pub(crate) fn boot_with_majority(&mut self, member: usize) {
+        let mut command = Command::new(PROGRAM);
+        self.configure(command.args(["start", "--bootstrap-with-majority"]), member);
         self.spawn(member, command);
     }
 

@@ -2,7 +2,12 @@
 
 use test_support::moving_hosts::Site;
 
-use crate::support::cluster::PROGRAM;
+use crate::support::cluster::{PROGRAM, secret_setting};
+
+/// Returns the settings that admit the peers and the clients, which all have hosts of their own.
+fn access(site: &Site) -> String {
+    secret_setting(site.dir(), &["moving"]) + "insecure_clients = true"
+}
 
 /// Returns a `nodes` setting with these peer hosts, and `client` or the same hosts for clients.
 fn nodes(ids: &[u64], hosts: &[String], client: Option<&str>) -> String {
@@ -45,7 +50,8 @@ fn start(site: &mut Site, host: usize, ids: &[u64], hosts: &[String], client: Op
     let (id, join) = (ids[host - 1], host == 3);
     let nodes = nodes(&ids[..host.max(2)], hosts, client);
     let listen = if client.is_some() { "listen_peer = '0.0.0.0:2380'" } else { "" };
-    site.start(host, &format!("node = '{id}'\njoin = {join}\n{listen}\n{nodes}"));
+    let access = access(site);
+    site.start(host, &format!("node = '{id}'\njoin = {join}\n{access}\n{listen}\n{nodes}"));
 }
 
 #[test]
@@ -107,7 +113,8 @@ fn changed_files_win_over_stored_addresses() {
 fn a_start_waits_for_the_names_that_it_binds() {
     let Some(mut site) = Site::enter(PROGRAM, PROGRAM) else { return };
     let names = "listen_peer = 'node-1.test:2380'\nlisten_client = 'node-1.test:2379'";
-    site.start(1, &format!("node = 1\n{names}\n{}", nodes(&[1], &[site.ip(1)], None)));
+    let access = access(&site);
+    site.start(1, &format!("node = 1\n{access}\n{names}\n{}", nodes(&[1], &[site.ip(1)], None)));
     site.wait_log(1, "does not resolve to an address of this host");
     site.publish_names();
     site.wait_log(1, "is up");

@@ -349,16 +349,13 @@ fn a_member_without_a_quorum_does_not_back_up_its_users() {
 }
 
 #[test]
-fn first_user_needs_every_member_to_support_authentication() {
+fn a_cluster_that_was_formed_without_a_member_enables_authentication() {
     let mut cluster = Cluster::prepare(ChainFire, 3, "");
-    (0..2).for_each(|member| cluster.boot(member));
-    let add = |cluster: &Cluster| cluster.call_as(0, "", "auth/role/add", json!({ "name": "r" }));
-    assert!(add(&cluster).unwrap_err().starts_with("etcdserver: not capable"));
-    cluster.call_as(0, "", "auth/disable", json!({})).unwrap();
+    (0..2).for_each(|member| cluster.boot_with_majority(member));
+    cluster.enable("app");
     cluster.boot(2);
-    wait_for("the role is added", || {
-        !add(&cluster).is_err_and(|error| error.contains("not capable"))
-    });
+    cluster.wait_healthy(2);
+    assert_eq!(cluster.get_as(2, "", "key"), Err(ANONYMOUS.to_owned()));
 }
 
 #[test]

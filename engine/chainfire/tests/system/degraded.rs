@@ -29,7 +29,7 @@ impl Cluster {
         let mut cluster = Self::prepare(ChainFire, 3, "");
         (cluster.peers, cluster.clients) = (Hosts::peers(), Hosts::clients());
         for (member, lines) in settings(cluster.dir.path()).into_iter().enumerate() {
-            cluster.settings = lines;
+            cluster.settings = lines + "insecure_clients = true";
             cluster.boot_with(member, hosts.at(member + 1, Path::new(PROGRAM)));
         }
         cluster.wait_settled();
@@ -93,7 +93,8 @@ fn every_member_serves_while_one_link_is_cut() {
 fn a_link_that_drops_large_packets_counts_as_cut() {
     let Some(hosts) = Hosts::enter() else { return };
     // Without TLS, whose certificates could fill a packet by themselves.
-    let mut cluster = Cluster::start_on_hosts_with(&hosts, |_| Default::default());
+    let plaintext = |_: &Path| ["insecure_peers = true\n"; 3].map(String::from);
+    let mut cluster = Cluster::start_on_hosts_with(&hosts, plaintext);
     let ([leader, cut_off, bridge], value) = (cluster.roles(), "x".repeat(2000));
     hosts.drop_large_packets(leader + 1, cut_off + 1);
     cluster.put(leader, "key", &value);

@@ -164,10 +164,13 @@ fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
     manager.recv(&mut message).unwrap();
     assert_eq!(&message, b"READY=1");
     TcpStream::connect(cluster.clients[0]).unwrap();
-    assert!(!cluster.log(0).contains("does not require TLS"));
+    assert!(!cluster.log(0).contains("insecure"));
 
     for (settings, code) in [
         ("unknown = 1", 78),
+        ("data = 'data'\nlisten_peer = '0.0.0.0:0'", 78),
+        ("data = 'data'\ncluster_secret_file = '/dev/null'", 78),
+        ("data = 'data'\ncluster_secret_file = 'no'", 1),
         ("data = 'data'\nclient_tls = { cert = '/dev/null', key = '/dev/null' }", 78),
         // A missing file may appear later.
         ("data = 'data'\nclient_tls = { cert = 'no', key = 'no' }", 1),

@@ -1,6 +1,7 @@
 //! Members of another cluster with the same name, and new members whose configuration would
 //! bootstrap such a cluster.
 
+use std::fs;
 use std::process::Command;
 
 use serde_json::json;
@@ -78,11 +79,33 @@ fn new_members_that_outnumber_a_running_cluster_elect_no_leader() {
     cluster.put(0, "key", "old");
     cluster.peers.extend(peers);
     cluster.clients.extend(clients);
-    (1..3).for_each(|member| cluster.boot(member));
+    (1..3).for_each(|member| cluster.boot_with_majority(member));
     for member in 1..3 {
         wait_for("the member is up", || cluster.status(member).is_object());
     }
     let put = cluster.try_put(1, "key", "rival");
     assert!(put.is_err(), "{put:?}");
     cluster.assert_value(0, "key", "old");
+}
+
+#[test]
+fn two_empty_members_wait_for_the_third_which_has_the_data() {
+    let mut cluster = Cluster::start(ChainFire, 3, "");
+    cluster.put(2, "key", "old");
+    (0..3).for_each(|member| cluster.kill(member));
+    let away = |cluster: &Cluster, member| cluster.data(member).with_extension("unmounted");
+    for member in 0..2 {
+        fs::rename(cluster.data(member), away(&cluster, member)).unwrap();
+        cluster.boot(member);
+    }
+    (0..2).for_each(|member| cluster.wait_log(member, "--bootstrap-with-majority"));
+    let read = cluster.call(0, "kv/range", &json!({ "key": base64("key") }));
+    assert!(read.is_err(), "{read:?}");
+
+    // One volume returns, and with the third member that is a majority.
+    cluster.kill(1);
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    fs::rename(away(&cluster, 1), cluster.data(1)).unwrap();
+    (1..3).for_each(|member| cluster.boot(member));
+    (0..3).for_each(|member| cluster.assert_value(member, "key", "old"));
 }

@@ -1,6 +1,6 @@
 //! Runs the pods of `chainfire generate kubernetes`.
 
-use test_support::pods::{DOMAIN, Pods};
+use test_support::pods::{DOMAIN, Pods, ROOT_PASSWORD};
 use test_support::wait::wait_for;
 
 use crate::support::cluster::PROGRAM;
@@ -10,10 +10,14 @@ const RESTORE: &str = "cd /var/lib/chainfire && cat > backup.db && mkdir -p data
     mv data data.$(date +%s) && chainfire restore --config /etc/chainfire/config/node.toml \
     --from backup.db --bump-revision 1000000000 --mark-compacted && rm backup.db";
 
-fn etcdctl(pods: &Pods, pod: usize, command: &str) -> String {
+fn try_etcdctl(pods: &Pods, pod: usize, command: &str) -> Result<String, String> {
     let endpoint = format!("https://db-{pod}.{DOMAIN}:2379");
     let line = format!("--cacert /etc/chainfire/tls/ca.crt --endpoints {endpoint} {command}");
-    wait_for(command, || pods.shell().run(10, "etcdctl", &line))
+    pods.shell().run(10, "etcdctl", &line)
+}
+
+fn etcdctl(pods: &Pods, pod: usize, command: &str) -> String {
+    wait_for(command, || try_etcdctl(pods, pod, &format!("--user root:{ROOT_PASSWORD} {command}")))
 }
 
 #[test]
@@ -23,7 +27,12 @@ fn pods_start_from_one_file_survive_a_lost_disk_and_are_restored() {
     pods.start(2);
     pods.wait_probe(2, "liveness");
     [0, 1].into_iter().for_each(|pod| pods.start(pod));
+    // Nobody gets in before or after the pods have enabled authentication.
+    try_etcdctl(&pods, 0, "user add first:comer").unwrap_err();
     pods.wait_ready();
+    let refusal = try_etcdctl(&pods, 0, "put greeting anonymous").unwrap_err();
+    assert!(refusal.contains("user name is empty"), "{refusal}");
+    assert_eq!(etcdctl(&pods, 1, "user list"), "root\n");
     etcdctl(&pods, 0, "put greeting hello");
 
     pods.lose_disk(1);

@@ -10,6 +10,19 @@ use test_support::wait::wait_for_async;
 use crate::support::{config, items, leader, members, start, start_all};
 
 #[tokio::test]
+async fn empty_members_form_a_group_only_with_all_others() {
+    let (dir, members) = (temp_dir(), members(3));
+    let request_timeout = Duration::from_secs(5);
+    let start = |id| start(NodeConfig { request_timeout, ..config(id, &members, dir.path()) });
+    let majority = [start(1).await, start(2).await];
+    majority[0].propose("early").await.unwrap_err();
+    assert_eq!(majority.each_ref().map(|node| node.cluster_uuid()), [None; 2]);
+    let third = start(3).await;
+    let append = async || third.propose("item").await;
+    test_support::wait::wait_for_async("the group is formed", append).await;
+}
+
+#[tokio::test]
 async fn removal_that_would_lose_the_quorum_is_refused() {
     let (dir, members) = (temp_dir(), members(3));
     let nodes = start_all(&members, dir.path()).await;

@@ -24,12 +24,14 @@ mod library;
 mod members;
 mod mirror;
 mod overload;
+mod remote_clients;
 mod repair;
 mod resources;
 mod restarts;
 mod restore;
 mod salvage;
 mod stalls;
+mod strangers;
 #[path = "../support/mod.rs"]
 mod support;
 mod transfers;

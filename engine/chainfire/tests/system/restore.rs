@@ -108,7 +108,7 @@ const NOT_THE_SAME_BACKUP: &str = "were not restored from the same backup";
 
 /// Starts members 1 and 2, and then asserts that the restored member 0 stays out of their cluster.
 fn assert_first_member_stays_out(cluster: &mut Cluster) {
-    (1..3).for_each(|member| cluster.boot(member));
+    (1..3).for_each(|member| cluster.boot_with_majority(member));
     cluster.put(1, "other", "new");
     cluster.boot(0);
     cluster.wait_log(0, NOT_THE_SAME_BACKUP);

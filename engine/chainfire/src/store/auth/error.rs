@@ -40,4 +40,12 @@ pub(crate) enum AuthError {
     /// A permission has an empty range, or the change would remove root's access.
     #[error("etcdserver: invalid auth management")]
     Invalid,
+    /// ChainFire's own: etcd serves such a client.
+    #[error(
+        "chainfire: refusing a client on another machine, because authentication is disabled. Set \
+         `root_password_file`, or run `etcdctl user add root`, `etcdctl user grant-role root root` \
+         and `etcdctl auth enable` on a member's machine, or set `ca` in [client_tls]. To serve \
+         everyone, set `insecure_clients`"
+    )]
+    LocalOnly,
 }

@@ -25,6 +25,24 @@ pub(crate) enum Caller {
     /// The request has a token that is unknown or has expired.
     InvalidToken,
     User(Arc<Identity>),
+    /// One of the others, on another machine. It has no rights while authentication is disabled.
+    /// Only the member that it has called knows that; a log entry has just its identity.
+    Remote(Arc<Caller>),
+}
+
+impl Caller {
+    /// Returns the user that the caller has proved to be.
+    pub(crate) fn identity(&self) -> Option<&Identity> {
+        match self {
+            Self::User(identity) => Some(identity),
+            Self::Remote(caller) => caller.identity(),
+            Self::Anonymous | Self::InvalidToken => None,
+        }
+    }
+
+    pub(crate) const fn is_remote(&self) -> bool {
+        matches!(self, Self::Remote(_))
+    }
 }
 
 /// What a caller may do in one state of the store.
@@ -42,9 +60,11 @@ pub(crate) struct Rights<'a> {
 }
 
 impl Auth {
-    /// Returns the caller's rights. Fails if authentication is enabled and the caller has none.
+    /// Returns the caller's rights. Fails if it has none.
     pub(crate) fn rights<'a>(&'a self, caller: &'a Caller) -> Result<Rights<'a>, AuthError> {
         let identity = match caller {
+            Caller::Remote(caller) if self.enabled => return self.rights(caller),
+            Caller::Remote(_) => return Err(AuthError::LocalOnly),
             _ if !self.enabled => {
                 return Ok(Rights::new(self, "", None, true));
             }
