@@ -9,7 +9,8 @@ use ranges::Config;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use server_common::config_file::{self, Place};
-use server_common::values::any_format::{boolean, millis, number};
+use server_common::values::any_format::{boolean, number};
+use server_common::values::duration;
 use server_common::{ordinal, password, ports};
 use toml::{Table, Value};
 
@@ -60,8 +61,8 @@ pub(crate) struct ServerSettings {
     #[serde(deserialize_with = "number")]
     pub(crate) http_connections_max: usize,
     backup_dir: Option<PathBuf>,
-    #[serde(deserialize_with = "millis")]
-    backup_interval: u64,
+    #[serde(deserialize_with = "duration")]
+    backup_interval: Duration,
     #[serde(deserialize_with = "number")]
     backup_keep: usize,
     backup_nodes: Option<Vec<u64>>,
@@ -79,7 +80,7 @@ impl Default for ServerSettings {
             client_connections_max: 10_000,
             http_connections_max: 4096,
             backup_dir: None,
-            backup_interval: 24 * 3600 * 1000,
+            backup_interval: Duration::from_hours(24),
             backup_keep: 7,
             backup_nodes: None,
         }
@@ -195,8 +196,9 @@ impl Settings {
                 return Err(format!("`{key}` is {value}; expected at least {min}"));
             }
         }
-        if server.backup_interval < 1000 {
-            return Err("`backup_interval` is below a second; give it a unit, as in \"6h\"".into());
+        if server.backup_interval < Duration::from_secs(1) {
+            let interval = server.backup_interval;
+            return Err(format!("`backup_interval` is {interval:?}; expected at least 1s"));
         }
         if server.backup_dir.as_ref().is_some_and(|dir| dir.as_os_str().is_empty()) {
             return Err("`backup_dir` is empty; set it to a directory, or remove it".into());
@@ -300,7 +302,7 @@ impl Settings {
             None => lowest == Some(&config.node),
         };
         let directory = server.backup_dir.clone().filter(|_| is_chosen)?;
-        let interval = Duration::from_millis(server.backup_interval);
+        let interval = server.backup_interval;
         Some(BackupSettings { directory, interval, keep: server.backup_keep })
     }
 }

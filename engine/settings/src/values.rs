@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -36,18 +37,24 @@ pub fn parse_size<T: TryFrom<u64>>(text: &str) -> Result<T, &'static str> {
     bytes.ok_or("the size is too large")
 }
 
-/// Parses a time with a unit, such as `5s` or `1h 30m`, or else a number of milliseconds.
+/// Parses a time with a unit, such as `5s` or `1h 30m`, for a setting whose name has no unit.
 ///
 /// # Errors
 /// The expected format.
-pub fn parse_millis(text: &str) -> Result<u64, &'static str> {
-    let text = text.trim();
+pub fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    // `humantime` reads `30M` as 30 months.
+    let time = humantime::parse_duration(text.trim()).ok().filter(|_| !text.contains('M'));
+    time.ok_or("expected a time with a unit, such as 500ms, 30s, 10m, 6h or 1day")
+}
+
+/// Parses a number of milliseconds or a time with a unit, for a setting whose name ends in `_ms`.
+fn parse_millis(text: &str) -> Result<u64, &'static str> {
     let with_unit = || {
-        let time = humantime::parse_duration(text).ok()?;
+        let time = parse_duration(text).ok()?;
         (time.subsec_nanos() % 1_000_000 == 0).then(|| time.as_millis().try_into().ok())?
     };
     let expected = "expected whole milliseconds, or a time with a unit such as 500ms, 5s or 6h";
-    text.parse().ok().or_else(with_unit).ok_or(expected)
+    text.trim().parse().ok().or_else(with_unit).ok_or(expected)
 }
 
 /// Parses an integer.
@@ -150,7 +157,7 @@ pub mod any_format {
         text_or_binary(from, super::parse_size)
     }
 
-    /// Deserializes a time to milliseconds.
+    /// Deserializes a time to milliseconds, for a setting whose name ends in `_ms`.
     ///
     /// # Errors
     /// The value and the expected format.
@@ -191,6 +198,7 @@ pub mod any_format {
 deserializers!(size, optional_size, TryFrom<u64>, parse_size);
 deserializers!(number, optional_number, FromStr, parse_number);
 deserializers!(boolean, optional_boolean, From<bool>, |text| parse_bool(text).map(T::from));
+deserializers!(duration, optional_duration, From<Duration>, |it| parse_duration(it).map(T::from));
 
 #[cfg(test)]
 mod tests {
@@ -214,6 +222,16 @@ mod tests {
             assert!(parse_size::<u64>(text).is_err(), "{text}");
         }
         assert!(parse_size::<u32>("4GB").is_err());
+    }
+
+    #[test]
+    fn a_time_needs_a_unit_in_its_name_or_in_its_value() {
+        assert_eq!(parse_duration(" 1h 30m"), Ok(Duration::from_mins(90)));
+        for text in ["", "3600", "1h 30", "-1s", "30M"] {
+            assert!(parse_duration(text).is_err(), "{text}");
+        }
+        assert_eq!([parse_millis("3600"), parse_millis("3.6s")], [Ok(3600); 2]);
+        assert!(parse_millis("30M").is_err() && parse_millis("1us").is_err());
     }
 
     #[test]

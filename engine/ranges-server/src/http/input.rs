@@ -11,7 +11,7 @@ use futures_lite::StreamExt as _;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use server_common::values::parse_millis;
+use server_common::values::parse_duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::error::HttpError;
@@ -170,7 +170,7 @@ impl Parameters {
 
     pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, HttpError> {
         self.value(name, |text| {
-            let duration = Duration::from_millis(parse_millis(text)?);
+            let duration = parse_duration(text)?;
             Some(duration).filter(|it| *it <= WAIT_MAX).ok_or("expected at most an hour")
         })
     }

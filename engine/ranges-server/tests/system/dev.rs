@@ -84,6 +84,7 @@ fn use_curl(base: &str) {
         ("write/a", &["-d", r#"{"pit": "1"}"#], (400, "malformed")),
         ("write/a", &["-H", "Request-Id: 7", "-d", r#""delete""#], (400, "invalid_id")),
         ("write/a", &["-H", "Request-Id: 7-7", "-d", r#""delete""#], (410, "expired")),
+        ("read/a?timeout=30", &[], (400, "malformed")),
         ("read/a?limit=1", &[], (400, "malformed")),
         ("write/a", &[], (405, "wrong_method")),
         ("reed/a", &[], (404, "not_found")),
