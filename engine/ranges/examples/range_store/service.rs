@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 /// The name of the only row under each key.
 const VALUE: &str = "value";
+/// The name of its timer. None exists until all nodes have version 2, so cancelling it does not
+/// change what a command does beside older replicas.
+const EXPIRY: &str = "ttl";
 
 pub(crate) struct Store;
 
@@ -21,7 +24,10 @@ pub(crate) enum Command {
         new: Bytes,
     },
     Delete,
-    /// Deletes the key after this many milliseconds. Since version 1.
+    /// The expiry of version 1, which outlasts a new value. Logs may still have it.
+    ExpireV1(u32),
+    /// Deletes an existing key after this many milliseconds, unless it gets a new value first.
+    /// Since version 2.
     Expire(u32),
 }
 
@@ -34,7 +40,7 @@ impl Service for Store {
     type Reply = Option<Bytes>;
     type Error = String;
 
-    const VERSION: u8 = 1;
+    const VERSION: u8 = 2;
 
     fn apply(
         &self,
@@ -43,7 +49,10 @@ impl Service for Store {
         rows: &mut Rows<'_>,
     ) -> Result<Self::Reply, String> {
         match command {
-            Command::Put(value) => rows.put(VALUE, value),
+            Command::Put(value) => {
+                rows.put(VALUE, value);
+                rows.cancel(EXPIRY);
+            }
             Command::Append(suffix) => {
                 let mut value = rows.get(VALUE).unwrap_or_default();
                 value.extend_from_slice(&suffix);
@@ -56,14 +65,18 @@ impl Service for Store {
                     return Err(format!("{} does not have the expected value", key.escape_ascii()));
                 }
                 rows.put(VALUE, new);
+                rows.cancel(EXPIRY);
             }
             Command::Delete => {
                 rows.delete(VALUE);
                 rows.cancel_all();
             }
+            Command::ExpireV1(ms) => delete_after(rows, "expiry", ms),
             Command::Expire(ms) => {
-                let at = rows.now() + Duration::from_millis(ms.into());
-                rows.schedule("expiry", at, &Command::Delete);
+                rows.cancel_all();
+                if rows.contains(VALUE) {
+                    delete_after(rows, EXPIRY, ms);
+                }
             }
         }
         Ok(None)
@@ -74,7 +87,11 @@ impl Service for Store {
     }
 
     fn command_version(command: &Command) -> u8 {
-        matches!(command, Command::Expire(_)).into()
+        match command {
+            Command::Expire(_) => 2,
+            Command::ExpireV1(_) => 1,
+            _ => 0,
+        }
     }
 
     fn is_quick(_: &Get) -> bool {
@@ -84,4 +101,8 @@ impl Service for Store {
     fn frees_space(command: &Command) -> bool {
         matches!(command, Command::Delete)
     }
+}
+
+fn delete_after(rows: &mut Rows<'_>, timer: &str, ms: u32) {
+    rows.schedule(timer, rows.now() + Duration::from_millis(ms.into()), &Command::Delete);
 }
