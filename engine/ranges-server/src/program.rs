@@ -30,8 +30,8 @@ type Handler<S> = Box<dyn FnOnce(&ArgMatches, Client<S>) -> Result>;
 ///             let motd = async move || kv.get("motd").await.ok().flatten().unwrap_or_default();
 ///             Router::new().route("/motd", get(motd))
 ///         })
-///         .command(Command::new("wipe").about("Delete all keys"), |_, kv| {
-///             Ok(kv.delete_keys(..).wait()?)
+///         .command(Command::new("greet").about("Set the message of the day"), |_, kv| {
+///             Ok(kv.put("motd", "hello").wait().map(drop)?)
 ///         })
 ///         .run()
 /// }
@@ -64,7 +64,8 @@ impl<S: Service> Program<S> {
         self
     }
 
-    /// Adds HTTP routes for clients and operators. `routes` is called for each node.
+    /// Adds HTTP routes for clients and operators. `routes` is called for each node, with a
+    /// [restricted](Client::restricted) client.
     ///
     /// They share one thread with the built-in routes, so they must not block. They must not use
     /// the paths of those: `/`, `/v1/…`, `/metrics` and the probes.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::Router;
 use ranges::remote::ServeOptions;
+use ranges::remote::bare::Role;
 use ranges::{Admin, Client, Config, NodeBuilder, Service, StartError};
 use server_common::files;
 use server_common::http::listener::HttpPort;
@@ -44,32 +45,41 @@ pub(crate) struct Server<S: Service> {
 
 impl<S: Service> Server<S> {
     pub(crate) fn start(parts: &Parts<S>, settings: &Settings) -> Result<Self> {
-        let (tokens, config) = (settings.read_tokens()?, &settings.config);
-        let tls = settings.client_tls().map(|files| files.load()).transpose();
-        let tls = tls.map_err(|error| format!("[client_tls]: {error}"))?;
+        let (tokens, config) = (settings.read_tokens(&parts.name)?, &settings.config);
         let [_, client_address, http_address] = settings.listen();
-        let listener = engine::bind_listener(http_address)?;
         let (remote_max, http_max) = connection_limits(settings);
+        let mut options = ServeOptions::new(client_address)
+            .connections_max(remote_max)
+            .insecure_clients(settings.trust().is_insecure);
+        for (token, role) in &tokens {
+            options = match role {
+                Role::Client => options.token(token),
+                Role::Operator => options.operator_token(token),
+            };
+        }
+        let mut tls = None;
+        if let Some(files) = settings.client_tls() {
+            let failed = |error| format!("[client_tls]: {error}");
+            options = options.tls_files(&files).map_err(failed)?;
+            tls = Some(files.load().map_err(failed)?);
+        }
+        let listener = engine::bind_listener(http_address)?;
 
-        let mut options = ServeOptions::new(client_address).connections_max(remote_max);
-        options = tokens.clients.iter().chain(&tokens.operators).fold(options, ServeOptions::token);
-        options = tls.clone().into_iter().fold(options, ServeOptions::tls);
         let builder = NodeBuilder::shared(config.clone(), Arc::clone(&parts.service))
             .serve(options)
             .engine_builder(|engine| engine.optional_glommio(true));
         let node = (parts.adjust)(builder, config)?.start().map_err(classify)?;
 
         let (client, admin, client_address) = (node.client(), node.admin(), node.client_address());
-        let start = |it| Schedule::start(it, (&config.cluster, config.node), admin.clone());
-        let (schedule, backups) = settings.backups().map(start).transpose()?.unzip();
+        let (schedule, backups) = Schedule::start(settings.backups(), config, admin.clone())?;
         let shared = Arc::new(Shared::new(&parts.name, config.clone(), node, schedule, http_max));
         let own = [
-            Vec::from_iter(parts.client_routes.iter().map(|routes| routes(client.clone()))),
+            Vec::from_iter(parts.client_routes.iter().map(|routes| routes(client.restricted()))),
             Vec::from_iter(
                 parts.operator_routes.iter().map(|it| it(client.clone(), admin.clone())),
             ),
         ];
-        let routes = http::routes(&shared, Access::new(&tokens), tls, own);
+        let routes = http::routes(&shared, Access::new(tokens, settings.trust()), tls, own);
         let http = HttpPort::start(listener, routes, http_max)?;
         Ok(Self { shared, client_address, http, _backups: backups })
     }

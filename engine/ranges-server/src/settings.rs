@@ -6,23 +6,25 @@ use std::time::Duration;
 
 use engine::{Address, ClientTlsFiles};
 use ranges::Config;
+use ranges::remote::bare::{Role, Trust, check_tokens};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use server_common::config_file::{self, Place};
 use server_common::values::any_format::{boolean, number};
 use server_common::values::duration;
-use server_common::{ordinal, password, ports};
+use server_common::{ordinal, password, ports, secret};
 use toml::{Table, Value};
 
 /// By default, the port for remote clients lies this far below the peer port, and HTTP above it.
 pub(crate) const PORT_OFFSET: u16 = 100;
 const NODE_PLACEHOLDER: &str = "{node}";
-const OWN_KEYS: [&str; 12] = [
+const OWN_KEYS: [&str; 13] = [
     "node_from_hostname",
     "listen_client",
     "listen_http",
     "client_token_file",
     "operator_token_file",
+    "insecure_clients",
     "client_tls",
     "client_connections_max",
     "http_connections_max",
@@ -32,7 +34,7 @@ const OWN_KEYS: [&str; 12] = [
     "backup_nodes",
 ];
 /// The keys of [`Config`] that its defaults leave out.
-const OPTIONAL_KEYS: [&str; 4] = ["auto_join", "listen", "zone", "tls"];
+const OPTIONAL_KEYS: [&str; 5] = ["auto_join", "listen", "zone", "tls", "cluster_secret_file"];
 
 /// A mistake that a restart does not fix.
 #[derive(Debug)]
@@ -55,6 +57,8 @@ pub(crate) struct ServerSettings {
     listen_http: Option<SocketAddr>,
     client_token_file: Files,
     operator_token_file: Files,
+    #[serde(deserialize_with = "boolean")]
+    insecure_clients: bool,
     client_tls: Option<TlsFiles>,
     #[serde(deserialize_with = "number")]
     pub(crate) client_connections_max: usize,
@@ -76,6 +80,7 @@ impl Default for ServerSettings {
             listen_http: None,
             client_token_file: Files::Many(Vec::new()),
             operator_token_file: Files::Many(Vec::new()),
+            insecure_clients: false,
             client_tls: None,
             client_connections_max: 10_000,
             http_connections_max: 4096,
@@ -101,13 +106,6 @@ impl Files {
             Self::Many(paths) => paths,
         }
     }
-
-    fn read(&self, key: &str) -> Result<Vec<String>, String> {
-        self.paths()
-            .iter()
-            .map(|path| read_token(path).map_err(|it| format!("`{key}`: {it}")))
-            .collect()
-    }
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -118,19 +116,13 @@ struct TlsFiles {
     ca: Option<PathBuf>,
 }
 
-/// Both lists are empty, or neither is.
-#[derive(Clone, Default)]
-pub(crate) struct Tokens {
-    pub(crate) clients: Vec<String>,
-    pub(crate) operators: Vec<String>,
-}
-
 /// The scheduled backups of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct BackupSettings {
-    pub(crate) directory: PathBuf,
+    pub(crate) directory: Option<PathBuf>,
     pub(crate) interval: Duration,
     pub(crate) keep: usize,
+    pub(crate) takes_turns: bool,
 }
 
 /// The settings of one node.
@@ -184,8 +176,8 @@ impl Settings {
 
     fn validate(&self) -> Result<(), String> {
         let server = &self.server;
-        if self.has_tokens() == server.operator_token_file.paths().is_empty() {
-            return Err("set both `client_token_file` and `operator_token_file`, or neither".into());
+        if self.has_client_tokens() && server.operator_token_file.paths().is_empty() {
+            return Err("`client_token_file` needs `operator_token_file`; set that too".into());
         }
         for (key, value, min) in [
             ("client_connections_max", server.client_connections_max, 1),
@@ -215,17 +207,33 @@ impl Settings {
         Ok(())
     }
 
-    pub(crate) fn has_tokens(&self) -> bool {
+    fn has_client_tokens(&self) -> bool {
         !self.server.client_token_file.paths().is_empty()
     }
 
-    pub(crate) fn read_tokens(&self) -> Result<Tokens, String> {
-        let clients = self.server.client_token_file.read("client_token_file")?;
-        let operators = self.server.operator_token_file.read("operator_token_file")?;
-        if clients.iter().any(|token| operators.contains(token)) {
-            return Err("a client's token is also an operator's; give them different ones".into());
+    /// An error names the command of `program` that creates a token.
+    pub(crate) fn read_tokens(
+        &self,
+        program: &str,
+    ) -> Result<Vec<(String, Role)>, InvalidSettings> {
+        let mut tokens = Vec::new();
+        for (key, files, role) in [
+            ("client_token_file", &self.server.client_token_file, Role::Client),
+            ("operator_token_file", &self.server.operator_token_file, Role::Operator),
+        ] {
+            let remedy = format!("create a token with `{program} generate secret FILE`");
+            let refuse = |cause| InvalidSettings(format!("`{key}`: {cause}; {remedy}"));
+            for path in files.paths() {
+                tokens.push((read_token(path).map_err(refuse)?, role));
+                check_tokens(&tokens).map_err(|it| refuse(format!("{}: {it}", path.display())))?;
+            }
         }
-        Ok(Tokens { clients, operators })
+        Ok(tokens)
+    }
+
+    pub(crate) fn trust(&self) -> Trust {
+        let has_client_ca = self.server.client_tls.as_ref().is_some_and(|tls| tls.ca.is_some());
+        Trust { has_client_ca, is_insecure: self.server.insecure_clients }
     }
 
     pub(crate) fn operator_token_file(&self) -> Option<&PathBuf> {
@@ -249,7 +257,8 @@ impl Settings {
     pub(crate) fn listen(&self) -> [SocketAddr; 3] {
         let own = self.peer_address();
         let peer = self.config.listen.unwrap_or_else(|| own.listen_addr());
-        let ip: IpAddr = if self.has_tokens() { peer.ip() } else { Ipv4Addr::LOCALHOST.into() };
+        let is_public = self.has_client_tokens() || self.server.insecure_clients;
+        let ip: IpAddr = if is_public { peer.ip() } else { Ipv4Addr::LOCALHOST.into() };
         let client = (ip, own.port().saturating_sub(PORT_OFFSET)).into();
         let http = (ip, own.port().saturating_add(PORT_OFFSET)).into();
         [peer, self.server.listen_client.unwrap_or(client), self.server.listen_http.unwrap_or(http)]
@@ -268,8 +277,8 @@ impl Settings {
         })
     }
 
-    /// Returns the conflict between the ports, or the warnings about them.
-    pub(crate) fn check_ports(&self) -> Result<Vec<String>, InvalidSettings> {
+    /// Returns the warnings about the ports. Fails if two conflict, or if the peer port is open.
+    pub(crate) fn check_ports(&self, program: &str) -> Result<Vec<String>, InvalidSettings> {
         let [peer, client, http] = self.listen();
         for (one, other) in [(peer, client), (peer, http), (client, http)] {
             if ports::conflict(one, other) {
@@ -277,34 +286,46 @@ impl Settings {
                 return Err(InvalidSettings(format!("{one} is used twice; {remedy}")));
             }
         }
-        let open_peer = self.config.tls.is_none().then(|| ports::open_peer_port_warning(peer));
-        let mut warnings = Vec::from_iter(open_peer.flatten());
-        for address in [client, http].into_iter().filter(|it| !it.ip().to_canonical().is_loopback())
-        {
-            if !self.has_tokens() {
-                warnings.push(format!(
-                    "anyone who reaches {address} can read and change all data; set \
-                     `client_token_file` and `operator_token_file`"
-                ));
-            } else if self.server.client_tls.is_none() {
-                warnings.push(format!("tokens reach {address} unencrypted; set [client_tls]"));
-            }
-        }
-        Ok(warnings)
+        let Config { tls, cluster_secret_file, insecure_peers, .. } = &self.config;
+        let is_allowed = tls.is_some() || cluster_secret_file.is_some() || *insecure_peers;
+        secret::check_peer_port(program, peer, is_allowed)
+            .map_err(|refusal| InvalidSettings(refusal.to_string()))?;
+        let is_public = |address: &SocketAddr| !address.ip().to_canonical().is_loopback();
+        let open_peer = Some(peer).filter(|peer| *insecure_peers && is_public(peer));
+        let open_peer = open_peer.map(|peer| open_port_warning("insecure_peers", peer));
+        let of_clients = [client, http].into_iter().filter(is_public);
+        let of_clients = of_clients.filter_map(|address| self.client_port_warning(address));
+        Ok(open_peer.into_iter().chain(of_clients).collect())
     }
 
-    /// Returns `None` unless this node takes scheduled backups.
-    pub(crate) fn backups(&self) -> Option<BackupSettings> {
-        let Self { config, server } = self;
-        let lowest = config.nodes.keys().chain(config.hosts.keys()).min();
-        let is_chosen = match &server.backup_nodes {
-            Some(nodes) => nodes.contains(&config.node),
-            None => lowest == Some(&config.node),
-        };
-        let directory = server.backup_dir.clone().filter(|_| is_chosen)?;
-        let interval = server.backup_interval;
-        Some(BackupSettings { directory, interval, keep: server.backup_keep })
+    fn client_port_warning(&self, address: SocketAddr) -> Option<String> {
+        let Trust { has_client_ca, is_insecure } = self.trust();
+        if self.has_client_tokens() || has_client_ca {
+            let warning = format!("tokens reach {address} unencrypted; set [client_tls]");
+            return self.server.client_tls.is_none().then_some(warning);
+        }
+        Some(match is_insecure {
+            true => open_port_warning("insecure_clients", address),
+            false => format!(
+                "{address} refuses the clients of other machines; set `client_token_file` and \
+                 `operator_token_file`"
+            ),
+        })
     }
+
+    pub(crate) fn backups(&self) -> BackupSettings {
+        let Self { config, server } = self;
+        BackupSettings {
+            directory: server.backup_dir.clone(),
+            interval: server.backup_interval,
+            keep: server.backup_keep,
+            takes_turns: server.backup_nodes.as_ref().is_none_or(|it| it.contains(&config.node)),
+        }
+    }
+}
+
+fn open_port_warning(setting: &str, address: SocketAddr) -> String {
+    format!("`{setting}` is set, so anyone who reaches {address} can read and change all data")
 }
 
 /// Reads a file with one token. HTTP drops the spaces around it, and takes only ASCII.

@@ -83,6 +83,9 @@ pub enum Failure {
     /// A command has [sent](crate::Rows::send) a message, but too many earlier ones are waiting.
     #[error("{0}; their target is down or slow, so retry later")]
     Backlog(String),
+    /// The call bypasses the service's commands, and the caller is no operator.
+    #[error("{0}")]
+    Forbidden(String),
 }
 
 impl Failure {

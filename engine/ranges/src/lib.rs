@@ -90,8 +90,8 @@ pub use error::{Error, Failure};
 pub use limits::{DEPTH_MAX, KEY_BYTES_MAX, REQUEST_BYTES_MAX, VALUE_BYTES_MAX};
 #[cfg(feature = "database")]
 pub use node::{
-    Admin, AdminError, Config, Node, NodeBuilder, NodeStatus, Progress, RangeCheck, RangeStatus,
-    StartError, Status, TestCluster, Tls,
+    Admin, AdminError, Config, LastBackup, Node, NodeBuilder, NodeStatus, Progress, RangeCheck,
+    RangeStatus, StartError, Status, TestCluster, Tls,
 };
 #[cfg(feature = "database")]
 pub use placement::Placement;
@@ -108,7 +108,7 @@ pub mod bare {
     pub use crate::machine::{Machine, Store};
     pub use crate::node::{AdminIo, AdminProcedures, Manifest, metric_prefix};
     pub use crate::placement::{Agent, is_stored, parse_record, read_record, write_record};
-    pub use crate::registry::{RangeInfo, Registry};
+    pub use crate::registry::{BackupReport, RangeInfo, Registry};
     pub use crate::router::{Completion, Router};
     pub use crate::wire::{Entry, Query, decode};
 }

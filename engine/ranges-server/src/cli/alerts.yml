@@ -64,10 +64,31 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value | humanize }} requests or connections per second"
           description: The node is at a limit, or clients have a wrong token.
+      - alert: BackupMissing
+        expr: max by (job, namespace) (PREFIX_backup_timestamp_seconds) == 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: No running node has a scheduled backup
+          description: Set `backup_dir`. If it is set, the nodes' logs give the cause.
       - alert: BackupOverdue
-        expr: PREFIX_backup_age_seconds > 2 * PREFIX_backup_interval_seconds
+        expr: max by (job, namespace) (PREFIX_backup_age_seconds > 2 * PREFIX_backup_interval_seconds)
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The newest backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
-          description: Scheduled backups are failing or slow. The node's log gives the cause.
+          summary: "The cluster has had no backup for {{ $value | humanizeDuration }}"
+          description: Scheduled backups are failing or slow. The nodes' logs give the cause.
+      - alert: BackupsFailing
+        expr: increase(PREFIX_backup_failures_total[1d]) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: "Scheduled backups fail on {{ $labels.instance }}"
+          description: Other nodes take its turns, so it may have no recent backup. Its log gives the cause.
+      - alert: CertificateExpiring
+        expr: >-
+          (PREFIX_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+          or (PREFIX_client_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires within 14 days"
+          description: New connections will then fail. Renew it; `PROGRAM status` names it and its date.

@@ -1,13 +1,14 @@
-//! `generate`: prints the files of a deployment, or writes certificates.
+//! `generate`: prints the files of a deployment, or writes secrets and certificates.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Subcommand;
+use ranges::Config;
 use ranges::bare::metric_prefix;
 use server_common::address::NodeAddresses;
 use server_common::certs::{self, CertsOptions, ClusterNames};
 use server_common::kubernetes::{ManifestOptions, SECCOMP_PROFILE, Schema, SizingRules, Workload};
-use server_common::systemd;
+use server_common::{secret, systemd};
 
 use crate::Result;
 use crate::settings::{Choice, Settings};
@@ -19,7 +20,11 @@ const POD_SETTINGS: &str = r#"auto_join = "@NAME@-{ordinal}.@DOMAIN@"
 listen_http = "0.0.0.0:7900"
 client_token_file = "/etc/@PROGRAM@/tokens/client"
 operator_token_file = "/etc/@PROGRAM@/tokens/operator"
-trim_heap = true"#;
+trim_heap = true
+# The pods take turns. Each keeps its backups on its volume, and needs room for one more.
+backup_dir = "/var/lib/@PROGRAM@/backups"
+backup_interval = "6h"
+backup_keep = 2"#;
 
 /// With the first variable, the commands for operators need no flags in a pod.
 const POD_ENVIRONMENT: &str = r#"env:
@@ -32,6 +37,11 @@ const POD_ENVIRONMENT: &str = r#"env:
 pub(crate) enum Artifact {
     /// Print an example of the configuration file
     Config,
+    /// Write a random cluster secret or token to each new file, which only its owner can read
+    Secret {
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
+    },
     /// Write a CA and a TLS certificate for each node
     Certs(CertsOptions),
     /// Print a systemd service unit that runs this binary
@@ -64,7 +74,13 @@ impl Artifact {
                 let text = include_str!("../../example.toml").replace("PROGRAM", program);
                 text.replace("/shop/", &format!("/{program}/"))
             }
-            Self::Certs(options) => certs::write(&options, "[client_tls]", names)?,
+            Self::Secret { files } => {
+                let create = |path: &PathBuf| {
+                    secret::create(path).map(|()| format!("wrote {}\n", path.display()))
+                };
+                files.iter().map(create).collect::<Result<_, _>>()?
+            }
+            Self::Certs(options) => certificates(&options)?,
             Self::Systemd { config, node, user, binary } => {
                 let config = config.unwrap_or_else(|| format!("/etc/{program}/node.toml").into());
                 let description = format!("{program}, a sharded, replicated service");
@@ -82,15 +98,31 @@ impl Artifact {
     }
 }
 
-fn names(file: &Path) -> Result<ClusterNames> {
-    let config = Settings::read(file, Choice::Any(None))?.config;
+fn certificates(options: &CertsOptions) -> Result<String> {
+    let mut has_secret = false;
+    let report = certs::write(options, "[client_tls]", |file| {
+        let config = Settings::read(file, Choice::Any(None))?.config;
+        has_secret = config.cluster_secret_file.is_some();
+        Ok(names(config))
+    })?;
+    // The list of files is followed by the table `[tls]`, which the secret replaces.
+    Ok(match report.split_once("\n\n") {
+        Some((files, _)) if has_secret => format!(
+            "{files}\n\nKeep ca.key secret and off the nodes. Copy ca.pem, node-N.pem and \
+             node-N.key to node N,\ninto the directory that [client_tls] names.\n"
+        ),
+        _ => report,
+    })
+}
+
+fn names(config: Config) -> ClusterNames {
     let entry = |id: &u64| {
         let peer = config.address_of(*id)?;
         Some(NodeAddresses { id: *id, client: peer.clone(), peer })
     };
     let nodes = config.nodes.keys().chain(config.hosts.keys()).map(entry).collect();
     let domain = Some(config.tls.map_or(config.cluster, |tls| tls.domain));
-    Ok(ClusterNames { nodes, auto_join: config.auto_join, domain })
+    ClusterNames { nodes, auto_join: config.auto_join, domain }
 }
 
 fn manifests(program: &str, options: &ManifestOptions) -> String {

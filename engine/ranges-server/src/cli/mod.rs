@@ -50,7 +50,7 @@ pub(crate) enum Builtin {
         #[command(flatten)]
         target: Target,
     },
-    /// Generate a configuration, certificates, a systemd unit, Kubernetes manifests or alert rules
+    /// Generate a configuration, secrets, certificates, a systemd unit, manifests or alert rules
     #[command(subcommand)]
     Generate(generate::Artifact),
 }

@@ -4,11 +4,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::BytesMut;
 use clap::{Args, value_parser};
-use engine::{NodeId, TlsFiles};
+use engine::{NodeId, TlsFiles, expiry_warning};
 use ranges::{Config, Service};
 use server_common::log::log_to_stderr;
 use server_common::signals::stop_flag;
@@ -70,13 +70,18 @@ pub(super) fn start<S: Service>(parts: &Parts<S>, options: StartOptions) -> Resu
     config.zone = options.zone.filter(|zone| !zone.is_empty()).or(config.zone.take());
     config.validate().map_err(|error| InvalidSettings(error.to_string()))?;
     let node = config.node;
-    for warning in
-        settings.check_ports()?.into_iter().chain(data_dir::warning(&settings.config.data))
+    for warning in settings
+        .check_ports(&parts.name)?
+        .into_iter()
+        .chain(data_dir::warning(&settings.config.data))
     {
         tracing::warn!("{warning}");
     }
     if options.check {
-        check_files(&settings).map_err(InvalidSettings)?;
+        settings.read_tokens(&parts.name)?;
+        for warning in check_files(&settings).map_err(InvalidSettings)? {
+            tracing::warn!("{warning}");
+        }
         print_line!("the configuration of node {node} is valid");
         return Ok(());
     }
@@ -89,18 +94,24 @@ pub(super) fn start<S: Service>(parts: &Parts<S>, options: StartOptions) -> Resu
     serve_until(&stop, vec![server])
 }
 
-fn check_files(settings: &Settings) -> Result<(), String> {
-    settings.read_tokens()?;
+/// Checks the secret and the certificates. Returns a warning for each that expires soon.
+fn check_files(settings: &Settings) -> Result<Vec<String>, String> {
+    settings.config.read_cluster_secret().map_err(|error| error.to_string())?;
+    let mut warnings = Vec::new();
     if let Some(ranges::Tls { cert, key, ca, domain, .. }) = settings.config.tls.clone() {
         let (files, node) = (TlsFiles { cert, key, ca, domain }, NodeId(settings.config.node));
-        shake_hands(&files, node).map_err(|error| format!("[tls]: {error}"))?;
+        let expiry = shake_hands(&files, node).map_err(|error| format!("[tls]: {error}"))?;
+        warnings.extend(expiry.and_then(|at| expiry_warning("peer", at)));
     }
-    let client_tls = settings.client_tls().map(|files| files.load()).transpose();
-    client_tls.map(drop).map_err(|error| format!("[client_tls]: {error}"))
+    if let Some(files) = settings.client_tls() {
+        let tls = files.load().map_err(|error| format!("[client_tls]: {error}"))?;
+        warnings.extend(tls.expires_at().and_then(|at| expiry_warning("client", at)));
+    }
+    Ok(warnings)
 }
 
-/// Connects to the node in memory, as a peer with the same CA would.
-fn shake_hands(files: &TlsFiles, node: NodeId) -> Result {
+/// Connects to the node in memory, as a peer with the same CA would. Returns the expiry.
+fn shake_hands(files: &TlsFiles, node: NodeId) -> Result<Option<SystemTime>> {
     let tls = files.load()?;
     let (mut sender, mut receiver) = (tls.dial(node)?, tls.accept()?);
     while sender.wants_seal() {
@@ -109,7 +120,7 @@ fn shake_hands(files: &TlsFiles, node: NodeId) -> Result {
         receiver.open(&records, &mut BytesMut::new())?;
         (sender, receiver) = (receiver, sender);
     }
-    Ok(())
+    Ok(tls.expires_at())
 }
 
 pub(super) fn dev<S: Service>(parts: &Parts<S>, options: &DevOptions) -> Result {

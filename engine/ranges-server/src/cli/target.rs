@@ -63,7 +63,10 @@ impl Target {
         };
         let own_tls = settings.as_ref().and_then(Settings::client_tls);
         let cluster_ca = settings.as_ref().and_then(|it| Some(it.config.tls.clone()?.ca));
-        let ca = self.ca.clone().or(cluster_ca.filter(|_| own_tls.is_some()));
+        // `generate certs` puts the CA beside the certificates.
+        let generated_ca = own_tls.as_ref().map(|tls| tls.cert.with_file_name("ca.pem"));
+        let own_ca = cluster_ca.or(generated_ca.filter(|path| path.exists()));
+        let ca = self.ca.clone().or(own_ca.filter(|_| own_tls.is_some()));
         if own_tls.is_some() && ca.is_none() {
             return Err("the node uses TLS; name the CA of its certificate with --ca".into());
         }

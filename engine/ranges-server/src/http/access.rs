@@ -1,61 +1,56 @@
 //! Decides who may use a route.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
+use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use ring::digest::{SHA256, digest};
+use ranges::remote::bare::{Denial, Origin, Role, Trust, admit};
 use server_common::http::access::{is_trusted_host, presented_password};
 
 use super::error::HttpError;
-use crate::settings::Tokens;
 
-/// An operator may do all that a client may.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Role {
-    Client,
-    Operator,
+/// Applies the rules of the port for Rust clients, and those for browsers.
+#[derive(Clone)]
+pub(crate) struct Access {
+    tokens: Arc<[(String, Role)]>,
+    trust: Trust,
 }
 
-/// The hash of each token with its role. Comparing hashes does not tell how much of one was right.
-#[derive(Clone)]
-pub(crate) struct Access(Arc<[(Vec<u8>, Role)]>);
-
 impl Access {
-    pub(crate) fn new(Tokens { clients, operators }: &Tokens) -> Self {
-        let clients = clients.iter().map(|token| (token, Role::Client));
-        let all = clients.chain(operators.iter().map(|token| (token, Role::Operator)));
-        Self(all.map(|(token, role)| (hash(token.as_bytes()), role)).collect())
+    pub(crate) fn new(tokens: Vec<(String, Role)>, trust: Trust) -> Self {
+        Self { tokens: tokens.into(), trust }
     }
 
-    fn check(&self, headers: &HeaderMap, needed: Role) -> Result<(), HttpError> {
+    fn check(&self, headers: &HeaderMap, from: IpAddr, needed: Role) -> Result<(), HttpError> {
         // A browser would send the credentials that it has cached for the status page.
         if is_from_another_site(headers) {
             return Err(HttpError::forbidden("pages of other sites may not use this server"));
         }
-        if self.0.is_empty() {
-            let rule = "without tokens, name the host by its IP address or as localhost";
-            return is_trusted_host(headers)
-                .then_some(())
-                .ok_or_else(|| HttpError::forbidden(rule));
-        }
-        let given = presented_password(headers).map(|token| hash(&token));
-        match self.0.iter().find(|(hash, _)| Some(hash) == given.as_ref()) {
-            Some((_, role)) if *role >= needed => Ok(()),
-            Some(_) => Err(HttpError::forbidden("this call needs an operator's token")),
-            None => {
-                let fault = if given.is_some() { "wrong" } else { "missing" };
-                let message = format!("the token is {fault}; send `Authorization: Bearer TOKEN`");
-                Err(HttpError::new(StatusCode::UNAUTHORIZED, "unauthorized", message))
-            }
+        let (token, origin) = (presented_password(headers), self.trust.origin(from));
+        let unauthorized = |fault| {
+            let message = format!("the token is {fault}; send `Authorization: Bearer TOKEN`");
+            HttpError::new(StatusCode::UNAUTHORIZED, "unauthorized", message)
+        };
+        // This makes a browser ask for the token.
+        let lacks_token = token.is_none() && needed == Role::Operator && !self.tokens.is_empty();
+        let token = token.unwrap_or_default();
+        let has_proof =
+            self.trust.has_client_ca || admit(&self.tokens, &token, Origin::Unknown).is_ok();
+        match admit(&self.tokens, &token, origin) {
+            _ if lacks_token => Err(unauthorized("missing")),
+            Ok(_) if !has_proof && !is_trusted_host(headers) => Err(HttpError::forbidden(
+                "without a token, name the host by its IP address or as localhost",
+            )),
+            Ok(role) if role >= needed => Ok(()),
+            Ok(_) => Err(HttpError::forbidden("this call needs an operator's token")),
+            Err(Denial::MissingToken) => Err(unauthorized("missing")),
+            Err(Denial::WrongToken) => Err(unauthorized("wrong")),
+            Err(denial @ Denial::NotLocal) => Err(HttpError::forbidden(&denial.to_string())),
         }
     }
-}
-
-fn hash(token: &[u8]) -> Vec<u8> {
-    digest(&SHA256, token).as_ref().to_vec()
 }
 
 /// Browsers name the origin of every request that can change anything.
@@ -67,10 +62,11 @@ fn is_from_another_site(headers: &HeaderMap) -> bool {
 
 pub(super) async fn guard(
     State((access, needed)): State<(Access, Role)>,
+    ConnectInfo(from): ConnectInfo<SocketAddr>,
     request: Request,
     next: Next,
 ) -> Response {
-    let Err(error) = access.check(request.headers(), needed) else {
+    let Err(error) = access.check(request.headers(), from.ip(), needed) else {
         return next.run(request).await;
     };
     let mut response = error.into_response();

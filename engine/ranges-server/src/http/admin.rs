@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::{Path, State};
+use axum::extract::{ConnectInfo, Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use clap::Subcommand;
@@ -170,6 +170,7 @@ pub(super) fn unavailable(error: AdminError) -> HttpError {
 pub(super) async fn call<S: Service>(
     State(shared): State<Arc<Shared<S>>>,
     Path(name): Path<String>,
+    ConnectInfo(caller): ConnectInfo<SocketAddr>,
     body: Body,
 ) -> Result<Response, HttpError> {
     let fields: Option<Value> = parse_json("body", &shared.admission.read_body(body).await?)?;
@@ -179,7 +180,7 @@ pub(super) async fn call<S: Service>(
     let permit = permit.map_err(|_| HttpError::overloaded("too many admin calls are running"))?;
     let (sender, mut lines) = unbounded_channel();
     let run = move || {
-        tracing::info!(?call, "running an operator's call");
+        tracing::info!(?call, %caller, "running an operator's call");
         let result = call.run(&shared, |progress| drop(sender.send(Line::Progress(progress))));
         drop(sender.send(result.map_or_else(|it| Line::Error(it.to_string()), Line::Result)));
         drop(permit);

@@ -47,6 +47,7 @@ impl From<Failure> for HttpError {
         let (status, kind) = match failure {
             Failure::Malformed(_) => (StatusCode::BAD_REQUEST, "malformed"),
             Failure::InvalidId(_) => (StatusCode::BAD_REQUEST, "invalid_id"),
+            Failure::Forbidden(_) => (StatusCode::FORBIDDEN, "forbidden"),
             Failure::Expired => (StatusCode::GONE, "expired"),
             Failure::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
             Failure::Overloaded => (StatusCode::TOO_MANY_REQUESTS, "overloaded"),

@@ -1,6 +1,7 @@
 //! The probes and the metrics.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use axum::extract::State;
@@ -8,13 +9,15 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use engine::prometheus::{Kind, describe, sample};
 use engine::{ClusterHealth, GroupSpec, NodeId, NodeView, ReplicaFault};
-use ranges::Service;
 use ranges::bare::{HOME, metric_prefix};
+use ranges::{LastBackup, Service};
+use server_common::backup_names::unix_seconds;
 use server_common::http::readiness::{Observation, REPLY_TIMEOUT, Readiness, Verdict};
 use server_common::text::named;
 
 use super::error::HttpError;
 use super::{Shared, blocking};
+use crate::backups::Schedule;
 
 const STOPPING: &str = "the node is stopping";
 
@@ -97,18 +100,17 @@ impl<S: Service> Shared<S> {
             in_flight,
         );
         add("http_refusals_total", Kind::Counter, "HTTP requests refused at a limit.", refusals);
-        if let Some(backups) = &self.backups {
-            let help = "Age of the newest scheduled backup or, without one, of the process.";
-            add("backup_age_seconds", Kind::Gauge, help, backups.age().as_secs());
-            let interval = backups.interval().as_secs();
-            add("backup_interval_seconds", Kind::Gauge, "Interval of scheduled backups.", interval);
-            add(
-                "backup_failures_total",
-                Kind::Counter,
-                "Failed scheduled backups.",
-                backups.failures(),
-            );
-        }
+        let age = LastBackup::of(&self.admin.backup_reports()).map(|last| last.age_seconds);
+        let Schedule { interval, started_at, failures } = &*self.backups;
+        let help = "Unix time of the newest scheduled backup on a running node; 0 without one.";
+        let time = age.map_or(0, |age| unix_seconds().saturating_sub(age));
+        add("backup_timestamp_seconds", Kind::Gauge, help, time);
+        let help = "Age of that backup or, without one, of the process.";
+        add("backup_age_seconds", Kind::Gauge, help, age.unwrap_or(started_at.elapsed().as_secs()));
+        let help = "Interval of the cluster's scheduled backups.";
+        add("backup_interval_seconds", Kind::Gauge, help, interval.as_secs());
+        let help = "Scheduled backups that have failed on this node.";
+        add("backup_failures_total", Kind::Counter, help, failures.load(Relaxed));
         Ok(page)
     }
 }

@@ -16,13 +16,13 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Router, middleware};
 use engine::ClientTls;
+use ranges::remote::bare::Role;
 use ranges::{Admin, Client, Config, Node, Service};
 use server_common::http::listener::Routes;
 use server_common::http::readiness::Probes;
 use tokio::sync::Semaphore;
 
 pub(crate) use self::access::Access;
-use self::access::Role;
 pub(crate) use self::admin::{AdminCall, Line};
 use self::error::HttpError;
 use self::input::Admission;
@@ -40,7 +40,7 @@ pub(crate) struct Shared<S: Service> {
     node: RwLock<Option<Node<S>>>,
     client: Client<S>,
     admin: Admin,
-    backups: Option<Arc<Schedule>>,
+    backups: Arc<Schedule>,
     admission: Admission,
     admin_calls: Arc<Semaphore>,
     readiness: Probes,
@@ -52,7 +52,7 @@ impl<S: Service> Shared<S> {
         program: &str,
         config: Config,
         node: Node<S>,
-        backups: Option<Arc<Schedule>>,
+        backups: Arc<Schedule>,
         connections_max: usize,
     ) -> Self {
         Self {

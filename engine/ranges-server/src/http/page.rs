@@ -57,8 +57,11 @@ fn page<S: Service>(shared: &Shared<S>, status: &Status) -> Markup {
                 p {
                     "Seen from node " (shared.config.node) "."
                     " Automatic placement is " (placement) "."
-                    @if let Some(backups) = &shared.backups {
-                        " Time since a scheduled backup: " (backups.age().as_secs() / 60) " min."
+                    @if let Some(last) = &status.last_backup {
+                        " The last scheduled backup is " (last.age_seconds / 60) " min old,"
+                        " on node " (last.node) "."
+                    } @else {
+                        " There is no scheduled backup."
                     }
                 }
                 @if status.warnings.is_empty() {

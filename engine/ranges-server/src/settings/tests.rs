@@ -11,25 +11,27 @@ fn parse(text: &str) -> Result<String, String> {
 #[test]
 fn one_file_serves_all_nodes() {
     let [first, second] = [1, 2].map(|it| Settings::parse(EXAMPLE, Choice::Own(Some(it))).unwrap());
-    assert_eq!(second.config.tls.as_ref().unwrap().cert, Path::new("/etc/shop/node-2.pem"));
-    assert_eq!(first.backups().unwrap().interval, Duration::from_secs(6 * 3600));
-    assert!(second.backups().is_none());
+    assert_eq!(second.client_tls().unwrap().cert, Path::new("/etc/shop/node-2.pem"));
+    assert_eq!(first.backups().interval, Duration::from_secs(6 * 3600));
+    assert!(first.backups().takes_turns && second.backups().takes_turns);
     assert!(Settings::parse(EXAMPLE, Choice::Own(None)).unwrap_err().contains("--node"));
     assert_eq!(Settings::parse(EXAMPLE, Choice::Any(None)).unwrap().config.node, 1);
 }
 
 #[test]
 fn without_tokens_only_the_peer_port_leaves_loopback() {
-    let text = "node = 1\ndata = 'd'\nnodes.1 = '192.0.2.1:7800'\n";
+    let text = "node = 1\ndata = 'd'\nnodes.1 = '192.0.2.1:7800'\ninsecure_peers = true\n";
     let listen = |more: &str| {
         let settings = Settings::parse(&format!("{text}{more}"), Choice::Own(None)).unwrap();
-        (settings.listen().map(|it| it.to_string()), settings.check_ports().unwrap().len())
+        (settings.listen().map(|it| it.to_string()), settings.check_ports("shop").unwrap().len())
     };
     assert_eq!(
         listen(""),
         (["192.0.2.1:7800", "127.0.0.1:7700", "127.0.0.1:7900"].map(Into::into), 1)
     );
     let (addresses, warnings) = listen("client_token_file = 'a'\noperator_token_file = ['b', 'c']");
+    assert_eq!((&*addresses[1], &*addresses[2], warnings), ("192.0.2.1:7700", "192.0.2.1:7900", 3));
+    let (addresses, warnings) = listen("insecure_clients = true");
     assert_eq!((&*addresses[1], &*addresses[2], warnings), ("192.0.2.1:7700", "192.0.2.1:7900", 3));
     let (addresses, warnings) = listen("listen_http = '0.0.0.0:80'");
     assert_eq!((&*addresses[2], warnings), ("0.0.0.0:80", 2));
@@ -69,7 +71,7 @@ fn a_mistake_gets_its_cause() {
         (replace("example:7800", "example"), "host:port"),
         (format!("```toml\n{EXAMPLE}```"), "line 1: this is a code fence"),
         (replace("2 = ", "1 = "), "duplicate key"),
-        (replace("operator_token_file", "#"), "or neither"),
+        (replace("operator_token_file", "#"), "needs `operator_token_file`"),
     ] {
         let error = parse(&text).unwrap_err();
         assert!(error.contains(cause), "{cause}: {error}");

@@ -1,6 +1,6 @@
 """Appends to lists and reads them over HTTPS, until a file exists. Prints the history.
 
-Usage: client.py DOMAIN CA_FILE STOP_FILE. See history.rs for the format.
+Usage: TOKEN=... client.py DOMAIN CA_FILE STOP_FILE. See history.rs for the format.
 """
 
 import http.client
@@ -21,7 +21,7 @@ CONTEXT = ssl.create_default_context(cafile=CA_FILE)
 def send(path: str, steps: list[dict[str, object]]) -> list[str | None]:
     """Repeats a request on any node, under one ID, until it has a reply."""
     headers = {
-        "Authorization": "Bearer of-client",
+        "Authorization": f"Bearer {os.environ['TOKEN']}",
         "Request-Id": f"{time.time_ns() // 1_000_000}-{uuid.uuid4().hex}",
     }
     while True:

@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test fails by panicking")]
 
+mod access;
+mod backups;
 mod dev;
+mod expiry;
 mod extensions;
 mod history;
 mod limits;
@@ -12,3 +15,4 @@ mod scans;
 mod secured;
 #[path = "../../src/bin/range-store/service.rs"]
 mod service;
+mod strangers;

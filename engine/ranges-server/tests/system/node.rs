@@ -28,6 +28,18 @@ pub(crate) fn spawn(dir: &Path, line: &str, ready: &str) -> Process {
     process
 }
 
+/// Returns the secret or the token in a file of `dir`.
+pub(crate) fn secret(dir: &Path, name: &str) -> String {
+    std::fs::read_to_string(dir.join(name)).unwrap().trim().to_owned()
+}
+
+/// Returns a metric of `range-store` that has no labels.
+pub(crate) fn metric(page: &str, name: &str) -> u64 {
+    let prefix = format!("range_store_{name} ");
+    let value = page.lines().find_map(|line| line.strip_prefix(&prefix));
+    value.unwrap_or_else(|| panic!("{name} is missing in {page}")).parse().unwrap()
+}
+
 /// Returns the status and the body of a response.
 pub(crate) fn curl(url: &str, options: &[&str]) -> (u16, String) {
     let mut command = Command::new("curl");

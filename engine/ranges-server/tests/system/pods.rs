@@ -21,6 +21,7 @@ use crate::service::{Command, Store};
 /// In a copy of the test: the arguments of the older program, or the stop file of the client.
 const ARGUMENTS: &str = "OLDER_ARGUMENTS";
 const STOP_FILE: &str = "CLIENT_STOP_FILE";
+const TOKEN_FILE: &str = "/etc/range-store/tokens/client";
 const CA: &str = "/etc/range-store/tls/ca.crt";
 
 /// The service before it had `Expire`.
@@ -49,7 +50,8 @@ fn play_role() -> bool {
         return true;
     }
     let Ok(stop) = env::var(STOP_FILE) else { return false };
-    let options = ConnectOptions::new().token("of-client").tls_ca(env::var("CA").unwrap());
+    let [token, ca] = ["TOKEN", "CA"].map(|name| env::var(name).unwrap());
+    let options = ConnectOptions::new().token(token).tls_ca(ca);
     let client = connect(&format!("db-0.{DOMAIN}:7700"), options).wait().unwrap();
     run_client(&client.with_timeout(std::time::Duration::from_secs(300)), Path::new(&stop));
     true
@@ -71,9 +73,14 @@ fn operate(shell: &Shell, line: &str) -> String {
     wait_for(line, || shell.run(120, PROGRAM, line))
 }
 
+fn client_token(shell: &Shell) -> String {
+    shell.run(60, "cat", TOKEN_FILE).unwrap().trim().to_owned()
+}
+
 fn post(shell: &Shell, path: &str, body: &str) -> String {
+    let token = client_token(shell);
     let line =
-        format!("-s --cacert {CA} -u :of-client -d {body} https://db-0.{DOMAIN}:7900/v1/{path}");
+        format!("-s --cacert {CA} -u :{token} -d {body} https://db-0.{DOMAIN}:7900/v1/{path}");
     shell.run(60, "curl", &line).unwrap()
 }
 
@@ -109,6 +116,7 @@ fn pods_start_grow_lose_a_disk_upgrade_shrink_and_are_restored() {
     for key in ["b", "m", "y"] {
         operate(&shell, &format!("admin split {key}"));
     }
+    await_status(&shell, "the manifests schedule backups", |it| it.last_backup.is_some());
     operate(&shell, "admin placement merge_bytes=0 cooldown_ms=200ms");
 
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/client.py");
@@ -117,7 +125,7 @@ fn pods_start_grow_lose_a_disk_upgrade_shrink_and_are_restored() {
         format!("python3 {script} {DOMAIN} {CA} {}", stop.display()),
     ];
     let clients = lines.map(|line| {
-        let shell = shell.clone();
+        let (shell, line) = (shell.clone(), format!("TOKEN={} {line}", client_token(&shell)));
         thread::spawn(move || shell.run(900, "env", &line))
     });
     grow_and_upgrade(&mut pods, &shell);

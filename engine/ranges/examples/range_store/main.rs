@@ -21,6 +21,9 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 struct Settings {
     client_address: SocketAddr,
     admin_address: SocketAddr,
+    /// Allows addresses beyond loopback, although neither port has authentication.
+    #[serde(default)]
+    insecure_clients: bool,
     ranges: ranges::Config,
 }
 
@@ -47,7 +50,14 @@ fn start(config: ranges::Config) -> Result<Node<service::Store>> {
 pub(crate) fn run(path: &str) -> Result {
     tracing_subscriber::fmt::init();
     let text = fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))?;
-    let Settings { client_address, admin_address, mut ranges } = toml::from_str(&text)?;
+    let Settings { client_address, admin_address, insecure_clients, mut ranges } =
+        toml::from_str(&text)?;
+    for address in [client_address, admin_address] {
+        if !address.ip().is_loopback() && !insecure_clients {
+            let remedy = "use a loopback address, or set `insecure_clients = true`";
+            return Err(format!("refusing to open {address} to anyone; {remedy}").into());
+        }
+    }
     // This program has little heap of its own, so a trim is short.
     ranges.trim_heap = true;
     let operators = TcpListener::bind(admin_address)

@@ -41,10 +41,11 @@ impl<S: Service> Client<S> {
         })
     }
 
-    /// Deletes a failed command. Repeating the call does no harm.
+    /// Deletes a failed command. Repeating the call does no harm. The node logs it, and a remote
+    /// client needs an operator's token.
     pub fn discard(&self, failed: &FailedCommand<S>) -> Pending<(), S::Error> {
         let item = Box::new((failed.key.clone(), failed.name.clone()));
-        self.submit(Ok((Operation::Discard(item), failed.key.len())), |_| Ok(()))
+        self.submit_destructive(Ok((Operation::Discard(item), failed.key.len())))
     }
 }
 

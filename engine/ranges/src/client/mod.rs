@@ -3,6 +3,7 @@
 mod failures;
 pub(crate) mod inbox;
 mod pending;
+mod role;
 mod scan;
 mod snapshot;
 mod task;
@@ -21,6 +22,7 @@ pub use self::failures::FailedCommand;
 use self::inbox::{Inbox, Queue, Reply};
 use self::pending::{Decoder, all_replies, one_reply, page};
 pub use self::pending::{Page, Pending, Waitable};
+pub use self::role::Role;
 pub use self::scan::{BlockingScan, Scan, ScanError};
 pub use self::snapshot::Snapshot;
 pub(crate) use self::snapshot::check_life;
@@ -80,6 +82,7 @@ impl Routers {
 pub struct Client<S> {
     routers: Arc<Routers>,
     timeout: Duration,
+    role: Role,
     service: PhantomData<fn() -> S>,
 }
 
@@ -162,19 +165,26 @@ impl<S: Service> Client<S> {
 
     /// Deletes all keys of `range` with their rows and timers, without calling the service. Its
     /// time depends on the number of ranges, and hardly on their size. It goes on when the disks
-    /// are full.
+    /// are full. The node logs the call, and a remote client needs an operator's token.
     ///
     /// It deletes the keys in ascending order, each of them atomically, but not all at one instant.
     /// After an error that [may have been applied](Failure::may_have_been_applied), repeat it.
     pub fn delete_keys(&self, range: impl Into<KeyRange>) -> Pending<(), S::Error> {
         let range = range.into();
-        self.submit(check_bounds(&range).map(|()| (Operation::Clear(range.into()), 0)), |_| Ok(()))
+        self.submit_destructive(check_bounds(&range).map(|()| (Operation::Clear(range.into()), 0)))
     }
 
     /// Returns a client whose requests end after `timeout`.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
+    }
+
+    /// Returns a client with the rights of a client's token: [`Client::delete_keys`] and
+    /// [`Client::discard`] fail with [`Failure::Forbidden`].
+    #[must_use]
+    pub fn restricted(&self) -> Self {
+        Self { role: Role::Client, ..self.clone() }
     }
 
     /// Starts a router on each shard of `engine`.
@@ -194,7 +204,7 @@ impl<S: Service> Client<S> {
             })?;
         }
         let routers = Arc::new(Routers { queues, registry: Arc::clone(registry) });
-        Ok(Self { routers, timeout, service: PhantomData })
+        Ok(Self { routers, timeout, role: Role::Operator, service: PhantomData })
     }
 
     /// Returns a client whose operations wait in the inbox.
@@ -203,7 +213,7 @@ impl<S: Service> Client<S> {
     pub fn detached(timeout: Duration) -> (Self, Inbox) {
         let inbox = Inbox::default();
         let routers = Arc::new(Routers { queues: vec![inbox.queue()], registry: Arc::default() });
-        (Self { routers, timeout, service: PhantomData }, inbox)
+        (Self { routers, timeout, role: Role::Operator, service: PhantomData }, inbox)
     }
 
     /// Returns the name, the help text and the value of each counter.
@@ -216,6 +226,11 @@ impl<S: Service> Client<S> {
     fn submit<T>(&self, operation: Encoded, decode: Decoder<T>) -> Pending<T, S::Error> {
         let is_write = operation.as_ref().is_ok_and(|(operation, _)| operation.is_write());
         Pending::new(self.push(operation, self.timeout), decode, is_write)
+    }
+
+    fn submit_destructive(&self, operation: Encoded) -> Pending<(), S::Error> {
+        let authorize = |it: (Operation, _)| self.role.authorize(&it.0, &"local").map(|()| it);
+        self.submit(operation.and_then(authorize), |_| Ok(()))
     }
 
     /// Passes an operation to one of the routers.

@@ -198,6 +198,7 @@ impl Reader {
                     None => wire::append(reply, &cluster_warnings.read()),
                 }
             }
+            Some(Query::Backups) => wire::append(reply, &self.store.registry().backups().report()),
             Some(Query::ReclaimSpace) => {
                 wire::append(reply, &self.store.storage().reclaim_space().map(|()| true)?)
             }

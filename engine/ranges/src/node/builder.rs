@@ -13,7 +13,7 @@ use super::{Admin, Config, Node, Parts, StartError};
 use crate::client::Client;
 use crate::health::Quarantine;
 use crate::machine::Store;
-use crate::remote::bare::{Gateway, Member};
+use crate::remote::bare::{Gateway, Member, check_tokens};
 use crate::remote::{ServeOptions, Server};
 use crate::service::Service;
 use crate::storage::{DiskStorage, Storage};
@@ -90,6 +90,9 @@ impl<S: Service> NodeBuilder<S> {
     /// # Errors
     /// A [`StartError`] with the cause. Nothing is left running.
     pub fn start(mut self) -> Result<Node<S>, StartError> {
+        if let Some(secret) = self.config.read_cluster_secret()? {
+            self.engine_config.cluster_secret = Some(secret);
+        }
         self.validate()?;
         // The shards share their port, so they would not notice another process on it.
         if let Some(ServeOptions { address, .. }) = &mut self.serve {
@@ -143,6 +146,10 @@ impl<S: Service> NodeBuilder<S> {
     fn validate(&self) -> Result<(), StartError> {
         self.config.validate()?;
         self.engine_config.validate()?;
+        self.serve.iter().try_for_each(|it| check_tokens(&it.tokens)).map_err(|cause| {
+            let remedy = "give each role its own random token, as from `openssl rand -hex 32`";
+            StartError::Config(format!("`ServeOptions`: {cause}; {remedy}"))
+        })?;
         if S::VERSION == u8::MAX {
             return Err(StartError::Config("`Service::VERSION` is 255; expected 0 to 254".into()));
         }
@@ -218,6 +225,9 @@ fn name_settings(config: &Config, error: engine::StartError) -> StartError {
                 "{setting}, but the data directory {data:?} was created with another value; set \
                  that value, or correct `data`"
             ))
+        }
+        engine::StartError::OpenPeerPort(refusal) => {
+            engine::StartError::from(refusal.with_setting("cluster_secret_file")).into()
         }
         error => error.into(),
     }

@@ -1,11 +1,13 @@
 //! A node's metrics in the Prometheus text format.
 
+use std::time::UNIX_EPOCH;
+
 use engine::Engine;
 use engine::prometheus::{Kind, describe, sample};
 
 use super::Parts;
 use crate::registry::Kind as Damage;
-use crate::registry::RangeInfo;
+use crate::registry::{ClientPort, RangeInfo};
 use crate::service::Service;
 use crate::wire::Backlog;
 
@@ -26,6 +28,10 @@ pub(super) fn render<S: Service>(prefix: &str, engine: &Engine, parts: &Parts<S>
         add("remote_connections", Kind::Gauge, "Open connections of remote clients.", connections);
         let help = "Connections of remote clients that were refused, or closed after a timeout.";
         add("remote_refusals_total", Kind::Counter, help, refusals);
+        let expiry = parts.store.registry().client_port().and_then(ClientPort::certificate_expiry);
+        let seconds = expiry.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+        let help = "Unix time at which the certificate for clients expires; 0 if there is none.";
+        add("client_certificate_expiry_timestamp_seconds", Kind::Gauge, help, seconds.as_secs());
     }
     let ranges = parts.store.registry().ranges();
     let sum = |of: fn(&RangeInfo) -> u64| ranges.iter().map(|(_, info)| of(info)).sum();

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use engine::Engine;
 
 pub use self::admin::{
-    Admin, AdminIo, AdminProcedures, Manifest, NodeStatus, Progress, RangeCheck, RangeStatus,
-    Status,
+    Admin, AdminIo, AdminProcedures, LastBackup, Manifest, NodeStatus, Progress, RangeCheck,
+    RangeStatus, Status,
 };
 use self::agent::AgentThread;
 pub use self::builder::NodeBuilder;

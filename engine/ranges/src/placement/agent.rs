@@ -260,7 +260,7 @@ impl Agent {
         }
         if now_ms >= self.next_warnings_ms {
             self.next_warnings_ms = now_ms + WARNINGS_INTERVAL_MS;
-            let warnings = local_warnings(&registry, view.node().0);
+            let warnings = local_warnings(&registry, view);
             if !warnings.is_empty() {
                 let query = Query::Warnings(Some((view.node().0, warnings))).encode();
                 self.request_unless_in_flight(Sender::Warnings, HOME, Op::Read(query));

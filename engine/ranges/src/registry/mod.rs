@@ -1,9 +1,11 @@
 //! What a node knows about its replicas, for the autopilot, the repair and the metrics: their sizes
 //! and load, their `activity`, their `incidents` of damage, the resulting `warnings`, their `pins`
-//! for snapshots, their `history` of writes, and the `agenda` of each leader.
+//! for snapshots, their `history` of writes, and the `agenda` of each leader. It also has the
+//! report on the node's scheduled `backups`.
 
 mod activity;
 mod agenda;
+mod backups;
 mod history;
 mod incidents;
 mod mail;
@@ -21,11 +23,13 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::activity::{Activity, Call, Pin, RunningGuard};
 pub(crate) use self::agenda::{Agenda, AgendaHandle};
+pub use self::backups::BackupReport;
+pub(crate) use self::backups::LocalBackups;
 pub(crate) use self::history::{History, NewWrites, key_hash};
 pub(crate) use self::incidents::{Damage, Incidents, Kind};
 use self::mail::Mail;
 pub(crate) use self::pins::{PIN_LEASE_MS, PinnedRange, Pins, SNAPSHOTS_MAX};
-pub(crate) use self::warnings::{ClusterWarnings, local_warnings};
+pub(crate) use self::warnings::{ClientPort, ClusterWarnings, local_warnings};
 use crate::agreement::Agreement;
 use crate::bounds::{Bounds, HOME, copy};
 use crate::home::Home;
@@ -210,6 +214,8 @@ pub struct Registry {
     pins: Pins,
     mail: Mail,
     cluster_warnings: ClusterWarnings,
+    client_port: OnceLock<ClientPort>,
+    backups: LocalBackups,
     query_limit: OnceLock<Duration>,
     /// Set by [`TestCluster`](crate::TestCluster).
     clock_ahead_ms: AtomicU64,
@@ -280,6 +286,18 @@ impl Registry {
 
     pub(crate) fn cluster_warnings(&self) -> &ClusterWarnings {
         &self.cluster_warnings
+    }
+
+    pub(crate) fn client_port(&self) -> Option<&ClientPort> {
+        self.client_port.get()
+    }
+
+    pub(crate) fn set_client_port(&self, port: ClientPort) {
+        self.client_port.get_or_init(|| port);
+    }
+
+    pub(crate) fn backups(&self) -> &LocalBackups {
+        &self.backups
     }
 
     /// Returns the time after which a call of the service counts as too slow.

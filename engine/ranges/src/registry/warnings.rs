@@ -2,8 +2,11 @@
 //! group every second, and `Admin::status` reads them there.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+
+use engine::{ClientTls, NodeView, expiry_warning};
 
 use super::{Gauges, Registry};
 use crate::sync::lock;
@@ -48,8 +51,34 @@ impl ClusterWarnings {
     }
 }
 
+/// The protection of the port for remote clients, which the engine does not know.
+#[derive(Debug)]
+pub(crate) struct ClientPort {
+    /// Its address, if it admits anyone.
+    pub(crate) open_at: Option<SocketAddr>,
+    pub(crate) tls: Option<ClientTls>,
+}
+
+impl ClientPort {
+    pub(crate) fn certificate_expiry(&self) -> Option<SystemTime> {
+        self.tls.as_ref()?.expires_at()
+    }
+
+    fn warnings(&self) -> impl Iterator<Item = String> {
+        let open = self.open_at.map(|address| {
+            format!(
+                "`insecure_clients` is set, so anyone who reaches {address} can read and change \
+                 all data; use tokens, and remove that setting"
+            )
+        });
+        open.into_iter()
+            .chain(self.certificate_expiry().and_then(|it| expiry_warning("client", it)))
+    }
+}
+
 /// Returns the warnings of this node.
-pub(crate) fn local_warnings(registry: &Registry, node: u64) -> Vec<String> {
+pub(crate) fn local_warnings(registry: &Registry, view: &NodeView) -> Vec<String> {
+    let node = view.node().0;
     let (mut warnings, mut oldest, mut has_slow_call) = (Vec::new(), None, false);
     for (group, gauges) in registry.gauges() {
         let (range, activity) = (group.number(), gauges.activity());
@@ -76,6 +105,9 @@ pub(crate) fn local_warnings(registry: &Registry, node: u64) -> Vec<String> {
         );
         warnings.insert(0, warning);
     }
+    let of_client_port = registry.client_port().into_iter().flat_map(ClientPort::warnings);
+    let of_ports = view.security_warnings().into_iter().chain(of_client_port);
+    warnings.splice(0..0, of_ports.map(|warning| format!("node {node}: {warning}")));
     warnings.splice(0..0, registry.incidents().warnings(node));
     if warnings.len() > WARNINGS_MAX {
         let others = warnings.drain(WARNINGS_MAX..).count();

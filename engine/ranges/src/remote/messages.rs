@@ -18,7 +18,9 @@ use crate::wire::{self, Action, Claim, Draft};
 
 pub(super) const PREFACE: &[u8] = b"ranges\r\n";
 /// The newest version of the protocol. Both ends use the lower of theirs.
-pub(super) const VERSION: u8 = 1;
+pub(super) const VERSION: u8 = 2;
+/// The version that has added [`Failure::Forbidden`](crate::Failure::Forbidden).
+pub(super) const FORBIDDEN_VERSION: u8 = 2;
 pub(super) const HELLO_BYTES_MAX: usize = 20 << 10;
 /// It exceeds the limit of a request, because a commit also names the keys that it has scanned.
 pub(super) const CALL_BYTES_MAX: usize = 16 << 20;

@@ -9,7 +9,7 @@
 //! use ranges::kv::{Get, KeyValue};
 //! use ranges::remote::{ConnectOptions, connect};
 //!
-//! let options = ConnectOptions::new().token("a long random text");
+//! let options = ConnectOptions::new().token(std::env::var("TOKEN")?);
 //! let kv = connect::<KeyValue>("db-0.example:7700,db-1.example:7700", options).wait()?;
 //! println!("{:?}", kv.read("colour", Get).wait()?);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -19,6 +19,7 @@
 
 // `dispatcher` and `responder` are the two ends of the protocol in `messages`. They perform no I/O,
 // so the simulator runs them too. `connect` with `driver`, and `server`, give them sockets.
+mod access;
 mod channel;
 mod connect;
 mod dispatcher;
@@ -33,10 +34,12 @@ pub use self::connect::{ConnectError, ConnectOptions, Connecting, connect};
 pub use self::server::ServeOptions;
 pub(crate) use self::server::Server;
 
-/// The two ends of a connection, for the simulator.
+/// The two ends of a connection, for the simulator, and the rules of access, for the server.
 #[doc(hidden)]
 pub mod bare {
+    pub use super::access::{Denial, Origin, Trust, admit, check_tokens};
     pub use super::dispatcher::{Action, Dispatcher, Target};
     pub use super::messages::Member;
     pub use super::responder::{Clocks, Gateway, Responder};
+    pub use crate::client::Role;
 }

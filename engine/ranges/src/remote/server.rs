@@ -11,12 +11,17 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use engine::{ClientTls, Engine, Secure, ShardHandle, ShardListener, ShardStream, Sleep, TlsError};
+use engine::{
+    ClientTls, ClientTlsFiles, Engine, Secure, ShardHandle, ShardListener, ShardStream, Sleep,
+    TlsError,
+};
 use futures_lite::{AsyncRead, AsyncWrite};
 
+use super::access::Trust;
 use super::channel::Channel;
 use super::responder::{Clocks, Gateway, Responder};
-use crate::registry::Registry;
+use crate::client::Role;
+use crate::registry::{ClientPort, Registry};
 
 /// The time for the TLS handshake and the hello.
 const HELLO_TIMEOUT_MS: u64 = 10_000;
@@ -31,27 +36,61 @@ const READ_BYTES: usize = 64 << 10;
 #[must_use]
 pub struct ServeOptions {
     pub(crate) address: SocketAddr,
-    pub(crate) tokens: Vec<String>,
+    pub(crate) tokens: Vec<(String, Role)>,
     tls: Option<ClientTls>,
+    trust: Trust,
     connections_max: u64,
 }
 
 impl ServeOptions {
-    /// Listens on `address`, **without authentication**. The node tells clients this address or, if
-    /// it is a wildcard, the host of its peer address. Port 0 picks a free port.
+    /// Listens on `address`. Without a [token](Self::token) or a [client CA](Self::tls_files), it
+    /// serves only clients that connect through loopback.
+    ///
+    /// The node tells clients this address or, if it is a wildcard, the host of its peer address.
+    /// Port 0 picks a free port.
     pub fn new(address: SocketAddr) -> Self {
-        Self { address, tokens: Vec::new(), tls: None, connections_max: 10_000 }
+        let (tokens, tls, trust) = Default::default();
+        Self { address, tokens, tls, trust, connections_max: 10_000 }
     }
 
     /// Admits only clients with this token, or with that of another call. Two allow a rotation.
+    /// The node does not start if a token has fewer than 16 characters.
     pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.tokens.push(token.into());
+        self.tokens.push((token.into(), Role::Client));
         self
     }
 
-    /// Requires TLS.
-    pub fn tls(self, tls: ClientTls) -> Self {
-        Self { tls: Some(tls), ..self }
+    /// Admits operators with this token. Only they may call [`delete_keys`] and [`discard`], which
+    /// bypass the service. On a node without any token, local clients count as operators.
+    ///
+    /// [`delete_keys`]: crate::Client::delete_keys
+    /// [`discard`]: crate::Client::discard
+    pub fn operator_token(mut self, token: impl Into<String>) -> Self {
+        self.tokens.push((token.into(), Role::Operator));
+        self
+    }
+
+    /// Treats every client as local. Without a token, anyone who reaches the port can then read,
+    /// change and delete all data.
+    pub fn insecure_clients(mut self, is_insecure: bool) -> Self {
+        self.trust.is_insecure = is_insecure;
+        self
+    }
+
+    /// Requires TLS. Clients on other machines still need a token.
+    pub fn tls(mut self, tls: ClientTls) -> Self {
+        (self.tls, self.trust.has_client_ca) = (Some(tls), false);
+        self
+    }
+
+    /// Requires TLS with these files. If they have a `ca` and the node has no token for clients, a
+    /// certificate from that CA admits a client.
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid.
+    pub fn tls_files(mut self, files: &ClientTlsFiles) -> Result<Self, TlsError> {
+        (self.tls, self.trust.has_client_ca) = (Some(files.load()?), files.ca.is_some());
+        Ok(self)
     }
 
     /// Refuses further connections. Each client has one to every node. Default: 10,000.
@@ -84,6 +123,10 @@ impl Server {
         gateway: Gateway,
         registry: Arc<Registry>,
     ) -> io::Result<Arc<Self>> {
+        let ServeOptions { address, tokens, tls, trust, .. } = options.clone();
+        let needs_proof = trust.has_client_ca || tokens.iter().any(|it| it.1 == Role::Client);
+        let is_open = trust.is_insecure && !needs_proof && !address.ip().is_loopback();
+        registry.set_client_port(ClientPort { open_at: is_open.then_some(address), tls });
         let (gateway, (connections, refusals)) = (Arc::new(gateway), Default::default());
         let server = Arc::new(Self { options, gateway, registry, connections, refusals });
         for shard in 0..engine.view().shards().len() {
@@ -143,12 +186,14 @@ struct Connection {
 impl Connection {
     fn new(server: &Arc<Server>, shard: &ShardHandle, stream: ShardStream) -> Self {
         server.connections.fetch_add(1, Relaxed);
+        let address = stream.peer_addr().ip();
+        let origin = server.options.trust.origin(address);
         Self {
             server: Arc::clone(server),
             shard: shard.clone(),
             stream,
             channel: None,
-            responder: Responder::new(Arc::clone(&server.gateway)),
+            responder: Responder::for_client(Arc::clone(&server.gateway), address, origin),
             refusal: None,
             deadline_ms: uptime_ms(shard) + HELLO_TIMEOUT_MS,
             timer: shard.sleep(Duration::from_millis(HELLO_TIMEOUT_MS)),

@@ -1,4 +1,5 @@
-//! The two ends of a connection, without sockets. `messages.txt` is the fixture of protocol 1.
+//! The two ends of a connection, without sockets. `messages.txt` is the fixture of protocol 2.
+//! Protocol 1 differs in its number, and lacks `Failure::Forbidden`.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -11,7 +12,7 @@ use engine::{NodeId, NodeSpec, NodeView};
 use futures_lite::future::{block_on, poll_once};
 use proptest::prelude::*;
 
-use super::bare::{Action, Clocks, Dispatcher, Gateway, Member, Responder};
+use super::bare::{Action, Clocks, Dispatcher, Gateway, Member, Responder, Role};
 use crate::client::Client;
 use crate::client::inbox::Inbox;
 use crate::error::{Error, Failure};
@@ -40,11 +41,15 @@ struct Pair {
 
 impl Pair {
     fn new() -> Self {
+        Self::with_role(Role::Operator)
+    }
+
+    fn with_role(role: Role) -> Self {
         let ((client, queued), (local, node)) =
             (Client::detached(TIMEOUT), Client::detached(TIMEOUT));
         let address = (Ipv4Addr::LOCALHOST, 7).into();
         let locate = move |_: &NodeSpec| Some(Member::new(1, address, Some("db".to_owned())));
-        let (tokens, local): (_, Client<KeyValue>) = (vec!["secret".to_owned()], local);
+        let (tokens, local): (_, Client<KeyValue>) = (vec![("secret".to_owned(), role)], local);
         let gateway = Gateway::new(local, Arc::default(), 10 * TIMEOUT, tokens, locate);
         let spec = NodeSpec { id: NodeId(1), peer_addr: address, client_addr: None };
         let mut dispatcher = Dispatcher::new(1, "secret".to_owned(), 5);
@@ -123,6 +128,9 @@ fn conversation() -> Pair {
     });
     let replies = vec![none(), page(), Ok(Output::Stale("a".into())), none(), page(), done()];
     assert_eq!(pair.run(closure, replies), Ok(7));
+    let forbidden = Failure::Forbidden("no".to_owned());
+    let deletion = pair.run(client.delete_keys(..), vec![Err(forbidden.clone())]);
+    assert_eq!(deletion, Err(forbidden.into()));
     pair
 }
 
@@ -130,6 +138,25 @@ fn conversation() -> Pair {
 fn the_protocol_is_stable() {
     let transcript = conversation().transcript;
     assert!(transcript == include_str!("messages.txt"), "the bytes are now:\n{transcript}");
+}
+
+#[test]
+fn the_token_of_a_client_deletes_no_keys_in_either_version() {
+    for version in [1, 2] {
+        let mut pair = Pair::with_role(Role::Client);
+        let hello = pair.dispatcher.output(CONNECTION).unwrap();
+        hello[super::messages::PREFACE.len() + size_of::<u32>()] = version;
+        let deletion = pair.client.delete_keys(..);
+        pair.exchange();
+        assert!(pair.node.take().is_empty());
+        match (version, deletion.wait()) {
+            (1, Err(Error::Failed(Failure::Malformed(cause))))
+            | (2, Err(Error::Failed(Failure::Forbidden(cause)))) => {
+                assert!(cause.contains("an operator's token"), "{cause}");
+            }
+            other => panic!("{other:?}"),
+        }
+    }
 }
 
 #[test]

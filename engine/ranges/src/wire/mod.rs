@@ -212,6 +212,8 @@ pub enum Query {
     Subscribe(Subscriber, u64),
     /// Passes a notice to a router of the node. It may be sent to any group.
     Changed(Notice),
+    /// Replies with the node's `BackupReport`, if it has a schedule. It may be sent to any group.
+    Backups,
 }
 
 /// Identifies the snapshot of a client.

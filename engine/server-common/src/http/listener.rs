@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::extract::ConnectInfo;
 use axum::serve::Listener;
 use engine::{ClientTls, Secure, TlsError};
 use hyper::server::conn::http1;
@@ -30,7 +31,7 @@ const ADMIT_BACKOFF: Duration = Duration::from_millis(10);
 /// Maximum concurrent requests that block, for example on health reports. Others queue.
 const BLOCKING_THREADS_MAX: usize = 8;
 
-/// What a port serves.
+/// What a port serves. Each request has its caller's address as a [`ConnectInfo`].
 #[derive(Clone, Debug)]
 pub struct Routes {
     /// The routes without TLS.
@@ -128,18 +129,18 @@ async fn serve_client(
     let _ = stream.set_nodelay(true);
     let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(head_timeout);
     let Some((tls, all)) = secure else {
-        return serve_requests(stream, plaintext, head_timeout, activity).await;
+        return serve_requests(stream, from, plaintext, head_timeout, activity).await;
     };
     let (mut first, limit) = ([0], head_timeout.unwrap_or(Duration::MAX));
     if timeout(limit, stream.peek(&mut first)).await.is_err() {
         return;
     }
     if first != [Secure::FIRST_BYTE] {
-        return serve_requests(stream, plaintext, head_timeout, activity).await;
+        return serve_requests(stream, from, plaintext, head_timeout, activity).await;
     }
     let handshake = timeout(limit, TlsAcceptor::from(tls.config()).accept(stream)).await;
     match handshake.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok(stream) => serve_requests(stream, all, head_timeout, activity).await,
+        Ok(stream) => serve_requests(stream, from, all, head_timeout, activity).await,
         Err(error) => {
             tracing::debug!(%error, "TLS handshake on the HTTP port failed");
             TlsError::log_refusal("HTTP", from.ip(), &error);
@@ -149,12 +150,14 @@ async fn serve_client(
 
 async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin,
+    from: SocketAddr,
     routes: Router,
     head_timeout: Option<Duration>,
     activity: Arc<Activity>,
 ) {
     let routes = TowerToHyperService::new(routes);
-    let service = service_fn(|request| {
+    let service = service_fn(|mut request: hyper::Request<_>| {
+        request.extensions_mut().insert(ConnectInfo(from));
         activity.set_busy();
         let response = routes.call(request);
         async {

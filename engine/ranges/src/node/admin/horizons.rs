@@ -16,6 +16,7 @@ impl Admin {
     /// request. An ID that a wrong clock has created must not be sent again: once its time has
     /// come, it counts as new.
     pub fn repair_request_ids(&self) -> Result<usize> {
+        tracing::warn!("running repair_request_ids()");
         let mut repaired = 0;
         // A merge would carry a horizon into a range that has been repaired.
         self.changing(|| {

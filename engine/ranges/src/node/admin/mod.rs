@@ -10,6 +10,7 @@ mod range_file;
 mod record;
 mod replicas;
 mod restore;
+mod scheduled;
 mod split;
 mod status;
 
@@ -24,6 +25,7 @@ use engine::{AdminStep, ClusterAdmin, Engine, GroupId, NodeId};
 pub use self::backup::Progress;
 pub use self::manifest::Manifest;
 pub use self::procedures::{AdminIo, AdminProcedures};
+pub use self::scheduled::LastBackup;
 pub use self::status::{NodeStatus, RangeCheck, RangeStatus, Status};
 use super::config::node_spec;
 use super::{AdminError, Config};
@@ -113,6 +115,7 @@ impl Admin {
     /// Adds node `new`, which runs with [`Config::join`], moves the replicas of `old` to it, and
     /// removes `old`, which may be down.
     pub fn replace_node(&self, old: u64, new: u64, address: SocketAddr) -> Result {
+        tracing::warn!("running replace_node({old}, {new}, {address})");
         self.changing(|| {
             self.change_record(|record| _ = record.drained.remove(&new))?;
             self.set_draining(new, false)?;
@@ -123,6 +126,7 @@ impl Admin {
 
     /// Removes a node that has no replicas from the cluster.
     pub fn remove_node(&self, node: u64) -> Result {
+        tracing::warn!("running remove_node({node})");
         self.changing(|| {
             // A node that joins by itself under this ID must get replicas. The record changes
             // first, because a node that has removed itself cannot reach it.

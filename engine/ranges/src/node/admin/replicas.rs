@@ -85,7 +85,7 @@ impl Admin {
         indexes.collect()
     }
 
-    fn is_running(&self, node: NodeId) -> bool {
+    pub(super) fn is_running(&self, node: NodeId) -> bool {
         let view = self.client.view();
         node == view.node() || view.is_connected(node)
     }
@@ -98,6 +98,7 @@ impl Admin {
     /// it if the replicas have diverged without a majority. The node needs
     /// [`auto_repair`](crate::Config::auto_repair), and the range's other voters must be a quorum.
     pub fn rebuild_replica(&self, range: u64, node: u64) -> Result {
+        tracing::warn!("running rebuild_replica({range}, {node})");
         let refusal = |cause: &str| {
             AdminError::Refused(format!("cannot rebuild range {range} on node {node}: {cause}"))
         };
@@ -125,7 +126,11 @@ impl Admin {
         self.await_reply(self.client.ask(request), self.reply_timeout())
     }
 
-    fn await_reply(&self, pending: engine::Pending, timeout: Duration) -> engine::Outcome {
+    pub(super) fn await_reply(
+        &self,
+        pending: engine::Pending,
+        timeout: Duration,
+    ) -> engine::Outcome {
         let outcome = self.client.wait(pending, timeout);
         futures_lite::future::block_on(outcome).unwrap_or(Err(RequestError::Stopped))
     }

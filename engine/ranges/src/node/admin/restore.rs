@@ -45,6 +45,7 @@ impl Admin {
     ///
     /// After an interruption, repeat the call with the same backup. Start clients once it succeeds.
     pub fn restore(&self, dir: impl AsRef<Path>, report: impl FnMut(Progress)) -> Result<Progress> {
+        tracing::warn!("running restore({:?})", dir.as_ref());
         block_on(self.procedures().restore(dir.as_ref(), report))
     }
 }

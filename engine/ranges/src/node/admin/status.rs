@@ -10,7 +10,7 @@ use flaredb_settings::text::printable;
 use serde::{Deserialize, Serialize};
 
 use super::record::Await;
-use super::{Admin, AdminIo as _, Result, group_name};
+use super::{Admin, AdminIo as _, LastBackup, Result, group_name, scheduled};
 use crate::bounds::HOME;
 use crate::placement::Placement;
 use crate::registry::RangeInfo;
@@ -32,6 +32,9 @@ pub struct Status {
     pub changes: Vec<String>,
     /// The conditions that need an operator if they last. Empty in a healthy cluster.
     pub warnings: Vec<String>,
+    /// The newest backup that `ranges-server` has scheduled, on the nodes that reply.
+    #[serde(default)]
+    pub last_backup: Option<LastBackup>,
 }
 
 /// A member of the cluster.
@@ -148,11 +151,15 @@ impl Admin {
             }
         }));
         let down = Vec::from_iter(nodes.iter().filter(|node| !node.is_up).map(|node| node.id));
+        let backups = self.backup_reports();
+        let mut warnings = match is_forming {
+            true => vec![self.forming_warning(&down)],
+            false => self.warnings(&down, &ranges, record.as_ref()),
+        };
+        warnings.extend(scheduled::warning(&backups).filter(|_| !is_forming));
         Ok(Status {
-            warnings: match is_forming {
-                true => vec![self.forming_warning(&down)],
-                false => self.warnings(&down, &ranges, record.as_ref()),
-            },
+            warnings,
+            last_backup: LastBackup::of(&backups),
             placement: record.as_ref().map(Placement::of),
             changes: record.as_ref().map(Record::changes).unwrap_or_default(),
             nodes,
@@ -212,7 +219,7 @@ impl Admin {
 
     /// Says why this node is not part of a cluster yet.
     fn forming_warning(&self, down: &[u64]) -> String {
-        let check = "check that `cluster`, `nodes` and `tls` agree with the other nodes";
+        let check = "check that all nodes agree on `cluster`, `nodes`, and the secret or `tls`";
         match down {
             _ if self.config.joins() => {
                 format!("this node has not joined; call `add_node`, and {check}")
@@ -258,7 +265,7 @@ impl Admin {
             record.and_then(|_| self.request(HOME, Op::Read(Query::Warnings(None).encode())).ok());
         let mut by_node: BTreeMap<u64, Vec<String>> =
             reply.and_then(|it| wire::decode(&it)).unwrap_or_default();
-        by_node.insert(view.node().0, local_warnings(&self.registry, view.node().0));
+        by_node.insert(view.node().0, local_warnings(&self.registry, view));
         warnings.extend(by_node.into_values().flatten());
         warnings
     }
@@ -306,6 +313,13 @@ impl fmt::Display for Status {
                 }
             }
             writeln!(f)?;
+        }
+        match &self.last_backup {
+            Some(LastBackup { node, age_seconds, directory }) => {
+                let place = format!("{} on node {node}", printable(directory));
+                writeln!(f, "last scheduled backup: {age_seconds} s ago, in {place}")?;
+            }
+            None => writeln!(f, "last scheduled backup: none")?,
         }
         self.changes.iter().try_for_each(|it| writeln!(f, "running: {}", printable(it)))?;
         self.warnings.iter().try_for_each(|it| writeln!(f, "warning: {}", printable(it)))

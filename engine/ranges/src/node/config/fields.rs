@@ -54,6 +54,9 @@ struct Fields {
     admin_timeout_ms: u64,
     placement: Placement,
     tls: Option<Tls>,
+    cluster_secret_file: Option<PathBuf>,
+    #[serde(deserialize_with = "boolean")]
+    insecure_peers: bool,
 }
 
 /// Returns the defaults, with invalid values for the required settings.

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use engine::{Address, EngineConfig, GroupSpec, NodeId, NodeSpec, TlsFiles};
+use engine::{Address, ClusterSecret, EngineConfig, GroupSpec, NodeId, NodeSpec, TlsFiles};
 use flaredb_settings::ordinal::address_of;
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +36,7 @@ pub struct Config {
     pub hosts: BTreeMap<u64, Address>,
     /// The host names of further nodes, with `{ordinal}` for the ID minus one, as in
     /// `db-{ordinal}.example`. Such a node is not listed, has the peer port of the lowest listed
-    /// ID, and joins by itself. It needs `tls`, because its certificate admits it.
+    /// ID, and joins by itself. It needs `cluster_secret_file` or `tls`, which admit it.
     pub auto_join: Option<String>,
     /// The name of the cluster, which can never change. Default: `ranges`.
     pub cluster: String,
@@ -81,8 +81,15 @@ pub struct Config {
     /// The settings with which a new cluster starts. Change those of a running one with
     /// [`Admin::set_placement`](crate::Admin::set_placement).
     pub placement: Placement,
-    /// Mutual TLS between the nodes. Default: plaintext, without authentication.
+    /// Mutual TLS between the nodes, in place of `cluster_secret_file`.
     pub tls: Option<Tls>,
+    /// A file with a random line of at least 32 characters, the same on all nodes, which
+    /// authenticates them to each other and encrypts their connections. A peer port beyond loopback
+    /// needs this or `tls`. Nodes connect if they share any line, so a second allows a rotation.
+    pub cluster_secret_file: Option<PathBuf>,
+    /// Lets anyone who reaches the peer port connect in plaintext, and so read and change all data.
+    /// Default: `false`.
+    pub insecure_peers: bool,
 }
 
 /// The PEM files for TLS between nodes.
@@ -133,6 +140,8 @@ impl Config {
             admin_timeout_ms: 60_000,
             placement: Placement::default(),
             tls: None,
+            cluster_secret_file: None,
+            insecure_peers: false,
         }
     }
 
@@ -168,6 +177,15 @@ impl Config {
         self.check_nodes().and_then(|()| self.check_values()).map_err(StartError::Config)
     }
 
+    /// Reads `cluster_secret_file`, as every start does.
+    ///
+    /// # Errors
+    /// [`StartError::Config`], if the file is unreadable or has no valid secret.
+    pub fn read_cluster_secret(&self) -> Result<Option<ClusterSecret>, StartError> {
+        let secret = self.cluster_secret_file.as_deref().map(ClusterSecret::from_file).transpose();
+        secret.map_err(|error| StartError::Config(format!("`cluster_secret_file`: {error}")))
+    }
+
     fn check_nodes(&self) -> Result<(), String> {
         if self.node == 0 {
             return Err("`node` is missing or 0; set it to this node's ID, from 1".into());
@@ -176,9 +194,14 @@ impl Config {
             if address_of(pattern, 1, 1).is_none() {
                 return Err("`auto_join` must be a host name with {ordinal}, and no port".into());
             }
-            if self.tls.is_none() {
-                return Err("`auto_join` admits nodes by their certificates; set `tls`".into());
+            if self.insecure_peers || self.tls.is_none() && self.cluster_secret_file.is_none() {
+                let remedy = "set `cluster_secret_file` or `tls`, without `insecure_peers`";
+                return Err(format!("`auto_join` must authenticate new nodes; {remedy}"));
             }
+        }
+        if self.tls.is_some() && self.cluster_secret_file.is_some() {
+            let cause = "`cluster_secret_file` and `tls` each protect the peer port; remove one";
+            return Err(cause.into());
         }
         if let Some(id) = self.hosts.keys().find(|id| self.nodes.contains_key(id)) {
             return Err(format!("`nodes` and `hosts` both have node {id}; remove one"));
@@ -260,6 +283,7 @@ impl Config {
             tls: self.tls.clone().map(files),
             // `auto_repair` decides it.
             bootstrap_with_majority: true,
+            insecure_peers: self.insecure_peers,
             ..defaults
         }
     }
@@ -345,6 +369,12 @@ mod tests {
         assert_eq!(config.address_of(5), "db-4:7".parse().ok());
         let engine = config.engine_config(0);
         assert!(engine.join && engine.groups[0].replicas == [NodeId(1), NodeId(2)]);
+        config.cluster_secret_file = Some("secret".into());
+        assert!(config.validate().unwrap_err().to_string().contains("remove one"));
+        config.tls = None;
+        config.validate().unwrap();
+        config.insecure_peers = true;
+        assert!(config.validate().is_err());
     }
 
     #[test]

@@ -5,14 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use engine::{NodeSpec, NodeView};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::Clocks;
 use super::admission::Classify;
 use crate::bounds::KeyRange;
 use crate::client::inbox::Reply;
-use crate::client::{Client, Encoded};
+use crate::client::{Client, Encoded, Role};
 use crate::registry::Registry;
+use crate::remote::access::{Denial, Origin, admit};
 use crate::remote::messages::{Cluster, Member, Routes, Status, VERSION};
 use crate::router::millis;
 use crate::service::Service;
@@ -30,19 +30,19 @@ pub struct Gateway {
     classify: Classify,
     registry: Arc<Registry>,
     retention_ms: u64,
-    tokens: Vec<String>,
+    tokens: Vec<(String, Role)>,
     locate: Box<Locate>,
     /// With the time at which they were collected. Equal routes keep their allocation.
     routes: Mutex<Option<(u64, Arc<Routes>)>>,
 }
 
 impl Gateway {
-    /// Without `tokens`, it admits every client. `locate` tells where a node accepts clients.
+    /// Without `tokens`, it admits local clients. `locate` tells where a node accepts clients.
     pub fn new<S: Service>(
         client: Client<S>,
         registry: Arc<Registry>,
         retention: Duration,
-        tokens: Vec<String>,
+        tokens: Vec<(String, Role)>,
         locate: impl Fn(&NodeSpec) -> Option<Member> + Send + Sync + 'static,
     ) -> Self {
         Self {
@@ -68,11 +68,8 @@ impl Gateway {
         self.classify
     }
 
-    /// Compares the hashes first, so that its time does not tell how much of a token was right.
-    pub(super) fn admits(&self, token: &str) -> bool {
-        let hash = xxh3_64(token.as_bytes());
-        let matches = |own: &String| xxh3_64(own.as_bytes()) == hash && own == token;
-        self.tokens.is_empty() || self.tokens.iter().any(matches)
+    pub(super) fn admit(&self, token: &str, origin: Origin) -> Result<Role, Denial> {
+        admit(&self.tokens, token.as_bytes(), origin)
     }
 
     pub(super) fn status(&self, view: &NodeView, Clocks { now_ms, unix_ms }: Clocks) -> Status {

@@ -6,6 +6,7 @@ mod gateway;
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{self, Poll, Wake, Waker};
@@ -16,13 +17,14 @@ use engine::NodeView;
 
 use self::admission::{Admission, Circumstances};
 pub use self::gateway::Gateway;
+use super::access::Origin;
 use super::messages::{
-    self, Body, CALL_BYTES_MAX, Context, HELLO_BYTES_MAX, Header, Hello, PREFACE, REPLY_BYTES_MAX,
-    Refusal, Reply, Routes, ToClient, ToNode,
+    self, Body, CALL_BYTES_MAX, Context, FORBIDDEN_VERSION, HELLO_BYTES_MAX, Header, Hello,
+    PREFACE, REPLY_BYTES_MAX, Refusal, Reply, Routes, ToClient, ToNode,
 };
-use crate::client::inbox;
+use crate::client::{Role, inbox};
 use crate::error::{Error, Failure};
-use crate::router::{Cut, Output, Session, Source};
+use crate::router::{Cut, Operation, Output, Session, Source};
 use crate::sync::lock;
 
 /// Any bytes from the client get a status after this long. So it also hears of the node while its
@@ -87,6 +89,11 @@ impl Wake for CallWaker {
 pub struct Responder {
     gateway: Arc<Gateway>,
     stage: Stage,
+    address: IpAddr,
+    origin: Origin,
+    /// The client's hello decides these two.
+    role: Role,
+    version: u8,
     /// All three are by ticket.
     calls: BTreeMap<u64, Call>,
     sessions: BTreeMap<u64, Arc<Session>>,
@@ -99,12 +106,30 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// Creates the state of a new connection.
+    /// Creates the state of a new connection from this machine.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>) -> Self {
         let (calls, sessions, snapshots, ready, output, status_ms, routes) = Default::default();
-        let stage = Stage::Preface;
-        Self { gateway, stage, calls, sessions, snapshots, ready, output, status_ms, routes }
+        Self {
+            gateway,
+            stage: Stage::Preface,
+            address: Ipv4Addr::LOCALHOST.into(),
+            origin: Origin::Local,
+            role: Role::Client,
+            version: 0,
+            calls,
+            sessions,
+            snapshots,
+            ready,
+            output,
+            status_ms,
+            routes,
+        }
+    }
+
+    /// Like [`Responder::new`], for a client at any address.
+    pub(super) fn for_client(gateway: Arc<Gateway>, address: IpAddr, origin: Origin) -> Self {
+        Self { address, origin, ..Self::new(gateway) }
     }
 
     /// Consumes the complete messages of `input`. Returns whether there was one.
@@ -176,12 +201,9 @@ impl Responder {
             Stage::Preface => Err("this port is for `ranges::remote::connect`".to_owned()),
             Stage::Hello => {
                 let hello = messages::take(input, HELLO_BYTES_MAX)?;
-                let Some(Hello { token, .. }) = hello else { return Ok(None) };
-                if !self.gateway.admits(&token) {
-                    let fault = if token.is_empty() { "missing" } else { "wrong" };
-                    return Err(format!("the token is {fault}; give one of the node's tokens"));
-                }
-                self.stage = Stage::Open;
+                let Some(Hello { version, token }) = hello else { return Ok(None) };
+                self.role = self.gateway.admit(&token, self.origin).map_err(|it| it.to_string())?;
+                (self.stage, self.version) = (Stage::Open, version);
                 Ok(Some(true))
             }
             Stage::Open => {
@@ -213,13 +235,23 @@ impl Responder {
         let operation = self.source(context, creates_context).and_then(|source| {
             let presence = presence.as_ref().map(Arc::downgrade).unwrap_or_default();
             let circumstances = Circumstances { id, source, presence };
-            Ok((Admission::new(self.gateway.classify()).admit(body, circumstances)?, bytes))
+            let operation = Admission::new(self.gateway.classify()).admit(body, circumstances)?;
+            self.authorize(&operation).map(|()| (operation, bytes))
         });
         let is_write = operation.as_ref().is_ok_and(|(operation, _)| operation.is_write());
         let receiver = self.gateway.submit(operation, Duration::from_millis(timeout_ms));
         let waker = Arc::new(CallWaker { ticket, ready: Arc::clone(&self.ready) });
         self.calls.insert(ticket, Call { receiver, is_write, waker, _presence: presence });
         self.poll_call(ticket);
+    }
+
+    fn authorize(&self, operation: &Operation) -> Result<(), Failure> {
+        self.role.authorize(operation, &self.address).map_err(|failure| match failure {
+            Failure::Forbidden(cause) if self.version < FORBIDDEN_VERSION => {
+                Failure::Malformed(cause)
+            }
+            failure => failure,
+        })
     }
 
     fn source(&mut self, context: Context, creates_context: bool) -> Result<Source, Failure> {

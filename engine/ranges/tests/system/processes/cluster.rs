@@ -102,10 +102,16 @@ impl Cluster {
         let peers = (1..=id.max(self.founders)).zip(&self.peers);
         let peers = Vec::from_iter(peers.map(|(id, peer)| format!("{id} = '{peer}'"))).join(", ");
         let (listen, join) = (self.links.targets()[id - 1], id > self.founders);
+        let (insecure, secret) = match self.hosts {
+            Some(_) => ("insecure_clients = true", self.secret_setting()),
+            None => ("", String::new()),
+        };
         let config = format!(
             "client_address = '{client}'
             admin_address = '{admin}'
+            {insecure}
             [ranges]
+            {secret}
             node = {id}
             data = {data:?}
             nodes = {{ {peers} }}
@@ -130,6 +136,14 @@ impl Cluster {
         let process =
             Process::spawn(command, &data.with_extension(format!("{}.log", client.port())));
         self.nodes.insert(id, Node { process, client, admin });
+    }
+
+    fn secret_setting(&self) -> String {
+        let path = self.dir.path().join("cluster.secret");
+        if !path.exists() {
+            fs::write(&path, "0123456789abcdef".repeat(4)).unwrap();
+        }
+        format!("cluster_secret_file = {path:?}")
     }
 
     pub(super) fn data_dir(&self, id: usize) -> PathBuf {
