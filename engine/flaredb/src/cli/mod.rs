@@ -196,10 +196,11 @@ Examples:
   flaredb selftest net 10.0.0.1:7000 10.0.0.2:7000
   flaredb selftest net --cacert ca.pem 10.0.0.1:7000   Connect with TLS")]
     Selftest(SelftestOptions),
-    /// Generate certificates, shell completions, or files for systemd, Kubernetes and monitoring
+    /// Generate a secret, certificates, completions, or files for systemd, Kubernetes and monitoring
     #[command(
         subcommand,
         after_help = "Examples:
+  flaredb generate secret /etc/flaredb/cluster-secret
   flaredb generate certs --config node.toml --out certs
   flaredb generate systemd > /etc/systemd/system/flaredb.service
   flaredb generate kubernetes --image registry.example/flaredb:1 > flaredb.yaml
@@ -274,8 +275,11 @@ pub(crate) fn print_stdout(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
-/// Prints `report`, unless the data directory belongs to ChainFire.
+/// Prints `report`, unless a start would refuse the peer port or the data directory.
 fn report_valid(config: &Config, report: &str) -> ExitCode {
+    if let Err(error) = config.check_peer_port() {
+        return fail(2, &error);
+    }
     if let Err(error) = engine::check_data_directory(&config.data) {
         return fail(2, &error);
     }
@@ -295,8 +299,9 @@ fn learn_groups(config: &mut Config) -> std::io::Result<()> {
     while let Err(error) = config.learn_groups() {
         if Instant::now() > deadline {
             return Err(std::io::Error::other(format!(
-                "cannot learn the cluster's group count: {error}. Check `cluster`, `nodes` and \
-                 [tls], or set `groups` to the count that the cluster started with"
+                "cannot learn the cluster's group count: {error}. Check `cluster`, `nodes`, and \
+                 the cluster secret or [tls], or set `groups` to the count that the cluster \
+                 started with"
             )));
         }
         if !std::mem::replace(&mut warned, true) {
@@ -312,7 +317,10 @@ fn start(mut config: Config) -> ExitCode {
     log_to_stderr(&config.log, config.log_json);
     data_dir::warning(&config.data).inspect(|warning| tracing::warn!("{warning}"));
     startup::fit_file_limit(&mut config, 1);
-    // Before a joining node waits for its cluster.
+    // Both before a joining node waits for its cluster.
+    if let Err(error) = config.check_peer_port() {
+        return fail(2, &error);
+    }
     if let Err(error) = engine::check_data_directory(&config.data) {
         return fail(systemd::config_error_code(), &error);
     }

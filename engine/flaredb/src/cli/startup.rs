@@ -1,7 +1,7 @@
 //! Prepares the process for a node: warnings about settings, and files and memory.
 
 use engine::{StartError, TlsError};
-use server_common::address::{Address, is_unresolved};
+use server_common::address::is_unresolved;
 use server_common::http::listener::connections_max;
 use server_common::log::LogFilter;
 use server_common::reclaim::Reclaimer;
@@ -18,16 +18,11 @@ const CORE_FILES: usize = 48;
 /// Prints the warnings about `config` that a start would log, and those about placeholders.
 pub(super) fn print_warnings(config: &Config) {
     let (filter, data) = (LogFilter::parse(&config.log), data_dir::warning(&config.data));
-    let own = config.node_addresses().into_iter().find(|node| node.id == config.node);
-    let bound = |peer: Address| match peer {
-        Address::Ip(addr) => Some(addr),
-        Address::Name(..) => peer.resolve().first().copied(),
-    };
-    let peer = config.listen_peer.or_else(|| bound(own?.peer));
-    let peer = peer.and_then(|addr| config.peer_port_warning(addr));
+    let mut ports = config.certificate_warnings();
+    ports.extend(config.peer_listen_addr().and_then(|addr| config.peer_port_warning(addr)));
     let mut placeholders = Vec::from_iter(cluster_name::warning(&config.cluster, &config.data));
     placeholders.extend(config.password_warnings(password::warning));
-    for warning in filter.warnings().iter().chain(&data).chain(&peer).chain(&placeholders) {
+    for warning in filter.warnings().iter().chain(&data).chain(&ports).chain(&placeholders) {
         eprintln!("flaredb: warning: {warning}");
     }
 }
@@ -37,7 +32,10 @@ pub(super) fn config_exit_code(error: &ConfigError) -> u8 {
     let is_unreadable = matches!(
         error,
         ConfigError::Read { .. }
-            | ConfigError::Value { key: "password_file" | "http_password_file", .. }
+            | ConfigError::Value {
+                key: "password_file" | "http_password_file" | "cluster_secret_file",
+                ..
+            }
     );
     if is_unresolved(error) || is_unreadable && systemd::is_managed() { 1 } else { 2 }
 }
@@ -51,6 +49,7 @@ pub(super) fn exit_code(error: &StartError) -> u8 {
         | StartError::Foreign { .. }
         | StartError::Shards { .. }
         | StartError::KeyGroups { .. }
+        | StartError::OpenPeerPort(_)
         | StartError::Tls(_)
         | StartError::Memlock { .. } => systemd::config_error_code(),
         _ => 1,

@@ -16,11 +16,7 @@ impl Config {
     /// Looks for a running cluster. If a new node finds one, it takes its group count unless that
     /// is set, and joins unless it is a founder that starts late.
     pub(crate) fn find_cluster(&mut self) -> io::Result<()> {
-        let mut config = self.with_all_addresses();
-        let mut found = engine::find_cluster(&config)?;
-        if found.key_groups().is_none() && self.values.tls_optional && config.tls.take().is_some() {
-            found = engine::find_cluster(&config)?;
-        }
+        let found = engine::find_cluster(&self.with_all_addresses())?;
         self.join |= found.joins();
         found.key_groups().filter(|_| self.lacks_groups()).map_or(Ok(()), |it| self.set_groups(it))
     }
@@ -28,15 +24,11 @@ impl Config {
     /// Sets `groups` to the value that another node reports. The data directory stores it once the
     /// node is part of the cluster.
     pub(crate) fn learn_groups(&mut self) -> io::Result<()> {
-        let mut config = self.with_all_addresses();
+        let config = self.with_all_addresses();
         if config.nodes.is_empty() && self.nodes.len() > 1 {
             return Err(io::Error::other("no other node's host name resolves"));
         }
-        let groups = engine::ask_key_groups(&config).or_else(|error| {
-            let falls_back = self.values.tls_optional && config.tls.take().is_some();
-            if falls_back { engine::ask_key_groups(&config) } else { Err(error) }
-        })?;
-        self.set_groups(groups)
+        self.set_groups(engine::ask_key_groups(&config)?)
     }
 
     /// Returns the engine's configuration with one entry per address of each other node, so that

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use engine::{EngineConfig, LogSync, NodeId, NodeSpec, OnCorruption};
+use engine::{ClusterSecret, EngineConfig, LogSync, NodeId, NodeSpec, OnCorruption};
 use serde::Deserialize;
 
 pub use self::error::ConfigError;
@@ -167,6 +167,8 @@ pub struct Config {
     pub limits: LimitsEntry,
     /// Initial values of `CONFIG SET` parameters, by name.
     pub tuning: BTreeMap<String, i64>,
+    /// The contents of `cluster_secret_file`.
+    cluster_secret: Option<ClusterSecret>,
     /// All settings as they were read, with the host names for which `nodes` has placeholders.
     values: Values,
     origins: BTreeMap<&'static str, Origin>,
@@ -281,6 +283,8 @@ impl Config {
         config.command_version = COMMAND_VERSION;
         config.limits = self.limits.limits();
         config.tls = self.tls.as_ref().map(|tls| tls.files(&self.cluster));
+        config.cluster_secret = self.cluster_secret.clone();
+        config.insecure_peers = self.values.insecure_peers;
         config.client_farewell = b"-ERR max number of clients reached\r\n";
         config.client_tls = self.client_tls.as_ref().map(ClientTlsEntry::files);
         config

@@ -29,8 +29,9 @@ pub(super) fn complete(
         let why = "expected a host name with {ordinal} and no port, such as db-{ordinal}.example";
         return Err(invalid("auto_join", pattern, why));
     }
-    if values.tls.is_none() || values.tls_optional {
-        let why = "nodes are admitted by their certificates; set [tls], without `tls_optional`";
+    if values.tls.is_none() && values.cluster_secret_file.is_none() || values.insecure_peers {
+        let why = "joining nodes must be authenticated; set `cluster_secret_file` or [tls], \
+                   without `insecure_peers`";
         return Err(invalid("auto_join", pattern, why));
     }
     // The caller reports a missing setting.
@@ -85,8 +86,8 @@ mod tests {
             assert!(error.contains(expected), "{error}");
         };
         check(&["node = 4", TLS], "not in `nodes`");
-        check(&["node = 4", AUTO_JOIN], "set [tls]");
-        check(&["node = 4", AUTO_JOIN, TLS, "tls_optional = true"], "without `tls_optional`");
+        check(&["node = 4", AUTO_JOIN], "set `cluster_secret_file` or [tls]");
+        check(&["node = 4", AUTO_JOIN, TLS, "insecure_peers = true"], "without `insecure_peers`");
         check(&["node = 4", "auto_join = 'db.test'", TLS], "expected a host name");
         check(&["node = 1", "node_from_hostname = true"], "also sets `node`");
     }

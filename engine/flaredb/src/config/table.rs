@@ -43,7 +43,7 @@ settings! {
     /// Join a running cluster, with no replicas until `flaredb admin` assigns them
     join: bool = false, switch();
     /// Host names of the nodes that may join by themselves, such as `db-{ordinal}.example`; needs
-    /// TLS between nodes
+    /// a cluster secret or TLS between nodes
     auto_join: String, text("PATTERN");
     /// Data directory
     data: PathBuf, path("DIR").unset(REQUIRED);
@@ -130,7 +130,12 @@ settings! {
     log: String = "info".into(), text("FILTER");
     /// Write log messages as JSON Lines
     log_json: bool = false, boolean();
-    /// Also connect to nodes without TLS, while TLS is being turned on or off node by node
+    /// File with the secret that authenticates the nodes to each other and encrypts their
+    /// connections; `flaredb generate secret` creates one
+    cluster_secret_file: PathBuf, path("FILE");
+    /// Let anyone who reaches the peer port connect in plaintext, and read and change all data
+    insecure_peers: bool = false, boolean();
+    /// Also admit known members in plaintext, while [tls] is being turned on node by node
     tls_optional: bool = false, boolean();
     /// TLS between nodes
     tls: TlsEntry, table(|tls| tls.cert.display().to_string());

@@ -11,8 +11,15 @@ fn parse(text: &str) -> Result<Partial, toml::de::Error> {
     toml::from_str(text)
 }
 
+/// Returns a copy of the example that names no secret, which is a file of a real node.
+fn example() -> tempfile::NamedTempFile {
+    let (copy, text) = (tempfile::NamedTempFile::new().unwrap(), std::fs::read_to_string(EXAMPLE));
+    std::fs::write(&copy, text.unwrap().replace("\ncluster_secret_file", "\n#")).unwrap();
+    copy
+}
+
 fn file() -> Partial {
-    Partial::from_file(Path::new(EXAMPLE)).unwrap()
+    Partial::from_file(example().path()).unwrap()
 }
 
 #[test]
@@ -153,7 +160,7 @@ fn the_standalone_address_comes_from_any_source() {
 #[test]
 fn the_standalone_port_differs_from_the_other_ports_of_the_node() {
     let error = |addr: &str| {
-        let mut sources = Sources::from_file(Path::new(EXAMPLE)).unwrap();
+        let mut sources = Sources::from_file(example().path()).unwrap();
         parse("cores = 2\nclient_endpoint = 'core'").unwrap().apply(Origin::Flag, &mut sources);
         sources.values.standalone = addr.parse().ok();
         Config::new(sources).err().map(|error| error.to_string())

@@ -58,6 +58,7 @@ impl Config {
                 auto_repair: keyword(&values.on_wal_corruption) == "repair",
                 log_bytes_max: values.log_bytes_max.unwrap_or(u64::MAX),
                 port_per_core: port_per_core(&values.client_endpoint)?,
+                cluster_secret: super::tls::read_secret(&values)?,
                 node,
                 cluster,
                 nodes,

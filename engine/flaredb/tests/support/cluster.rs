@@ -21,6 +21,7 @@ use test_support::temp_dir;
 use test_support::wait::wait_for;
 
 use self::groups::check_leaders;
+use super::files::SECRET_FILE;
 use super::node::{PROGRAM, info_number, wait_until_up};
 use super::tools::{admin, without_settings};
 
@@ -338,13 +339,27 @@ impl Cluster {
     /// Writes a node's configuration, and returns the command that starts it.
     pub(crate) fn command(&self, node: usize) -> Command {
         let path = self.directory.path().join(format!("node-{node}.toml"));
-        fs::write(&path, self.layout.toml(node, &self.data(node))).unwrap();
+        let toml = self.layout.toml(node, &self.data(node));
+        fs::write(&path, self.further_settings(&toml) + &toml).unwrap();
         let mut command = match &self.hosts {
             Some(hosts) => hosts.at(node, &self.program),
             None => Command::new(&self.program),
         };
         command.arg("start").arg("--config").arg(path);
         without_settings(command)
+    }
+
+    /// Returns the lines that precede `toml`, unless the program is an earlier release.
+    fn further_settings(&self, toml: &str) -> String {
+        let mut text = String::new();
+        if self.program != Path::new(PROGRAM) {
+            return text;
+        }
+        let is_remote = self.layout.peers.iter().any(|peer| !peer.ip().is_loopback());
+        if is_remote && !toml.contains("cluster_secret_file") && !toml.contains("insecure_peers") {
+            text += &format!("cluster_secret_file = {SECRET_FILE:?}\n");
+        }
+        text
     }
 
     /// Starts a node, or starts it again on the data it had.

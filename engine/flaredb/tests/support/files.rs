@@ -58,3 +58,7 @@ pub(crate) fn write_certificates(dir: &Path) -> [String; 3] {
         dir.join(name).display().to_string()
     })
 }
+
+/// The cluster secret of the nodes under test whose peer ports are beyond loopback.
+pub(crate) const SECRET_FILE: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/cluster-secret");

@@ -4,6 +4,7 @@ use test_support::certs::Authority;
 use test_support::moving_hosts::Site;
 use test_support::wait::wait_for;
 
+use crate::support::files::SECRET_FILE;
 use crate::support::node::PROGRAM;
 
 /// Starts a node whose file lists these peer hosts, and `client` or the same hosts for clients.
@@ -15,7 +16,8 @@ fn start(site: &mut Site, node: usize, hosts: &[String], client: Option<&str>, m
     let nodes = hosts.iter().zip(1..).map(entry).collect::<Vec<_>>().join(", ");
     let settings = format!(
         "node = {node}\nnodes = [{nodes}]\ncores = 2\ngroups = 4\npin = false\n\
-         log_sync = 'dsync'\nsegment_bytes = '1MB'\npassword = 'secret'\n{more}"
+         log_sync = 'dsync'\nsegment_bytes = '1MB'\npassword = 'secret'\n\
+         cluster_secret_file = {SECRET_FILE:?}\n{more}"
     );
     site.start(node, &settings);
 }

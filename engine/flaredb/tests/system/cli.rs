@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 use test_support::listing::Listing;
 use test_support::{ports, temp_dir};
 
+use crate::support::files::SECRET_FILE;
 use crate::support::tools::flaredb_command;
 
 fn flaredb(args: &[&str]) -> Output {
@@ -40,11 +41,27 @@ fn mistakes_get_one_sentence() {
     assert_eq!(flaredb(&["frobnicate"]).status.code(), Some(2));
 }
 
+/// Returns `start --check` for the example file.
+fn check_example() -> Command {
+    let example = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
+    flaredb_command(&[
+        "start",
+        "--config",
+        example,
+        "--cluster-secret-file",
+        SECRET_FILE,
+        "--check",
+    ])
+}
+
 #[test]
 fn check_tells_each_value_and_its_origin() {
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
-    assert!(flaredb(&["check-config", example]).status.success());
-    let output = flaredb(&["start", "--config", example, "--cores", "2", "--check"]);
+    let (dir, text) = (temp_dir(), std::fs::read_to_string(example).unwrap());
+    let copy = dir.path().join("node.toml");
+    std::fs::write(&copy, text.replace("/etc/flaredb/cluster-secret", SECRET_FILE)).unwrap();
+    assert!(flaredb(&["check-config", copy.to_str().unwrap()]).status.success());
+    let output = check_example().args(["--cores", "2"]).output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success());
     assert!(printed.contains("cores                flag           2\n"), "{printed}");
@@ -79,9 +96,9 @@ fn manifests_follow_the_sizing_rules() {
 
 #[test]
 fn check_warns_about_placeholders_and_a_final_newline() {
-    let (example, data) = (concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml"), temp_dir());
+    let data = temp_dir();
     let warnings = |name: &str, password: &str| {
-        let mut command = flaredb_command(&["start", "--config", example, "--check"]);
+        let mut command = check_example();
         command.args(["--cluster", name, "--data"]).arg(data.path());
         let output = command.env("FLAREDB_PASSWORD", password).output().unwrap();
         assert!(output.status.success());
@@ -96,9 +113,8 @@ fn check_warns_about_placeholders_and_a_final_newline() {
 
 #[test]
 fn only_its_own_part_of_the_environment_must_be_text() {
-    let example = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
     let with = |name: &str| {
-        let mut command = flaredb_command(&["start", "--config", example, "--check"]);
+        let mut command = check_example();
         command.env(name, OsStr::from_bytes(b"caf\xe9")).output().unwrap()
     };
     assert!(with("PLACE").status.success());
@@ -194,6 +210,7 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
             "cpus" => "0",
             "auto_join" => "db-{ordinal}.test",
             "advertise_standalone" | "advertise_sentinel" | "advertise_replica" => "db-1.test:4",
+            "cluster_secret_file" => SECRET_FILE,
             "password_file" | "http_password_file" => "secret",
             _ => default.filter(|default| !["none", "no limit"].contains(default)).unwrap_or("1"),
         };

@@ -11,6 +11,7 @@ mod memory;
 mod round_trip;
 mod security;
 mod settings;
+mod strangers;
 
 use std::fs;
 use std::io::Write as _;

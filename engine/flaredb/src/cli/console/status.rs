@@ -59,15 +59,6 @@ pub(super) fn text(overview: &Overview) -> String {
     text += &section("warnings", summary.warnings.iter().cloned());
     text += &section("busiest groups", busiest_groups(groups));
     text += &section("busiest keys", summary.hot_keys.iter().take(BUSIEST_NAMED).map(hot_key));
-    let open = nodes.iter().filter(|node| node.peer_port_open).map(|node| node.node.to_string());
-    let open = Vec::from_iter(open).join(", ");
-    if !open.is_empty() {
-        let _ = writeln!(
-            text,
-            "\nnodes whose peer port does not require TLS: {open}\n  anyone who can reach it can \
-             read and change all data; see `flaredb generate certs`"
-        );
-    }
     let shortages = overview.short_of_memory().flat_map(memory_shortages);
     text += &section("short of memory (delete keys, raise the limit or add nodes)", shortages);
     if !handoffs.is_empty() {

@@ -95,6 +95,14 @@ groups:
         annotations:
           summary: "The newest backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
           description: Scheduled backups are failing or slow. The node's log gives the cause.
+      - alert: FlareDBCertificateExpiring
+        expr: (flaredb_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: >-
+            New connections fail after that. `flaredb status` names the certificate. Renew it, for example with
+            `flaredb generate certs --renew`; the node reloads the files.
       - alert: FlareDBCoreEnded
         expr: max by (job, namespace, cluster, instance, core) (flaredb_failed) == 1
         labels: { severity: critical }

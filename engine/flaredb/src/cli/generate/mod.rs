@@ -1,5 +1,5 @@
 //! `flaredb generate`: prints a systemd unit, Kubernetes manifests, a seccomp profile, a Grafana
-//! dashboard, alert rules or shell completions, or writes certificates.
+//! dashboard, alert rules or shell completions, or writes a secret or certificates.
 
 mod grafana;
 mod kubernetes;
@@ -21,11 +21,16 @@ pub struct GenerateOptions {
     artifact: Artifact,
 }
 
-/// The subcommands: those of [`GenerateOptions`], which only print, and one that writes files.
+/// The subcommands: those of [`GenerateOptions`], which only print, and two that write files.
 #[derive(Debug, Subcommand)]
 pub(super) enum Generate {
     #[command(flatten)]
     Text(Artifact),
+    /// Write a new random cluster secret or password, which only its owner can read
+    Secret {
+        /// File to create; an existing one is kept
+        file: PathBuf,
+    },
     /// Write a CA and a TLS certificate for each node
     Certs(certs::CertsOptions),
 }
@@ -35,6 +40,13 @@ impl Generate {
     pub(super) fn run(self, program: &mut Command) -> Result<String, Box<dyn Error>> {
         match self {
             Self::Text(artifact) => Ok(text(&GenerateOptions { artifact }, program)),
+            Self::Secret { file } => {
+                server_common::secret::create(&file)?;
+                Ok(format!(
+                    "wrote {}; copy it to every node, and keep it private\n",
+                    file.display()
+                ))
+            }
             Self::Certs(options) => certs::write(&options, "[client_tls] and [http_tls]", |file| {
                 let values = Sources::from_file(file)?.into_values();
                 let domain = values.tls.and_then(|tls| tls.domain).or(values.cluster);

@@ -33,6 +33,11 @@ impl Access {
         self.tls.as_ref()
     }
 
+    /// Returns a warning if the port's certificate expires soon.
+    pub(super) fn certificate_warning(&self) -> Option<String> {
+        engine::expiry_warning("HTTP", self.tls.as_ref()?.expires_at()?)
+    }
+
     /// Whether a page of another site could read the responses after DNS rebinding.
     pub(super) fn is_open(&self) -> bool {
         self.password.is_none() && self.tls.is_none()

@@ -42,6 +42,7 @@ impl Summary {
     pub(crate) fn of(states: &[&NodeState]) -> Self {
         let mut summary = Self { hot_keys: hot_keys(states), ..Self::default() };
         summary.add_conditions(states);
+        summary.warnings.extend(states.iter().flat_map(|state| security_warnings(state)));
         summary.warnings.extend(states.first().and_then(|state| short_groups(state)));
         summary.warnings.extend(quorums_in_one_zone(states));
         let is_empty = |state: &&&NodeState| {
@@ -82,6 +83,16 @@ impl Summary {
             }
         }
     }
+}
+
+fn security_warnings(state: &NodeState) -> Vec<String> {
+    let line =
+        |text: &str| format!("node {}: {}", state.node, server_common::text::printable(text));
+    // A node of 0.1.4 reports only the flag.
+    if state.peer_port_open && state.security_warnings.is_empty() {
+        return vec![line("anyone who reaches its peer port can read and change all data")];
+    }
+    state.security_warnings.iter().map(|text| line(text)).collect()
 }
 
 /// Warns about the groups with too few voters.

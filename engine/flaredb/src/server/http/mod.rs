@@ -46,7 +46,7 @@ pub(crate) struct Source {
     pub(crate) metrics: Metrics,
     /// Asks the cores how their groups are.
     pub(crate) client: Client,
-    /// Whether other machines can use the peer port without TLS.
+    /// Whether anyone on another machine can use the peer port.
     pub(crate) is_peer_port_open: bool,
     pub(crate) disk: operations::DiskGauge,
 }
@@ -154,6 +154,7 @@ async fn state(source: Source, headers: HeaderMap, access: Access, scope: Scope)
         Ok(nodes) => nodes,
         Err(failure) => return failure.into_response(),
     };
+    nodes[0].security_warnings.extend(access.certificate_warning());
     if !access.shows_keys(&source.server.users()) {
         nodes.iter_mut().flat_map(|node| &mut node.hot_keys).for_each(|hot| hot.key = None);
     }

@@ -57,9 +57,12 @@ pub(crate) struct NodeState {
     pub(crate) cross_group: CrossGroupWork,
     #[serde(default)]
     pub(crate) local_reads: LocalReads,
-    /// Whether other machines can use the peer port without TLS.
+    /// Whether anyone on another machine can use the peer port.
     #[serde(default)]
     pub(crate) peer_port_open: bool,
+    /// Peers that are admitted in plaintext, and expiring certificates. Older nodes omit this.
+    #[serde(default)]
+    pub(crate) security_warnings: Vec<String>,
     /// `memory_bytes_max`, or else the limit of the cgroup.
     pub(crate) memory_limit: Option<u64>,
     /// The memory that counts toward that limit.
@@ -258,6 +261,7 @@ impl NodeState {
             cross_group: CrossGroupWork::of(server),
             local_reads: LocalReads::of(view),
             peer_port_open: source.is_peer_port_open,
+            security_warnings: view.security_warnings(),
             memory_limit: memory.map(|memory| memory.limit),
             memory_used: memory.map(|memory| memory.used),
             process_bytes: Some(process::used_bytes()),

@@ -1,4 +1,4 @@
-//! Generated certificates, turning peer TLS on, and the protection of the HTTP port.
+//! Generated secrets and certificates, turning peer TLS on, and the protection of the HTTP port.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -9,7 +9,7 @@ use test_support::resp::text;
 use super::*;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
-use crate::support::node::http_get;
+use crate::support::node::{http_get, metric};
 
 /// Runs `generate certs` for `node.toml` in `dir`.
 fn generate(dir: &Path, flags: &[&str]) -> (i32, String) {
@@ -87,17 +87,30 @@ fn certificates_are_added_and_renewed_under_the_same_ca() {
 }
 
 #[test]
-fn a_peer_port_without_tls_is_reported_unless_it_is_local() {
-    let tls = "tls = { cert = 'a', key = 'b', ca = 'c' }";
-    for (bind, more, warns) in [
-        ("127.0.0.1:1", String::new(), false),
-        ("0.0.0.0:1", "password = 'secret'".to_owned(), true),
-        ("0.0.0.0:1", tls.to_owned(), false),
-        ("0.0.0.0:1", format!("{tls}\ntls_optional = true"), true),
+fn a_peer_port_beyond_loopback_is_refused_unless_it_is_protected_or_declared_insecure() {
+    let site = Site::new();
+    let create = || run(flaredb_in(site.dir.path()).args(["generate", "secret", "secret"]));
+    assert_eq!(create().0, 0);
+    shows(&create().1, "it exists, and is kept");
+    assert_eq!(fs::metadata(site.path("secret")).unwrap().permissions().mode() & 0o777, 0o600);
+    let (secret, tls) =
+        ("cluster_secret_file = 'secret'", "tls = { cert = 'a', key = 'b', ca = 'c' }");
+    let refusal = "`flaredb generate secret cluster-secret`";
+    for (bind, more, expected_code, message) in [
+        ("127.0.0.1:1", "", 0, None),
+        ("0.0.0.0:1", "password = 'b71f09c2'", 2, Some(refusal)),
+        ("0.0.0.0:1", secret, 0, None),
+        ("0.0.0.0:1", &format!("{secret}\nauto_join = 'db-{{ordinal}}.test'"), 0, None),
+        ("0.0.0.0:1", tls, 0, None),
+        ("0.0.0.0:1", &format!("{secret}\n{tls}"), 2, Some("remove one")),
+        ("0.0.0.0:1", "cluster_secret_file = ''", 2, Some("flaredb generate secret")),
+        ("0.0.0.0:1", "insecure_peers = true", 0, Some("warning: `insecure_peers` is set")),
     ] {
-        let (site, settings) = (Site::new(), format!("listen_peer = '{bind}'\n{more}"));
-        let (code, output) = run(site.command(flaredb(), &settings).arg("--check"));
-        assert_eq!((code, output.contains("does not require TLS")), (0, warns), "{output}");
+        let settings = format!("listen_peer = '{bind}'\n{more}");
+        let (code, output) =
+            run(site.command(flaredb_in(site.dir.path()), &settings).arg("--check"));
+        assert_eq!(code, expected_code, "{output}");
+        assert!(message.map_or(!output.contains("warning"), |it| output.contains(it)), "{output}");
     }
 
     // The wildcard is bound in a network namespace that has only loopback.
@@ -111,12 +124,31 @@ fn a_peer_port_without_tls_is_reported_unless_it_is_local() {
     {
         return test_support::skip("cannot make a network namespace");
     }
-    let (site, mut command) = (Site::new(), Command::new("unshare"));
-    command.args(["--net", "sh", "-c", script, PROGRAM]);
-    let settings = format!("http = '127.0.0.1:9700'\nlisten_peer = '0.0.0.0:{}'", site.peer.port());
-    let output = tools::run(&mut site.command(command, &settings), "", TIMEOUT);
-    shows(&tools::text(&output), "does not require TLS: anyone who can reach it");
-    shows(&tools::text(&output), "nodes whose peer port does not require TLS: 1");
+    let start = |more: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["--net", "sh", "-c", script, PROGRAM]);
+        let settings = format!("http = '127.0.0.1:9700'\nlisten_peer = '0.0.0.0:7100'\n{more}");
+        tools::text(&tools::run(&mut site.command(command, &settings), "", TIMEOUT))
+    };
+    shows(&start(""), refusal);
+    assert!(!site.path("data").exists());
+    shows(&start("insecure_peers = true"), "node 1: `insecure_peers` is set");
+}
+
+#[test]
+fn a_certificate_that_ends_tomorrow_is_reported() {
+    let (site, http) = (Site::new(), ports::address());
+    let files = "cert = 'certs/node-1.pem', key = 'certs/node-1.key'";
+    let settings = format!("http = '{http}'\ntls = {{ {files}, ca = 'certs/ca.pem' }}");
+    let mut check = site.command(flaredb_in(site.dir.path()), &settings);
+    assert_eq!(generate(site.dir.path(), &["--days", "1"]).0, 0);
+    shows(&run(check.arg("--check")).1, "warning: the peer certificate or its CA expires at");
+    let _node = site.start(flaredb_in(site.dir.path()), &settings);
+    let (_, status) = run(flaredb().args(["status", "--at", &http.to_string()]));
+    shows(&status, "node 1: the peer certificate or its CA expires at");
+    let expiry = metric(http, "certificate_expiry_timestamp_seconds").unwrap();
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    assert!((now..now + 2 * 86_400).contains(&expiry), "{expiry}");
 }
 
 #[test]

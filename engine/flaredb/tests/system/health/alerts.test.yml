@@ -30,6 +30,18 @@ tests:
         exp_samples:
           - { labels: '{alertname="FlareDBGroupsUnderReplicated",cluster="a"}', value: 1 }
           - { labels: '{alertname="FlareDBDiskFull",cluster="b",instance="1"}', value: 1 }
+  - name: a certificate ends tomorrow
+    interval: 1m
+    input_series:
+      - { series: 'flaredb_slots_served{cluster="a"}', values: 16384x20 }
+      - { series: 'flaredb_certificate_expiry_timestamp_seconds{instance="1"}', values: 86400x20 }
+      - { series: 'flaredb_certificate_expiry_timestamp_seconds{instance="2"}', values: 8640000x20 }
+      - { series: 'flaredb_certificate_expiry_timestamp_seconds{instance="3"}', values: 0x20 }
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="FlareDBCertificateExpiring",instance="1"}', value: 1 }
   - name: nothing is scraped
     interval: 1m
     input_series: []
