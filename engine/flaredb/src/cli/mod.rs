@@ -119,6 +119,8 @@ Append _FILE to the name of a password variable to read the password from a file
 The backup contains every write acknowledged before it started. All keys are captured at one
 point in time, for which writes pause briefly. The cluster keeps serving requests.
 
+An existing file is replaced only if it is an RDB file with at most twice as many keys.
+
 Examples:
   flaredb backup nightly.rdb
   flaredb backup --at 10.0.0.1:7000 nightly.rdb

@@ -10,7 +10,7 @@ use engine::{Cut, CutError, CutReader, CutTransport, GroupId, NodeId};
 use super::format::Saved;
 use super::save::SlotWriter;
 use super::user_source::UserSource;
-use super::{BackupError, BackupOptions, Progress, failed, owners, write_atomically};
+use super::{BackupError, BackupOptions, Progress, failed, owners};
 use crate::cli::admin::gateway::Gateway;
 use crate::cli::admin::remote::{AskError, Cluster};
 use crate::kv::Kv;
@@ -44,7 +44,7 @@ pub(super) fn save(
     }
     let mut gateway = Gateway { nodes: cluster.nodes(), cluster };
     let (mut first_failure, mut progress) = (None, Progress::new());
-    let (path, timeout, mut is_partial) = (&options.file, options.connect.timeout, false);
+    let (output, timeout, mut is_partial) = (&options.output, options.connect.timeout, false);
     let mut writer =
         CutWriter::new(initial, cluster_id, options.format.field_ttl()).with_progress();
     loop {
@@ -59,9 +59,9 @@ pub(super) fn save(
             Ok(cut) => {
                 is_partial = false;
                 let write = |out: &mut dyn Write| writer.write(&cut, &mut gateway, &mut users, out);
-                match write_atomically(path, write) {
+                match output.write(write) {
                     // Standard output cannot be rewound.
-                    Err(BackupError::Ask(why)) if path.as_os_str() != "-" => why.to_string(),
+                    Err(BackupError::Ask(why)) if !output.is_stdout() => why.to_string(),
                     result => return result.map(Ok),
                 }
             }

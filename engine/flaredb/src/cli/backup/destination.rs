@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::format::FormatOptions;
+use super::output::Output;
 use super::{BackupError, BackupOptions, Capacity, ConnectOptions};
 use super::{dialer_for_all, discover, keys_of, value_bytes_max, write_backup};
 use crate::cli::dial::{Dialer, NodeAddress};
@@ -61,8 +62,9 @@ impl Destination {
 
     /// Writes a backup of the keys to `path`.
     pub(crate) fn save(&self, path: &Path) -> Result<(), BackupError> {
-        let (file, format, connect) = (path.to_owned(), FormatOptions::REDIS, self.reachable());
-        let options = BackupOptions { file, per_group: false, skip_users: true, format, connect };
+        let output = Output::replacing(path.to_owned());
+        let (format, connect) = (FormatOptions::REDIS, self.reachable());
+        let options = BackupOptions { output, per_group: false, skip_users: true, format, connect };
         write_backup(&options).map(drop)
     }
 

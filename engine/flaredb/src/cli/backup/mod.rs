@@ -11,6 +11,7 @@ mod destination;
 mod directory;
 mod format;
 mod input;
+mod output;
 mod owners;
 mod pipeline;
 mod replies;
@@ -31,17 +32,13 @@ pub(crate) use validate::{Contents, Filter, Skip};
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::fs::{File, Permissions};
-use std::io::{self, Write};
-use std::os::fd::AsFd as _;
-use std::os::unix::fs::PermissionsExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use engine::{GroupId, NodeId, OfflineError};
-use server_common::atomic_file;
 
 use crate::cli::admin::plan::Seen;
 use crate::cli::admin::remote::{AskError, Cluster, Remote};
@@ -53,12 +50,10 @@ use crate::resp::reply::Reply;
 use crate::slots::{SlotMap, SlotRange, SlotSet};
 use format::{FormatOptions, Saved};
 use input::Input;
+use output::Output;
 use owners::Owned;
 use pipeline::Pipeline;
 use restore::Loader;
-
-/// A backup has all data and the password hashes.
-const FILE_MODE: u32 = 0o600;
 
 /// Rate-limited progress output.
 pub(crate) struct Progress {
@@ -104,8 +99,8 @@ impl ConnectOptions {
 /// Arguments of `flaredb backup`.
 #[derive(Clone, Debug, Args)]
 pub struct BackupOptions {
-    /// RDB file to write, or - for standard output
-    file: PathBuf,
+    #[command(flatten)]
+    output: Output,
     /// Save each group at its own point in time, without pausing writes
     #[arg(long)]
     per_group: bool,
@@ -166,6 +161,22 @@ pub enum BackupError {
     /// Writing the output failed.
     #[error("cannot write the backup: {0}")]
     Write(#[from] io::Error),
+    /// The new file would replace one with over twice as many keys. That one is kept.
+    #[error(
+        "{path} is kept: it has {earlier} keys, and the new file would have only {keys}. To load \
+         it, run `flaredb restore`. Otherwise choose another name, or pass --replace"
+    )]
+    FewerKeys {
+        /// The existing file.
+        path: PathBuf,
+        /// Its keys.
+        earlier: u64,
+        /// The keys of the new file.
+        keys: u64,
+    },
+    /// The new file would replace one of another kind. That one is kept.
+    #[error("{0} is kept: it is not an RDB file; choose another name, or pass --replace")]
+    NotABackup(PathBuf),
     /// The node is too old to report its group count.
     #[error("the node does not report its group count; upgrade it to use backup and restore")]
     Groups,
@@ -290,7 +301,7 @@ fn discover(
 /// See [`BackupError`]. On failure no file is created and an existing file is unchanged.
 pub fn backup(options: &BackupOptions) -> Result<(), BackupError> {
     let saved = write_backup(options)?;
-    eprintln!("saved {} keys to {}", saved.keys, options.file.display());
+    eprintln!("saved {} keys to {}", saved.keys, options.output.file.display());
     eprintln!("{}", options.format.compatibility(saved));
     Ok(())
 }
@@ -308,33 +319,9 @@ fn write_backup(options: &BackupOptions) -> Result<Saved, BackupError> {
         Some(Ok(saved)) => Ok(saved),
         _ => {
             let mut source = save::Source::new(cluster, cluster_id, initial);
-            write_atomically(&options.file, |out| source.save(options, out))
+            options.output.write(|out| source.save(options, out))
         }
     }
-}
-
-/// Runs `write` on standard output, or on a temporary file that is renamed to `path` on success.
-fn write_atomically(
-    path: &Path,
-    write: impl FnOnce(&mut dyn Write) -> Result<Saved, BackupError>,
-) -> Result<Saved, BackupError> {
-    if path.as_os_str() == "-" {
-        let mut out = io::stdout().lock();
-        let redirected = File::from(out.as_fd().try_clone_to_owned()?);
-        if redirected.metadata()?.is_file() {
-            // The shell of another user may have created it.
-            let _ = redirected.set_permissions(Permissions::from_mode(FILE_MODE));
-        }
-        let saved = write(&mut out)?;
-        out.flush()?;
-        return Ok(saved);
-    }
-    atomic_file::replace_with(
-        path,
-        FILE_MODE,
-        |path, error| at_path(path)(error),
-        |file| write(file),
-    )
 }
 
 /// Validates a FlareDB backup or a Redis dump, then loads it into a running cluster.

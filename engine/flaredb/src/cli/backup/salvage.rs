@@ -9,11 +9,12 @@ use clap::Args;
 use engine::{GroupId, OfflineError, OfflineNode, Replayed};
 
 use super::format::{FormatOptions, Saved};
+use super::output::Output;
 use super::save::SlotWriter;
 use super::selection::{Condition, Found, Selection};
 use super::user_source::table_of;
 use super::users::UserList;
-use super::{BackupError, Progress, failed, write_atomically};
+use super::{BackupError, Progress, failed};
 use crate::kv::users::Table;
 use crate::kv::{COMMAND_VERSION, Kv};
 use crate::server::users;
@@ -22,8 +23,8 @@ use crate::slots::{SlotMap, SlotSet, SlotTable};
 /// Arguments of `flaredb salvage`.
 #[derive(Clone, Debug, Args)]
 pub struct SalvageOptions {
-    /// RDB file to write, or - for standard output
-    file: PathBuf,
+    #[command(flatten)]
+    output: Output,
     /// Data directories of all surviving nodes, which must be stopped
     #[arg(required = true, value_name = "DIR")]
     dirs: Vec<PathBuf>,
@@ -61,23 +62,22 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), BackupError> {
     let (found, tables) = directories.survey();
     let selection = Selection::of(&found);
     let completeness = directories.check_complete(&found, &selection);
-    if completeness.is_err() && options.file.metadata().is_ok_and(|file| file.len() > 0) {
+    if completeness.is_err() && options.output.file.metadata().is_ok_and(|file| file.len() > 0) {
         return Err(failed(format!(
             "the salvage is incomplete, so it does not replace {}; choose a new file name",
-            options.file.display()
+            options.output.file.display()
         )));
     }
     let cluster_id = directories.nodes.first().map_or(0, OfflineNode::cluster);
     let users = users::salvage(directories.nodes.iter().map(OfflineNode::path), cluster_id, tables);
     let users = UserList::of(&users);
-    let saved = write_atomically(&options.file, |out| {
-        directories.write(&selection, options.format, &users, out)
-    })?;
+    let saved =
+        options.output.write(|out| directories.write(&selection, options.format, &users, out))?;
     eprintln!(
         "salvaged {} keys to {}; recent writes may be missing from groups that had a majority \
          of their replicas on other nodes",
         saved.keys,
-        options.file.display()
+        options.output.file.display()
     );
     if users.len() > 0 {
         eprintln!(

@@ -16,8 +16,8 @@ use server_common::backup_pace::{BackupPace, START_DELAY};
 
 use super::cut::{ATTEMPTS_FOR, CutWriter};
 use super::directory::{Directory, Lacks};
+use super::output::Output;
 use super::user_source::UserSource;
-use super::write_atomically;
 use crate::config::Config;
 use crate::rdb::FieldTtl;
 use crate::server::node::Node;
@@ -135,7 +135,7 @@ impl Schedule {
             users.expect_all_groups();
         }
         let write = |out: &mut dyn Write| self.writer.write(&cut, &mut self.link, &mut users, out);
-        let saved = write_atomically(&path, write)?;
+        let saved = Output::replacing(path.clone()).write(write)?;
         tracing::info!(keys = saved.keys, file = %path.display(), "scheduled backup finished");
         let users = users.acknowledged().inspect_err(|why| {
             tracing::warn!(

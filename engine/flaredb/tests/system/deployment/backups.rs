@@ -137,6 +137,35 @@ fn nothing_incomplete_replaces_a_file() {
 }
 
 #[test]
+fn a_file_is_not_replaced_by_a_backup_that_lacks_most_of_its_keys() {
+    let site = Site::new();
+    let mut node = site.start(flaredb(), "");
+    let tool = |line: &str| run(flaredb_in(site.dir.path()).args(line.split(' ')));
+    let backup = format!("backup --at {}", site.client);
+    let assert_kept = |line: &str, name: &str, cause: &str| {
+        let before = fs::read(site.path(name)).unwrap();
+        let (code, output) = tool(line);
+        assert_eq!((code, fs::read(site.path(name)).unwrap()), (1, before), "{output}");
+        shows(&output, cause);
+    };
+    // A nightly job, while the keys grow and shrink.
+    for change in ["SET a 1", "MSET b 2 c 3 d 4", "DEL d"] {
+        site.call(change);
+        assert_eq!(tool(&format!("{backup} nightly.rdb")).0, 0);
+    }
+    for change in ["FLUSHALL", "SET session 1"] {
+        assert_eq!(site.call(change), text("OK"));
+        for mode in ["", " --per-group"] {
+            assert_kept(&format!("{backup} nightly.rdb{mode}"), "nightly.rdb", "it has 3 keys");
+        }
+    }
+    assert_kept(&format!("{backup} node.toml"), "node.toml", "not an RDB file");
+    node.terminate();
+    assert_kept("salvage nightly.rdb data", "nightly.rdb", "would have only 1");
+    shows(&tool("salvage nightly.rdb data --replace").1, "salvaged 1 keys");
+}
+
+#[test]
 fn backups_of_an_emptied_cluster_do_not_displace_the_last_one_with_keys() {
     let site = Site::new();
     fs::create_dir(site.path("backups")).unwrap();

@@ -128,7 +128,7 @@ fn restore_predicts_the_memory_of_every_type_to_within_five_percent() {
         }
         connection.pipeline(&lines);
         let (code, output) =
-            run(flaredb_in(site.dir.path()).args(["backup", "--at", &at, "b.rdb"]));
+            run(flaredb_in(site.dir.path()).args(["backup", "--replace", "--at", &at, "b.rdb"]));
         assert_eq!(code, 0, "{output}");
         let (dump, bytes) = (fs::read(site.path("b.rdb")).unwrap(), used());
         assert_eq!(site.call("FLUSHALL"), text("OK"));

@@ -30,7 +30,7 @@ impl Backups {
 
     /// Runs `flaredb backup` against a node. Returns the file's contents or the command's output.
     pub(crate) fn take(&self, node: SocketAddr) -> Result<Snapshot, String> {
-        run_at(node, "backup", &["--timeout=30s", self.file().to_str().unwrap()])?;
+        run_at(node, "backup", &["--timeout=30s", "--replace", self.file().to_str().unwrap()])?;
         Ok(read_strings(&self.file()))
     }
 
