@@ -126,6 +126,8 @@ impl CommandError {
         NOT_IN_MULTI = "ERR Command not allowed inside a transaction";
         LONG_LOCAL_REPLIES = "ERR transaction exceeds the 4 MiB limit on the replies of commands \
             without keys";
+        LOCAL_REPLY_DROPPED = "ERR the command was executed, but the replies of the transaction's \
+            commands without keys exceed 4 MiB";
         LONG_TRANSACTION = "ERR transaction exceeds 96 MiB or 4194304 arguments; split it into \
             smaller transactions";
         ONCE_ORDER = "ERR FLARE.ONCE sequence number is below the first unacknowledged number";

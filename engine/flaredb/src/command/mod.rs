@@ -4,6 +4,7 @@
 mod absent;
 mod acl;
 mod admin;
+pub(crate) mod after_commit;
 pub(crate) mod audit;
 mod autopilot;
 mod clients;

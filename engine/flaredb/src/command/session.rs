@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use engine::{ConnectionInfo, NodeView};
 
+use super::after_commit::AfterCommit;
 use crate::acl::DEFAULT;
 use crate::command::Spec;
 use crate::command::login::Login;
@@ -44,8 +45,8 @@ pub(crate) struct Session {
     /// Whether it may use other databases than 0: on the standalone port, and in its scripts.
     pub(crate) has_databases: bool,
     database: Database,
-    /// The database that the EXEC which was just encoded selects if it commits.
-    pub(crate) postponed_database: Option<Database>,
+    /// What the EXEC that was just encoded leaves to do if it commits.
+    pub(crate) after_commit: Option<Box<AfterCommit>>,
     pub(crate) replies: Replies,
     /// The commands queued since MULTI.
     pub(crate) transaction: Option<Box<Transaction>>,
@@ -253,7 +254,7 @@ impl Session {
             awaits_ready_check: false,
             has_databases: false,
             database: Database::DEFAULT,
-            postponed_database: None,
+            after_commit: None,
             replies: Replies::On,
             transaction: None,
             watched: Watched::default(),

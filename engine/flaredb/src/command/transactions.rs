@@ -4,20 +4,23 @@ use std::collections::BTreeSet;
 
 use engine::Op;
 
+use super::after_commit::AfterCommit;
 use super::keys::check_slots_known;
 use super::{Action, Call, CommandError, CommandResult, Role, Spec, audit};
-use crate::command::session::{Queued, Span, Transaction, Watched};
+use crate::command::session::{Queued, Transaction, Watched};
 use crate::kv::checked::{checked, may_reply_long};
 use crate::kv::entry::{Step, transaction};
 use crate::kv::work::{TRANSACTION_WORK_MAX, WorkLimit, may_work_long, metered};
 use crate::kv::{NAMES_MARKER, WATCH_VERSION, query};
-use crate::resp::{Args, Writer};
+use crate::resp::{Args, Version, Writer};
 use crate::spec::{BUSY, FAST, Flags, ImportRule, Keys, LOADING, Meta, NO_QUEUE, NO_SCRIPT, STALE};
 
 /// The maximum total size of the watched keys, which are stored in the transaction's log entry.
 const WATCHED_BYTES_MAX: usize = 2 << 20;
 /// The replies to the queued commands that run on the connection. They are logged.
 const LOCAL_REPLY_BYTES_MAX: usize = 4 << 20;
+/// The logged reply to a command that runs after the commit.
+const PLACEHOLDER: &[u8] = b"+QUEUED\r\n";
 
 const MULTI: Flags = NO_SCRIPT | LOADING | STALE | FAST | BUSY;
 
@@ -61,32 +64,26 @@ fn discard(call: &mut Call<'_>) -> CommandResult {
 
 fn exec(call: &mut Call<'_>) -> CommandResult {
     let open = call.session.transaction.take().ok_or(CommandError::EXEC_ALONE)?;
+    let is_local = open.is_local();
     let Transaction { span, steps, failed, .. } = *open;
     let watched = std::mem::take(&mut call.session.watched);
     if failed {
         return Err(CommandError::ABORTED);
     }
-    let uses_keyspace = steps.iter().any(Queued::uses_keyspace);
-    if uses_keyspace {
+    if is_local {
+        run_locally(call, steps);
+        return Ok(Action::Replied);
+    }
+    if steps.iter().any(Queued::uses_keyspace) {
         call.check_evaluation()?;
         check_slots_known(call)?;
     }
-    // No step needs a group.
-    let alone = span == Span::None
-        && !uses_keyspace
-        && steps.iter().all(|step| matches!(step, Queued::Command(..)));
-    let (before, steps) = (call.session.database(), encode_steps(call, steps, alone));
-    let after = call.session.database();
-    if after != before && !(alone && steps.is_ok()) {
-        call.session.select(before);
-        call.session.postponed_database = steps.is_ok().then_some(after);
-    }
+    let (before, mut after_commit) = (call.session.database(), AfterCommit::default());
+    let steps = encode_steps(call, steps, &mut after_commit);
+    after_commit.database = Some(call.session.database()).filter(|after| *after != before);
+    call.session.select(before);
     let steps = steps?;
-    if alone {
-        call.writer().array(steps.len());
-        call.out.extend(steps.into_iter().flatten());
-        return Ok(Action::Replied);
-    }
+    call.session.after_commit = (!after_commit.is_empty()).then(|| Box::new(after_commit));
     let watched = watched.versions.iter().flat_map(|(key, version)| [&key[..], &version[..]]);
     let mut entry = transaction(call.now, watched, steps.iter().map(Vec::as_slice));
     let server = call.server();
@@ -100,13 +97,24 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Slot(span.slot().unwrap_or(0), Op::Write(entry)))
 }
 
-/// Encodes the steps for the log. Connection and server commands run first and are replaced by
-/// their replies, before it is known whether a watched key has changed. If the transaction is
-/// `alone`, nothing is logged, and the replies are encoded as the client receives them.
+/// Runs a transaction that needs no group. Nothing is logged.
+fn run_locally(call: &mut Call<'_>, queued: Vec<Queued>) {
+    call.writer().array(queued.len());
+    let mut limit = LocalReplies::default();
+    for step in queued {
+        if let Queued::Command(spec, args) = step {
+            let resp = reply(call, spec, args.args());
+            call.out.extend(limit.fit(resp, call.session.version));
+        }
+    }
+}
+
+/// Encodes the steps for the log. Connection and server commands without an effect run now, and
+/// are replaced by their replies. The others are added to `after_commit`.
 fn encode_steps(
     call: &mut Call<'_>,
     queued: Vec<Queued>,
-    alone: bool,
+    after_commit: &mut AfterCommit,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
     let (mut steps, mut bytes) = (Vec::with_capacity(queued.len()), 0);
     for step in queued {
@@ -121,7 +129,10 @@ fn encode_steps(
                 audit::log(call.session, spec, &args.args());
                 Step::Write(&call.evaluated(spec, args.args())).encode()
             }
-            Queued::Command(spec, args) if alone => reply(call, spec, args.args()),
+            Queued::Command(spec, args) if spec.has_local_effect() => {
+                after_commit.commands.push((steps.len(), spec, args));
+                Step::Known(PLACEHOLDER).encode()
+            }
             Queued::Command(spec, args) => Step::Known(&reply(call, spec, args.args())).encode(),
         };
         bytes += if is_local { step.len() } else { 0 };
@@ -133,8 +144,24 @@ fn encode_steps(
     Ok(steps)
 }
 
+/// The size of the replies to the commands of a transaction that can no longer abort.
+#[derive(Default)]
+pub(super) struct LocalReplies(usize);
+
+impl LocalReplies {
+    /// Returns `resp`, or an error in its place if it would exceed the limit.
+    pub(super) fn fit(&mut self, mut resp: Vec<u8>, version: Version) -> Vec<u8> {
+        if self.0 + resp.len() > LOCAL_REPLY_BYTES_MAX {
+            resp = Vec::new();
+            Writer::new(&mut resp, version).error_bytes(CommandError::LOCAL_REPLY_DROPPED.text());
+        }
+        self.0 += resp.len();
+        resp
+    }
+}
+
 /// Executes a command that needs no group, and gives its reply.
-fn reply(call: &mut Call<'_>, spec: &'static Spec, args: Args<'_>) -> Vec<u8> {
+pub(super) fn reply(call: &mut Call<'_>, spec: &'static Spec, args: Args<'_>) -> Vec<u8> {
     let Call { now, micros, view, .. } = *call;
     let mut out = Vec::new();
     let session = &mut *call.session;

@@ -32,6 +32,7 @@ mod storage;
 
 pub(crate) use format::answer::{
     NAMES_MARKER, changed_reply, failure, names_of, names_of_marked, resp_header_bytes,
+    with_written,
 };
 pub(crate) use format::ordered::ordered;
 pub use format::versions::COMMAND_VERSION;

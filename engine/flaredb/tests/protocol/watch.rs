@@ -129,3 +129,46 @@ fn a_refused_watch_aborts_a_transaction_that_arrives_before_its_reply_is_written
     assert!(replies.contains("-EXECABORT"), "{replies}");
     assert_eq!(run(&mut client, host, "GET a; MULTI; INCR a; EXEC; GET a"), "'2'");
 }
+
+/// A command that acts outside the state machine, and a query that shows its effect.
+const LOCAL_EFFECTS: &[(&str, &str)] = &[
+    ("CONFIG SET timeout 77", "CONFIG GET timeout"),
+    ("CONFIG SET notify-keyspace-events Ex", "CONFIG GET notify-keyspace-events"),
+    ("SCRIPT FLUSH", "SCRIPT EXISTS 63143b6f8007b98c53ca2149822777b3566f9241"),
+    ("CLIENT SETNAME changed", "CLIENT GETNAME"),
+    ("SELECT 1", "EXISTS marker"),
+];
+
+#[test]
+fn commands_outside_the_state_machine_run_only_if_the_transaction_commits() {
+    for (command, query) in LOCAL_EFFECTS {
+        for (keys, commands) in TRANSACTIONS {
+            let host = &mut Host::with_scripts(settings(4));
+            let (mut client, mut other) = (host.connect_standalone(), host.connect_standalone());
+            run(&mut other, host, "FLUSHALL; SET marker 1; SCRIPT LOAD return");
+            let before = run(&mut client, host, query);
+            let transaction = format!("MULTI; {commands}; {command}; ECHO last; EXEC");
+            run(&mut client, host, &format!("WATCH {keys}"));
+            run(&mut other, host, "SET k changed");
+            assert_eq!(run(&mut client, host, &transaction), "nil");
+            assert_eq!(run(&mut client, host, query), before, "{transaction}");
+
+            let reply = run(&mut client, host, &format!("WATCH {keys}; {transaction}"));
+            assert!(reply.ends_with("OK 'last']"), "{transaction}: {reply}");
+            assert_ne!(run(&mut client, host, query), before, "{transaction}");
+        }
+    }
+}
+
+#[test]
+fn the_cluster_port_also_waits_for_the_commit() {
+    let host = &mut Host::new(1);
+    let (mut client, mut other) = (host.connect(), host.connect());
+    let transaction = "MULTI; CLIENT SETNAME new; HSCAN h 0 NOVALUES; CLIENT GETNAME; EXEC";
+    run(&mut client, host, "CLIENT SETNAME old; WATCH h");
+    run(&mut other, host, "HSET h f v");
+    assert_eq!(run(&mut client, host, transaction), "nil");
+    assert_eq!(run(&mut client, host, "CLIENT GETNAME"), "'old'");
+    let reply = run(&mut client, host, &format!("WATCH h; {transaction}"));
+    assert!(reply.ends_with("['f']] 'new']"), "{reply}");
+}

@@ -339,6 +339,21 @@ pub(crate) fn names_of_marked(reply: Bytes) -> Bytes {
     out.into()
 }
 
+/// Replaces the replies to some steps of a transaction. `replies` has the number of each step, in
+/// ascending order, with its reply in RESP.
+pub(crate) fn with_written(reply: Bytes, replies: Vec<(usize, Vec<u8>)>) -> Bytes {
+    let Some(Answer::Answers(all)) = Answer::decode(&reply) else { return reply };
+    let (mut replies, mut out) = (replies.into_iter().peekable(), Vec::with_capacity(reply.len()));
+    let mut answers = ArrayWriter::answers(&mut out);
+    for (step, answer) in all.iter().enumerate() {
+        match replies.next_if(|(replaced, _)| *replaced == step) {
+            Some((_, resp)) => answers.item(Some(&[&[WRITTEN], &resp[..]].concat())),
+            None => answers.item(answer),
+        }
+    }
+    out.into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -143,8 +143,13 @@ impl Connection {
         // In a transaction, SCRIPT runs at EXEC, but EVALSHA looks its script up when it is queued.
         match &self.session.transaction {
             Some(open) if spec.role == Role::Exec && !open.failed => {
+                // One that may still abort only fetches scripts now, and changes them afterwards.
+                let is_local = open.is_local();
+                let is_exists = |word: &[u8]| word.eq_ignore_ascii_case(b"exists");
                 for step in &open.steps {
-                    if let Queued::Command(spec, args) = step {
+                    if let Queued::Command(spec, args) = step
+                        && (is_local || args.args().from(1).next().is_some_and(is_exists))
+                    {
                         notify(spec, &args.args());
                     }
                 }

@@ -245,7 +245,7 @@ impl Connection {
             Ok(Action::Slot(slot, op)) => {
                 self.trace.transform = exec.map(|(_, transform)| transform);
                 let steps = exec.map_or(0, |(steps, _)| steps);
-                self.select_at_commit(matches!(path, Path::Job));
+                self.await_commit();
                 let place = self.queue.len();
                 self.submit_to_slot(slot, op, steps, path, context);
                 if let Some(pending) = self.queue.get_mut(place) {
@@ -284,7 +284,7 @@ impl Connection {
                 self.closing = true;
             }
             Err(error) => {
-                self.session.postponed_database = None;
+                self.session.after_commit = None;
                 return self.refuse(&error, context);
             }
         }
@@ -332,7 +332,10 @@ impl Connection {
             Path::Direct { .. } => self.server.slot_table().route(slot),
         };
         match self.order.refusal(route.group()) {
-            Some(error) => self.refuse_and_fence(slot, &[route.group()], error, context),
+            Some(error) => {
+                self.abandon_watching();
+                self.refuse_and_fence(slot, &[route.group()], error, context);
+            }
             None => self.submit(slot, route, values, op, context),
         }
     }

@@ -371,8 +371,11 @@ impl Connection {
     /// Makes an outcome the reply to its command.
     #[inline(always)]
     fn finish(&mut self, ticket: Ticket, outcome: Outcome, context: &mut ProtocolContext<'_>) {
-        let outcome =
-            if self.watching.is_some() { self.settle_watch(ticket, outcome) } else { outcome };
+        let outcome = if self.watching.is_some() {
+            self.settle_watch(ticket, outcome, context)
+        } else {
+            outcome
+        };
         let place = self.place_of(ticket);
         let Some(pending) = self.queue.get_mut(place) else { return };
         let (trace, group) = (pending.trace, pending.route.group());

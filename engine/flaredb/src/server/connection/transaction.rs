@@ -4,9 +4,9 @@ use bytes::Bytes;
 use engine::{Op, Outcome, ProtocolContext, Ticket};
 
 use super::Connection;
+use crate::command::after_commit::AfterCommit;
 use crate::command::session::{Queued, Span, Transaction, Watched};
 use crate::command::{Action, Category, CommandError, CommandResult, Role, Spec, Transform};
-use crate::database::Database;
 use crate::kv::Answer;
 use crate::kv::entry::Step;
 use crate::kv::script::is_call;
@@ -29,8 +29,8 @@ pub(super) struct PendingWatch {
 enum Effect {
     /// It fetches the versions of these keys.
     Watch(Vec<Vec<u8>>),
-    /// It is an EXEC that selects this database, unless it is aborted.
-    Select(Database),
+    /// It is an EXEC with commands that wait for its commit.
+    Exec(Box<AfterCommit>),
 }
 
 /// Whether a queued command is a script call, or is evaluated like one.
@@ -199,20 +199,21 @@ impl Connection {
         self.watching = Some(Box::new(PendingWatch { ticket, effect }));
     }
 
-    /// Makes the SELECT of a transaction take effect if the next request, its EXEC, commits.
-    pub(super) fn select_at_commit(&mut self, is_forwarded: bool) {
-        let Some(database) = self.session.postponed_database.take() else { return };
-        if is_forwarded {
-            let (ticket, effect) = (self.ticket(), Effect::Select(database));
+    /// The next request is an EXEC. If it leaves commands to run, parsing pauses until its outcome.
+    pub(super) fn await_commit(&mut self) {
+        if let Some(after_commit) = self.session.after_commit.take() {
+            let (ticket, effect) = (self.ticket(), Effect::Exec(after_commit));
             self.watching = Some(Box::new(PendingWatch { ticket, effect }));
-        } else {
-            // On the cluster port it can only end FLARE.STOREDKEYS.
-            self.session.select(database);
         }
     }
 
     /// Applies the effect of an outcome on the session, if it has one.
-    pub(super) fn settle_watch(&mut self, ticket: Ticket, outcome: Outcome) -> Outcome {
+    pub(super) fn settle_watch(
+        &mut self,
+        ticket: Ticket,
+        outcome: Outcome,
+        context: &ProtocolContext<'_>,
+    ) -> Outcome {
         let Some(pending) = self.watching.take_if(|pending| pending.ticket == ticket) else {
             return outcome;
         };
@@ -221,9 +222,13 @@ impl Connection {
         let answer = outcome?;
         let keys = match pending.effect {
             Effect::Watch(keys) => keys,
-            Effect::Select(database) => {
-                if matches!(Answer::decode(&answer), Some(Answer::Answers(_))) {
-                    self.session.select(database);
+            Effect::Exec(after_commit) => {
+                let time = (self.now, context.unix_micros());
+                let answer = after_commit.run(answer, &mut self.session, context.view(), time);
+                // The transaction may have had a HELLO.
+                let place = self.place_of(ticket);
+                if let Some(exec) = self.queue.get_mut(place) {
+                    exec.version = self.session.version;
                 }
                 return Ok(answer);
             }
