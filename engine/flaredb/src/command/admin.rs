@@ -133,9 +133,12 @@ fn me(call: &mut Call<'_>) -> CommandResult {
     } else {
         format!(" hosts={}", hostnames.join(","))
     };
+    let members = view.nodes();
+    let connected = members.iter().filter(|member| view.is_connected(member.id));
+    let connected = Vec::from_iter(connected.map(|member| member.id.to_string())).join(",");
     let text = format!(
         "node={node} cluster={cluster:032x} cores={shards} groups={groups}{peer} \
-         commands={COMMAND_VERSION} replicas={replicas}{hosts}{uuid}\n"
+         commands={COMMAND_VERSION} replicas={replicas} connected={connected}{hosts}{uuid}\n"
     );
     call.reply_bulk(text.as_bytes())
 }

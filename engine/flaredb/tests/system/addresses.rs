@@ -2,10 +2,12 @@
 
 use test_support::certs::Authority;
 use test_support::moving_hosts::Site;
+use test_support::ports::addresses;
 use test_support::wait::wait_for;
 
+use crate::support::cluster::Cluster;
 use crate::support::files::SECRET_FILE;
-use crate::support::node::PROGRAM;
+use crate::support::node::{PROGRAM, wait_until_up};
 
 /// Starts a node whose file lists these peer hosts, and `client` or the same hosts for clients.
 fn start(site: &mut Site, node: usize, hosts: &[String], client: Option<&str>, more: &str) {
@@ -174,4 +176,23 @@ fn clients_and_tools_get_the_host_names_that_certificates_have() {
     expect(6379, "FLUSHALL", "OK");
     tool(&format!("restore {dir}/dump.rdb --replace --at node-3.test:7000"));
     expect(6379, "MGET a b c d", "1 2 3 4");
+}
+
+#[test]
+fn admin_commands_follow_nodes_that_have_just_moved_to_other_ports() {
+    let mut cluster = Cluster::prepare_small("moved").with_groups(2).started();
+    for takes_old_ports in [false, true] {
+        (1..=3).for_each(|node| cluster.process(node).terminate());
+        cluster.layout.peers = addresses(3);
+        match takes_old_ports {
+            true => cluster.layout.clients.rotate_left(1),
+            false => cluster.layout.clients = addresses(3),
+        }
+        (1..=3).for_each(|node| cluster.start_node(node));
+        (1..=3).for_each(|node| wait_until_up(cluster.client(node)));
+        let report = cluster.admin(1, "check").unwrap();
+        assert!(report.contains("6 replicas of 2 groups checked"), "{report}");
+        let list = cluster.admin(2, "node list").unwrap();
+        assert_eq!(list.matches(" up ").count(), 3, "{list}");
+    }
 }

@@ -58,9 +58,12 @@ pub(super) fn run(
     let (mut attempts, mut left_before, mut unreachable) = (0, usize::MAX, Vec::new());
     // A busy group may discard its state at the cut before it is read, so it gets another cut.
     while attempts < ATTEMPTS_MAX && left_before > 0 {
-        let cut = Cut::take_available(&mut gateway, timeout)
-            .map_err(|error| failed(format!("cannot check: no consistent cut: {error}")))?;
+        let cut = Cut::take_available(&mut gateway, timeout);
         let seen = gateway.cluster.look();
+        let cut = cut.map_err(|error| match seen.is_empty() {
+            true => failed("cannot check: no node answers at its client address".to_owned()),
+            false => failed(format!("cannot check: no consistent cut: {error}")),
+        })?;
         unreachable = unseen(&seen, table);
         let all = seen.keys().chain(&unreachable).copied();
         let blank = |group| (group, Comparison { may_improve: true, ..Comparison::default() });

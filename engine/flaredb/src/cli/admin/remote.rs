@@ -1,5 +1,7 @@
 //! Blocking admin client: discovers the nodes and sends requests to their client ports.
 
+mod relocation;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -70,7 +72,7 @@ impl Remote {
     /// # Errors
     /// Fails on an error reply or a connection failure, and for one second after the latter.
     pub fn command(&mut self, words: &[&[u8]]) -> Result<Reply, AskError> {
-        if self.retry_at.is_some_and(|retry_at| Instant::now() < retry_at) {
+        if self.is_backing_off() {
             let error = io::Error::other("backing off after a failed request");
             return Err(AskError::Unreachable { addr: self.addr, error });
         }
@@ -83,6 +85,10 @@ impl Remote {
             Reply::Error(text) => Err(AskError::Refused(lossy(&text))),
             reply => Ok(reply),
         }
+    }
+
+    fn is_backing_off(&self) -> bool {
+        self.retry_at.is_some_and(|retry_at| Instant::now() < retry_at)
     }
 
     fn exchange(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
@@ -131,6 +137,10 @@ pub struct Cluster {
     remotes: BTreeMap<NodeId, Remote>,
     records: BTreeMap<NodeId, NodeRecord>,
     dialer: Dialer,
+    /// The node that the cluster was discovered from. Its address is known to be current.
+    first: Remote,
+    /// How long each node has been given to publish a new address.
+    waited: BTreeMap<NodeId, Duration>,
 }
 
 impl Cluster {
@@ -142,8 +152,9 @@ impl Cluster {
         let dialer =
             dialer.for_cluster_at(at).map_err(|error| AskError::Unreachable { addr: at, error })?;
         let mut first = Remote::new(at, dialer.clone());
-        let mut cluster = Self { remotes: BTreeMap::new(), records: BTreeMap::new(), dialer };
         let records = decode(&AdminStep::nodes(), first.ask(&["NODES"])?);
+        let (remotes, waited) = Default::default();
+        let mut cluster = Self { remotes, records: BTreeMap::new(), dialer, first, waited };
         for record in records.map_err(|_| not_flaredb(at))? {
             cluster.merge_record(record);
         }
@@ -156,7 +167,13 @@ impl Cluster {
     pub(crate) fn with_own_connections(&self) -> Self {
         let remotes =
             self.remotes.iter().map(|(id, it)| (*id, Remote::new(it.addr, self.dialer())));
-        Self { remotes: remotes.collect(), records: self.records.clone(), dialer: self.dialer() }
+        Self {
+            remotes: remotes.collect(),
+            records: self.records.clone(),
+            dialer: self.dialer(),
+            first: Remote::new(self.first.addr, self.dialer()),
+            waited: self.waited.clone(),
+        }
     }
 
     /// Returns a dialer that refuses the nodes of other clusters.
@@ -208,7 +225,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the node is unknown or the request fails.
     pub fn ask(&mut self, node: NodeId, words: &[&str]) -> Result<String, AskError> {
-        self.remote(node)?.ask(words)
+        self.locate(node)?.ask(words)
     }
 
     /// Calls [`Remote::command`] on `node`.
@@ -216,7 +233,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the node is unknown or the request fails.
     pub fn command(&mut self, node: NodeId, words: &[&[u8]]) -> Result<Reply, AskError> {
-        self.remote(node)?.command(words)
+        self.locate(node)?.command(words)
     }
 
     fn remote(&mut self, node: NodeId) -> Result<&mut Remote, AskError> {
