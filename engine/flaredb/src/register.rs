@@ -1,7 +1,7 @@
 //! The home group, which holds the autopilot's register, and a node's link to it.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 pub(crate) use autopilot::register::{HeartbeatReply, Register};
 use engine::{GroupId, NodeId, NodeView};
@@ -47,6 +47,8 @@ pub(crate) struct Exchange {
     pub(crate) zone: OnceLock<String>,
     /// The node's `replicas` setting, which is not capped at the nodes in its file.
     pub(crate) replicas: OnceLock<usize>,
+    /// The nodes that have announced that they found the cluster with the autopilot on.
+    pub(crate) founders: Mutex<BTreeSet<NodeId>>,
     /// Each state machine of the first and of the second home holds a clone.
     presence: [Arc<()>; 2],
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use engine::{ForeignDirectory, check_data_directory};
+use engine::{ForeignDirectory, StartError, check_data_directory};
 use server_common::print_line;
 
 use crate::cli::load::{self, LoadError};
@@ -72,7 +72,7 @@ pub enum DevError {
         /// The node.
         node: u64,
         /// The cause.
-        error: engine::StartError,
+        error: StartError,
     },
     /// The data directory cannot be created.
     #[error("cannot create directory {path}: {error}")]
@@ -161,7 +161,14 @@ pub fn run(options: &DevOptions, stop: &AtomicBool) -> Result<(), DevError> {
             .try_for_each(|path| check_data_directory(path))
             .map_err(refused)?;
     }
+    let are_self_healing = configs.iter().all(Config::is_self_healing);
     let nodes = start(&configs)?;
+    let mut founders = Vec::new();
+    for (config, node) in configs.iter().zip(&nodes).filter(|_| are_self_healing) {
+        founders.push(super::self_healing::start(config, node).map_err(|error| {
+            DevError::Start { node: config.node, error: StartError::Thread(error.to_string()) }
+        })?);
+    }
     let _reclaimer = super::startup::reclaim_memory(&nodes);
     wait_until_ready(&nodes, stop)?;
     if !stop.load(Ordering::Relaxed) {
@@ -176,6 +183,7 @@ pub fn run(options: &DevOptions, stop: &AtomicBool) -> Result<(), DevError> {
         None => wait(&nodes, stop),
     };
     print_line!("shutting down");
+    drop(founders);
     // All at once: a node that ends alone would hand its groups to one that ends next.
     std::thread::scope(|scope| {
         for node in nodes {
@@ -221,7 +229,7 @@ fn config(options: &DevOptions, id: u64, dir: &Path) -> Result<Config, DevError>
         ..Partial::default()
     };
     let none = Partial::default();
-    let mut config = Config::merge(&none, &none, &flags)?;
+    let mut config = Config::merge(&none, &none, &flags)?.with_cgroup_limit(options.nodes.into());
     config.standalone = (id == 1).then(|| local(0));
     Ok(config)
 }

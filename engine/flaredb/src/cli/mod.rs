@@ -9,6 +9,7 @@ pub(crate) mod generate;
 mod import;
 mod inspect;
 pub(crate) mod load;
+mod self_healing;
 pub(crate) mod selftest;
 mod start;
 mod startup;
@@ -336,9 +337,14 @@ fn start(mut config: Config) -> ExitCode {
         return fail(1, &error);
     }
     let stop = stop_flag("flaredb");
+    let is_self_healing = config.is_self_healing();
     let node = match Node::start_with(&config, |server| backup::schedule::load(&config, server)) {
         Ok(node) => node,
         Err(error) => return fail(startup::exit_code(&error), &error),
+    };
+    let founder = match is_self_healing.then(|| self_healing::start(&config, &node)).transpose() {
+        Ok(thread) => thread,
+        Err(error) => return fail(1, &error),
     };
     let backups = match backup::schedule::start(&config, &node) {
         Ok(thread) => thread,
@@ -373,7 +379,7 @@ fn start(mut config: Config) -> ExitCode {
         return ExitCode::FAILURE;
     }
     print_line!("shutting down");
-    drop(backups);
+    drop((backups, founder));
     node.shutdown();
     ExitCode::SUCCESS
 }

@@ -30,6 +30,6 @@ impl StartOptions {
         if let Some((_, flags)) = command_line.subcommand() {
             sources.read_flags(flags)?;
         }
-        Config::new(sources)
+        Ok(Config::new(sources)?.with_cgroup_limit(1))
     }
 }

@@ -7,6 +7,7 @@
 pub(crate) mod addresses;
 mod aliases;
 mod cpus;
+mod defaults;
 mod error;
 mod join;
 mod limits;

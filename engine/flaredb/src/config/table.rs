@@ -55,6 +55,9 @@ settings! {
     groups: usize, number("N").unset("2 x cores x nodes");
     /// Replicas per group, capped at the number of nodes
     replicas: usize = 3, number("N").require(|&n| n >= 1, "expected at least 1");
+    /// Turn the autopilot on when this node founds a cluster; `flaredb admin autopilot` changes it
+    /// later
+    initial_autopilot: bool = true, boolean();
     /// Pin each core's thread to a CPU
     pin: bool = true, boolean();
     /// CPUs to run the cores on, in order, such as 4-7 or 0,2,8-11
@@ -64,8 +67,8 @@ settings! {
     /// WAL sync method: `auto`, `dsync`, `flush` or `blocking`
     log_sync: String = "auto".into(), text("METHOD");
     /// Action on WAL corruption: `fail` to start, `isolate` the affected groups, or `repair` them
-    /// from other nodes
-    on_wal_corruption: String = "fail".into(), text("ACTION").alias("on_log_damage");
+    /// from other nodes. A data directory of 0.1.4 or earlier keeps `fail` as its default
+    on_wal_corruption: String = "repair".into(), text("ACTION").alias("on_log_damage");
     /// Size of a WAL segment file
     segment_bytes: u64 = 64 << 20, size().require(
         |n| (64 << 10..=128 << 20).contains(n) && n % 4096 == 0,
@@ -79,8 +82,8 @@ settings! {
     value_bytes_max: usize = 16 << 20,
         size().require(|n| (1024..=VALUE_BYTES_MAX).contains(n), "expected 1 KiB to 64 MiB");
     /// Memory limit for keys and values on this node; above it, writes that may need more memory
-    /// are rejected
-    memory_bytes_max: u64, size().unset("no limit");
+    /// are rejected. 0 for no limit
+    memory_bytes_max: u64, size().unset("half of the cgroup's limit");
     /// Client password
     password: String, secret()
         .require(|text| !text.is_empty(), "must not be empty; omit it to run without a password");

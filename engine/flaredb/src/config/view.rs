@@ -33,6 +33,7 @@ impl Config {
         let mut nodes: Vec<_> = nodes.iter().map(NodeEntry::of).collect();
         nodes.sort_by_key(|node| node.id);
         let data = values.data.clone().ok_or(missing("data"))?;
+        super::defaults::keep_earlier(&data, &mut values, &mut origins);
         // A machine that gains or loses CPUs still has the same WALs.
         let recorded = engine::shards_of(&data).filter(|_| is_auto(&values.cores));
         origins.extend(recorded.map(|_| ("cores", Origin::Folder)));

@@ -4,6 +4,7 @@ mod backups;
 mod clients;
 pub(crate) mod command_stats;
 pub(crate) mod error_stats;
+mod founders;
 mod groups;
 pub(crate) mod hot_keys;
 pub(crate) mod loading;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use engine::{Messenger, NodeId, NodeView};
 
-use super::{Server, memory, notifications, peers, pubsub, scripts, sequencing, users};
+use super::{Server, founders, memory, notifications, peers, pubsub, scripts, sequencing, users};
 use crate::kv::{blocking, events};
 
 /// How long a peer that is up may take to connect to a node that has started. Covers a redial.
@@ -52,6 +52,7 @@ impl Server {
             Some(&notifications::TAG) => _ = self.receive_event_classes(&message[1..]),
             Some(&sequencing::TAG) => _ = self.receive_sequencing(from, &message[1..]),
             Some(&peers::TAG) => _ = self.receive_from_peer(from, &message[1..]),
+            Some(&founders::TAG) => self.note_founder(from),
             kind => tracing::debug!(%from, ?kind, "unknown node message ignored"),
         }
     }

@@ -150,6 +150,8 @@ start_flaredb() {
             printf 'node = %d\ncluster = "libraries"\n' "$node"
             printf 'data = "%s"\n' "$work/run/node-$node"
             printf 'cores = 1\npin = false\ngroups = 6\nreplicas = 3\n'
+            # The scenarios place leaders and slots themselves.
+            printf 'initial_autopilot = false\n'
             printf 'standalone = "127.0.0.1:%d"\n' $((port + node))
             printf 'sentinel = "127.0.0.1:%d"\n' $((port + 15 + node))
             if [ -n "${has_replica_ports:-}" ]; then

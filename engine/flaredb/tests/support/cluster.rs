@@ -1,6 +1,7 @@
 //! A cluster of `flaredb` processes, three by default, each with its own data directory.
 
 pub(crate) mod groups;
+mod settings;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,7 +22,6 @@ use test_support::temp_dir;
 use test_support::wait::wait_for;
 
 use self::groups::check_leaders;
-use super::files::SECRET_FILE;
 use super::node::{PROGRAM, info_number, wait_until_up};
 use super::tools::{admin, without_settings};
 
@@ -129,6 +129,8 @@ pub(crate) struct Cluster {
     pub(crate) layout: Layout,
     /// The binary for nodes started from now on.
     pub(crate) program: PathBuf,
+    /// Whether nodes started from now on keep the defaults of the autopilot and of repair.
+    pub(crate) is_self_healing: bool,
     // Dropped before the directory that they work in.
     nodes: Vec<Option<Process>>,
     pub(crate) hosts: Option<Hosts>,
@@ -192,6 +194,7 @@ impl Cluster {
         Self {
             layout: Layout::new(cluster_id),
             program: PROGRAM.into(),
+            is_self_healing: false,
             hosts: None,
             disks: None,
             shared_disk: None,
@@ -347,19 +350,6 @@ impl Cluster {
         };
         command.arg("start").arg("--config").arg(path);
         without_settings(command)
-    }
-
-    /// Returns the lines that precede `toml`, unless the program is an earlier release.
-    fn further_settings(&self, toml: &str) -> String {
-        let mut text = String::new();
-        if self.program != Path::new(PROGRAM) {
-            return text;
-        }
-        let is_remote = self.layout.peers.iter().any(|peer| !peer.ip().is_loopback());
-        if is_remote && !toml.contains("cluster_secret_file") && !toml.contains("insecure_peers") {
-            text += &format!("cluster_secret_file = {SECRET_FILE:?}\n");
-        }
-        text
     }
 
     /// Starts a node, or starts it again on the data it had.

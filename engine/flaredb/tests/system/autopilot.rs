@@ -1,6 +1,7 @@
 //! The autopilot with real processes: replacing a dead node, filling new ones, zones, splits and
 //! merges, and its guards.
 
+mod defaults;
 mod home;
 
 use std::collections::BTreeMap;
@@ -221,7 +222,8 @@ impl Secured {
         let settings = self.cluster.layout.toml(node, &self.cluster.data(node));
         let files = format!("cert = {cert:?}\nkey = {key:?}\n");
         let settings = format!(
-            "password = \"secret\"\nzone = \"{zone}\"\n{settings}[tls]\n{files}ca = {ca:?}\n\
+            "password = \"secret\"\nzone = \"{zone}\"\ninitial_autopilot = false\n\
+             on_wal_corruption = \"fail\"\n{settings}[tls]\n{files}ca = {ca:?}\n\
              [client_tls]\n{files}"
         );
         let mut command = Command::new(PROGRAM);

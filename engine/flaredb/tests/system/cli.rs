@@ -197,6 +197,8 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
             let expected = match (key.as_str(), default) {
                 ("cores", "auto") => cores.to_string(),
                 (_, "2 x cores x nodes") => (2 * cores * 3).to_string(),
+                ("memory_bytes_max", _) => server_common::memory::cgroup_bytes()
+                    .map_or(format!("({default})"), |limit| (limit / 2).to_string()),
                 (_, "none" | "no limit" | "all allowed") => format!("({default})"),
                 _ => default.to_owned(),
             };
@@ -206,7 +208,7 @@ fn start_help_shows_the_real_defaults_and_environment_variables() {
         let value = match key.as_str() {
             "nodes" => "1=[::1]:1/db-1.test:2",
             _ if words[1] == "<ADDR>" => "[::1]:3",
-            "cores" | "groups" => "1",
+            "cores" | "groups" | "memory_bytes_max" => "1",
             "cpus" => "0",
             "auto_join" => "db-{ordinal}.test",
             "advertise_standalone" | "advertise_sentinel" | "advertise_replica" => "db-1.test:4",

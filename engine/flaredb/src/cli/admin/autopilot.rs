@@ -248,7 +248,7 @@ impl Session {
         self.retry(read)
     }
 
-    /// Applies `change` to the latest record, and stores the result if it differs.
+    /// Applies `change` to the latest record, and stores the result if it differs or is the first.
     fn update(
         &mut self,
         mut change: impl FnMut(&mut Record) -> Result<(), AskError>,
@@ -257,7 +257,8 @@ impl Session {
             let (version, old) = read(remote)?;
             let mut new = old.clone();
             change(&mut new)?;
-            if new != old {
+            // The founders of a new cluster turn the autopilot on unless it has a record.
+            if new != old || version == 0 {
                 remote.ask(&["AUTOPILOT", "SET", &version.to_string(), &new.encode()])?;
             }
             Ok(new)

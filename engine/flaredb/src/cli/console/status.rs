@@ -127,7 +127,7 @@ fn memory_shortages(node: &NodeStats) -> Vec<String> {
     let line = |state: MemoryState, MemoryBudget { used, limit }| {
         format!("node {}: {state}, {} of {}", node.node, bytes(used), bytes(limit))
     };
-    // Without `memory_bytes_max`, a node reports the cgroup's limit as its own.
+    // Without a limit on its keys, a node reports the cgroup's limit as its own.
     let is_distinct = node.memory_limit != node.cgroup_limit;
     let shows_own = cgroup.is_none()
         || node.memory_state == MemoryState::Full

@@ -224,7 +224,7 @@ fn systemd_is_told_of_readiness_and_of_errors_that_a_restart_does_not_fix() {
 }
 
 #[test]
-fn the_limit_of_the_cgroup_is_reported_and_refuses_no_write() {
+fn the_memory_limit_follows_that_of_the_cgroup() {
     // In a mount namespace, files stand in for those of both cgroup versions.
     let script = "mount -t tmpfs tmpfs /sys/fs/cgroup && cd /sys/fs/cgroup && mkdir memory && \
                   echo 1048576 | tee memory.max > memory/memory.limit_in_bytes && \
@@ -238,7 +238,15 @@ fn the_limit_of_the_cgroup_is_reported_and_refuses_no_write() {
         return test_support::skip("cannot mount a file system");
     }
     let (site, http) = (Site::new(), ports::address());
-    let mut node = site.start(limited(PROGRAM), &format!("http = '{http}'"));
+    let mut node = site.start(limited(PROGRAM), "");
+    shows(site.call("INFO memory").text(), "maxmemory:524288");
+    assert_eq!(site.call("SETRANGE large 600000 v"), Reply::Integer(600_001));
+    wait_for("writes are refused", || site.call("SET k v").error_code() == Some("OOM"));
+    assert_eq!(site.call("DEL large"), Reply::Integer(1));
+    node.terminate();
+
+    // Without a limit on the keys, that of the cgroup is reported and refuses no write.
+    let mut node = site.start(limited(PROGRAM), &format!("http = '{http}'\nmemory_bytes_max = 0"));
     for field in ["maxmemory:1048576", "total_system_memory:1048576", "state:nearly_full"] {
         shows(site.call("INFO memory").text(), field);
     }

@@ -107,7 +107,6 @@ fn pods_start_grow_lose_a_disk_shrink_and_grow_again() {
     pods.lose_disk(3);
     pods.start(3);
     pods.wait_ready();
-    admin(&pods, "autopilot on");
     wait_for_shares(&pods);
     writer.check();
 
