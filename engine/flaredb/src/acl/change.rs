@@ -4,6 +4,8 @@ use super::DEFAULT;
 use super::user::{PasswordHash, User, group_selectors, is_valid_name, words};
 use crate::kv::users::{Row, Table};
 
+const EMPTY_PASSWORD: &str = "The password is empty; use nopass to let anyone log in";
+
 const USERS_MAX: usize = 10_000;
 /// The names and rules of all users. The table is one snapshot chunk and one node message.
 const TABLE_BYTES_MAX: usize = 2 << 20;
@@ -43,6 +45,8 @@ impl Change {
         for rule in &mut rules {
             let hashed = |sign: &[u8], text| [sign, &PasswordHash::of(text).to_hex()].concat();
             let inner = match &rule[..] {
+                // As from an empty variable. It would also end protected mode.
+                [b'>'] => return Err(invalid(rule, EMPTY_PASSWORD)),
                 [sign @ (b'>' | b'<'), password @ ..] => {
                     *rule = hashed(if *sign == b'>' { b"#" } else { b"!" }, password);
                     continue;

@@ -90,9 +90,31 @@ fn an_unauthenticated_client_is_disconnected() {
 #[test]
 fn without_a_password_other_hosts_are_denied() {
     let Some(hosts) = Hosts::enter() else { return };
-    let node = Node::spawn(hosts.at(1, Path::new(PROGRAM)), Hosts::clients()[0], "");
-    let reply = read_until_closed(node.standalone_addr(), b"PING\r\n");
-    assert!(reply.starts_with("-DENIED ") && reply.lines().count() == 1, "{reply}");
+    let [standalone, client, sentinel, replica] =
+        [6379, 7000, 26379, 6380].map(|port| SocketAddr::new(Hosts::clients()[0].ip(), port));
+    let settings = format!(
+        "listen_client = '{client}'\nsentinel = '{sentinel}'\nsentinel_replica = '{replica}'"
+    );
+    let node = Node::spawn(hosts.at(1, Path::new(PROGRAM)), standalone, &settings);
+    for port in [node.standalone_addr(), client, sentinel, replica] {
+        let reply = read_until_closed(port, b"PING\r\n");
+        assert!(reply.starts_with("-DENIED ") && reply.lines().count() == 1, "{port}: {reply}");
+    }
+}
+
+#[test]
+fn an_empty_password_opens_nothing() {
+    for variable in ["FLAREDB_PASSWORD", "FLAREDB_PASSWORD_FILE", "FLAREDB_HTTP_PASSWORD"] {
+        let mut command = Command::new("env");
+        command.args([&format!("{variable}="), PROGRAM]);
+        let mut node = Node::spawn(command, address(), "");
+        assert_eq!(node.process.wait().code(), Some(2), "{variable}");
+    }
+    let (_node, addr) = Node::start("");
+    let mut client = connect(addr);
+    assert_eq!(client.retry(&["GET", "a"]), Reply::Nil);
+    let reply = client.run("ACL SETUSER default >");
+    assert!(matches!(&reply, Reply::Error(text) if text.contains("is empty")), "{reply:?}");
 }
 
 #[test]

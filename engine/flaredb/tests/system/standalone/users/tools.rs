@@ -18,6 +18,27 @@ fn documented(user: &str) -> String {
 }
 
 #[test]
+fn the_documented_tenant_sees_no_name_of_another() {
+    let cluster = Cluster::start_single("users-tenant");
+    let mut admin = connect(cluster.client(1));
+    set_user(&mut admin, &documented("shop"));
+    assert_eq!(admin.retry(&["SET", "hidden", "v"]), text("OK"));
+    let slot = admin.run("CLUSTER KEYSLOT hidden").integer();
+    let in_slot = format!("CLUSTER GETKEYSINSLOT {slot} 10");
+    let listings = ["KEYS *", "SCAN 0", "RANDOMKEY", &in_slot, "PUBSUB CHANNELS"];
+    let others = ["PUBSUB SHARDCHANNELS", "SLOWLOG GET", "HOTKEYS GET", "MONITOR", "DBSIZE"];
+    let scripts = ["EVAL return(redis.call('scan',0)) 0", "EVAL return(redis.call('randomkey')) 0"];
+    for port in [cluster.client(1), cluster.standalone_addr(1)] {
+        let mut shop = log_in(port, "shop");
+        assert_eq!(shop.retry(&["SET", "shop:cart", "v"]), text("OK"));
+        for line in listings.iter().chain(&others).chain(&scripts) {
+            let reply = shop.run(line);
+            assert!(is_error(&reply, "NOPERM") || is_error(&reply, "ACL"), "{line}: {reply:?}");
+        }
+    }
+}
+
+#[test]
 fn the_tools_work_with_their_documented_users_and_no_others() {
     let (mut cluster, dir) = (Cluster::start_standalone("users-tools"), temp_dir());
     let (at, file) = (cluster.client(1), dir.path().join("backup.rdb"));
