@@ -13,7 +13,7 @@ use clap::{Arg, ArgAction, value_parser};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Error as _};
 use server_common::address::{Address, NodeAddresses, parse_listen};
-use server_common::values::{self as scalar, parse_bool, parse_number, parse_size};
+use server_common::values::{self as scalar, parse_bool, parse_duration, parse_number, parse_size};
 use toml::de::{Error, ValueDeserializer};
 
 use super::{NumberOrWord, cpus, values};
@@ -82,13 +82,13 @@ where
 }
 
 pub(super) const fn duration() -> Syntax<Duration> {
-    fn parse(text: &str) -> Parsed<Duration> {
-        humantime::parse_duration(text).map_err(|_| "expected a time such as 30m, 6h or 1day")
-    }
-    let toml =
-        |from: ValueDeserializer<'_>| parse(&String::deserialize(from)?).map_err(Error::custom);
+    let toml = |from: ValueDeserializer<'_>| {
+        // A number has no unit, and gets the same error as its text.
+        let text = String::deserialize(from).unwrap_or_default();
+        parse_duration(&text).map_err(Error::custom)
+    };
     let show = |time: &Duration| humantime::format_duration(*time).to_string();
-    Syntax { toml, ..table(show) }.with_text(parse, ("DURATION", |arg| arg))
+    Syntax { toml, ..table(show) }.with_text(parse_duration, ("DURATION", |arg| arg))
 }
 
 pub(super) const fn boolean() -> Syntax<bool> {

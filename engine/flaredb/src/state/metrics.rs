@@ -164,6 +164,8 @@ metrics! {
     /// Age of this node's newest scheduled backup or, if it has none yet, its uptime, in seconds;
     /// 0 if it takes none.
     backup_age_seconds = Gauge(|server, view| server.backups().age(view.uptime()).as_secs());
+    /// When this node took its newest scheduled backup, in Unix seconds; 0 if it has none.
+    last_backup_timestamp_seconds = Gauge(|server, _| server.backups().newest().unwrap_or(0));
     /// Attempts at a scheduled backup that failed.
     backup_failures = Total(|server| server.backups().failures());
     /// Resident set size of the process, in bytes.

@@ -55,6 +55,11 @@ pub(super) fn text(overview: &Overview) -> String {
             zone.as_deref().unwrap_or("-"),
         );
     }
+    let last_backup = summary.last_backup.as_ref().map_or_else(
+        || "none".to_owned(),
+        |last| format!("{} ago, on node {}", age(last.age_seconds), last.node),
+    );
+    let _ = writeln!(text, "\nlast scheduled backup: {last_backup}");
     text += &section("problems", summary.problems.iter().cloned());
     text += &section("warnings", summary.warnings.iter().cloned());
     text += &section("busiest groups", busiest_groups(groups));

@@ -88,6 +88,15 @@ groups:
           description: >-
             Writes fail with OOM at `memory_bytes_max`, and the kernel kills the node at its cgroup's limit. Delete keys,
             raise the limit or add nodes.
+      - alert: FlareDBNoScheduledBackups
+        expr: max by (job, namespace, cluster) (flaredb_backup_interval_seconds) == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: No running node takes scheduled backups
+          description: >-
+            Set `backup_dir` on every node, so that backups continue when one is replaced. Remove this rule if
+            you take them with `flaredb backup`.
       - alert: FlareDBBackupOverdue
         expr: flaredb_backup_age_seconds > 2 * flaredb_backup_interval_seconds
         for: 10m

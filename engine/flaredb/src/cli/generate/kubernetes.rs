@@ -14,6 +14,10 @@ read_leases = false
 standalone = "0.0.0.0:6379"
 http = "0.0.0.0:9700"
 pin = false
+# Every pod saves the whole cluster to its own volume. Copy these files to other storage.
+backup_dir = "/var/lib/flaredb/backups"
+backup_interval = "1day"
+backup_keep = 2
 # Fixed at the first start. The autopilot and `flaredb admin group resize` add groups."#;
 
 /// The password files are variables, so that the tools find them too. So are the Sentinel ports,

@@ -36,6 +36,14 @@ pub(crate) struct Summary {
     pub(crate) problems: Vec<String>,
     pub(crate) warnings: Vec<String>,
     pub(crate) hot_keys: Vec<HotKey>,
+    /// The newest scheduled backup of the nodes that have replied, if they have any.
+    pub(crate) last_backup: Option<LastBackup>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct LastBackup {
+    pub(crate) node: u64,
+    pub(crate) age_seconds: u64,
 }
 
 impl Summary {
@@ -55,7 +63,31 @@ impl Summary {
                 )
             },
         ));
+        summary.add_backups(states);
         summary
+    }
+
+    fn add_backups(&mut self, states: &[&NodeState]) {
+        let scheduled =
+            Vec::from_iter(states.iter().filter_map(|it| Some((it.node, it.backup.as_ref()?))));
+        let taken = scheduled.iter().filter_map(|(node, backup)| {
+            Some(LastBackup { node: *node, age_seconds: backup.age_seconds()? })
+        });
+        self.last_backup = taken.min_by_key(|last| last.age_seconds);
+        let remedy = "set `backup_dir` on every node";
+        match scheduled[..] {
+            [] if !states.is_empty() => {
+                self.warnings.push(format!("no reachable node takes scheduled backups; {remedy}"));
+            }
+            [(node, _)] if states.len() > 1 => self.warnings.push(format!(
+                "only node {node} takes scheduled backups, so they end with that node; {remedy}"
+            )),
+            _ => {}
+        }
+        for (node, _) in scheduled.iter().filter(|(_, backup)| backup.is_behind()) {
+            let text = format!("the backups of node {node} fail or are late; see its log");
+            self.warnings.push(text);
+        }
     }
 
     fn add_conditions(&mut self, states: &[&NodeState]) {
@@ -196,6 +228,7 @@ mod tests {
             [(1, "a", 99), (2, "a", 9), (3, "b", 9), (4, "c", 9), (5, "c", 99), (6, "c", 9)];
         let Summary { warnings, .. } = Summary::of(&nodes.map(state).each_ref());
         assert_eq!(warnings[0], "the loss of zone a would leave group 1 without a quorum");
-        assert!(warnings.len() == 2 && warnings[1].starts_with("node 5 has no replicas"));
+        assert!(warnings.len() == 3 && warnings[1].starts_with("node 5 has no replicas"));
+        assert!(warnings[2].starts_with("no reachable node takes scheduled backups"));
     }
 }

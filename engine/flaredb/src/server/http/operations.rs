@@ -102,4 +102,14 @@ impl BackupState {
             failed: status.has_failed(),
         })
     }
+
+    pub(super) fn age_seconds(&self) -> Option<u64> {
+        self.age_seconds
+    }
+
+    /// Whether the last attempt failed, or the newest backup is older than two intervals.
+    pub(super) fn is_behind(&self) -> bool {
+        let limit = self.interval_seconds.saturating_mul(2);
+        self.failed || self.age_seconds.is_some_and(|age| age > limit)
+    }
 }

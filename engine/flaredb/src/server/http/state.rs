@@ -79,7 +79,7 @@ pub(crate) struct NodeState {
     /// Older nodes omit these three.
     disk: Option<DiskState>,
     autopilot: Option<AutopilotState>,
-    backup: Option<BackupState>,
+    pub(super) backup: Option<BackupState>,
     /// The busiest keys of this node's clients. Sampling starts with the first request for them.
     #[serde(default)]
     pub(crate) hot_keys: Vec<HotKey>,

@@ -96,6 +96,42 @@ fn failures_are_reported_and_a_restart_keeps_the_schedule() {
 }
 
 #[test]
+fn status_reports_the_last_backup_and_a_replaced_node_that_took_them() {
+    let (mut cluster, site) = (Cluster::prepare_small("replaced").with_groups(2), Site::new());
+    let http = ports::addresses(3);
+    let plain = Vec::from_iter(http.iter().map(|addr| format!("http = '{addr}'\n")));
+    cluster.layout.settings = plain.clone();
+    cluster.layout.settings[0] += &format!("backup_dir = {:?}\n", site.path("backups"));
+    cluster.start_all();
+    await_backup_after(cluster.client(1), 0);
+    let await_status = |parts: [&str; 2]| {
+        wait_for(parts[1], || {
+            let (_, text) = run(flaredb().args(["status", "--at", &http[1].to_string()]));
+            if parts.iter().all(|part| text.contains(part)) { Ok(()) } else { Err(text) }
+        });
+    };
+    await_status([" ago, on node 1", "only node 1 takes scheduled backups"]);
+    let time = info_number(cluster.client(1), "rdb_last_save_time");
+    assert_eq!(metric(http[0], "last_backup_timestamp_seconds"), Some(time));
+
+    cluster.wipe(1);
+    cluster.layout.settings = plain;
+    cluster.start_node(1);
+    cluster.process(1).wait_for_output("is up");
+    await_status(["last scheduled backup: none", "no reachable node takes scheduled backups"]);
+    assert_eq!(metric(http[0], "last_backup_timestamp_seconds"), Some(0));
+}
+
+#[test]
+fn times_need_a_unit_and_the_manifests_schedule_backups() {
+    let site = Site::new();
+    shows(&run(site.command(flaredb(), "backup_interval = 3600").arg("--check")).1, "with a unit");
+    let at = site.client.to_string();
+    shows(&run(flaredb().args(["admin", "--at", &at, "autopilot", "on", "--grace=10"])).1, "unit");
+    shows(&run(flaredb().args(["generate", "kubernetes", "--image=a"])).1, "backup_dir = ");
+}
+
+#[test]
 fn only_the_owner_can_read_a_backup() {
     let site = Site::new();
     let mut node = site.start(flaredb(), &format!("backup_dir = {:?}", site.path("backups")));

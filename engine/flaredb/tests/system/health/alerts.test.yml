@@ -42,6 +42,18 @@ tests:
         eval_time: 5m
         exp_samples:
           - { labels: '{alertname="FlareDBCertificateExpiring",instance="1"}', value: 1 }
+  - name: the only node that takes backups is replaced
+    interval: 1m
+    input_series:
+      - { series: 'flaredb_slots_served{cluster="a"}', values: 16384x20 }
+      - { series: 'flaredb_backup_interval_seconds{cluster="a",instance="1"}', values: 3600 0x19 }
+      - { series: 'flaredb_backup_interval_seconds{cluster="b",instance="1"}', values: 3600x20 }
+      - { series: 'flaredb_backup_interval_seconds{cluster="b",instance="2"}', values: 0x20 }
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="FlareDBNoScheduledBackups",cluster="a"}', value: 1 }
   - name: nothing is scraped
     interval: 1m
     input_series: []
