@@ -19,6 +19,7 @@ use crate::file_system::{open_direct, open_uncached};
 use crate::isolate::{LostEntry, OnCorruption, recover_isolating};
 use crate::newest;
 use crate::op::{SegmentId, SyncMethod};
+use crate::private;
 use crate::record::{BLOCK_BYTES, whole_blocks};
 use crate::recover::{Medium, Survey, recover};
 use crate::salvage::{self, BadBlock};
@@ -38,22 +39,19 @@ pub(crate) fn io_error(action: &'static str, path: &Path, source: io::Error) -> 
     OpenError::Io { action, path: path.to_owned(), source }
 }
 
-/// Creates the directory and its ancestors, and flushes their parents to make the names durable.
-fn create_dir_durably(dir: &Path) -> Result<(), OpenError> {
-    let missing = dir.ancestors().take_while(|dir| !dir.exists()).count();
-    fs::create_dir_all(dir).map_err(|error| io_error("create", dir, error))?;
-    for parent in dir.ancestors().skip(1).take(missing.max(1)) {
-        let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
-        sync_dir(parent).map_err(|error| io_error("flush", parent, error))?;
-    }
-    Ok(())
+/// Makes the name of a file or directory durable.
+pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    sync_dir(parent.unwrap_or(Path::new(".")))
 }
 
 /// Creates the directory and locks it until the returned file is closed.
 pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
-    create_dir_durably(dir)?;
+    private::create_dir(dir).map_err(|error| io_error("create", dir, error))?;
+    // An earlier process may have died between creating the directory and flushing its name.
+    sync_parent(dir).map_err(|error| io_error("flush the parent of", dir, error))?;
     let path = dir.join("LOCK");
-    let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
+    let file = private::file_options().open(&path);
     lock_file(file.map_err(|error| io_error("create", &path, error))?, dir)
 }
 

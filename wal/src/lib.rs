@@ -89,6 +89,8 @@ pub mod isolate;
 pub mod log;
 mod newest;
 pub mod op;
+#[doc(hidden)]
+pub mod private;
 mod probe;
 mod reader;
 pub mod record;

@@ -3,7 +3,7 @@
 //! Each segment names its predecessor, but no segment names the newest one. Without this file, a
 //! WAL that has lost its newest segments would look like a shorter, intact WAL.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -72,7 +72,7 @@ impl NewestFile {
     /// Creates or opens the file, and durably records `segment`. Blocks.
     pub(crate) fn create(dir: &Path, segment: SegmentId, access: Access) -> io::Result<Self> {
         let path = dir.join(FILE);
-        let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path)?;
+        let file = crate::private::file_options().open(&path)?;
         // An empty file counts as zero, like one that a crash has torn.
         disable_copy_on_write(&file)?;
         // With either sync method, one write on the ring must be durable by itself.

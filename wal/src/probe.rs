@@ -1,7 +1,7 @@
 //! Measures durable write speed and chooses a sync method.
 
 use std::collections::VecDeque;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
@@ -15,6 +15,7 @@ use crate::config::WalConfig;
 use crate::disk::{Access, sync_dir};
 use crate::error::{AppendError, OpenError, ProbeError, WalError};
 use crate::op::{Mark, SyncMethod};
+use crate::private;
 use crate::record::BLOCK_BYTES;
 use crate::spare::{Job, SEGMENT_MODE, Signals, worker};
 use crate::uring::{Driver, DriverError, Wal};
@@ -120,7 +121,7 @@ pub fn choose_sync(dir: &Path) -> Result<SyncChoice, ProbeError> {
 fn remember(dir: &Path, path: &Path, choice: &SyncChoice) -> io::Result<()> {
     let (dsync, flush) = choice.measured.unwrap_or_default();
     let draft = path.with_extension("tmp");
-    let mut file = File::create(&draft)?;
+    let mut file = private::create_file(&draft)?;
     writeln!(file, "{}", choice.method)?;
     for (name, speed) in [("dsync", dsync), ("flush", flush)] {
         let (micros, rate) = (speed.lone.as_micros(), speed.per_second);
@@ -268,7 +269,10 @@ pub fn probe_fsync(dir: &Path) -> Result<Duration, ProbeError> {
 }
 
 fn measure(dir: &Path, path: &Path, access: Access) -> io::Result<Duration> {
-    fs::create_dir_all(dir)?;
+    // Only a new directory is made private, because a probe may run in any directory.
+    if !dir.exists() {
+        private::create_dir(dir)?;
+    }
     let mut options = OpenOptions::new();
     options.mode(SEGMENT_MODE);
     options.write(true).create(true).truncate(true).custom_flags(access.flag());

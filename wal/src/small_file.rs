@@ -88,7 +88,7 @@ fn write_all(file: &File, bytes: &[u8]) -> io::Result<()> {
 }
 
 fn open(path: &Path) -> io::Result<File> {
-    let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+    let file = crate::private::file_options().open(path)?;
     disable_copy_on_write(&file)?;
     Ok(file)
 }

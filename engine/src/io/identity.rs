@@ -201,7 +201,7 @@ pub(crate) fn record_bootstrap(config: &EngineConfig) -> Result<(), StartError> 
     };
     let is_partial = config.groups.iter().any(|group| group.replicas.len() < config.nodes.len());
     let text = format!("{}\n", if is_partial && !config.join { shards } else { 0 });
-    let written = fs::create_dir_all(&config.data)
+    let written = wal::private::create_dir(&config.data)
         .and_then(|()| write_in_place(&config.data.join(BOOTSTRAP), &text));
     match written {
         // A node must start on a full disk. The next start retries.
@@ -245,7 +245,7 @@ pub(crate) fn open(
 ) -> Result<Identity, StartError> {
     check_data_directory(&config.data)?;
     let failed = |error| StartError::Folder { path: config.data.clone(), error };
-    fs::create_dir_all(&config.data).map_err(failed)?;
+    wal::private::create_dir(&config.data).map_err(failed)?;
     let path = config.data.join(FILE);
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let clock = u64::try_from(clock.as_nanos()).unwrap_or(u64::MAX / 2);

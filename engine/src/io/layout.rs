@@ -59,8 +59,8 @@ pub(crate) fn mark_started(data: &Path) {
     let path = data.join(STARTED);
     if !path.exists() {
         // A node must start on a full disk. The next start retries.
-        if let Err(error) = sync(data).and_then(|()| fs::write(path, "")).and_then(|()| sync(data))
-        {
+        let created = sync(data).and_then(|()| wal::private::create_file(path));
+        if let Err(error) = created.and_then(|_| sync(data)) {
             tracing::warn!(%error, "failed to write {STARTED}; a lost core may go undetected");
         }
     }
@@ -233,7 +233,7 @@ impl ShardFiles for Directories<'_> {
     fn create_staged(&mut self, shards: usize) -> io::Result<()> {
         for shard in 0..shards {
             let dir = self.staging().join(name(shard));
-            fs::create_dir_all(dir.join(SNAPSHOTS))?;
+            wal::private::create_dir(&dir.join(SNAPSHOTS))?;
             self.staged.push(self.open_wal(&dir, shard, self.segment_bytes)?.0);
         }
         Ok(())

@@ -32,7 +32,7 @@ pub(crate) fn change_length(data: &Path, length: Duration) -> io::Result<()> {
         // which needs no space and counts as unreadable.
         Err(error) if error.kind() == io::ErrorKind::StorageFull => {
             if previous < length {
-                fs::File::create(data.join(FILE))?.sync_all()?;
+                wal::private::create_file(data.join(FILE))?.sync_all()?;
             }
             super::sync(data)
         }

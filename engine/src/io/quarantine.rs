@@ -1,7 +1,7 @@
 //! Preserves corrupt data under `quarantine/` in the data directory. The node never deletes it.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use wal::OpenError;
@@ -51,7 +51,7 @@ pub(crate) fn move_shard(
     store: u128,
     incarnation: u64,
 ) -> io::Result<PathBuf> {
-    fs::write(data.join(MARKER), format!("{store:032x}"))?;
+    wal::private::create_file(data.join(MARKER))?.write_all(format!("{store:032x}").as_bytes())?;
     sync(&data.join(MARKER))?;
     move_dir(data, shard, incarnation)
 }
@@ -94,7 +94,7 @@ pub(crate) fn copy_segment(
 }
 
 fn create(data: &Path) -> io::Result<PathBuf> {
-    fs::create_dir_all(data.join(DIR))?;
+    wal::private::create_dir(&data.join(DIR))?;
     sync(data)?;
     Ok(data.join(DIR))
 }

@@ -1,6 +1,6 @@
 //! A small file beside the WALs that is replaced as a whole.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 pub(super) fn replace(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let path = dir.join(name);
     let spare = path.with_extension("new");
-    let mut file = File::create(&spare)?;
+    let mut file = wal::private::create_file(&spare)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(spare, path)?;

@@ -111,12 +111,8 @@ impl<'a> Quarantine<'a> {
         let Plan { files, moved, cut, .. } = self.plan;
         files.lock_for_changes()?;
         let dir = files.dir().to_owned();
-        match fs::create_dir(&folder) {
-            Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
-                return Err(failed("create", &folder)(error));
-            }
-            _ => sync_dir(&dir).map_err(failed("flush", &dir))?,
-        }
+        crate::private::create_dir(&folder).map_err(failed("create", &folder))?;
+        sync_dir(&dir).map_err(failed("flush", &dir))?;
         // Newest first, so that no remaining segment refers to a moved one.
         for &segment in moved.iter().rev() {
             let path = path_of(&dir, segment);

@@ -114,7 +114,7 @@ pub(crate) fn open(
 ) -> Result<Identity, StartError> {
     let found = verify(data, cluster, node)?;
     let failed = |error| StartError::Folder { path: data.to_owned(), error };
-    fs::create_dir_all(data).map_err(failed)?;
+    wal::private::create_dir(data).map_err(failed)?;
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64;
     let store = random().map_err(failed)?;
     let mut identity =

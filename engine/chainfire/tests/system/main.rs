@@ -23,6 +23,7 @@ mod kubernetes;
 mod library;
 mod members;
 mod mirror;
+mod modes;
 mod overload;
 mod remote_clients;
 mod repair;

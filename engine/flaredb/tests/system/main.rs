@@ -37,6 +37,7 @@ mod large_writes;
 mod limits;
 mod many_groups;
 mod members;
+mod modes;
 mod rdb;
 mod redis_parity;
 mod released_data;

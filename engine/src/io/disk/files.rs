@@ -39,7 +39,7 @@ pub(crate) struct StateDir {
 impl StateDir {
     pub(crate) fn open(data: &Path, snapshots: SnapshotDir) -> io::Result<Self> {
         let path = data.join("state");
-        fs::create_dir_all(&path)?;
+        wal::private::create_dir(&path)?;
         sync(data)?;
         let (earlier_locks, lock) = (EarlierLocks::read(&path)?, OnceLock::new());
         Ok(Self { path, snapshots, is_closing: AtomicBool::new(false), earlier_locks, lock })

@@ -59,7 +59,7 @@ impl Unfinished {
 impl SnapshotDir {
     /// Opens or creates the directory, and deletes temporary files left by earlier runs.
     pub(crate) fn open(path: PathBuf) -> io::Result<Self> {
-        fs::create_dir_all(&path)?;
+        wal::private::create_dir(&path)?;
         for entry in fs::read_dir(&path)? {
             let path = entry?.path();
             let extension = path.extension().and_then(|e| e.to_str());

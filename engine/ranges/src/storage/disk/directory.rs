@@ -23,7 +23,7 @@ pub(super) struct DiskSpace {
 
 impl Directory {
     pub(in crate::storage) fn lock(path: &Path) -> io::Result<Self> {
-        create_durably(path)?;
+        wal::private::create_dir(path)?;
         let handle = File::open(path)?;
         match flock(&handle, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Self { path: path.to_owned(), handle }),
@@ -63,13 +63,6 @@ impl Drop for Directory {
         // Closing is not enough while a child process, between fork and exec, shares the handle.
         let _ = flock(&self.handle, FlockOperation::Unlock);
     }
-}
-
-pub(super) fn create_durably(path: &Path) -> io::Result<()> {
-    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
-    create_durably(parent)?;
-    fs::create_dir_all(path)?;
-    File::open(parent)?.sync_all()
 }
 
 /// Lists all table files with their IDs, including unfinished and obsolete ones. Files with other

@@ -2,7 +2,7 @@
 //!
 //! It has a magic number, the format, a [`Manifest`] in postcard, and a CRC-32C of all that.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write as _};
 
 use serde::{Deserialize, Serialize};
@@ -51,7 +51,7 @@ impl Manifest {
         postcard::to_io(self, &mut bytes).map_err(io::Error::other)?;
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         let new = directory.path().join(NEW_FILE);
-        let mut file = File::create(&new)?;
+        let mut file = wal::private::create_file(&new)?;
         file.write_all(&bytes)?;
         file.sync_all()?;
         fs::rename(new, directory.path().join(FILE))?;

@@ -15,7 +15,7 @@ use bytes::Buf as _;
 use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, SeqNo, Slice, ValueType};
 
-use super::directory::{Directory, create_durably, table_files};
+use super::directory::{Directory, table_files};
 use super::errors::{corruption, of_read, to_io};
 use super::manifest::{self, Manifest};
 use super::table::{Files, TableWriter};
@@ -75,7 +75,7 @@ pub(super) fn clean_up(directory: &Directory) -> io::Result<()> {
     if notice.try_exists()? {
         return Ok(());
     }
-    create_durably(&tree)?;
+    wal::private::create_dir(&tree)?;
     for deleted in [fs::remove_dir_all(tree.join("segments")), fs::remove_file(tree.join("levels"))]
     {
         deleted.or_else(|it| if it.kind() == ErrorKind::NotFound { Ok(()) } else { Err(it) })?;

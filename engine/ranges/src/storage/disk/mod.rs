@@ -94,7 +94,7 @@ impl DiskStorage {
         }
         if self.dir.try_exists()? {
             let parent = target.parent().unwrap_or(target);
-            directory::create_durably(parent)?;
+            wal::private::create_dir(parent)?;
             fs::rename(&self.dir, target)?;
             fs::File::open(parent)?.sync_all()?;
         }
