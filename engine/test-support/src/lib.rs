@@ -22,6 +22,7 @@ pub mod restrictions;
 pub mod seccomp;
 pub mod settings;
 pub mod slow_links;
+pub mod upgrade;
 pub mod wait;
 
 use std::fmt::Display;

@@ -1,22 +1,26 @@
-//! A rolling upgrade under load. Without `OLD_BIN_DIR` it is a rolling restart of this build.
+//! Rolling upgrades under load, which also introduce a cluster secret. Without `OLD_BIN_DIR`, only
+//! the secret is new.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chainfire::api::{MoveLeaderRequest, RangeResponse};
+use serde_json::json;
 use test_support::release;
 use test_support::settings::scaled;
-use test_support::wait::wait_for_async;
+use test_support::upgrade::{Nodes, REPLY_TIMEOUT, Upgrade, secret_setting};
+use test_support::wait::{wait_for, wait_for_async};
+use tokio::task::JoinHandle;
 
 use crate::support::client::{Client, range_of};
 use crate::support::cluster::Kind::ChainFire;
-use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, PROGRAM};
-use crate::support::post;
+use crate::support::cluster::{Cluster, FREQUENT_SNAPSHOTS, PROGRAM, base64};
+use crate::support::{post, try_http};
 
 #[derive(Default)]
 struct Load {
@@ -26,6 +30,13 @@ struct Load {
 }
 
 impl Load {
+    fn start(nodes: &Cluster) -> (Arc<Self>, [JoinHandle<()>; 3]) {
+        let load = Arc::new(Self::default());
+        let write = |member| tokio::spawn(Arc::clone(&load).write(member, nodes.clients[member]));
+        let writers = [0, 1, 2].map(write);
+        (load, writers)
+    }
+
     /// Puts new keys through one node, which forwards them unless it leads. No put is retried.
     async fn write(self: Arc<Self>, member: usize, address: SocketAddr) {
         let mut client = None;
@@ -43,13 +54,41 @@ impl Load {
     }
 
     /// Waits until each of these nodes has acknowledged `scaled(count)` more writes.
-    async fn wait_for_writes(&self, members: impl Iterator<Item = usize>, count: usize) {
+    fn wait_for_writes(&self, members: impl Iterator<Item = usize>, count: usize) {
         let writes = |member: usize| self.acknowledged[member].lock().unwrap().len();
         let targets: Vec<_> =
             members.map(|member| (member, writes(member) + scaled(count))).collect();
-        let reached =
-            || async { targets.iter().all(|(member, target)| writes(*member) >= *target) };
-        wait_for_async("writes are acknowledged", reached).await;
+        wait_for("writes are acknowledged", || {
+            targets.iter().all(|(member, target)| writes(*member) >= *target)
+        });
+    }
+
+    /// Stops the writers, and asserts that every node has applied each acknowledged write once.
+    async fn verify(&self, writers: [JoinHandle<()>; 3], nodes: &Cluster) {
+        self.stop.store(true, Ordering::Relaxed);
+        for writer in writers {
+            writer.await.unwrap();
+        }
+
+        nodes.wait_settled();
+        let acknowledged = self.acknowledged.each_ref().map(|keys| keys.lock().unwrap().clone());
+        let acknowledged = acknowledged.concat();
+        let range = range_of("load/", "load0");
+        for member in 0..3 {
+            let client = nodes.client(member).await;
+            let reply: RangeResponse = client.call("KV/Range", &range).await.unwrap();
+            let stored: BTreeMap<_, _> = reply.kvs.iter().map(|kv| (&kv.key[..], kv)).collect();
+            let node = member + 1;
+            for kv in &reply.kvs {
+                assert_eq!(kv.version, 1, "node {node} applied {:?} more than once", kv.key);
+            }
+            for (key, revision) in &acknowledged {
+                let kv =
+                    stored.get(key.as_bytes()).unwrap_or_else(|| panic!("node {node} lost {key}"));
+                assert_eq!(kv.mod_revision, *revision, "node {node}: {key}");
+                assert_eq!(kv.value, value_of(key), "node {node}");
+            }
+        }
     }
 }
 
@@ -77,84 +116,78 @@ async fn add_role(node: SocketAddr, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn acknowledged_writes_are_applied_exactly_once() {
+async fn either_version_leads_a_mixed_cluster() {
     let old = release::old_program(Path::new(PROGRAM));
     let mut nodes = Cluster::prepare(ChainFire, 3, FREQUENT_SNAPSHOTS);
     (0..3).for_each(|member| nodes.boot_with(member, Command::new(&old)));
-    let load = Arc::new(Load::default());
-    let writers = [0, 1, 2]
-        .map(|member| tokio::spawn(Arc::clone(&load).write(member, nodes.clients[member])));
-    load.wait_for_writes(0..3, 10).await;
+    let (load, writers) = Load::start(&nodes);
+    load.wait_for_writes(0..3, 10);
 
+    nodes.settings = format!("{FREQUENT_SNAPSHOTS}\n{}", secret_setting(nodes.dir.path()));
     for member in 0..3 {
         // An old node leads, then the upgraded one.
         move_leader(&nodes, member).await;
-        load.wait_for_writes(0..3, 10).await;
+        load.wait_for_writes(0..3, 10);
         nodes.process(member).terminate();
-        load.wait_for_writes((0..3).filter(|other| *other != member), 50).await;
+        load.wait_for_writes((0..3).filter(|other| *other != member), 50);
         nodes.boot(member);
-        load.wait_for_writes(0..3, 10).await;
+        load.wait_for_writes(0..3, 10);
         move_leader(&nodes, member).await;
-        load.wait_for_writes(0..3, 10).await;
-        if member == 2 || !release::is_before_third(&old) {
-            add_role(nodes.clients[member], &format!("role-{member}")).await;
-        } else {
-            let (_, reply) = post(nodes.clients[member], "/v3/auth/role/add", r#"{"name":"r"}"#);
-            assert!(reply.contains("not capable") || reply.contains("no leader"), "{reply}");
-        }
+        load.wait_for_writes(0..3, 10);
+        add_role(nodes.clients[member], &format!("role-{member}")).await;
     }
-    add_role(nodes.clients[0], "r").await;
-    load.stop.store(true, Ordering::Relaxed);
-    for writer in writers {
-        writer.await.unwrap();
-    }
-
-    nodes.wait_settled();
-    let acknowledged = load.acknowledged.each_ref().map(|keys| keys.lock().unwrap().clone());
-    let acknowledged = acknowledged.concat();
-    let range = range_of("load/", "load0");
-    for member in 0..3 {
-        let client = nodes.client(member).await;
-        let reply: RangeResponse = client.call("KV/Range", &range).await.unwrap();
-        let stored: BTreeMap<_, _> = reply.kvs.iter().map(|kv| (&kv.key[..], kv)).collect();
-        let node = member + 1;
-        for kv in &reply.kvs {
-            assert_eq!(kv.version, 1, "node {node} applied {:?} more than once", kv.key);
-        }
-        for (key, revision) in &acknowledged {
-            let kv = stored.get(key.as_bytes()).unwrap_or_else(|| panic!("node {node} lost {key}"));
-            assert_eq!(kv.mod_revision, *revision, "node {node}: {key}");
-            assert_eq!(kv.value, value_of(key), "node {node}");
-        }
-    }
-    let writes = acknowledged.len();
-    println!("upgraded from {}: {writes} acknowledged writes verified", old.display());
+    load.verify(writers, &nodes).await;
 }
 
-#[test]
-fn an_upgrade_under_kills_ends_with_one_cluster_uuid() {
-    let old = release::old_program(Path::new(PROGRAM));
+struct Loaded<'a> {
+    nodes: &'a mut Cluster,
+    load: &'a Load,
+}
+
+impl Nodes for Loaded<'_> {
+    fn command(&mut self, node: usize, program: &Path, settings: &str) -> Command {
+        self.nodes.settings = format!("{FREQUENT_SNAPSHOTS}\n{settings}");
+        let mut command = Command::new(program);
+        command.arg("start").arg("--config").arg(self.nodes.write_config(node - 1));
+        command.args(["--node", &node.to_string(), "--data"]).arg(self.data(node));
+        command
+    }
+
+    fn data(&self, node: usize) -> PathBuf {
+        self.nodes.data(node - 1)
+    }
+
+    fn peer(&self, node: usize) -> SocketAddr {
+        self.nodes.peers[node - 1]
+    }
+
+    fn wait_for_writes(&mut self, running: &[usize]) {
+        self.load.wait_for_writes(running.iter().map(|node| node - 1), 10);
+    }
+
+    /// No metric names the peers, but only one node is ever down or refused.
+    fn is_connected(&self, node: usize, peer: usize) -> bool {
+        self.nodes.metric(node - 1, "chainfire_voters_healthy") == Some(3)
+            || self.nodes.metric(peer - 1, "etcd_server_has_leader") == Some(1)
+    }
+
+    fn is_serving(&self, node: usize) -> bool {
+        let body = json!({ "key": base64("probe") }).to_string();
+        ["range", "put"].into_iter().any(|call| {
+            let head = format!("POST /v3/kv/{call} HTTP/1.0");
+            matches!(
+                try_http(self.nodes.clients[node - 1], &head, &body, REPLY_TIMEOUT),
+                Ok((200, _))
+            )
+        })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn an_upgrade_under_kills_loses_no_write_and_admits_no_node_without_the_secret() {
     let mut nodes = Cluster::prepare(ChainFire, 3, "");
-    let mut programs = [old.as_path(); 3];
-    (0..3).for_each(|member| nodes.boot_with(member, Command::new(&old)));
-    for member in 0..3 {
-        nodes.put(member, "key", "old");
-    }
-    for member in 0..3 {
-        nodes.kill(member);
-        // Only this build writes the file. Without it, the directories look like upgraded ones.
-        let _ = std::fs::remove_file(nodes.data(member).join("CLUSTER"));
-    }
-    (0..3).for_each(|member| nodes.boot_with(member, Command::new(&old)));
-    for (step, member) in [2, 0, 1].into_iter().enumerate() {
-        programs[member] = Path::new(PROGRAM);
-        // The second restart hits a node that may be voting on the UUID.
-        for victim in [member, (member + 1) % 3, member] {
-            nodes.boot_with(victim, Command::new(programs[victim]));
-            test_support::wait::wait_for("the node is up", || nodes.status(victim).is_object());
-        }
-        nodes.put(member, "key", &step.to_string());
-        (0..3).for_each(|member| nodes.assert_value(member, "key", &step.to_string()));
-    }
+    let (load, writers) = Load::start(&nodes);
+    let _processes = Upgrade::run(&mut Loaded { nodes: &mut nodes, load: &load }, PROGRAM);
+    load.verify(writers, &nodes).await;
     assert_eq!([nodes.uuid(1), nodes.uuid(2)], [nodes.uuid(0), nodes.uuid(0)]);
 }

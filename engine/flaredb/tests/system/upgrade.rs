@@ -1,27 +1,27 @@
-//! A rolling upgrade under load, followed by a transaction, a script and a split. Without
-//! `OLD_BIN_DIR` the upgrade is a rolling restart of this build.
+//! Rolling upgrades under load, which also introduce a cluster secret. Without `OLD_BIN_DIR`, only
+//! the secret is new.
 
 mod read_leases;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use flaredb::kv::COMMAND_VERSION;
 use test_support::process::run;
 use test_support::release;
-use test_support::resp::{Reply, ask, connect};
+use test_support::resp::{Connection, Reply, ask, connect, text};
+use test_support::upgrade::{Nodes, REPLY_TIMEOUT, Upgrade, secret_setting};
 use test_support::wait::wait_for;
 
 use crate::support::background::Background;
 use crate::support::client::{ClusterClient, Outcome};
-use crate::support::cluster::Cluster;
-use crate::support::node::{PROGRAM, info_number, wait_until_up};
+use crate::support::cluster::{Cluster, is_ready};
+use crate::support::node::{PROGRAM, info_number};
 
 /// Keys per writer: enough to reach every group.
 const KEYS: u64 = 16;
@@ -108,55 +108,14 @@ fn administer(cluster: &Cluster, writers: &[Writer], program: &Path, via: usize,
     wait_for("the replica votes", || report().text().contains(" voters=1,2,3 "));
 }
 
-/// Asserts that a split is refused, through a new and an old node, while node 3 is old.
-fn assert_split_is_refused(cluster: &Cluster) {
-    for via in [1, 3] {
-        let error = cluster.admin(via, "group split 1").unwrap_err();
-        print!("split with an old node: {error}");
-        assert!(error.contains("until every node is upgraded") && error.contains("node 3 "));
-    }
-    assert_eq!(cluster.replicas(1).unwrap().len(), 3, "the refused split created a group");
-}
-
-fn set_across_slots(cluster: &Cluster) -> String {
-    match ask(cluster.client(1), &["MSET", "foo", "1", "bar", "2"]).unwrap() {
-        Reply::Error(text) => text,
-        reply => reply.text().to_owned(),
-    }
-}
-
-/// Asserts that collections and scripts are refused while node 3 is old.
-fn assert_version_5_is_refused(cluster: &Cluster) {
-    let script = ["EVAL", "return redis.call('SET', KEYS[1], 1)", "1", "queue"];
-    for command in [&["RPUSH", "queue", "job"][..], &["LLEN", "queue"], &script] {
-        wait_for("a new node leads the key and refuses the command", || {
-            let _ = cluster.admin(1, "group transfer all 1");
-            let reply = ask(cluster.client(1), command).unwrap();
-            let Reply::Error(text) = reply else { panic!("{command:?} ran") };
-            text.contains("node 3 runs an older version")
-        });
-    }
-}
-
 /// Asserts that a transaction across slots and a script that writes a collection succeed.
-fn assert_version_5_works(cluster: &Cluster) {
-    wait_for("a transaction succeeds", || set_across_slots(cluster) == "OK");
+fn assert_transactions_and_scripts_work(cluster: &Cluster) {
+    let set = ["MSET", "foo", "1", "bar", "2"];
+    wait_for("a transaction succeeds", || ask(cluster.client(1), &set).unwrap() == text("OK"));
     let push = ["EVAL", "return redis.call('SADD', KEYS[1], 'job')", "1", "queue"];
     wait_for("a script succeeds", || {
         (1..=3).any(|node| matches!(ask(cluster.client(node), &push), Ok(Reply::Integer(_))))
     });
-}
-
-/// Asserts that an old node can be added to an upgraded cluster only if it has its command version.
-fn assert_old_node_needs_the_version(cluster: &mut Cluster, old: &Path, has_version: bool) {
-    cluster.program = old.to_owned();
-    let node = cluster.start_joiner();
-    let added = cluster.admin(1, &cluster.add_command(node));
-    println!("adding an old node: {added:?}");
-    match added {
-        Ok(_) => assert!(has_version),
-        Err(error) => assert!(!has_version && error.contains("cannot add node 4")),
-    }
 }
 
 /// Reads a key from the replica on this node, whether or not it leads.
@@ -169,26 +128,50 @@ fn read_replica(node: SocketAddr, key: &str) -> Reply {
     connection.call(&["GET", key]).unwrap()
 }
 
+/// Starts four writers, of which two have sessions.
+fn start_writers(cluster: &Cluster) -> Vec<Writer> {
+    let session = || ask(cluster.client(1), &["FLARE.SESSION", "OPEN"]).unwrap().integer();
+    (0..4)
+        .map(|id| Writer::start(cluster, id, (id % 2 == 0).then(|| session().to_string())))
+        .collect()
+}
+
+/// Stops the writers, and asserts that every replica has applied each acknowledged write once.
+fn verify(cluster: &Cluster, writers: Vec<Writer>) {
+    let acknowledged: Acknowledged = writers.into_iter().flat_map(Writer::stop).collect();
+    let mut client = ClusterClient::new(&cluster.layout.clients);
+    for (key, numbers) in &acknowledged {
+        let value = client.retry(&["GET", key]);
+        let mut applied = BTreeSet::new();
+        for n in value.text().split_whitespace() {
+            assert!(applied.insert(n.parse().unwrap()), "{key}: write {n} was applied twice");
+        }
+        let lost: Vec<_> = numbers.difference(&applied).collect();
+        assert!(lost.is_empty(), "{key}: acknowledged writes {lost:?} were lost");
+        wait_for(&format!("all replicas agree on {key}"), || {
+            (1..=3).all(|node| read_replica(cluster.client(node), key) == value)
+        });
+    }
+}
+
+fn prepare() -> Cluster {
+    let mut cluster = Cluster::prepare_small("upgrade").with_groups(3);
+    cluster.layout.snapshot_log_bytes = 8 << 10;
+    cluster
+}
+
 #[test]
-fn acknowledged_writes_are_applied_exactly_once() {
+fn either_version_administers_a_mixed_cluster() {
     let new = Path::new(PROGRAM);
     let old = release::old_program(new);
-    let mut cluster = Cluster::prepare("upgrade");
-    (cluster.layout.groups, cluster.layout.snapshot_log_bytes) = (3, 8 << 10);
-    cluster.layout.segment_bytes = Some(4 << 20);
+    let mut cluster = prepare();
     cluster.program = old.clone();
     cluster.start_all();
-    let about = ask(cluster.client(1), &["FLARE.ADMIN", "ME"]).unwrap();
-    // The first release does not report its command version.
-    let is_first_release = !about.text().contains(" commands=");
-    let current = format!("commands={COMMAND_VERSION}");
-    let has_current_version = about.text().split_whitespace().any(|word| word == current);
-    let session = || ask(cluster.client(1), &["FLARE.SESSION", "OPEN"]).unwrap().integer();
-    let writer = |id| Writer::start(&cluster, id, (id % 2 == 0).then(|| session().to_string()));
-    let writers: Vec<_> = (0..4).map(writer).collect();
+    let writers = start_writers(&cluster);
     wait_for_writes(&writers, 100);
 
     cluster.program = new.to_owned();
+    cluster.layout.settings = vec![secret_setting(cluster.data(1).parent().unwrap()); 3];
     for node in 1..=3 {
         cluster.process(node).terminate();
         wait_for_writes(&writers, 100);
@@ -204,83 +187,76 @@ fn acknowledged_writes_are_applied_exactly_once() {
             2 => {
                 administer(&cluster, &writers, new, 1, 3);
                 administer(&cluster, &writers, &old, 3, 3);
-                if is_first_release {
-                    assert_split_is_refused(&cluster);
-                    let refusal = set_across_slots(&cluster);
-                    assert!(refusal.contains("node 3 runs an older version"), "{refusal}");
-                    assert_version_5_is_refused(&cluster);
-                } else {
-                    assert_version_5_works(&cluster);
-                    cluster.admin(1, "slots move 0-2000 2").unwrap();
-                }
+                assert_transactions_and_scripts_work(&cluster);
+                cluster.admin(1, "slots move 0-2000 2").unwrap();
             }
             _ => {}
         }
     }
 
-    assert_version_5_works(&cluster);
-    let mut client = ClusterClient::new(&cluster.layout.clients);
+    assert_transactions_and_scripts_work(&cluster);
     let split = cluster.admin(1, "group split 1").unwrap();
-    print!("{split}");
-    assert!(split.ends_with(" moved to group 4\n"));
+    assert!(split.ends_with(" moved to group 4\n"), "{split}");
     wait_for_writes(&writers, KEYS);
-
-    let acknowledged: Acknowledged = writers.into_iter().flat_map(Writer::stop).collect();
+    verify(&cluster, writers);
+    let mut client = ClusterClient::new(&cluster.layout.clients);
     assert_eq!(client.retry(&["SCARD", "queue"]), Reply::Integer(1));
-    for (key, numbers) in &acknowledged {
-        let value = client.retry(&["GET", key]);
-        let mut applied = BTreeSet::new();
-        for n in value.text().split_whitespace() {
-            assert!(applied.insert(n.parse().unwrap()), "{key}: write {n} was applied twice");
-        }
-        let lost: Vec<_> = numbers.difference(&applied).collect();
-        assert!(lost.is_empty(), "{key}: acknowledged writes {lost:?} were lost");
-        wait_for(&format!("all replicas agree on {key}"), || {
-            (1..=3).all(|node| read_replica(cluster.client(node), key) == value)
-        });
-    }
     assert!(info_number(cluster.client(1), "snapshots_installed") > 0, "no snapshot was sent");
-    if old != new {
-        assert_old_node_needs_the_version(&mut cluster, &old, has_current_version);
+}
+
+struct Loaded {
+    cluster: Cluster,
+    /// They start once the cluster can open their sessions.
+    writers: Vec<Writer>,
+}
+
+impl Nodes for Loaded {
+    fn command(&mut self, node: usize, program: &Path, settings: &str) -> Command {
+        self.cluster.program = program.to_owned();
+        self.cluster.layout.settings = vec![settings.to_owned(); 3];
+        self.cluster.command(node)
     }
-    let writes: usize = acknowledged.values().map(BTreeSet::len).sum();
-    println!("upgraded from {}: {writes} acknowledged writes verified", old.display());
+
+    fn data(&self, node: usize) -> PathBuf {
+        self.cluster.data(node)
+    }
+
+    fn peer(&self, node: usize) -> SocketAddr {
+        self.cluster.peer(node)
+    }
+
+    fn wait_for_writes(&mut self, running: &[usize]) {
+        wait_for("the nodes are ready", || {
+            running.iter().all(|&node| is_ready(self.cluster.client(node)))
+        });
+        if self.writers.is_empty() {
+            self.writers = start_writers(&self.cluster);
+        }
+        wait_for_writes(&self.writers, KEYS);
+    }
+
+    fn is_connected(&self, node: usize, peer: usize) -> bool {
+        let Ok(Reply::Text(nodes)) = ask(self.cluster.client(node), &["CLUSTER", "NODES"]) else {
+            return false;
+        };
+        let address = format!(" {}@", self.cluster.client(peer));
+        nodes.lines().any(|line| line.contains(&address) && line.contains(" connected"))
+    }
+
+    /// The standalone port serves a key whichever node leads it.
+    fn is_serving(&self, node: usize) -> bool {
+        [&["GET", "probe"][..], &["SET", "probe", "1"]].into_iter().any(|words| {
+            let connection = Connection::open(self.cluster.standalone_addr(node), REPLY_TIMEOUT);
+            connection.and_then(|mut it| it.call(words)).is_ok_and(|it| it.error_code().is_none())
+        })
+    }
 }
 
 #[test]
-fn an_upgrade_under_kills_ends_with_one_cluster_uuid() {
-    let old = release::old_program(Path::new(PROGRAM));
-    let mut cluster = Cluster::prepare("upgrade");
-    (cluster.layout.cores, cluster.layout.segment_bytes) = (2, Some(4 << 20));
-    cluster.program = old.clone();
-    (1..=3).for_each(|node| cluster.start_node(node));
-    cluster.wait_until_connected();
-    for node in 1..=3 {
-        cluster.kill(node);
-        // Only this build writes the file. Without it, the directories look like upgraded ones.
-        let _ = std::fs::remove_file(cluster.data(node).join("CLUSTER"));
-    }
-    cluster.restart_all();
-    let writers = [Writer::start(&cluster, 0, None)];
-    let mut programs = [old.as_path(); 3];
-    for node in [3, 1, 2] {
-        programs[node - 1] = Path::new(PROGRAM);
-        // The second restart hits a node that may be voting on the UUID.
-        for victim in [node, node % 3 + 1, node] {
-            cluster.kill(victim);
-            cluster.program = programs[victim - 1].to_owned();
-            cluster.start_node(victim);
-            wait_until_up(cluster.client(victim));
-        }
-        cluster.wait_until_connected();
-        wait_for_writes(&writers, KEYS);
-    }
-    crate::identity::assert_one_uuid(&cluster, 1..=3);
-    let mut client = ClusterClient::new(&cluster.layout.clients);
-    for (key, numbers) in writers.into_iter().flat_map(Writer::stop) {
-        let value = client.retry(&["GET", &key]);
-        let applied =
-            BTreeSet::from_iter(value.text().split_whitespace().map(|n| n.parse().unwrap()));
-        assert!(numbers.is_subset(&applied), "{key} lost an acknowledged write");
-    }
+fn an_upgrade_under_kills_loses_no_write_and_admits_no_node_without_the_secret() {
+    let mut loaded = Loaded { cluster: prepare().with_standalone(), writers: Vec::new() };
+    loaded.cluster.layout.cores = 2;
+    let _processes = Upgrade::run(&mut loaded, PROGRAM);
+    verify(&loaded.cluster, loaded.writers);
+    crate::identity::assert_one_uuid(&loaded.cluster, 1..=3);
 }

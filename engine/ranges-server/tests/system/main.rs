@@ -16,3 +16,4 @@ mod secured;
 #[path = "../../src/bin/range-store/service.rs"]
 mod service;
 mod strangers;
+mod upgrade;

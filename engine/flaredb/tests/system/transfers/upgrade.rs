@@ -35,12 +35,7 @@ fn a_large_snapshot_goes_from_an_old_node_to_a_new_one_and_back() {
 
 /// Node 1 runs `alone`, and exchanges all other kinds of bulk data with two nodes of `others`.
 fn assert_bulk_data_crosses_versions(alone: &Path, others: &Path) {
-    // The first release has neither standalone ports nor handoffs.
-    let has_forwarding = ![alone, others].into_iter().any(release::is_before_third);
-    let mut cluster = prepare().with_groups(2);
-    if has_forwarding {
-        cluster = cluster.with_standalone();
-    }
+    let mut cluster = prepare().with_groups(2).with_standalone();
     // Node 1 is last, so that it also restarts with its program.
     for (node, program) in [(3, others), (2, others), (1, alone)] {
         cluster.program = program.to_owned();
@@ -63,13 +58,11 @@ fn assert_bulk_data_crosses_versions(alone: &Path, others: &Path) {
     cluster.take_snapshot(2, 2);
     assert_backup_holds(alone, cluster.client(1), &pairs);
 
-    if has_forwarding {
-        start_handoff(&cluster, 1, 2);
-        wait_for_handoff(&cluster, 1, 2);
-        let mut connection = connect(cluster.standalone_addr(1));
-        for (key, value) in &pairs {
-            assert!(connection.retry(&["GET", key]) == text(value), "{key}");
-        }
+    start_handoff(&cluster, 1, 2);
+    wait_for_handoff(&cluster, 1, 2);
+    let mut connection = connect(cluster.standalone_addr(1));
+    for (key, value) in &pairs {
+        assert!(connection.retry(&["GET", key]) == text(value), "{key}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! A rolling upgrade under load, from the `range_store` in `OLD_BIN_DIR` or else from this version.
 
+use std::env;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
 
 use super::bulk::key;
 use super::cluster::{Cluster, serve_if_node};
@@ -25,10 +25,6 @@ impl Run {
     fn replace(&mut self, id: usize, program: Option<&Path>) {
         let killed = self.cluster.kill(id);
         self.workload.wait_for_progress(&self.cluster.addresses());
-        if program.is_some() {
-            // Release 0.1.3 cannot open a migrated database, and gets its rows from the others.
-            fs::remove_dir_all(self.cluster.data_dir(id).join("database")).unwrap();
-        }
         self.workload.add_clients(&[self.cluster.restart(id, program)]);
         self.exercise();
         for sample in self.workload.take_samples().iter().filter(|it| it.node != killed) {
@@ -36,11 +32,12 @@ impl Run {
         }
     }
 
-    /// Has node 3 use a closure, a snapshot, a timer and a waiting command, which 0.1.3 lacks.
-    fn new_calls(&self) -> [Result<Vec<u8>, String>; 4] {
+    /// Has node 3 use a closure, a snapshot, a timer and a waiting command.
+    fn assert_all_calls_work(&self) {
         let mut connection = Connection::open(self.cluster.addresses()[2]);
-        ["transfer ~a ~b 0", "sum ~a ~c", "expire ~b 1", "await ~a 0 1"]
-            .map(|request| connection.call(request))
+        let requests = ["transfer ~a ~b 0", "sum ~a ~c", "expire ~d 1", "await ~a 0 0"];
+        let replies = ["~a 0 ~b 0", "keys 2 sum 0", "", ""];
+        assert_eq!(requests.map(|it| connection.call(it)), replies.map(|it| Ok(it.into())));
     }
 
     /// Splits and merges a range, and compares the replicas.
@@ -59,9 +56,6 @@ impl Run {
 fn a_cluster_is_upgraded_node_by_node_under_load() {
     serve_if_node();
     let old = env::var_os("OLD_BIN_DIR").map(|dir| PathBuf::from(dir).join("range_store"));
-    if let Some(missing) = old.as_ref().filter(|program| !program.exists()) {
-        return println!("nothing to upgrade: {missing:?} exists only from release 0.1.3 on");
-    }
     let old = old.as_deref();
     let cluster = Cluster::start_program(old, 3, SETTINGS.into());
     cluster.admin(&format!("split {}", key(512))).unwrap();
@@ -72,19 +66,15 @@ fn a_cluster_is_upgraded_node_by_node_under_load() {
 
     run.replace(3, None);
     run.replace(2, None);
+    run.assert_all_calls_work();
     if old.is_some() {
-        for refusal in run.new_calls().map(Result::unwrap_err) {
-            assert!(refusal.starts_with("error") && refusal.contains("upgrade"), "{refusal}");
-        }
-        // Until the last node is upgraded, any other can be rolled back.
+        // Without a cluster secret, a node can be rolled back.
         run.replace(3, old);
         run.replace(3, None);
     }
     run.replace(1, None);
-    // This needs the newest entry format, which the clients' requests then have too.
     assert_eq!(run.cluster.admin("repair-ids").unwrap(), b"0");
-    assert_eq!(run.new_calls(), ["~a 0 ~b 0", "keys 2 sum 0", "", ""].map(|it| Ok(it.into())));
-    run.exercise();
+    run.assert_all_calls_work();
     run.workload.stop(run.cluster.addresses()[0]);
     assert!(run.workload.take_samples().iter().all(|sample| sample.error.is_none()));
     println!("{:?}", run.workload.assert_strictly_serializable());
