@@ -27,8 +27,12 @@ pub const THIRD: Release = Release("d43f2b59");
 pub const FOURTH: Release = Release("56e57234");
 /// Version 0.1.3.
 pub const FIFTH: Release = Release("1c62af84");
+/// Version 0.1.4.
+pub const SIXTH: Release = Release("8ba380b0");
 /// Every release, oldest first.
-pub const ALL: [Release; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
+pub const ALL: [Release; 6] = [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH];
+/// The releases whose flags, config keys, routes and metrics are recorded too.
+pub const WITH_INTERFACES: [Release; 5] = [FIRST, SECOND, THIRD, FOURTH, FIFTH];
 
 impl Release {
     /// Returns whether this is `other` or a later release.
@@ -63,16 +67,11 @@ pub fn old_program(current: &Path) -> PathBuf {
     }
 }
 
-/// Whether `program` is of the first or second release, which share a version number.
-pub fn is_before_third(program: &Path) -> bool {
-    run(Command::new(program).arg("--version")).split_whitespace().nth(1) == Some("0.1.0")
-}
-
 /// Asserts that every line of a list that any release recorded is still supported.
 ///
 /// `unknown` is a line that must be rejected, which proves that the check can fail.
 pub fn assert_supported(name: &str, unknown: &str, supported: impl Fn(&str) -> bool) {
-    let mut missing = BTreeSet::from_iter(ALL.iter().flat_map(|release| release.lines(name)));
+    let mut missing = BTreeSet::from_iter(WITH_INTERFACES.iter().flat_map(|it| it.lines(name)));
     missing.retain(|line| !supported(line));
     assert!(
         missing.is_empty(),

@@ -16,7 +16,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use engine::{Client, Engine, GroupId, NodeId, TestCluster};
-use test_support::release::{FIFTH, FOURTH, Release, THIRD};
+use test_support::modes::assert_private;
+use test_support::release::{FIFTH, FOURTH, Release, SIXTH, THIRD};
 use test_support::temp_dir;
 use test_support::wait::{TIMEOUT, wait_for};
 
@@ -62,6 +63,7 @@ fn assert_content(release: Release, cluster: &TestCluster, content: &BTreeMap<&s
         }
         let installed = client.view().shards()[0].snapshots_installed.read();
         assert_eq!(installed, 0, "node {node} was rebuilt from another");
+        assert_private(&cluster.data_dir(NodeId(node)));
     }
     let admin = cluster.client(NodeId(1)).cluster_admin(TIMEOUT);
     for (group, _) in RANGES {
@@ -76,7 +78,7 @@ fn assert_content(release: Release, cluster: &TestCluster, content: &BTreeMap<&s
 #[test]
 fn released_data_directories_of_the_example_open() {
     let _ = tracing_subscriber::fmt().with_test_writer().try_init();
-    [THIRD, FOURTH, FIFTH].into_iter().for_each(assert_opens);
+    [THIRD, FOURTH, FIFTH, SIXTH].into_iter().for_each(assert_opens);
 }
 
 fn assert_opens(release: Release) {

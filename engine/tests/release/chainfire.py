@@ -5,11 +5,6 @@ import json
 import urllib.request
 
 from harness import EARLY_RELEASES, NODES, http, wait_for, write_lines
-from interfaces import (
-    check_config_is_complete,
-    metric_lines,
-    source_matches,
-)
 
 
 def record_chainfire(cluster, commit, out):
@@ -120,18 +115,7 @@ def record_chainfire(cluster, commit, out):
         for name in ("snapshot", "tail"):
             lines += [exchange("auth/user/get", name=name), exchange("auth/role/get", role=name)]
     write_lines(out / "content.jsonl", [*lines, exchange("lease/leases")])
-    write_lines(out / "metrics.txt", metric_lines(http(cluster.client[1], "/metrics")))
     cluster.capture()
     start_all(NODES)
     (cluster.fixture / "backup.db").write_bytes(snapshot(1))
     cluster.archive(out / "data.tar.gz")
-
-    def matches(pattern):
-        return sorted(set(source_matches(commit, "engine/chainfire/src", pattern)))
-
-    routes = [f"GET {path}" for path in matches(r'^ +"\K/\w+(?=" =>)')]
-    for path in matches(r'^    (call|stream)\("\K[^"]+'):
-        routes += [f"POST /v3/{path}", f"POST /v3beta/{path}"]
-    routes += [f"GRPC {path}" for path in matches(r'"\K/(\w+pb|grpc)\.[\w.]+/\w+')]
-    write_lines(out / "routes.txt", routes)
-    check_config_is_complete(cluster.program, out / "config.toml")

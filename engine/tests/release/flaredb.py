@@ -16,17 +16,11 @@ from harness import (
     NODES,
     RELEASES_BEFORE_VERSION_14,
     RELEASES_BEFORE_VERSION_15,
+    RELEASES_BEFORE_VERSION_16,
     http,
     run,
     wait_for,
     write_lines,
-)
-from interfaces import (
-    FLAREDB_VALUES,
-    check_config_is_complete,
-    json_paths,
-    metric_lines,
-    source_matches,
 )
 
 YEAR_2100_MS = 4_102_444_800_000
@@ -155,6 +149,15 @@ SELECT 5; EVAL "return redis.call('INCRBY', KEYS[2], redis.call('STRLEN', KEYS[1
 """
 VERSION_15_READS = {5: ["DBSIZE", "BITCOUNT @summed", "GETRANGE @summed 1020 1029", "GET {c}@n"]}
 
+# Command version 16: over 64 edits of one string, in one group, across groups and in a script.
+EDITS = "; ".join(f"SETRANGE @edited {n} {n % 10}" for n in range(65))
+VERSION_16_WRITES = f"""
+SELECT 6; MULTI; {EDITS}; INCR @count; EXEC
+SELECT 6; MULTI; {EDITS.replace("@edited", "@across")}; INCR {{c}}@count; EXEC
+SELECT 6; EVAL "for n = 1, 65 do redis.call('SETRANGE', KEYS[1], n, n % 10) end" 1 @scripted
+"""
+VERSION_16_READS = {6: ["DBSIZE", "MGET @edited @across @count {c}@count", "BITCOUNT @scripted"]}
+
 SHA1 = "EVAL_RO return(redis.sha1hex(redis.call('GET',KEYS[1]))) 1"
 
 # The reads for replies.jsonl, by database. They cover the state that content.jsonl omits.
@@ -220,6 +223,7 @@ def record_flaredb(cluster, commit, out):
     is_early = commit in EARLY_RELEASES
     has_version_14 = commit not in RELEASES_BEFORE_VERSION_14
     has_version_15 = commit not in RELEASES_BEFORE_VERSION_15
+    has_version_16 = commit not in RELEASES_BEFORE_VERSION_16
 
     def start(node, env=None):
         settings = "cores = 2\npin = false\ngroups = 4\nsegment_bytes = 8388608\n"
@@ -271,6 +275,7 @@ def record_flaredb(cluster, commit, out):
         if not is_early:
             writes = STANDALONE_WRITES + (VERSION_14_WRITES if has_version_14 else "")
             writes += VERSION_15_WRITES if has_version_15 else ""
+            writes += VERSION_16_WRITES if has_version_16 else ""
             for line in filter(None, writes.splitlines()):
                 redis(cluster.standalone[1], line.replace("@", f"{{{phase}}}"))
             rules = f"%R~{{{phase}}}* &news +@read -keys +client|id (~other +set)"
@@ -380,6 +385,7 @@ def record_flaredb(cluster, commit, out):
     if not is_early:
         by_database = STANDALONE_READS | (VERSION_14_READS if has_version_14 else {})
         by_database |= VERSION_15_READS if has_version_15 else {}
+        by_database |= VERSION_16_READS if has_version_16 else {}
         reads = {
             (database, query.replace("@", tag))
             for database, queries in by_database.items()
@@ -389,23 +395,3 @@ def record_flaredb(cluster, commit, out):
         write_lines(out / "replies.jsonl", (exchange(*read) for read in sorted(reads)))
     keys = {key for node in NODES for key in redis(cluster.client[node], "KEYS *")}
     write_lines(out / "content.jsonl", map(describe, sorted(keys)))
-    write_lines(out / "commands.txt", sorted(command[0] for command in call("COMMAND")))
-    if not is_first:
-        names = (out / "commands.txt").read_text().split()
-        queries = [f"COMMAND {part} {name}" for name in names for part in ("INFO", "DOCS")]
-        write_lines(out / "command-replies.jsonl", (json.dumps([q, call(q)]) for q in queries))
-    write_lines(out / "metrics.txt", metric_lines(http(cluster.http[1], "/metrics")))
-    state = json.loads(http(cluster.http[1], "/v1/state"))
-    write_lines(out / "state.txt", sorted(set(json_paths(state))))
-    routes = source_matches(commit, "engine/flaredb/src", r'\.route\("\K[^"]+')
-    write_lines(out / "routes.txt", (f"GET {route}" for route in routes))
-
-    settings = []
-    for key, value in check_config_is_complete(cluster.program, out / "config.toml").items():
-        if not isinstance(value, dict):
-            for text in FLAREDB_VALUES.get(key, [json.dumps(value).strip('"')]):
-                settings.append(f"FLAREDB_{key.upper()}={text}")
-                if not key.endswith("password"):
-                    flag = "--" + key.replace("_", "-")
-                    settings.append(flag if key == "join" else f"{flag}={text}")
-    write_lines(out / "settings.txt", sorted(settings))

@@ -17,6 +17,8 @@ EARLY_RELEASES = (FIRST_RELEASE, "d040c65")
 RELEASES_BEFORE_VERSION_14 = (*EARLY_RELEASES, "d43f2b59")
 # These lack command version 15: scripts that keep their locks, and summed fingerprints.
 RELEASES_BEFORE_VERSION_15 = (*RELEASES_BEFORE_VERSION_14, "56e57234")
+# These lack command version 16: transactions that edit one string many times.
+RELEASES_BEFORE_VERSION_16 = (*RELEASES_BEFORE_VERSION_15, "1c62af84")
 NODES = (1, 2, 3)
 
 

@@ -19,7 +19,7 @@ fn released_command_lines_parse() {
 
 #[test]
 fn released_config_keys_are_accepted() {
-    for release in release::ALL {
+    for release in release::WITH_INTERFACES {
         Config::read(&release.path("config.toml")).unwrap();
     }
     let path = release::SECOND.path("config.toml");

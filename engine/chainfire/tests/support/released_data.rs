@@ -11,6 +11,7 @@ use std::{fs, thread};
 
 use chainfire::api::LeaseRevokeRequest;
 use serde_json::{Value, json};
+use test_support::modes::assert_private;
 use test_support::process::run;
 use test_support::release::{self, Release, THIRD};
 use test_support::wait::{wait_for, wait_for_async};
@@ -127,6 +128,10 @@ pub(crate) async fn assert_opens(release: Release) {
     assert_usable(release, &mut nodes).await;
     // Voter 4 was removed before the snapshots, and a learner was added after them.
     assert_members(&nodes, &["http://127.0.0.5:0"]).await;
+    for member in 0..3 {
+        assert!(!nodes.data(member).join("quarantine").exists(), "member {member} was rebuilt");
+        assert_private(&nodes.data(member));
+    }
 }
 
 pub(crate) async fn assert_backup_restores(release: Release) {

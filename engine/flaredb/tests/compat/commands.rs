@@ -10,7 +10,7 @@ use engine::{Admission, EvaluationBatch, GroupId, Op, RequestError, StateMachine
 use flaredb::Settings;
 use flaredb::resp::reply::{self, put_command};
 use serde_json::Value;
-use test_support::release::{FIFTH, FOURTH, Release, SECOND, THIRD};
+use test_support::release::{FIFTH, FOURTH, Release, SECOND, SIXTH, THIRD};
 use test_support::resp::connect;
 
 use crate::common::{Client, Host, OTHER, settings, show};
@@ -193,6 +193,7 @@ fn released_commands_keep_their_entries_and_effects() {
     assert_entries_are_kept(THIRD, 13);
     assert_entries_are_kept(FOURTH, 14);
     assert_entries_are_kept(FIFTH, 15);
+    assert_entries_are_kept(SIXTH, 16);
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use test_support::release::{self, FIFTH, FIRST, FOURTH, Release, SECOND, THIRD};
+use test_support::modes::assert_private;
+use test_support::release::{self, FIFTH, FIRST, FOURTH, Release, SECOND, SIXTH, THIRD};
 use test_support::resp::{Reply, ask};
 use test_support::temp_dir;
 use test_support::wait::wait_for;
@@ -26,6 +27,12 @@ fn assert_opens(release: Release) -> Cluster {
     }
     assert_usable(release, &mut cluster);
     assert_membership(&cluster);
+    // Only leaders have served the reads.
+    cluster.retry_admin(1, "check");
+    for node in 1..=3 {
+        assert!(!cluster.data(node).join("quarantine").exists(), "node {node} was rebuilt");
+        assert_private(&cluster.data(node));
+    }
     cluster
 }
 
@@ -55,8 +62,13 @@ fn data_directories_of_the_fifth_release_open() {
 }
 
 #[test]
+fn data_directories_of_the_sixth_release_open() {
+    assert_placement(&assert_opens(SIXTH), "12000-14000");
+}
+
+#[test]
 fn released_users_load_from_their_file_alone_and_from_their_group_alone() {
-    [THIRD, FOURTH, FIFTH].into_iter().for_each(assert_users_load);
+    [THIRD, FOURTH, FIFTH, SIXTH].into_iter().for_each(assert_users_load);
 }
 
 fn assert_users_load(release: Release) {

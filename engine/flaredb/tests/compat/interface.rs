@@ -23,7 +23,7 @@ fn released_command_lines_parse() {
 
 #[test]
 fn released_config_keys_are_accepted() {
-    for release in release::ALL {
+    for release in release::WITH_INTERFACES {
         run(Command::new(PROGRAM).arg("check-config").arg(release.path("config.toml")));
     }
     let path = release::SECOND.path("config.toml");

@@ -5,7 +5,8 @@
 //! and a move, and its nodes were killed during a transaction and a handoff. The third adds users,
 //! databases, field order, consumer groups, bits, HyperLogLog, geo and combined handoffs. The
 //! fourth adds staged writes, watched keys, early locks and a fragmented snapshot chunk. The
-//! fifth adds summed fingerprints, scripts that may keep their locks, and the cluster's UUID.
+//! fifth adds summed fingerprints, scripts that may keep their locks, and the cluster's UUID. The
+//! sixth adds transactions that edit one string many times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -6,11 +6,14 @@ mod clocks;
 mod damage;
 mod descriptors;
 mod heap;
+mod modes;
 mod nesting;
 mod operations;
 mod outboxes;
 mod placement;
 mod processes;
+#[path = "../fixtures/relays.rs"]
+mod relays;
 mod releases;
 mod requests;
 mod scans;
