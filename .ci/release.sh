@@ -1,9 +1,9 @@
 # shellcheck shell=bash
 # Sourced by the scripts that compare with a release, from the repository root.
 
-# The released commits, oldest first. Set RELEASES to check only some of them.
+# The released commits, oldest first.
 # shellcheck disable=SC2034
-read -ra releases <<< "${RELEASES:-3f9d942 d040c65 d43f2b59 56e57234 1c62af84 8ba380b0}"
+releases=(3f9d942 d040c65 d43f2b59 56e57234 1c62af84 8ba380b0)
 
 # Usage: extract_release COMMIT
 # Sets release_dir, and extracts the source from git history into $release_dir/source, once.
