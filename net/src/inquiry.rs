@@ -1,8 +1,7 @@
 //! Asks running nodes a question before this node starts, with blocking I/O.
 //!
 //! An inquiry is a hello with zero shards, which no peer sends. The other node replies with its own
-//! hello and closes the connection, even if the asking node is not a member yet. Versions that
-//! predate inquiries reject such a hello.
+//! hello and closes the connection, even if the asking node is not a member yet.
 //!
 //! A running node sends an inquiry as a *busy notice*, to say that it is alive although one of its
 //! shards is stalled, and as a *join request*, to be added to the cluster.

@@ -8,14 +8,13 @@ mod plant;
 
 use std::collections::BTreeMap;
 
-use multi_raft::PeerShard;
 use raft_core::NodeId;
 
 pub(crate) use self::episodes::LeaseEvent;
 pub use self::plant::LeasePlant;
 use crate::cluster::Cluster;
 use crate::faults::Plan;
-use crate::node::{Host, Node};
+use crate::node::Node;
 use crate::queue::Event;
 use crate::{NANOS_PER_MS, Nanos, Plant, Scenario};
 
@@ -34,8 +33,8 @@ const FIRST_EPISODE: Nanos = 2700 * NANOS_PER_MS;
 pub(crate) enum LeaseSetting {
     On,
     Off,
-    /// Off, and its handshakes lack the feature, like those of an earlier release.
-    Unsupported,
+    /// Off since the first start. Most restarts leave it so.
+    NeverOn,
 }
 
 /// The state of the lease scenario.
@@ -100,16 +99,6 @@ impl Node {
     }
 }
 
-impl Host {
-    /// Stands for the lease feature in the handshake of a new connection.
-    pub(crate) fn negotiate_leases(&mut self, peer: PeerShard, plan: &Plan) {
-        let settings = [self.view.node(), peer.node()].map(|node| plan.lease_setting(node));
-        if plan.has_streams() && !settings.contains(&LeaseSetting::Unsupported) {
-            self.shard.enable_read_leases(peer);
-        }
-    }
-}
-
 impl Cluster {
     /// Draws the clock rates and settings, and schedules the first episode. A run without the
     /// usual faults gets none of these.
@@ -130,14 +119,14 @@ impl Cluster {
             self.plan.lease_settings = vec![LeaseSetting::On; self.plan.nodes];
             if self.rng.one_in(2) {
                 let node = self.rng.index(self.plan.nodes);
-                self.plan.lease_settings[node] = LeaseSetting::Unsupported;
+                self.plan.lease_settings[node] = LeaseSetting::NeverOn;
             }
         }
         self.queue.push(FIRST_EPISODE, Event::Lease(LeaseEvent::Begin));
     }
 
-    /// In a run whose nodes differ, may upgrade a starting node or change its setting. Returns
-    /// whether it can start now: like a real node, it first waits if leases were turned off.
+    /// In a run whose nodes differ, may change the setting of a starting node. Returns whether it
+    /// can start now: like a real node, it first waits if leases were turned off.
     pub(crate) fn configure_leases(&mut self, node: usize) -> bool {
         if let Some(&at) = self.leases.delayed_starts.get(&node) {
             if at <= self.now {
@@ -148,7 +137,7 @@ impl Cluster {
         let setting = self.plan.lease_settings.get_mut(node).filter(|_| self.healed.is_none());
         let Some(setting) = setting else { return true };
         let may_have_promised = *setting == LeaseSetting::On && self.now > 0;
-        if *setting != LeaseSetting::Unsupported || self.rng.one_in(3) {
+        if *setting != LeaseSetting::NeverOn || self.rng.one_in(3) {
             *setting = if self.rng.one_in(4) { LeaseSetting::Off } else { LeaseSetting::On };
         }
         self.trace.print(self.now, || format!("node {} has leases {setting:?}", node + 1));

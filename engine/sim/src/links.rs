@@ -4,19 +4,20 @@
 mod flow;
 mod handshake;
 mod paths;
+mod sender;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use multi_raft::PeerShard;
-use net::flow::Scheduler;
 use net::identity::ClusterIdentity;
-use net::{Backoff, Bulk, HANDSHAKE_TIMEOUT, Hello, Inbox, OutboxLimits, Peers, Session};
+use net::{Backoff, Bulk, HANDSHAKE_TIMEOUT, Hello, Inbox, Peers, Session};
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
 
 use self::flow::Transfer;
 use self::handshake::{Inbound, Outbound};
+use self::sender::Sender;
 use crate::network::{Network, Side};
 use crate::queue::Queue;
 use crate::{NANOS_PER_MS, Nanos};
@@ -57,8 +58,7 @@ struct PeerLink {
     state: State,
     backoff: Backoff,
     finder: net::relay::PathFinder,
-    scheduler: Scheduler,
-    has_flow_control: bool,
+    sender: Sender,
     inbox: Inbox,
     beat: Option<Beat>,
     beat_reply: Option<BeatReply>,
@@ -100,8 +100,7 @@ impl PeerLink {
             state: State::Down { redial_at },
             backoff: Backoff::new(seed),
             finder: Default::default(),
-            scheduler: Scheduler::new(OutboxLimits::default()),
-            has_flow_control: false,
+            sender: Sender::immediate(),
             inbox: Inbox::new(),
             beat: None,
             beat_reply: None,
@@ -128,11 +127,8 @@ impl PeerLink {
     fn up(&mut self, conn: u64, side: Side, has_flow_control: bool, now: Nanos) {
         self.state = State::Up { conn, side };
         self.backoff.reset();
-        self.scheduler.clear();
-        self.has_flow_control = has_flow_control;
-        if has_flow_control {
-            self.scheduler.enable_flow_control(Duration::from_nanos(now));
-        }
+        let uptime = Duration::from_nanos(now);
+        self.sender = if has_flow_control { Sender::windowed(uptime) } else { Sender::immediate() };
         self.inbox = Inbox::new();
         self.transfers.clear();
         (self.beat, self.beat_reply) = (None, None);
@@ -140,7 +136,7 @@ impl PeerLink {
     }
 
     fn down(&mut self, own: NodeId, now: Nanos) {
-        self.scheduler.clear();
+        self.sender = Sender::immediate();
         self.transfers.clear();
         let wait = |link: &mut Self| now + link.backoff.next_wait().as_nanos() as u64;
         let redial_at = (own < self.peer.node()).then(|| wait(self));
@@ -236,7 +232,7 @@ impl PeerLinks {
         if let Some(link) = self.links.iter_mut().find(|l| l.peer.serves(to, group) && l.is_up()) {
             link.is_asking |= matches!(message, Message::AppendEntries(m) if !m.entries.is_empty())
                 || matches!(message, Message::Heartbeat(_));
-            link.scheduler.push(group, message);
+            link.sender.push(group, message);
         }
     }
 
@@ -280,7 +276,7 @@ impl PeerLinks {
         for link in &mut self.links {
             let State::Up { conn, side } = link.state else { continue };
             let uptime = Duration::from_nanos(now);
-            link.scheduler.receive(&mut link.inbox, || uptime);
+            link.sender.receive(&mut link.inbox, uptime);
             link.queue_chunks(uptime);
             // The send buffer is full, so the messages stay queued.
             if wire.network.unsent(conn, side) > UNSENT_BYTES_MAX {
@@ -289,10 +285,10 @@ impl PeerLinks {
             let reply = link.beat_reply.take().map(NodeMessage::BeatReply);
             let beat = link.beat.take().map(NodeMessage::Beat);
             let beats = beat.is_some() || reply.is_some();
-            if link.scheduler.has_output() || beats {
+            if link.sender.has_output() || beats {
                 let mut bytes = Vec::new();
                 reply.iter().chain(&beat).for_each(|m| net::seal_node_message(m, &mut bytes));
-                link.scheduler.flush(|| uptime, &mut bytes);
+                link.sender.flush(uptime, &mut bytes);
                 wire.send(conn, side, &bytes);
                 if std::mem::take(&mut link.is_asking) {
                     link.unheard_since.get_or_insert(now);

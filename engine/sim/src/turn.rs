@@ -198,20 +198,20 @@ impl Cluster {
             host.note_connected(peer, true);
             learn_versions(&host.view, &self.plan);
             host.shard.peer_shard_up(peer, self.plan.has_streams());
-            host.shard.enable_read_terms(peer);
-            host.negotiate_leases(peer, &self.plan);
             if let Some(bandwidth) = &self.bandwidth {
                 bandwidth.enable_large_replies(host, peer);
             }
-            let (reports, is_relayed) = (self.degraded.is_some(), self.network.is_relayed(conn));
-            host.shard.monitor().connected((peer.node(), peer.shard()), reports, is_relayed);
+            if self.degraded.is_some() {
+                let is_relayed = self.network.is_relayed(conn);
+                host.shard.monitor().connected((peer.node(), peer.shard()), is_relayed);
+            }
             let links = &host.links;
             host.shard.campaign_where_preferred(|node| node == own || links.is_up(node));
             if peer.shard() == 0 {
                 host.shard.send_node_updates(peer.node());
             }
             host.shard.greet_peer_shard(peer);
-            host.shard.open_repair(peer.node(), true);
+            host.shard.open_repair(peer.node());
         }
         loop {
             match host.links.next_message(peer) {

@@ -114,6 +114,8 @@ impl RequestError {
 
     /// The outcome was lost with a connection or a node, so the entry is unknown.
     pub(crate) const LOST: Self = Self::Uncertain { id: LogId::new(Term(0), Index(0)) };
+    /// The state machine has failed on the request.
+    pub(crate) const MACHINE_FAILED: Self = Self::Refused(AdminError::NotMade);
 
     /// Whether the request was not applied and may succeed later, or on another node.
     #[must_use]

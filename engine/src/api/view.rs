@@ -397,7 +397,7 @@ impl NodeView {
     }
 
     /// Returns the current measurements of this node and of its connected peers, in ascending order
-    /// of ID. Each has the worst value of any shard. Peers of an older version are left out.
+    /// of ID. Each has the worst value of any shard.
     #[must_use]
     pub fn conditions(&self) -> Vec<NodeCondition> {
         let mut nodes = BTreeMap::new();

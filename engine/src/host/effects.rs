@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use multi_raft::PeerShard;
-use net::flow::{Class, FEATURE_FLOW_CONTROL};
+use net::flow::Class;
 use raft_core::{
     Entry, GroupId, HardState, Index, InstallSnapshot, LogId, Message, NodeId, NodeMessage,
     Prefetcher, SnapshotMeta,
@@ -60,8 +60,7 @@ pub(crate) struct HostEffects<'a> {
 impl HostEffects<'_> {
     #[cold]
     fn send_snapshot(&mut self, to: NodeId, group: GroupId, message: &InstallSnapshot) {
-        let has_flow_control = self.peers.supports(to, FEATURE_FLOW_CONTROL);
-        self.transfers.begin(to, group, message, has_flow_control, self.now);
+        self.transfers.begin(to, group, message, self.now);
     }
 }
 

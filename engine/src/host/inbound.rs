@@ -7,7 +7,6 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use multi_raft::PeerShard;
-use net::flow::FEATURE_FLOW_CONTROL;
 use net::{Hello, NodeVersions, Secure, SocketEvent, SocketId};
 
 use super::Host;
@@ -235,23 +234,11 @@ impl Host {
         self.report_lost_messages(peer);
         let node = peer.node();
         self.view.note_shards(node, peer.shards() as usize);
-        self.shard.peer_up(peer, self.peers.supports(node, net::FEATURE_BEATS));
-        self.shard.open_forwarding(peer, self.peers.supports(node, net::FEATURE_FORWARDING));
-        if self.peers.supports(node, net::FEATURE_READ_TERMS) {
-            self.shard.forwarding_mut().enable_read_terms(peer);
-        }
-        let features = self.peers.hello(peer).map_or(0, |it| it.features);
-        self.shard.add_lease_peer(peer, features & net::FEATURE_READ_LEASES != 0);
-        if features & FEATURE_FLOW_CONTROL != 0 {
-            self.shard.forwarding_mut().enable_large_replies(peer);
-        }
-        // Forwarded refusals have no feature bit; release 0.1.1 added them along with this one.
-        if !self.peers.supports(node, net::FEATURE_VERSIONS) {
-            self.shard.forwarding_mut().disable_refusals(peer);
-        }
-        let reports = self.peers.supports(node, net::health::FEATURE_HEALTH);
+        self.shard.peer_up(peer);
+        self.shard.open_forwarding(peer);
+        self.shard.forwarding_mut().enable_large_replies(peer);
         let is_relayed = self.peers.is_relayed(peer);
-        self.shard.monitor_mut().connected((node, peer.shard()), reports, is_relayed);
+        self.shard.monitor_mut().connected((node, peer.shard()), is_relayed);
         if let Some(hello) = self.peers.hello(peer) {
             self.view.note_command_version(node, hello.command_version);
         }

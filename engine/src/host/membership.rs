@@ -20,7 +20,7 @@ impl Host {
             self.exchange_versions(peer);
         }
         self.shard.greet(peer);
-        self.shard.open_repair(peer.node(), self.peers.supports(peer.node(), net::FEATURE_REPAIR));
+        self.shard.open_repair(peer.node());
     }
 
     /// Records the version of a newly connected peer, and sends it all known versions. If its
@@ -33,14 +33,12 @@ impl Host {
         let table = Bytes::from(versions.table().encode());
         for node in if change.is_some() { self.peers.up() } else { vec![peer.node()] } {
             let table = change.as_ref().filter(|_| node != peer.node()).unwrap_or(&table);
-            if self.peers.supports(node, net::FEATURE_VERSIONS) {
-                self.peers.push_note(
-                    node,
-                    Class::Requests,
-                    |shard| shard.shard() == 0,
-                    || table.clone(),
-                );
-            }
+            self.peers.push_note(
+                node,
+                Class::Requests,
+                |shard| shard.shard() == 0,
+                || table.clone(),
+            );
         }
     }
 

@@ -315,7 +315,7 @@ impl Host {
         self.report_durable(durable);
         while let Some(group) = self.wal.take_fetched() {
             self.metrics.wal_fetches.add(1);
-            let contention = match self.peers.has_entry_backlog(&self.sockets) {
+            let contention = match self.peers.has_entry_backlog() {
                 true => Contention::Network,
                 false => Contention::Clients(self.foreground.pause_ratio(now)),
             };

@@ -68,8 +68,10 @@ impl Host {
     /// Starts a new stream on a connection that has just been established.
     pub(super) fn open_node_messages(&mut self, peer: PeerShard) {
         self.close_node_messages(peer.node());
-        let is_supported = self.peers.supports(peer.node(), net::FEATURE_NODE_MESSAGES);
-        if let Some(state) = self.node_messages.as_mut().filter(|_| is_supported) {
+        // The peer's program may have no handler.
+        let features = self.peers.hello(peer).map_or(0, |hello| hello.features);
+        let has_handler = features & net::FEATURE_NODE_MESSAGES != 0;
+        if let Some(state) = self.node_messages.as_mut().filter(|_| has_handler) {
             let link = Link { peer, socket: None, stream: MessageStream::default() };
             state.links.insert(peer.node(), link);
             state.messenger.connect(peer.node());

@@ -115,9 +115,8 @@ const TICKS_PER_TURN_MAX: u64 = 20;
 /// Returns the maximum ticks by which Raft time advances in one turn. `lease_ticks` is 0 without
 /// leases.
 ///
-/// The step must exceed a lease, so that no lease survives a stall. It must be no larger than that:
-/// messages may be processed before time advances, so the step shortens the election timeout for
-/// which a follower honours the leader lease of a release before 0.1.3.
+/// The step must exceed a lease, so that no lease survives a stall. It is no larger than that,
+/// because messages may be processed before time advances, which shortens an election timeout.
 #[must_use]
 pub const fn ticks_per_turn(lease_ticks: u64) -> u64 {
     if lease_ticks > 0 { lease_ticks + 1 } else { TICKS_PER_TURN_MAX }

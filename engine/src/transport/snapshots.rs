@@ -19,8 +19,6 @@ use crate::telemetry::transfers::{Progress, TransferPhase, TransferTable};
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 /// The bytes in flight to all peers, which their transfers share equally.
 const SHARD_BYTES_MAX: u64 = 32 << 20;
-/// The bytes in flight to a peer without flow control, whose restores wait behind these chunks.
-const OLD_PEER_BYTES_MAX: u64 = 256 << 10;
 /// Maximum pending reads of a transfer. The worker's other jobs wait behind them.
 const READS_MAX: usize = 8;
 /// The rate limit lets a transfer make up for a delay of this length.
@@ -45,7 +43,6 @@ struct PeerQueue {
     to: NodeId,
     transfers: VecDeque<Transfer>,
     window: ChunkWindow,
-    bytes_max: u64,
     /// `None` until the first transfer has started.
     active: Option<Active>,
 }
@@ -69,7 +66,7 @@ impl PeerQueue {
         let Some(active) = &self.active else { return !self.transfers.is_empty() };
         let in_flight = self.window.in_flight();
         active.reads.len() < READS_MAX
-            && in_flight.end - in_flight.start < share.min(self.bytes_max)
+            && in_flight.end - in_flight.start < share
             && self.window.has_room(active.file_bytes.unwrap_or(0))
     }
 
@@ -158,7 +155,6 @@ impl Transfers {
         to: NodeId,
         group: GroupId,
         message: &InstallSnapshot,
-        has_flow_control: bool,
         now: Instant,
     ) {
         self.delivered.remove(&(to, group));
@@ -175,8 +171,7 @@ impl Transfers {
             Some(place) => place,
             None => {
                 let (transfers, window) = (VecDeque::new(), ChunkWindow::new(CHUNK_BYTES));
-                let bytes_max = if has_flow_control { u64::MAX } else { OLD_PEER_BYTES_MAX };
-                self.queues.push(PeerQueue { to, transfers, window, bytes_max, active: None });
+                self.queues.push(PeerQueue { to, transfers, window, active: None });
                 self.queues.len() - 1
             }
         };

@@ -120,7 +120,7 @@ fn every_kind_of_nonsense_is_cut_off_and_the_node_goes_on() {
     let engines = [2, 3].map(|node| start_counting(config(node)).unwrap());
     let clients: Vec<Client> = engines.iter().map(Engine::client).collect();
     write(&clients);
-    let dial = |incarnation| handshake(&engines[0], 77, incarnation, net::FEATURE_SNAPSHOTS);
+    let dial = |incarnation| handshake(&engines[0], 77, incarnation);
     for (round, (what, bytes)) in malformed_inputs().into_iter().enumerate() {
         let before = refused(&engines[0]);
         let mut stream = dial(10 + round as u64);

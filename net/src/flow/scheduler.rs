@@ -49,8 +49,6 @@ pub enum Class {
 #[derive(Debug)]
 pub struct Scheduler {
     limits: OutboxLimits,
-    /// Whether the peer has [`FEATURE_FLOW_CONTROL`](super::FEATURE_FLOW_CONTROL).
-    has_flow_control: bool,
     outbox: Outbox,
     /// The Raft messages that pass the entries while those wait.
     urgent_outbox: Outbox,
@@ -92,13 +90,12 @@ fn probe_if_due(
 }
 
 impl Scheduler {
-    /// Creates empty queues without flow control. The waiting Raft messages share `limits`, and
-    /// exceed each by at most one message.
+    /// Creates empty queues. The waiting Raft messages share `limits`, and exceed each by at most
+    /// one message.
     #[must_use]
     pub fn new(limits: OutboxLimits) -> Self {
         Self {
             limits,
-            has_flow_control: false,
             outbox: Outbox::new(limits),
             urgent_outbox: Outbox::new(limits),
             large_appends: BTreeMap::new(),
@@ -125,9 +122,8 @@ impl Scheduler {
         }
     }
 
-    /// Turns flow control on for a new connection, and measures its path before any queue forms.
-    pub fn enable_flow_control(&mut self, now: Duration) {
-        self.has_flow_control = true;
+    /// Measures the path of a new connection, before any queue forms.
+    pub fn measure_path(&mut self, now: Duration) {
         for number in 0..WINDOWS {
             let offset = self.windows[number].probe(now);
             seal_probe(number, offset, self.queue(Class::Urgent));
@@ -264,16 +260,14 @@ impl Scheduler {
     fn flush_foreground(&mut self, now: &impl Fn() -> Duration, out: &mut Vec<u8>) {
         let [entries, requests, ..] = &mut self.queues;
         let window = &mut self.windows[FOREGROUND];
-        if self.has_flow_control {
-            let bytes = (entries.len() + self.outbox.bytes() + requests.len()) as u64;
-            if bytes > QUANTUM_MAX {
-                window.restart_if_idle(now());
-            }
-            if bytes > window.room() {
-                return;
-            }
-            window.add_sent(bytes);
+        let bytes = (entries.len() + self.outbox.bytes() + requests.len()) as u64;
+        if bytes > QUANTUM_MAX {
+            window.restart_if_idle(now());
         }
+        if bytes > window.room() {
+            return;
+        }
+        window.add_sent(bytes);
         entries.take_all(out);
         self.outbox.seal_into(out);
         requests.take_all(out);
@@ -299,10 +293,7 @@ impl Scheduler {
         if !self.outbox.is_empty() {
             self.outbox.seal_into(self.queues[Class::Entries as usize].tail());
         }
-        match self.has_flow_control {
-            true => (0..WINDOWS).for_each(|n| self.fill_window(n, shares[n], now, out)),
-            false => self.queues.iter_mut().for_each(|queue| queue.take_all(out)),
-        }
+        (0..WINDOWS).for_each(|n| self.fill_window(n, shares[n], now, out));
         let used = self.queues.iter().enumerate().filter(|(_, queue)| !queue.is_empty());
         self.used_queues = used.map(|(number, _)| 1 << number).sum();
         self.has_backlog = self.used_queues != 0;

@@ -39,12 +39,10 @@ struct Link {
 }
 
 impl Link {
-    fn new(connections: usize, rtt: Duration, has_flow_control: bool) -> Self {
+    fn new(connections: usize, rtt: Duration) -> Self {
         let end = |_| {
             let mut scheduler = Scheduler::new(OutboxLimits::default());
-            if has_flow_control {
-                scheduler.enable_flow_control(Duration::ZERO);
-            }
+            scheduler.measure_path(Duration::ZERO);
             End { scheduler, inbox: Inbox::new() }
         };
         let connections = (0..connections).map(|_| std::array::from_fn(end)).collect();
@@ -113,7 +111,7 @@ impl Link {
 #[test]
 fn bulk_fills_the_link_and_barely_delays_raft() {
     for (connections, rtt) in [(1, 1), (1, 10), (1, 50), (4, 10), (8, 1), (8, 50)] {
-        let mut link = Link::new(connections, rtt * MS, true);
+        let mut link = Link::new(connections, rtt * MS);
         let (_, at_start) = link.saturate(&[Class::Snapshots], 2000);
         let (used, delay) = link.saturate(&[Class::Snapshots], 3000);
         let is_good = used >= 90 && at_start < 300 && delay < u64::from(rtt) + 60;
@@ -122,16 +120,14 @@ fn bulk_fills_the_link_and_barely_delays_raft() {
 }
 
 #[test]
-fn the_queue_of_all_classes_stays_bounded_only_with_flow_control() {
-    let (used, delay) = Link::new(8, 10 * MS, true).saturate(&CLASSES, 20_000);
+fn the_queue_of_all_classes_stays_bounded() {
+    let (used, delay) = Link::new(8, 10 * MS).saturate(&CLASSES, 20_000);
     assert!(used >= 90 && delay < 500, "{used}%, {delay} ms");
-    let (_, delay) = Link::new(8, 10 * MS, false).saturate(&CLASSES[..1], 3000);
-    assert!(delay > 1000, "{delay} ms");
 }
 
 #[test]
 fn the_rate_recovers_after_the_path_has_become_longer() {
-    let mut link = Link::new(1, MS, true);
+    let mut link = Link::new(1, MS);
     link.rtt = 50 * MS;
     link.saturate(&[Class::Snapshots], 3000);
     let (used, _) = link.saturate(&[Class::Snapshots], 2000);
@@ -147,7 +143,7 @@ fn append_of(bytes: usize) -> Message {
 #[test]
 fn a_flood_of_urgent_messages_takes_as_many_bytes_of_entries_along() {
     let mut scheduler = Scheduler::new(OutboxLimits::default());
-    scheduler.enable_flow_control(Duration::ZERO);
+    scheduler.measure_path(Duration::ZERO);
     (0..20_000).for_each(|group| assert!(scheduler.push(GroupId(group), &append_of(100))));
     // This fills the window, and no acknowledgement follows.
     scheduler.flush(|| MS, &mut Vec::new());
@@ -169,7 +165,7 @@ fn a_flood_of_urgent_messages_takes_as_many_bytes_of_entries_along() {
 #[test]
 fn waiting_raft_messages_share_one_budget() {
     let mut scheduler = Scheduler::new(OutboxLimits { bytes_max: 1_000_000, reserve_bytes: 1000 });
-    scheduler.enable_flow_control(Duration::ZERO);
+    scheduler.measure_path(Duration::ZERO);
     let (append, mut out, mut accepted) = (append_of(10_000), Vec::new(), 0);
     for group in 0..300 {
         accepted += usize::from(scheduler.push(GroupId(group), &append));
@@ -184,7 +180,7 @@ fn waiting_raft_messages_share_one_budget() {
 
 #[test]
 fn a_backlog_of_small_messages_leaves_in_order_without_fragments() {
-    let mut link = Link::new(1, MS, true);
+    let mut link = Link::new(1, MS);
     let [sender, receiver] = &mut link.connections[0];
     let (append, mut groups) = (append_of(128), (0..15_000).map(GroupId));
     let (mut received, mut unfragmented) = (Vec::new(), 0);
@@ -233,22 +229,20 @@ fn a_partly_sent_queue_accepts_a_buffer_without_a_copy() {
 
 #[test]
 fn little_output_is_not_copied_and_reads_no_clock() {
-    for has_flow_control in [false, true] {
-        let mut link = Link::new(1, MS, has_flow_control);
-        let scheduler = &mut link.connections[0][0].scheduler;
-        for class in [Class::Entries, Class::Requests] {
-            Bulk::Note(Bytes::new()).seal_into(scheduler.queue(class));
-            let (buffer, mut out) = (scheduler.queue(class).as_ptr(), Vec::new());
-            scheduler.flush(|| panic!("the clock was read"), &mut out);
-            assert!(out.as_ptr() == buffer && scheduler.is_empty());
-        }
+    let mut link = Link::new(1, MS);
+    let scheduler = &mut link.connections[0][0].scheduler;
+    for class in [Class::Entries, Class::Requests] {
+        Bulk::Note(Bytes::new()).seal_into(scheduler.queue(class));
+        let (buffer, mut out) = (scheduler.queue(class).as_ptr(), Vec::new());
+        scheduler.flush(|| panic!("the clock was read"), &mut out);
+        assert!(out.as_ptr() == buffer && scheduler.is_empty());
     }
 }
 
 #[test]
 fn an_append_is_repeated_only_after_its_copy_has_left() {
     let append = append_of(100_000);
-    let mut link = Link::new(1, 10 * MS, true);
+    let mut link = Link::new(1, 10 * MS);
     for _ in 0..2 {
         link.saturate(&[Class::Snapshots], 200);
         let (scheduler, mut out) = (&mut link.connections[0][0].scheduler, Vec::new());
@@ -344,7 +338,7 @@ proptest! {
         ),
         rtt in 0..300_u32,
     ) {
-        let (mut link, mut sent) = (Link::new(1, MS, true), Vec::new());
+        let (mut link, mut sent) = (Link::new(1, MS), Vec::new());
         link.rtt = rtt * MS;
         for (class, bytes, pause) in frames {
             let note = Bytes::from([class, sent.len() as u8].repeat(bytes / 2));

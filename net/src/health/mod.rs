@@ -96,8 +96,7 @@ impl NodeCondition {
 /// The health of one shard and of its peers.
 #[derive(Debug, Default)]
 pub struct Monitor {
-    /// `None` for a peer whose version sends no reports.
-    links: BTreeMap<LinkId, Option<Link>>,
+    links: BTreeMap<LinkId, Link>,
     disk: DiskTimer,
     own: Report,
     /// The value for the next report.
@@ -115,9 +114,9 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Records a new connection. `reports` is whether the peer has [`FEATURE_HEALTH`].
-    pub fn connected(&mut self, id: LinkId, reports: bool, is_relayed: bool) {
-        self.links.insert(id, reports.then(|| Link::new(is_relayed)));
+    /// Records a new connection.
+    pub fn connected(&mut self, id: LinkId, is_relayed: bool) {
+        self.links.insert(id, Link::new(is_relayed));
     }
 
     /// Forgets a closed connection.
@@ -144,7 +143,7 @@ impl Monitor {
 
     /// Processes a peer's report. Returns false if it is malformed or unexpected.
     pub fn receive(&mut self, from: LinkId, bytes: &[u8], now: Duration) -> bool {
-        let link = self.links.get_mut(&from).and_then(Option::as_mut);
+        let link = self.links.get_mut(&from);
         link.zip(Report::decode(bytes)).map(|(link, report)| link.receive(report, now)).is_some()
     }
 
@@ -158,9 +157,8 @@ impl Monitor {
     /// Returns the latest time for the next check, or `None` if there is nothing to watch.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Duration> {
-        let is_needed = self.links.values().any(Option::is_some)
-            || self.disk.has_news()
-            || self.own.impairment.is_some();
+        let is_needed =
+            !self.links.is_empty() || self.disk.has_news() || self.own.impairment.is_some();
         is_needed.then(|| self.next_check + CHECK_SLACK)
     }
 
@@ -177,7 +175,7 @@ impl Monitor {
     ) -> Vec<(LinkId, Vec<u8>)> {
         (self.checks, self.next_check) = (self.checks + 1, now + CHECK_INTERVAL);
         for (id, link) in &mut self.links {
-            link.iter_mut().for_each(|link| link.check(|| segments(*id)));
+            link.check(|| segments(*id));
         }
         let before = (self.own.impairment, self.own.penalty);
         self.compare_disk(now);
@@ -250,13 +248,10 @@ impl Monitor {
             _ => {}
         }
         let distance = self.distance();
-        let penalty = Penalty {
+        self.own.penalty = Penalty {
             is_impaired: self.impaired.update(relative.is_some().into(), self.checks) > 0,
             distance: self.distant.update(distance, self.checks),
         };
-        // An older peer would send the leaders back.
-        let is_understood = self.links.values().all(Option::is_some);
-        self.own.penalty = if is_understood { penalty } else { Penalty::default() };
     }
 
     fn distance(&self) -> u64 {
@@ -282,7 +277,7 @@ impl Monitor {
     }
 
     fn reporting(&self) -> impl Iterator<Item = (LinkId, &Link)> {
-        self.links.iter().filter_map(|(id, link)| Some((*id, link.as_ref()?)))
+        self.links.iter().map(|(id, link)| (*id, link))
     }
 
     /// One link per node, so that a node with more shards does not count more.
@@ -293,7 +288,7 @@ impl Monitor {
     }
 
     fn report_of(&self, id: LinkId) -> Option<&Report> {
-        self.links.get(&id)?.as_ref()?.peer()
+        self.links.get(&id)?.peer()
     }
 
     /// Returns this shard's current impairment, if any.
@@ -312,7 +307,7 @@ impl Monitor {
     /// or has yet to report.
     #[must_use]
     pub fn penalty_of(&self, id: LinkId) -> Penalty {
-        let Some(Some(link)) = self.links.get(&id) else { return Penalty::default() };
+        let Some(link) = self.links.get(&id) else { return Penalty::default() };
         let report = link.peer().filter(|it| it.impairment != Some(Impairment::StalledDisk));
         report.map_or(Penalty::MAX, |report| report.penalty)
     }
@@ -320,13 +315,13 @@ impl Monitor {
     /// Returns whether a connected peer has missed several reports.
     #[must_use]
     pub fn is_silent(&self, id: LinkId) -> bool {
-        self.links.get(&id).into_iter().flatten().any(Link::is_silent)
+        self.links.get(&id).is_some_and(Link::is_silent)
     }
 
     /// Returns whether the connection to a peer loses so many segments that it often stalls.
     #[must_use]
     pub fn is_lossy(&self, id: LinkId) -> bool {
-        self.links.get(&id).into_iter().flatten().any(|it| it.loss_per_mille() >= LOSSY_PER_MILLE)
+        self.links.get(&id).is_some_and(|it| it.loss_per_mille() >= LOSSY_PER_MILLE)
     }
 
     /// Returns the `load` of a peer's last check.

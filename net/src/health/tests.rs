@@ -25,7 +25,7 @@ impl Cluster {
     fn new() -> Self {
         let mut cluster = Self { disk_ms: [1; 3], ..Self::default() };
         for (own, monitor) in cluster.monitors.iter_mut().enumerate() {
-            (0..3).filter(|it| *it != own).for_each(|it| monitor.connected(id(it), true, false));
+            (0..3).filter(|it| *it != own).for_each(|it| monitor.connected(id(it), false));
         }
         cluster
     }
@@ -97,12 +97,10 @@ fn loss_is_blamed_on_the_node_that_all_lossy_links_share() {
 }
 
 #[test]
-fn only_lasting_lag_is_penalized_and_not_beside_an_older_version() {
+fn only_lasting_lag_is_penalized() {
     let mut cluster = Cluster { lagging: [true, false, false], ..Cluster::new() };
     assert_eq!(cluster.run(4), [false; 3]);
     assert_eq!(cluster.run(2), [true, false, false]);
-    cluster.monitors[0].connected(id(3), false, false);
-    assert_eq!(cluster.run(1), [false; 3]);
 }
 
 #[test]
@@ -130,8 +128,8 @@ fn a_hanging_write_is_reported_but_slow_commands_are_not_disk_time() {
 #[test]
 fn a_peer_relays_once_its_direct_connection_has_settled() {
     let mut cluster = Cluster::new();
-    cluster.monitors[0].connected(id(1), true, true);
-    cluster.monitors[1].connected(id(0), true, true);
+    cluster.monitors[0].connected(id(1), true);
+    cluster.monitors[1].connected(id(0), true);
     assert_eq!(cluster.run(2), [true, true, false]);
     assert_eq!(cluster.monitors[0].relay_for(NodeId(1), 0), None);
     cluster.run(2);

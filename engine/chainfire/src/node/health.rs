@@ -80,7 +80,7 @@ impl fmt::Display for Condition {
 pub struct NodeHealth {
     /// This node's condition.
     pub condition: Condition,
-    /// The condition of each voter. A connected peer of an older version counts as healthy.
+    /// The condition of each voter.
     pub voters: BTreeMap<NodeId, Condition>,
     /// How often the scrub has found a corrupt file on this node since it started.
     pub corrupt_files: u64,

@@ -91,7 +91,7 @@ impl<M: StateMachine> ReplicaIo for HostIo<M> {
     fn send(&mut self, to: NodeId, message: Message) {
         match message {
             Message::InstallSnapshot(message) => {
-                self.snapshots.send(to, message, self.transport.has_flow_control(to));
+                self.snapshots.send(to, message);
             }
             message => self.transport.send(to, &message),
         }

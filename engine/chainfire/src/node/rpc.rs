@@ -97,16 +97,14 @@ pub(crate) enum Rpc {
         request_id: u64,
         data: Bytes,
     },
-    /// The versions that the sender knows. Sent only to peers with [`net::FEATURE_VERSIONS`].
+    /// The versions that the sender knows.
     Versions(NodeVersions),
-    /// A report of [`net::health::Monitor`]. Sent only to peers with its feature bit.
+    /// A report of [`net::health::Monitor`].
     Measurements(Bytes),
 }
 
-/// The newest RPC and command version that this build supports.
+/// The newest command version that this build supports.
 pub(crate) const VERSION: u8 = 3;
-/// The version that introduced greetings, reports and queries.
-pub(crate) const GREETING_VERSION: u8 = 2;
 /// Header size: length, kind and request ID.
 const HEADER_BYTES: usize = 13;
 /// Upper bound on an RPC's size. An entry is at most 4 MiB.
@@ -118,19 +116,6 @@ const RPC_BYTES_MAX: usize = 8 << 20;
 pub(crate) struct MalformedRpc;
 
 impl Rpc {
-    /// Returns the version that introduced this RPC. An older peer would close the connection.
-    pub(crate) const fn version(&self) -> u8 {
-        match self {
-            Self::CheckMembership { .. } | Self::Removed { .. } => 1,
-            Self::Greeting { .. }
-            | Self::Incarnation(_)
-            | Self::Report { .. }
-            | Self::Query { .. }
-            | Self::Answer { .. } => GREETING_VERSION,
-            _ => 0,
-        }
-    }
-
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.put_u32_le(0);

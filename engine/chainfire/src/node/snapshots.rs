@@ -308,8 +308,8 @@ impl<M: StateMachine> Snapshots<M> {
         )
     }
 
-    /// Starts sending the snapshot named by `message`, with a window of chunks if `has_window`.
-    pub(crate) fn send(&mut self, to: NodeId, message: InstallSnapshot, has_window: bool) {
+    /// Starts sending the snapshot named by `message`.
+    pub(crate) fn send(&mut self, to: NodeId, message: InstallSnapshot) {
         let (acks, acks_rx) = mpsc::unbounded_channel();
         self.sending.insert(to, acks);
         let (path, events) = (self.dir.file(message.snapshot.last), self.events.clone());
@@ -322,7 +322,7 @@ impl<M: StateMachine> Snapshots<M> {
                 let _ = events.send(SnapshotEvent::Sending { to, alive: false });
                 return;
             }
-            let sent = send(&dir, to, has_window, &message, acks_rx, &events);
+            let sent = send(&dir, to, &message, acks_rx, &events);
             match sent {
                 Ok(()) => {}
                 // The host cancelled this transfer and may have started another.

@@ -15,8 +15,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use net::flow::{Class, FEATURE_FLOW_CONTROL, Scheduler};
-use net::health::{FEATURE_HEALTH, Monitor, Segments};
+use net::flow::{Class, Scheduler};
+use net::health::{Monitor, Segments};
 use net::identity::{BASE_FEATURES, ClusterIdentity, HandshakeError};
 use net::relay::PathFinder;
 use net::{
@@ -67,22 +67,12 @@ struct PeerConnection {
     /// Generation of the newest connection. Tasks of older generations exit.
     generation: Cell<u64>,
     up: Cell<bool>,
-    /// The newest RPC version the peer supports.
-    version: Cell<u8>,
-    /// The feature bits of the peer's latest hello.
-    features: Cell<u32>,
     is_relayed: Cell<bool>,
     finder: RefCell<PathFinder>,
     /// A step of `finder` is running.
     is_changing_path: Cell<bool>,
     /// The kernel's totals. The connection's task reads them again once they have been taken.
     segments: Cell<Option<Segments>>,
-}
-
-impl PeerConnection {
-    fn has_flow_control(&self) -> bool {
-        self.features.get() & FEATURE_FLOW_CONTROL != 0
-    }
 }
 
 struct Shared {
@@ -174,8 +164,6 @@ impl Transport {
             wake: Notify::new(),
             generation: Cell::new(0),
             up: Cell::new(false),
-            version: Cell::new(0),
-            features: Cell::new(0),
             is_relayed: Cell::new(false),
             finder: RefCell::default(),
             is_changing_path: Cell::new(false),
@@ -198,28 +186,19 @@ impl Transport {
         });
     }
 
-    /// Queues an RPC. Returns `false` if the peer is disconnected or does not support it.
+    /// Queues an RPC. Returns `false` if the peer is disconnected.
     pub(crate) fn send_rpc(&self, to: NodeId, rpc: &Rpc) -> bool {
-        let mut supported = false;
         self.with(to, |conn| {
-            supported = rpc.version() <= conn.version.get();
-            if supported {
-                rpc.encode(&mut conn.rpc.borrow_mut());
-                if let Rpc::Propose { request_id, .. } = rpc {
-                    conn.unsent_proposals.borrow_mut().push(*request_id);
-                }
+            rpc.encode(&mut conn.rpc.borrow_mut());
+            if let Rpc::Propose { request_id, .. } = rpc {
+                conn.unsent_proposals.borrow_mut().push(*request_id);
             }
-        });
-        supported
+        })
     }
 
     pub(crate) fn send_bulk(&self, to: NodeId, bulk: &Bulk) {
         let class = if matches!(bulk, Bulk::Piece(_)) { Class::Snapshots } else { Class::Urgent };
         self.with(to, |conn| bulk.seal_into(conn.scheduler.borrow_mut().queue(class)));
-    }
-
-    pub(crate) fn has_flow_control(&self, peer: NodeId) -> bool {
-        self.0.connections.borrow().get(&peer).is_some_and(|conn| conn.has_flow_control())
     }
 
     pub(crate) fn is_up(&self, to: NodeId) -> bool {
@@ -237,11 +216,6 @@ impl Transport {
     pub(crate) fn addresses(&self) -> BTreeMap<NodeId, Vec<String>> {
         let connections = self.0.connections.borrow();
         connections.values().map(|conn| (conn.peer, conn.addresses.unresolved())).collect()
-    }
-
-    /// Returns the version that `peer` announced when it last connected, or zero.
-    pub(crate) fn version(&self, peer: NodeId) -> u8 {
-        self.0.connections.borrow().get(&peer).map_or(0, |conn| conn.version.get())
     }
 
     pub(crate) fn monitor(&self) -> RefMut<'_, Monitor> {
@@ -365,8 +339,8 @@ async fn run_connection(
     conn.up.set(true);
     shared.cluster.set_connected(conn.peer, true);
     conn.segments.set(None);
-    let (reports, is_relayed) = (conn.features.get() & FEATURE_HEALTH != 0, conn.is_relayed.get());
-    shared.monitor.borrow_mut().connected((conn.peer, 0), reports, is_relayed);
+    let is_relayed = conn.is_relayed.get();
+    shared.monitor.borrow_mut().connected((conn.peer, 0), is_relayed);
     let path = if is_relayed { " through a relay" } else { "" };
     tracing::info!(peer = %conn.peer, "peer connected{path}");
     let ended = exchange_frames(shared, conn, &mut stream, rest, generation).await;
@@ -390,8 +364,8 @@ async fn exchange_frames(
 ) -> io::Result<()> {
     let (mut inbox, mut rpc, mut output) = (Inbox::new(), BytesMut::new(), Vec::new());
     let opened = Instant::now();
-    if conn.generation.get() == generation && conn.has_flow_control() {
-        conn.scheduler.borrow_mut().enable_flow_control(Duration::ZERO);
+    if conn.generation.get() == generation {
+        conn.scheduler.borrow_mut().measure_path(Duration::ZERO);
     }
     while conn.generation.get() == generation {
         inbox.feed_from(&mut input);

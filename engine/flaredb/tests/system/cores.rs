@@ -131,7 +131,7 @@ fn each_node_advertises_its_own_cores() {
 }
 
 #[test]
-fn a_released_peer_with_another_count_is_refused() {
+fn a_peer_of_release_0_1_3_is_refused_with_the_remedy() {
     let mut cluster = Cluster::prepare_small("released");
     start(&mut cluster, 2, 2, &[]);
     wait_until_up(cluster.client(2));
@@ -141,14 +141,13 @@ fn a_released_peer_with_another_count_is_refused() {
     let mut hello = b"FLRHELLO\x02\0\0\0\0\0\0\0".to_vec();
     hello.extend(u128::from_str_radix(cluster_id, 16).unwrap().to_le_bytes());
     hello.extend([1u64, 1].into_iter().flat_map(u64::to_le_bytes));
-    hello.extend([0u32, 3, 1 << 24 | 7, 6].into_iter().flat_map(u32::to_le_bytes));
+    hello.extend([0u32, 3, 15 << 24 | 0xA7FF, 6].into_iter().flat_map(u32::to_le_bytes));
     let checksum = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI).checksum(&hello);
     hello[12..16].copy_from_slice(&checksum.to_le_bytes());
     let mut stream = test_support::connect(cluster.peer(2));
     stream.write_all(&hello).unwrap();
-    // The reply lets the peer log the mismatch too.
-    assert_eq!(stream.read_to_end(&mut Vec::new()).unwrap(), hello.len());
-    cluster.process(2).wait_for_output("the peer runs 3 shards, this node 2; one of them runs a");
+    assert_eq!(stream.read_to_end(&mut Vec::new()).unwrap(), 0);
+    cluster.process(2).wait_for_output("or upgrade node by node to 0.1.4 first");
 }
 
 #[test]

@@ -28,18 +28,12 @@ pub(super) struct Transfer {
 }
 
 impl PeerLink {
-    /// Without flow control, all frames share one queue and keep their order. The recorded seeds
-    /// depend on that.
-    pub(super) fn queue(&mut self, class: Class) -> &mut Vec<u8> {
-        self.scheduler.queue(if self.has_flow_control { class } else { Class::Requests })
-    }
-
     /// Queues the snapshot chunks for which their windows have room.
     pub(super) fn queue_chunks(&mut self, now: Duration) {
         for Transfer { chunks, window, .. } in self.transfers.values_mut() {
             while window.has_room(chunks.len() as u64 * COUNTED_BYTES) {
                 if let Some(chunk) = chunks.get((window.take(now) / COUNTED_BYTES) as usize) {
-                    chunk.seal_into(self.scheduler.queue(Class::Snapshots));
+                    chunk.seal_into(self.sender.queue(Class::Snapshots));
                 }
             }
         }
@@ -53,16 +47,15 @@ impl PeerLinks {
     }
 
     pub(crate) fn has_flow_control(&self, peer: PeerShard) -> bool {
-        self.links.iter().any(|link| link.peer == peer && link.has_flow_control)
+        self.links.iter().any(|link| link.peer == peer && link.sender.scheduler().is_some())
     }
 
     /// Whether the connection to `to` takes more bytes of a stream in this class.
     pub(crate) fn has_room(&self, to: PeerShard, class: Class, network: &Network) -> bool {
         self.links.iter().any(|link| match link.state {
             State::Up { conn, side } if link.peer == to => {
-                let has_backlog =
-                    link.has_flow_control && link.scheduler.queued_bytes(class) > QUEUED_BYTES_MAX;
-                !has_backlog && network.unsent(conn, side) <= UNSENT_BYTES_MAX
+                let queued = link.sender.scheduler().map_or(0, |it| it.queued_bytes(class));
+                queued <= QUEUED_BYTES_MAX && network.unsent(conn, side) <= UNSENT_BYTES_MAX
             }
             _ => false,
         })
@@ -80,7 +73,7 @@ impl PeerLinks {
         bulk: &Bulk,
     ) {
         for link in self.links.iter_mut().filter(|link| link.is_up() && is_for(link.peer)) {
-            bulk.seal_into(link.queue(class));
+            bulk.seal_into(link.sender.queue(class));
         }
     }
 
@@ -93,7 +86,7 @@ impl PeerLinks {
         kept: &Snapshot,
     ) {
         for link in self.links.iter_mut().filter(|l| l.is_up() && l.peer.serves(to, group)) {
-            if link.has_flow_control {
+            if self.has_flow_control {
                 let bytes = kept.chunks.iter().map(Vec::len).sum::<usize>();
                 let chunk_bytes = bytes.div_ceil(CHUNKS).clamp(1, PART_BYTES);
                 let transfer = Transfer {
@@ -105,7 +98,7 @@ impl PeerLinks {
                 link.transfers.insert(group, transfer);
             } else {
                 for chunk in frames_of(group, term, kept, PART_BYTES) {
-                    chunk.seal_into(link.queue(Class::Snapshots));
+                    chunk.seal_into(link.sender.queue(Class::Snapshots));
                 }
             }
         }

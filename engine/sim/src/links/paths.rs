@@ -26,7 +26,7 @@ impl PeerLinks {
 
     pub(crate) fn push_report(&mut self, id: LinkId, report: Vec<u8>) {
         if let Some(link) = self.links.iter_mut().find(|link| link.id() == id && link.is_up()) {
-            Bulk::Note(report.into()).seal_into(link.queue(Class::Urgent));
+            Bulk::Note(report.into()).seal_into(link.sender.queue(Class::Urgent));
             link.is_asking = true;
         }
     }

@@ -15,8 +15,6 @@ pub enum LeaseObstacle {
     Disabled,
     /// This node is shutting down.
     Stopping,
-    /// A peer ran a release before 0.1.3 when it last connected.
-    OldPeer,
     /// This node is impaired or was so recently. It has leases only for the groups that it leads.
     Impaired,
     /// A leader has refused a lease, because this node has delayed its writes.
@@ -26,13 +24,12 @@ pub enum LeaseObstacle {
 }
 
 impl LeaseObstacle {
-    /// Returns a name for use in metrics, such as `old_peer`.
+    /// Returns a name for use in metrics, such as `peer_disabled`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Disabled => "disabled",
             Self::Stopping => "stopping",
-            Self::OldPeer => "old_peer",
             Self::Impaired => "impaired",
             Self::Refused => "refused",
             Self::PeerDisabled => "peer_disabled",
@@ -45,7 +42,6 @@ impl fmt::Display for LeaseObstacle {
         f.pad(match self {
             Self::Disabled => "read_leases is off",
             Self::Stopping => "the node is shutting down",
-            Self::OldPeer => "a peer runs a release before 0.1.3",
             Self::Impaired => "the node is impaired",
             Self::Refused => "the node has delayed the writes of a leader",
             Self::PeerDisabled => "read_leases is off on a peer",

@@ -270,7 +270,7 @@ impl<S: Storage> Shard<S> {
                 self.backlog.finish_read(group);
                 // Its pipeline's later writes may have failed already, with an unknown outcome.
                 let to = suspended.read.reply_to;
-                let error = self.error_after_panic(group, &to).unwrap_or(RequestError::LOST);
+                let error = self.error_after_panic(group).unwrap_or(RequestError::LOST);
                 return self.reply(to, Err(error), io);
             };
             shared = result;

@@ -231,9 +231,9 @@ impl<S: Storage> BareShard<S> {
         self.shard.step_node(from.into(), message);
     }
 
-    /// Reports that a peer has connected. `speaks` is whether it supports coalesced heartbeats.
-    pub fn peer_up(&mut self, node: NodeId, speaks: bool) {
-        self.shard.peer_up(node, speaks);
+    /// Reports that a peer has connected.
+    pub fn peer_up(&mut self, node: NodeId) {
+        self.shard.peer_up(node);
     }
 
     /// Submits a request; [`ShardIo::reply`] receives its outcome with `ticket`. A read may
@@ -268,11 +268,10 @@ impl<S: Storage> BareShard<S> {
             .request(Request { group, op, reply_to, forward: options.forward }, &mut Bridge(io));
     }
 
-    /// Starts the forwarding streams of a new connection to `node`. `supported` says whether the
-    /// peer can forward. They end with [`BareShard::lost`] or the next call.
-    pub fn open_forwarding(&mut self, node: NodeId, supported: bool) {
-        self.shard.open_forwarding(node, supported);
-        self.shard.add_lease_peer(node.into(), false);
+    /// Starts the forwarding streams of a new connection to `node`. They end with
+    /// [`BareShard::lost`] or the next call.
+    pub fn open_forwarding(&mut self, node: NodeId) {
+        self.shard.open_forwarding(node);
     }
 
     /// Offers the pending forwarding bytes for each peer to `send`, until it returns false. Call it

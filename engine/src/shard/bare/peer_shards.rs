@@ -6,29 +6,16 @@ use raft_core::{NodeMessage, Storage};
 use super::{BareShard, Bridge, ControlMessage, ForwardingError, ShardIo};
 
 impl<S: Storage> BareShard<S> {
-    /// Reports a new connection to one shard of a node, which supports coalesced heartbeats and, if
-    /// `forwards`, request forwarding. Call [`BareShard::greet_peer_shard`] next.
+    /// Reports a new connection to one shard of a node. If `forwards`, the host carries its
+    /// forwarding stream. Call [`BareShard::greet_peer_shard`] next.
     ///
     /// If the node's shard count has changed, first report the loss of its earlier connections.
     pub fn peer_shard_up(&mut self, peer: PeerShard, forwards: bool) {
         self.shard.ctx.view.note_shards(peer.node(), peer.shards() as usize);
-        self.shard.peer_up(peer, true);
+        self.shard.peer_up(peer);
         if forwards {
-            self.shard.open_forwarding(peer, true);
-            self.shard.add_lease_peer(peer, false);
+            self.shard.open_forwarding(peer);
         }
-    }
-
-    /// Reports that the peer of a new forwarding stream has `net::FEATURE_READ_TERMS`. Reads that
-    /// are forwarded to it then need no heartbeat round if the two nodes are a quorum.
-    pub fn enable_read_terms(&mut self, peer: PeerShard) {
-        self.shard.forwarding.enable_read_terms(peer);
-    }
-
-    /// Reports that the peer of a new forwarding stream has `net::FEATURE_READ_LEASES`. No lease is
-    /// granted while a peer without it is connected.
-    pub fn enable_read_leases(&mut self, peer: PeerShard) {
-        self.shard.add_lease_peer(peer, true);
     }
 
     /// Like [`BareShard::greet`], for one shard of a node.

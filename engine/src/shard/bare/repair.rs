@@ -17,10 +17,9 @@ impl<S: Storage> BareShard<S> {
         self.shard.enable_repair(incarnations, is_automatic);
     }
 
-    /// Reports a new connection, before any of its messages. `is_supported` says whether the peer
-    /// has enabled repair.
-    pub fn open_repair(&mut self, peer: NodeId, is_supported: bool) {
-        self.shard.open_repair(peer, is_supported);
+    /// Reports a new connection, before any of its messages.
+    pub fn open_repair(&mut self, peer: NodeId) {
+        self.shard.open_repair(peer);
     }
 
     /// Processes a control message that starts with [`REPAIR_TAG`]. Returns false if it is

@@ -183,14 +183,11 @@ impl<S: Storage> Shard<S> {
         } else if coordinator.running.is_none()
             && let Some((options, caller)) = coordinator.queue.pop_front()
         {
-            self.begin_cut(options, caller, io);
+            self.begin_cut(options, caller);
         }
     }
 
-    fn begin_cut(&mut self, options: TakeOptions, caller: ReplyTo, io: &mut impl Effects) {
-        if let Some(node) = self.forwarding.peer_without_forwarding() {
-            return self.reply(caller, Ok(Cut::encode(&Err(CutError::Unsupported(node)))), io);
-        }
+    fn begin_cut(&mut self, options: TakeOptions, caller: ReplyTo) {
         let factor = options.attempt.saturating_add(1).min(PAUSE_FACTOR_MAX);
         let attempt = Attempt {
             caller,

@@ -269,16 +269,14 @@ impl DiskMachines {
     fn read_error(
         &mut self,
         ctx: &Context<impl Storage>,
-        forwarding: &mut Forwarding,
         group: GroupId,
         cause: &str,
-        to: &ReplyTo,
     ) -> RequestError {
         if self.next_read_error <= ctx.now {
             self.next_read_error = ctx.after_timeouts(1);
             tracing::error!(%group, cause, "a read of the state machine failed");
         }
-        forwarding.machine_error(to)
+        RequestError::MACHINE_FAILED
     }
 
     /// Tells the origins of forwarded writes to keep waiting, also if the leader changes.
@@ -428,9 +426,7 @@ impl<S: Storage> Shard<S> {
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
         disk.failed_reads = if reply.is_ok() { 0 } else { disk.failed_reads.saturating_add(1) };
         if let Some(to) = disk.callers.take_read(serial) {
-            let outcome = reply.map_err(|cause| {
-                self.disk.read_error(&self.ctx, &mut self.forwarding, group, &cause, &to)
-            });
+            let outcome = reply.map_err(|cause| self.disk.read_error(&self.ctx, group, &cause));
             self.reply(to, outcome, io);
         }
     }

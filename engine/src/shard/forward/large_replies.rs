@@ -111,8 +111,8 @@ impl Forwarding {
 
     /// Returns the bytes of the unsent large replies over all links.
     pub(crate) fn large_reply_bytes(&self) -> usize {
-        let links = self.links.iter().flat_map(|(_, link)| link);
-        links.flat_map(|link| &link.large_replies).map(|stream| stream.output.len()).sum()
+        let streams = self.links.iter().flat_map(|(_, link)| &link.large_replies);
+        streams.map(|stream| stream.output.len()).sum()
     }
 
     /// Sets the bytes of the clients' unsent replies. Call it after each flush of large replies.
@@ -121,7 +121,7 @@ impl Forwarding {
         self.client_output_bytes = if self.has_large_replies() { bytes } else { 0 };
     }
 
-    /// The peer of a new connection accepts the stream of large replies.
+    /// Adds the stream of large replies to a new connection.
     pub(crate) fn enable_large_replies(&mut self, peer: PeerShard) {
         self.enable_large_replies_with(peer, LARGE_BYTES, CONGESTED_BYTES / 2);
     }
@@ -146,7 +146,7 @@ impl Forwarding {
             return;
         }
         for (peer, link) in &mut self.links {
-            let Some(stream) = link.as_mut().and_then(|it| it.large_replies.as_mut()) else {
+            let Some(stream) = &mut link.large_replies else {
                 continue;
             };
             let chunks = stream.output.chunks(CHUNK_BYTES).take_while(|chunk| send(*peer, chunk));
@@ -176,7 +176,7 @@ impl<S: Storage> Shard<S> {
     ) -> Result<(), ForwardingError> {
         let backlog_until = self.ctx.after_timeouts(ATTEMPT_TIMEOUTS);
         let Ok(place) = self.forwarding.place_of(peer) else { return Ok(()) };
-        let Some(link) = &mut self.forwarding.links[place].1 else { return Ok(()) };
+        let (_, link) = &mut self.forwarding.links[place];
         let input = &mut link.large_replies.as_mut().ok_or(ForwardingError::Malformed)?.input;
         input.extend_from_slice(bytes);
         let mut relayed = Vec::new();

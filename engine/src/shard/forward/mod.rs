@@ -22,12 +22,11 @@ use self::origin::{ATTEMPT_TIMEOUTS, Origin};
 use self::relay::Relays;
 pub(super) use self::relay::Requester;
 pub use self::wire::ForwardingError;
-use self::wire::{Body, CHUNK_BYTES, OLD_PAYLOAD_BYTES_MAX, PAYLOAD_BYTES_MAX, Record};
+use self::wire::{Body, CHUNK_BYTES, PAYLOAD_BYTES_MAX, Record};
 use super::reads::leases::LeaseMessage;
 use super::replicas::replica::Replica;
 use super::requests::BUSY_RETRY;
 use super::{Context, Effects, Part, Shard, earliest};
-use crate::api::admin::AdminError;
 use crate::api::codec::consume;
 use crate::api::cut::is_address;
 use crate::api::reply::{Access, Forwarded, LOCAL_SESSION, ReplyTo, Request};
@@ -51,26 +50,17 @@ struct Link {
     session: u32,
     input: BytesMut,
     output: BytesMut,
-    /// `None` if the peer's version lacks that stream.
+    /// `None` if the host does not carry that stream.
     large_replies: Option<LargeReplies>,
     /// The small replies that were added to a congested `output` since it last sent anything.
     unread_bytes: usize,
     /// A backlog is moving in either direction, so no request times out before this time.
     backlog_until: Tick,
-    /// The peer accepts [`Body::Term`].
-    takes_terms: bool,
-    /// The peer decodes [`RequestError::Refused`].
-    takes_refusals: bool,
-    /// The replica and the request ID of the last such record that has confirmed a leader here.
+    /// The replica and the request ID of the last [`Body::Term`] that has confirmed a leader.
     confirmed: Option<(GroupId, u64)>,
 }
 
 impl Link {
-    /// The largest request or reply that the peer accepts. The release that added terms raised it.
-    fn payload_bytes_max(&self) -> usize {
-        if self.takes_terms { PAYLOAD_BYTES_MAX } else { OLD_PAYLOAD_BYTES_MAX }
-    }
-
     fn is_congested(&self) -> bool {
         self.output.len() > CONGESTED_BYTES
     }
@@ -91,8 +81,8 @@ impl Link {
 /// The forwarding state of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
-    /// The connected peers, sorted. A peer whose version cannot forward has no link.
-    links: Vec<(PeerShard, Option<Link>)>,
+    /// The connected peers, sorted.
+    links: Vec<(PeerShard, Link)>,
     sessions: u32,
     /// The node is shutting down, and refuses the requests of other nodes.
     refusing: bool,
@@ -107,7 +97,7 @@ pub(crate) struct Forwarding {
 impl Forwarding {
     /// For a planted bug: whether a peer has confirmed an earlier read.
     pub(super) fn has_confirmed(&self) -> bool {
-        self.links.iter().flat_map(|(_, link)| link).any(|link| link.confirmed.is_some())
+        self.links.iter().any(|(_, link)| link.confirmed.is_some())
     }
 
     /// Sends a message about a read lease, unless the link is down or congested.
@@ -124,12 +114,12 @@ impl Forwarding {
     }
 
     fn session(&mut self, session: u32) -> Option<&mut Link> {
-        self.links.iter_mut().find_map(|(_, link)| link.as_mut().filter(|it| it.session == session))
+        self.links.iter_mut().map(|(_, link)| link).find(|link| link.session == session)
     }
 
     fn link(&mut self, peer: PeerShard) -> Option<&mut Link> {
         let place = self.place_of(peer).ok()?;
-        self.links[place].1.as_mut()
+        Some(&mut self.links[place].1)
     }
 
     /// Where a peer is in `links`, or where it belongs.
@@ -141,27 +131,13 @@ impl Forwarding {
     fn link_to(&mut self, node: NodeId, group: GroupId) -> Option<&mut Link> {
         let first = self.links.partition_point(|(peer, _)| peer.node() < node);
         let mut of_node = self.links[first..].iter_mut().take_while(|(it, _)| it.node() == node);
-        of_node.find(|(peer, _)| peer.holds(group))?.1.as_mut()
+        of_node.find(|(peer, _)| peer.holds(group)).map(|(_, link)| link)
     }
 
-    /// The nodes that are connected for `group`, and whether each can forward.
-    fn peers_for(&self, group: GroupId) -> impl Iterator<Item = (NodeId, bool)> + Clone {
+    /// The nodes that are connected for `group`.
+    fn peers_for(&self, group: GroupId) -> impl Iterator<Item = NodeId> + Clone {
         let holders = self.links.iter().filter(move |(peer, _)| peer.holds(group));
-        holders.map(|(peer, link)| (peer.node(), link.is_some()))
-    }
-
-    /// The peer of a new connection is too old to decode [`RequestError::Refused`].
-    pub(crate) fn disable_refusals(&mut self, peer: PeerShard) {
-        if let Some(link) = self.link(peer) {
-            link.takes_refusals = false;
-        }
-    }
-
-    /// The peer of a new connection accepts this node's term with each read.
-    pub(crate) fn enable_read_terms(&mut self, peer: PeerShard) {
-        if let Some(link) = self.link(peer) {
-            link.takes_terms = true;
-        }
+        holders.map(|(peer, _)| peer.node())
     }
 
     /// Offers the pending bytes for each peer to `send`, until it returns false.
@@ -171,8 +147,7 @@ impl Forwarding {
         mut send: impl FnMut(PeerShard, &[u8]) -> bool,
     ) {
         let backlog_until = ctx.after_timeouts(ATTEMPT_TIMEOUTS);
-        for (node, link) in &mut self.links {
-            let Some(link) = link.as_mut().filter(|it| !it.output.is_empty()) else { continue };
+        for (node, link) in self.links.iter_mut().filter(|(_, link)| !link.output.is_empty()) {
             let chunks = link.output.chunks(CHUNK_BYTES).take_while(|chunk| send(*node, chunk));
             let sent = chunks.map(<[u8]>::len).sum();
             link.remove_sent(sent);
@@ -184,7 +159,7 @@ impl Forwarding {
 
     /// Frees the output buffers that are empty.
     pub(super) fn shrink_to_fit(&mut self) {
-        for link in self.links.iter_mut().flat_map(|(_, link)| link) {
+        for (_, link) in &mut self.links {
             consume(&mut link.output, 0);
         }
     }
@@ -197,7 +172,7 @@ impl Forwarding {
     /// Tells `leader` that the local replica still follows it, before the read with this ID.
     fn send_term(&mut self, ctx: &Context<impl Storage>, leader: NodeId, group: GroupId, id: u64) {
         let group = ctx.resolve(group);
-        let Some(link) = self.link_to(leader, group).filter(|it| it.takes_terms) else {
+        let Some(link) = self.link_to(leader, group) else {
             return;
         };
         let runs = ctx.replicas.get(group).is_some_and(|replica| !replica.stopped);
@@ -207,10 +182,6 @@ impl Forwarding {
         }
     }
 
-    fn decodes_refusals(&mut self, from: &Forwarded) -> bool {
-        self.session(from.session).is_none_or(|link| link.takes_refusals)
-    }
-
     /// Refuses all further requests of other nodes. Called at shutdown.
     pub(crate) fn refuse_forwarded(&mut self) {
         self.refusing = true;
@@ -218,8 +189,7 @@ impl Forwarding {
 
     /// Whether any bytes wait for [`Self::flush`] or [`Self::flush_large_replies`].
     pub(crate) fn has_output(&self) -> bool {
-        let mut links = self.links.iter().flat_map(|(_, link)| link);
-        self.has_large_replies || links.any(|link| !link.output.is_empty())
+        self.has_large_replies || self.links.iter().any(|(_, link)| !link.output.is_empty())
     }
 
     /// Congests the link to `node`, and leaves `room` bytes for unread replies.
@@ -267,9 +237,9 @@ impl Forwarding {
             return;
         };
         let bytes = outcome.as_ref().map_or(0, |reply| reply.len());
-        if bytes > link.payload_bytes_max() && to.access.is_read() {
+        if bytes > PAYLOAD_BYTES_MAX && to.access.is_read() {
             outcome = Err(RequestError::TooLarge);
-        } else if bytes > link.payload_bytes_max()
+        } else if bytes > PAYLOAD_BYTES_MAX
             || bytes > SMALL_REPLY_BYTES
                 && link.is_congested()
                 && (to.access.is_read() || link.output.len() > ctx.limits.output_bytes_max)
@@ -284,14 +254,6 @@ impl Forwarding {
             link.unread_bytes += (link.output.len() - before).min(SMALL_REPLY_BYTES);
         }
     }
-
-    /// Returns the error for a request on which the state machine has failed.
-    pub(super) fn machine_error(&mut self, to: &ReplyTo) -> RequestError {
-        match to {
-            ReplyTo::Forwarded(from) if !self.decodes_refusals(from) => RequestError::LOST,
-            _ => RequestError::Refused(AdminError::NotMade),
-        }
-    }
 }
 
 impl Part for Forwarding {
@@ -303,15 +265,15 @@ impl Part for Forwarding {
     }
 
     fn forget(&mut self, group: GroupId, _: bool) {
-        for link in self.links.iter_mut().flat_map(|(_, link)| link) {
+        for (_, link) in &mut self.links {
             link.confirmed.take_if(|(confirmed, _)| *confirmed == group);
         }
     }
 }
 
 impl<S: Storage> Shard<S> {
-    /// A new connection to `node` is up. `supported` says whether the peer can forward.
-    pub(crate) fn open_forwarding(&mut self, node: impl Into<PeerShard>, supported: bool) {
+    /// A new connection to `node` is up.
+    pub(crate) fn open_forwarding(&mut self, node: impl Into<PeerShard>) {
         let node = node.into();
         self.close_forwarding(node);
         let session = self.forwarding.sessions.checked_add(1).unwrap_or(LOCAL_SESSION + 1);
@@ -324,22 +286,20 @@ impl<S: Storage> Shard<S> {
             large_replies: None,
             unread_bytes: 0,
             backlog_until: Tick(0),
-            takes_terms: false,
-            takes_refusals: true,
             confirmed: None,
         };
         let (Ok(place) | Err(place)) = self.forwarding.place_of(node);
-        self.forwarding.links.insert(place, (node, supported.then_some(link)));
+        self.forwarding.links.insert(place, (node, link));
+        self.add_lease_peer(node);
     }
 
     pub(super) fn close_forwarding(&mut self, node: PeerShard) {
         let Ok(place) = self.forwarding.place_of(node) else { return };
         self.leases.remove_peer(&self.ctx, &self.monitor, node);
-        if let (_, Some(link)) = self.forwarding.links.remove(place) {
-            self.forwarding.origin.peer_lost(node);
-            self.forwarding.relays.peer_lost(node);
-            self.pipelines.forget_session(link.session);
-        }
+        let (_, link) = self.forwarding.links.remove(place);
+        self.forwarding.origin.peer_lost(node);
+        self.forwarding.relays.peer_lost(node);
+        self.pipelines.forget_session(link.session);
     }
 
     /// Offers the pending bytes for each peer to `send`, until it returns false.

@@ -120,8 +120,7 @@ impl Forwarding {
         group: GroupId,
         stream: &Stream,
     ) -> NodeId {
-        let peers = self.peers_for(group).filter(|(_, forwards)| *forwards);
-        let nodes = [ctx.node].into_iter().chain(peers.map(|(node, _)| node));
+        let nodes = [ctx.node].into_iter().chain(self.peers_for(group));
         let hint = match stream.error {
             Some(RequestError::NotLeader { leader }) => Some(leader),
             Some(RequestError::Busy { .. } | RequestError::Replaying) => Some(stream.receiver),
@@ -369,22 +368,14 @@ impl<S: Storage> Shard<S> {
                 if self.ctx.view.with_group(group, exists) == Some(true) =>
             {
                 leader
-                    .filter(|leader| self.forwarding.peers_for(group).any(|(id, _)| id == *leader))
+                    .filter(|leader| self.forwarding.peers_for(group).any(|id| id == *leader))
                     .map_or(RequestError::NoLeader, |leader| RequestError::NotLeader { leader })
             }
             error => error,
         };
-        let is_final = match error {
-            // The leader runs a version without forwarding.
-            RequestError::NotLeader { leader } => {
-                self.forwarding.peers_for(group).any(|peer| peer == (leader, false))
-            }
-            RequestError::UnknownGroup(_) => {
-                // Every reachable node was asked.
-                stream.failures > 2 * self.forwarding.peers_for(group).count() as u64 + 1
-            }
-            _ => false,
-        };
+        // Every reachable node was asked.
+        let is_final = matches!(error, RequestError::UnknownGroup(_))
+            && stream.failures > 2 * self.forwarding.peers_for(group).count() as u64 + 1;
         while stream
             .waiting
             .front()
@@ -434,7 +425,7 @@ impl<S: Storage> Shard<S> {
             if link.as_ref().is_some_and(|link| link.is_congested()) {
                 return stream.waiting.push_front(request);
             }
-            let is_too_large = link.is_some_and(|it| request.op.bytes() > it.payload_bytes_max());
+            let is_too_large = link.is_some() && request.op.bytes() > PAYLOAD_BYTES_MAX;
             let fence = self.pipelines.fence(group, &request.reply_to);
             if let Some(error) = fence.or(is_too_large.then_some(RequestError::TooLarge)) {
                 self.finish_forwarded(group, request, Err(error), io);

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use multi_raft::PeerShard;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
-use super::Forwarding;
 use super::large_replies::reads_cut_data;
 use super::wire::{Body, Record};
 use crate::api::protocol::PipelineId;
@@ -63,13 +62,6 @@ impl Relays {
     }
 }
 
-impl Forwarding {
-    /// A connected peer whose version has no forwarding stream, if there is one.
-    pub(in crate::shard) fn peer_without_forwarding(&self) -> Option<NodeId> {
-        self.links.iter().find(|(_, link)| link.is_none()).map(|(peer, _)| peer.node())
-    }
-}
-
 impl<S: Storage> Shard<S> {
     pub(in crate::shard) fn relay(
         &mut self,
@@ -82,10 +74,6 @@ impl<S: Storage> Shard<S> {
     ) {
         let (id, deadline) =
             (self.forwarding.relays.last_id + 1, self.ctx.after_timeouts(REPLY_TIMEOUTS));
-        if self.forwarding.peers_for(address).any(|peer| peer == (node, false)) {
-            // Its version has no forwarding stream, and so no shard addresses.
-            return self.reply_relayed(to, Err(RequestError::UnknownGroup(address)), io);
-        }
         // A request makes one hop.
         let has_hopped = matches!(to, Requester::Caller(ReplyTo::Forwarded(_)));
         let link = self.forwarding.link_to(node, address).filter(|_| !has_hopped);

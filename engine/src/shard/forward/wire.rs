@@ -13,8 +13,6 @@ use crate::shard::reads::leases::LeaseMessage;
 
 /// The largest forwarded command, query or reply.
 pub(super) const PAYLOAD_BYTES_MAX: usize = Staging::COMMAND_BYTES_MAX;
-/// The same for a peer before release 0.1.2.
-pub(super) const OLD_PAYLOAD_BYTES_MAX: usize = 64 << 20;
 /// Payload length (4), kind (1), detail (1), pipeline (2), group (8) and request ID (8).
 pub(super) const HEADER_BYTES: usize = 24;
 

@@ -80,7 +80,7 @@ impl<S: Storage> Shard<S> {
             self.reply_buffer.clear();
             let later = self.ctx.write_after(group, &read);
             let error = later.map_or(RequestError::Stopped, |id| RequestError::Uncertain { id });
-            let error = self.error_after_panic(group, &read.reply_to).unwrap_or(error);
+            let error = self.error_after_panic(group).unwrap_or(error);
             self.reject(group, read.reply_to, error, io);
             return None;
         };

@@ -41,7 +41,7 @@ pub(crate) struct Repair {
     is_automatic: bool,
     /// The groups whose missing replicas it rebuilds even if repair is not automatic, by number.
     invitations: BTreeMap<u64, GroupId>,
-    /// The peers that understand repair messages.
+    /// The peers that have connected since the start.
     peers: BTreeSet<NodeId>,
     outbox: Vec<(NodeId, RepairMessage)>,
     check: RollbackCheck,
@@ -88,17 +88,10 @@ impl<S: Storage> Shard<S> {
         self.repair.begin_rollback_check(&self.ctx);
     }
 
-    /// Reports a new connection, before any of its messages. `is_supported` says whether the peer
-    /// understands repair messages.
-    pub(crate) fn open_repair(&mut self, peer: NodeId, is_supported: bool) {
-        let repair = &mut self.repair;
-        if is_supported {
-            repair.peers.insert(peer);
-        } else {
-            repair.peers.remove(&peer);
-            repair.outbox.retain(|(to, _)| *to != peer);
-        }
-        self.repair.exchange_incarnations(&self.ctx, peer, is_supported);
+    /// Reports a new connection, before any of its messages.
+    pub(crate) fn open_repair(&mut self, peer: NodeId) {
+        self.repair.peers.insert(peer);
+        self.repair.exchange_incarnations(peer);
         self.repair.send_invitations(&self.ctx, &self.membership, peer);
     }
 

@@ -60,20 +60,8 @@ impl Repair {
         }
     }
 
-    pub(super) fn exchange_incarnations(
-        &mut self,
-        ctx: &Context<impl Storage>,
-        peer: NodeId,
-        is_supported: bool,
-    ) {
-        let peers = other_nodes(ctx);
+    pub(super) fn exchange_incarnations(&mut self, peer: NodeId) {
         let Some(incarnations) = &self.incarnations else { return };
-        if !is_supported {
-            // An earlier release keeps no record, and may change its disk without one.
-            incarnations.see(peer, 0);
-            self.check.unchecked.remove(&peer);
-            return incarnations.check(peer, 0, &peers);
-        }
         if !self.check.checked.contains(&peer) {
             self.check.unchecked.insert(peer);
         }

@@ -161,14 +161,10 @@ impl<S: Storage> Shard<S> {
     /// Returns the error for the request of a failed [`Panics::query`], or `None` if the method was
     /// not called because of an earlier panic.
     #[cold]
-    pub(in crate::shard) fn error_after_panic(
-        &mut self,
-        group: GroupId,
-        to: &ReplyTo,
-    ) -> Option<RequestError> {
+    pub(in crate::shard) fn error_after_panic(&mut self, group: GroupId) -> Option<RequestError> {
         (!self.ctx.panics.contains(group)).then(|| {
             self.ctx.check_intact(group, true, AfterPanic::Reload);
-            self.forwarding.machine_error(to)
+            RequestError::MACHINE_FAILED
         })
     }
 
@@ -180,7 +176,7 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
         io: &mut impl Effects,
     ) {
-        let error = self.error_after_panic(group, &to).unwrap_or(RequestError::Stopped);
+        let error = self.error_after_panic(group).unwrap_or(RequestError::Stopped);
         self.reject(group, to, error, io);
     }
 

@@ -135,10 +135,10 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    /// The connection to `peer` is up. `coalesces` says whether it accepts coalesced heartbeats.
-    pub(crate) fn peer_up(&mut self, peer: impl Into<PeerShard>, coalesces: bool) {
+    /// The connection to `peer` is up.
+    pub(crate) fn peer_up(&mut self, peer: impl Into<PeerShard>) {
         let peer = peer.into();
-        self.ctx.raft.peer_shard_up(peer, coalesces);
+        self.ctx.raft.peer_shard_up(peer, true);
         // Only once, or an unstable connection could postpone the elections forever.
         if self.ctx.peers_seen.insert(peer.node()) {
             self.ctx.postpone_first_elections();

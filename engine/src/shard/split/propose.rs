@@ -51,7 +51,7 @@ impl<S: Storage> Shard<S> {
         io: &mut impl Effects,
     ) {
         let proposed = entry.and_then(|entry| {
-            self.admit_split_entry(parent, &entry, &to)?;
+            self.admit_split_entry(parent, &entry)?;
             match self.ctx.raft.propose(parent, entry.clone()) {
                 Ok(id) => Ok((id, entry)),
                 Err(multi_raft::ProposeError::Refused(ProposeError::TooLarge)) => {
@@ -69,12 +69,7 @@ impl<S: Storage> Shard<S> {
         }
     }
 
-    fn admit_split_entry(
-        &mut self,
-        parent: GroupId,
-        entry: &Bytes,
-        to: &ReplyTo,
-    ) -> Result<(), RequestError> {
+    fn admit_split_entry(&mut self, parent: GroupId, entry: &Bytes) -> Result<(), RequestError> {
         if !self.ctx.replicas.get(parent).is_some_and(|it| it.leading && it.is_established()) {
             return Err(RequestError::NoLeader);
         }
@@ -92,7 +87,7 @@ impl<S: Storage> Shard<S> {
             );
         }
         let busy = cause.map(|cause| RequestError::Busy { retry_after: cause.retry_after() });
-        busy.or_else(|| self.version_refusal(parent, &entry[..], to)).map_or(Ok(()), Err)
+        busy.or_else(|| self.version_refusal(parent, &entry[..])).map_or(Ok(()), Err)
     }
 }
 

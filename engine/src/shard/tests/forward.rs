@@ -25,7 +25,7 @@ pub(super) fn with_leases() -> Cluster {
     for (own, Member { shard, .. }) in (1..).zip(&mut cluster.members) {
         shard.ctx.limits.lease_ticks = 30;
         for peer in (1..=3).filter(|peer| *peer != own) {
-            shard.add_lease_peer(NodeId(peer).into(), true);
+            shard.add_lease_peer(NodeId(peer).into());
         }
     }
     cluster.pass(3);
@@ -34,7 +34,7 @@ pub(super) fn with_leases() -> Cluster {
 
 pub(super) fn connect(cluster: &mut Cluster, a: usize, b: usize) {
     for (own, peer) in [(a, b), (b, a)] {
-        cluster.members[own].shard.open_forwarding(NodeId(peer as u64 + 1), true);
+        cluster.members[own].shard.open_forwarding(NodeId(peer as u64 + 1));
     }
 }
 
@@ -99,13 +99,10 @@ fn a_restarted_origin_gets_no_reply_of_its_earlier_run() {
 }
 
 #[test]
-fn an_old_leader_and_an_unknown_group_are_reported_without_a_timeout() {
+fn an_unknown_group_is_reported_without_a_timeout() {
     let mut cluster = connected();
-    cluster.members[2].shard.open_forwarding(NodeId(1), false);
-    forward(&mut cluster, GROUP, 1, write(1));
     forward(&mut cluster, GroupId(9), 2, write(2));
     cluster.pass(20);
-    assert_eq!(cluster.outcome(2, 1), Some(&Err(RequestError::NotLeader { leader: NodeId(1) })));
     assert_eq!(cluster.outcome(2, 2), Some(&Err(RequestError::UnknownGroup(GroupId(9)))));
     cluster.assert_equal_journals(&[]);
 }
@@ -219,7 +216,7 @@ fn a_peer_that_reads_no_replies_is_disconnected() {
 
 /// Forwards writes to a leader that does not see them. Their request IDs count from 1.
 fn forward_unseen(cluster: &mut Cluster, count: u8) {
-    cluster.members[2].shard.open_forwarding(NodeId(1), true);
+    cluster.members[2].shard.open_forwarding(NodeId(1));
     (1..=count).for_each(|n| forward(cluster, GROUP, n.into(), write(n)));
     cluster.pass(1);
 }
@@ -238,7 +235,7 @@ const DEFERRED: u8 = 5;
 #[test]
 fn a_lost_read_is_not_repeated_after_a_later_write_was_lost() {
     let mut cluster = Cluster::led();
-    cluster.members[2].shard.open_forwarding(NodeId(1), true);
+    cluster.members[2].shard.open_forwarding(NodeId(1));
     forward(&mut cluster, GROUP, 1, READ);
     forward(&mut cluster, GROUP, 2, write(2));
     cluster.pass(1);
@@ -255,7 +252,7 @@ fn a_lost_read_is_not_repeated_after_a_later_write_was_lost() {
 #[test]
 fn a_slow_read_is_not_repeated_while_its_receiver_leads() {
     let mut cluster = Cluster::led();
-    cluster.members[2].shard.open_forwarding(NodeId(1), true);
+    cluster.members[2].shard.open_forwarding(NodeId(1));
     forward(&mut cluster, GROUP, 1, READ);
     // The longest stall that costs a node no leader, twice.
     cluster.pass(2 * 100 * u64::from(net::BUSY_GRACE_TIMEOUTS));
@@ -376,7 +373,7 @@ fn a_congested_link_refuses_a_write_before_it_is_proposed() {
 fn a_congested_link_drops_a_long_reply_to_a_write_only_above_the_output_limit() {
     let mut cluster = Cluster::led();
     let shard = &mut cluster.members[0].shard;
-    shard.open_forwarding(NodeId(3), true);
+    shard.open_forwarding(NodeId(3));
     for (access, limit_mib, kind, payload_bytes) in [
         (Access::Write, 65, REPLY, 2000),
         (Access::Read, 65, ERROR, 16),
@@ -411,15 +408,14 @@ fn forward_only(cluster: &mut Cluster, from: usize, to: usize) {
 }
 
 #[test]
-fn a_follower_confirms_its_read_and_its_earlier_ones_without_a_heartbeat() {
+fn a_follower_confirms_its_reads_but_no_other_without_a_heartbeat() {
     let mut cluster = connected();
     cluster.read_alone(0, 9);
-    for (ticket, expected) in [(1, None), (2, Some(&count(0)))] {
+    for ticket in [1, 2] {
         forward(&mut cluster, GROUP, ticket, READ);
         forward_only(&mut cluster, 2, 0);
         forward_only(&mut cluster, 0, 2);
-        assert_eq!([1, ticket].map(|it| cluster.outcome(2, it)), [expected; 2]);
-        cluster.members[2].shard.forwarding.enable_read_terms(NodeId(1).into());
+        assert_eq!(cluster.outcome(2, ticket), Some(&count(0)));
     }
     assert_eq!(cluster.outcome(0, 9), None);
 }
@@ -429,7 +425,6 @@ fn an_isolated_leader_serves_no_read_with_the_term_of_an_earlier_read() {
     for plant in [Some(Plant::TermReadTooEarly), None] {
         crate::plant_switch::set(plant);
         let mut cluster = connected();
-        cluster.members[2].shard.forwarding.enable_read_terms(NodeId(1).into());
         forward(&mut cluster, GROUP, 1, READ);
         cluster.settle();
         assert_eq!(cluster.outcome(2, 1), Some(&count(0)));
@@ -474,7 +469,6 @@ fn only_a_voter_in_the_term_of_the_leader_confirms_it() {
 #[test]
 fn a_confirmed_read_that_follows_a_write_is_served_behind_an_unconfirmed_one() {
     let mut cluster = connected();
-    cluster.members[2].shard.forwarding.enable_read_terms(NodeId(1).into());
     forward(&mut cluster, GROUP, 1, write(1));
     forward_only(&mut cluster, 2, 0);
     let appends = std::mem::take(&mut cluster.members[0].world.sent);

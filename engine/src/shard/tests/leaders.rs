@@ -49,8 +49,10 @@ impl Nodes {
         for (peer, (other, _)) in &mut self.running {
             connect(&mut shard, *peer);
             connect(other, node);
-            shard.monitor.connected((*peer, 0), self.groups.is_some(), false);
-            other.monitor.connected((node, 0), self.groups.is_some(), false);
+            if self.groups.is_some() {
+                shard.monitor.connected((*peer, 0), false);
+                other.monitor.connected((node, 0), false);
+            }
         }
         self.running.insert(node, (shard, world));
     }
@@ -106,7 +108,7 @@ impl Nodes {
 fn connect(shard: &mut Shard<MemLog>, peer: NodeId) {
     let (view, own) = (Arc::clone(&shard.ctx.view), shard.ctx.node);
     view.note_connected(peer, true);
-    shard.peer_up(peer, true);
+    shard.peer_up(peer);
     shard.campaign_where_preferred(|node| node == own || view.is_connected(node));
     shard.greet(peer);
 }

@@ -119,7 +119,7 @@ fn a_parked_write_does_not_outlive_an_earlier_one_that_timed_out() {
 fn a_forwarding_queue_does_not_lift_the_fence_of_another_generation() {
     let mut cluster = Cluster::led();
     let Member { shard, world, .. } = &mut cluster.members[0];
-    shard.open_forwarding(NodeId(2), true);
+    shard.open_forwarding(NodeId(2));
     let other = GROUP.next_generation().unwrap();
     for (group, pipeline, limit) in [(GROUP, FIRST, 0), (other, FIRST.next(), 9), (GROUP, FIRST, 9)]
     {

@@ -212,7 +212,7 @@ impl Nodes {
             for (&peer, (other, _)) in &mut self.running {
                 for (from, to) in [(&mut shard, NodeId(peer)), (other, NodeId(node))] {
                     from.greet(to);
-                    from.open_repair(to, true);
+                    from.open_repair(to);
                 }
             }
             self.running.insert(node, (shard, World { disk, ..World::default() }));
@@ -294,7 +294,7 @@ impl Nodes {
     /// Returns whether a node sends `message` when node 3 connects.
     pub(super) fn greets_third_with(&mut self, node: u64, message: &[u8]) -> bool {
         let (shard, mut is_sent) = (&mut self.running.get_mut(&node).unwrap().0, false);
-        shard.open_repair(NodeId(3), true);
+        shard.open_repair(NodeId(3));
         shard.flush_repair(|_, _, bytes| {
             is_sent |= bytes == message;
             false

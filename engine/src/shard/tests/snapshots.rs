@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use super::*;
 use crate::api::admin::AdminOp;
-use crate::shard::bare::{IncarnationHistory, Incarnations};
+use crate::shard::bare::{IncarnationHistory, Incarnations, REPAIR_TAG};
 use crate::shard::snapshot::jobs::{Arrived, SnapshotEvent, SnapshotJob};
 use cluster::{Journal, MemLog};
 use raft_core::{ConfState, InstallSnapshot, Message, SnapshotMeta};
@@ -84,7 +84,9 @@ fn a_snapshot_waits_while_a_new_directory_awaits_its_peers() {
     let end_of_file = || SnapshotEvent::Loaded { group: GROUP, index: Index(50), piece: None };
     for awaited in [NodeId(1), NodeId(3)] {
         shard.snapshot_news(end_of_file(), world);
-        shard.open_repair(awaited, false);
+        shard.open_repair(awaited);
+        let never_seen = [&[REPAIR_TAG, 1][..], &[0; 8]].concat();
+        assert!(shard.receive_repair(awaited, &never_seen, world));
         shard.turn(world);
     }
     shard.snapshot_news(end_of_file(), world);

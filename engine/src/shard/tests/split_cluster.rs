@@ -260,7 +260,7 @@ impl Nodes {
             let (shard, world) = self.host(node, CHILD);
             shard.enable_repair(begin_run(&world.disk.borrow(), now), false);
             for peer in VOTERS.into_iter().filter(|peer| peer.0 != node) {
-                shard.open_repair(peer, true);
+                shard.open_repair(peer);
             }
         }
         self.pass(5);

@@ -14,7 +14,7 @@ use raft_core::{GroupId, Storage, Tick};
 use super::staging::StagedWrites;
 use crate::api::evaluation::EvaluationBatch;
 use crate::api::reply::ReplyTo;
-use crate::api::request::Op;
+use crate::api::request::{Op, RequestError};
 use crate::api::staging::Staging;
 use crate::shard::cut::Cuts;
 use crate::shard::replicas::panics::AfterPanic;
@@ -164,8 +164,7 @@ impl<S: Storage> Shard<S> {
         let failed = writes.take(taken.max(1)).last().filter(|_| !self.ctx.panics.contains(group));
         self.ctx.check_intact(group, false, AfterPanic::Reload);
         if let Some(to) = failed.map(|place| parked.remove(place).reply_to) {
-            let error = self.forwarding.machine_error(&to);
-            self.reply(to, Err(error), io);
+            self.reply(to, Err(RequestError::MACHINE_FAILED), io);
         }
         parked.into_iter().for_each(|request| self.resubmit(group, request, None, io));
     }

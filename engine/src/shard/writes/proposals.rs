@@ -108,7 +108,7 @@ impl<S: Storage> Shard<S> {
         to: ReplyTo,
         io: &mut impl Effects,
     ) -> Option<ReplyTo> {
-        if let Some(error) = self.version_refusal(group, command, &to) {
+        if let Some(error) = self.version_refusal(group, command) {
             self.reject(group, to, error, io);
         } else if self.cuts.is_paused() {
             return Some(to);

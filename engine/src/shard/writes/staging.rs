@@ -102,7 +102,7 @@ impl<S: Storage> Shard<S> {
         let mut parts: Parts = Iterator::peekable(Box::new(parts));
         let outdated =
             node_without_staging(&self.ctx, group).map(|node| RequestError::TooNew { node });
-        match outdated.or_else(|| self.version_refusal(group, &parts.peek()?[..], &reply_to)) {
+        match outdated.or_else(|| self.version_refusal(group, &parts.peek()?[..])) {
             Some(error) => self.reject(group, reply_to, error, io),
             None => {
                 let request =

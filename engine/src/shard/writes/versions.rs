@@ -2,7 +2,6 @@
 
 use raft_core::{ConfState, Entry, EntryKind, GroupId, LogId, NodeId, Storage};
 
-use crate::api::reply::ReplyTo;
 use crate::api::request::RequestError;
 use crate::shard::replicas::replica::Replica;
 use crate::shard::{Context, Effects, Shard};
@@ -17,13 +16,12 @@ impl<S: Storage> Shard<S> {
         &mut self,
         group: GroupId,
         command: impl AsRef<[u8]>,
-        to: &ReplyTo,
     ) -> Option<RequestError> {
         let machine = &self.ctx.replicas.get(group)?.machine;
         let Some(version) =
             self.ctx.panics.query(group, || machine.command_version(command.as_ref()))
         else {
-            return self.error_after_panic(group, to).or(Some(RequestError::Stopped));
+            return self.error_after_panic(group).or(Some(RequestError::Stopped));
         };
         if version
             <= self.ctx.limits.command_version.min(self.ctx.view.lowest_peer_command_version())

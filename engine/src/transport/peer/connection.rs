@@ -5,13 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use multi_raft::PeerShard;
-use net::flow::{ChunkWindow, Class, FEATURE_FLOW_CONTROL, Scheduler};
+use net::flow::{ChunkWindow, Class, Scheduler};
 use net::identity::Dialer;
 use net::relay::PathFinder;
-use net::{
-    Backoff, Bulk, FEATURE_NOTES, FEATURE_SNAPSHOTS, Hello, Inbox, OutboxLimits, REVERSE_DIAL_WAIT,
-    SocketId,
-};
+use net::{Backoff, Bulk, Hello, Inbox, OutboxLimits, REVERSE_DIAL_WAIT, SocketId};
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
 
 use super::paths::Inquiry;
@@ -74,8 +71,6 @@ pub(super) struct PeerConnection {
     /// The groups that recently sent entries.
     pub(super) recent_appends: RecentAppends,
     pub(super) metrics: Arc<PeerMetrics>,
-    /// The feature flags from the peer's hello.
-    pub(super) features: u32,
     /// The peer's latest hello.
     pub(super) hello: Option<Hello>,
     /// A queued message expects a reply.
@@ -138,7 +133,6 @@ impl PeerConnection {
             beat_reply: None,
             recent_appends: RecentAppends::default(),
             metrics,
-            features: 0,
             hello: None,
             asking: false,
             unheard_since: None,
@@ -184,14 +178,9 @@ impl PeerConnection {
         self.scheduler.push(group, message)
     }
 
-    /// Queues a bulk frame. Returns false if the peer is disconnected, lacks the feature or has a
-    /// full queue.
+    /// Queues a bulk frame. Returns false if the peer is disconnected or has a full queue.
     pub(super) fn push_bulk(&mut self, class: Class, bulk: &Bulk) -> bool {
-        let needed = match bulk {
-            Bulk::Note(_) => FEATURE_NOTES,
-            Bulk::Piece(_) | Bulk::Answer(_) => FEATURE_SNAPSHOTS,
-        };
-        if !self.is_up() || self.features & needed == 0 {
+        if !self.is_up() {
             return false;
         }
         if self.is_full(class) {
@@ -230,12 +219,10 @@ impl PeerConnection {
         self.backoff.reset();
         (self.failed_inquiries, self.pending_dials) = (0, 0);
         self.scheduler.clear();
-        if hello.features & FEATURE_FLOW_CONTROL != 0 {
-            self.scheduler.enable_flow_control(uptime);
-        }
+        self.scheduler.measure_path(uptime);
         (self.inbox, self.receive_size) = (Inbox::new(), ReceiveSize::INITIAL);
         (self.beat, self.beat_reply) = (None, None);
-        (self.features, self.hello) = (hello.features, Some(*hello));
+        self.hello = Some(*hello);
         (self.asking, self.unheard_since, self.grace) = (false, None, Duration::ZERO);
     }
 

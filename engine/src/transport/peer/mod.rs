@@ -17,10 +17,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use multi_raft::PeerShard;
-use net::flow::{Class, FEATURE_FLOW_CONTROL};
+use net::flow::Class;
 use net::identity::ClusterIdentity;
 use net::log_limiter::LogLimiter;
-use net::{Bulk, FEATURE_BEATS, Hello, OutboxLimits, Peers, SocketId, Sockets, Tls};
+use net::{Bulk, Hello, OutboxLimits, Peers, SocketId, Sockets, Tls};
 use raft_core::{GroupId, Message, NodeId, NodeMessage};
 
 use self::connection::{PeerConnection, QUEUE_BYTES_MAX, State};
@@ -229,8 +229,7 @@ impl PeerConnections {
     /// Queues a coalesced heartbeat or reply, replacing an unsent one. Returns false if it was
     /// dropped.
     pub(crate) fn push_to_node(&mut self, to: PeerShard, message: NodeMessage) -> bool {
-        let Some(connection) = self.established(to).filter(|c| c.features & FEATURE_BEATS != 0)
-        else {
+        let Some(connection) = self.established(to) else {
             return false;
         };
         match message {
@@ -241,11 +240,6 @@ impl PeerConnections {
             NodeMessage::BeatReply(reply) => connection.beat_reply = Some(reply),
         }
         true
-    }
-
-    /// Whether the peer named `feature` in its latest handshake.
-    pub(crate) fn supports(&self, node: NodeId, feature: u32) -> bool {
-        self.of_node(node).min_by_key(|c| !c.is_up()).is_some_and(|c| c.features & feature != 0)
     }
 
     /// Returns the hello of the latest connection to a peer.
@@ -280,7 +274,7 @@ impl PeerConnections {
     }
 
     /// Queues a snapshot chunk or reply for the shard of its group. Returns false if the peer is
-    /// disconnected, lacks the feature or has a full queue.
+    /// disconnected or has a full queue.
     pub(crate) fn push_bulk(&mut self, to: NodeId, bulk: &Bulk) -> bool {
         let (group, class) = match bulk {
             Bulk::Piece(piece) => (piece.group, Class::Snapshots),
@@ -300,8 +294,7 @@ impl PeerConnections {
         tag: u8,
         bytes: &[u8],
     ) -> bool {
-        let connection = self.established(to).filter(|c| c.features & net::FEATURE_NOTES != 0);
-        let Some(PeerConnection { scheduler, .. }) = connection else { return false };
+        let Some(PeerConnection { scheduler, .. }) = self.established(to) else { return false };
         let has_room = scheduler.queued_bytes(class) + bytes.len() <= QUEUE_BYTES_MAX / 2;
         if has_room {
             Bulk::seal_tagged_note(tag, bytes, scheduler.queue(class));
@@ -310,12 +303,9 @@ impl PeerConnections {
         has_room
     }
 
-    /// Whether many entries wait for a connection. Without flow control, they wait in its socket.
-    pub(crate) fn has_entry_backlog(&self, sockets: &Sockets) -> bool {
-        self.connections.iter().any(|c| match c.features & FEATURE_FLOW_CONTROL {
-            0 => c.socket().is_some_and(|id| sockets.pending_output(id) > QUEUE_BYTES_MAX),
-            _ => c.is_full(Class::Entries),
-        })
+    /// Whether many entries wait for a connection.
+    pub(crate) fn has_entry_backlog(&self) -> bool {
+        self.connections.iter().any(|c| c.is_full(Class::Entries))
     }
 
     /// Whether replies or control messages wait for the window of a connection.

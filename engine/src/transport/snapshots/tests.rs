@@ -35,7 +35,7 @@ fn answer(index: u64, next: Option<u64>) -> Answer {
 fn it_goes_on_where_the_follower_says_and_no_faster_than_it_may() {
     let mut transfers = Transfers::new(100);
     let now = Instant::now();
-    transfers.begin(TO, GROUP, &install(9), true, now);
+    transfers.begin(TO, GROUP, &install(9), now);
     transfers.advance_to(now);
     assert_eq!(read_offset(&transfers.take_actions()), Some(0));
     transfers.read(TO, (GROUP, Index(9)), 1000, 0, Some(Bytes::from(vec![0; 50])), now);
@@ -54,8 +54,8 @@ fn it_goes_on_where_the_follower_says_and_no_faster_than_it_may() {
 #[test]
 fn who_waits_in_line_gets_the_newest_one() {
     let (mut transfers, now) = (Transfers::new(1 << 30), Instant::now());
-    transfers.begin(TO, GROUP, &install(9), true, now);
-    transfers.begin(TO, GroupId(2), &install(5), true, now);
+    transfers.begin(TO, GROUP, &install(9), now);
+    transfers.begin(TO, GroupId(2), &install(5), now);
     transfers.advance_to(now);
     transfers.take_actions();
     // The first is being read already.
@@ -77,8 +77,8 @@ fn who_waits_in_line_gets_the_newest_one() {
 fn whoever_does_not_answer_is_given_up() {
     let mut transfers = Transfers::new(1 << 30);
     let now = Instant::now();
-    transfers.begin(TO, GROUP, &install(9), true, now);
-    transfers.begin(TO, GroupId(2), &install(5), true, now);
+    transfers.begin(TO, GROUP, &install(9), now);
+    transfers.begin(TO, GroupId(2), &install(5), now);
     transfers.advance_to(now);
     transfers.read(TO, (GROUP, Index(9)), 10, 0, Some(Bytes::from_static(b"12345")), now);
     transfers.take_actions();
@@ -101,7 +101,7 @@ fn whoever_does_not_answer_is_given_up() {
 
 /// A transfer of 10 bytes that has arrived whole.
 fn delivered(transfers: &mut Transfers, now: Instant) {
-    transfers.begin(TO, GROUP, &install(9), true, now);
+    transfers.begin(TO, GROUP, &install(9), now);
     transfers.advance_to(now);
     transfers.read(TO, (GROUP, Index(9)), 10, 0, Some(Bytes::from(vec![0; 10])), now);
     transfers.answered(TO, &answer(9, Some(10)), now);
@@ -143,12 +143,12 @@ fn what_is_refused_is_not_sent_again_at_once() {
         assert_eq!(told(&mut transfers), [SnapshotStatus::Failed]);
         // The core asks for it again and again.
         for early in [Duration::ZERO, wait - Duration::from_millis(1)] {
-            transfers.begin(TO, GROUP, &install(9), true, now + early);
+            transfers.begin(TO, GROUP, &install(9), now + early);
             transfers.advance_to(now + early);
             assert_eq!(told(&mut transfers), [SnapshotStatus::Failed]);
         }
         // Others do not wait for it.
-        transfers.begin(TO, GroupId(2), &install(5), true, now);
+        transfers.begin(TO, GroupId(2), &install(5), now);
         transfers.advance_to(now);
         assert_eq!(read_offset(&transfers.take_actions()), Some(0));
         transfers.pop_first(TO);
@@ -160,7 +160,7 @@ fn what_is_refused_is_not_sent_again_at_once() {
     delivered(&mut transfers, now);
     transfers.answered(TO, &answer(9, None), now);
     transfers.lost(TO);
-    transfers.begin(TO, GROUP, &install(9), true, now);
+    transfers.begin(TO, GROUP, &install(9), now);
     transfers.advance_to(now);
     assert_eq!(read_offset(&transfers.take_actions()), Some(0));
 }
@@ -168,10 +168,10 @@ fn what_is_refused_is_not_sent_again_at_once() {
 #[test]
 fn what_cannot_be_read_here_is_not_read_over_and_over() {
     let (mut transfers, now) = (Transfers::new(1 << 30), Instant::now());
-    transfers.begin(TO, GROUP, &install(9), true, now);
+    transfers.begin(TO, GROUP, &install(9), now);
     transfers.advance_to(now);
     transfers.read(TO, (GROUP, Index(9)), 0, 0, None, now);
-    transfers.begin(TO, GROUP, &install(9), true, now);
+    transfers.begin(TO, GROUP, &install(9), now);
     transfers.advance_to(now);
     let actions = transfers.take_actions();
     let reads = |action: &&Action| matches!(action, Action::Job(_));
@@ -182,7 +182,7 @@ fn what_cannot_be_read_here_is_not_read_over_and_over() {
 fn also_the_first_piece_waits_for_its_time() {
     let (mut transfers, now) = (Transfers::new(10), Instant::now());
     delivered(&mut transfers, now);
-    transfers.begin(TO, GroupId(2), &install(5), true, now);
+    transfers.begin(TO, GroupId(2), &install(5), now);
     transfers.advance_to(now);
     assert_eq!(read_offset(&transfers.take_actions()), None);
     assert_eq!(transfers.next_deadline(), Some(now + Duration::from_secs(1)));
@@ -238,7 +238,7 @@ fn round_trips(transfers: &mut Transfers, now: &mut Instant, count: usize) -> Ve
 fn the_configured_rate_is_the_only_cap() {
     for mib in [16, 256] {
         let (mut transfers, mut now) = (Transfers::new(mib << 20), Instant::now());
-        transfers.begin(TO, GROUP, &install(9), true, now);
+        transfers.begin(TO, GROUP, &install(9), now);
         let bytes: u64 = round_trips(&mut transfers, &mut now, 100).iter().sum();
         assert!((bytes >> 20).abs_diff(mib) <= mib / 10, "{bytes} bytes in a second");
         assert_eq!(transfers.table.list()[0].bytes, bytes);
@@ -249,20 +249,12 @@ fn the_configured_rate_is_the_only_cap() {
 fn a_thousand_groups_and_receivers_that_hang_stay_within_the_budget() {
     let (mut transfers, mut now) = (Transfers::new(u64::MAX), Instant::now());
     for group in 1..=1000 {
-        transfers.begin(NodeId(2 + group % 8), GroupId(group), &install(9), true, now);
+        transfers.begin(NodeId(2 + group % 8), GroupId(group), &install(9), now);
     }
     assert_eq!(round_trips(&mut transfers, &mut now, 12).into_iter().max(), Some(SHARD_BYTES_MAX));
     assert_eq!((send_all(&mut transfers, now).len() * CHUNK_BYTES) as u64, SHARD_BYTES_MAX);
     assert_eq!(send_all(&mut transfers, now + ANSWER_WAIT / 2), []);
     assert_eq!(send_all(&mut transfers, now + ANSWER_WAIT).len(), 8, "one chunk per peer");
-}
-
-#[test]
-fn a_peer_without_flow_control_gets_a_small_window() {
-    let (mut transfers, mut now) = (Transfers::new(u64::MAX), Instant::now());
-    transfers.begin(TO, GROUP, &install(9), false, now);
-    let largest = round_trips(&mut transfers, &mut now, 8).into_iter().max();
-    assert_eq!(largest, Some(OLD_PEER_BYTES_MAX));
 }
 
 /// Completes the reads that are due from valid files of four chunks. Returns the sent chunks.
@@ -295,7 +287,7 @@ fn two_senders_of_one_group_deliver_it_and_the_snapshots_behind_it() {
         // At one chunk per second, the two senders alternate.
         let (mut transfers, now) = (Transfers::new(CHUNK_BYTES as u64), Instant::now());
         for group in [GROUP, GroupId(10 + node)] {
-            transfers.begin(TO, group, &InstallSnapshot { term, ..install(index) }, true, now);
+            transfers.begin(TO, group, &InstallSnapshot { term, ..install(index) }, now);
         }
         (NodeId(node), transfers)
     });
@@ -324,13 +316,13 @@ fn two_senders_of_one_group_deliver_it_and_the_snapshots_behind_it() {
 #[test]
 fn a_transfer_whose_part_was_discarded_fails_and_backs_off() {
     let (mut transfers, mut now) = (Transfers::new(u64::MAX), Instant::now());
-    transfers.begin(TO, GROUP, &install(9), true, now);
+    transfers.begin(TO, GROUP, &install(9), now);
     round_trips(&mut transfers, &mut now, 2);
     send_all(&mut transfers, now);
     transfers.answered(TO, &answer(9, Some(0)), now);
     assert_eq!(told(&mut transfers), [SnapshotStatus::Failed]);
     for (at, chunks) in [(now, 0), (now + RETRY_FIRST, 1)] {
-        transfers.begin(TO, GROUP, &install(9), true, at);
+        transfers.begin(TO, GROUP, &install(9), at);
         assert_eq!(send_all(&mut transfers, at).len(), chunks);
     }
 }

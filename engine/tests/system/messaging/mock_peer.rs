@@ -2,10 +2,14 @@
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use bytes::BytesMut;
 use engine::{Engine, EngineConfig, GroupId, NodeId, RequestError};
-use net::{Bulk, FORWARDING_TAG, Hello, Inbox};
+use net::flow::Scheduler;
+use net::identity::{ClusterIdentity, Dialer, History, IdentityState, RunStatus, Settings};
+use net::{Bulk, Channel, FORWARDING_TAG, Hello, Inbox, OutboxLimits, Session};
 use tempfile::TempDir;
 use test_support::wait::{TIMEOUT, wait_for};
 use test_support::{connect, temp_dir};
@@ -25,7 +29,7 @@ const READ: [u8; 4] = [2, 0, 1, 0];
 const REPLY: [u8; 4] = [3, 0, 0, 0];
 const UNKNOWN_GROUP: [u8; 4] = [4, 4, 0, 0];
 const STOPPED: [u8; 4] = [4, 8, 0, 0];
-const UNCERTAIN: [u8; 4] = [4, 9, 0, 0];
+const POSTPONED: [u8; 4] = [7, 0, 0, 0];
 
 fn start_node() -> (TempDir, Engine) {
     start_node_with(|_| {})
@@ -48,36 +52,73 @@ fn record(header: [u8; 4], group: GroupId, id: u64, payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u32).to_le_bytes(), &header, &encode([group.0, id])[..], payload].concat()
 }
 
-/// Connects to `engine` as node 1, and exchanges hellos.
-pub(crate) fn handshake(
-    engine: &Engine,
-    cluster_id: u128,
-    incarnation: u64,
-    features: u32,
-) -> TcpStream {
+/// The history of a mock that has met this run of the real node, which proves its membership.
+struct HasMet(u64);
+
+impl History for HasMet {
+    fn seen(&self, _: NodeId) -> u64 {
+        self.0
+    }
+
+    fn status(&self, _: u64) -> RunStatus {
+        RunStatus::Listed
+    }
+}
+
+/// Returns the hello of `engine`, which is node 2.
+fn hello_of(engine: &Engine, cluster_id: u128) -> Hello {
+    let (inquiry, addr) = (Hello::inquiry(cluster_id, NodeId(1)), engine.view().peer_addr());
+    net::inquire(&inquiry, NodeId(2), addr.unwrap(), None).unwrap().0
+}
+
+/// Connects to `engine` as node 1, and completes the handshake.
+pub(crate) fn handshake(engine: &Engine, cluster_id: u128, incarnation: u64) -> TcpStream {
+    let theirs = hello_of(engine, cluster_id);
+    let own = Hello { node: NodeId(1), incarnation, ..theirs };
+    let (settings, history) = (Settings::new(own, 1, Vec::new()), HasMet(theirs.incarnation));
+    let identity = ClusterIdentity::new(settings, IdentityState::default(), Arc::new(history));
+    let mut accepted = None;
+    wait_for("the node accepts the mock", || {
+        accepted = dial(engine, own, identity.clone());
+        accepted.is_some()
+    });
+    accepted.unwrap()
+}
+
+/// Returns `None` if the node has not verified the mock yet.
+fn dial(engine: &Engine, own: Hello, identity: ClusterIdentity) -> Option<TcpStream> {
     let mut socket = connect(engine.view().peer_addr().unwrap());
-    let hello = Hello { incarnation, shards: 1, features, ..Hello::inquiry(cluster_id, NodeId(1)) };
-    let mut bytes = Vec::new();
-    net::encode_hello(&hello, &mut bytes);
-    socket.write_all(&bytes).unwrap();
-    socket.read_exact(&mut [0; net::HELLO_BYTES]).unwrap();
-    socket
+    let (mut input, mut output) = (BytesMut::new(), Vec::new());
+    let session = Session::dial(own, NodeId(2));
+    let mut dialer = Dialer::new(identity, session, NodeId(2), Channel::Plaintext, &mut output);
+    loop {
+        socket.write_all(&std::mem::take(&mut output)).unwrap();
+        // This size divides those of credentials and hellos, so the frames stay in the socket.
+        let mut bytes = [0; 16];
+        socket.read_exact(&mut bytes).unwrap();
+        input.extend_from_slice(&bytes);
+        match dialer.on_bytes(&mut input, &mut output) {
+            Ok(None) => {}
+            Ok(Some(_)) => return Some(socket),
+            Err(error) if error.is_pending() => return None,
+            Err(error) => panic!("{error}"),
+        }
+    }
 }
 
 pub(crate) struct Peer {
     socket: TcpStream,
     inbox: Inbox,
+    /// Only acknowledges the probes of flow control.
+    scheduler: Scheduler,
     stream: Vec<u8>,
 }
 
 impl Peer {
-    fn connect(engine: &Engine) -> Self {
-        Self::with_features(engine, net::FEATURE_NOTES | net::FEATURE_FORWARDING)
-    }
-
-    pub(crate) fn with_features(engine: &Engine, features: u32) -> Self {
-        let socket = handshake(engine, 0, 1, features);
-        Self { socket, inbox: Inbox::new(), stream: Vec::new() }
+    pub(crate) fn connect(engine: &Engine) -> Self {
+        let (socket, scheduler) =
+            (handshake(engine, 0, 1), Scheduler::new(OutboxLimits::default()));
+        Self { socket, inbox: Inbox::new(), scheduler, stream: Vec::new() }
     }
 
     /// Sends each part of the stream in its own frame.
@@ -108,6 +149,11 @@ impl Peer {
                 count => self.inbox.feed(&bytes[..count.unwrap()]),
             }
             while self.inbox.next().unwrap().is_some() {}
+            let mut acknowledgements = Vec::new();
+            self.scheduler.receive(&mut self.inbox, || Duration::ZERO);
+            self.scheduler.flush(|| Duration::ZERO, &mut acknowledgements);
+            // The next read reports a closed connection.
+            let _ = self.socket.write_all(&acknowledgements);
             while let Some(Bulk::Note(note)) = self.inbox.take_bulk() {
                 self.stream.extend(note.strip_prefix(&[FORWARDING_TAG]).unwrap_or_default());
             }
@@ -200,7 +246,7 @@ fn at_shutdown_the_origin_learns_that_its_parked_write_was_not_applied() {
 }
 
 #[test]
-fn a_congested_connection_loses_large_replies_but_not_small_ones() {
+fn a_congested_connection_postpones_large_replies_but_not_small_ones() {
     const LARGE: usize = 48 << 20;
     let (_dir, engine) = start_node();
     let mut peer = Peer::connect(&engine);
@@ -208,26 +254,31 @@ fn a_congested_connection_loses_large_replies_but_not_small_ones() {
     peer.send([&reads[..], &record(WRITE, LOCAL, 4, &transfer(0, LOCAL.0, 8))]);
     let position = || decode(&reply(engine.client().read(LOCAL, vec![POSITION])));
     wait_for("the write", || position() != [0]);
-    for _ in 0..2 {
-        assert_eq!(peer.receive().unwrap().len(), 24 + LARGE);
+    for id in [2, 3] {
+        assert_eq!(peer.receive(), Some(record(POSTPONED, LOCAL, id, &[])));
     }
-    assert!(peer.receive() == Some(record(UNCERTAIN, LOCAL, 3, &[0; 16])));
     assert_eq!(peer.receive(), Some(record(REPLY, LOCAL, 4, &encode([1]))));
 }
 
 #[test]
-fn a_leader_too_old_for_health_reports_counts_as_a_leader_and_a_frozen_one_does_not() {
-    let is_listed = |features, adjust: fn(&mut EngineConfig)| {
-        let (_dir, engine) = start_node_with(adjust);
-        let _peer = Peer::with_features(&engine, features);
-        wait_for("the peer is connected", || engine.view().is_connected(NodeId(1)));
-        engine.view().note_leader(REMOTE, Some(NodeId(1)));
-        // The relayed request times out by itself.
-        let health = engine.client().health(TIMEOUT);
-        health.groups.iter().any(|group| group.group == REMOTE && group.leader.is_none())
-    };
-    assert!(!is_listed(net::FEATURE_NOTES, |_| {}));
+fn a_frozen_leader_does_not_count_as_a_leader() {
     // This waits for two election timeouts, so it uses the default one.
-    let features = net::FEATURE_NOTES | net::FEATURE_FORWARDING;
-    assert!(is_listed(features, |config| config.election_timeout_ticks = 80));
+    let (_dir, engine) = start_node_with(|config| config.election_timeout_ticks = 80);
+    let _peer = Peer::connect(&engine);
+    wait_for("the peer is connected", || engine.view().is_connected(NodeId(1)));
+    engine.view().note_leader(REMOTE, Some(NodeId(1)));
+    // The relayed request times out by itself.
+    let health = engine.client().health(TIMEOUT);
+    assert!(health.groups.iter().any(|group| group.group == REMOTE && group.leader.is_none()));
+}
+
+#[test]
+fn a_peer_of_release_0_1_2_is_refused_without_a_reply() {
+    let (_dir, engine) = start_node();
+    let hello = Hello { node: NodeId(1), features: 0xA25F, ..hello_of(&engine, 0) };
+    let (mut socket, mut bytes) = (connect(engine.view().peer_addr().unwrap()), Vec::new());
+    net::encode_hello(&hello, &mut bytes);
+    socket.write_all(&bytes).unwrap();
+    assert_eq!(socket.read(&mut bytes).unwrap(), 0);
+    wait_for("the refusal is counted", || engine.metrics().total("peers_refused") == Some(1));
 }

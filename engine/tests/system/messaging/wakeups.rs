@@ -127,8 +127,7 @@ fn node_messages_arrive_in_order_and_only_at_nodes_that_accept_them() {
 fn a_peer_that_does_not_read_costs_bounded_memory() {
     let (dir, nodes) = (temp_dir(), nodes(2));
     let node = start(EngineConfig { shards: 1, ..config(2, &nodes, &[&[2]], dir.path()) });
-    let features = net::FEATURE_NOTES | net::FEATURE_NODE_MESSAGES;
-    let _peer = super::mock_peer::Peer::with_features(&node.engine, features);
+    let _peer = super::mock_peer::Peer::connect(&node.engine);
     wait_for("the peer is connected", || node.messenger.peers() == [NodeId(1)]);
     let (message, mut accepted) = (Bytes::from(vec![0; 1 << 20]), 0);
     for _ in 0..200 {

@@ -6,12 +6,12 @@ use super::Host;
 use crate::node::identity;
 use crate::node::incarnations::Incarnations;
 use crate::node::joining::is_election;
-use crate::node::rpc::{GREETING_VERSION, Rpc};
+use crate::node::rpc::Rpc;
 use crate::node::state_files::Wait;
 use crate::node::state_machine::StateMachine;
 
 impl<M: StateMachine> Host<M> {
-    /// Greets `peer`, if it is connected and supports greetings.
+    /// Greets `peer`, if it is connected.
     pub(super) fn greet(&mut self, peer: NodeId) {
         let seen = self.incarnations.seen(peer);
         // The report comes first, so that a new node knows of the history before it may vote.
@@ -22,9 +22,7 @@ impl<M: StateMachine> Host<M> {
     /// Returns whether to drop `message` because its sender may yet show that this node must not
     /// take part in elections.
     pub(super) fn awaits_greeting(&self, from: NodeId, message: &Message) -> bool {
-        is_election(message)
-            && !self.greeted.contains(&from)
-            && self.io.transport.version(from) >= GREETING_VERSION
+        is_election(message) && !self.greeted.contains(&from)
     }
 
     pub(super) fn handle_greeting(&mut self, from: NodeId, seen: u64) {

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::{Host, REFRESH_INTERVAL};
 use crate::node::health::{Condition, HealthTracker, NodeHealth};
-use crate::node::rpc::{GREETING_VERSION, Rpc};
+use crate::node::rpc::Rpc;
 use crate::node::state_machine::StateMachine;
 
 /// How long a problem must last before it is logged. An ordinary election is shorter.
@@ -155,12 +155,8 @@ impl<M: StateMachine> Host<M> {
             return;
         }
         self.health.is_stale = false;
-        let transport = &self.io.transport;
         let of = |id: NodeId| match id {
             id if id == self.config.node => condition,
-            id if transport.is_up(id) && transport.version(id) < GREETING_VERSION => {
-                Condition::Healthy
-            }
             id => self.health.tracker.condition(id),
         };
         let voters = self.replica.core().conf().voters.iter().map(|id| (*id, of(*id))).collect();

@@ -40,7 +40,7 @@ impl<M> Queries<M> {
 }
 
 impl<M: StateMachine> Host<M> {
-    /// Sends a query. Drops `reply_tx` if the peer is disconnected or too old.
+    /// Sends a query. Drops `reply_tx` if the peer is disconnected.
     pub(super) fn query(&mut self, to: NodeId, data: Bytes, reply_tx: oneshot::Sender<Bytes>) {
         self.queries.last_request_id += 1;
         let request_id = self.queries.last_request_id;

@@ -28,12 +28,10 @@ pub(super) fn verify(path: &Path, progress: impl Fn()) -> Result<(), FileError> 
     Ok(())
 }
 
-/// Sends a file. Closing `acks` cancels the transfer. A peer of an earlier release queues few
-/// chunks, so without `has_window` only one is in flight.
+/// Sends a file. Closing `acks` cancels the transfer.
 pub(super) fn send<M>(
     dir: &SnapshotDir,
     to: NodeId,
-    has_window: bool,
     message: &InstallSnapshot,
     mut acks: mpsc::UnboundedReceiver<Answer>,
     events: &mpsc::UnboundedSender<SnapshotEvent<M>>,
@@ -44,8 +42,7 @@ pub(super) fn send<M>(
     let mut progress =
         dir.transfers.begin(group, TransferPhase::Sending, Some(to), Some(file_bytes));
     while window.stored() < file_bytes {
-        let has_room = window.has_room(file_bytes) && (has_window || window.in_flight().is_empty());
-        if has_room && acks.is_empty() && !acks.is_closed() {
+        if window.has_room(file_bytes) && acks.is_empty() && !acks.is_closed() {
             let offset = window.take(started.elapsed());
             let mut data = vec![0; (file_bytes - offset).min(PIECE_BYTES_MAX as u64) as usize];
             file.read_exact_at(&mut data, offset)?;
@@ -133,7 +130,7 @@ mod tests {
             for offset in offsets {
                 peer.send(Answer { group, last, next: Some(offset) }).unwrap();
             }
-            let sent = send::<()>(&dir, to, true, &message, acks, &mpsc::unbounded_channel().0);
+            let sent = send::<()>(&dir, to, &message, acks, &mpsc::unbounded_channel().0);
             assert_eq!(sent.is_ok(), succeeds, "{offsets:?}: {sent:?}");
         }
     }

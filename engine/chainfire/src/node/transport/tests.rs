@@ -1,4 +1,4 @@
-//! Tests of buffer ownership, version gating and backlog limits on peer connections.
+//! Tests of buffer ownership, the floor and backlog limits on peer connections.
 
 use net::Outbox;
 use raft_core::{AppendEntries, EntryKind, Index, LogId, Term};
@@ -70,14 +70,27 @@ async fn commands_do_not_pin_the_receive_buffer() {
 }
 
 #[tokio::test]
+async fn a_dialer_of_release_0_1_2_is_refused_with_the_remedy() {
+    let steps = async {
+        let (two, _inbound) = transport(2).await;
+        two.set_peer_names(NodeId(1), Vec::new());
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut dialer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut hello = Vec::new();
+        net::encode_hello(&Hello { node: NodeId(1), features: 0x8205, ..two.0.own }, &mut hello);
+        io::Write::write_all(&mut dialer, &hello).unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let (stream, _) = TcpListener::from_std(listener).unwrap().accept().await.unwrap();
+        let error = accept_handshake(&two.0, stream).await.err().unwrap().to_string();
+        assert!(error.contains("upgrade node by node to 0.1.4 first"), "{error}");
+    };
+    LocalSet::new().run_until(steps).await;
+}
+
+#[tokio::test]
 async fn peer_that_stops_reading_is_disconnected() {
     let steps = async {
         let (one, mut inbound, _stalled, _other) = connect_to_manual_peer().await;
-        // An RPC is not sent to a peer whose version predates it.
-        let check = Rpc::CheckMembership { conf: Index(1) };
-        assert!(one.send_rpc(NodeId(2), &check));
-        one.0.connections.borrow()[&NodeId(2)].version.set(0);
-        assert!(!one.send_rpc(NodeId(2), &check));
         let proposal = Proposal::Command(vec![0; 4 << 20].into());
         let long = Rpc::Propose { request_id: 1, proposal };
         for _ in 0..2 * RPC_BACKLOG_BYTES_MAX / (4 << 20) {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use net::{FEATURE_VERSIONS, Hello, NodeVersions};
+use net::{Hello, NodeVersions};
 use raft_core::ConfState;
 
 use super::{Inbound, PeerConnection, Shared, Transport};
@@ -13,8 +13,6 @@ impl Shared {
     /// Records an accepted hello.
     pub(super) fn observe(&self, conn: &PeerConnection, theirs: &Hello, is_relayed: bool) {
         self.peers.borrow_mut().observe(theirs);
-        conn.version.set(theirs.command_version);
-        conn.features.set(theirs.features);
         conn.is_relayed.set(is_relayed);
         if self.versions.borrow_mut().observe(theirs) {
             self.versions_changed.set(true);
@@ -53,11 +51,11 @@ impl Transport {
         others.map(|id| versions.command_version(*id).unwrap_or(0)).min().unwrap_or(VERSION)
     }
 
-    /// Sends the table to the connected peers that take it.
+    /// Sends the table to the connected peers.
     pub(crate) fn send_versions(&self) {
         let rpc = Rpc::Versions(self.0.versions.borrow().clone());
         let connections = self.0.connections.borrow();
-        for conn in connections.values().filter(|c| c.features.get() & FEATURE_VERSIONS != 0) {
+        for conn in connections.values() {
             self.send_rpc(conn.peer, &rpc);
         }
     }

@@ -10,7 +10,7 @@ mod holder;
 mod message;
 mod promises;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use multi_raft::PeerShard;
 use net::health::{Monitor, Penalty};
@@ -32,8 +32,6 @@ const RENEWALS_PER_LEASE: u64 = 3;
 /// What a connected peer does about leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Support {
-    /// Its release has only leader leases.
-    Old,
     Disabled,
     Enabled,
 }
@@ -44,8 +42,6 @@ pub(in crate::shard) struct Leases {
     held: HeldLeases,
     promises: Promises,
     peers: BTreeMap<PeerShard, Support>,
-    /// The nodes whose last connection was from an old release. They may hold leader leases.
-    old_nodes: BTreeSet<NodeId>,
     /// Messages with their lease IDs. They wait for the turn, because a promise must count from a
     /// clock reading that follows its request.
     inbox: Vec<(PeerShard, GroupId, u64, LeaseMessage)>,
@@ -88,21 +84,12 @@ impl Leases {
 
     fn set_support(
         &mut self,
-        ctx: &mut Context<impl Storage>,
+        ctx: &Context<impl Storage>,
         monitor: &Monitor,
         peer: PeerShard,
         support: Support,
     ) {
         self.peers.insert(peer, support);
-        let had_old = !self.old_nodes.is_empty();
-        match support {
-            Support::Old => self.old_nodes.insert(peer.node()),
-            Support::Disabled | Support::Enabled => self.old_nodes.remove(&peer.node()),
-        };
-        let has_old = !self.old_nodes.is_empty();
-        if has_old != had_old {
-            ctx.replicas.iter().for_each(|it| ctx.raft.honour_leader_leases(it.id, has_old));
-        }
         self.update_obstacle(ctx, monitor);
     }
 
@@ -116,7 +103,6 @@ impl Leases {
         if ctx.uses_leases() {
             self.release(forwarding, group);
             self.update_votes(ctx, group);
-            ctx.raft.honour_leader_leases(group, !self.old_nodes.is_empty());
         }
     }
 
@@ -129,13 +115,10 @@ impl Leases {
         if !ctx.uses_leases() {
             return;
         }
-        let is_member = |node: &NodeId| ctx.view.node_spec(*node).is_some();
-        let has_old_peer = self.old_nodes.iter().any(is_member);
         let has_disabled_peer = self.peers.values().any(|it| *it == Support::Disabled);
         let is_impaired = monitor.impairment().is_some() || monitor.penalty() != Penalty::default();
         let obstacles = [
             (self.is_stopping, LeaseObstacle::Stopping),
-            (has_old_peer, LeaseObstacle::OldPeer),
             (is_impaired, LeaseObstacle::Impaired),
             (self.held.is_refused(ctx.now), LeaseObstacle::Refused),
             (has_disabled_peer, LeaseObstacle::PeerDisabled),
@@ -180,8 +163,7 @@ impl Leases {
     /// Returns the group's leader, if the local replica may give or rely on a promise.
     fn leader(&self, ctx: &Context<impl Storage>, group: GroupId) -> Option<NodeId> {
         let is_running = ctx.replicas.get(group).is_some_and(|replica| !replica.stopped);
-        let is_allowed = self.obstacle != Some(LeaseObstacle::OldPeer);
-        ctx.raft.replica(group).filter(|_| is_running && is_allowed)?.lease_leader()
+        ctx.raft.replica(group).filter(|_| is_running)?.lease_leader()
     }
 }
 
@@ -194,17 +176,11 @@ impl Part for Leases {
 }
 
 impl<S: Storage> Shard<S> {
-    /// Call it after [`Shard::open_forwarding`]. `supported` says whether the peer accepts lease
-    /// messages.
-    pub(crate) fn add_lease_peer(&mut self, peer: PeerShard, supported: bool) {
-        if !self.ctx.uses_leases() {
-            return;
-        }
-        if supported {
-            self.leases.set_support(&mut self.ctx, &self.monitor, peer, Support::Disabled);
+    /// Tells the peer of a new forwarding stream if this node uses leases.
+    pub(in crate::shard) fn add_lease_peer(&mut self, peer: PeerShard) {
+        if self.ctx.uses_leases() {
+            self.leases.set_support(&self.ctx, &self.monitor, peer, Support::Disabled);
             self.forwarding.send_lease(peer, GroupId(0), 0, LeaseMessage::Enabled);
-        } else {
-            self.leases.set_support(&mut self.ctx, &self.monitor, peer, Support::Old);
         }
     }
 
@@ -251,7 +227,7 @@ impl<S: Storage> Shard<S> {
         let node = from.node();
         match message {
             LeaseMessage::Enabled => {
-                self.leases.set_support(&mut self.ctx, &self.monitor, from, Support::Enabled)
+                self.leases.set_support(&self.ctx, &self.monitor, from, Support::Enabled)
             }
             LeaseMessage::Release => self.leases.end_promise(&mut self.ctx, group, node),
             // Either node may run on a directory that has lost its votes.
