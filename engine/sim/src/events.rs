@@ -85,6 +85,7 @@ impl Cluster {
                 if self.reshard.keeps_down(node)
                     || self.splits.keeps_down(node)
                     || self.is_emptied(node)
+                    || self.is_impersonated(node)
                     || self.is_absent(node) => {}
             Event::Start { node } => self.start(node),
             Event::Heal => self.heal(),

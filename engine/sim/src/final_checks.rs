@@ -18,6 +18,7 @@ impl Cluster {
             }
         }
         violations.extend(self.without_uuid());
+        violations.extend(self.unsecured_pairs());
         violations.extend(self.convergence_violations());
         violations.extend(self.membership_violations());
         violations.extend(self.check_node_tables().err());

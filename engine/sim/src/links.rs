@@ -4,6 +4,7 @@
 mod flow;
 mod handshake;
 mod paths;
+mod secrets;
 mod sender;
 
 use std::collections::BTreeMap;
@@ -12,11 +13,12 @@ use std::time::Duration;
 use bytes::BytesMut;
 use multi_raft::PeerShard;
 use net::identity::ClusterIdentity;
-use net::{Backoff, Bulk, HANDSHAKE_TIMEOUT, Hello, Inbox, Peers, Session};
+use net::{Backoff, Bulk, Channel, HANDSHAKE_TIMEOUT, Hello, Inbox, Peers, Session};
 use raft_core::{Beat, BeatReply, GroupId, Message, NodeId, NodeMessage};
 
 use self::flow::Transfer;
 use self::handshake::{Inbound, Outbound};
+pub(crate) use self::secrets::Secrets;
 use self::sender::Sender;
 use crate::network::{Network, Side};
 use crate::queue::Queue;
@@ -56,6 +58,8 @@ struct PeerLink {
     /// The number in the hellos of this connection.
     number: u32,
     state: State,
+    /// That of the current connection or dial.
+    channel: Channel,
     backoff: Backoff,
     finder: net::relay::PathFinder,
     sender: Sender,
@@ -78,6 +82,7 @@ pub(crate) struct PeerLinks {
     peers: Peers,
     links: Vec<PeerLink>,
     identity: Option<ClusterIdentity>,
+    secrets: Secrets,
     inbound: Vec<Inbound>,
     /// Only the bandwidth scenario has flow control.
     has_flow_control: bool,
@@ -98,6 +103,7 @@ impl PeerLink {
             peer,
             number,
             state: State::Down { redial_at },
+            channel: Channel::Plaintext,
             backoff: Backoff::new(seed),
             finder: Default::default(),
             sender: Sender::immediate(),
@@ -156,6 +162,7 @@ impl PeerLinks {
             peers: Peers::new(others.clone()),
             links: others.map(first).collect(),
             identity: None,
+            secrets: Secrets::NONE,
             inbound: Vec::new(),
             has_flow_control: false,
             replaced: Vec::new(),
@@ -373,7 +380,14 @@ impl PeerLinks {
         let own = Hello { shard: link.number, ..self.own };
         let (peer, mut hello) = (link.peer.node(), Vec::new());
         let session = Session::dial(own, peer).not_before(known);
-        let session = Box::new(Outbound::new(self.identity.as_ref(), session, peer, &mut hello));
+        // As in production, the dials alternate while the peer is admitted in plaintext.
+        let identity = self.identity.as_ref();
+        let falls_back = link.channel == Channel::Authenticated
+            && identity.is_some_and(|it| it.admits_plaintext(peer));
+        let is_plaintext = self.secrets == Secrets::NONE || falls_back;
+        link.channel = if is_plaintext { Channel::Plaintext } else { Channel::Authenticated };
+        self.secrets.dial(link.channel, &mut hello);
+        let session = Box::new(Outbound::new(identity, session, peer, link.channel, &mut hello));
         wire.send(conn, 0, &hello);
         let until = now + HANDSHAKE_TIMEOUT.as_nanos() as u64;
         link.state = State::Handshaking { conn, session, input: BytesMut::new(), until };

@@ -20,6 +20,7 @@ use crate::disk::Disk;
 use crate::faults::{Fault, Plan};
 use crate::rng::Rng;
 use crate::snapshots::SnapshotStore;
+use crate::strangers::IdentityFiles;
 use crate::{NANOS_PER_MS, Scenario};
 
 /// The invariants that `checks` adds.
@@ -48,8 +49,7 @@ pub struct RepairCounts {
 /// The parts of a node's data directory and process that its shards share.
 #[derive(Default)]
 struct NodeState {
-    /// The contents of the `CLUSTER` file.
-    cluster_file: Option<String>,
+    identity_files: IdentityFiles,
     /// The latest run began on an empty directory.
     is_first_run: bool,
     /// The contents of the `INCARNATIONS` file.
@@ -65,7 +65,7 @@ struct Backup {
     node: usize,
     incarnation: u64,
     file: Option<String>,
-    cluster_file: Option<String>,
+    identity_files: IdentityFiles,
     shards: Vec<(Disk, SnapshotStore)>,
 }
 

@@ -4,21 +4,28 @@
 //!
 //! Copies of the cluster's own nodes also come at any time, and so do emptied founders.
 //!
+//! Half of the clusters get a cluster secret and rotate it, while impostors without it come.
+//!
 //! Half of the runs also lose and repair disks. In the others, a majority founds the cluster.
 
 mod agents;
 mod copies;
 mod emptied;
 mod foreign;
+mod impostors;
+mod secrets;
 
 use std::collections::BTreeSet;
 
 use net::identity::IdentityState;
 
+pub(crate) use self::agents::IdentityFiles;
 use self::agents::{FOREIGN_UUID, Member};
 use self::copies::NodeCopy;
 use self::emptied::Emptied;
 use self::foreign::{Kind, Stranger};
+use self::impostors::Impostor;
+use self::secrets::Rollout;
 use crate::cluster::Cluster;
 use crate::faults::Plan;
 use crate::queue::Event;
@@ -32,6 +39,11 @@ pub(crate) const INVARIANTS: &[&str] = &[
      changes.",
     "Copies Are Refused: No node accepts a second process of a peer that is not at its address.",
     "No Second Cluster: Copies and emptied founders do not found a cluster, which writes need.",
+    "Impostors Are Refused: No node with a secret connects to a process that has a member's ID and \
+     no secret, unless that process has the member's directory and address.",
+    "No Way Back: A node that has connected to a peer with the secret never does so without it.",
+    "Secrets Are Used: Two nodes that have secrets never connect in plaintext.",
+    "Rollout Ends: In the end, all nodes are connected with the secret, and admit no plaintext.",
 ];
 
 /// The time between the steps of the agents.
@@ -52,6 +64,18 @@ pub enum StrangerPlant {
     OwnAddressNotChecked,
     /// The host does not report lost peers, so nothing polls them.
     LostPeerNotPolled,
+    /// A peer in plaintext need not remember the node.
+    PlaintextWithoutMemory,
+    /// A peer in plaintext need not answer at its address.
+    PlaintextFromElsewhere,
+    /// Two nodes that have the secret may connect in plaintext.
+    PlaintextDespiteSecret,
+    /// A peer that has been seen with the secret is still admitted in plaintext.
+    PlaintextAfterSecret,
+    /// The peers that have been seen with the secret are kept only in memory.
+    AuthenticatedNotStored,
+    /// The host does not report that it has stored those peers.
+    AuthenticatedNotReported,
 }
 
 impl StrangerPlant {
@@ -75,6 +99,12 @@ pub struct StrangerCounts {
     pub copies: u64,
     /// Founders that started on an empty directory, and did not list the running nodes.
     pub emptied_founders: u64,
+    /// Restarts that gave a node a cluster secret, changed it or left it out.
+    pub secret_changes: u64,
+    /// Connections in plaintext that a node with a secret has opened.
+    pub plaintext_connections: u64,
+    /// Processes without the secret that took the ID of a node that was down.
+    pub impostors: u64,
 }
 
 /// A step of the stranger scenario.
@@ -88,6 +118,8 @@ pub(crate) enum StrangerEvent {
     StopCopies,
     /// All nodes stop, and restart with the current release.
     Upgrade,
+    /// A node restarts with other secrets.
+    ChangeSecrets,
 }
 
 /// The state of the stranger scenario.
@@ -102,6 +134,9 @@ pub(crate) struct Strangers {
     stranger: Option<Stranger>,
     copies: Vec<NodeCopy>,
     emptied: Option<Emptied>,
+    /// `None` if the cluster never has a secret.
+    rollout: Option<Rollout>,
+    impostor: Option<Impostor>,
     /// The connections of all strangers so far.
     foreign_conns: BTreeSet<u64>,
     /// Every UUID that a node of the cluster has recorded.
@@ -123,6 +158,8 @@ impl Strangers {
                 stranger: None,
                 copies: Vec::new(),
                 emptied: None,
+                rollout: rng.one_in(2).then(|| Rollout::new(plan.nodes, rng)),
+                impostor: None,
                 foreign_conns: BTreeSet::new(),
                 uuids: BTreeSet::new(),
                 counts: StrangerCounts::default(),
@@ -139,6 +176,7 @@ impl Cluster {
         let mut events = vec![(0, StrangerEvent::Tick)];
         events.push((rng.between(0, 2000), StrangerEvent::StartCopies));
         events.push((rng.between(500, 12_000), StrangerEvent::Upgrade));
+        events.push((rng.between(1000, 5000), StrangerEvent::ChangeSecrets));
         match rng.one_in(2) {
             true => self.stranger_event(StrangerEvent::Arrive),
             false => events.push((rng.between(0, 3000), StrangerEvent::Arrive)),
@@ -157,6 +195,7 @@ impl Cluster {
                 self.run_copies();
                 self.run_agents();
                 self.run_stranger();
+                self.run_impostor();
                 self.stranger_after(TICK_MS, event);
             }
             StrangerEvent::StartCopies => {
@@ -176,15 +215,21 @@ impl Cluster {
             StrangerEvent::Leave => {
                 self.dismiss_stranger();
                 self.restore_founders();
+                self.dismiss_impostor();
                 let pause = self.rng.between(100, 4000);
                 self.stranger_after(pause, StrangerEvent::Arrive);
             }
             StrangerEvent::Upgrade => self.upgrade(),
+            StrangerEvent::ChangeSecrets => {
+                self.change_secrets();
+                let pause = self.rng.between(100, 2500);
+                self.stranger_after(pause, event);
+            }
         }
     }
 
     fn admit_stranger(&mut self) {
-        if self.rng.one_in(3) && self.empty_founders() {
+        if self.rng.one_in(3) && self.empty_founders() || self.admit_impostor() {
             let stay = self.rng.between(500, 3000);
             return self.stranger_after(stay, StrangerEvent::Leave);
         }
@@ -235,7 +280,9 @@ impl Cluster {
     pub(crate) fn heal_strangers(&mut self) {
         self.dismiss_stranger();
         self.restore_founders();
+        self.dismiss_impostor();
         self.upgrade();
+        self.complete_rollout();
     }
 
     /// Checks a connection that `node` has just established.

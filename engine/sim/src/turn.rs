@@ -191,6 +191,7 @@ impl Cluster {
         if came_up {
             let own = host.view.node();
             self.check_connection(own.0 as usize - 1, conn);
+            self.check_channel(own.0 as usize - 1, peer.node(), host.links.channel_to(peer));
             for former in host.links.take_replaced() {
                 host.link_down(former);
             }

@@ -44,8 +44,8 @@ pub use self::handshake::{Acceptor, Dialer, Inquiry};
 pub use self::state::{IDENTITY_FILE, IdentityState, groups_digest};
 pub use self::survey::Survey;
 pub use self::unlisted::await_member;
-pub use self::verifier::Settings;
 use self::verifier::Verifier;
+pub use self::verifier::{PlaintextPlant, Settings};
 
 /// The feature bit for exchanging credentials, on connections and in inquiries.
 pub const FEATURE_IDENTITY: u32 = 1 << 7;

@@ -30,6 +30,7 @@ pub(super) struct Total {
     losses: [u64; 4],
     /// Strangers, those at a first start, those during an upgrade, and their connections.
     strangers: [u64; 6],
+    secrets: [u64; 3],
     /// For each feature, how often it took effect, and in how many runs.
     features: BTreeMap<&'static str, (u64, u64)>,
     runs_with_all_features: u64,
@@ -53,6 +54,10 @@ impl Total {
         let (copies, emptied) = (ran.strangers.copies, ran.strangers.emptied_founders);
         let strangers = [arrived, at_first_start, during_upgrade, connections, copies, emptied];
         self.strangers.iter_mut().zip(strangers).for_each(|(sum, count)| *sum += count);
+        let sim::StrangerCounts { secret_changes, plaintext_connections, impostors, .. } =
+            ran.strangers;
+        let secrets = [secret_changes, plaintext_connections, impostors];
+        self.secrets.iter_mut().zip(secrets).for_each(|(sum, count)| *sum += count);
         for (feature, count) in ran.features().filter(|(_, count)| *count > 0) {
             let (sum, runs) = self.features.entry(feature).or_default();
             (*sum, *runs) = (*sum + count, *runs + 1);
@@ -135,6 +140,9 @@ impl fmt::Display for Total {
             write!(f, "strangers   {arrived} arrived, {at_first_start} at a first start, ")?;
             writeln!(f, "{during_upgrade} during an upgrade, {connections} connections")?;
             writeln!(f, "copies      {copies} of nodes, {emptied} emptied founders")?;
+            let [changes, plaintext, impostors] = self.secrets;
+            write!(f, "secrets     {changes} changes, {plaintext} connections in plaintext, ")?;
+            writeln!(f, "{impostors} impostors")?;
         }
         for (feature, (count, runs)) in &self.features {
             writeln!(f, "exercised   {count} {feature} in {runs} runs")?;

@@ -3,10 +3,10 @@
 use bytes::BytesMut;
 use multi_raft::PeerShard;
 use net::identity::{Acceptor, ClusterIdentity, Dialer, HandshakeError};
-use net::{Hello, Session, SessionEvent};
+use net::{Channel, Hello, Session, SessionEvent};
 use raft_core::NodeId;
 
-use super::{PeerLink, PeerLinks, Wire};
+use super::{PeerLink, PeerLinks, Secrets, Wire};
 use crate::Nanos;
 use crate::network::Side;
 
@@ -22,16 +22,12 @@ impl Outbound {
         identity: Option<&ClusterIdentity>,
         mut session: Session,
         peer: NodeId,
+        channel: Channel,
         out: &mut Vec<u8>,
     ) -> Self {
         if let Some(identity) = identity {
-            return Self::WithCredentials(Dialer::new(
-                identity.clone(),
-                session,
-                peer,
-                net::Channel::Plaintext,
-                out,
-            ));
+            let dialer = Dialer::new(identity.clone(), session, peer, channel, out);
+            return Self::WithCredentials(dialer);
         }
         // Cannot fail without input: the session only writes its hello.
         let _ = session.on_bytes(&mut BytesMut::new(), out);
@@ -57,6 +53,7 @@ impl Outbound {
 pub(super) struct Inbound {
     pub(super) conn: u64,
     input: BytesMut,
+    channel: Option<Channel>,
     acceptor: Option<Acceptor>,
 }
 
@@ -72,6 +69,16 @@ impl PeerLinks {
         self.own.features = hello.features;
     }
 
+    pub(crate) fn set_secrets(&mut self, secrets: Secrets) {
+        self.secrets = secrets;
+    }
+
+    /// Returns the channel of the established connection to `peer`, and the peer's incarnation.
+    pub(crate) fn channel_to(&self, peer: PeerShard) -> Option<(Channel, u64)> {
+        let link = self.links.iter().find(|link| link.peer == peer && link.is_up())?;
+        Some((link.channel, self.peers.incarnation(peer.node())?))
+    }
+
     /// Returns the open connections.
     pub(crate) fn connections(&self) -> impl Iterator<Item = (u64, Side)> {
         let inbound = self.inbound.iter().map(|inbound| (inbound.conn, 1));
@@ -80,7 +87,7 @@ impl PeerLinks {
 
     /// Starts the handshake of an accepted connection.
     pub(crate) fn accepted(&mut self, conn: u64) {
-        self.inbound.push(Inbound { conn, input: BytesMut::new(), acceptor: None });
+        self.inbound.push(Inbound { conn, input: BytesMut::new(), channel: None, acceptor: None });
     }
 
     /// Returns the dialer's hello once it is accepted.
@@ -89,14 +96,18 @@ impl PeerLinks {
         place: usize,
         out: &mut Vec<u8>,
     ) -> Result<Option<Hello>, HandshakeError> {
-        let Inbound { input, acceptor, .. } = &mut self.inbound[place];
+        let Inbound { input, channel, acceptor, .. } = &mut self.inbound[place];
+        if channel.is_none() {
+            *channel = self.secrets.accept(input)?;
+        }
+        let Some(channel) = *channel else { return Ok(None) };
         let acceptor = match acceptor {
             Some(acceptor) => acceptor,
             None => {
                 let Some(hello) = net::read_hello(input)? else { return Ok(None) };
                 net::validate(&hello, &self.own, &self.peers)?;
                 let Some(identity) = &self.identity else { return Ok(Some(hello)) };
-                acceptor.insert(Acceptor::new(identity.clone(), hello, net::Channel::Plaintext)?)
+                acceptor.insert(Acceptor::new(identity.clone(), hello, channel)?)
             }
         };
         Ok(acceptor.on_bytes(input, out)?.then(|| acceptor.hello()))
@@ -117,13 +128,14 @@ impl PeerLinks {
             wire.send(conn, 1, &out);
         }
         let hello = checked.transpose()?.ok();
-        self.inbound.remove(place);
+        let channel = self.inbound.remove(place).channel;
         // The network chose this shard when the peer dialed, possibly before a change of the count.
         let Some(hello) = hello.filter(|hello| hello.shard % own.shards == own.shard) else {
             wire.close(conn, 1);
             return None;
         };
         let link = self.establish(&hello, (conn, 1), now, wire)?;
+        link.channel = channel.unwrap_or_default();
         let mut answer = Vec::new();
         net::encode_hello(&own.answer_to(&hello), &mut answer);
         wire.send(conn, 1, &answer);

@@ -10,6 +10,7 @@ use raft_core::NodeId;
 use super::{NodeState, Repair};
 use crate::cluster::Cluster;
 use crate::node::Host;
+use crate::strangers::IdentityFiles;
 
 /// The kind of the message that tells a peer to record the sender's incarnation.
 const RUNNING: u8 = 2;
@@ -43,7 +44,7 @@ pub(crate) struct Run<'a> {
     pub(crate) is_first: bool,
     pub(crate) is_automatic: bool,
     pub(crate) history: Arc<dyn net::identity::History>,
-    pub(crate) cluster_file: &'a mut Option<String>,
+    pub(crate) files: &'a mut IdentityFiles,
 }
 
 impl Repair {
@@ -54,7 +55,7 @@ impl Repair {
             is_first: state.is_first_run,
             is_automatic: self.is_automatic,
             history: state.running.clone()?,
-            cluster_file: &mut state.cluster_file,
+            files: &mut state.identity_files,
         })
     }
 }

@@ -11,6 +11,7 @@ use crate::disk::Disk;
 use crate::oracle::CheckResult;
 use crate::queue::Event;
 use crate::snapshots::SnapshotStore;
+use crate::strangers::IdentityFiles;
 
 /// How long some nodes lag before a loss, and are then alone with the node that had it.
 const LAG_MS: u64 = 1200;
@@ -111,8 +112,8 @@ impl Cluster {
         let (state, shards) =
             (&self.repair.nodes[node], self.plan.places(node).map(copy).collect());
         let (incarnation, file) = (state.incarnation, state.read_file());
-        let cluster_file = state.cluster_file.clone();
-        self.repair.backup = Some(Backup { node, incarnation, file, cluster_file, shards });
+        let identity_files = state.identity_files.clone();
+        self.repair.backup = Some(Backup { node, incarnation, file, identity_files, shards });
     }
 
     /// Makes a node lose data now, if the cluster has recovered from the last loss.
@@ -195,14 +196,14 @@ impl Cluster {
 
     fn empty(&mut self, node: usize) {
         self.repair.counts.emptied += 1;
-        self.replace_files(node, None, None);
+        self.replace_files(node, None, IdentityFiles::default());
         let count = self.shards_of_replacement(node);
         self.replace_directory(node, "is emptied", vec![Default::default(); count]);
     }
 
     fn roll_back(&mut self, backup: Backup) {
         self.repair.counts.rolled_back += 1;
-        self.replace_files(backup.node, backup.file, backup.cluster_file);
+        self.replace_files(backup.node, backup.file, backup.identity_files);
         self.replace_directory(backup.node, "is rolled back", backup.shards);
     }
 
@@ -217,10 +218,10 @@ impl Cluster {
         }
     }
 
-    fn replace_files(&mut self, node: usize, file: Option<String>, cluster_file: Option<String>) {
+    fn replace_files(&mut self, node: usize, file: Option<String>, identity_files: IdentityFiles) {
         let state = &mut self.repair.nodes[node];
         state.file = Arc::new(Mutex::new(file));
-        state.cluster_file = cluster_file;
+        state.identity_files = identity_files;
         state.witnessed.clear();
     }
 

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use net::identity::{Acceptor, ClusterIdentity, Dialer, IdentityState, Inquiry, Settings};
-use net::{Hello, NodeVersions, Session};
+use net::{Channel, Hello, NodeVersions, Session};
 use raft_core::NodeId;
 
 use super::StrangerPlant;
 use crate::Nanos;
 use crate::cluster::Cluster;
+use crate::links::Secrets;
 
 /// The digest of the initial groups, which are the same in every cluster here.
 pub(super) const GROUPS: Option<u64> = Some(1);
@@ -20,12 +21,28 @@ pub(super) const EARLIER_FEATURES: u32 =
 /// The UUIDs that strangers propose have this bit.
 pub(super) const FOREIGN_UUID: u128 = 1 << 127;
 
+/// The files of a data directory that belong to the cluster identity.
+#[derive(Clone, Default)]
+pub(crate) struct IdentityFiles {
+    pub(super) cluster: Option<String>,
+    pub(super) authenticated: Option<String>,
+    /// For the checks: the peers that `authenticated` must list, because they have connected.
+    pub(super) secured: BTreeSet<NodeId>,
+}
+
+impl IdentityFiles {
+    pub(super) fn state(&self) -> Option<IdentityState> {
+        IdentityState::decode(self.cluster.as_ref()?.as_bytes())
+    }
+}
+
 /// A running node, as an inquiry finds it.
 #[derive(Clone)]
 pub(super) struct Process {
     pub(super) hello: Hello,
     /// `None` in the earlier release.
     pub(super) identity: Option<ClusterIdentity>,
+    pub(super) secrets: Secrets,
     pub(super) started: Nanos,
 }
 
@@ -34,16 +51,22 @@ impl Process {
         Duration::from_nanos(now - self.started)
     }
 
+    /// Returns the channel of the first dial of `target` that gets as far as a hello.
+    fn channel_to(&self, target: &Self) -> Option<Channel> {
+        if self.secrets.shares(target.secrets) {
+            return Some(Channel::Authenticated);
+        }
+        self.identity.as_ref()?.admits_plaintext(target.hello.node).then_some(Channel::Plaintext)
+    }
+
     /// Runs a poll of this process by `asker`, with the real bytes but without delay.
-    pub(super) fn answer_poll(&self, asker: &ClusterIdentity) -> Option<()> {
-        let (mut request, mut reply) = (Vec::new(), Vec::new());
+    pub(super) fn answer_poll(&self, asker: &Self) -> Option<()> {
+        let (channel, mut request) = (asker.channel_to(self)?, Vec::new());
         let mut inquiry =
-            Inquiry::new(asker.clone(), self.hello.node, net::Channel::Plaintext, &mut request);
-        let hello = net::read_hello(&mut BytesMut::from(&request[..])).ok()??;
-        let mut input = BytesMut::new();
-        let mut acceptor =
-            Acceptor::new(self.identity.clone()?, hello, net::Channel::Plaintext).ok()?;
-        request.clear();
+            Inquiry::new(asker.identity.clone()?, self.hello.node, channel, &mut request);
+        let hello = net::read_hello(&mut std::mem::take(&mut request)[..].into()).ok()??;
+        let mut acceptor = Acceptor::new(self.identity.clone()?, hello, channel).ok()?;
+        let (mut input, mut reply) = (BytesMut::new(), Vec::new());
         while !acceptor.on_bytes(&mut request[..].into(), &mut reply).ok()? {
             input.extend_from_slice(&std::mem::take(&mut reply));
             inquiry.on_bytes(&mut input, &mut request).ok()?;
@@ -54,17 +77,15 @@ impl Process {
     }
 
     /// Runs the handshake of a connection from `dialer` likewise. Returns whether this process has
-    /// checked its credentials and accepted it.
+    /// accepted it, which it does only after the dialer has accepted this process.
     pub(super) fn accepts(&self, dialer: &Self) -> bool {
-        let Some((own, theirs)) = self.identity.clone().zip(dialer.identity.clone()) else {
+        let identities = self.identity.clone().zip(dialer.identity.clone());
+        let Some(((own, theirs), channel)) = identities.zip(dialer.channel_to(self)) else {
             return false;
         };
+        let Ok(mut acceptor) = Acceptor::new(own, dialer.hello, channel) else { return false };
         let session = Session::dial(dialer.hello, self.hello.node);
-        let Ok(mut acceptor) = Acceptor::new(own, dialer.hello, net::Channel::Plaintext) else {
-            return false;
-        };
-        let mut dialer =
-            Dialer::new(theirs, session, self.hello.node, net::Channel::Plaintext, &mut Vec::new());
+        let mut dialer = Dialer::new(theirs, session, self.hello.node, channel, &mut Vec::new());
         let mut request = Vec::new();
         loop {
             let (mut input, mut reply) = (BytesMut::from(&request[..]), Vec::new());
@@ -85,6 +106,8 @@ pub(super) struct Member {
     process: Option<Process>,
     /// The peers that were connected at the last step of its agent.
     connected: BTreeSet<NodeId>,
+    /// Its last attempt to store the authenticated peers has failed.
+    pub(super) cannot_store: bool,
 }
 
 impl Member {
@@ -115,31 +138,34 @@ impl Cluster {
         let (nodes, shard) = (Vec::from_iter(self.all_nodes()), &mut self.nodes[place]);
         let (Some(strangers), Some(host)) = (&mut self.strangers, &mut shard.host) else { return };
         let Some(run) = self.repair.run_of(shard.node) else { return };
+        let secrets = strangers.secrets_of(shard.node);
         let member = &mut strangers.members[shard.node];
         if shard.shard == 0 {
             let own = host.links.own();
             let features = if strangers.is_upgraded { own.features } else { EARLIER_FEATURES };
             let hello = Hello { incarnation: run.incarnation, features, ..own };
             let identity = strangers.is_upgraded.then(|| {
-                let stored = run.cluster_file.as_ref().map(String::as_bytes);
                 let absent =
                     if run.is_first { IdentityState::empty(GROUPS) } else { <_>::default() };
-                let state = stored.and_then(IdentityState::decode).unwrap_or(absent);
-                *run.cluster_file = Some(state.encode());
+                let state = run.files.state().unwrap_or(absent);
+                run.files.cluster = Some(state.encode());
                 let settings = Settings::new(hello, strangers.rng.next().into(), nodes.clone())
                     .needs_all_founders(run.is_automatic)
                     .checks_addresses(strangers.plant != Some(StrangerPlant::AddressNotChecked))
                     // An upgraded cluster makes a founder restart and join unless it has met it.
                     .has_initial_replicas(!strangers.began_earlier);
+                let settings = run.files.apply(secrets, settings, strangers.plant);
                 let identity = ClusterIdentity::new(settings, state, run.history);
                 identity.set_members(nodes);
                 identity
             });
-            member.process = Some(Process { hello, identity, started: self.now });
+            member.process = Some(Process { hello, identity, secrets, started: self.now });
             member.connected.clear();
+            member.cannot_store = false;
         }
         let Some(process) = &member.process else { return };
         let is_checking = strangers.plant != Some(StrangerPlant::CredentialsNotChecked);
+        host.links.set_secrets(process.secrets);
         host.links.identify(&process.hello, process.identity.clone().filter(|_| is_checking));
     }
 
@@ -153,7 +179,7 @@ impl Cluster {
     pub(super) fn process_at(&self, node: NodeId) -> Option<Process> {
         let node = node.0 as usize - 1;
         let intruder = self.stranger_process(node).or_else(|| self.emptied_process(node));
-        intruder.or_else(|| self.member_process(node))
+        intruder.or_else(|| self.impostor_at(node)).or_else(|| self.member_process(node))
     }
 
     /// Reports the connections that `node` has gained or lost since the last call.
@@ -185,11 +211,14 @@ impl Cluster {
                 }
                 identity.stored(state, now);
             }
+            if !self.store_authenticated(node, identity) {
+                continue;
+            }
             for peer in identity.take_polls(now) {
                 let to = peer.0 as usize - 1;
                 let is_reachable = to == node || self.network.connects(node, to);
                 let target = self.process_at(peer).filter(|_| is_reachable);
-                identity.poll_ended(peer, target.and_then(|it| it.answer_poll(identity)).is_some());
+                identity.poll_ended(peer, target.and_then(|it| it.answer_poll(&process)).is_some());
             }
         }
     }
@@ -202,7 +231,7 @@ impl Cluster {
         let (Some(strangers), Some(run)) = (&mut self.strangers, self.repair.run_of(node)) else {
             return;
         };
-        *run.cluster_file = match strangers.plant {
+        run.files.cluster = match strangers.plant {
             Some(StrangerPlant::UuidNotStored) => None,
             _ => Some(text),
         };

@@ -8,6 +8,7 @@ use raft_core::NodeId;
 use super::StrangerPlant;
 use super::agents::{GROUPS, Process};
 use super::foreign::foreign_history;
+use super::secrets::with_secrets;
 use crate::cluster::Cluster;
 
 /// A copy dials its peers in one of this many steps.
@@ -40,13 +41,13 @@ impl Cluster {
                 let history = foreign_history(incarnation, &[], self.now, &mut strangers.rng);
                 (IdentityState::empty(GROUPS), history)
             } else {
-                let stored = run.cluster_file.as_ref().map(String::as_bytes);
-                (stored.and_then(IdentityState::decode).unwrap_or_default(), run.history)
+                (run.files.state().unwrap_or_default(), run.history)
             };
             let settings = Settings::new(hello, strangers.rng.next().into(), nodes.clone());
-            let identity = ClusterIdentity::new(settings.checks_addresses(true), state, history);
+            let (settings, secrets) = (settings.checks_addresses(true), original.secrets);
+            let identity = ClusterIdentity::new(with_secrets(settings, secrets), state, history);
             identity.set_members(nodes.clone());
-            let process = Process { hello, identity: Some(identity), started: self.now };
+            let process = Process { hello, identity: Some(identity), secrets, started: self.now };
             let has_own_address = strangers.rng.one_in(3);
             strangers.copies.push(NodeCopy { node, process, has_own_address });
             strangers.counts.copies += 1;
@@ -60,12 +61,15 @@ impl Cluster {
         }
     }
 
-    /// Whether every node has the UUID, and would find the current run of `node` at its address.
+    /// Whether every node has the UUID and the secrets of `node`, and would find the current run of
+    /// `node` at its address.
     fn is_found_by_all(&self, node: usize) -> bool {
         let Some(strangers) = &self.strangers else { return false };
         let has_uuids = strangers.members.iter().all(|member| member.uuid().is_some());
         let is_reachable = (0..self.plan.nodes).all(|other| self.network.connects(other, node));
-        has_uuids && is_reachable && self.member_process(node).is_some()
+        let secrets = |node: usize| strangers.members[node].process().map(|it| it.secrets);
+        let has_secrets = (0..self.plan.nodes).all(|other| secrets(other) == secrets(node));
+        has_uuids && has_secrets && is_reachable && self.member_process(node).is_some()
     }
 
     pub(super) fn run_copies(&mut self) {
@@ -88,12 +92,13 @@ impl Cluster {
             identity.stored(state, now);
             self.check_not_founded("a copy", state);
         }
+        identity.unstored_peers().into_iter().for_each(|it| identity.peers_stored(Some(it)));
         for peer in identity.take_polls(now) {
             let target = match peer == process.hello.node && finds_itself {
                 true => Some(process.clone()),
                 false => self.process_at(peer),
             };
-            identity.poll_ended(peer, target.and_then(|it| it.answer_poll(identity)).is_some());
+            identity.poll_ended(peer, target.and_then(|it| it.answer_poll(process)).is_some());
         }
         let dials = self.strangers.as_mut().is_some_and(|it| it.rng.one_in(STEPS_PER_DIAL));
         for peer in (0..self.plan.nodes).filter(|peer| dials && peer != node) {

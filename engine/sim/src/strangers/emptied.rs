@@ -9,6 +9,7 @@ use raft_core::NodeId;
 
 use super::agents::{GROUPS, Process};
 use super::foreign::foreign_history;
+use super::secrets::with_secrets;
 use crate::NANOS_PER_MS;
 use crate::cluster::Cluster;
 use crate::queue::Event;
@@ -89,13 +90,16 @@ impl Cluster {
             }
             for peer in identity.take_polls(now) {
                 let target = founders.iter().find(|founder| founder.hello.node == peer);
-                identity.poll_ended(peer, target.and_then(|it| it.answer_poll(identity)).is_some());
+                identity.poll_ended(peer, target.and_then(|it| it.answer_poll(process)).is_some());
             }
         }
     }
 
     fn start_emptied(&mut self, witness: usize) {
-        let Some(witness_hello) = self.member_process(witness).map(|it| it.hello) else { return };
+        let Some(Process { hello: witness_hello, secrets, .. }) = self.member_process(witness)
+        else {
+            return;
+        };
         let Some(strangers) = &mut self.strangers else { return };
         let ids = Vec::from_iter((1..=FOUNDERS as u64).map(NodeId));
         if ids.iter().any(|founder| strangers.members[witness].is_connected(*founder)) {
@@ -105,10 +109,11 @@ impl Cluster {
             let hello = Hello { node: *node, incarnation: self.now + 4, ..witness_hello };
             let history = foreign_history(hello.incarnation, &[], self.now, &mut strangers.rng);
             let settings = Settings::new(hello, strangers.rng.next().into(), ids.clone());
+            let settings = with_secrets(settings, secrets);
             let state = IdentityState::empty(GROUPS);
             let identity = ClusterIdentity::new(settings.checks_addresses(true), state, history);
             identity.set_members(ids.clone());
-            Process { hello, identity: Some(identity), started: self.now }
+            Process { hello, identity: Some(identity), secrets, started: self.now }
         };
         let founders = ids.iter().map(start).collect();
         strangers.emptied = Some(Emptied { witness, founders });

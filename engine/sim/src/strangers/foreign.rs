@@ -13,7 +13,7 @@ use crate::Nanos;
 use crate::boot::CLUSTER;
 use crate::cluster::Cluster;
 use crate::faults::Plan;
-use crate::links::{PeerLinks, Wire};
+use crate::links::{PeerLinks, Secrets, Wire};
 use crate::network::Side;
 use crate::node::Input;
 use crate::rng::Rng;
@@ -101,7 +101,7 @@ impl Stranger {
             links
         });
         let links = links.collect();
-        let process = Process { hello, identity, started: now };
+        let process = Process { hello, identity, secrets: Secrets::NONE, started: now };
         Self { node, process, shares_addresses, links }
     }
 
@@ -143,7 +143,7 @@ impl Cluster {
             let to = peer.0 as usize - 1;
             let target =
                 self.member_process(to).filter(|_| dials && self.network.connects(node, to));
-            identity.poll_ended(peer, target.and_then(|it| it.answer_poll(identity)).is_some());
+            identity.poll_ended(peer, target.and_then(|it| it.answer_poll(&process)).is_some());
         }
     }
 

@@ -309,6 +309,12 @@ fn bugs_in_the_cluster_identity_are_found() {
         (StrangerPlant::AddressNotChecked, "Copies Are Refused"),
         (StrangerPlant::OwnAddressNotChecked, "Copies Are Refused"),
         (StrangerPlant::LostPeerNotPolled, "No Second Cluster"),
+        (StrangerPlant::PlaintextWithoutMemory, "Impostors Are Refused"),
+        (StrangerPlant::PlaintextFromElsewhere, "Impostors Are Refused"),
+        (StrangerPlant::PlaintextDespiteSecret, "Secrets Are Used"),
+        (StrangerPlant::PlaintextAfterSecret, "No Way Back"),
+        (StrangerPlant::AuthenticatedNotStored, "No Way Back"),
+        (StrangerPlant::AuthenticatedNotReported, "Rollout Ends"),
     ] {
         let mut scenario = Scenario::default();
         scenario.stranger_plant = Some(plant);

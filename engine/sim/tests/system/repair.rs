@@ -45,3 +45,14 @@ fn strangers_change_nothing_at_a_first_start_and_during_an_upgrade() {
         !kinds.contains(&0) && has_copies && counts.arrived > counts.during_upgrade
     });
 }
+
+#[test]
+fn a_cluster_gets_a_secret_node_by_node_and_admits_no_impostor() {
+    let mut scenario = Scenario::default();
+    scenario.strangers = true;
+    seeds::assert_any("impostors come during a rollout", scenario, 50, |run| {
+        let (seed, counts) = (run.report.seed, run.strangers);
+        assert_eq!(run.report.failure, None, "`sim run --strangers --seed {seed}` shows the trace");
+        counts.plaintext_connections > 0 && counts.impostors > 0
+    });
+}

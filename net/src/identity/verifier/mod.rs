@@ -3,6 +3,7 @@
 mod addresses;
 mod founding;
 mod plaintext;
+mod plant;
 mod polls;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use self::addresses::{Callers, OwnAddress};
 use self::founding::Timers;
 pub(super) use self::founding::{UNLISTED_WAIT, find_cluster};
 use self::plaintext::Authentication;
+pub use self::plant::PlaintextPlant;
 use super::agreement::Vote;
 use super::authenticated::AuthenticatedPeers;
 use super::credentials::{Credentials, Verdict};
@@ -40,6 +42,7 @@ pub struct Settings {
     checks_addresses: bool,
     has_peer_port: bool,
     is_listening: bool,
+    plant: Option<PlaintextPlant>,
     authentication: Option<Authentication>,
 }
 
@@ -59,6 +62,7 @@ impl Settings {
             checks_addresses: false,
             has_peer_port: true,
             is_listening: true,
+            plant: None,
             authentication: None,
         }
     }

@@ -14,7 +14,7 @@
 
 use raft_core::NodeId;
 
-use super::{Direction, Verifier};
+use super::{Direction, PlaintextPlant, Verifier};
 use crate::identity::RunStatus;
 use crate::identity::authenticated::AuthenticatedPeers;
 use crate::identity::credentials::Credentials;
@@ -45,7 +45,8 @@ impl Verifier {
         self.authentication.as_ref().is_none_or(|it| match it.policy {
             PlaintextPolicy::Never => false,
             PlaintextPolicy::UntilAuthenticated => {
-                self.history.seen(node) > 0 && !it.seen.contains(node)
+                self.history.seen(node) > 0
+                    && (!it.seen.contains(node) || self.has_plant(PlaintextPlant::RecordIgnored))
             }
             PlaintextPolicy::Anyone => true,
         })
@@ -79,12 +80,14 @@ impl Verifier {
     pub(super) fn check_channel(&self, theirs: &Credentials) -> Result<(), HandshakeError> {
         if !self.distrusts(theirs.channel) {
             Ok(())
-        } else if theirs.authenticates {
+        } else if theirs.authenticates && !self.has_plant(PlaintextPlant::SecretIgnored) {
             // The dialer has tried TLS while the other node was down, and will try it again.
             Err(HandshakeError::Pending)
         } else if !self.admits_plaintext(theirs.node) {
             Err(HandshakeError::Unauthenticated)
-        } else if self.status_of(theirs.seen) != RunStatus::Listed {
+        } else if self.status_of(theirs.seen) != RunStatus::Listed
+            && !self.has_plant(PlaintextPlant::MemoryNotChecked)
+        {
             Err(HandshakeError::UnprovenPlaintext)
         } else {
             Ok(())
@@ -96,6 +99,7 @@ impl Verifier {
     fn is_in_place(&self, theirs: &Credentials) -> bool {
         let answer = self.peers.get(&theirs.node).and_then(|peer| peer.answer.as_ref());
         answer.is_some_and(|answer| answer.incarnation == theirs.incarnation)
+            || self.has_plant(PlaintextPlant::AddressNotChecked)
     }
 
     /// Polls a caller in plaintext, to find it at its address or to see it with the secret.
