@@ -7,9 +7,9 @@ use super::*;
 use crate::support::client::ClusterClient;
 use crate::support::cluster::Cluster;
 
-const OLD: &str = "the cluster secret before its rotation";
-const NEW: &str = "the cluster secret after its rotation";
-const WRONG: &str = "a cluster secret that no member knows";
+const OLD: &str = "the-cluster-secret-before-its-rotation";
+const NEW: &str = "the-cluster-secret-after-its-rotation";
+const WRONG: &str = "a-cluster-secret-that-no-member-knows";
 
 /// Writes these secrets to a file, and returns the setting that names it.
 fn secret_setting(path: PathBuf, secrets: &[&str]) -> String {
@@ -18,8 +18,7 @@ fn secret_setting(path: PathBuf, secrets: &[&str]) -> String {
 }
 
 /// Starts the binary as node 3 on the test's own host, with an empty directory.
-fn assert_stays_out(cluster: &Cluster, secret: Option<&str>) {
-    let site = Site::new();
+fn start_stranger(site: &Site, cluster: &Cluster, secret: Option<&str>) -> Process {
     let protection = secret.map_or("insecure_peers = true\n".to_owned(), |secret| {
         secret_setting(site.path("secret"), &[secret])
     });
@@ -34,6 +33,12 @@ fn assert_stays_out(cluster: &Cluster, secret: Option<&str>) {
     command.args(["start", "--config", "node.toml"]);
     let mut stranger = Process::spawn(tools::without_settings(command), &site.path("log"));
     stranger.wait_for_output("is up");
+    stranger
+}
+
+fn assert_stays_out(cluster: &Cluster, secret: Option<&str>) {
+    let site = Site::new();
+    let stranger = start_stranger(&site, cluster, secret);
     // Each command waits for the cluster before it fails.
     for line in ["GET key", "SET key stolen"] {
         let reply = site.call(line);
@@ -72,7 +77,8 @@ fn a_stranger_reads_and_writes_nothing_before_during_and_after_a_rotation() {
     restart(&mut cluster, 2, &[OLD, NEW]);
     [1, 2].into_iter().for_each(|node| restart(&mut cluster, node, &[NEW]));
     check(&cluster, &[None, Some(OLD)]);
-    // The real node 3 is still welcome.
-    cluster.start_node(3);
-    cluster.wait_until_connected();
+    // Only the secret has kept that machine out.
+    let site = Site::new();
+    let _moved = start_stranger(&site, &cluster, Some(NEW));
+    assert_eq!(site.connect().retry(&["GET", "key"]), text("kept"));
 }

@@ -33,7 +33,8 @@ fn the_documented_tenant_sees_no_name_of_another() {
         assert_eq!(shop.retry(&["SET", "shop:cart", "v"]), text("OK"));
         for line in listings.iter().chain(&others).chain(&scripts) {
             let reply = shop.run(line);
-            assert!(is_error(&reply, "NOPERM") || is_error(&reply, "ACL"), "{line}: {reply:?}");
+            let refusal = if scripts.contains(line) { "can't run this command" } else { "NOPERM" };
+            assert!(is_error(&reply, refusal), "{line}: {reply:?}");
         }
     }
 }
