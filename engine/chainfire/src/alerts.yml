@@ -18,3 +18,13 @@ groups:
           description: >-
             New connections will then fail. `etcdctl endpoint status` names the certificate. Replace
             its files; the member reloads them.
+      - alert: ChainFireBackupOverdue
+        # An empty store is not backed up.
+        expr: >-
+          time() - chainfire_backup_last_success_timestamp_seconds > 2 * (chainfire_backup_interval_seconds > 0)
+          and etcd_mvcc_db_total_size_in_bytes > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has no recent backup"
+          description: Its log has the cause, in the warning `scheduled backup failed`.

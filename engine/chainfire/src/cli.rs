@@ -17,6 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::addresses::Addresses;
 use crate::backup;
+use crate::backup_schedule::BackupSchedule;
 use crate::config::{Config, ConfigError, NodeEntry};
 use crate::environment::{Artifact, log_to_stderr};
 use crate::machine::Machine;
@@ -83,7 +84,7 @@ Examples:
   chainfire salvage salvaged.db /var/lib/chainfire
   chainfire restore --config new.toml --from salvaged.db   (on each node of the new cluster)")]
     Salvage {
-        /// Backup file to write; only a complete salvage replaces an existing one
+        /// Backup file to create; an existing one is never replaced
         file: PathBuf,
         /// Data directories of all surviving nodes, which must be stopped
         #[arg(required = true, value_name = "DIR")]
@@ -220,6 +221,7 @@ fn check(node: NodeOptions) -> Result<(), Failure> {
     let listen = addresses.listen_client;
     let client_port = ClientPort::new(&config, &options, listen, config.client_tls()?);
     options.root_password()?;
+    BackupSchedule::new(&config, &options)?;
     let node = config.node()?;
     crate::node::check_start(&node)?;
     let (peer_addr, peer_tls) =
@@ -236,12 +238,13 @@ fn check(node: NodeOptions) -> Result<(), Failure> {
 
 fn salvage(file: &Path, dirs: &[PathBuf]) -> Result<(), Failure> {
     let write = |out: &mut File| -> Result<Salvaged, Failure> {
+        // It may be a better backup than these directories yield.
+        if file.metadata().is_ok_and(|file| file.len() > 0) {
+            return Err("the file exists, and is kept; choose a new name".into());
+        }
         let mut snapshot = BufWriter::new(out);
         let saved = crate::node::salvage(dirs, GroupId(1), Machine::default, &mut snapshot)?;
         let out = snapshot.into_inner().map_err(|error| error.into_error())?;
-        if saved.error.is_some() && file.metadata().is_ok_and(|file| file.len() > 0) {
-            return Err("the file exists and the salvage is incomplete; choose a new name".into());
-        }
         backup::seal(out, saved.cluster as u64)?;
         Ok(saved)
     };

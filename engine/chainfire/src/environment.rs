@@ -10,7 +10,11 @@ use server_common::log::LogFilter;
 use tracing_subscriber::EnvFilter;
 
 const POD_SETTINGS: &str = r#"auto_compaction_seconds = 3600
-root_password_file = "/etc/@PROGRAM@/passwords/root""#;
+root_password_file = "/etc/@PROGRAM@/passwords/root"
+# Each pod keeps its backups on its volume.
+backup_dir = "/var/lib/@PROGRAM@/backups"
+backup_interval = "6h"
+backup_keep = 2"#;
 
 /// The files that `chainfire generate` prints or writes.
 #[derive(Debug, Subcommand)]

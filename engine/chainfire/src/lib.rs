@@ -60,6 +60,8 @@ mod authority;
 #[cfg(feature = "server")]
 mod backup;
 #[cfg(feature = "server")]
+mod backup_schedule;
+#[cfg(feature = "server")]
 pub mod cli;
 #[cfg(feature = "server")]
 mod compactor;

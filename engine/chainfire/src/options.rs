@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::num::{NonZeroU32, NonZeroU64};
+use std::num::{NonZeroU32, NonZeroU64, NonZeroUsize};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use server_common::address::{NodeAddresses, optional_listen};
 use server_common::config_file::{self, Place};
-use server_common::values::{boolean, optional_number, optional_size};
+use server_common::values::{boolean, optional_duration, optional_number, optional_size};
 use toml::Spanned;
 use toml::de::{DeTable, Deserializer, Error};
 use wal::scrub::ScrubConfig;
@@ -34,7 +34,7 @@ const CONFIG_KEYS: [&str; 12] = [
     "client_tls",
 ];
 /// The keys of [`ServerOptions`].
-const KEYS: [&str; 13] = [
+const KEYS: [&str; 16] = [
     "node_from_hostname",
     "listen_peer",
     "listen_client",
@@ -48,6 +48,9 @@ const KEYS: [&str; 13] = [
     "watch_progress_seconds",
     "root_password_file",
     "insecure_clients",
+    "backup_dir",
+    "backup_interval",
+    "backup_keep",
 ];
 
 /// Optional settings for [`Server::start_with`](crate::Server::start_with).
@@ -86,6 +89,14 @@ pub struct ServerOptions {
     /// who reaches the port can read and change all data. Default: `false`.
     #[serde(deserialize_with = "boolean")]
     pub insecure_clients: bool,
+    /// The directory in which this member saves scheduled backups. Default: no backups.
+    pub backup_dir: Option<PathBuf>,
+    /// Time between scheduled backups; at least a second. Default: one day.
+    #[serde(deserialize_with = "optional_duration")]
+    pub backup_interval: Option<Duration>,
+    /// Number of scheduled backups that this member keeps. Default: 7.
+    #[serde(deserialize_with = "optional_number")]
+    pub backup_keep: Option<NonZeroUsize>,
     /// See [`NodeOptions::bootstrap_with_majority`]. It is no key of the file, where it would stay
     /// after the first start. Default: `false`.
     #[serde(skip)]

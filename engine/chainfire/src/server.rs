@@ -13,6 +13,7 @@ use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 
 use crate::addresses::Addresses;
 use crate::api::Member;
+use crate::backup_schedule::BackupSchedule;
 use crate::config::Config;
 use crate::grpc::{Authenticator, Availability, Router, Shared};
 use crate::machine::Machine;
@@ -68,6 +69,7 @@ impl Server {
         let root_password = options.root_password()?;
         let is_enabling_auth = Arc::new(AtomicBool::new(root_password.is_some()));
         let client_port = ClientPort::new(config, options, addresses.listen_client, tls.clone());
+        let backups = BackupSchedule::new(config, options)?.map(Arc::new);
         // Bind first, to detect a port conflict before anything starts.
         let listener = listen(addresses.listen_client).await?;
         let bytes = Arc::new(AtomicUsize::new(0));
@@ -103,6 +105,7 @@ impl Server {
             authenticator: Authenticator::new(auth_enabled, options.token_ttl()),
             client_port,
             is_enabling_auth: Arc::clone(&is_enabling_auth),
+            backups: backups.clone(),
             progress_interval: options.progress_interval(),
         };
         shared.security_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -127,6 +130,7 @@ impl Server {
             tokio::spawn(peer_queries::sync_lease_timers(node.clone())),
             tokio::spawn(peer_queries::compare_hashes(node.clone(), diverged)),
         ];
+        tasks.extend(backups.map(|schedule| tokio::spawn(schedule.run(node.clone()))));
         tasks.extend(root_password.map(|password| {
             tokio::spawn(root_user::enable_auth(node.clone(), password, is_enabling_auth))
         }));

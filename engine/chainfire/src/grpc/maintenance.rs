@@ -194,6 +194,13 @@ pub(super) async fn snapshot(
                     of date; use another member, or `chainfire salvage`";
         return drop(responses.send(Err(Status::unavailable(text))).await);
     }
+    // A client replaces its file with the result, and that file may be the only backup.
+    if matches!(context.read(true, |machine| machine.store.has_had_keys()).await, Ok(false)) {
+        let text = "etcdserver: snapshot refused: this member has never had a key, so the result \
+                    could replace a backup with an empty one; to load a backup, use `chainfire \
+                    restore`, and to save this cluster, put a key first";
+        return drop(responses.send(Err(Status::failed_precondition(text))).await);
+    }
     let file = context.node.snapshot().await;
     let export = if file.is_none() { context.node.export_snapshot().await } else { None };
     let (parts, runtime) = (responses.clone(), tokio::runtime::Handle::current());

@@ -98,6 +98,16 @@ pub(super) fn render(shared: &Shared) -> String {
             "Snapshots that panicked or could not be written since startup.",
             health.snapshot_failures,
         ),
+        (
+            "chainfire_backup_interval_seconds",
+            "Time between this member's scheduled backups, or 0 if it has no schedule.",
+            shared.backups.as_ref().map_or(0, |schedule| schedule.interval().as_secs()),
+        ),
+        (
+            "chainfire_backup_last_success_timestamp_seconds",
+            "Unix time of this member's newest scheduled backup, or 0 if there is none.",
+            shared.backups.as_ref().map_or(0, |schedule| schedule.newest()),
+        ),
         ("process_resident_memory_bytes", "Resident memory size, in bytes.", memory),
         ("process_open_fds", "Open file descriptors.", files),
         ("process_max_fds", "Limit on open file descriptors.", files_max),

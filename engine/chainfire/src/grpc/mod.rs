@@ -28,6 +28,7 @@ use std::time::Duration;
 use prost::Message;
 
 use crate::api::ResponseHeader;
+use crate::backup_schedule::BackupSchedule;
 use crate::machine::Machine;
 use crate::node::{Condition, NodeHealth, NodeStatus, RaftNode};
 use crate::security::ClientPort;
@@ -79,6 +80,7 @@ pub(crate) struct Shared {
     pub(crate) client_port: ClientPort,
     /// This member has yet to find authentication enabled, as `root_password_file` demands.
     pub(crate) is_enabling_auth: Arc<AtomicBool>,
+    pub(crate) backups: Option<Arc<BackupSchedule>>,
     /// Interval between progress notifications, for watches that request them.
     pub(crate) progress_interval: Duration,
 }

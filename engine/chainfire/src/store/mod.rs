@@ -163,6 +163,11 @@ pub struct Store {
 }
 
 impl Store {
+    /// Returns whether a key has ever been written.
+    pub(crate) fn has_had_keys(&self) -> bool {
+        self.revision() > 1
+    }
+
     /// Applies the encoded [`Command`] at log index `at` and returns its result.
     ///
     /// # Errors

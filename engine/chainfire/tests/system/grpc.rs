@@ -232,11 +232,11 @@ async fn members_come_and_go_and_a_backup_is_taken_in_json() {
     let remove = format!(r#"{{"ID":"{id}"}}"#);
     let left = json("/v3/cluster/member/remove", &remove);
     assert_eq!(left["members"].as_array().unwrap().len(), 1);
-    assert!(json("/v3/maintenance/snapshot", "{}")["result"]["blob"].is_string());
     assert!(json("/v3/maintenance/hashkv", "{}")["hash"].is_u64());
     // Later versions of etcd also accept URL-safe Base64, and missing padding.
     json("/v3/kv/put", r#"{"key":"YQ","value":"-_8"}"#);
     assert_eq!(json("/v3/kv/range", r#"{"key":"YQ=="}"#)["kvs"][0]["value"], "+/8=");
+    assert!(json("/v3/maintenance/snapshot", "{}")["result"]["blob"].is_string());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -34,6 +34,9 @@ fn pods_start_from_one_file_survive_a_lost_disk_and_are_restored() {
     assert!(refusal.contains("user name is empty"), "{refusal}");
     assert_eq!(etcdctl(&pods, 1, "user list"), "root\n");
     etcdctl(&pods, 0, "put greeting hello");
+    for pod in 0..3 {
+        wait_for("the pod has a backup", || pods.exec(pod, "ls /var/lib/chainfire/backups/*.db"));
+    }
 
     pods.lose_disk(1);
     pods.start(1);

@@ -4,6 +4,7 @@
 
 mod addresses;
 mod auth;
+mod backups;
 mod certificates;
 mod concurrency;
 mod data;

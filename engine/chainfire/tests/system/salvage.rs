@@ -42,8 +42,12 @@ async fn what_was_acknowledged_is_in_the_folders_of_two_nodes_of_three() {
     });
     let others = [file.clone(), file.with_extension("snapshot")];
     others.iter().for_each(|path| std::fs::write(path, "earlier").unwrap());
+    assert!(salvage_error(&file, &dirs).contains("the file exists"));
+    assert_eq!(std::fs::read(&file).unwrap(), b"earlier");
+    std::fs::remove_file(&file).unwrap();
     salvage_error(&file, &incomplete[..1]);
-    others.iter().for_each(|path| assert_eq!(std::fs::read(path).unwrap(), b"earlier"));
+    assert!(!file.exists());
+    assert_eq!(std::fs::read(&others[1]).unwrap(), b"earlier");
     run(&mut salvage(&file, &[dirs, incomplete].concat()));
     assert_eq!(file.metadata().unwrap().mode() & 0o777, 0o600);
 
