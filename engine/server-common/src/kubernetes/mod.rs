@@ -36,7 +36,7 @@ pub struct ManifestOptions {
     /// Memory per pod
     #[arg(long, default_value = "4GiB", value_name = "BYTES", value_parser = parse_capacity)]
     memory: u64,
-    /// Size of each pod's volume [default: room for the WAL and any data in memory, at least 32GiB]
+    /// Size of each pod's volume [default: what a full node and its backups need, at least 32GiB]
     #[arg(long, value_name = "BYTES", value_parser = parse_capacity)]
     storage: Option<u64>,
     /// DNS domain of the Kubernetes cluster

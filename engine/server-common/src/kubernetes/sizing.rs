@@ -11,6 +11,8 @@ pub(super) const STORAGE_MIB: u64 = 32 << 10;
 const BUDGET_MIB_MIN: u64 = 64;
 /// The default of `snapshot_log_bytes`.
 const GROUP_LOG_MIB: u64 = 64;
+/// A pod keeps two backups on its volume, and writes a third before it deletes one.
+const BACKUPS_MAX: u64 = 3;
 
 /// The rules by which a server uses memory and disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,7 +65,7 @@ impl SizingRules {
     fn disk(self, cores: u64, budget: u64) -> u64 {
         let Some(groups) = self.groups() else { return 450 * cores };
         let (group, log) = (budget.div_ceil(groups), budget.max(groups * GROUP_LOG_MIB));
-        2 * budget + 3 * log + cores * (group + 1280)
+        (2 + BACKUPS_MAX) * budget + 3 * log + cores * (group + 1280)
     }
 }
 
@@ -157,13 +159,13 @@ mod tests {
         // The cores, the budget in MiB, the volume in GiB, and the number of warnings.
         for (rules, flags, expected) in [
             (flaredb, "", (2, 1638, 32, 0)),
-            (flaredb, "--memory 64GiB", (2, 26214, 135, 0)),
+            (flaredb, "--memory 64GiB", (2, 26214, 212, 0)),
             (flaredb, "--memory 64GiB --storage 32GiB", (2, 26214, 32, 1)),
-            (flaredb, "--memory 64GiB --cpus 32", (32, 13762, 144, 0)),
+            (flaredb, "--memory 64GiB --cpus 32", (32, 13762, 184, 0)),
             (flaredb, "--memory 1GiB --cpus 8", (3, 146, 32, 1)),
             (flaredb, "--memory 512MiB", (1, 161, 32, 1)),
             (ChainFire, "", (1, 1024, 32, 0)),
-            (ChainFire, "--memory 64GiB", (1, 16384, 98, 0)),
+            (ChainFire, "--memory 64GiB", (1, 16384, 146, 0)),
             (ChainFire, "--memory 512MiB --cpus 8", (1, 102, 32, 0)),
             (Ranges, "", (1, 1024, 32, 0)),
             (Ranges, "--memory 1GiB --cpus 64", (15, 64, 32, 1)),
