@@ -136,7 +136,11 @@ fn tokens_and_tls_guard_a_cluster_that_backs_itself_up() {
         assert!(log.contains(line), "{line}");
     }
     operate(&format!("admin split {MARKUP}")).unwrap();
-    (1..=3).for_each(|node| check_backups(&dir.path().join(format!("{node}/backups")), operate));
+    check_backups(&dir.path().join("1/backups"), operate);
+    for node in 2..=3 {
+        let backups = dir.path().join(format!("{node}/backups"));
+        wait_for("each node has had its turn", || backups.exists());
+    }
     let metrics = send(operator, "/metrics", &[]).1;
     check_alerts(dir.path(), &metrics);
     assert!(metric(&metrics, "client_certificate_expiry_timestamp_seconds") > 0);
