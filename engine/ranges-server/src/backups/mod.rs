@@ -72,6 +72,10 @@ impl Taker {
     /// Takes a backup if it is this node's turn. Returns the pause before the next call.
     fn poll(&mut self) -> Duration {
         self.publish(false);
+        // Until it reaches a quorum, a starting node would take itself for the only one.
+        if self.admin.placement().is_err() {
+            return DUE_CHECK_INTERVAL;
+        }
         let reports = self.admin.backup_reports();
         let until_due = turns::until_due(self.schedule.interval, &reports);
         let last = LastBackup::of(&reports).map(|last| last.directory);

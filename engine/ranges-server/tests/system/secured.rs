@@ -168,7 +168,7 @@ fn check_backups(directory: &Path, operate: impl Fn(&str) -> Result<String, Stri
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         Vec::from_iter(names.filter(|name| !name.ends_with(".partial")))
     };
-    let first = wait_for("a backup exists", || names().pop());
+    let first = wait_for("a backup exists", || names().into_iter().min());
     wait_for("only the newest are kept", || names().len() == 2 && !names().contains(&first));
     wait_for("the newest is intact", || {
         let newest = directory.join(names().iter().max().unwrap());
