@@ -99,7 +99,7 @@ fn the_acceptor_names_every_fault() {
         Err(Refusal::OldIncarnation { node: NodeId(1), theirs: 9, known: 10 })
     );
     assert!(accept(|h| h.incarnation = 11).is_ok());
-    assert_eq!(accept(|h| h.shards = 3), Err(Refusal::ShardCount { theirs: 3, ours: 4 }));
+    assert_eq!(accept(|h| h.shards = 257), Err(Refusal::ShardCount { theirs: 257, ours: 4 }));
     assert_eq!(accept(|h| h.shard = 4), Err(Refusal::Shard { theirs: 4, shards: 4 }));
     assert!(accept(|h| h.features = u32::MAX).is_ok());
     assert!(accept(|h| h.key_groups = 6).is_ok(), "one side does not say");
@@ -125,7 +125,7 @@ fn the_dialer_names_every_fault() {
         dial(|h| h.incarnation = 9),
         Err(Refusal::OldIncarnation { node: NodeId(2), theirs: 9, known: 10 })
     );
-    assert_eq!(dial(|h| h.shards = 5), Err(Refusal::ShardCount { theirs: 5, ours: 4 }));
+    assert_eq!(dial(|h| h.shards = 257), Err(Refusal::ShardCount { theirs: 257, ours: 4 }));
     assert_eq!(dial(|h| h.shard = 2), Err(Refusal::Shard { theirs: 2, shards: 4 }));
 }
 
