@@ -12,18 +12,6 @@ pub fn conflict(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() != 0 && a.port() == b.port() && (covers(a.ip(), b.ip()) || covers(b.ip(), a.ip()))
 }
 
-/// Returns the startup warning for a peer port that is bound to `addr` and does not require TLS,
-/// unless only this machine can reach it.
-#[must_use]
-pub fn open_peer_port_warning(addr: SocketAddr) -> Option<String> {
-    (!addr.ip().to_canonical().is_loopback()).then(|| {
-        format!(
-            "peer port {addr} does not require TLS: anyone who can reach it can read and change \
-             all data without a password; configure [tls], or restrict the port with a firewall"
-        )
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
