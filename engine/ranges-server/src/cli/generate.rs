@@ -86,8 +86,10 @@ impl Artifact {
                 let description = format!("{program}, a sharded, replicated service");
                 let user = user.as_deref().unwrap_or(program);
                 let unit = systemd::unit(program, &description, binary.as_deref(), &config, user);
-                let node = node.map(|node| format!("\nEnvironment=RANGES_NODE={node}"));
-                unit.replacen("\nUser=", &format!("{}\nUser=", node.unwrap_or_default()), 1)
+                let Some(node) = node else { return Ok(unit) };
+                // The required mounts are paths from the file, which all nodes share.
+                let unit = unit.replace("{node}", &node.to_string());
+                unit.replacen("\nUser=", &format!("\nEnvironment=RANGES_NODE={node}\nUser="), 1)
             }
             Self::Kubernetes(options) => manifests(program, &options),
             Self::Seccomp => SECCOMP_PROFILE.to_owned(),
