@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use test_support::modes::assert_private;
 use test_support::process::run;
 use test_support::release::{self, Release, THIRD};
+use test_support::upgrade::secret_setting;
 use test_support::wait::{wait_for, wait_for_async};
 
 use crate::support::client::{Client, Failure};
@@ -124,6 +125,7 @@ fn released_nodes(release: Release) -> Cluster {
 
 pub(crate) async fn assert_opens(release: Release) {
     let mut nodes = released_nodes(release);
+    nodes.settings = format!("{FREQUENT_SNAPSHOTS}\n{}", secret_setting(nodes.dir.path()));
     nodes.boot_all();
     assert_usable(release, &mut nodes).await;
     // Voter 4 was removed before the snapshots, and a learner was added after them.

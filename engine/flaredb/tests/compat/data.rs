@@ -6,6 +6,7 @@ use test_support::modes::assert_private;
 use test_support::release::{self, FIFTH, FIRST, FOURTH, Release, SECOND, SIXTH, THIRD};
 use test_support::resp::{Reply, ask};
 use test_support::temp_dir;
+use test_support::upgrade::secret_setting;
 use test_support::wait::wait_for;
 
 use crate::support::client::ClusterClient;
@@ -16,6 +17,7 @@ use crate::support::released::{
 
 fn assert_opens(release: Release) -> Cluster {
     let mut cluster = released_nodes(release);
+    cluster.layout.settings = vec![secret_setting(cluster.data(1).parent().unwrap()); 3];
     cluster.restart_all();
     assert_membership(&cluster);
 
