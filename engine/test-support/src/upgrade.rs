@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 use crate::process::Process;
 use crate::release::old_program;
 use crate::temp_dir;
-use crate::wait::wait_for;
+use crate::wait::{TIMEOUT, wait_for};
 
 /// How long a node without the secret is watched. One that is admitted serves keys sooner.
 const WATCH_TIME: Duration = Duration::from_secs(5);
 
 /// How long a request to such a node waits for its reply.
-pub const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
+const REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Three nodes of a server, numbered from 1, with clients that keep writing.
 pub trait Nodes {
@@ -37,8 +37,8 @@ pub trait Nodes {
     /// Returns whether `node` has a connection to `peer`.
     fn is_connected(&self, node: usize, peer: usize) -> bool;
 
-    /// Sends a read and a write to a node. Returns whether either has succeeded.
-    fn is_serving(&self, node: usize) -> bool;
+    /// Sends a read and a write to a node. Returns whether either has succeeded in time.
+    fn is_serving(&self, node: usize, timeout: Duration) -> bool;
 }
 
 /// Writes a cluster secret into `dir`, and returns the line of configuration that names it.
@@ -147,7 +147,8 @@ impl Upgrade {
             for member in others(node) {
                 assert!(!nodes.is_connected(member, node), "node {member} admits {program:?}");
             }
-            assert!(!nodes.is_serving(node), "{program:?} serves keys without the secret");
+            let is_serving = nodes.is_serving(node, REPLY_TIMEOUT);
+            assert!(!is_serving, "{program:?} serves keys without the secret");
             nodes.wait_for_writes(&others(node));
         }
         process.kill();
@@ -165,7 +166,7 @@ fn wait_until_whole(nodes: &mut impl Nodes) {
         wait_for(&format!("node {node} is connected"), || {
             others(node).into_iter().all(|peer| nodes.is_connected(node, peer))
         });
-        wait_for(&format!("node {node} serves keys"), || nodes.is_serving(node));
+        wait_for(&format!("node {node} serves keys"), || nodes.is_serving(node, TIMEOUT));
     }
     nodes.wait_for_writes(&[1, 2, 3]);
 }

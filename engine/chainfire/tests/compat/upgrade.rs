@@ -13,7 +13,7 @@ use chainfire::api::{MoveLeaderRequest, RangeResponse};
 use serde_json::json;
 use test_support::release;
 use test_support::settings::scaled;
-use test_support::upgrade::{Nodes, REPLY_TIMEOUT, Upgrade, secret_setting};
+use test_support::upgrade::{Nodes, Upgrade, secret_setting};
 use test_support::wait::{wait_for, wait_for_async};
 use tokio::task::JoinHandle;
 
@@ -171,14 +171,11 @@ impl Nodes for Loaded<'_> {
             || self.nodes.metric(peer - 1, "etcd_server_has_leader") == Some(1)
     }
 
-    fn is_serving(&self, node: usize) -> bool {
+    fn is_serving(&self, node: usize, timeout: Duration) -> bool {
         let body = json!({ "key": base64("probe") }).to_string();
         ["range", "put"].into_iter().any(|call| {
             let head = format!("POST /v3/kv/{call} HTTP/1.0");
-            matches!(
-                try_http(self.nodes.clients[node - 1], &head, &body, REPLY_TIMEOUT),
-                Ok((200, _))
-            )
+            matches!(try_http(self.nodes.clients[node - 1], &head, &body, timeout), Ok((200, _)))
         })
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use test_support::process::run;
 use test_support::release;
 use test_support::resp::{Connection, Reply, ask, connect, text};
-use test_support::upgrade::{Nodes, REPLY_TIMEOUT, Upgrade, secret_setting};
+use test_support::upgrade::{Nodes, Upgrade, secret_setting};
 use test_support::wait::wait_for;
 
 use crate::support::background::Background;
@@ -244,9 +244,9 @@ impl Nodes for Loaded {
     }
 
     /// The standalone port serves a key whichever node leads it.
-    fn is_serving(&self, node: usize) -> bool {
+    fn is_serving(&self, node: usize, timeout: Duration) -> bool {
         [&["GET", "probe"][..], &["SET", "probe", "1"]].into_iter().any(|words| {
-            let connection = Connection::open(self.cluster.standalone_addr(node), REPLY_TIMEOUT);
+            let connection = Connection::open(self.cluster.standalone_addr(node), timeout);
             connection.and_then(|mut it| it.call(words)).is_ok_and(|it| it.error_code().is_none())
         })
     }

@@ -12,7 +12,7 @@ use std::{fs, thread};
 
 use tempfile::TempDir;
 use test_support::ports::port_with;
-use test_support::upgrade::{Nodes, REPLY_TIMEOUT, Upgrade};
+use test_support::upgrade::{Nodes, Upgrade};
 use test_support::wait::wait_for;
 
 use crate::node::{PROGRAM, curl, run};
@@ -98,8 +98,8 @@ impl Nodes for Cluster {
         page.lines().any(|line| line.starts_with("range_store_peer_up{") && line.ends_with(&sample))
     }
 
-    fn is_serving(&self, node: usize) -> bool {
-        let seconds = REPLY_TIMEOUT.as_secs_f64().to_string();
+    fn is_serving(&self, node: usize, timeout: Duration) -> bool {
+        let seconds = timeout.as_secs_f64().to_string();
         let read = curl(&self.url(node, "/v1/read/probe"), &["--max-time", &seconds]);
         let put = ["--max-time", &seconds, "-d", r#"{"put": "1"}"#];
         read.0 == 200 || curl(&self.url(node, "/v1/write/probe"), &put).0 == 200
