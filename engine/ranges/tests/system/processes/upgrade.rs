@@ -32,12 +32,15 @@ impl Run {
         }
     }
 
-    /// Has node 3 use a closure, a snapshot, a timer and a waiting command.
-    fn assert_all_calls_work(&self) {
-        let mut connection = Connection::open(self.cluster.addresses()[2]);
-        let requests = ["transfer ~a ~b 0", "sum ~a ~c", "expire ~d 1", "await ~a 0 0"];
-        let replies = ["~a 0 ~b 0", "keys 2 sum 0", "", ""];
-        assert_eq!(requests.map(|it| connection.call(it)), replies.map(|it| Ok(it.into())));
+    fn call_node_3(&self, request: &str) -> Result<Vec<u8>, String> {
+        Connection::open(self.cluster.addresses()[2]).call(request)
+    }
+
+    /// Uses a closure, a snapshot and a waiting command.
+    fn assert_calls_work(&self) {
+        let requests = ["transfer ~a ~b 0", "sum ~a ~c", "await ~a 0 0"];
+        let replies = ["~a 0 ~b 0", "keys 2 sum 0", ""];
+        assert_eq!(requests.map(|it| self.call_node_3(it)), replies.map(|it| Ok(it.into())));
     }
 
     /// Splits and merges a range, and compares the replicas.
@@ -66,15 +69,20 @@ fn a_cluster_is_upgraded_node_by_node_under_load() {
 
     run.replace(3, None);
     run.replace(2, None);
-    run.assert_all_calls_work();
+    run.assert_calls_work();
     if old.is_some() {
+        // This command needs version 2 of the service.
+        let refusal = run.call_node_3("expire ~d 1").unwrap_err();
+        assert!(refusal.starts_with("error") && refusal.contains("upgrade"), "{refusal}");
         // Without a cluster secret, a node can be rolled back.
         run.replace(3, old);
         run.replace(3, None);
     }
     run.replace(1, None);
     assert_eq!(run.cluster.admin("repair-ids").unwrap(), b"0");
-    run.assert_all_calls_work();
+    run.assert_calls_work();
+    assert_eq!(run.call_node_3("expire ~d 1"), Ok(Vec::new()));
+    run.exercise();
     run.workload.stop(run.cluster.addresses()[0]);
     assert!(run.workload.take_samples().iter().all(|sample| sample.error.is_none()));
     println!("{:?}", run.workload.assert_strictly_serializable());
