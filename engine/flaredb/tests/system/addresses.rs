@@ -19,7 +19,8 @@ fn start(site: &mut Site, node: usize, hosts: &[String], client: Option<&str>, m
     let settings = format!(
         "node = {node}\nnodes = [{nodes}]\ncores = 2\ngroups = 4\npin = false\n\
          log_sync = 'dsync'\nsegment_bytes = '1MB'\npassword = 'secret'\n\
-         initial_autopilot = false\ncluster_secret_file = {SECRET_FILE:?}\n{more}"
+         on_wal_corruption = 'fail'\ninitial_autopilot = false\n\
+         cluster_secret_file = {SECRET_FILE:?}\n{more}"
     );
     site.start(node, &settings);
 }
