@@ -199,7 +199,7 @@ Examples:
   flaredb selftest net 10.0.0.1:7000 10.0.0.2:7000
   flaredb selftest net --cacert ca.pem 10.0.0.1:7000   Connect with TLS")]
     Selftest(SelftestOptions),
-    /// Generate a secret, certificates, completions, or files for systemd, Kubernetes and monitoring
+    /// Generate secrets, certificates, completions, or files for systemd, Kubernetes and monitoring
     #[command(
         subcommand,
         after_help = "Examples:
