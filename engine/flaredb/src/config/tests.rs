@@ -1,7 +1,5 @@
 //! Tests of configuration parsing, precedence and validation.
 
-use std::path::Path;
-
 use super::*;
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
@@ -130,7 +128,7 @@ fn the_standalone_address_comes_from_any_source() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("node.toml");
     let read = |line: &str| {
-        let example = std::fs::read_to_string(EXAMPLE).unwrap();
+        let example = std::fs::read_to_string(example()).unwrap();
         std::fs::write(&path, format!("\n{line}\n{example}")).unwrap();
         Sources::from_file(&path).map_err(|error| error.to_string())
     };
@@ -304,7 +302,7 @@ fn the_public_types_are_views_of_the_table() {
     assert!(environment("FLAREDB_NODES", "1=db-1.test:1/db-1.test:2").is_err());
 
     let mut config = Config::merge(&file(), &none, &none).unwrap();
-    assert_eq!(Config::new(Sources::from_file(Path::new(EXAMPLE)).unwrap()).unwrap(), config);
+    assert_eq!(Config::new(Sources::from_file(example().path()).unwrap()).unwrap(), config);
     config.zone = Some("a".into());
     assert!(config.describe().contains("zone                 default        a\n"));
 }

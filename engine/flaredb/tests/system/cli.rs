@@ -82,9 +82,9 @@ fn shipped_files_leave_read_leases_off() {
 fn manifests_follow_the_sizing_rules() {
     for (flags, lines, warning) in [
         ("", ["cores = 2", "\"1638MiB\"", "storage: 32768Mi"], None),
-        ("--memory 64GiB", ["cores = 2", "\"26214MiB\"", "storage: 138240Mi"], None),
+        ("--memory 64GiB", ["cores = 2", "\"26214MiB\"", "storage: 217088Mi"], None),
         ("--memory 1GiB --cpus 8", ["cores = 3", "\"146MiB\"", "cpu: 8"], Some("raise --memory")),
-        ("--storage 4GiB", ["cores = 2", "\"1638MiB\"", "storage: 4096Mi"], Some("needs 11GiB")),
+        ("--storage 4GiB", ["cores = 2", "\"1638MiB\"", "storage: 4096Mi"], Some("needs 16GiB")),
     ] {
         let line = format!("generate kubernetes --image flaredb {flags}");
         let Output { stdout, stderr, .. } = flaredb(&Vec::from_iter(line.split_whitespace()));

@@ -48,7 +48,7 @@ fn a_destructive_command_leaves_one_line_with_its_user_and_client() {
         let (log, end) = (cluster.process(1).output(), format!(" user=\"u\" client={own} db=0"));
         let logged = log.lines().filter_map(|it| it.split_once("command=")?.1.strip_suffix(&end));
         let expected =
-            direct.iter().chain(&["ACL SETUSER v", "SCRIPT FLUSH SYNC", "FLUSHALL SYNC"]);
+            direct.iter().chain(&["ACL SETUSER v", "FLUSHALL SYNC", "SCRIPT FLUSH SYNC"]);
         assert_eq!(Vec::from_iter(logged), Vec::from_iter(expected.map(|it| format!("{it:?}"))));
         assert!(!log.contains("-secret"));
     }

@@ -27,7 +27,7 @@ fn the_documented_tenant_sees_no_name_of_another() {
     let in_slot = format!("CLUSTER GETKEYSINSLOT {slot} 10");
     let listings = ["KEYS *", "SCAN 0", "RANDOMKEY", &in_slot, "PUBSUB CHANNELS"];
     let others = ["PUBSUB SHARDCHANNELS", "SLOWLOG GET", "HOTKEYS GET", "MONITOR", "DBSIZE"];
-    let scripts = ["EVAL return(redis.call('scan',0)) 0", "EVAL return(redis.call('randomkey')) 0"];
+    let scripts = ["EVAL return(redis.call('scan',0)) 0", "EVAL return(redis.call('keys','*')) 0"];
     for port in [cluster.client(1), cluster.standalone_addr(1)] {
         let mut shop = log_in(port, "shop");
         assert_eq!(shop.retry(&["SET", "shop:cart", "v"]), text("OK"));
