@@ -71,8 +71,7 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
         return Err(CommandError::ABORTED);
     }
     if is_local {
-        run_locally(call, steps);
-        return Ok(Action::Replied);
+        return run_locally(call, steps);
     }
     if steps.iter().any(Queued::uses_keyspace) {
         call.check_evaluation()?;
@@ -97,16 +96,25 @@ fn exec(call: &mut Call<'_>) -> CommandResult {
     Ok(Action::Slot(span.slot().unwrap_or(0), Op::Write(entry)))
 }
 
-/// Runs a transaction that needs no group. Nothing is logged.
-fn run_locally(call: &mut Call<'_>, queued: Vec<Queued>) {
+/// Runs a transaction that needs no group. Nothing is logged. Replies that are too long fail it as
+/// a whole only if none of its commands has an effect.
+fn run_locally(call: &mut Call<'_>, queued: Vec<Queued>) -> CommandResult {
+    let has_effect =
+        queued.iter().any(|step| matches!(step, Queued::Command(it, _) if it.has_local_effect()));
+    let (database, start) = (call.session.database(), call.out.len());
     call.writer().array(queued.len());
     let mut limit = LocalReplies::default();
     for step in queued {
-        if let Queued::Command(spec, args) = step {
-            let resp = reply(call, spec, args.args());
-            call.out.extend(limit.fit(resp, call.session.version));
+        let Queued::Command(spec, args) = step else { continue };
+        let resp = reply(call, spec, args.args());
+        if !has_effect && !limit.has_room_for(&resp) {
+            call.out.truncate(start);
+            call.session.select(database);
+            return Err(CommandError::LONG_LOCAL_REPLIES);
         }
+        call.out.extend(limit.fit(resp, call.session.version));
     }
+    Ok(Action::Replied)
 }
 
 /// Encodes the steps for the log. Connection and server commands without an effect run now, and
@@ -149,9 +157,13 @@ fn encode_steps(
 pub(super) struct LocalReplies(usize);
 
 impl LocalReplies {
+    fn has_room_for(&self, resp: &[u8]) -> bool {
+        self.0 + resp.len() <= LOCAL_REPLY_BYTES_MAX
+    }
+
     /// Returns `resp`, or an error in its place if it would exceed the limit.
     pub(super) fn fit(&mut self, mut resp: Vec<u8>, version: Version) -> Vec<u8> {
-        if self.0 + resp.len() > LOCAL_REPLY_BYTES_MAX {
+        if !self.has_room_for(&resp) {
             resp = Vec::new();
             Writer::new(&mut resp, version).error_bytes(CommandError::LOCAL_REPLY_DROPPED.text());
         }

@@ -153,13 +153,6 @@ fn compare(standalone: bool, resp3: bool, seed: u64) {
             "EXEC" => tester.check_batch(name, &queued, [&ours, &theirs]),
             _ => tester.check(&command, &ours, &theirs),
         }
-        // Unlike Redis, FlareDB runs connection commands even if a watched key has changed.
-        if name == "EXEC" && ours.kind() == b'_' {
-            let [_, redis] = tester.servers();
-            for step in queued.iter().filter(|step| step.starts_with(&words("CLIENT SETNAME"))) {
-                redis.call(step);
-            }
-        }
         match name {
             "MULTI" => in_multi = true,
             "EXEC" | "DISCARD" | "RESET" => (queued, in_multi) = (Vec::new(), false),
