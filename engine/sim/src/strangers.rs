@@ -1,6 +1,6 @@
 //! The stranger scenario: a node of another cluster with the same cluster ID takes over the address
 //! of a node that is down. That happens at any time, also before the first start. Half of the
-//! clusters begin on a release without cluster UUIDs, and are later stopped and upgraded as a whole.
+//! clusters begin on a release without cluster UUIDs, and are later upgraded as a whole.
 //!
 //! Copies of the cluster's own nodes also come at any time, and so do emptied founders.
 //!

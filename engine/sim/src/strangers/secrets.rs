@@ -1,5 +1,5 @@
 //! A cluster gets a secret and then rotates it, each by rolling restarts. Meanwhile an operator
-//! sometimes starts a node without it.
+//! sometimes starts a node without it, or with a wrong one.
 
 use net::identity::{AuthenticatedPeers, ClusterIdentity, PlaintextPlant, Settings};
 use net::{Channel, PlaintextPolicy};
@@ -13,29 +13,31 @@ use crate::rng::Rng;
 
 /// The secrets that each node has in turn: none, the old one, both, and the new one.
 const STAGES: [Secrets; 4] = [Secrets::NONE, Secrets(0b01), Secrets(0b11), Secrets(0b10)];
+/// No other node has this secret.
+const WRONG: Secrets = Secrets(0b100);
 const POLICY: PlaintextPolicy = PlaintextPolicy::UntilAuthenticated;
 
 pub(super) struct Rollout {
     /// The index into [`STAGES`] of each node. No two differ by more than one.
     stages: Vec<usize>,
-    /// A node that runs without its secrets.
-    forgetful: Option<usize>,
+    /// A node that runs without its secrets, or with [`WRONG`] if it has none yet.
+    misconfigured: Option<usize>,
 }
 
 impl Rollout {
     /// Some clusters have a secret from their first start with the current release.
     pub(super) fn new(nodes: usize, rng: &mut Rng) -> Self {
-        Self { stages: vec![rng.one_in(5).into(); nodes], forgetful: None }
+        Self { stages: vec![rng.one_in(5).into(); nodes], misconfigured: None }
     }
 
     /// Changes the secrets of at most one node, and returns it.
     fn advance(&mut self, rng: &mut Rng) -> Option<usize> {
-        if let Some(node) = self.forgetful.take() {
+        if let Some(node) = self.misconfigured.take() {
             return Some(node);
         }
         let node = rng.index(self.stages.len());
-        if self.stages[node] > 0 && rng.one_in(4) {
-            self.forgetful = Some(node);
+        if rng.one_in(4) {
+            self.misconfigured = Some(node);
             return Some(node);
         }
         let order = (node..self.stages.len()).chain(0..node);
@@ -80,8 +82,14 @@ impl IdentityFiles {
 impl Strangers {
     /// Returns the secrets with which `node` starts.
     pub(super) fn secrets_of(&self, node: usize) -> Secrets {
-        let rollout = self.rollout.as_ref().filter(|it| it.forgetful != Some(node));
-        rollout.filter(|_| self.is_upgraded).map_or(Secrets::NONE, |it| STAGES[it.stages[node]])
+        let Some(rollout) = self.rollout.as_ref().filter(|_| self.is_upgraded) else {
+            return Secrets::NONE;
+        };
+        match (rollout.misconfigured == Some(node), rollout.stages[node]) {
+            (true, 0) => WRONG,
+            (true, _) => Secrets::NONE,
+            (false, stage) => STAGES[stage],
+        }
     }
 }
 
@@ -100,9 +108,9 @@ impl Cluster {
     pub(super) fn complete_rollout(&mut self) {
         let Some(Strangers { rollout: Some(rollout), .. }) = &mut self.strangers else { return };
         let latest = rollout.stages.iter().copied().fold(1, usize::max);
-        let (forgetful, mut changed) = (rollout.forgetful.take(), Vec::new());
+        let (misconfigured, mut changed) = (rollout.misconfigured.take(), Vec::new());
         for (node, stage) in rollout.stages.iter_mut().enumerate() {
-            if std::mem::replace(stage, latest) != latest || forgetful == Some(node) {
+            if std::mem::replace(stage, latest) != latest || misconfigured == Some(node) {
                 changed.push(node);
             }
         }
