@@ -212,13 +212,22 @@ impl fmt::Debug for Tls {
 ///
 /// Client certificates are required only if a CA is configured.
 #[derive(Clone)]
-pub struct ClientTls(Current<ServerConfig>);
+pub struct ClientTls {
+    config: Current<ServerConfig>,
+    has_ca: bool,
+}
 
 impl ClientTls {
+    /// Returns whether a client needs a certificate from a configured CA.
+    #[must_use]
+    pub fn requires_certificate(&self) -> bool {
+        self.has_ca
+    }
+
     /// Returns when the certificate in use expires, or its CA if `ca` has that.
     #[must_use]
     pub fn expires_at(&self) -> Option<SystemTime> {
-        self.0.expires_at()
+        self.config.expires_at()
     }
 
     /// Returns the TLS state for an incoming client connection.
@@ -226,7 +235,7 @@ impl ClientTls {
     /// # Errors
     /// [`TlsError::Refused`] if the system random source fails.
     pub fn accept(&self) -> Result<Secure, TlsError> {
-        let connection = ServerConnection::new(self.0.get()).map_err(TlsError::Refused)?;
+        let connection = ServerConnection::new(self.config.get()).map_err(TlsError::Refused)?;
         Ok(Secure::new(connection.into(), Arc::from("")))
     }
 }

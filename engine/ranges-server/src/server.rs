@@ -57,11 +57,10 @@ impl<S: Service> Server<S> {
                 Role::Operator => options.operator_token(token),
             };
         }
-        let mut tls = None;
-        if let Some(files) = settings.client_tls() {
-            let failed = |error| format!("[client_tls]: {error}");
-            options = options.tls_files(&files).map_err(failed)?;
-            tls = Some(files.load().map_err(failed)?);
+        let tls = settings.client_tls().map(|files| files.load()).transpose();
+        let tls = tls.map_err(|error| format!("[client_tls]: {error}"))?;
+        if let Some(tls) = &tls {
+            options = options.tls(tls.clone());
         }
         let listener = engine::bind_listener(http_address)?;
 

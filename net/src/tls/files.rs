@@ -119,7 +119,10 @@ impl ClientTlsFiles {
             let in_use = in_use.map(|pem| Chain::from_pem(&pem.cert)).transpose()?;
             Chain::from_pem(&pem.cert)?.check_for_clients(in_use.as_ref(), pem.ca.as_deref(), now)
         };
-        Ok(ClientTls(Current::of_files(self.clone(), build, check)?))
+        Ok(ClientTls {
+            config: Current::of_files(self.clone(), build, check)?,
+            has_ca: self.ca.is_some(),
+        })
     }
 
     fn read(&self) -> Result<Pem, TlsError> {
@@ -137,7 +140,7 @@ impl ClientTls {
     /// each new connection to pick up reloads.
     #[must_use]
     pub fn config(&self) -> Arc<ServerConfig> {
-        self.0.get()
+        self.config.get()
     }
 }
 

@@ -100,7 +100,7 @@ fn a_client_trusts_the_dialed_address_or_a_configured_name() {
     let node = |name: &str| {
         let [cert, key] = ca.sign(&[name]);
         let config = server_config(cert.as_bytes(), key.as_bytes(), None, &TLS13_ONLY).unwrap();
-        ClientTls(Current::new(config, None))
+        ClientTls { config: Current::new(config, None), has_ca: false }
     };
     let (by_address, by_name) = (node("10.0.0.2"), node("node-2.example"));
     let reaches = |names: &[&str], authority: &Authority, node: &ClientTls| {
@@ -204,7 +204,8 @@ fn a_self_signed_certificate_is_its_own_ca_until_it_expires() {
         let [cert, key] = Authority::self_signed(&["10.0.0.2"], years);
         let marked = |pem: &str| format!("\u{feff}{pem}").into_bytes();
         let config = server_config(&marked(&cert), &marked(&key), None, &TLS13_ONLY).unwrap();
-        let mut acceptor = ClientTls(Current::new(config, None)).accept().unwrap();
+        let mut acceptor =
+            ClientTls { config: Current::new(config, None), has_ca: false }.accept().unwrap();
         let client = NodeTls::new(&marked(&cert), None, &[]).unwrap();
         let mut dialer = client.dial([10, 0, 0, 2].into()).unwrap();
         exchange((&mut dialer, b"x"), (&mut acceptor, b"y")).map_err(|error| error.to_string())

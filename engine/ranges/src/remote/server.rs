@@ -11,10 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use engine::{
-    ClientTls, ClientTlsFiles, Engine, Secure, ShardHandle, ShardListener, ShardStream, Sleep,
-    TlsError,
-};
+use engine::{ClientTls, Engine, Secure, ShardHandle, ShardListener, ShardStream, Sleep, TlsError};
 use futures_lite::{AsyncRead, AsyncWrite};
 
 use super::access::Trust;
@@ -43,7 +40,7 @@ pub struct ServeOptions {
 }
 
 impl ServeOptions {
-    /// Listens on `address`. Without a [token](Self::token) or a [client CA](Self::tls_files), it
+    /// Listens on `address`. Without a [token](Self::token) or a [client CA](Self::tls), it
     /// serves only clients that connect through loopback.
     ///
     /// The node tells clients this address or, if it is a wildcard, the host of its peer address.
@@ -77,20 +74,11 @@ impl ServeOptions {
         self
     }
 
-    /// Requires TLS. Clients on other machines still need a token.
+    /// Requires TLS. If it has a CA and the node has no token for clients, a certificate from that
+    /// CA admits a client.
     pub fn tls(mut self, tls: ClientTls) -> Self {
-        (self.tls, self.trust.has_client_ca) = (Some(tls), false);
-        self
-    }
-
-    /// Requires TLS with these files. If they have a `ca` and the node has no token for clients, a
-    /// certificate from that CA admits a client.
-    ///
-    /// # Errors
-    /// A file is unreadable or invalid.
-    pub fn tls_files(mut self, files: &ClientTlsFiles) -> Result<Self, TlsError> {
-        (self.tls, self.trust.has_client_ca) = (Some(files.load()?), files.ca.is_some());
-        Ok(self)
+        self.trust.has_client_ca = tls.requires_certificate();
+        Self { tls: Some(tls), ..self }
     }
 
     /// Refuses further connections. Each client has one to every node. Default: 10,000.
