@@ -13,6 +13,8 @@ use crate::load::{Connection, Protocol, Reply, Routing, SLOTS, Target, call};
 use crate::network::Network;
 use crate::process::Server;
 
+const AUTOPILOT_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A group, as a node describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Group {
@@ -42,6 +44,8 @@ pub(super) fn start(cluster: &mut Cluster) -> Result<Target, BenchError> {
         FlaredbMode::Processes(_) => (0..nodes).try_for_each(|node| cluster.start_node(node))?,
     }
     cluster.wait_for_all(is_ready)?;
+    // A suite chooses the groups and their replicas, and they must stay so while it measures.
+    cluster.admin("autopilot off", AUTOPILOT_TIMEOUT)?;
     // A slot can be without a leader again, while the leaders spread over the nodes.
     let first = cluster.client(0);
     loop {
