@@ -238,7 +238,8 @@ pub(crate) fn read_reply(
 
 fn rejected() -> io::Error {
     io::Error::other(
-        "it closed the connection (its cluster, secret or TLS settings differ, or its version is older)",
+        "it closed the connection (its cluster, secret or TLS settings differ, or its version is \
+         older)",
     )
 }
 

@@ -2,8 +2,8 @@
 //!
 //! Peers use mutual TLS 1.3 with the cluster's CA. A certificate identifies a node by a subject
 //! alternative name: `node-3.example` is node 3 in the domain `example`. The dialer requires the
-//! name of the node it dials, and the acceptor that of the node in the hello. A [`ClusterSecret`] stands
-//! for such certificates.
+//! name of the node it dials, and the acceptor that of the node in the hello.
+//! A [`ClusterSecret`] stands for such certificates.
 
 mod client;
 mod explain;

@@ -196,8 +196,8 @@ impl EngineBuilder {
     }
 
     /// Lets nodes join without a call of [`add_node`](crate::ClusterAdmin::add_node). Set it on all
-    /// nodes. The start fails without [`EngineConfig::cluster_secret`] or [`EngineConfig::tls`], and
-    /// with [`EngineConfig::insecure_peers`].
+    /// nodes. The start fails without [`EngineConfig::cluster_secret`] or [`EngineConfig::tls`],
+    /// and with [`EngineConfig::insecure_peers`].
     ///
     /// From its start until it has connected, a node asks the nodes that it knows to add it. A
     /// member does so if the node has the secret or a certificate for its ID, and `locate` returns

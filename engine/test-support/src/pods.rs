@@ -97,8 +97,8 @@ impl Shell {
     }
 }
 
-/// The pods of one StatefulSet, by ordinal. They are killed on drop. FlareDB's passwords are `secret`,
-/// and the tokens are in the files of the Secret.
+/// The pods of one StatefulSet, by ordinal. They are killed on drop. FlareDB's passwords are
+/// `secret`, and the tokens are in the files of the Secret.
 pub struct Pods {
     /// Each process with its IP address. Dropped before the directory.
     running: BTreeMap<usize, (Process, String)>,

@@ -124,6 +124,11 @@ impl ClusterIdentity {
         self.update(|verifier| verifier.set_members(members.into_iter().collect()));
     }
 
+    /// Sets further members, which take no part in choosing the UUID.
+    pub fn set_learners(&self, learners: Vec<NodeId>) {
+        self.lock().set_learners(learners);
+    }
+
     /// Reports that a peer has connected, or that its connection has closed.
     pub fn set_connected(&self, node: NodeId, is_connected: bool) {
         self.update(|verifier| verifier.set_connected(node, is_connected));

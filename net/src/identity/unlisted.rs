@@ -16,7 +16,7 @@ use super::verifier::UNLISTED_WAIT;
 use crate::blocking::BlockingStream;
 use crate::inquiry::receive;
 use crate::session::read_hello;
-use crate::tls::Tls;
+use crate::tls::{PlaintextPolicy, Secure, Tls};
 
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(10);
 /// The time for the exchange with one caller.
@@ -55,7 +55,14 @@ fn exchange(
     socket: TcpStream,
     tls: Option<&Tls>,
 ) -> io::Result<Credentials> {
-    let secure = tls.map(Tls::accept).transpose().map_err(io::Error::other)?;
+    // The members may be about to get the secret. A caller can only keep this node from starting.
+    let mut first = [0];
+    socket.set_read_timeout(Some(EXCHANGE_TIMEOUT))?;
+    socket.peek(&mut first)?;
+    let needs_tls = |tls: &&Tls| {
+        first == [Secure::FIRST_BYTE] || tls.plaintext_policy() == PlaintextPolicy::Never
+    };
+    let secure = tls.filter(needs_tls).map(Tls::accept).transpose().map_err(io::Error::other)?;
     let mut stream = BlockingStream::new(socket, secure, EXCHANGE_TIMEOUT)?;
     let (until, mut input) = (Instant::now() + EXCHANGE_TIMEOUT, BytesMut::new());
     let mut has_hello = false;

@@ -99,6 +99,17 @@ fn a_new_cluster_and_required_tls_admit_nobody_in_plaintext() {
 }
 
 #[test]
+fn a_removed_node_is_refused_and_a_learner_is_not() {
+    let [one, two, _] = cluster(10);
+    let upgraded = two.with_secret(20);
+    upgraded.identity.set_members([2, 3].map(NodeId));
+    assert_eq!(upgraded.verdict_on(&one), Err(HandshakeError::Unauthenticated));
+    upgraded.identity.set_learners(vec![NodeId(1)]);
+    assert_eq!(upgraded.dial(&one), OK);
+    assert_eq!(upgraded.identity.plaintext_members(), [NodeId(3), NodeId(1)]);
+}
+
+#[test]
 fn a_join_request_needs_the_secret() {
     let [one, two, _] = cluster(10);
     let accept = |channel| {

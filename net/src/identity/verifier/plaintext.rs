@@ -4,7 +4,7 @@
 //! A node that has the secret must still connect to the members that have not been restarted. They
 //! can prove nothing, so it admits a peer in plaintext only if all of these hold:
 //!
-//! - It has met that node before, and has never seen it with the secret.
+//! - The peer is a member. This node has met it before, and has never seen it with the secret.
 //! - The peer remembers a run of this node, which an empty directory does not.
 //! - The peer answers at the address that this node knows for it, so that nobody can take the place
 //!   of a member that is down from elsewhere.
@@ -31,11 +31,13 @@ pub(super) struct Authentication {
     stored: AuthenticatedPeers,
     /// The last attempt to store `seen` has failed. A node must connect on a full disk too.
     cannot_store: bool,
+    /// The members that the host does not list as such, because they do not vote.
+    learners: Vec<NodeId>,
 }
 
 impl Authentication {
     pub(super) fn new(policy: PlaintextPolicy, stored: AuthenticatedPeers) -> Self {
-        Self { policy, seen: stored.clone(), stored, cannot_store: false }
+        Self { policy, seen: stored.clone(), stored, cannot_store: false, learners: Vec::new() }
     }
 }
 
@@ -45,7 +47,8 @@ impl Verifier {
         self.authentication.as_ref().is_none_or(|it| match it.policy {
             PlaintextPolicy::Never => false,
             PlaintextPolicy::UntilAuthenticated => {
-                self.history.seen(node) > 0
+                (self.members.contains(&node) || it.learners.contains(&node))
+                    && self.history.seen(node) > 0
                     && (!it.seen.contains(node) || self.has_plant(PlaintextPlant::RecordIgnored))
             }
             PlaintextPolicy::Anyone => true,
@@ -54,7 +57,15 @@ impl Verifier {
 
     /// Returns the other members that may try to connect in plaintext.
     pub(in crate::identity) fn plaintext_members(&self) -> Vec<NodeId> {
-        Vec::from_iter(self.other_members().into_iter().filter(|it| self.admits_plaintext(*it)))
+        let learners = self.authentication.iter().flat_map(|it| it.learners.iter().copied());
+        let all = self.other_members().into_iter().chain(learners);
+        Vec::from_iter(all.filter(|node| self.admits_plaintext(*node)))
+    }
+
+    pub(in crate::identity) fn set_learners(&mut self, learners: Vec<NodeId>) {
+        if let Some(authentication) = &mut self.authentication {
+            authentication.learners = learners;
+        }
     }
 
     /// Whether this node authenticates its peers, and cannot do so on this channel.

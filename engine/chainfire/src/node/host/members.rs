@@ -30,7 +30,9 @@ impl<M: StateMachine> Host<M> {
     }
 
     pub(super) fn publish_members(&mut self) {
-        let voters = &self.replica.core().conf().voters;
+        let ConfState { voters, voters_outgoing, learners, .. } = self.replica.core().conf();
+        let others = voters_outgoing.iter().filter(|id| !voters.contains(id)).chain(learners);
+        self.cluster.identity().set_learners(others.copied().collect());
         // A joining node has no configuration until it is added.
         let voters = match voters.is_empty() {
             true => self.config.members.keys().copied().collect(),
