@@ -26,7 +26,7 @@ impl BackupNames {
     /// # Errors
     /// The OS error.
     pub fn create_directory(&self) -> io::Result<()> {
-        DirBuilder::new().recursive(true).mode(0o750).create(&self.directory)
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)
     }
 
     /// Returns the path of a backup that is taken at `time`.

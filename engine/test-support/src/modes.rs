@@ -64,8 +64,7 @@ pub fn assert_data_is_private(data: &Path, mut run_node: impl FnMut()) {
         fs::set_permissions(data, Permissions::from_mode(0o2775)).unwrap();
         run_node();
         assert_eq!(data.metadata().unwrap().mode() & 0o7777, 0o2775);
-        // The node's own address is no secret.
-        assert_eq!(Vec::from_iter(open_entries(data).filter(|name| name != "ADDRESS")), [""; 0]);
+        assert_eq!(Vec::from_iter(open_entries(data)), [""; 0]);
     }
 }
 

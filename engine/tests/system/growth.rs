@@ -72,10 +72,10 @@ fn a_single_founder_that_lost_its_disk_founds_no_second_cluster() {
     wait_for("the founder is down", || !second.view().is_connected(NodeId(1)));
     // It may also return as the first node that has a secret.
     for cluster_secret in [None, engine::ClusterSecret::new(&"0123456789".repeat(4)).ok()] {
-    let config = EngineConfig { cluster_secret, ..config(1, 1, &all, empty.path()) };
-    let error = builder(config).start().unwrap_err();
-    assert!(matches!(error, StartError::Config(_)), "{error}");
-    assert!(error.to_string().contains("a running cluster remembers this node"), "{error}");
+        let config = EngineConfig { cluster_secret, ..config(1, 1, &all, empty.path()) };
+        let error = builder(config).start().unwrap_err();
+        assert!(matches!(error, StartError::Config(_)), "{error}");
+        assert!(error.to_string().contains("a running cluster remembers this node"), "{error}");
     }
 }
 

@@ -3,7 +3,9 @@
 //! To its peers, a copy at a new address looks like a node that has moved. They would accept it,
 //! and refuse the original from then on. Only the former address can tell the two cases apart.
 
+use std::io::Write as _;
 use std::net::SocketAddr;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -87,8 +89,11 @@ impl AddressFile {
     pub fn update(self) {
         if self.stored != Some(self.current) {
             let path = self.data.join(Self::NAME);
-            let written = fs::write(&path, format!("{}\n", self.current));
-            if let Err(error) = written.and_then(|()| fs::File::open(&path)?.sync_all()) {
+            let mut options = fs::File::options();
+            let file = options.write(true).create(true).truncate(true).mode(0o600).open(path);
+            let line = format!("{}\n", self.current);
+            let write = |mut file: fs::File| file.write_all(line.as_bytes()).and(file.sync_all());
+            if let Err(error) = file.and_then(write) {
                 tracing::warn!(%error, "failed to write {}", Self::NAME);
             }
         }

@@ -140,7 +140,7 @@ fn quarantine(data: &Path, identity: &mut Identity) -> io::Result<PathBuf> {
     identity::mark_log_lost(data, identity)?;
     let parent = data.join("quarantine");
     let target = parent.join(identity.incarnation.to_string());
-    fs::create_dir_all(&target)?;
+    wal::private::create_dir(&target)?;
     identity::write(&target, identity)?;
     File::open(&parent)?.sync_all()?;
     // Snapshots without a WAL are a valid state; the reverse is not.

@@ -85,7 +85,7 @@ pub(crate) struct SnapshotDir {
 
 impl SnapshotDir {
     pub(crate) fn open(path: PathBuf, group: GroupId) -> io::Result<Self> {
-        fs::create_dir_all(&path)?;
+        wal::private::create_dir(&path)?;
         for entry in fs::read_dir(&path)? {
             let path = entry?.path();
             if path.extension().is_some_and(|ending| ending == TEMP_EXTENSION) {

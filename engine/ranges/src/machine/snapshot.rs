@@ -3,9 +3,9 @@
 //! An export ends with an error unless its items have the replica's sums. So a database that
 //! returns wrong items passes them on to no other replica, and to no backup.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::{fs, io};
 
 use engine::procedure::{LocalFiles, write_snapshot};
 use engine::{DiskStore, Index, LogId, MachineResult, SnapshotChunks, Term};
@@ -79,7 +79,7 @@ pub(super) fn export(machine: &Machine) -> io::Result<SnapshotChunks> {
 /// Saves a diverged replica as a snapshot file in `dir`, unless an earlier one of its range is
 /// there or it would take a quarter of the free space.
 pub(super) fn save_diverged(machine: &Machine, dir: &Path) -> MachineResult {
-    fs::create_dir_all(dir)?;
+    wal::private::create_dir(dir)?;
     let path = dir.join(format!("range-{}.snapshot", machine.group.number()));
     let disk = rustix::fs::statvfs(dir)?;
     let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);

@@ -159,5 +159,5 @@ pub(super) fn lock_directory(files: &dyn Files, dir: &Path) -> io::Result<()> {
     if !files.create_dir(dir)? {
         return Err(io::Error::other("the directory is not empty; name a new one"));
     }
-    files.create_new(&dir.join(LOCK_FILE), 0o666).map(drop)
+    files.create_new(&dir.join(LOCK_FILE), 0o600).map(drop)
 }

@@ -76,7 +76,7 @@ impl Manifest {
     /// Durably completes the backup. The contents of the other files must be durable.
     pub(super) fn write(&self, files: &dyn Files, dir: &Path) -> io::Result<()> {
         let partial = dir.join(PARTIAL_FILE);
-        files.create(&partial, 0o666)?.write_all(&serde_json::to_vec(self)?)?;
+        files.create(&partial, 0o600)?.write_all(&serde_json::to_vec(self)?)?;
         files.sync(&partial)?;
         files.sync(dir)?;
         files.rename(&partial, &dir.join(FILE))?;
