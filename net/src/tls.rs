@@ -75,8 +75,8 @@ pub enum TlsError {
     },
     /// The peer has none of this node's cluster secrets.
     #[error(
-        "the two nodes share no cluster secret; if the other one is a member, copy this node's \
-         secret to it and restart it"
+        "the two nodes share no cluster secret; if both are members, compare their secrets with \
+         those of the other nodes, correct the one that differs, and restart that node"
     )]
     SecretMismatch,
     /// Both certificates and a cluster secret are configured for peers.

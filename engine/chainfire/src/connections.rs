@@ -73,7 +73,7 @@ pub(crate) async fn serve(
             () = &mut stop => break,
         };
         let accepted = accepted.and_then(|(stream, client)| {
-            Ok((Origin { client, server: stream.local_addr()? }, stream))
+            Ok((Origin { client, server: stream.local_addr()?, may_be_web_page: false }, stream))
         });
         let Ok((origin, stream)) = accepted else {
             sleep(ACCEPT_BACKOFF).await;

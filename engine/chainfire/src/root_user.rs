@@ -70,6 +70,20 @@ async fn replace_root(
     }
     if propose(AuthChange::Enable(true)).await?.is_ok() {
         tracing::warn!("enabled authentication; root has the password in `root_password_file`");
+        let others = node.local(|machine| {
+            let users = machine.store.auth().users().iter();
+            let roots = users.filter(|(name, user)| {
+                *name != ROOT && user.roles().iter().any(|role| role == ROOT)
+            });
+            Vec::from_iter(roots.map(|(name, _)| name.clone()))
+        });
+        let users = others.await?;
+        if !users.is_empty() {
+            tracing::warn!(
+                ?users,
+                "these users also have the role root; delete those that you do not know"
+            );
+        }
     }
     Ok(())
 }

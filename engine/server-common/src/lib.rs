@@ -12,6 +12,7 @@ pub use flaredb_settings::{address, ordinal, text, values};
 pub mod atomic_file;
 pub mod backup_names;
 pub mod backup_pace;
+pub mod browsers;
 #[cfg(feature = "engine")]
 pub mod certs;
 pub mod cgroup;

@@ -23,6 +23,8 @@ pub(super) const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 pub(crate) struct Origin {
     pub(crate) client: SocketAddr,
     pub(crate) server: SocketAddr,
+    /// The request has a host name that another site could have pointed at this machine.
+    pub(crate) may_be_web_page: bool,
 }
 
 impl Origin {
@@ -30,7 +32,7 @@ impl Origin {
     /// machine gets that address too.
     fn is_local(self) -> bool {
         let client = self.client.ip().to_canonical();
-        client.is_loopback() || client == self.server.ip().to_canonical()
+        !self.may_be_web_page && (client.is_loopback() || client == self.server.ip().to_canonical())
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Router {
     /// The caller of requests without a token.
     caller: Caller,
     /// `None` in the listener's router, which serves no request.
-    origin: Option<Origin>,
+    pub(super) origin: Option<Origin>,
 }
 
 /// Adapts a handler function to a bidirectional streaming call.

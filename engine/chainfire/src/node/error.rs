@@ -130,7 +130,7 @@ pub enum StartError {
     #[error(transparent)]
     OpenPeerPort(#[from] net::OpenPeerPort),
     /// The peer TLS files or the cluster secret could not be loaded.
-    #[error("cannot set up peer TLS: {0}")]
+    #[error("cannot load the cluster secret or the peer TLS files: {0}")]
     Tls(TlsError),
     /// The server's `root_password_file` is unreadable, or its password is too short or too long.
     #[error("cannot use root_password_file {path}: {cause}")]

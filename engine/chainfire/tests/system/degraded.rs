@@ -223,10 +223,14 @@ fn start_check_validates_without_starting() {
 #[test]
 fn start_check_warns_about_an_unedited_example() {
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/node.example.toml");
-    let (mut command, data) = (Command::new(PROGRAM), test_support::temp_dir());
-    command.args(["start", "--check", "--config", example, "--data"]).arg(data.path());
-    let printed = String::from_utf8(command.output().unwrap().stderr).unwrap();
-    for warning in ["`example` is a placeholder", "does not require TLS"] {
-        assert!(printed.contains(warning), "{printed}");
-    }
+    let (mut command, dir) = (Command::new(PROGRAM), test_support::temp_dir());
+    let [config, secret, data] = ["node.toml", "secret", "data"].map(|name| dir.path().join(name));
+    let text = std::fs::read_to_string(example).unwrap();
+    let text = text.replace("/etc/chainfire/cluster-secret", secret.to_str().unwrap());
+    std::fs::write(&config, text).unwrap();
+    command.args(["start", "--check", "--config"]).arg(config).arg("--data").arg(data);
+    let mut check = || String::from_utf8(command.output().unwrap().stderr).unwrap();
+    assert!(check().contains("cannot load the cluster secret"), "{}", check());
+    std::fs::write(&secret, "0123456789".repeat(4)).unwrap();
+    assert!(check().contains("`example` is a placeholder"), "{}", check());
 }

@@ -144,6 +144,23 @@ fn insecure_clients_a_client_ca_and_a_root_password_each_open_the_port() {
 }
 
 #[test]
+fn a_web_page_in_a_local_browser_is_no_local_client() {
+    let mut cluster = Cluster::prepare(ChainFire, 1, "");
+    cluster.boot_with(0, std::process::Command::new(PROGRAM));
+    cluster.put(0, "key", "value");
+    let read = |headers: &str| {
+        let head = format!("POST /v3/kv/range HTTP/1.0\r\n{headers}");
+        cluster.post(0, &head, &json!({ "key": base64("key") }))
+    };
+    read("Host: localhost:2379").unwrap();
+    let refusal = read("Host: localhost:2379\r\nOrigin: http://other.example").unwrap_err();
+    assert!(refusal.contains("other sites"), "{refusal}");
+    let refusal =
+        read("Host: other.example:2379\r\nOrigin: http://other.example:2379").unwrap_err();
+    assert!(refusal.contains(REMEDY), "{refusal}");
+}
+
+#[test]
 fn a_short_root_password_is_refused() {
     let mut cluster = Cluster::prepare(ChainFire, 1, "");
     let file = cluster.dir.path().join("root");

@@ -8,7 +8,8 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use ranges::remote::bare::{Denial, Origin, Role, Trust, admit};
-use server_common::http::access::{is_trusted_host, presented_password};
+use server_common::browsers::{is_from_another_site, is_trusted_host};
+use server_common::http::access::presented_password;
 
 use super::error::HttpError;
 
@@ -51,13 +52,6 @@ impl Access {
             Err(denial @ Denial::NotLocal) => Err(HttpError::forbidden(&denial.to_string())),
         }
     }
-}
-
-/// Browsers name the origin of every request that can change anything.
-fn is_from_another_site(headers: &HeaderMap) -> bool {
-    let text = |name| headers.get(name).map(|value: &HeaderValue| value.to_str().unwrap_or("?"));
-    let own = text(header::HOST);
-    text(header::ORIGIN).is_some_and(|origin| origin.split_once("://").map(|it| it.1) != own)
 }
 
 pub(super) async fn guard(

@@ -11,6 +11,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
 use serde::de::DeserializeSeed;
 use serde_json::{Deserializer, json};
+use server_common::browsers::{is_from_another_site, is_trusted_host};
 use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -52,6 +53,14 @@ async fn invoke(
         Ok(request) => request,
         Err(status) => return error_response(&status),
     };
+    if is_from_another_site(&head.headers) {
+        return error_response(&Status::permission_denied(
+            "pages of other sites may not use this server",
+        ));
+    }
+    if let Some(origin) = &mut router.origin {
+        origin.may_be_web_page = !is_trusted_host(&head.headers);
+    }
     for key in TOKEN_KEYS.into_iter().chain([REQUIRE_LEADER]) {
         // etcd's gateway passes on headers with this prefix as gRPC metadata.
         let prefixed = head.headers.get(format!("grpc-metadata-{key}"));

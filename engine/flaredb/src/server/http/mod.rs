@@ -22,7 +22,7 @@ use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
 use engine::{Client, ClusterHealth, GroupId, Metrics, NodeView};
-use server_common::http::access::is_trusted_host;
+use server_common::browsers::is_trusted_host;
 use server_common::http::listener::{HttpPort, Routes, connections_max};
 use server_common::http::readiness::Probes;
 

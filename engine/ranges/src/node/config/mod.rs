@@ -183,7 +183,10 @@ impl Config {
     /// [`StartError::Config`], if the file is unreadable or has no valid secret.
     pub fn read_cluster_secret(&self) -> Result<Option<ClusterSecret>, StartError> {
         let secret = self.cluster_secret_file.as_deref().map(ClusterSecret::from_file).transpose();
-        secret.map_err(|error| StartError::Config(format!("`cluster_secret_file`: {error}")))
+        secret.map_err(|error| {
+            let remedy = "Every node needs a copy of the same file";
+            StartError::Config(format!("`cluster_secret_file`: {error}. {remedy}"))
+        })
     }
 
     fn check_nodes(&self) -> Result<(), String> {
