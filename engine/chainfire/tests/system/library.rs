@@ -3,11 +3,14 @@
 use std::fs;
 use std::time::Duration;
 
-use chainfire::{Bytes, ChangeError, ChangeRefusal, Condition, NodeConfig, NodeId, WriteError};
+use chainfire::{
+    Bytes, ChangeError, ChangeRefusal, Condition, NodeConfig, NodeId, NodeOptions, RaftNode,
+    WriteError,
+};
 use test_support::temp_dir;
 use test_support::wait::wait_for_async;
 
-use crate::support::{config, items, leader, members, start, start_all};
+use crate::support::{List, config, items, leader, members, start, start_all};
 
 #[tokio::test]
 async fn empty_members_form_a_group_only_with_all_others() {
@@ -46,9 +49,13 @@ async fn removal_that_would_lose_the_quorum_is_refused() {
 #[tokio::test]
 async fn small_segments_never_stop_a_follower() {
     let (dir, members) = (temp_dir(), members(3));
-    let sized = |id, segment_bytes| {
+    let sized = async |id, segment_bytes| {
         let command_bytes_max = 1 << 20;
-        start(NodeConfig { segment_bytes, command_bytes_max, ..config(id, &members, dir.path()) })
+        let mut options = NodeOptions::default();
+        options.bootstrap_with_majority = true;
+        let config =
+            NodeConfig { segment_bytes, command_bytes_max, ..config(id, &members, dir.path()) };
+        RaftNode::start_with(config, options, List::default).await.unwrap()
     };
     let nodes = [sized(1, 4 << 20).await, sized(2, 4 << 20).await];
     nodes[0].propose(vec![0; 200_000]).await.unwrap();

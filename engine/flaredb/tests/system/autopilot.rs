@@ -328,18 +328,12 @@ fn a_missing_replica_is_rebuilt_and_no_quorum_is_forced() {
 }
 
 #[test]
-fn it_is_refused_while_a_node_is_unknown_or_runs_an_older_version() {
+fn it_is_refused_while_the_version_of_a_node_is_unknown() {
     let mut cluster = Cluster::prepare("autopilot-old").with_groups(1);
     (1..=2).for_each(|node| cluster.start_node(node));
-    let is_refused = |why: &str| {
-        wait_for("the autopilot is refused", || {
-            let error = cluster.admin(1, "autopilot on").unwrap_err();
-            require(error.contains(why), error)
-        });
-    };
-    is_refused("node 3 is down and its version is unknown");
-
-    let _node = cluster.start_old_version(3);
-    is_refused("node 3 runs an older version that does not support the autopilot");
+    wait_for("the autopilot is refused", || {
+        let error = cluster.admin(1, "autopilot on").unwrap_err();
+        require(error.contains("node 3 is down and its version is unknown"), error)
+    });
     assert_eq!(record(&cluster, 1), Record::default());
 }

@@ -17,7 +17,9 @@ impl Cluster {
             return text;
         }
         let is_remote = self.layout.peers.iter().any(|peer| !peer.ip().is_loopback());
-        if is_remote && !toml.contains("cluster_secret_file") && !toml.contains("insecure_peers") {
+        let keys = ["cluster_secret_file", "insecure_peers", "tls ", "[tls]"];
+        let is_decided = toml.lines().any(|line| keys.iter().any(|key| line.starts_with(key)));
+        if is_remote && !is_decided {
             text += &format!("cluster_secret_file = {SECRET_FILE:?}\n");
         }
         for (key, value) in MANUAL {

@@ -59,19 +59,13 @@ fn a_new_node_learns_the_version_of_one_that_is_down() {
 }
 
 #[test]
-fn a_downgrade_is_learned_by_a_node_that_missed_it() {
+fn a_node_that_is_downgraded_too_far_is_refused_and_disables_no_command() {
     let mut cluster = prepare("versions-downgrade");
     start_all(&mut cluster, "fail");
-    [1, 3].into_iter().for_each(|node| cluster.kill(node));
-    let older = cluster.start_old_version(3);
-    let is_refused = |cluster: &Cluster, node| {
-        first_reply(cluster, node, &["EXISTS", "a", "b"]).contains("node 3 runs an older version")
-    };
-    wait_for("node 2 meets the older node", || is_refused(&cluster, 2));
-    older.shutdown();
-
-    start(&mut cluster, 1, "fail");
-    wait_for("node 1 hears of it", || is_refused(&cluster, 1));
-    start(&mut cluster, 3, "fail");
-    wait_for("the upgrade lifts the refusal", || !is_refused(&cluster, 1));
+    cluster.kill(3);
+    let _older = cluster.start_old_version(3);
+    for node in [1, 2] {
+        cluster.process(node).wait_for_output("Stop the whole cluster");
+        assert_not_refused_by_version(&cluster, node, &[&MSET, &RPUSH]);
+    }
 }
