@@ -55,7 +55,10 @@ fn an_import_under_writes_and_kills_ends_equal() {
     import.wait_for_output("following 1 of 1 primaries: lag");
     import.kill();
     outputs += &import.output();
+    // The snapshot for the comparison takes a second, so that it spans many rounds of the writer.
+    source.run(&format!("CONFIG SET rdb-key-save-delay {}", 1_000_000 / keys));
     outputs += &target.expect("--cut-over", 1, "writes during the comparison");
+    source.run("CONFIG SET rdb-key-save-delay 0");
     let commands = writer.stop();
     outputs += &target.expect("--cut-over", 0, ", 0 differ");
     let count = target.assert_equal(&[&source]);
