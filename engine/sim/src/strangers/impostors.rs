@@ -6,6 +6,7 @@
 
 use net::Hello;
 use net::identity::{ClusterIdentity, Settings};
+use raft_core::NodeId;
 
 use super::agents::Process;
 use super::foreign::foreign_history;
@@ -47,6 +48,8 @@ impl Cluster {
             false => run.history,
         };
         let identity = ClusterIdentity::new(Settings::new(hello, 0, Vec::new()), state, history);
+        // Without members, it would pass for a whole cluster with a founder that has no secret.
+        identity.set_members((1..=self.plan.nodes as u64).map(NodeId));
         let process =
             Process { hello, identity: Some(identity), secrets: Secrets::NONE, started: self.now };
         let is_at_address = is_empty && !strangers.rng.one_in(3);
