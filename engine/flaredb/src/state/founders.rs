@@ -5,6 +5,7 @@ use engine::{NodeId, NodeView};
 
 use super::{Server, lock};
 
+/// Other releases read it, so it never changes.
 pub(super) const TAG: u8 = 10;
 
 impl Server {

@@ -49,6 +49,7 @@ impl Schedule {
             schedule: Arc::clone(&schedule),
             pace: BackupPace::new(interval),
             due: None,
+            failure: None,
         };
         taker.publish(false);
         let thread = Periodic::start_paced("backup", START_DELAY, move || taker.poll())?;
@@ -66,6 +67,8 @@ struct Taker {
     pace: BackupPace,
     /// While a backup is due: the directory of the last one, and since when this node knows.
     due: Option<(Option<String>, Instant)>,
+    /// The cause, if the last attempt has failed.
+    failure: Option<String>,
 }
 
 impl Taker {
@@ -94,6 +97,7 @@ impl Taker {
     fn take_backup(&mut self) -> Duration {
         self.publish(true);
         let saved = self.directory.save(&self.admin, unix_seconds());
+        self.failure = saved.as_ref().err().map(ToString::to_string);
         self.publish(false);
         match saved {
             Ok(()) => self.pace.after_success(),
@@ -111,6 +115,7 @@ impl Taker {
             newest: self.directory.newest(unix_seconds()),
             takes_turns: self.takes_turns,
             is_running,
+            failure: self.failure.clone(),
         });
     }
 }

@@ -51,6 +51,7 @@ mod tests {
             newest: hours.map(|hours| (Duration::from_hours(hours), String::new())),
             takes_turns: true,
             is_running: false,
+            failure: None,
         };
         ages.map(|(node, hours)| (node, report(hours))).into()
     }

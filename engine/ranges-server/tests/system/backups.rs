@@ -50,3 +50,20 @@ fn the_survivors_back_up_and_every_node_reports_it() {
         assert!(operate(node, "status").unwrap().contains(" s ago, in "));
     }
 }
+
+#[test]
+fn the_status_names_a_node_that_cannot_write_its_backups_until_it_can() {
+    let (dir, port) = (test_support::temp_dir(), port_with(&[100, 200]));
+    let peer = format!("nodes.1 = '127.0.0.1:{}'", port + 100);
+    let text = format!("data = 'data'\nbackup_dir = 'mount/backups'\ncores = 1\n{peer}");
+    fs::write(dir.path().join("node.toml"), text).unwrap();
+    fs::write(dir.path().join("mount"), "").unwrap();
+    let _node = spawn(dir.path(), "start --config node.toml --node 1", "is up");
+    let has_warning = || {
+        let status = run(dir.path(), "status --config node.toml").unwrap_or_else(|printed| printed);
+        status.contains("backup of node 1 has failed: cannot write to ")
+    };
+    wait_for("the warning", has_warning);
+    fs::remove_file(dir.path().join("mount")).unwrap();
+    wait_for("the end of the warning", || !has_warning());
+}

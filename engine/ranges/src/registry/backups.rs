@@ -19,6 +19,8 @@ pub struct BackupReport {
     pub takes_turns: bool,
     /// Whether it is writing one.
     pub is_running: bool,
+    /// The cause, if its last attempt has failed.
+    pub failure: Option<String>,
 }
 
 /// The latest report of this node, with the time at which it was made.
@@ -48,8 +50,14 @@ mod tests {
     #[test]
     fn the_query_and_its_reply_are_stable() {
         let (interval, newest) = (Duration::from_secs(9), Some((Duration::new(5, 6), "d".into())));
-        let report = BackupReport { interval, newest, takes_turns: true, is_running: false };
+        let report = BackupReport {
+            interval,
+            newest,
+            takes_turns: true,
+            is_running: false,
+            failure: Some("f".into()),
+        };
         assert_eq!(wire::encode(&Query::Backups), [27]);
-        assert_eq!(wire::encode(&Some(report)), b"\x01\x09\x00\x01\x05\x06\x01d\x01\x00");
+        assert_eq!(wire::encode(&Some(report)), b"\x01\x09\x00\x01\x05\x06\x01d\x01\x00\x01\x01f");
     }
 }

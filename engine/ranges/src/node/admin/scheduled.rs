@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use engine::procedure::{Request, Transport as _};
+use flaredb_settings::text::printable;
 use serde::{Deserialize, Serialize};
 
 use super::Admin;
@@ -63,8 +64,18 @@ impl Admin {
     }
 }
 
+/// Returns a warning if there is no recent backup, and one for each node whose own have failed. The
+/// others take such a node's turns, so it may be the survivor without a backup.
+pub(super) fn warnings(reports: &BTreeMap<u64, BackupReport>) -> impl Iterator<Item = String> {
+    let failures = reports.iter().filter_map(|(node, report)| {
+        let cause = printable(report.failure.as_ref()?);
+        Some(format!("the last scheduled backup of node {node} has failed: {cause}"))
+    });
+    overdue_warning(reports).into_iter().chain(failures)
+}
+
 /// Returns a warning if backups are scheduled, and there is no recent one.
-pub(super) fn warning(reports: &BTreeMap<u64, BackupReport>) -> Option<String> {
+fn overdue_warning(reports: &BTreeMap<u64, BackupReport>) -> Option<String> {
     let interval = reports.values().map(|report| report.interval).min()?.as_secs();
     let fault = match LastBackup::of(reports).map(|last| last.age_seconds) {
         None => "no running node has a scheduled backup".to_owned(),

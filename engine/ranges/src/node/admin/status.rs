@@ -156,7 +156,7 @@ impl Admin {
             true => vec![self.forming_warning(&down)],
             false => self.warnings(&down, &ranges, record.as_ref()),
         };
-        warnings.extend(scheduled::warning(&backups).filter(|_| !is_forming));
+        warnings.extend(scheduled::warnings(&backups).filter(|_| !is_forming));
         Ok(Status {
             warnings,
             last_backup: LastBackup::of(&backups),
