@@ -10,7 +10,7 @@ use engine::{
     AdminStep, ApplyBatch, Client, Engine, EngineConfig, GroupId, Index, RequestError,
     RestoreError, StateMachine,
 };
-use test_support::wait::wait_for;
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::cluster::Topology;
 use crate::support::{ask, metric};
@@ -212,8 +212,8 @@ fn who_was_away_too_long_gets_a_snapshot() {
     seen.lock().unwrap().retain(|(node, _), _| *node != 3);
     let late = start(&cluster, 3, &seen);
     (1..=3).for_each(|group| wait_for_equal_replicas(&seen, group));
-    let view = late.view();
-    assert!((1..=3).all(|g| view.leader(GroupId(g)).is_some()));
+    // A group has no leader for a moment while the balancer gives it to the node that is back.
+    assert!(late.wait_for_leaders(TIMEOUT));
 }
 
 #[test]
