@@ -32,8 +32,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{
-    ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection,
-    SupportedProtocolVersion,
+    CipherSuite, ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig,
+    ServerConnection, SupportedProtocolVersion,
 };
 use secret::SECRET_DOMAIN;
 
@@ -180,6 +180,14 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
+/// Offers AES-128 before AES-256, because it is faster. The acceptor follows that order.
+fn dialer_provider() -> Arc<rustls::crypto::CryptoProvider> {
+    let mut provider = Arc::unwrap_or_clone(provider());
+    let preferred = CipherSuite::TLS13_AES_128_GCM_SHA256;
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != preferred);
+    Arc::new(provider)
+}
+
 fn configs(
     certs: &[u8],
     key: &[u8],
@@ -191,8 +199,7 @@ fn configs(
     // Peer connections are long-lived, so sessions are never resumed.
     server.send_tls13_tickets = 0;
     let key = private_key(key)?;
-    let provider = provider();
-    let mut client = ClientConfig::builder_with_provider(provider)
+    let mut client = ClientConfig::builder_with_provider(dialer_provider())
         .with_protocol_versions(&TLS13_ONLY)
         .map_err(unusable)?
         .with_root_certificates(Arc::new(roots(authorities)?))
@@ -304,6 +311,8 @@ impl Secure {
     /// [`TlsError::Refused`] or [`TlsError::SecretMismatch`]. Send the alert that [`Self::seal`]
     /// produces, then close the connection.
     pub fn open(&mut self, mut bytes: &[u8], plain: &mut BytesMut) -> Result<(), TlsError> {
+        // Otherwise each record would grow `plain`, and copy the earlier ones.
+        plain.reserve(bytes.len());
         while !bytes.is_empty() {
             let taken = self.connection.read_tls(&mut bytes).map_err(|error| {
                 // A buffer or message size limit was exceeded. The remaining input is lost.
