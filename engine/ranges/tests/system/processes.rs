@@ -97,6 +97,7 @@ impl Run {
 
     /// Kills the node that leads the most ranges.
     fn kill_and_repair(&mut self) {
+        self.cluster.wait_until_healthy();
         let ranges = self.cluster.status().ranges;
         let led = |id: &u64| ranges.iter().filter(|range| range.leader == Some(*id)).count();
         let victim = (1..=5).max_by_key(led).unwrap();

@@ -73,6 +73,7 @@ fn reshard_and_restart(cluster: &mut Cluster, clients: &Clients) {
         });
     }
     clients.wait_for_progress();
+    cluster.wait_until_healthy();
     cluster.kill(3);
     clients.wait_for_progress();
     cluster.restart(3, None);
@@ -99,7 +100,7 @@ fn a_snapshot_keeps_the_total_beside_transfers_splits_merges_and_a_restart() {
         clients.is_stopped.store(true, Relaxed);
         result.unwrap();
     });
-    cluster.wait_until("node 3 has caught up", |status| status.warnings.is_empty());
+    cluster.wait_until_healthy();
     cluster.admin("check").unwrap();
     // It has replayed the pins of released snapshots, and keeps those until their lease ends.
     cluster.kill(3);

@@ -74,7 +74,7 @@ impl Cluster {
     fn bootstrap(mut self, program: Option<&Path>) -> Self {
         (1..=self.founders).for_each(|id| self.spawn(id, program));
         (1..=self.founders).for_each(|id| self.wait_for_start(id));
-        self.wait_until("the cluster is healthy", |status| status.warnings.is_empty());
+        self.wait_until_healthy();
         self
     }
 
@@ -199,6 +199,13 @@ impl Cluster {
 
     pub(super) fn status(&self) -> Status {
         serde_json::from_slice(&self.admin("status").unwrap()).unwrap()
+    }
+
+    /// Waits until every range can lose a node. A node that falls behind during a split lacks the
+    /// new range until the autopilot has rebuilt its replica.
+    #[track_caller]
+    pub(super) fn wait_until_healthy(&self) {
+        self.wait_until("the cluster is healthy", |status| status.warnings.is_empty());
     }
 
     /// Waits for a status that `accepts`, in which every range has a leader.

@@ -48,6 +48,7 @@ fn a_corrupt_node_is_rebuilt_beside_a_partition_a_split_and_a_restart() {
     let (bulk, mut run) = (Bulk::new(), Run::new(cluster, &Lists::new(), Instant::now()));
     run.load(&bulk);
 
+    run.cluster.wait_until_healthy();
     run.restart(2, |cluster| {
         assert!(flip_bits(&cluster.data_dir(2).join("database")) > 0);
         // The damaged node reaches only one of the others.
@@ -64,6 +65,7 @@ fn a_corrupt_node_is_rebuilt_beside_a_partition_a_split_and_a_restart() {
     wait_for("equal replicas", || run.cluster.admin("check"));
     run.end_phase("rebuild");
 
+    run.cluster.wait_until_healthy();
     // The rebuilt replicas are now needed for every quorum.
     run.restart(1, |cluster| bulk.assert_complete(&cluster.addresses()));
     run.delete_and_merge(&bulk);

@@ -65,6 +65,7 @@ fn a_cluster_is_upgraded_node_by_node_under_load() {
     let mut workload = Workload::new(&Lists::new());
     workload.add_clients(&cluster.addresses());
     workload.wait_for_progress(&cluster.addresses());
+    cluster.wait_until_healthy();
     let mut run = Run { workload, cluster, splits: 0 };
 
     run.replace(3, None);
