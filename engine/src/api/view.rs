@@ -384,9 +384,15 @@ impl NodeView {
 
     /// Records the shard count of a peer.
     pub(crate) fn note_shards(&self, id: NodeId, shards: usize) {
-        if self.shards_of(id) != shards {
+        if self.nodes.read().shards.get(&id) != Some(&shards) {
             self.nodes.update(|nodes| nodes.shards.insert(id, shards));
         }
+    }
+
+    /// Returns whether a peer has been connected at any time since this node started.
+    #[must_use]
+    pub fn has_connected(&self, id: NodeId) -> bool {
+        self.nodes.read().shards.contains_key(&id)
     }
 
     /// Returns the shard count of a node. For a peer that has not connected since this node

@@ -2,6 +2,7 @@
 //! multi-step procedures.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use engine::{
     AdminOp, ConfChange, ConfStep, GROUP_NUMBER_MAX, GroupId, Index, NodeId, NodeRecord, NodeSpec,
@@ -118,6 +119,9 @@ const SUBCOMMANDS: &[Spec] = &[
         .run(autopilot::autopilot),
 ];
 
+/// For this long after its start, a node presumes that the peers which it has not met yet run.
+const FIRST_CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Identifies this node and its cluster, for programs that must not mistake one cluster for
 /// another.
 fn me(call: &mut Call<'_>) -> CommandResult {
@@ -134,11 +138,12 @@ fn me(call: &mut Call<'_>) -> CommandResult {
         format!(" hosts={}", hostnames.join(","))
     };
     let members = view.nodes();
-    let connected = members.iter().filter(|member| view.is_connected(member.id));
-    let connected = Vec::from_iter(connected.map(|member| member.id.to_string())).join(",");
+    let is_expected = |id| view.uptime() < FIRST_CONNECTION_TIMEOUT && !view.has_connected(id);
+    let running = members.iter().filter(|it| view.is_connected(it.id) || is_expected(it.id));
+    let running = Vec::from_iter(running.map(|member| member.id.to_string())).join(",");
     let text = format!(
         "node={node} cluster={cluster:032x} cores={shards} groups={groups}{peer} \
-         commands={COMMAND_VERSION} replicas={replicas} connected={connected}{hosts}{uuid}\n"
+         commands={COMMAND_VERSION} replicas={replicas} running={running}{hosts}{uuid}\n"
     );
     call.reply_bulk(text.as_bytes())
 }

@@ -11,7 +11,7 @@ use engine::{AdminStep, NodeId};
 
 use super::{AskError, BACKOFF, Cluster, Remote, decode, parse_me, words};
 
-/// How long a node that its peers reach may take to publish its address.
+/// How long a running node may take to connect to its peers and to publish its address.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -48,7 +48,7 @@ impl Cluster {
     }
 
     /// Returns whether the node has another address now. Waits for one while the node is connected
-    /// to its peers.
+    /// to its peers, or they have only just started.
     fn await_new_address(&mut self, node: NodeId) -> Result<bool, AskError> {
         let old = self.remote(node)?.addr;
         loop {
@@ -61,10 +61,10 @@ impl Cluster {
             } else if self.remote(node)?.addr != old {
                 return Ok(true);
             }
-            let connected = words(&identity).get("connected").copied().unwrap_or_default();
-            let is_connected = connected.split(',').any(|id| id.parse() == Ok(node.0));
+            let running = words(&identity).get("running").copied().unwrap_or_default();
+            let is_running = running.split(',').any(|id| id.parse() == Ok(node.0));
             let waited = self.waited.entry(node).or_default();
-            if !is_connected || *waited >= PUBLICATION_TIMEOUT {
+            if !is_running || *waited >= PUBLICATION_TIMEOUT {
                 return Ok(false);
             }
             *waited += POLL_INTERVAL;
