@@ -1,9 +1,10 @@
 //! Reads durable entries. Recent and fetched entries come from memory. For the others, blocking
 //! reads map the segment, and non-blocking reads report a miss.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::{Entry, GroupId, HardState, Index, LogId, StorageError, Term};
@@ -15,11 +16,30 @@ use crate::index::{GroupLog, Place};
 use crate::log::Log;
 use crate::record::{RECORD_HEADER_BYTES, RecordHeader};
 
+/// An entry counts as corrupt once the device has failed reads for this long. An outage of shared
+/// storage would otherwise stop the replicas of all nodes.
+const UNREADABLE_FOR: Duration = Duration::from_secs(10);
+
+/// The first and the latest of a series of reads that the device has failed.
+#[derive(Default)]
+pub(crate) struct FailedReads(Cell<Option<(Instant, Instant)>>);
+
+impl FailedReads {
+    /// Adds a failure, and returns whether the read is worth repeating.
+    fn may_pass(&self, now: Instant) -> bool {
+        let series = self.0.get().filter(|(_, latest)| now < *latest + UNREADABLE_FOR);
+        let first = series.map_or(now, |(first, _)| first);
+        self.0.set(Some((first, now)));
+        now < first + UNREADABLE_FOR
+    }
+}
+
 /// The state shared by a WAL and its readers.
 pub(crate) struct Shared {
     pub(crate) log: RefCell<Log>,
     pub(crate) segments: RefCell<Segments>,
     pub(crate) fetched: RefCell<FetchCache>,
+    pub(crate) failed_reads: FailedReads,
 }
 
 /// A live view of the durable entries of a WAL. Cheap to clone.
@@ -271,6 +291,12 @@ impl LogReader {
         let segments = self.shared.segments.borrow();
         let read = |len| match segments.read(segment, place.offset(), len) {
             Err(error) if lacks_descriptors(&error) => Err(StorageError::Pending),
+            Err(error)
+                if error.raw_os_error() == Some(libc::EIO)
+                    && self.shared.failed_reads.may_pass(Instant::now()) =>
+            {
+                Err(StorageError::Pending)
+            }
             bytes => bytes.or(Err(StorageError::Corrupt)),
         };
         let head = RecordHeader::read(&read(RECORD_HEADER_BYTES)?).filter(RecordHeader::is_intact);
@@ -308,3 +334,16 @@ fn parse(bytes: &[u8], place: Place, group: GroupId, id: LogId) -> Option<Entry>
 
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_series_of_failed_reads_is_corruption() {
+        let (failed, start) = (FailedReads::default(), Instant::now());
+        let results =
+            [0, 2, 9, 11, 60, 62].map(|it| failed.may_pass(start + Duration::from_secs(it)));
+        assert_eq!(results, [true, true, true, false, true, true]);
+    }
+}

@@ -18,7 +18,7 @@ use crate::fetch::Fetching;
 use crate::file_system::{is_copy_on_write, oversized_alignment};
 use crate::log::{Durations, Log};
 use crate::op::SegmentId;
-use crate::reader::Shared;
+use crate::reader::{FailedReads, Shared};
 use crate::recover::Survey;
 use crate::scrub::DurableSegments;
 use crate::spare::{Spares, Worker, worker};
@@ -83,6 +83,7 @@ impl Wal {
             log: RefCell::new(log),
             segments: RefCell::new(Segments::new(&config.dir)),
             fetched: RefCell::default(),
+            failed_reads: FailedReads::default(),
         };
         let mut wal = Self {
             shared: Rc::new(shared),
