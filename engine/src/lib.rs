@@ -85,6 +85,7 @@ pub use api::nodes::NodeRecord;
 pub use api::protocol::{
     ConnectionInfo, PipelineId, Protocol, ProtocolContext, ProtocolFactory, Ticket,
 };
+pub use api::read_failure::ReadFailure;
 #[doc(hidden)]
 pub use api::read_mostly::ReadMostly;
 pub use api::read_progress::ReadProgress;

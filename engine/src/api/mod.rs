@@ -26,6 +26,7 @@ pub(crate) mod nodes;
 pub(crate) mod panics;
 pub(crate) mod protocol;
 pub(crate) mod quorum;
+pub(crate) mod read_failure;
 pub(crate) mod read_mostly;
 pub(crate) mod read_progress;
 pub(crate) mod reply;

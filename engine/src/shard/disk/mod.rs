@@ -287,7 +287,7 @@ impl<S: Storage> Shard<S> {
         let (group, has_opened, DiskReport(mut task)) =
             (report.group(), report.has_opened(), report);
         self.disk.pool.finish(self.ctx.now);
-        if !self.disk.outages.is_empty() && task.out_of_space.is_none() {
+        if !self.disk.outages.is_empty() && task.outage.is_none() {
             self.finish_retry(group, io);
         }
         if has_opened {
@@ -299,7 +299,7 @@ impl<S: Storage> Shard<S> {
         disk.lacks_checkpoint = !task.has_checkpoint;
         let Some(replica) = self.ctx.replicas.get_mut(group).filter(|replica| !replica.stopped)
         else {
-            if let Some(cause) = task.out_of_space.take() {
+            if let Some(cause) = task.outage.take() {
                 return self.disk.begin_inactive_outage(&self.ctx, group, &cause, task.jobs);
             }
             if let Some(Output::Failed(cause)) = task.outputs.back() {
@@ -341,7 +341,7 @@ impl<S: Storage> Shard<S> {
                 output => self.finish_job(group, output, io),
             }
         }
-        if let Some(cause) = task.out_of_space.take() {
+        if let Some(cause) = task.outage.take() {
             self.begin_outage(group, cause, io);
         }
         self.disk.spares.keep_task(task);

@@ -1,17 +1,20 @@
-//! Brings back a state machine whose write has failed for lack of space or of file descriptors.
-//! See decision 0166.
+//! Brings back a state machine that has lacked space or file descriptors, or could not read its
+//! database. See decision 0166.
 //!
 //! The failure closes the state machine, and begins an *outage*. Its replica keeps voting, logging
 //! and queueing entries, but the queue does not run. After a pause, the state machine is reopened.
 //! It may have lost everything since its last sync, so it gets the entries up to the front of the
 //! queue from the log again. Then the queue continues. Another failure starts over.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raft_core::{Entry, EntryKind, GroupId, Index, Storage, StorageError, Tick};
 
 use super::task::Job;
 use super::{BATCH_ENTRIES_MIN, DiskMachines};
+use crate::api::busy::BusyCause;
+use crate::api::disk_space::is_shortage;
+use crate::api::read_failure::is_read_failure;
 use crate::plant::Plant;
 use crate::shard::apply::backlog::Backlog;
 use crate::shard::apply::digests::Digests;
@@ -47,6 +50,8 @@ struct Outage {
 #[derive(Debug, Default)]
 pub(super) struct Outages {
     by_group: BTreeMap<GroupId, Outage>,
+    /// Those that began with a failed read. They say nothing about the shard's other groups.
+    unreadable: BTreeSet<GroupId>,
     /// No outage has anything to do before this time.
     next_step: Option<Tick>,
 }
@@ -62,8 +67,28 @@ impl Outages {
         self.by_group.contains_key(&group)
     }
 
+    /// Whether any is due to a lack of space or of descriptors.
+    #[inline]
+    pub(super) fn has_shortage(&self) -> bool {
+        self.by_group.len() > self.unreadable.len()
+    }
+
+    pub(super) fn is_unreadable(&self, group: GroupId) -> bool {
+        self.unreadable.contains(&group)
+    }
+
+    /// Returns the cause with which a group refuses requests, if it has an outage.
+    #[inline]
+    pub(super) fn refusal(&self, group: GroupId) -> Option<BusyCause> {
+        self.contains(group).then(|| match self.is_unreadable(group) {
+            true => BusyCause::Requests,
+            false => BusyCause::DiskFull,
+        })
+    }
+
     pub(super) fn remove(&mut self, group: GroupId) {
         self.by_group.remove(&group);
+        self.unreadable.remove(&group);
     }
 
     pub(super) fn next_deadline(&self) -> Option<Tick> {
@@ -121,9 +146,16 @@ impl DiskMachines {
 
     fn pause_outage(&mut self, ctx: &Context<impl Storage>, group: GroupId, cause: &str) {
         let earlier = self.outages.by_group.get(&group).map(|outage| outage.doublings);
+        let problem = if is_read_failure(cause) && !is_shortage(cause) {
+            self.outages.unreadable.insert(group);
+            "cannot read its database"
+        } else {
+            self.outages.unreadable.remove(&group);
+            "lacks space or descriptors"
+        };
         // The attempts after the longest pause would fill the log output.
         if earlier.is_none_or(|doublings| doublings < PAUSE_DOUBLINGS_MAX) {
-            tracing::error!(%group, cause, "state machine lacks space or descriptors; retrying");
+            tracing::error!(%group, cause, "state machine {problem}; retrying");
         }
         let doublings = earlier.map_or(0, |doublings| PAUSE_DOUBLINGS_MAX.min(doublings + 1));
         let until = ctx.after_timeouts(1 << doublings);
@@ -253,7 +285,7 @@ impl<S: Storage> Shard<S> {
         None
     }
 
-    /// Call it after a task that has not lacked space, before its outputs are processed.
+    /// Call it after a task that has begun no outage, before its outputs are processed.
     #[cold]
     pub(super) fn finish_retry(&mut self, group: GroupId, io: &mut impl Effects) {
         if self.disk.outages.by_group.get(&group).is_some_and(|it| it.stage == Stage::Retrying) {

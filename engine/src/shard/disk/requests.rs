@@ -170,8 +170,8 @@ impl DiskMachines {
         group: GroupId,
         op: &Op,
     ) -> Option<BusyCause> {
-        if self.outages.contains(group) {
-            return Some(BusyCause::DiskFull);
+        if let Some(cause) = self.outages.refusal(group) {
+            return Some(cause);
         }
         let Op::Write(command) = op else {
             return self.has_too_many_reads(ctx, group).then_some(BusyCause::Requests);
@@ -450,9 +450,9 @@ impl<S: Storage> Shard<S> {
     }
 
     pub(super) fn fail_disk_reads(&mut self, group: GroupId, io: &mut impl Effects) {
-        let refusal = match self.disk.outages.contains(group) {
-            true => RequestError::Busy { retry_after: BusyCause::DiskFull.retry_after() },
-            false => RequestError::Stopped,
+        let refusal = match self.disk.outages.refusal(group) {
+            Some(cause) => RequestError::Busy { retry_after: cause.retry_after() },
+            None => RequestError::Stopped,
         };
         let Some(disk) = self.disk.replicas.get_mut(&group) else { return };
         for (_, to) in std::mem::take(&mut disk.callers.reads) {

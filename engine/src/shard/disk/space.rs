@@ -1,7 +1,8 @@
 //! Refuses writes before the databases of a group are full. See decision 0166.
 //!
 //! A shard *lacks space* while its database has less than its reserve left, or a state machine has
-//! an [outage](super::outage). It then avoids leading, and tells its peers in its health reports.
+//! an [outage](super::outage) for that reason. It then avoids leading, and tells its peers in its
+//! health reports.
 
 use net::health::Monitor;
 use raft_core::{GroupId, NodeId, Storage, Tick};
@@ -40,7 +41,7 @@ impl Space {
 impl DiskMachines {
     #[inline]
     pub(in crate::shard) fn lacks_space(&self) -> bool {
-        self.space.is_low || !self.outages.is_empty()
+        self.space.is_low || self.outages.has_shortage()
     }
 
     /// Gives each idle state machine a task, which closes it if its database must be reopened.

@@ -306,8 +306,9 @@ impl<S: Storage> Shard<S> {
         let disk = &self.disk.replicas[&group];
         let is_slow = disk.slow_checks == SLOW_CHECKS_MAX;
         let has_stalled = self.disk.has_stalled(disk, self.ctx.now);
-        let must_move =
-            has_stalled || is_slow || disk.is_restoring || self.ctx.now < disk.suspect_until;
+        let has_failed =
+            self.ctx.now < disk.suspect_until || self.disk.outages.is_unreadable(group);
+        let must_move = has_stalled || is_slow || disk.is_restoring || has_failed;
         if has_stalled || self.disk.outages.contains(group) {
             self.fail_disk_requests(group, io);
             self.fail_unqueued_requests(group, io);

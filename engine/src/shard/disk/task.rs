@@ -208,8 +208,8 @@ pub(super) struct Task {
     pub(super) summary: Option<Box<Summary>>,
     /// The serial number of the last read that has gone to a reader thread, if any.
     pub(super) last_view_read: Option<u64>,
-    /// The error, if the state machine was closed for lack of space after the last output.
-    pub(super) out_of_space: Option<String>,
+    /// The error that has closed the state machine after the last output, if it begins an outage.
+    pub(super) outage: Option<String>,
     pub(super) is_destroyed: bool,
     pub(super) has_checkpoint: bool,
 }

@@ -9,6 +9,7 @@ use super::{DiskRunner, NOT_OPEN, catch_failure};
 use crate::api::apply_batch::ApplyBatch;
 use crate::api::disk_machine::{DiskStateMachine, ImmediateRead, MachineResult, ReadView};
 use crate::api::disk_space::as_shortage;
+use crate::api::read_failure::is_read_failure;
 use crate::api::slice::Slice;
 use crate::plant::Plant;
 use crate::shard::disk::files::ReplicaFiles;
@@ -37,7 +38,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     pub(crate) fn stage(&mut self, DiskTask(mut task): DiskTask) -> DiskReport {
         if let Some(Err(cause)) = self.host.as_mut().map(|host| host.acquire_database()) {
             self.discard();
-            task.out_of_space = Some(cause);
+            task.outage = Some(cause);
         } else {
             // A job that can be repeated has a task to itself.
             let repetition = task.jobs.front().and_then(Job::repetition);
@@ -55,10 +56,10 @@ impl<F: ReplicaFiles> DiskRunner<F> {
     /// Reports the failure that has closed the state machine.
     #[cold]
     fn report_failure(&mut self, task: &mut Task, cause: String, repetition: Option<Job>) {
-        if !self.has_lacked_space(&cause) {
+        if !is_read_failure(&cause) && !self.has_lacked_space(&cause) {
             return task.outputs.push_back(Output::Failed(cause));
         }
-        (task.out_of_space, task.is_destroyed) = (Some(cause), false);
+        (task.outage, task.is_destroyed) = (Some(cause), false);
         if let Some(job) = repetition {
             task.jobs.push_front(job);
         }
@@ -285,12 +286,13 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         }))
     }
 
-    /// Only a lack of space fails the job, which is then repeated.
+    /// Only a failed read or a lack of space fails the job, which is then repeated.
     fn run_opening(
         &mut self,
         open: impl FnOnce(&mut Self) -> Result<DiskRecovery, String>,
     ) -> MachineResult<Output> {
         match open(self) {
+            Err(cause) if is_read_failure(&cause) => Err(cause.into()),
             Err(cause) if self.has_lacked_space(&cause) => Err(as_shortage(cause).into()),
             opened => Ok(Output::Opened(opened.map(Box::new))),
         }

@@ -20,6 +20,7 @@ use super::task::Summary;
 use crate::api::disk_machine::{DiskStateMachine, MachineResult, SnapshotChunks};
 use crate::api::disk_space::{as_shortage, describe_error, is_shortage};
 use crate::api::panics::panic_message;
+use crate::api::read_failure::is_read_failure;
 use crate::plant::Plant;
 
 const NOT_OPEN: &str = "it is not open";
@@ -174,6 +175,7 @@ impl<F: ReplicaFiles> DiskRunner<F> {
         match self.attempt(|runner| Ok(runner.files.open()?.applied_index())) {
             // Removing the new directory makes the next attempt fail in the same way.
             Err(cause) if !had_directory => self.files.destroy(false).and(Err(cause.into())),
+            Err(cause) if is_read_failure(&cause) => Err(cause.into()),
             Err(cause) if self.has_lacked_space(&cause) => Err(as_shortage(cause).into()),
             probed => Ok(probed.unwrap_or_default()),
         }

@@ -1,10 +1,11 @@
-//! Reopens a state machine that was closed for lack of space, and applies what it has lost.
+//! Reopens a state machine that was closed for an outage, and applies what it has lost.
 
 use raft_core::{Entry, Index};
 
 use super::{DiskRunner, NOT_OPEN};
 use crate::api::apply_batch::{ApplyBatch, Replies};
 use crate::api::disk_machine::{DiskStateMachine, MachineResult};
+use crate::api::read_failure::ReadFailure;
 use crate::api::slice::Slice;
 use crate::shard::disk::checkpoint::Checkpoint;
 use crate::shard::disk::files::ReplicaFiles;
@@ -18,7 +19,8 @@ impl<F: ReplicaFiles> DiskRunner<F> {
             let meta = self.restored_from.clone().ok_or("it has no checkpoint")?;
             return self.replace(&meta).map(|()| meta.last.index);
         }
-        let checkpoint = self.files.read_checkpoint()?.and_then(|it| Checkpoint::decode(&it));
+        let stored = self.files.read_checkpoint().map_err(ReadFailure::new)?;
+        let checkpoint = stored.and_then(|it| Checkpoint::decode(&it));
         let Checkpoint { meta, machine_index: synced } =
             checkpoint.ok_or("its checkpoint file is missing or corrupt")?;
         let applied = self.machine.insert(self.files.open()?).applied_index();
