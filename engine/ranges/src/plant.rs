@@ -41,6 +41,8 @@ pub enum Plant {
     MergeNotConfirmed,
     /// The replicas of a range are never compared.
     NoComparison,
+    /// A damaged replica stops for its rebuild, whatever the other voters answer.
+    StopNotConfirmed,
     /// A descending scan begins at a range that ends before its last keys.
     ReverseScanSkipsRanges,
     /// A closure's error is returned although its reads were not validated.

@@ -8,14 +8,15 @@
 //! |---|---|
 //! | `checks` | When to compare the replicas of a range, and to sweep its receipts |
 //! | `scrubber` | Reads all local items, slowly |
-//! | `repair`, `quarantine` | Rebuild replicas, and set a corrupt database aside |
+//! | `database` | Passes on the damage that the database finds, and sets a corrupt one aside |
+//! | `repair` | Rebuilds replicas, once the other voters can do without them |
 
 mod checks;
-mod quarantine;
+mod database;
 mod repair;
 mod scrubber;
 
 pub(crate) use self::checks::{Check, Checks};
-pub(crate) use self::quarantine::Quarantine;
+pub(crate) use self::database::LocalDatabase;
 pub(crate) use self::repair::{Repair, RepairRequest};
 pub(crate) use self::scrubber::Scrubber;

@@ -1,13 +1,17 @@
 //! Has the engine rebuild the damaged replicas of this node from the other nodes.
+//!
+//! A replica stops only with the *permission* of the other voters. It declares its intent before
+//! it asks, so that of two replicas at least one sees the other's. A corrupt database needs the
+//! permission for all its replicas at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use engine::procedure::Request;
 use engine::{GroupId, NodeView, Op, Outcome, RequestError};
 
-use super::Quarantine;
+use super::LocalDatabase;
 use crate::registry::Registry;
-use crate::wire::{Query, UPKEEP_FORMAT};
+use crate::wire::Condition;
 
 /// The time between two requests for one replica.
 const RETRY_MS: u64 = 1000;
@@ -21,23 +25,25 @@ pub(crate) enum RepairRequest {
     Rebuild(GroupId),
     /// Keeps the replica from leading.
     Suspect(GroupId),
-    /// Finds out whether another node leads the group.
-    Probe(GroupId),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Permission {
+    Asked,
+    Granted,
+    Refused,
 }
 
 #[derive(Default)]
 pub(crate) struct Repair {
-    quarantine: Option<Quarantine>,
-    /// While the database is corrupt: the groups that another node has served.
-    served_elsewhere: Option<BTreeSet<GroupId>>,
+    database: Option<LocalDatabase>,
+    is_database_corrupt: bool,
     /// The replicas whose state was set aside with the database.
     lost: BTreeSet<GroupId>,
     /// For each replica that was rebuilt: the earliest time of the next rebuild, and that delay.
     delays: BTreeMap<GroupId, (u64, u64)>,
-    /// The damaged replicas that are asking the other voters whether they can stop, and those
-    /// that can.
-    may_stop: BTreeMap<GroupId, bool>,
-    /// The replicas that have yet to send that question.
+    permissions: BTreeMap<GroupId, Permission>,
+    /// The replicas that have yet to ask for theirs.
     new_questions: Vec<GroupId>,
     /// The replicas that the engine has stopped, and whose state it has yet to delete.
     stopped: BTreeSet<GroupId>,
@@ -46,13 +52,13 @@ pub(crate) struct Repair {
 }
 
 impl Repair {
-    pub(crate) fn set_quarantine(&mut self, quarantine: Quarantine) {
-        self.quarantine = Some(quarantine);
+    pub(crate) fn set_database(&mut self, database: LocalDatabase) {
+        self.database = Some(database);
     }
 
     /// Returns whether the database can take no replica.
     pub(crate) fn is_database_corrupt(&self) -> bool {
-        self.served_elsewhere.is_some()
+        self.is_database_corrupt
     }
 
     /// Returns the requests to submit. Each must be passed to [`Repair::outcome`].
@@ -65,9 +71,9 @@ impl Repair {
         if now_ms < self.next_round_ms {
             return Vec::new();
         }
-        let mut requests = match self.quarantine.as_ref().and_then(Quarantine::corruption) {
+        let mut requests = match self.database.as_ref().and_then(LocalDatabase::corruption) {
             Some(cause) => self.replace_database(registry, view, cause),
-            None => self.rebuild_replicas(registry, view, now_ms),
+            None => self.rebuild_replicas(registry, now_ms),
         };
         if !requests.is_empty() {
             // Two nodes that hold each other up must not do so in every round.
@@ -76,14 +82,10 @@ impl Repair {
         requests.retain(|(request, _)| self.in_flight.insert(*request));
         let routed = requests.into_iter().map(|(request, cause)| {
             let (address, op) = match request {
-                RepairRequest::Rebuild(group) => {
-                    Request::rebuild(view.node(), group, &cause).route(view)
-                }
-                RepairRequest::Suspect(group) => {
-                    Request::suspect(view.node(), group, &cause).route(view)
-                }
-                RepairRequest::Probe(group) => (group, Op::Read(Query::Describe.encode())),
-            };
+                RepairRequest::Rebuild(group) => Request::rebuild(view.node(), group, &cause),
+                RepairRequest::Suspect(group) => Request::suspect(view.node(), group, &cause),
+            }
+            .route(view);
             (request, address, op)
         });
         routed.collect()
@@ -96,12 +98,20 @@ impl Repair {
     }
 
     pub(crate) fn answer(&mut self, registry: &Registry, group: GroupId, may_stop: bool) {
-        if may_stop {
-            self.may_stop.insert(group, true);
-            self.next_round_ms = 0;
-        } else {
-            self.may_stop.remove(&group);
+        // A replica that was replaced meanwhile has withdrawn its intent.
+        let may_stop = may_stop && registry.incidents().condition(group) == Condition::Rebuilding;
+        let permission = if may_stop { Permission::Granted } else { Permission::Refused };
+        self.permissions.insert(group, permission);
+        if !may_stop {
+            registry.incidents().note_needed(group);
             registry.incidents().set_stopping(group, false);
+        }
+        if self.is_database_corrupt && self.find(Permission::Refused).is_some() {
+            // The database cannot use its permissions, and they would hold up other repairs.
+            let granted = self.permissions.extract_if(.., |_, it| *it == Permission::Granted);
+            granted.for_each(|(group, _)| registry.incidents().set_stopping(group, false));
+        } else if may_stop {
+            self.next_round_ms = 0;
         }
     }
 
@@ -113,40 +123,48 @@ impl Repair {
         now_ms: u64,
     ) {
         self.in_flight.remove(&request);
-        match (request, outcome) {
-            (RepairRequest::Rebuild(group), Ok(_) | Err(RequestError::UnknownGroup(_))) => {
-                self.stopped.insert(group);
-                if !self.lost.remove(&group) {
-                    let earlier_ms = self.delays.get(&group).map_or(0, |(_, delay_ms)| *delay_ms);
-                    let delay_ms = (2 * earlier_ms).clamp(DELAY_MIN_MS, DELAY_MAX_MS);
-                    self.delays.insert(group, (now_ms + delay_ms, delay_ms));
-                }
-            }
-            (RepairRequest::Rebuild(group), Err(_)) => {
-                registry.incidents().set_stopping(group, false)
-            }
-            (RepairRequest::Probe(group), Ok(_)) => {
-                self.served_elsewhere.iter_mut().for_each(|served| _ = served.insert(group));
-            }
-            _ => {}
+        let RepairRequest::Rebuild(group) = request else { return };
+        if !matches!(outcome, Ok(_) | Err(RequestError::UnknownGroup(_))) {
+            return registry.incidents().set_stopping(group, false);
+        }
+        self.stopped.insert(group);
+        if !self.lost.remove(&group) {
+            let earlier_ms = self.delays.get(&group).map_or(0, |(_, delay_ms)| *delay_ms);
+            let delay_ms = (2 * earlier_ms).clamp(DELAY_MIN_MS, DELAY_MAX_MS);
+            self.delays.insert(group, (now_ms + delay_ms, delay_ms));
+        }
+    }
+
+    fn find(&self, wanted: Permission) -> Option<GroupId> {
+        self.permissions.iter().find(|(_, it)| **it == wanted).map(|(group, _)| *group)
+    }
+
+    /// Asks for a permission, unless that is granted or awaited.
+    fn ask(&mut self, registry: &Registry, group: GroupId) {
+        if self.permissions.get(&group).is_none_or(|it| *it == Permission::Refused) {
+            registry.incidents().set_stopping(group, true);
+            self.permissions.insert(group, Permission::Asked);
+            self.new_questions.push(group);
         }
     }
 
     fn rebuild_replicas(
         &mut self,
         registry: &Registry,
-        view: &NodeView,
         now_ms: u64,
     ) -> Vec<(RepairRequest, String)> {
-        if self.served_elsewhere.take().is_some() {
-            let report = "it was opened again, and has not failed since; check the disk";
-            registry.incidents().set_database(report.to_owned(), true);
+        if std::mem::take(&mut self.is_database_corrupt) {
+            let report = "its files can be read again".to_owned();
+            registry.incidents().note_repaired_file(report);
+            registry.incidents().clear_database();
         }
-        let damaged = registry.incidents().damaged();
-        let is_damaged = |group: &GroupId| damaged.iter().any(|(other, _)| other == group);
+        let may_rebuild = self.database.as_ref().is_none_or(LocalDatabase::report_damage);
+        let damaged = BTreeMap::from_iter(registry.incidents().damaged());
+        let is_damaged = |group: &GroupId| damaged.contains_key(group);
         self.delays.retain(|_, (until_ms, _)| now_ms < *until_ms + DELAY_MAX_MS);
         self.stopped.retain(is_damaged);
-        self.may_stop.retain(|group, may_stop| !*may_stop || is_damaged(group));
+        self.permissions.retain(|group, it| *it == Permission::Asked || is_damaged(group));
+        registry.incidents().retain_stopping(|it| is_damaged(it) || self.lost.contains(it));
         let set_aside = |group: &GroupId| {
             let cause = "its database was corrupt, and was set aside";
             (RepairRequest::Rebuild(*group), cause.to_owned())
@@ -158,76 +176,80 @@ impl Repair {
             if is_delayed && self.stopped.contains(&group) || self.lost.contains(&group) {
                 continue;
             }
-            match !is_delayed && self.take_permission(registry, view, group) {
-                true => requests.push((RepairRequest::Rebuild(group), cause)),
-                false => requests.push((RepairRequest::Suspect(group), cause)),
+            if self.permissions.get(&group) == Some(&Permission::Granted) {
+                self.permissions.remove(&group);
+                requests.push((RepairRequest::Rebuild(group), cause));
+                continue;
             }
+            if may_rebuild
+                && !is_delayed
+                && !self.in_flight.contains(&RepairRequest::Rebuild(group))
+            {
+                self.ask(registry, group);
+            }
+            requests.push((RepairRequest::Suspect(group), cause));
         }
         requests
     }
 
-    /// Returns whether the other voters have just allowed the replica to stop, or else asks them.
-    /// It declares its intent first, so that of two replicas at least one sees the other's.
-    fn take_permission(&mut self, registry: &Registry, view: &NodeView, group: GroupId) -> bool {
-        // Nodes of release 0.1.3 cannot answer.
-        let can_ask = registry.agreement().entry_format() >= UPKEEP_FORMAT
-            && view.with_group(group, |spec| !spec.replicas.is_empty()) == Some(true);
-        match self.may_stop.get(&group) {
-            Some(true) => self.may_stop.remove(&group).is_some(),
-            Some(false) => false,
-            None if !can_ask => true,
-            None => {
-                registry.incidents().set_stopping(group, true);
-                self.may_stop.insert(group, false);
-                self.new_questions.push(group);
-                false
-            }
-        }
-    }
-
-    /// Sets the database aside once other nodes lead all its groups. Until then, it may have the
-    /// last copy of one.
+    /// Sets the database aside once the other nodes can do without all its replicas. Until then,
+    /// it may have the last copy of one, and its readable replicas serve.
     fn replace_database(
         &mut self,
         registry: &Registry,
         view: &NodeView,
         cause: String,
     ) -> Vec<(RepairRequest, String)> {
+        self.is_database_corrupt = true;
         let (node, groups) = (view.node(), view.groups());
         let local =
             groups.iter().filter(|it| it.replicas.is_empty() || it.replicas.contains(&node));
-        let served = self.served_elsewhere.get_or_insert_default();
-        let mut requests = Vec::new();
-        for group in local.map(|it| it.id).filter(|group| !served.contains(group)) {
-            requests.push((RepairRequest::Suspect(group), cause.clone()));
-            if view.leader(group) != Some(node) {
-                requests.push((RepairRequest::Probe(group), String::new()));
-            }
-        }
-        let result = match (requests.first(), &self.quarantine) {
-            (None, Some(quarantine)) if !served.is_empty() => quarantine.replace_database(),
-            (Some((RepairRequest::Suspect(group), _)), _) => {
-                Err(format!("it is rebuilt once another node leads group {}", group.number()))
-            }
-            _ => Err("it is rebuilt once the node has reached the others".to_owned()),
-        };
-        match result {
-            Ok(path) => {
-                tracing::error!(cause, quarantine = ?path, "set the corrupt database aside");
-                let report = format!("{cause}; check the disk, and delete {}", path.display());
-                registry.incidents().set_database(report, true);
-                self.lost = groups.iter().map(|it| it.id).collect();
-                self.served_elsewhere = None;
-            }
-            Err(obstacle) => {
+        let local = BTreeSet::from_iter(local.map(|it| it.id));
+        self.permissions.retain(|group, _| local.contains(group));
+        let is_granted = |group| self.permissions.get(group) == Some(&Permission::Granted);
+        let is_permitted = !local.is_empty() && local.iter().all(is_granted);
+        let Some(database) = &self.database else { unreachable!("it is corrupt") };
+        let obstacle = match database.quarantine_path() {
+            Err(obstacle) => obstacle,
+            Ok(_) if is_permitted => {
+                let replaced = database.replace();
                 // The old database may be gone, although the new one has failed to start.
-                let is_gone = self.quarantine.as_ref().is_some_and(|it| it.corruption().is_none());
-                if requests.is_empty() && is_gone {
+                if replaced.is_ok() || database.corruption().is_none() {
                     self.lost = groups.iter().map(|it| it.id).collect();
+                } else {
+                    registry.incidents().retain_stopping(|group| self.stopped.contains(group));
                 }
-                registry.incidents().set_database(format!("{cause}; {obstacle}"), false)
+                self.permissions.clear();
+                match replaced {
+                    Ok(path) => {
+                        tracing::error!(cause, quarantine = ?path, "set the corrupt database aside");
+                        let report =
+                            format!("{cause}; check the disk, and delete {}", path.display());
+                        registry.incidents().set_database(report, true);
+                        self.is_database_corrupt = false;
+                        return Vec::new();
+                    }
+                    Err(obstacle) => obstacle,
+                }
             }
-        }
-        requests
+            Ok(_) => {
+                let obstacle = describe_refusal(self.find(Permission::Refused));
+                if self.find(Permission::Asked).is_none() {
+                    local.iter().for_each(|group| self.ask(registry, *group));
+                }
+                obstacle
+            }
+        };
+        registry.incidents().set_database(format!("{cause}; {obstacle}"), false);
+        local.into_iter().map(|group| (RepairRequest::Suspect(group), cause.clone())).collect()
     }
+}
+
+fn describe_refusal(refused: Option<GroupId>) -> String {
+    let groups = refused.map_or("its groups".to_owned(), |it| format!("group {}", it.number()));
+    format!(
+        "it is rebuilt once the other voters of {groups} are a running majority. Start the nodes \
+         that are down. If most databases are corrupt, stop those nodes, move each `database/` \
+         away, and start them again"
+    )
 }

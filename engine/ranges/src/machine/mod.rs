@@ -16,6 +16,7 @@ mod items;
 pub(crate) mod loaded;
 mod locking;
 mod locks;
+mod losses;
 mod merge;
 mod outbox;
 mod pauses;
@@ -38,7 +39,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use engine::{
     ApplyBatch, DiskStateMachine, Footprint, GroupId, ImmediateRead, Index, MachineResult,
-    ReadView, SnapshotChunks, Splits,
+    ReadFailure, ReadView, SnapshotChunks, Splits,
 };
 use serde::{Deserialize, Serialize};
 
@@ -163,6 +164,12 @@ impl Machine {
         if let Some(encoded) = &descriptor.splits {
             splits.restore(encoded)?;
         }
+        let items = store
+            .snapshot(generation)
+            .and_then(|snapshot| {
+                Items::open(&*snapshot, layout, store.bucket_bytes(), marks.has_sums)
+            })
+            .map_err(|error| store.failed_open(group, error))?;
         let mut machine = Self {
             group,
             descriptor: Arc::new(descriptor),
@@ -170,12 +177,7 @@ impl Machine {
             recent: NewWrites::default(),
             has_news: false,
             progress,
-            items: Items::open(
-                &*store.snapshot(generation)?,
-                layout,
-                store.bucket_bytes(),
-                marks.has_sums,
-            )?,
+            items,
             splits,
             detached: Vec::new(),
             gauges: store.registry().register(group),
@@ -270,11 +272,12 @@ impl DiskStateMachine for Machine {
     }
 
     fn apply(&mut self, batch: &mut ApplyBatch<'_>) -> MachineResult {
-        let (snapshot, gauges) = (Arc::from(self.pin()?), Arc::clone(&self.gauges));
+        let snapshot = Arc::from(self.pin().map_err(ReadFailure::new)?);
+        let gauges = Arc::clone(&self.gauges);
         let running = gauges.activity().begin(None);
         let applied = Applier::new(self, &snapshot, &running).apply_all(batch);
         self.has_news |= self.gauges.history().publish(&mut self.recent);
-        Ok(self.damage.check(applied)?)
+        Ok(self.damage.check(applied).map_err(ReadFailure::new)?)
     }
 
     fn read(&mut self, query: &[u8], reply: &mut Vec<u8>) -> MachineResult {

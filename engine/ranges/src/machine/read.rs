@@ -12,7 +12,7 @@ use super::items::median;
 use super::locks::Locks;
 use super::read_batch::ReadBatch;
 use super::sums::Sums;
-use super::{Descriptor, Machine, Store, outbox, pauses, scrub};
+use super::{Descriptor, Machine, Store, outbox, pauses, scrub, snapshot};
 use crate::keys::{Layout, Space, parse_path};
 use crate::limits::DEPTH_MAX;
 use crate::plant::Plant;
@@ -30,18 +30,18 @@ const HOLDERS_MAX: usize = 256;
 const SPLIT_PARTS: u64 = 8;
 
 pub(super) struct Reader {
-    snapshot: Box<dyn Snapshot>,
+    pub(super) snapshot: Box<dyn Snapshot>,
     store: Store,
-    group: GroupId,
-    descriptor: Arc<Descriptor>,
-    layout: Arc<Layout>,
+    pub(super) group: GroupId,
+    pub(super) descriptor: Arc<Descriptor>,
+    pub(super) layout: Arc<Layout>,
     locks: Arc<Locks>,
     facts: RangeFacts,
     horizons: Horizons,
-    applied: u64,
-    total: Sums,
-    gauges: Arc<Gauges>,
-    damage: Damage,
+    pub(super) applied: u64,
+    pub(super) total: Sums,
+    pub(super) gauges: Arc<Gauges>,
+    pub(super) damage: Damage,
 }
 
 /// Returns the reply for a batch whose current query has taken too long.
@@ -177,7 +177,9 @@ impl Reader {
             Some(Query::Condition) if self.applied == 0 => {
                 wire::append(reply, &Condition::Rebuilding)
             }
-            Some(Query::Condition) => wire::append(reply, &self.damage.condition()),
+            Some(Query::Condition) => self.append_condition(self.group, reply),
+            Some(Query::ConditionOf(group)) => self.append_condition(GroupId(group), reply),
+            Some(Query::Outvoted { leader }) => self.save_outvoted(leader),
             Some(Query::MergeState) => wire::append(reply, &self.merge_state()),
             Some(Query::Applied) => wire::append(reply, &self.applied),
             Some(Query::Page) => wire::append(reply, &self.descriptor.in_transit),
@@ -210,6 +212,21 @@ impl Reader {
     /// A replica that was rebuilt since a comparison has no digest of it.
     fn has_digest(&self, index: u64, digest: u64) -> bool {
         self.gauges.digest(index) == Some(digest)
+    }
+
+    fn append_condition(&self, group: GroupId, reply: &mut Vec<u8>) {
+        wire::append(reply, &self.store.registry().incidents().condition(group));
+    }
+
+    /// A failure is only reported, because the keys of the page must get an owner.
+    fn save_outvoted(&self, leader: u64) {
+        let dir = self.store.quarantine().ok_or_else(|| "it has no quarantine".into());
+        let result = match dir.and_then(|dir| snapshot::save_outvoted(self, dir)) {
+            Ok(path) => format!("were saved in {}", path.display()),
+            Err(error) => format!("could not be saved: {error}"),
+        };
+        let report = format!("the merge took the rows of node {leader}, and its own {result}");
+        self.store.registry().incidents().note_outvoted(self.group, report);
     }
 
     fn merge_state(&self) -> MergeState {

@@ -4,12 +4,14 @@
 //! returns wrong items passes them on to no other replica, and to no backup.
 
 use std::io;
-use std::path::Path;
+use std::ops::Deref;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine::procedure::{LocalFiles, write_snapshot};
-use engine::{DiskStore, Index, LogId, MachineResult, SnapshotChunks, Term};
+use engine::{DiskStore, GroupId, Index, LogId, MachineResult, ReadFailure, SnapshotChunks, Term};
 
+use super::read::Reader;
 use super::sums::Sums;
 use super::{Descriptor, Machine, Marks, Progress};
 use crate::keys::{Layout, Space, parse_path_into};
@@ -22,8 +24,8 @@ pub(super) const CHUNK_BYTES: usize = 512 << 10;
 const MALFORMED: &str = "the snapshot of a range is malformed or from a newer version";
 
 /// The items that have not been exported yet.
-struct Export {
-    snapshot: Box<dyn Snapshot>,
+struct Export<S> {
+    snapshot: S,
     layout: Arc<Layout>,
     spaces: &'static [Space],
     /// The next path in the first of `spaces`.
@@ -34,7 +36,15 @@ struct Export {
     _pin: Pin,
 }
 
-impl Export {
+impl<'a, S: Deref<Target = dyn Snapshot + 'a>> Export<S> {
+    fn into_chunks(mut self, header: Vec<u8>) -> impl Iterator<Item = MachineResult<Vec<u8>>> {
+        let items = std::iter::from_fn(move || {
+            let chunk = self.next_chunk();
+            self.damage.check(chunk).map_err(Into::into).transpose()
+        });
+        std::iter::once(Ok(header)).chain(items)
+    }
+
     fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
         let (view, mut chunk) = (View::new(&*self.snapshot, &self.layout), Vec::new());
         while let Some((space, later)) = self.spaces.split_first() {
@@ -59,7 +69,7 @@ pub(super) fn export(machine: &Machine) -> io::Result<SnapshotChunks> {
     let header = encode_header(&machine.descriptor, &machine.progress);
     // A range that was retired as empty may still have receipts.
     let has_keys = machine.descriptor.bounds.is_some();
-    let mut export = Export {
+    let export = Export {
         snapshot: machine.pin()?,
         layout: Arc::clone(machine.items.layout()),
         spaces: if has_keys { &Space::REPLICATED } else { &[] },
@@ -69,25 +79,53 @@ pub(super) fn export(machine: &Machine) -> io::Result<SnapshotChunks> {
         damage: machine.damage.clone(),
         _pin: machine.gauges.activity().pin(),
     };
-    let items = std::iter::from_fn(move || {
-        let chunk = export.next_chunk();
-        export.damage.check(chunk).map_err(Into::into).transpose()
-    });
-    Ok(Box::new(std::iter::once(Ok(header)).chain(items)))
+    Ok(Box::new(export.into_chunks(header)))
 }
 
-/// Saves a diverged replica as a snapshot file in `dir`, unless an earlier one of its range is
-/// there or it would take a quarter of the free space.
+/// Saves a diverged replica as a snapshot file in `dir`.
 pub(super) fn save_diverged(machine: &Machine, dir: &Path) -> MachineResult {
-    wal::private::create_dir(dir)?;
     let path = dir.join(format!("range-{}.snapshot", machine.group.number()));
-    let disk = rustix::fs::statvfs(dir)?;
-    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if !path.try_exists()? && machine.info().bytes < free_bytes / 4 {
-        let last = LogId::new(Term(1), Index(machine.progress.applied));
-        write_snapshot(&LocalFiles, &path, machine.group, last, export(machine)?)?;
-        tracing::info!(?path, "saved the rows of a diverged replica");
+    let (applied, bytes) = (machine.progress.applied, machine.info().bytes);
+    save(&path, (machine.group, applied), bytes, export(machine)?)
+}
+
+/// Saves a replica that a merge is about to discard, including its page in transit.
+pub(super) fn save_outvoted(reader: &Reader, dir: &Path) -> MachineResult<PathBuf> {
+    let Reader { group, applied, total, descriptor, .. } = reader;
+    let path = dir.join(format!("range-{}-merged.snapshot", group.number()));
+    let has_keys = descriptor.bounds.is_some();
+    let export = Export {
+        snapshot: &*reader.snapshot,
+        layout: Arc::clone(&reader.layout),
+        spaces: if has_keys { &Space::REPLICATED } else { &[] },
+        cursor: Vec::new(),
+        expected: if has_keys { *total } else { Sums::default() },
+        found: Sums::default(),
+        damage: reader.damage.clone(),
+        _pin: reader.gauges.activity().pin(),
+    };
+    let header = encode_header(descriptor, &Progress { applied: *applied, ..Progress::default() });
+    save(&path, (*group, *applied), total.bytes(), export.into_chunks(header)).map(|()| path)
+}
+
+/// Keeps an earlier file of that name. Fails if the new one would take a quarter of the free space.
+fn save(
+    path: &Path,
+    (group, applied): (GroupId, u64),
+    bytes: u64,
+    chunks: impl Iterator<Item = MachineResult<Vec<u8>>>,
+) -> MachineResult {
+    if path.try_exists()? {
+        return Ok(());
     }
+    let dir = path.parent().unwrap_or(path);
+    wal::private::create_dir(dir)?;
+    let disk = rustix::fs::statvfs(dir)?;
+    if bytes >= disk.f_bavail.saturating_mul(disk.f_frsize) / 4 {
+        return Err(format!("{} has too little space for {bytes} bytes", dir.display()).into());
+    }
+    write_snapshot(&LocalFiles, path, group, LogId::new(Term(1), Index(applied)), chunks)?;
+    tracing::info!(?path, "saved the rows of a diverged replica");
     Ok(())
 }
 
@@ -120,7 +158,7 @@ pub(super) fn restore(machine: &mut Machine, mut chunk: &[u8]) -> MachineResult 
             }
         }
         let balanced = machine.pin().and_then(|snapshot| machine.items.balance_buckets(&*snapshot));
-        machine.damage.check(balanced)?;
+        machine.damage.check(balanced).map_err(ReadFailure::new)?;
     } else {
         let (descriptor, progress) = decode_header(chunk)?;
         let metadata = store.in_new_namespace(descriptor, progress);

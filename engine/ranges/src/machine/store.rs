@@ -1,11 +1,13 @@
 //! The metadata of a node's replicas in its database: commits, parts of splits, and deletions.
 
+use std::collections::BTreeSet;
+use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard};
 use std::{fmt, io};
 
-use engine::{DiskStore, GroupId, MachineResult};
+use engine::{DiskStore, GroupId, MachineResult, ReadFailure};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -25,7 +27,7 @@ const BUCKET_BYTES_MAX: u64 = 1 << 20;
 
 /// The kinds of metadata. A record's key is a zero, its kind and its ID.
 #[derive(Clone, Copy)]
-enum Record {
+pub(super) enum Record {
     /// The entry format, and the last namespace that was taken. Its ID is zero.
     Node = 0,
     /// By group: the layout and the descriptor.
@@ -41,6 +43,10 @@ enum Record {
 impl Record {
     fn key(self, id: u64) -> Vec<u8> {
         [&[0, self as u8][..], &id.to_be_bytes()].concat()
+    }
+
+    pub(super) fn id_of(key: &[u8]) -> u64 {
+        key.last_chunk().copied().map_or(0, u64::from_be_bytes)
     }
 
     fn put(self, id: u64, value: &impl Serialize) -> Change {
@@ -71,6 +77,10 @@ struct Shared {
     stored_entry_format: AtomicU8,
     /// Held from reading a record with a layout until the write that changes it.
     layouts: Mutex<()>,
+    /// The metadata has been read. Otherwise, the database is corrupt.
+    is_recovered: AtomicBool,
+    /// The replicas that have opened since the start, and were not destroyed.
+    started: Mutex<BTreeSet<GroupId>>,
 }
 
 impl Store {
@@ -110,7 +120,13 @@ impl Store {
             last_namespace: AtomicU64::default(),
             stored_entry_format: AtomicU8::default(),
             layouts: Mutex::default(),
+            is_recovered: AtomicBool::default(),
+            started: Mutex::default(),
         }))
+    }
+
+    pub(super) fn quarantine(&self) -> Option<&Path> {
+        self.0.quarantine.get().map(PathBuf::as_path)
     }
 
     pub(crate) fn set_quarantine(&self, dir: PathBuf) {
@@ -176,6 +192,9 @@ impl Store {
     }
 
     fn recover(&self) -> io::Result<()> {
+        if let Some(cause) = self.lost_metadata() {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, cause));
+        }
         let (format, last_namespace) = self.get(Record::Node, 0)?.unwrap_or((FORMAT, 0));
         if !(FORMAT..=NEWEST_ENTRY_FORMAT).contains(&format) {
             let message = format!("the database has format {format}; upgrade this program");
@@ -188,6 +207,7 @@ impl Store {
         if let Err(error) = self.delete_garbage(self.records(Record::Garbage)?) {
             tracing::warn!(%error, "failed to delete a removed replica; the next start retries");
         }
+        self.0.is_recovered.store(true, Relaxed);
         Ok(())
     }
 
@@ -221,29 +241,25 @@ impl Store {
         Metadata { layout: layout.unwrap_or_default(), descriptor, progress }
     }
 
-    /// Checks that each item in the database has exactly one owner. No other call may run.
-    ///
-    /// # Errors
-    /// A description of the first violation.
-    pub fn check_disjoint(&self) -> MachineResult {
-        let mut intervals = vec![(vec![u8::MAX], vec![u8::MAX])];
-        for kind in [Record::Descriptor, Record::Part, Record::Garbage] {
-            for (_, layout) in self.records::<Layout>(kind)? {
-                intervals.extend(Space::ALL.iter().flat_map(|it| layout.intervals(*it, &[], None)));
+    pub(super) fn lock_layouts(&self) -> MutexGuard<'_, ()> {
+        lock(&self.0.layouts)
+    }
+
+    /// Returns the error for a replica whose state cannot be read at its opening. One that has run
+    /// must keep voting until the others can do without it. The engine replaces one that is corrupt
+    /// from its start.
+    pub(super) fn failed_open(
+        &self,
+        group: GroupId,
+        error: io::Error,
+    ) -> Box<dyn Error + Send + Sync> {
+        if error.kind() == io::ErrorKind::InvalidData {
+            if !lock(&self.0.started).contains(&group) {
+                return error.into();
             }
+            self.registry().incidents().report(group, Kind::Corrupt, error.to_string());
         }
-        intervals.sort_unstable();
-        let (snapshot, mut covered) = (self.storage().snapshot()?, vec![Space::Rows as u8]);
-        for (start, end) in intervals {
-            if start < covered {
-                return Err(format!("the items from {start:?} have two owners").into());
-            }
-            if covered < start && snapshot.range(&covered, &start).next().is_some() {
-                return Err(format!("an item after {covered:?} has no owner").into());
-            }
-            covered = end;
-        }
-        Ok(())
+        ReadFailure::new(error).into()
     }
 
     /// Decodes the start of a record.
@@ -264,7 +280,10 @@ impl Store {
     }
 
     /// Returns the keys of all records of a kind, each with the decoded start of its value.
-    fn records<T: DeserializeOwned>(&self, kind: Record) -> io::Result<Vec<(Vec<u8>, T)>> {
+    pub(super) fn records<T: DeserializeOwned>(
+        &self,
+        kind: Record,
+    ) -> io::Result<Vec<(Vec<u8>, T)>> {
         let snapshot = self.storage().snapshot()?;
         let records = snapshot.range(&kind.key(0), &kind.key(u64::MAX));
         records.map(|it| it.and_then(|(key, value)| Ok((key, decode_stored(&value)?)))).collect()
@@ -277,11 +296,11 @@ impl Store {
         spans: Vec<Span>,
         mut changes: Vec<Change>,
         replaced: &[(Record, u64)],
-    ) -> io::Result<()> {
-        let guard = lock(&self.0.layouts);
+    ) -> MachineResult {
+        let guard = self.lock_layouts();
         let mut garbage = Vec::new();
         for (kind, id) in replaced {
-            if let Some(layout) = self.get::<Layout>(*kind, *id)? {
+            if let Some(layout) = self.get::<Layout>(*kind, *id).map_err(ReadFailure::new)? {
                 let id = self.new_namespace();
                 changes.push(Record::Garbage.put(id, &layout));
                 garbage.push((Record::Garbage.key(id), layout));
@@ -290,7 +309,7 @@ impl Store {
         changes.push(self.node_record());
         self.write(spans, changes)?;
         drop(guard);
-        self.delete_garbage(garbage)
+        Ok(self.delete_garbage(garbage)?)
     }
 
     fn write(&self, spans: Vec<Span>, changes: Vec<Change>) -> io::Result<()> {
@@ -323,8 +342,13 @@ impl DiskStore for Store {
 
     fn open(&self, group: GroupId, _: &Path) -> MachineResult<Machine> {
         let generation = *self.generation();
-        let progress = self.get_marked(Record::Progress, group.0)?;
-        let (metadata, marks) = match (self.get(Record::Descriptor, group.0)?, progress) {
+        if !self.0.is_recovered.load(Relaxed) {
+            return Err("the database is corrupt".into());
+        }
+        let failed = |error| self.failed_open(group, error);
+        let progress = self.get_marked(Record::Progress, group.0).map_err(failed)?;
+        let descriptor = self.get(Record::Descriptor, group.0).map_err(failed)?;
+        let (metadata, marks) = match (descriptor, progress) {
             (Some((layout, descriptor)), Some((progress, marks, time_ms))) => {
                 (Metadata { layout, descriptor, progress: Progress { time_ms, ..progress } }, marks)
             }
@@ -340,6 +364,7 @@ impl DiskStore for Store {
         if !marks.has_sums {
             self.commit_applied(&mut [&mut machine])?;
         }
+        lock(&self.0.started).insert(group);
         Ok(machine)
     }
 
@@ -384,7 +409,7 @@ impl DiskStore for Store {
         let damage = self.registry().incidents().damage_of(id);
         self.registry().pins().discard(|range| damage.is_some() && range == id.number());
         let has_diverged = damage == Some(Kind::Diverged);
-        if let Some(dir) = self.0.quarantine.get().filter(|_| has_diverged)
+        if let Some(dir) = self.quarantine().filter(|_| has_diverged)
             && let Err(error) =
                 self.open(id, dir).and_then(|machine| snapshot::save_diverged(&machine, dir))
         {
@@ -394,12 +419,14 @@ impl DiskStore for Store {
         let changes = vec![Record::Descriptor.delete(group), Record::Progress.delete(group)];
         self.write_layouts(Vec::new(), changes, &[(Record::Descriptor, group)])?;
         self.registry().incidents().note_destroyed(id);
+        lock(&self.0.started).remove(&id);
         Ok(self.storage().sync()?)
     }
 
     fn adopt_part(&self, GroupId(child): GroupId, _: &Path) -> MachineResult {
-        let (_generation, _guard) = (self.generation(), lock(&self.0.layouts));
-        if let Some((part, marks, time_ms)) = self.get_marked(Record::Part, child)? {
+        let (_generation, _guard) = (self.generation(), self.lock_layouts());
+        let stored = self.get_marked(Record::Part, child).map_err(ReadFailure::new)?;
+        if let Some((part, marks, time_ms)) = stored {
             let Metadata { layout, descriptor, progress } = part;
             let mut changes = vec![
                 Record::Descriptor.put(child, &(layout, descriptor)),
@@ -407,7 +434,8 @@ impl DiskStore for Store {
                 Record::Part.delete(child),
             ];
             // An interrupted restore of the child has left items, which the next start deletes.
-            if let Some(layout) = self.get::<Layout>(Record::Descriptor, child)? {
+            let left = self.get::<Layout>(Record::Descriptor, child).map_err(ReadFailure::new)?;
+            if let Some(layout) = left {
                 let id = self.new_namespace();
                 changes.extend([Record::Garbage.put(id, &layout), self.node_record()]);
             }
@@ -418,7 +446,7 @@ impl DiskStore for Store {
 
     fn discard_part(&self, GroupId(child): GroupId) -> MachineResult {
         let (_generation, changes) = (self.generation(), vec![Record::Part.delete(child)]);
-        Ok(self.write_layouts(Vec::new(), changes, &[(Record::Part, child)])?)
+        self.write_layouts(Vec::new(), changes, &[(Record::Part, child)])
     }
 
     fn shares_database(&self) -> bool {

@@ -12,7 +12,7 @@ use engine::{Client, Engine, GroupId, Op, Pending};
 
 use super::Config;
 use super::memory::Trimmer;
-use crate::health::Quarantine;
+use crate::health::LocalDatabase;
 use crate::placement::Agent;
 use crate::registry::Registry;
 use crate::request_id::random;
@@ -28,7 +28,7 @@ impl AgentThread {
         engine: &Engine,
         config: &Config,
         registry: Arc<Registry>,
-        quarantine: Option<Quarantine>,
+        database: LocalDatabase,
     ) -> io::Result<Self> {
         let is_stopped = Arc::new(AtomicBool::new(false));
         let (client, flag) = (engine.client().forwarding(), Arc::clone(&is_stopped));
@@ -39,7 +39,7 @@ impl AgentThread {
             thread::Builder::new().name(format!("n{node}-autopilot")).spawn(move || {
                 let agent = Agent::new(process, placement, zone, replicas, Arc::clone(&registry))
                     .with_scrub_interval(scrub_interval_ms)
-                    .with_quarantine(quarantine);
+                    .with_database(database);
                 run(agent, trimmer, &registry, &client, &flag);
             })?;
         Ok(Self { is_stopped, thread: Some(thread) })

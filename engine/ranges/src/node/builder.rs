@@ -11,7 +11,7 @@ use engine::{
 use super::agent::AgentThread;
 use super::{Admin, Config, Node, Parts, StartError};
 use crate::client::Client;
-use crate::health::Quarantine;
+use crate::health::LocalDatabase;
 use crate::machine::Store;
 use crate::remote::bare::{Gateway, Member, check_tokens};
 use crate::remote::{ServeOptions, Server};
@@ -46,8 +46,7 @@ pub(super) struct Opened<S> {
     config: Config,
     service: Arc<S>,
     store: Store,
-    /// `None` with another database than the default.
-    quarantine: Option<Quarantine>,
+    database: LocalDatabase,
     serve: Option<ServeOptions>,
 }
 
@@ -124,14 +123,17 @@ impl<S: Service> NodeBuilder<S> {
         self.validate()?;
         let Self { config, service, storage, engine_config, serve, hooks } = self;
         let failed = |error| StartError::Storage(config.data.clone(), error);
-        let (store, quarantine) = match storage {
+        let (store, default) = match storage {
             Some(storage) => {
                 let store = Store::new(Arc::clone(&service), storage, config.placement.split_bytes);
                 (store.map_err(failed)?, None)
             }
             None => open_default_store(&config, &service).map_err(failed)?,
         };
-        store.set_quarantine(config.data.join(QUARANTINE_DIR));
+        let quarantine = config.data.join(QUARANTINE_DIR);
+        store.set_quarantine(quarantine.clone());
+        let database =
+            LocalDatabase::new(store.clone(), default, config.auto_repair.then_some(quarantine));
         let timeout =
             engine_config.tick.saturating_mul(engine_config.election_timeout_ticks as u32);
         store.registry().set_query_limit(timeout.saturating_mul(QUERY_TIMEOUTS));
@@ -139,7 +141,7 @@ impl<S: Service> NodeBuilder<S> {
         let builder = hooks.into_iter().fold(builder, |builder, adjust| adjust(builder));
         Ok((
             builder.disk_state_machine(store.clone()),
-            Opened { config, service, store, quarantine, serve },
+            Opened { config, service, store, database, serve },
         ))
     }
 
@@ -169,22 +171,23 @@ impl<S: Service> NodeBuilder<S> {
 fn open_default_store<S: Service>(
     config: &Config,
     service: &Arc<S>,
-) -> io::Result<(Store, Option<Quarantine>)> {
+) -> io::Result<(Store, Option<Arc<DiskStorage>>)> {
     let (storage, split_bytes) = (Arc::new(open_database(config)?), config.placement.split_bytes);
+    let unopened = Store::unopened(Arc::clone(service), storage.clone(), split_bytes);
+    let is_corrupt = || storage.corruption().is_some() || unopened.lost_metadata().is_some();
     let store = match Store::new(Arc::clone(service), storage.clone(), split_bytes) {
-        Err(error) if storage.corruption().is_some() && !can_repair(config) => {
+        Err(error) if is_corrupt() && !can_repair(config) => {
             let remedy = "keep the files, and restore a backup into a new cluster. If other nodes \
                           have replicas, list them in `nodes` and set `auto_repair`";
             return Err(io::Error::new(error.kind(), format!("{error}; {remedy}")));
         }
-        Err(error) if storage.corruption().is_some() => {
+        Err(error) if is_corrupt() => {
             tracing::error!(%error, "the database is corrupt; rebuilding it from the other nodes");
-            Store::unopened(Arc::clone(service), storage.clone(), split_bytes)
+            unopened
         }
         store => store?,
     };
-    let dir = config.auto_repair.then(|| config.data.join(QUARANTINE_DIR));
-    Ok((store.clone(), Some(Quarantine::new(storage, store, dir))))
+    Ok((store, Some(storage)))
 }
 
 fn can_repair(config: &Config) -> bool {
@@ -205,7 +208,8 @@ fn open_database(config: &Config) -> io::Result<DiskStorage> {
         }
         tracing::warn!(?dir, "the database is missing; rebuilding it from the other nodes");
     }
-    DiskStorage::open_even_if_corrupt(&dir, config.cache_bytes)
+    let scrub_interval = Duration::from_millis(config.scrub_interval_ms);
+    DiskStorage::open_even_if_corrupt(&dir, config.cache_bytes, scrub_interval)
 }
 
 fn has_run(config: &Config) -> bool {
@@ -236,11 +240,11 @@ fn name_settings(config: &Config, error: engine::StartError) -> StartError {
 impl<S: Service> Opened<S> {
     /// Starts the routers and the autopilot.
     pub(super) fn attach(self, engine: &Engine) -> Result<Parts<S>, StartError> {
-        let Self { config, service, store, quarantine, serve } = self;
+        let Self { config, service, store, database, serve } = self;
         let [timeout, retention] =
             [config.request_timeout_ms, config.retention_ms].map(Duration::from_millis);
         let client = Client::start(engine, store.registry(), timeout, retention)?;
-        let agent = AgentThread::start(engine, &config, Arc::clone(store.registry()), quarantine)
+        let agent = AgentThread::start(engine, &config, Arc::clone(store.registry()), database)
             .map_err(StartError::Thread)?;
         let start_server = |options: ServeOptions| {
             let (registry, config) = (store.registry(), config.clone());

@@ -13,7 +13,7 @@ use super::{Placement, parse_record, read_record, write_record};
 use crate::agreement::Reporter;
 use crate::bounds::HOME;
 use crate::courier::Courier;
-use crate::health::{Check, Checks, Quarantine, Repair, RepairRequest, Scrubber};
+use crate::health::{Check, Checks, LocalDatabase, Repair, RepairRequest, Scrubber};
 use crate::plant::Plant;
 use crate::registry::{Registry, local_warnings};
 use crate::router::{Maintenance, Router};
@@ -127,9 +127,9 @@ impl Agent {
         self.registry.mail().set_courier_waker(waker);
     }
 
-    /// Has the agent replace the database if that is corrupt.
-    pub(crate) fn with_quarantine(mut self, quarantine: Option<Quarantine>) -> Self {
-        quarantine.into_iter().for_each(|quarantine| self.repair.set_quarantine(quarantine));
+    /// Has the agent act on the damage that the database finds.
+    pub(crate) fn with_database(mut self, database: LocalDatabase) -> Self {
+        self.repair.set_database(database);
         self
     }
 

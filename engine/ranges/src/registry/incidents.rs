@@ -13,6 +13,12 @@ use crate::wire::Condition;
 
 /// Damage that was repaired is reported for this long, because its cause may remain.
 const REPORT_MS: u64 = 3_600_000;
+/// A failed read is reported for this long, which usually covers the pause before the next attempt.
+const UNREADABLE_MS: u64 = 10_000;
+
+/// For a damaged replica that its range cannot do without.
+const REMEDY: &str = "it is rebuilt once the other voters are a running majority, and one is \
+                      intact. Start the nodes that are down, or restore a backup if none is intact";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -36,7 +42,15 @@ struct State {
     stopping: BTreeSet<GroupId>,
     /// The ranges that this node leads and whose replicas differ, each with a description.
     differences: BTreeMap<GroupId, String>,
+    /// The damaged replicas that the other voters have asked to go on.
+    needed: BTreeSet<GroupId>,
+    /// The replicas with a read that has failed without corruption, each with the error and its time.
+    unreadable: BTreeMap<GroupId, (String, u64)>,
     database: Option<Incident>,
+    /// The latest repair of one of the database's files, and its time.
+    repaired_file: Option<(String, u64)>,
+    /// The replicas whose rows a merge has discarded, each with a description and its time.
+    outvoted: BTreeMap<GroupId, (String, u64)>,
 }
 
 #[derive(Debug, Default)]
@@ -68,18 +82,36 @@ impl Incidents {
     }
 
     pub(crate) fn set_stopping(&self, group: GroupId, is_stopping: bool) {
-        let state = &mut *lock(&self.state);
-        let is_damaged = state.replicas.get(&group).is_some_and(|it| it.repaired_ms.is_none());
-        match is_stopping && is_damaged {
-            true => state.stopping.insert(group),
-            false => state.stopping.remove(&group),
+        let stopping = &mut lock(&self.state).stopping;
+        match is_stopping {
+            true => stopping.insert(group),
+            false => stopping.remove(&group),
         };
+    }
+
+    pub(crate) fn retain_stopping(&self, is_kept: impl FnMut(&GroupId) -> bool) {
+        lock(&self.state).stopping.retain(is_kept);
+    }
+
+    /// Records that the other voters cannot do without a replica.
+    pub(crate) fn note_needed(&self, group: GroupId) {
+        lock(&self.state).needed.insert(group);
+    }
+
+    pub(crate) fn condition(&self, group: GroupId) -> Condition {
+        let state = lock(&self.state);
+        match state.replicas.get(&group).filter(|it| it.repaired_ms.is_none()) {
+            _ if state.stopping.contains(&group) => Condition::Rebuilding,
+            Some(_) => Condition::Damaged,
+            None => Condition::Intact,
+        }
     }
 
     /// Records that the state of a replica was deleted.
     pub(crate) fn note_destroyed(&self, group: GroupId) {
         let state = &mut *lock(&self.state);
         state.stopping.remove(&group);
+        state.needed.remove(&group);
         if let Some(incident) = state.replicas.get_mut(&group) {
             incident.repaired_ms.get_or_insert(state.now_ms);
         }
@@ -114,9 +146,26 @@ impl Incidents {
         state.database = Some(Incident { kind: Kind::Corrupt, cause, repaired_ms });
     }
 
-    /// Returns whether the database is corrupt, or was so lately.
+    pub(crate) fn clear_database(&self) {
+        lock(&self.state).database = None;
+    }
+
+    pub(crate) fn note_repaired_file(&self, description: String) {
+        let state = &mut *lock(&self.state);
+        state.repaired_file = Some((description, state.now_ms));
+    }
+
+    pub(crate) fn note_outvoted(&self, group: GroupId, description: String) {
+        let state = &mut *lock(&self.state);
+        if state.outvoted.insert(group, (description.clone(), state.now_ms)).is_none() {
+            tracing::error!(range = group.number(), description, "the replicas had diverged");
+        }
+    }
+
+    /// Returns whether the database or one of its files is corrupt, or was so lately.
     pub(crate) fn has_database(&self) -> bool {
-        lock(&self.state).database.is_some()
+        let state = lock(&self.state);
+        state.database.is_some() || state.repaired_file.is_some()
     }
 
     /// Forgets old incidents, and the differences of the ranges that another node `leads` now.
@@ -127,6 +176,9 @@ impl Incidents {
         state.now_ms = now_ms;
         state.replicas.retain(|_, incident| is_current(incident));
         state.database.take_if(|incident| !is_current(incident));
+        state.unreadable.retain(|_, (_, at_ms)| now_ms < *at_ms + UNREADABLE_MS);
+        state.repaired_file.take_if(|(_, at_ms)| now_ms >= *at_ms + REPORT_MS);
+        state.outvoted.retain(|_, (_, at_ms)| now_ms < *at_ms + REPORT_MS);
         state.differences.retain(|group, _| leads(*group));
     }
 
@@ -134,7 +186,11 @@ impl Incidents {
     pub(crate) fn ranges(&self, kind: Kind) -> Vec<u64> {
         let state = lock(&self.state);
         let local = state.replicas.iter().filter(|(_, it)| it.kind == kind).map(|(group, _)| group);
-        let led = state.differences.keys().filter(|_| kind == Kind::Diverged);
+        let led = state
+            .differences
+            .keys()
+            .chain(state.outvoted.keys())
+            .filter(|_| kind == Kind::Diverged);
         let mut numbers = Vec::from_iter(local.chain(led).map(|group| group.number()));
         numbers.sort_unstable();
         numbers.dedup();
@@ -147,6 +203,23 @@ impl Incidents {
             None => format!("node {node} has a corrupt database: {}", it.cause),
             Some(_) => format!("node {node} has replaced its corrupt database: {}", it.cause),
         }));
+        if let Some((description, _)) = &state.repaired_file {
+            warnings.push(format!("node {node} had a corrupt file: {description}; check the disk"));
+        }
+        for (group, (error, _)) in &state.unreadable {
+            warnings.push(format!(
+                "range {}: the replica on node {node} fails to read, and retries: {error}; if that \
+                 lasts, check the disk, and call `rebuild_replica`",
+                group.number()
+            ));
+        }
+        for (group, (description, _)) in &state.outvoted {
+            warnings.push(format!(
+                "range {}: its replicas had diverged without a majority; on node {node}, \
+                 {description}",
+                group.number()
+            ));
+        }
         for (group, difference) in &state.differences {
             warnings.push(format!(
                 "range {}: its replicas have diverged: {difference}",
@@ -156,6 +229,9 @@ impl Incidents {
         for (group, Incident { kind, cause, repaired_ms }) in &state.replicas {
             let replica = format!("range {}: the replica on node {node}", group.number());
             warnings.push(match (kind, repaired_ms) {
+                (_, None) if state.needed.contains(group) => {
+                    format!("{replica} {}: {cause}; {REMEDY}", kind.predicate())
+                }
                 (_, None) => format!("{replica} {}: {cause}", kind.predicate()),
                 (Kind::Corrupt, Some(_)) => {
                     format!("{replica} was corrupt, and was replaced: {cause}")
@@ -194,22 +270,16 @@ impl Damage {
         self.registry.incidents().report(self.group, kind, cause);
     }
 
-    /// Returns `result`, and reports its error if that is corruption.
+    /// Returns `result`, and reports its error.
     pub(crate) fn check<T>(&self, result: io::Result<T>) -> io::Result<T> {
         result.inspect_err(|error| {
             if error.kind() == io::ErrorKind::InvalidData {
                 self.report(Kind::Corrupt, error.to_string());
+            } else if self.require_none().is_ok() {
+                let state = &mut *lock(&self.registry.incidents().state);
+                state.unreadable.insert(self.group, (error.to_string(), state.now_ms));
             }
         })
-    }
-
-    pub(crate) fn condition(&self) -> Condition {
-        let state = lock(&self.registry.incidents().state);
-        match state.replicas.get(&self.group).filter(|it| it.repaired_ms.is_none()) {
-            None => Condition::Intact,
-            Some(_) if state.stopping.contains(&self.group) => Condition::Rebuilding,
-            Some(_) => Condition::Damaged,
-        }
     }
 
     /// Fails if the replica is known to be damaged.

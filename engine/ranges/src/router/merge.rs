@@ -119,12 +119,32 @@ async fn confirm_page(
             None if answers.has_all() => {
                 let (range, key) = (source.number(), page.bounds.start().escape_ascii());
                 tracing::error!(range, %key, "no majority; merging the leader's rows");
-                return Ok(Some(page));
+                return Ok(save_others(link, source, &answers, &expected).await?.then_some(page));
             }
             None => {}
         }
     }
     Ok(None)
+}
+
+/// Has the voters save their states, unless they have the `delivered` page. Returns whether all
+/// have replied.
+async fn save_others(
+    link: &Link,
+    source: GroupId,
+    answers: &Answers,
+    delivered: &Bytes,
+) -> Result<bool, Failure> {
+    let (same, others): (Vec<_>, Vec<_>) =
+        answers.by_node().iter().partition(|(_, answer)| *answer == delivered);
+    let Some((leader, _)) = same.first() else { return Ok(false) };
+    for (node, _) in others {
+        let query = Query::Outvoted { leader: leader.0 }.encode();
+        if link.read_on(*node, source, query).await?.is_err() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Nodes of release 0.1.3 cannot answer.
@@ -135,7 +155,7 @@ fn can_confirm(link: &Link) -> bool {
 
 async fn ask(link: &Link, group: GroupId, expected: &Bytes) -> Result<Answers, Failure> {
     let (query, sufficient) = (Query::MergeState.encode(), Some(expected.clone()));
-    link.ask_voters(Survey { group, query, sufficient }).await
+    link.ask_voters(Survey { sufficient, ..Survey::new(group, query) }).await
 }
 
 async fn deliver(link: &Link, page: MergePage, time: TrailingTime) -> Result<(), Failure> {

@@ -13,6 +13,8 @@ pub(super) struct Survey {
     pub(super) query: Bytes,
     /// It ends as soon as a majority has given this answer.
     pub(super) sufficient: Option<Bytes>,
+    /// Each voter is asked through another group that it hosts. This number chooses which.
+    pub(super) detour: Option<u64>,
 }
 
 /// The answers to a [`Survey`].
@@ -23,6 +25,8 @@ pub(super) struct Answers {
     awaited: usize,
     connected: usize,
     by_node: BTreeMap<NodeId, Bytes>,
+    /// The voters whose replicas run, and have refused the query.
+    busy: Vec<NodeId>,
     sufficient: Option<Bytes>,
 }
 
@@ -30,26 +34,41 @@ pub(super) struct Answers {
 type Question = (NodeId, (GroupId, Op));
 
 impl Survey {
+    pub(super) fn new(group: GroupId, query: Bytes) -> Self {
+        Self { group, query, sufficient: None, detour: None }
+    }
+
     /// Returns the empty result, and the request for each connected voter.
     pub(super) fn open(&self, view: &NodeView) -> (Answers, Vec<Question>) {
         let voters = view.with_group(self.group, |spec| spec.replicas.clone()).unwrap_or_default();
         let connected = voters.iter().filter(|it| **it == view.node() || view.is_connected(**it));
         let ask = |node: &NodeId| {
-            (*node, Request::read_on(*node, self.group, self.query.clone()).route(view))
+            let group = self.other_group(view, *node).unwrap_or(self.group);
+            (*node, Request::read_on(*node, group, self.query.clone()).route(view))
         };
         let requests = Vec::from_iter(connected.map(ask));
         let (connected, sufficient) = (requests.len(), self.sufficient.clone());
         (
-            Answers { voters, awaited: connected, connected, by_node: BTreeMap::new(), sufficient },
+            Answers { voters, awaited: connected, connected, sufficient, ..Answers::default() },
             requests,
         )
+    }
+
+    fn other_group(&self, view: &NodeView, node: NodeId) -> Option<GroupId> {
+        let (choice, groups) = (self.detour? as usize, view.groups());
+        let hosted = groups.iter().filter(|it| it.id != self.group && it.replicas.contains(&node));
+        let hosted = Vec::from_iter(hosted.map(|it| it.id));
+        hosted.get(choice % hosted.len().max(1)).copied()
     }
 }
 
 impl Answers {
     pub(super) fn add(&mut self, node: NodeId, outcome: Outcome) {
         self.awaited -= 1;
-        self.by_node.extend(outcome.ok().map(|answer| (node, answer)));
+        match outcome {
+            Ok(answer) => _ = self.by_node.insert(node, answer),
+            Err(error) => self.busy.extend(error.busy_cause().map(|_| node)),
+        }
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -66,12 +85,21 @@ impl Answers {
         &self.by_node
     }
 
+    pub(super) fn busy(&self) -> &[NodeId] {
+        &self.busy
+    }
+
+    /// Returns whether the group's voters are known. A replica that is joining knows none.
+    pub(super) fn has_voters(&self) -> bool {
+        !self.voters.is_empty()
+    }
+
     pub(super) fn has_all_connected(&self) -> bool {
         self.by_node.len() == self.connected
     }
 
     pub(super) fn has_all(&self) -> bool {
-        self.by_node.len() == self.voters.len() && !self.voters.is_empty()
+        self.by_node.len() == self.voters.len() && self.has_voters()
     }
 
     /// Returns the answer that most of the voters have given, including those that gave none.

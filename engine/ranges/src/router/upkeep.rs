@@ -8,6 +8,7 @@ use engine::{GroupId, NodeId, Op};
 use super::link::Link;
 use super::survey::{Answers, Survey};
 use crate::error::Failure;
+use crate::plant::Plant;
 use crate::wire::{self, Condition, Digest, Entry, Query};
 
 /// The pauses before each attempt to get the digests. Followers apply an entry after their leader.
@@ -58,7 +59,7 @@ async fn collect_digests(link: &Link, group: GroupId, index: u64) -> Result<Answ
     for pause_ms in PAUSES_MS {
         link.sleep(pause_ms, "a replica has not taken its digest").await?;
         let query = Query::Digest(index).encode();
-        answers = link.ask_voters(Survey { group, query, sufficient: None }).await?;
+        answers = link.ask_voters(Survey::new(group, query)).await?;
         answers.retain(|answer| digest_of(answer).is_some());
         if answers.has_all_connected() {
             break;
@@ -74,14 +75,34 @@ fn digest_of(answer: &Bytes) -> Option<Digest> {
 /// Succeeds if a majority of the voters keeps running, and one of those can send a snapshot. The
 /// caller's replica must already report that it is being rebuilt.
 pub(super) async fn confirm_stop(link: &Link, group: GroupId) -> Result<(), Failure> {
-    let query = Query::Condition.encode();
-    let answers = link.ask_voters(Survey { group, query, sufficient: None }).await?;
-    let conditions = answers.by_node().values().filter_map(|answer| wire::decode(answer));
-    let running: Vec<Condition> = conditions.filter(|it| *it != Condition::Rebuilding).collect();
-    match answers.is_majority(running.len()) && running.contains(&Condition::Intact) {
+    let answers = link.ask_voters(Survey::new(group, Query::Condition.encode())).await?;
+    let may_stop = match answers.has_voters() {
+        true => can_spare_replica(link, group, &answers).await?,
+        // The local replica does not know its group, so any leader is another.
+        false => link.request(group, Op::Read(Query::Describe.encode())).await?.is_ok(),
+    };
+    match may_stop || Plant::StopNotConfirmed.is_enabled() {
         true => Ok(()),
         false => Err(Failure::Unavailable("the range needs this replica".to_owned())),
     }
+}
+
+async fn can_spare_replica(
+    link: &Link,
+    group: GroupId,
+    answers: &Answers,
+) -> Result<bool, Failure> {
+    let conditions = answers.by_node().values().filter_map(|answer| wire::decode(answer));
+    let mut running = Vec::from_iter(conditions.filter(|it| *it != Condition::Rebuilding));
+    if !answers.is_majority(running.len()) && !answers.busy().is_empty() {
+        // A replica that cannot read its state refuses all queries, but still votes.
+        let survey = Survey::new(group, Query::ConditionOf(group.0).encode());
+        let nodes = link.ask_voters(Survey { detour: Some(link.now_ms()), ..survey }).await?;
+        let conditions =
+            answers.busy().iter().filter_map(|it| wire::decode(nodes.by_node().get(it)?));
+        running.extend(conditions.filter(|it: &Condition| *it == Condition::Damaged));
+    }
+    Ok(answers.is_majority(running.len()) && running.contains(&Condition::Intact))
 }
 
 fn describe<'a>(sides: impl Iterator<Item = &'a Vec<(NodeId, Digest)>>, index: u64) -> String {

@@ -47,10 +47,22 @@ pub type Pair = (Vec<u8>, Vec<u8>);
 /// The pairs of a key range, in the order of their keys.
 pub type Pairs<'a> = Box<dyn Iterator<Item = io::Result<Pair>> + 'a>;
 
+/// The keys from `start` up to but excluding `end`, some of which a database may have lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostSpan {
+    /// The first key.
+    pub start: Vec<u8>,
+    /// The key after the last.
+    pub end: Vec<u8>,
+    /// A description for the operator.
+    pub cause: String,
+}
+
 /// An ordered key-value database. Many threads call it at once, and it may block.
 ///
 /// Keys have 1 byte to 16 KiB, and are compared as bytes. Values have up to 32 MiB. Report
 /// corruption as [`io::ErrorKind::InvalidData`], so that the replica which meets it is rebuilt.
+/// After any other error of a read, the replica tries again.
 pub trait Storage: Send + Sync + 'static {
     /// Applies changes atomically. `None` deletes a key, and no key appears twice.
     ///
@@ -102,6 +114,18 @@ pub trait Storage: Send + Sync + 'static {
     /// Begins to return the space of all deleted and overwritten values, and does not wait for
     /// that. [`Admin::reclaim_space`](crate::Admin::reclaim_space) calls it.
     fn reclaim_space(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Returns the spans that corruption has cost the database. Their reads must fail. The node
+    /// rebuilds the replicas that have keys there. It calls this several times a second.
+    fn lost_spans(&self) -> Vec<LostSpan> {
+        Vec::new()
+    }
+
+    /// Durably makes these parts of the lost spans usable again. They have no key that is in use.
+    fn forget_lost(&self, spans: Vec<(Vec<u8>, Vec<u8>)>) -> io::Result<()> {
+        let _ = spans;
         Ok(())
     }
 

@@ -214,6 +214,14 @@ pub enum Query {
     Changed(Notice),
     /// Replies with the node's `BackupReport`, if it has a schedule. It may be sent to any group.
     Backups,
+    /// Replies with the `Condition` of the node's replica of this group, which may be unable to
+    /// reply itself. It may be sent to any group.
+    ConditionOf(u64),
+    /// Has a replica save its state. Its page in transit has no majority, and another is delivered.
+    Outvoted {
+        /// The node whose page is delivered.
+        leader: u64,
+    },
 }
 
 /// Identifies the snapshot of a client.

@@ -1,5 +1,6 @@
 //! Flipped bits in the files of the default database.
 
+mod bad_blocks;
 mod wrong_rows;
 
 use std::collections::BTreeMap;
@@ -73,25 +74,6 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// Returns the offset of a key's end in a file.
-fn find_key(contents: &[u8], number: usize) -> Option<usize> {
-    let end = &key(number).into_bytes()[12..];
-    contents.windows(end.len()).position(|it| it == end)
-}
-
-/// Flips a bit in each copy of a key, and returns their number.
-fn flip_key(database: &Path, number: usize) -> usize {
-    let mut copies = 0;
-    for (name, mut contents) in files(database) {
-        if let Some(offset) = find_key(&contents, number) {
-            contents[offset] ^= 0x10;
-            fs::write(database.join(name), contents).unwrap();
-            copies += 1;
-        }
-    }
-    copies
-}
-
 fn start(dir: &Path) -> TestCluster<KeyValue> {
     let cluster =
         TestCluster::with_config(dir, 3, KeyValue, |it| it.election_timeout_ms = 400).unwrap();
@@ -102,7 +84,7 @@ fn start(dir: &Path) -> TestCluster<KeyValue> {
 }
 
 #[test]
-fn random_flips_give_no_wrong_result_and_delete_no_file() {
+fn random_flips_give_no_wrong_result_and_lose_no_file() {
     let (dir, mut model, mut rng) = (temp_dir(), BTreeMap::new(), Rng::new(seed(0)));
     let storage = DiskStorage::open(&dir, 0).unwrap();
     for round in 0..3_u8 {
@@ -114,7 +96,9 @@ fn random_flips_give_no_wrong_result_and_delete_no_file() {
         storage.write(changes).and_then(|()| storage.sync()).unwrap();
     }
     drop(storage);
-    let (originals, mut errors) = (Vec::from_iter(files(dir.path())), 0);
+    let (mut originals, mut errors) = (Vec::from_iter(files(dir.path())), 0);
+    originals.retain(|(_, contents)| !contents.is_empty());
+    let names = Vec::from_iter(files(dir.path()).into_keys());
     for _ in 0..scaled(2000) {
         let (name, contents) = &originals[rng.next_u64() as usize % originals.len()];
         let (mut flipped, bit) = (contents.clone(), rng.next_u64() as usize % (8 * contents.len()));
@@ -132,13 +116,19 @@ fn random_flips_give_no_wrong_result_and_delete_no_file() {
             }
             Ok(())
         });
-        if let Err(error) = read {
+        // Only a table that was rewritten with all its rows may go.
+        let path = dir.path().join(name);
+        let is_kept = path.exists() || path.with_extension("damaged").exists();
+        if let Err(error) = &read {
             assert_eq!(error.kind(), ErrorKind::InvalidData, "bit {bit} of {name:?}: {error}");
-            errors += 1;
+            assert!(is_kept, "bit {bit} of {name:?} has deleted the file");
         }
-        let is_kept = |(name, _): &(PathBuf, _)| dir.path().join(name).exists();
-        assert!(originals.iter().all(is_kept), "bit {bit} of {name:?} has deleted a file");
-        fs::write(dir.path().join(name), contents).unwrap();
+        errors += u64::from(read.is_err() || !is_kept);
+        let added = files(dir.path()).into_keys().filter(|it| !names.contains(it));
+        added.for_each(|it| fs::remove_file(dir.path().join(it)).unwrap());
+        originals
+            .iter()
+            .for_each(|(it, contents)| fs::write(dir.path().join(it), contents).unwrap());
     }
     assert!(errors > scaled(1000), "only {errors} flips were found");
 }
@@ -157,36 +147,6 @@ fn stray_files_are_ignored() {
     storage.reopen().unwrap();
     assert_eq!(storage.snapshot().unwrap().get(&[1]).unwrap(), Some(vec![2]));
     assert!(strays.iter().all(|path| path.exists()));
-}
-
-#[test]
-fn a_node_with_a_flipped_key_replaces_its_database_once() {
-    let dir = temp_dir();
-    let mut cluster = start(dir.path());
-    let database = cluster.data_dir(2).join("database");
-    cluster.admin(1).reclaim_space().unwrap();
-    let number = wait_for("the flush", || {
-        let files = files(&database);
-        (10..KEYS / 4).find(|number| files.values().any(|it| find_key(it, *number).is_some()))
-    });
-    cluster.stop(2);
-    assert!(flip_key(&database, number) > 0);
-    cluster.start(2).unwrap();
-    // The node leads the range, unless it has found the damage before.
-    let (first, node) = (ranges::bare::FIRST_RANGE, engine::NodeId(2));
-    wait_for("the node to find the damage", || {
-        let step = engine::AdminStep::transfer(node).on_leader();
-        let _ = cluster.engine(1).client().admin_step(first, step).wait();
-        assert_filled(&cluster.client(2));
-        cluster.data_dir(2).join("quarantine").exists()
-    });
-    assert_backup_is_complete(&cluster.admin(2));
-    wait_for_warning(&cluster.admin(3), &["node 2 has replaced its corrupt database", ".table"]);
-    wait_for_equal_replicas(&cluster.admin(1));
-    cluster.stop(1);
-    assert_filled(&cluster.client(2));
-    let kept = fs::read_dir(cluster.data_dir(2).join("quarantine")).unwrap();
-    assert!(kept.map(|entry| entry.unwrap().file_name()).eq(["database-1"]));
 }
 
 #[test]

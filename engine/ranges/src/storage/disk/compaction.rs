@@ -9,9 +9,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::database::Database;
-use super::errors::{is_corruption, lacks_descriptors};
+use super::errors::{is_bad_read, lacks_descriptors};
 use super::garbage::{Collector, is_low};
 use super::merge::{Step, StepKind};
+use super::repair::Examiner;
 use super::table::Table;
 use super::version::{Run, Tables, Version, overlapping};
 
@@ -32,13 +33,15 @@ const ESTIMATE_INTERVAL: Duration = Duration::from_secs(1);
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// This many failures in a row, with enough space and descriptors, stop the database.
+/// This many failed writes in a row, with enough space and descriptors, stop the database.
 const FAILURES_MAX: u32 = 5;
 
-/// Compacts until the database stops or is found corrupt.
+/// Compacts, and replaces damaged tables, until the database stops.
 pub(super) fn run(database: &Database) -> io::Result<()> {
-    let (mut scheduler, mut failures) = (Scheduler::default(), 0);
-    while database.is_writable() && database.check_readable().is_ok() {
+    let (mut scheduler, mut examiner, mut failures) =
+        (Scheduler::default(), Examiner::default(), 0);
+    while database.is_writable() {
+        examiner.run(database)?;
         let (version, _) = database.current();
         let Some(step) = scheduler.next_step(database, &version)? else {
             let durable = version.tables.durable;
@@ -62,15 +65,13 @@ pub(super) fn run(database: &Database) -> io::Result<()> {
         drop((step, version));
         let is_shortage = lacks_descriptors(&error)
             || matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-        failures = if is_shortage { 0 } else { failures + 1 };
+        failures = if is_shortage || is_bad_read(&error) { 0 } else { failures + 1 };
         if failures == FAILURES_MAX {
             return Err(error);
         }
-        let error = database.note_error("compact", &error);
-        if !is_corruption(&error) {
-            tracing::warn!(%error, "compaction failed; retrying");
-            database.pause(RETRY_INTERVAL);
-        }
+        tracing::warn!(error = %database.describe("compact", &error), "compaction failed; retrying");
+        examiner.run(database)?;
+        database.pause(RETRY_INTERVAL);
     }
     Ok(())
 }

@@ -4,20 +4,22 @@
 //! holds whole batches, and memtables are flushed in order, so a crash leaves a prefix of them.
 
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::{Duration, Instant};
-use std::{fs, io, thread};
+use std::{io, thread};
 
 use lsm_tree::{InternalValue, Memtable, SeqNo, Slice, ValueType};
 
 use super::directory::{Directory, table_files};
-use super::errors::{copy, describe, is_corruption};
+use super::errors::{copy, describe, is_bad_read};
 use super::garbage::{Purge, Skipped};
-use super::manifest::{self, Manifest};
+use super::manifest::{self, Manifest, Stamp};
 use super::merge::write_newest;
 use super::migration;
-use super::table::{Files, TableWriter};
-use super::version::{Clear, Tables, Version, memtable_range};
+use super::recovery::{self, Recovered};
+use super::table::Files;
+use super::version::{Clear, Run, Tables, Version, memtable_range};
+use super::writer::TableWriter;
 use crate::spans::Span;
 use crate::storage::Change;
 use crate::sync::{lock, read_lock, write_lock};
@@ -32,6 +34,9 @@ pub(super) const ENTRY_BYTES: usize = 128;
 
 /// Deletions free no space while they are in the memtable, so it is flushed at least this often.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The pause after a flush whose table could not be read back.
+const FLUSH_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Writes are throttled while level 0 has more runs than this.
 const THROTTLE_RUNS: usize = 12;
@@ -48,12 +53,14 @@ pub(super) struct Database {
     /// The newest version, and a copy of `State::next`, so that a snapshot waits for no write.
     current: RwLock<(Arc<Version>, SeqNo)>,
     /// Locked while the tables change, and before `current`.
-    manifest: Mutex<()>,
+    manifest: Mutex<Stamp>,
     skipped: Mutex<Skipped>,
     /// The versions that the flushing thread drops for a thread that must not block.
     retired: Mutex<Vec<Version>>,
-    /// The reason why reads fail.
-    corruption: OnceLock<io::Error>,
+    /// The error of a table whose whole file is missing or unreadable.
+    lost_file: Mutex<Option<io::Error>>,
+    /// A description of the latest repair, until it is taken.
+    repair: Mutex<Option<String>>,
     files: Arc<Files>,
 }
 
@@ -77,7 +84,6 @@ struct State {
 }
 
 impl Database {
-    /// Deletes no file unless the manifest and all its tables have opened.
     pub(super) fn open(dir: &Path, cache_bytes: u64) -> io::Result<Self> {
         let directory = Directory::lock(dir)?;
         // A killed process may not have synced its last rename.
@@ -94,19 +100,18 @@ impl Database {
         } else if !has_existed {
             Manifest::default().write(files.directory())?;
         }
-        let manifest = Manifest::read(files.directory())?;
-        let tables = Tables::open(&files, &manifest)?;
-        remove_leftovers(files.directory(), &tables);
+        let Recovered { tables, clears, stamp, mut repairs } = recovery::run(&files)?;
         let next = tables.durable;
         Ok(Self {
             memtable_bytes_max: (cache_bytes / 8).clamp(MEMTABLE_BYTES_MIN, MEMTABLE_BYTES_MAX),
             state: Mutex::new(State { next, durable: next, ..State::default() }),
             changed: Condvar::new(),
-            current: RwLock::new((Arc::new(Version::new(tables, manifest.clears)), next)),
-            manifest: Mutex::default(),
+            current: RwLock::new((Arc::new(Version::new(tables, clears)), next)),
+            manifest: Mutex::new(stamp),
             skipped: Mutex::default(),
             retired: Mutex::default(),
-            corruption: OnceLock::new(),
+            lost_file: Mutex::default(),
+            repair: Mutex::new(repairs.pop()),
             files,
         })
     }
@@ -146,18 +151,25 @@ impl Database {
         self.changed.notify_all();
     }
 
-    /// Returns the error of an operation, with the database's name. Corruption stops all later
-    /// reads, so that leaders move away. Writes and syncs go on, because they read nothing.
-    pub(super) fn note_error(&self, operation: &str, error: &io::Error) -> io::Error {
-        let error = describe(operation, self.files.directory().path(), error);
-        if is_corruption(&error) && self.corruption.set(copy(&error)).is_ok() {
-            tracing::error!(%error, "the database is corrupt, and serves no more reads");
-        }
-        error
+    /// Returns the error of an operation, with the database's name.
+    pub(super) fn describe(&self, operation: &str, error: &io::Error) -> io::Error {
+        describe(operation, self.files.directory().path(), error)
     }
 
-    pub(super) fn check_readable(&self) -> io::Result<()> {
-        self.corruption.get().map_or(Ok(()), |error| Err(copy(error)))
+    pub(super) fn lost_file(&self) -> Option<io::Error> {
+        lock(&self.lost_file).as_ref().map(|error| self.describe("read", error))
+    }
+
+    pub(super) fn set_lost_file(&self, error: Option<io::Error>) {
+        *lock(&self.lost_file) = error;
+    }
+
+    pub(super) fn note_repair(&self, description: String) {
+        *lock(&self.repair) = Some(description);
+    }
+
+    pub(super) fn take_repair(&self) -> Option<String> {
+        lock(&self.repair).take()
     }
 
     /// Deletes `spans` without reading them, and then applies `changes`, as one batch.
@@ -270,10 +282,15 @@ impl Database {
     }
 
     fn flush(&self, memtable: &Memtable, end: SeqNo) -> io::Result<()> {
-        let older = Arc::clone(&self.current().0.tables);
-        let mut writer = TableWriter::new(&self.files, end, u64::MAX);
-        write_newest(memtable.iter().map(Ok), &older.runs, |entry| writer.add(entry))?;
-        let run = writer.finish(|_, _| true)?;
+        let run = loop {
+            match self.write_table(memtable, end) {
+                Err(error) if is_bad_read(&error) && self.is_writable() => {
+                    tracing::warn!(error = %self.describe("flush", &error), "retrying");
+                    self.pause(FLUSH_RETRY_INTERVAL);
+                }
+                run => break run?,
+            }
+        };
         self.change_tables(|tables| {
             tables.durable = end;
             if !run.is_empty() {
@@ -283,14 +300,22 @@ impl Database {
         })
     }
 
+    fn write_table(&self, memtable: &Memtable, end: SeqNo) -> io::Result<Run> {
+        let older = Arc::clone(&self.current().0.tables);
+        let mut writer = TableWriter::new(&self.files, end, u64::MAX);
+        write_newest(memtable.iter().map(Ok), &older.runs, |entry| writer.add(entry))?;
+        writer.finish(|_, _| true)
+    }
+
     /// Durably changes the tables, and publishes them. After an error the database must stop,
     /// because the manifest may list either the old or the new tables.
     pub(super) fn change_tables(&self, change: impl FnOnce(&mut Tables)) -> io::Result<()> {
-        let _guard = lock(&self.manifest);
+        let mut stamp = lock(&self.manifest);
         let (old, _) = self.current();
         let mut tables = Tables::clone(&old.tables);
         change(&mut tables);
         tables.manifest(&old.clears).write(self.files.directory())?;
+        stamp.advance(self.files.directory(), tables.durable);
         let backlog = tables.level_0.saturating_sub(THROTTLE_RUNS) as u64;
         let mut current = write_lock(&self.current);
         let version = Arc::make_mut(&mut current.0);
@@ -298,8 +323,9 @@ impl Database {
         version.frozen.take_if(|(_, end)| *end <= tables.durable);
         version.tables = Arc::new(tables);
         drop(current);
-        // Nothing compacts a corrupt database.
-        lock(&self.state).backlog = if self.check_readable().is_ok() { backlog } else { 0 };
+        // Compaction cannot catch up without the file.
+        let backlog = if self.lost_file().is_none() { backlog } else { 0 };
+        lock(&self.state).backlog = backlog;
         Ok(())
     }
 
@@ -331,19 +357,6 @@ impl Database {
 
     fn is_memtable_full(&self, state: &State) -> bool {
         state.memtable_bytes >= self.memtable_bytes_max
-    }
-}
-
-/// Deletes the tables that a crash has left unfinished or obsolete. A database must open on a full
-/// or read-only disk, so a failure is only logged.
-fn remove_leftovers(directory: &Directory, tables: &Tables) {
-    let listed = std::collections::BTreeSet::from_iter(tables.all().map(|table| table.id()));
-    let removed = table_files(directory.path()).and_then(|files| {
-        let mut unlisted = files.into_iter().filter(|(id, _)| !listed.contains(id));
-        unlisted.try_for_each(|(_, path)| fs::remove_file(path))
-    });
-    if let Err(error) = removed.and(migration::clean_up(directory)) {
-        tracing::warn!(dir = ?directory.path(), %error, "failed to delete obsolete files");
     }
 }
 

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{Advice, FlockOperation, fadvise, flock};
 
 const TABLE_EXTENSION: &str = "table";
 
@@ -65,19 +65,30 @@ impl Drop for Directory {
     }
 }
 
-/// Lists all table files with their IDs, including unfinished and obsolete ones. Files with other
-/// names are ignored.
+/// Lists all table files with their IDs, including unfinished and obsolete ones.
 pub(super) fn table_files(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    numbered_files(dir, TABLE_EXTENSION)
+}
+
+/// Lists the files whose name is exactly a number with this extension.
+pub(super) fn numbered_files(dir: &Path, extension: &str) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let id = name.split_once('.').and_then(|(id, _)| id.parse::<u64>().ok());
-        if let Some(id) = id.filter(|id| name == format!("{id}.{TABLE_EXTENSION}")) {
+        if let Some(id) = id.filter(|id| name == format!("{id}.{extension}")) {
             files.push((id, entry.path()));
         }
     }
     Ok(files)
+}
+
+/// Opens a file whose next reads come from the device, as far as the kernel can drop its pages.
+pub(super) fn open_uncached(path: &Path) -> io::Result<File> {
+    let file = File::open(path)?;
+    fadvise(&file, 0, None, Advice::DontNeed)?;
+    Ok(file)
 }
 
 pub(super) fn table_bytes(dir: &Path) -> io::Result<u64> {

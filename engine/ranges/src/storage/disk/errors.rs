@@ -26,17 +26,33 @@ pub(in crate::storage) fn describe(operation: &str, dir: &Path, error: &io::Erro
     io::Error::new(error.kind(), message)
 }
 
+/// A file could not be read. Unlike corruption, that may pass, as after an outage of the storage.
+#[derive(Debug, thiserror::Error)]
+#[error("a file is unreadable ({0})")]
+struct Unreadable(String);
+
+/// The error must not have been [copied](copy) or [described](describe).
+pub(super) fn is_unreadable(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<Unreadable>())
+}
+
+/// Returns whether an error is the fault of a file or of its device.
+pub(super) fn is_bad_read(error: &io::Error) -> bool {
+    is_corruption(error) || is_unreadable(error)
+}
+
 /// Converts the error of reading a file that the database needs.
 pub(super) fn of_read(path: &Path, error: io::Error) -> io::Error {
-    let name = path.file_name().unwrap_or_default().display();
+    let cause = format!("{}: {error}", path.file_name().unwrap_or_default().display());
     match error.kind() {
         // A wrong length or offset in a file causes the last two.
         ErrorKind::NotFound
         | ErrorKind::InvalidData
         | ErrorKind::UnexpectedEof
-        | ErrorKind::InvalidInput => corruption(format!("{name}: {error}")),
-        _ if error.raw_os_error() == Some(libc::EIO) => corruption(format!("{name}: {error}")),
-        _ => error,
+        | ErrorKind::InvalidInput => corruption(cause),
+        ErrorKind::PermissionDenied | ErrorKind::OutOfMemory => error,
+        _ if lacks_descriptors(&error) => error,
+        kind => io::Error::new(kind, Unreadable(cause)),
     }
 }
 

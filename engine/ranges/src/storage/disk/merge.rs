@@ -9,10 +9,11 @@ use lsm_tree::{InternalValue, Slice};
 
 use super::database::Database;
 use super::errors::to_io;
-use super::table::{Entries, Table, TableWriter, hash};
+use super::table::{Entries, Table, hash};
 use super::version::{
     Clear, Run, Tables, Version, candidates, cleared_spans, is_garbage, overlapping,
 };
+use super::writer::TableWriter;
 
 /// A compaction notices that the database has stopped after this many entries.
 const STOP_CHECK_INTERVAL: u64 = 1024;

@@ -18,8 +18,9 @@ use lsm_tree::{InternalValue, SeqNo, Slice, ValueType};
 use super::directory::{Directory, table_files};
 use super::errors::{corruption, of_read, to_io};
 use super::manifest::{self, Manifest};
-use super::table::{Files, TableWriter};
+use super::table::Files;
 use super::version::Tables;
+use super::writer::TableWriter;
 
 pub(super) const OLD_TREE: &str = "tree";
 const OLD_MANIFEST: &str = "tree/manifest";
@@ -115,7 +116,9 @@ fn copy(files: &Arc<Files>, levels: Vec<Vec<PathBuf>>) -> io::Result<()> {
     }
     let run = writer.finish(|_, _| true)?;
     let runs = Vec::from_iter((!run.is_empty()).then_some(run));
-    Tables { durable: FIRST_BATCH, runs, level_0: 0 }.manifest(&[]).write(files.directory())
+    Tables { durable: FIRST_BATCH, runs, ..Tables::default() }
+        .manifest(&[])
+        .write(files.directory())
 }
 
 /// Returns the segment files of each level.

@@ -8,7 +8,9 @@
 //! |---|---|
 //! | `database`, `snapshot` | Writes, syncs and flushes; reads |
 //! | `version`, `manifest` | The current memtables and tables, and the file that lists those |
-//! | `table` | The library's files |
+//! | `table`, `writer` | The library's files |
+//! | `recovery` | Opening the files |
+//! | `repair`, `salvage` | The scrub, and the replacement of damaged tables |
 //! | `compaction`, `garbage`, `merge` | The choice of the next step, and its execution |
 //! | `migration` | The databases of release 0.1.3 |
 
@@ -20,34 +22,43 @@ mod garbage;
 mod manifest;
 mod merge;
 mod migration;
+mod recovery;
+mod repair;
+mod salvage;
 mod snapshot;
 pub(super) mod table;
 #[cfg(test)]
 mod tests;
 mod version;
+mod writer;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 use std::{fmt, fs, io};
 
 use self::database::{Database, ENTRY_BYTES};
 use self::errors::{copy, describe, is_corruption};
 use self::garbage::Purge;
 use self::snapshot::{Pinned, shorten};
-use super::{Change, Snapshot, Storage, validate};
-use crate::spans::Span;
+use self::version::Hole;
+use super::{Change, LostSpan, Snapshot, Storage, validate};
+use crate::spans::{Span, Spans};
 use crate::sync::{catch_panic, read_lock, write_lock};
 
 /// The default [`Storage`]: a log-structured merge tree in a directory of its own.
 ///
 /// Dropping it loses the writes since the last [`sync`](Storage::sync), as a crash may. The space
 /// of deleted and overwritten values returns in the background, once no older snapshot exists.
-/// It verifies every byte before using it. Once it finds corruption, all reads fail with
-/// [`io::ErrorKind::InvalidData`].
+///
+/// It verifies every byte before using it, and rewrites a file in which it finds damage. The keys
+/// of a bad block of data become a [lost span](Storage::lost_spans), and all others stay readable.
 pub struct DiskStorage {
     dir: PathBuf,
     cache_bytes: u64,
+    /// The time in which all files are verified once. Zero turns that off.
+    scrub_interval: Duration,
     /// The error is that of the last attempt to open the database.
     running: RwLock<io::Result<Running>>,
 }
@@ -62,35 +73,48 @@ impl DiskStorage {
     /// # Errors
     /// [`ResourceBusy`](io::ErrorKind::ResourceBusy) if the database is open in any process, or a
     /// snapshot of it still exists. [`InvalidData`](io::ErrorKind::InvalidData) if a file is
-    /// corrupt or missing. Other kinds if its files cannot be read or created.
+    /// missing or incomplete, or the list of files is corrupt or outdated. Other kinds if its files cannot be read or created.
     pub fn open(dir: impl AsRef<Path>, cache_bytes: u64) -> io::Result<Self> {
-        let storage = Self::open_even_if_corrupt(dir.as_ref(), cache_bytes)?;
+        let storage = Self::open_even_if_corrupt(dir.as_ref(), cache_bytes, Duration::ZERO)?;
         storage.database()?;
         Ok(storage)
     }
 
     /// Like [`DiskStorage::open`], but a corrupt database only fails all later calls.
-    pub(crate) fn open_even_if_corrupt(dir: &Path, cache_bytes: u64) -> io::Result<Self> {
+    pub(crate) fn open_even_if_corrupt(
+        dir: &Path,
+        cache_bytes: u64,
+        scrub_interval: Duration,
+    ) -> io::Result<Self> {
         let dir = std::path::absolute(dir)?;
-        match Running::start(&dir, cache_bytes) {
+        match Running::start(&dir, cache_bytes, scrub_interval) {
             Err(error) if !is_corruption(&error) => Err(error),
-            running => Ok(Self { dir, cache_bytes, running: RwLock::new(running) }),
+            running => Ok(Self { dir, cache_bytes, scrub_interval, running: RwLock::new(running) }),
         }
     }
 
-    /// Returns the corruption that the database has found, if any.
+    /// Returns the corruption that keeps the database from opening, or has cost it a whole file.
     pub(crate) fn corruption(&self) -> Option<io::Error> {
-        self.database().and_then(|it| it.check_readable()).err().filter(is_corruption)
+        self.database().map_or_else(Some, |it| it.lost_file()).filter(is_corruption)
+    }
+
+    /// Returns whether a read has failed, and its file may yet leave lost spans.
+    pub(crate) fn is_examining(&self) -> bool {
+        self.database().is_ok_and(|database| !database.files().suspects().is_empty())
+    }
+
+    /// Describes the latest repair of a file, if there was one since the last call.
+    pub(crate) fn take_repair(&self) -> Option<String> {
+        self.database().ok()?.take_repair()
     }
 
     /// Moves the files to `target`, on the same file system, and continues as an empty database.
-    /// Older snapshots must already fail. After an error, the call can be repeated.
+    /// Older snapshots then fail. After an error, the call can be repeated.
     pub(crate) fn set_aside(&self, target: &Path) -> io::Result<()> {
         let mut running = write_lock(&self.running);
         if let Ok(Running { database, .. }) = &*running {
             database.files().note_moved();
-            let closed = || io::Error::other("the database is closed");
-            *running = Err(database.check_readable().err().unwrap_or_else(closed));
+            *running = Err(errors::corruption("the database is being set aside"));
         }
         if self.dir.try_exists()? {
             let parent = target.parent().unwrap_or(target);
@@ -98,7 +122,7 @@ impl DiskStorage {
             fs::rename(&self.dir, target)?;
             fs::File::open(parent)?.sync_all()?;
         }
-        *running = Ok(Running::start(&self.dir, self.cache_bytes)?);
+        *running = Ok(Running::start(&self.dir, self.cache_bytes, self.scrub_interval)?);
         Ok(())
     }
 
@@ -120,19 +144,21 @@ impl Storage for DiskStorage {
     }
 
     /// The spans get a tombstone for each key, up to a memtable's size of data in all. Further
-    /// spans are only recorded, and compaction rewrites the tables at their ends.
+    /// spans, and unreadable ones, are only recorded, and compaction rewrites the tables at their ends.
     fn clear_and_write(&self, spans: Vec<Span>, changes: Vec<Change>) -> io::Result<()> {
         validate(&changes)?;
         let database = self.database()?;
-        let snapshot = Pinned::new(Arc::clone(&database))?;
+        let snapshot = Pinned::new(Arc::clone(&database));
         let (mut large, mut deletions, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (start, end) in spans {
             let earlier = deletions.len();
             for pair in snapshot.range(&start, &end) {
-                let (key, value) = pair?;
-                bytes += (ENTRY_BYTES + key.len() + value.len()) as u64;
-                deletions.push((key, None));
-                if bytes > database.memtable_bytes_max() {
+                let is_readable = pair.is_ok();
+                if let Ok((key, value)) = pair {
+                    bytes += (ENTRY_BYTES + key.len() + value.len()) as u64;
+                    deletions.push((key, None));
+                }
+                if !is_readable || bytes > database.memtable_bytes_max() {
                     deletions.truncate(earlier);
                     large.push((shorten(&start).to_vec(), shorten(&end).to_vec()));
                     break;
@@ -145,7 +171,7 @@ impl Storage for DiskStorage {
     }
 
     fn snapshot(&self) -> io::Result<Box<dyn Snapshot>> {
-        Ok(Box::new(Pinned::new(self.database()?)?))
+        Ok(Box::new(Pinned::new(self.database()?)))
     }
 
     fn try_snapshot(&self) -> Option<Box<dyn Snapshot>> {
@@ -169,6 +195,28 @@ impl Storage for DiskStorage {
         self.database().map(|database| database.request_purge(Purge::All))
     }
 
+    fn lost_spans(&self) -> Vec<LostSpan> {
+        let Ok(database) = self.database() else { return Vec::new() };
+        let describe = |hole: &Hole| LostSpan {
+            start: hole.start.clone(),
+            end: hole.end.clone(),
+            cause: database.describe("read", &hole.error()).to_string(),
+        };
+        database.current().0.tables.holes.iter().map(describe).collect()
+    }
+
+    fn forget_lost(&self, spans: Vec<Span>) -> io::Result<()> {
+        let (database, forgotten) = (self.database()?, Spans::from_iter(spans));
+        let rest = |Hole { start, end, table }| {
+            forgotten.gaps((start, end)).map(move |(start, end)| Hole { start, end, table })
+        };
+        // Both the old and the new manifest are valid, so a failure stops nothing.
+        database.change_tables(|tables| {
+            tables.holes = std::mem::take(&mut tables.holes).into_iter().flat_map(rest).collect();
+        })?;
+        salvage::remove_kept(database.files().directory(), &database.current().0.tables.holes)
+    }
+
     fn needs_reopen(&self) -> bool {
         !read_lock(&self.running).as_ref().is_ok_and(|running| running.database.is_writable())
     }
@@ -177,7 +225,7 @@ impl Storage for DiskStorage {
         let mut running = write_lock(&self.running);
         // This unlocks the directory.
         *running = Err(io::Error::other("the database is closed; reopen it"));
-        *running = Running::start(&self.dir, self.cache_bytes);
+        *running = Running::start(&self.dir, self.cache_bytes, self.scrub_interval);
         running.as_ref().map(|_| ()).map_err(copy)
     }
 }
@@ -189,20 +237,30 @@ struct Running {
 }
 
 impl Running {
-    fn start(dir: &Path, cache_bytes: u64) -> io::Result<Self> {
+    fn start(dir: &Path, cache_bytes: u64, scrub_interval: Duration) -> io::Result<Self> {
         let database = Database::open(dir, cache_bytes).map_err(|it| describe("open", dir, &it))?;
         let mut running = Self { database: Arc::new(database), threads: Vec::new() };
         running.spawn("flush", Database::run_flushes)?;
         running.spawn("compact", compaction::run)?;
+        if !scrub_interval.is_zero() {
+            running.spawn("scrub", move |database| {
+                repair::scrub(database, scrub_interval);
+                Ok(())
+            })?;
+        }
         Ok(running)
     }
 
-    fn spawn(&mut self, job: &'static str, run: fn(&Database) -> io::Result<()>) -> io::Result<()> {
+    fn spawn(
+        &mut self,
+        job: &'static str,
+        run: impl FnOnce(&Database) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
         let database = Arc::clone(&self.database);
         let thread = thread::Builder::new().name(format!("storage-{job}")).spawn(move || {
             let panicked = |message| Err(io::Error::other(format!("it panicked: {message}")));
             if let Err(error) = catch_panic(|| run(&database)).unwrap_or_else(panicked) {
-                let error = database.note_error(job, &error);
+                let error = database.describe(job, &error);
                 tracing::error!(%error, "the database has stopped");
                 database.stop(error);
             }

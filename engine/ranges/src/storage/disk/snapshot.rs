@@ -27,14 +27,12 @@ pub(super) struct Pinned {
 }
 
 impl Pinned {
-    pub(super) fn new(database: Arc<Database>) -> io::Result<Self> {
-        database.check_readable()?;
+    pub(super) fn new(database: Arc<Database>) -> Self {
         let (version, seqno) = database.current();
-        Ok(Self { version: Some(version), seqno, database, may_block: true })
+        Self { version: Some(version), seqno, database, may_block: true }
     }
 
     pub(super) fn without_waiting(database: Arc<Database>) -> Option<Self> {
-        database.check_readable().ok()?;
         let (version, seqno) = database.try_current()?;
         Some(Self { version: Some(version), seqno, database, may_block: false })
     }
@@ -44,8 +42,10 @@ impl Pinned {
     }
 
     fn read<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        self.database.check_readable()?;
-        call().map_err(|error| self.database.note_error("read", &error))
+        if self.database.files().is_moved() {
+            return Err(io::Error::other("the database was corrupt, and was set aside"));
+        }
+        call().map_err(|error| self.database.describe("read", &error))
     }
 
     /// Returns the next live pair. `previous` is the key of the last entry.
@@ -135,7 +135,6 @@ impl Snapshot for Pinned {
     }
 
     fn try_get(&self, key: &[u8]) -> Option<Option<Vec<u8>>> {
-        self.database.check_readable().ok()?;
         Some(self.version().get_cached(shorten(key), self.seqno)?.map(|value| value.to_vec()))
     }
 

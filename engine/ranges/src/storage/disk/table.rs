@@ -3,28 +3,26 @@
 //! The library verifies each block that it reads. It also parses the index at the end of a file,
 //! before it verifies that, so the manifest has a checksum of it.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Bound;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
 
-use lsm_tree::config::BloomConstructionPolicy;
 use lsm_tree::table::block::decoder::ParsedItem as _;
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
-use lsm_tree::table::{Block, BlockOffset, DataBlock, IndexBlock, Writer};
+use lsm_tree::table::{Block, BlockHandle, BlockOffset, DataBlock, IndexBlock};
 use lsm_tree::{Cache, Checksum, CompressionType, DescriptorTable, InternalValue, SeqNo, Slice};
 use serde::{Deserialize, Serialize};
 
 use super::directory::Directory;
-use super::errors::{corruption, of_read, to_io};
+use super::errors::{corruption, is_bad_read, of_read, to_io};
+use crate::sync::lock;
 
-/// One absent key in about a thousand passes the filter, which the estimate of garbage needs.
-const FILTER_BITS_PER_KEY: f32 = 14.0;
-/// A table has at most twice this many samples, and this many unless it is small.
-const SAMPLES_MIN: usize = 16;
+pub(super) const DATA_COMPRESSION: CompressionType = CompressionType::Lz4;
 /// The end of a file that the manifest's checksum covers. Its index of sections is shorter.
 const TAIL_BYTES: u64 = 1024;
 const USUAL_FILE_LIMIT: usize = 1024;
@@ -39,6 +37,8 @@ pub(super) struct Files {
     cache: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
     next_id: AtomicU64,
+    /// The IDs of the tables that have failed a read, and have yet to be examined.
+    suspects: Mutex<BTreeSet<u64>>,
     /// The directory has been moved, so its paths may name the files of another database.
     is_moved: AtomicBool,
 }
@@ -55,12 +55,12 @@ pub(super) struct Sample {
 /// What the manifest stores about a table.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct TableRecord {
-    id: u64,
-    file_bytes: u64,
-    tail_checksum: u32,
+    pub(super) id: u64,
+    pub(super) file_bytes: u64,
+    pub(super) tail_checksum: u32,
     /// It has none of the keys that the clears below this sequence number have deleted.
-    cleared_below: SeqNo,
-    samples: Vec<Sample>,
+    pub(super) cleared_below: SeqNo,
+    pub(super) samples: Vec<Sample>,
 }
 
 pub(super) struct Table {
@@ -81,12 +81,32 @@ impl Files {
             cache: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
             descriptors: Arc::new(DescriptorTable::new((file_limit() / 4).min(OPEN_TABLES_MAX))),
             next_id: next_id.into(),
+            suspects: Mutex::default(),
             is_moved: false.into(),
         })
     }
 
     pub(super) fn directory(&self) -> &Directory {
         &self.directory
+    }
+
+    pub(super) fn new_id(&self) -> u64 {
+        self.next_id.fetch_add(1, SeqCst)
+    }
+
+    pub(super) fn suspects(&self) -> Vec<u64> {
+        lock(&self.suspects).iter().copied().collect()
+    }
+
+    pub(super) fn set_suspect(&self, table: u64, is_suspect: bool) {
+        match is_suspect {
+            true => lock(&self.suspects).insert(table),
+            false => lock(&self.suspects).remove(&table),
+        };
+    }
+
+    pub(super) fn is_moved(&self) -> bool {
+        self.is_moved.load(SeqCst)
     }
 
     pub(super) fn note_moved(&self) {
@@ -106,7 +126,7 @@ pub(super) fn hash(key: &[u8]) -> u64 {
 }
 
 /// Returns the length of a file, and the checksum of its end.
-fn measure(path: &Path) -> io::Result<(u64, u32)> {
+pub(super) fn measure(path: &Path) -> io::Result<(u64, u32)> {
     let file = File::open(path)?;
     let bytes = file.metadata()?.len();
     let mut tail = vec![0; bytes.min(TAIL_BYTES) as usize];
@@ -114,14 +134,21 @@ fn measure(path: &Path) -> io::Result<(u64, u32)> {
     Ok((bytes, crc32c::crc32c(&tail)))
 }
 
+impl TableRecord {
+    /// Fails if the file has another length or end.
+    pub(super) fn check_file(&self, path: &Path) -> io::Result<()> {
+        match measure(path).map_err(|error| of_read(path, error))? {
+            found if found == (self.file_bytes, self.tail_checksum) => Ok(()),
+            _ => Err(corruption(format!("{}.table: wrong length or checksum", self.id))),
+        }
+    }
+}
+
 impl Table {
     /// Verifies and loads the filter and the top of the index, which stay in memory.
     pub(super) fn open(files: &Arc<Files>, record: TableRecord) -> io::Result<Arc<Self>> {
         let path = files.directory.table_path(record.id);
-        let found = measure(&path).map_err(|error| of_read(&path, error))?;
-        if found != (record.file_bytes, record.tail_checksum) {
-            return Err(corruption(format!("table {}: wrong length or checksum", record.id)));
-        }
+        record.check_file(&path)?;
         let (cache, descriptors) = (Arc::clone(&files.cache), Arc::clone(&files.descriptors));
         let unused = Checksum::from_raw(0);
         let inner = lsm_tree::Table::recover(
@@ -167,6 +194,26 @@ impl Table {
         &self.record.samples
     }
 
+    pub(super) fn set_samples(&mut self, samples: Vec<Sample>) {
+        self.record.samples = samples;
+    }
+
+    /// Returns the sequence number of its newest entry.
+    pub(super) fn last_seqno(&self) -> SeqNo {
+        self.inner.get_highest_seqno()
+    }
+
+    /// Returns the blocks that list those of the data. They follow the data.
+    pub(super) fn index_blocks(&self) -> Vec<BlockHandle> {
+        listed_blocks(&self.top_index).collect()
+    }
+
+    /// Returns the blocks that are read when the table is opened.
+    pub(super) fn resident_blocks(&self) -> impl Iterator<Item = BlockHandle> {
+        let regions = &self.inner.regions;
+        [regions.tli, regions.metadata].into_iter().chain(regions.filter)
+    }
+
     pub(super) fn first_key(&self) -> &Slice {
         self.inner.metadata.key_range.min()
     }
@@ -182,8 +229,8 @@ impl Table {
     }
 
     pub(super) fn get(&self, key: &[u8], hash: u64) -> io::Result<Option<InternalValue>> {
-        let read = || self.inner.get(key, SeqNo::MAX, hash).map_err(to_io);
-        self.get_cached(key, hash).map_or_else(read, Ok).map_err(|it| of_read(&self.inner.path, it))
+        let read = || self.inner.get(key, SeqNo::MAX, hash).map_err(|it| self.note_failure(it));
+        self.get_cached(key, hash).map_or_else(read, Ok)
     }
 
     /// Like [`Table::get`], but returns `None` if a block is not in the cache.
@@ -203,14 +250,20 @@ impl Table {
 
     /// Reads entries through the cache.
     pub(super) fn range(&self, keys: KeyBounds) -> Entries<'_> {
-        Box::new(self.inner.range(keys).map(|entry| entry.map_err(|error| self.name(error))))
+        Box::new(
+            self.inner
+                .range(keys)
+                .map(|entry| entry.map_err(|error| self.note_failure(error).into())),
+        )
     }
 
     /// Reads all entries, without the cache.
     pub(super) fn scan(&self) -> Box<dyn Iterator<Item = lsm_tree::Result<InternalValue>> + '_> {
         match self.inner.scan() {
-            Ok(entries) => Box::new(entries.map(|entry| entry.map_err(|error| self.name(error)))),
-            Err(error) => Box::new(std::iter::once(Err(self.name(error)))),
+            Ok(entries) => Box::new(
+                entries.map(|entry| entry.map_err(|error| self.note_failure(error).into())),
+            ),
+            Err(error) => Box::new(std::iter::once(Err(self.note_failure(error).into()))),
         }
     }
 
@@ -219,10 +272,20 @@ impl Table {
         self.inner.is_deleted.store(true, SeqCst);
     }
 
+    /// Has the table examined, and returns the error with its name.
     #[cold]
-    fn name(&self, error: lsm_tree::Error) -> lsm_tree::Error {
-        of_read(&self.inner.path, to_io(error)).into()
+    fn note_failure(&self, error: lsm_tree::Error) -> io::Error {
+        let error = of_read(&self.inner.path, to_io(error));
+        if is_bad_read(&error) {
+            self.files.set_suspect(self.id(), true);
+        }
+        error
     }
+}
+
+/// Returns the blocks that a block of an index points to.
+pub(super) fn listed_blocks(index: &IndexBlock) -> impl Iterator<Item = BlockHandle> {
+    index.iter().map(|entry| entry.materialize(index.as_slice()).into_inner())
 }
 
 /// Returns the only block of an index that can have `key`.
@@ -234,114 +297,8 @@ fn block_of(index: &IndexBlock, key: &[u8]) -> Option<BlockOffset> {
 
 impl Drop for Table {
     fn drop(&mut self) {
-        if self.files.is_moved.load(SeqCst) {
+        if self.files.is_moved() {
             self.inner.is_deleted.store(false, SeqCst);
-        }
-    }
-}
-
-/// Writes entries in ascending order to new tables. Dropping it deletes them.
-pub(super) struct TableWriter<'a> {
-    files: &'a Arc<Files>,
-    cleared_below: SeqNo,
-    /// The size after which a table ends, before compression.
-    table_bytes: u64,
-    current: Option<Unfinished>,
-    /// The files to delete after a failure.
-    ids: Vec<u64>,
-    finished: Vec<TableRecord>,
-}
-
-struct Unfinished {
-    id: u64,
-    writer: Writer,
-    bytes: u64,
-    /// One sample is taken for each multiple of this many bytes.
-    sample_bytes: u64,
-    samples: Vec<Sample>,
-}
-
-impl<'a> TableWriter<'a> {
-    pub(super) fn new(files: &'a Arc<Files>, cleared_below: SeqNo, table_bytes: u64) -> Self {
-        let (current, ids, finished) = Default::default();
-        Self { files, cleared_below, table_bytes, current, ids, finished }
-    }
-
-    pub(super) fn add(&mut self, entry: InternalValue) -> io::Result<()> {
-        let table = match &mut self.current {
-            Some(table) => table,
-            None => {
-                let table = self.create()?;
-                self.current.insert(table)
-            }
-        };
-        table.sample(&entry);
-        table.writer.write(entry).map_err(to_io)?;
-        if table.bytes >= self.table_bytes { self.end_table() } else { Ok(()) }
-    }
-
-    fn create(&mut self) -> io::Result<Unfinished> {
-        let id = self.files.next_id.fetch_add(1, SeqCst);
-        self.ids.push(id);
-        let writer = Writer::new(self.files.directory.table_path(id), id, 0)
-            .map_err(to_io)?
-            .use_data_block_compression(CompressionType::Lz4)
-            .use_partitioned_index()
-            .use_bloom_policy(BloomConstructionPolicy::BitsPerKey(FILTER_BITS_PER_KEY));
-        Ok(Unfinished { id, writer, bytes: 0, sample_bytes: 1, samples: Vec::new() })
-    }
-
-    /// Makes the next entry begin a new table.
-    pub(super) fn end_table(&mut self) -> io::Result<()> {
-        let Some(Unfinished { id, writer, samples, .. }) = self.current.take() else {
-            return Ok(());
-        };
-        writer.finish().map_err(to_io)?;
-        let (file_bytes, tail_checksum) = measure(&self.files.directory.table_path(id))?;
-        let cleared_below = self.cleared_below;
-        self.finished.push(TableRecord { id, file_bytes, tail_checksum, cleared_below, samples });
-        Ok(())
-    }
-
-    /// Returns the durable tables, each with the samples that `keeps` accepts.
-    pub(super) fn finish(
-        mut self,
-        keeps: impl Fn(&Table, Sample) -> bool,
-    ) -> io::Result<Vec<Arc<Table>>> {
-        self.end_table()?;
-        let mut tables = Vec::new();
-        for record in self.finished.drain(..) {
-            let mut table = Table::open(self.files, record)?;
-            let samples = table.samples().iter().copied().filter(|it| keeps(&table, *it)).collect();
-            if let Some(table) = Arc::get_mut(&mut table) {
-                table.record.samples = samples;
-            }
-            tables.push(table);
-        }
-        self.ids.clear();
-        Ok(tables)
-    }
-}
-
-impl Drop for TableWriter<'_> {
-    fn drop(&mut self) {
-        for id in &self.ids {
-            // The next opening deletes a file that stays.
-            let _ = fs::remove_file(self.files.directory.table_path(*id));
-        }
-    }
-}
-
-impl Unfinished {
-    fn sample(&mut self, entry: &InternalValue) {
-        self.bytes += (entry.key.user_key.len() + entry.value.len()) as u64;
-        while (self.samples.len() as u64 + 1) * self.sample_bytes <= self.bytes {
-            let hash = hash(&entry.key.user_key);
-            self.samples.push(Sample { hash, is_tombstone: entry.is_tombstone() });
-            if self.samples.len() == 2 * SAMPLES_MIN {
-                self.samples = self.samples.iter().copied().skip(1).step_by(2).collect();
-                self.sample_bytes *= 2;
-            }
         }
     }
 }

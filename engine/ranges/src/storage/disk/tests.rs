@@ -1,3 +1,5 @@
+mod damage;
+
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
@@ -109,31 +111,6 @@ fn a_failed_compaction_deletes_its_output_and_is_repeated() {
         .for_each(|key| storage.write(vec![put(key, key)]).and_then(|()| storage.sync()).unwrap());
     wait_for("the second attempt", || table_paths(dir.path()) == [dir.path().join("8.table")]);
     assert_eq!(values(&*storage.snapshot().unwrap()), [1, 2, 3, 4, 5, 6]);
-}
-
-#[test]
-fn corruption_stops_reads_and_compaction_until_the_database_is_set_aside() {
-    let dir = temp_dir();
-    let (data, aside) = (dir.path().join("data"), dir.path().join("aside/1"));
-    let storage = DiskStorage::open(&data, 0).unwrap();
-    load(&storage, 1, 100, 100);
-    let mut contents = fs::read(data.join("1.table")).unwrap();
-    contents[100] ^= 1;
-    fs::write(data.join("1.table"), &contents).unwrap();
-    let old = storage.snapshot().unwrap();
-    wait_for("a compaction to find it", || {
-        storage.write(vec![put(2, 20)]).and_then(|()| storage.sync()).unwrap();
-        storage.corruption().is_some()
-    });
-    for error in [old.get(&[2]).unwrap_err(), storage.snapshot().err().unwrap()] {
-        assert_eq!(error.kind(), ErrorKind::InvalidData);
-        assert!(error.to_string().contains("1.table"), "{error}");
-    }
-    storage.set_aside(&aside).unwrap();
-    storage.write(vec![put(3, 30)]).and_then(|()| storage.sync()).unwrap();
-    drop(old);
-    assert_eq!(values(&*storage.snapshot().unwrap()), [30]);
-    assert_eq!(fs::read(aside.join("1.table")).unwrap(), contents);
 }
 
 #[test]
@@ -359,4 +336,18 @@ fn the_database_of_0_1_4_opens() {
     let dir = copy_fixture("database-0.1.4", &["MANIFEST", "1.table", "2.table"]);
     let storage = DiskStorage::open(&dir, 0).unwrap();
     assert_eq!(values(&*storage.snapshot().unwrap()), [11, 41, 50]);
+}
+
+#[test]
+fn long_keys_keep_the_resident_index_small() {
+    let dir = temp_dir();
+    let storage = DiskStorage::open(&dir, 64 << 20).unwrap();
+    let long_key = |number: u32| [key(1, number), noise(number, 4096)].concat();
+    let changes = Vec::from_iter((0..2000).map(|number| (long_key(number), Some(vec![1]))));
+    storage.write(changes).and_then(|()| storage.sync()).unwrap();
+    let (version, _) = storage.database().unwrap().current();
+    let resident = version.tables.all().flat_map(|table| table.resident_blocks());
+    let bytes: u32 = resident.map(|block| block.size()).sum();
+    assert!(bytes < 2000 * 20, "{bytes} bytes");
+    assert_eq!(storage.snapshot().unwrap().get(&long_key(1234)).unwrap(), Some(vec![1]));
 }

@@ -12,8 +12,9 @@ use lsm_tree::merge::Merger;
 use lsm_tree::{InternalValue, Memtable, SeqNo, Slice};
 use serde::{Deserialize, Serialize};
 
+use super::errors::corruption;
 use super::manifest::Manifest;
-use super::table::{Entries, Files, Sample, Table, TableRecord, hash};
+use super::table::{Entries, Sample, Table, hash};
 use crate::spans::Spans;
 
 pub(super) type Run = Vec<Arc<Table>>;
@@ -35,6 +36,23 @@ impl Clear {
     }
 }
 
+/// The keys that the bad blocks of a table may have had. Their reads fail, because an older table
+/// could have an outdated value.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Hole {
+    pub(super) start: Vec<u8>,
+    pub(super) end: Vec<u8>,
+    /// The ID of that table.
+    pub(super) table: u64,
+}
+
+impl Hole {
+    #[cold]
+    pub(super) fn error(&self) -> io::Error {
+        corruption(format!("{}.table: a bad block has lost some keys", self.table))
+    }
+}
+
 /// The part of a version that is on disk.
 #[derive(Clone, Default)]
 pub(super) struct Tables {
@@ -43,6 +61,7 @@ pub(super) struct Tables {
     /// Newest first. The first `level_0` runs come from flushes, and each other one is a level.
     pub(super) runs: Vec<Run>,
     pub(super) level_0: usize,
+    pub(super) holes: Vec<Hole>,
 }
 
 #[derive(Clone)]
@@ -56,14 +75,6 @@ pub(super) struct Version {
 }
 
 impl Tables {
-    pub(super) fn open(files: &Arc<Files>, manifest: &Manifest) -> io::Result<Self> {
-        let open =
-            |run: &Vec<TableRecord>| run.iter().map(|it| Table::open(files, it.clone())).collect();
-        let runs = manifest.level_0.iter().chain(&manifest.levels).map(open);
-        let (durable, level_0) = (manifest.durable, manifest.level_0.len());
-        Ok(Self { durable, runs: runs.collect::<io::Result<_>>()?, level_0 })
-    }
-
     pub(super) fn manifest(&self, clears: &[Clear]) -> Manifest {
         let records = |run: &Run| run.iter().map(|table| table.record().clone()).collect();
         let (level_0, levels) = self.runs.split_at(self.level_0);
@@ -73,12 +84,18 @@ impl Tables {
             level_0: level_0.iter().map(records).collect(),
             levels: levels.iter().map(records).collect(),
             clears: clears.iter().filter(is_needed).cloned().collect(),
+            holes: self.holes.clone(),
         }
     }
 
     /// Returns whether a clear applies to any table, or may do so after a flush.
     pub(super) fn needs(&self, clear: &Clear) -> bool {
         clear.seqno >= self.durable || self.all().any(|table| clear.affects(table))
+    }
+
+    #[inline]
+    fn hole_at(&self, key: &[u8]) -> Option<&Hole> {
+        self.holes.iter().find(|hole| hole.start[..] <= *key && *key < hole.end[..])
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Arc<Table>> {
@@ -129,11 +146,17 @@ impl Version {
 
     /// Returns the value of a key after the batches below `seqno`.
     pub(super) fn get(&self, key: &[u8], seqno: SeqNo) -> io::Result<Option<Slice>> {
+        if let Some(hole) = self.tables.hole_at(key) {
+            return Err(hole.error());
+        }
         self.find(key, seqno, |table, hash| table.get(key, hash))
     }
 
     /// Like [`Version::get`], but returns `None` if that needs a block that is not in the cache.
     pub(super) fn get_cached(&self, key: &[u8], seqno: SeqNo) -> Option<Option<Slice>> {
+        if self.tables.hole_at(key).is_some() {
+            return None;
+        }
         self.find(key, seqno, |table, hash| table.get_cached(key, hash).ok_or(())).ok()
     }
 
@@ -176,6 +199,10 @@ impl Version {
     ) -> Merger<Entries<'a>> {
         let mut sources = Vec::with_capacity(2 + self.tables.runs.len());
         let (start, end) = (Slice::from(start), Slice::from(end));
+        let is_within = |hole: &&Hole| hole.start[..] < end[..] && hole.end[..] > start[..];
+        if let Some(hole) = self.tables.holes.iter().find(is_within) {
+            return Merger::new(vec![Box::new(std::iter::once(Err(hole.error().into())))]);
+        }
         sources.push(memtable_range(&self.active, start.clone(), end.clone(), seqno));
         if let Some((frozen, cleared_below)) = &self.frozen {
             let read = move |start, end| memtable_range(frozen, start, end, seqno);

@@ -31,9 +31,9 @@ pub(super) fn of_write(error: rocksdb::Error) -> io::Error {
     }
 }
 
-/// Converts the error of reading or opening. A missing or unreadable file counts as corrupt.
+/// Converts the error of reading or opening. A missing file counts as corrupt.
 pub(super) fn of_read(error: rocksdb::Error) -> io::Error {
-    match mentions(&error, libc::ENOENT) || mentions(&error, libc::EIO) {
+    match mentions(&error, libc::ENOENT) {
         true => corruption(error),
         false => of_write(error),
     }

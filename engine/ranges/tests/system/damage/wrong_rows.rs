@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
+use engine::{GroupId, Op};
+use ranges::bare::Router;
 use ranges::kv::KeyValue;
 use ranges::storage::{MemoryStorage, Storage};
 use ranges::{AdminError, Config, Node, Rows, Service};
@@ -196,4 +199,40 @@ fn two_corrupt_replicas_are_rebuilt_one_after_the_other() {
     }
     wait_for_equal_replicas(&admin);
     assert_filled(&cluster.nodes[leader].client());
+}
+
+#[test]
+fn a_merge_without_a_majority_saves_the_states_that_it_discards() {
+    let fees = [0; 3].map(|fee| Arc::new(AtomicU64::new(fee)));
+    let cluster = Nodes::start(fees.clone().map(Bank), 0);
+    let (admin, client) = (cluster.nodes[0].admin(), cluster.nodes[0].client());
+    admin.split_at("b").unwrap();
+    wait_for_equal_replicas(&admin);
+    fees.iter().zip(1..).for_each(|(fee, value)| fee.store(value, Relaxed));
+    client.write("bob", 100).wait().unwrap();
+
+    // The autopilot would not begin this merge once it has compared the replicas.
+    let (mut router, started) = (Router::new(1, Duration::MAX), Instant::now());
+    let engine = cluster.nodes[0].engine().client().forwarding();
+    router.merge(GroupId(3), Some("b".into()), ());
+    wait_for("the merge", || {
+        for (ticket, group, op) in
+            router.poll(engine.view(), started.elapsed().as_millis() as u64, 0)
+        {
+            let pending = match op {
+                Op::Write(entry) => engine.write(group, entry),
+                Op::Read(query) => engine.read(group, query),
+                other => panic!("a merge has sent {other:?}"),
+            };
+            router.outcome(ticket, pending.wait());
+        }
+        !router.take_finished().is_empty()
+    });
+    let kept = 100 - client.read("bob", ()).wait().unwrap();
+    for node in (1..=3).filter(|node| *node != kept) {
+        let path = cluster.dir.path().join(format!("{node}/quarantine/range-3-merged.snapshot"));
+        let parts = ["range 3", "without a majority", &format!("saved in {}", path.display())];
+        wait_for_warning(&admin, &parts);
+        assert!(std::fs::read(path).unwrap().windows(3).any(|it| it == b"bob"));
+    }
 }

@@ -169,6 +169,10 @@ impl Cluster {
         process.resume();
     }
 
+    pub(super) fn pids(&self) -> Vec<u32> {
+        self.nodes.values().map(|node| node.process.pid()).collect()
+    }
+
     /// Returns the client addresses of the running nodes.
     pub(super) fn addresses(&self) -> Vec<SocketAddr> {
         self.nodes.values().map(|node| node.client).collect()

@@ -1,11 +1,14 @@
-//! A corrupt database on one of three hosts, with delay and limited bandwidth between them.
+//! Flipped bits and failing reads in the databases of running processes.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::process::Command;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use test_support::hosts::Hosts;
+use test_support::process::Process;
 use test_support::wait::wait_for;
 
 use super::bulk::{self, Bulk};
@@ -32,6 +35,24 @@ fn flip_bits(database: &Path) -> usize {
 }
 
 impl Run {
+    /// Waits until no database has a lost span, and all warnings are about finished repairs.
+    fn wait_until_repaired(&self) {
+        let is_past = |it: &String| {
+            ["was replaced", "has replaced", "had a corrupt"].iter().any(|part| it.contains(part))
+        };
+        let has_holes = |id: usize| {
+            let entries = fs::read_dir(self.cluster.data_dir(id).join("database"));
+            entries
+                .into_iter()
+                .flatten()
+                .flatten()
+                .any(|it| it.path().extension().is_some_and(|it| it == "damaged"))
+        };
+        self.cluster.wait_until("all damage is repaired", |status| {
+            status.warnings.iter().all(is_past) && !(1..=3).any(has_holes)
+        });
+    }
+
     /// Kills a node, calls `meanwhile`, and starts the node again with new clients.
     fn restart(&mut self, id: usize, meanwhile: impl FnOnce(&Cluster)) {
         self.killed = Some(self.cluster.kill(id));
@@ -55,17 +76,18 @@ fn a_corrupt_node_is_rebuilt_beside_a_partition_a_split_and_a_restart() {
         hosts.cut(3, 2);
     });
     bulk.assert_complete(&run.cluster.addresses());
-    let quarantine = run.cluster.data_dir(2).join("quarantine");
-    wait_for("the database to be set aside", || quarantine.join("database-1").exists());
+    run.cluster.wait_until("the damage is found", |status| {
+        status.warnings.iter().any(|it| it.contains("node 2") && it.contains("corrupt"))
+    });
     run.end_phase("damage");
 
     run.restart(2, |_| hosts.heal());
     run.cluster.admin(&format!("split {}", bulk::key(bulk::key_count() / 3 + 1))).unwrap();
     (0..3).for_each(|_| run.cluster.pause(3, PAUSE));
     wait_for("equal replicas", || run.cluster.admin("check"));
+    run.wait_until_repaired();
     run.end_phase("rebuild");
 
-    run.cluster.wait_until_healthy();
     // The rebuilt replicas are now needed for every quorum.
     run.restart(1, |cluster| bulk.assert_complete(&cluster.addresses()));
     run.delete_and_merge(&bulk);
@@ -73,6 +95,37 @@ fn a_corrupt_node_is_rebuilt_beside_a_partition_a_split_and_a_restart() {
         let bytes = run.cluster.metric("database_bytes");
         if bytes < 3 * data_bytes() / 4 { Ok(()) } else { Err(format!("{bytes} bytes")) }
     });
-    assert!(!quarantine.join("database-2").exists());
+    assert!(!run.cluster.data_dir(2).join("quarantine/database-2").exists());
+    run.finish();
+}
+
+#[test]
+fn the_nodes_recover_after_the_reads_of_all_disks_have_failed() {
+    serve_if_node();
+    let Some(strace) = test_support::find("strace") else { return };
+    let cluster = Cluster::start(3, format!("scrub_interval_ms = 1000\n{}", settings()));
+    let (bulk, mut run) = (Bulk::new(), Run::new(cluster, &Lists::new(), Instant::now()));
+    run.load(&bulk);
+    run.cluster.wait_until_healthy();
+
+    let (mut command, dir) = (Command::new(strace), test_support::temp_dir());
+    command.args(["-f", "-e", "trace=pread64", "-e", "inject=pread64:error=EIO"]);
+    command.args(run.cluster.pids().iter().flat_map(|pid| ["-p".to_owned(), pid.to_string()]));
+    let mut tracer = Process::spawn(command, &dir.path().join("strace.log"));
+    wait_for("a failed read", || tracer.output().contains("INJECTED") || !tracer.is_running());
+    if !tracer.is_running() {
+        return test_support::skip(format!("strace is not permitted: {}", tracer.output()));
+    }
+    let addresses = run.cluster.addresses();
+    thread::scope(|scope| {
+        // These writes read their old values, so replicas fail to apply them.
+        scope.spawn(|| bulk.load(&addresses));
+        thread::sleep(Duration::from_secs(2));
+        tracer.signal(libc::SIGINT);
+        tracer.wait();
+    });
+    bulk.assert_complete(&addresses);
+    // A replica or a file that counted as corrupt would be reported for an hour.
+    run.cluster.wait_until_healthy();
     run.finish();
 }
