@@ -325,7 +325,7 @@ impl Cluster {
             let stopped = host.shard.has_stopped(group) && !host.shard.has_failed();
             let lost = self.beyond.as_ref().is_some_and(|beyond| beyond.lost)
                 || self.machine_faults.as_ref().is_some_and(|it| it.is_faulty(node))
-                || self.service.as_ref().is_some_and(|it| it.is_victim(node));
+                || self.service.as_ref().is_some_and(|it| it.may_be_damaged(node));
             if stopped
                 && (self.nodes[place].is_corrupt || lost || self.repair.may_stop(node, group))
             {

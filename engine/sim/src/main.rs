@@ -136,7 +136,7 @@ struct ScenarioArgs {
     #[arg(long, conflicts_with_all = NOT_WITH_SPLITS)]
     #[arg(conflicts_with_all = ["splits", "repair", "short_turns"])]
     ranges: bool,
-    /// With --ranges: give one node's replicas wrong rows, which must be found and spread nowhere.
+    /// With --ranges: give replicas wrong rows or bad blocks, which must be found and repaired.
     #[arg(long, requires = "ranges")]
     damage: bool,
     /// With --ranges: run transactions that read and scan, and snapshots.

@@ -87,7 +87,7 @@ pub struct Scenario {
     /// Run a service on the crate `ranges`, instead of the other workloads. Of the other settings,
     /// only leases and the trace apply.
     pub ranges: bool,
-    /// With `ranges`: run another workload, in which one node's replicas get wrong rows.
+    /// With `ranges`: run another workload, in which replicas get wrong rows or bad blocks.
     pub damage: bool,
     /// With `ranges`: run another workload, of transactions that read and of snapshots.
     pub closures: bool,

@@ -7,6 +7,7 @@
 //! `remote` has clients that reach the nodes through connections.
 
 mod backup;
+mod bad_blocks;
 #[cfg(feature = "scenarios")]
 mod calm;
 mod counts;
@@ -31,6 +32,7 @@ use engine::{EngineConfig, GroupId, NodeId, Op, Outcome};
 use ranges::bare::{FIRST_RANGE, Inbox};
 
 pub use self::backup::Backup;
+use self::bad_blocks::Repairs;
 pub use self::counts::ServiceCounts;
 #[cfg(feature = "scenarios")]
 pub(crate) use self::damage::{Damage, Victim, WRONG_VALUE, take_divergence};
@@ -55,7 +57,8 @@ pub(crate) const INVARIANTS: &[&str] = &[
     "One Owner: No two ranges have the same key, and after healing every key has a range. In a \
      node's database, each row belongs to exactly one replica or part.",
     "Damage Is Contained: No merge of three voters takes a wrong row to another node.",
-    "Damage Is Repaired: After healing, each replica of the damaged node is intact or rebuilt.",
+    "Damage Is Repaired: After healing, each replica of a damaged node is intact or rebuilt.",
+    "Repair Keeps Quorum: No damaged replica stops while its group needs it for a majority.",
     "Requests End: Every request ends within its timeout.",
     "Recovery: After healing, every merge ends, dead nodes are replaced, and no request times out.",
     "Backup Is Durable: A backup that has succeeded is complete and intact after a crash.",
@@ -108,6 +111,8 @@ pub(crate) enum ServiceEvent {
     Merge(GroupId),
     /// The victim gets some damage, and again later if this is true.
     Damage(bool),
+    /// An outage of all storage ends.
+    StorageReturns,
     Fault(Fault, usize),
     Heal,
 }
@@ -128,6 +133,7 @@ pub(crate) struct ServiceHost {
     replies: Vec<Option<oneshot::Sender<Outcome>>>,
     /// The victim's items at its last damage.
     earlier_items: Vec<ranges::storage::Pair>,
+    repairs: Repairs,
     has_skewed_clocks: bool,
     /// A node, and the error that the workload has given its clock.
     clock_ahead_ms: (usize, u64),
@@ -142,7 +148,12 @@ pub(crate) struct ServiceHost {
 
 impl ServiceHost {
     pub(crate) fn is_victim(&self, node: usize) -> bool {
-        self.settings.victim.is_some_and(|victim| victim.node == node)
+        self.settings.victim.is_some_and(|victim| victim.is(node))
+    }
+
+    pub(crate) fn may_be_damaged(&self, node: usize) -> bool {
+        let has_bad_blocks = |it: damage::Victim| it.damage == damage::Damage::BadBlocks;
+        self.settings.victim.is_some_and(|it| (it.node == node) != has_bad_blocks(it))
     }
 
     pub(crate) fn shared_node(&self, node: usize) -> Option<&dyn SharedNode> {
@@ -173,6 +184,7 @@ impl Cluster {
             ledger: Rc::default(),
             replies: Vec::new(),
             earlier_items: Vec::new(),
+            repairs: Repairs::default(),
             has_skewed_clocks: rng.one_in(2),
             clock_ahead_ms: (0, 0),
             client_entries: 0,
@@ -231,7 +243,11 @@ impl Cluster {
 
     pub(crate) fn service_event(&mut self, event: ServiceEvent) {
         match event {
-            ServiceEvent::Poll(node) => self.poll_service(node),
+            ServiceEvent::Poll(node) => {
+                self.poll_service(node);
+                self.check_repairs(node);
+            }
+            ServiceEvent::StorageReturns => self.set_storage_offline(false),
             ServiceEvent::Outcome(recipient, outcome) => self.service_outcome(recipient, outcome),
             ServiceEvent::LateWrite(group, op) => {
                 let node = self.draw_member();

@@ -1,5 +1,5 @@
-//! The `--ranges --damage` workload: one node's replicas are damaged again and again, while ranges
-//! split, merge, move and are backed up.
+//! The `--ranges --damage` workload: replicas are damaged again and again, while ranges split,
+//! merge, move and are backed up. One node gets wrong rows, or two get bad blocks.
 //!
 //! The victim may give wrong replies until its damage is found. So the rows are checked at the end,
 //! and in the restored backup.
@@ -61,9 +61,14 @@ struct Written {
 type Model = BTreeMap<u64, Written>;
 
 pub(super) fn run(seed: u64, options: Options) -> ScenarioReport {
-    let damage = if seed % 4 == 3 { Damage::Divergence } else { Damage::WrongItems };
+    let damage = match seed % 4 {
+        1 => Damage::BadBlocks,
+        3 => Damage::Divergence,
+        _ => Damage::WrongItems,
+    };
     let simulation = Simulation::new(|| Versions)
-        .spare_nodes(1)
+        // A move could take the only intact replica of a range.
+        .spare_nodes(usize::from(damage != Damage::BadBlocks))
         .faults_for(Duration::from_secs(15))
         .retention(Duration::from_secs(20))
         .options(options)
@@ -79,13 +84,15 @@ async fn operate(world: World<Versions>, damage: Damage) {
         (0..WRITERS).map(|writer| world.spawn(write(world.clone(), Rc::clone(&model), writer)));
     let writers = Vec::from_iter(writers);
     pause().await;
-    world.add_node();
+    if damage != Damage::BadBlocks {
+        world.add_node();
+    }
     pause().await;
     // A backup has the rows of one replica, and cannot tell that those have diverged.
     let saved = model.borrow().clone();
     let backup = match damage {
         Damage::WrongItems => Some(world.backup().await),
-        Damage::Divergence => None,
+        Damage::Divergence | Damage::BadBlocks => None,
     };
     for writer in writers {
         writer.await;

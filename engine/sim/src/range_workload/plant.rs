@@ -43,6 +43,8 @@ pub enum RangePlant {
     MergeNotConfirmed,
     /// The replicas of a range are never compared.
     NoComparison,
+    /// A damaged replica stops for its rebuild, whatever the other voters answer.
+    StopNotConfirmed,
     /// A read on the shard's thread overtakes the entries that are queued for its range.
     ImmediateReadOvertakes,
     /// A descending scan begins at a range that ends before its last keys.
@@ -118,7 +120,11 @@ impl RangePlant {
     pub fn needs_damage(self) -> bool {
         matches!(
             self,
-            Self::SumsNotVerified | Self::NoScrub | Self::MergeNotConfirmed | Self::NoComparison
+            Self::SumsNotVerified
+                | Self::NoScrub
+                | Self::MergeNotConfirmed
+                | Self::NoComparison
+                | Self::StopNotConfirmed
         )
     }
 
@@ -197,6 +203,7 @@ impl RangePlant {
             Self::RestoreNotRecorded => Plant::RestoreNotRecorded,
             Self::SumsNotVerified => Plant::SumsNotVerified,
             Self::NoScrub => Plant::NoScrub,
+            Self::StopNotConfirmed => Plant::StopNotConfirmed,
             Self::MergeNotConfirmed => Plant::MergeNotConfirmed,
             Self::NoComparison => Plant::NoComparison,
             Self::ReverseScanSkipsRanges => Plant::ReverseScanSkipsRanges,

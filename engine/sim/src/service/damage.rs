@@ -1,4 +1,5 @@
 //! Damages the replicas of one node, the *victim*, without any error from its database.
+//! [`bad_blocks`](super::bad_blocks) has the damage with errors.
 
 use std::cell::Cell;
 
@@ -15,7 +16,7 @@ pub(crate) const WRONG_VALUE: &[u8] = b"diverged";
 pub(super) const INTERVAL_MS: u64 = 3000;
 /// The database keys of all items lie between these, and begin with a space and a namespace.
 const ITEMS: (&[u8], &[u8]) = (&[1], &[5]);
-const PREFIX_BYTES: usize = 9;
+pub(super) const PREFIX_BYTES: usize = 9;
 
 thread_local! {
     static MUST_DIVERGE: Cell<bool> = const { Cell::new(false) };
@@ -29,12 +30,21 @@ pub(crate) enum Damage {
     WrongItems,
     /// The service sometimes applies a command in another way than on the other nodes.
     Divergence,
+    /// Reads fail on all nodes except the one that is named. No node returns a wrong item.
+    BadBlocks,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Victim {
     pub(crate) node: usize,
     pub(crate) damage: Damage,
+}
+
+impl Victim {
+    /// Returns whether the states of a node may be wrong.
+    pub(super) fn is(self, node: usize) -> bool {
+        self.node == node && self.damage != Damage::BadBlocks
+    }
 }
 
 /// Returns true, once, if the service must apply its current command wrongly.
@@ -53,7 +63,7 @@ pub(super) fn has_wrong_value(chunk: &[u8]) -> bool {
     chunk.windows(WRONG_VALUE.len()).any(|bytes| bytes == WRONG_VALUE)
 }
 
-fn items(snapshot: &dyn Snapshot) -> Vec<Pair> {
+pub(super) fn items(snapshot: &dyn Snapshot) -> Vec<Pair> {
     snapshot.range(ITEMS.0, ITEMS.1).flatten().collect()
 }
 
@@ -66,11 +76,12 @@ impl Cluster {
         match damage {
             Damage::WrongItems => self.damage_item(node),
             Damage::Divergence => self.service().databases[node].arm_divergence(),
+            Damage::BadBlocks => self.add_bad_blocks(node),
         }
     }
 
     fn damage_item(&mut self, node: usize) {
-        let storage = self.service().databases[node].storage().clone();
+        let storage = self.service().databases[node].storage().rows.clone();
         let Ok(snapshot) = storage.snapshot() else { return };
         let current = items(&*snapshot);
         let earlier = std::mem::replace(&mut self.service_mut().earlier_items, current.clone());

@@ -94,7 +94,6 @@ impl Process {
         &self.store
     }
 
-    #[cfg(feature = "scenarios")]
     pub(super) fn id(&self) -> u64 {
         self.id
     }

@@ -191,6 +191,12 @@ impl Cluster {
 
     /// Compares the stored state of each of the victim's replicas with that of another node.
     pub(super) fn check_damage_repaired(&self) -> CheckResult {
+        if let Some((node, group)) = self.find_bad_block() {
+            return Err(format!(
+                "Damage Is Repaired: group {group} on node {} is damaged",
+                node + 1
+            ));
+        }
         let processes = &self.service().processes;
         let Some((victim, process)) =
             processes.iter().find(|(node, _)| self.service().is_victim(**node))

@@ -7,7 +7,7 @@ use std::time::Duration;
 use std::{env, fmt, io};
 
 use ranges::bare::Store;
-use ranges::storage::MemoryStorage;
+use ranges::storage::Storage;
 use ranges::{Placement, Service};
 
 use super::damage::Victim;
@@ -17,7 +17,7 @@ use crate::{NANOS_PER_MS, Options, ScenarioReport};
 /// The environment variable that selects one seed.
 const SEED_VARIABLE: &str = "SIM_SEED";
 
-type OpenStore = dyn Fn(MemoryStorage, u64) -> io::Result<Store> + Send + Sync;
+type OpenStore = dyn Fn(Arc<dyn Storage>, u64) -> io::Result<Store> + Send + Sync;
 
 #[derive(Clone)]
 pub(super) struct Settings {
@@ -39,8 +39,8 @@ pub(super) struct Settings {
 
 impl Settings {
     /// Opens a store with a new instance of the service.
-    pub(super) fn open_store(&self, storage: MemoryStorage) -> Store {
-        let opened = (self.open_store)(storage, self.placement.split_bytes);
+    pub(super) fn open_store(&self, storage: impl Storage) -> Store {
+        let opened = (self.open_store)(Arc::new(storage), self.placement.split_bytes);
         opened.unwrap_or_else(|error| panic!("a database does not open: {error}"))
     }
 }
@@ -70,7 +70,7 @@ impl<S: Service> Simulation<S> {
         placement.cooldown_ms = 500;
         let settings = Settings {
             open_store: Arc::new(move |storage, split_bytes| {
-                Store::new(Arc::new(service()), Arc::new(storage), split_bytes)
+                Store::new(Arc::new(service()), storage, split_bytes)
             }),
             command_version: S::VERSION,
             nodes: 3,

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use engine::bare::{DiskReport, DiskRunner, DiskTask, ReplicaFiles};
 use engine::{DiskStateMachine, DiskStore, GroupId, Index, MachineResult};
 use ranges::bare::{Bounds, Machine, Store};
-use ranges::storage::MemoryStorage;
 
+use super::bad_blocks::{FaultyStorage, without_faults};
 use super::damage::{Damage, has_wrong_value, with_divergence};
 use super::ledger::{Change, Ledger};
 use super::simulation::Settings;
@@ -19,7 +19,7 @@ use crate::on_disk::{Files, SharedRunners};
 /// The durable state of a node's ranges. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct Database {
-    storage: MemoryStorage,
+    storage: FaultyStorage,
     /// The groups that have a directory.
     groups: Rc<RefCell<BTreeSet<GroupId>>>,
     /// The service applies one of its next commands wrongly.
@@ -27,7 +27,7 @@ pub(super) struct Database {
 }
 
 impl Database {
-    pub(super) fn storage(&self) -> &MemoryStorage {
+    pub(super) fn storage(&self) -> &FaultyStorage {
         &self.storage
     }
 
@@ -36,7 +36,7 @@ impl Database {
     }
 
     pub(super) fn crash(&self, choice: u64) {
-        self.storage.lose_unsynced(choice);
+        self.storage.rows.lose_unsynced(choice);
     }
 }
 
@@ -61,9 +61,9 @@ impl NodeStore {
         settings: &Settings,
         ledger: Rc<RefCell<Ledger>>,
     ) -> Self {
-        let store = settings.open_store(database.storage.clone());
+        let store = without_faults(|| settings.open_store(database.storage.clone()));
         let (is_victim, settings) =
-            (settings.victim.is_some_and(|it| it.node == node), settings.clone());
+            (settings.victim.is_some_and(|it| it.is(node)), settings.clone());
         Self { node, is_victim, settings, store, database, ledger, digests: Rc::default() }
     }
 
@@ -78,13 +78,20 @@ impl NodeStore {
     /// Whether the database has a state of a group that has no replica. A crash during the creation
     /// of a replica leaves only an empty directory.
     pub(super) fn has_leftover(&self, group: GroupId) -> bool {
-        !self.store.open(group, Path::new("")).is_ok_and(|it| it.applied_index() == Index(0))
+        let opened = without_faults(|| self.store.open(group, Path::new("")));
+        !opened.is_ok_and(|it| it.applied_index() == Index(0))
+    }
+
+    /// Returns whether all items of a stored replica can be read. The node does not learn of it.
+    pub(super) fn is_readable(&self, group: GroupId) -> bool {
+        let store = without_faults(|| self.settings.open_store(self.database.storage.clone()));
+        store.open(group, Path::new("")).and_then(|mut it| it.digest()).is_ok()
     }
 
     /// Returns the applied index and the digest of a stored replica. It uses a store of its own, so
     /// that the node does not learn of any damage.
     pub(super) fn stored_state(&self, group: GroupId) -> Result<(Index, Option<u64>), String> {
-        let store = self.settings.open_store(self.database.storage.clone());
+        let store = self.settings.open_store(self.database.storage.rows.clone());
         let state = store
             .open(group, Path::new(""))
             .and_then(|mut it| Ok((it.applied_index(), it.digest()?)));
@@ -101,7 +108,8 @@ impl NodeStore {
         }
         let explain =
             |error| format!("One Owner: in the database of node {}, {error}", self.node + 1);
-        self.ledger.borrow_mut().require(self.store.check_disjoint().map_err(explain));
+        let checked = without_faults(|| self.store.check_disjoint());
+        self.ledger.borrow_mut().require(checked.map_err(explain));
     }
 }
 
@@ -116,14 +124,15 @@ struct Replica {
 
 impl Replica {
     fn take_digest(&self, machine: &mut Machine) -> MachineResult<u64> {
-        let digest = machine.digest()?.ok_or("a range has no digest")?;
+        let digest = without_faults(|| machine.digest())?.ok_or("a range has no digest")?;
         self.shared.digests.borrow_mut().insert(self.group, digest);
         Ok(digest)
     }
 
     /// Checks that no merge has brought a wrong row of the victim.
     fn check_contained(&self, machine: &mut Machine) -> MachineResult {
-        if self.shared.settings.victim.is_none() || self.shared.is_victim {
+        let has_wrong_rows = self.shared.settings.victim.is_some_and(|it| it.is(it.node));
+        if !has_wrong_rows || self.shared.is_victim {
             return Ok(());
         }
         if machine.snapshot()?.flatten().any(|chunk| has_wrong_value(&chunk)) {

@@ -398,6 +398,7 @@ fn range_bugs_are_found() {
             RangePlant::MergeSharesNamespace => "One Owner",
             RangePlant::BackupFileNotSynced => "Backup Is Durable",
             RangePlant::RestoreNotRecorded | RangePlant::ReadersStarveWriter => "Recovery",
+            RangePlant::StopNotConfirmed => "Repair Keeps Quorum",
             RangePlant::MergeNotConfirmed => "Damage Is Contained",
             RangePlant::NoScrub | RangePlant::NoComparison => "Damage Is Repaired",
             _ => "Workload",

@@ -72,6 +72,7 @@ fn each_kind_of_damage_is_repaired() {
     let mut scenario = scenario();
     scenario.damage = true;
     let expected = "missing items, flipped keys, flipped values, old or deleted items, \
+        bad blocks, bad blocks during a repair, outages of all storage, \
         diverged commands, damaged replicas replaced, pages of merges, splits, restores";
     let mut missing = Vec::from_iter(expected.split(", "));
     for seed in 0..20 {
