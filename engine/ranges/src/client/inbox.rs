@@ -39,6 +39,8 @@ struct State {
     operations: VecDeque<(Operation, Duration, Caller)>,
     waker: Option<Waker>,
     is_closed: bool,
+    /// The caller of a waiting command has left.
+    has_departures: bool,
 }
 
 impl Queue {
@@ -71,6 +73,36 @@ impl Queue {
 
     pub(super) fn counters(&self) -> &Arc<Counters> {
         &self.counters
+    }
+}
+
+/// Reports that the caller of a waiting command has left, when it is dropped.
+#[derive(Debug)]
+pub(super) struct Attendance {
+    /// The command has a weak reference.
+    _presence: Arc<()>,
+    /// `None` once the command has ended.
+    queue: Option<Arc<Queue>>,
+}
+
+impl Attendance {
+    pub(super) fn new(presence: Arc<()>, queue: Arc<Queue>) -> Self {
+        Self { _presence: presence, queue: Some(queue) }
+    }
+
+    pub(super) fn end(mut self) {
+        self.queue = None;
+    }
+}
+
+impl Drop for Attendance {
+    fn drop(&mut self) {
+        let Some(queue) = &self.queue else { return };
+        let mut state = lock(&queue.state);
+        state.has_departures = true;
+        let waker = state.waker.take();
+        drop(state);
+        waker.into_iter().for_each(Waker::wake);
     }
 }
 
@@ -148,6 +180,11 @@ impl Inbox {
     pub(crate) fn take(&self) -> Vec<(Operation, Duration, Caller)> {
         let operations = &mut lock(&self.0.state).operations;
         operations.drain(..operations.len().min(DELIVERED_MAX)).collect()
+    }
+
+    /// Returns whether the caller of a waiting command has left since the last call.
+    pub(crate) fn take_departures(&self) -> bool {
+        std::mem::take(&mut lock(&self.0.state).has_departures)
     }
 
     /// Wakes `waker` once there is an operation.

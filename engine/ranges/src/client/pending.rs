@@ -3,14 +3,13 @@
 use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::inbox::{Reply, stopped};
+use super::inbox::{Attendance, Reply, stopped};
 use super::task::is_shard_thread;
 use crate::bounds::KeyRange;
 use crate::codec;
@@ -39,8 +38,8 @@ pub struct Pending<T, E> {
     receiver: oneshot::AsyncReceiver<Reply>,
     decode: Decoder<T>,
     is_write: bool,
-    /// Tells a waiting command at once that its caller has left.
-    presence: Option<Arc<()>>,
+    /// For a waiting command. It is dropped after `receiver`, whose closing it reports.
+    attendance: Option<Attendance>,
     error: PhantomData<fn() -> E>,
 }
 
@@ -50,11 +49,11 @@ impl<T, E: DeserializeOwned> Pending<T, E> {
         decode: Decoder<T>,
         is_write: bool,
     ) -> Self {
-        Self { receiver, decode, is_write, presence: None, error: PhantomData }
+        Self { receiver, decode, is_write, attendance: None, error: PhantomData }
     }
 
-    pub(super) fn keeping(mut self, presence: Arc<()>) -> Self {
-        self.presence = Some(presence);
+    pub(super) fn keeping(mut self, attendance: Attendance) -> Self {
+        self.attendance = Some(attendance);
         self
     }
 
@@ -74,7 +73,11 @@ impl<T, E: DeserializeOwned> Future for Pending<T, E> {
     type Output = Result<T, Error<E>>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Poll::Ready(match ready!(Pin::new(&mut self.receiver).poll(context)) {
+        let result = ready!(Pin::new(&mut self.receiver).poll(context));
+        if let Some(attendance) = self.attendance.take() {
+            attendance.end();
+        }
+        Poll::Ready(match result {
             Ok(Ok(output)) => Ok((self.decode)(output).map_err(Failure::MalformedReply)?),
             Ok(Err(error)) => Err(decode_error(error)),
             Err(_) => Err(stopped(self.is_write).into()),

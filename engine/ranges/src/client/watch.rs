@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::inbox::Attendance;
 use super::pending::{Pending, Waitable, decode_error, encoded, one_reply};
 use super::transaction::only_step;
 use super::{Client, Encoded};
@@ -30,6 +31,9 @@ impl<S: Service> Client<S> {
     /// Like [`Client::write`], but while the service rejects the command, repeats it whenever the
     /// key changes. After `limit`, it returns the last rejection. Each attempt has the client's
     /// timeout.
+    ///
+    /// Dropping the result ends the wait before this client's later writes take effect. An attempt
+    /// that has already begun may still be applied.
     pub fn write_when_ready(
         &self,
         key: impl AsRef<[u8]>,
@@ -40,9 +44,10 @@ impl<S: Service> Client<S> {
         let presence = Arc::new(());
         let operation =
             self.waiting(step, Until::Accepted(millis(limit), Arc::downgrade(&presence)));
-        self.with_timeout(limit.saturating_add(self.timeout))
-            .submit(operation, one_reply)
-            .keeping(presence)
+        let queue = self.routers.choose(&operation);
+        let receiver = queue.push(operation, limit.saturating_add(self.timeout));
+        Pending::new(receiver, one_reply, true)
+            .keeping(Attendance::new(presence, Arc::clone(queue)))
     }
 
     fn waiting(&self, step: Result<(Step, Class), Failure>, until: Until) -> Encoded {

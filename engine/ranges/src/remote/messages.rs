@@ -18,9 +18,11 @@ use crate::wire::{self, Action, Claim, Draft};
 
 pub(super) const PREFACE: &[u8] = b"ranges\r\n";
 /// The newest version of the protocol. Both ends use the lower of theirs.
-pub(super) const VERSION: u8 = 2;
+pub(super) const VERSION: u8 = 3;
 /// The version that has added [`Failure::Forbidden`](crate::Failure::Forbidden).
 pub(super) const FORBIDDEN_VERSION: u8 = 2;
+/// The version that has added [`Body::CommitAt`].
+pub(super) const COMMIT_AT_VERSION: u8 = 3;
 pub(super) const HELLO_BYTES_MAX: usize = 20 << 10;
 /// It exceeds the limit of a request, because a commit also names the keys that it has scanned.
 pub(super) const CALL_BYTES_MAX: usize = 16 << 20;
@@ -100,6 +102,9 @@ pub(super) enum Body {
     Failures(KeyRange),
     /// The key and the name of a failed command.
     Discard(Bytes, Bytes),
+    /// Like [`Body::Commit`], but the ID has its receipt under this key, and not under one that the
+    /// ID chooses.
+    CommitAt(Footprint, Option<Draft>, Bytes),
 }
 
 /// The claims of a closure.

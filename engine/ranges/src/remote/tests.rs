@@ -1,5 +1,6 @@
-//! The two ends of a connection, without sockets. `messages.txt` is the fixture of protocol 2.
-//! Protocol 1 differs in its number, and lacks `Failure::Forbidden`.
+//! The two ends of a connection, without sockets. `messages.txt` is the fixture of protocol 3,
+//! and `messages-2.txt` that of protocol 2. Protocol 1 differs from the latter in its number, and
+//! lacks `Failure::Forbidden`.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -13,6 +14,7 @@ use futures_lite::future::{block_on, poll_once};
 use proptest::prelude::*;
 
 use super::bare::{Action, Clocks, Dispatcher, Gateway, Member, Responder, Role};
+use super::messages::{PREFACE, VERSION};
 use crate::client::Client;
 use crate::client::inbox::Inbox;
 use crate::error::{Error, Failure};
@@ -34,6 +36,8 @@ struct Pair {
     responder: Responder,
     node: Inbox,
     view: NodeView,
+    /// The version that each end hears from the other.
+    version: u8,
     /// The bytes so far, to the node and to the client.
     sent: [Vec<u8>; 2],
     transcript: String,
@@ -57,17 +61,34 @@ impl Pair {
         let (responder, (sent, transcript)) =
             (Responder::new(Arc::new(gateway)), Default::default());
         let view = NodeView::new(NodeId(1), 9, vec![spec], Vec::new(), 1, None);
-        Self { client, queued, dispatcher, responder, node, view, sent, transcript }
+        Self {
+            client,
+            queued,
+            dispatcher,
+            responder,
+            node,
+            view,
+            version: VERSION,
+            sent,
+            transcript,
+        }
     }
 
     /// Carries the bytes of both ends, until they have no more.
     fn exchange(&mut self) {
         loop {
             self.dispatcher.poll(&self.queued, 0);
-            let up = self.dispatcher.output(CONNECTION).map(std::mem::take).unwrap_or_default();
+            let mut up = self.dispatcher.output(CONNECTION).map(std::mem::take).unwrap_or_default();
+            let is_hello = up.starts_with(PREFACE);
+            if is_hello {
+                up[PREFACE.len() + size_of::<u32>()] = self.version;
+            }
             self.responder.receive(&mut BytesMut::from(&up[..]), &self.view, CLOCKS);
             self.responder.poll(Waker::noop());
-            let down = std::mem::take(self.responder.output());
+            let mut down = std::mem::take(self.responder.output());
+            if is_hello {
+                down[size_of::<u32>() + 1] = self.version;
+            }
             self.dispatcher.receive(CONNECTION, &mut BytesMut::from(&down[..]), 0);
             if up.is_empty() && down.is_empty() {
                 return;
@@ -99,8 +120,8 @@ impl Pair {
 }
 
 /// Makes each kind of call.
-fn conversation() -> Pair {
-    let mut pair = Pair::new();
+fn conversation(version: u8) -> Pair {
+    let mut pair = Pair { version, ..Pair::new() };
     let (client, none) = (pair.client.clone(), || Ok(Output::Reply(Bytes::from_static(&[0]))));
     let page = || {
         let items = vec![("b".into(), Bytes::from_static(&[0]))];
@@ -136,16 +157,18 @@ fn conversation() -> Pair {
 
 #[test]
 fn the_protocol_is_stable() {
-    let transcript = conversation().transcript;
-    assert!(transcript == include_str!("messages.txt"), "the bytes are now:\n{transcript}");
+    for (version, fixture) in
+        [(2, include_str!("messages-2.txt")), (3, include_str!("messages.txt"))]
+    {
+        let transcript = conversation(version).transcript;
+        assert!(transcript == fixture, "the bytes are now:\n{transcript}");
+    }
 }
 
 #[test]
 fn the_token_of_a_client_deletes_no_keys_in_either_version() {
     for version in [1, 2] {
-        let mut pair = Pair::with_role(Role::Client);
-        let hello = pair.dispatcher.output(CONNECTION).unwrap();
-        hello[super::messages::PREFACE.len() + size_of::<u32>()] = version;
+        let mut pair = Pair { version, ..Pair::with_role(Role::Client) };
         let deletion = pair.client.delete_keys(..);
         pair.exchange();
         assert!(pair.node.take().is_empty());
@@ -198,7 +221,7 @@ proptest! {
     /// Set `PROPTEST_CASES` and `PROPTEST_RNG_SEED` for a longer run.
     #[test]
     fn a_damaged_call_is_refused_or_ends_at_its_timeout(edits in edits()) {
-        let ([calls, _], mut pair) = (conversation().sent, Pair::new());
+        let ([calls, _], mut pair) = (conversation(VERSION).sent, Pair::new());
         pair.responder.receive(&mut damage(calls, edits), &pair.view, CLOCKS);
         let mut router = Router::new(1, TIMEOUT);
         pair.node.deliver(&mut router);
@@ -214,7 +237,7 @@ proptest! {
 
     #[test]
     fn every_call_ends_after_damaged_replies(edits in edits()) {
-        let ([_, replies], mut pair) = (conversation().sent, Pair::new());
+        let ([_, replies], mut pair) = (conversation(VERSION).sent, Pair::new());
         let (client, mut watch) = (pair.client.clone(), pair.client.watch("a", Get));
         pair.exchange();
         let calls = [client.put("a", "1"), client.delete("a"), client.get("a")];

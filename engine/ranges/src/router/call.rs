@@ -17,7 +17,7 @@ const PROMPT_REDIRECTS: u64 = 3;
 /// A pause that began this long ago by the wall clock has ended, whatever the clocks' difference.
 const PAUSE_AGE_MS_MAX: u64 = 20_000;
 /// The cause of a timeout.
-const NO_TIME: &str = "no majority of the nodes agrees on the time; check NTP";
+pub(super) const NO_TIME: &str = "no majority of the nodes agrees on the time; check NTP";
 
 impl Link {
     /// Has all later batches carry a time.

@@ -356,12 +356,16 @@ impl Link {
         Ok(())
     }
 
-    /// Fails unless all nodes have format 3, which `call` needs.
+    /// Waits until this node knows that all nodes have format 3, which `call` needs. No report
+    /// shows that a node lacks it, so the failure is a timeout.
     pub(super) async fn require_upkeep_format(&self, call: &str) -> Result<(), Failure> {
         self.await_format().await?;
-        if !self.has_claims() {
-            let cause = format!("{call} needs release 0.1.4; upgrade and start all nodes");
-            return Err(Failure::TooNew(cause));
+        while !self.has_claims() {
+            let cause = format!(
+                "{call} waits until this node has joined, and all nodes have reported release \
+                 0.1.4 or later; start the missing nodes"
+            );
+            self.sleep(RETRY_MS, &cause).await?;
         }
         Ok(())
     }

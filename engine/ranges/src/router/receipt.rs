@@ -2,12 +2,15 @@
 
 use bytes::Bytes;
 
-use super::link::{Link, Route};
+use super::call::NO_TIME;
+use super::link::{Link, RETRY_MS, Route};
 use crate::error::Failure;
 use crate::limits::CLOCK_SKEW_MS_MAX;
 use crate::plant::Plant;
 use crate::request_id::RequestId;
-use crate::wire::{CallerId, Draft, Request, Response, Step, StepError, Verdict};
+use crate::wire::{
+    Attempt, CallerId, Commit, Draft, Fault, Part, Request, Response, Step, StepError, Verdict,
+};
 
 /// The verdict that a commit stores.
 pub(super) enum Stored {
@@ -33,9 +36,10 @@ impl Receipt {
         Self { id: CallerId::new(id, steps), key, is_bound: false, stored: Stored::Replies }
     }
 
-    /// The keys of a closure may differ between repetitions, so the ID chooses the key.
-    pub(super) fn of_closure(id: RequestId, draft: Option<Draft>) -> Self {
-        let key = id.unique_bytes().to_vec().into();
+    /// All repetitions must have the same `key`. Without one, the ID chooses it, so that the keys
+    /// of the closure may differ between them.
+    pub(super) fn of_closure(id: RequestId, key: Option<Bytes>, draft: Option<Draft>) -> Self {
+        let key = key.unwrap_or_else(|| id.unique_bytes().to_vec().into());
         Self { id: CallerId::new(id, &[]), key, is_bound: false, stored: Stored::Fixed(draft) }
     }
 
@@ -50,29 +54,59 @@ impl Receipt {
         })
     }
 
-    /// A range would accept an old ID until its first receipt expires, so tests would miss the
-    /// mistake.
-    pub(super) fn check_time(&self, link: &Link) -> Result<(), Failure> {
-        let (shared, id_ms) = (link.shared(), self.id.request.unix_ms());
-        if id_ms > shared.unix_ms + CLOCK_SKEW_MS_MAX {
-            let cause = "its time is over a minute ahead of the nodes' clocks";
-            return Err(Failure::InvalidId(cause.to_owned()));
+    /// Refuses an ID by the agreed time, and never by this node's own clock. A range would accept
+    /// an old ID until its first receipt expires, so tests would miss the mistake.
+    pub(super) async fn check_time(&self, link: &Link) -> Result<(), Failure> {
+        let id_ms = self.id.request.unix_ms();
+        while id_ms > link.shared().unix_ms + CLOCK_SKEW_MS_MAX {
+            if link.shared().is_time_agreed {
+                let cause = "its time is over a minute ahead of the nodes' clocks";
+                return Err(Failure::InvalidId(cause.to_owned()));
+            }
+            link.sleep(RETRY_MS, NO_TIME).await?;
         }
+        let shared = link.shared();
         let age_ms = shared.unix_ms.saturating_sub(id_ms + CLOCK_SKEW_MS_MAX);
         if age_ms > shared.expiry_age_ms() { Err(Failure::Expired) } else { Ok(()) }
     }
 
-    /// Makes an error the verdict of the ID, unless that has one. A repeated request may fail
-    /// because its first run has succeeded.
+    /// Returns the verdict of the ID if it has one, because a repeated request may fail after its
+    /// first run has succeeded. Otherwise returns `error`, which becomes the verdict if it
+    /// [can](is_verdict).
     pub(super) async fn reject(&self, link: &Link, error: StepError) -> Result<Verdict, Failure> {
         let mut key = self.key.clone();
         loop {
-            let request = Request::Reject { key, id: self.id, error: error.clone() };
+            let request = match is_verdict(&error) {
+                true => Request::Reject { key, id: self.id, error: error.clone() },
+                false => self.lookup(key),
+            };
             match link.call(Route::INTERNAL, request).await? {
                 Response::CommitsAt(commit_key) => key = commit_key,
+                Response::Finished(Ok(_)) => return Ok(Err(error)),
                 response => return recorded(response),
             }
         }
+    }
+
+    /// Returns an empty commit, which reports the receipt under `key` and stores none.
+    fn lookup(&self, key: Bytes) -> Request {
+        let receipt = Some((self.id, None));
+        let commit = Some(Commit { holds_locks: false, is_recorded: false, receipt });
+        Request::Part(Part {
+            attempt: Attempt::default(),
+            commit_key: key,
+            claims: Vec::new(),
+            commit,
+        })
+    }
+}
+
+/// Returns whether an error may become the verdict of an ID. One that asks the caller to retry
+/// later may not.
+pub(super) fn is_verdict(error: &StepError) -> bool {
+    match error.fault {
+        Fault::Rejected(_) | Fault::Malformed(_) | Fault::Panicked(_) | Fault::TooLarge(_) => true,
+        Fault::Backlog(_) | Fault::NoTime => false,
     }
 }
 

@@ -75,8 +75,9 @@ pub(crate) struct Submission {
 
 #[derive(Debug)]
 pub(crate) enum Goal {
-    /// With a caller's ID, and the verdict to store for it if there is one.
-    Commit(Option<(RequestId, Option<Draft>)>),
+    /// With a caller's ID, the key of its receipt unless the ID chooses that, and the verdict to
+    /// store if there is one.
+    Commit(Option<(RequestId, Option<Bytes>, Option<Draft>)>),
     Hold,
 }
 
@@ -91,7 +92,7 @@ pub(super) async fn run(link: Link, Submission { session, claims, class, goal }:
     };
     let mut transaction = match goal {
         Goal::Commit(id) => {
-            let receipt = id.map(|(id, draft)| Receipt::of_closure(id, draft));
+            let receipt = id.map(|(id, key, draft)| Receipt::of_closure(id, key, draft));
             Transaction::of_closure(&link, claims, receipt, class, commit_key)
         }
         Goal::Hold => {

@@ -162,6 +162,9 @@ async fn write_when_ready(
         || link.set_timeout(deadline_ms.saturating_sub(link.now_ms()).min(*timeout_ms));
     begin_step();
     link.require_upkeep_format("`write_when_ready`").await?;
+    if caller.strong_count() == 0 {
+        return Err(Failure::Unavailable("its caller has left".to_owned()).into());
+    }
     let listener = Listener::new(link, &step.key);
     loop {
         begin_step();

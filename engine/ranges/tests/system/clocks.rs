@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use ranges::{Client, Error, Failure, RequestId, TestCluster};
-use test_support::wait::wait_for;
+use test_support::wait::{TIMEOUT, wait_for};
 
 use crate::trees::{Command, Reply, Trees};
 
@@ -88,4 +88,26 @@ fn one_clock_expires_no_request_id() {
     }
     assert_eq!(add(&wrong, early, 1), Ok(Reply::Number(1)));
     assert_eq!(add(&right, RequestId::random(), 1), Ok(Reply::Number(2)));
+}
+
+#[test]
+fn a_node_that_starts_with_a_wrong_clock_refuses_no_correct_id() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = TestCluster::new(dir.path(), 3, Trees).unwrap();
+    // The clock of node 1 is first fast, and then slow.
+    for (count, own, others) in [(1, DAY, Duration::ZERO), (2, Duration::ZERO, DAY)] {
+        (2..=3).for_each(|node| cluster.set_clock_ahead(node, others));
+        (1..=3).for_each(|node| await_agreed_time(&cluster.client(node), others));
+        cluster.stop(1);
+        cluster.partition(&[1]);
+        cluster.start(1).unwrap();
+        cluster.set_clock_ahead(1, own);
+        let (client, id) = (cluster.client(1), id_ahead(others));
+        let early = add(&client.with_timeout(Duration::from_millis(200)), id, 1);
+        let has_timed_out = matches!(early, Err(Error::Failed(Failure::Unavailable(_))));
+        assert!(has_timed_out || early == Err(Failure::Uncertain.into()), "{early:?}");
+        let waiting = client.with_timeout(TIMEOUT).write_with_id(id, "a", Command::Add(1));
+        cluster.heal();
+        assert_eq!(waiting.wait(), Ok(Reply::Number(count)));
+    }
 }

@@ -6,6 +6,7 @@ mod clocks;
 mod damage;
 mod descriptors;
 mod heap;
+mod ids;
 mod modes;
 mod nesting;
 mod operations;

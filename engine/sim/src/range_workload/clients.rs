@@ -198,8 +198,6 @@ impl Clients {
             let item = match scan.next().await.transpose().map_err(ScanError::into_error) {
                 Ok(item) => item,
                 Err(Error::Failed(Failure::Unavailable(_) | Failure::Stopped)) => return,
-                // A node that has just started may not know the format yet.
-                Err(Error::Failed(Failure::TooNew(_))) => return,
                 Err(error) => panic!("a scan fails: {error}"),
             };
             let is_next = |key: &mut Key| item.as_ref().is_some_and(|it| it.0 == name(*key));

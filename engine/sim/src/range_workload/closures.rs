@@ -202,8 +202,7 @@ impl Clients {
     fn note_failure(&self, failure: &Failure) {
         self.world.count(match failure {
             Failure::Uncertain => "uncertain",
-            // A node that has just started may not know the format yet.
-            Failure::Unavailable(_) | Failure::Stopped | Failure::TooNew(_) => "unavailable",
+            Failure::Unavailable(_) | Failure::Stopped => "unavailable",
             Failure::SnapshotExpired(_) => "expired snapshots",
             Failure::Expired => "expired IDs",
             _ => panic!("a request fails: {failure}"),

@@ -64,6 +64,8 @@ impl<S: Service> Client<S> {
     /// Like [`Client::transact`], for a caller that may repeat the request on any node. Of all
     /// calls with this ID, one commits or is rejected, and the others get its value or error. They
     /// may still run their closures.
+    ///
+    /// Those may use other keys, so the call also needs one range that the ID chooses.
     pub fn transact_with_id<T, F>(
         &self,
         id: RequestId,
@@ -127,7 +129,8 @@ async fn repeat<S: Service, T>(
         let output = match commits || !Plant::ErrorNotValidated.is_enabled() {
             true => {
                 let class = Class { may_use_reserve: class.may_use_reserve || !commits, ..class };
-                let goal = Goal::Commit(identity.as_ref().map(|identity| (identity.id, draft)));
+                let goal =
+                    Goal::Commit(identity.as_ref().map(|identity| (identity.id, None, draft)));
                 submit(run.into_claims(commits)?, class, goal).await.map_err(decode_error)?
             }
             false => Output::Replies(Vec::new()),

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - A write is *in doubt* once an attempt has ended without an outcome. From then on, it keeps its
-//!   ID, and ends only with the verdict of that ID or as `Uncertain`.
+//!   ID and the key of its receipt, and ends only with the verdict of that ID or as `Uncertain`.
 //! - A closure runs again only after its commit can no longer be applied, or under the same ID.
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::client::inbox::Caller;
 use crate::error::{Error, Failure};
 use crate::plant::Plant;
-use crate::remote::messages::{Body, Footprint, Input, Reply, Status};
+use crate::remote::messages::{Body, COMMIT_AT_VERSION, Footprint, Input, Reply, Status};
 use crate::request_id::RequestId;
 use crate::router::{Goal, Operation, Output, Source, Submission, Until, Waiting};
 use crate::spans::Order;
@@ -37,6 +37,8 @@ pub(super) struct Call {
     source: Source,
     caller: Caller,
     id: Id,
+    /// For a commit under an own ID: its last key, which can have the receipt.
+    receipt_key: Option<Bytes>,
     is_write: bool,
     is_in_doubt: bool,
     /// Its body has been replaced with a fence.
@@ -56,14 +58,30 @@ pub(super) enum Next {
 impl Call {
     pub(super) fn new(operation: Operation, caller: Caller, timeout_ms: u64, now_ms: u64) -> Self {
         let is_write = operation.is_write();
+        let last_key = match &operation {
+            Operation::Closure(submission) => submission.claims.last().map(|it| it.key().clone()),
+            _ => None,
+        };
         let (body, source, id) = translate(operation);
+        let receipt_key = last_key.filter(|_| matches!(id, Id::Own(_)));
         let limit_ms = match body {
             Body::WriteWhenReady { limit_ms, .. } => now_ms.saturating_add(limit_ms),
             _ => 0,
         };
         let (deadline_ms, (is_in_doubt, is_fence)) =
             (now_ms.saturating_add(timeout_ms), Default::default());
-        Self { body, source, caller, id, is_write, is_in_doubt, is_fence, deadline_ms, limit_ms }
+        Self {
+            body,
+            source,
+            caller,
+            id,
+            receipt_key,
+            is_write,
+            is_in_doubt,
+            is_fence,
+            deadline_ms,
+            limit_ms,
+        }
     }
 
     pub(super) fn body(&self) -> &Body {
@@ -78,6 +96,10 @@ impl Call {
         self.deadline_ms
     }
 
+    pub(super) fn is_write(&self) -> bool {
+        self.is_write
+    }
+
     pub(super) fn has_left(&self) -> bool {
         self.caller.has_left()
     }
@@ -89,7 +111,7 @@ impl Call {
             Body::ReadAfter(key, _) | Body::Discard(key, _) => key,
             Body::Watch { input, .. } | Body::WriteWhenReady { input, .. } => &input.0,
             Body::Scan { range, .. } | Body::Clear(range) | Body::Failures(range) => range.start(),
-            Body::Hold(footprint) | Body::Commit(footprint, _) => {
+            Body::Hold(footprint) | Body::Commit(footprint, _) | Body::CommitAt(footprint, ..) => {
                 footprint.keys.first().map_or(&[], |claim| &claim.key)
             }
             Body::Snapshot { .. } => &[],
@@ -106,16 +128,26 @@ impl Call {
         }
     }
 
-    /// Returns the timeout and the ID of the next attempt.
+    /// Returns the oldest version of the protocol in which it can be repeated.
+    pub(super) fn version_min(&self) -> u8 {
+        let needs_key = self.is_in_doubt && matches!(self.body, Body::CommitAt(..));
+        if needs_key { COMMIT_AT_VERSION } else { 0 }
+    }
+
+    /// Returns the timeout and the ID of the next attempt. All connected nodes have `version`.
     pub(super) fn prepare(
         &mut self,
-        status: &Status,
+        (status, version): (&Status, u8),
         now_ms: u64,
         new_id: impl FnOnce() -> RequestId,
     ) -> (u64, Option<RequestId>) {
         if let Body::WriteWhenReady { limit_ms, .. } = &mut self.body {
             // Each part of the wait has its own ID, which must not expire meanwhile.
             *limit_ms = self.limit_ms.saturating_sub(now_ms).min(status.retention_ms / 4);
+        }
+        if !self.is_in_doubt {
+            // Any node may have to resolve a doubt.
+            self.set_receipt_key(self.receipt_key.clone().filter(|_| version >= COMMIT_AT_VERSION));
         }
         let id = match &mut self.id {
             Id::None => None,
@@ -128,6 +160,18 @@ impl Call {
         }
         let left_ms = self.deadline_ms.saturating_sub(now_ms);
         (left_ms - MARGIN_MS_MAX.min(left_ms / 8), id)
+    }
+
+    /// Changes only a commit. Without a key, its ID chooses one.
+    fn set_receipt_key(&mut self, key: Option<Bytes>) {
+        if let Body::Commit(footprint, draft) | Body::CommitAt(footprint, draft, _) = &mut self.body
+        {
+            let (footprint, draft) = (std::mem::take(footprint), draft.take());
+            self.body = match key {
+                Some(key) => Body::CommitAt(footprint, draft, key),
+                None => Body::Commit(footprint, draft),
+            };
+        }
     }
 
     pub(super) fn is_in_doubt(&self) -> bool {
@@ -167,8 +211,12 @@ impl Call {
             Ok(Reply::Stale(_))
                 if has_own_id && self.is_in_doubt && !Plant::StaleEndsDoubt.is_enabled() =>
             {
-                let fence = Body::Commit(Footprint::default(), Some(Ok(vec![Some(FENCED)])));
-                (self.body, self.is_fence) = (fence, true);
+                if let Body::Commit(footprint, draft) | Body::CommitAt(footprint, draft, _) =
+                    &mut self.body
+                {
+                    (*footprint, *draft) = (Footprint::default(), Some(Ok(vec![Some(FENCED)])));
+                }
+                self.is_fence = true;
                 Next::Repeat(Failure::Uncertain)
             }
             Err(Error::Rejected { .. }) if now_ms < self.limit_ms => {
@@ -205,7 +253,7 @@ impl Call {
             (Body::Scan { .. }, reply) => matches!(reply, Reply::Page(_)),
             (Body::Snapshot { .. }, reply) => matches!(reply, Reply::Snapshot),
             (Body::Failures(_), reply) => matches!(reply, Reply::Failures(_)),
-            (Body::Commit(..), Reply::Recorded(_) | Reply::Stale(_)) => true,
+            (Body::Commit(..) | Body::CommitAt(..), Reply::Recorded(_) | Reply::Stale(_)) => true,
             (_, reply) => matches!(reply, Reply::Replies(_)),
         }
     }
@@ -287,7 +335,7 @@ fn translate_submission(
     let footprint = Footprint { keys, spans };
     let (body, id) = match goal {
         Goal::Hold => (Body::Hold(footprint), Id::None),
-        Goal::Commit(Some((id, draft))) => (Body::Commit(footprint, draft), Id::OfCaller(id)),
+        Goal::Commit(Some((id, _, draft))) => (Body::Commit(footprint, draft), Id::OfCaller(id)),
         Goal::Commit(None) if has_commands => {
             (Body::Commit(footprint, Some(Ok(Vec::new()))), Id::Own(None))
         }

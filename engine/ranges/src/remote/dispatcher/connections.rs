@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::call::Call;
 use super::{Action, Target};
 use crate::bounds::{KeyRange, is_before};
 use crate::remote::messages::{
@@ -102,16 +103,31 @@ impl Connections {
         self.by_number.values().any(Connection::is_healthy)
     }
 
-    /// Returns the connection to the leader of `key`, or else any usable one. It prefers any to
-    /// the one that has just `failed` the call.
-    pub(super) fn choose(&self, key: &[u8], failed: Option<u64>) -> Option<u64> {
-        let is_wanted = |number: &u64| Some(*number) != failed && self.is_usable(*number);
+    /// Returns whether it is usable, and its node has the version that `call` needs.
+    pub(super) fn can_carry(&self, number: u64, call: &Call) -> bool {
+        let status = self.by_number.get(&number).and_then(Connection::status);
+        self.is_usable(number) && status.is_some_and(|it| it.version >= call.version_min())
+    }
+
+    /// Returns the newest version of the protocol that all connected nodes have.
+    pub(super) fn common_version(&self) -> u8 {
+        let statuses = self.by_number.values().filter_map(Connection::status);
+        statuses.map(|status| status.version).fold(VERSION, u8::min)
+    }
+
+    /// Returns the connection to the leader of the call's key, or else any that can carry it. It
+    /// prefers any to the one that has just `failed` the call.
+    pub(super) fn choose(&self, call: &Call, failed: Option<u64>) -> Option<u64> {
+        let is_wanted = |number: &u64| Some(*number) != failed && self.can_carry(*number, call);
+        let key = call.key();
         let below = self.leaders.range::<[u8], _>((Unbounded, Included(key))).next_back();
         let leader = below.filter(|(_, (range, _))| is_before(key, range.end())).map(|it| it.1.1);
         leader.filter(is_wanted).or_else(|| {
             let wanted = || self.by_number.keys().copied().filter(is_wanted);
             let index = self.nonce.checked_rem(wanted().count() as u64);
-            index.map_or(failed.filter(|it| self.is_usable(*it)), |it| wanted().nth(it as usize))
+            index.map_or(failed.filter(|it| self.can_carry(*it, call)), |it| {
+                wanted().nth(it as usize)
+            })
         })
     }
 

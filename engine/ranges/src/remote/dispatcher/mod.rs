@@ -2,8 +2,11 @@
 //! a `Client`, sends each to a node, and repeats it on another if that node is lost.
 
 mod call;
+mod cancellations;
 mod connections;
 mod contexts;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,6 +14,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 
 use self::call::{Call, Next};
+use self::cancellations::Cancellations;
 use self::connections::Connections;
 use self::contexts::{Contexts, Place};
 use super::messages::{
@@ -58,6 +62,8 @@ struct Unsent {
     times_ms: (u64, u64),
     /// The connection of its last attempt, and how that has ended.
     last: Option<(u64, Failure)>,
+    /// The cancellations up to this ticket precede it.
+    after_ticket: u64,
 }
 
 /// Sends the operations of a remote client to the nodes. Call [`Dispatcher::poll`] after any other
@@ -66,6 +72,7 @@ struct Unsent {
 pub struct Dispatcher {
     connections: Connections,
     contexts: Contexts,
+    cancellations: Cancellations,
     unsent: Vec<Unsent>,
     /// By ticket, each with its connection.
     sent: BTreeMap<u64, (u64, Call)>,
@@ -84,6 +91,7 @@ impl Dispatcher {
         Self {
             connections: Connections::new(seeds, token, nonce as u64),
             contexts: Contexts::default(),
+            cancellations: Cancellations::default(),
             unsent: Vec::new(),
             sent: BTreeMap::new(),
             last_ticket: 0,
@@ -96,7 +104,13 @@ impl Dispatcher {
 
     /// Takes new operations from `inbox`, and handles the timers that are due.
     pub fn poll(&mut self, inbox: &Inbox, now_ms: u64) -> Vec<Action> {
-        for (operation, timeout, caller) in inbox.take() {
+        let operations = inbox.take();
+        // In this order, it learns of every departure that precedes one of the operations.
+        if inbox.take_departures() {
+            self.abandon(|_, call| call.has_left(), "its caller has left", now_ms);
+        }
+        let after_ticket = self.last_ticket;
+        for (operation, timeout, caller) in operations {
             let call = Call::new(operation, caller, millis(timeout), now_ms);
             self.active_until_ms = now_ms + ACTIVE_MS;
             self.upkeep_ms = self.upkeep_ms.min(now_ms + UPKEEP_INTERVAL_MS);
@@ -104,7 +118,7 @@ impl Dispatcher {
                 session.note_time(now_ms);
             }
             let times_ms = (now_ms, call.unsent_deadline_ms(now_ms));
-            self.try_send(Unsent { call, times_ms, last: None }, now_ms);
+            self.try_send(Unsent { call, times_ms, last: None, after_ticket }, now_ms);
         }
         if now_ms >= self.upkeep_ms {
             self.keep_up(now_ms);
@@ -184,6 +198,11 @@ impl Dispatcher {
                     self.upkeep_ms = now_ms;
                 }
             }
+            ToClient::Reply(ticket, _) if self.cancellations.confirm(ticket) => {
+                if !self.unsent.is_empty() {
+                    self.upkeep_ms = now_ms;
+                }
+            }
             ToClient::Reply(ticket, result) => {
                 // The call may have been given up.
                 let is_awaited = self.sent.get(&ticket).is_some_and(|it| it.0 == connection);
@@ -219,7 +238,12 @@ impl Dispatcher {
         let lost = self.sent.iter().filter(|(_, (on, call))| is_lost(*on, call));
         for ticket in Vec::from_iter(lost.map(|(ticket, _)| *ticket)) {
             let Some((connection, mut call)) = self.sent.remove(&ticket) else { continue };
-            self.contexts.release((connection, ticket));
+            if call.has_left() && matches!(call.body(), Body::WriteWhenReady { .. }) {
+                let probe = self.next_ticket();
+                self.cancellations.send((connection, ticket), probe, &mut self.connections, now_ms);
+            } else {
+                self.contexts.release((connection, ticket));
+            }
             // A read can leave its closure where it is, with its locks.
             if let Source::Closure(session) = call.source()
                 && !matches!(call.body(), Body::ReadAfter(..) | Body::Scan { .. })
@@ -241,7 +265,8 @@ impl Dispatcher {
             Next::Repeat(failure) => {
                 let pause_ms = if self.connections.is_usable(place.0) { RETRY_MS } else { 0 };
                 let times_ms = (now_ms + pause_ms, call.unsent_deadline_ms(now_ms));
-                self.try_send(Unsent { call, times_ms, last: Some((place.0, failure)) }, now_ms);
+                let (last, after_ticket) = (Some((place.0, failure)), place.1);
+                self.try_send(Unsent { call, times_ms, last, after_ticket }, now_ms);
             }
         }
     }
@@ -266,7 +291,9 @@ impl Dispatcher {
         }
         let failed = unsent.last.as_ref().map(|(connection, _)| *connection);
         match (now_ms >= from_ms).then(|| self.choose(&unsent.call, failed)) {
-            Some(Ok(Some(route))) if self.has_room(route.0) => {
+            Some(Ok(Some(route)))
+                if self.has_room(route.0) && !self.must_wait(&unsent, route.0) =>
+            {
                 self.send(unsent.call, route, now_ms)
             }
             Some(Err(failure)) => unsent.call.end(Err(failure.into()), now_ms),
@@ -280,6 +307,10 @@ impl Dispatcher {
 
     fn has_room(&mut self, connection: u64) -> bool {
         self.connections.output(connection).is_some_and(|output| output.len() < BACKLOG_BYTES_MAX)
+    }
+
+    fn must_wait(&self, unsent: &Unsent, connection: u64) -> bool {
+        unsent.call.is_write() && self.cancellations.delays(connection, unsent.after_ticket)
     }
 
     /// Returns the failure of a call that was never sent.
@@ -298,11 +329,9 @@ impl Dispatcher {
         failed: Option<u64>,
     ) -> Result<Option<(u64, Context)>, Failure> {
         Ok(match call.source() {
-            Source::Current => {
-                self.connections.choose(call.key(), failed).map(|it| (it, Context::None))
-            }
+            Source::Current => self.connections.choose(call, failed).map(|it| (it, Context::None)),
             Source::Closure(session) => {
-                let place = self.place_closure(session, call.key(), failed);
+                let place = self.place_closure(session, call, failed);
                 place.map(|(connection, ticket)| (connection, Context::Closure(ticket)))
             }
             Source::Snapshot(cut) => match self.contexts.place_of_snapshot(cut) {
@@ -320,12 +349,12 @@ impl Dispatcher {
     fn place_closure(
         &mut self,
         session: &Arc<Session>,
-        key: &[u8],
+        call: &Call,
         failed: Option<u64>,
     ) -> Option<Place> {
-        let is_usable = |it: &Place| Some(it.0) != failed && self.connections.is_usable(it.0);
+        let is_usable = |it: &Place| Some(it.0) != failed && self.connections.can_carry(it.0, call);
         self.contexts.place_of_closure(session).filter(is_usable).or_else(|| {
-            let place = (self.connections.choose(key, failed)?, self.next_ticket());
+            let place = (self.connections.choose(call, failed)?, self.next_ticket());
             self.contexts.move_closure(session, Some(place));
             Some(place)
         })
@@ -336,9 +365,12 @@ impl Dispatcher {
         let Some((status, unix_ms)) = self.connections.status(connection, now_ms) else {
             unreachable!("only an open connection is chosen");
         };
-        // The ID chooses a key for the receipt of a closure, so its high bits must vary.
+        // In protocol 2, the ID chooses the key of a closure's receipt, so its high bits must vary.
         let unique = self.nonce.wrapping_add(ticket.into()).reverse_bits();
-        let (timeout_ms, id) = call.prepare(status, now_ms, || RequestId::new(unix_ms, unique));
+        let (timeout_ms, id) =
+            call.prepare((status, self.connections.common_version()), now_ms, || {
+                RequestId::new(unix_ms, unique)
+            });
         let message = ToNode::Call(Header { ticket, timeout_ms, id, context }, call.body());
         let append = |output| messages::try_append(output, &message, CALL_BYTES_MAX);
         if let Some(Err(bytes)) = self.connections.output(connection).map(append) {
@@ -380,6 +412,7 @@ impl Dispatcher {
         let is_stuck = |on, call: &Call| isolated.contains(&on) && can_move(call);
         self.abandon(is_stuck, "its node reaches no majority", now_ms);
 
+        self.cancellations.expire(&self.connections, now_ms);
         for unsent in std::mem::take(&mut self.unsent) {
             self.try_send(unsent, now_ms);
         }

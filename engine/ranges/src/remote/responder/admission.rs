@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::bounds::KeyRange;
 use crate::client::{check_bounds, check_life};
 use crate::error::Failure;
 use crate::limits::{
@@ -95,7 +96,13 @@ impl Admission {
                 self.submission(session, footprint, Goal::Hold)?
             }
             (Body::Commit(footprint, draft), Source::Closure(session)) => {
-                self.submission(session, footprint, Goal::Commit(id.map(|id| (id, draft))))?
+                self.submission(session, footprint, Goal::Commit(id.map(|id| (id, None, draft))))?
+            }
+            (Body::CommitAt(footprint, draft, key), Source::Closure(session)) => {
+                // It may be the bound of a span.
+                check_bounds(&KeyRange::new(key.clone(), None))?;
+                let goal = Goal::Commit(id.map(|id| (id, Some(key), draft)));
+                self.submission(session, footprint, goal)?
             }
             (Body::Watch { input, last, step_timeout_ms }, Source::Current) => {
                 self.waiting((StepKind::Query, input), step_timeout_ms, Until::Differs(last), None)?

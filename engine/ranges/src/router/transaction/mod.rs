@@ -17,7 +17,7 @@ use self::round::Event;
 use super::claims::{Claims, LockSet, State};
 use super::heartbeats::Heartbeat;
 use super::link::{CLOCK_STEP_MS, Link, Route};
-use super::receipt::{Receipt, Stored};
+use super::receipt::{Receipt, Stored, is_verdict};
 use super::waiting::Waiter;
 use super::{Completion, Output, read};
 use crate::bounds::KeyRange;
@@ -229,7 +229,9 @@ impl<'a> Transaction<'a> {
     }
 
     async fn decide(&mut self) -> Result<Ending, Error<Bytes>> {
-        self.receipt.as_ref().map_or(Ok(()), |receipt| receipt.check_time(self.link))?;
+        if let Some(receipt) = &self.receipt {
+            receipt.check_time(self.link).await?;
+        }
         if !self.has_effects()
             && !self.is_only_locking
             && self.held.is_empty()
@@ -296,7 +298,7 @@ impl<'a> Transaction<'a> {
     fn check_rejection(&mut self, error: StepError) {
         self.claims.keep_only_checks(&error);
         if let Some(receipt) = &mut self.receipt {
-            receipt.stored = Stored::Fixed(Some(Err(error.clone())));
+            receipt.stored = Stored::Fixed(is_verdict(&error).then(|| Err(error.clone())));
         }
         (self.rejection, self.waiter) = (Some(error), None);
     }
