@@ -334,16 +334,3 @@ fn parse(bytes: &[u8], place: Place, group: GroupId, id: LogId) -> Option<Entry>
 
 #[cfg(test)]
 mod tests;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_long_series_of_failed_reads_is_corruption() {
-        let (failed, start) = (FailedReads::default(), Instant::now());
-        let results =
-            [0, 2, 9, 11, 60, 62].map(|it| failed.may_pass(start + Duration::from_secs(it)));
-        assert_eq!(results, [true, true, true, false, true, true]);
-    }
-}

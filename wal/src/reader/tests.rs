@@ -112,3 +112,10 @@ fn rest_counts_the_payload_bytes_after_any_index() {
         assert_eq!(reader.rest(group, Index(behind)), (entries[299].id, bytes), "{behind}");
     }
 }
+
+#[test]
+fn only_a_long_series_of_failed_reads_is_corruption() {
+    let (failed, start) = (FailedReads::default(), Instant::now());
+    let results = [0, 2, 9, 11, 60, 62].map(|it| failed.may_pass(start + Duration::from_secs(it)));
+    assert_eq!(results, [true, true, true, false, true, true]);
+}

@@ -9,6 +9,8 @@ use crate::storage::DiskStorage;
 
 /// A disk that corrupts each new database would otherwise fill with them.
 const DATABASES_MAX: usize = 2;
+/// The longest wait for the database to examine a file. It may lack the space to rewrite that.
+pub(crate) const EXAMINATION_MS_MAX: u64 = 30_000;
 
 pub(crate) struct LocalDatabase {
     store: Store,

@@ -17,6 +17,6 @@ mod repair;
 mod scrubber;
 
 pub(crate) use self::checks::{Check, Checks};
-pub(crate) use self::database::LocalDatabase;
+pub(crate) use self::database::{EXAMINATION_MS_MAX, LocalDatabase};
 pub(crate) use self::repair::{Repair, RepairRequest};
 pub(crate) use self::scrubber::Scrubber;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engine::procedure::Request;
 use engine::{GroupId, NodeView, Op, Outcome, RequestError};
 
-use super::LocalDatabase;
+use super::{EXAMINATION_MS_MAX, LocalDatabase};
 use crate::registry::Registry;
 use crate::wire::Condition;
 
@@ -38,6 +38,8 @@ enum Permission {
 pub(crate) struct Repair {
     database: Option<LocalDatabase>,
     is_database_corrupt: bool,
+    /// The latest time at which the extent of the database's damage was known.
+    examined_ms: u64,
     /// The replicas whose state was set aside with the database.
     lost: BTreeSet<GroupId>,
     /// For each replica that was rebuilt: the earliest time of the next rebuild, and that delay.
@@ -158,7 +160,11 @@ impl Repair {
             registry.incidents().note_repaired_file(report);
             registry.incidents().clear_database();
         }
-        let may_rebuild = self.database.as_ref().is_none_or(LocalDatabase::report_damage);
+        if self.database.as_ref().is_none_or(LocalDatabase::report_damage) {
+            self.examined_ms = now_ms;
+        }
+        let may_rebuild =
+            self.examined_ms == now_ms || now_ms >= self.examined_ms + EXAMINATION_MS_MAX;
         let damaged = BTreeMap::from_iter(registry.incidents().damaged());
         let is_damaged = |group: &GroupId| damaged.contains_key(group);
         self.delays.retain(|_, (until_ms, _)| now_ms < *until_ms + DELAY_MAX_MS);

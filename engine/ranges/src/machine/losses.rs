@@ -21,6 +21,20 @@ impl Store {
         self.storage().lost_spans().into_iter().find(has_metadata).map(|span| span.cause)
     }
 
+    /// Reports a replica if it has keys in a lost span, and returns whether it has.
+    pub(super) fn report_if_lost(
+        &self,
+        group: GroupId,
+        layout: &Layout,
+        lost: &[LostSpan],
+    ) -> bool {
+        let overlapping =
+            |(start, end): Span| lost.iter().find(|it| it.start < end && start < it.end);
+        let Some(span) = intervals(layout).find_map(overlapping) else { return false };
+        self.registry().incidents().report(group, Kind::Corrupt, span.cause.clone());
+        true
+    }
+
     /// Reports the replicas that have keys in a lost span. The database then forgets the parts that
     /// belong to none, because new replicas may need those keys.
     pub(crate) fn report_lost_keys(&self) -> io::Result<()> {
@@ -28,27 +42,26 @@ impl Store {
         if lost.is_empty() {
             return Ok(());
         }
-        // A replica that is destroyed meanwhile must not be reported afterwards.
+        // A replica that is destroyed meanwhile must not be reported afterwards, and one that is
+        // created must not have its keys deleted.
         let guard = self.lock_layouts();
         let mut owned = Spans::new();
         for (key, layout) in self.records::<Layout>(Record::Descriptor)? {
-            for (start, end) in intervals(&layout) {
-                if let Some(span) = lost.iter().find(|it| it.start < end && start < it.end) {
-                    let group = GroupId(Record::id_of(&key));
-                    self.registry().incidents().report(group, Kind::Corrupt, span.cause.clone());
-                    owned.insert((start, end));
-                }
+            if self.report_if_lost(GroupId(Record::id_of(&key)), &layout, &lost) {
+                intervals(&layout).for_each(|span| owned.insert(span));
             }
         }
         // A part is reported once its child has adopted it.
         for (_, layout) in self.records::<Layout>(Record::Part)? {
             intervals(&layout).for_each(|span| owned.insert(span));
         }
-        drop(guard);
         let unused = Vec::from_iter(lost.into_iter().flat_map(|it| owned.gaps((it.start, it.end))));
         if unused.is_empty() {
             return Ok(());
         }
+        // The bad blocks may have had the tombstones of older keys.
+        unused.iter().try_for_each(|(start, end)| self.storage().delete_range(start, end))?;
+        drop(guard);
         // A crash must not bring back a destroyed replica whose keys seem complete.
         self.sync()?;
         self.storage().forget_lost(unused)

@@ -177,7 +177,12 @@ impl Reader {
             Some(Query::Condition) if self.applied == 0 => {
                 wire::append(reply, &Condition::Rebuilding)
             }
-            Some(Query::Condition) => self.append_condition(self.group, reply),
+            Some(Query::Condition) => {
+                // The agent may be unable to read this replica's layout.
+                let lost = self.store.storage().lost_spans();
+                self.store.report_if_lost(self.group, &self.layout, &lost);
+                self.append_condition(self.group, reply);
+            }
             Some(Query::ConditionOf(group)) => self.append_condition(GroupId(group), reply),
             Some(Query::Outvoted { leader }) => self.save_outvoted(leader),
             Some(Query::MergeState) => wire::append(reply, &self.merge_state()),

@@ -1,8 +1,8 @@
 //! The startup sequence of a node.
 
-use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use std::{io, thread};
 
 use engine::{
     Address, Addresses, Engine, EngineBuilder, EngineConfig, NodeHosts, NodeId, NodeSpec,
@@ -11,7 +11,7 @@ use engine::{
 use super::agent::AgentThread;
 use super::{Admin, Config, Node, Parts, StartError};
 use crate::client::Client;
-use crate::health::LocalDatabase;
+use crate::health::{EXAMINATION_MS_MAX, LocalDatabase};
 use crate::machine::Store;
 use crate::remote::bare::{Gateway, Member, check_tokens};
 use crate::remote::{ServeOptions, Server};
@@ -175,7 +175,19 @@ fn open_default_store<S: Service>(
     let (storage, split_bytes) = (Arc::new(open_database(config)?), config.placement.split_bytes);
     let unopened = Store::unopened(Arc::clone(service), storage.clone(), split_bytes);
     let is_corrupt = || storage.corruption().is_some() || unopened.lost_metadata().is_some();
-    let store = match Store::new(Arc::clone(service), storage.clone(), split_bytes) {
+    let open = || Store::new(Arc::clone(service), storage.clone(), split_bytes);
+    let mut opened = open();
+    // The database has yet to find out what a failed read has cost.
+    let deadline = Instant::now() + Duration::from_millis(EXAMINATION_MS_MAX);
+    while opened.is_err() && !is_corrupt() && Instant::now() < deadline {
+        let is_examining = storage.is_examining();
+        opened = open();
+        if !is_examining {
+            break;
+        }
+        thread::sleep(Duration::from_millis(100));
+    }
+    let store = match opened {
         Err(error) if is_corrupt() && !can_repair(config) => {
             let remedy = "keep the files, and restore a backup into a new cluster. If other nodes \
                           have replicas, list them in `nodes` and set `auto_repair`";

@@ -71,9 +71,8 @@ fn open(files: &Arc<Files>) -> io::Result<Recovered> {
     for (index, run) in opened.into_iter().enumerate() {
         for (table, record) in run {
             let path = files.directory().table_path(record.id);
-            let is_complete = || path.metadata().is_ok_and(|it| it.len() == record.file_bytes);
             match table {
-                Err(cause) if is_corruption(&cause) && is_complete() => {
+                Err(cause) if is_corruption(&cause) && record.identify(&path).is_ok() => {
                     damaged.push((index, record, cause));
                 }
                 table => runs[index].push(table?),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::database::Database;
@@ -25,31 +25,26 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Verifies all files once per `interval`, until the database stops.
 pub(super) fn scrub(database: &Database, interval: Duration) {
-    // Frequent restarts must not leave the same tables out.
-    let mut last_id = None;
     while database.is_writable() {
-        let (version, _) = database.current();
-        let tables = BTreeMap::from_iter(version.tables.all().map(|it| (it.id(), Arc::clone(it))));
-        let next = match last_id {
-            None => tables.values().nth(random() as usize % tables.len().max(1)),
-            Some(id) => tables.range(id + 1..).map(|(_, table)| table).next(),
-        };
-        let mut share = 0.0;
-        match next.or_else(|| tables.values().next()) {
-            Some(table) => {
-                if next.is_none() {
-                    scrub_manifest(database);
-                }
-                if !verify(database.files(), table).is_ok_and(|it| it.offsets.is_empty()) {
-                    database.files().set_suspect(table.id(), true);
-                }
-                let total: u64 = tables.values().map(|table| table.bytes()).sum();
-                (last_id, share) = (Some(table.id()), table.bytes() as f64 / total as f64);
+        // Tables that are written meanwhile wait for the next pass.
+        let mut tables = Vec::from_iter(database.current().0.tables.all().map(Arc::downgrade));
+        let total: u64 = tables.iter().filter_map(Weak::upgrade).map(|table| table.bytes()).sum();
+        // Frequent restarts must not leave the same tables out.
+        let first = random() as usize % tables.len().max(1);
+        tables.rotate_left(first);
+        scrub_manifest(database);
+        let mut left = interval;
+        for table in tables.iter().filter_map(Weak::upgrade).take_while(|_| database.is_writable())
+        {
+            if !verify(database.files(), &table).is_ok_and(|it| it.offsets.is_empty()) {
+                database.files().set_suspect(table.id(), true);
             }
-            None => last_id = Some(0),
+            let pause = interval.mul_f64(table.bytes() as f64 / total as f64);
+            drop(table);
+            database.pause(pause);
+            left = left.saturating_sub(pause);
         }
-        drop((tables, version));
-        database.pause(if share > 0.0 { interval.mul_f64(share) } else { interval });
+        database.pause(left);
     }
 }
 

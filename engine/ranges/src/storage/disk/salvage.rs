@@ -17,7 +17,7 @@ use lsm_tree::table::block::{BlockType, Header};
 use lsm_tree::table::{Block, BlockHandle, BlockOffset, DataBlock, IndexBlock};
 
 use super::directory::{Directory, numbered_files, open_uncached};
-use super::errors::{corruption, is_bad_read, is_corruption, of_read, to_io};
+use super::errors::{is_bad_read, is_corruption, of_read, to_io};
 use super::table::{DATA_COMPRESSION, Files, Table, TableRecord, listed_blocks};
 use super::version::{Hole, Run};
 use super::writer::TableWriter;
@@ -59,10 +59,7 @@ impl Pass {
     fn begin(files: &Files, record: &TableRecord, table: Option<&Table>) -> io::Result<Self> {
         let path = files.directory().table_path(record.id);
         let file = open_uncached(&path).map_err(|error| of_read(&path, error))?;
-        // An incomplete copy can be completed, so it must not leave holes.
-        if file.metadata()?.len() != record.file_bytes {
-            return Err(corruption(format!("{}.table: wrong length", record.id)));
-        }
+        record.identify(&path)?;
         let mut pass = Self { path, file, offsets: Vec::new(), findings: Findings::default() };
         let Some(table) = table else { return Ok(pass) };
         let index = table.index_blocks();
@@ -133,7 +130,7 @@ impl Pass {
     }
 }
 
-/// Reads the whole file of a table. Fails if that cannot be opened, or has the wrong length.
+/// Reads the whole file of a table. Fails if that cannot be opened, or is another file.
 pub(super) fn verify(files: &Files, table: &Table) -> io::Result<Findings> {
     let mut pass = Pass::begin(files, table.record(), Some(table))?;
     pass.read_data(|_| Ok(()))?;

@@ -127,19 +127,46 @@ pub(super) fn hash(key: &[u8]) -> u64 {
 
 /// Returns the length of a file, and the checksum of its end.
 pub(super) fn measure(path: &Path) -> io::Result<(u64, u32)> {
+    read_tail(path).map(|(bytes, tail)| (bytes, crc32c::crc32c(&tail)))
+}
+
+fn read_tail(path: &Path) -> io::Result<(u64, Vec<u8>)> {
     let file = File::open(path)?;
     let bytes = file.metadata()?.len();
     let mut tail = vec![0; bytes.min(TAIL_BYTES) as usize];
     file.read_exact_at(&mut tail, bytes.saturating_sub(TAIL_BYTES))?;
-    Ok((bytes, crc32c::crc32c(&tail)))
+    Ok((bytes, tail))
 }
 
 impl TableRecord {
+    /// Fails unless the file is that of this table, with at most one wrong bit in its end. The
+    /// blocks of another table would pass for intact, and an incomplete copy can be completed.
+    pub(super) fn identify(&self, path: &Path) -> io::Result<()> {
+        let (bytes, mut tail) = read_tail(path).map_err(|error| of_read(path, error))?;
+        let is_intact = crc32c::crc32c(&tail) == self.tail_checksum;
+        let mut has_one_flip = || {
+            (0..8 * tail.len()).any(|bit| {
+                tail[bit / 8] ^= 1 << (bit % 8);
+                let checksum = crc32c::crc32c(&tail);
+                tail[bit / 8] ^= 1 << (bit % 8);
+                checksum == self.tail_checksum
+            })
+        };
+        match bytes == self.file_bytes && (is_intact || has_one_flip()) {
+            true => Ok(()),
+            false => Err(self.mismatch()),
+        }
+    }
+
+    fn mismatch(&self) -> io::Error {
+        corruption(format!("{}.table: wrong length or checksum", self.id))
+    }
+
     /// Fails if the file has another length or end.
     pub(super) fn check_file(&self, path: &Path) -> io::Result<()> {
         match measure(path).map_err(|error| of_read(path, error))? {
             found if found == (self.file_bytes, self.tail_checksum) => Ok(()),
-            _ => Err(corruption(format!("{}.table: wrong length or checksum", self.id))),
+            _ => Err(self.mismatch()),
         }
     }
 }

@@ -185,6 +185,17 @@ fn a_database_stays_while_another_node_lacks_its_replicas() {
 }
 
 #[test]
+fn a_node_starts_with_a_bad_block_of_metadata() {
+    let dir = temp_dir();
+    let mut cluster = start(dir.path(), 0);
+    cluster.stop(1);
+    assert!(!flip(&cluster, 1, &|_| Some(40)).is_empty());
+    cluster.start(1).unwrap();
+    wait_for_warning(&cluster.admin(2), &["node 1 has replaced its corrupt database"]);
+    wait_for_equal_replicas(&cluster.admin(2));
+}
+
+#[test]
 fn a_bad_filter_on_each_node_costs_no_replica() {
     // The header of a block is the magic number, and then its type.
     let filter =

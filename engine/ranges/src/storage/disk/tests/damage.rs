@@ -107,6 +107,18 @@ fn a_table_with_a_bad_filter_or_trailer_opens_with_all_its_keys() {
 }
 
 #[test]
+fn another_table_of_the_same_length_is_not_salvaged() {
+    let dir = temp_dir();
+    let storage = DiskStorage::open(&dir, 0).unwrap();
+    [10, 11]
+        .into_iter()
+        .for_each(|it| storage.write(vec![put(1, it)]).and_then(|()| storage.sync()).unwrap());
+    let [older, newer] = &table_paths(dir.path())[..] else { panic!("expected two tables") };
+    assert_eq!(newer.metadata().unwrap().len(), fs::copy(older, newer).unwrap());
+    assert_eq!(storage.reopen().unwrap_err().kind(), ErrorKind::InvalidData);
+}
+
+#[test]
 fn a_bad_header_costs_only_its_block() {
     let dir = temp_dir();
     let storage = loaded(dir.path(), SCRUB_INTERVAL);
