@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::backlog::ReplyBacklog;
 use crate::counters::{Count, Counters};
 use crate::error::{Error, Failure};
 use crate::router::{Completion, Operation, Output, Router};
@@ -49,11 +50,13 @@ impl Queue {
         self: &Arc<Self>,
         operation: Result<(Operation, usize), Failure>,
         timeout: Duration,
+        backlog: Option<&Arc<ReplyBacklog>>,
     ) -> oneshot::AsyncReceiver<Reply> {
         let bytes = OVERHEAD_BYTES + operation.as_ref().map_or(0, |(_, bytes)| 2 * *bytes as u64);
         let is_full = self.in_flight_bytes.fetch_add(bytes, Relaxed) > IN_FLIGHT_BYTES_MAX;
         let (reply, receiver) = oneshot::async_channel();
-        let caller = Caller { reply, queue: Arc::clone(self), bytes };
+        let backlog = backlog.filter(|_| operation.as_ref().is_ok_and(|it| !it.0.is_write()));
+        let caller = Caller { reply, queue: Arc::clone(self), bytes, backlog: backlog.cloned() };
         let mut state = lock(&self.state);
         let failure = match operation {
             Err(failure) => failure,
@@ -112,6 +115,7 @@ pub struct Caller {
     reply: oneshot::Sender<Reply>,
     queue: Arc<Queue>,
     bytes: u64,
+    backlog: Option<Arc<ReplyBacklog>>,
 }
 
 impl Caller {
@@ -126,7 +130,10 @@ impl Caller {
         self.reply.is_closed()
     }
 
-    pub(crate) fn reply(self, reply: Reply) {
+    pub(crate) fn reply(self, mut reply: Reply) {
+        if let Some(backlog) = &self.backlog {
+            reply = backlog.admit(reply);
+        }
         let count = match &reply {
             Ok(_) => Count::Succeeded,
             Err(Error::Rejected { .. }) => Count::Rejected,

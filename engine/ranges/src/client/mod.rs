@@ -1,5 +1,6 @@
 //! Typed requests from any thread.
 
+mod backlog;
 mod failures;
 pub(crate) mod inbox;
 mod pending;
@@ -18,6 +19,7 @@ use std::time::Duration;
 use engine::{Engine, TaskError};
 use serde::Serialize;
 
+use self::backlog::ReplyBacklog;
 pub use self::failures::FailedCommand;
 use self::inbox::{Inbox, Queue, Reply};
 use self::pending::{Decoder, all_replies, one_reply, page};
@@ -83,6 +85,7 @@ pub struct Client<S> {
     routers: Arc<Routers>,
     timeout: Duration,
     role: Role,
+    backlog: Option<Arc<ReplyBacklog>>,
     service: PhantomData<fn() -> S>,
 }
 
@@ -204,7 +207,7 @@ impl<S: Service> Client<S> {
             })?;
         }
         let routers = Arc::new(Routers { queues, registry: Arc::clone(registry) });
-        Ok(Self { routers, timeout, role: Role::Operator, service: PhantomData })
+        Ok(Self { routers, timeout, role: Role::Operator, backlog: None, service: PhantomData })
     }
 
     /// Returns a client whose operations wait in the inbox.
@@ -213,7 +216,10 @@ impl<S: Service> Client<S> {
     pub fn detached(timeout: Duration) -> (Self, Inbox) {
         let inbox = Inbox::default();
         let routers = Arc::new(Routers { queues: vec![inbox.queue()], registry: Arc::default() });
-        (Self { routers, timeout, role: Role::Operator, service: PhantomData }, inbox)
+        (
+            Self { routers, timeout, role: Role::Operator, backlog: None, service: PhantomData },
+            inbox,
+        )
     }
 
     /// Returns the name, the help text and the value of each counter.
@@ -240,7 +246,7 @@ impl<S: Service> Client<S> {
         operation: Encoded,
         timeout: Duration,
     ) -> oneshot::AsyncReceiver<Reply> {
-        self.routers.choose(&operation).push(operation, timeout)
+        self.routers.choose(&operation).push(operation, timeout, self.backlog.as_ref())
     }
 
     pub(crate) fn presence(&self) -> Presence {
@@ -363,7 +369,7 @@ pub(crate) fn check_bounds(range: &KeyRange) -> Result<(), Failure> {
 
 impl<S> Clone for Client<S> {
     fn clone(&self) -> Self {
-        Self { routers: Arc::clone(&self.routers), ..*self }
+        Self { routers: Arc::clone(&self.routers), backlog: self.backlog.clone(), ..*self }
     }
 }
 
