@@ -276,6 +276,7 @@ impl Reader {
         let (registry, start) = (self.store.registry(), reply.len());
         let is_damaged = registry.damaged().iter().any(|group| group.number() == range);
         let Some(pin) = registry.pins().get(snapshot.0, range).filter(|_| !is_damaged) else {
+            registry.pins().limit_of(snapshot.0).into_iter().for_each(|it| it.append_to(reply));
             return;
         };
         let served = pauses::resolved(&pin, &committed).and_then(|changes| {

@@ -28,7 +28,7 @@ pub(crate) use self::backups::LocalBackups;
 pub(crate) use self::history::{History, NewWrites, key_hash};
 pub(crate) use self::incidents::{Damage, Incidents, Kind};
 use self::mail::Mail;
-pub(crate) use self::pins::{PIN_LEASE_MS, PinnedRange, Pins, SNAPSHOTS_MAX};
+pub(crate) use self::pins::{PIN_LEASE_MS, PinLimit, PinnedRange, Pins};
 pub(crate) use self::warnings::{ClientPort, ClusterWarnings, local_warnings};
 use crate::agreement::Agreement;
 use crate::bounds::{Bounds, HOME, copy};

@@ -2,21 +2,28 @@
 //!
 //! They belong to the node, so they outlast a merge or a move of their replica, but not a restart.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::bounds::Bounds;
 use crate::changes::Changes;
+use crate::error::Failure;
 use crate::keys::Layout;
-use crate::storage::Snapshot;
+use crate::storage::{Retained, Snapshot};
 use crate::sync::lock;
-use crate::wire::Attempt;
+use crate::wire::{self, Attempt, BatchReply};
 
-/// Each can keep memtables and files of the database. A further snapshot gets no pins here.
-pub(crate) const SNAPSHOTS_MAX: usize = 128;
+/// A further snapshot gets no pins here.
+const SNAPSHOTS_MAX: usize = 128;
+/// The flushed memtables that all snapshots together may keep.
+const MEMORY_BYTES_MAX: u64 = 64 << 20;
+/// They may keep replaced files of the database's own size, plus this.
+const EXTRA_FILE_BYTES_MAX: u64 = 256 << 20;
 /// The client counts a snapshot's life from an earlier instant, by a clock that may differ.
 const MARGIN_MS: u64 = 10_000;
 /// The pins of a snapshot go unless its router renews them within this time. That router may have
@@ -38,10 +45,55 @@ pub(crate) struct PinnedRange {
     pub(crate) resolved: OnceLock<Changes>,
 }
 
+/// The limit for which a node keeps no pins of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum PinLimit {
+    Count,
+    Memory,
+    Files,
+}
+
+impl PinLimit {
+    fn exceeded_by(sum: &Retained) -> Option<Self> {
+        if sum.memory_bytes > MEMORY_BYTES_MAX {
+            return Some(Self::Memory);
+        }
+        (sum.file_bytes > sum.database_bytes + EXTRA_FILE_BYTES_MAX).then_some(Self::Files)
+    }
+
+    /// Writes the reply to a read. A router that does not know it asks the next node.
+    pub(crate) fn append_to(self, reply: &mut Vec<u8>) {
+        wire::append(reply, &(BatchReply::<()>::Moved(None), self));
+    }
+
+    pub(crate) fn of_reply(reply: &[u8]) -> Option<Self> {
+        let (BatchReply::<()>::Moved(None), limit) = wire::decode(reply)? else { return None };
+        Some(limit)
+    }
+
+    pub(crate) fn failure(self) -> Failure {
+        let kept = match self {
+            Self::Count => {
+                return Failure::TooLarge(format!(
+                    "a node already keeps {SNAPSHOTS_MAX} snapshots; drop one, or share it"
+                ));
+            }
+            Self::Memory => format!("{} MiB of memory", MEMORY_BYTES_MAX >> 20),
+            Self::Files => {
+                format!("the database's size plus {} MiB on disk", EXTRA_FILE_BYTES_MAX >> 20)
+            }
+        };
+        Failure::SnapshotExpired(format!("it was the oldest when snapshots kept over {kept}"))
+    }
+}
+
 /// The pins of one snapshot.
 struct Entry {
-    /// By the number of the group. `None` once the client has released the snapshot.
+    /// By the number of the group. `None` once the snapshot is released or has met a limit.
     ranges: Option<BTreeMap<u64, Arc<PinnedRange>>>,
+    limit: Option<PinLimit>,
+    /// Its place in the order of arrival.
+    serial: u64,
     /// The end of its lease by the monotonic clock, and that of its life by the agreed time.
     expires_ms: u64,
     expires_unix_ms: u64,
@@ -52,6 +104,7 @@ struct State {
     snapshots: BTreeMap<Attempt, Entry>,
     /// The monotonic time at the last call of [`Pins::expire`].
     now_ms: u64,
+    last_serial: u64,
 }
 
 #[derive(Default)]
@@ -66,13 +119,14 @@ impl Pins {
         pinned: PinnedRange,
         (unix_ms, life_ms): (u64, u64),
     ) {
-        let State { snapshots, now_ms } = &mut *lock(&self.0);
-        if !snapshots.contains_key(&id) && count_live(snapshots) >= SNAPSHOTS_MAX {
-            return;
-        }
+        let State { snapshots, now_ms, last_serial } = &mut *lock(&self.0);
+        let is_full = count_live(snapshots) >= SNAPSHOTS_MAX;
+        *last_serial += 1;
         let life_ms = life_ms.saturating_add(MARGIN_MS);
         let entry = snapshots.entry(id).or_insert_with(|| Entry {
-            ranges: Some(BTreeMap::new()),
+            ranges: (!is_full).then(BTreeMap::new),
+            limit: is_full.then_some(PinLimit::Count),
+            serial: *last_serial,
             expires_ms: *now_ms + PIN_LEASE_MS,
             expires_unix_ms: unix_ms.saturating_add(life_ms),
         });
@@ -85,8 +139,13 @@ impl Pins {
         lock(&self.0).snapshots.get(&id)?.ranges.as_ref()?.get(&range).cloned()
     }
 
+    /// Returns the limit that has cost a snapshot its pins.
+    pub(crate) fn limit_of(&self, id: Attempt) -> Option<PinLimit> {
+        lock(&self.0).snapshots.get(&id)?.limit
+    }
+
     pub(crate) fn renew(&self, id: Attempt) {
-        let State { snapshots, now_ms } = &mut *lock(&self.0);
+        let State { snapshots, now_ms, .. } = &mut *lock(&self.0);
         snapshots.entry(id).and_modify(|entry| entry.expires_ms = *now_ms + PIN_LEASE_MS);
     }
 
@@ -99,7 +158,8 @@ impl Pins {
     pub(crate) fn release(&self, id: Attempt) {
         let mut state = lock(&self.0);
         let expires_ms = state.now_ms + MARGIN_MS;
-        let released = Entry { ranges: None, expires_ms, expires_unix_ms: u64::MAX };
+        let released =
+            Entry { ranges: None, limit: None, serial: 0, expires_ms, expires_unix_ms: u64::MAX };
         let pins = state.snapshots.insert(id, released);
         // This may delete files.
         drop((state, pins));
@@ -112,12 +172,36 @@ impl Pins {
         }
     }
 
-    /// Drops the snapshots whose life has ended. `agreed_ms` is the agreed time, if there is one.
+    /// Drops the snapshots whose life has ended, and the oldest ones beyond a limit on bytes.
+    /// `agreed_ms` is the agreed time, if there is one.
     pub(crate) fn expire(&self, now_ms: u64, agreed_ms: Option<u64>) {
-        let state = &mut *lock(&self.0);
+        let mut state = lock(&self.0);
         state.now_ms = now_ms;
         let is_live = |it: &Entry| now_ms < it.expires_ms && agreed_ms < Some(it.expires_unix_ms);
         state.snapshots.retain(|_, entry| is_live(entry));
+        drop(state);
+        self.enforce_byte_limits();
+    }
+
+    /// The newest snapshot always stays. Counting and deleting files are slow, so take no lock.
+    fn enforce_byte_limits(&self) {
+        let pins_of = |(id, entry): (&Attempt, &Entry)| {
+            Some((entry.serial, *id, Vec::from_iter(entry.ranges.as_ref()?.values().cloned())))
+        };
+        let mut live = Vec::from_iter(lock(&self.0).snapshots.iter().filter_map(pins_of));
+        if live.len() < 2 {
+            return;
+        }
+        live.sort_unstable_by_key(|(serial, ..)| Reverse(*serial));
+        let mut sum = Retained::default();
+        for (place, (_, id, pins)) in live.iter().enumerate() {
+            pins.iter().for_each(|pin| pin.snapshot.count_retained(&mut sum));
+            if let Some(limit) = PinLimit::exceeded_by(&sum).filter(|_| place > 0)
+                && let Some(entry) = lock(&self.0).snapshots.get_mut(id)
+            {
+                (entry.ranges, entry.limit) = (None, Some(limit));
+            }
+        }
     }
 }
 
@@ -136,16 +220,30 @@ mod tests {
     use super::*;
     use crate::storage::{MemoryStorage, Storage};
 
+    fn add(pins: &Pins, serial: u64, storage: &impl Storage) -> Attempt {
+        let id = Attempt { started_ms: 0, router: 0, serial, aborts: 0 };
+        let snapshot = storage.snapshot().unwrap().into();
+        let (layout, staged, bounds, time_ms, locked, resolved) = Default::default();
+        let pin = PinnedRange { snapshot, layout, staged, bounds, time_ms, locked, resolved };
+        pins.add(id, 2, pin, (0, 3_600_000));
+        id
+    }
+
+    #[test]
+    fn the_reply_that_names_a_limit_is_stable_and_no_batch_reply() {
+        let limits = [PinLimit::Count, PinLimit::Memory, PinLimit::Files];
+        for (limit, fixture) in limits.into_iter().zip([[1, 0, 0], [1, 0, 1], [1, 0, 2]]) {
+            let mut reply = Vec::new();
+            limit.append_to(&mut reply);
+            assert_eq!((&reply[..], PinLimit::of_reply(&reply)), (&fixture[..], Some(limit)));
+            assert!(wire::decode::<BatchReply>(&reply).is_none());
+        }
+    }
+
     #[test]
     fn pins_outlast_their_lease_only_if_they_are_renewed() {
         let pins = Pins::default();
-        let ids = [1, 2].map(|serial| Attempt { started_ms: 0, router: 0, serial, aborts: 0 });
-        for id in ids {
-            let snapshot = MemoryStorage::default().snapshot().unwrap().into();
-            let (layout, staged, bounds, time_ms, locked, resolved) = Default::default();
-            let pin = PinnedRange { snapshot, layout, staged, bounds, time_ms, locked, resolved };
-            pins.add(id, 2, pin, (0, 3_600_000));
-        }
+        let ids = [1, 2].map(|serial| add(&pins, serial, &MemoryStorage::default()));
         pins.expire(PIN_LEASE_MS - 1, Some(0));
         pins.renew(ids[0]);
         pins.expire(PIN_LEASE_MS, Some(0));

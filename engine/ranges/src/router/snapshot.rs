@@ -17,7 +17,7 @@ use super::link::{Link, RETRY_MS, Route, is_outage};
 use super::waiting::resolution;
 use crate::bounds::{Bounds, HOME, is_before};
 use crate::error::Failure;
-use crate::registry::{PIN_LEASE_MS, SNAPSHOTS_MAX};
+use crate::registry::{PIN_LEASE_MS, PinLimit};
 use crate::wire::{
     self, Attempt, BatchReply, Claim, Class, Mode, PinnedBatch, Query, Request, Response,
     SnapshotId,
@@ -150,15 +150,18 @@ async fn try_create(
     }
     paused.clear();
     let commit_keys = BTreeMap::from_iter(holders.iter().flatten().cloned());
+    // A node may have refused its pin, so each range is also asked about the snapshot's own ID.
+    let probes = cut.ranges.iter().map(|range| (&id, range.bounds.start()));
     let resolve = |(attempt, key): (&Attempt, &Bytes)| {
         let (link, attempt) = (link.clone(), *attempt);
         let query = cut.query(Class::INTERNAL, &Request::Resolve { key: key.clone(), attempt });
         async move { Ok((attempt, resolution(read_pin(&link, query).await?)?)) }
     };
-    let outcomes = link.join(commit_keys.iter().map(resolve).collect()).await.into_iter();
+    let outcomes =
+        link.join(commit_keys.iter().chain(probes).map(resolve).collect()).await.into_iter();
     let outcomes = match outcomes.collect::<Result<BTreeMap<_, _>, Failure>>() {
         Ok(outcomes) => outcomes,
-        // A node has restarted, unless the cluster has too many snapshots.
+        // A node has restarted.
         Err(Failure::SnapshotExpired(_)) => return Ok(None),
         Err(failure) => return Err(failure),
     };
@@ -307,13 +310,15 @@ impl Cut {
 
 /// Asks one node after another, until one has the pin.
 async fn read_pin(link: &Link, (group, query): (GroupId, Bytes)) -> Result<Response, Failure> {
-    let (mut choice, mut missed_ms) = (0, None);
+    let (mut choice, mut missed_ms, mut limit) = (0, None, None::<PinLimit>);
     loop {
         let Some(outcome) = link.read_on_any(group, choice, query.clone()).await? else {
+            if let Some(limit) = limit {
+                return Err(limit.failure());
+            }
             if link.now_ms() - *missed_ms.get_or_insert(link.now_ms()) > LOST_MS {
                 return Err(Failure::SnapshotExpired(format!(
-                    "no reachable node has the state of range {}; they have restarted, or already \
-                     kept {SNAPSHOTS_MAX} snapshots",
+                    "no reachable node has the state of range {}; they may have restarted",
                     group.number()
                 )));
             }
@@ -321,7 +326,9 @@ async fn read_pin(link: &Link, (group, query): (GroupId, Bytes)) -> Result<Respo
             link.sleep(5 * RETRY_MS, "no node has replied with the state of the snapshot").await?;
             continue;
         };
-        match outcome.ok().and_then(|reply| wire::decode::<BatchReply>(&reply)) {
+        let reply = outcome.unwrap_or_default();
+        limit = limit.or_else(|| PinLimit::of_reply(&reply));
+        match wire::decode::<BatchReply>(&reply) {
             Some(BatchReply::Served { mut responses, .. }) => {
                 return responses.pop().ok_or_else(Failure::unexpected_reply);
             }

@@ -21,6 +21,7 @@ mod check;
 #[cfg(feature = "database")]
 mod disk;
 mod memory;
+mod retained;
 mod reverse;
 #[cfg(feature = "rocksdb")]
 mod rocks;
@@ -32,6 +33,8 @@ pub use check::check;
 #[cfg(feature = "database")]
 pub use disk::DiskStorage;
 pub use memory::MemoryStorage;
+#[doc(hidden)]
+pub use retained::Retained;
 #[cfg(feature = "rocksdb")]
 pub use rocks::RocksStorage;
 
@@ -165,6 +168,10 @@ pub trait Snapshot: Send + Sync {
     fn range_reverse(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
         reverse::by_chunks(self, start, end)
     }
+
+    /// Adds the memory and the files that the database keeps only for snapshots.
+    #[doc(hidden)]
+    fn count_retained(&self, _sum: &mut Retained) {}
 }
 
 fn validate(changes: &[Change]) -> io::Result<()> {

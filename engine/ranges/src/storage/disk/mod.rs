@@ -24,6 +24,7 @@ mod merge;
 mod migration;
 mod recovery;
 mod repair;
+mod retained;
 mod salvage;
 mod snapshot;
 pub(super) mod table;

@@ -9,9 +9,10 @@ use lsm_tree::{InternalValue, SeqNo, Slice};
 
 use super::database::Database;
 use super::errors::to_io;
+use super::retained;
 use super::table::Entries;
 use super::version::Version;
-use crate::storage::{KEY_BYTES_MAX, Pair, Pairs, Snapshot};
+use crate::storage::{KEY_BYTES_MAX, Pair, Pairs, Retained, Snapshot};
 
 /// A scan reports the dead entries between two pairs from this number on.
 const SKIPPED_MIN: u64 = 64;
@@ -146,6 +147,10 @@ impl Snapshot for Pinned {
     fn range_reverse(&self, start: &[u8], end: &[u8]) -> Pairs<'_> {
         let entries = self.entries(start, end).map(|entries| entries.rev().peekable());
         self.pairs(entries, |entries| self.previous_pair(entries))
+    }
+
+    fn count_retained(&self, sum: &mut Retained) {
+        retained::count(self.version(), &self.database.current().0, sum);
     }
 }
 
