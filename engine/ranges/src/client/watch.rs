@@ -45,7 +45,7 @@ impl<S: Service> Client<S> {
         let operation =
             self.waiting(step, Until::Accepted(millis(limit), Arc::downgrade(&presence)));
         let queue = self.routers.choose(&operation);
-        let receiver = queue.push(operation, limit.saturating_add(self.timeout));
+        let receiver = queue.push(operation, limit.saturating_add(self.timeout), None);
         Pending::new(receiver, one_reply, true)
             .keeping(Attendance::new(presence, Arc::clone(queue)))
     }
