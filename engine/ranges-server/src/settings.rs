@@ -17,6 +17,8 @@ use toml::{Table, Value};
 
 /// By default, the port for remote clients lies this far below the peer port, and HTTP above it.
 pub(crate) const PORT_OFFSET: u16 = 100;
+/// The default of `trim_heap`. Unlike a library, the server owns the heap of its process.
+const TRIMS_HEAP: bool = true;
 const NODE_PLACEHOLDER: &str = "{node}";
 const OWN_KEYS: [&str; 13] = [
     "node_from_hostname",
@@ -143,7 +145,8 @@ pub(crate) enum Choice {
 
 impl Settings {
     /// Returns the defaults of the server.
-    pub(crate) fn new(config: Config) -> Self {
+    pub(crate) fn new(mut config: Config) -> Self {
+        config.trim_heap = TRIMS_HEAP;
         Self { config, server: ServerSettings::default() }
     }
 
@@ -167,6 +170,7 @@ impl Settings {
         }
         let node = choose_node(text, &table, choice)?;
         table.insert("node".to_owned(), node.to_string().into());
+        table.entry("trim_heap").or_insert(TRIMS_HEAP.into());
         table.iter_mut().for_each(|(_, value)| replace_placeholder(value, node));
         let (own, rest) = table.into_iter().partition(|(key, _)| OWN_KEYS.contains(&&**key));
         let settings = Self { config: convert(text, rest)?, server: convert(text, own)? };

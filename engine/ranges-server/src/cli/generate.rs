@@ -20,7 +20,6 @@ const POD_SETTINGS: &str = r#"auto_join = "@NAME@-{ordinal}.@DOMAIN@"
 listen_http = "0.0.0.0:7900"
 client_token_file = "/etc/@PROGRAM@/tokens/client"
 operator_token_file = "/etc/@PROGRAM@/tokens/operator"
-trim_heap = true
 # The pods take turns. Each keeps its backups on its volume, and needs room for one more.
 backup_dir = "/var/lib/@PROGRAM@/backups"
 backup_interval = "6h"

@@ -19,6 +19,13 @@ fn one_file_serves_all_nodes() {
 }
 
 #[test]
+fn the_server_trims_its_heap_unless_the_file_says_otherwise() {
+    let trims = |text: &str| Settings::parse(text, Choice::Any(None)).unwrap().config.trim_heap;
+    assert!(trims(EXAMPLE) && Settings::new(Config::new(1, "data", [])).config.trim_heap);
+    assert!(!trims(&format!("trim_heap = false\n{EXAMPLE}")));
+}
+
+#[test]
 fn without_tokens_only_the_peer_port_leaves_loopback() {
     let text = "node = 1\ndata = 'd'\nnodes.1 = '192.0.2.1:7800'\ninsecure_peers = true\n";
     let listen = |more: &str| {
