@@ -22,8 +22,9 @@ use server_common::values::parse_number;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::Shared;
-use super::error::{HttpError, json_response, respond_with_json, to_json};
+use super::error::{HttpError, json_response, respond_with_json};
 use super::input::{Key, Parameters, key_of, parse_json};
+use super::replies::{ReplyBudget, ReplyWriter};
 
 const REQUEST_ID: &str = "request-id";
 const SCAN_LIMIT: usize = 1000;
@@ -31,6 +32,8 @@ const SCAN_LIMIT: usize = 1000;
 const SCAN_PAGE_BYTES: usize = 4 << 20;
 /// A watch sends a comment after this long, for proxies and to notice a client that has gone.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
+const EVENT_STREAM: &str = "text/event-stream";
 
 type Handled = Result<Response, HttpError>;
 
@@ -116,7 +119,13 @@ async fn write<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call)
 async fn read<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) -> Handled {
     let (parameters, client) = call.open(&shared, &["query"])?;
     let pending = client.read(key_of(&call.uri), call.parse_query(&parameters)?);
-    json_response(&pending.await?)
+    respond_to_read(&shared.replies, &pending.await?)
+}
+
+fn respond_to_read(budget: &Arc<ReplyBudget>, reply: &impl Serialize) -> Handled {
+    let mut json = ReplyWriter::new(budget);
+    json.append("", reply, "\n")?;
+    Ok(respond_with_json(json.finish()))
 }
 
 async fn write_many<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) -> Handled {
@@ -154,7 +163,7 @@ async fn read_many<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: C
         };
         client.read_many(steps.into_iter().map(with_query).collect::<Result<Vec<_>, _>>()?)
     };
-    json_response(&pending.await?)
+    respond_to_read(&shared.replies, &pending.await?)
 }
 
 /// Returns a page with `items`, and the `cursor` of the next page unless this is the last. The
@@ -172,20 +181,20 @@ async fn scan<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) 
         return Err(HttpError::malformed("the limit of a scan must be at least 1"));
     }
     let mut scan = client.scan_all(keys_of(&parameters)?, call.parse_query(&parameters)?);
-    let (mut items, mut bytes, mut cursor) = (Vec::new(), 0, None);
+    let (mut page, mut items, mut cursor) = (ReplyWriter::new(&shared.replies), 0, None);
+    page.append_text(r#"{"items":["#)?;
     while let Some(item) = scan.next().await {
         let (key, reply) = item?;
         let successor = [&key[..], &[0]].concat();
-        let item = to_json(&Item { key: key.into(), reply })?;
-        bytes += item.len();
-        items.push(item);
-        if items.len() == limit || bytes >= SCAN_PAGE_BYTES {
+        page.append(if items == 0 { "" } else { "," }, &Item { key: key.into(), reply }, "")?;
+        items += 1;
+        if items == limit || page.len() >= SCAN_PAGE_BYTES {
             cursor = Some(hex::encode(successor));
             break;
         }
     }
-    let (items, cursor) = (items.join(","), to_json(&cursor)?);
-    Ok(respond_with_json(format!(r#"{{"items":[{items}],"cursor":{cursor}}}"#)))
+    page.append(r#"],"cursor":"#, &cursor, "}\n")?;
+    Ok(respond_with_json(page.finish()))
 }
 
 /// Returns the keys that have the `prefix`, from `start` and `cursor` on, and below `end`.
@@ -201,38 +210,63 @@ fn keys_of(parameters: &Parameters) -> Result<KeyRange, HttpError> {
     })
 }
 
-/// Sends the current reply and each later one as server-sent events.
-async fn watch<S: Service>(State(shared): State<Arc<Shared<S>>>, mut call: Call) -> Handled {
-    let (parameters, client) = call.open(&shared, &["query"])?;
-    let mut watch = client.watch(key_of(&call.uri), call.parse_query(&parameters)?);
-    let first = next_event(&mut watch).await?;
-    // An event's future outlasts the keepalives, so that it reaches its timeout in an outage.
-    let start = |mut watch| Box::pin(async move { (next_event(&mut watch).await, watch) });
-    let later = stream::unfold(Some((start(watch), call.permit)), move |state| async move {
-        let (mut next, permit) = state?;
-        Some(match tokio::time::timeout(KEEPALIVE_INTERVAL, &mut next).await {
-            Ok((Ok(event), watch)) => (event, Some((start(watch), permit))),
-            Err(_) => (":\n\n".to_owned(), Some((next, permit))),
-            // The client connects again, perhaps to another node.
-            Ok((Err(error), _)) => (format!("event: failed\ndata: {}\n\n", error.body()), None),
-        })
-    });
-    let events = stream::once(first).chain(later);
-    let body = Body::from_stream(events.map(Ok::<_, Infallible>));
+/// Any status but 200 closes an `EventSource` for good, so it gets a temporary failure as an event.
+async fn watch<S: Service>(State(shared): State<Arc<Shared<S>>>, request: Request) -> Handled {
+    let mut accepted = request.headers().get_all(header::ACCEPT).iter();
+    let wants_events = accepted.any(|it| it.to_str().is_ok_and(|it| it.contains(EVENT_STREAM)));
+    let body = match start_watch(shared, request).await {
+        Err(error) if wants_events && error.is_temporary() => failed_event(&error).into(),
+        result => result?,
+    };
     let headers = [
-        (header::CONTENT_TYPE, "text/event-stream"),
+        (header::CONTENT_TYPE, EVENT_STREAM),
         (header::CACHE_CONTROL, "no-cache"),
         (header::CONNECTION, "close"),
     ];
     Ok((headers, Extension(KeepOpen), body).into_response())
 }
 
-async fn next_event<S: Service>(watch: &mut Watch<S>) -> Result<String, HttpError> {
+/// Returns the current reply and each later one as server-sent events.
+async fn start_watch<S: Service>(
+    shared: Arc<Shared<S>>,
+    request: Request,
+) -> Result<Body, HttpError> {
+    let mut call = Call::from_request(request, &shared).await?;
+    let (parameters, client) = call.open(&shared, &["query"])?;
+    let mut watch = client.watch(key_of(&call.uri), call.parse_query(&parameters)?);
+    let first = next_event(&mut watch, &shared.replies).await?;
+    // An event's future outlasts the keepalives, so that it reaches its timeout in an outage.
+    let start = |(mut watch, budget)| {
+        Box::pin(async move { (next_event(&mut watch, &budget).await, (watch, budget)) })
+    };
+    let state = Some((start((watch, Arc::clone(&shared.replies))), call.permit));
+    let later = stream::unfold(state, move |state| async move {
+        let (mut next, permit) = state?;
+        Some(match tokio::time::timeout(KEEPALIVE_INTERVAL, &mut next).await {
+            Ok((Ok(event), watch)) => (event, Some((start(watch), permit))),
+            Err(_) => (":\n\n".into(), Some((next, permit))),
+            Ok((Err(error), _)) => (failed_event(&error), None),
+        })
+    });
+    Ok(Body::from_stream(stream::once(first).chain(later).map(Ok::<_, Infallible>)))
+}
+
+async fn next_event<S: Service>(
+    watch: &mut Watch<S>,
+    budget: &Arc<ReplyBudget>,
+) -> Result<Bytes, HttpError> {
+    let mut event = ReplyWriter::new(budget);
     match watch.next().await {
-        Ok(reply) => Ok(format!("data: {}\n\n", to_json(&reply)?)),
+        Ok(reply) => event.append("data: ", &reply, "\n\n")?,
         Err(Error::Rejected { error, .. }) => {
-            Ok(format!("event: rejected\ndata: {}\n\n", to_json(&error)?))
+            event.append("event: rejected\ndata: ", &error, "\n\n")?;
         }
-        Err(error) => Err(error.into()),
+        Err(error) => return Err(error.into()),
     }
+    Ok(event.finish())
+}
+
+/// The last event of a response. The client connects again, perhaps to another node.
+fn failed_event(error: &HttpError) -> Bytes {
+    format!("event: failed\ndata: {}\n\n", error.body()).into()
 }

@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use ranges::{Error, Failure, ScanError};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -34,6 +35,11 @@ impl HttpError {
 
     pub(super) fn overloaded(message: impl Display) -> Self {
         Self::new(StatusCode::TOO_MANY_REQUESTS, "overloaded", message)
+    }
+
+    /// Returns whether the same request may succeed later.
+    pub(super) fn is_temporary(&self) -> bool {
+        self.status.is_server_error() || self.status == StatusCode::TOO_MANY_REQUESTS
     }
 
     pub(super) fn body(&self) -> &Value {
@@ -100,16 +106,19 @@ impl IntoResponse for HttpError {
 
 const JSON: [(header::HeaderName, &str); 1] = [(header::CONTENT_TYPE, "application/json")];
 
+pub(super) fn lacks_json(error: &serde_json::Error) -> HttpError {
+    Failure::MalformedReply(format!("the reply has no form in JSON: {error}")).into()
+}
+
 /// Returns a value as JSON in one line.
 pub(super) fn to_json(value: &impl Serialize) -> Result<String, HttpError> {
-    let failed = |error| Failure::MalformedReply(format!("the reply has no form in JSON: {error}"));
-    Ok(serde_json::to_string(value).map_err(failed)?)
+    serde_json::to_string(value).map_err(|error| lacks_json(&error))
 }
 
 pub(super) fn json_response(value: &impl Serialize) -> Result<Response, HttpError> {
-    to_json(value).map(respond_with_json)
+    Ok(respond_with_json((to_json(value)? + "\n").into()))
 }
 
-pub(super) fn respond_with_json(json: String) -> Response {
-    (JSON, json + "\n").into_response()
+pub(super) fn respond_with_json(json: Bytes) -> Response {
+    (JSON, json).into_response()
 }

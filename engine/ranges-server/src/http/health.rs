@@ -92,7 +92,8 @@ impl<S: Service> Shared<S> {
             "Groups with a voter that does not work.",
             degraded,
         );
-        let (in_flight, refusals) = (self.admission.in_flight() as u64, self.admission.refusals());
+        let in_flight = self.admission.in_flight() as u64;
+        let refusals = self.admission.refusals() + self.replies.refusals();
         add(
             "http_requests",
             Kind::Gauge,
@@ -100,6 +101,8 @@ impl<S: Service> Shared<S> {
             in_flight,
         );
         add("http_refusals_total", Kind::Counter, "HTTP requests refused at a limit.", refusals);
+        let help = "Bytes of HTTP replies that clients have not read.";
+        add("http_unsent_bytes", Kind::Gauge, help, self.replies.bytes() as u64);
         let age = LastBackup::of(&self.admin.backup_reports()).map(|last| last.age_seconds);
         let Schedule { interval, started_at, failures } = &*self.backups;
         let help = "Unix time of the newest scheduled backup on a running node; 0 without one.";

@@ -8,6 +8,7 @@ mod error;
 mod health;
 mod input;
 mod page;
+mod replies;
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -26,11 +27,14 @@ pub(crate) use self::access::Access;
 pub(crate) use self::admin::{AdminCall, Line};
 use self::error::HttpError;
 use self::input::Admission;
+use self::replies::ReplyBudget;
 use crate::backups::Schedule;
 
 /// The time for a TLS handshake and for the head of a request. It also ends idle connections.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 const ADMIN_CALLS_MAX: usize = 16;
+/// The replies that wait for this port's thread to convert them to JSON.
+const REPLY_BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// The state of the handlers.
 pub(crate) struct Shared<S: Service> {
@@ -42,6 +46,7 @@ pub(crate) struct Shared<S: Service> {
     admin: Admin,
     backups: Arc<Schedule>,
     admission: Admission,
+    replies: Arc<ReplyBudget>,
     admin_calls: Arc<Semaphore>,
     readiness: Probes,
     safety: Probes,
@@ -58,12 +63,13 @@ impl<S: Service> Shared<S> {
         Self {
             program: program.to_owned(),
             config,
-            client: node.client(),
+            client: node.client().with_reply_backlog_max(REPLY_BACKLOG_BYTES_MAX),
             admin: node.admin(),
             node: RwLock::new(Some(node)),
             backups,
             // The other connections are for probes, operators and refusals.
             admission: Admission::new(connections_max - connections_max / 4),
+            replies: Arc::default(),
             admin_calls: Arc::new(Semaphore::new(ADMIN_CALLS_MAX)),
             readiness: Probes::default(),
             safety: Probes::default(),
@@ -109,6 +115,7 @@ pub(crate) fn routes<S: Service>(
         HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "wrong_method", message)
     };
     let all = guarded(data::routes(), own_for_clients, Role::Client)
+        .route_layer(middleware::from_fn_with_state(Arc::clone(&shared.replies), replies::limit))
         .merge(guarded(for_operators, own_for_operators, Role::Operator))
         .merge(probes.clone())
         .method_not_allowed_fallback(wrong_method)

@@ -5,6 +5,7 @@
 mod access;
 mod backups;
 mod dev;
+mod event_source;
 mod expiry;
 mod extensions;
 mod history;
@@ -15,5 +16,6 @@ mod scans;
 mod secured;
 #[path = "../../src/bin/range-store/service.rs"]
 mod service;
+mod slow_readers;
 mod strangers;
 mod upgrade;

@@ -53,6 +53,11 @@ impl Channel {
         self.sent < self.output.len()
     }
 
+    /// Includes the bytes that have been sent, because they are freed together with the rest.
+    pub(super) fn output_bytes(&self) -> usize {
+        self.output.len()
+    }
+
     pub(super) fn note_sent(&mut self, bytes: usize) {
         self.sent += bytes;
     }

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -101,6 +101,8 @@ pub(crate) struct Server {
     registry: Arc<Registry>,
     connections: AtomicU64,
     refusals: AtomicU64,
+    /// The output of all connections.
+    unsent_bytes: AtomicUsize,
 }
 
 impl Server {
@@ -115,8 +117,10 @@ impl Server {
         let needs_proof = trust.has_client_ca || tokens.iter().any(|it| it.1 == Role::Client);
         let is_open = trust.is_insecure && !needs_proof && !address.ip().is_loopback();
         registry.set_client_port(ClientPort { open_at: is_open.then_some(address), tls });
-        let (gateway, (connections, refusals)) = (Arc::new(gateway), Default::default());
-        let server = Arc::new(Self { options, gateway, registry, connections, refusals });
+        let (gateway, (connections, refusals, unsent_bytes)) =
+            (Arc::new(gateway), Default::default());
+        let server =
+            Arc::new(Self { options, gateway, registry, connections, refusals, unsent_bytes });
         for shard in 0..engine.view().shards().len() {
             let server = Arc::clone(&server);
             let listen = move |shard: ShardHandle| async move {
@@ -166,6 +170,8 @@ struct Connection {
     responder: Responder,
     /// The reply to the first plaintext.
     refusal: Option<String>,
+    /// Its part of [`Server::unsent_bytes`].
+    unsent_bytes: usize,
     deadline_ms: u64,
     /// It fires at an earlier deadline, so that most polls leave it alone.
     timer: Sleep,
@@ -183,6 +189,7 @@ impl Connection {
             channel: None,
             responder: Responder::for_client(Arc::clone(&server.gateway), address, origin),
             refusal: None,
+            unsent_bytes: 0,
             deadline_ms: uptime_ms(shard) + HELLO_TIMEOUT_MS,
             timer: shard.sleep(Duration::from_millis(HELLO_TIMEOUT_MS)),
         }
@@ -190,7 +197,11 @@ impl Connection {
 
     fn poll(&mut self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<()> {
         let now_ms = uptime_ms(&self.shard);
+        self.responder.set_unsent_on_node(self.server.unsent_bytes.load(Relaxed));
         let result = self.exchange(context, buffer, now_ms);
+        let sending = self.channel.as_ref().map_or(0, Channel::output_bytes);
+        let unsent_bytes = self.responder.output().len() + sending;
+        self.count_unsent(unsent_bytes);
         if let Err(error) = &result {
             tracing::debug!(peer = %self.stream.peer_addr(), %error, "a remote client has left");
         }
@@ -204,6 +215,14 @@ impl Connection {
             self.timer = self.shard.sleep(Duration::from_millis(self.deadline_ms - now_ms));
         }
         Poll::Pending
+    }
+
+    fn count_unsent(&mut self, bytes: usize) {
+        let before = std::mem::replace(&mut self.unsent_bytes, bytes);
+        if bytes != before {
+            // The addition wraps, so it also subtracts.
+            self.server.unsent_bytes.fetch_add(bytes.wrapping_sub(before), Relaxed);
+        }
     }
 
     /// Reads and writes until the socket or the responder must wait.
@@ -294,6 +313,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
+        self.count_unsent(0);
         self.server.connections.fetch_sub(1, Relaxed);
     }
 }

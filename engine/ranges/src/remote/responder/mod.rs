@@ -37,6 +37,11 @@ const OUTPUT_BYTES_PAUSE: usize = 4 << 20;
 /// Above this much, only small replies are added.
 const OUTPUT_BYTES_MAX: usize = 64 << 20;
 const SMALL_REPLY_BYTES: usize = 1 << 10;
+/// Above this much unsent output on all connections, each may have only [`OUTPUT_BYTES_MIN`].
+const NODE_OUTPUT_BYTES_MAX: usize = 128 << 20;
+/// The same for the replies of writes, which have been applied already.
+const NODE_OUTPUT_BYTES_MAX_FOR_WRITES: usize = 2 * NODE_OUTPUT_BYTES_MAX;
+const OUTPUT_BYTES_MIN: usize = 16 << 10;
 
 /// A node's clocks, in milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +105,8 @@ pub struct Responder {
     snapshots: BTreeMap<u64, Arc<Cut>>,
     ready: Arc<Ready>,
     output: Vec<u8>,
+    /// The unsent output of all connections.
+    unsent_on_node: usize,
     /// When the latest status was sent, and the routes that the client has.
     status_ms: u64,
     routes: Option<Arc<Routes>>,
@@ -122,6 +129,7 @@ impl Responder {
             snapshots,
             ready,
             output,
+            unsent_on_node: 0,
             status_ms,
             routes,
         }
@@ -179,7 +187,13 @@ impl Responder {
     }
 
     pub(super) fn wants_input(&self) -> bool {
-        !self.has_refused() && self.output.len() <= OUTPUT_BYTES_PAUSE
+        let is_node_full = self.unsent_on_node > NODE_OUTPUT_BYTES_MAX;
+        let pause_bytes = if is_node_full { OUTPUT_BYTES_MIN } else { OUTPUT_BYTES_PAUSE };
+        !self.has_refused() && self.output.len() <= pause_bytes
+    }
+
+    pub(super) fn set_unsent_on_node(&mut self, bytes: usize) {
+        self.unsent_on_node = bytes;
     }
 
     pub(super) fn refuse(&mut self, cause: String, is_permanent: bool) {
@@ -278,12 +292,22 @@ impl Responder {
         self.calls.remove(&ticket);
         let result = result.unwrap_or_else(|_| Err(inbox::stopped(is_write).into()));
         let reply = ToClient::Reply(ticket, result.map(|output| self.reply(ticket, output)));
-        let is_full = self.output.len() > OUTPUT_BYTES_MAX;
-        let bytes_max = if is_full { SMALL_REPLY_BYTES } else { REPLY_BYTES_MAX };
+        let (bytes_max, capacity) = (self.reply_bytes_max(is_write), self.output.capacity());
         if let Err(bytes) = messages::try_append(&mut self.output, &reply, bytes_max) {
+            // The dropped reply may have grown the buffer.
+            self.output.shrink_to(capacity);
             let error: Error<Bytes> = failure_of_dropped_reply(bytes, is_write).into();
             messages::append(&mut self.output, &ToClient::Reply(ticket, Err(error)));
         }
+    }
+
+    fn reply_bytes_max(&self, is_write: bool) -> usize {
+        let node_bytes_max =
+            if is_write { NODE_OUTPUT_BYTES_MAX_FOR_WRITES } else { NODE_OUTPUT_BYTES_MAX };
+        if self.unsent_on_node > node_bytes_max || self.output.len() > OUTPUT_BYTES_MAX {
+            return OUTPUT_BYTES_MIN.saturating_sub(self.output.len()).max(SMALL_REPLY_BYTES);
+        }
+        REPLY_BYTES_MAX
     }
 
     fn reply(&mut self, ticket: u64, output: Output) -> Reply {
