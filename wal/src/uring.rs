@@ -31,6 +31,7 @@ mod open;
 mod queue;
 mod resize;
 mod retry;
+mod shrink;
 mod support;
 #[cfg(test)]
 mod tests;
@@ -77,6 +78,8 @@ pub struct Wal {
     slab_allocator: grow::SlabAllocator,
     /// The errno of the last failed attempt to create a segment, until one succeeds.
     no_spare: Option<i32>,
+    /// The WAL keeps no extra files until it has begun this many segments.
+    lean_until: u64,
     /// When to repeat the writes that have failed for lack of space.
     retry_at: Option<Instant>,
     /// The number of reported failures to create a segment, or to find space for a write.
@@ -338,6 +341,8 @@ impl Wal {
             }
         }
         let mut log = self.shared.log.borrow_mut();
+        let is_lean = log.stats().segments < self.lean_until;
+        log.recycle_next_spare_if(|_| is_lean);
         if let unfilled @ [_, ..] = self.spares.lacking_zeros() {
             // Zeros must never race with appends, so a spare leaves the WAL to be filled.
             log.recycle_next_spare_if(|segment| unfilled.contains(&segment));
@@ -358,7 +363,7 @@ impl Wal {
                 self.spares.remove(freed.segment);
             }
         }
-        self.spares.trim(self.no_spare.or(log.writer().stall()).is_some(), now);
+        self.spares.trim(is_lean || self.no_spare.or(log.writer().stall()).is_some(), now);
         let durable = log.writer().durable();
         self.slab_allocator.turn(log.writer_mut().arena_mut(), durable, now);
         let writer = log.writer();
@@ -366,8 +371,8 @@ impl Wal {
         let stats = log.stats();
         self.spares.note_written(stats.bytes, stats.writes, writer.spares());
         // One spare is enough until the first write. After that, keep one in reserve for freeing
-        // space on a full disk, one for the next switch and one in preparation.
-        let target = if writer.has_segment() { 3 } else { 1 };
+        // space on a full disk, one for the next switch and one in preparation, unless it is lean.
+        let target = if writer.has_segment() { 3 - usize::from(is_lean) } else { 1 };
         let have = writer.spares() + self.spares.outstanding();
         if writer.poisoned().is_none() && !writer.is_closed() {
             for _ in have..target {

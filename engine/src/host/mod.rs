@@ -24,6 +24,7 @@ mod recovery;
 pub(crate) mod repair;
 mod scrub;
 mod short_turns;
+mod shrink;
 mod shutdown;
 mod sleep;
 mod snapshots;
@@ -49,6 +50,7 @@ use self::handle::ShardHandle;
 use self::listener::ClientListener;
 use self::mesh::{Mesh, MeshReceiver, ShardMessage};
 use self::phases::{Phase, PhaseClock};
+use self::shrink::WalShrinker;
 use self::shutdown::{EndGuard, Shutdown};
 use self::sleep::Pacing;
 use self::work::Work;
@@ -87,6 +89,8 @@ pub(crate) struct Host {
     /// Dropped while the WAL still locks the data directory.
     disk: Option<Box<dyn DiskWorkers>>,
     wal: ShardLog,
+    /// With on-disk state machines.
+    shrinker: Option<WalShrinker>,
     sockets: Sockets,
     peers: PeerConnections,
     /// On shard 0.
@@ -258,7 +262,7 @@ impl Host {
         let clock = self.work.timings.submitting(now, &self.metrics.stages);
         self.time_disk(now, clock);
         busy |= self.submit(now);
-        busy |= self.schedule_snapshots_for_wal();
+        busy |= self.schedule_snapshots_for_wal() | self.shrink_wal(now);
         self.count();
         self.end_phase(Phase::Output);
         busy | self.ring.is_full() | self.sockets.has_starved()

@@ -18,6 +18,7 @@ use super::mesh::{Mesh, MeshReceiver, SendError, ShardMessage};
 use super::node_messages::NodeMessages;
 use super::recovery::{delete_destroyed, load_catalogue, replica_factory};
 use super::repair::NodeRepair;
+use super::shrink::WalShrinker;
 use super::shutdown::{EndGuard, Shutdown};
 use super::sleep::Pacing;
 use super::tasks::Scheduler;
@@ -247,6 +248,7 @@ pub(crate) fn open_shard(seed: ShardInit) -> Result<Host, StartError> {
         shard,
         ring,
         wal,
+        shrinker: disk.is_some().then(|| WalShrinker::new(config.segment_bytes, recovered.bytes)),
         sockets,
         handshakes: Handshakes::new(cluster, tls, join_requests),
         relays: Default::default(),

@@ -6,6 +6,7 @@ use raft_core::Tick;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::Host;
+use super::shrink::WalShrinker;
 use super::shutdown::Shutdown;
 use crate::api::slice::SliceLength;
 use crate::shard::{earliest, ticks_asleep, ticks_per_turn};
@@ -94,6 +95,7 @@ impl Host {
             self.wal.next_deadline(),
             self.transfers.next_deadline(),
             self.catchup.next_deadline(),
+            self.shrinker.as_ref().and_then(WalShrinker::next_deadline),
             self.work.remind_at,
             self.connections.next_deadline(),
             // During shutdown, the shards poll each other's progress.

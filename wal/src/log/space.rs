@@ -91,6 +91,13 @@ impl Log {
         }
     }
 
+    /// See [`crate::Wal::free_dead_segments`].
+    pub(crate) fn free_dead_segments(&mut self) {
+        if self.writer.is_idle() && self.writer.has_segment() {
+            self.begin_checkpoint(self.writer.tail().segment);
+        }
+    }
+
     /// Returns whether an idle WAL has many dead segments, as after a group is deleted. The next
     /// segment switch may be days away. Counts once per change in live bytes.
     fn has_many_dead_segments(&mut self) -> bool {

@@ -93,6 +93,7 @@ impl Wal {
             spares,
             slab_allocator: grow::SlabAllocator::default(),
             no_spare: None,
+            lean_until: 0,
             retry_at: None,
             full: 0,
             submitted: VecDeque::new(),

@@ -1,5 +1,8 @@
 //! Deleted data frees its space, and deletions work at any size.
 
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
@@ -11,6 +14,8 @@ use test_support::disks::{Disk, Format};
 use test_support::settings::{Rng, scaled};
 use test_support::temp_dir;
 use test_support::wait::wait_for;
+
+const SEGMENT_BYTES: u64 = 16 << 20;
 
 /// Returns bytes that do not compress.
 fn noise(bytes: usize) -> Vec<u8> {
@@ -27,12 +32,12 @@ fn database_bytes<S: Service>(node: &Node<S>) -> u64 {
     page.lines().find_map(|line| line.strip_prefix("node_database_bytes ")?.parse().ok()).unwrap()
 }
 
-fn start<S: Service>(dir: &std::path::Path, service: S) -> Node<S> {
+fn start<S: Service>(dir: &Path, service: S) -> Node<S> {
     let mut config = Config::new(1, dir, [(1, ([127, 0, 0, 1], 0).into())]);
     config.cores = 1;
     // The WAL soon reaches its final size, and then leaves freed space to the database.
     let builder = Node::builder(config, service).engine_config(|engine| {
-        (engine.segment_bytes, engine.snapshot_log_bytes) = (16 << 20, 8 << 20);
+        (engine.segment_bytes, engine.snapshot_log_bytes) = (SEGMENT_BYTES, 8 << 20);
         engine.log_space_bytes_max = 64 << 20;
     });
     builder.start().unwrap()
@@ -72,6 +77,53 @@ fn delete_on_full_disk(key: fn(u64) -> [u8; 8]) {
     assert_eq!(client.get(key(written / 5)).wait().unwrap(), Some(value.clone()));
 }
 
+/// Starts a node whose ranges checkpoint as rarely as by default, and stores this many MiB.
+fn load(dir: &Path, mib: u8) -> Node<KeyValue> {
+    let mut config = Config::new(1, dir, [(1, ([127, 0, 0, 1], 0).into())]);
+    config.cores = 1;
+    let builder = Node::builder(config, KeyValue);
+    let node =
+        builder.engine_config(|engine| engine.segment_bytes = SEGMENT_BYTES).start().unwrap();
+    // It takes room in the WAL, but compresses in the database.
+    (0..mib).for_each(|key| drop(node.client().put([key], vec![key; 1 << 20]).wait().unwrap()));
+    node
+}
+
+fn wal_segments(dir: &Path) -> usize {
+    let files = fs::read_dir(dir.join("core-000/wal")).unwrap();
+    files
+        .filter_map(|file| file.ok()?.metadata().ok())
+        .filter(|it| it.len() == SEGMENT_BYTES)
+        .count()
+}
+
+#[test]
+fn an_idle_wal_shrinks() {
+    let dir = temp_dir();
+    let node = load(dir.path(), 120);
+    // The active segment, three spares, and two files to reuse.
+    wait_for("the WAL to shrink", || match wal_segments(dir.path()) {
+        1..=6 => Ok(()),
+        segments => Err(segments),
+    });
+    drop(node);
+    let node = load(dir.path(), 0);
+    assert_eq!(node.client().get([119]).wait(), Ok(Some(vec![119; 1 << 20].into())));
+    node.client().put("next", "value").wait().unwrap();
+}
+
+#[test]
+fn writes_resume_after_another_program_has_filled_the_disk() {
+    let dir = temp_dir();
+    let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 512 << 20) else { return };
+    let node = load(&disk.path().join("data"), 120);
+    let (client, mut other) = (node.client(), File::create(disk.path().join("other")).unwrap());
+    while other.write_all(&[1; 1 << 20]).is_ok() {}
+    wait_for("the deletion", || client.delete_keys(..).wait());
+    wait_for("a write", || client.put("next", "value").wait());
+    assert_eq!(client.scan(.., Get, 2).wait().unwrap().items.len(), 1);
+}
+
 #[test]
 fn large_deleted_values_beside_small_rows_return_their_space() {
     let dir = temp_dir();
@@ -90,7 +142,7 @@ fn large_deleted_values_beside_small_rows_return_their_space() {
 
 /// Returns the bytes that this thread has read from files.
 fn bytes_read() -> u64 {
-    let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
     counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).unwrap()
 }
 

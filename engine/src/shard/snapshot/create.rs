@@ -105,9 +105,9 @@ impl Snapshots {
         }
     }
 
-    /// Whether a replica runs, and has applied entries since its snapshot or has a corrupt file.
+    /// Whether a replica runs, and has applied entries since its snapshot or must replace that.
     pub(in crate::shard) fn is_useful(&self, ctx: &Context<impl Storage>, group: GroupId) -> bool {
-        let replaces = self.replacements.contains_key(&group);
+        let replaces = self.replacements.contains_key(&group) || self.shrinking.contains(group);
         let replica = ctx.replicas.get(group).filter(|replica| !replica.stopped);
         replica.is_some_and(|it| it.applied.index > if replaces { Index(0) } else { it.snapshot })
     }
@@ -181,6 +181,7 @@ impl Snapshots {
         replica.snapshot = meta.last.index;
         let older = disk.finish_checkpoint(ctx, group, older, meta.last.index);
         let obsolete = self.finish_replacement(ctx, cuts, group, (older, meta.last.index), io);
+        let obsolete = obsolete.max(self.shrinking.finish(ctx, group, meta.last.index));
         let through = compaction_limit(ctx, group, obsolete);
         io.keep_snapshot(group, meta);
         tracing::debug!(%group, last = %meta.last, %through, "snapshot saved");

@@ -4,7 +4,7 @@
 //! machine, or more if the [`lag`] is excessive.
 //! [`install`] restores received snapshots, and [`export`] serves the files to operators.
 //! [`replace`] takes snapshots in place of corrupt files, and [`failures`] reports those that fail.
-//! [`reload`] restarts a replica from its own snapshot.
+//! [`reload`] restarts a replica from its own snapshot, and [`shrink`] drops whole logs.
 //! All file I/O runs as [`jobs`] on a worker thread per shard, so the shard never blocks on it.
 //! `transport::snapshots` sends snapshots to followers.
 
@@ -17,6 +17,7 @@ mod lag;
 mod reload;
 mod replace;
 mod schedule;
+mod shrink;
 
 use std::collections::VecDeque;
 
@@ -29,6 +30,7 @@ use self::jobs::Arrived;
 use self::lag::Lag;
 use self::reload::Reloads;
 use self::replace::Replacements;
+use self::shrink::Shrinking;
 use super::{Context, Effects, Part, Shard, earliest};
 
 /// The snapshot state of a shard.
@@ -43,6 +45,7 @@ pub(crate) struct Snapshots {
     creating: Option<Creating>,
     lag: Lag,
     replacements: Replacements,
+    shrinking: Shrinking,
     failures: Failures,
     reloads: Reloads,
     arrived: VecDeque<(Arrived, Source)>,
@@ -62,6 +65,7 @@ impl Snapshots {
             creating: None,
             lag: Lag::new(log_bytes_max),
             replacements: Replacements::new(),
+            shrinking: Shrinking::default(),
             failures: Failures::default(),
             reloads: Reloads::default(),
             arrived: VecDeque::new(),
@@ -88,6 +92,10 @@ impl Part for Snapshots {
     fn next_deadline(&self, ctx: &Context<impl Storage>) -> Option<Tick> {
         let next = earliest([self.reloads.next_deadline(ctx.now), self.failures.next_deadline()]);
         next.filter(|_| !ctx.failed)
+    }
+
+    fn forget(&mut self, group: GroupId, _: bool) {
+        self.shrinking.forget(group);
     }
 }
 
