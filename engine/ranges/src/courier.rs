@@ -3,6 +3,8 @@
 //!
 //! Each step is checked by the range that applies it, so two nodes may do this at once.
 
+mod shipments;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -10,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine::{GroupId, NodeId, NodeView, Op, Outcome};
 
+use self::shipments::Shipments;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::registry::{Agenda, AgendaHandle, Gauges, Registry};
 use crate::router::{Errand, Maintenance, Router, hosted_group};
@@ -24,10 +27,11 @@ const BYTES_PER_HINT: u64 = 4096;
 const HINTS: (u64, u64) = (8, 16_384);
 const TIMERS_PER_HINT: u64 = 32;
 /// The timers in flight, for one range and for all together. They leave room for clients.
+/// One that waits for a lock does not count.
 const RANGE_TIMERS_MAX: usize = 256;
 const NODE_TIMERS_MAX: usize = 8192;
-/// Likewise, the memory of shipments.
-const RANGE_SHIPPING_BYTES: u64 = 16 << 20;
+/// Likewise, the memory of shipments. Those to one range get half of it.
+const RANGE_SHIPPING_BYTES: u64 = 32 << 20;
 const NODE_SHIPPING_BYTES: u64 = 64 << 20;
 /// The smallest and the largest size for which a shipment asks.
 const SHIPMENT_BYTES: (u64, u64) = (16 << 10, 256 << 10);
@@ -47,7 +51,6 @@ enum Job {
     /// `probed` is the target's range, if that was known to be down.
     Ship {
         target: Bytes,
-        bytes: u64,
         probed: Option<GroupId>,
     },
     Load,
@@ -64,7 +67,7 @@ struct Led {
     gauges: Weak<Gauges>,
     agenda: Arc<Mutex<Agenda>>,
     firing: usize,
-    shipping_bytes: u64,
+    shipments: Shipments,
     next_load_ms: u64,
     /// `None` while a search runs.
     next_search_ms: Option<u64>,
@@ -121,7 +124,7 @@ impl Courier {
         let mut ready = self.registry.mail().take_ranges();
         ready.iter().for_each(|group| self.notify(view, *group));
         if std::mem::take(&mut self.is_check_due) {
-            ready.extend(self.check(view, time_ms));
+            ready.extend(self.check(view, now_ms, time_ms));
         }
         while let Some((_, group)) = self.due.first().filter(|(at_ms, _)| *at_ms <= now_ms) {
             ready.insert(*group);
@@ -155,10 +158,11 @@ impl Courier {
     }
 
     /// Follows the changes of leadership. Returns the led ranges that have timers or messages.
-    fn check(&mut self, view: &NodeView, time_ms: Option<u64>) -> Vec<GroupId> {
+    fn check(&mut self, view: &NodeView, now_ms: u64, time_ms: Option<u64>) -> Vec<GroupId> {
         let (mut earlier, mut busy) = (std::mem::take(&mut self.led), Vec::new());
         for (group, gauges) in self.registry.gauges() {
             gauges.history().expire();
+            gauges.compare_time(time_ms);
             if view.leader(group) != Some(view.node()) {
                 gauges.set_overdue_ms(0);
                 continue;
@@ -174,6 +178,7 @@ impl Courier {
             if backlog.messages == 0 {
                 agenda.set_oldest_message(None);
             }
+            led.shipments.stalled(now_ms).for_each(|target| agenda.stall_target(target));
             let times = time_ms.zip(agenda.oldest_ms());
             gauges.set_overdue_ms(times.map_or(0, |(now, oldest)| now.saturating_sub(oldest)));
             busy.extend((backlog.timers + backlog.messages > 0).then_some(group));
@@ -193,7 +198,7 @@ impl Courier {
             gauges: Arc::downgrade(gauges),
             agenda,
             firing: 0,
-            shipping_bytes: 0,
+            shipments: Shipments::default(),
             next_load_ms: 0,
             next_search_ms: Some(0),
         }
@@ -211,30 +216,31 @@ impl Courier {
         if backlog.messages > 0 && led.next_search_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
             jobs.push((Errand::SearchChannels(handle()), Job::Search { began_ms: now_ms }));
         }
-        while led.firing < (NODE_TIMERS_MAX / shares).clamp(1, RANGE_TIMERS_MAX)
+        let timers_max = (NODE_TIMERS_MAX / shares).clamp(1, RANGE_TIMERS_MAX);
+        while led.firing < timers_max + agenda.lock_waits()
             && let Some((timer, frees_space)) = agenda.take_timer(time_ms)
         {
             led.firing += 1;
             let job = Job::Fire { due_ms: timer.due_ms };
-            jobs.push((Errand::Fire { key: timer.key, frees_space }, job));
+            jobs.push((Errand::Fire { key: timer.key, frees_space, agenda: handle() }, job));
         }
         let wait_ms = agenda.next_due_ms().map_or(0, |due_ms| due_ms.saturating_sub(time_ms));
         if (1..=SOON_MS).contains(&wait_ms) {
             self.due.insert((now_ms + wait_ms, group));
         }
-        while led.shipping_bytes < (NODE_SHIPPING_BYTES / shares as u64).min(RANGE_SHIPPING_BYTES)
-            && let Some((target, channels)) = agenda.take_target()
-        {
-            let probed = self.router.owner_if_down(&target);
+        let bytes_max = (NODE_SHIPPING_BYTES / shares as u64).min(RANGE_SHIPPING_BYTES);
+        let table = self.router.table();
+        led.shipments.begin_ready(&mut agenda, &table, (bytes_max, now_ms), |target, channels| {
+            let probed = table.is_down(target).then(|| table.owner(target));
             if probed.is_some_and(|range| !self.probed.insert(range)) {
                 // A later search finds these channels again.
-                agenda.finish_target(target);
-                continue;
+                return None;
             }
             let (errand, bytes) = shipment(target.clone(), channels);
-            led.shipping_bytes += bytes;
-            jobs.push((errand, Job::Ship { target, bytes, probed }));
-        }
+            jobs.push((errand, Job::Ship { target: target.clone(), probed }));
+            Some(bytes)
+        });
+        drop(table);
         for (errand, job) in jobs {
             self.router.maintain(group, Maintenance::Errand(errand), (group, led.number, job));
         }
@@ -256,9 +262,15 @@ impl Courier {
                 led.firing -= 1;
                 agenda.finish_timer(due_ms, is_ok);
             }
-            Job::Ship { target, bytes, .. } => {
-                led.shipping_bytes -= bytes;
-                agenda.finish_target(target);
+            Job::Ship { target, .. } => {
+                led.shipments.finish(&target);
+                // The stall has ended, and a search must replace the hints that it has cost.
+                if agenda.finish_target(target) && is_ok {
+                    match &mut led.next_search_ms {
+                        Some(at_ms) => *at_ms = now_ms,
+                        None => agenda.note_overflow(),
+                    }
+                }
             }
             Job::Load => agenda.finish_load(is_ok),
             Job::Search { began_ms } => {

@@ -93,6 +93,12 @@ pub enum Plant {
     MergeLosesTime,
     /// The log's time is that of the sending node's clock.
     OwnClockInLog,
+    /// The locks of a committed attempt stay until a request meets them.
+    CommittedLocksStay,
+    /// The shipments to all ranges wait for the same memory.
+    ShipmentsShareOneQueue,
+    /// The timers that wait for a lock count as timers in flight.
+    LockedKeyHoldsUpTimers,
     /// A feed goes on although its range's writes or bounds are unknown.
     FeedOutlastsGap,
     /// A feed skips the writes of a lost notice.

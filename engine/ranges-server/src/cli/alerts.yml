@@ -49,6 +49,13 @@ groups:
         annotations:
           summary: "A timer or message on {{ $labels.instance }} is {{ $value | humanizeDuration }} late"
           description: Its target is down or overloaded. `PROGRAM status` shows the backlog of each range.
+      - alert: LogTimeAhead
+        expr: PREFIX_log_time_ahead_seconds > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "New timers on {{ $labels.instance }} will be {{ $value | humanizeDuration }} late"
+          description: The clocks were ahead, or are behind. Check NTP, and then run `PROGRAM admin repair-time`.
       - alert: CommandsFailed
         expr: max by (job, namespace) (PREFIX_range_failed_commands) > 0
         labels: { severity: warning }

@@ -75,6 +75,8 @@ pub(crate) enum AdminCall {
     ReclaimSpace {},
     /// Repair the effect of wrong clocks on request IDs
     RepairRequestIds {},
+    /// Set the time of timers back, after clocks that were ahead have moved it
+    RepairTime {},
     /// Print the placement settings, after changing the given ones
     Placement {
         /// A change, such as split_bytes=1GiB
@@ -121,6 +123,7 @@ impl AdminCall {
             Self::RebuildReplica { range, node } => admin.rebuild_replica(range, node)?,
             Self::ReclaimSpace {} => admin.reclaim_space()?,
             Self::RepairRequestIds {} => return Ok(json!({"ranges": admin.repair_request_ids()?})),
+            Self::RepairTime {} => return Ok(json!({"ranges": admin.repair_time()?})),
             Self::Placement { changes } => return change_placement(admin, &changes),
             Self::VerifyBackup { directory } => admin.verify_backup(directory)?,
             Self::Backup { directory } => return Ok(json!(admin.backup(directory, report)?)),

@@ -38,6 +38,7 @@ fn dev_serves_curl_remote_clients_and_operators() {
     assert!(operate("admin placement split_bytes=1GiB").unwrap().contains("1073741824"));
     assert!(operate("admin placement splits=1").unwrap_err().contains("unknown field `splits`"));
     assert!(operate("admin check").unwrap().contains(r#""equal_ranges": 2"#));
+    assert!(operate("admin repair-time").unwrap().contains(r#""ranges": 0"#));
     wait_for("a node can stop", || operate("admin safe-to-stop 1"));
     assert!(operate("backup saved").unwrap().starts_with("done: 2 of 2 ranges"));
     assert_eq!(operate("admin verify-backup saved"), Ok("ok\n".to_owned()));

@@ -122,6 +122,12 @@ impl<'a> Applier<'a> {
             }
             Some(Entry::RetireIfEmpty) => wire::append(reply, &self.retire_if_empty()),
             Some(Entry::ResetHorizons(reset)) => self.machine.progress.expiry.reset(&reset),
+            Some(Entry::ResetTime { seen_ms, time_ms }) => {
+                let progress = &mut self.machine.progress;
+                if progress.time_ms == seen_ms {
+                    progress.time_ms = seen_ms.min(time_ms);
+                }
+            }
             Some(Entry::Compare) => {
                 self.machine.gauges.history().shrink(&mut self.machine.recent);
                 self.machine.gauges.add_digest(id.index.0, self.machine.state_digest());

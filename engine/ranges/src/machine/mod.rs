@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //! - Rows, locks, receipts and outboxes are stored under keys, and go wherever their keys go.
-//! - The log's time never falls, and also goes with the keys.
+//! - The log's time also goes with the keys. Only an operator lowers it.
 //! - A key belongs to one range, or is in the page that a merging range has released.
 //! - A receipt is deleted only with a rise of the horizon, which also goes with the keys. Only
 //!   an operator lowers a horizon.
@@ -218,10 +218,9 @@ impl Machine {
             overdue_ms: 0,
         };
         let sweep_retention_ms = self.progress.expiry.retention_ms().filter(|_| has_receipts);
-        if self
-            .gauges
-            .publish(self.info(), Upkeep { changes: self.changes, sweep_retention_ms, backlog })
-        {
+        let (changes, time_ms) = (self.changes, self.progress.time_ms);
+        let upkeep = Upkeep { changes, sweep_retention_ms, backlog, time_ms };
+        if self.gauges.publish(self.info(), upkeep) {
             self.store.registry().note_bounds(self.group, self.descriptor.bounds.as_ref());
         }
         if std::mem::take(&mut self.has_news) {

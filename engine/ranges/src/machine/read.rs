@@ -21,11 +21,10 @@ use crate::rows::RangeFacts;
 use crate::storage::Snapshot;
 use crate::view::View;
 use crate::wire::{
-    self, BatchReply, Class, Condition, Digest, Horizons, MergeState, PinnedBatch, Query, Response,
-    StepError, Version,
+    self, Attempt, BatchReply, Class, Condition, Digest, HOLDERS_MAX, Horizons, MergeState,
+    PinnedBatch, Query, Response, StepError, Version,
 };
 
-const HOLDERS_MAX: usize = 256;
 /// The smaller half of a split gets at least one of this many parts.
 const SPLIT_PARTS: u64 = 8;
 
@@ -156,14 +155,16 @@ impl Reader {
                 self.store.registry().home().read(&self.descriptor.home, &query, reply);
             }
             Some(Query::Holders) => {
-                let by_age =
-                    BTreeMap::from_iter(self.locks.iter().map(|lock| (lock.1.attempt, lock)));
+                let after = wire::take::<Option<Attempt>>(&mut body).flatten();
+                let later = self.locks.iter().filter(|(_, it)| Some(it.attempt) > after);
+                let by_age = BTreeMap::from_iter(later.map(|lock| (lock.1.attempt, lock)));
                 wire::append(reply, &Vec::from_iter(by_age.into_values().take(HOLDERS_MAX)));
             }
             Some(Query::Report(report)) => {
                 wire::append(reply, &self.store.registry().agreement().receive(report));
             }
             Some(Query::Horizons) => wire::append(reply, &self.horizons),
+            Some(Query::Time) => wire::append(reply, &self.facts.time_ms.unwrap_or(0)),
             Some(Query::Digest(index)) => {
                 let digest = |hash| Digest { hash, is_copy: self.gauges.is_copy() };
                 wire::append(reply, &self.gauges.digest(index).map(digest));

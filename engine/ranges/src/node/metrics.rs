@@ -74,6 +74,9 @@ pub(super) fn render<S: Service>(prefix: &str, engine: &Engine, parts: &Parts<S>
     ] {
         add(name, Kind::Gauge, help, value);
     }
+    let ahead_ms = registry.gauges().iter().map(|(_, it)| it.time_ahead_ms()).max().unwrap_or(0);
+    let help = "How far the log's time of a local range is ahead of the clocks, in seconds.";
+    add("log_time_ahead_seconds", Kind::Gauge, help, ahead_ms / 1000);
     let ages = registry.gauges().into_iter().filter_map(|(_, it)| it.activity().oldest_snapshot());
     let help = "Age of the oldest snapshot that a query, a backup or a move holds, in seconds.";
     add("oldest_snapshot_seconds", Kind::Gauge, help, ages.max().unwrap_or_default().as_secs());

@@ -286,6 +286,7 @@ impl Agent {
             let write = write_record(0, &self.configured.first_record());
             self.request_unless_in_flight(Sender::Check(HOME), HOME, write);
         }
+        self.router.cancel_where(|duty| matches!(duty, Duty::Locks(group) if !leads(view, *group)));
         let retired_earlier = std::mem::take(&mut self.retired);
         for (group, info) in self.registry.ranges() {
             if info.locks > 0 && leads(view, group) && self.duties.insert(Duty::Locks(group)) {

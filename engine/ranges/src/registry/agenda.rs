@@ -8,6 +8,7 @@
 //!   is in flight.
 //! - A channel without a hint is found by the next search.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
 
@@ -33,15 +34,30 @@ pub(crate) struct Agenda {
     failed_ms: Option<u64>,
     /// The number of requests in flight for each due time.
     firing: BTreeMap<u64, usize>,
+    /// The keys whose requests wait for a lock, the number of those requests, and that of the hints
+    /// that are postponed.
+    locked: BTreeMap<Bytes, LockedKey>,
+    lock_waits: usize,
+    postponed_count: usize,
     /// By target: the senders, each with the size of its messages.
     channels: BTreeMap<Bytes, BTreeMap<Bytes, u64>>,
     channel_count: usize,
-    /// The targets of `channels` that have no shipment, in the order of their turns.
+    /// The targets of `channels` that the courier has not taken, in the order of their turns.
     ready: VecDeque<Bytes>,
-    shipping: BTreeSet<Bytes>,
+    taken: BTreeSet<Bytes>,
+    /// The taken targets that get no hints.
+    stalled: BTreeSet<Bytes>,
     has_dropped_channel: bool,
     /// When the oldest message that the last search has found was sent.
     oldest_message_ms: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct LockedKey {
+    waits: usize,
+    /// Its hints that have become due since the first wait, and the earliest that has not fitted.
+    postponed: BTreeMap<Timer, bool>,
+    dropped_ms: Option<u64>,
 }
 
 /// A reference to an agenda, which ends when its node no longer leads the range.
@@ -97,9 +113,49 @@ impl Agenda {
 
     /// Takes a hint that is due. [`Agenda::finish_timer`] must follow.
     pub(crate) fn take_timer(&mut self, time_ms: u64) -> Option<(Timer, bool)> {
-        let first = self.timers.first_entry().filter(|it| it.key().due_ms <= time_ms)?;
-        *self.firing.entry(first.key().due_ms).or_default() += 1;
-        Some(first.remove_entry())
+        loop {
+            let first = self.timers.first_entry().filter(|it| it.key().due_ms <= time_ms)?;
+            let (timer, frees_space) = first.remove_entry();
+            match self.locked.get_mut(&timer.key) {
+                None => {
+                    *self.firing.entry(timer.due_ms).or_default() += 1;
+                    return Some((timer, frees_space));
+                }
+                Some(key) if self.postponed_count < self.capacity => {
+                    let is_new = key.postponed.insert(timer, frees_space).is_none();
+                    self.postponed_count += usize::from(is_new);
+                }
+                Some(key) => {
+                    key.dropped_ms = key.dropped_ms.into_iter().chain([timer.due_ms]).min()
+                }
+            }
+        }
+    }
+
+    /// Notes that the request for a timer waits for a lock, and postpones the key's other timers.
+    /// [`Agenda::end_lock_wait`] must follow.
+    pub(crate) fn begin_lock_wait(&mut self, key: Bytes) {
+        self.locked.entry(key).or_default().waits += 1;
+        self.lock_waits += 1;
+    }
+
+    pub(crate) fn end_lock_wait(&mut self, key: Bytes) {
+        let Entry::Occupied(mut locked) = self.locked.entry(key) else {
+            unreachable!("the wait has begun");
+        };
+        locked.get_mut().waits -= 1;
+        self.lock_waits -= 1;
+        if locked.get().waits == 0 {
+            let LockedKey { postponed, dropped_ms, .. } = locked.remove();
+            self.postponed_count -= postponed.len();
+            postponed.into_iter().for_each(|(timer, frees)| self.add_timer(timer, frees));
+            dropped_ms.into_iter().for_each(|due_ms| self.reload_from(due_ms));
+        }
+    }
+
+    /// Returns the number of requests for timers that wait for a lock.
+    pub(crate) fn lock_waits(&self) -> usize {
+        self.lock_waits
     }
 
     pub(crate) fn finish_timer(&mut self, due_ms: u64, has_succeeded: bool) {
@@ -107,10 +163,16 @@ impl Agenda {
         if self.firing.get(&due_ms) == Some(&0) {
             self.firing.remove(&due_ms);
         }
-        match (has_succeeded, self.is_loading) {
-            (true, _) => {}
-            (false, true) => self.failed_ms = self.failed_ms.into_iter().chain([due_ms]).min(),
-            (false, false) => self.complete_ms = self.complete_ms.min(due_ms),
+        if !has_succeeded {
+            self.reload_from(due_ms);
+        }
+    }
+
+    /// Has a later load find the timers from this time on.
+    fn reload_from(&mut self, due_ms: u64) {
+        match self.is_loading {
+            true => self.failed_ms = self.failed_ms.into_iter().chain([due_ms]).min(),
+            false => self.complete_ms = self.complete_ms.min(due_ms),
         }
     }
 
@@ -149,12 +211,15 @@ impl Agenda {
 
     /// One slow target gets only a part of the capacity.
     pub(crate) fn add_channel(&mut self, sender: Bytes, target: Bytes, bytes: u64) {
+        if self.stalled.contains(&target) {
+            return;
+        }
         let queued = self.channels.get(&target).map_or(0, BTreeMap::len);
         if self.channel_count >= self.capacity || queued >= self.capacity / 2 {
             self.has_dropped_channel = true;
             return;
         }
-        if queued == 0 && !self.shipping.contains(&target) {
+        if queued == 0 && !self.taken.contains(&target) {
             self.ready.push_back(target.clone());
         }
         let senders = self.channels.entry(target).or_default();
@@ -166,20 +231,37 @@ impl Agenda {
         self.channel_count + self.page_items() <= self.capacity
     }
 
-    /// Takes the hints of the next target. [`Agenda::finish_target`] must follow.
-    pub(crate) fn take_target(&mut self) -> Option<(Bytes, BTreeMap<Bytes, u64>)> {
-        let target = self.ready.pop_front()?;
-        let senders = self.channels.remove(&target).unwrap_or_default();
-        self.channel_count -= senders.len();
-        self.shipping.insert(target.clone());
-        Some((target, senders))
+    /// Takes the next target that has hints. [`Agenda::finish_target`] must follow.
+    pub(crate) fn take_target(&mut self) -> Option<Bytes> {
+        self.ready.pop_front().inspect(|target| _ = self.taken.insert(target.clone()))
     }
 
-    pub(crate) fn finish_target(&mut self, target: Bytes) {
-        self.shipping.remove(&target);
+    /// Removes the hints of a taken target, and returns them.
+    pub(crate) fn take_channels(&mut self, target: &Bytes) -> BTreeMap<Bytes, u64> {
+        let senders = self.channels.remove(target).unwrap_or_default();
+        self.channel_count -= senders.len();
+        senders
+    }
+
+    /// Drops the hints of a taken target, and its later ones until it is finished.
+    pub(crate) fn stall_target(&mut self, target: &Bytes) {
+        self.take_channels(target);
+        self.stalled.insert(target.clone());
+    }
+
+    /// Returns whether the target was stalled.
+    pub(crate) fn finish_target(&mut self, target: Bytes) -> bool {
+        self.taken.remove(&target);
+        let was_stalled = self.stalled.remove(&target);
         if self.channels.contains_key(&target) {
             self.ready.push_back(target);
         }
+        was_stalled
+    }
+
+    /// Notes that the running search may have passed a channel that has no hint.
+    pub(crate) fn note_overflow(&mut self) {
+        self.has_dropped_channel = true;
     }
 
     /// Returns whether a channel has found no room since the last call.

@@ -72,6 +72,8 @@ pub(crate) struct Upkeep {
     /// The age at which receipts expire, if there are enough for a sweep.
     pub(crate) sweep_retention_ms: Option<u64>,
     pub(crate) backlog: Backlog,
+    /// The log's time.
+    pub(crate) time_ms: u64,
 }
 
 /// The part of a replica that other threads read. Not replicated.
@@ -88,6 +90,7 @@ pub(crate) struct Gauges {
     history: History,
     agenda: Mutex<AgendaHandle>,
     overdue_ms: AtomicU64,
+    time_ahead_ms: AtomicU64,
 }
 
 impl Gauges {
@@ -144,6 +147,17 @@ impl Gauges {
 
     pub(crate) fn set_overdue_ms(&self, ms: u64) {
         self.overdue_ms.store(ms, Relaxed);
+    }
+
+    /// Returns how far the log's time was ahead of the clocks at the last comparison.
+    pub(crate) fn time_ahead_ms(&self) -> u64 {
+        self.time_ahead_ms.load(Relaxed)
+    }
+
+    /// `clock_ms` is the time that this node gives to log entries, if it has one.
+    pub(crate) fn compare_time(&self, clock_ms: Option<u64>) {
+        let time_ms = lock(&self.info).1.time_ms;
+        self.time_ahead_ms.store(time_ms.saturating_sub(clock_ms.unwrap_or(time_ms)), Relaxed);
     }
 
     pub(crate) fn info(&self) -> RangeInfo {

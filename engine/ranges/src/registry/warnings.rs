@@ -19,6 +19,8 @@ const WARNINGS_MAX: usize = 16;
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(600);
 /// A timer or a message that has waited longer gets a warning.
 const OVERDUE_MS_MAX: u64 = 10_000;
+/// The log's time gets a warning if it is further ahead of the clocks.
+const TIME_AHEAD_MS_MAX: u64 = 10_000;
 /// A key is cut to this many bytes.
 const KEY_BYTES_MAX: usize = 200;
 
@@ -105,6 +107,7 @@ pub(crate) fn local_warnings(registry: &Registry, view: &NodeView) -> Vec<String
         );
         warnings.insert(0, warning);
     }
+    warnings.splice(0..0, time_warning(registry, view));
     let of_client_port = registry.client_port().into_iter().flat_map(ClientPort::warnings);
     let of_ports = view.security_warnings().into_iter().chain(of_client_port);
     warnings.splice(0..0, of_ports.map(|warning| format!("node {node}: {warning}")));
@@ -115,6 +118,19 @@ pub(crate) fn local_warnings(registry: &Registry, view: &NodeView) -> Vec<String
             .push(format!("node {node} has {others} more warnings; see its metrics and its log"));
     }
     warnings
+}
+
+/// Returns one warning for all ranges that this node leads.
+fn time_warning(registry: &Registry, view: &NodeView) -> Option<String> {
+    let led = registry.gauges().into_iter().filter(|it| view.leader(it.0) == Some(view.node()));
+    let ahead = led.map(|(group, gauges)| (gauges.time_ahead_ms(), group.number()));
+    let (ahead_ms, range) = ahead.max().filter(|(ms, _)| *ms > TIME_AHEAD_MS_MAX)?;
+    Some(format!(
+        "range {range}: the log's time is {} s ahead of the clocks, so new timers are that late, \
+         maybe also in other ranges; check NTP, and then call `Admin::repair_time` or run `admin \
+         repair-time`",
+        ahead_ms / 1000
+    ))
 }
 
 /// Only the leader of a range has them.

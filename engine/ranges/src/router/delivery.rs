@@ -33,6 +33,7 @@ pub(crate) enum Errand {
     Fire {
         key: Bytes,
         frees_space: bool,
+        agenda: AgendaHandle,
     },
     /// Ships the first messages of sorted senders, in shipments of about `bytes`.
     Ship {
@@ -48,12 +49,8 @@ pub(crate) enum Errand {
 
 pub(super) async fn run(link: &Link, group: GroupId, errand: Errand) -> Result<(), Failure> {
     match errand {
-        Errand::Fire { key, frees_space } => {
-            link.use_time().await?;
-            let attempt = link.shared().new_attempt();
-            let class = Class { may_use_reserve: frees_space, ..Class::INTERNAL };
-            let fire = || Request::Fire { key: key.clone(), attempt };
-            call_on_unlocked(link, class, attempt, fire).await.map(drop)
+        Errand::Fire { key, frees_space, agenda } => {
+            fire(link, group, &agenda, key, frees_space).await
         }
         Errand::Ship { target, senders, bytes } => {
             Box::pin(ship_all(link, target, &senders, bytes)).await
@@ -64,12 +61,44 @@ pub(super) async fn run(link: &Link, group: GroupId, errand: Errand) -> Result<(
     }
 }
 
+/// A lock may last as long as the outage of its commit key, so the agenda learns of a wait for one.
+async fn fire(
+    link: &Link,
+    group: GroupId,
+    agenda: &AgendaHandle,
+    key: Bytes,
+    frees_space: bool,
+) -> Result<(), Failure> {
+    link.use_time().await?;
+    let (attempt, mut is_waiting) = (link.shared().new_attempt(), false);
+    let class = Class { may_use_reserve: frees_space, ..Class::INTERNAL };
+    let request = || Request::Fire { key: key.clone(), attempt };
+    let on_lock = || {
+        if !is_waiting && !Plant::LockedKeyHoldsUpTimers.is_enabled() {
+            is_waiting = true;
+            agenda.with(|it| it.begin_lock_wait(key.clone()));
+            wake_courier(link, group);
+        }
+    };
+    let result = call_on_unlocked(link, class, attempt, request, on_lock).await;
+    if is_waiting {
+        agenda.with(|it| it.end_lock_wait(key));
+    }
+    result.map(drop)
+}
+
+/// Has the courier act on a change of the agenda before the job ends.
+fn wake_courier(link: &Link, group: GroupId) {
+    link.shared().registry.mail().wake_courier(group);
+}
+
 /// Logs a request until no lock is in its way. Fails at once if its range is down.
 async fn call_on_unlocked(
     link: &Link,
     class: Class,
     attempt: Attempt,
     request: impl Fn() -> Request,
+    mut on_lock: impl FnMut(),
 ) -> Result<Response, Failure> {
     let (route, mut waiter) = (Route { class, is_logged: true }, None);
     loop {
@@ -77,6 +106,7 @@ async fn call_on_unlocked(
             Some(Response::Locked { conflict: Some(conflict), .. }) => conflict,
             response => return response.ok_or_else(range_is_down),
         };
+        on_lock();
         let key = request().key().cloned().unwrap_or_default();
         let waiter = waiter.get_or_insert_with(|| Waiter::new(link, key, attempt));
         Box::pin(waiter.pause(conflict, 0)).await?;
@@ -188,7 +218,7 @@ async fn deliver(
 ) -> Result<u64, Failure> {
     let request = || Request::Deliver { shipment: shipment.clone(), messages: messages.clone() };
     let Response::Delivered { count, horizon_ms } =
-        call_on_unlocked(link, class, shipment.attempt, request).await?
+        call_on_unlocked(link, class, shipment.attempt, request, || ()).await?
     else {
         return Err(Failure::unexpected_reply());
     };
@@ -236,6 +266,7 @@ async fn load_timers(link: &Link, group: GroupId, agenda: AgendaHandle) -> Resul
         let timers: Vec<(Timer, bool)>;
         (timers, next) = read_page(link, group, Query::Timers { start, limit, before_ms }).await?;
         agenda.with(|it| timers.into_iter().for_each(|(timer, frees)| it.add_timer(timer, frees)));
+        wake_courier(link, group);
     }
     Ok(())
 }
@@ -259,6 +290,7 @@ async fn search_channels(link: &Link, group: GroupId, agenda: AgendaHandle) -> R
         agenda.with(|agenda| {
             channels.into_iter().for_each(|it| agenda.add_channel(it.sender, it.target, it.bytes));
         });
+        wake_courier(link, group);
     }
     agenda.with(|agenda| agenda.set_oldest_message(oldest_ms));
     Ok(())

@@ -18,8 +18,8 @@ use crate::plant::Plant;
 use crate::registry::key_hash;
 use crate::wire::{self, ChangedKeys, Query, Subscriber, Version};
 
-/// Well below the life of a subscription.
-const RENEWAL_MS: u64 = 2000;
+/// Well below the life of a subscription. After a failover, only a renewal finds the new leader.
+const RENEWAL_MS: u64 = 1000;
 /// The pause before the listeners of a range that has failed ask again.
 const FAILURE_PAUSE_MS: u64 = 100;
 /// More listeners of one notice read in batches, and not each from its sender.

@@ -18,6 +18,7 @@ mod heartbeats;
 mod jobs;
 mod link;
 mod merge;
+mod new_ranges;
 mod operation;
 mod read;
 mod receipt;
@@ -31,6 +32,7 @@ mod upkeep;
 mod waiting;
 mod watch;
 
+use std::cell::RefMut;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -55,8 +57,8 @@ pub(crate) use self::session::{Goal, Session, Submission};
 pub(crate) use self::snapshot::Cut;
 use self::survey::Answers;
 pub(crate) use self::watch::{Until, Waiting, digest_of};
-use crate::bounds::HOME;
 use crate::counters::{COUNTERS, Counters};
+use crate::range_table::RangeTable;
 use crate::registry::{RangeInfo, Registry};
 use crate::wire::{self, Query, ReleaseCause};
 
@@ -71,7 +73,7 @@ pub(crate) enum Maintenance {
     Merge(ReleaseCause),
     /// Succeeds if a majority of the range has retired.
     ConfirmRetirement,
-    /// Watches the locks for 20 seconds, and ends those that stay.
+    /// Ends the locks that their routers have left, until the range has none.
     Locks,
     /// Succeeds if the replicas need no further comparison.
     Compare,
@@ -113,6 +115,7 @@ pub struct Router<T> {
     discovering: BTreeSet<GroupId>,
     needs_discovery: bool,
     next_discovery_ms: u64,
+    next_new_ranges_ms: u64,
     merge_page_bytes: usize,
 }
 
@@ -136,6 +139,7 @@ impl<T> Router<T> {
             discovering: BTreeSet::new(),
             needs_discovery: false,
             next_discovery_ms: 0,
+            next_new_ranges_ms: 0,
             merge_page_bytes: MERGE_PAGE_BYTES,
         }
     }
@@ -153,14 +157,12 @@ impl<T> Router<T> {
         shared.registry.mail().set_router_waker(shared.router, waker);
     }
 
-    /// Returns the owner of a key, if that had no leader for its latest request.
-    pub(crate) fn owner_if_down(&self, key: &[u8]) -> Option<GroupId> {
-        let table = &self.link.shared().table;
-        table.is_down(key).then(|| table.owner(key))
+    /// Returns the owners of keys, as far as the router knows them.
+    pub(crate) fn table(&self) -> RefMut<'_, RangeTable> {
+        RefMut::map(self.link.shared(), |shared| &mut shared.table)
     }
 
     pub(crate) fn submit(&mut self, operation: Operation, timeout: Duration, caller: T) {
-        self.needs_discovery |= self.last_ticket == 0;
         self.submitted.push((operation, timeout, caller));
     }
 
@@ -189,6 +191,10 @@ impl<T> Router<T> {
             shared.node = view.node().0;
             shared.set_clocks(now_ms, unix_ms);
             feeds::receive(shared);
+            if now_ms >= self.next_new_ranges_ms && self.has_work() {
+                self.next_new_ranges_ms = now_ms + new_ranges::INTERVAL_MS;
+                self.needs_discovery |= new_ranges::learn_local(shared, view);
+            }
         }
         heartbeats::send_due(&self.link);
         for (operation, timeout, caller) in self.submitted.drain(..) {
@@ -231,11 +237,8 @@ impl<T> Router<T> {
         if self.needs_discovery && now_ms >= self.next_discovery_ms {
             self.needs_discovery = false;
             self.next_discovery_ms = now_ms + DISCOVERY_INTERVAL_MS;
-            for group in view.groups().iter().map(|spec| GroupId(spec.id.number())) {
-                if group != HOME && self.link.shared().table.start_of(group).is_none() {
-                    self.discover(group);
-                }
-            }
+            let unknown = new_ranges::unknown(&self.link.shared(), view);
+            unknown.into_iter().for_each(|group| self.discover(GroupId(group.number())));
         }
         std::mem::take(&mut self.requests)
     }
@@ -307,6 +310,11 @@ impl<T> Router<T> {
     pub(crate) fn with_counters(self, counters: Arc<Counters>) -> Self {
         self.link.shared().counters = counters;
         self
+    }
+
+    fn has_work(&self) -> bool {
+        let has_new_jobs = !self.submitted.is_empty() || !self.maintenance.is_empty();
+        has_new_jobs || self.jobs.next_timer_ms().is_some()
     }
 
     fn begin_wait(&mut self, id: WaitId, view: &NodeView) {

@@ -181,9 +181,18 @@ pub(super) async fn release_unless_alive(
             None => return link.sleep(PAUSE_MS_MAX, LOCKED).await.map(|()| None),
         }
     }
+    release_all(link, key, attempt, has_committed).await.map(|()| None)
+}
+
+/// Ends the locks of another request's resolved attempt in the range of `key`.
+pub(super) async fn release_all(
+    link: &Link,
+    key: Bytes,
+    attempt: Attempt,
+    has_committed: bool,
+) -> Result<(), Failure> {
     link.shared().counters.add(Count::ResolvedLocks);
-    link.call(Route::INTERNAL, Request::UnlockAll { key, attempt, has_committed }).await?;
-    Ok(None)
+    link.call(Route::INTERNAL, Request::UnlockAll { key, attempt, has_committed }).await.map(drop)
 }
 
 /// Returns whether a resolved attempt has committed. If not, it never will.

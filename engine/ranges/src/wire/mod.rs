@@ -42,9 +42,15 @@ pub(crate) const RESET_FORMAT: u8 = 2;
 /// Entries of this format may compare replicas, sweep receipts, delete spans of keys and have
 /// claims. A node that applies them also answers the queries of merges and comparisons.
 pub(crate) const UPKEEP_FORMAT: u8 = 3;
+/// The newest format on which the nodes agree, and in which they write their batches.
 pub(crate) const NEWEST_ENTRY_FORMAT: u8 = UPKEEP_FORMAT;
+/// Only [`Entry::ResetTime`] has this format. A replica that lacks it stops at that entry, instead
+/// of ignoring it.
+const TIME_RESET_FORMAT: u8 = 4;
 /// The first byte of the entries of [`engine::Splits`].
 pub(crate) const SPLIT_PREFIX: &[u8] = &[0];
+/// The length of a full reply to [`Query::Holders`].
+pub(crate) const HOLDERS_MAX: usize = 256;
 
 /// The properties that the engine needs to admit an entry. It starts with them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -74,7 +80,7 @@ impl Class {
     /// Returns the class of an entry or a query, and its body.
     pub(crate) fn of(framed: &[u8]) -> Option<(Self, &[u8])> {
         let (class, body) = postcard::take_from_bytes::<Self>(framed).ok()?;
-        (FORMAT..=NEWEST_ENTRY_FORMAT).contains(&class.format).then_some((class, body))
+        (FORMAT..=TIME_RESET_FORMAT).contains(&class.format).then_some((class, body))
     }
 
     /// Returns the limit for the rows and replies that an entry of this class creates.
@@ -111,6 +117,13 @@ pub enum Entry {
     ReleaseBefore(Release, Option<Bytes>),
     /// Like [`Entry::Batch`], and raises the log's time to this. Needs format 3.
     TimedBatch(BatchHeader, u64),
+    /// Lowers the log's time. Needs format 4, which a node has if it answers [`Query::Time`].
+    ResetTime {
+        /// The entry has no effect unless the range still has this time.
+        seen_ms: u64,
+        /// The new time.
+        time_ms: u64,
+    },
 }
 
 impl Entry {
@@ -120,6 +133,7 @@ impl Entry {
         let format = match self {
             Self::ResetHorizons(_) => RESET_FORMAT,
             Self::Compare | Self::Sweep { .. } | Self::ReleaseBefore(..) => UPKEEP_FORMAT,
+            Self::ResetTime { .. } => TIME_RESET_FORMAT,
             _ => FORMAT,
         };
         Class { format, ..Class::INTERNAL }.frame(self).into()
@@ -141,7 +155,8 @@ pub enum Query {
     },
     /// A query for the autopilot's record.
     Home(Bytes),
-    /// Replies with the oldest holders of locks, each with one of its keys.
+    /// Replies with the oldest holders of locks, each with one of its keys. An optional attempt may
+    /// follow, after which the list then begins.
     Holders,
     /// To the home group. Replies with a summary of all nodes' reports.
     Report(Report),
@@ -222,6 +237,8 @@ pub enum Query {
         /// The node whose page is delivered.
         leader: u64,
     },
+    /// Replies with the log's time.
+    Time,
 }
 
 /// Identifies the snapshot of a client.

@@ -3,7 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use ranges::kv::KeyValue;
-use ranges::{Bytes, Client, Config, Error, Failure, RangeStatus, Rows, Service, TestCluster};
+use ranges::{
+    Bytes, Client, Config, Error, Failure, Node, RangeStatus, Rows, Service, TestCluster,
+};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use test_support::settings::scaled;
@@ -159,6 +161,50 @@ fn the_time_never_falls_and_ignores_one_wrong_clock() {
                 latest = time;
             }
         }
+    }
+}
+
+#[test]
+fn a_time_that_wrong_clocks_have_moved_gets_a_warning_and_a_repair_also_after_a_restore() {
+    let (dir, cluster) = start(1);
+    let now = |client: &Client<Lists>, key| client.write(key, Now).wait().unwrap().1.unwrap();
+    let client = cluster.client(1);
+    client.write("a", later("kept", 12, Append(1))).wait().unwrap();
+    assert_eq!(cluster.admin(1).repair_time().unwrap(), 0);
+    cluster.set_clock_ahead(1, 10 * HOUR);
+    wait_for("the time jumps", || now(&client, "a") > SystemTime::now() + HOUR);
+    cluster.set_clock_ahead(1, Duration::ZERO);
+    let has_warning = |cluster: &TestCluster<Lists>| {
+        cluster.admin(1).status().unwrap().to_string().contains("`Admin::repair_time`")
+    };
+    wait_for("a warning", || has_warning(&cluster));
+
+    cluster.admin(1).backup(dir.path().join("backup"), drop).unwrap();
+    let mut config = Config::new(1, dir.path().join("single"), [(1, ([127, 0, 0, 1], 0).into())]);
+    config.cores = 1;
+    let node = Node::start(config, Lists).unwrap();
+    node.admin().restore(dir.path().join("backup"), drop).unwrap();
+    wait_for("the metric has the error", || {
+        let page = node.prometheus("node");
+        let value = page.lines().find_map(|it| it.strip_prefix("node_log_time_ahead_seconds "));
+        value.unwrap().parse::<u64>().unwrap() > 9 * HOUR.as_secs()
+    });
+    node.shutdown();
+
+    let mut restored = TestCluster::new(dir.path().join("new"), 3, Lists).unwrap();
+    restored.admin(1).restore(dir.path().join("backup"), drop).unwrap();
+    wait_for("a warning after the restore", || has_warning(&restored));
+    restored.stop(3);
+    restored.admin(1).with_timeout(Duration::from_secs(1)).repair_time().unwrap_err();
+    restored.start(3).unwrap();
+
+    for cluster in [cluster, restored] {
+        assert_eq!(cluster.admin(1).repair_time().unwrap(), 1);
+        let (client, delay) = (cluster.client(1), Duration::from_millis(10));
+        client.write("a", Later("new".into(), delay, Append(2).into())).wait().unwrap();
+        wait_for("only the new timer fires", || list(&client, "a") == [2]);
+        wait_for("the warning ends", || !has_warning(&cluster));
+        assert!(cluster.admin(1).check().unwrap().iter().all(|range| range.is_ok()));
     }
 }
 

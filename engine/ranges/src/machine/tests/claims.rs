@@ -169,3 +169,22 @@ fn a_pin_leaves_out_the_keys_that_were_absorbed_during_its_pause() {
         Response::Scanned { items, next, .. } if items.len() == 1 && *next == Some(copy("m"))
     );
 }
+
+#[test]
+fn a_list_of_holders_continues_after_an_attempt() {
+    let store = store(Sums::<1>(""));
+    let mut node = History { store, format: 3, index: 0, transcript: String::new() };
+    for (serial, key) in [(1, "c"), (2, "b"), (3, "a")] {
+        node.call(LEFT, Request::Run(Run { last_key: Some(copy("z")), ..add(serial, key, 4) }));
+    }
+    let later = Class::INTERNAL.frame(&(Query::Holders, Some(attempt(1))));
+    assert_eq!(later, [1, 0, 1, 4, 1, 99, 7, 1, 0]);
+    for (query, expected) in
+        [(Query::Holders.encode(), &["c", "b", "a"][..]), (later.into(), &["b", "a"])]
+    {
+        let mut reply = Vec::new();
+        node.open(LEFT).read(&query, &mut reply).unwrap();
+        let holders: Vec<(Bytes, wire::Holder)> = wire::decode(&reply).unwrap();
+        assert_eq!(Vec::from_iter(holders.into_iter().map(|(key, _)| key)), expected);
+    }
+}

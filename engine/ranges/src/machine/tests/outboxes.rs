@@ -47,6 +47,24 @@ fn call_at(node: &mut History, time_ms: u64, request: Request) -> Response {
 }
 
 #[test]
+fn a_reset_of_the_time_is_stable_and_has_no_effect_if_it_is_late() {
+    let node = &mut History { store: store(Relay), format: 3, index: 0, transcript: String::new() };
+    call_at(node, 120, Request::Tick { key: copy("a") });
+    let entry = Entry::ResetTime { seen_ms: 120, time_ms: 100 }.encode();
+    assert_eq!(entry[..], [4, 0, 1, 10, 120, 100]);
+    assert_eq!(Query::Time.encode()[..], [1, 0, 1, 30]);
+    for expected_ms in [100, 110] {
+        node.apply(LEFT, &entry);
+        let mut reply = Vec::new();
+        node.open(LEFT).read(&Query::Time.encode(), &mut reply).unwrap();
+        assert_eq!(reply, [expected_ms]);
+        call_at(node, 110, Request::Tick { key: copy("a") });
+    }
+    // The batches keep the format that all nodes have agreed on.
+    assert_eq!(node.store.registry().agreement().entry_format(), 3);
+}
+
+#[test]
 fn outboxes_are_stable() {
     let node = &mut History { store: store(Relay), format: 3, index: 0, transcript: String::new() };
     let (a, z) = (copy("a"), copy("z"));
