@@ -149,6 +149,10 @@ struct ScenarioArgs {
     #[arg(long, requires = "ranges", conflicts_with_all = ["damage", "closures", "round_trips"])]
     #[arg(group = "has_remote_form")]
     outboxes: bool,
+    /// With --ranges: limit the delays in other ranges while one range or one node is out.
+    #[arg(long, requires = "ranges", conflicts_with_all = ["damage", "round_trips"])]
+    #[arg(conflicts_with = "has_remote_form")]
+    lateness: bool,
     /// With --closures or --outboxes: use remote clients, whose connections fail.
     #[arg(long, requires = "has_remote_form")]
     remote: bool,
@@ -174,6 +178,7 @@ impl ScenarioArgs {
         scenario.damage = self.damage;
         scenario.closures = self.closures;
         scenario.outboxes = self.outboxes;
+        scenario.lateness = self.lateness;
         scenario.remote = self.remote;
         scenario.round_trips = self.round_trips;
         scenario.follower_reads = self.follower_reads;

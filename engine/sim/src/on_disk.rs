@@ -385,6 +385,10 @@ impl Cluster {
     }
 
     pub(crate) fn run_disk_task(&mut self, place: usize, starts: u64, group: GroupId) {
+        if self.outage().stuck == Some(group) {
+            let task = Event::DiskTask { node: place, starts, group };
+            return self.queue.push(self.now + 100 * NANOS_PER_MS, task);
+        }
         let node = &mut self.nodes[place];
         let host = node.host.as_mut().filter(|_| node.starts == starts);
         let Some(runners) = host.and_then(|host| host.runners.as_mut()) else { return };

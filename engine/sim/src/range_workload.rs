@@ -8,11 +8,13 @@ mod clients;
 mod closures;
 mod damage;
 mod history;
+mod lateness;
 mod lists;
 mod outboxes;
 mod plant;
 mod relays;
 mod round_trips;
+mod tallies;
 
 use std::time::Duration;
 
@@ -28,7 +30,8 @@ pub(crate) const INVARIANTS: &[&str] =
      Ranges split after the load, and merge after the deletion. With --round-trips, no request \
      exceeds its number of round trips, and no closure runs a third time. With --outboxes, the \
      time of a key never falls, each timer and message runs once and in order, no timer is early, \
-     and each watcher ends with the current reply."];
+     and each watcher ends with the current reply. With --lateness, a fault of one group or node \
+     delays no request, timer, message or watch of the other ranges beyond a bound."];
 
 /// The number of ranges that the load must lead to.
 const LOADED_RANGES: usize = 3;
@@ -51,6 +54,8 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> ScenarioReport {
         outboxes::run(seed, options, is_remote)
     } else if scenario.round_trips || plant.is_some_and(RangePlant::needs_round_trips) {
         round_trips::run(seed, options)
+    } else if scenario.lateness || plant.is_some_and(RangePlant::needs_lateness) {
+        lateness::run(seed, options)
     } else {
         run_lists(seed, options, plant == Some(RangePlant::ServiceKeepsState))
     };

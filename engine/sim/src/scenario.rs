@@ -95,6 +95,8 @@ pub struct Scenario {
     pub round_trips: bool,
     /// With `ranges`: run another workload, of timers, messages and watchers.
     pub outboxes: bool,
+    /// With `ranges`: run another workload, which limits the delays that one fault causes.
+    pub lateness: bool,
     /// With `closures` or `outboxes`: use remote clients, whose connections fail.
     pub remote: bool,
     /// The bug to plant in `ranges` or its service, if any. Implies `ranges`.

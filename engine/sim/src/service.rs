@@ -14,6 +14,7 @@ mod counts;
 mod damage;
 mod executor;
 mod ledger;
+mod outages;
 mod process;
 mod recovery;
 #[cfg(feature = "scenarios")]
@@ -37,6 +38,7 @@ pub use self::counts::ServiceCounts;
 #[cfg(feature = "scenarios")]
 pub(crate) use self::damage::{Damage, Victim, WRONG_VALUE, take_divergence};
 use self::ledger::{Change, Ledger};
+pub(crate) use self::outages::Outage;
 use self::process::Process;
 pub(crate) use self::process::Recipient;
 use self::simulation::Settings;
@@ -137,6 +139,7 @@ pub(crate) struct ServiceHost {
     has_skewed_clocks: bool,
     /// A node, and the error that the workload has given its clock.
     clock_ahead_ms: (usize, u64),
+    outage: Outage,
     /// The log entries that the routers of clients have sent.
     client_entries: u64,
     /// During the faults, the outcome of one write in this many is lost.
@@ -187,6 +190,7 @@ impl Cluster {
             repairs: Repairs::default(),
             has_skewed_clocks: rng.one_in(2),
             clock_ahead_ms: (0, 0),
+            outage: Outage::default(),
             client_entries: 0,
             loss_interval: [10, 30, 300][rng.index(3)],
             has_recovered: false,

@@ -275,6 +275,9 @@ impl Cluster {
         group: raft_core::GroupId,
         mut message: Message,
     ) {
+        if self.outage().down == Some(group) {
+            return;
+        }
         self.check_calm(from, &message);
         self.check_saturated(from, &message);
         let own = host.view.node();

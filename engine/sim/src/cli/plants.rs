@@ -58,6 +58,7 @@ pub(super) fn scenario(plant: Bug) -> Scenario {
     baseline.damage = matches!(plant, Bug::Range(it) if it.needs_damage());
     baseline.closures = matches!(plant, Bug::Range(it) if it.needs_closures());
     baseline.outboxes = matches!(plant, Bug::Range(it) if it.needs_outboxes());
+    baseline.lateness = matches!(plant, Bug::Range(it) if it.needs_lateness());
     baseline.remote = matches!(plant, Bug::Range(it) if it.needs_remote());
     baseline.round_trips = matches!(plant, Bug::Range(it) if it.needs_round_trips());
     baseline.stalls = matches!(plant, Bug::Stall(_));

@@ -64,6 +64,7 @@ pub(super) fn flags(scenario: Scenario) -> String {
     how += if scenario.damage { " --damage" } else { "" };
     how += if scenario.closures { " --closures" } else { "" };
     how += if scenario.outboxes { " --outboxes" } else { "" };
+    how += if scenario.lateness { " --lateness" } else { "" };
     how += if scenario.remote { " --remote" } else { "" };
     how += if scenario.round_trips { " --round-trips" } else { "" };
     how += if scenario.cores { " --cores" } else { "" };

@@ -97,6 +97,12 @@ pub enum RangePlant {
     MergeLosesTime,
     /// The log's time is that of the sending node's clock.
     OwnClockInLog,
+    /// The locks of a committed attempt stay until a request meets them.
+    CommittedLocksStay,
+    /// The shipments to all ranges wait for the same memory.
+    ShipmentsShareOneQueue,
+    /// The timers that wait for a lock count as timers in flight.
+    LockedKeyHoldsUpTimers,
     /// A feed goes on although its range's writes or bounds are unknown.
     FeedOutlastsGap,
     /// A feed skips the writes of a lost notice.
@@ -181,6 +187,15 @@ impl RangePlant {
         )
     }
 
+    /// Returns whether only [`Scenario::lateness`](crate::Scenario::lateness) reveals the bug.
+    #[must_use]
+    pub fn needs_lateness(self) -> bool {
+        matches!(
+            self,
+            Self::CommittedLocksStay | Self::ShipmentsShareOneQueue | Self::LockedKeyHoldsUpTimers
+        )
+    }
+
     pub(super) fn in_engine(self) -> Option<engine::plant::Plant> {
         (self == Self::ImmediateReadOvertakes)
             .then_some(engine::plant::Plant::ImmediateReadOvertakes)
@@ -231,6 +246,9 @@ impl RangePlant {
             Self::FailureDropped => Plant::FailureDropped,
             Self::MergeLosesTime => Plant::MergeLosesTime,
             Self::OwnClockInLog => Plant::OwnClockInLog,
+            Self::CommittedLocksStay => Plant::CommittedLocksStay,
+            Self::ShipmentsShareOneQueue => Plant::ShipmentsShareOneQueue,
+            Self::LockedKeyHoldsUpTimers => Plant::LockedKeyHoldsUpTimers,
             Self::FeedOutlastsGap => Plant::FeedOutlastsGap,
             Self::LostNoticeIgnored => Plant::LostNoticeIgnored,
             Self::ChangeBeforeFeedMissed => Plant::ChangeBeforeFeedMissed,

@@ -138,6 +138,20 @@ fn requests_stay_within_their_round_trips() {
 }
 
 #[test]
+fn a_fault_of_one_range_or_node_delays_no_other_range() {
+    let mut scenario = scenario();
+    scenario.lateness = true;
+    let mut backlogs = 0;
+    // Each kind of fault, on three nodes and on five.
+    for seed in 0..6 {
+        let run = scenario.run(seed);
+        assert_eq!(run.report.failure, None, "see `sim run --ranges --lateness --seed {seed}`");
+        backlogs += run.service.get("backlogs");
+    }
+    assert!(backlogs > 0, "no run has a backlog");
+}
+
+#[test]
 fn backups_and_restores_are_interrupted_at_their_main_steps() {
     let backup = ["Cut", "Base", "Part", "Pin"].map(|step| ("backup at", step));
     let restore =
