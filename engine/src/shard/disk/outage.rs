@@ -231,6 +231,9 @@ impl<S: Storage> Shard<S> {
                         &mut self.digests,
                         group,
                     ) {
+                        if self.disk.is_unreadable(group) {
+                            self.drop_queued_entries(group);
+                        }
                         self.disk.queue_outage_job(group, Job::Reopen);
                     }
                 }
@@ -243,6 +246,18 @@ impl<S: Storage> Shard<S> {
                 Stage::Fetching(_) | Stage::Working | Stage::Retrying => {}
             }
         }
+    }
+
+    /// Leaves the queued entries to the replay. The replica would otherwise stop logging once its
+    /// queue is full, and its group may need it for a quorum until it is replaced.
+    fn drop_queued_entries(&mut self, group: GroupId) {
+        self.disk.watch(group).jobs.retain(|job| {
+            if let Job::Digest(index) = job {
+                self.digests.finish(group, *index, None);
+            }
+            !matches!(job, Job::Apply(_) | Job::Digest(_))
+        });
+        self.disk.recount_unapplied(&mut self.ctx, &self.backlog, group);
     }
 
     /// Takes the next step for a state that has `reached` an index. If the next entries must be

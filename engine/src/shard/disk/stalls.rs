@@ -122,6 +122,10 @@ impl DiskMachines {
                 .is_some_and(|it| it.is_restoring || self.has_stalled(it, now))
     }
 
+    pub(in crate::shard) fn is_unreadable(&self, group: GroupId) -> bool {
+        self.outages.is_unreadable(group)
+    }
+
     /// Whether a state machine is unavailable or lags.
     pub(in crate::shard) fn is_behind(&self, group: GroupId, now: Tick) -> bool {
         self.is_unavailable(group, now)
@@ -186,7 +190,7 @@ impl DiskMachines {
         if now.0 >= first.0 + span {
             return false;
         }
-        if now < disk.suspect_until {
+        if now < disk.suspect_until || self.outages.is_unreadable(group) {
             // Cannot fail: the group exists.
             let _ = ctx.raft.decline_transfer(group, from, request);
             return true;
@@ -306,8 +310,7 @@ impl<S: Storage> Shard<S> {
         let disk = &self.disk.replicas[&group];
         let is_slow = disk.slow_checks == SLOW_CHECKS_MAX;
         let has_stalled = self.disk.has_stalled(disk, self.ctx.now);
-        let has_failed =
-            self.ctx.now < disk.suspect_until || self.disk.outages.is_unreadable(group);
+        let has_failed = self.ctx.now < disk.suspect_until || self.disk.is_unreadable(group);
         let must_move = has_stalled || is_slow || disk.is_restoring || has_failed;
         if has_stalled || self.disk.outages.contains(group) {
             self.fail_disk_requests(group, io);

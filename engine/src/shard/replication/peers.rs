@@ -98,7 +98,9 @@ impl<S: Storage> Shard<S> {
             if self.membership.is_sealed(group) {
                 return false;
             }
-            if self.is_lagging(group) && !Plant::LaggingReplicaAccepts.is_enabled() {
+            // One that cannot read never catches up, and may be the only other voter of a repair.
+            let must_catch_up = self.is_lagging(group) && !self.disk.is_unreadable(group);
+            if must_catch_up && !Plant::LaggingReplicaAccepts.is_enabled() {
                 // Cannot fail: the group exists.
                 let _ = self.ctx.raft.decline_transfer(group, from, *request);
                 return false;
