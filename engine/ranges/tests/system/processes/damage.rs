@@ -1,14 +1,15 @@
 //! Flipped bits and failing reads in the databases of running processes.
 
-use std::fs;
+use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use test_support::hosts::Hosts;
 use test_support::process::Process;
+use test_support::settings::{Rng, scaled, seed};
 use test_support::wait::wait_for;
 
 use super::bulk::{self, Bulk};
@@ -19,19 +20,40 @@ use super::{Run, data_bytes, settings};
 /// Below an election timeout, so the node is slow rather than down.
 const PAUSE: Duration = Duration::from_millis(300);
 
+fn tables(database: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(database).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|it| it.extension().is_some_and(|it| it == "table")).collect()
+}
+
+fn open(table: &Path) -> Option<(File, u64)> {
+    // Compaction may have deleted it.
+    let file = File::options().read(true).write(true).open(table).ok()?;
+    let bytes = file.metadata().unwrap().len();
+    Some((file, bytes))
+}
+
+fn flip(file: &File, bit: u64) {
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, bit / 8).unwrap();
+    file.write_all_at(&[byte[0] ^ (1 << (bit % 8))], bit / 8).unwrap();
+}
+
 /// Flips one bit in each quarter of each table. Returns the number of tables.
 fn flip_bits(database: &Path) -> usize {
-    let paths = fs::read_dir(database).unwrap().map(|entry| entry.unwrap().path());
-    let tables = Vec::from_iter(paths.filter(|it| it.extension().is_some_and(|it| it == "table")));
-    for path in &tables {
-        let file = fs::File::options().read(true).write(true).open(path).unwrap();
-        for offset in (0..4).map(|quarter| file.metadata().unwrap().len() / 8 * (2 * quarter + 1)) {
-            let mut byte = [0];
-            file.read_exact_at(&mut byte, offset).unwrap();
-            file.write_all_at(&[byte[0] ^ 4], offset).unwrap();
-        }
+    let files = Vec::from_iter(tables(database).iter().filter_map(|table| open(table)));
+    for (file, bytes) in &files {
+        (0..4).for_each(|quarter| flip(file, bytes * (2 * quarter + 1)));
     }
-    tables.len()
+    files.len()
+}
+
+/// Flips a random bit of a random table, and returns that table.
+fn flip_any_bit(database: &Path, rng: &mut Rng) -> Option<PathBuf> {
+    let mut tables = tables(database);
+    let table = tables.swap_remove(rng.below(tables.len() as u64) as usize);
+    let (file, bytes) = open(&table).filter(|(_, bytes)| *bytes > 0)?;
+    flip(&file, rng.below(8 * bytes));
+    Some(table)
 }
 
 impl Run {
@@ -127,5 +149,44 @@ fn the_nodes_recover_after_the_reads_of_all_disks_have_failed() {
     bulk.assert_complete(&addresses);
     // A replica or a file that counted as corrupt would be reported for an hour.
     run.cluster.wait_until_healthy();
+    run.finish();
+}
+
+#[test]
+fn random_flips_on_running_nodes_are_repaired() {
+    serve_if_node();
+    let cluster = Cluster::start(3, format!("scrub_interval_ms = 1000\n{}", settings()));
+    let (bulk, mut run) = (Bulk::new(), Run::new(cluster, &Lists::new(), Instant::now()));
+    run.load(&bulk);
+    let mut rng = Rng::new(seed(1));
+    for round in 0..scaled(1) {
+        run.wait_until_repaired();
+        // One node stays intact, so that every range has a replica to copy.
+        let spared = 1 + rng.below(3) as usize;
+        let damaged = Vec::from_iter((1..=3).filter(|id| *id != spared));
+        let mut flipped = Vec::new();
+        for (id, flips) in damaged.iter().zip([1 + rng.below(4), 1 + rng.below(400)]) {
+            let database = run.cluster.data_dir(*id).join("database");
+            flipped.extend((0..flips).filter_map(|_| flip_any_bit(&database, &mut rng)));
+        }
+        println!("round {round}: {} flips on nodes {damaged:?}", flipped.len());
+        let is_set_aside =
+            |it: &PathBuf| it.ancestors().nth(2).unwrap().join("quarantine").exists();
+        wait_for("the damaged files to go", || {
+            bulk.assert_complete(&run.cluster.addresses());
+            flipped.iter().all(|it| !it.exists() || is_set_aside(it))
+        });
+        run.wait_until_repaired();
+        wait_for("equal replicas", || run.cluster.admin("check"));
+        run.end_phase("flips");
+        // A node waits before it rebuilds a replica again, and keeps only two databases.
+        for id in damaged {
+            run.restart(id, |cluster| {
+                drop(fs::remove_dir_all(cluster.data_dir(id).join("quarantine")))
+            });
+            run.wait_until_repaired();
+            run.end_phase("restart");
+        }
+    }
     run.finish();
 }
