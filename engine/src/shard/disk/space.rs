@@ -7,8 +7,8 @@
 use net::health::Monitor;
 use raft_core::{GroupId, NodeId, Storage, Tick};
 
-use super::DiskMachines;
 use super::task::Job;
+use super::{DiskMachines, DiskReplica};
 use crate::api::request::Op;
 use crate::shard::leadership::Leadership;
 use crate::shard::snapshot::Snapshots;
@@ -44,12 +44,21 @@ impl DiskMachines {
         self.space.is_low || self.outages.has_shortage()
     }
 
+    /// Whether the database has less than its reserve left.
+    #[inline]
+    pub(in crate::shard) fn is_space_low(&self) -> bool {
+        self.space.is_low
+    }
+
+    /// Whether a state machine is open, and has no job.
+    pub(in crate::shard) fn is_idle(&self, group: GroupId) -> bool {
+        let has_no_job = |it: &DiskReplica| it.task.is_none() && it.jobs.is_empty();
+        self.replicas.get(&group).is_some_and(has_no_job) && !self.outages.contains(group)
+    }
+
     /// Gives each idle state machine a task, which closes it if its database must be reopened.
     pub(super) fn close_idle_machines(&mut self) {
-        let idle = self.replicas.iter().filter(|(_, it)| it.task.is_none() && it.jobs.is_empty());
-        let mut groups = Vec::from_iter(idle.map(|(group, _)| *group));
-        groups.retain(|group| !self.outages.contains(*group));
-        for group in groups {
+        for group in Vec::from_iter(self.replicas.keys().copied().filter(|it| self.is_idle(*it))) {
             self.ping(group);
         }
     }

@@ -181,7 +181,7 @@ impl Snapshots {
         replica.snapshot = meta.last.index;
         let older = disk.finish_checkpoint(ctx, group, older, meta.last.index);
         let obsolete = self.finish_replacement(ctx, cuts, group, (older, meta.last.index), io);
-        let obsolete = obsolete.max(self.shrinking.finish(ctx, group, meta.last.index));
+        let obsolete = obsolete.max(self.shrinking.finish(ctx, disk, group, meta.last.index));
         let through = compaction_limit(ctx, group, obsolete);
         io.keep_snapshot(group, meta);
         tracing::debug!(%group, last = %meta.last, %through, "snapshot saved");

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use raft_core::{GroupId, Index, RaftCore, Storage};
 
+use crate::shard::disk::DiskMachines;
 use crate::shard::{Context, Shard};
 
 /// The groups whose logs are to shrink, each with the index that its checkpoint must reach.
@@ -24,6 +25,7 @@ impl Shrinking {
     pub(super) fn finish(
         &mut self,
         ctx: &Context<impl Storage>,
+        disk: &DiskMachines,
         group: GroupId,
         newest: Index,
     ) -> Index {
@@ -31,8 +33,20 @@ impl Shrinking {
             return Index(0);
         }
         self.forget(group);
-        unneeded_through(ctx, group, newest)
+        if awaits_member(ctx, disk, group) {
+            Index(0)
+        } else {
+            unneeded_through(ctx, group, newest)
+        }
     }
+}
+
+/// While there is space, a group keeps its log for a member that is down, which would otherwise
+/// need a snapshot.
+fn awaits_member(ctx: &Context<impl Storage>, disk: &DiskMachines, group: GroupId) -> bool {
+    let conf = ctx.raft.replica(group).map(RaftCore::conf);
+    let mut members = conf.into_iter().flat_map(|conf| conf.voters.iter().chain(&conf.learners));
+    !disk.is_space_low() && members.any(|node| *node != ctx.node && !ctx.view.is_connected(*node))
 }
 
 /// Returns the index, at most `last`, up to which no connected follower needs the log.
@@ -45,25 +59,23 @@ fn unneeded_through(ctx: &Context<impl Storage>, group: GroupId, last: Index) ->
 impl<S: Storage> Shard<S> {
     #[inline]
     pub(crate) fn database_lacks_space(&self) -> bool {
-        self.disk.lacks_space()
+        self.disk.is_space_low()
     }
 
-    /// Schedules a checkpoint of each group that has log to drop. While there is space, a group
-    /// keeps its log for a voter that is down, which would otherwise need a snapshot.
+    /// Schedules a checkpoint of each group that has log to drop.
     #[cold]
     pub(crate) fn shrink_logs(&mut self) {
         let Self { ctx, disk, snapshots, cuts, .. } = self;
         if cuts.delays_snapshots() {
             return;
         }
-        let is_down = |node: &_| *node != ctx.node && !ctx.view.is_connected(*node);
         for replica in ctx.replicas.iter().filter(|replica| !replica.stopped) {
             let (group, applied) = (replica.id, replica.applied.index);
             let through = unneeded_through(ctx, group, applied);
             let has_log =
                 ctx.raft.replica(group).is_some_and(|core| core.storage().first_index() <= through);
-            let awaits_voter = !disk.lacks_space() && ctx.voters(group).iter().any(is_down);
-            if has_log && !awaits_voter && !disk.is_applying(group) {
+            let can_checkpoint = disk.is_idle(group) && !disk.lacks_checkpoint(group);
+            if has_log && can_checkpoint && !awaits_member(ctx, disk, group) {
                 snapshots.shrinking.0.insert(group, applied);
                 snapshots.due.push_back(group);
             }

@@ -210,9 +210,13 @@ fn redb_in_the_data_directory_never_fills_its_disk() {
     let engine = builder.disk_state_machine(Store::open).start().unwrap();
     assert!(engine.wait_for_leaders(TIMEOUT));
     let client = engine.client();
-    let refused = put_until_full(&client);
-    wait_for_report(&engine, true);
-    assert!(is_refused(put(&client, refused)));
+    // The WAL gives its space up first, which lets some more writes in.
+    let mut refused = 0;
+    wait_for("a refusal", || {
+        refused = (refused..2000).find(|key| put(&client, *key).is_err()).unwrap();
+        metric(&engine, "disk_full") > 0 && is_refused(put(&client, refused))
+    });
+    assert_eq!(metric(&engine, "groups_faulted"), 0);
     assert!(has_key(&client, refused - 1) && !has_key(&client, refused));
     fs::remove_file(ballast).unwrap();
     wait_for("a write", || put(&client, refused));
