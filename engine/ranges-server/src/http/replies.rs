@@ -137,8 +137,9 @@ pub(super) async fn limit(
     next: Next,
 ) -> Response {
     let path = request.uri().path();
-    let is_read =
-        request.method().is_safe() || path.starts_with("/v1/") && !path.starts_with("/v1/write");
+    // Any other route may have changed something, so its caller must not be told to retry.
+    let call = path.strip_prefix("/v1/").and_then(|rest| rest.split('/').next());
+    let is_read = request.method().is_safe() || matches!(call, Some("read" | "scan" | "watch"));
     let response = next.run(request).await;
     let is_large = response.body().size_hint().lower() > SMALL_BYTES as u64;
     if is_large && is_read && !budget.admits(0, READS_BYTES_MAX) {
