@@ -27,10 +27,11 @@ const BYTES_PER_HINT: u64 = 4096;
 const HINTS: (u64, u64) = (8, 16_384);
 const TIMERS_PER_HINT: u64 = 32;
 /// The timers in flight, for one range and for all together. They leave room for clients.
-/// One that waits for a lock does not count.
 const RANGE_TIMERS_MAX: usize = 256;
 const NODE_TIMERS_MAX: usize = 8192;
-/// Likewise, the memory of shipments. Those to one range get half of it.
+/// Up to this many of a range's timers do not count while they wait for a lock.
+const LOCK_WAITS_MAX: usize = 4096;
+/// The memory of shipments, for one range and for all together. Those to one range get half.
 const RANGE_SHIPPING_BYTES: u64 = 32 << 20;
 const NODE_SHIPPING_BYTES: u64 = 64 << 20;
 /// The smallest and the largest size for which a shipment asks.
@@ -217,7 +218,7 @@ impl Courier {
             jobs.push((Errand::SearchChannels(handle()), Job::Search { began_ms: now_ms }));
         }
         let timers_max = (NODE_TIMERS_MAX / shares).clamp(1, RANGE_TIMERS_MAX);
-        while led.firing < timers_max + agenda.lock_waits()
+        while led.firing < timers_max + agenda.lock_waits().min(LOCK_WAITS_MAX)
             && let Some((timer, frees_space)) = agenda.take_timer(time_ms)
         {
             led.firing += 1;

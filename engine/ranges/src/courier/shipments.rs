@@ -73,7 +73,7 @@ impl Shipments {
             self.queues.entry(queue_of(table, &target)).or_default().targets.push_back(target);
         }
         let mut used: u64 = self.queues.values().map(|queue| queue.charge(bytes_max)).sum();
-        while let Some((range, queue)) = self.next_queue(bytes_max.saturating_sub(used))
+        while let Some((range, queue)) = self.next_queue(bytes_max.saturating_sub(used), now_ms)
             && let Some(target) = queue.targets.pop_front()
         {
             let Some(bytes) = begin(&target, agenda.take_channels(&target)) else {
@@ -109,7 +109,13 @@ impl Shipments {
         stalled.map(|(target, _)| target)
     }
 
-    fn next_queue(&mut self, free_bytes: u64) -> Option<(GroupId, &mut Queue)> {
+    fn next_queue(&mut self, free_bytes: u64, now_ms: u64) -> Option<(GroupId, &mut Queue)> {
+        // Two stalled queues can take all memory. An empty one then still gets one shipment.
+        let is_moving = |queue: &Queue| queue.bytes > 0 && now_ms < queue.began_ms + STALL_MS;
+        let free_bytes = match free_bytes {
+            0 => u64::from(!self.queues.values().any(is_moving)),
+            bytes => bytes,
+        };
         let turn = GroupId(self.turn);
         let mut queues = self.queues.range(turn..).chain(self.queues.range(..turn));
         let range = *queues.find(|(_, queue)| queue.can_begin(free_bytes))?.0;

@@ -108,9 +108,17 @@ impl Admin {
     fn require_time_reset_format(&self, group: GroupId) -> Result {
         let view = self.client.view();
         for node in view.nodes().iter().map(|node| node.id) {
-            let Some(hosted) = hosted_group(view, node, group) else { continue };
-            let pending = self.client.ask(Request::read_on(node, hosted, Query::Time.encode()));
+            // A node that votes nowhere may have a learner.
+            let hosted = hosted_group(view, node, group);
+            let pending = self.client.ask(Request::read_on(
+                node,
+                hosted.unwrap_or(group),
+                Query::Time.encode(),
+            ));
             let reply = self.await_reply(pending, self.reply_timeout());
+            if hosted.is_none() && matches!(reply, Err(engine::RequestError::UnknownGroup(_))) {
+                continue;
+            }
             if reply.ok().and_then(|reply| wire::decode::<u64>(&reply)).is_none() {
                 return Err(unavailable(format!("node {node} is down or has yet to be upgraded")));
             }
