@@ -77,26 +77,25 @@ pub(crate) fn is_founding(config: &EngineConfig, stored: IdentityState, survey: 
     stored.is_new() && !config.join && (state.uuid().is_none() || !state.joins())
 }
 
-/// Returns whether a new node that would commit entries by itself must join instead, because an
-/// unlisted member of its former cluster calls at `listen`. Fails if it cannot join that member.
-pub(crate) fn has_grown(
+/// Fails if a new node would commit entries by itself, and a member of its former cluster calls at
+/// `listen`.
+pub(crate) fn check_not_grown(
     config: &EngineConfig,
     (stored, survey): (IdentityState, &Survey),
     listen: SocketAddr,
     tls: Option<&Tls>,
-) -> Result<bool, StartError> {
+) -> Result<(), StartError> {
     let state = plan_start(config, stored, survey);
     if state.is_new() || state.uuid().is_some() {
-        return Ok(false);
+        return Ok(());
     }
     let caller = await_member((config.cluster_id, config.node), listen, tls);
-    match caller.filter(|caller| config.nodes.iter().all(|node| node.id != caller.node)) {
-        Some(caller) if caller.is_introduced => Ok(true),
+    match caller.filter(|caller| config.nodes.iter().all(|node| node.id != *caller)) {
         Some(_) => Err(StartError::Config(
             "the data directory is new, but a running cluster remembers this node; list that \
              cluster's nodes and set `join`, or stop them to found a new cluster",
         )),
-        None => Ok(false),
+        None => Ok(()),
     }
 }
 

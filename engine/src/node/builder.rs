@@ -333,7 +333,7 @@ impl EngineBuilder {
         let own_addr = cluster::own_addr(&config);
         if stored.is_new() && peer_listener.is_none() {
             let listen = listen.map_or(own_addr, |(peer, _)| peer);
-            config.join |= cluster::has_grown(&config, (stored, &survey), listen, tls.as_ref())?;
+            cluster::check_not_grown(&config, (stored, &survey), listen, tls.as_ref())?;
         }
         // Bind first, so that a port conflict leaves the data directory untouched.
         let listeners = Listeners::bind(&config, listen, protocol, listeners, peer_listener)?;

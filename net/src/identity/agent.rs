@@ -183,9 +183,7 @@ impl Worker {
                     .is_ok()
             };
             // Of several addresses, some may be stale and belong to another cluster.
-            let mut addrs = addresses(peer);
-            addrs.extend(identity.introduced_addr(peer));
-            identity.poll_ended(peer, ask_all(&addrs, &ask));
+            identity.poll_ended(peer, ask_all(&addresses(peer), &ask));
         };
         if let Err(error) = thread::Builder::new().name("identity-poll".into()).spawn(poll) {
             tracing::warn!(%peer, %error, "failed to start a thread to poll a peer");

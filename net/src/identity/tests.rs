@@ -2,7 +2,6 @@
 
 mod addresses;
 mod floor;
-mod introductions;
 mod plaintext;
 mod restores;
 

@@ -13,7 +13,6 @@ mod operations;
 mod outboxes;
 mod placement;
 mod processes;
-mod rejoining;
 #[path = "../fixtures/relays.rs"]
 mod relays;
 mod releases;
