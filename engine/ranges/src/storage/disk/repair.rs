@@ -67,6 +67,13 @@ fn scrub_manifest(database: &Database) {
     }
 }
 
+/// Has the few tables examined whose keys differ in their first byte. A hole there can span the keys
+/// of future replicas, so finding it only after a rebuild would cost another.
+fn suspect_wide_tables(database: &Database, version: &Version) {
+    let wide = version.tables.all().filter(|it| it.first_key().first() != it.last_key().first());
+    wide.for_each(|table| database.files().set_suspect(table.id(), true));
+}
+
 /// The result of a table's earlier examinations.
 struct Suspect {
     /// The bad blocks, and the time since which each pass has found exactly those.
@@ -119,6 +126,9 @@ impl Examiner {
             }
         };
         let report = salvaged.accept(database.files().directory(), id, cause);
+        if !salvaged.holes.is_empty() {
+            suspect_wide_tables(database, version);
+        }
         let inputs = vec![vec![Arc::clone(table)]];
         let step = Step { inputs, target: run, kind: StepKind::Rewrite, table_bytes: u64::MAX };
         database.change_tables(|tables| {

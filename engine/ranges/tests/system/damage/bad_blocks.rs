@@ -151,7 +151,10 @@ fn two_replicas_that_cannot_apply_are_rebuilt_one_after_the_other() {
     let (client, number) = (cluster.client(1), MIDDLES[1]);
     let writes = Vec::from_iter((number..number + 20).map(|it| client.put(key(it), vec![8; 200])));
     for node in [1, 2] {
-        wait_for_warning(&cluster.admin(node), &[&format!("on node {node} is behind")]);
+        wait_for("the replica to refuse all queries", || {
+            let ranges = cluster.admin(node).status().unwrap().ranges;
+            ranges.iter().any(|range| range.group == 3 && range.start.is_none())
+        });
     }
     cluster.heal();
     for node in [1, 2] {
