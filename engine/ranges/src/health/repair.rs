@@ -228,7 +228,7 @@ impl Repair {
                 self.permissions.clear();
                 match replaced {
                     Ok(path) => {
-                        tracing::error!(cause, quarantine = ?path, "set the corrupt database aside");
+                        tracing::error!(cause, ?path, "set the corrupt database aside");
                         let report =
                             format!("{cause}; check the disk, and delete {}", path.display());
                         registry.incidents().set_database(report, true);

@@ -1,4 +1,4 @@
-//! Matches the keys of the database with their owners, and reports the replicas that have lost some.
+//! Matches the database's keys with their owners, and reports the replicas that have lost some.
 
 use std::io;
 

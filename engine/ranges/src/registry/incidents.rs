@@ -44,7 +44,7 @@ struct State {
     differences: BTreeMap<GroupId, String>,
     /// The damaged replicas that the other voters have asked to go on.
     needed: BTreeSet<GroupId>,
-    /// The replicas with a read that has failed without corruption, each with the error and its time.
+    /// The replicas whose reads have failed without corruption, each with the error and its time.
     unreadable: BTreeMap<GroupId, (String, u64)>,
     database: Option<Incident>,
     /// The latest repair of one of the database's files, and its time.

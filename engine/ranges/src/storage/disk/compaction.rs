@@ -69,7 +69,8 @@ pub(super) fn run(database: &Database) -> io::Result<()> {
         if failures == FAILURES_MAX {
             return Err(error);
         }
-        tracing::warn!(error = %database.describe("compact", &error), "compaction failed; retrying");
+        let error = database.describe("compact", &error);
+        tracing::warn!(%error, "compaction failed; retrying");
         examiner.run(database)?;
         database.pause(RETRY_INTERVAL);
     }

@@ -74,7 +74,8 @@ impl DiskStorage {
     /// # Errors
     /// [`ResourceBusy`](io::ErrorKind::ResourceBusy) if the database is open in any process, or a
     /// snapshot of it still exists. [`InvalidData`](io::ErrorKind::InvalidData) if a file is
-    /// missing or incomplete, or the list of files is corrupt or outdated. Other kinds if its files cannot be read or created.
+    /// missing or incomplete, or the list of files is corrupt or outdated. Other kinds if its files
+    /// cannot be read or created.
     pub fn open(dir: impl AsRef<Path>, cache_bytes: u64) -> io::Result<Self> {
         let storage = Self::open_even_if_corrupt(dir.as_ref(), cache_bytes, Duration::ZERO)?;
         storage.database()?;
@@ -145,7 +146,8 @@ impl Storage for DiskStorage {
     }
 
     /// The spans get a tombstone for each key, up to a memtable's size of data in all. Further
-    /// spans, and unreadable ones, are only recorded, and compaction rewrites the tables at their ends.
+    /// spans, and unreadable ones, are only recorded, and compaction rewrites the tables at their
+    /// ends.
     fn clear_and_write(&self, spans: Vec<Span>, changes: Vec<Change>) -> io::Result<()> {
         validate(&changes)?;
         let database = self.database()?;
