@@ -67,8 +67,8 @@ fn scrub_manifest(database: &Database) {
     }
 }
 
-/// Has the few tables examined whose keys differ in their first byte. A hole there can span the keys
-/// of future replicas, so finding it only after a rebuild would cost another.
+/// Has the few tables examined whose keys differ in their first byte. A hole there can span the
+/// keys of future replicas, so finding it only after a rebuild would cost another.
 fn suspect_wide_tables(database: &Database, version: &Version) {
     let wide = version.tables.all().filter(|it| it.first_key().first() != it.last_key().first());
     wide.for_each(|table| database.files().set_suspect(table.id(), true));

@@ -16,7 +16,7 @@ const FILTER_BITS_PER_KEY: f32 = 14.0;
 const SAMPLES_MIN: usize = 16;
 
 /// The top of the index stays in memory, and has one key for each block of the index. So blocks
-/// grow with their keys: one of data has room for this many, and one of the index for twice as many.
+/// grow with their keys: one of data has room for this many, and one of the index for twice that.
 const KEYS_PER_BLOCK: usize = 16;
 const BLOCK_BYTES_MIN: usize = 4096;
 /// Keys up to this length get blocks of the smallest size.
