@@ -106,6 +106,12 @@ fn console(addr: SocketAddr, args: &[&str]) -> (Option<i32>, String) {
     (output.status.code(), String::from_utf8(output.stdout).unwrap())
 }
 
+/// Repeats a command that prints no report, because it waits only two seconds for the node.
+fn report(addr: SocketAddr, args: &[&str]) -> String {
+    let has_reply = |text: &String| !text.is_empty() && !text.contains("no reply from");
+    wait_for("a report", || Some(console(addr, args).1).filter(has_reply))
+}
+
 #[test]
 fn a_node_shows_how_it_is() {
     let directory = test_support::temp_dir();
@@ -144,9 +150,9 @@ fn a_node_shows_how_it_is() {
     let mixed_up = flaredb_command(&["status", "--at", &client]).output();
     let printed = String::from_utf8(mixed_up.unwrap().stderr).unwrap();
     assert!(printed.contains("the client port is for `flaredb admin`"), "{printed}");
-    let (_, top) = console(addr, &["top", "--once", "--every", "50ms"]);
+    let top = report(addr, &["top", "--once", "--every", "50ms"]);
     assert!(top.contains("8192-16383") && top.contains("WAL writes/s"), "{top}");
-    let (_, json) = console(addr, &["top", "--once", "--json", "--every", "50ms"]);
+    let json = report(addr, &["top", "--once", "--json", "--every", "50ms"]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!(json["nodes"][0]["cores"][0]["groups_led"], 2);
     let unused = address().to_string();
@@ -198,7 +204,7 @@ fn every_view_follows_slot_ownership() {
     assert_eq!(json!(slots(3)), json!([[], 1, 0]));
     assert_eq!(state["ok"], true, "a group without slots needs no leader");
 
-    let run = |args: &[&str]| console(addr, args).1;
+    let run = |args: &[&str]| report(addr, args);
     let assert_has = |text: String, expected: &[&str]| {
         expected.iter().for_each(|part| assert!(text.contains(part), "no {part} in\n{text}"));
     };
