@@ -104,7 +104,7 @@ fn random_flips_give_no_wrong_result_and_lose_no_file() {
         let (mut flipped, bit) = (contents.clone(), rng.next_u64() as usize % (8 * contents.len()));
         flipped[bit / 8] ^= 1 << (bit % 8);
         fs::write(dir.path().join(name), flipped).unwrap();
-        let read = DiskStorage::open(&dir, 0).and_then(|storage| {
+        let read_all = |storage: DiskStorage| -> std::io::Result<()> {
             let snapshot = storage.snapshot()?;
             for (key, value) in model.iter().skip(bit % 20).step_by(20) {
                 assert_eq!(&snapshot.get(key)?, value, "bit {bit} of {name:?}");
@@ -115,13 +115,15 @@ fn random_flips_give_no_wrong_result_and_lose_no_file() {
                 assert_eq!(pairs.next().transpose()?, expected, "bit {bit} of {name:?}");
             }
             Ok(())
-        });
+        };
+        let read = DiskStorage::open(&dir, 0).and_then(read_all);
         // Only a table that was rewritten with all its rows may go.
         let path = dir.path().join(name);
         let is_kept = path.exists() || path.with_extension("damaged").exists();
         if let Err(error) = &read {
             assert_eq!(error.kind(), ErrorKind::InvalidData, "bit {bit} of {name:?}: {error}");
-            assert!(is_kept, "bit {bit} of {name:?} has deleted the file");
+            let is_whole = || DiskStorage::open(&dir, 0).and_then(read_all).is_ok();
+            assert!(is_kept || is_whole(), "bit {bit} of {name:?} has deleted the file");
         }
         errors += u64::from(read.is_err() || !is_kept);
         let added = files(dir.path()).into_keys().filter(|it| !names.contains(it));

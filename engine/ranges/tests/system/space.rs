@@ -101,9 +101,9 @@ fn wal_segments(dir: &Path) -> usize {
 fn an_idle_wal_shrinks() {
     let dir = temp_dir();
     let node = load(dir.path(), 120);
-    // The active segment, three spares, and two files to reuse.
+    // Less than a segment of log can lie in two. There are three spares, and two files to reuse.
     wait_for("the WAL to shrink", || match wal_segments(dir.path()) {
-        1..=6 => Ok(()),
+        1..=7 => Ok(()),
         segments => Err(segments),
     });
     drop(node);
