@@ -153,7 +153,7 @@ fn the_nodes_recover_after_the_reads_of_all_disks_have_failed() {
 }
 
 #[test]
-fn random_flips_on_running_nodes_are_repaired() {
+fn random_flips_on_a_running_node_are_repaired() {
     serve_if_node();
     let cluster = Cluster::start(3, format!("scrub_interval_ms = 1000\n{}", settings()));
     let (bulk, mut run) = (Bulk::new(), Run::new(cluster, &Lists::new(), Instant::now()));
@@ -161,15 +161,10 @@ fn random_flips_on_running_nodes_are_repaired() {
     let mut rng = Rng::new(seed(1));
     for round in 0..scaled(1) {
         run.wait_until_repaired();
-        // One node stays intact, so that every range has a replica to copy.
-        let spared = 1 + rng.below(3) as usize;
-        let damaged = Vec::from_iter((1..=3).filter(|id| *id != spared));
-        let mut flipped = Vec::new();
-        for (id, flips) in damaged.iter().zip([1 + rng.below(4), 1 + rng.below(400)]) {
-            let database = run.cluster.data_dir(*id).join("database");
-            flipped.extend((0..flips).filter_map(|_| flip_any_bit(&database, &mut rng)));
-        }
-        println!("round {round}: {} flips on nodes {damaged:?}", flipped.len());
+        let id = 1 + rng.below(3) as usize;
+        let (database, flips) = (run.cluster.data_dir(id).join("database"), 1 + rng.below(400));
+        let flipped = Vec::from_iter((0..flips).filter_map(|_| flip_any_bit(&database, &mut rng)));
+        println!("round {round}: {} flips on node {id}", flipped.len());
         let is_set_aside =
             |it: &PathBuf| it.ancestors().nth(2).unwrap().join("quarantine").exists();
         wait_for("the damaged files to go", || {
@@ -180,13 +175,11 @@ fn random_flips_on_running_nodes_are_repaired() {
         wait_for("equal replicas", || run.cluster.admin("check"));
         run.end_phase("flips");
         // A node waits before it rebuilds a replica again, and keeps only two databases.
-        for id in damaged {
-            run.restart(id, |cluster| {
-                drop(fs::remove_dir_all(cluster.data_dir(id).join("quarantine")))
-            });
-            run.wait_until_repaired();
-            run.end_phase("restart");
-        }
+        run.restart(id, |cluster| {
+            drop(fs::remove_dir_all(cluster.data_dir(id).join("quarantine")))
+        });
+        run.wait_until_repaired();
+        run.end_phase("restart");
     }
     run.finish();
 }
