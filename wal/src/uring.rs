@@ -80,6 +80,8 @@ pub struct Wal {
     no_spare: Option<i32>,
     /// The WAL keeps no extra files until it has begun this many segments.
     lean_until: u64,
+    /// The WAL keeps only its reserve; see [`Wal::lend_spare`].
+    lends_spare: bool,
     /// When to repeat the writes that have failed for lack of space.
     retry_at: Option<Instant>,
     /// The number of reported failures to create a segment, or to find space for a write.
@@ -341,8 +343,14 @@ impl Wal {
             }
         }
         let mut log = self.shared.log.borrow_mut();
-        let is_lean = log.stats().segments < self.lean_until;
-        log.recycle_next_spare_if(|_| is_lean);
+        self.lends_spare &= !log.writer().is_starved();
+        let is_lean = self.lends_spare || log.stats().segments < self.lean_until;
+        // One spare is the reserve for freeing space on a full disk, one is for the next switch,
+        // and one is in preparation.
+        let spares_max = 3 - usize::from(is_lean) - usize::from(self.lends_spare);
+        if is_lean {
+            log.free_spares_beyond(spares_max);
+        }
         if let unfilled @ [_, ..] = self.spares.lacking_zeros() {
             // Zeros must never race with appends, so a spare leaves the WAL to be filled.
             log.recycle_next_spare_if(|segment| unfilled.contains(&segment));
@@ -370,9 +378,8 @@ impl Wal {
         self.spares.set_urgent(writer.needs_spare_soon());
         let stats = log.stats();
         self.spares.note_written(stats.bytes, stats.writes, writer.spares());
-        // One spare is enough until the first write. After that, keep one in reserve for freeing
-        // space on a full disk, one for the next switch and one in preparation, unless it is lean.
-        let target = if writer.has_segment() { 3 - usize::from(is_lean) } else { 1 };
+        // One spare is enough until the first write.
+        let target = if writer.has_segment() { spares_max } else { 1 };
         let have = writer.spares() + self.spares.outstanding();
         if writer.poisoned().is_none() && !writer.is_closed() {
             for _ in have..target {

@@ -10,12 +10,14 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_BYTES: u64 = 1 << 20;
 /// The interval of the checks while the database lacks space.
 const LOW_INTERVAL: Duration = Duration::from_secs(1);
+/// The WAL lends a spare after this time, because whatever has filled the disk could take that too.
+const LEND_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct WalShrinker {
     /// An idle WAL keeps this much log.
     segment_bytes: u64,
-    lacks_space: bool,
+    lacks_space_since: Option<Instant>,
     /// It goes on until no full segment is left, because a group may have been busy.
     is_shrinking: bool,
     /// The bytes that had been written when the last check ran or was scheduled.
@@ -27,7 +29,7 @@ pub(super) struct WalShrinker {
 impl WalShrinker {
     pub(super) fn new(segment_bytes: u64, recovered_bytes: u64) -> Self {
         let check_at = (recovered_bytes >= segment_bytes).then(|| Instant::now() + IDLE_INTERVAL);
-        Self { segment_bytes, lacks_space: false, is_shrinking: false, written: 0, check_at }
+        Self { segment_bytes, lacks_space_since: None, is_shrinking: false, written: 0, check_at }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -41,7 +43,8 @@ impl Host {
     pub(super) fn shrink_wal(&mut self, now: Instant) -> bool {
         let Some(shrinker) = &mut self.shrinker else { return false };
         let lacks_space = self.shard.database_lacks_space();
-        if std::mem::replace(&mut shrinker.lacks_space, lacks_space) != lacks_space {
+        if shrinker.lacks_space_since.is_some() != lacks_space {
+            shrinker.lacks_space_since = lacks_space.then_some(now);
             self.wal.set_space_low(lacks_space);
             shrinker.check_at = Some(now + LOW_INTERVAL);
         }
@@ -64,6 +67,9 @@ impl Host {
             has_full_segment && (shrinker.is_shrinking || is_large || lacks_space);
         if shrinker.is_shrinking {
             self.shard.shrink_logs();
+            if shrinker.lacks_space_since.is_some_and(|since| now >= since + LEND_AFTER) {
+                self.wal.lend_spare();
+            }
         } else if !lacks_space {
             shrinker.check_at = None;
         }

@@ -34,6 +34,16 @@ impl Log {
         }
     }
 
+    /// Frees all but `kept` spares, unless compaction counts on them.
+    pub(crate) fn free_spares_beyond(&mut self, kept: usize) {
+        while self.writer.spares() > kept
+            && self.sweep.is_none()
+            && let Some(spare) = self.writer.take_spare_if(|_| true)
+        {
+            self.freed.extend(self.table.free(spare.slot));
+        }
+    }
+
     /// Returns whether a checkpoint is in progress. It advances with each durable batch.
     #[must_use]
     pub const fn is_checkpointing(&self) -> bool {

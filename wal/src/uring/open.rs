@@ -94,6 +94,7 @@ impl Wal {
             slab_allocator: grow::SlabAllocator::default(),
             no_spare: None,
             lean_until: 0,
+            lends_spare: false,
             retry_at: None,
             full: 0,
             submitted: VecDeque::new(),

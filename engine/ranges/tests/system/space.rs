@@ -5,6 +5,7 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use ranges::kv::{Command, Get, KeyValue};
 use ranges::storage::{DiskStorage, Storage};
@@ -118,7 +119,14 @@ fn writes_resume_after_another_program_has_filled_the_disk() {
     let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 512 << 20) else { return };
     let node = load(&disk.path().join("data"), 120);
     let (client, mut other) = (node.client(), File::create(disk.path().join("other")).unwrap());
-    while other.write_all(&[1; 1 << 20]).is_ok() {}
+    let mut fill = || while other.write_all(&[1; 1 << 20]).is_ok() {};
+    fill();
+    // It also takes the files that the WAL releases at once.
+    let until = Instant::now() + Duration::from_millis(1500);
+    while Instant::now() < until {
+        fill();
+        thread::sleep(Duration::from_millis(10));
+    }
     wait_for("the deletion", || client.delete_keys(..).wait());
     wait_for("a write", || client.put("next", "value").wait());
     assert_eq!(client.scan(.., Get, 2).wait().unwrap().items.len(), 1);
