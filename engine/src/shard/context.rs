@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use multi_raft::MultiRaft;
-use raft_core::{GroupId, NodeId, ReadId, Storage, Tick};
+use raft_core::{GroupId, NodeId, PeerState, RaftCore, ReadId, Storage, Tick};
 
 use super::ReplicaFactory;
 use super::config::ShardLimits;
@@ -142,6 +142,12 @@ impl<S: Storage> Context<S> {
     /// Whether this node is transferring the leadership of the group.
     pub(super) fn is_transferring(&self, group: GroupId) -> bool {
         self.raft.status(group).is_some_and(|status| status.transfer.is_some())
+    }
+
+    /// Whether a follower of the group awaits a snapshot, which another leader would begin again.
+    pub(super) fn is_sending_snapshot(&self, group: GroupId) -> bool {
+        let mut peers = self.raft.replica(group).into_iter().flat_map(RaftCore::peers);
+        peers.any(|peer| peer.state == PeerState::Snapshot)
     }
 
     #[inline]

@@ -10,10 +10,7 @@
 use std::collections::BTreeSet;
 
 use multi_raft::MultiReady;
-use raft_core::{
-    GroupId, Index, Message, NodeId, PeerState, RaftCore, SnapshotMeta, SnapshotStatus, Storage,
-    Tick,
-};
+use raft_core::{GroupId, Index, Message, NodeId, SnapshotMeta, SnapshotStatus, Storage, Tick};
 
 use super::DiskMachines;
 use super::task::Job;
@@ -140,7 +137,7 @@ impl DiskMachines {
         group: GroupId,
         io: &mut impl Effects,
     ) {
-        if self.is_export_outdated(ctx, group) && !is_sending_snapshot(ctx, group) {
+        if self.is_export_outdated(ctx, group) && !ctx.is_sending_snapshot(group) {
             self.end_export(snapshots, group, io);
         }
         self.begin_export(ctx, group, Purpose::Cut);
@@ -208,7 +205,7 @@ impl DiskMachines {
     fn admit_transfer(&mut self, ctx: &Context<impl Storage>, group: GroupId) -> bool {
         let mut groups = std::mem::take(&mut self.transfers);
         groups.retain(|&other| match self.export(other).map(|export| export.stage) {
-            Some(Stage::Written(_)) => is_sending_snapshot(ctx, other),
+            Some(Stage::Written(_)) => ctx.is_sending_snapshot(other),
             Some(Stage::Wanted | Stage::Reading) => !self.is_unavailable(other, ctx.now),
             Some(Stage::Unused) | None => false,
         });
@@ -335,7 +332,7 @@ impl<S: Storage> Shard<S> {
     ) -> Option<Index> {
         self.ctx.replicas.get(group).filter(|replica| replica.applied.index >= through)?;
         if self.disk.export(group).is_some_and(|export| export.meta.last.index < through) {
-            if is_sending_snapshot(&self.ctx, group) || self.cuts.delays_snapshots() {
+            if self.ctx.is_sending_snapshot(group) || self.cuts.delays_snapshots() {
                 return None;
             }
             self.disk.end_export(&mut self.snapshots, group, io);
@@ -425,7 +422,7 @@ impl<S: Storage> Shard<S> {
         if blocks_others || self.persistence.is_full(self.ctx.now) {
             self.disk.fail_export(&self.ctx, &mut self.snapshots, group, index, io);
         } else if is_writing
-            || is_sending_snapshot(&self.ctx, group)
+            || self.ctx.is_sending_snapshot(group)
             || is_awaited && !self.disk.is_export_outdated(&self.ctx, group)
         {
             self.disk.renew_export(&self.ctx, group);
@@ -433,9 +430,4 @@ impl<S: Storage> Shard<S> {
             self.disk.end_export(&mut self.snapshots, group, io);
         }
     }
-}
-
-fn is_sending_snapshot(ctx: &Context<impl Storage>, group: GroupId) -> bool {
-    let mut peers = ctx.raft.replica(group).into_iter().flat_map(RaftCore::peers);
-    peers.any(|peer| peer.state == PeerState::Snapshot)
 }

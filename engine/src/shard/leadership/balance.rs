@@ -30,8 +30,9 @@ const TRANSFERS_MAX: u64 = 16;
 const DRAIN_TRANSFERS_MAX: u64 = 512;
 /// Ticks between rounds while draining and between load reports, and the minimum when balancing.
 const SHORT_TICKS: u64 = 5;
-/// The pause after aborted transfers starts at one interval, and doubles this many times.
-const BACKOFF_DOUBLINGS: u32 = 5;
+/// The pauses after aborted transfers, in intervals. From the second on, they are too long to look
+/// like a leader that insists, which even a replica with a failing state machine obeys.
+const BACKOFF_INTERVALS: [u64; 4] = [1, 8, 16, 32];
 
 /// The load reported by a shard of a peer.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +52,8 @@ struct Load {
 struct Backoff {
     aborted_at: Tick,
     until: Tick,
-    doublings: u32,
+    /// The index of the next pause in [`BACKOFF_INTERVALS`].
+    step: usize,
 }
 
 /// The state of the leader balancer.
@@ -118,8 +120,8 @@ impl Balance {
             let backoff = &mut load.backoff;
             backoff.aborted_at = self.now;
             if backoff.until <= self.now {
-                backoff.until = Tick(self.now.0 + (self.interval << backoff.doublings));
-                backoff.doublings = (backoff.doublings + 1).min(BACKOFF_DOUBLINGS);
+                backoff.until = Tick(self.now.0 + self.interval * BACKOFF_INTERVALS[backoff.step]);
+                backoff.step = (backoff.step + 1).min(BACKOFF_INTERVALS.len() - 1);
             }
             self.peers.insert(peer, load);
         }
@@ -218,6 +220,7 @@ impl Leadership {
     ) -> bool {
         peer.holds(group)
             && !ctx.is_transferring(group)
+            && !ctx.is_sending_snapshot(group)
             && self.preferences.of(group).is_none()
             && self.successors(ctx, group).any(|id| id == peer.node())
     }
@@ -417,6 +420,20 @@ mod tests {
         }
         balance.now = Tick(at);
         balance
+    }
+
+    #[test]
+    fn a_peer_that_declines_twice_gets_no_insistent_offers() {
+        let mut balance = balance(100, &[(2, 0, false)]);
+        let mut offers = Vec::new();
+        for now in (100..400).step_by(10) {
+            balance.now = Tick(now);
+            if least_loaded(&balance, 9).is_some() {
+                offers.push(now);
+                balance.note_aborted(NodeId(2), GroupId(1));
+            }
+        }
+        assert_eq!(offers, [100, 110, 190, 350]);
     }
 
     #[test]

@@ -85,7 +85,8 @@ impl Leadership {
                 let is_wanted = leads && self.preferences.of(group) == Some(to);
                 let can_lead = self.successors(ctx, group).any(|it| it == to);
                 let is_ready = is_wanted && can_lead && self.accepts(monitor, to, group);
-                if is_ready && transfers < TRANSFERS_MAX && !ctx.is_transferring(group) {
+                let is_busy = ctx.is_transferring(group) || ctx.is_sending_snapshot(group);
+                if is_ready && transfers < TRANSFERS_MAX && !is_busy {
                     transfers += usize::from(ctx.raft.transfer_leader(group, to).is_ok());
                 }
                 is_wanted && ctx.voters(group).contains(&to)

@@ -11,7 +11,7 @@ use super::connection::Connection;
 
 pub(super) const VALUE_BYTES: u64 = 16 << 10;
 /// A request covers one batch of adjacent keys. The deletion leaves the first key of each.
-const BATCH_KEYS: u64 = 16;
+pub(super) const BATCH_KEYS: u64 = 16;
 const CONNECTIONS_PER_NODE: usize = 4;
 /// Values are slices of a random pool, which far exceeds the window of a database's compression.
 const POOL_BYTES: u64 = 8 << 20;
@@ -43,7 +43,7 @@ impl Bulk {
         Self { pool }
     }
 
-    fn value(&self, number: u64) -> &[u8] {
+    pub(super) fn value(&self, number: u64) -> &[u8] {
         &self.pool[(number * STRIDE % POOL_BYTES) as usize..][..VALUE_BYTES as usize]
     }
 

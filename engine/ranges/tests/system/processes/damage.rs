@@ -1,5 +1,6 @@
 //! Flipped bits and failing reads in the databases of running processes.
 
+use std::env;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -7,9 +8,10 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use ranges::RangeStatus;
 use test_support::hosts::Hosts;
 use test_support::process::Process;
-use test_support::settings::{Rng, scaled, seed};
+use test_support::settings::{Rng, seed};
 use test_support::wait::wait_for;
 
 use super::bulk::{self, Bulk};
@@ -54,6 +56,40 @@ fn flip_any_bit(database: &Path, rng: &mut Rng) -> Option<PathBuf> {
     let (file, bytes) = open(&table).filter(|(_, bytes)| *bytes > 0)?;
     flip(&file, rng.below(8 * bytes));
     Some(table)
+}
+
+/// Flips a random bit in the stored values of up to `count` random keys of a range. Returns the
+/// tables. The neighbours of those keys are in the same table and range, so no other range suffers.
+fn flip_values(
+    database: &Path,
+    (bulk, range): (&Bulk, &RangeStatus),
+    count: u64,
+    rng: &mut Rng,
+) -> Vec<PathBuf> {
+    let is_within = |number: u64| {
+        let key = Some(bulk::key(number).into_bytes());
+        range.start <= key && (range.end.is_none() || key < range.end)
+    };
+    let is_inner = |number: &u64| {
+        (2..bulk::BATCH_KEYS - 2).contains(&(number % bulk::BATCH_KEYS))
+            && is_within(number - 2)
+            && is_within(number + 2)
+    };
+    let mut numbers = Vec::from_iter((0..bulk::key_count()).filter(is_inner));
+    let read = |table: PathBuf| Some((open(&table)?.0, fs::read(&table).ok()?, table));
+    let (files, mut flipped) =
+        (Vec::from_iter(tables(database).into_iter().filter_map(read)), Vec::new());
+    for _ in 0..count.min(numbers.len() as u64) {
+        let value = bulk.value(numbers.swap_remove(rng.below(numbers.len() as u64) as usize));
+        for (file, bytes, table) in &files {
+            // The value may still be in memory, or be compressed by chance.
+            if let Some(at) = memchr::memmem::find(bytes, value) {
+                flip(file, 8 * at as u64 + rng.below(8 * bulk::VALUE_BYTES));
+                flipped.push(table.clone());
+            }
+        }
+    }
+    flipped
 }
 
 impl Run {
@@ -152,19 +188,26 @@ fn the_nodes_recover_after_the_reads_of_all_disks_have_failed() {
     run.finish();
 }
 
-#[test]
-fn random_flips_on_a_running_node_are_repaired() {
-    serve_if_node();
+/// Calls `damage` in each round, which returns the table of each flip. All data must stay readable.
+fn repair_flips(damage: impl Fn(&Cluster, &Bulk, &mut Rng) -> Vec<PathBuf>) {
     let cluster = Cluster::start(3, format!("scrub_interval_ms = 1000\n{}", settings()));
     let (bulk, mut run) = (Bulk::new(), Run::new(cluster, &Lists::new(), Instant::now()));
     run.load(&bulk);
     let mut rng = Rng::new(seed(1));
-    for round in 0..scaled(1) {
+    let rounds = env::var("TEST_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());
+    for round in 0..rounds {
+        // A node waits before it rebuilds a replica again, and keeps only two databases.
+        for id in (1..=3).filter(|_| round > 0) {
+            run.restart(id, |cluster| {
+                drop(fs::remove_dir_all(cluster.data_dir(id).join("quarantine")))
+            });
+            run.wait_until_repaired();
+            run.end_phase("restart");
+        }
         run.wait_until_repaired();
-        let id = 1 + rng.below(3) as usize;
-        let (database, flips) = (run.cluster.data_dir(id).join("database"), 1 + rng.below(400));
-        let flipped = Vec::from_iter((0..flips).filter_map(|_| flip_any_bit(&database, &mut rng)));
-        println!("round {round}: {} flips on node {id}", flipped.len());
+        let flipped = damage(&run.cluster, &bulk, &mut rng);
+        println!("round {round}: {} flips", flipped.len());
+        assert!(!flipped.is_empty());
         let is_set_aside =
             |it: &PathBuf| it.ancestors().nth(2).unwrap().join("quarantine").exists();
         wait_for("the damaged files to go", || {
@@ -174,12 +217,39 @@ fn random_flips_on_a_running_node_are_repaired() {
         run.wait_until_repaired();
         wait_for("equal replicas", || run.cluster.admin("check"));
         run.end_phase("flips");
-        // A node waits before it rebuilds a replica again, and keeps only two databases.
-        run.restart(id, |cluster| {
-            drop(fs::remove_dir_all(cluster.data_dir(id).join("quarantine")))
-        });
-        run.wait_until_repaired();
-        run.end_phase("restart");
     }
     run.finish();
+}
+
+/// Returns the databases of the nodes in a random order.
+fn shuffled_databases(cluster: &Cluster, rng: &mut Rng) -> [PathBuf; 3] {
+    let (first, step) = (rng.below(3) as usize, 1 + rng.below(2) as usize);
+    [0, 1, 2].map(|place| cluster.data_dir(1 + (first + place * step) % 3).join("database"))
+}
+
+#[test]
+fn flips_anywhere_on_two_running_nodes_are_repaired() {
+    serve_if_node();
+    repair_flips(|cluster, _, rng| {
+        let counts = [1 + rng.below(4), 1 + rng.below(400)];
+        let databases = shuffled_databases(cluster, rng);
+        let flips =
+            databases.iter().zip(counts).flat_map(|(it, count)| (0..count).map(move |_| it));
+        flips.filter_map(|database| flip_any_bit(database, rng)).collect()
+    });
+}
+
+#[test]
+fn flips_on_all_running_nodes_are_repaired_if_each_range_keeps_a_replica() {
+    serve_if_node();
+    repair_flips(|cluster, bulk, rng| {
+        let mut flipped = Vec::new();
+        for range in &cluster.status().ranges {
+            let damaged = 1 + rng.below(2) as usize;
+            for database in &shuffled_databases(cluster, rng)[..damaged] {
+                flipped.extend(flip_values(database, (bulk, range), 1 + rng.below(40), rng));
+            }
+        }
+        flipped
+    });
 }
