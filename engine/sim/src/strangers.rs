@@ -76,6 +76,10 @@ pub enum StrangerPlant {
     AuthenticatedNotStored,
     /// The host does not report that it has stored those peers.
     AuthenticatedNotReported,
+    /// An emptied founder follows an unlisted caller that has not used TLS.
+    IntroductionInPlaintext,
+    /// An emptied founder joins an unlisted member with its initial replicas.
+    InitialReplicasKept,
 }
 
 impl StrangerPlant {

@@ -98,6 +98,7 @@ impl Host {
             let versions = self.versions.as_ref().map_or(&unknown, KnownVersions::table);
             match self.handshakes.received(id, now, own, peers, versions, &mut self.sockets) {
                 HandshakeEvent::None => {}
+                HandshakeEvent::Inquiry => self.add_introduced_members(),
                 HandshakeEvent::Refused => self.metrics.peers_refused.add(1),
                 HandshakeEvent::Busy(notice) => self.receive_busy_notice(&notice),
                 HandshakeEvent::Ours(hello) => {

@@ -89,6 +89,13 @@ impl Host {
         self.take_nodes(&nodes);
     }
 
+    /// Adds the members that have introduced themselves. Only shard 0 accepts their inquiries.
+    pub(super) fn add_introduced_members(&mut self) {
+        for (id, peer_addr) in self.peers.cluster().introduced_members() {
+            self.shard.introduce_node(NodeSpec { id, peer_addr, client_addr: None });
+        }
+    }
+
     /// Updates the peer connections to match `nodes`.
     pub(super) fn take_nodes(&mut self, nodes: &[NodeSpec]) {
         // Report lost messages first: the record of them is dropped with the connection.

@@ -77,25 +77,29 @@ pub(crate) fn is_founding(config: &EngineConfig, stored: IdentityState, survey: 
     stored.is_new() && !config.join && (state.uuid().is_none() || !state.joins())
 }
 
-/// Fails if a new node would commit entries by itself, and a member of its former cluster calls at
-/// `listen`.
-pub(crate) fn check_not_grown(
+/// Returns whether a new founder must join instead, because an unlisted member of its former
+/// cluster calls at `listen`. Fails if it cannot join that, and would commit entries by itself.
+pub(crate) fn has_grown(
     config: &EngineConfig,
     (stored, survey): (IdentityState, &Survey),
     listen: SocketAddr,
     tls: Option<&Tls>,
-) -> Result<(), StartError> {
+) -> Result<bool, StartError> {
     let state = plan_start(config, stored, survey);
-    if state.is_new() || state.uuid().is_some() {
-        return Ok(());
+    let commits_alone = !state.is_new();
+    // Any other founder is safe without listening, but a later call would cost it a restart.
+    let may_be_replaced = state.groups().is_some() && tls.is_some() && survey.is_unanswered();
+    if state.uuid().is_some() || !(commits_alone || may_be_replaced) {
+        return Ok(false);
     }
     let caller = await_member((config.cluster_id, config.node), listen, tls);
-    match caller.filter(|caller| config.nodes.iter().all(|node| node.id != *caller)) {
-        Some(_) => Err(StartError::Config(
+    match caller.filter(|caller| config.nodes.iter().all(|node| node.id != caller.node)) {
+        Some(caller) if caller.is_introduced && !stored.is_restored() => Ok(true),
+        Some(_) if commits_alone => Err(StartError::Config(
             "the data directory is new, but a running cluster remembers this node; list that \
              cluster's nodes and set `join`, or stop them to found a new cluster",
         )),
-        None => Ok(()),
+        _ => Ok(false),
     }
 }
 

@@ -331,16 +331,19 @@ impl EngineBuilder {
             auto_join.find_unlisted(&mut config, &mut survey);
         }
         let own_addr = cluster::own_addr(&config);
-        if stored.is_new() && peer_listener.is_none() {
-            let listen = listen.map_or(own_addr, |(peer, _)| peer);
-            cluster::check_not_grown(&config, (stored, &survey), listen, tls.as_ref())?;
-        }
+        let peer_addr = listen.map_or(own_addr, |(peer, _)| peer);
+        let has_grown = stored.is_new()
+            && peer_listener.is_none()
+            && cluster::has_grown(&config, (stored, &survey), peer_addr, tls.as_ref())?;
         // Bind first, so that a port conflict leaves the data directory untouched.
         let listeners = Listeners::bind(&config, listen, protocol, listeners, peer_listener)?;
         let _lock = identity::StartLock::acquire(&config.data);
         identity::check_not_lost(&config.data)?;
         let stored = cluster::load(&config)?;
-        let state = cluster::plan_start(&config, stored, &survey);
+        let state = match has_grown && stored.is_new() {
+            true => stored.without_groups(),
+            false => cluster::plan_start(&config, stored, &survey),
+        };
         if stored.groups() != state.groups() {
             identity::reset(&config.data)?;
         }

@@ -36,6 +36,7 @@ pub(super) fn open(
         .has_initial_replicas(has_replicas)
         .checks_addresses(true)
         .has_peer_port(cluster::own_addr(config).port() != 0)
+        .peer_addr(cluster::own_addr(config))
         .is_listening(listeners.peer_addr().is_some());
     let settings = settings.with_tls(tls, &config.data).map_err(failed)?;
     Ok(ClusterIdentity::new(settings, state, repair.history()))
@@ -99,8 +100,8 @@ pub(super) fn publish(state: &IdentityState, view: &NodeView) {
     state.uuid().into_iter().for_each(|uuid| view.set_cluster_uuid(uuid));
     if state.needs_restart() {
         tracing::error!(
-            "the cluster is running, and was founded with other groups than this node has created \
-             from its configuration. They have no data. Restart the node; it then joins the cluster"
+            "the cluster is running, and has other groups than this node has created from its \
+             configuration. They have no data. Restart the node; it then joins the cluster"
         );
         view.shards()[0].failed.set(1);
     }

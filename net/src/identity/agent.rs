@@ -183,7 +183,9 @@ impl Worker {
                     .is_ok()
             };
             // Of several addresses, some may be stale and belong to another cluster.
-            identity.poll_ended(peer, ask_all(&addresses(peer), &ask));
+            let mut addrs = addresses(peer);
+            addrs.extend(identity.introduced_addr(peer));
+            identity.poll_ended(peer, ask_all(&addrs, &ask));
         };
         if let Err(error) = thread::Builder::new().name("identity-poll".into()).spawn(poll) {
             tracing::warn!(%peer, %error, "failed to start a thread to poll a peer");

@@ -1,5 +1,7 @@
 //! The record with which a node shows a peer which cluster it belongs to.
 
+use std::net::{Ipv6Addr, SocketAddr};
+
 use bytes::{Buf, BufMut, BytesMut};
 use raft_core::NodeId;
 
@@ -27,6 +29,7 @@ const HAS_NOT_MOVED: u64 = 1 << 6;
 const LACKS_PEER_PORT: u64 = 1 << 7;
 const RESTORED: u64 = 1 << 8;
 const AUTHENTICATES: u64 = 1 << 9;
+const HAS_PEER_ADDR: u64 = 1 << 10;
 
 /// The sender's answer to the receiver's credentials.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,6 +72,8 @@ pub(super) struct Credentials {
     /// The last log index of the backup that the sender, or its cluster, was restored from.
     pub(super) restored_at: Option<u64>,
     pub(super) vote: Vote,
+    /// The address at which the sender's configuration says that it can be dialed.
+    pub(super) peer_addr: Option<SocketAddr>,
 }
 
 impl Credentials {
@@ -101,7 +106,8 @@ impl Credentials {
             | flag(!self.may_have_moved, HAS_NOT_MOVED)
             | flag(self.lacks_peer_port, LACKS_PEER_PORT)
             | flag(self.authenticates, AUTHENTICATES)
-            | flag(self.restored_at.is_some(), RESTORED);
+            | flag(self.restored_at.is_some(), RESTORED)
+            | flag(self.peer_addr.is_some(), HAS_PEER_ADDR);
         let words = [
             [self.node.0, self.incarnation, flags, self.seen],
             [self.status as u64, self.verdict as u64, self.members, self.key_groups.into()],
@@ -113,6 +119,7 @@ impl Credentials {
         // The length of a retired list; see `decode`.
         body.put_u64_le(0);
         self.restored_at.into_iter().for_each(|index| body.put_u64_le(index));
+        self.peer_addr.into_iter().flat_map(addr_words).for_each(|word| body.put_u64_le(word));
         body.resize(body.len().max(body_bytes_min), 0);
         out.put_slice(&MAGIC);
         out.put_u32_le(body.len() as u32);
@@ -172,6 +179,10 @@ impl Credentials {
             word().and(word())?;
         }
         let restored_at = if is_set(RESTORED) { Some(word()?) } else { None };
+        let peer_addr = match is_set(HAS_PEER_ADDR) {
+            true => Some(addr_of_words([word()?, word()?, word()?])?),
+            false => None,
+        };
         Some(Self {
             node,
             incarnation,
@@ -189,8 +200,23 @@ impl Credentials {
             groups,
             restored_at,
             vote,
+            peer_addr,
         })
     }
+}
+
+/// Returns the low and the high word of the address in IPv6 form, and the port.
+fn addr_words(addr: SocketAddr) -> [u64; 3] {
+    let ip = match addr {
+        SocketAddr::V4(addr) => addr.ip().to_ipv6_mapped().to_bits(),
+        SocketAddr::V6(addr) => addr.ip().to_bits(),
+    };
+    [ip as u64, (ip >> 64) as u64, addr.port().into()]
+}
+
+fn addr_of_words([low, high, port]: [u64; 3]) -> Option<SocketAddr> {
+    let ip = Ipv6Addr::from_bits(u128::from(low) | u128::from(high) << 64);
+    Some(SocketAddr::new(ip.to_canonical(), u16::try_from(port).ok()?))
 }
 
 #[cfg(test)]
@@ -219,6 +245,7 @@ mod tests {
             groups: Some(9),
             restored_at: None,
             vote: Vote { promised, accepted, is_decided: false },
+            peer_addr: None,
         };
         let mut bytes = Vec::new();
         credentials.encode_padded(0, &mut bytes);
@@ -242,6 +269,12 @@ mod tests {
         let with_list = [&words[..16], &[1, 2, 30, 77]].concat();
         let body = Vec::from_iter(with_list.into_iter().flat_map(u64::to_le_bytes));
         assert_eq!(Credentials::decode(&body).as_ref(), Some(&credentials));
+        assert_eq!(take(&bytes), Ok(Some(credentials.clone())));
+        let credentials = Credentials { peer_addr: "10.0.0.4:7100".parse().ok(), ..credentials };
+        bytes.clear();
+        credentials.encode_padded(0, &mut bytes);
+        let words = [&[1, 10, 2031][..], &words[3..], &[0xffff_0a00_0004, 0, 7100]].concat();
+        assert_eq!(bytes[16..], Vec::from_iter(words.into_iter().flat_map(u64::to_le_bytes)));
         assert_eq!(take(&bytes), Ok(Some(credentials)));
         for bit in 0..8 * bytes.len() {
             let mut corrupt = bytes.clone();

@@ -30,6 +30,7 @@ mod survey;
 mod unlisted;
 mod verifier;
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -43,9 +44,9 @@ pub use self::floor::{BASE_FEATURES, ENGINE_FEATURES};
 pub use self::handshake::{Acceptor, Dialer, Inquiry};
 pub use self::state::{IDENTITY_FILE, IdentityState, groups_digest};
 pub use self::survey::Survey;
-pub use self::unlisted::await_member;
+pub use self::unlisted::{CallingMember, await_member};
 use self::verifier::Verifier;
-pub use self::verifier::{PlaintextPlant, Settings};
+pub use self::verifier::{IdentityPlant, Settings};
 
 /// The feature bit for exchanging credentials, on connections and in inquiries.
 pub const FEATURE_IDENTITY: u32 = 1 << 7;
@@ -174,6 +175,19 @@ impl ClusterIdentity {
     #[must_use]
     pub fn take_polls(&self, now: Duration) -> Vec<NodeId> {
         self.lock().take_polls(now)
+    }
+
+    /// Returns where to poll a node that the host does not list, if that has introduced itself.
+    #[must_use]
+    pub fn introduced_addr(&self, node: NodeId) -> Option<SocketAddr> {
+        self.lock().introduced_addr(node)
+    }
+
+    /// Returns verified members that the host does not list, with their addresses. It should
+    /// connect to them unless it knows of their removal. An inquiry may change the result.
+    #[must_use]
+    pub fn introduced_members(&self) -> Vec<(NodeId, SocketAddr)> {
+        self.lock().introduced_members()
     }
 
     /// Reports the end of a poll, and whether the node has replied.

@@ -123,7 +123,7 @@ impl IdentityState {
     /// Returns the state of a node that joins, once the host has discarded its groups.
     #[must_use]
     pub fn without_groups(self) -> Self {
-        Self { groups: None, ..self }
+        Self { joins: true, groups: None, ..self }
     }
 
     /// Returns the state of a node that can commit entries without its peers.

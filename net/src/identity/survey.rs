@@ -83,6 +83,12 @@ impl Survey {
         if is_running { members } else { Vec::new() }
     }
 
+    /// Returns whether no listed node has answered.
+    #[must_use]
+    pub fn is_unanswered(&self) -> bool {
+        self.replies.is_empty()
+    }
+
     /// Returns the cluster UUID that `peer` has reported, if any.
     #[must_use]
     pub fn uuid_of(&self, peer: NodeId) -> Option<u128> {

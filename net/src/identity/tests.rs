@@ -2,6 +2,7 @@
 
 mod addresses;
 mod floor;
+mod introductions;
 mod plaintext;
 mod restores;
 

@@ -16,11 +16,21 @@ use super::verifier::UNLISTED_WAIT;
 use crate::blocking::BlockingStream;
 use crate::inquiry::receive;
 use crate::session::read_hello;
-use crate::tls::{PlaintextPolicy, Secure, Tls};
+use crate::tls::{Channel, PlaintextPolicy, Secure, Tls};
 
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(10);
 /// The time for the exchange with one caller.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A node of a running cluster that has called, and remembers this node.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct CallingMember {
+    /// Its ID.
+    pub node: NodeId,
+    /// It has used TLS and named its address, so this node can join it without listing it.
+    pub is_introduced: bool,
+}
 
 /// Listens at `addr` for a fraction of a second, and returns a node of a running cluster that has
 /// called and remembers `node`. Call it before a new node can commit entries without its peers.
@@ -31,7 +41,7 @@ pub fn await_member(
     (cluster_id, node): (u128, NodeId),
     addr: SocketAddr,
     tls: Option<&Tls>,
-) -> Option<NodeId> {
+) -> Option<CallingMember> {
     let listener = TcpListener::bind(addr).ok().filter(|_| addr.port() != 0)?;
     listener.set_nonblocking(true).ok()?;
     let until = Instant::now() + UNLISTED_WAIT;
@@ -41,7 +51,11 @@ pub fn await_member(
             continue;
         };
         match exchange((cluster_id, node), socket, tls) {
-            Ok(theirs) if theirs.remembers() => return Some(theirs.node),
+            Ok(theirs) if theirs.remembers() => {
+                let is_proven = theirs.channel == Channel::Authenticated;
+                let is_introduced = is_proven && theirs.peer_addr.is_some();
+                return Some(CallingMember { node: theirs.node, is_introduced });
+            }
             Ok(_) => {}
             Err(error) => tracing::debug!(%from, %error, "early peer handshake failed"),
         }
@@ -55,7 +69,7 @@ fn exchange(
     socket: TcpStream,
     tls: Option<&Tls>,
 ) -> io::Result<Credentials> {
-    // The members may be about to get the secret. A caller can only keep this node from starting.
+    // The members may be about to get the secret. A caller can only keep this node from founding.
     let mut first = [0];
     socket.set_read_timeout(Some(EXCHANGE_TIMEOUT))?;
     socket.peek(&mut first)?;
@@ -63,6 +77,7 @@ fn exchange(
         first == [Secure::FIRST_BYTE] || tls.plaintext_policy() == PlaintextPolicy::Never
     };
     let secure = tls.filter(needs_tls).map(Tls::accept).transpose().map_err(io::Error::other)?;
+    let channel = Channel::of(secure.as_ref());
     let mut stream = BlockingStream::new(socket, secure, EXCHANGE_TIMEOUT)?;
     let (until, mut input) = (Instant::now() + EXCHANGE_TIMEOUT, BytesMut::new());
     let mut has_hello = false;
@@ -70,7 +85,7 @@ fn exchange(
         receive(&mut stream, &mut input)?;
         if has_hello {
             if let Some(theirs) = Credentials::take(&mut input).map_err(io::Error::other)? {
-                return Ok(theirs);
+                return Ok(Credentials { channel, ..theirs });
             }
         } else if let Some(hello) = read_hello(&mut input).map_err(io::Error::other)? {
             if hello.cluster_id != cluster_id || hello.features & FEATURE_IDENTITY == 0 {

@@ -13,6 +13,7 @@ mod operations;
 mod outboxes;
 mod placement;
 mod processes;
+mod rejoining;
 #[path = "../fixtures/relays.rs"]
 mod relays;
 mod releases;

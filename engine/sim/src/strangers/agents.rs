@@ -151,6 +151,8 @@ impl Cluster {
                 run.files.cluster = Some(state.encode());
                 let settings = Settings::new(hello, strangers.rng.next().into(), nodes.clone())
                     .needs_all_founders(run.is_automatic)
+                    // The simulated network needs only the node's ID.
+                    .peer_addr(([127, 0, 0, 1], 1).into())
                     .checks_addresses(strangers.plant != Some(StrangerPlant::AddressNotChecked))
                     // An upgraded cluster makes a founder restart and join unless it has met it.
                     .has_initial_replicas(!strangers.began_earlier);

@@ -1,17 +1,20 @@
 //! The founders of a cluster that has grown start on empty directories, with their first
 //! configuration. It does not list the other nodes, which keep running.
 //!
-//! The founders run the real agent. They cannot commit anything until they have a UUID.
+//! The founders run the real agent. They cannot commit anything until they have a UUID. With a
+//! secret they find the cluster, and must then restart without their initial replicas.
 
 use net::Hello;
-use net::identity::{ClusterIdentity, IdentityState, Settings};
+use net::identity::{ClusterIdentity, IdentityPlant, IdentityState, Settings};
 use raft_core::NodeId;
 
+use super::StrangerPlant;
 use super::agents::{GROUPS, Process};
 use super::foreign::foreign_history;
 use super::secrets::with_secrets;
 use crate::NANOS_PER_MS;
 use crate::cluster::Cluster;
+use crate::links::Secrets;
 use crate::queue::Event;
 
 /// The first nodes are the founders.
@@ -87,11 +90,26 @@ impl Cluster {
             if let Some(state) = identity.advance(now) {
                 identity.stored(state, now);
                 self.check_not_founded("an emptied founder", state);
+                self.check_rejoining(process, state);
             }
             for peer in identity.take_polls(now) {
-                let target = founders.iter().find(|founder| founder.hello.node == peer);
+                let founder = founders.iter().find(|founder| founder.hello.node == peer).cloned();
+                let (from, to) = (process.hello.node.0 as usize - 1, peer.0 as usize - 1);
+                let is_found =
+                    identity.introduced_addr(peer).is_some() && self.network.connects(from, to);
+                let target = founder.or_else(|| self.member_process(to).filter(|_| is_found));
                 identity.poll_ended(peer, target.and_then(|it| it.answer_poll(process)).is_some());
             }
+        }
+    }
+
+    fn check_rejoining(&mut self, founder: &Process, state: IdentityState) {
+        if state.joins() && founder.secrets == Secrets::NONE {
+            self.fail(
+                "Strangers Are Refused: an emptied founder has joined without TLS".to_owned(),
+            );
+        } else if state.joins() && !state.needs_restart() {
+            self.fail("No Second Cluster: emptied founders have kept their replicas".to_owned());
         }
     }
 
@@ -105,11 +123,19 @@ impl Cluster {
         if ids.iter().any(|founder| strangers.members[witness].is_connected(*founder)) {
             return;
         }
+        let plant = match strangers.plant {
+            Some(StrangerPlant::IntroductionInPlaintext) => {
+                Some(IdentityPlant::IntroductionNotProven)
+            }
+            Some(StrangerPlant::InitialReplicasKept) => Some(IdentityPlant::InitialReplicasKept),
+            _ => None,
+        };
         let start = |node: &NodeId| {
             let hello = Hello { node: *node, incarnation: self.now + 4, ..witness_hello };
             let history = foreign_history(hello.incarnation, &[], self.now, &mut strangers.rng);
             let settings = Settings::new(hello, strangers.rng.next().into(), ids.clone());
-            let settings = with_secrets(settings, secrets);
+            let settings =
+                with_secrets(settings.has_initial_replicas(true), secrets).with_plant(plant);
             let state = IdentityState::empty(GROUPS);
             let identity = ClusterIdentity::new(settings.checks_addresses(true), state, history);
             identity.set_members(ids.clone());

@@ -1,7 +1,7 @@
 //! A cluster gets a secret and then rotates it, each by rolling restarts. Meanwhile an operator
 //! sometimes starts a node without it, or with a wrong one.
 
-use net::identity::{AuthenticatedPeers, ClusterIdentity, PlaintextPlant, Settings};
+use net::identity::{AuthenticatedPeers, ClusterIdentity, IdentityPlant, Settings};
 use net::{Channel, PlaintextPolicy};
 use raft_core::NodeId;
 
@@ -70,10 +70,10 @@ impl IdentityFiles {
         let stored =
             self.authenticated.as_ref().map(|it| AuthenticatedPeers::decode(it.as_bytes()));
         settings.authenticates(POLICY, stored.unwrap_or_default()).with_plant(match plant {
-            Some(StrangerPlant::PlaintextWithoutMemory) => Some(PlaintextPlant::MemoryNotChecked),
-            Some(StrangerPlant::PlaintextFromElsewhere) => Some(PlaintextPlant::AddressNotChecked),
-            Some(StrangerPlant::PlaintextDespiteSecret) => Some(PlaintextPlant::SecretIgnored),
-            Some(StrangerPlant::PlaintextAfterSecret) => Some(PlaintextPlant::RecordIgnored),
+            Some(StrangerPlant::PlaintextWithoutMemory) => Some(IdentityPlant::MemoryNotChecked),
+            Some(StrangerPlant::PlaintextFromElsewhere) => Some(IdentityPlant::AddressNotChecked),
+            Some(StrangerPlant::PlaintextDespiteSecret) => Some(IdentityPlant::SecretIgnored),
+            Some(StrangerPlant::PlaintextAfterSecret) => Some(IdentityPlant::RecordIgnored),
             _ => None,
         })
     }

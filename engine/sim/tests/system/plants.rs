@@ -315,6 +315,8 @@ fn bugs_in_the_cluster_identity_are_found() {
         (StrangerPlant::PlaintextAfterSecret, "No Way Back"),
         (StrangerPlant::AuthenticatedNotStored, "No Way Back"),
         (StrangerPlant::AuthenticatedNotReported, "Rollout Ends"),
+        (StrangerPlant::IntroductionInPlaintext, "Strangers Are Refused"),
+        (StrangerPlant::InitialReplicasKept, "No Second Cluster"),
     ] {
         let mut scenario = Scenario::default();
         scenario.stranger_plant = Some(plant);

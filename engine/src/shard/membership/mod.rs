@@ -201,6 +201,16 @@ impl<S: Storage> Shard<S> {
         self.membership.nodes.specs(self.ctx.node)
     }
 
+    /// Adds a member to the node table as if it were configured, unless the table has a record of
+    /// it. The cluster's own record replaces that once they connect.
+    pub(crate) fn introduce_node(&mut self, spec: NodeSpec) {
+        if self.membership.nodes.get(spec.id).is_none() {
+            tracing::info!(node = %spec.id, addr = %spec.peer_addr, "unlisted member found");
+            self.membership.nodes.merge(NodeRecord { spec, version: 0, removed: false });
+            self.membership.nodes_changed = true;
+        }
+    }
+
     /// Whether the node table has changed since the last call.
     pub(crate) fn take_nodes_changed(&mut self) -> bool {
         std::mem::take(&mut self.membership.nodes_changed)

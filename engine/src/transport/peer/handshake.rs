@@ -39,8 +39,10 @@ pub(crate) struct Handshakes {
 
 /// The result of processing handshake input.
 pub(crate) enum HandshakeEvent {
-    /// The hello is incomplete or an inquiry, or the connection is moving to another shard.
+    /// The hello is incomplete, or the connection is moving to another shard.
     None,
+    /// An inquiry has been answered.
+    Inquiry,
     /// The connection was rejected and is being closed.
     Refused,
     /// The hello is a busy notice from this cluster.
@@ -191,7 +193,7 @@ impl Handshakes {
             // The sender repeats a request that finds the queue full.
             let _ = requests.try_send(hello);
         }
-        if hello.is_busy_notice() { HandshakeEvent::Busy(hello) } else { HandshakeEvent::None }
+        if hello.is_busy_notice() { HandshakeEvent::Busy(hello) } else { HandshakeEvent::Inquiry }
     }
 
     /// Returns the target shard and hello of a connection that was released from the ring.

@@ -189,7 +189,8 @@ impl Verifier {
         // An upgraded cluster does not know its initial groups, so it trusts a former member's.
         let has_same_groups =
             founding.groups.map_or(is_remembered, |it| Some(it) == self.state.groups);
-        if self.state.is_new && self.has_replicas() && !(has_same_groups && has_same_count) {
+        let keeps_replicas = has_same_groups && has_same_count && !self.could_fork(member);
+        if self.state.is_new && self.has_replicas() && !keeps_replicas {
             self.without_founding()
         } else if self.state.is_new && !has_same_count {
             // The handshake reports the mismatch, and a restart can still correct the count.

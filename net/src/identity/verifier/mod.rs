@@ -2,11 +2,13 @@
 
 mod addresses;
 mod founding;
+mod introductions;
 mod plaintext;
 mod plant;
 mod polls;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +18,7 @@ use self::addresses::{Callers, OwnAddress};
 use self::founding::Timers;
 pub(super) use self::founding::{UNLISTED_WAIT, find_cluster};
 use self::plaintext::Authentication;
-pub use self::plant::PlaintextPlant;
+pub use self::plant::IdentityPlant;
 use super::agreement::Vote;
 use super::authenticated::AuthenticatedPeers;
 use super::credentials::{Credentials, Verdict};
@@ -42,7 +44,8 @@ pub struct Settings {
     checks_addresses: bool,
     has_peer_port: bool,
     is_listening: bool,
-    plant: Option<PlaintextPlant>,
+    peer_addr: Option<SocketAddr>,
+    plant: Option<IdentityPlant>,
     authentication: Option<Authentication>,
 }
 
@@ -62,6 +65,7 @@ impl Settings {
             checks_addresses: false,
             has_peer_port: true,
             is_listening: true,
+            peer_addr: None,
             plant: None,
             authentication: None,
         }
@@ -107,6 +111,15 @@ impl Settings {
         Self { has_peer_port, ..self }
     }
 
+    /// Sets the address with which the node introduces itself to a member that has lost its disk.
+    /// A wildcard is ignored. The host must then use
+    /// [`introduced_members`](super::ClusterIdentity::introduced_members).
+    #[must_use]
+    pub fn peer_addr(self, addr: SocketAddr) -> Self {
+        let can_be_dialed = addr.port() != 0 && !addr.ip().is_unspecified();
+        Self { peer_addr: can_be_dialed.then_some(addr), ..self }
+    }
+
     /// Declares that the node has a cluster secret or a certificate. `stored` is its durable record
     /// of peers; keep it current with [`unstored_peers`](super::ClusterIdentity::unstored_peers).
     #[must_use]
@@ -148,6 +161,8 @@ struct Peer {
     disputed: Option<u64>,
     /// A run that is past its first start has called, and has met this node before.
     remembers: bool,
+    /// The address with which the node has last introduced itself.
+    introduced_at: Option<SocketAddr>,
     is_connected: bool,
     /// The run that was last verified while none was connected. It may open further connections.
     admitted: u64,
@@ -268,6 +283,7 @@ impl Verifier {
             key_groups: self.settings.own.key_groups,
             groups: self.state.groups,
             vote: if hides_vote { Vote::default() } else { self.state.vote },
+            peer_addr: self.settings.peer_addr,
         }
     }
 
@@ -288,8 +304,10 @@ impl Verifier {
         }
         let run = (theirs.node, theirs.incarnation);
         let (own_uuid, status) = (self.state.uuid(), self.status_of(theirs.seen));
+        let introduced_at = self.introduction(theirs);
         let peer = self.peer(theirs.node);
         peer.remembers |= theirs.remembers();
+        peer.introduced_at = introduced_at.or(peer.introduced_at);
         match direction {
             Direction::Inbound => peer.callers.add(theirs.incarnation),
             Direction::Outbound => {

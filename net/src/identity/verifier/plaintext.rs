@@ -14,7 +14,7 @@
 
 use raft_core::NodeId;
 
-use super::{Direction, PlaintextPlant, Verifier};
+use super::{Direction, IdentityPlant, Verifier};
 use crate::identity::RunStatus;
 use crate::identity::authenticated::AuthenticatedPeers;
 use crate::identity::credentials::Credentials;
@@ -49,7 +49,7 @@ impl Verifier {
             PlaintextPolicy::UntilAuthenticated => {
                 (self.members.contains(&node) || it.learners.contains(&node))
                     && self.history.seen(node) > 0
-                    && (!it.seen.contains(node) || self.has_plant(PlaintextPlant::RecordIgnored))
+                    && (!it.seen.contains(node) || self.has_plant(IdentityPlant::RecordIgnored))
             }
             PlaintextPolicy::Anyone => true,
         })
@@ -91,13 +91,13 @@ impl Verifier {
     pub(super) fn check_channel(&self, theirs: &Credentials) -> Result<(), HandshakeError> {
         if !self.distrusts(theirs.channel) {
             Ok(())
-        } else if theirs.authenticates && !self.has_plant(PlaintextPlant::SecretIgnored) {
+        } else if theirs.authenticates && !self.has_plant(IdentityPlant::SecretIgnored) {
             // The dialer has tried TLS while the other node was down, and will try it again.
             Err(HandshakeError::Pending)
         } else if !self.admits_plaintext(theirs.node) {
             Err(HandshakeError::Unauthenticated)
         } else if self.status_of(theirs.seen) != RunStatus::Listed
-            && !self.has_plant(PlaintextPlant::MemoryNotChecked)
+            && !self.has_plant(IdentityPlant::MemoryNotChecked)
         {
             Err(HandshakeError::UnprovenPlaintext)
         } else {
@@ -110,7 +110,7 @@ impl Verifier {
     fn is_in_place(&self, theirs: &Credentials) -> bool {
         let answer = self.peers.get(&theirs.node).and_then(|peer| peer.answer.as_ref());
         answer.is_some_and(|answer| answer.incarnation == theirs.incarnation)
-            || self.has_plant(PlaintextPlant::AddressNotChecked)
+            || self.has_plant(IdentityPlant::AddressNotChecked)
     }
 
     /// Polls a caller in plaintext, to find it at its address or to see it with the secret.
