@@ -167,7 +167,7 @@ impl ClusterIdentity {
 
     /// Returns the other members for which [`Self::admits_plaintext`] holds.
     #[must_use]
-    pub fn plaintext_members(&self) -> Vec<NodeId> {
+    pub(crate) fn plaintext_members(&self) -> Vec<NodeId> {
         self.lock().plaintext_members()
     }
 

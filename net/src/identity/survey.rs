@@ -6,7 +6,7 @@ use raft_core::NodeId;
 
 use super::handshake::{Inquiry, Reply};
 use super::state::IdentityState;
-use super::verifier::find_cluster;
+use super::verifier::{find_cluster, lacks_founder};
 use crate::inquiry::{ask_all, converse};
 use crate::tls::Tls;
 use crate::versions::NodeVersions;
@@ -122,6 +122,7 @@ impl Survey {
         let is_certain = has_same_count && 2 * members.len() > self.listed;
         // The members may have lost their own records, but have learned of this node from others.
         let is_remembered = !self.unlisted.is_empty()
+            || lacks_founder(credentials())
             || credentials().any(|theirs| theirs.seen > 0)
             || members.iter().any(|reply| reply.versions.incarnation(self.node) > 0);
         let decided = credentials().find_map(|theirs| Some((theirs, theirs.vote.decision()?)));

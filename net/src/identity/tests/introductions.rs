@@ -56,3 +56,14 @@ fn a_founder_does_not_join_an_unlisted_member_with_its_replicas() {
         assert_eq!(founders.map(|founder| founder.uuid()), [None; 2]);
     }
 }
+
+#[test]
+fn nor_does_it_join_a_founder_that_has_rejoined_without_them() {
+    let rejoined = emptied(1, IdentityState::empty(GROUPS).without_groups(), true);
+    run_with(&[&rejoined], &later_node(10, true));
+    assert!(rejoined.uuid().is_some());
+    let second = emptied(2, IdentityState::empty(GROUPS), true);
+    let both = [&rejoined, &second];
+    run(&[(&both, &both)], 4..8);
+    assert!(second.identity.state().needs_restart());
+}

@@ -98,7 +98,7 @@ impl Verifier {
         self.peers.values().filter_map(|peer| peer.verified.as_ref())
     }
 
-    fn answers(&self) -> impl Iterator<Item = &Credentials> {
+    pub(super) fn answers(&self) -> impl Iterator<Item = &Credentials> {
         self.peers.values().filter_map(|peer| peer.answer.as_ref())
     }
 

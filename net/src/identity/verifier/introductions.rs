@@ -37,7 +37,10 @@ impl Verifier {
     /// Whether this node must not keep its initial replicas in the cluster of `member`. With other
     /// empty founders, which may start later, they could form a quorum that no member contradicts.
     pub(super) fn could_fork(&self, member: &Credentials) -> bool {
-        self.peers.get(&member.node).is_some_and(|peer| peer.introduced_at.is_some())
+        let is_introduced =
+            self.peers.get(&member.node).is_some_and(|it| it.introduced_at.is_some());
+        let known = self.verified().chain(self.answers());
+        (is_introduced || lacks_founder(known.filter(|it| it.uuid() == member.uuid())))
             && !self.has_plant(IdentityPlant::InitialReplicasKept)
     }
 
@@ -47,4 +50,13 @@ impl Verifier {
             self.verified().filter(|it| self.state.joins && it.uuid() == self.state.uuid());
         members.filter_map(|theirs| Some((theirs.node, self.introduction(theirs)?))).collect()
     }
+}
+
+/// Whether none of these members has kept its initial replicas. They may all be founders that have
+/// lost their disks, and so cannot tell a founder that starts late from one that has lost its own.
+pub(in crate::identity) fn lacks_founder<'a>(
+    mut members: impl Iterator<Item = &'a Credentials>,
+) -> bool {
+    members
+        .all(|it| it.groups.is_none() && it.vote.decision().is_some_and(|it| it.groups.is_some()))
 }

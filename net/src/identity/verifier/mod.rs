@@ -17,6 +17,7 @@ use raft_core::NodeId;
 use self::addresses::{Callers, OwnAddress};
 use self::founding::Timers;
 pub(super) use self::founding::{UNLISTED_WAIT, find_cluster};
+pub(super) use self::introductions::lacks_founder;
 use self::plaintext::Authentication;
 pub use self::plant::IdentityPlant;
 use super::agreement::Vote;
