@@ -343,7 +343,9 @@ impl Wal {
             }
         }
         let mut log = self.shared.log.borrow_mut();
-        self.lends_spare &= !log.writer().is_starved();
+        // A failure to create the spare must be known before entries would need the reserve.
+        self.lends_spare =
+            self.lends_spare && log.writer().has_room_in_active_segment(shrink::LEND_MARGIN_BYTES);
         let is_lean = self.lends_spare || log.stats().segments < self.lean_until;
         // One spare is the reserve for freeing space on a full disk, one is for the next switch,
         // and one is in preparation.

@@ -112,6 +112,11 @@ impl Writer {
         self.current.as_ref().map_or(0, |c| c.bytes.saturating_sub(c.end + reserved))
     }
 
+    /// Returns whether `bytes` fit into the segment in use, after all pending batches.
+    pub(crate) fn has_room_in_active_segment(&self, bytes: u64) -> bool {
+        !self.starved && self.rest() >= self.pending_bytes() as u64 + bytes
+    }
+
     /// Returns whether an append of `bytes` fits after all pending batches and still leaves one
     /// spare: the reserve for purging on a full disk.
     #[must_use]

@@ -80,6 +80,28 @@ fn a_full_disk_refuses_and_resumes_with_blocking_io() {
 }
 
 #[test]
+fn a_lean_wal_lends_a_spare_on_a_full_disk_until_it_needs_it() {
+    let dir = temp_dir();
+    let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 64 << 20) else { return };
+    let (ballast, wal_dir) = (disk.path().join("ballast"), disk.path().join("wal"));
+    let settings = WalConfig { segment_bytes: 4 << 20, ..config(&wal_dir) };
+    let (mut log, _) = Driver::open(settings).unwrap();
+    log.wal_mut().set_space_low(true);
+    let mut next = append_when_accepted(&mut log, 1);
+    log.turn_until(|log| log.wal().stats().spares == 2);
+    std::fs::write(&ballast, vec![1; 64 << 20]).unwrap_err();
+
+    log.wal_mut().lend_spare();
+    log.turn_until(|_| std::fs::write(disk.path().join("checkpoint"), vec![1; 3 << 20]).is_ok());
+    assert_eq!(log.wal().stats().spares, 1);
+    std::fs::remove_file(&ballast).unwrap();
+    while next < 200 {
+        next = append_when_accepted(&mut log, next);
+    }
+    log.turn_until(|log| log.wal().stats().spares == 2);
+}
+
+#[test]
 fn the_sync_probe_reports_a_full_disk_and_leaves_no_files() {
     let dir = temp_dir();
     let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 64 << 20) else { return };

@@ -1,15 +1,15 @@
 //! Deleted data frees its space, and deletions work at any size.
 
 use std::fs::{self, File};
-use std::io::Write;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use ranges::kv::{Command, Get, KeyValue};
 use ranges::storage::{DiskStorage, Storage};
 use ranges::{Admin, Config, Failure, KeyRange, Node, RequestId, Rows, Service, TestCluster};
+use rustix::fs::{FallocateFlags, fallocate};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use test_support::disks::{Disk, Format};
 use test_support::settings::{Rng, scaled};
@@ -118,15 +118,9 @@ fn writes_resume_after_another_program_has_filled_the_disk() {
     let dir = temp_dir();
     let Some(disk) = Disk::formatted(Format::Ext4, dir.path(), 512 << 20) else { return };
     let node = load(&disk.path().join("data"), 120);
-    let (client, mut other) = (node.client(), File::create(disk.path().join("other")).unwrap());
-    let mut fill = || while other.write_all(&[1; 1 << 20]).is_ok() {};
-    fill();
-    // It also takes the files that the WAL releases at once.
-    let until = Instant::now() + Duration::from_millis(1500);
-    while Instant::now() < until {
-        fill();
-        thread::sleep(Duration::from_millis(10));
-    }
+    let (client, other) = (node.client(), File::create(disk.path().join("other")).unwrap());
+    // This takes all blocks at once. A slow writer would also take those that the WAL releases.
+    assert_eq!(fallocate(&other, FallocateFlags::empty(), 0, 1 << 30), Err(Errno::NOSPC));
     wait_for("the deletion", || client.delete_keys(..).wait());
     wait_for("a write", || client.put("next", "value").wait());
     assert_eq!(client.scan(.., Get, 2).wait().unwrap().items.len(), 1);
